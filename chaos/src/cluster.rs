@@ -41,7 +41,7 @@ pub struct Layout {
     pub workers: usize,
     /// Slots of each.
     pub slots: u32,
-    /// How long tasks run without a coordinator; they publish for two thirds of it, as by default.
+    /// How long tasks run without a coordinator.
     pub lease: Duration,
     /// Memory of each worker.
     pub memory: Option<String>,
@@ -263,10 +263,9 @@ fn nodes(layout: &Layout, directory: &Path, address: impl Fn(u8) -> Ipv4Addr) ->
     for id in coordinators {
         let checkpoints = directory.join("checkpoints").display().to_string();
         let mut arguments = owned(&["coordinator", "--id", &id.to_string(), "--peers", &peers.join(",")]);
-        let ms = |lease: Duration| format!("{} ms", lease.as_millis());
-        let (lease, publish_lease) = (ms(layout.lease), ms(layout.lease * 2 / 3));
+        let lease = format!("{} ms", layout.lease.as_millis());
         arguments.extend(owned(&["--checkpoint-dir", &checkpoints]));
-        arguments.extend(owned(&["--lease", &lease, "--publish-lease", &publish_lease]));
+        arguments.extend(owned(&["--lease", &lease]));
         nodes.push(node(Role::Coordinator, id, format!("coordinator-{id}"), arguments));
     }
     for number in 1..=layout.workers {

@@ -184,6 +184,14 @@ impl Cluster {
         }
     }
 
+    /// Time until the next worker is lost, unless it gives a sign of life.
+    pub(crate) fn until_next_loss(&self) -> Duration {
+        let now = self.inner.clock.monotonic();
+        let longest =
+            self.inner.state.lock().members.values().map(|member| member.detector.silence(now)).max();
+        self.inner.heartbeat_timeout.saturating_sub(longest.unwrap_or_default())
+    }
+
     /// Requests `needed` slots, which are granted together. The receiver gets a link for each slot.
     pub(crate) fn request_slots(&self, job: JobId, needed: u32) -> oneshot::Receiver<Vec<WorkerLink>> {
         let (tx, rx) = oneshot::channel();

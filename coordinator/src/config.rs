@@ -40,7 +40,7 @@ pub struct CoordinatorConfig {
     /// The same for publishing, which stops first; not longer than `lease`. Default 2 s.
     pub publish_lease: Duration,
     /// How much longer than `lease` a worker may be silent before its tasks are deployed elsewhere, so that
-    /// they have time to end. Default 1 s.
+    /// they end first also where clocks run at different speeds. Default 0.1 s.
     pub lease_margin: Duration,
     /// Longest time from sending tasks to their workers until all of them run. Default 60 s.
     pub deploy_timeout: Duration,
@@ -93,7 +93,7 @@ impl CoordinatorConfig {
             heartbeat_interval: Duration::from_millis(500),
             lease: Duration::from_secs(3),
             publish_lease: Duration::from_secs(2),
-            lease_margin: Duration::from_secs(1),
+            lease_margin: Duration::from_millis(100),
             deploy_timeout: Duration::from_secs(60),
             cancel_timeout: Duration::from_secs(10),
             publish_timeout: Duration::from_secs(60),
@@ -107,6 +107,18 @@ impl CoordinatorConfig {
             http_network: Arc::new(Tcp),
             metrics_render: None,
             when_ready: None,
+        }
+    }
+
+    /// Sets the lease and all times that have to fit into it. Heartbeats that kept their interval would let
+    /// a short lease run out on a healthy worker, and so would an election.
+    pub fn set_lease(&mut self, lease: Duration) {
+        self.lease = lease;
+        self.publish_lease = lease * 2 / 3;
+        self.lease_margin = lease / 30;
+        self.heartbeat_interval = (lease / 6).min(Duration::from_millis(500));
+        if let Some(replication) = &mut self.replication {
+            replication.election_timeout = (lease / 6).min(Duration::from_secs(1));
         }
     }
 }
@@ -129,5 +141,26 @@ pub(crate) fn seconds(duration: Duration) -> String {
         format!("{} s", duration.as_secs())
     } else {
         format!("{} ms", duration.as_millis())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn times(lease_ms: Option<u64>) -> [u128; 4] {
+        let mut config = CoordinatorConfig::new(([127, 0, 0, 1], 0).into(), "data");
+        config.replication = Some(Replication::new(1, Default::default()));
+        lease_ms.into_iter().for_each(|ms| config.set_lease(Duration::from_millis(ms)));
+        let election = config.replication.unwrap().election_timeout;
+        [config.heartbeat_interval, election, config.publish_lease, config.lease_margin]
+            .map(|time| time.as_millis())
+    }
+
+    #[test]
+    fn all_times_follow_the_lease() {
+        assert_eq!(times(Some(3000)), times(None));
+        assert_eq!(times(Some(600)), [100, 100, 400, 20]);
+        assert_eq!(times(Some(30_000)), [500, 1000, 20_000, 1000]);
     }
 }

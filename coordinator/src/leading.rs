@@ -147,7 +147,7 @@ async fn watch_over(context: &CoordinatorContext, interval: Duration) {
     loop {
         context.cluster.remove_lost_workers();
         gauges.update(&context.cluster, &context.table);
-        context.clock.sleep(interval).await;
+        context.clock.sleep(interval.min(context.cluster.until_next_loss())).await;
     }
 }
 

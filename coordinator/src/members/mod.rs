@@ -117,7 +117,7 @@ pub(crate) async fn hand_over(log: &Handle) {
 impl Replication {
     /// Takes the default of the election timeout, for the default lease.
     pub fn new(id: MemberId, peers: BTreeMap<MemberId, String>) -> Self {
-        Replication { id, peers, election_timeout: Duration::from_millis(750) }
+        Replication { id, peers, election_timeout: Duration::from_millis(500) }
     }
 
     /// The address under which the others reach this coordinator.

@@ -401,13 +401,13 @@ pub struct CoordinatorOptions {
     /// workers reach. Needed with --peers. Default: below the data directory.
     #[arg(long, value_name = "DIR")]
     pub checkpoint_dir: Option<String>,
-    /// How long tasks run without hearing from the coordinator. A worker that is silent for one second longer
-    /// is lost.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "3 s")]
+    /// How long tasks run without hearing from the coordinator. A worker that is silent for longer is lost.
+    /// Heartbeats and elections follow it.
+    #[arg(long, value_name = "DURATION", value_parser = lease, default_value = "3 s")]
     pub lease: Duration,
-    /// The same for publishing output, which stops earlier.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "2 s")]
-    pub publish_lease: Duration,
+    /// The same for publishing output, which stops earlier. Default: two thirds of the lease.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub publish_lease: Option<Duration>,
     /// Keep workers in service that are lost or fail again and again. By default they get no tasks for a
     /// while.
     #[arg(long)]
@@ -501,6 +501,12 @@ pub(crate) fn definition(text: &str) -> Result<(String, String), String> {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err("expected NAME=VALUE".to_owned()),
     }
+}
+
+fn lease(text: &str) -> Result<Duration, String> {
+    let lease = parse_duration(text)?;
+    let is_sane = (Duration::from_millis(500)..=Duration::from_secs(86_400)).contains(&lease);
+    is_sane.then_some(lease).ok_or_else(|| "expected a duration from 500 ms to one day".to_owned())
 }
 
 #[cfg(test)]

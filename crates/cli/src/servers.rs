@@ -25,18 +25,21 @@ pub async fn coordinator(options: CoordinatorOptions) -> anyhow::Result<()> {
     let shutdown = signals::shutdown()?;
     let mut config = CoordinatorConfig::new(options.listen, options.data_dir);
     config.checkpoint_dir = options.checkpoint_dir.as_deref().map(client::absolute_directory).transpose()?;
-    config.replication = options.id.map(|id| {
-        let mut replication = Replication::new(id, options.peers.into_iter().collect());
-        // The next leader has to answer before the leases of the workers end.
-        replication.election_timeout = replication.election_timeout.min(options.lease / 4);
-        replication
-    });
+    config.replication = options.id.map(|id| Replication::new(id, options.peers.into_iter().collect()));
     config.http = Some(options.http);
     let networks = network::of_server(options.listening).await?;
     (config.network, config.http_network) = (networks.cluster, networks.http);
     config.metrics_render = Some(metrics_render());
     config.when_ready = Some(Arc::new(|| service_manager::ready("leads, or follows the leader")));
-    (config.lease, config.publish_lease) = (options.lease, options.publish_lease);
+    config.set_lease(options.lease);
+    if let Some(publish_lease) = options.publish_lease {
+        let (least, most) = (config.heartbeat_interval * 2, config.lease);
+        anyhow::ensure!(
+            publish_lease >= least,
+            "--publish-lease would run out between two heartbeats: choose one from {least:?} to {most:?}"
+        );
+        config.publish_lease = publish_lease;
+    }
     config.cordons_sick_workers = !options.keep_sick_workers;
     let bound =
         Coordinator::bind(config, weir_connectors::registry(), Arc::new(SystemClock::default())).await?;
