@@ -199,11 +199,28 @@ impl KafkaBroker {
             let created = admin.create_topics([&new], &options).await.expect("the broker is there");
             // The controller has not heard of a broker yet, or not for a while.
             if created != [Err((topic.to_owned(), RDKafkaErrorCode::InvalidReplicationFactor))] {
-                return assert_eq!(created, [Ok(topic.to_owned())]);
+                assert_eq!(created, [Ok(topic.to_owned())]);
+                return self.until_led(topic, partitions).await;
             }
             SystemClock::default().sleep(POLL).await;
         }
         panic!("the brokers do not find each other");
+    }
+
+    /// The controller confirms a topic before its brokers know it. Meanwhile clients hear that it does not
+    /// exist.
+    async fn until_led(&self, topic: &str, partitions: i32) {
+        let consumer: BaseConsumer = self.client(&[]).create().expect("a consumer");
+        let is_led = |partition| consumer.fetch_watermarks(topic, partition, WAIT).is_ok();
+        for _ in 0..POLLS_MAX {
+            let known = consumer.fetch_metadata(Some(topic), WAIT);
+            let is_known = known.is_ok_and(|known| known.topics().iter().all(|one| one.error().is_none()));
+            if is_known && (0..partitions).all(is_led) {
+                return;
+            }
+            SystemClock::default().sleep(POLL).await;
+        }
+        panic!("no broker leads the partitions of '{topic}'");
     }
 
     /// From now on clients may do nothing but this with a resource: `TOPIC`, `GROUP` or `TRANSACTIONAL_ID`.
