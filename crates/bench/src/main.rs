@@ -29,10 +29,10 @@ struct Arguments {
     #[arg(long, default_value = "")]
     only: String,
     /// Runs of each scenario (3). The median by events per CPU-second is reported. With --recovery, the
-    /// number of lost workers.
+    /// number of losses of each kind.
     #[arg(long)]
     runs: Option<usize>,
-    /// Only measures the pause in results after a worker is lost.
+    /// Only measures the pause in results after workers or coordinators are lost.
     #[arg(long)]
     recovery: bool,
     /// Divides the size of every scenario, for a quick test.

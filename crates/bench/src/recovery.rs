@@ -1,10 +1,11 @@
-//! Measures the pause in results when a worker of a live stream with large state is killed or frozen, with
-//! real processes and default settings. `weir-bench --recovery` calls it.
+//! Measures the pause in results when workers or coordinators of a live stream with large state are killed or
+//! frozen, with real processes and default settings. `weir-bench --recovery` calls it.
 
 #![allow(clippy::disallowed_methods, reason = "it measures real processes on the real clock")]
 
 use std::io::Write;
 use std::path::Path;
+use std::process::Child;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -13,7 +14,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Serialize;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, ClusterOptions};
 
 /// Records per second of the live stream.
 const RECORDS_PER_S: u64 = 100_000;
@@ -23,70 +24,108 @@ const EVENTS_PER_RECORD: f64 = 50.0 / 3.0;
 /// seen.
 const ON_THE_WAY_MS: i64 = 150;
 /// Longest time anything may take.
-const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = Duration::from_secs(600);
 /// Time between two checkpoints: the default.
 const INTERVAL_MS: u64 = 10_000;
+/// How long results are watched after a leader answers again: tasks that nobody adopted have ended by then.
+const WATCHED: Duration = Duration::from_millis(3500);
 
-/// What happens to a worker.
+/// What is lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum WorkerFault {
-    Killed,
-    Frozen,
+enum Loss {
+    Worker(Signal),
+    Leader(Signal),
+    /// They are killed, and started again after this time.
+    AllCoordinators(Duration),
 }
 
 struct RecoveryCase {
     name: &'static str,
-    loss: WorkerFault,
+    loss: Loss,
     /// Keys in the state.
     keys: u64,
+    /// A case without runs is measured only when `--only` has its whole name.
     runs: usize,
-    /// Goals for the median and the 99th percentile. **Units**: seconds.
-    goals: (Option<f64>, Option<f64>),
+    /// Further arguments of coordinators.
+    coordinator: &'static [&'static str],
+    /// Further arguments of workers.
+    worker: &'static [&'static str],
+    goal: &'static str,
 }
 
-const CASES: [RecoveryCase; 4] = [
+const KILLED: RecoveryCase = RecoveryCase {
+    name: "worker killed, 100 MB",
+    loss: Loss::Worker(Signal::SIGKILL),
+    keys: 3_600_000,
+    runs: 10,
+    coordinator: &[],
+    worker: &[],
+    goal: "pause p50 0.3 s, p99 0.6 s",
+};
+const FROZEN: RecoveryCase = RecoveryCase {
+    name: "worker frozen",
+    loss: Loss::Worker(Signal::SIGSTOP),
+    goal: "pause p99 3.5 s",
+    ..KILLED
+};
+
+const CASES: [RecoveryCase; 9] = [
+    KILLED,
     RecoveryCase {
-        name: "kill -9, no state",
-        loss: WorkerFault::Killed,
-        keys: 1_000,
-        runs: 10,
-        goals: (Some(1.5), Some(3.0)),
-    },
-    RecoveryCase {
-        name: "kill -9, 100 MB",
-        loss: WorkerFault::Killed,
-        keys: 3_600_000,
-        runs: 20,
-        goals: (Some(1.5), Some(3.0)),
-    },
-    RecoveryCase {
-        name: "kill -9, 1 GB",
-        loss: WorkerFault::Killed,
+        name: "worker killed, 1 GB",
         keys: 36_000_000,
-        runs: 8,
-        goals: (Some(4.0), None),
+        goal: "pause p50 1.5 s, p99 2 s",
+        ..KILLED
+    },
+    // It needs a machine with 24 GiB, and 40 GB of disk.
+    RecoveryCase {
+        name: "worker killed, 10 GB",
+        keys: 360_000_000,
+        runs: 0,
+        worker: &["--memory", "8GiB"],
+        goal: "pause 6 s",
+        ..KILLED
+    },
+    FROZEN,
+    RecoveryCase {
+        name: "worker frozen, lease 1 s",
+        coordinator: &["--lease", "1 s"],
+        goal: "pause p99 1.5 s",
+        ..FROZEN
     },
     RecoveryCase {
-        name: "frozen, 100 MB",
-        loss: WorkerFault::Frozen,
-        keys: 3_600_000,
-        runs: 10,
-        goals: (Some(4.0), None),
+        name: "leader killed",
+        loss: Loss::Leader(Signal::SIGKILL),
+        goal: "control p50 1 s, p99 3 s; no restart",
+        ..KILLED
+    },
+    RecoveryCase { name: "leader frozen", loss: Loss::Leader(Signal::SIGSTOP), goal: "no restart", ..KILLED },
+    RecoveryCase {
+        name: "coordinators away 0.5 s",
+        loss: Loss::AllCoordinators(Duration::from_millis(500)),
+        goal: "no restart",
+        ..KILLED
+    },
+    RecoveryCase {
+        name: "coordinators away 4 s",
+        loss: Loss::AllCoordinators(Duration::from_secs(4)),
+        goal: "restored",
+        ..KILLED
     },
 ];
 
-/// The result of one case. **Units**: seconds from the loss to the first new result.
+/// The result of one case. Times are the median and the 99th percentile.
 #[derive(Serialize)]
 pub struct RecoveryResult {
     name: &'static str,
     runs: usize,
-    least_s: f64,
-    p50_s: f64,
-    p99_s: f64,
-    greatest_s: f64,
+    /// Time without a new result. Undisturbed, one comes every 50 ms.
+    pause_s: Option<[f64; 2]>,
+    /// From the loss of coordinators until `weir info` answers.
+    control_s: Option<[f64; 2]>,
     /// Bytes of checkpoints on disk before the loss, in the last run.
     state_bytes: u64,
-    /// Restarts of the job per loss, in all runs.
+    /// Restarts of the job in all runs.
     restarts: u64,
 }
 
@@ -94,86 +133,104 @@ pub struct RecoveryResult {
 ///
 /// **Errors**: a process failed or did not answer.
 pub fn measure(weir: &Path, out: &Path, only: &str, runs: Option<usize>) -> anyhow::Result<()> {
-    let mut table = Vec::new();
-    for case in CASES.iter().filter(|case| case.name.contains(only)) {
-        eprintln!("==> recovery, {}: {} records per second on two workers", case.name, RECORDS_PER_S);
-        table.push(measure_case(weir, out, case, runs.unwrap_or(case.runs))?);
-    }
-    let mut stdout = std::io::stdout().lock();
-    writeln!(
-        stdout,
-        "\n{:<20} {:>5} {:>9} {:>8} {:>8} {:>8} {:>8} {:>9}  goal",
-        "worker lost", "runs", "state MB", "least s", "p50 s", "p99 s", "most s", "restarts"
-    )?;
-    for row in &table {
-        let goals =
-            CASES.iter().find(|case| case.name == row.name).map(|case| case.goals).unwrap_or_default();
-        let goal =
-            |of: &str, goal: Option<f64>| goal.map(|goal| format!("{of} {goal} s")).unwrap_or_default();
+    let print = |[name, runs, state, pause, control, restarts, goal]: [&str; 7]| {
         writeln!(
-            stdout,
-            "{:<20} {:>5} {:>9.0} {:>8.2} {:>8.2} {:>8.2} {:>8.2} {:>9}  {} {}",
-            row.name,
-            row.runs,
-            row.state_bytes as f64 / 1e6,
-            row.least_s,
-            row.p50_s,
-            row.p99_s,
-            row.greatest_s,
-            row.restarts,
-            goal("p50", goals.0),
-            goal("p99", goals.1)
-        )?;
+            std::io::stdout(),
+            "{name:<25} {runs:>4} {state:>8} {pause:>15} {control:>17} {restarts:>8}  {goal}"
+        )
+    };
+    let times =
+        |times: Option<[f64; 2]>| times.map_or("-".to_owned(), |[p50, p99]| format!("{p50:.2} / {p99:.2} s"));
+    eprintln!("==> recovery: {RECORDS_PER_S} records per second, three coordinators, two workers");
+    print(["loss", "runs", "state MB", "pause p50 / p99", "control p50 / p99", "restarts", "goal"])?;
+    let mut table = Vec::new();
+    for case in CASES.iter().filter(|case| case.name == only || (case.runs > 0 && case.name.contains(only))) {
+        let row = measure_case(weir, out, case, runs.unwrap_or(case.runs))?;
+        let [runs, state, restarts] =
+            [row.runs as u64, row.state_bytes / 1_000_000, row.restarts].map(|count| count.to_string());
+        print([row.name, &runs, &state, &times(row.pause_s), &times(row.control_s), &restarts, case.goal])?;
+        table.push(row);
     }
     std::fs::write(out.join("recovery.json"), serde_json::to_string_pretty(&table)?)
         .context("write recovery.json")
 }
 
 fn measure_case(weir: &Path, out: &Path, case: &RecoveryCase, runs: usize) -> anyhow::Result<RecoveryResult> {
-    let (mut seconds, mut state_bytes, mut restarts) = (Vec::new(), 0, 0);
-    for run in 0..runs.max(1) {
-        let lost = lose_a_worker(weir, &out.join("recovery"), case, run)
-            .with_context(|| format!("{}, run {run}", case.name))?;
-        eprintln!("    run {run}: {:.2} s", lost.pause.as_secs_f64());
-        seconds.push(lost.pause.as_secs_f64());
-        state_bytes = lost.state_bytes;
-        restarts += lost.restarts;
-    }
-    seconds.sort_by(f64::total_cmp);
-    let at = |share: f64| seconds[((seconds.len() - 1) as f64 * share).ceil() as usize];
-    let (least_s, p50_s, p99_s, greatest_s) = (at(0.0), at(0.5), at(0.99), at(1.0));
+    let play = |run| {
+        play(weir, &out.join("recovery"), case, run).with_context(|| format!("{}, run {run}", case.name))
+    };
+    let runs = (0..runs.max(1)).map(play).collect::<anyhow::Result<Vec<_>>>()?;
     Ok(RecoveryResult {
         name: case.name,
-        runs: seconds.len(),
-        least_s,
-        p50_s,
-        p99_s,
-        greatest_s,
-        state_bytes,
-        restarts,
+        runs: runs.len(),
+        pause_s: percentiles(runs.iter().map(|run| run.pause).collect()),
+        control_s: percentiles(runs.iter().filter_map(|run| run.control).collect()),
+        state_bytes: runs.last().map_or(0, |run| run.state_bytes),
+        restarts: runs.iter().map(|run| run.restarts).sum(),
     })
+}
+
+fn percentiles(mut times: Vec<Duration>) -> Option<[f64; 2]> {
+    times.sort();
+    let last = times.len().checked_sub(1)?;
+    Some([0.5, 0.99].map(|share| times[(last as f64 * share).ceil() as usize].as_secs_f64()))
 }
 
 struct RecoveryRun {
     pause: Duration,
+    control: Option<Duration>,
     state_bytes: u64,
     restarts: u64,
 }
 
-fn lose_a_worker(
-    weir: &Path,
-    directory: &Path,
-    case: &RecoveryCase,
-    run: usize,
-) -> anyhow::Result<RecoveryRun> {
+fn play(weir: &Path, directory: &Path, case: &RecoveryCase, run: usize) -> anyhow::Result<RecoveryRun> {
     let _ = std::fs::remove_dir_all(directory);
-    let cluster = Cluster::start(weir, directory, Vec::new())?;
-    let since_ms = unix_ms()? - (case.keys * 1000 / RECORDS_PER_S) as i64;
+    let RecoveryCase { coordinator, worker, .. } = *case;
+    let options = ClusterOptions { is_replicated: true, coordinator, worker, environment: Vec::new() };
+    let mut cluster = Cluster::start(weir, directory, options)?;
+    let (job, mut results) = start_job(&cluster, case.keys)?;
+    // A different moment between two checkpoints in each run.
+    let moment = Duration::from_millis(INTERVAL_MS / 20 + (run as u64 * 3_700) % INTERVAL_MS);
+    let until = Instant::now() + moment;
+    results.read_until(&cluster.lines, |_, now| now >= until)?;
+    let state_bytes = size_of(&cluster.checkpoints());
+    let (victims, signal): (Vec<&Child>, _) = match case.loss {
+        Loss::Worker(signal) => (vec![&cluster.workers[run % 2]], signal),
+        Loss::Leader(signal) => (vec![cluster.leader()?], signal),
+        Loss::AllCoordinators(_) => (cluster.coordinators.iter().collect(), Signal::SIGKILL),
+    };
+    let failed_at = Instant::now();
+    victims.iter().try_for_each(|victim| kill(Pid::from_raw(victim.id() as i32), signal))?;
+    if let Loss::AllCoordinators(away) = case.loss {
+        std::thread::sleep(away);
+        cluster.start_coordinators()?;
+    }
+    let (pause, control) = if matches!(case.loss, Loss::Worker(_)) {
+        (results.until_new(&cluster.lines)? - failed_at, None)
+    } else {
+        while let Err(error) = cluster.client(&["info", &job]) {
+            ensure!(failed_at.elapsed() < PATIENCE, error);
+        }
+        let control = failed_at.elapsed();
+        results.longest_pause = Duration::ZERO;
+        results.read_until(&cluster.lines, |_, now| now >= failed_at + control + WATCHED)?;
+        results.until_new(&cluster.lines)?;
+        (results.longest_pause, Some(control))
+    };
+    let info = cluster.client(&["info", &job])?;
+    let restarts = info.lines().find_map(|line| line.strip_prefix("Restarts"));
+    let restarts = restarts.and_then(|rest| rest.trim().split([',', ' ']).next()?.parse().ok()).unwrap_or(0);
+    Ok(RecoveryRun { pause, control, state_bytes, restarts })
+}
+
+/// Submits the job, and waits until it has all its keys, in a checkpoint too.
+fn start_job(cluster: &Cluster, keys: u64) -> anyhow::Result<(String, PrintedResults)> {
+    let since_ms = unix_ms()? - (keys * 1000 / RECORDS_PER_S) as i64;
     let pace = (RECORDS_PER_S as f64 * EVENTS_PER_RECORD) as u64;
-    let events = (case.keys as f64 * EVENTS_PER_RECORD) as u64 + pace * 600;
+    let events = (keys as f64 * EVENTS_PER_RECORD) as u64 + pace * 3 * PATIENCE.as_secs();
     let definitions = [
         ("events", (events / 50 * 50).to_string()),
-        ("keys", case.keys.to_string()),
+        ("keys", keys.to_string()),
         ("pace", pace.to_string()),
         ("since_ms", since_ms.to_string()),
         ("execution.checkpointing.interval", format!("{INTERVAL_MS} ms")),
@@ -186,23 +243,7 @@ fn lose_a_worker(
         unix_ms().is_ok_and(|now| now - since_ms - (newest - first) < 500)
     })?;
     cluster.client(&["checkpoint", &job])?;
-    // A different moment between two checkpoints in each run.
-    let moment = Duration::from_millis(INTERVAL_MS / 20 + (run as u64 * 3_700) % INTERVAL_MS);
-    let until = Instant::now() + moment;
-    results.read_until(&cluster.lines, |_, now| now >= until)?;
-    let state_bytes = size_of(&directory.join("coordinator"));
-    let victim = &cluster.processes[1 + run % 2];
-    let signal = if case.loss == WorkerFault::Killed { Signal::SIGKILL } else { Signal::SIGSTOP };
-    let failed_at = Instant::now();
-    kill(Pid::from_raw(victim.id() as i32), signal)?;
-    let before_ms = results.newest_ms.context("no result before the loss")?;
-    let came_at = results.read_until(&cluster.lines, |results, _| {
-        results.newest_ms.is_some_and(|newest| newest > before_ms + ON_THE_WAY_MS)
-    })?;
-    let info = cluster.client(&["info", &job])?;
-    let restarts = info.lines().find_map(|line| line.strip_prefix("Restarts"));
-    let restarts = restarts.and_then(|rest| rest.trim().split([',', ' ']).next()?.parse().ok()).unwrap_or(0);
-    Ok(RecoveryRun { pause: came_at - failed_at, state_bytes, restarts })
+    Ok((job, results))
 }
 
 /// The event times that the job has printed.
@@ -210,9 +251,19 @@ fn lose_a_worker(
 struct PrintedResults {
     first_ms: Option<i64>,
     newest_ms: Option<i64>,
+    /// When the newest came.
+    newest_at: Option<Instant>,
+    /// Between two results that were the newest.
+    longest_pause: Duration,
 }
 
 impl PrintedResults {
+    /// Reads until a result that cannot have been on its way, and returns when it came.
+    fn until_new(&mut self, lines: &Receiver<(Instant, String)>) -> anyhow::Result<Instant> {
+        let before_ms = self.newest_ms.context("no result before the loss")?;
+        self.read_until(lines, |results, _| results.newest_ms > Some(before_ms + ON_THE_WAY_MS))
+    }
+
     /// Reads lines until `is_enough`, and returns when the last one came.
     fn read_until(
         &mut self,
@@ -226,9 +277,10 @@ impl PrintedResults {
                     // `+I[1700000000050, 5000]`
                     let moment =
                         line.split_once("+I[").and_then(|(_, row)| row.split(',').next()?.parse().ok());
-                    if let Some(moment) = moment {
-                        self.first_ms.get_or_insert(moment);
-                        self.newest_ms = self.newest_ms.max(Some(moment));
+                    if moment > self.newest_ms {
+                        (self.first_ms, self.newest_ms) = (self.first_ms.or(moment), moment);
+                        let before = self.newest_at.replace(came_at).unwrap_or(came_at);
+                        self.longest_pause = self.longest_pause.max(came_at - before);
                     }
                     came_at
                 }

@@ -206,6 +206,17 @@ fn kafka() -> Vec<Scenario> {
             "crates/bench/jobs/kafka_window.yaml",
             0.6,
         ),
+        // State goes to RocksDB only when memory is short, so all windows stay open until the end.
+        Scenario {
+            memory: Some("128MiB"),
+            definitions: &[("execution.checkpointing.interval", "10 s"), ("patience", "1 h")],
+            ..scenario(
+                "kafka-rocksdb",
+                "Kafka: the same windows, more than memory holds",
+                "crates/bench/jobs/kafka_window.yaml",
+                0.5,
+            )
+        },
         scenario(
             "kafka-to-kafka",
             "Kafka: the same windows, written to Kafka exactly once",

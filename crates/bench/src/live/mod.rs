@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, ClusterOptions};
 use crate::kafka::Topics;
 use crate::recovery::unix_ms;
 use latest::LatestPositions;
@@ -83,7 +83,8 @@ pub fn run(options: &LiveOptions) -> anyhow::Result<()> {
     let webhook = Webhook::start(ROUTING_KEY)?;
     let environment = [("WEIR_HTTP_SINK_NETWORKS", "127.0.0.1"), ("PAGERDUTY_ROUTING_KEY", ROUTING_KEY)];
     let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let mut cluster = Cluster::start(&options.weir, &directory, environment.to_vec())?;
+    let layout = ClusterOptions { environment: environment.to_vec(), ..ClusterOptions::default() };
+    let mut cluster = Cluster::start(&options.weir, &directory, layout)?;
     let definitions = [
         ("brokers", options.brokers.clone()),
         ("redis", options.redis.clone()),
@@ -174,8 +175,8 @@ fn drive(
         if !has_killed && seconds >= options.seconds / 2 {
             has_killed = true;
             say("kill -9 of a worker, and another one in its place");
-            cluster.processes[1].kill()?;
-            cluster.processes[1].wait()?;
+            cluster.workers[0].kill()?;
+            cluster.workers[0].wait()?;
             cluster.start_worker("worker-3")?;
         }
         if seconds >= said + 10 {
