@@ -228,7 +228,7 @@ impl Cluster {
 
 /// A process that does nothing but keep a network namespace.
 fn keeper() -> anyhow::Result<Process> {
-    let own = std::fs::read_link("/proc/self/ns/net").context("find the own network namespace")?;
+    let own = std::fs::read_link("/proc/thread-self/ns/net").context("find the own network namespace")?;
     let mut command = Command::new("unshare");
     command.args(["--net", "sleep", "infinity"]);
     let process = Process::spawn(command);

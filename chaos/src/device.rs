@@ -1,4 +1,5 @@
-//! A network device whose packets this process reads and writes. Called by `network.rs`.
+//! A network device whose packets this process reads and writes, and a network for it. Called by
+//! `network.rs`.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -29,4 +30,14 @@ pub fn open(name: &str) -> io::Result<File> {
     let answer = unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF as _, &raw mut request) };
     let _ = request.rest;
     if answer == 0 { Ok(file) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Moves this thread into a new, empty network. Threads and processes that it starts are there too.
+///
+/// **Errors**: no rights.
+#[allow(unsafe_code, reason = "the standard library has no such call")]
+pub fn enter_new_network() -> io::Result<()> {
+    // SAFETY: the call takes no memory, and open files stay valid.
+    let answer = unsafe { libc::unshare(libc::CLONE_NEWNET) };
+    if answer == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }

@@ -21,6 +21,7 @@ pub mod cluster;
 pub mod inject;
 pub mod run;
 pub mod watch;
+pub mod watermarks;
 
 pub mod bank;
 pub mod ledger;

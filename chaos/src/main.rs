@@ -1,13 +1,14 @@
 //! `weir-chaos`: plays scenarios, or faults under a job of the user's, and writes a report. The exit code is
 //! 0 when no rule was broken, 1 when one was or a scenario could not be played, and 2 when nothing was.
 
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Args, Parser, Subcommand};
 use weir_chaos::fault::Kind;
-use weir_chaos::ground::{self, Machine};
+use weir_chaos::ground::{self, Ground, Machine};
 use weir_chaos::html;
 use weir_chaos::own::Own;
 use weir_chaos::report::{Report, Suite, say};
@@ -63,6 +64,9 @@ struct RunOptions {
     /// How long tasks run without a coordinator. On a busy machine choose more than the default of 3 s.
     #[arg(long, value_name = "DURATION")]
     lease: Option<String>,
+    /// How many scenarios are played at the same time, each in a network of its own: they mostly wait.
+    #[arg(long, value_name = "N", default_value = "1")]
+    at_once: NonZeroUsize,
     /// Where the report goes, and the logs of runs that went wrong.
     #[arg(long, value_name = "DIR", default_value = "target/chaos")]
     out: PathBuf,
@@ -97,24 +101,23 @@ fn run(options: &RunOptions) -> anyhow::Result<ExitCode> {
         Ok(ground) => ground,
         Err(inner) => return Ok(inner),
     };
-    let machine = Machine::look(ground);
     std::fs::create_dir_all(&options.out).with_context(|| format!("make {}", options.out.display()))?;
     let out = options.out.canonicalize().with_context(|| format!("find {}", options.out.display()))?;
     let mut reports = Vec::new();
-    for scenario in &scenarios {
-        let directory = out.join(format!("{}-{}", scenario.name, options.seed));
-        if directory.exists() {
-            std::fs::remove_dir_all(&directory).with_context(|| format!("remove {}", directory.display()))?;
+    // On loopback their addresses would meet.
+    let at_once = if ground == Ground::Namespaces { options.at_once.get() } else { 1 };
+    for together in scenarios.chunks(at_once) {
+        let played: Vec<_> = std::thread::scope(|scope| {
+            let (ground, out) = (&ground, &out);
+            let spawn = |scenario| scope.spawn(move || play_one(options, scenario, ground, out));
+            let playing: Vec<_> = together.iter().map(spawn).collect();
+            playing.into_iter().map(|playing| playing.join()).collect()
+        });
+        for report in played {
+            let report = report.ok().context("a scenario broke off")??;
+            report.print();
+            reports.push(report);
         }
-        let replay = replay(options, scenario);
-        let plan =
-            Plan { scenario, seed: options.seed, directory: &directory, bug: options.plant.clone(), replay };
-        let mut workload = workload(options, scenario)?;
-        // One that cannot be played does not keep the others from being played.
-        let report = play(&plan, workload.as_mut(), &machine);
-        let report = report.unwrap_or_else(|why| Report::not_played(&plan, &machine, &why));
-        report.print();
-        reports.push(report);
     }
     let suite = Suite::new(reports);
     suite.print();
@@ -122,6 +125,26 @@ fn run(options: &RunOptions) -> anyhow::Result<ExitCode> {
     write(&out.join("report.html"), &html::page(&suite))?;
     say(&format!("{}", out.join("report.html").display()));
     Ok(if suite.is_right { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn play_one(
+    options: &RunOptions,
+    scenario: &Scenario,
+    ground: &Ground,
+    out: &Path,
+) -> anyhow::Result<Report> {
+    let machine = Machine::look(ground.clone());
+    let directory = out.join(format!("{}-{}", scenario.name, options.seed));
+    if directory.exists() {
+        std::fs::remove_dir_all(&directory).with_context(|| format!("remove {}", directory.display()))?;
+    }
+    let replay = replay(options, scenario);
+    let plan =
+        Plan { scenario, seed: options.seed, directory: &directory, bug: options.plant.clone(), replay };
+    let mut workload = workload(options, scenario)?;
+    // One that cannot be played does not keep the others from being played.
+    let report = play(&plan, workload.as_mut(), &machine);
+    Ok(report.unwrap_or_else(|why| Report::not_played(&plan, &machine, &why)))
 }
 
 fn write(path: &Path, text: &str) -> anyhow::Result<()> {

@@ -130,6 +130,8 @@ impl Network {
     ///
     /// **Errors**: a right or a tool is missing.
     pub fn start(namespaces: &[u32], seed: u64) -> anyhow::Result<Network> {
+        // Scenarios that are played at the same time have the same addresses.
+        device::enter_new_network().context("make a network")?;
         let mut devices = vec![device::open("outside").context("make a network device")?];
         // Weir listens on loopback addresses only, so these are made to travel. Names and addresses are only
         // looked up where there is another address than 127.0.0.1.

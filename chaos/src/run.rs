@@ -90,8 +90,13 @@ pub fn play(plan: &Plan<'_>, workload: &mut dyn Workload, machine: &Machine) -> 
         let _end = (EndWith(&is_quiet), EndWith(&is_over));
         let watching = scope.spawn(|| watch.run(&nodes, &is_over));
         let playing = scope.spawn(|| workload.play(&site));
-        let mut director =
-            Director { world: &mut world, watch: &watch, limit: site.settles_within, ended: Vec::new() };
+        let mut director = Director {
+            name: &scenario.name,
+            world: &mut world,
+            watch: &watch,
+            limit: site.settles_within,
+            ended: Vec::new(),
+        };
         let faults = director.inject_all(plan, kinds, (&has_job, &playing));
         is_quiet.store(true, Relaxed);
         director.wait(|_| playing.is_finished());
@@ -115,6 +120,7 @@ pub fn play(plan: &Plan<'_>, workload: &mut dyn Workload, machine: &Machine) -> 
     evidence.outcome = Some(outcome.map(|outcome| outcome.tally));
     let seen = watch.seen().clone();
     evidence.completed.clone_from(&seen.completed);
+    evidence.watermarks.clone_from(&seen.watermarks);
     let happened = faults.iter().map(|(happened, _)| happened.clone()).collect::<Vec<_>>();
     let late = faults.iter().filter(|(_, is_stuck)| *is_stuck);
     evidence.stuck = late.map(|(fault, _)| format!("not after {} of {}", fault.kind, fault.target)).collect();
@@ -175,6 +181,7 @@ fn possible(world: &World, kinds: Vec<Kind>) -> (Vec<Kind>, Vec<Skipped>) {
 
 /// Breaks and mends, and keeps the nodes running.
 struct Director<'a> {
+    name: &'a str,
     world: &'a mut World,
     watch: &'a Watch,
     limit: Duration,
@@ -222,7 +229,10 @@ impl Director<'_> {
         self.wait(|watch| is_moving(watch) || playing.is_finished());
         let begun = Instant::now();
         let mut faults: Vec<(Happened, bool)> = Vec::new();
-        for (number, planned) in Schedule::new(kinds, plan.seed).enumerate() {
+        for (number, mut planned) in Schedule::new(kinds, plan.seed).enumerate() {
+            if let Some(lasts) = plan.scenario.each_lasts()? {
+                (planned.lasts, planned.then_recovers) = (lasts, true);
+            }
             let is_last = lasts.is_none() && number + 1 == count;
             let is_over = lasts.map_or(number == count, |lasts| begun.elapsed() >= lasts);
             if is_over || playing.is_finished() {
@@ -273,7 +283,8 @@ impl Director<'_> {
             (None, false) => "the next fault follows at once".to_owned(),
         };
         say(&format!(
-            "  {:7.1} s  {kind:<22} {:<36} {:4.1} s  {outcome}",
+            "  {:<10}{:7.1} s  {kind:<22} {:<30} {:4.1} s  {outcome}",
+            self.name,
             began_ms as f64 / 1000.0,
             fault.target,
             (ended_ms - began_ms) as f64 / 1000.0

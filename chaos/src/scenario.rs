@@ -47,6 +47,9 @@ pub struct Scenario {
     /// How long faults come. Without it, each kind comes once.
     #[serde(rename = "for")]
     pub lasts: Option<String>,
+    /// How long each fault lasts, for measurements; the job may then recover after each. Without it, the
+    /// seed decides both.
+    pub each_lasts: Option<String>,
     /// How long the job may take to recover after each fault.
     pub recovers_within: String,
     /// Settings of the job.
@@ -80,6 +83,7 @@ impl Default for Scenario {
             store: Store::Files,
             faults: vec!["all".to_owned()],
             lasts: None,
+            each_lasts: None,
             recovers_within: "2 min".to_owned(),
             config: BTreeMap::new(),
         }
@@ -126,6 +130,7 @@ impl Scenario {
         self.recovers_within()?;
         self.lease()?;
         self.lasts()?;
+        self.each_lasts()?;
         if !(1..=9).contains(&self.coordinators) || !(1..=50).contains(&self.workers) {
             bail!("expected 1 to 9 coordinators and 1 to 50 workers");
         }
@@ -151,6 +156,13 @@ impl Scenario {
     /// **Errors**: it is no duration.
     pub fn lease(&self) -> anyhow::Result<Duration> {
         parse_duration(&self.lease).map_err(|why| anyhow!(why))
+    }
+
+    /// How long each fault lasts.
+    ///
+    /// **Errors**: it is no duration.
+    pub fn each_lasts(&self) -> anyhow::Result<Option<Duration>> {
+        self.each_lasts.as_deref().map(parse_duration).transpose().map_err(|why| anyhow!(why))
     }
 
     /// How long a recovery may take.
@@ -185,7 +197,7 @@ mod tests {
 
     #[test]
     fn all_scenarios_can_be_read() {
-        for suite in ["scenarios/smoke", "scenarios/nightly", "scenarios/short"] {
+        for suite in ["scenarios/smoke", "scenarios/nightly", "scenarios/figures"] {
             let scenarios = Scenario::load(Path::new(suite)).expect("a suite");
             scenarios.iter().for_each(|scenario| _ = scenario.workload().expect("a workload"));
         }
@@ -195,12 +207,14 @@ mod tests {
     }
 
     #[test]
-    fn smoke_has_every_kind_of_fault() {
-        let scenarios = Scenario::load(Path::new("scenarios/smoke")).expect("a suite");
-        let mut kinds: Vec<Kind> =
-            scenarios.iter().flat_map(|scenario| scenario.kinds().expect("kinds")).collect();
-        kinds.sort();
-        kinds.dedup();
-        assert_eq!(kinds, Kind::ALL);
+    fn short_and_long_form_have_every_kind_of_fault() {
+        for suite in ["scenarios/smoke", "scenarios/nightly"] {
+            let scenarios = Scenario::load(Path::new(suite)).expect("a suite");
+            let mut kinds: Vec<Kind> =
+                scenarios.iter().flat_map(|scenario| scenario.kinds().expect("kinds")).collect();
+            kinds.sort();
+            kinds.dedup();
+            assert_eq!(kinds, Kind::ALL, "{suite}");
+        }
     }
 }

@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::tally::Tally;
 use crate::watch::Completed;
+use crate::watermarks::Watermarks;
 
 /// Something that must hold.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -46,6 +47,8 @@ pub struct Evidence {
     pub leaders: Vec<(u64, String)>,
     /// Newest checkpoints that leaders have shown.
     pub completed: Vec<Completed>,
+    /// Watermarks that workers have shown.
+    pub watermarks: Watermarks,
     /// Faults after which the job had time to recover, and did not within the limit.
     pub stuck: Vec<String>,
     /// How long it may take.
@@ -74,6 +77,7 @@ pub fn judge(evidence: &Evidence) -> Vec<Check> {
             going_back(&evidence.completed),
             format!("{count} looks at new checkpoints"),
         ),
+        watermarks(&evidence.watermarks),
         check(
             "the job recovers in time",
             evidence.stuck.clone(),
@@ -111,6 +115,15 @@ fn published_once(outcome: Option<&Outcome>) -> Check {
     let found = tally
         .map_or("there is no truth to compare with".to_owned(), |tally| format!("{} doubled", tally.doubled));
     Check { rule: "nothing is published twice", holds: tally.map(|tally| tally.doubled == 0), found }
+}
+
+fn watermarks(seen: &Watermarks) -> Check {
+    let (holds, found) = match (seen.going_back.is_empty(), seen.advances) {
+        (false, _) => (Some(false), seen.going_back.join("; ")),
+        (true, 0) => (None, "none was seen to move".to_owned()),
+        (true, advances) => (Some(true), format!("{advances} advances")),
+    };
+    Check { rule: "watermarks never go back within an attempt", holds, found }
 }
 
 /// Terms with more than one leader.
@@ -182,7 +195,10 @@ mod tests {
             ..Evidence::default()
         };
         assert_eq!(broken(&right), Vec::<&str>::new());
+        let mut watermarks = Watermarks::default();
+        [4, 3, 2, 1].into_iter().for_each(|watermark| watermarks.add("w", 1, watermark));
         let wrong = Evidence {
+            watermarks,
             outcome: Some(Ok(Some(Tally {
                 expected: 5,
                 found: 5,
@@ -197,7 +213,7 @@ mod tests {
             processes: vec!["weir".to_owned()],
             limit_ms: 0,
         };
-        assert_eq!(broken(&wrong).len(), 7);
+        assert_eq!(broken(&wrong).len(), 8);
         assert_eq!(broken(&Evidence::default()).len(), 1);
         // A job without output once passed for one whose output is right.
         for nothing in [None, Some(Tally::default())] {

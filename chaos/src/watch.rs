@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use crate::network::PORTS;
+use crate::watermarks::Watermarks;
 
 /// Time between two looks.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -52,6 +53,8 @@ pub struct Seen {
     pub completed: Vec<Completed>,
     /// Restarts that the leaders have counted, by job.
     pub restarts: BTreeMap<String, u64>,
+    /// Of all operators.
+    pub watermarks: Watermarks,
     counters: BTreeMap<String, u64>,
     /// The term and the newest checkpoint that each node has shown, by node and job.
     shown: BTreeMap<(usize, String), (u64, u64)>,
@@ -109,9 +112,22 @@ impl Seen {
                 records += read.saturating_sub(before);
             }
             self.add_checkpoints(at_ms, node, text);
+            self.add_watermarks(node, text);
         }
         let newest = self.completed.iter().map(|completed| completed.at_ms).max().unwrap_or(0);
         self.samples.push(Sample { at_ms, records, output_age_ms: at_ms - newest });
+    }
+
+    fn add_watermarks(&mut self, node: usize, text: &str) {
+        let task = |labels| ["job", "vertex", "subtask"].map(|name| label(labels, name));
+        let attempts: BTreeMap<_, _> = series(text, "weir_task_attemptNumber")
+            .map(|(labels, attempt)| (task(labels), attempt))
+            .collect();
+        for (labels, watermark) in series(text, "weir_task_operator_currentOutputWatermark") {
+            if let Some(attempt) = attempts.get(&task(labels)) {
+                self.watermarks.add(&format!("{labels} on node {node}"), *attempt as u64, watermark as i64);
+            }
+        }
     }
 
     fn add_checkpoints(&mut self, at_ms: u64, node: usize, text: &str) {

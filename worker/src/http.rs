@@ -70,6 +70,8 @@ pub struct Scope<'a> {
     pub vertex: &'a str,
     /// The task.
     pub task: TaskKey,
+    /// The attempt that it belongs to.
+    pub attempt: weir_core::AttemptNumber,
 }
 
 /// Records the size of the state of all tasks. **Units**: bytes.
@@ -107,6 +109,7 @@ pub fn record(scope: Scope<'_>, counters: &TaskMetrics) {
         ("vertex", scope.vertex.to_owned()),
         ("subtask", subtask.clone()),
     ];
+    metrics::gauge!("weir_task_attemptNumber", &labels).set(scope.attempt.0);
     metrics::counter!("weir_task_busyTimeMs", &labels).absolute(counters.busy_ms);
     metrics::counter!("weir_task_idleTimeMs", &labels).absolute(counters.idle_ms);
     metrics::counter!("weir_task_backPressuredTimeMs", &labels).absolute(counters.back_pressured_ms);

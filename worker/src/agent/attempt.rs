@@ -471,10 +471,14 @@ impl Attempts {
                 let reported = ReportedTask { attempt: *key, task: *task };
                 let metrics = counters.snapshot();
                 let vertex = &attempt.plan.vertices[task.vertex.index()].name;
-                http::record(
-                    http::Scope { job: key.job, job_name: &attempt.plan.name, vertex, task: *task },
-                    &metrics,
-                );
+                // Its successor may run already, under the same labels.
+                if !attempt.signals.cancel.is_cancelled() {
+                    let (job_name, attempt) = (&attempt.plan.name, key.token.attempt);
+                    http::record(
+                        http::Scope { job: key.job, job_name, vertex, task: *task, attempt },
+                        &metrics,
+                    );
+                }
                 reports.push(v1::TaskReport {
                     token: Some(reported.token()),
                     task: Some(reported.task()),
