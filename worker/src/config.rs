@@ -72,7 +72,7 @@ impl WorkerConfig {
             data_threads: std::thread::available_parallelism().map_or(2, usize::from),
             memory_bytes: crate::memory::default_bytes(),
             open_timeout: Duration::from_secs(30),
-            reconnect_wait_max: Duration::from_secs(5),
+            reconnect_wait_max: Duration::from_secs(1),
             drain_timeout: Duration::ZERO,
             create: weir_operators::create,
             network: Arc::new(Tcp),
