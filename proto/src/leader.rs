@@ -1,5 +1,6 @@
 //! Finds the coordinator that leads. Used by workers, and by clients that were given several addresses.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,9 @@ use crate::v1::{CoordinatorsDetails, GetCoordinatorsRequest};
 
 /// How long the coordinators may take to answer. One that is frozen never does.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
+/// Meanwhile the others are asked again: they elect its successor, and a short lease would end before the
+/// next search.
+const ASK_AGAIN: Duration = Duration::from_millis(50);
 
 /// The addresses in a list such as `a:6123,b:6123`.
 pub fn addresses(list: &str) -> Vec<String> {
@@ -29,23 +33,34 @@ pub async fn find_leader(
     network: &Arc<dyn Network>,
     clock: &dyn Clock,
 ) -> Result<String, String> {
+    let ask_after = |pause: Option<Duration>, address: String| async move {
+        if let Some(pause) = pause {
+            clock.sleep(pause).await;
+        }
+        ask(address, network).await
+    };
+    let mut awaited: BTreeSet<&String> = addresses.iter().collect();
     let mut answers: FuturesUnordered<_> =
-        addresses.iter().map(|address| ask(address.clone(), network)).collect();
+        awaited.iter().map(|address| ask_after(None, (*address).clone())).collect();
     let mut timeout = clock.sleep(ANSWER_TIMEOUT);
     let (mut named, mut silent) = (Vec::new(), Vec::new());
-    loop {
-        tokio::select! {
+    while !awaited.is_empty() {
+        let (address, answer) = tokio::select! {
             biased;
-            answer = answers.next() => match answer {
-                Some((address, Ok(details))) if details.is_leading => return Ok(address),
-                Some((_, Ok(details))) => named.extend(leader_of(&details)),
-                Some((address, Err(reason))) => silent.push(format!("{address} does not answer: {reason}")),
-                None => break,
-            },
+            Some(answer) = answers.next() => answer,
             () = &mut timeout => break,
+        };
+        awaited.remove(&address);
+        match answer {
+            Ok(details) if details.is_leading => return Ok(address),
+            Ok(details) => {
+                named.extend(leader_of(&details));
+                answers.push(ask_after(Some(ASK_AGAIN), address));
+            }
+            Err(reason) => silent.push(format!("{address} does not answer: {reason}")),
         }
     }
-    if let Some(unknown) = named.into_iter().find(|named| !addresses.contains(named)) {
+    if let Some(unknown) = named.into_iter().rfind(|named| !addresses.contains(named)) {
         tokio::select! {
             (address, details) = ask(unknown, network) => match details {
                 Ok(details) if details.is_leading => return Ok(address),
