@@ -165,7 +165,12 @@ impl Sender {
             return blocking(move || {
                 while sent < records.len() {
                     sender.make_room()?;
+                    let (before, was_empty) = (sent, sender.producer.in_flight_count() == 0);
                     sent = sender.send_some(&records, sent)?;
+                    if sent == before && was_empty {
+                        let what = "queue a record that is larger than queue.buffering.max.kbytes";
+                        return Err(failed(what, KafkaError::MessageProduction(Code::QueueFull)));
+                    }
                 }
                 Ok(())
             })
