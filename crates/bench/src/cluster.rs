@@ -123,8 +123,8 @@ impl Cluster {
     }
 
     fn spawn(&self, arguments: &[&str], name: &str) -> anyhow::Result<Child> {
-        let log =
-            std::fs::File::create(self.directory.join(format!("{name}.log"))).context("create a log")?;
+        let log = self.directory.join(format!("{name}.log"));
+        let log = std::fs::File::options().create(true).append(true).open(log).context("create a log")?;
         let mut command = Command::new(&self.weir);
         command
             .args(arguments)

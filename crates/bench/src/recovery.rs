@@ -69,7 +69,7 @@ const FROZEN: RecoveryCase = RecoveryCase {
     ..KILLED
 };
 
-const CASES: [RecoveryCase; 9] = [
+const CASES: [RecoveryCase; 10] = [
     KILLED,
     RecoveryCase {
         name: "worker killed, 1 GB",
@@ -100,6 +100,13 @@ const CASES: [RecoveryCase; 9] = [
         ..KILLED
     },
     RecoveryCase { name: "leader frozen", loss: Loss::Leader(Signal::SIGSTOP), goal: "no restart", ..KILLED },
+    RecoveryCase {
+        name: "leader frozen, lease 1 s",
+        loss: Loss::Leader(Signal::SIGSTOP),
+        coordinator: &["--lease", "1 s"],
+        goal: "no restart",
+        ..KILLED
+    },
     RecoveryCase {
         name: "coordinators away 0.5 s",
         loss: Loss::AllCoordinators(Duration::from_millis(500)),
@@ -218,8 +225,10 @@ fn play(weir: &Path, directory: &Path, case: &RecoveryCase, run: usize) -> anyho
         (results.longest_pause, Some(control))
     };
     let info = cluster.client(&["info", &job])?;
-    let restarts = info.lines().find_map(|line| line.strip_prefix("Restarts"));
-    let restarts = restarts.and_then(|rest| rest.trim().split([',', ' ']).next()?.parse().ok()).unwrap_or(0);
+    let restarts = info.lines().find_map(|line| line.strip_prefix("Restarts")).unwrap_or("0");
+    let restarts = restarts.trim().split([',', ' ']).next().and_then(|count| count.parse().ok());
+    let restarts = restarts.with_context(|| format!("read the restarts in:\n{info}"))?;
+    ensure!(restarts > 0 || control.is_some(), "the lost worker had no task:\n{info}");
     Ok(RecoveryRun { pause, control, state_bytes, restarts })
 }
 

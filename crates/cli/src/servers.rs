@@ -35,8 +35,8 @@ pub async fn coordinator(options: CoordinatorOptions) -> anyhow::Result<()> {
     if let Some(publish_lease) = options.publish_lease {
         let (least, most) = (config.heartbeat_interval * 2, config.lease);
         anyhow::ensure!(
-            publish_lease >= least,
-            "--publish-lease would run out between two heartbeats: choose one from {least:?} to {most:?}"
+            (least..=most).contains(&publish_lease),
+            "--publish-lease must last two heartbeats and end within --lease: choose {least:?} to {most:?}"
         );
         config.publish_lease = publish_lease;
     }
