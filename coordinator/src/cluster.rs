@@ -4,7 +4,7 @@
 
 mod service;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +16,9 @@ use weir_proto::v1::Register;
 use crate::cordons::Cordons;
 use crate::recovery::detector::{FailureDetector, WorkerLoss};
 use crate::recovery::incidents::{Incident, Incidents};
+use crate::recovery::regions::Obstacle;
 use crate::schedule::rollout::Rollout;
-use crate::schedule::slots::{SlotGrant, SlotLedger};
+use crate::schedule::slots::{SlotAccess, SlotGrant, SlotLedger};
 use crate::worker_link::{SessionInfo, WorkerLink};
 
 /// Handle to the cluster.
@@ -194,6 +195,32 @@ impl Cluster {
         rx
     }
 
+    /// Whether some worker cannot restart regions.
+    pub(crate) fn has_older_worker(&self) -> bool {
+        self.inner.state.lock().has_older_worker()
+    }
+
+    /// Whether a worker gets tasks.
+    pub(crate) fn is_open(&self, worker: &WorkerId) -> bool {
+        self.inner.state.lock().ledger.access(worker) == SlotAccess::Open
+    }
+
+    /// Free slots for regions whose workers are lost: a link for each.
+    pub(crate) fn standby_slots(
+        &self,
+        job: JobId,
+        lost: &BTreeSet<WorkerId>,
+        needed: u32,
+    ) -> Result<Vec<WorkerLink>, Obstacle> {
+        let mut state = self.inner.state.lock();
+        if state.has_older_worker() {
+            return Err(Obstacle::OlderWorker);
+        }
+        let slots = state.ledger.replace(job, lost, needed).ok_or(Obstacle::NoSlots)?;
+        let link = |worker| state.members.get(worker).map(|member| member.link.clone());
+        slots.iter().map(link).collect::<Option<_>>().ok_or(Obstacle::NoSlots)
+    }
+
     /// Whether a job has requested slots and not been granted them.
     pub(crate) fn awaits_slots(&self, job: JobId) -> bool {
         self.inner.state.lock().awaiting.contains_key(&job)
@@ -236,6 +263,10 @@ impl Cluster {
 }
 
 impl State {
+    fn has_older_worker(&self) -> bool {
+        self.members.values().any(|member| !member.register.restarts_regions)
+    }
+
     fn member(&mut self, link: &WorkerLink) -> Option<&mut RegisteredWorker> {
         self.members.get_mut(link.worker()).filter(|member| member.link.is(link))
     }

@@ -53,6 +53,8 @@ pub(crate) enum EventKind {
     WorkerDrain,
     /// The job restarts.
     Restarting,
+    /// All tasks restart, although the job has regions without a failure.
+    FullRestart,
     /// The job is not started again.
     GivesUp,
     /// The job changes its parallelism.
@@ -106,6 +108,7 @@ impl EventKind {
             EventKind::WorkerCrashed => "worker-crashed",
             EventKind::WorkerDrain => "worker-drain",
             EventKind::Restarting => "restarting",
+            EventKind::FullRestart => "full-restart",
             EventKind::GivesUp => "gives-up",
             EventKind::Rescaling => "rescaling",
             EventKind::Adopted => "adopted",

@@ -18,8 +18,8 @@ use weir_proto::net::Network;
 use weir_proto::session::Outgoing;
 use weir_proto::v1::coordinator_message::Message;
 use weir_proto::v1::{
-    AddSplits, Cancel, CheckpointAborted, CheckpointCompleted, CoordinatorMessage, Deploy, FencingToken,
-    HeartbeatAnswered, PinOutput, Publish, Start, Stop, TriggerCheckpoint,
+    AddSplits, Cancel, CancelTask, CheckpointAborted, CheckpointCompleted, CoordinatorMessage, Deploy,
+    FencingToken, HeartbeatAnswered, PinOutput, Publish, Start, Stop, TaskId, TriggerCheckpoint,
 };
 
 /// How many orders a worker may leave untaken. It gets about three per job, and for each checkpoint two and
@@ -176,6 +176,11 @@ impl WorkerLink {
     /// Stops all tasks of the attempt.
     pub(crate) fn cancel(&self, token: FencingToken) {
         self.send(Message::Cancel(Cancel { token: Some(token) }));
+    }
+
+    /// Stops one task.
+    pub(crate) fn cancel_task(&self, token: FencingToken, task: TaskId) {
+        self.send(Message::CancelTask(CancelTask { token: Some(token), task: Some(task) }));
     }
 
     /// Ends the sources of the attempt.

@@ -1,6 +1,7 @@
 //! Adoption: a coordinator that is restarted within the lease continues with the running tasks. Uses fake
 //! workers; the whole-system tests show the same with real processes.
 
+mod regions;
 mod support;
 
 use std::time::Duration;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use weir_tests::{Cluster, TIMEOUT, succeed};
+use weir_tests::{Cluster, ClusterOptions, TIMEOUT, files_below, succeed};
 
 const JOB: &str = r#"
 name: growing
@@ -109,4 +109,51 @@ fn job_that_goes_on_from_a_savepoint_appends_what_is_missing() {
     let next = job.submit(&cluster, "0", &["-p", "1", "-s", path]);
     cluster.wait_for(&next, "FINISHED");
     assert_eq!(job.rows(), all());
+}
+
+/// Its source never ends, so no step depends on how fast the machine is.
+const WATCHING: &str = r#"
+name: watching
+parameters: {input: null, output: null, rate: 0}
+config: {execution.checkpointing.interval: 200 ms}
+operators:
+  - {uid: src, kind: file_source, path: "${input}", format: json, rate: "${rate}", schema: [id INT],
+     watch: 200 ms}
+  - {uid: out, kind: append_sink, input: src, path: "${output}", format: csv, files: 3}
+  - {uid: parts, kind: file_sink, input: src, path: "${output}-parts", format: csv, header: false}
+  - {uid: sum, kind: hash, input: src}
+"#;
+
+#[test]
+fn killed_worker_restarts_its_region_while_the_other_runs_on() {
+    let options = ClusterOptions { lease: Some("60 s"), ..ClusterOptions::default() };
+    let (mut cluster, job) = (Cluster::with(2, 1, options), Growing::new());
+    std::fs::write(job.at("job.yaml"), WATCHING).expect("write the job");
+    let id = job.submit(&cluster, "600", &["-p", "2"]);
+    job.until(300);
+    // One after the other: so also the first subtask, which sweeps and publishes for all.
+    cluster.add_worker(2);
+    for killed in 0..2 {
+        cluster.workers[killed].signal(Signal::SIGKILL);
+        cluster.wait_for(&id, &format!("Restarts   {}", killed + 1));
+        // The first may have been committed at that moment.
+        (0..2).for_each(|_| cluster.wait_for_checkpoint(&id));
+    }
+    cluster.restart_coordinator();
+    job.until(ROWS);
+    cluster.wait_for(&id, "State      RUNNING");
+    succeed(cluster.client(&["stop", &id]));
+    let info = cluster.wait_for(&id, "State      FINISHED");
+    let events = succeed(cluster.client(&["events", &id]));
+    println!("{events}{info}");
+    assert_eq!(events.matches("1 of 2 tasks ran again").count(), 2);
+    assert_eq!(events.matches("all 2 tasks").count(), 1, "only at the start");
+    assert!(info.contains(&format!("hash_inserts {ROWS}")));
+    assert_eq!(job.rows(), all());
+    // Also hidden ones, of which none may be left.
+    let parts = files_below(Path::new(&job.at("out-parts")));
+    let text: String = parts.iter().map(|part| std::fs::read_to_string(part).expect("reads")).collect();
+    let mut rows: Vec<usize> = text.lines().map(|id| id.parse().expect("a number")).collect();
+    rows.sort_unstable();
+    assert_eq!(rows, all());
 }

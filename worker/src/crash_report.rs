@@ -237,7 +237,7 @@ fn parse(line: &str) -> Option<v1::TaskCrash> {
     let job: JobId = fields.next()?.parse().ok()?;
     let (term, attempt) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
     let (vertex_id, subtask_index) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-    let token = v1::FencingToken { job_id: job.to_string(), term, attempt };
+    let token = v1::FencingToken { job_id: job.to_string(), term, attempt, region_attempt: 0 };
     Some(v1::TaskCrash { token: Some(token), task: Some(v1::TaskId { vertex_id, subtask_index }), signal })
 }
 
@@ -260,7 +260,8 @@ mod tests {
         assert!(line.len() <= LINE_BYTES_MAX, "{line}");
         std::fs::write(directory.path().join(FILE_NAME), format!("{line}torn\n{MARK}6 x"))
             .expect("write the file");
-        let token = v1::FencingToken { job_id: JobId(10).to_string(), term: 7, attempt: 3 };
+        let token =
+            v1::FencingToken { job_id: JobId(10).to_string(), term: 7, attempt: 3, region_attempt: 0 };
         let task = v1::TaskId { vertex_id: 2, subtask_index: 1 };
         assert_eq!(reports.read(), [v1::TaskCrash { token: Some(token), task: Some(task), signal: 11 }]);
         reports.forget();

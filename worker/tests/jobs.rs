@@ -406,3 +406,27 @@ async fn worker_takes_a_coordinator_with_a_lower_term_when_its_lease_is_over() {
     cluster.start_tasks(&plan, 2).await;
     cluster.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn region_is_canceled_and_deployed_again_beside_one_that_runs_on() {
+    let mut cluster = Cluster::start(1).await;
+    let plan = Shape { partitioning: Partitioning::Forward, ..Shape::default() }.plan();
+    cluster.run(&plan).await;
+    for vertex_id in [0, 1] {
+        let task = Some(v1::TaskId { vertex_id, subtask_index: 1 });
+        cluster.order_all(Order::CancelTask(v1::CancelTask { token: Some(token(1)), task })).await;
+    }
+    assert_eq!(cluster.ends(2).await.into_keys().collect::<Vec<_>>(), [(0, 1), (1, 1)]);
+    let again = v1::FencingToken { region_attempt: 2, ..token(1) };
+    let only_the_region = |deploy: &mut v1::Deploy| {
+        deploy.token = Some(again.clone());
+        deploy.tasks.retain(|task| task.subtask_index == 1);
+    };
+    cluster.deploy_with(&plan, 1, only_the_region).await;
+    cluster.order_all(Order::Start(v1::Start { token: Some(token(1)) })).await;
+    cluster.order_all(Order::Stop(v1::Stop { token: Some(token(1)), drain: false })).await;
+    let ends = cluster.ends(4).await;
+    assert_eq!(states(&ends), [TaskState::Finished; 4]);
+    assert_eq!((&ends[&(1, 0)].token, &ends[&(1, 1)].token), (&Some(token(1)), &Some(again)));
+    cluster.end().await;
+}

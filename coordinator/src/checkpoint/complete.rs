@@ -145,7 +145,7 @@ fn by_operator(
 /// Checks that each subtask has reported the positions of exactly its own splits, and adds finished splits.
 fn place_splits(source: &mut OperatorState, splits: &SourceSplits) -> Result<(), String> {
     let uid = source.uid.clone();
-    let mut claimed = BTreeSet::new();
+    let (mut claimed, is_inherited) = (BTreeSet::new(), splits.inherited());
     for (share, subtask) in splits.shares(source.parallelism).iter().zip(&mut source.subtasks) {
         let index = subtask.subtask_index;
         let mut reported: BTreeMap<_, SplitState> =
@@ -171,10 +171,8 @@ fn place_splits(source: &mut OperatorState, splits: &SourceSplits) -> Result<(),
                 None => {}
             }
         }
-        // The earlier coordinator assigned the splits whose numbers this one has not used yet.
-        let next = if splits.may_be_more { splits.next_index() } else { u32::MAX };
         let (dealt, unknown): (Vec<_>, Vec<_>) =
-            reported.into_values().partition(|split| split.index.0 < next);
+            reported.into_values().partition(|split| !is_inherited(split.index));
         let twice = unknown.iter().find(|split| !claimed.insert(split.index)).map(|split| split.index);
         subtask.splits.extend(unknown);
         if let Some(foreign) = dealt.first().map(|split| split.index).or(twice) {

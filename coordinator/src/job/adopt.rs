@@ -141,6 +141,12 @@ impl Master {
             tracing::info!(worker = %link.worker(), ?attempt, "cancels tasks of an unknown attempt");
             link.cancel(token_to_proto(self.id, attempt));
         }
+        let is_current =
+            |report: &v1::TaskStateChanged| self.is_of_current_task(report.token.as_ref(), report.task);
+        let (own, replaced): (Vec<_>, Vec<_>) = own.into_iter().partition(is_current);
+        for (token, task) in replaced.into_iter().filter_map(|report| report.token.zip(report.task)) {
+            link.cancel_task(token, task);
+        }
         let Some(search) = &mut self.search else { return };
         let worker = link.worker().clone();
         let reports: BTreeMap<TaskKey, v1::TaskStateChanged> =
@@ -155,7 +161,7 @@ impl Master {
 
     /// Remembers a changed task during the search; `false` if there is no search.
     pub(super) fn changed_in_search(&mut self, worker: &WorkerId, change: &v1::TaskStateChanged) -> bool {
-        let is_own = change.token.as_ref() == Some(&self.wire_token());
+        let is_own = self.is_of_current_task(change.token.as_ref(), change.task);
         let Some(search) = &mut self.search else { return false };
         if let Some((found, task)) = search.found.get_mut(worker).zip(change.task).filter(|_| is_own) {
             found.reports.insert(task.into(), change.clone());

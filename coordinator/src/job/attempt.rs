@@ -133,7 +133,8 @@ impl Master {
 
     /// Begins another attempt, and forgets everything about the earlier one.
     fn begin_attempt(&mut self) {
-        let attempt = self.token.attempt.0.saturating_add(1);
+        // Region attempts have used numbers too.
+        let attempt = self.ledger.next().attempt.saturating_add(1);
         self.token = FencingToken { term: self.context.term, attempt: AttemptNumber(attempt) };
         self.outbox.clear();
         if self.ledger.durable().end.is_some() {
@@ -269,13 +270,14 @@ impl Master {
             splits,
             finished: BTreeMap::new(),
             is_ending: false,
+            restarted: BTreeMap::new(),
         };
         self.placing = links;
         self.ledger.record(Some(Continuation::Placed), Command::Placed(placed));
         self.write_ledger();
     }
 
-    fn broken(&mut self, error: &CheckpointError) {
+    pub(super) fn broken(&mut self, error: &CheckpointError) {
         let now = self.wall_unix_us();
         let failure = failure::of_coordinator(error.code(), error.domain(), report(error), now);
         self.happened(Event::Broken(failure));
@@ -293,11 +295,12 @@ impl Master {
                 record.place(*task, worker.clone());
             }
         }
-        self.tell_scheduled();
+        self.tell_scheduled(&self.placement.clone());
         self.happened(Event::Placed(self.placement.clone()));
     }
 
-    pub(super) fn deploy(&mut self) {
+    /// Sends these tasks to their workers.
+    pub(super) fn deploy(&mut self, placement: &BTreeMap<TaskKey, WorkerId>, token: &v1::FencingToken) {
         self.story_deploys();
         let addresses =
             self.links.iter().map(|(worker, link)| (worker.clone(), link.data_address().to_owned()));
@@ -318,12 +321,12 @@ impl Master {
             plan: &self.job.plan,
             wire_plan: &self.job.wire_plan,
             splits: &self.splits,
-            token: &self.wire_token(),
+            token,
             setup: &setup,
             restores: &restores,
             suspect_rows: &self.poison.suspect_rows(),
         };
-        for (worker, order) in deploy::orders(&deployable, &self.placement, &addresses.collect()) {
+        for (worker, order) in deploy::orders(&deployable, placement, &addresses.collect()) {
             if let Some(link) = self.links.get(&worker) {
                 link.deploy(order);
             }
@@ -353,7 +356,7 @@ impl Master {
             tracing::warn!(%worker, "ignored a report without a task or with an impossible state");
             return;
         };
-        if change.token.as_ref() != Some(&self.wire_token()) {
+        if !self.is_of_current_task(change.token.as_ref(), change.task) {
             tracing::debug!(%worker, token = ?change.token, "ignored a stale report");
             return;
         }
@@ -394,7 +397,9 @@ impl Master {
         self.count_last(task, state, change.metrics, change.totals);
         self.judge_budget(Some(state));
         let operator = cause.operator.clone();
-        self.happened(Event::TaskChanged { task, worker, state, failure: cause });
+        let failed = matches!(state, TaskState::Failed | TaskState::Canceled).then_some(task);
+        let changed = Event::TaskChanged { task, worker, state, failure: cause.clone() };
+        self.fail_over(failed.into_iter().collect(), cause, changed);
         if self.poison.set_aside_count() > aside_before {
             let text = format!("the record at which operator '{operator}' fails goes to the dead letters");
             self.tell(event(EventKind::RecordSetAside, text));

@@ -41,6 +41,15 @@ impl Master {
         self.budget = Some(budget);
     }
 
+    /// The same for the tasks of regions that restart.
+    pub(super) fn budget_goes_on(&mut self) {
+        let Some(mut budget) = self.budget.take() else { return };
+        for (task, state) in &self.restores {
+            budget.task_begins(*task, self.restored_counts(*task, state));
+        }
+        self.budget = Some(budget);
+    }
+
     /// Of the counters that the budget looks at, only rows that left sources are restored.
     fn restored_counts(&self, task: TaskKey, state: &KeptState) -> RecordCounts {
         let vertex = self.job.plan.vertices.get(task.vertex.index());

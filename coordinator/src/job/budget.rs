@@ -120,6 +120,11 @@ impl BudgetWatch {
         (self.reported, self.begins_at_zero) = (restored, true);
     }
 
+    /// One task begins again with these counters, while others go on.
+    pub fn task_begins(&mut self, task: TaskKey, restored: RecordCounts) {
+        self.reported.insert(task, restored);
+    }
+
     /// A task has reported its counters.
     pub fn counted(&mut self, task: TaskKey, counts: RecordCounts, now: Duration) {
         let before = self.reported.get(&task).cloned();

@@ -38,6 +38,7 @@ use crate::meta::command::Command;
 use crate::meta::{CompletedPointer, IDS_RESERVED, NotDurable};
 use crate::pins::{PinnedSink, pinned_sinks};
 use crate::recovery::plan::UnclaimedState;
+use crate::recovery::regions::LastCut;
 use crate::schedule::assign;
 use crate::timeline::{EventKind, event, millis};
 use crate::worker_link::Drain;
@@ -84,7 +85,7 @@ impl Master {
         match &self.in_progress {
             Some(CheckpointInProgress { phase: CheckpointPhase::Committing(_), .. }) => None,
             Some(in_progress) => Some(in_progress.deadline),
-            None if self.has_id() => self.trigger.wake_at(),
+            None if self.has_id() && !self.failover.is_under_way() => self.trigger.wake_at(),
             None => None,
         }
     }
@@ -95,7 +96,7 @@ impl Master {
         if self.in_progress.as_ref().is_some_and(|in_progress| in_progress.deadline <= now) {
             self.time_is_over(now);
         }
-        if self.in_progress.is_some() || self.trigger.wake_at().is_none() {
+        if self.in_progress.is_some() || self.trigger.wake_at().is_none() || self.failover.is_under_way() {
             return;
         }
         if !self.has_id() {
@@ -133,6 +134,9 @@ impl Master {
                 return request.into_iter().for_each(|request| request.refuse(&report(&error)));
             }
         };
+        if savepoint.is_some() {
+            self.failover.last_cut = LastCut::Savepoint;
+        }
         let deadline = now + self.job.plan.options.checkpoints.timeout;
         let tasks: Vec<TaskKey> = self.lifecycle.tasks().map(|(task, _)| task).collect();
         let pending = PendingCheckpoint::new(checkpoint, tasks, self.finals.clone(), deadline);
@@ -459,6 +463,7 @@ impl Master {
                 // durable already, so it cannot be taken back.
                 (continuation, Err(_)) => self.ledger.repeat(continuation),
                 (Continuation::Placed, Ok(())) => self.placed(),
+                (Continuation::RegionsPlaced(number), Ok(())) => self.regions_placed(number),
                 (Continuation::Accepted(reply), Ok(())) => {
                     self.stop_again();
                     let _ = reply.send(Ok(()));
@@ -494,6 +499,7 @@ impl Master {
         tracing::debug!(%checkpoint, path, "checkpoint completed");
         self.failures_in_a_row = 0;
         self.uncommitted.clear();
+        self.failover.last_cut = LastCut::Checkpoint;
         self.trigger.ended(now);
         self.known.insert(checkpoint, CompletedCheckpoint::from(manifest.as_ref()));
         if !planted(planted::NOTIFIED_IS_COMMITTED) {

@@ -4,7 +4,7 @@
 //! when a coordinator dies, its last second may be missing in the timeline. What the master remembers between
 //! two events (when the tasks stopped, which output is awaited) is lost with it too.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weir_core::quantity::{bytes, duration_ms};
@@ -41,6 +41,8 @@ pub(super) struct Story {
     stopped_at: Option<Duration>,
     /// The same, until the sinks deliver again.
     silent_since: Option<Duration>,
+    /// The tasks that were placed last: all, or those of some regions.
+    scheduled: Vec<TaskKey>,
     deployed_at: Duration,
     restored: RestoredState,
     /// Rows that had gone into the sinks which deliver at once, when the attempt began.
@@ -111,7 +113,7 @@ impl Master {
     pub(super) fn tell_change(&mut self, before: &Before) {
         let (stage, now) = (self.lifecycle.stage(), self.context.clock.monotonic());
         // Without a task that is still to be stopped, the pause follows at once.
-        if matches!(stage, Stage::Stopping | Stage::BackingOff) {
+        if matches!(stage, Stage::Stopping | Stage::BackingOff) || !self.lifecycle.stopped().is_empty() {
             self.story_stops();
         }
         let restarts = self.lifecycle.restart_count() > before.restart_count;
@@ -207,11 +209,16 @@ impl Master {
         if self.ledger.next().end.is_some() {
             return format!("the final output is published again {pause} (restart {number})");
         }
-        format!("{} will start again {pause}, {} (restart {number})", self.all_tasks(), self.restored_place())
+        let tasks = match self.lifecycle.stopped().len() {
+            0 => self.share_of_tasks(self.lifecycle.task_count()),
+            count => self.share_of_tasks(count),
+        };
+        format!("{tasks} will start again {pause}, {} (restart {number})", self.restored_place())
     }
 
-    fn all_tasks(&self) -> String {
+    fn share_of_tasks(&self, share: usize) -> String {
         match self.lifecycle.task_count() {
+            count if share < count => format!("{share} of {count} tasks"),
             1 => "the only task".to_owned(),
             count => format!("all {count} tasks"),
         }
@@ -276,17 +283,18 @@ impl Master {
         }
     }
 
-    /// Every task has its worker.
-    pub(super) fn tell_scheduled(&mut self) {
+    /// These tasks have their workers.
+    pub(super) fn tell_scheduled(&mut self, placement: &BTreeMap<TaskKey, WorkerId>) {
+        self.story.scheduled = placement.keys().copied().collect();
         self.story.has_failed = false;
-        let workers: BTreeSet<&WorkerId> = self.placement.values().collect();
+        let workers: BTreeSet<&WorkerId> = placement.values().collect();
         let named: Vec<&str> =
             workers.iter().take(WORKERS_NAMED_MAX).map(|worker| worker.0.as_str()).collect();
         let more = match workers.len() - named.len() {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
-        let text = format!("{} went to {}{more}", tasks(self.placement.len()), named.join(", "));
+        let text = format!("{} went to {}{more}", tasks(placement.len()), named.join(", "));
         self.tell(event(EventKind::Scheduled, text));
     }
 
@@ -309,7 +317,7 @@ impl Master {
         sum.stored_bytes = sum.stored_bytes.saturating_add(one.stored_bytes);
     }
 
-    fn tell_restored(&mut self, now: Duration) {
+    pub(super) fn tell_restored(&mut self, now: Duration) {
         let Some(checkpoint_id) = self.point.as_ref().map(|point| point.manifest.checkpoint.0) else {
             return;
         };
@@ -331,8 +339,8 @@ impl Master {
         self.tell(JobEvent { checkpoint_id, duration_ms: Some(took), ..event(EventKind::Restored, text) });
     }
 
-    fn tell_running(&mut self, now: Duration) {
-        let tasks = self.all_tasks();
+    pub(super) fn tell_running(&mut self, now: Duration) {
+        let tasks = self.share_of_tasks(self.story.scheduled.len());
         let (text, after) = match self.story.stopped_at.take() {
             Some(stopped_at) => {
                 let after = millis(now.saturating_sub(stopped_at));
@@ -364,14 +372,15 @@ impl Master {
             return;
         }
         let sinks = self.prompt_sinks();
-        if self.record.lock().rows_into(&sinks) > self.story.rows_before {
+        if self.record.lock().rows_into(&sinks, &self.story.scheduled) > self.story.rows_before {
             let named: Vec<String> = sinks.iter().map(|sink| format!("'{sink}'")).collect();
             self.tell_output(&format!("rows go into {} again", named.join(", ")), 0);
         }
     }
 
     fn tell_output(&mut self, text: &str, checkpoint_id: u64) {
-        let Some(since) = self.story.silent_since.take() else { return };
+        // While regions restart, output is that of others, or from before.
+        let Some(since) = self.story.silent_since.take_if(|_| !self.failover.is_under_way()) else { return };
         let silence = millis(self.context.clock.monotonic().saturating_sub(since));
         let text = format!("{text}, {} after the tasks had stopped", duration_ms(silence));
         let duration_ms = Some(silence);

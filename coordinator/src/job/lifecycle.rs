@@ -22,13 +22,16 @@
 //!   of another was visible. A job that cannot publish is FAILED, and its output can still be published
 //!   later.
 
-use std::collections::BTreeMap;
+mod regions;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weir_core::WorkerId;
 use weir_core::planted::{self, planted};
 use weir_proto::v1::Failure;
 
+pub use self::regions::RegionEvent;
 use super::state::{JobState, TaskKey, TaskState};
 use crate::recovery::strategy::{RestartDecision, Restarts, may_heal};
 
@@ -108,6 +111,8 @@ pub enum Event {
     /// The attempt has failed for another reason: too many failed checkpoints, an end that cannot be
     /// committed.
     Broken(Failure),
+    /// Some regions restart, while the job stays in [`Stage::Running`].
+    Regions(RegionEvent),
     /// A user cancels the job.
     CancelRequested,
     /// A user has given up the final output, and that order is durable.
@@ -224,6 +229,10 @@ pub struct Lifecycle {
     knows_state: bool,
     tasks: BTreeMap<TaskKey, Task>,
     state_count: [usize; TaskState::COUNT],
+    /// Tasks of regions that restart, until they are placed again. Their end is no further failure.
+    stopped: BTreeSet<TaskKey>,
+    /// The pause before they are.
+    region_pause: Duration,
 }
 
 impl Lifecycle {
@@ -241,6 +250,8 @@ impl Lifecycle {
             knows_state: start_reason == StartReason::New,
             tasks: BTreeMap::new(),
             state_count: [0; TaskState::COUNT],
+            stopped: BTreeSet::new(),
+            region_pause: Duration::ZERO,
         }
     }
 
@@ -299,10 +310,11 @@ impl Lifecycle {
         self.has_earlier_attempts
     }
 
-    /// The pause before the next attempt.
+    /// The pause before the next attempt, or before regions restart.
     pub fn pause(&self) -> Duration {
         match &self.ending {
             Some(Ending::Restart(pause)) => *pause,
+            None if !self.stopped.is_empty() => self.region_pause,
             _ => Duration::ZERO,
         }
     }
@@ -367,6 +379,7 @@ impl Lifecycle {
             // workers was once ended here, and its last checkpoint was never published.
             Event::Broken(_) if self.stage == Stage::Recovering => false,
             Event::Broken(failure) => self.fail(failure, moment, r),
+            Event::Regions(event) => self.on_regions(event, moment, r),
             Event::CancelRequested => self.end_by(Ending::Canceled, r),
             Event::EndAbandoned => self.end_abandoned(r),
             Event::SuspendRequested => self.suspend(r),
@@ -495,7 +508,8 @@ impl Lifecycle {
         let Some(task) = self.tasks.get(&key) else { return false };
         let was_ordered = task.state == TaskState::Canceling;
         self.set(key, state, reaction);
-        if state == TaskState::Failed || (state == TaskState::Canceled && !was_ordered) {
+        let has_failed = state == TaskState::Failed || (state == TaskState::Canceled && !was_ordered);
+        if has_failed && !self.stopped.contains(&key) {
             self.fail(failure, moment, reaction);
         }
         true
@@ -518,7 +532,7 @@ impl Lifecycle {
             let next = if *state == TaskState::Canceling { TaskState::Canceled } else { TaskState::Failed };
             self.set(*task, next, reaction);
         }
-        if !lost.is_empty() {
+        if lost.iter().any(|(task, _)| !self.stopped.contains(task)) {
             self.fail(failure, moment, reaction);
         }
         !lost.is_empty()
@@ -640,6 +654,7 @@ impl Lifecycle {
 
     fn end_attempt(&mut self, ending: Ending, reaction: &mut Reaction) {
         self.ending = Some(ending);
+        self.stopped.clear();
         let was_deployed = (Stage::Deploying..=Stage::Committing).contains(&self.stage);
         self.stage = Stage::Stopping;
         let live: Vec<TaskKey> =

@@ -7,7 +7,7 @@
 //!
 //! Its parts are `adopt.rs` (tasks of an earlier coordinator), `attempt.rs` (from restored state to running
 //! tasks), `bad_records.rs`, `checkpoints.rs`, `retained.rs`, `output.rs`, `orders.rs`, `discovery.rs`,
-//! `in_flight.rs`, `events.rs` and `moves.rs` (away from workers that are to be emptied).
+//! `in_flight.rs`, `events.rs`, `regions.rs` and `moves.rs` (away from workers that are to be emptied).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -45,6 +45,7 @@ use super::orders::{
 use super::outbox::Outbox;
 use super::publication::Publication;
 use super::record::JobRecord;
+use super::regions::Failover;
 use super::state::{JobState, TaskKey};
 use super::submit::{PreparedJob, RestorePoint};
 use super::table::JobTable;
@@ -216,6 +217,8 @@ const PLANTED_PAUSE: Duration = Duration::from_millis(300);
 pub(super) enum Continuation {
     /// The placement is durable: the tasks can be deployed.
     Placed,
+    /// The same for the regions of this region attempt.
+    RegionsPlaced(u32),
     /// Tells a user that an order was accepted.
     Accepted(Reply<()>),
     /// The final output is given up: cancels the job.
@@ -283,6 +286,7 @@ pub(crate) struct Master {
     pub(super) placed_before: BTreeMap<TaskKey, WorkerId>,
     pub(super) granted: Option<oneshot::Receiver<Vec<WorkerLink>>>,
     pub(super) moving: Move,
+    pub(super) failover: Failover,
     /// Workers of the slots that were granted, until the placement is durable.
     pub(super) placing: Vec<WorkerLink>,
     background: FuturesUnordered<Pin<Box<dyn Future<Output = BackgroundResult> + Send>>>,
@@ -360,6 +364,7 @@ impl Master {
             placed_before: BTreeMap::new(),
             granted: None,
             moving: Move::default(),
+            failover: Failover::default(),
             placing: Vec::new(),
             background: FuturesUnordered::new(),
             watched: BTreeSet::new(),
@@ -381,7 +386,7 @@ impl Master {
             }
         }
         while self.lifecycle.stage() != Stage::Over {
-            let wakes = [self.deadline, self.checkpoint_wake(), self.output_late_at()];
+            let wakes = [self.deadline, self.checkpoint_wake(), self.output_late_at(), self.regions_wake()];
             let wake_at = wakes.into_iter().flatten().min();
             let remaining = wake_at.map(|at| at.saturating_sub(self.context.clock.monotonic()));
             let clock = Arc::clone(&self.context.clock);
@@ -393,6 +398,7 @@ impl Master {
                 }
                 () = clock.sleep(remaining.unwrap_or_default()), if remaining.is_some() => self.wake(),
             }
+            self.regions_tick();
             self.checkpoint_tick();
         }
         self.end().await;
@@ -469,10 +475,9 @@ impl Master {
         match message {
             JobMessage::TaskChanged(worker, change) => self.task_changed(worker, change),
             JobMessage::WorkerKilled(crash) => self.worker_killed(&crash),
-            JobMessage::MetricsReported(token, counts) => {
-                if self.is_current(Some(&token)) {
-                    self.count(counts);
-                }
+            JobMessage::MetricsReported(token, mut counts) => {
+                counts.retain(|(task, _)| token == self.task_token(*task));
+                self.count(counts);
             }
             JobMessage::SinkAnswered(worker, answer) => {
                 if self.is_current(answer.token.as_ref()) {
@@ -481,12 +486,12 @@ impl Master {
             }
             JobMessage::WorkerAttached(link, reports) => self.worker_attached(link, reports),
             JobMessage::CheckpointAcknowledged(worker, answer) => {
-                if self.is_current(answer.token.as_ref()) {
+                if self.is_of_current_task(answer.token.as_ref(), answer.task) {
                     self.acknowledged(&worker, answer);
                 }
             }
             JobMessage::CheckpointDeclined(worker, answer) => {
-                if self.is_current(answer.token.as_ref()) {
+                if self.is_of_current_task(answer.token.as_ref(), answer.task) {
                     self.declined(&worker, answer);
                 }
             }
@@ -515,7 +520,7 @@ impl Master {
                 self.tell_worker_lost(&link);
                 self.tasks_missing(Some(link.worker()), link.why_lost());
                 let failure = failure::worker_lost(link.worker(), link.why_lost(), self.wall_unix_us());
-                self.happened(Event::WorkerLost { worker: link.worker().clone(), failure });
+                self.worker_lost(&link, failure);
                 self.watched.remove(link.worker());
                 self.publisher_lost(link.worker());
             }
@@ -686,6 +691,7 @@ impl Master {
     }
 
     fn stage_changed(&mut self, before: Stage, stage: Stage) {
+        self.failover = Failover::default();
         if stage == Stage::Running {
             self.rescaled();
             self.ask_target_checkpoint();
@@ -719,7 +725,7 @@ impl Master {
                 self.tell_waiting();
             }
             Action::Republish => self.republish(),
-            Action::Deploy => self.deploy(),
+            Action::Deploy => self.deploy(&self.placement.clone(), &self.wire_token()),
             Action::Start => self.links.values().for_each(|link| link.start(self.wire_token())),
             Action::CancelTasks => self.links.values().for_each(|link| link.cancel(self.wire_token())),
             Action::ReleaseSlots => {

@@ -24,6 +24,7 @@ mod output;
 mod preflight;
 pub mod publication;
 pub(crate) mod record;
+mod regions;
 mod retained;
 pub(crate) mod submit;
 pub(crate) mod table;

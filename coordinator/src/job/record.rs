@@ -184,6 +184,15 @@ impl JobRecord {
         }
     }
 
+    /// A task begins again while others go on: resets its counters.
+    pub(crate) fn begin_task(&mut self, task: TaskKey) {
+        if let Some(record) = self.task(task) {
+            let operators = record.metrics.operators.iter();
+            record.metrics =
+                counters::none_yet(operators.map(|one| (one.operator.as_str(), one.kind.as_str())));
+        }
+    }
+
     /// Replaces the counters of a task, unless they have no operators or others than planned.
     pub(crate) fn set_metrics(&mut self, task: TaskKey, metrics: TaskMetrics) {
         let Some(record) = self.task(task) else { return };
@@ -207,9 +216,10 @@ impl JobRecord {
         }
     }
 
-    /// How many rows have gone into these operators.
-    pub(crate) fn rows_into(&self, operators: &BTreeSet<OperatorUid>) -> u64 {
-        let tasks = self.vertices.iter().flat_map(|vertex| &vertex.tasks);
+    /// How many rows have gone into these operators, in these tasks.
+    pub(crate) fn rows_into(&self, operators: &BTreeSet<OperatorUid>, tasks: &[TaskKey]) -> u64 {
+        let record = |task: &TaskKey| self.vertices.get(task.vertex.index())?.tasks.get(task.subtask.index());
+        let tasks = tasks.iter().filter_map(record);
         let all = tasks.flat_map(|task| &task.metrics.operators);
         let wanted = all.filter(|operator| operators.contains(&OperatorUid(operator.operator.clone())));
         counters::total(wanted.map(|operator| operator.records_in))

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use weir_core::planted::{self, planted};
-use weir_core::{CheckpointId, JobId};
+use weir_core::{CheckpointId, JobId, WorkerId};
 use weir_proto::v1::JobEvent;
 
 use super::{AcceptedOrder, CompletedPointer, FinalState, JobMeta, PlacedAttempt};
@@ -33,6 +33,17 @@ pub(crate) enum Command {
     Happened(JobEvent),
     /// Every task has its worker. Tasks may run when this is durable.
     Placed(PlacedAttempt),
+    /// Regions of the placed attempt restart. Their tasks may run when this is durable.
+    RegionsPlaced {
+        /// Greater than all earlier attempts and region attempts.
+        region_attempt: u32,
+        /// The worker of each of their tasks.
+        placement: BTreeMap<TaskKey, WorkerId>,
+        /// The data addresses of all workers of the attempt that are not lost.
+        addresses: BTreeMap<WorkerId, String>,
+        /// The splits of all sources, encoded.
+        splits: Bytes,
+    },
     /// A task has crashed its worker.
     WorkerKilled(WorkerKill),
     /// A task of the placed attempt has finished.
@@ -163,6 +174,15 @@ impl JobMeta {
                     "the attempt of job {job} that was begun is placed"
                 );
                 self.placed = Some(placed);
+            }
+            Command::RegionsPlaced { region_attempt, placement, addresses, splits } => {
+                grows(job, "attempt", u64::from(self.attempt), u64::from(region_attempt));
+                let placed = self.placed.as_mut().expect("regions restart within a placed attempt");
+                let is_open = placement.keys().all(|task| !placed.finished.contains_key(task));
+                assert!(is_open, "a task that has finished does not restart alone: job {job}");
+                placed.restarted.extend(placement.keys().map(|task| (*task, region_attempt)));
+                placed.placement.extend(placement);
+                (self.attempt, placed.addresses, placed.splits) = (region_attempt, addresses, splits);
             }
             Command::TaskFinished { task, left } => {
                 let placed = self.placed.as_mut().filter(|placed| placed.placement.contains_key(&task));

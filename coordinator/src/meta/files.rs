@@ -272,8 +272,13 @@ struct PlacedBody {
     splits: Bytes,
     #[prost(btree_map = "string, string", tag = "7")]
     addresses: BTreeMap<String, String>,
+    /// Older programs do not adopt the tasks then. So it is also set when regions have restarted: they would
+    /// take a replaced task for the one that counts, and use the number of a region attempt again.
     #[prost(bool, tag = "8")]
     is_ending: bool,
+    /// `is_ending` is set for older programs only.
+    #[prost(bool, tag = "9")]
+    goes_on: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -293,6 +298,8 @@ struct TaskBody {
     metrics: Option<TaskMetrics>,
     #[prost(message, repeated, tag = "7")]
     totals: Vec<SinkTotals>,
+    #[prost(uint32, optional, tag = "8")]
+    region_attempt: Option<u32>,
 }
 
 const STOP: u32 = 1;
@@ -330,6 +337,7 @@ impl From<&PlacedAttempt> for PlacedBody {
                 left_is_whole: left.is_some_and(|left| left.is_whole),
                 metrics: left.and_then(|left| left.metrics.clone()),
                 totals: left.map(|left| left.totals.clone()).unwrap_or_default(),
+                region_attempt: placed.restarted.get(task).copied(),
             }
         };
         PlacedBody {
@@ -340,7 +348,8 @@ impl From<&PlacedAttempt> for PlacedBody {
             tasks: placed.placement.iter().map(task).collect(),
             splits: placed.splits.clone(),
             addresses: placed.addresses.iter().map(|(worker, at)| (worker.0.clone(), at.clone())).collect(),
-            is_ending: placed.is_ending,
+            is_ending: placed.is_ending || !placed.restarted.is_empty(),
+            goes_on: !placed.is_ending && !placed.restarted.is_empty(),
         }
     }
 }
@@ -361,7 +370,8 @@ impl From<PlacedBody> for PlacedAttempt {
             placement: body.tasks.iter().map(|task| (key(task), WorkerId(task.worker.clone()))).collect(),
             splits: body.splits,
             addresses: body.addresses.into_iter().map(|(worker, at)| (WorkerId(worker), at)).collect(),
-            is_ending: body.is_ending,
+            is_ending: body.is_ending && !body.goes_on,
+            restarted: body.tasks.iter().filter_map(|task| Some((key(task), task.region_attempt?))).collect(),
         }
     }
 }
@@ -543,6 +553,7 @@ mod tests {
                     FinalState { is_whole: true, ..FinalState::default() },
                 )]),
                 is_ending: false,
+                restarted: BTreeMap::new(),
             }),
             accepted: Some(AcceptedOrder::Stop(Drain::Yes)),
             ..JobMeta::new(JobId(0xabc), Bytes::from_static(b"graph"), Incarnation(0xdef), 99)
@@ -678,6 +689,18 @@ mod tests {
             let mut damaged = bytes.to_vec();
             damaged[index / 8] ^= 1 << (index % 8);
             assert!(decode(&damaged, "x").is_err(), "bit {index}");
+        }
+    }
+
+    #[test]
+    fn older_programs_do_not_adopt_an_attempt_in_which_regions_have_restarted() {
+        for is_ending in [false, true] {
+            let placed = sample().placed.expect("it is placed");
+            let restarted = placed.placement.keys().take(1).map(|task| (*task, 9)).collect();
+            let placed = PlacedAttempt { restarted, is_ending, ..placed };
+            let body = PlacedBody::from(&placed);
+            assert!(body.is_ending);
+            assert_eq!(PlacedAttempt::from(body), placed);
         }
     }
 

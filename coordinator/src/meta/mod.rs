@@ -82,6 +82,8 @@ pub(crate) struct PlacedAttempt {
     pub(crate) addresses: BTreeMap<WorkerId, String>,
     /// The splits of its sources, encoded: `splits::kept`.
     pub(crate) splits: Bytes,
+    /// The region attempt of each task that was started again while others ran on.
+    pub(crate) restarted: BTreeMap<TaskKey, u32>,
     /// Tasks that have finished.
     pub(crate) finished: BTreeMap<TaskKey, FinalState>,
     /// Whether its sources were told to end after a savepoint. Another coordinator cannot know where they
@@ -111,7 +113,7 @@ pub(crate) struct JobMeta {
     pub(crate) submitted_at_unix_ms: i64,
     /// All checkpoint ids used so far are smaller.
     pub(crate) next_checkpoint: CheckpointId,
-    /// Number of its last attempt.
+    /// Number of its last attempt or region attempt.
     pub(crate) attempt: u32,
     /// Restarts after failures.
     pub(crate) restart_count: u32,

@@ -5,4 +5,5 @@ pub mod detector;
 pub mod incidents;
 pub mod plan;
 pub mod poison;
+pub mod regions;
 pub mod strategy;

@@ -113,6 +113,35 @@ pub fn restore(
     Ok(restored)
 }
 
+/// The state of tasks that go back to a checkpoint of their own attempt while others run on. Each gets what
+/// it had, and nothing of other subtasks, which still have theirs. Their `splits` go back too.
+pub fn restore_alone(
+    manifest: &Manifest,
+    plan: &JobPlan,
+    tasks: &BTreeSet<TaskKey>,
+    splits: &mut BTreeMap<OperatorUid, SourceSplits>,
+) -> BTreeMap<TaskKey, TaskState> {
+    let mut restored: BTreeMap<TaskKey, TaskState> = BTreeMap::new();
+    for task in tasks {
+        let vertex = &plan.vertices[task.vertex.index()];
+        for operator in &vertex.operators {
+            let uid = state_uid(operator);
+            let all = manifest.operators.iter().find(|state| state.uid == uid);
+            let own = all.and_then(|all| all.subtasks.get(task.subtask.index()));
+            let own = own.expect("a checkpoint has all tasks of its attempt");
+            if let Some(splits) = splits.get_mut(&uid) {
+                splits.rewind(own, vertex.parallelism);
+            }
+            // Its output is published before, and its splits come with the order to deploy.
+            let mut state = SubtaskState { committables: Vec::new(), splits: Vec::new(), ..own.clone() };
+            state.tables.retain(|table| !table.sections.is_empty());
+            let operators = &mut restored.entry(*task).or_default().operators;
+            operators.push(OperatorTaskState { uid: operator.uid.clone(), state });
+        }
+    }
+    restored
+}
+
 /// Checks that `plan` can restore the manifest, at once or after in-flight data was processed. Returns the
 /// sources in the manifest.
 ///

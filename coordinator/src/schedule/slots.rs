@@ -139,6 +139,22 @@ impl SlotLedger {
         self.serve()
     }
 
+    /// Gives a running job `needed` free slots for those on `lost` workers, at once or not at all: two jobs
+    /// that waited while they hold slots could wait for each other.
+    pub fn replace(&mut self, job: JobId, lost: &BTreeSet<WorkerId>, needed: u32) -> Option<Vec<WorkerId>> {
+        // Slots of adopted tasks are held again whenever their worker registers.
+        for worker in lost {
+            self.workers.get_mut(worker).into_iter().for_each(|slots| slots.forget(job));
+            if let Some(held) = self.expected.get_mut(worker) {
+                held.remove(&job);
+            }
+        }
+        let free = self.open().map(|(worker, slots)| (worker.clone(), slots.free(None))).collect();
+        let slots = choose_slots(needed, &free, &self.last)?;
+        self.hold(job, &slots);
+        Some(slots)
+    }
+
     /// Releases the slots of a job, and withdraws its request.
     pub fn release(&mut self, job: JobId) -> Vec<SlotGrant> {
         self.forget(job);

@@ -339,15 +339,15 @@ impl WorkerFacing {
     }
 
     fn count(&self, tasks: Vec<v1::TaskReport>) {
-        let mut by_job: BTreeMap<String, (v1::FencingToken, Vec<(TaskKey, v1::TaskMetrics)>)> =
-            BTreeMap::new();
+        let mut by_token: BTreeMap<_, (v1::FencingToken, Vec<(TaskKey, v1::TaskMetrics)>)> = BTreeMap::new();
         for report in tasks {
             if let (Some(token), Some(task), Some(metrics)) = (report.token, report.task, report.metrics) {
-                let counts = by_job.entry(token.job_id.clone()).or_insert_with(|| (token, Vec::new()));
+                let name = (token.job_id.clone(), token.attempt, token.region_attempt);
+                let counts = by_token.entry(name).or_insert_with(|| (token, Vec::new()));
                 counts.1.push((task.into(), metrics));
             }
         }
-        for (job, (token, counts)) in by_job {
+        for ((job, ..), (token, counts)) in by_token {
             let handle = job.parse::<JobId>().ok().and_then(|id| self.context.table.live(id));
             if let Some(handle) = handle {
                 // If the mailbox is full, the next heartbeat brings newer counters.

@@ -1,8 +1,8 @@
 //! The splits of one source during an attempt: assigned, discovered and finished ones. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use weir_checkpoint::{OperatorState, SplitState};
+use weir_checkpoint::{OperatorState, SplitState, SubtaskState};
 use weir_core::{SplitIndex, SubtaskIndex, Value};
 use weir_operator_api::Split;
 
@@ -11,9 +11,9 @@ use super::assign::deal;
 /// The splits of one source in an attempt.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct SourceSplits {
-    /// Unfinished splits, in order, with their positions at the start of the attempt.
+    /// Unfinished splits, in order, with their positions at the start of their tasks.
     pub open: Vec<Split>,
-    /// Splits that earlier attempts have finished.
+    /// Splits that earlier tasks have finished.
     pub finished: Vec<SplitState>,
     /// The subtask of each open split, if every subtask continues with its own. Otherwise they are assigned
     /// again.
@@ -47,10 +47,46 @@ impl SourceSplits {
 
     /// The lowest index that was not used yet.
     pub fn next_index(&self) -> u32 {
-        let open = self.open.iter().map(|split| split.index.0);
-        let finished = self.finished.iter().map(|split| split.index.0);
-        let used = open.chain(finished).chain(self.found.iter().map(|found| found.split.index.0)).max();
-        used.map_or(0, |used| used + 1)
+        self.indexes().max().map_or(0, |used| used.0 + 1)
+    }
+
+    fn indexes(&self) -> impl Iterator<Item = SplitIndex> {
+        let open = self.open.iter().map(|split| split.index);
+        let finished = self.finished.iter().map(|split| split.index);
+        open.chain(finished).chain(self.found.iter().map(|found| found.split.index))
+    }
+
+    /// Tells whether a split may be one that an earlier coordinator has discovered. Its index can be less
+    /// than known ones: the splits of a subtask that restarts alone are written down, and not the others.
+    pub fn inherited(&self) -> impl Fn(SplitIndex) -> bool + use<> {
+        let known: Option<BTreeSet<SplitIndex>> = self.may_be_more.then(|| self.indexes().collect());
+        move |index| known.as_ref().is_some_and(|known| !known.contains(&index))
+    }
+
+    /// One subtask goes back to this state, from a checkpoint of the attempt. No split changes its subtask.
+    /// Those that it got after the checkpoint are read from their beginning.
+    pub fn rewind(&mut self, state: &SubtaskState, parallelism: u32) {
+        let subtask = state.subtask_index;
+        let mut owners = self.owners.take().unwrap_or_else(|| {
+            let shares = (0..).map(SubtaskIndex).zip(deal(&self.open, parallelism));
+            shares
+                .flat_map(|(owner, share)| share.into_iter().map(move |split| (split.index, owner)))
+                .collect()
+        });
+        let is_own = |split: &mut Split| owners.get(&split.index) == Some(&subtask);
+        let mut own: Vec<Split> = self.open.extract_if(.., is_own).collect();
+        own.extend(self.found.extract_if(.., |found| found.owner == subtask).map(|found| found.split));
+        let saved: BTreeMap<_, _> = state.splits.iter().map(|split| (split.index, split)).collect();
+        for split in own {
+            owners.insert(split.index, subtask);
+            match saved.get(&split.index).copied() {
+                Some(saved) if saved.is_finished => self.finished.push(saved.clone()),
+                Some(saved) => self.open.push(Split { position: saved.position.clone(), ..split }),
+                None => self.open.push(split),
+            }
+        }
+        self.open.sort_by_key(|split| split.index);
+        self.owners = Some(owners);
     }
 
     /// Adds discovered splits with new indices, and assigns them to subtasks.
@@ -68,12 +104,13 @@ impl SourceSplits {
     /// A checkpoint contains these splits of the source, so its subtasks have them. Some may come from an
     /// earlier coordinator whose tasks were adopted.
     pub fn taken(&mut self, source: &OperatorState) {
-        let (next, may_be_more) = (self.next_index(), std::mem::take(&mut self.may_be_more));
+        let is_inherited = self.inherited();
+        self.may_be_more = false;
         for subtask in &source.subtasks {
             for held in &subtask.splits {
                 if let Some(found) = self.found.iter_mut().find(|found| found.split.index == held.index) {
                     found.is_taken = true;
-                } else if may_be_more && held.index.0 >= next {
+                } else if is_inherited(held.index) {
                     let split =
                         Split { index: held.index, description: held.description.clone(), position: None };
                     self.found.push(FoundSplit { owner: subtask.subtask_index, split, is_taken: true });

@@ -110,6 +110,10 @@ impl SinkFactory for FakeSink {
         Some(OutputLocation { address, is_exclusive: true })
     }
 
+    fn restarts_by_subtask(&self) -> bool {
+        true
+    }
+
     async fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>, OperatorError> {
         Err(OperatorError::internal("coordinators write nothing"))
     }

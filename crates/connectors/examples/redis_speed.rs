@@ -43,6 +43,7 @@ fn context(server: &RedisServer, commands: &[&str]) -> SinkContext {
         key_groups: KeyGroupRange::of_subtask(0, 1, 128),
         input: schema(COLUMNS),
         token: FencingToken { term: 1, attempt: AttemptNumber(1) },
+        restarted_within: None,
         restored: Vec::new(),
         log: Arc::new(MemoryLog),
         memory: MemoryBudget::unlimited(),

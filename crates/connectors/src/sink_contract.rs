@@ -115,6 +115,7 @@ pub(crate) fn context(settings: &SettingsMap, attempt: u32) -> SinkContext {
         key_groups: KeyGroupRange::of_subtask(0, 1, KEY_GROUPS),
         input: schema(),
         token: FencingToken { term: 1, attempt: AttemptNumber(attempt) },
+        restarted_within: None,
         restored: Vec::new(),
         log: Arc::new(MemoryLog),
         memory: MemoryBudget::unlimited(),

@@ -8,12 +8,13 @@ pub fn to_value(totals: &SinkReport) -> Value {
     Value::Map(totals.iter().map(|(name, total)| (name.clone(), Value::Text(total.to_string()))).collect())
 }
 
-/// The totals that a subtask starts with. The first subtask gets the restored totals of all.
+/// The totals that a subtask starts with. The first subtask gets the restored totals of all; one that
+/// restarts alone gets its own.
 ///
 /// **Errors**: internal, when another sink wrote the state.
 pub fn restored(context: &SinkContext) -> Result<SinkReport> {
     let mut totals = SinkReport::new();
-    if context.subtask.0 > 0 {
+    if context.subtask.0 > 0 && context.restarted_within.is_none() {
         return Ok(totals);
     }
     for value in context.restored.iter().flat_map(|state| &state.values) {

@@ -16,7 +16,7 @@ mod restart;
 
 pub use budget::{BUDGET_KEYS, BudgetAction, ErrorBudget};
 pub use checkpointing::{CheckpointOptions, CheckpointRetention};
-pub use restart::RestartStrategy;
+pub use restart::{FailoverStrategy, RestartStrategy};
 
 /// A configuration key with its documentation.
 #[derive(Clone, Copy, Debug)]
@@ -116,6 +116,8 @@ pub struct JobOptions {
     pub checkpoints: CheckpointOptions,
     /// `restart-strategy.*`.
     pub restart: RestartStrategy,
+    /// `jobmanager.execution.failover-strategy`.
+    pub failover: FailoverStrategy,
     /// `dead-letters.budget.*`; `None` for any number of bad records.
     pub budget: Option<ErrorBudget>,
 }
@@ -143,6 +145,7 @@ impl JobOptions {
             slot_timeout: duration("slot.request.timeout", Duration::from_secs(300)),
             checkpoints: CheckpointOptions::read(&settings),
             restart: RestartStrategy::read(&settings),
+            failover: FailoverStrategy::read(&settings),
             budget: ErrorBudget::read(&settings),
         };
         let unknown = |problem: &Problem| problem.reason.starts_with("unknown field");
@@ -156,7 +159,8 @@ impl JobOptions {
         options
     }
 
-    /// Writes the options as configuration; reading it again returns the same options.
+    /// Writes the options as configuration for workers; reading it again returns the same options, except
+    /// the failover strategy: they do not need it, and older ones refuse a key that they do not know.
     pub fn to_config(&self) -> BTreeMap<String, String> {
         let general = [
             ("parallelism.default", self.parallelism.to_string()),

@@ -139,6 +139,12 @@ pub trait SinkFactory: Send + Sync {
         false
     }
 
+    /// Whether one subtask can go back to the last checkpoint while the others write on
+    /// ([`SinkContext::restarted_within`]). Otherwise its failure restarts the whole job.
+    fn restarts_by_subtask(&self) -> bool {
+        false
+    }
+
     /// Checks that the sink can restore the state of a checkpoint. A job whose sink cannot is refused when it
     /// is submitted. Pure.
     ///

@@ -45,8 +45,12 @@ pub struct SinkContext {
     pub key_groups: KeyGroupRange,
     /// Schema of the input.
     pub input: SchemaRef,
-    /// Term and attempt of the job. No two attempts may write to the same hidden file.
+    /// Term and attempt, greater than those of every earlier writer of this subtask. No two attempts may
+    /// write to the same hidden file.
     pub token: FencingToken,
+    /// The attempt of the job, if only the region of this subtask was restarted. Other subtasks write on
+    /// under older tokens then, and `restored` is the state of this subtask alone.
+    pub restarted_within: Option<FencingToken>,
     /// The state that the subtasks of this sink saved at the restored checkpoint. Each subtask gets all of
     /// it. Empty when the job starts without a checkpoint.
     pub restored: Vec<SinkState>,

@@ -145,6 +145,8 @@ pub(super) fn options() -> impl Strategy<Value = JobOptions> {
                 slot_timeout: times.2,
                 checkpoints,
                 restart,
+                // Workers are not told.
+                failover: weir_graph::config::FailoverStrategy::Region,
                 budget,
             }
         },

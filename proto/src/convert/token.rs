@@ -21,7 +21,12 @@ pub fn token_from_proto(token: Option<v1::FencingToken>) -> Result<(JobId, Fenci
 
 /// Writes whose message this is.
 pub fn token_to_proto(job: JobId, token: FencingToken) -> v1::FencingToken {
-    v1::FencingToken { job_id: job.to_string(), term: token.term, attempt: token.attempt.0 }
+    v1::FencingToken {
+        job_id: job.to_string(),
+        term: token.term,
+        attempt: token.attempt.0,
+        region_attempt: 0,
+    }
 }
 
 /// Reads which task is meant. Whether the plan has it is for the caller to check.
@@ -92,7 +97,12 @@ mod tests {
 
     #[test]
     fn a_message_without_a_whole_token_is_refused() {
-        let token = |job_id: &str, attempt| v1::FencingToken { job_id: job_id.into(), term: 1, attempt };
+        let token = |job_id: &str, attempt| v1::FencingToken {
+            job_id: job_id.into(),
+            term: 1,
+            attempt,
+            region_attempt: 0,
+        };
         let job = JobId(7).to_string();
         for (wrong, field) in
             [(None, "token"), (Some(token("7", 1)), "token.job_id"), (Some(token(&job, 0)), "token.attempt")]

@@ -1,5 +1,8 @@
 //! The job attempts on this worker: deploys their tasks and channels, starts, stops and cancels them. The
 //! session calls it with the coordinator's orders.
+//!
+//! Regions that restart are deployed beside the tasks of their attempt that run on. Orders about the attempt
+//! reach them all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -21,7 +24,7 @@ use weir_proto::v1::{self, TaskState};
 use weir_proto::{convert, convert::ConvertError};
 
 use super::Worker;
-use super::reports::{FailureLocation, ReportedTask, Reporter};
+use super::reports::{DeploymentKey, FailureLocation, ReportedTask, Reporter};
 use super::snapshots::TaskSnapshots;
 use crate::channel::ChannelKey;
 use crate::crash_report::with_crash_label;
@@ -46,9 +49,12 @@ use crate::task_key::TaskKey;
 /// made them durable. Without a coordinator they are kept for the next one.
 const FINISHED_KEPT: Duration = Duration::from_secs(10);
 
+/// The tasks of one order to deploy.
 struct Attempt {
     plan: Arc<JobPlan>,
     signals: Signals,
+    /// Each cancels one task.
+    cancels: BTreeMap<TaskKey, CancellationToken>,
     start: watch::Sender<bool>,
     stop: watch::Sender<Option<StopMode>>,
     /// Streams to other workers; the start order opens them.
@@ -61,6 +67,16 @@ struct Attempt {
     /// A task was canceled or has failed.
     is_broken: Arc<AtomicBool>,
     last_reports: LastReports,
+}
+
+impl Attempt {
+    /// Another run of this task takes its place.
+    fn replace(&mut self, task: &TaskKey) {
+        self.cancels.remove(task).iter().for_each(CancellationToken::cancel);
+        self.counters.remove(task);
+        self.orders.remove(task);
+        self.last_reports.lock().remove(task);
+    }
 }
 
 /// The last report of each task, for a coordinator that starts later.
@@ -76,13 +92,13 @@ struct FinishedAttempt {
 pub(crate) struct Attempts {
     worker: Worker,
     reporter: Reporter,
-    live: BTreeMap<AttemptKey, Attempt>,
-    ended: BTreeMap<AttemptKey, FinishedAttempt>,
+    live: BTreeMap<DeploymentKey, Attempt>,
+    ended: BTreeMap<DeploymentKey, FinishedAttempt>,
 }
 
 /// A deploy order in domain types.
 struct Deployment {
-    key: AttemptKey,
+    key: DeploymentKey,
     plan: Arc<JobPlan>,
     locations: BTreeMap<TaskKey, (WorkerId, String)>,
     tasks: BTreeSet<TaskKey>,
@@ -100,10 +116,16 @@ impl Attempts {
 
     /// Deploys the tasks of an order. An invalid order is reported as the failure of its tasks.
     pub(crate) fn deploy(&mut self, key: AttemptKey, order: v1::Deploy) {
-        let older: Vec<_> = self.live.keys().filter(|live| live.job == key.job).copied().collect();
-        older.into_iter().for_each(|older| self.cancel_attempt(older));
-        self.ended.retain(|ended, _| ended.job != key.job);
+        let key = DeploymentKey::new(key, order.token.as_ref());
+        let runs_on = |other: &DeploymentKey| {
+            other.job != key.job || (other.token == key.token && key.region_attempt.is_some())
+        };
+        self.live.keys().filter(|live| !runs_on(live)).for_each(|older| self.cancel_attempt(*older));
+        self.ended.retain(|ended, _| runs_on(ended));
         let tasks: Vec<_> = order.tasks.iter().filter_map(|task| task_key(Some(*task)).ok()).collect();
+        for (_, earlier) in self.live.iter_mut().filter(|(live, _)| live.attempt() == key.attempt()) {
+            tasks.iter().for_each(|task| earlier.replace(task));
+        }
         let deployed = Deployment::read(key, order).and_then(|deployment| self.build(deployment));
         if let Err(error) = deployed {
             tracing::error!(job = %key.job, "cannot deploy: {error}");
@@ -135,20 +157,17 @@ impl Attempts {
         let mut restores = read_restores(&mut deployment, checkpointing.as_ref())?;
         let clock = self.worker.environment.clock.clone();
         let mut wiring = ChannelWiring::new(&self.worker.id, &deployment, cancel.clone(), clock);
-        let mut gates = BTreeMap::new();
-        for task in &deployment.tasks {
-            gates.insert(*task, wiring.gate(*task)?);
-        }
-        let mut writers = BTreeMap::new();
-        for task in &deployment.tasks {
-            writers.insert(*task, wiring.writers(*task)?);
-        }
+        let gates = deployment.for_each_task(|task| wiring.gate(task))?;
+        let mut writers = deployment.for_each_task(|task| wiring.writers(task))?;
         let ChannelWiring { inbox, links, mut overtake_timers, .. } = wiring;
-        self.worker.inbox.insert(deployment.key, inbox);
+        if let Some(key) = deployment.key.inbox() {
+            self.worker.inbox.insert(key, inbox);
+        }
         let (start, started) = watch::channel(false);
         let (stop, stopped) = watch::channel(None);
         let mut attempt = Attempt {
             plan: Arc::clone(&deployment.plan),
+            cancels: deployment.tasks.iter().map(|task| (*task, cancel.child_token())).collect(),
             signals: Signals { cancel, start: started, stop: stopped },
             start,
             stop,
@@ -185,7 +204,8 @@ impl Attempts {
             let parts = TaskParts {
                 environment: self.worker.environment.clone(),
                 job: deployment.key.job,
-                token: deployment.key.token,
+                token: deployment.key.own_token(),
+                restarted_within: deployment.key.region_attempt.map(|_| deployment.key.token),
                 plan: Arc::clone(&deployment.plan),
                 key: task,
                 source: deployment.sources.get(&task).cloned().unwrap_or_default(),
@@ -218,7 +238,18 @@ impl Attempts {
         let Some(setup) = &deployment.checkpoints else { return Ok(None) };
         let (owner, clock) =
             ((deployment.key.job, deployment.key.token), self.worker.environment.clock.clone());
-        Checkpointing::new(owner, setup, self.worker.stores.clone(), clock, cancel).map(Some)
+        let mut checkpointing = Checkpointing::new(owner, setup, self.worker.stores.clone(), clock, cancel)?;
+        if let Some(other) =
+            self.of(deployment.key.attempt()).find_map(|(_, other)| other.checkpointing.as_ref())
+        {
+            checkpointing.share_copies(other);
+        }
+        Ok(Some(checkpointing))
+    }
+
+    /// All that was deployed of an attempt.
+    fn of(&self, key: AttemptKey) -> impl Iterator<Item = (&DeploymentKey, &Attempt)> {
+        self.live.range(DeploymentKey::new(key, None)..).take_while(move |(live, _)| live.attempt() == key)
     }
 
     /// `restored` counts the state that the task restores, if there is any. `answers` tracks the answers to
@@ -231,7 +262,8 @@ impl Attempts {
         (orders, answers): (mpsc::Receiver<TaskOrder>, TaskTracker),
     ) {
         let (worker, reporter) = (self.worker.clone(), self.reporter.clone());
-        let (signals, is_broken) = (attempt.signals.clone(), Arc::clone(&attempt.is_broken));
+        let signals = Signals { cancel: attempt.cancels[&reported.task].clone(), ..attempt.signals.clone() };
+        let is_broken = Arc::clone(&attempt.is_broken);
         let (counters, plan) = (Arc::clone(&parts.counters), Arc::clone(&parts.plan));
         let last_reports = Arc::clone(&attempt.last_reports);
         last_reports.lock().insert(reported.task, reported.changed(TaskState::Deploying));
@@ -274,26 +306,34 @@ impl Attempts {
             report(reported.outcome(outcome, location, counters.snapshot())).await;
         };
         let vertex = &attempt.plan.vertices[reported.task.vertex.index()].name;
-        let task =
-            with_crash_label((reported.attempt.job, reported.attempt.token), (reported.task, vertex), task);
+        let task = with_crash_label(
+            (reported.attempt.job, reported.attempt.own_token()),
+            (reported.task, vertex),
+            task,
+        );
         self.worker.data.spawn(attempt.tasks.track_future(task));
     }
 
     /// Starts the tasks of an attempt and opens its streams to other workers.
     pub(crate) fn start(&mut self, key: AttemptKey) {
-        let Some(attempt) = self.live.get_mut(&key) else { return };
-        for link in attempt.links.drain(..) {
-            let (transport, cancel) = (Arc::clone(&self.worker.transport), attempt.signals.cancel.clone());
-            let token = convert::token_to_proto(key.job, key.token);
-            self.worker.spawned.spawn(async move { link.run(transport.as_ref(), token, cancel).await });
+        for (_, attempt) in self.live.iter_mut().filter(|(live, _)| live.attempt() == key) {
+            for link in attempt.links.drain(..) {
+                let (transport, cancel) =
+                    (Arc::clone(&self.worker.transport), attempt.signals.cancel.clone());
+                let token = convert::token_to_proto(key.job, key.token);
+                self.worker.spawned.spawn(async move { link.run(transport.as_ref(), token, cancel).await });
+            }
+            attempt.start.send_replace(true);
         }
-        attempt.start.send_replace(true);
     }
 
     /// Injects a barrier into the sources of an attempt. Other tasks are told too: one whose input has ended
     /// gets no barrier through it.
     pub(crate) fn trigger(&self, key: AttemptKey, order: v1::TriggerCheckpoint) {
-        let Some(attempt) = self.live.get(&key) else { return };
+        self.of(key).for_each(|(key, attempt)| self.trigger_tasks(*key, attempt, order.clone()));
+    }
+
+    fn trigger_tasks(&self, key: DeploymentKey, attempt: &Attempt, order: v1::TriggerCheckpoint) {
         let Some(checkpointing) = &attempt.checkpointing else { return };
         let checkpoint = CheckpointId(order.checkpoint_id);
         let after = match order.after_barrier() {
@@ -340,8 +380,7 @@ impl Attempts {
 
     /// A checkpoint was committed or aborted.
     pub(crate) fn checkpoint_ended(&self, key: AttemptKey, checkpoint: CheckpointId, is_completed: bool) {
-        let Some(attempt) = self.live.get(&key) else { return };
-        if let Some(checkpointing) = &attempt.checkpointing {
+        for checkpointing in self.of(key).flat_map(|(_, attempt)| &attempt.checkpointing) {
             let removal = match is_completed {
                 true => checkpointing.completed(checkpoint).boxed(),
                 false => checkpointing.abort(checkpoint).boxed(),
@@ -350,7 +389,7 @@ impl Attempts {
         }
         let order =
             if is_completed { TaskOrder::Completed(checkpoint) } else { TaskOrder::Aborted(checkpoint) };
-        for orders in attempt.orders.values() {
+        for orders in self.of(key).flat_map(|(_, attempt)| attempt.orders.values()) {
             // It may be dropped, see `ORDERS_MAX`.
             let _ = orders.try_send(order.clone());
         }
@@ -359,8 +398,11 @@ impl Attempts {
     /// Assigns splits to a source that were found while the job runs. The coordinator repeats an order that
     /// found no room.
     pub(crate) fn add_splits(&self, key: AttemptKey, assignment: v1::SplitAssignment) {
-        let Some(attempt) = self.live.get(&key) else { return };
-        let orders = task_key(assignment.task).ok().and_then(|task| attempt.orders.get(&task));
+        if self.of(key).next().is_none() {
+            return;
+        }
+        let task = task_key(assignment.task).ok();
+        let orders = self.of(key).find_map(|(_, attempt)| attempt.orders.get(&task?));
         match (orders, read_splits(assignment.splits)) {
             (Some(orders), Ok(splits)) => {
                 let _ = orders.try_send(TaskOrder::AddSplits(splits));
@@ -372,7 +414,7 @@ impl Attempts {
 
     /// Stops the sources of an attempt.
     pub(crate) fn stop(&self, key: AttemptKey, mode: StopMode) {
-        if let Some(attempt) = self.live.get(&key) {
+        for (_, attempt) in self.of(key) {
             attempt.stop.send_replace(Some(mode));
         }
     }
@@ -384,10 +426,18 @@ impl Attempts {
         self.ended.retain(|ended, _| ended.job != key.job || ended.token > key.token);
     }
 
-    fn cancel_attempt(&self, key: AttemptKey) {
+    /// Cancels one task. One that is not here any more has reported its end.
+    pub(crate) fn cancel_task(&self, key: AttemptKey, order: &v1::CancelTask) {
+        let attempt = self.live.get(&DeploymentKey::new(key, order.token.as_ref()));
+        if let Some(cancel) = attempt.and_then(|attempt| attempt.cancels.get(&task_key(order.task).ok()?)) {
+            cancel.cancel();
+        }
+    }
+
+    fn cancel_attempt(&self, key: DeploymentKey) {
         if let Some(attempt) = self.live.get(&key) {
             attempt.signals.cancel.cancel();
-            self.worker.inbox.remove(key);
+            key.inbox().into_iter().for_each(|key| self.worker.inbox.remove(key));
         }
     }
 
@@ -419,7 +469,7 @@ impl Attempts {
         self.live.retain(|key, attempt| {
             let has_ended = attempt.tasks.is_empty();
             if has_ended {
-                inbox.remove(*key);
+                key.inbox().into_iter().for_each(|key| inbox.remove(key));
                 if attempt.is_broken.load(Ordering::Acquire) {
                     attempt.signals.cancel.cancel();
                 } else {
@@ -491,7 +541,8 @@ impl Attempts {
         for aligned in tasks {
             let token = convert::token_from_proto(aligned.token.clone());
             let (Ok((job, token)), Ok(task)) = (token, task_key(aligned.task)) else { continue };
-            let attempt = self.live.get(&AttemptKey { job, token });
+            let attempt =
+                self.live.get(&DeploymentKey::new(AttemptKey { job, token }, aligned.token.as_ref()));
             if let Some(counters) = attempt.and_then(|attempt| attempt.counters.get(&task)) {
                 counters.alignment.set_others(aligned.others_unix_us);
             }
@@ -522,7 +573,14 @@ fn read_splits(splits: Vec<v1::Split>) -> Result<Vec<Split>, ConvertError> {
 }
 
 impl Deployment {
-    fn read(key: AttemptKey, order: v1::Deploy) -> Result<Self, TaskError> {
+    fn for_each_task<T>(
+        &self,
+        mut make: impl FnMut(TaskKey) -> Result<T, TaskError>,
+    ) -> Result<BTreeMap<TaskKey, T>, TaskError> {
+        self.tasks.iter().map(|task| Ok((*task, make(*task)?))).collect()
+    }
+
+    fn read(key: DeploymentKey, order: v1::Deploy) -> Result<Self, TaskError> {
         let unreadable = |error: ConvertError| invalid(format!("unreadable order to deploy: {error}"));
         let plan = order.plan.ok_or_else(|| invalid("a deploy order without a plan"))?;
         let plan = Arc::new(convert::plan_from_proto(plan).map_err(unreadable)?);

@@ -276,7 +276,7 @@ mod tests {
     use super::*;
 
     fn token(attempt: u32) -> v1::FencingToken {
-        v1::FencingToken { job_id: "job".to_owned(), term: 1, attempt }
+        v1::FencingToken { job_id: "job".to_owned(), term: 1, attempt, region_attempt: 0 }
     }
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 
 use tokio::sync::mpsc;
 use weir_checkpoint::TaskState as Snapshot;
-use weir_core::{Clock, WorkerId};
+use weir_core::{AttemptNumber, Clock, FencingToken, JobId, WorkerId};
 use weir_proto::convert;
 use weir_proto::v1::worker_message::Message;
 use weir_proto::v1::{self, TaskState};
@@ -39,17 +39,51 @@ impl Reporter {
     }
 }
 
+/// Names the tasks of one order to deploy: those that an attempt begins with, or regions that restart in it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct DeploymentKey {
+    pub(crate) job: JobId,
+    /// The attempt of the job.
+    pub(crate) token: FencingToken,
+    /// `None` for the tasks that the attempt begins with.
+    pub(crate) region_attempt: Option<AttemptNumber>,
+}
+
+impl DeploymentKey {
+    /// The tasks that the token of an order names.
+    pub(crate) fn new(AttemptKey { job, token }: AttemptKey, wire: Option<&v1::FencingToken>) -> Self {
+        let number = wire.map(|wire| wire.region_attempt).filter(|number| *number > 0);
+        DeploymentKey { job, token, region_attempt: number.map(AttemptNumber) }
+    }
+
+    /// The attempt of the job.
+    pub(crate) fn attempt(self) -> AttemptKey {
+        AttemptKey { job: self.job, token: self.token }
+    }
+
+    /// The name of their channels from other workers. Regions that restart alone have none.
+    pub(crate) fn inbox(self) -> Option<AttemptKey> {
+        self.region_attempt.is_none().then(|| self.attempt())
+    }
+
+    /// Tells these tasks from all earlier and later ones, in hidden output and reports of crashes.
+    pub(crate) fn own_token(self) -> FencingToken {
+        FencingToken { attempt: self.region_attempt.unwrap_or(self.token.attempt), ..self.token }
+    }
+}
+
 /// The task that a report is about.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReportedTask {
-    pub(crate) attempt: AttemptKey,
+    pub(crate) attempt: DeploymentKey,
     pub(crate) task: TaskKey,
 }
 
 impl ReportedTask {
     /// The fencing token as protobuf.
     pub(crate) fn token(&self) -> v1::FencingToken {
-        convert::token_to_proto(self.attempt.job, self.attempt.token)
+        let region_attempt = self.attempt.region_attempt.map_or(0, |number| number.0);
+        v1::FencingToken { region_attempt, ..convert::token_to_proto(self.attempt.job, self.attempt.token) }
     }
 
     /// The task as protobuf.

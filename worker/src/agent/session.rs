@@ -92,6 +92,7 @@ pub(crate) async fn keep(
             None => home_of(&config.data_dir, &mut worker.stores.random()),
         },
         started_at_unix_ms: worker.environment.clock.wall_unix_us() / 1000,
+        restarts_regions: true,
         ..v1::Register::default()
     };
     let (leaving, end) = (Leaving::default(), CancellationToken::new());
@@ -506,6 +507,7 @@ impl<'a> Session<'a> {
             Order::Deploy(order) => &order.token,
             Order::Start(order) => &order.token,
             Order::Cancel(order) => &order.token,
+            Order::CancelTask(order) => &order.token,
             Order::Stop(order) => &order.token,
             Order::Publish(order) => &order.token,
             Order::TriggerCheckpoint(order) => &order.token,
@@ -528,6 +530,7 @@ impl<'a> Session<'a> {
             Order::Deploy(order) => self.attempts.deploy(key, order),
             Order::Start(_) => self.attempts.start(key),
             Order::Cancel(_) => self.attempts.cancel(key),
+            Order::CancelTask(order) => self.attempts.cancel_task(key, &order),
             Order::Stop(order) => {
                 self.attempts.stop(key, if order.drain { StopMode::Drain } else { StopMode::NoDrain })
             }

@@ -77,7 +77,7 @@ struct Inner {
     /// Copies on the worker's disk, when the job wants them and the store is remote.
     copies: Option<Arc<LocalCopies>>,
     /// Objects that each checkpoint of this attempt refers to.
-    written: Mutex<BTreeMap<CheckpointId, BTreeSet<String>>>,
+    written: Arc<Mutex<BTreeMap<CheckpointId, BTreeSet<String>>>>,
     clock: Arc<dyn Clock>,
     random: Mutex<SplitMix64>,
     orders: watch::Sender<BTreeMap<CheckpointId, TriggerOrder>>,
@@ -118,7 +118,7 @@ impl Checkpointing {
             options,
             copies: stores.copies(store.url()).filter(|_| setup.keeps_local_copies),
             first_checkpoint: CheckpointId(setup.first_checkpoint_id),
-            written: Mutex::default(),
+            written: Arc::default(),
             random: Mutex::new(stores.random()),
             stores,
             _store: store,
@@ -128,6 +128,14 @@ impl Checkpointing {
             cancel,
         };
         Ok(Checkpointing { inner: Arc::new(inner) })
+    }
+
+    /// Other tasks of the attempt run on this worker already: neither removes the local copies of the other.
+    ///
+    /// **Panics** if it was cloned before.
+    pub fn share_copies(&mut self, other: &Checkpointing) {
+        let inner = Arc::get_mut(&mut self.inner).expect("no task has it yet");
+        inner.written = Arc::clone(&other.inner.written);
     }
 
     /// A trigger order arrived: snapshots of this checkpoint may be uploaded.

@@ -85,6 +85,8 @@ pub struct TaskParts {
     pub job: JobId,
     /// Coordinator's term and attempt.
     pub token: FencingToken,
+    /// The attempt of the job, if `token` is that of a region which was restarted alone.
+    pub restarted_within: Option<FencingToken>,
     /// Its plan.
     pub plan: Arc<JobPlan>,
     /// Which task.
@@ -366,6 +368,7 @@ impl TaskParts {
             key_groups: KeyGroupRange::of_subtask(self.key.subtask.0, parallelism, groups),
             input: planned.inputs.first().unwrap_or(&planned.output).clone(),
             token: self.token,
+            restarted_within: self.restarted_within,
             restored: Vec::new(),
             log: Arc::new(SinkLog::new(
                 self.checkpointing.clone(),

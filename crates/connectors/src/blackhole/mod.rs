@@ -35,6 +35,10 @@ impl SinkFactory for BlackholeSink {
         Some(SinkProperties { takes: SinkInput::AnyChanges, ..SinkProperties::default() })
     }
 
+    fn restarts_by_subtask(&self) -> bool {
+        true
+    }
+
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let totals = totals::restored(&context)?;
         let latencies = std::array::from_fn(|bucket| totals.get(&name_of(bucket)).copied().unwrap_or(0));

@@ -42,6 +42,10 @@ impl SinkFactory for PrintSink {
         Some(SinkProperties { takes: SinkInput::AnyChanges, ..SinkProperties::default() })
     }
 
+    fn restarts_by_subtask(&self) -> bool {
+        true
+    }
+
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let settings = Settings::new(context.uid.as_str(), &context.settings);
         let prefix = prefix(settings.text("label").as_deref(), context.subtask.0, context.parallelism);

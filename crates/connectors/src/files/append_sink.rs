@@ -131,6 +131,10 @@ impl SinkFactory for AppendSink {
         })
     }
 
+    fn restarts_by_subtask(&self) -> bool {
+        true
+    }
+
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let settings = AppendSettings::of(&context.settings)?;
         let schema = visible_schema(&context.input);

@@ -194,9 +194,7 @@ fn close_directory(
     let is_over = |name: &str, of: FencingToken| match &storage {
         _ if of < token => true,
         // A lost answer can leave a second upload of a name that is published.
-        OutputStorage::Bucket(bucket) => {
-            of == token && bucket.size(&directory.join(name)).is_ok_and(|size| size.is_some())
-        }
+        OutputStorage::Bucket(bucket) => bucket.size(&directory.join(name)).is_ok_and(|size| size.is_some()),
         OutputStorage::Disk => false,
     };
     pins::sweep(

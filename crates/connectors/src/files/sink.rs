@@ -77,6 +77,10 @@ impl SinkFactory for FileSink {
         })
     }
 
+    fn restarts_by_subtask(&self) -> bool {
+        true
+    }
+
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let reader = Settings::new(context.uid.as_str(), &context.settings);
         let settings = SinkSettings::read(&reader);

@@ -79,6 +79,7 @@ fn context(settings: &SettingsMap, input: SchemaRef, subtask: u32) -> SinkContex
         key_groups: KeyGroupRange::of_subtask(subtask, 2, 128),
         input,
         token: FencingToken { term: 1, attempt: AttemptNumber(1) },
+        restarted_within: None,
         restored: Vec::new(),
         log: Arc::new(MemoryLog),
         memory: MemoryBudget::unlimited(),
@@ -345,5 +346,38 @@ fn secrets_are_no_parts() {
         let error = weir_core::error::report(&error.expect_err("is refused"));
         assert!(error.contains("may have secrets"), "{error}");
         assert!(!directory.path().join("out").exists());
+    }
+}
+
+#[test]
+fn subtask_that_restarts_alone_removes_its_own_leftovers_and_no_part_of_others() {
+    for alone in [0, 1] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let map = settings(directory.path(), &[("format", "csv".into()), ("header", false.into())]);
+        let row = |key| rows(&[(0, key, 1.5)], plain_schema());
+        run(async {
+            let mut other = SINK.writer(context(&map, plain_schema(), 1 - alone)).await.expect("opens");
+            other.write(row("other")).await.expect("writes");
+            let mut frozen = SINK.writer(context(&map, plain_schema(), alone)).await.expect("opens");
+            frozen.write(row("lost")).await.expect("writes");
+            frozen.prepare(SinkCut::Checkpoint(CheckpointId(2))).await.expect("prepares");
+            let again = SinkContext {
+                token: FencingToken { term: 1, attempt: AttemptNumber(2) },
+                restarted_within: Some(CUT.attempt),
+                ..context(&map, plain_schema(), alone)
+            };
+            let mut again = SINK.writer(again).await.expect("opens");
+            assert!(files(directory.path()).iter().all(|(_, text)| !text.contains("lost")));
+            frozen.write(row("late")).await.expect("writes");
+            again.write(row("again")).await.expect("writes");
+            for mut writer in [again, other] {
+                let output = as_committables(writer.prepare(SinkCut::End).await.expect("prepares"));
+                committer().await.publish(&CUT, output).await.expect("publishes");
+            }
+        });
+        let parts = files(directory.path()).into_iter().filter(|(name, _)| name.contains("part-"));
+        let mut texts: Vec<String> = parts.map(|(_, text)| text).collect();
+        texts.sort();
+        assert_eq!(texts, ["again,1.5\n", "other,1.5\n"]);
     }
 }

@@ -88,18 +88,11 @@ impl FileSinkWriter {
         writer.check_rows()?;
         let (names, saved) = (writer.names.clone(), writer.saved.clone());
         let (storage, mut storages) = (writer.storage.clone(), writer.storages.clone());
-        let token = writer.context.token;
-        let sweeps = writer.context.subtask.0 == 0;
+        let sweeps = writer.context.subtask.0 == 0 || writer.context.restarted_within.is_some();
+        let is_left = writer.leftovers();
         blocking(move || {
             storage.prepare(names.directory())?;
             if sweeps {
-                let kept: BTreeSet<&str> = saved.parts.iter().map(|part| part.name.as_str()).collect();
-                let is_left = |name: &str, hidden| match hidden {
-                    HiddenFileKind::Part(part) => {
-                        part.token < token && !saved.covered.covers(part) && !kept.contains(name)
-                    }
-                    HiddenFileKind::Whole => false,
-                };
                 sweep(&mut storages, names.directory(), names.mark(), is_left)?;
             }
             if saved.is_finished { Ok(()) } else { secure_parts(&names, &saved.parts, &mut storages) }
@@ -109,6 +102,20 @@ impl FileSinkWriter {
             writer.open_part().await?;
         }
         Ok(writer)
+    }
+
+    /// Tells which hidden files were left by the writers that this one replaces. One that restarts alone
+    /// replaces only those of its subtask: the parts of the others have older tokens too, and are in use.
+    fn leftovers(&self) -> impl Fn(&str, HiddenFileKind) -> bool + Send + use<> {
+        let SinkContext { token, subtask, restarted_within, .. } = self.context;
+        let covered = self.saved.covered.clone();
+        let kept: BTreeSet<String> = self.saved.parts.iter().map(|part| part.name.clone()).collect();
+        move |name: &str, hidden| {
+            let HiddenFileKind::Part(part) = hidden else { return false };
+            let is_replaced = part.token < token
+                && restarted_within.is_none_or(|attempt| part.subtask == subtask && part.token >= attempt);
+            is_replaced && !covered.covers(part) && !kept.contains(name)
+        }
     }
 
     fn new(settings: SinkSettings, access: &BucketAccess, context: SinkContext) -> Result<Self> {
@@ -121,7 +128,7 @@ impl FileSinkWriter {
         let mut storages = OutputStorages::new(access.clone(), CommitControl::default());
         let mut saved =
             FileSinkState::of_restored(settings.initial_state(names.mark(), &schema)?, &context.restored)?;
-        if context.subtask.0 > 0 {
+        if context.subtask.0 > 0 && context.restarted_within.is_none() {
             // The first subtask saves the covered parts of earlier attempts, for all subtasks.
             saved.covered = Default::default();
         }
@@ -383,7 +390,9 @@ impl FileSinkWriter {
         };
         let mut commits: Vec<FileCommit> = ended.into_iter().map(commit).collect();
         if cut == SinkCut::End && self.context.subtask.0 == 0 {
-            commits.push(FileCommit::CloseDirectory { directory, mark, token: self.context.token });
+            // It removes the hidden parts of all older tokens, maybe while other subtasks still write.
+            let token = self.context.restarted_within.unwrap_or(self.context.token);
+            commits.push(FileCommit::CloseDirectory { directory, mark, token });
         }
         Ok(commits)
     }
@@ -438,6 +447,11 @@ impl SinkWriter for FileSinkWriter {
         let commits = self.commits(cut)?;
         if cut != SinkCut::End {
             self.merge_parts().await?;
+        } else if self.context.restarted_within.is_some() {
+            // The writer before may have been frozen, and have left more since this one was opened.
+            let (names, mut storages, is_left) =
+                (self.names.clone(), self.storages.clone(), self.leftovers());
+            blocking(move || sweep(&mut storages, names.directory(), names.mark(), is_left)).await?;
         }
         if has_news {
             // Without this a power cut can lose the names of the parts, and with them the parts.

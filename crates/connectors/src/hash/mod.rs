@@ -44,6 +44,10 @@ impl SinkFactory for HashSink {
         Some(SinkProperties { takes: SinkInput::FullChanges, ..SinkProperties::default() })
     }
 
+    fn restarts_by_subtask(&self) -> bool {
+        true
+    }
+
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let totals = totals::restored(&context)?;
         let total = |name: &str| totals.get(name).copied().unwrap_or(0);

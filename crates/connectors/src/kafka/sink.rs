@@ -81,6 +81,10 @@ impl SinkFactory for KafkaSink {
         preflight::sink(&SinkSettings::of_checked(settings)?).await
     }
 
+    fn restarts_by_subtask(&self) -> bool {
+        true
+    }
+
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let settings = SinkSettings::of_checked(&context.settings)?;
         let asked = settings.clone();

@@ -8,6 +8,7 @@ use weir_core::Settings;
 use super::checkpointing::{count, spelled_count};
 use super::{Key, spelled};
 
+const FAILOVER: &str = "jobmanager.execution.failover-strategy";
 const TYPE: &str = "restart-strategy.type";
 const FIXED_ATTEMPTS: &str = "restart-strategy.fixed-delay.attempts";
 const FIXED_DELAY: &str = "restart-strategy.fixed-delay.delay";
@@ -21,6 +22,8 @@ const EXP_RESET: &str = "restart-strategy.exponential-delay.reset-backoff-thresh
 const EXP_JITTER: &str = "restart-strategy.exponential-delay.jitter-factor";
 const EXP_ATTEMPTS: &str = "restart-strategy.exponential-delay.attempts-before-reset-backoff";
 
+const REGION: &str = "region";
+const FULL: &str = "full";
 const NONE: &str = "none";
 const FIXED: &str = "fixed-delay";
 const RATE: &str = "failure-rate";
@@ -28,6 +31,7 @@ const EXPONENTIAL: &str = "exponential-delay";
 
 /// Keys of restart strategies.
 pub(super) const KEYS: &[Key] = &[
+    Key { name: FAILOVER, default: REGION, doc: "Which tasks restart after a failure: region or full." },
     Key { name: TYPE, default: EXPONENTIAL, doc: "none, fixed-delay, failure-rate or exponential-delay." },
     Key { name: FIXED_ATTEMPTS, default: "1", doc: "Restarts before the job fails." },
     Key { name: FIXED_DELAY, default: "1 s", doc: "Pause before a restart." },
@@ -57,6 +61,25 @@ pub(super) const KEYS: &[Key] = &[
         doc: "Restarts without such a quiet time before the job fails.",
     },
 ];
+
+/// Which tasks restart after a failure.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FailoverStrategy {
+    /// Those that are connected with a failed one, where that is safe.
+    Region,
+    /// All.
+    Full,
+}
+
+impl FailoverStrategy {
+    /// Reads the key. A problem is recorded in `settings`, and the default is used instead.
+    pub(super) fn read(settings: &Settings<'_>) -> Self {
+        match settings.choice(FAILOVER, &[REGION, FULL]) {
+            Some(FULL) => FailoverStrategy::Full,
+            _ => FailoverStrategy::Region,
+        }
+    }
+}
 
 /// What happens after a failure.
 #[derive(Clone, PartialEq, Debug)]

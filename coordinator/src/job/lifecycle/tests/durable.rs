@@ -223,6 +223,7 @@ impl World {
                     splits: Bytes::new(),
                     finished: BTreeMap::new(),
                     is_ending: false,
+                    restarted: Default::default(),
                 };
                 self.record(Command::Placed(placed));
                 self.write();

@@ -1,0 +1,158 @@
+//! Decides which tasks restart after a failure. Pure: the master of a job describes the situation, and gets
+//! the tasks, or the reason why all have to restart. It knows neither workers nor connectors.
+//!
+//! A *region* is a set of tasks that channels connect. No row leaves it, so it can go back to the last
+//! checkpoint while the others run on, and the next checkpoint of all is a consistent cut again. A task that
+//! went back without a neighbour would send rows twice, or miss them.
+//!
+//! **Source**: as Flink's `RestartPipelinedRegionFailoverStrategy`, but only for regions within one slot.
+
+use std::collections::BTreeSet;
+
+use weir_core::OperatorUid;
+use weir_graph::JobPlan;
+
+use crate::schedule::assign;
+use crate::states::TaskKey;
+
+/// The last cut of the running attempt, as far as this coordinator has seen.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum LastCut {
+    /// None.
+    #[default]
+    Unknown,
+    /// A checkpoint was committed.
+    Checkpoint,
+    /// A savepoint was begun.
+    Savepoint,
+}
+
+/// Why all tasks restart. Users read it in the timeline of the job.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Obstacle {
+    /// There is nothing to spare.
+    #[error("every region has lost a task")]
+    AllFailed,
+    /// The channels of an attempt between two workers share one stream.
+    #[error("a region that failed exchanges rows between slots")]
+    Exchange,
+    /// Its subtasks share a fence, or state.
+    #[error("the subtasks of sink '{0}' can only restart together")]
+    Sink(OperatorUid),
+    /// In older checkpoints splits and state belong to other subtasks, and what an earlier leader began after
+    /// its last one is not known.
+    #[error("there is no checkpoint since the tasks were started or adopted")]
+    NoCheckpoint,
+    /// A job that starts from the savepoint takes its output for published if a later checkpoint of the same
+    /// attempt is. A region that went back behind the savepoint may not have written it again by then.
+    #[error("a savepoint was begun after the last checkpoint")]
+    Savepoint,
+    /// Its final state is durable, and part of all later checkpoints.
+    #[error("a region that failed has a task that has finished")]
+    Finished,
+    /// It would end the tasks that are to run on.
+    #[error("a worker has an older version")]
+    OlderWorker,
+    /// One restart at a time.
+    #[error("another failure came while regions were being started")]
+    FailedAgain,
+    /// The job has to leave it anyway, and a region that fails there allows no checkpoint for a move.
+    #[error("a region that failed is on a worker that gets no tasks")]
+    WorkerClosed,
+    /// A job that waits gives its slots up.
+    #[error("there are no free slots for the tasks that were lost")]
+    NoSlots,
+    /// They may still write.
+    #[error("tasks of a region that failed did not end in time")]
+    NotStopped,
+    /// Later checkpoints would not name it any more.
+    #[error("the output of the last checkpoint was not published in time")]
+    NotPublished,
+}
+
+/// What a decision depends on.
+#[derive(Clone, Debug)]
+pub struct Situation<'a> {
+    /// The plan of the attempt.
+    pub plan: &'a JobPlan,
+    /// Tasks that have finished.
+    pub finished: BTreeSet<TaskKey>,
+    /// Sinks whose subtasks can only restart together.
+    pub joint_sinks: BTreeSet<OperatorUid>,
+    /// See there.
+    pub last_cut: LastCut,
+    /// Whether some worker cannot restart regions.
+    pub has_older_worker: bool,
+    /// Whether regions are placed again, and do not run yet.
+    pub is_starting: bool,
+}
+
+impl Situation<'_> {
+    /// The tasks that restart when these have failed.
+    ///
+    /// **Errors**: why all do.
+    pub fn tasks_to_restart(&self, failed: &BTreeSet<TaskKey>) -> Result<BTreeSet<TaskKey>, Obstacle> {
+        let (hit, spared): (Vec<_>, Vec<_>) =
+            regions(self.plan).into_iter().partition(|region| !region.is_disjoint(failed));
+        if spared.is_empty() {
+            return Err(Obstacle::AllFailed);
+        }
+        let slots =
+            |region: &BTreeSet<TaskKey>| region.iter().map(|task| task.subtask).collect::<BTreeSet<_>>();
+        if hit.iter().any(|region| slots(region).len() > 1) {
+            return Err(Obstacle::Exchange);
+        }
+        let tasks: BTreeSet<TaskKey> = hit.into_iter().flatten().collect();
+        let mut operators = tasks.iter().flat_map(|task| &self.plan.vertices[task.vertex.index()].operators);
+        if let Some(sink) = operators.find(|operator| self.joint_sinks.contains(&operator.uid)) {
+            return Err(Obstacle::Sink(sink.uid.clone()));
+        }
+        match self.last_cut {
+            LastCut::Unknown => Err(Obstacle::NoCheckpoint),
+            LastCut::Savepoint => Err(Obstacle::Savepoint),
+            _ if !tasks.is_disjoint(&self.finished) => Err(Obstacle::Finished),
+            _ if self.has_older_worker => Err(Obstacle::OlderWorker),
+            _ if self.is_starting => Err(Obstacle::FailedAgain),
+            LastCut::Checkpoint => Ok(tasks),
+        }
+    }
+}
+
+/// The regions of a plan, by union-find over its tasks.
+fn regions(plan: &JobPlan) -> Vec<BTreeSet<TaskKey>> {
+    let tasks: Vec<TaskKey> = assign::tasks(plan).collect();
+    let mut parents: Vec<usize> = (0..tasks.len()).collect();
+    for edge in &plan.edges {
+        let ends = [edge.source, edge.target];
+        let [senders, receivers] = ends.map(|vertex| plan.vertices[vertex.index()].parallelism);
+        let [first_sender, first_receiver] = ends.map(|end| tasks.partition_point(|task| task.vertex < end));
+        let mut joined = 0..0;
+        for from in 0..senders {
+            let targets = edge.receivers(from, senders, receivers);
+            // Those of the sender before are one region already. An edge may have a million channels.
+            let count = if targets == joined { 1 } else { targets.len() };
+            for to in targets.clone().take(count) {
+                let sender = root(&mut parents, first_sender + from as usize);
+                parents[sender] = root(&mut parents, first_receiver + to as usize);
+            }
+            joined = targets;
+        }
+    }
+    let mut regions = vec![BTreeSet::new(); tasks.len()];
+    for (index, task) in tasks.into_iter().enumerate() {
+        regions[root(&mut parents, index)].insert(task);
+    }
+    regions.retain(|region| !region.is_empty());
+    regions
+}
+
+fn root(parents: &mut [usize], mut index: usize) -> usize {
+    while parents[index] != index {
+        parents[index] = parents[parents[index]];
+        index = parents[index];
+    }
+    index
+}
+
+#[cfg(test)]
+mod tests;
