@@ -326,3 +326,35 @@ async fn cordon_that_failed_and_is_on_disk_can_be_taken_back() {
     assert_eq!(workers(&mut served).await, []);
     served.kill();
 }
+
+#[tokio::test]
+async fn worker_that_answers_in_time_and_works_slowly_is_cordoned_and_its_job_moves() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut served = Served::start_mortal(dir.path()).await;
+    let mut both = [FakeWorker::attach(&served, "a", 1).await, FakeWorker::attach(&served, "b", 1).await];
+    let id = served.submit(job_with(2, 2, &[("execution.checkpointing.interval", "10 h")])).await;
+    let deploys = futures::future::join_all(both.iter_mut().map(FakeWorker::run_alone)).await;
+    served.until_state(&id, JobState::Running, nothing).await;
+    let mut spare = FakeWorker::attach(&served, "c", 1).await;
+    let mut rows = 0;
+    for beat in 1..=19 {
+        served.clock.advance(Duration::from_secs(15));
+        for ((worker, deploy), busy_ms) in both.iter().zip(&deploys).zip([1000, 15_000]) {
+            let metrics = Some(v1::TaskMetrics { busy_ms: beat * busy_ms, ..counted(beat * 100) });
+            let (token, task) = (deploy.token.clone(), Some(deploy.tasks[0]));
+            let tasks = vec![v1::TaskReport { token, task, metrics, alignment: None }];
+            worker
+                .send(Report::Heartbeat(v1::Heartbeat { sequence: beat, tasks, ..Default::default() }))
+                .await;
+            rows += 100;
+            served.until(&id, |details| details.source_records == rows, nothing).await;
+        }
+    }
+    until_workers(&mut served, |workers| workers[1].2 == "slow 9 times within 10 minutes").await;
+    let checkpoint = soon(&served, both[1].trigger()).await.checkpoint_id;
+    both[1].acknowledge(&deploys[1], checkpoint).await;
+    moves_away(&served, &mut both[0], &deploys[0]).await;
+    both[1].report_all(&deploys[1], TaskState::Canceled).await;
+    assert_eq!(spare.deploy().await.tasks, deploys[1].tasks);
+    served.kill();
+}

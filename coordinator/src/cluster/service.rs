@@ -118,12 +118,12 @@ impl Cluster {
         self.inner.state.lock().ledger.shortage_without(workers)
     }
 
-    /// A task has failed on this worker, and others of the same operators run elsewhere.
-    pub(crate) fn task_failed(&self, worker: &WorkerId, job: JobId) {
+    /// A job has seen something that speaks against this worker.
+    pub(crate) fn blame(&self, worker: &WorkerId, incident: Incident) {
         let now = self.inner.clock.monotonic();
         let mut state = self.inner.state.lock();
         if let Some(home) = state.members.get(worker).map(|member| member.home().to_owned()) {
-            state.incidents.happened(&home, Incident::TaskFailed(job), now);
+            state.incidents.happened(&home, incident, now);
         }
     }
 

@@ -302,6 +302,7 @@ impl Master {
     /// Sends these tasks to their workers.
     pub(super) fn deploy(&mut self, placement: &BTreeMap<TaskKey, WorkerId>, token: &v1::FencingToken) {
         self.story_deploys();
+        self.pace.tasks_begin();
         let addresses =
             self.links.iter().map(|(worker, link)| (worker.clone(), link.data_address().to_owned()));
         let options = &self.job.plan.options.checkpoints;
@@ -478,12 +479,16 @@ impl Master {
     /// Takes counters of running tasks. Those of ended tasks came with their last report, and are newer.
     pub(super) fn count(&mut self, counts: Vec<(TaskKey, v1::TaskMetrics)>) {
         for (task, metrics) in counts {
+            if self.lifecycle.task_state(task) == Some(TaskState::Running) {
+                self.pace.counted(task, &metrics);
+            }
             if self.lifecycle.task_state(task).is_some_and(|state| !state.is_final()) {
                 self.count_bad(task, &metrics);
                 self.record.lock().set_metrics(task, metrics);
             }
         }
         self.tell_rows();
+        self.suspect_slow_workers();
         self.judge_budget(None);
     }
 

@@ -198,6 +198,7 @@ impl Master {
     /// A task has written its part.
     pub(super) fn acknowledged(&mut self, worker: &WorkerId, answer: v1::CheckpointAcknowledged) {
         let Some(task) = self.answering(worker, answer.task, answer.checkpoint_id) else { return };
+        self.pace.wrote(task, &answer.stats.unwrap_or_default());
         for passed in &answer.passed {
             let place = (task.vertex.0, passed.operator_index);
             self.poison.passed(CheckpointId(answer.checkpoint_id), place, &passed.rows);

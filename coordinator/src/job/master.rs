@@ -57,6 +57,7 @@ use crate::meta::command::metadata_after_end;
 use crate::meta::ledger::Ledger;
 use crate::meta::{AcceptedOrder, JobMeta, MetaLog, NotDurable};
 use crate::pins::{PinnedSink, Pins};
+use crate::recovery::pace::Pace;
 use crate::recovery::poison::PoisonRecords;
 use crate::recovery::strategy::Restarts;
 use crate::splits::enumerate::SplitListing;
@@ -286,6 +287,7 @@ pub(crate) struct Master {
     pub(super) placed_before: BTreeMap<TaskKey, WorkerId>,
     pub(super) granted: Option<oneshot::Receiver<Vec<WorkerLink>>>,
     pub(super) moving: Move,
+    pub(super) pace: Pace,
     pub(super) failover: Failover,
     /// Workers of the slots that were granted, until the placement is durable.
     pub(super) placing: Vec<WorkerLink>,
@@ -364,6 +366,7 @@ impl Master {
             placed_before: BTreeMap::new(),
             granted: None,
             moving: Move::default(),
+            pace: Pace::default(),
             failover: Failover::default(),
             placing: Vec::new(),
             background: FuturesUnordered::new(),

@@ -16,6 +16,7 @@ use super::lifecycle::{Event, Stage};
 use super::master::Master;
 use super::orders::CheckpointRequest;
 use super::state::{TaskKey, TaskState};
+use crate::recovery::incidents::Incident;
 use crate::timeline::{EventKind, event};
 
 /// Pause before another checkpoint for a move, if one has failed.
@@ -89,6 +90,13 @@ impl Master {
         self.granted = Some(self.context.cluster.request_slots(self.id, needed));
     }
 
+    /// Counters have come: tells the cluster of workers on which tasks are much slower than elsewhere.
+    pub(super) fn suspect_slow_workers(&mut self) {
+        for worker in self.pace.slow_workers(&self.placement, self.context.clock.monotonic()) {
+            self.context.cluster.blame(&worker, Incident::Slow);
+        }
+    }
+
     /// A task has failed. If others of the same operators run elsewhere, that may be the fault of its worker.
     pub(super) fn suspect_worker(&self, task: TaskKey, worker: &WorkerId, cause: &Failure) {
         let is_own = cause.domain == ErrorDomain::User.to_string()
@@ -99,7 +107,7 @@ impl Master {
             other.vertex == task.vertex && place != worker && is_running
         };
         if !is_own && self.placement.iter().any(runs_elsewhere) {
-            self.context.cluster.task_failed(worker, self.id);
+            self.context.cluster.blame(worker, Incident::TaskFailed(self.id));
         }
     }
 }

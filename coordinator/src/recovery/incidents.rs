@@ -14,7 +14,7 @@ use weir_core::{Backoff, JobId};
 
 /// For how long an incident counts.
 pub const COUNTS_FOR: Duration = Duration::from_secs(10 * 60);
-/// A worker with as many points is sick: three losses or failures, or nine times late.
+/// A worker with as many points is sick: three losses or failures, or nine times late or slow.
 pub const POINTS_MAX: u32 = 9;
 /// The first time that jobs avoid a worker. It doubles with each further time, up to the second value.
 const AVOIDED_FOR: (Duration, Duration) = (Duration::from_secs(10 * 60), Duration::from_secs(4 * 3600));
@@ -32,6 +32,8 @@ pub enum Incident {
     TaskFailed(JobId),
     /// It was silent for so long that it was almost lost.
     Late,
+    /// For half a minute its tasks were much slower than those of the same operators elsewhere.
+    Slow,
 }
 
 /// Why jobs should avoid a worker.
@@ -123,9 +125,10 @@ impl Incidents {
                 "failures of tasks that run elsewhere",
             ),
             (count(|incident| *incident == Incident::Late), "late"),
+            (count(|incident| *incident == Incident::Slow), "slow"),
         ];
         let times = |(count, what): &(usize, &str)| match *what {
-            "lost" | "late" => format!("{what} {count} times"),
+            "lost" | "late" | "slow" => format!("{what} {count} times"),
             _ => format!("{count} {what}"),
         };
         let parts: Vec<String> = parts.iter().filter(|(count, _)| *count > 0).map(times).collect();
@@ -158,7 +161,7 @@ impl Incidents {
 fn weight(incident: &Incident) -> u32 {
     match incident {
         Incident::Lost | Incident::TaskFailed(_) => POINTS_MAX / 3,
-        Incident::Late => 1,
+        Incident::Late | Incident::Slow => 1,
     }
 }
 
@@ -234,6 +237,7 @@ mod tests {
         prop_oneof![
             Just(Incident::Lost),
             Just(Incident::Late),
+            Just(Incident::Slow),
             (0..3u128).prop_map(|job| Incident::TaskFailed(JobId(job))),
         ]
     }

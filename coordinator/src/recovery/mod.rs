@@ -3,6 +3,7 @@
 pub(crate) mod adoption_check;
 pub mod detector;
 pub mod incidents;
+pub mod pace;
 pub mod plan;
 pub mod poison;
 pub mod regions;

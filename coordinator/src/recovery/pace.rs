@@ -1,0 +1,170 @@
+//! Which workers are slow? Pure: the master of a job passes what its tasks report anyway, and tells the
+//! cluster the answer as an incident. It knows nothing of cordons.
+//!
+//! Heartbeats have threads of their own. So a worker with a throttled processor, a bad disk or a slow link to
+//! the store answers in time, and holds its jobs up for ever. It shows beside the other subtasks of the same
+//! vertex: they do as much in a fraction of the time. A hot key is more work and not slower work, and
+//! waiting for others does not count at all.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use weir_core::WorkerId;
+use weir_proto::v1::{CheckpointStats, TaskMetrics};
+
+use crate::states::TaskKey;
+
+/// Tasks are compared over this time.
+const PERIOD: Duration = Duration::from_secs(30);
+/// A slow task needs more than this multiple of the time of others. Healthy machines differ by less.
+const SLOWER_BY: u128 = 4;
+/// A checkpoint counts as so many bytes more, one object: small ones take the latency of the store.
+const CHECKPOINT_BYTES: u64 = 32 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Work {
+    Rows,
+    Checkpoints,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Effort {
+    time_ms: u64,
+    /// Rows or bytes.
+    amount: u64,
+}
+
+impl Effort {
+    /// Whether this is at least half as much work as `other`, done much faster.
+    fn outpaces(self, other: Effort) -> bool {
+        let product = |time_ms: u64, amount: u64| u128::from(time_ms) * u128::from(amount);
+        self.amount >= other.amount / 2
+            && product(other.time_ms, self.amount) / SLOWER_BY > product(self.time_ms, other.amount)
+    }
+}
+
+/// How fast the tasks of one job work.
+#[derive(Debug, Default)]
+pub struct Pace {
+    period_began_at: Option<Duration>,
+    /// The counters at the last report.
+    reported: BTreeMap<TaskKey, Effort>,
+    efforts: BTreeMap<(Work, TaskKey), Effort>,
+    /// Where a subtask was first slow. If it is slow elsewhere too, that is due to its rows, and the job must
+    /// not go from one worker to the next.
+    first_slow_on: BTreeMap<TaskKey, WorkerId>,
+}
+
+impl Pace {
+    /// Tasks are deployed: counters begin anew, maybe on other workers.
+    pub fn tasks_begin(&mut self) {
+        *self = Pace { first_slow_on: std::mem::take(&mut self.first_slow_on), ..Pace::default() };
+    }
+
+    /// A running task has reported its counters.
+    pub fn counted(&mut self, task: TaskKey, metrics: &TaskMetrics) {
+        let Some(head) = metrics.operators.first() else { return };
+        // A source has no input.
+        let amount = if head.records_in > 0 { head.records_in } else { head.records_out };
+        if let Some(before) = self.reported.insert(task, Effort { time_ms: metrics.busy_ms, amount }) {
+            let time_ms = metrics.busy_ms.saturating_sub(before.time_ms);
+            self.add((Work::Rows, task), time_ms, amount.saturating_sub(before.amount));
+        }
+    }
+
+    /// A task has written its part of a checkpoint.
+    pub fn wrote(&mut self, task: TaskKey, stats: &CheckpointStats) {
+        let time_ms = stats.write_us.saturating_add(stats.upload_us) / 1000;
+        // A task without new state says nothing about the store.
+        if stats.new_bytes > 0 {
+            self.add((Work::Checkpoints, task), time_ms, stats.new_bytes.saturating_add(CHECKPOINT_BYTES));
+        }
+    }
+
+    fn add(&mut self, of: (Work, TaskKey), time_ms: u64, amount: u64) {
+        let sum = self.efforts.entry(of).or_default();
+        (sum.time_ms, sum.amount) = (sum.time_ms.saturating_add(time_ms), sum.amount.saturating_add(amount));
+    }
+
+    /// At the end of each period: the workers on which a task has spent half of it on work that most subtasks
+    /// elsewhere do much faster.
+    pub fn slow_workers(
+        &mut self,
+        placement: &BTreeMap<TaskKey, WorkerId>,
+        now: Duration,
+    ) -> BTreeSet<WorkerId> {
+        let period = now.saturating_sub(*self.period_began_at.get_or_insert(now));
+        let mut slow = BTreeSet::new();
+        if period < PERIOD {
+            return slow;
+        }
+        self.period_began_at = Some(now);
+        let efforts = std::mem::take(&mut self.efforts);
+        for (&(work, task), own) in &efforts {
+            let matters = Duration::from_millis(own.time_ms) >= period / 2;
+            let Some(worker) = placement.get(&task).filter(|_| matters) else { continue };
+            let subtask = |index| (work, TaskKey::new(task.vertex.0, index));
+            let siblings = efforts.range(subtask(0)..=subtask(u32::MAX));
+            let elsewhere = siblings.filter(|((_, other), _)| placement.get(other) != Some(worker));
+            let faster = elsewhere.clone().filter(|(_, other)| other.outpaces(*own)).count();
+            if 2 * faster > elsewhere.count()
+                && self.first_slow_on.entry(task).or_insert_with(|| worker.clone()) == worker
+            {
+                slow.insert(worker.clone());
+            }
+        }
+        slow
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use weir_proto::v1::OperatorMetrics;
+
+    use super::*;
+
+    /// One period with a subtask on each worker, which needs these milliseconds for this amount.
+    fn slow(pace: &mut Pace, work: Work, tasks: &[(&str, u64, u64)]) -> Vec<String> {
+        let mut placement = BTreeMap::new();
+        pace.tasks_begin();
+        for (subtask, &(worker, time_ms, amount)) in (0..).zip(tasks) {
+            let task = TaskKey::new(0, subtask);
+            placement.insert(task, WorkerId::from(worker));
+            if work == Work::Checkpoints {
+                let (upload_us, new_bytes) = (time_ms * 1000, amount);
+                pace.wrote(task, &CheckpointStats { upload_us, new_bytes, ..CheckpointStats::default() });
+                continue;
+            }
+            for (busy_ms, records_in) in [(7, 7), (7 + time_ms, 7 + amount)] {
+                let operators = vec![OperatorMetrics { records_in, ..OperatorMetrics::default() }];
+                pace.counted(task, &TaskMetrics { busy_ms, operators, ..TaskMetrics::default() });
+            }
+        }
+        assert!(pace.slow_workers(&placement, Duration::ZERO).is_empty());
+        pace.slow_workers(&placement, PERIOD).into_iter().map(|worker| worker.0).collect()
+    }
+
+    #[test]
+    fn worker_is_slow_beside_others_unless_the_slowness_moves_with_the_subtask() {
+        for work in [Work::Rows, Work::Checkpoints] {
+            let pace = &mut Pace::default();
+            assert!(slow(pace, work, &[("a", 2000, 500), ("b", 20, 500)]).is_empty(), "it holds nobody up");
+            assert!(slow(pace, work, &[("a", 20_000, 500), ("a", 20, 500)]).is_empty(), "the same machine");
+            assert!(slow(pace, work, &[("a", 20_000, 500), ("b", 0, 0)]).is_empty(), "nothing to compare");
+            assert_eq!(slow(pace, work, &[("a", 20_000, 500), ("b", 2000, 500)]), ["a"]);
+            assert!(slow(pace, work, &[("c", 20_000, 500), ("b", 2000, 500)]).is_empty(), "its rows");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn no_skew_makes_one_of_similar_machines_slow(
+            loads in prop::collection::vec((0..7500u64, 1..=4u64), 4),
+        ) {
+            let task = |(worker, (rows, cost))| (worker, rows * cost, rows);
+            let tasks: Vec<_> = ["a", "b", "c", "d"].into_iter().zip(loads).map(task).collect();
+            prop_assert!(slow(&mut Pace::default(), Work::Rows, &tasks).is_empty());
+        }
+    }
+}
