@@ -160,6 +160,7 @@ impl Master {
 
     fn tell_obstacle(&mut self, obstacle: &Obstacle) {
         if self.lifecycle.state() == JobState::Restarting {
+            tracing::info!(%obstacle, "all regions restart");
             self.tell(event(EventKind::FullRestart, format!("no task runs on: {obstacle}")));
         }
     }
@@ -280,6 +281,7 @@ impl Master {
             record.begin_task(*task);
             record.place(*task, worker.clone());
         }
+        tracing::info!(region_attempt = number, tasks = placement.len(), "regions restart; others run on");
         self.poison.attempt_begins(false);
         self.budget_goes_on();
         self.tell_scheduled(&placement);

@@ -10,9 +10,8 @@
 use std::collections::BTreeSet;
 
 use weir_core::OperatorUid;
-use weir_graph::JobPlan;
+use weir_graph::{JobPlan, Vertex};
 
-use crate::schedule::assign;
 use crate::states::TaskKey;
 
 /// The last cut of the running attempt, as far as this coordinator has seen.
@@ -120,7 +119,7 @@ impl Situation<'_> {
 
 /// The regions of a plan, by union-find over its tasks.
 fn regions(plan: &JobPlan) -> Vec<BTreeSet<TaskKey>> {
-    let tasks: Vec<TaskKey> = assign::tasks(plan).collect();
+    let tasks: Vec<TaskKey> = tasks_of(plan);
     let mut parents: Vec<usize> = (0..tasks.len()).collect();
     for edge in &plan.edges {
         let ends = [edge.source, edge.target];
@@ -144,6 +143,12 @@ fn regions(plan: &JobPlan) -> Vec<BTreeSet<TaskKey>> {
     }
     regions.retain(|region| !region.is_empty());
     regions
+}
+
+/// All tasks, in order.
+fn tasks_of(plan: &JobPlan) -> Vec<TaskKey> {
+    let subtasks = |&Vertex { id, parallelism, .. }| (0..parallelism).map(move |at| TaskKey::new(id.0, at));
+    plan.vertices.iter().flat_map(subtasks).collect()
 }
 
 fn root(parents: &mut [usize], mut index: usize) -> usize {

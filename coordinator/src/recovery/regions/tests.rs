@@ -108,7 +108,7 @@ proptest! {
         failed in prop::collection::vec(any::<prop::sample::Index>(), 1..4),
     ) {
         let plan = plan(&parallelisms, &edges);
-        let (all, channels) = (assign::tasks(&plan).collect::<Vec<_>>(), channels(&plan));
+        let (all, channels) = (tasks_of(&plan), channels(&plan));
         let failed: BTreeSet<TaskKey> = failed.iter().map(|index| *index.get(&all)).collect();
         let mut hit = failed.clone();
         while let Some(cut) = channels.iter().find(|[from, to]| hit.contains(from) != hit.contains(to)) {
