@@ -84,7 +84,7 @@ fn path(dir: &Path, id: JobId) -> PathBuf {
 }
 
 async fn on_disk(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other).flatten()
+    weir_blocking::spawn(work).await.map_err(io::Error::other).flatten()
 }
 
 fn read(path: &Path) -> io::Result<(JobId, JobDetails)> {

@@ -180,7 +180,7 @@ pub(crate) async fn plan(
     let submitted = graph.clone();
     // Typing the expressions of a large job takes long, so not on a thread of the async runtime.
     let registry = context.registry.clone();
-    let planning = tokio::task::spawn_blocking(move || -> Result<_, Vec<Problem>> {
+    let planning = weir_blocking::spawn(move || -> Result<_, Vec<Problem>> {
         let job = wire::submitted_job(submitted)?;
         let plan = weir_graph::plan::plan(&job, &catalog)?;
         let claims = OutputClaims::of(&plan, &registry);

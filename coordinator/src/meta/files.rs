@@ -148,21 +148,20 @@ impl MetaLog for MetaFiles {
     async fn keep(&self, job: JobId, state: Option<&JobMeta>) -> Result<(), NotDurable> {
         let (files, state) = (self.clone(), state.cloned());
         let written =
-            tokio::task::spawn_blocking(move || files.write(job, state.as_ref().map(encode).as_deref()))
-                .await;
+            weir_blocking::spawn(move || files.write(job, state.as_ref().map(encode).as_deref())).await;
         reached(fail_point::METADATA_WRITTEN).await;
         written.map_err(|error| NotDurable::Unknown(error.to_string())).flatten()
     }
 
     async fn load(&self) -> Result<Vec<JobMeta>, CoordinatorError> {
         let (files, path) = (self.clone(), self.dir.clone());
-        let read = tokio::task::spawn_blocking(move || files.read_all()).await;
+        let read = weir_blocking::spawn(move || files.read_all()).await;
         read.map_err(|error| CoordinatorError::DataDir { path, source: io::Error::other(error) }).flatten()
     }
 
     async fn keep_cordons(&self, cordons: Bytes) -> Result<(), NotDurable> {
         let files = self.clone();
-        let written = tokio::task::spawn_blocking(move || files.write_cordons(&cordons)).await;
+        let written = weir_blocking::spawn(move || files.write_cordons(&cordons)).await;
         written.map_err(|error| NotDurable::Unknown(error.to_string())).flatten()
     }
 

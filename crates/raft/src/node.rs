@@ -444,7 +444,7 @@ impl<D: Disk> Node<D> {
             let done = work(&mut disk);
             (disk, done)
         } else {
-            let written = tokio::task::spawn_blocking(move || {
+            let written = weir_blocking::spawn(move || {
                 let done = work(&mut disk);
                 (disk, done)
             });
@@ -567,7 +567,7 @@ impl<D: Disk> Node<D> {
         let work = move || stage(&snapshot).map(|()| index);
         self.staging = Some(match disk.is_instant() {
             true => tokio::spawn(async move { work() }),
-            false => tokio::task::spawn_blocking(work),
+            false => weir_blocking::spawn(work),
         });
         Ok(())
     }

@@ -8,24 +8,30 @@ use serde_json::Value;
 /// Each crate, the workspace crates it may use, and the outside crates it must not use.
 const ROOMS: &[(&str, &[&str], &[&str])] = &[
     ("weir-core", &[], &["tokio", "prost", "tonic", "rdkafka", "object_store"]),
+    ("weir-blocking", &[], &["prost", "tonic", "object_store"]),
     ("weir-durable", &[], &["tokio", "prost", "tonic", "object_store"]),
     ("weir-graph", &["weir-core"], &["tokio", "prost", "tonic", "datafusion-expr"]),
     ("weir-expr", &["weir-core"], &["tokio", "tonic"]),
     ("weir-state", &["weir-core"], &["tokio", "prost", "tonic", "object_store"]),
     ("weir-s3", &["weir-core"], &["tokio", "prost", "tonic"]),
-    ("weir-checkpoint", &["weir-core", "weir-s3"], &["prost", "tonic"]),
+    ("weir-checkpoint", &["weir-blocking", "weir-core", "weir-s3"], &["prost", "tonic"]),
     ("weir-operator-api", &["weir-core", "weir-state"], &["prost", "tonic"]),
     (
         "weir-operators",
         &["weir-core", "weir-graph", "weir-expr", "weir-state", "weir-operator-api"],
         &["tokio", "prost", "tonic", "rdkafka", "redis"],
     ),
-    ("weir-connectors", &["weir-core", "weir-durable", "weir-operator-api", "weir-s3"], &["tonic"]),
+    (
+        "weir-connectors",
+        &["weir-blocking", "weir-core", "weir-durable", "weir-operator-api", "weir-s3"],
+        &["tonic"],
+    ),
     ("weir-proto", &["weir-core", "weir-graph"], &[]),
-    ("weir-raft", &["weir-core", "weir-durable"], &["tonic", "object_store"]),
+    ("weir-raft", &["weir-blocking", "weir-core", "weir-durable"], &["tonic", "object_store"]),
     (
         "weir-coordinator",
         &[
+            "weir-blocking",
             "weir-core",
             "weir-durable",
             "weir-graph",
@@ -40,6 +46,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
     (
         "weir-worker",
         &[
+            "weir-blocking",
             "weir-core",
             "weir-graph",
             "weir-expr",

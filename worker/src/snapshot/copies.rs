@@ -67,7 +67,7 @@ impl LocalCopies {
             }
             written
         };
-        match tokio::task::spawn_blocking(write).await {
+        match weir_blocking::spawn(write).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(path, "no local copy is kept: {error}"),
             Err(error) => tracing::warn!(path, "no local copy is kept: {error}"),

@@ -118,7 +118,9 @@ impl StateObjects {
 
     fn close(&mut self) -> Result<(), TaskError> {
         self.closed += 1;
-        self.full.blocking_send(std::mem::take(&mut self.open)).map_err(|_| given_up())
+        // In the simulation this runs as a task, where tokio refuses a blocking call even if there is room.
+        let sent = self.full.try_send(std::mem::take(&mut self.open));
+        sent.or_else(|refused| self.full.blocking_send(refused.into_inner())).map_err(|_| given_up())
     }
 }
 

@@ -246,7 +246,7 @@ impl Checkpointing {
             if is_savepoint { WrittenPieces::new() } else { history.lock().reusable(order.base, full_bytes) };
         let began = inner.clock.monotonic();
         let (objects, full) = StateObjects::new(buffers.clone(), Handle::current());
-        let encoding = tokio::task::spawn_blocking(move || encode_all(snapshot, channels, &known, objects));
+        let encoding = weir_blocking::spawn(move || encode_all(snapshot, channels, &known, objects));
         let uploaded = self.upload(full, &order, &mut stats).await;
         let uploaded_at = inner.clock.monotonic();
         let encoded = encoding

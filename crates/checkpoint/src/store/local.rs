@@ -102,7 +102,7 @@ impl LocalCheckpoints {
         let place = self.place(path);
         let done = pin!(async {
             let permit = permits.acquire_owned().await.expect("the semaphore is never closed");
-            let joined = tokio::task::spawn_blocking(move || {
+            let joined = weir_blocking::spawn(move || {
                 let _permit = permit;
                 work(&root)
             });

@@ -455,7 +455,7 @@ async fn on_thread<T: Send + 'static>(
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = weir_blocking::spawn(work).await;
     done.map_err(|error| OperatorError::internal("publishing a file panicked").because(error))?
 }
 

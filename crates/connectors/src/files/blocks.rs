@@ -418,7 +418,7 @@ impl TextBlocks {
 }
 
 fn spawn(mut reader: BlockReader, memory: Vec<u8>) -> JoinHandle<ReadAhead> {
-    tokio::task::spawn_blocking(move || {
+    weir_blocking::spawn(move || {
         let result = reader.next(memory);
         (reader, result)
     })

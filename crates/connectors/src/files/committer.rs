@@ -126,7 +126,7 @@ fn read(committables: &[Committable]) -> Result<Vec<FileCommit>> {
 }
 
 async fn run(work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = weir_blocking::spawn(work).await;
     done.map_err(|error| OperatorError::internal("publishing files panicked").because(error))?
 }
 

@@ -110,7 +110,7 @@ impl ParquetSplit {
 }
 
 fn spawn(mut reader: RowsReader) -> JoinHandle<ReadAhead> {
-    tokio::task::spawn_blocking(move || {
+    weir_blocking::spawn(move || {
         let rows = reader.next();
         (reader, rows)
     })

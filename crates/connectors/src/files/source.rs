@@ -55,7 +55,7 @@ impl SourceFactory for FileSource {
         parallelism: u32,
     ) -> Result<Vec<Split>> {
         let settings = SourceSettings::of_checked(uid, settings)?;
-        let listing = tokio::task::spawn_blocking(move || enumerate(&settings, parallelism));
+        let listing = weir_blocking::spawn(move || enumerate(&settings, parallelism));
         listing.await.map_err(|error| OperatorError::internal("listing files stopped").because(error))?
     }
 
@@ -70,7 +70,7 @@ impl SourceFactory for FileSource {
         known: Vec<Value>,
     ) -> Result<Vec<Value>> {
         let settings = SourceSettings::of_checked(uid, settings)?;
-        let listing = tokio::task::spawn_blocking(move || discover(&settings, &known));
+        let listing = weir_blocking::spawn(move || discover(&settings, &known));
         listing.await.map_err(|error| OperatorError::internal("listing files stopped").because(error))?
     }
 

@@ -165,7 +165,7 @@ impl FileSinkWriter {
     ) -> Result<()> {
         self.finish_step().await?;
         let part = self.part.take();
-        self.step = Some(tokio::task::spawn_blocking(move || step(part)));
+        self.step = Some(weir_blocking::spawn(move || step(part)));
         Ok(())
     }
 
@@ -411,7 +411,7 @@ fn hidden_name(paths: &PartPaths) -> Result<String> {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = weir_blocking::spawn(work).await;
     done.map_err(|error| OperatorError::internal("a file writer panicked").because(error))?
 }
 
@@ -466,7 +466,7 @@ impl SinkWriter for FileSinkWriter {
         }
         self.part = None;
         let (paths, storage) = (std::mem::take(&mut self.unprepared), self.storage.clone());
-        let removing = tokio::task::spawn_blocking(move || {
+        let removing = weir_blocking::spawn(move || {
             for path in paths {
                 if let Err(error) = storage.remove(&path) {
                     tracing::warn!(path = %path.display(), %error, "an unfinished file cannot be removed");
