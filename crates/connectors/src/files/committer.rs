@@ -173,8 +173,11 @@ fn publish(commits: &[MaybeConfirmed], mark: &str, storages: &mut OutputStorages
         Pins::read(&storage, directory)?.record_published(&storage, directory, (mark, names))?;
     }
     // After everything else, so that nothing published above is taken for a leftover.
+    let mut closed = BTreeSet::new();
     for (commit, _) in commits {
-        if let FileCommit::CloseDirectory { directory, mark, token } = commit {
+        if let FileCommit::CloseDirectory { directory, mark, token } = commit
+            && closed.insert((directory, mark, token))
+        {
             close_directory(directory, (mark, *token), storages)?;
         }
     }

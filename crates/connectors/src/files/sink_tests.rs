@@ -145,6 +145,23 @@ async fn write_and_prepare(settings: &SettingsMap, batches: Vec<Batch>) -> Vec<C
     as_committables(writer.prepare(SinkCut::End).await.expect("prepares"))
 }
 
+/// The note of the parts being published once stayed for ever when subtask 0 was not the last to end.
+#[test]
+fn nothing_hidden_is_left_when_subtasks_end_in_different_cuts() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let map = settings(directory.path(), &[("format", "csv".into())]);
+    run(async {
+        for subtask in [0, 1] {
+            let mut writer = SINK.writer(context(&map, plain_schema(), subtask)).await.expect("opens");
+            writer.write(rows(&[(0, "a", 1.5)], plain_schema())).await.expect("writes");
+            let output = as_committables(writer.prepare(SinkCut::End).await.expect("prepares"));
+            committer().await.publish(&CUT, output).await.expect("publishes");
+        }
+    });
+    let found = files(directory.path());
+    assert!(found.len() == 2 && found.iter().all(|(name, _)| !name.starts_with('.')), "{found:?}");
+}
+
 #[test]
 fn nothing_is_visible_before_publish_and_publishing_twice_changes_nothing() {
     let directory = tempfile::tempdir().expect("a directory");

@@ -382,7 +382,8 @@ impl FileSinkWriter {
             None => FileCommit::RenamePart(paths),
         };
         let mut commits: Vec<FileCommit> = ended.into_iter().map(commit).collect();
-        if cut == SinkCut::End && self.context.subtask.0 == 0 {
+        // Every subtask: any of them may be the last to publish, some checkpoints after the others.
+        if cut == SinkCut::End {
             commits.push(FileCommit::CloseDirectory { directory, mark, token: self.context.token });
         }
         Ok(commits)
