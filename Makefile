@@ -1,6 +1,6 @@
 # The commands of the project; each installs what it needs and says what it does. README.md explains them.
 SHELL := /bin/bash
-.PHONY: demo demo-kafka test bench crash chaos dist verify fmt
+.PHONY: demo demo-kafka test bench crash sim sim-bugs chaos dist verify fmt
 
 # The main job on the real position reports, in an embedded cluster, with something to look at at the end.
 demo:
@@ -26,6 +26,16 @@ bench:
 crash:
 	@scripts/setup
 	@scripts/crash
+
+# Whole clusters in one thread under faults, one for each seed (SEEDS=1000); SEED=17 plays one again, with its event log.
+sim:
+	@scripts/setup
+	@scripts/sim
+
+# Plants bugs, and shows how many seeds the simulations need to find each.
+sim-bugs:
+	@scripts/setup
+	@scripts/sim bugs
 
 # A tarball, a Debian package and a wheel with the release binary, tried in empty roots (target/dist).
 dist:

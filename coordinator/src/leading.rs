@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use weir_core::Clock;
+use weir_core::planted::{self, planted};
 use weir_operator_api::Registry;
 use weir_proto::v1::job_service_server::JobServiceServer;
 use weir_proto::v1::worker_link_service_server::WorkerLinkServiceServer;
@@ -64,7 +65,8 @@ impl Equipment {
         archive: Archive,
     ) -> Result<CoordinatorContext, CoordinatorError> {
         let (config, clock) = (&self.config, Arc::clone(&self.clock));
-        let cluster = Cluster::new(Arc::clone(&clock), config.lease + config.lease_margin);
+        let lease = if planted(planted::LOST_WITHIN_LEASE) { config.lease / 10 } else { config.lease };
+        let cluster = Cluster::new(Arc::clone(&clock), lease + config.lease_margin);
         let ended = archive.load()?;
         let name = config.replication.as_ref().map_or_else(
             || "the coordinator".to_owned(),

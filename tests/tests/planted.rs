@@ -8,13 +8,10 @@
 use std::time::Duration;
 
 use weir_core::planted;
-use weir_tests::crash::{Fault, Job, Order, Query, Run, play};
+use weir_tests::crash::{Fault, Job, Run, play};
 
 /// Runs in which a mistake must be found.
 const RUNS_MAX: u64 = 5;
-
-/// How long after the fault a job is rescaled, if it is.
-const RESCALE_AFTER: Duration = Duration::from_millis(300);
 
 /// Restarts come to an end: a job that cannot be restored is to say so soon.
 const SETTINGS: [(&str, &str); 3] = [
@@ -24,13 +21,7 @@ const SETTINGS: [(&str, &str); 3] = [
 ];
 
 /// Plays until the mistake is found. `sign` is what a finding of it says: a failure of another kind is none.
-fn check(
-    bug: &'static str,
-    (job, fault): (Job, Fault),
-    parallelism: u64,
-    rescale_to: Option<u64>,
-    sign: &str,
-) {
+fn check(bug: &'static str, (job, fault): (Job, Fault), parallelism: u64, sign: &str) {
     for number in 0..RUNS_MAX {
         let moment = Duration::from_millis(1200 + 150 * number);
         let run = Run {
@@ -38,7 +29,7 @@ fn check(
             job,
             fault,
             parallelism,
-            order: rescale_to.map(|to| (Order::Rescale(to), moment + RESCALE_AFTER)),
+            order: None,
             moment,
             settings: SETTINGS.into(),
             bug: Some(bug),
@@ -58,25 +49,12 @@ fn check(
     panic!("{bug} is not found in {RUNS_MAX} runs");
 }
 
-/// What differing rows say.
-const DIFFERENT: &str = "lines, expected";
 /// What a checkpoint says that cannot be read.
 const GONE: &str = "checkpoint-not-found";
 
 const SHARING: Job = Job::ManyKeys { events: 3_000_000 };
 
 #[test]
-fn key_group_off_by_one_is_found() {
-    check(
-        planted::KEY_GROUP_OFF_BY_ONE,
-        (Job::Positions(Query::Session), Fault::KillWorker),
-        2,
-        Some(3),
-        DIFFERENT,
-    );
-}
-
-#[test]
 fn shared_object_deleted_early_is_found() {
-    check(planted::SHARED_OBJECT_DELETED_EARLY, (SHARING, Fault::KillWorker), 2, None, GONE);
+    check(planted::SHARED_OBJECT_DELETED_EARLY, (SHARING, Fault::KillWorker), 2, GONE);
 }

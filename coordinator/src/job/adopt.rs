@@ -18,6 +18,7 @@ use std::time::Duration;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use weir_checkpoint::{CheckpointError, TaskState as KeptState};
 use weir_core::error::report;
+use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, FencingToken, OperatorUid, RetryHint, WorkerId};
 use weir_proto::convert::{token_from_proto, token_to_proto};
 use weir_proto::v1;
@@ -287,7 +288,7 @@ impl Master {
         }
         let Some(latest) = self.point.as_ref().filter(|point| point.manifest.job == self.id) else { return };
         let checkpoint = latest.manifest.checkpoint;
-        if checkpoint > published {
+        if checkpoint > published && !planted(planted::ADOPTED_OUTPUT_SKIPPED) {
             self.outbox.push(checkpoint.0, self.output_of(&latest.manifest));
         } else if checkpoint > CheckpointId(0) {
             let completed = v1::CheckpointCompleted { token: Some(token), checkpoint_id: checkpoint.0 };

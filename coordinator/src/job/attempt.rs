@@ -235,6 +235,7 @@ impl Master {
         self.record.lock().set_restored(restored);
         if let Some(point) = &self.point
             && point.manifest.checkpoint > self.ledger.durable().published
+            && !planted(planted::RESTORED_OUTPUT_SKIPPED)
         {
             self.outbox.push(restored, self.output_of(&point.manifest));
         }

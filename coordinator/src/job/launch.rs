@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 use weir_checkpoint::{Incarnation, Manifest};
 use weir_core::error::report;
+use weir_core::planted::{self, planted};
 use weir_core::{ErrorDomain, JobId, WorkerId};
 use weir_proto::convert::token_to_proto;
 use weir_proto::v1;
@@ -106,8 +107,11 @@ pub(crate) async fn submitted(
 ///
 /// **Errors**: metadata that cannot be read.
 pub(crate) async fn load_jobs(context: &CoordinatorContext) -> Result<Vec<JobMeta>, CoordinatorError> {
-    let left = context.meta.load().await?;
-    for meta in &left {
+    let mut left = context.meta.load().await?;
+    for meta in &mut left {
+        if planted(planted::CHECKPOINT_IDS_REUSED) {
+            meta.next_checkpoint.0 = meta.latest().map_or(0, |latest| latest.checkpoint.0) + 1;
+        }
         if let Some(placed) = &meta.placed {
             context.cluster.expect_slots(meta.job, slots_taken(&placed.placement));
         }

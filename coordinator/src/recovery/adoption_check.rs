@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weir_core::WorkerId;
+use weir_core::planted::{self, planted};
 
 use crate::states::TaskKey;
 
@@ -82,6 +83,7 @@ impl AdoptionCheck {
     pub(crate) fn state(&self) -> AdoptionState {
         match &self.broken {
             _ if !self.awaited.is_empty() => AdoptionState::Awaited,
+            Some(_) if planted(planted::MISSING_TASKS_ADOPTED) => AdoptionState::Complete,
             Some(reason) => AdoptionState::Broken(reason.clone()),
             None => AdoptionState::Complete,
         }

@@ -20,6 +20,7 @@ use weir_checkpoint::{
     INPUT_END_TABLE, Manifest, OperatorState, OperatorTaskState, SplitState, SubtaskState, TableScope,
     TableState, TaskState,
 };
+use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, EventTime, KeyGroupRange, OperatorUid, Problem, SubtaskIndex};
 use weir_graph::descriptor::LAST_ROWS;
 use weir_graph::plan::PlannedRole;
@@ -226,6 +227,7 @@ fn least(operator: &OperatorState, of: impl Fn(&SubtaskState) -> EventTime) -> E
 /// `own` is its own old state, if it is restored exactly as it was.
 fn parts(operator: &OperatorState, range: KeyGroupRange, own: Option<&SubtaskState>) -> Vec<SubtaskState> {
     let (watermark_in, watermark_out) = match own {
+        _ if planted(planted::WATERMARK_NOT_RESTORED) => (EventTime::MIN, EventTime::MIN),
         Some(own) => (own.watermark_in, own.watermark_out),
         None => (least(operator, |old| old.watermark_in), least(operator, |old| old.watermark_out)),
     };

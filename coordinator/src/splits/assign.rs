@@ -5,6 +5,7 @@
 //! close, and little state waits for the slowest. With contiguous shares the watermarks would be a whole
 //! share apart.
 
+use weir_core::planted::{self, planted};
 use weir_operator_api::Split;
 
 /// The splits of each of `parallelism` subtasks, each in natural order.
@@ -14,6 +15,9 @@ pub fn deal(splits: &[Split], parallelism: u32) -> Vec<Vec<Split>> {
         for (index, split) in splits.iter().enumerate() {
             shares[index % parallelism as usize].push(split.clone());
         }
+    }
+    if planted(planted::SPLIT_POSITION_LOST) {
+        shares.iter_mut().flatten().for_each(|split| split.position = None);
     }
     shares
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use weir_checkpoint::{OperatorState, SplitState};
+use weir_core::planted::{self, planted};
 use weir_core::{SplitIndex, SubtaskIndex, Value};
 use weir_operator_api::Split;
 
@@ -84,6 +85,9 @@ impl SourceSplits {
 
     /// The open splits of each of `parallelism` subtasks, each in natural order.
     pub fn shares(&self, parallelism: u32) -> Vec<Vec<Split>> {
+        if planted(planted::SPLIT_OWNERS_IGNORED) && self.open.iter().any(|split| split.position.is_some()) {
+            return vec![self.open.clone(); parallelism as usize];
+        }
         let Some(owners) = &self.owners else { return deal(&self.open, parallelism) };
         let owner_of = |split: &Split| owners.get(&split.index).copied();
         let own =

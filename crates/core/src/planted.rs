@@ -41,6 +41,31 @@ pub const ORPHANS_RUN_ON: &str = "orphans-run-on";
 /// Every failed checkpoint adds the output of all earlier ones again.
 pub const UNCOMMITTED_ADDED_AGAIN: &str = "uncommitted-added-again";
 
+/// A worker that hears of no coordinator lets its tasks run on.
+pub const LEASE_NEVER_ENDS: &str = "lease-never-ends";
+/// The tasks of a silent worker are deployed elsewhere before its lease has run out.
+pub const LOST_WITHIN_LEASE: &str = "lost-within-lease";
+/// A new leader adopts an attempt although some of its tasks are gone.
+pub const MISSING_TASKS_ADOPTED: &str = "missing-tasks-adopted";
+/// A new leader takes the output of the last checkpoint of an adopted attempt for published.
+pub const ADOPTED_OUTPUT_SKIPPED: &str = "adopted-output-skipped";
+/// A new leader counts on from the last committed checkpoint, and not from the ids that were reserved.
+pub const CHECKPOINT_IDS_REUSED: &str = "checkpoint-ids-reused";
+/// A restart does not publish the output of the checkpoint that it restores.
+pub const RESTORED_OUTPUT_SKIPPED: &str = "restored-output-skipped";
+/// The checkpoint that the marker of a sink slot names is published once more.
+pub const MARKER_OFF_BY_ONE: &str = "marker-off-by-one";
+/// Splits that are assigned anew are read from their beginning.
+pub const SPLIT_POSITION_LOST: &str = "split-position-lost";
+/// After a restart every subtask gets the splits of all.
+pub const SPLIT_OWNERS_IGNORED: &str = "split-owners-ignored";
+/// The watermark of a task is that of its fastest channel.
+pub const FASTEST_CHANNEL_COUNTS: &str = "fastest-channel-counts";
+/// A split does not hold the watermark back before its first rows.
+pub const SILENT_SPLIT_IGNORED: &str = "silent-split-ignored";
+/// Watermarks begin anew after a restart.
+pub const WATERMARK_NOT_RESTORED: &str = "watermark-not-restored";
+
 /// A publisher shuts no other out: its producer has a name of its own.
 pub const SLOT_NOT_FENCED: &str = "slot-not-fenced";
 /// A publisher believes the coordinator, and not the marker in the topic's system.
@@ -71,21 +96,8 @@ pub const REPLICATED: [&str; 5] =
 pub const KAFKA: [&str; 5] =
     [SLOT_NOT_FENCED, MARKER_NOT_READ, MARKER_BEFORE_FENCE, PRODUCER_REUSED, INCARNATION_KEPT];
 
-/// All bugs that the simulation must find.
-pub const SIMULATED: [&str; 9] = [
-    BARRIER_BEFORE_FREEZE,
-    OFFSETS_AFTER_BARRIER,
-    NOTIFIED_IS_COMMITTED,
-    MANIFEST_BEFORE_LAST_OBJECT,
-    SAVEPOINT_NOT_PINNED,
-    CANCEL_TAKES_END_BACK,
-    GIVEN_UP_END_FORGOTTEN,
-    ORPHANS_RUN_ON,
-    UNCOMMITTED_ADDED_AGAIN,
-];
-
-/// All bugs that the crash tests must find.
-pub const ALL: [&str; 2] = [KEY_GROUP_OFF_BY_ONE, SHARED_OBJECT_DELETED_EARLY];
+/// All bugs that the crash tests must find. Those of the simulated cluster are listed there, in `bugs.rs`.
+pub const ALL: [&str; 1] = [SHARED_OBJECT_DELETED_EARLY];
 
 #[cfg(debug_assertions)]
 thread_local! {
@@ -120,8 +132,8 @@ mod tests {
 
     #[test]
     fn nothing_is_planted_unless_it_is_asked_for() {
-        let all: BTreeSet<&str> = ALL.into_iter().chain(SIMULATED).chain(KAFKA).chain(REPLICATED).collect();
-        assert_eq!(all.len(), ALL.len() + SIMULATED.len() + KAFKA.len() + REPLICATED.len());
+        let all: BTreeSet<&str> = ALL.into_iter().chain(KAFKA).chain(REPLICATED).collect();
+        assert_eq!(all.len(), ALL.len() + KAFKA.len() + REPLICATED.len());
         assert!(!all.into_iter().any(planted));
     }
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, Clock, FencingToken, Incarnation, JobId, OperatorUid, SubtaskIndex, Value};
 
 use crate::sink::Committable;
@@ -66,7 +67,8 @@ impl CommitContext {
         // For a savepoint of another incarnation the checkpoint ids are not enough. That job may have failed
         // and restarted from an earlier checkpoint: then greater ids name other output.
         if cut.incarnation == self.incarnation || cut.attempt == marker.attempt {
-            committables.retain(|committable| committable.checkpoint > marker.checkpoint);
+            let again = u64::from(planted(planted::MARKER_OFF_BY_ONE));
+            committables.retain(|committable| committable.checkpoint.0 + again > marker.checkpoint.0);
         }
         committables
     }

@@ -14,6 +14,7 @@ use arrow_cast::{CastOptions, cast_with_options};
 use arrow_schema::{DataType, SchemaRef};
 use arrow_select::filter::{filter, filter_record_batch};
 use weir_core::batch::{EventTimeArray, event_time_type};
+use weir_core::planted::{self, planted};
 use weir_core::{Batch, Clock, EventTime, SplitIndex};
 use weir_expr::Expression;
 use weir_graph::descriptor::WatermarkStrategy;
@@ -300,6 +301,7 @@ impl Operator for Watermark {
             self.finish_restore(out);
         }
         let idleness = match event {
+            SplitEvent::Added(_) if planted(planted::SILENT_SPLIT_IGNORED) => return Ok(Progress::Done),
             SplitEvent::Added(split) => self.tracker.on_added(split),
             SplitEvent::Queued(split) => self.tracker.on_queued(split),
             SplitEvent::Unassigned => self.tracker.on_unassigned(),
@@ -354,6 +356,9 @@ impl Operator for Watermark {
     }
 
     fn restore(&mut self, tables: Vec<StateTable>, _watermark: EventTime) -> Result<()> {
+        if planted(planted::WATERMARK_NOT_RESTORED) {
+            return Ok(());
+        }
         let mut restored = RestoredTables::new(tables);
         let splits = restored.take(&self.splits)?.iter().flat_map(read_splits).collect();
         let ended = restored.take(&self.ended)?;

@@ -48,7 +48,9 @@ fn planted_mistakes_are_found() {
     for bug in planted::REPLICATED {
         let found = (0..RUNS_MAX).find_map(|seed| Some((seed, play(seed, Some(bug)).err()?)));
         let (seed, reason) = found.unwrap_or_else(|| panic!("{bug} is not found in {RUNS_MAX} runs"));
-        eprintln!("{bug}: found by seed {seed}: {reason}");
+        // A row of the table in `docs/simulation.md`.
+        let reason: String = reason.lines().next().unwrap_or_default().chars().take(90).collect();
+        eprintln!("\n| replicated log | `{bug}` | the log alone | {} | {reason} |", seed + 1);
         play(seed, None).expect("nothing is planted");
     }
 }

@@ -1,5 +1,4 @@
-//! The job of every simulation: it writes the rows of two files into a directory of parts, and their counts
-//! by key and second into one file. The expected results are computed here, without the engine.
+//! The jobs of the simulation, and what they must write. That is computed here, without the engine.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,27 +6,47 @@ use std::path::{Path, PathBuf};
 use weir_graph::SubmittedJob;
 use weir_tests::files_below;
 
-/// Rows of all files.
-const ROWS: u64 = 1200;
-/// Rows per second of the clock; per second of event time there are a hundred.
-const RATE: u64 = 400;
+use crate::invariants::{Checked, Invariant};
+use crate::world::{below, world};
+
+/// Rows of the input.
+pub const ROWS: i64 = 240;
 /// The sink that publishes when the job ends.
 pub const WHOLE: &str = "whole";
 
-const JOB: &str = r#"
+/// With few key groups each of them has keys, and one that goes to the wrong subtask shows.
+const HEAD: &str = r#"
 name: golden
-parameters: {directory: null, rate: null, restarts: null}
+parameters: {directory: null, parallelism: null, restarts: null, copies: null, aligned: null}
 config:
-  parallelism.default: 2
-  execution.checkpointing.interval: 300 ms
+  parallelism.default: "${parallelism}"
+  pipeline.max-parallelism: 8
+  execution.buffer-timeout.interval: 200 ms
+  execution.checkpointing.interval: 600 ms
+  execution.checkpointing.timeout: 5 s
+  execution.checkpointing.aligned-checkpoint-timeout: "${aligned}"
+  execution.checkpointing.local-backup.enabled: "${copies}"
   restart-strategy.type: "${restarts}"
   restart-strategy.fixed-delay.attempts: 1000
-  restart-strategy.fixed-delay.delay: 50 ms
-operators:
-  - {uid: rows, kind: file_source, path: "${directory}/input", format: json, rate: "${rate}", schema: [id BIGINT, at BIGINT]}
-  - {uid: parts, kind: file_sink, input: rows, path: "${directory}/parts", format: csv, header: false}
-  - {uid: times, kind: watermark, input: rows, column: time, time: from_epoch_millis(at), max_out_of_orderness: 0 s}
-  - {uid: keys, kind: project, input: times, columns: [time, id, id % 7 AS key]}
+  restart-strategy.fixed-delay.delay: 200 ms
+operators:"#;
+const FROM_FILES: &str = r#"
+  - uid: rows
+    kind: file_source
+    path: "${directory}/input"
+    format: json
+    rate: 50
+    schema: [id BIGINT, at BIGINT]"#;
+const FROM_TOPIC: &str = "
+  - {uid: rows, kind: topic_source}";
+const COUNTS: &str = "
+  - uid: times
+    kind: watermark
+    input: rows
+    column: time
+    time: from_epoch_millis(at)
+    max_out_of_orderness: 0 s
+  - {uid: keys, kind: project, input: times, columns: [time, id, id % 13 AS key]}
   - uid: counts
     kind: window
     input: keys
@@ -37,24 +56,67 @@ operators:
   - uid: lines
     kind: project
     input: counts
-    columns: [epoch_millis(window_start) AS second, key, n, total]
-  - {uid: whole, kind: file_sink, input: lines, path: "${directory}/whole.csv", format: csv, header: false}
-"#;
+    columns: [epoch_millis(window_start) AS second, key, n, total]";
+const ROWS_TO_PARTS: &str = r#"
+  - {uid: parts, kind: file_sink, input: rows, path: "${directory}/parts", format: csv, header: false}"#;
+const ROWS_TO_TOPIC: &str = "
+  - {uid: topic, kind: topic_sink, input: rows}";
+const COUNTS_TO_FILE: &str = r#"
+  - {uid: whole, kind: file_sink, input: lines, path: "${directory}/whole.csv", format: csv, header: false}"#;
+const COUNTS_TO_TOPIC: &str = "
+  - {uid: topic, kind: topic_sink, input: lines}";
 
-fn at_ms(id: u64) -> u64 {
-    1_700_000_000_000 + id * 10
+/// A golden job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Job {
+    /// Writes the rows of two files into a directory of parts, and their counts by key and second into one
+    /// file.
+    Files,
+    /// Counts the rows of five partitions by key and second, into a topic.
+    Windows,
+    /// Copies five partitions into a topic and a directory of parts. It has no exchange, so no subtask depends
+    /// on another.
+    Forward,
 }
 
-/// The job, whose files lie below a directory; `restarts` is its strategy.
-pub fn job(directory: &Path, restarts: &str) -> SubmittedJob {
-    let given = [
-        ("directory", directory.display().to_string()),
-        ("rate", RATE.to_string()),
-        ("restarts", restarts.to_owned()),
-    ];
-    let given: BTreeMap<String, String> =
-        given.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-    weir_graph::document::read(JOB, &given, "golden.yaml").expect("the job is good").job
+impl Job {
+    /// All of them.
+    pub const ALL: [Job; 3] = [Job::Files, Job::Windows, Job::Forward];
+
+    /// The job, whose files lie below a directory; `restarts` is its strategy. Settings that must not change
+    /// its results are drawn.
+    pub fn document(self, directory: &Path, parallelism: u32, restarts: &str) -> SubmittedJob {
+        let text = match self {
+            Job::Files => [HEAD, FROM_FILES, ROWS_TO_PARTS, COUNTS, COUNTS_TO_FILE].concat(),
+            Job::Windows => [HEAD, FROM_TOPIC, COUNTS, COUNTS_TO_TOPIC].concat(),
+            Job::Forward => [HEAD, FROM_TOPIC, ROWS_TO_PARTS, ROWS_TO_TOPIC].concat(),
+        };
+        let given = [
+            ("directory", directory.display().to_string()),
+            ("parallelism", parallelism.to_string()),
+            ("restarts", restarts.to_owned()),
+            ("copies", (below(2) == 0).to_string()),
+            ("aligned", if below(3) == 0 { "1 ms" } else { "1 s" }.to_owned()),
+        ];
+        let given = given.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        weir_graph::document::read(&text, &given, "golden.yaml").expect("the job is good").job
+    }
+
+    /// The job has finished: everything is there, once.
+    pub fn is_whole(self, directory: &Path) -> Checked {
+        let topic: Vec<String> = world(|world| world.broker.rows.iter().cloned().collect());
+        let has_parts = || same("the directory of parts", &parts(directory), &rows_expected());
+        match self {
+            Job::Files => has_parts().and(is_file_whole(directory)),
+            Job::Windows => same("the topic", &topic, &counts_expected()),
+            Job::Forward => has_parts().and(same("the topic", &topic, &rows_expected())),
+        }
+    }
+}
+
+/// The event time of a row: forty are in one window.
+pub fn at_ms(id: i64) -> i64 {
+    1_700_000_000_000 + id * 25
 }
 
 /// Writes what the job reads.
@@ -68,14 +130,14 @@ pub fn write_input(directory: &Path) {
     }
 }
 
-fn parts_expected() -> Vec<String> {
+fn rows_expected() -> Vec<String> {
     sorted((0..ROWS).map(|id| format!("{id},{}", at_ms(id))).collect())
 }
 
-fn whole_expected() -> Vec<String> {
-    let mut counts: BTreeMap<(u64, u64), (u64, u64)> = BTreeMap::new();
+fn counts_expected() -> Vec<String> {
+    let mut counts: BTreeMap<(i64, i64), (i64, i64)> = BTreeMap::new();
     for id in 0..ROWS {
-        let (n, total) = counts.entry((at_ms(id) / 1000 * 1000, id % 7)).or_default();
+        let (n, total) = counts.entry((at_ms(id) / 1000 * 1000, id % 13)).or_default();
         (*n, *total) = (*n + 1, *total + id);
     }
     sorted(
@@ -104,36 +166,41 @@ fn parts(directory: &Path) -> Vec<String> {
     lines_of(&files)
 }
 
-fn same(what: &str, found: &[String], expected: &[String]) -> Result<(), String> {
-    weir_tests::difference(found, expected).map_err(|difference| format!("{what}: {difference}"))
-}
-
-/// The job has finished: everything is there, once.
-pub fn is_whole(directory: &Path) -> Result<(), String> {
-    same("the directory of parts", &parts(directory), &parts_expected())?;
-    is_file_whole(directory)
+fn same(what: &str, found: &[String], expected: &[String]) -> Checked {
+    let invariant = if found.windows(2).any(|two| two[0] == two[1]) {
+        Invariant::NothingTwice
+    } else {
+        Invariant::ExactOutput
+    };
+    weir_tests::difference(found, expected)
+        .map_err(|difference| invariant.broken(format!("{what}: {difference}")))
 }
 
 /// The one file has everything; the directory may have more from another run.
-pub fn is_file_whole(directory: &Path) -> Result<(), String> {
-    same("the whole file", &lines_of(&[directory.join("whole.csv")]), &whole_expected())
+pub fn is_file_whole(directory: &Path) -> Checked {
+    same("the whole file", &lines_of(&[directory.join("whole.csv")]), &counts_expected())
 }
 
 /// The job was cancelled: what it has shown is right, as far as it goes, and its end is not there.
-pub fn is_without_end(directory: &Path) -> Result<(), String> {
-    let (found, expected) = (parts(directory), parts_expected());
+pub fn is_without_end(directory: &Path) -> Checked {
+    let (found, expected) = (parts(directory), rows_expected());
     let is_one_of = |line: &String| expected.binary_search(line).is_ok();
     if let Some(line) = found.windows(2).find(|two| two[0] == two[1] || !is_one_of(&two[0])) {
-        return Err(format!("the directory of parts has rows twice, or wrong ones: {line:?}"));
+        return Err(Invariant::ExactOutput
+            .broken(format!("the directory of parts has rows twice, or wrong ones: {line:?}")));
     }
     match directory.join("whole.csv").exists() {
-        true => Err("the job is canceled and shows its end".to_owned()),
+        true => Err(Invariant::EndsAsOrdered.broken("the job is canceled and shows its end")),
         false => Ok(()),
     }
 }
 
 /// Nothing is left that no reader sees.
-pub fn has_nothing_hidden(directory: &Path) -> Result<(), String> {
+pub fn has_nothing_hidden(directory: &Path) -> Checked {
     let hidden: Vec<PathBuf> = files_below(directory).into_iter().filter(|path| is_hidden(path)).collect();
-    if hidden.is_empty() { Ok(()) } else { Err(format!("hidden files are left: {hidden:?}")) }
+    if hidden.is_empty() {
+        Ok(())
+    } else {
+        Err(Invariant::NoOrphans.broken(format!("hidden files are left: {hidden:?}")))
+    }
 }

@@ -1,82 +1,85 @@
-//! A coordinator, two workers and a user in one process, on a network, a clock and an object store that are
-//! simulated (turmoil). Processes crash after each durable step of a checkpoint and of the job's end,
-//! networks fail, and the results must be exactly those of an undisturbed run. A run follows from its seed,
-//! which is part of each error.
-//!
-//! `WEIR_SIMULATION_RUNS` sets how many seeds are played, `WEIR_SIMULATION_FIRST` the first of them. What a
-//! seed does not decide is in `docs/decisions/0019-simulation.md`.
+//! Coordinators, workers and a user in one thread, on a network (turmoil), a clock, an object store and a
+//! broker that are simulated. All of them fail, and the results must be exactly those of an undisturbed run. A
+//! run follows from its seed. `docs/simulation.md` says how to use it; `scripts/sim` sets the variables that
+//! are read here.
 
 #![allow(clippy::disallowed_methods, reason = "the clock is tokio's, which turmoil moves")]
 
+mod broker;
+mod bugs;
+mod campaign;
+mod client;
 mod cluster;
+mod events;
 mod external;
+mod faults;
+mod file_sink;
 mod golden;
+mod invariants;
 mod machine;
+mod orders;
 mod scenario;
+mod source;
+mod store;
 mod user;
+mod world;
 
-use std::time::Instant;
+use campaign::{on_all_cores, play_all, play_twice};
+use scenario::{Kind, Run};
 
-use weir_core::planted;
+/// Seeds of the short form: with all faults, and of each other kind.
+const SHORT: (u64, u64) = (20, 3);
 
-use cluster::play;
-use scenario::{Scenario, ScenarioKind};
+/// Seeds that have found a bug in the product. Later changes shift what a seed does, so they are no proof
+/// that the bug is still gone.
+const ONCE_FAILED: &[(Kind, u64)] = &[
+    // A file sink left a hidden file when its subtask 0 was not the last to end.
+    (Kind::Mixed, 1),
+    (Kind::Savepoint, 3),
+    // A stop without drain fired windows that were not complete.
+    (Kind::Mixed, 49),
+    (Kind::Mixed, 59),
+];
 
-/// Runs of the short form.
-const SHORT: u64 = 48;
-/// The same with several coordinators.
-const SHORT_SEVERAL: u64 = 12;
-/// Runs in which a planted bug must be found.
-const RUNS_MAX: u64 = 8;
+fn variable(name: &str) -> Option<String> {
+    std::env::var(format!("WEIR_SIMULATION_{name}")).ok().filter(|text| !text.is_empty())
+}
 
 fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
+    variable(name).map(|text| text.parse().unwrap_or_else(|_| panic!("{name}: '{text}' is not a number")))
 }
 
 #[test]
 fn results_are_those_of_an_undisturbed_run() {
-    play_all(SHORT, Scenario::draw);
+    let mut kinds = Kind::ALL.to_vec();
+    if let Some(name) = variable("KIND").filter(|name| name != "all") {
+        kinds.retain(|kind| format!("{kind:?}") == name);
+        assert!(!kinds.is_empty(), "KIND is 'all' or one of {:?}", Kind::ALL);
+    }
+    let bug = variable("BUG").map(|name| {
+        let known = bugs::BUGS.map(|(_, bug, _)| bug);
+        known.into_iter().find(|bug| *bug == name).unwrap_or_else(|| panic!("BUG is one of {known:?}"))
+    });
+    let first = number("FIRST").unwrap_or(0);
+    let runs = kinds.into_iter().flat_map(|kind| {
+        let count = number("SEEDS").unwrap_or(if kind == Kind::Mixed { SHORT.0 } else { SHORT.1 });
+        (first..first + count).map(move |seed| Run { kind, seed, bug })
+    });
+    play_all(&runs.collect::<Vec<_>>());
 }
 
 #[test]
-fn several_coordinators_lose_nothing() {
-    play_all(SHORT_SEVERAL, |seed| Scenario::of_kind(ScenarioKind::Coordinators, seed));
-}
-
-fn play_all(short: u64, draw: impl Fn(u64) -> Scenario) {
-    let first = number("WEIR_SIMULATION_FIRST").unwrap_or(0);
-    let runs = number("WEIR_SIMULATION_RUNS").unwrap_or(short);
-    let mut failures = Vec::new();
-    for seed in first..first + runs {
-        let (scenario, began) = (draw(seed), Instant::now());
-        match play(&scenario) {
-            Ok(trace) => {
-                eprintln!(
-                    "{scenario}: as undisturbed, {} steps, {:.1} s",
-                    trace.len(),
-                    began.elapsed().as_secs_f64()
-                )
-            }
-            Err(reason) => {
-                eprintln!("{scenario}: DIFFERS: {reason}");
-                failures.push(format!("{scenario}: {reason}"));
-            }
-        }
-    }
-    assert!(failures.is_empty(), "{} run(s) differ:\n{}", failures.len(), failures.join("\n"));
+fn seeds_that_once_failed_pass() {
+    play_all(&ONCE_FAILED.iter().map(|&(kind, seed)| Run { kind, seed, bug: None }).collect::<Vec<_>>());
 }
 
 #[test]
-fn planted_mistakes_are_found() {
-    for bug in planted::SIMULATED {
-        let kind = ScenarioKind::of_bug(bug);
-        let found = (0..RUNS_MAX).find_map(|seed| {
-            let scenario = Scenario { bug: Some(bug), ..Scenario::of_kind(kind, seed) };
-            play(&scenario).err().map(|reason| (scenario, reason))
-        });
-        let (scenario, reason) = found.unwrap_or_else(|| panic!("{bug} is not found in {RUNS_MAX} runs"));
-        eprintln!("{bug}: found in {scenario}: {reason}");
-        // It is the bug that was found: without it the same run is green.
-        play(&Scenario { bug: None, ..scenario }).expect("nothing is planted");
-    }
+fn same_seed_gives_the_same_event_log() {
+    let runs = [20, 21, 22, 23].map(|seed| Run { kind: Kind::Mixed, seed, bug: None });
+    let hashes = on_all_cores(&runs, |run| {
+        let outcome = play_twice(*run);
+        outcome.violation.as_ref().inspect(|violation| panic!("{run}: {violation}"));
+        outcome.hash()
+    });
+    assert_ne!(hashes[0], hashes[1], "another seed gives another log");
 }

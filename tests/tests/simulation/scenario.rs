@@ -1,25 +1,57 @@
-//! The scenario of a run: everything in it follows from the seed.
+//! The scenario of a run: cluster, job, faults and orders. Everything in it follows from its kind and its
+//! seed. Whom a fault hits is decided when it begins (`faults.rs`): nobody knows before who will lead.
 
 use std::fmt;
 use std::time::Duration;
 
-use weir_core::random::{Random, SplitMix64};
-use weir_core::{fail_point, planted};
+use weir_core::fail_point;
 
-use crate::cluster::{COORDINATORS, WORKERS};
+use crate::golden::Job;
+use crate::world::{self, Host, below, ms_below, one_of};
 
-/// Slots of a worker: one, so that tasks talk over the network, or enough for the whole job.
-const SLOTS: [u32; 2] = [1, 2];
+/// The hosts of the coordinators. A cluster begins with the first ones.
+pub const COORDINATORS: [Host; 5] =
+    ["coordinator-1", "coordinator-2", "coordinator-3", "coordinator-4", "coordinator-5"];
+/// The hosts of the workers.
+pub const WORKERS: [Host; 8] =
+    ["worker-1", "worker-2", "worker-3", "worker-4", "worker-5", "worker-6", "worker-7", "worker-8"];
+/// The host of the user.
+pub const USER: Host = "user";
+/// Where each process listens, on its own host.
+pub const PORT: u16 = 7070;
+/// Greatest parallelism of a job.
+pub const PARALLELISM_MAX: u32 = 4;
+/// Faults and orders begin within this time, which is about what an undisturbed job takes.
+const SPAN_MS: u64 = 5500;
 
-/// What happens in a run.
+/// The address of a host.
+pub fn address(host: Host) -> String {
+    format!("{host}:{PORT}")
+}
+
+/// The host with this name or address.
+pub fn host_at(address: &str) -> Host {
+    let mut all = COORDINATORS.into_iter().chain(WORKERS).chain([USER]);
+    all.find(|host| address.starts_with(host)).unwrap_or_else(|| panic!("there is no host {address}"))
+}
+
+/// What happens in a run. All but the first have one coordinator and two workers, and aim at one protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ScenarioKind {
+pub enum Kind {
+    /// Three to five coordinators and three to eight workers, with faults and orders of all kinds.
+    Mixed,
     /// Processes crash at durable steps.
     Crashes,
     /// All processes crash together at a durable step.
     PowerCuts,
-    /// The network between two hosts fails for a while.
+    /// The coordinator crashes at durable steps, and is back within the lease.
+    Adoptions,
+    /// The network fails for a while.
     Partitions,
+    /// A worker is cut off for longer than its lease, and the other has room for its tasks.
+    Isolation,
+    /// The user changes the parallelism.
+    Rescales,
     /// A worker crashes after a savepoint and before the next checkpoint. Later another job starts from the
     /// savepoint.
     Savepoint,
@@ -33,42 +65,98 @@ pub enum ScenarioKind {
     MasterPanics,
     /// No checkpoint can be written, until the user cancels the job.
     Outage,
-    /// There are three coordinators. They and the workers crash, and lose each other.
-    Coordinators,
 }
 
-impl ScenarioKind {
-    /// All of them with one coordinator.
-    pub const ALL: [ScenarioKind; 9] = [
-        ScenarioKind::Crashes,
-        ScenarioKind::PowerCuts,
-        ScenarioKind::Partitions,
-        ScenarioKind::Savepoint,
-        ScenarioKind::CancelAtEnd,
-        ScenarioKind::GivesUp,
-        ScenarioKind::AbandonOutput,
-        ScenarioKind::MasterPanics,
-        ScenarioKind::Outage,
+impl Kind {
+    /// All of them.
+    pub const ALL: [Kind; 13] = {
+        use Kind::*;
+        [
+            Mixed,
+            Crashes,
+            PowerCuts,
+            Adoptions,
+            Partitions,
+            Isolation,
+            Rescales,
+            Savepoint,
+            CancelAtEnd,
+            GivesUp,
+            AbandonOutput,
+            MasterPanics,
+            Outage,
+        ]
+    };
+}
+
+/// What goes wrong for a while.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fault {
+    /// A process is killed. Its machine closes its connections and refuses new ones.
+    Crash,
+    /// A machine falls silent, and its process starts anew when it is back.
+    MachineLoss,
+    /// A process is killed, and starts with an empty directory.
+    DiskLoss,
+    /// All coordinators are killed.
+    CoordinatorsCrash,
+    /// A process stands still.
+    Pause,
+    /// Messages between two groups of hosts are lost.
+    Partition,
+    /// The same in one direction.
+    OneWayPartition,
+    /// A partition between one worker with tasks and all others, which outlasts the lease.
+    Isolation,
+    /// Messages arrive when the fault is over, as TCP has it after a short partition.
+    HeldMessages,
+    /// Requests to the store fail or come late.
+    StoreTrouble,
+    /// The broker loses its open transactions, and requests to it fail or come late.
+    BrokerTrouble,
+}
+
+impl Fault {
+    const OF_NETWORK: [Fault; 3] = [Fault::Partition, Fault::OneWayPartition, Fault::HeldMessages];
+    const MIXED: [Fault; 10] = {
+        use Fault::*;
+        [
+            Crash,
+            MachineLoss,
+            DiskLoss,
+            CoordinatorsCrash,
+            Pause,
+            Partition,
+            OneWayPartition,
+            HeldMessages,
+            StoreTrouble,
+            BrokerTrouble,
+        ]
+    };
+}
+
+/// What the user orders while the job runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Order {
+    Rescale,
+    Savepoint,
+    /// Stops the job with a savepoint, and starts another one from it.
+    StopAndResume,
+    AddCoordinator,
+    RemoveCoordinator,
+}
+
+impl Order {
+    const ALL: [Order; 5] = [
+        Order::Rescale,
+        Order::Savepoint,
+        Order::StopAndResume,
+        Order::AddCoordinator,
+        Order::RemoveCoordinator,
     ];
-
-    /// The kind of scenario that finds a planted bug.
-    pub fn of_bug(bug: &str) -> ScenarioKind {
-        match bug {
-            planted::SAVEPOINT_NOT_PINNED => ScenarioKind::Savepoint,
-            planted::CANCEL_TAKES_END_BACK => ScenarioKind::CancelAtEnd,
-            planted::GIVEN_UP_END_FORGOTTEN => ScenarioKind::GivesUp,
-            planted::ORPHANS_RUN_ON => ScenarioKind::MasterPanics,
-            planted::UNCOMMITTED_ADDED_AGAIN => ScenarioKind::Outage,
-            planted::BARRIER_BEFORE_FREEZE
-            | planted::OFFSETS_AFTER_BARRIER
-            | planted::NOTIFIED_IS_COMMITTED
-            | planted::MANIFEST_BEFORE_LAST_OBJECT => ScenarioKind::PowerCuts,
-            other => panic!("{other} is no bug for the simulation"),
-        }
-    }
 }
 
-/// A process that crashes, or panics, when a fail point is reached for the n-th time.
+/// A process that crashes, or a master that panics, when a fail point is reached for the n-th time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProcessFailure {
     /// The fail point, see [`fail_point`].
@@ -79,122 +167,110 @@ pub struct ProcessFailure {
     pub down: Duration,
 }
 
-/// A network failure between two hosts.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Partition {
-    /// The hosts.
-    pub between: [&'static str; 2],
-    /// When, after the job is RUNNING.
-    pub at: Duration,
-    /// For how long.
-    pub length: Duration,
-    /// Messages are delayed. Otherwise they are lost, and connections break.
-    pub is_delay: bool,
-}
-
-/// The scenario of a run.
-#[derive(Clone, Debug)]
-pub struct Scenario {
-    /// Everything follows from it.
+/// Names a run. It is shown as the command that plays it.
+#[derive(Clone, Copy, Debug)]
+pub struct Run {
+    pub kind: Kind,
     pub seed: u64,
-    /// What happens.
-    pub kind: ScenarioKind,
-    /// Slots of each worker.
-    pub slots: u32,
-    /// Processes that crash.
-    pub crashes: Vec<ProcessFailure>,
-    /// Masters that panic.
-    pub panics: Vec<ProcessFailure>,
-    /// Network failures.
-    pub partitions: Vec<Partition>,
-    /// When the user acts, after the job is RUNNING.
-    pub moment: Duration,
     /// A planted bug.
     pub bug: Option<&'static str>,
 }
 
-impl Scenario {
-    /// Draws a scenario.
-    pub fn draw(seed: u64) -> Scenario {
-        Scenario::of_kind(ScenarioKind::ALL[(seed % ScenarioKind::ALL.len() as u64) as usize], seed)
-    }
-
-    /// Draws a scenario of this kind.
-    pub fn of_kind(kind: ScenarioKind, seed: u64) -> Scenario {
-        let mut random = SplitMix64::new(seed);
-        let mut ms = |least: u64, most: u64| Duration::from_millis(least + random.below(most - least));
-        let moment = ms(500, 2000);
-        let partitions = match kind {
-            ScenarioKind::Partitions => 2,
-            ScenarioKind::Coordinators => 3,
-            _ => 0,
-        };
-        let partitions = (0..partitions)
-            .map(|_| (ms(0, 3000), ms(100, 8000), ms(0, 8)))
-            .map(|(at, length, bits)| {
-                let bits = bits.as_millis() as usize;
-                let between = hosts_parted(kind, bits, at.as_millis() as usize);
-                Partition { between, at, length, is_delay: bits & 4 == 0 }
-            })
-            .collect();
-        let mut failures = |places: &[&'static str], count: u64| {
-            let failure = |_| ProcessFailure {
-                place: places[random.below(places.len() as u64) as usize],
-                nth: 1 + random.below(12) as u32,
-                down: Duration::from_millis(random.below(1500)),
-            };
-            (0..count).map(failure).collect::<Vec<_>>()
-        };
-        let crashes = match kind {
-            ScenarioKind::Crashes | ScenarioKind::PowerCuts => failures(&fail_point::ALL, 3),
-            ScenarioKind::Partitions => failures(&fail_point::ALL, 1),
-            ScenarioKind::Coordinators => {
-                let mut places = fail_point::ALL.to_vec();
-                places.extend([fail_point::LOG_WRITTEN; 7]);
-                failures(&places, 4)
-            }
-            // These kinds need all processes.
-            _ => Vec::new(),
-        };
-        let of_master = [fail_point::MANIFEST_STORED, fail_point::METADATA_WRITTEN];
-        let panics = if kind == ScenarioKind::MasterPanics { failures(&of_master, 2) } else { Vec::new() };
-        let slots = SLOTS[random.below(2) as usize];
-        Scenario { seed, kind, slots, crashes, panics, partitions, moment, bug: None }
-    }
-}
-
-/// Two hosts that lose each other.
-fn hosts_parted(kind: ScenarioKind, bits: usize, draw: usize) -> [&'static str; 2] {
-    let (one, other) = (WORKERS[bits & 1], WORKERS[1 - (bits & 1)]);
-    match kind {
-        ScenarioKind::Coordinators if draw % 5 < 3 => {
-            [COORDINATORS[draw % 5], COORDINATORS[(draw % 5 + 1) % 3]]
-        }
-        ScenarioKind::Coordinators => [one, COORDINATORS[draw % 3]],
-        _ if bits & 2 == 0 => [one, COORDINATORS[0]],
-        _ => [one, other],
-    }
-}
-
-impl Scenario {
-    /// The hosts of the coordinators.
-    pub fn coordinators(&self) -> &'static [&'static str] {
-        if self.kind == ScenarioKind::Coordinators { &COORDINATORS } else { &COORDINATORS[..1] }
-    }
-}
-
-impl fmt::Display for Scenario {
+impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "seed {} ({:?}, {} slots", self.seed, self.kind, self.slots)?;
-        for ProcessFailure { place, nth, .. } in &self.crashes {
-            write!(f, ", dies at {place} {nth}")?;
-        }
-        for ProcessFailure { place, nth, .. } in &self.panics {
-            write!(f, ", panics at {place} {nth}")?;
-        }
-        for Partition { between: [one, other], at, length, .. } in &self.partitions {
-            write!(f, ", {one} loses {other} at {at:?} for {length:?}")?;
-        }
-        f.write_str(")")
+        write!(f, "make sim KIND={:?} SEED={}", self.kind, self.seed)?;
+        self.bug.map_or(Ok(()), |bug| write!(f, " BUG={bug}"))
     }
+}
+
+/// The scenario of a run. Times count from when the job first runs.
+#[derive(Clone, Debug)]
+pub struct Scenario {
+    pub kind: Kind,
+    /// The coordinators that the cluster begins with.
+    pub coordinators: &'static [Host],
+    pub workers: &'static [Host],
+    /// Slots of each worker.
+    pub slots: u32,
+    pub job: Job,
+    pub failures: Vec<ProcessFailure>,
+    /// In the order of time.
+    pub faults: Vec<(Duration, Fault)>,
+    /// In the order of time.
+    pub orders: Vec<(Duration, Order)>,
+}
+
+impl Scenario {
+    /// Seeds the chance of this thread, and draws a scenario.
+    pub fn draw(Run { kind, seed, .. }: Run) -> Scenario {
+        world::seed(seed);
+        let slots = 1 + below(2) as u32;
+        let (failures, faults, orders) = Default::default();
+        let (coordinators, workers, job) = (&COORDINATORS[..1], &WORKERS[..2], draw(&Job::ALL));
+        let calm = Scenario { kind, coordinators, workers, slots, job, failures, faults, orders };
+        let of_master = [fail_point::MANIFEST_STORED, fail_point::METADATA_WRITTEN];
+        match kind {
+            Kind::Mixed => Scenario {
+                // Large clusters cost more, and show little that small ones do not.
+                coordinators: &COORDINATORS[..draw(&[3, 3, 3, 3, 4, 5])],
+                workers: &WORKERS[..3 + below(6).min(below(6)) as usize],
+                failures: at_places(&[&fail_point::ALL[..], &[fail_point::LOG_WRITTEN]].concat(), below(3)),
+                faults: at_times(&Fault::MIXED, 2 + below(4)),
+                orders: at_times(&Order::ALL, below(4)),
+                ..calm
+            },
+            Kind::Crashes | Kind::PowerCuts => Scenario { failures: at_places(&fail_point::ALL, 3), ..calm },
+            Kind::Adoptions => Scenario { failures: at_places(&of_master, 3), ..calm },
+            Kind::MasterPanics => {
+                // Without state to restore, the next tasks follow the old ones most closely.
+                let early =
+                    ProcessFailure { place: fail_point::MANIFEST_STORED, nth: 1, down: Duration::ZERO };
+                Scenario { failures: [vec![early], at_places(&of_master, 2)].concat(), ..calm }
+            }
+            Kind::Partitions => Scenario {
+                failures: at_places(&fail_point::ALL, 1),
+                faults: at_times(&Fault::OF_NETWORK, 3),
+                ..calm
+            },
+            Kind::Isolation => {
+                Scenario { faults: vec![(ms_below(300), Fault::Isolation)], slots: PARALLELISM_MAX, ..calm }
+            }
+            Kind::Rescales => Scenario { orders: at_times(&[Order::Rescale], 3), slots: 2, ..calm },
+            Kind::Savepoint | Kind::CancelAtEnd | Kind::GivesUp | Kind::AbandonOutput | Kind::Outage => {
+                Scenario { job: Job::Files, ..calm }
+            }
+        }
+    }
+
+    /// Draws a parallelism of at least `least`, for which the cluster has slots.
+    pub fn parallelism(&self, least: u32) -> u32 {
+        let most = PARALLELISM_MAX.min(self.slots * self.workers.len() as u32);
+        least + below(u64::from(most - least + 1)) as u32
+    }
+
+    /// The coordinator that the user adds, if any.
+    pub fn spare(&self) -> Option<Host> {
+        let is_added = self.orders.iter().any(|(_, order)| *order == Order::AddCoordinator);
+        COORDINATORS.get(self.coordinators.len()).copied().filter(|_| is_added)
+    }
+
+    /// All hosts of the cluster.
+    pub fn hosts(&self) -> Vec<Host> {
+        [self.coordinators, self.spare().as_slice(), self.workers].concat()
+    }
+}
+
+fn draw<T: Copy>(all: &[T]) -> T {
+    one_of(all).expect("there are some")
+}
+
+fn at_places(places: &[&'static str], count: u64) -> Vec<ProcessFailure> {
+    let failure = |_| ProcessFailure { place: draw(places), nth: 1 + below(12) as u32, down: ms_below(1500) };
+    (0..count).map(failure).collect()
+}
+
+fn at_times<T: Copy>(all: &[T], count: u64) -> Vec<(Duration, T)> {
+    let mut drawn: Vec<_> = (0..count).map(|_| (ms_below(SPAN_MS), draw(all))).collect();
+    drawn.sort_by_key(|(at, _)| *at);
+    drawn
 }

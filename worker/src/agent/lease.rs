@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use weir_core::Clock;
+use weir_core::planted::{self, planted};
 
 /// How long the parts of a lease last. The coordinator sets them at the registration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -142,7 +143,7 @@ impl Lease {
         match lease_state {
             LeaseState::Valid(left) | LeaseState::TasksOnly(left) => Some(left),
             LeaseState::Expired => {
-                if !tokens.tasks.is_cancelled() {
+                if !tokens.tasks.is_cancelled() && !planted(planted::LEASE_NEVER_ENDS) {
                     let after = tokens.terms.tasks;
                     tracing::warn!(?after, "no answer from a coordinator: all tasks end");
                     tokens.tasks.cancel();

@@ -11,6 +11,7 @@
 //! late.
 
 use weir_core::EventTime;
+use weir_core::planted::{self, planted};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Status {
@@ -132,6 +133,11 @@ impl WatermarkValve {
             open.map(|(time, _)| *time)
         };
         let (least_active, greatest_idle) = (least_of(Status::Active).min(), least_of(Status::Idle).max());
+        let least_active = if planted(planted::FASTEST_CHANNEL_COUNTS) {
+            least_of(Status::Active).max()
+        } else {
+            least_active
+        };
         let is_complete = self.channels.iter().all(|(time, _)| *time == EventTime::MAX);
         let is_idle = least_active.is_none() && greatest_idle.is_some();
         // When no channel is active, the greatest watermark of the idle channels counts: so the result does

@@ -1,0 +1,166 @@
+//! The product's file sink, watched for the invariants. The user can make it slow, or unable to publish.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow_schema::Schema;
+use async_trait::async_trait;
+use weir_core::{Batch, Settings, Value};
+use weir_operator_api::connector::{OutputLocation, SinkProperties};
+use weir_operator_api::sink::{PreparedOutput, SinkCommitter, SinkCut, SinkReport};
+use weir_operator_api::{
+    BadRecord, CommitContext, Committable, CommittedCut, OperatorError, PinnedOutput, SinkContext,
+    SinkFactory, SinkLeftovers, SinkState, SinkWriter,
+};
+
+use crate::invariants::{Invariant, OpenWriter};
+use crate::world::world;
+
+/// How long a slow sink takes to publish.
+const SLOW: Duration = Duration::from_millis(200);
+
+/// The file sinks of a run, by their uids.
+#[derive(Default)]
+pub struct FileSinks {
+    /// A sink whose output cannot be published.
+    pub refuses_to_publish: Option<&'static str>,
+    /// A sink that takes long to publish.
+    pub slow: Option<&'static str>,
+    /// Sinks that have been told to publish.
+    pub asked_to_publish: BTreeSet<String>,
+}
+
+/// Takes the place of `file_sink`.
+pub struct FileSink {
+    pub inner: Arc<dyn SinkFactory>,
+}
+
+#[async_trait]
+impl SinkFactory for FileSink {
+    fn kind(&self) -> &'static str {
+        self.inner.kind()
+    }
+
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+        self.inner.describe(settings, input)
+    }
+
+    async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, OperatorError> {
+        let open = OpenWriter::new(&context);
+        Ok(Box::new(Writer { inner: self.inner.writer(context).await?, _open: open }))
+    }
+
+    fn has_hidden_output(&self) -> bool {
+        self.inner.has_hidden_output()
+    }
+
+    fn check_restore(
+        &self,
+        settings: &BTreeMap<String, Value>,
+        input: &Schema,
+        restored: &[SinkState],
+    ) -> Result<(), OperatorError> {
+        self.inner.check_restore(settings, input, restored)
+    }
+
+    fn output_location(&self, settings: &BTreeMap<String, Value>) -> Option<OutputLocation> {
+        self.inner.output_location(settings)
+    }
+
+    fn slots(&self, settings: &BTreeMap<String, Value>) -> Option<u32> {
+        self.inner.slots(settings)
+    }
+
+    async fn committer(&self, context: CommitContext) -> Result<Box<dyn SinkCommitter>, OperatorError> {
+        let inner = self.inner.committer(context).await?;
+        Ok(Box::new(Committer { inner }))
+    }
+}
+
+struct Writer {
+    inner: Box<dyn SinkWriter>,
+    _open: OpenWriter,
+}
+
+#[async_trait]
+impl SinkWriter for Writer {
+    async fn write(&mut self, batch: Batch) -> Result<Vec<BadRecord>, OperatorError> {
+        self.inner.write(batch).await
+    }
+
+    async fn flush(&mut self) -> Result<(), OperatorError> {
+        self.inner.flush().await
+    }
+
+    async fn prepare(&mut self, cut: SinkCut) -> Result<PreparedOutput, OperatorError> {
+        self.inner.prepare(cut).await
+    }
+
+    fn report(&self) -> SinkReport {
+        self.inner.report()
+    }
+
+    async fn abort(&mut self) {
+        self.inner.abort().await;
+    }
+}
+
+struct Committer {
+    inner: Box<dyn SinkCommitter>,
+}
+
+#[async_trait]
+impl SinkCommitter for Committer {
+    async fn fence(&mut self) -> Result<(), OperatorError> {
+        self.inner.fence().await
+    }
+
+    async fn publish(
+        &mut self,
+        cut: &CommittedCut,
+        committables: Vec<Committable>,
+    ) -> Result<(), OperatorError> {
+        let sink = committables.first().map_or("", |committable| committable.sink.as_str());
+        let (refuses, is_slow) = world(|world| {
+            world.committed(cut);
+            let sinks = &mut world.file_sinks;
+            sinks.asked_to_publish.insert(sink.to_owned());
+            (sinks.refuses_to_publish == Some(sink), sinks.slow == Some(sink))
+        });
+        if is_slow {
+            tokio::time::sleep(SLOW).await;
+        }
+        if refuses {
+            return Err(OperatorError::external("sink-io", "the file system is read-only"));
+        }
+        self.inner.publish(cut, committables).await
+    }
+
+    async fn pin(&mut self, pin: PinnedOutput) -> Result<(), OperatorError> {
+        self.inner.pin(pin).await
+    }
+
+    async fn release(&mut self, pin: PinnedOutput) -> Result<(), OperatorError> {
+        self.inner.release(pin).await
+    }
+
+    async fn discard(&mut self, committables: Vec<Committable>) -> Result<(), OperatorError> {
+        let is_same = |one: &Committable, other: &Committable| {
+            (&one.sink, one.subtask, &one.description) == (&other.sink, other.subtask, &other.description)
+        };
+        let twice = committables
+            .iter()
+            .enumerate()
+            .find(|(at, one)| committables[..*at].iter().any(|known| is_same(known, one)));
+        if let Some((_, twice)) = twice {
+            let details = format!("an order to discard names output of sink {} twice", twice.sink);
+            world(|world| world.violate(Invariant::NothingTwice, details));
+        }
+        self.inner.discard(committables).await
+    }
+
+    async fn sweep(&mut self, leftovers: SinkLeftovers) -> Result<(), OperatorError> {
+        self.inner.sweep(leftovers).await
+    }
+}

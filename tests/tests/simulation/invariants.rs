@@ -1,0 +1,148 @@
+//! What must hold in every run. The models of the outside systems and the event log report here what they
+//! see, so that a run ends where it goes wrong, and not when its output is compared. The user checks the rest
+//! at the end.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use weir_checkpoint::{Manifest, OperatorState};
+use weir_core::{CheckpointId, EventTime, FencingToken, Incarnation, JobId, OperatorUid, SubtaskIndex};
+use weir_operator_api::{CommittedCut, SinkContext};
+
+use crate::world::{Host, World, world};
+
+/// See `docs/simulation.md`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Invariant {
+    ExactOutput,
+    NothingTwice,
+    WatermarksNeverBack,
+    CheckpointIdsNeverBack,
+    OneLeaderPerTerm,
+    OneWriterPerSubtask,
+    NoOrphans,
+    EndsAsOrdered,
+    Liveness,
+    NoProcessFails,
+    Repeatable,
+}
+
+/// A broken invariant.
+#[derive(Clone, Debug)]
+pub struct Violation {
+    pub invariant: Invariant,
+    pub details: String,
+}
+
+/// The result of something that checks invariants.
+pub type Checked<T = ()> = Result<T, Violation>;
+
+impl Invariant {
+    /// It is broken.
+    pub fn broken(self, details: impl Into<String>) -> Violation {
+        Violation { invariant: self, details: details.into() }
+    }
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: {}", self.invariant, self.details)
+    }
+}
+
+/// What the invariants remember.
+#[derive(Default)]
+pub struct Seen {
+    /// The leader of each term.
+    pub leaders: BTreeMap<u64, Host>,
+    /// Sink subtasks that are open.
+    pub writers: Vec<Writer>,
+    manifests: BTreeMap<(Incarnation, CheckpointId), Manifest>,
+    /// The newest checkpoint whose output somebody was told to publish.
+    committed: BTreeMap<Incarnation, CheckpointId>,
+}
+
+/// A sink subtask in one attempt.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Writer {
+    pub host: Host,
+    subtask: (JobId, OperatorUid, SubtaskIndex),
+    token: FencingToken,
+}
+
+/// A writer that is open until this is dropped.
+pub struct OpenWriter(Writer);
+
+impl OpenWriter {
+    /// A subtask has ended before it runs again, unless its process is paused: that cannot notice that its
+    /// lease is over. Other subtasks may run on.
+    pub fn new(context: &SinkContext) -> Self {
+        world(|world| {
+            let subtask = (context.job, context.uid.clone(), context.subtask);
+            let own = Writer { host: world.host(), subtask, token: context.token };
+            let runs = |other: &&Writer| other.subtask == own.subtask && !world.paused.contains(other.host);
+            if let Some(older) = world.seen.writers.iter().filter(runs).find(|other| other.token < own.token)
+            {
+                world.violate(Invariant::OneWriterPerSubtask, format!("{own:?} begins beside {older:?}"));
+            }
+            world.seen.writers.push(own.clone());
+            OpenWriter(own)
+        })
+    }
+}
+
+impl Drop for OpenWriter {
+    fn drop(&mut self) {
+        world(|world| world.seen.writers.retain(|writer| *writer != self.0));
+    }
+}
+
+impl World {
+    /// The present host begins to lead.
+    pub fn leads(&mut self, term: u64) {
+        let host = self.host();
+        if let Some(other) = self.seen.leaders.insert(term, host).filter(|other| *other != host) {
+            self.violate(Invariant::OneLeaderPerTerm, format!("{other} and {host} lead in term {term}"));
+        }
+    }
+
+    /// A manifest is sent to the store. Its id is new, and greater than those of all earlier attempts.
+    pub fn manifest_sent(&mut self, new: Manifest) {
+        let id = new.checkpoint;
+        let is_ahead = |old: &&Manifest| {
+            let is_later = old.checkpoint > id && old.attempt < new.attempt;
+            old.incarnation == new.incarnation && (is_later || old.checkpoint == id && **old != new)
+        };
+        if let Some(old) = self.seen.manifests.values().find(is_ahead) {
+            let details = format!("checkpoint {id} is taken after checkpoint {}", old.checkpoint);
+            self.violate(Invariant::CheckpointIdsNeverBack, details);
+        }
+        self.seen.manifests.insert((new.incarnation, id), new);
+    }
+
+    /// A cut is being published, so it is committed. No operator is behind its watermark at the cut before.
+    pub fn committed(&mut self, cut: &CommittedCut) {
+        let newest = self.seen.committed.entry(cut.incarnation).or_default();
+        if cut.checkpoint <= *newest {
+            return;
+        }
+        let ids = [std::mem::replace(newest, cut.checkpoint), cut.checkpoint];
+        // The end of a job has no manifest in the store.
+        let [Some(old), Some(new)] = ids.map(|id| self.seen.manifests.get(&(cut.incarnation, id))) else {
+            return;
+        };
+        let back = old.operators.iter().find_map(|old| {
+            let new = new.operators.iter().find(|new| new.uid == old.uid)?;
+            let (from, to) = (watermark(old)?, watermark(new)?);
+            (to < from).then(|| format!("'{}' goes from {from:?} to {to:?} between {ids:?}", old.uid))
+        });
+        if let Some(details) = back {
+            self.violate(Invariant::WatermarksNeverBack, details);
+        }
+    }
+}
+
+/// The least watermark of the subtasks. `None` at the end of the input, which is no time.
+fn watermark(operator: &OperatorState) -> Option<EventTime> {
+    operator.subtasks.iter().map(|subtask| subtask.watermark_out).min().filter(|time| *time < EventTime::MAX)
+}

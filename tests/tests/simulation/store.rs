@@ -1,0 +1,119 @@
+//! The object store of a simulated cluster: the product's store in memory, behind requests that fail and come
+//! late (`external.rs`). It shows every manifest to the invariants.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::FutureExt;
+use weir_checkpoint::{
+    CheckpointError, CheckpointStore, ListedObject, Manifest, MemoryCheckpoints, ObjectRef, OpenStore,
+    Result, SectionRef, layout,
+};
+
+use crate::external::{System, request};
+use crate::machine::ExternalClock;
+use crate::world::world;
+
+/// Where checkpoints are kept.
+pub const CHECKPOINTS: &str = "/store/checkpoints";
+/// Where savepoints are kept.
+pub const SAVEPOINTS: &str = "/store/savepoints";
+
+/// The stores of a run.
+#[derive(Default)]
+pub struct Stores {
+    by_address: BTreeMap<String, MemoryCheckpoints>,
+    /// Manifests cannot be written.
+    pub refuses_manifests: bool,
+    /// The savepoint whose manifest was sent last.
+    pub last_savepoint: Option<String>,
+}
+
+fn at(url: &str) -> MemoryCheckpoints {
+    let url = url.trim_end_matches('/');
+    let new = MemoryCheckpoints::at(url, Arc::new(ExternalClock));
+    world(|world| world.stores.by_address.entry(url.to_owned()).or_insert(new).clone())
+}
+
+/// Opens stores by their addresses.
+pub fn open() -> OpenStore {
+    Arc::new(|url, _| Ok(Arc::new(Store(at(url)))))
+}
+
+/// The paths of all objects of a job's checkpoints.
+pub async fn objects_of(job: &str) -> Vec<String> {
+    let listed = at(CHECKPOINTS).list(&format!("{job}/")).await.expect("memory can be listed");
+    listed.into_iter().map(|object| object.path).collect()
+}
+
+#[derive(Debug)]
+struct Store(MemoryCheckpoints);
+
+impl Store {
+    async fn ask<T: Send + 'static>(
+        &self,
+        (operation, path): (&'static str, &str),
+        work: impl AsyncFnOnce(MemoryCheckpoints, String) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (objects, own_path) = (self.0.clone(), path.to_owned());
+        let effect = move || {
+            world(|world| world.log(format!("store: {operation} {own_path}")));
+            work(objects, own_path).now_or_never().expect("memory does not wait")
+        };
+        request(System::Store, effect).await.unwrap_or_else(|| Err(self.unreachable(operation, path)))
+    }
+
+    fn unreachable(&self, operation: &'static str, path: &str) -> CheckpointError {
+        let place = format!("{}/{path}", self.url());
+        CheckpointError::Unreachable { place, operation, source: "the store does not answer".into() }
+    }
+}
+
+#[async_trait]
+impl CheckpointStore for Store {
+    async fn put_new(&self, path: &str, bytes: Bytes) -> Result<ObjectRef> {
+        if path.ends_with(layout::MANIFEST) {
+            if world(|world| world.stores.refuses_manifests) {
+                return Err(self.unreachable("put", path));
+            }
+            let manifest = Manifest::decode(&bytes, path)?;
+            world(|world| world.manifest_sent(manifest));
+        }
+        if path == layout::MANIFEST {
+            world(|world| world.stores.last_savepoint = Some(self.url().to_owned()));
+        }
+        self.ask(("put", path), async move |objects, path| objects.put_new(&path, bytes).await).await
+    }
+
+    async fn get(&self, object: &ObjectRef) -> Result<Bytes> {
+        let own = object.clone();
+        self.ask(("get", &object.path), async move |objects, _| objects.get(&own).await).await
+    }
+
+    async fn get_section(&self, section: &SectionRef) -> Result<Bytes> {
+        let own = section.clone();
+        self.ask(("get", &section.object.path), async move |objects, _| objects.get_section(&own).await).await
+    }
+
+    async fn get_small(&self, path: &str) -> Result<Bytes> {
+        self.ask(("get", path), async |objects, path| objects.get_small(&path).await).await
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Vec<ListedObject>> {
+        self.ask(("list", prefix), async |objects, prefix| objects.list(&prefix).await).await
+    }
+
+    async fn delete(&self, path: &str) -> Result<()> {
+        self.ask(("delete", path), async |objects, path| objects.delete(&path).await).await
+    }
+
+    async fn check(&self) -> Result<()> {
+        self.0.check().await
+    }
+
+    fn url(&self) -> &str {
+        self.0.url()
+    }
+}
