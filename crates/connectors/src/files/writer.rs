@@ -172,7 +172,7 @@ impl FileSinkWriter {
     ) -> Result<()> {
         self.finish_step().await?;
         let part = self.part.take();
-        self.step = Some(tokio::task::spawn_blocking(move || step(part)));
+        self.step = Some(weir_blocking::spawn(move || step(part)));
         Ok(())
     }
 
@@ -389,7 +389,8 @@ impl FileSinkWriter {
             None => FileCommit::RenamePart(paths),
         };
         let mut commits: Vec<FileCommit> = ended.into_iter().map(commit).collect();
-        if cut == SinkCut::End && self.context.subtask.0 == 0 {
+        // Every subtask: any of them may be the last to publish, some checkpoints after the others.
+        if cut == SinkCut::End {
             // It removes the hidden parts of all older tokens, maybe while other subtasks still write.
             let token = self.context.restarted_within.unwrap_or(self.context.token);
             commits.push(FileCommit::CloseDirectory { directory, mark, token });
@@ -420,7 +421,7 @@ fn hidden_name(paths: &PartPaths) -> Result<String> {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = weir_blocking::spawn(work).await;
     done.map_err(|error| OperatorError::internal("a file writer panicked").because(error))?
 }
 
@@ -480,7 +481,7 @@ impl SinkWriter for FileSinkWriter {
         }
         self.part = None;
         let (paths, storage) = (std::mem::take(&mut self.unprepared), self.storage.clone());
-        let removing = tokio::task::spawn_blocking(move || {
+        let removing = weir_blocking::spawn(move || {
             for path in paths {
                 if let Err(error) = storage.remove(&path) {
                     tracing::warn!(path = %path.display(), %error, "an unfinished file cannot be removed");
