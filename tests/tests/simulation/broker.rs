@@ -126,6 +126,10 @@ impl SinkFactory for TopicSink {
         Some(PARALLELISM_MAX)
     }
 
+    fn restarts_by_subtask(&self) -> bool {
+        true
+    }
+
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         Ok(Box::new(Writer { _open: OpenWriter::new(&context), log: context.log, rows: String::new() }))
     }

@@ -46,6 +46,10 @@ impl SinkFactory for FileSink {
         self.inner.describe(settings, input)
     }
 
+    fn restarts_by_subtask(&self) -> bool {
+        self.inner.restarts_by_subtask()
+    }
+
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, OperatorError> {
         let open = OpenWriter::new(&context);
         Ok(Box::new(Writer { inner: self.inner.writer(context).await?, _open: open }))

@@ -52,6 +52,8 @@ pub enum Kind {
     Isolation,
     /// The user changes the parallelism.
     Rescales,
+    /// Workers of a job without an exchange fail, and there are slots to spare: regions restart alone.
+    Regions,
     /// A worker crashes after a savepoint and before the next checkpoint. Later another job starts from the
     /// savepoint.
     Savepoint,
@@ -69,7 +71,7 @@ pub enum Kind {
 
 impl Kind {
     /// All of them.
-    pub const ALL: [Kind; 13] = {
+    pub const ALL: [Kind; 14] = {
         use Kind::*;
         [
             Mixed,
@@ -79,6 +81,7 @@ impl Kind {
             Partitions,
             Isolation,
             Rescales,
+            Regions,
             Savepoint,
             CancelAtEnd,
             GivesUp,
@@ -118,6 +121,7 @@ pub enum Fault {
 
 impl Fault {
     const OF_NETWORK: [Fault; 3] = [Fault::Partition, Fault::OneWayPartition, Fault::HeldMessages];
+    const OF_PROCESSES: [Fault; 4] = [Fault::Crash, Fault::MachineLoss, Fault::Pause, Fault::Partition];
     const MIXED: [Fault; 10] = {
         use Fault::*;
         [
@@ -235,6 +239,15 @@ impl Scenario {
             Kind::Isolation => {
                 Scenario { faults: vec![(ms_below(300), Fault::Isolation)], slots: PARALLELISM_MAX, ..calm }
             }
+            Kind::Regions => Scenario {
+                workers: &WORKERS[..4],
+                slots: 2,
+                job: Job::Forward,
+                failures: at_places(&fail_point::ALL, 2),
+                faults: at_times(&Fault::OF_PROCESSES, 2),
+                orders: at_times(&[Order::Savepoint, Order::StopAndResume, Order::Rescale], below(2)),
+                ..calm
+            },
             Kind::Rescales => Scenario { orders: at_times(&[Order::Rescale], 3), slots: 2, ..calm },
             Kind::Savepoint | Kind::CancelAtEnd | Kind::GivesUp | Kind::AbandonOutput | Kind::Outage => {
                 Scenario { job: Job::Files, ..calm }

@@ -73,6 +73,7 @@ impl User {
             | Kind::Partitions
             | Kind::Isolation
             | Kind::Rescales
+            | Kind::Regions
             | Kind::MasterPanics => self.gives_orders(id).await,
             Kind::Savepoint => self.restores_savepoint(&id).await,
             Kind::CancelAtEnd => {
