@@ -20,6 +20,7 @@ use weir_checkpoint::{
     INPUT_END_TABLE, Manifest, OperatorState, OperatorTaskState, SplitState, SubtaskState, TableScope,
     TableState, TaskState,
 };
+use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, EventTime, KeyGroupRange, OperatorUid, Problem, SubtaskIndex};
 use weir_graph::descriptor::LAST_ROWS;
 use weir_graph::plan::PlannedRole;
@@ -111,6 +112,35 @@ pub fn restore(
         }
     }
     Ok(restored)
+}
+
+/// The state of tasks that go back to a checkpoint of their own attempt while others run on. Each gets what
+/// it had, and nothing of other subtasks, which still have theirs. Their `splits` go back too.
+pub fn restore_alone(
+    manifest: &Manifest,
+    plan: &JobPlan,
+    tasks: &BTreeSet<TaskKey>,
+    splits: &mut BTreeMap<OperatorUid, SourceSplits>,
+) -> BTreeMap<TaskKey, TaskState> {
+    let mut restored: BTreeMap<TaskKey, TaskState> = BTreeMap::new();
+    for task in tasks {
+        let vertex = &plan.vertices[task.vertex.index()];
+        for operator in &vertex.operators {
+            let uid = state_uid(operator);
+            let all = manifest.operators.iter().find(|state| state.uid == uid);
+            let own = all.and_then(|all| all.subtasks.get(task.subtask.index()));
+            let own = own.expect("a checkpoint has all tasks of its attempt");
+            if let Some(splits) = splits.get_mut(&uid) {
+                splits.rewind(own, vertex.parallelism);
+            }
+            // Its output is published before, and its splits come with the order to deploy.
+            let mut state = SubtaskState { committables: Vec::new(), splits: Vec::new(), ..own.clone() };
+            state.tables.retain(|table| !table.sections.is_empty());
+            let operators = &mut restored.entry(*task).or_default().operators;
+            operators.push(OperatorTaskState { uid: operator.uid.clone(), state });
+        }
+    }
+    restored
 }
 
 /// Checks that `plan` can restore the manifest, at once or after in-flight data was processed. Returns the
@@ -226,6 +256,7 @@ fn least(operator: &OperatorState, of: impl Fn(&SubtaskState) -> EventTime) -> E
 /// `own` is its own old state, if it is restored exactly as it was.
 fn parts(operator: &OperatorState, range: KeyGroupRange, own: Option<&SubtaskState>) -> Vec<SubtaskState> {
     let (watermark_in, watermark_out) = match own {
+        _ if planted(planted::WATERMARK_NOT_RESTORED) => (EventTime::MIN, EventTime::MIN),
         Some(own) => (own.watermark_in, own.watermark_out),
         None => (least(operator, |old| old.watermark_in), least(operator, |old| old.watermark_out)),
     };

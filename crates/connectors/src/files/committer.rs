@@ -126,7 +126,7 @@ fn read(committables: &[Committable]) -> Result<Vec<FileCommit>> {
 }
 
 async fn run(work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = weir_blocking::spawn(work).await;
     done.map_err(|error| OperatorError::internal("publishing files panicked").because(error))?
 }
 
@@ -173,8 +173,11 @@ fn publish(commits: &[MaybeConfirmed], mark: &str, storages: &mut OutputStorages
         Pins::read(&storage, directory)?.record_published(&storage, directory, (mark, names))?;
     }
     // After everything else, so that nothing published above is taken for a leftover.
+    let mut closed = BTreeSet::new();
     for (commit, _) in commits {
-        if let FileCommit::CloseDirectory { directory, mark, token } = commit {
+        if let FileCommit::CloseDirectory { directory, mark, token } = commit
+            && closed.insert((directory, mark, token))
+        {
             close_directory(directory, (mark, *token), storages)?;
         }
     }
@@ -194,9 +197,7 @@ fn close_directory(
     let is_over = |name: &str, of: FencingToken| match &storage {
         _ if of < token => true,
         // A lost answer can leave a second upload of a name that is published.
-        OutputStorage::Bucket(bucket) => {
-            of == token && bucket.size(&directory.join(name)).is_ok_and(|size| size.is_some())
-        }
+        OutputStorage::Bucket(bucket) => bucket.size(&directory.join(name)).is_ok_and(|size| size.is_some()),
         OutputStorage::Disk => false,
     };
     pins::sweep(
