@@ -1,14 +1,18 @@
 //! The watermark of a task over its channels. Pure; called by the operator task for every control element.
 //!
-//! The watermark is the minimum over the active channels; it never goes back. Idle and ended channels do not
-//! hold it back. `MAX` is not a time but says that nothing follows, so it passes only when all channels have
-//! sent it. A channel that ended without it (a stop without drain) leaves windows open. Before `MAX` passes,
-//! the watermark rises to the greatest time of any channel. So the last time before the end depends only on
-//! the rows, and not on which channel ended first.
+//! The watermark is the minimum over the active channels; it never goes back. Idle channels do not hold it
+//! back. `MAX` is not a time but says that nothing follows, so it passes only when all channels have sent it.
+//! Before it passes, the watermark rises to the greatest time of any channel. So the last time before the end
+//! depends only on the rows, and not on which channel ended first.
+//!
+//! The end of a channel moves nothing. One that ends without `MAX` (a stop without drain) has more rows for
+//! the job that goes on from the savepoint: a window that fired without them would be wrong, and come twice.
 //!
 //! **Source**: as Flink's StatusWatermarkValve, with one difference: a channel that becomes active again
 //! holds the watermark back at once. In Flink it does not until it has caught up, which makes its records
 //! late.
+
+use std::collections::BTreeSet;
 
 use weir_core::EventTime;
 use weir_core::planted::{self, planted};
@@ -17,7 +21,6 @@ use weir_core::planted::{self, planted};
 enum Status {
     Active,
     Idle,
-    Ended,
 }
 
 /// What follows for the task from a control element of one channel.
@@ -37,6 +40,7 @@ pub struct WatermarkChange {
 #[derive(Clone, Debug)]
 pub struct WatermarkValve {
     channels: Vec<(EventTime, Status)>,
+    ended: BTreeSet<usize>,
     watermark: EventTime,
     /// The greatest time of any channel that is not the end.
     greatest: EventTime,
@@ -48,6 +52,7 @@ impl WatermarkValve {
     pub fn new(channel_count: usize) -> Self {
         WatermarkValve {
             channels: vec![(EventTime::MIN, Status::Active); channel_count],
+            ended: BTreeSet::new(),
             watermark: EventTime::MIN,
             greatest: EventTime::MIN,
             is_idle: false,
@@ -64,6 +69,7 @@ impl WatermarkValve {
         let times = channels.iter().copied().filter(|time| *time < EventTime::MAX);
         WatermarkValve {
             channels: channels.iter().map(|time| (*time, Status::Active)).collect(),
+            ended: BTreeSet::new(),
             watermark,
             greatest: times.max().unwrap_or(watermark).max(watermark),
             is_idle: false,
@@ -110,14 +116,17 @@ impl WatermarkValve {
 
     /// A channel has ended.
     pub fn on_end(&mut self, channel: usize) -> WatermarkChange {
-        let mut change = self.set(channel, Status::Ended);
-        change.has_ended = self.channels.iter().all(|(_, status)| *status == Status::Ended);
-        change
+        self.ended.insert(channel);
+        WatermarkChange { has_ended: self.has_ended(), ..self.change() }
+    }
+
+    fn has_ended(&self) -> bool {
+        self.ended.len() == self.channels.len()
     }
 
     fn set(&mut self, channel: usize, status: Status) -> WatermarkChange {
         let (_, current) = &mut self.channels[channel];
-        if *current != Status::Ended {
+        if !self.ended.contains(&channel) {
             *current = status;
         }
         self.change()
@@ -150,7 +159,7 @@ impl WatermarkValve {
             self.watermark = reached;
             change.watermark = Some(reached);
         }
-        if is_idle != self.is_idle && !self.channels.iter().all(|(_, status)| *status == Status::Ended) {
+        if is_idle != self.is_idle && !self.has_ended() {
             self.is_idle = is_idle;
             change.is_idle = Some(is_idle);
         }
@@ -212,6 +221,17 @@ mod tests {
         assert!(valve.on_end(1).has_ended);
     }
 
+    /// When the slowest channel was stopped first, windows once fired up to the time of the fastest.
+    #[test]
+    fn stop_without_drain_moves_no_watermark() {
+        for order in [[0, 1], [1, 0]] {
+            let mut valve = WatermarkValve::new(2);
+            valve.on_watermark(0, EventTime(5));
+            valve.on_watermark(1, EventTime(9));
+            assert_eq!(order.map(|channel| valve.on_end(channel).watermark), [None, None]);
+        }
+    }
+
     #[test]
     fn input_ends_at_the_greatest_time_of_any_channel() {
         for order in [[0, 1], [1, 0]] {
@@ -250,7 +270,7 @@ mod tests {
                 continue;
             }
             for (channel, event) in &choices {
-                if valve.channels[*channel].1 == Status::Ended {
+                if valve.ended.contains(channel) {
                     continue;
                 }
                 let mut next = valve.clone();
@@ -286,8 +306,7 @@ mod tests {
         }
         let all_max = after.channels.iter().all(|(time, _)| *time == EventTime::MAX);
         assert_eq!(after.watermark == EventTime::MAX, all_max, "{after:?}");
-        let all_ended = after.channels.iter().all(|(_, status)| *status == Status::Ended);
-        if !all_ended {
+        if !after.has_ended() {
             assert_eq!(
                 after.is_idle,
                 active.is_empty() && !open(after, Status::Idle).is_empty(),
