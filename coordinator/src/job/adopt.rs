@@ -58,16 +58,15 @@ pub(super) struct TaskSearch {
 }
 
 impl Master {
-    /// Starts to look for the tasks of an earlier coordinator; `false` if there are none that can be adopted.
+    /// Starts to look for the tasks of an earlier coordinator; `false` if there are none.
     pub(super) fn look_for_tasks(&mut self) -> bool {
         // After the end no task runs, also when a user has given it up.
         if self.start_reason != StartReason::Recovered || self.ledger.durable().abandoned_end.is_some() {
             return false;
         }
-        let Some(placed) = self.ledger.durable().placed.clone().filter(|placed| self.can_be_adopted(placed))
-        else {
-            return false;
-        };
+        let Some(placed) = self.ledger.durable().placed.clone() else { return false };
+        // Also tasks that cannot be adopted are looked for: they have to end before the next attempt begins.
+        let can_be_adopted = self.can_be_adopted(&placed);
         let unfinished = placed.placement.iter().filter(|(task, _)| !placed.finished.contains_key(task));
         let adoption_check = AdoptionCheck::new(unfinished);
         let search_is_over = CancellationToken::new();
@@ -99,10 +98,11 @@ impl Master {
             adoption_check,
             found: BTreeMap::new(),
             is_state_read: false,
-            hopeless: None,
+            hopeless: (!can_be_adopted).then(|| "the tasks were about to end".to_owned()),
             _watches,
         });
         match self.read_last_state() {
+            _ if !can_be_adopted => self.search_progressed(),
             Some(reading) => {
                 self.in_background(async move { BackgroundResult::AdoptedStateRead(reading.await) })
             }

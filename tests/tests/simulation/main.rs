@@ -1,7 +1,7 @@
 //! Coordinators, workers and a user in one thread, on a network (turmoil), a clock, an object store and a
-//! broker that are simulated. All of them fail, and the results must be exactly those of an undisturbed run. A
-//! run follows from its seed. `docs/simulation.md` says how to use it; `scripts/sim` sets the variables that
-//! are read here.
+//! broker that are simulated. All of them fail, and the results must be exactly those of an undisturbed run.
+//! A run follows from its seed. `docs/simulation.md` says how to use it; `scripts/sim` sets the variables
+//! that are read here.
 
 #![allow(clippy::disallowed_methods, reason = "the clock is tokio's, which turmoil moves")]
 
@@ -38,7 +38,9 @@ const ONCE_FAILED: &[(Kind, u64)] = &[
     (Kind::Savepoint, 3),
     // A stop without drain fired windows that were not complete.
     (Kind::Mixed, 49),
-    (Kind::Mixed, 59),
+    (Kind::Mixed, 165),
+    // A new leader began an attempt beside tasks that it could not adopt.
+    (Kind::Mixed, 86),
 ];
 
 fn variable(name: &str) -> Option<String> {
