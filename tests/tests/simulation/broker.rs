@@ -1,7 +1,7 @@
-//! A model of a broker with transactions, and `topic_sink`, which publishes to it as `kafka_sink` does: output
-//! is written ahead, a new producer shuts out all others of its slot, and a marker is committed with the rows.
-//! It tests the engine's side of that protocol. librdkafka has threads and sockets of its own, so the real
-//! connector cannot run here.
+//! A model of a broker with transactions, and `topic_sink`, which publishes to it as `kafka_sink` does:
+//! output is written ahead, a new producer shuts out all others of its slot, and a marker is committed with
+//! the rows. It tests the engine's side of that protocol. librdkafka has threads and sockets of its own, so
+//! the real connector cannot run here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The simulation, shown red: each of these bugs is planted (`weir_core::planted`), and some seed must find it.
-//! Seeds are searched and not written down, because every change of the product shifts what a seed does.
+//! The simulation, shown red: each of these bugs is planted (`weir_core::planted`), and some seed must find
+//! it. Seeds are searched and not written down, because every change of the product shifts what a seed does.
 
 use weir_core::planted::*;
 

@@ -74,8 +74,8 @@ pub enum Job {
     Files,
     /// Counts the rows of five partitions by key and second, into a topic.
     Windows,
-    /// Copies five partitions into a topic and a directory of parts. It has no exchange, so no subtask depends
-    /// on another.
+    /// Copies five partitions into a topic and a directory of parts. It has no exchange, so no subtask
+    /// depends on another.
     Forward,
 }
 

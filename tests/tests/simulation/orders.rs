@@ -1,5 +1,6 @@
-//! What the user does under faults: gives the orders of the scenario, waits for the end of the job, and checks
-//! its output and what is left of it. An order may be refused, or carried out twice; the output is the same.
+//! What the user does under faults: gives the orders of the scenario, waits for the end of the job, and
+//! checks its output and what is left of it. An order may be refused, or carried out twice; the output is the
+//! same.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! `topic_source`: the rows of the golden jobs in partitions that are read side by side, each at a pace of its
-//! own. So a watermark that forgets one split or one channel makes rows late, and the output wrong.
+//! `topic_source`: the rows of the golden jobs in partitions that are read side by side, each at a pace of
+//! its own. So a watermark that forgets one split or one channel makes rows late, and the output wrong.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
