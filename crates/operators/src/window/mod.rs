@@ -20,6 +20,7 @@ mod output;
 mod parked;
 mod parking;
 mod refire;
+mod restored;
 mod rows;
 mod run;
 mod runs;

@@ -7,14 +7,17 @@
 
 use std::sync::Arc;
 
-use arrow_array::{RecordBatch, RecordBatchOptions};
+use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow_schema::{Schema, SchemaRef};
+use arrow_select::concat::concat;
+use arrow_select::interleave::interleave_record_batch;
 use weir_operator_api::Result;
-use weir_state::layout::Layout;
+use weir_state::layout::{Layout, StateRows};
 use weir_state::store::Entries;
-use weir_state::{StateError, StateSpace, rows_codec};
+use weir_state::{StateError, StateSpace, rows_codec, steps};
 
 use super::groups::{GroupShape, Groups};
+use super::restored::{RestoredGroups, counted_bytes};
 use super::rows::{Rows, Values};
 use super::state::WindowContext;
 use super::{output::times, state};
@@ -25,6 +28,8 @@ const VALUE_ROWS: usize = if cfg!(test) { 1 } else { 64 * 1024 };
 const FINE_VALUE_ROWS: usize = if cfg!(test) { 2 } else { 256 };
 /// Bytes of values that are written at once.
 const WRITE_BYTES: usize = 1 << 20;
+/// Bytes of restored groups that are sorted by key group at once.
+const SORTED_BYTES: usize = if cfg!(test) { 2048 } else { 8 << 20 };
 
 /// One run. Its values are deleted with it.
 #[derive(Debug)]
@@ -40,7 +45,7 @@ pub(super) struct SliceRun {
 #[derive(Clone, Copy, Debug)]
 struct GroupValue {
     group: u32,
-    /// Its number within the group.
+    /// Its number within the run.
     index: u32,
     /// Least and greatest hash of its keys if they are sorted by hash; otherwise the whole range.
     hashes: (u64, u64),
@@ -102,17 +107,32 @@ impl SliceRowsLayout {
         RecordBatchOptions::new().with_row_count(Some(rows))
     }
 
+    /// The rows of a checkpoint as those of a value. Columns are copied: they may be parts of one buffer,
+    /// which each of them would keep in memory and count as its own.
+    pub(super) fn to_value(&self, rows: &StateRows) -> Result<RecordBatch> {
+        let (keys, partials) = (&rows.columns[..self.key_count], &rows.columns[self.key_count + 1..]);
+        // Arrow does not copy a single part.
+        let copy = |column: &ArrayRef| concat(&[column.as_ref(), column.slice(0, 0).as_ref()]);
+        let columns = keys.iter().chain(partials).map(copy).collect::<Result<_, _>>()?;
+        Ok(RecordBatch::try_new(self.value_schema.clone(), columns)?)
+    }
+
+    /// The key group of each row of a value.
+    pub(super) fn key_groups(&self, rows: &RecordBatch) -> Result<Vec<u32>> {
+        self.context.key_groups_of(&rows.columns()[..self.key_count], rows.num_rows())
+    }
+
     /// The rows of a value as those of a checkpoint.
     pub(super) fn to_checkpoint(
         &self,
         rows: &RecordBatch,
-        group: u32,
+        key_groups: Vec<u32>,
         slice_start: i64,
     ) -> Result<RecordBatch> {
         let (keys, partials) = rows.columns().split_at(self.key_count);
         let start = [times(std::iter::repeat_n(slice_start, rows.num_rows()))];
         let columns = keys.iter().cloned().chain(start).chain(partials.iter().cloned()).collect();
-        Ok(self.layout.keyed_batch(vec![group; rows.num_rows()], columns)?)
+        Ok(self.layout.keyed_batch(key_groups, columns)?)
     }
 
     /// The rows of a value, to be added to groups.
@@ -124,33 +144,64 @@ impl SliceRowsLayout {
 }
 
 impl SliceRun {
-    /// Writes the groups of some layers, each from an id on, oldest layer first.
+    /// Writes the groups of some layers, each from an id on, oldest layer first, and restored groups.
     pub(super) fn write(
         (space, number): (StateSpace, u64),
         layout: &SliceRowsLayout,
         slice_start: i64,
         layers: &[(&Groups, u32)],
+        restored: &RestoredGroups,
     ) -> Result<SliceRun> {
         let by_group = |(layer, first): &(&Groups, u32)| SortedIds::new(layer, *first, layout.context);
         let sorted: Vec<SortedIds> = layers.iter().map(by_group).collect();
         let mut run = SliceRun { space, number, slice_start, values: Vec::new() };
         let mut unwritten = Unwritten::default();
         for group in 0..layout.context.key_group_count() {
-            let mut index = 0;
             for ((layer, _), ids) in layers.iter().zip(&sorted) {
                 for (ids, hashes) in layout.cut_into_values(layer, ids.of_group(group)) {
-                    let value = GroupValue { group, index, hashes };
-                    let bytes = rows_codec::encode(&layout.value_rows(layer, &ids)?)?;
-                    // The value is noted before it is written, so that it is deleted with the run in any
-                    // case.
-                    run.values.push(value);
-                    unwritten.push(&run, value, bytes)?;
-                    index += 1;
+                    run.append(group, hashes, &layout.value_rows(layer, &ids)?, &mut unwritten)?;
                 }
             }
         }
+        let restored: Vec<&RecordBatch> = restored.batches().map(|(_, batch)| batch.as_ref()).collect();
+        for batches in steps(&restored, (usize::MAX, SORTED_BYTES), |batch| counted_bytes(batch)) {
+            run.append_unsorted(layout, batches, &mut unwritten)?;
+        }
         unwritten.write(&run)?;
+        run.values.sort_unstable_by_key(|value| (value.group, value.index));
         Ok(run)
+    }
+
+    /// Adds a value for each key group that has rows in these batches.
+    fn append_unsorted(
+        &mut self,
+        layout: &SliceRowsLayout,
+        batches: &[&RecordBatch],
+        unwritten: &mut Unwritten,
+    ) -> Result<()> {
+        let mut by_group = vec![Vec::new(); layout.context.key_group_count() as usize];
+        for (index, batch) in batches.iter().enumerate() {
+            for (row, group) in layout.key_groups(batch)?.into_iter().enumerate() {
+                by_group[group as usize].push((index, row));
+            }
+        }
+        for (group, rows) in (0..).zip(by_group).filter(|(_, rows)| !rows.is_empty()) {
+            self.append(group, (0, u64::MAX), &interleave_record_batch(batches, &rows)?, unwritten)?;
+        }
+        Ok(())
+    }
+
+    fn append(
+        &mut self,
+        group: u32,
+        hashes: (u64, u64),
+        rows: &RecordBatch,
+        unwritten: &mut Unwritten,
+    ) -> Result<()> {
+        let value = GroupValue { group, index: self.values.len() as u32, hashes };
+        // The value is noted before it is written, so that it is deleted with the run in any case.
+        self.values.push(value);
+        unwritten.push(self, value, rows_codec::encode(rows)?)
     }
 
     /// Its number. Nothing else that the operator numbers has the same one.
@@ -192,7 +243,6 @@ impl SliceRun {
 
     fn key(&self, value: &GroupValue) -> Vec<u8> {
         let mut key = self.number.to_be_bytes().to_vec();
-        key.extend(value.group.to_be_bytes());
         key.extend(value.index.to_be_bytes());
         key
     }

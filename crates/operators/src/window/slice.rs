@@ -6,6 +6,7 @@
 //! sealed    layers that a barrier closed, oldest first; the checkpoint reads them meanwhile
 //! shadow    what rows add meanwhile to the groups of the only sealed layer, by its ids
 //! runs      groups on disk, oldest first
+//! restored  groups of a checkpoint that are in no table yet; only where order makes no difference
 //! ```
 //! A barrier closes the open layer and begins a new one, which costs nothing. When no checkpoint holds the
 //! layers any more, they are merged again, some groups with every batch, until one is left. All parts hold
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use weir_operator_api::{OperatorError, Result};
 
 use super::groups::{Accumulators, GroupShape, Groups};
+use super::restored::RestoredGroups;
 use super::rows::Rows;
 use super::run::SliceRun;
 use super::shadow::Shadow;
@@ -43,12 +45,14 @@ pub(super) struct Slice {
     late: Option<(Groups, u32)>,
     /// Empty accumulators for the next shadow.
     spare: Option<Accumulators>,
+    /// They are no layer: the owner adds or spills them before it reads the slice.
+    pub(super) restored: RestoredGroups,
 }
 
 impl Slice {
     pub(super) fn new(open: Groups) -> Self {
-        let (sealed, runs) = (Vec::new(), Vec::new());
-        Slice { open, sealed, merged: 0, runs, shadow: None, late: None, spare: None }
+        let (sealed, runs, restored) = (Vec::new(), Vec::new(), RestoredGroups::default());
+        Slice { open, sealed, merged: 0, runs, shadow: None, late: None, spare: None, restored }
     }
 
     /// Adds rows. `ids` becomes their groups in the open layer, unless there is a shadow.
@@ -67,12 +71,7 @@ impl Slice {
         &self.open
     }
 
-    /// The layer that gets rows, to add those of a checkpoint.
-    pub(super) fn open_mut(&mut self) -> &mut Groups {
-        &mut self.open
-    }
-
-    /// The only part, if there is only one and it is in memory.
+    /// The only layer, if there is no other, no shadow and no run.
     pub(super) fn single_layer(&self) -> Option<&Groups> {
         (self.sealed.is_empty() && self.runs.is_empty() && self.shadow.is_none()).then_some(&self.open)
     }
@@ -82,7 +81,7 @@ impl Slice {
         &self.runs
     }
 
-    /// Groups in memory. Keys in several layers count several times.
+    /// Groups in layers. Keys in several layers count several times.
     pub(super) fn len(&self) -> usize {
         let late = self.late.as_ref().map_or(0, |(late, _)| late.len());
         self.open.len() + late + self.sealed.iter().map(|layer| layer.len()).sum::<usize>()
@@ -232,15 +231,16 @@ impl Slice {
     pub(super) fn spill(
         &mut self,
         shape: &GroupShape,
-        write: impl FnOnce(&[(&Groups, u32)]) -> Result<SliceRun>,
+        write: impl FnOnce(&[(&Groups, u32)], &RestoredGroups) -> Result<SliceRun>,
     ) -> Result<()> {
-        if self.len() == 0 {
+        if self.len() == 0 && self.restored.is_empty() {
             return Ok(());
         }
         self.merge_shadow(shape)?;
         self.spare = None;
         let layers: Vec<(&Groups, u32)> = self.layers().collect();
-        self.runs.push(Arc::new(write(&layers)?));
+        self.runs.push(Arc::new(write(&layers, &self.restored)?));
+        self.restored = RestoredGroups::default();
         (self.open, self.sealed, self.merged) = (shape.groups()?, Vec::new(), 0);
         Ok(())
     }
@@ -251,6 +251,6 @@ impl Slice {
         let spare = self.spare.as_ref().map_or(0, Accumulators::size_bytes);
         let late = self.late.as_ref().map_or(0, |(late, _)| late.size_bytes());
         let sealed = self.sealed.iter().map(|layer| layer.size_bytes()).sum::<usize>();
-        self.open.size_bytes() + sealed + shadow + spare + late
+        self.open.size_bytes() + sealed + shadow + spare + late + self.restored.size_bytes()
     }
 }

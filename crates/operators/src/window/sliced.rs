@@ -15,15 +15,19 @@
 //!
 //! **Source**: Li et al., No pane, no gain, SIGMOD Record 2005; slices as in Flink's window table functions.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use arrow_array::RecordBatch;
+use arrow_array::cast::AsArray;
+use arrow_array::types::TimestampMicrosecondType;
 use arrow_schema::SchemaRef;
 use arrow_select::concat::concat_batches;
 use weir_core::{Batch, ChangeKind, EventTime, OutputTag};
 use weir_graph::WindowSpec;
 use weir_operator_api::{Operator, OperatorError, Output, Progress, Result};
-use weir_state::layout::{BATCH_ROWS, RestoredTables};
+use weir_state::layout::{BATCH_ROWS, RestoredTables, StateRows};
 use weir_state::state_table::FrozenBatches;
 use weir_state::{FrozenPiece, FrozenTable, StateSpace, StateStores, StateTable};
 
@@ -44,6 +48,9 @@ const COPIED_GROUPS_MAX: usize = if cfg!(test) { 1 } else { 32 * 1024 };
 /// Late rows fill many slices a little. To keep runs few and large, the smallest slices may stay in memory,
 /// up to one part in this many of all groups.
 const STAYING_SHARE: usize = if cfg!(test) { usize::MAX } else { 8 };
+
+/// Fewer groups of a checkpoint are put into their table at once.
+const RESTORED_GROUPS_MIN: usize = if cfg!(test) { 2 } else { 1024 };
 
 /// Options of the engine.
 pub(crate) struct SlicedOptions {
@@ -180,10 +187,7 @@ impl Sliced {
         touched: &mut BTreeMap<i64, TouchedGroups>,
     ) -> Result<()> {
         let slice_key = self.storage_slice(slice_start);
-        if !self.slices.contains_key(&slice_key) {
-            self.slices.insert(slice_key, Slice::new(self.shape.groups()?));
-        }
-        let slice = self.slices.get_mut(&slice_key).expect("the slice was just put in");
+        let slice = slice_at(&mut self.slices, slice_key, &self.shape)?;
         // No layers are merged within a batch: what the batch adds must be told from what was there before.
         if !touched.contains_key(&slice_start) {
             slice.merge_step(&self.shape)?;
@@ -193,6 +197,9 @@ impl Sliced {
             let open = self.options.window.windows_of_slice(slice_start).into_iter();
             self.pending
                 .extend(open.filter(|window| window.1 - 1 > self.watermark).map(|(start, end)| (end, start)));
+        }
+        for restored in slice.restored.take_due(rows.len()) {
+            slice.add(&self.rows_layout.to_rows(&restored, slice_key)?, &mut self.ids)?;
         }
         slice.add(rows, &mut self.ids)?;
         if self.may_refire(slice_start) {
@@ -220,6 +227,54 @@ impl Sliced {
         }
     }
 
+    /// Adds groups of a checkpoint.
+    fn restore_groups(&mut self, rows: &StateRows) -> Result<()> {
+        if let Some(slice_start) = self.slice_that_can_wait(rows) {
+            let (number, batch) = (self.next_number, self.rows_layout.to_value(rows)?);
+            self.next_number += 1;
+            slice_at(&mut self.slices, slice_start, &self.shape)?.restored.push(number, batch);
+            return Ok(());
+        }
+        let (rows, _) = state::read_groups(rows, &self.shape, 1)?;
+        for piece in cut(&rows, self.options.window)? {
+            slice_at(&mut self.slices, piece.slice_start, &self.shape)?.add(&piece.rows, &mut self.ids)?;
+        }
+        Ok(())
+    }
+
+    /// The slice of restored groups that need no table yet. Large slices have batches of their own in a
+    /// checkpoint. Late rows must find their groups at once.
+    fn slice_that_can_wait(&self, rows: &StateRows) -> Option<i64> {
+        let key_count = self.shape.key_types.len();
+        let starts = rows.columns[key_count].as_primitive::<TimestampMicrosecondType>().values();
+        let can_wait = self.shape.is_order_free()
+            && self.options.allowed_lateness == 0
+            && key_count > 0
+            && starts.len() >= RESTORED_GROUPS_MIN
+            && starts[1..] == starts[..starts.len() - 1];
+        can_wait.then(|| starts[0])
+    }
+
+    /// Puts one batch of restored groups of the next complete window into its table. Whether there was one.
+    fn merge_restored(&mut self, watermark: EventTime) -> Result<bool> {
+        let Some(&(end, start)) = self.pending.first() else { return Ok(false) };
+        if end - 1 > watermark.0 || self.is_on_disk(start, end) {
+            return Ok(false);
+        }
+        for (slice_start, slice) in self.slices.range_mut(start..end) {
+            if let Some(restored) = slice.restored.pop() {
+                slice.add(&self.rows_layout.to_rows(&restored, *slice_start)?, &mut self.ids)?;
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether a part of a window is on disk. Then all of it goes there before it is emitted.
+    fn is_on_disk(&self, start: i64, end: i64) -> bool {
+        self.slices.range(start..end).any(|(_, slice)| !slice.runs().is_empty())
+    }
+
     /// Begins to emit the next complete window, if there is one.
     fn next_window(&mut self, watermark: EventTime) -> Result<Option<FiringWindow>> {
         let Some(&(end, start)) = self.pending.first() else { return Ok(None) };
@@ -239,11 +294,11 @@ impl Sliced {
         let mut slice_keys: Vec<i64> = self.slices.range(start..end).map(|slice| *slice.0).collect();
         let window = self.options.window;
         let is_kept = |slice_key: i64| window.last_end_of_slice(slice_key) != end;
+        if self.is_on_disk(start, end) {
+            return self.gather_from_disk(&slice_keys);
+        }
         for slice_key in &slice_keys {
             self.slices.get_mut(slice_key).expect("the slice was just listed").merge_shadow(&self.shape)?;
-        }
-        if slice_keys.iter().any(|slice_key| !self.slices[slice_key].runs().is_empty()) {
-            return self.gather_from_disk(&slice_keys);
         }
         if self.options.allowed_lateness > 0 {
             return match slice_keys[..] {
@@ -304,7 +359,9 @@ impl Sliced {
         let Some(slice) = self.slices.get_mut(&slice_start) else { return Ok(()) };
         let (layout, number) = (&self.rows_layout, self.next_number);
         self.next_number += 1;
-        slice.spill(&self.shape, |layers| SliceRun::write((space, number), layout, slice_start, layers))
+        slice.spill(&self.shape, |layers, restored| {
+            SliceRun::write((space, number), layout, slice_start, layers, restored)
+        })
     }
 
     fn merge_into(&mut self, mut base: Groups, slice_keys: &[i64]) -> Result<Groups> {
@@ -375,6 +432,18 @@ impl Sliced {
     }
 }
 
+/// A slice, which is made if it is not there.
+fn slice_at<'s>(
+    slices: &'s mut BTreeMap<i64, Slice>,
+    start: i64,
+    shape: &GroupShape,
+) -> Result<&'s mut Slice> {
+    Ok(match slices.entry(start) {
+        Entry::Occupied(known) => known.into_mut(),
+        Entry::Vacant(place) => place.insert(Slice::new(shape.groups()?)),
+    })
+}
+
 /// End of the first window that contains the slice.
 pub(crate) fn first_end(window: WindowSpec, slice_start: i64) -> i64 {
     match window {
@@ -408,6 +477,10 @@ impl Operator for Sliced {
 
     fn resume(&mut self, out: &mut dyn Output) -> Result<Progress> {
         let Some(Firing { watermark, current }) = self.firing.take() else { return Ok(Progress::Done) };
+        if current.is_none() && self.merge_restored(watermark)? {
+            self.firing = Some(Firing { watermark, current });
+            return Ok(Progress::More);
+        }
         let current = match current {
             Some(current) => Some(current),
             None => self.next_window(watermark)?,
@@ -432,6 +505,8 @@ impl Operator for Sliced {
         let is_kept_for_late = self.options.allowed_lateness > 0;
         for (start, slice) in &mut self.slices {
             pieces.extend(slice.runs().iter().map(|run| frozen_run(run.clone(), self.rows_layout.clone())));
+            let restored = slice.restored.batches().cloned();
+            pieces.extend(restored.map(|batch| frozen_restored(batch, self.rows_layout.clone(), *start)));
             let is_large = slice.len() >= SEAL_GROUPS_MIN || copied_groups + slice.len() > COPIED_GROUPS_MAX;
             if is_large {
                 // Late rows need the ids of their groups. Before the first window closes no row is late.
@@ -484,14 +559,7 @@ impl Operator for Sliced {
         self.watermark = watermark.0;
         state::check_windows(&mut restored, &self.state_of_windows()?)?;
         for rows in restored.take(&state::slices(&self.shape))? {
-            let (rows, _) = state::read_groups(&rows, &self.shape, 1)?;
-            for piece in cut(&rows, self.options.window)? {
-                if !self.slices.contains_key(&piece.slice_start) {
-                    self.slices.insert(piece.slice_start, Slice::new(self.shape.groups()?));
-                }
-                let slice = self.slices.get_mut(&piece.slice_start).expect("the slice was just put in");
-                slice.open_mut().add(&piece.rows, &mut self.ids)?;
-            }
+            self.restore_groups(&rows)?;
         }
         // Windows that the watermark has closed have fired. Those of one cumulative window are in its first
         // slice.
@@ -538,6 +606,18 @@ fn frozen_layer<'a>(
     })
 }
 
+/// Restored groups that are in no table yet.
+fn frozen_restored(
+    (number, rows): (u64, Arc<RecordBatch>),
+    layout: SliceRowsLayout,
+    slice_start: i64,
+) -> FrozenPiece {
+    FrozenPiece::Numbered(
+        number,
+        Arc::new(move || Ok(vec![layout.to_checkpoint(&rows, layout.key_groups(&rows)?, slice_start)?])),
+    )
+}
+
 /// A run. It is read while the stream goes on, and stays on disk until then.
 fn frozen_run(run: Arc<SliceRun>, layout: SliceRowsLayout) -> FrozenPiece {
     let number = run.number();
@@ -548,7 +628,7 @@ fn frozen_run(run: Arc<SliceRun>, layout: SliceRowsLayout) -> FrozenPiece {
             // Values may be small.
             let values: Vec<_> = run.read(group).collect::<Result<_>>()?;
             let rows = concat_batches(values[0].schema_ref(), &values)?;
-            Ok(layout.to_checkpoint(&rows, group, run.slice_start())?)
+            Ok(layout.to_checkpoint(&rows, vec![group; rows.num_rows()], run.slice_start())?)
         };
         Box::new(groups.into_iter().map(of_group)) as FrozenBatches
     };

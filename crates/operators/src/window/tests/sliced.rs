@@ -173,6 +173,65 @@ proptest! {
     }
 }
 
+/// Another operator that goes on from a checkpoint of this one, which comes in batches of two groups.
+fn restarted(runner: &mut Runner, window: WindowSpec, watermark: i64) -> Runner {
+    let mut tables = runner.snapshot();
+    for table in tables.iter_mut().filter(|table| !table.batches.is_empty()) {
+        let all = arrow_select::concat::concat_batches(table.batches[0].schema_ref(), &table.batches);
+        let all = all.expect("a table has one schema");
+        let starts = (0..all.num_rows()).step_by(2);
+        table.batches = starts.map(|start| all.slice(start, 2.min(all.num_rows() - start))).collect();
+    }
+    let mut next = operator(window, 0, Phase::Whole, 3);
+    next.restore(tables, EventTime(watermark)).expect("the state fits");
+    next
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(500))]
+    /// Groups that are in no table yet are fired, spilled, and part of the next checkpoint like all others.
+    #[test]
+    fn restored_groups_count_once_through_further_restarts(
+        window in spec(),
+        steps in steps(),
+        strains in strains(),
+        restarts in prop::collection::vec(0..3, 14),
+    ) {
+        let (rows, emitted) = (BTreeMap::new(), BTreeSet::new());
+        let mut model = Model { window, allowed_lateness: 0, watermark: i64::MIN, rows, emitted };
+        let (mut runner, mut held) = (operator(window, 0, Phase::Whole, 3), Vec::new());
+        for (index, step) in steps.iter().enumerate() {
+            for _ in 0..restarts[index] {
+                runner = restarted(&mut runner, window, model.watermark);
+            }
+            match strains[index] {
+                Strain::None => {}
+                Strain::Spill => runner.operator().spill().expect("the store is there"),
+                Strain::Freeze(count) => {
+                    held.push((index + count, runner.operator().freeze().expect("nothing is being emitted")));
+                }
+            }
+            let found = apply(&mut runner, step);
+            prop_assert_eq!(found.sorted(), model.apply(step).sorted(), "after {:?}", step);
+            held.retain(|(until, _)| *until > index);
+        }
+        prop_assert_eq!(runner.operator().state_bytes(), 0);
+    }
+}
+
+#[test]
+fn keys_do_not_pile_up_in_checkpoints_of_a_job_that_restarts_often() {
+    let window = WindowSpec::Tumble { size: 10, offset: 0 };
+    let mut runner = operator(window, 0, Phase::Whole, 3);
+    for round in 0..100 {
+        let rows = (0..10).map(|row| (Some((round * 10 + row) % 100), Some(1), 5)).collect();
+        apply(&mut runner, &Step::Rows(rows));
+        runner = restarted(&mut runner, window, i64::MIN);
+        let rows: usize = runner.snapshot().iter().map(|table| table.num_rows()).sum();
+        assert!(rows <= 200, "{rows} rows for 100 keys after {round} restarts");
+    }
+}
+
 #[test]
 fn late_rows_count_as_those_that_came_last_wherever_the_others_lie() {
     let aggregates = ["first(v) AS one", "last(v) AS other", "count(*) AS n"].map(str::to_owned).to_vec();
