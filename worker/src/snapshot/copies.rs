@@ -46,7 +46,7 @@ impl LocalCopies {
         let root = std::path::absolute(root).unwrap_or_else(|_| root.to_owned());
         let (options, random) = (StoreOptions::default(), Box::new(random));
         let files = LocalCheckpoints::new(root.clone(), &options, Arc::clone(&clock), random)?;
-        Ok(LocalCopies { root, files, clock })
+        Ok(LocalCopies { root, files: files.through_page_cache(), clock })
     }
 
     /// Keeps a copy of an object that is in the store. A failure is logged and costs the copy.

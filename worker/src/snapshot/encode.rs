@@ -88,11 +88,11 @@ pub fn read(
     }
     let groups = key_groups(table, &rows)?;
     let is_own = |group: &u32| (range.start..range.end).contains(group);
-    let own: UInt32Array =
-        (0..).zip(groups.values()).filter(|(_, group)| is_own(group)).map(|(row, _): (u32, _)| row).collect();
-    if own.len() == rows.num_rows() {
+    if groups.values().iter().filter(|group| is_own(group)).count() == rows.num_rows() {
         return Ok(Some(rows));
     }
+    let own: UInt32Array =
+        (0..).zip(groups.values()).filter(|(_, group)| is_own(group)).map(|(row, _): (u32, _)| row).collect();
     if own.is_empty() {
         return Ok(None);
     }

@@ -29,6 +29,8 @@ use crate::{CheckpointError, Result, layout};
 
 /// Smaller objects use the page cache. **Units**: bytes.
 const DIRECT_BYTES_MIN: usize = 1 << 20;
+/// Smaller ranges are read through the page cache. **Units**: bytes.
+const DIRECT_RANGE_BYTES_MIN: usize = 64 << 10;
 /// Linux's flag to bypass the page cache.
 const DIRECT: Option<i32> = if cfg!(not(target_os = "linux")) {
     None
@@ -48,6 +50,8 @@ pub struct LocalCheckpoints {
     url: String,
     call_deadline: Duration,
     range_bytes: u64,
+    /// Large objects are likely to be in the page cache.
+    is_cached: bool,
     permits: Arc<Semaphore>,
     clock: Arc<dyn Clock>,
     random: Mutex<Box<dyn Random>>,
@@ -80,10 +84,16 @@ impl LocalCheckpoints {
             root: root.into(),
             call_deadline: options.call_deadline,
             range_bytes: options.range_bytes,
+            is_cached: false,
             permits: Arc::new(Semaphore::new(options.requests_in_flight_max.max(1))),
             clock,
             random: Mutex::new(random),
         })
+    }
+
+    /// Reads everything through the page cache: for files that were written through it, not by this store.
+    pub fn through_page_cache(self) -> Self {
+        LocalCheckpoints { is_cached: true, ..self }
     }
 
     fn draw(&self, name: impl FnOnce(&mut dyn Random) -> String) -> String {
@@ -127,7 +137,7 @@ impl RangeReader for LocalCheckpoints {
     }
 
     async fn read_range(&self, object: &ObjectRef, start: u64, length: u64) -> Result<Bytes> {
-        let object = object.clone();
+        let (object, is_cached) = (object.clone(), self.is_cached);
         let path = object.path.clone();
         self.blocking("get", &path, move |root| {
             let place = root.join(&object.path);
@@ -136,6 +146,9 @@ impl RangeReader for LocalCheckpoints {
             let there = file.metadata().map_err(error)?.len();
             if there != object.length {
                 return Err(verified::torn(place.display().to_string(), object.length, there));
+            }
+            if !is_cached && let Some(bytes) = read_past_cache(&place, start, length as usize) {
+                return Ok(bytes);
             }
             let mut bytes = vec![0; length as usize];
             file.read_exact_at(&mut bytes, start).map_err(error)?;
@@ -294,6 +307,20 @@ fn write_past_cache(place: &Path, bytes: &Bytes) -> io::Result<usize> {
     }
 }
 
+/// Reads the blocks around a large range without the page cache. They were written past it and are read once,
+/// and filling it takes ten times as much CPU time as reading. `None` if that does not work for any reason:
+/// the ordinary read that follows has the bytes or the error.
+fn read_past_cache(place: &Path, start: u64, length: usize) -> Option<Bytes> {
+    let flag = DIRECT.filter(|_| length >= DIRECT_RANGE_BYTES_MIN)?;
+    let file = OpenOptions::new().read(true).custom_flags(flag).open(place).ok()?;
+    let before = (start % ALIGNMENT as u64) as usize;
+    let blocks = (before + length).next_multiple_of(ALIGNMENT);
+    let mut buffer = vec![0u8; blocks + ALIGNMENT];
+    let aligned = buffer.as_ptr().align_offset(ALIGNMENT);
+    let read = file.read_at(&mut buffer[aligned..aligned + blocks], start - before as u64).ok()?;
+    (read >= before + length).then(|| Bytes::from(buffer).slice(aligned + before..aligned + before + length))
+}
+
 /// Makes the name durable: syncs its directory and those above, up to the root and to the first one that
 /// existed before.
 fn sync_directories(root: &Path, directory: &Path, oldest: &Path) -> io::Result<()> {
@@ -338,6 +365,19 @@ fn walk(root: &Path, below: &str, listed: &mut Vec<ListedObject>) -> Result<()> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ranges_are_exact_wherever_they_lie_in_their_blocks() {
+        let file = tempfile::NamedTempFile::new().expect("a test may make a file");
+        let bytes: Vec<u8> = (0..200_001u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
+        fs::write(file.path(), &bytes).expect("there is room");
+        let is_supported = read_past_cache(file.path(), 0, DIRECT_RANGE_BYTES_MIN).is_some();
+        for range in [0..200_001, 1..131_072, 4095..131_073, 4096..100_000, 100_003..200_001] {
+            let found = read_past_cache(file.path(), range.start as u64, range.len());
+            assert!(found.as_deref() == is_supported.then(|| &bytes[range.clone()]), "{range:?}");
+        }
+        assert!(read_past_cache(file.path(), 100_003, 99_999).is_none(), "one byte beyond the end");
+    }
 
     /// Carries b7 of the failure list: a file is complete, whether or not it bypassed the page cache.
     #[test]
