@@ -5,6 +5,7 @@
 //! When single keys are looked up (late rows update windows), a key group has many small values, each for a
 //! range of hashes.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
@@ -14,13 +15,14 @@ use arrow_select::interleave::interleave_record_batch;
 use weir_operator_api::Result;
 use weir_state::layout::{Layout, StateRows};
 use weir_state::store::Entries;
-use weir_state::{StateError, StateSpace, rows_codec, steps};
+use weir_state::{KeyTable, StateError, StateSpace, rows_codec, steps};
 
-use super::groups::{GroupShape, Groups};
+use super::groups::{Accumulators, GroupShape, Groups};
 use super::restored::{RestoredGroups, counted_bytes};
 use super::rows::{Rows, Values};
 use super::state::WindowContext;
 use super::{output::times, state};
+use crate::long_rows::rows_at_once;
 
 /// About how many rows a value has. This bounds the memory for reading it.
 const VALUE_ROWS: usize = if cfg!(test) { 1 } else { 64 * 1024 };
@@ -49,6 +51,26 @@ struct GroupValue {
     index: u32,
     /// Least and greatest hash of its keys if they are sorted by hash; otherwise the whole range.
     hashes: (u64, u64),
+}
+
+/// Groups in memory that go into a run: a layer, or a shadow with the keys of its layer.
+pub(super) struct RunPart<'a> {
+    pub(super) keys: &'a KeyTable,
+    pub(super) accumulators: &'a Accumulators,
+    pub(super) ids: Vec<Range<u32>>,
+}
+
+impl<'a> RunPart<'a> {
+    /// The groups of a layer from an id on.
+    pub(super) fn of(layer: &'a Groups, first: u32) -> Self {
+        let ids = first..layer.keys.id_bound() as u32;
+        RunPart { keys: &layer.keys, accumulators: &layer.accumulators, ids: vec![ids] }
+    }
+
+    /// As [`Groups::rows_at_once`].
+    fn rows_at_once(&self, most: usize) -> usize {
+        rows_at_once(most, (self.keys.long_bytes() + self.accumulators.long_bytes()) / self.keys.len().max(1))
+    }
 }
 
 /// The formats of rows of slices.
@@ -82,14 +104,14 @@ impl SliceRowsLayout {
     }
 
     /// Some groups as rows of a value.
-    fn value_rows(&self, groups: &Groups, ids: &[u32]) -> Result<RecordBatch> {
+    fn value_rows(&self, groups: &RunPart<'_>, ids: &[u32]) -> Result<RecordBatch> {
         let columns =
             groups.keys.columns(ids)?.into_iter().chain(groups.accumulators.partials(ids)?).collect();
         Ok(RecordBatch::try_new_with_options(self.value_schema.clone(), columns, &self.row_count(ids.len()))?)
     }
 
     /// Cuts the ids of one key group into values, each with its range of hashes.
-    fn cut_into_values(&self, groups: &Groups, of_group: &[u32]) -> Vec<(Vec<u32>, (u64, u64))> {
+    fn cut_into_values(&self, groups: &RunPart<'_>, of_group: &[u32]) -> Vec<(Vec<u32>, (u64, u64))> {
         if !self.is_fine {
             let rows = groups.rows_at_once(VALUE_ROWS);
             return of_group.chunks(rows).map(|ids| (ids.to_vec(), (0, u64::MAX))).collect();
@@ -144,20 +166,20 @@ impl SliceRowsLayout {
 }
 
 impl SliceRun {
-    /// Writes the groups of some layers, each from an id on, oldest layer first, and restored groups.
+    /// Writes the groups of some layers, oldest first, and restored groups.
     pub(super) fn write(
         (space, number): (StateSpace, u64),
         layout: &SliceRowsLayout,
         slice_start: i64,
-        layers: &[(&Groups, u32)],
+        layers: &[RunPart<'_>],
         restored: &RestoredGroups,
     ) -> Result<SliceRun> {
-        let by_group = |(layer, first): &(&Groups, u32)| SortedIds::new(layer, *first, layout.context);
-        let sorted: Vec<SortedIds> = layers.iter().map(by_group).collect();
+        let sorted: Vec<SortedIds> =
+            layers.iter().map(|layer| SortedIds::new(layer, layout.context)).collect();
         let mut run = SliceRun { space, number, slice_start, values: Vec::new() };
         let mut unwritten = Unwritten::default();
         for group in 0..layout.context.key_group_count() {
-            for ((layer, _), ids) in layers.iter().zip(&sorted) {
+            for (layer, ids) in layers.iter().zip(&sorted) {
                 for (ids, hashes) in layout.cut_into_values(layer, ids.of_group(group)) {
                     run.append(group, hashes, &layout.value_rows(layer, &ids)?, &mut unwritten)?;
                 }
@@ -298,19 +320,19 @@ struct SortedIds {
 const SORT_STEP: usize = if cfg!(test) { 2 } else { 16 * 1024 };
 
 impl SortedIds {
-    /// The groups from `first` on.
-    fn new(groups: &Groups, first: u32, context: WindowContext) -> Self {
-        let end = groups.keys.id_bound() as u32;
+    fn new(groups: &RunPart<'_>, context: WindowContext) -> Self {
         let steps = || {
-            (first..end).step_by(SORT_STEP).map(|start| {
-                let ids: Vec<u32> = (start..end.min(start + SORT_STEP as u32)).collect();
-                (context.key_groups(&groups.keys, &ids), ids)
+            groups.ids.iter().flat_map(|range| {
+                range.clone().step_by(SORT_STEP).map(move |start| {
+                    let ids: Vec<u32> = (start..range.end.min(start + SORT_STEP as u32)).collect();
+                    (context.key_groups(groups.keys, &ids), ids)
+                })
             })
         };
         let mut ends = vec![0u32; context.key_group_count() as usize + 1];
         steps().for_each(|(of_ids, _)| of_ids.iter().for_each(|group| ends[*group as usize + 1] += 1));
         (1..ends.len()).for_each(|group| ends[group] += ends[group - 1]);
-        let mut ids = vec![0; (end - first) as usize];
+        let mut ids = vec![0; groups.ids.iter().map(|ids| ids.len()).sum()];
         // Each entry is the start of its group, and becomes its end.
         for (group, id) in steps().flat_map(|(of_ids, ids)| of_ids.into_iter().zip(ids)) {
             let place = &mut ends[group as usize];

@@ -2,11 +2,14 @@
 //! So no key is looked up and stored a second time. `slice` creates a shadow at a barrier and adds it to its
 //! layer afterwards.
 
+use std::ops::Range;
+
 use weir_operator_api::Result;
 use weir_state::key_table::NO_ID;
 
 use super::groups::{Accumulators, GroupShape, Groups, PIECE_BITS};
 use super::rows::Rows;
+use super::run::RunPart;
 
 /// Groups that are added to the layer with every batch. This takes some tenths of a millisecond.
 const STEP: u32 = if cfg!(test) { 1 } else { 128 * 1024 };
@@ -72,12 +75,21 @@ impl Shadow {
     /// The additions as groups of their own, for a layer that a checkpoint still holds.
     pub(super) fn to_groups(&self, layer: &Groups, shape: &GroupShape) -> Result<Groups> {
         let mut groups = shape.groups()?;
-        let touched = (0u32..).zip(&self.is_touched).filter(|(_, is_touched)| **is_touched);
-        for (piece, _) in touched {
-            let ids = piece << PIECE_BITS..self.bound.min((piece + 1) << PIECE_BITS);
+        for ids in self.touched() {
             groups.merge_beside(&layer.keys, &self.accumulators, ids)?;
         }
         Ok(groups)
+    }
+
+    /// The additions as they go to disk, for a layer that a checkpoint still holds.
+    pub(super) fn run_part<'a>(&'a self, layer: &'a Groups) -> RunPart<'a> {
+        RunPart { keys: &layer.keys, accumulators: &self.accumulators, ids: self.touched().collect() }
+    }
+
+    /// The ids of the pieces with additions.
+    fn touched(&self) -> impl Iterator<Item = Range<u32>> {
+        let touched = (0u32..).zip(&self.is_touched).filter(|(_, is_touched)| **is_touched);
+        touched.map(|(piece, _)| piece << PIECE_BITS..self.bound.min((piece + 1) << PIECE_BITS))
     }
 
     /// The accumulators, which are empty when everything was added to the layer.

@@ -13,8 +13,8 @@
 //! partials, so the groups of a slice are the merge of its parts, in their order.
 //!
 //! Where order makes no difference, a shadow saves memory for keys. Rows of known keys are accumulated beside
-//! their layer, and added to it when it is free. Only new keys go to the open layer. Another barrier, a
-//! window that fires, and a spill all merge the shadow first.
+//! their layer, and added to it when it is free. Only new keys go to the open layer. Another barrier and a
+//! window that fires merge the shadow first.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use weir_operator_api::{OperatorError, Result};
 use super::groups::{Accumulators, GroupShape, Groups};
 use super::restored::RestoredGroups;
 use super::rows::Rows;
-use super::run::SliceRun;
+use super::run::{RunPart, SliceRun};
 use super::shadow::Shadow;
 
 /// A layer with fewer groups is merged at once.
@@ -191,10 +191,15 @@ impl Slice {
         Ok(true)
     }
 
+    /// Whether a checkpoint reads the oldest layer.
+    fn is_held(&self) -> bool {
+        self.sealed.first().is_some_and(|base| Arc::strong_count(base) > 1)
+    }
+
     /// Makes layers of what a shadow holds.
     pub(super) fn merge_shadow(&mut self, shape: &GroupShape) -> Result<()> {
         while let Some(shadow) = &self.shadow {
-            if self.sealed.first().is_some_and(|base| Arc::strong_count(base) > 1) {
+            if self.is_held() {
                 let groups = shadow.to_groups(&self.sealed[0], shape)?;
                 self.sealed.push(Arc::new(groups));
                 self.shadow = None;
@@ -231,26 +236,43 @@ impl Slice {
     pub(super) fn spill(
         &mut self,
         shape: &GroupShape,
-        write: impl FnOnce(&[(&Groups, u32)], &RestoredGroups) -> Result<SliceRun>,
+        write: impl FnOnce(&[RunPart<'_>], &RestoredGroups) -> Result<SliceRun>,
     ) -> Result<()> {
         if self.len() == 0 && self.restored.is_empty() {
             return Ok(());
         }
-        self.merge_shadow(shape)?;
+        // Beside a layer that is held, the shadow would become a second table when memory is used up.
+        if !self.is_held() {
+            self.merge_shadow(shape)?;
+        }
         self.spare = None;
-        let layers: Vec<(&Groups, u32)> = self.layers().collect();
-        self.runs.push(Arc::new(write(&layers, &self.restored)?));
-        self.restored = RestoredGroups::default();
+        let shadow = self.shadow.as_ref().map(|shadow| shadow.run_part(&self.sealed[0]));
+        let parts: Vec<_> =
+            self.layers().map(|(layer, first)| RunPart::of(layer, first)).chain(shadow).collect();
+        self.runs.push(Arc::new(write(&parts, &self.restored)?));
+        (self.shadow, self.restored) = (None, RestoredGroups::default());
         (self.open, self.sealed, self.merged) = (shape.groups()?, Vec::new(), 0);
         Ok(())
     }
 
+    /// Bytes that a shadow would add with the first row after a barrier.
+    pub(super) fn shadow_bytes_to_come(&self, shape: &GroupShape) -> usize {
+        let base = self.sealed.first().map_or(&self.open, |base| base.as_ref());
+        if !shape.is_order_free() || !base.keys.can_find() {
+            return 0;
+        }
+        base.accumulators.size_bytes().saturating_sub(self.shadow_bytes())
+    }
+
+    fn shadow_bytes(&self) -> usize {
+        self.shadow.as_ref().map_or(0, Shadow::size_bytes)
+            + self.spare.as_ref().map_or(0, Accumulators::size_bytes)
+    }
+
     /// Bytes in memory.
     pub(super) fn size_bytes(&self) -> usize {
-        let shadow = self.shadow.as_ref().map_or(0, Shadow::size_bytes);
-        let spare = self.spare.as_ref().map_or(0, Accumulators::size_bytes);
         let late = self.late.as_ref().map_or(0, |(late, _)| late.size_bytes());
         let sealed = self.sealed.iter().map(|layer| layer.size_bytes()).sum::<usize>();
-        self.open.size_bytes() + sealed + shadow + spare + late + self.restored.size_bytes()
+        self.open.size_bytes() + sealed + self.shadow_bytes() + late + self.restored.size_bytes()
     }
 }

@@ -78,6 +78,8 @@ pub(crate) struct Sliced {
     pending: BTreeSet<(i64, i64)>,
     pub(super) watermark: i64,
     firing: Option<Firing>,
+    /// By how much the merge of slices grew for the last window that was merged in memory.
+    merge_bytes: usize,
     /// When the newest batch entered the job. Results get this time.
     pub(super) origin_us: i64,
     ids: Vec<u32>,
@@ -134,6 +136,7 @@ impl Sliced {
             pending: BTreeSet::new(),
             watermark: i64::MIN,
             firing: None,
+            merge_bytes: 0,
             ids: Vec::new(),
         }
     }
@@ -365,10 +368,12 @@ impl Sliced {
     }
 
     fn merge_into(&mut self, mut base: Groups, slice_keys: &[i64]) -> Result<Groups> {
+        let before = base.size_bytes();
         for slice_key in slice_keys {
             let slice = self.slices.get_mut(slice_key).expect("the slice was just listed");
             slice.merge_into(&self.shape, &mut base)?;
         }
+        self.merge_bytes = base.size_bytes().saturating_sub(before);
         Ok(base)
     }
 
@@ -571,6 +576,8 @@ impl Operator for Sliced {
         Ok(restored.finish()?)
     }
 
+    /// Includes room for what grows within one call, when it is too late to spill: the merge of the next
+    /// window, or the shadow after the next barrier.
     fn state_bytes(&self) -> usize {
         let source =
             self.firing.as_ref().and_then(|firing| firing.current.as_ref()).map(|current| &current.source);
@@ -579,7 +586,9 @@ impl Operator for Sliced {
             Some(WindowSource::Disk(disk)) => disk.groups.size_bytes(),
             Some(WindowSource::Slice(_)) | None => 0,
         };
-        emitting + self.slices.values().map(Slice::size_bytes).sum::<usize>()
+        let held: usize = self.slices.values().map(Slice::size_bytes).sum();
+        let shadow = self.slices.values().map(|slice| slice.shadow_bytes_to_come(&self.shape)).max();
+        held + emitting.max(self.merge_bytes.min(held)).max(shadow.unwrap_or(0))
     }
 }
 

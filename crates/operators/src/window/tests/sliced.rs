@@ -123,6 +123,20 @@ fn windows_give_their_memory_back() {
     assert_eq!(runner.operator().state_bytes(), 0);
 }
 
+#[test]
+fn room_for_rows_beside_a_checkpoint_is_counted_before_the_barrier() {
+    let mut runner = operator(WindowSpec::Tumble { size: 10, offset: 0 }, 0, Phase::Whole, 1000);
+    let rows = Step::Rows((0..2000).map(|key| (Some(key), Some(1), 5)).collect());
+    apply(&mut runner, &rows);
+    let before = runner.operator().state_bytes();
+    let _held = runner.operator().freeze().expect("nothing is being emitted");
+    apply(&mut runner, &rows);
+    assert_eq!(runner.operator().state_bytes(), before);
+    runner.operator().spill().expect("the store is there");
+    let found = apply(&mut runner, &Step::Watermark(10)).results;
+    assert!(found.len() == 2000 && found.iter().all(|result| result.values.0 == 2));
+}
+
 /// What is done to an operator between two steps.
 #[derive(Clone, Copy, Debug)]
 enum Strain {
