@@ -242,7 +242,7 @@ impl DiskRows {
         let (count, shards) = (context.key_group_count, context.stores.sizes().shards);
         let first_hash = |group: u32| (u128::from(group) << 64).div_ceil(u128::from(count));
         let (from, to) = (first_hash(context.key_groups.start), first_hash(context.key_groups.end));
-        let start = |shard: u64| (from + (to - from) * u128::from(shard) / u128::from(shards)) as u64;
+        let start = |shard: u8| (from + (to - from) * u128::from(shard) / u128::from(shards)) as u64;
         Ok(DiskRows {
             stores: context.stores.clone(),
             format: Arc::new(Format {
@@ -296,20 +296,20 @@ impl DiskRows {
         size_of: impl Fn(u32) -> usize,
         end: i64,
     ) -> Result<()> {
-        let mut order: Vec<(u64, u32)> = ids.iter().map(|id| (keys.hash_of(*id), *id)).collect();
-        // Runs are sorted by hash, then by the bytes of the key. A merge relies on it.
-        order.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| keys.compare(a.1, b.1)));
+        // Memory is used up, so only the hashes of one shard are held at a time.
+        let shards: Vec<u8> = ids.iter().map(|id| self.shard_of(keys.hash_of(*id)) as u8).collect();
         let mut file = FileWriter::new(&self.stores)?;
         let mut new: Vec<(usize, Pages)> = Vec::new();
-        let mut rest = order.as_slice();
-        while let Some((hash, _)) = rest.first() {
-            let shard = self.shard_of(*hash);
-            let rows =
-                self.starts.get(shard).map_or(rest.len(), |end| rest.partition_point(|(hash, _)| hash < end));
-            let of_shard;
-            (of_shard, rest) = rest.split_at(rows);
+        for shard in 0..self.shards.len() {
+            let own = ids.iter().zip(&shards).filter(|(_, of_id)| usize::from(**of_id) == shard);
+            let mut of_shard: Vec<(u64, u32)> = own.map(|(id, _)| (keys.hash_of(*id), *id)).collect();
+            if of_shard.is_empty() {
+                continue;
+            }
+            // Runs are sorted by hash, then by the bytes of the key. A merge relies on it.
+            of_shard.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| keys.compare(a.1, b.1)));
             let mut run = RunBuilder::new(of_shard.len(), end);
-            for rows in steps(of_shard, STEP, |(_, id)| size_of(*id)) {
+            for rows in steps(&of_shard, STEP, |(_, id)| size_of(*id)) {
                 self.write(keys, rows, &after_key, (&mut run, &mut file))?;
             }
             new.extend(run.finish(&mut file)?.map(|run| (shard, run)));
@@ -319,7 +319,7 @@ impl DiskRows {
             let run = self.numbered(KeyRun::new(&file, run));
             self.shards[shard].runs.push(run);
         }
-        self.to_merge = MERGED_PER_ROW * order.len();
+        self.to_merge = MERGED_PER_ROW * ids.len();
         Ok(())
     }
 

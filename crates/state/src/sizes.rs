@@ -22,7 +22,7 @@ pub struct StepSizes {
     /// With fewer ids than this, free ones are not worth a smaller table.
     pub sparse_min: usize,
     /// Ranges of hashes in which rows on disk are merged, one at a time.
-    pub shards: u64,
+    pub shards: u8,
     /// State goes to disk when it is more than one part in this many of what rows on disk cost in memory.
     pub worth_part: usize,
 }
