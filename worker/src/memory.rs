@@ -9,6 +9,8 @@ const SHARE_OF_MACHINE: u64 = 2;
 const FALLBACK_BYTES: u64 = 1 << 30;
 /// Least memory of a worker. **Units**: bytes.
 pub const LEAST_BYTES: u64 = 128 << 20;
+/// What a process needs whatever it runs: code, stacks, and the heaps of its threads. **Units**: bytes.
+const PROCESS_BYTES: u64 = 64 << 20;
 
 /// The parts of a worker's memory. **Units**: bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,9 +23,11 @@ pub struct MemoryDivision {
     pub objects: usize,
 }
 
-/// Three fifths are for tables, an eighth for the store, an eighth for the objects of checkpoints. The rest
-/// is for rows in flight, which credit bounds, and for results that are being emitted.
+/// The process itself comes first, as long as [`LEAST_BYTES`] are left: with less, jobs would do little but
+/// spill. Of what is left, three fifths are for tables, an eighth for the store, an eighth for the objects of
+/// checkpoints. The rest is for rows in flight, which credit bounds, and for results that are being emitted.
 pub fn divide(bytes: u64) -> MemoryDivision {
+    let bytes = bytes.saturating_sub(PROCESS_BYTES).max(bytes.min(LEAST_BYTES));
     let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
     MemoryDivision { tables: bytes / 5 * 3, store: bytes / 8, objects: bytes / 8 }
 }
@@ -94,6 +98,12 @@ mod tests {
             names("5:cpu,cpuacct:/a\n4:memory:/a\n"),
             ["/sys/fs/cgroup/memory/a/memory.limit_in_bytes", "/sys/fs/cgroup/memory/memory.limit_in_bytes"]
         );
+    }
+
+    #[test]
+    fn process_comes_first_unless_too_little_is_left() {
+        let divided_mib = [128, 160, 256, 1024].map(|mib| (divide(mib << 20).store * 8) >> 20);
+        assert_eq!(divided_mib, [128, 128, 192, 960]);
     }
 
     #[test]
