@@ -27,8 +27,9 @@ use shared::CountingOutput;
 const BATCH_ROWS: usize = 8192;
 const CASES: [&str; 8] =
     ["first", "first-ttl", "last", "last-ttl", "changelog", "last-rows", "top", "absence"];
-/// Barriers of a case that nothing interrupted, while all keys come again and again.
-const BARRIERS: usize = 20;
+/// Barriers of a case that nothing interrupted, while all keys come again and again: enough for a 99th
+/// percentile that is not the greatest.
+const BARRIERS: usize = 101;
 
 /// Key, value, time; and a window or a change where the case needs one.
 fn input(case: &str) -> SchemaRef {
@@ -174,9 +175,9 @@ fn at(times: &mut [Duration], share: f64) -> f64 {
 }
 
 /// The figures of a case: millions of rows per second of this thread with new and with known keys, and with
-/// known keys while checkpoints are read; then milliseconds: the median and the greatest of the barriers, and
-/// the 99th percentile of the batches without and with checkpoints.
-fn run(case: &str, key_count: usize) -> [f64; 7] {
+/// known keys while checkpoints are read; then milliseconds: the median, the 99th percentile and the greatest
+/// of the barriers, and the 99th percentile of the batches without and with checkpoints.
+fn run(case: &str, key_count: usize) -> [f64; 8] {
     let mut operator = operator(case);
     let rate = |time: Duration, passes: usize| (passes * key_count) as f64 / time.as_secs_f64() / 1e6;
     let new = feed(operator.as_mut(), case, (key_count, 0), |_| {});
@@ -212,6 +213,7 @@ fn run(case: &str, key_count: usize) -> [f64; 7] {
         rate(known.total, 1),
         rate(beside.total, passes),
         at(&mut barriers, 0.5),
+        at(&mut barriers, 0.99),
         at(&mut barriers, 1.0),
         at(&mut known.batches, 0.99),
         at(&mut beside.batches, 0.99),
@@ -223,7 +225,7 @@ fn main() {
     let key_count = arguments.iter().find_map(|argument| argument.parse().ok()).unwrap_or(1_000_000);
     println!(
         "{key_count} keys: M rows/s of new keys, known keys, known beside checkpoints; ms: median barrier, \
-         longest barrier, p99 batch, p99 batch beside checkpoints"
+         p99 barrier, longest barrier, p99 batch, p99 batch beside checkpoints"
     );
     for case in
         CASES.iter().filter(|case| arguments.len() < 2 || arguments.iter().any(|argument| argument == *case))
