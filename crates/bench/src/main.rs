@@ -13,6 +13,7 @@ mod kafka;
 mod latency;
 mod live;
 mod measure;
+mod memory;
 mod prepare;
 mod recovery;
 mod report;
@@ -35,6 +36,10 @@ struct Arguments {
     /// Only measures the pause in results after a worker is lost.
     #[arg(long)]
     recovery: bool,
+    /// Only measures the peak memory of a worker that is given so many MiB: while jobs with far more state
+    /// run, take checkpoints and are restored.
+    #[arg(long, value_name = "MIB", num_args = 0..=1, default_missing_value = "256")]
+    memory: Option<u64>,
     /// Divides the size of every scenario, for a quick test.
     #[arg(long, default_value_t = 1)]
     shrink: u64,
@@ -85,6 +90,10 @@ fn main() -> anyhow::Result<()> {
     std::fs::create_dir_all(&arguments.out).with_context(|| format!("create {}", arguments.out.display()))?;
     if arguments.recovery {
         return recovery::measure(&arguments.weir, &arguments.out, &arguments.only, arguments.runs);
+    }
+    if let Some(memory_mib) = arguments.memory {
+        let Arguments { weir, out, only, shrink, .. } = arguments;
+        return memory::MemoryBench { weir, out, memory_mib, shrink }.measure(&only);
     }
     if let (Some(redis), Some(brokers)) = (&arguments.live, &arguments.kafka) {
         return live::run(&live::LiveOptions {

@@ -261,14 +261,16 @@ fn watch(child: &mut Child) -> anyhow::Result<(std::process::ExitStatus, f64)> {
     }
 }
 
-fn peak_mb(pid: u32) -> Option<f64> {
+/// The most memory that a running process has held.
+pub fn peak_mb(pid: u32) -> Option<f64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find(|line| line.starts_with("VmHWM:"))?;
     let kib: f64 = line.split_whitespace().nth(1)?.parse().ok()?;
     Some(kib * 1024.0 / 1e6)
 }
 
-fn children_cpu_seconds() -> anyhow::Result<f64> {
+/// CPU time of all child processes that have ended.
+pub fn children_cpu_seconds() -> anyhow::Result<f64> {
     let usage = getrusage(UsageWho::RUSAGE_CHILDREN)?;
     let seconds = |time: nix::sys::time::TimeVal| time.tv_sec() as f64 + time.tv_usec() as f64 / 1e6;
     Ok(seconds(usage.user_time()) + seconds(usage.system_time()))

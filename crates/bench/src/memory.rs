@@ -1,0 +1,133 @@
+//! Measures whether a process stays within its `--memory`, as the system counts it: jobs with far more state
+//! run without checkpoints, with one every second, and from the largest of those. `weir-bench --memory` calls
+//! it. It knows only commands and the files that they leave.
+
+#![allow(clippy::disallowed_methods, reason = "it measures real processes on the real clock")]
+
+use std::io::{ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+
+use crate::measure::{children_cpu_seconds, peak_mb};
+
+/// What a process may take beyond its `--memory`.
+const ALLOWANCE_MIB: u64 = 64;
+/// Time between two looks at a process.
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A name, a job file, its events, and other definitions. 500 million events have 30 million auctions.
+type MemoryCase = (&'static str, &'static str, u64, &'static [&'static str]);
+
+const CASES: [MemoryCase; 6] = [
+    ("count", "crates/bench/jobs/keys_10m.yaml", 500_000_000, &[]),
+    ("aggregates", "crates/bench/jobs/keys_wide.yaml", 500_000_000, &[]),
+    ("first", "crates/bench/jobs/first_again.yaml", 500_000_000, &["keys=30000000"]),
+    ("last", "crates/bench/jobs/last_again.yaml", 500_000_000, &["keys=30000000"]),
+    ("hopping", "examples/nexmark/q5_blackhole.yaml", 150_000_000, &["rate=5000000"]),
+    ("sessions", "examples/nexmark/q11_blackhole.yaml", 150_000_000, &["rate=4000000"]),
+];
+
+/// What is measured, and where.
+pub struct MemoryBench {
+    /// The binary.
+    pub weir: PathBuf,
+    /// Directory for checkpoints and logs.
+    pub out: PathBuf,
+    /// Its `--memory`.
+    pub memory_mib: u64,
+    /// Divides the number of events.
+    pub shrink: u64,
+}
+
+struct MemoryRun {
+    peak_mib: u64,
+    cpu_seconds: f64,
+}
+
+impl MemoryBench {
+    /// Measures all cases whose names contain `only`, and prints the results.
+    ///
+    /// **Errors**: a job failed, or a process took more than it may.
+    pub fn measure(&self, only: &str) -> anyhow::Result<()> {
+        let (mut stdout, mut greatest) = (std::io::stdout(), 0);
+        writeln!(stdout, "Peak MiB (CPU-seconds) with --memory {}MiB", self.memory_mib)?;
+        writeln!(stdout, "{:<12}{:>14}{:>14}{:>14}", "", "run", "checkpoints", "restore")?;
+        for case in CASES.iter().filter(|case| case.0.contains(only)) {
+            let runs = self.measure_case(case).context(case.0)?;
+            greatest = runs.iter().map(|run| run.peak_mib).fold(greatest, u64::max);
+            let [plain, saving, restored] =
+                runs.map(|run| format!("{} ({:.1})", run.peak_mib, run.cpu_seconds));
+            writeln!(stdout, "{:<12}{plain:>14}{saving:>14}{restored:>14}", case.0)?;
+        }
+        let bound = self.memory_mib + ALLOWANCE_MIB;
+        ensure!(greatest < bound, "a process took {greatest} MiB, and has to stay below {bound} MiB");
+        Ok(())
+    }
+
+    fn measure_case(&self, case: &MemoryCase) -> anyhow::Result<[MemoryRun; 3]> {
+        let directory = std::path::absolute(self.out.join("memory"))?;
+        // Only a measurement that failed leaves it.
+        let _ = std::fs::remove_dir_all(&directory);
+        let (store, kept) = (directory.join("checkpoints"), directory.join("kept"));
+        let plain = self.run(case, &["-Dexecution.checkpointing.interval=0 s"], || Ok(()))?;
+        let into_store = format!("-Dexecution.checkpointing.dir={}", store.display());
+        let often = ["-Dexecution.checkpointing.interval=1 s", &into_store];
+        // A job that finishes removes its checkpoints.
+        let mut manifests = Vec::new();
+        let saving = self.run(case, &often, || link_files(&store, &kept, &mut manifests))?;
+        let largest = manifests.into_iter().max().context("the job ended before its first checkpoint")?.1;
+        let restored = self.run(case, &[often[0], often[1], "-s", &largest.to_string_lossy()], || Ok(()))?;
+        std::fs::remove_dir_all(&directory).context("remove the checkpoints")?;
+        Ok([plain, saving, restored])
+    }
+
+    /// Runs a job to its end, and calls `meanwhile` again and again.
+    fn run(
+        &self,
+        (_, job, events, definitions): &MemoryCase,
+        arguments: &[&str],
+        mut meanwhile: impl FnMut() -> std::io::Result<()>,
+    ) -> anyhow::Result<MemoryRun> {
+        let log = self.out.join("memory.log");
+        let mut command = Command::new(&self.weir);
+        command.args(["local", "run", job, "-p", "2", "--memory", &format!("{}MiB", self.memory_mib)]);
+        command.arg(format!("-Devents={}", events / self.shrink / 50 * 50)).args(arguments);
+        command.args(definitions.iter().map(|definition| format!("-D{definition}")));
+        command.stdout(Stdio::null()).stderr(std::fs::File::create(&log).context("create a log")?);
+        let before = children_cpu_seconds()?;
+        let (mut child, mut peak, mut outcome) = (command.spawn().context("start weir")?, 0.0f64, Ok(()));
+        while child.try_wait()?.is_none() {
+            peak = peak.max(peak_mb(child.id()).unwrap_or(0.0));
+            outcome = outcome.and_then(|()| meanwhile());
+            std::thread::sleep(LOOK_INTERVAL);
+        }
+        ensure!(child.wait()?.success(), "{command:?} failed: see {}", log.display());
+        outcome.context("keep the checkpoints")?;
+        Ok(MemoryRun { peak_mib: (peak * 1e6) as u64 >> 20, cpu_seconds: children_cpu_seconds()? - before })
+    }
+}
+
+/// Gives all new files below `from` a second name below `to`. Notes the size and the directory of manifests.
+fn link_files(from: &Path, to: &Path, manifests: &mut Vec<(u64, PathBuf)>) -> std::io::Result<()> {
+    let linked = std::fs::read_dir(from).and_then(|entries| {
+        std::fs::create_dir_all(to)?;
+        for entry in entries {
+            let entry = entry?;
+            let link = to.join(entry.file_name());
+            if entry.file_type()?.is_dir() {
+                link_files(&entry.path(), &link, manifests)?;
+            } else if !link.exists() {
+                std::fs::hard_link(entry.path(), &link)?;
+                if entry.file_name() == "manifest" {
+                    manifests.push((link.metadata()?.len(), to.to_owned()));
+                }
+            }
+        }
+        Ok(())
+    });
+    // Files come and go while the job runs.
+    linked.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
