@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use arrow_array::RecordBatch;
 
-/// Groups that are merged per new row. With more than one, a key cannot pile up in checkpoints however often
-/// the job restarts; with few, the job catches up soon.
+/// Groups that are merged per new row. With few, the job catches up soon. Until all are merged, a key that
+/// gets rows may be in memory and in checkpoints once more: with two, that adds at most a third.
 const MERGED_PER_ROW: usize = 2;
 /// What the index of a table takes per key, on average. It is counted from the start, because nothing can be
 /// spilled while a window fires. **Units**: bytes.

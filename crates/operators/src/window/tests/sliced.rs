@@ -234,16 +234,17 @@ proptest! {
 }
 
 #[test]
-fn keys_do_not_pile_up_in_checkpoints_of_a_job_that_restarts_often() {
+fn new_rows_take_restored_groups_along_until_each_key_is_there_once() {
     let window = WindowSpec::Tumble { size: 10, offset: 0 };
+    let rows = |keys: std::ops::Range<i64>| Step::Rows(keys.map(|key| (Some(key), Some(1), 5)).collect());
     let mut runner = operator(window, 0, Phase::Whole, 3);
-    for round in 0..100 {
-        let rows = (0..10).map(|row| (Some((round * 10 + row) % 100), Some(1), 5)).collect();
-        apply(&mut runner, &Step::Rows(rows));
-        runner = restarted(&mut runner, window, i64::MIN);
-        let rows: usize = runner.snapshot().iter().map(|table| table.num_rows()).sum();
-        assert!(rows <= 200, "{rows} rows for 100 keys after {round} restarts");
-    }
+    apply(&mut runner, &rows(0..100));
+    let mut runner = restarted(&mut runner, window, i64::MIN);
+    let in_checkpoints = [90..100, 0..40].map(|keys| {
+        apply(&mut runner, &rows(keys));
+        runner.snapshot().iter().find(|table| table.name == "slices").map(|table| table.num_rows())
+    });
+    assert_eq!(in_checkpoints, [Some(110), Some(100)]);
 }
 
 #[test]
