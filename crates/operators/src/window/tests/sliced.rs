@@ -123,6 +123,20 @@ fn windows_give_their_memory_back() {
     assert_eq!(runner.operator().state_bytes(), 0);
 }
 
+#[test]
+fn room_for_rows_beside_a_checkpoint_is_counted_before_the_barrier() {
+    let mut runner = operator(WindowSpec::Tumble { size: 10, offset: 0 }, 0, Phase::Whole, 1000);
+    let rows = Step::Rows((0..2000).map(|key| (Some(key), Some(1), 5)).collect());
+    apply(&mut runner, &rows);
+    let before = runner.operator().state_bytes();
+    let _held = runner.operator().freeze().expect("nothing is being emitted");
+    apply(&mut runner, &rows);
+    assert_eq!(runner.operator().state_bytes(), before);
+    runner.operator().spill().expect("the store is there");
+    let found = apply(&mut runner, &Step::Watermark(10)).results;
+    assert!(found.len() == 2000 && found.iter().all(|result| result.values.0 == 2));
+}
+
 /// What is done to an operator between two steps.
 #[derive(Clone, Copy, Debug)]
 enum Strain {
@@ -171,6 +185,66 @@ proptest! {
         drop(held);
         prop_assert_eq!(runner.operator().state_bytes(), 0);
     }
+}
+
+/// Another operator that goes on from a checkpoint of this one, which comes in batches of two groups.
+fn restarted(runner: &mut Runner, window: WindowSpec, watermark: i64) -> Runner {
+    let mut tables = runner.snapshot();
+    for table in tables.iter_mut().filter(|table| !table.batches.is_empty()) {
+        let all = arrow_select::concat::concat_batches(table.batches[0].schema_ref(), &table.batches);
+        let all = all.expect("a table has one schema");
+        let starts = (0..all.num_rows()).step_by(2);
+        table.batches = starts.map(|start| all.slice(start, 2.min(all.num_rows() - start))).collect();
+    }
+    let mut next = operator(window, 0, Phase::Whole, 3);
+    next.restore(tables, EventTime(watermark)).expect("the state fits");
+    next
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(500))]
+    /// Groups that are in no table yet are fired, spilled, and part of the next checkpoint like all others.
+    #[test]
+    fn restored_groups_count_once_through_further_restarts(
+        window in spec(),
+        steps in steps(),
+        strains in strains(),
+        restarts in prop::collection::vec(0..3, 14),
+    ) {
+        let (rows, emitted) = (BTreeMap::new(), BTreeSet::new());
+        let mut model = Model { window, allowed_lateness: 0, watermark: i64::MIN, rows, emitted };
+        let (mut runner, mut held) = (operator(window, 0, Phase::Whole, 3), Vec::new());
+        for (index, step) in steps.iter().enumerate() {
+            for _ in 0..restarts[index] {
+                runner = restarted(&mut runner, window, model.watermark);
+            }
+            match strains[index] {
+                Strain::None => {}
+                Strain::Spill => runner.operator().spill().expect("the store is there"),
+                Strain::Freeze(count) => {
+                    held.push((index + count, runner.operator().freeze().expect("nothing is being emitted")));
+                }
+            }
+            let found = apply(&mut runner, step);
+            prop_assert_eq!(found.sorted(), model.apply(step).sorted(), "after {:?}", step);
+            held.retain(|(until, _)| *until > index);
+        }
+        prop_assert_eq!(runner.operator().state_bytes(), 0);
+    }
+}
+
+#[test]
+fn new_rows_take_restored_groups_along_until_each_key_is_there_once() {
+    let window = WindowSpec::Tumble { size: 10, offset: 0 };
+    let rows = |keys: std::ops::Range<i64>| Step::Rows(keys.map(|key| (Some(key), Some(1), 5)).collect());
+    let mut runner = operator(window, 0, Phase::Whole, 3);
+    apply(&mut runner, &rows(0..100));
+    let mut runner = restarted(&mut runner, window, i64::MIN);
+    let in_checkpoints = [90..100, 0..40].map(|keys| {
+        apply(&mut runner, &rows(keys));
+        runner.snapshot().iter().find(|table| table.name == "slices").map(|table| table.num_rows())
+    });
+    assert_eq!(in_checkpoints, [Some(110), Some(100)]);
 }
 
 #[test]
