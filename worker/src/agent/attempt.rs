@@ -523,7 +523,8 @@ impl Attempts {
                 let vertex = &attempt.plan.vertices[task.vertex.index()].name;
                 // Its successor may run already, under the same labels.
                 if !attempt.signals.cancel.is_cancelled() {
-                    let (job_name, attempt) = (&attempt.plan.name, key.token.attempt);
+                    let (job_name, attempt) =
+                        (&attempt.plan.name, key.region_attempt.unwrap_or(key.token.attempt));
                     http::record(
                         http::Scope { job: key.job, job_name, vertex, task: *task, attempt },
                         &metrics,
