@@ -49,7 +49,7 @@ fn planted_mistakes_are_found() {
         let found = (0..RUNS_MAX).find_map(|seed| Some((seed, play(seed, Some(bug)).err()?)));
         let (seed, reason) = found.unwrap_or_else(|| panic!("{bug} is not found in {RUNS_MAX} runs"));
         // A row of the table in `docs/simulation.md`.
-        let reason: String = reason.lines().next().unwrap_or_default().chars().take(90).collect();
+        let reason = reason.split(['[', '\n']).next().unwrap_or_default().trim_end_matches(": ");
         eprintln!("\n| replicated log | `{bug}` | the log alone | {} | {reason} |", seed + 1);
         play(seed, None).expect("nothing is planted");
     }
