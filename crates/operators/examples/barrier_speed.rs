@@ -6,6 +6,8 @@
 #![allow(clippy::print_stdout, reason = "this is a tool that prints its figures")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 
+#[path = "../../cli/src/allocator.rs"]
+mod allocator;
 mod shared;
 
 use std::sync::Arc;
@@ -24,12 +26,17 @@ use weir_state::FrozenTable;
 
 use shared::CountingOutput;
 
+#[global_allocator]
+static ALLOCATOR: allocator::LargeBlocks<mimalloc::MiMalloc> = allocator::LargeBlocks(mimalloc::MiMalloc);
+
 const BATCH_ROWS: usize = 8192;
 const CASES: [&str; 8] =
     ["first", "first-ttl", "last", "last-ttl", "changelog", "last-rows", "top", "absence"];
-/// Barriers of a case that nothing interrupted, while all keys come again and again: enough for a 99th
-/// percentile that is not the greatest.
-const BARRIERS: usize = 101;
+/// Checkpoints of a case that are read to their end, while all keys come again and again.
+const CHECKPOINTS: usize = 3;
+/// Barriers of a case that nothing interrupted. Reading so many checkpoints would take minutes, so the others
+/// are given up after one batch.
+const BARRIERS: usize = 1000;
 
 /// Key, value, time; and a window or a change where the case needs one.
 fn input(case: &str) -> SchemaRef {
@@ -162,6 +169,18 @@ fn feed(
     pass
 }
 
+/// Freezes the state, and notes how long that took.
+fn barrier(operator: &mut dyn Operator, times: &mut Vec<Duration>) -> Vec<FrozenTable> {
+    let (interrupted, began) = (interruptions(), Instant::now());
+    let tables = operator.freeze().expect("the state can be frozen");
+    let took = began.elapsed();
+    // On a busy machine others run for some milliseconds in between.
+    if interruptions() == interrupted {
+        times.push(took);
+    }
+    tables
+}
+
 /// Reads a checkpoint, as the worker does beside the stream. Returns its rows.
 fn read(tables: Vec<FrozenTable>) -> usize {
     let pieces = tables.iter().flat_map(|table| &table.pieces);
@@ -188,26 +207,28 @@ fn run(case: &str, key_count: usize) -> [f64; 8] {
         let written = reader.join().expect("the reader ends");
         assert!(written >= key_count, "{written} rows of {key_count} keys are in the checkpoint");
     };
-    while barriers.len() < BARRIERS {
+    while barriers.len() < CHECKPOINTS {
         passes += 1;
         let pass = feed(operator.as_mut(), case, (key_count, 2_000_000 * (passes as i64 + 1)), |operator| {
             if reader.as_ref().is_some_and(|reader| !reader.is_finished()) {
                 return;
             }
             reader.take().into_iter().for_each(ends);
-            let (interrupted, began) = (interruptions(), Instant::now());
-            let tables = operator.freeze().expect("the state can be frozen");
-            let took = began.elapsed();
-            // On a busy machine others run for some milliseconds in between.
-            if interruptions() == interrupted {
-                barriers.push(took);
-            }
+            let tables = barrier(operator, &mut barriers);
             reader = Some(std::thread::spawn(move || read(tables)));
         });
         beside.total += pass.total;
         beside.batches.extend(pass.batches);
     }
     reader.into_iter().for_each(ends);
+    let (mut time, mut held) = (2_000_000 * (passes as i64 + 1), Vec::new());
+    while barriers.len() < BARRIERS {
+        time += 2_000_000;
+        feed(operator.as_mut(), case, (key_count, time), |operator| {
+            held.clear();
+            held = barrier(operator, &mut barriers);
+        });
+    }
     [
         rate(new.total, 1),
         rate(known.total, 1),
