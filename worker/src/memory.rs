@@ -43,6 +43,12 @@ pub fn default_bytes() -> u64 {
     memory.map_or(FALLBACK_BYTES, |bytes: u64| bytes / SHARE_OF_MACHINE).max(LEAST_BYTES)
 }
 
+/// The memory that this process has now, as the system counts it, if it tells.
+pub fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    kibibytes(&status, "VmRSS:").map(|kibibytes| kibibytes << 10)
+}
+
 /// The files with the limits of a process, from the text of its `/proc/self/cgroup`: those of its own control
 /// group and of all above it. In a container, the own group is the root.
 fn limit_files(groups: &str) -> Vec<PathBuf> {

@@ -25,6 +25,7 @@ pub mod summary;
 pub mod table;
 #[cfg(feature = "kafka")]
 pub mod transactions;
+mod trim;
 pub mod worker_dir;
 pub mod workers;
 

@@ -112,6 +112,7 @@ pub async fn local(options: LocalRunOptions) -> anyhow::Result<()> {
     // As many slots as any job may need, because this cluster runs only one job.
     cluster_options.slots = PARALLELISM_MAX;
     cluster_options.http = options.http;
+    crate::trim::start(options.memory).context("watch the memory of the process")?;
     cluster_options.memory_bytes = options.memory;
     servers::write_crashes(&cluster_options.worker_dir());
     let mut cluster = Cluster::start(cluster_options).await?;

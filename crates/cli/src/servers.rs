@@ -67,6 +67,7 @@ pub async fn worker(options: WorkerOptions) -> anyhow::Result<()> {
     config.http = Some(options.http);
     let networks = network::of_server(options.listening).await?;
     (config.network, config.http_network) = (networks.cluster, networks.http);
+    crate::trim::start(options.memory).context("watch the memory of the process")?;
     config.memory_bytes = options.memory.unwrap_or(config.memory_bytes);
     config.drain_timeout = options.drain_timeout;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
@@ -128,6 +129,7 @@ pub async fn local(options: LocalOptions) -> anyhow::Result<()> {
     cluster_options.listen = options.listen;
     cluster_options.http = Some(options.http);
     cluster_options.slots = options.slots;
+    crate::trim::start(options.memory).context("watch the memory of the process")?;
     cluster_options.memory_bytes = options.memory;
     cluster_options.at_shutdown = AtShutdown::Suspend;
     cluster_options.metrics_render = Some(metrics_render());

@@ -1,0 +1,109 @@
+//! Keeps memory that nobody uses from taking a worker beyond its `--memory`. The commands that run a worker
+//! start it. It must not know state: when state went to disk for the size of the process, jobs crawled.
+//!
+//! Allocators keep freed pages for the next blocks, and a huge page is all there when one byte of it is
+//! used. Both make jobs faster, and together they took 150 MiB that no budget saw. So both are allowed until
+//! the process comes near its memory. There, freed pages go back to the system, and new pages are small.
+
+#![allow(clippy::disallowed_methods, reason = "it watches the real process, which no simulation has")]
+
+use std::time::Duration;
+
+/// A process is near its memory when less than one part in this many is left.
+const NEAR_PART: u64 = 4;
+/// How fast a process grows at most, about. The further it is from its memory, the rarer the looks.
+const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
+/// Least and longest time between two looks.
+const PAUSE_MS: (u64, u64) = (20, 1000);
+
+/// Watches this process until it ends. Does nothing where the system does not tell its size.
+///
+/// **Units**: bytes; the default of a worker when absent. **Errors**: no thread can be started.
+pub fn start(memory_bytes: Option<u64>) -> std::io::Result<()> {
+    let memory_bytes = memory_bytes.unwrap_or_else(weir_worker::memory::default_bytes);
+    let near = memory_bytes - memory_bytes / NEAR_PART;
+    let watch = move || {
+        let may_have_huge_pages = system::has_huge_pages();
+        loop {
+            // Unknown while the process can open no more files.
+            let resident = weir_worker::memory::resident_bytes().unwrap_or(0);
+            if may_have_huge_pages {
+                system::allow_huge_pages(resident < near);
+            }
+            if resident >= near {
+                system::release_free_pages();
+            }
+            let pause_ms = near.saturating_sub(resident) / GROWTH_BYTES_PER_MS;
+            std::thread::sleep(Duration::from_millis(pause_ms.clamp(PAUSE_MS.0, PAUSE_MS.1)));
+        }
+    };
+    std::thread::Builder::new().name("weir-trim".to_owned()).spawn(watch).map(drop)
+}
+
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code, reason = "the allocators and the kernel are called through C")]
+mod system {
+    // It links the library that has `mi_collect`.
+    use mimalloc as _;
+
+    unsafe extern "C" {
+        fn mi_collect(force: bool);
+    }
+
+    const UNUSED: libc::c_ulong = 0;
+
+    /// Whether whoever started the process has left it huge pages.
+    pub(super) fn has_huge_pages() -> bool {
+        // SAFETY: it reads a flag of the process.
+        unsafe { libc::prctl(libc::PR_GET_THP_DISABLE, UNUSED, UNUSED, UNUSED, UNUSED) == 0 }
+    }
+
+    /// Huge pages that are there stay.
+    pub(super) fn allow_huge_pages(is_allowed: bool) {
+        let is_disabled = libc::c_ulong::from(!is_allowed);
+        // SAFETY: it sets a flag of the process, which changes no content of memory.
+        unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, is_disabled, UNUSED, UNUSED, UNUSED) };
+    }
+
+    /// Those of mimalloc, and those of the C library, from which RocksDB and librdkafka allocate.
+    pub(super) fn release_free_pages() {
+        // SAFETY: any thread may call them at any time, and they touch no block that is in use.
+        unsafe {
+            mi_collect(true);
+            #[cfg(target_env = "gnu")]
+            libc::malloc_trim(0);
+        }
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+mod system {
+    pub(super) fn has_huge_pages() -> bool {
+        false
+    }
+
+    pub(super) fn allow_huge_pages(_is_allowed: bool) {}
+
+    pub(super) fn release_free_pages() {}
+}
+
+#[cfg(all(test, target_os = "linux"))]
+#[allow(unsafe_code, reason = "an allocator is called with addresses")]
+mod tests {
+    use std::alloc::{GlobalAlloc, Layout};
+
+    #[test]
+    fn freed_pages_go_back_to_the_system() {
+        let layout = Layout::from_size_align(4 << 20, 4096).expect("a small alignment");
+        let mut pages = vec![0u8; layout.size() / 4096];
+        // SAFETY: the block is written before it is freed; `mincore` only looks at its addresses.
+        unsafe {
+            let block = mimalloc::MiMalloc.alloc(layout);
+            block.write_bytes(1, layout.size());
+            mimalloc::MiMalloc.dealloc(block, layout);
+            super::system::release_free_pages();
+            assert_eq!(libc::mincore(block.cast(), layout.size(), pages.as_mut_ptr()), 0);
+        }
+        assert!(pages.iter().filter(|page| *page & 1 == 1).count() < pages.len() / 2);
+    }
+}
