@@ -11,6 +11,9 @@ use std::time::Duration;
 
 /// A process is near its memory when less than one part in this many is left.
 const NEAR_PART: u64 = 4;
+/// With less memory a process has no huge pages at all: at a restore, its threads took too many of them
+/// before it came near. **Units**: bytes.
+const HUGE_PAGES_FROM: u64 = 512 << 20;
 /// How fast a process grows at most, about. The further it is from its memory, the rarer the looks.
 const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
 /// Least and longest time between two looks.
@@ -22,6 +25,9 @@ const PAUSE_MS: (u64, u64) = (20, 1000);
 pub fn start(memory_bytes: Option<u64>) -> std::io::Result<()> {
     let memory_bytes = memory_bytes.unwrap_or_else(weir_worker::memory::default_bytes);
     let near = memory_bytes - memory_bytes / NEAR_PART;
+    if memory_bytes < HUGE_PAGES_FROM {
+        system::allow_huge_pages(false);
+    }
     let watch = move || {
         let may_have_huge_pages = system::has_huge_pages();
         loop {
@@ -52,7 +58,7 @@ mod system {
 
     const UNUSED: libc::c_ulong = 0;
 
-    /// Whether whoever started the process has left it huge pages.
+    /// Whether the process may have huge pages. Whoever started it can have forbidden them.
     pub(super) fn has_huge_pages() -> bool {
         // SAFETY: it reads a flag of the process.
         unsafe { libc::prctl(libc::PR_GET_THP_DISABLE, UNUSED, UNUSED, UNUSED, UNUSED) == 0 }
