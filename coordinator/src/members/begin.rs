@@ -136,18 +136,19 @@ async fn connect(address: &str, network: &Arc<dyn Network>) -> Result<PeerServic
 
 /// How far the others are, and why some do not answer.
 ///
-/// **Errors**: one of them was started with other peers.
+/// **Errors**: all answer, none is a member, and one was started with other peers. In a cluster that exists
+/// that is no mistake: one that has lost its disk does not know those that were added since.
 async fn greet_all(
     replication: &Replication,
     network: &Arc<dyn Network>,
     clock: &Arc<dyn Clock>,
 ) -> Result<(Vec<Option<BeginStage>>, String), CoordinatorError> {
-    let (mut stages, mut silent) = (Vec::new(), Vec::new());
+    let (mut stages, mut silent, mut conflicts) = (Vec::new(), Vec::new(), Vec::new());
     for (id, address) in replication.peers.iter().filter(|(id, _)| **id != replication.id) {
         match greet(address, replication, network, clock).await {
             Ok(answer) if !answer.conflict.is_empty() => {
-                let reason = format!("coordinator {id} at {address} says: {}", answer.conflict);
-                return Err(CoordinatorError::Peers { reason });
+                stages.push(None);
+                conflicts.push(format!("coordinator {id} at {address} says: {}", answer.conflict));
             }
             Ok(answer) => stages.push(Some(answer.stage())),
             Err(reason) => {
@@ -156,7 +157,10 @@ async fn greet_all(
             }
         }
     }
-    Ok((stages, silent.join("; ")))
+    if !conflicts.is_empty() && silent.is_empty() && !stages.contains(&Some(BeginStage::Member)) {
+        return Err(CoordinatorError::Peers { reason: conflicts.join("; ") });
+    }
+    Ok((stages, [conflicts, silent].concat().join("; ")))
 }
 
 /// **Errors**: why it does not answer.
