@@ -16,6 +16,8 @@ const NEAR_PART: u64 = 4;
 const HUGE_PAGES_FROM: u64 = 512 << 20;
 /// How fast a process grows at most, about. The further it is from its memory, the rarer the looks.
 const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
+/// Growth after which freed pages are given back again.
+const GROWN_BYTES: u64 = 1 << 20;
 /// Least and longest time between two looks.
 const PAUSE_MS: (u64, u64) = (20, 1000);
 
@@ -30,14 +32,18 @@ pub fn start(memory_bytes: Option<u64>) -> std::io::Result<()> {
     }
     let watch = move || {
         let may_have_huge_pages = system::has_huge_pages();
+        let (mut resident, mut kept) = (0, 0u64);
         loop {
             // Unknown while the process can open no more files.
-            let resident = weir_worker::memory::resident_bytes().unwrap_or(0);
+            resident = weir_worker::memory::resident_bytes().unwrap_or(resident);
             if may_have_huge_pages {
                 system::allow_huge_pages(resident < near);
             }
-            if resident >= near {
+            // A full worker that does not grow has little to give back, and asking locks the allocators.
+            kept = kept.min(resident);
+            if resident >= near.max(kept + GROWN_BYTES) {
                 system::release_free_pages();
+                kept = weir_worker::memory::resident_bytes().unwrap_or(resident);
             }
             let pause_ms = near.saturating_sub(resident) / GROWTH_BYTES_PER_MS;
             std::thread::sleep(Duration::from_millis(pause_ms.clamp(PAUSE_MS.0, PAUSE_MS.1)));

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 
 /// Groups that are merged per new row. With few, the job catches up soon. Until all are merged, a key that
-/// gets rows may be in memory and in checkpoints once more: with two, that adds at most a third.
+/// gets rows may be in memory and in checkpoints once more: with two, that adds a third, and up to as much
+/// again as there is if checkpoints follow each other without a pause.
 const MERGED_PER_ROW: usize = 2;
 /// What the index of a table takes per key, on average. It is counted from the start, because nothing can be
 /// spilled while a window fires. **Units**: bytes.

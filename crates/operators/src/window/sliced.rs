@@ -344,6 +344,7 @@ impl Sliced {
 
     /// Writes to disk what is still in memory, so that the window can be read key group by key group.
     fn gather_from_disk(&mut self, slice_keys: &[i64]) -> Result<WindowSource> {
+        self.merge_bytes = 0;
         for slice_key in slice_keys {
             self.spill_slice(*slice_key)?;
         }
