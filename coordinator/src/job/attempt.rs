@@ -373,7 +373,8 @@ impl Master {
         let aside_before = self.poison.set_aside_count();
         if let (TaskState::Failed, Some(suspects)) = (state, &change.suspects) {
             let place = (task.vertex.0, suspects.operator_index);
-            cause.may_be_one_record = self.poison.killed(place, &suspects.rows, cause.chain.join(": "));
+            cause.may_be_one_record =
+                self.poison.killed(place, task.subtask, &suspects.rows, cause.chain.join(": "));
         }
         if state == TaskState::Failed {
             self.suspect_worker(task, &worker, &cause);

@@ -12,11 +12,11 @@
 
 use std::collections::BTreeMap;
 
-use weir_core::CheckpointId;
+use weir_core::{CheckpointId, SubtaskIndex};
 
 /// After this many failures at one record it is set aside.
 const KILLS_MAX: u32 = 3;
-/// After this many failures at one operator without a result, the cause is not a record.
+/// After this many failures of one subtask at one operator without a result, the cause is not a record.
 const IN_VAIN_MAX: u32 = 6;
 /// After this many committed checkpoints in one attempt there are no suspects any more.
 const CLEAN_CHECKPOINTS: u32 = 3;
@@ -43,7 +43,8 @@ impl RowKills {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct OperatorSuspects {
     rows: BTreeMap<RowHash, RowKills>,
-    deaths_in_vain: u32,
+    /// By subtask: each may have a poison record of its own, and all may fail before one is found.
+    deaths_in_vain: BTreeMap<SubtaskIndex, u32>,
     cause: String,
 }
 
@@ -69,22 +70,28 @@ pub struct PoisonRecords {
 
 impl PoisonRecords {
     /// A task failed while an operator processed these rows. Returns whether another attempt may succeed.
-    pub fn killed(&mut self, place: OperatorPlace, rows: &[RowHash], cause: String) -> bool {
+    pub fn killed(
+        &mut self,
+        place: OperatorPlace,
+        subtask: SubtaskIndex,
+        rows: &[RowHash],
+        cause: String,
+    ) -> bool {
         let suspicion = self.operators.entry(place).or_default();
         suspicion.cause = cause;
-        suspicion.deaths_in_vain += 1;
+        *suspicion.deaths_in_vain.entry(subtask).or_default() += 1;
         match rows {
             [] => {}
             [row] => {
                 let kills = suspicion.rows.entry(*row).or_default();
                 kills.alone += 1;
                 if kills.set_aside() > 0 {
-                    suspicion.deaths_in_vain = 0;
+                    suspicion.deaths_in_vain.clear();
                 }
             }
             rows => rows.iter().for_each(|row| suspicion.rows.entry(*row).or_default().among_others = true),
         }
-        suspicion.deaths_in_vain <= IN_VAIN_MAX
+        suspicion.deaths_in_vain.get(&subtask).is_none_or(|deaths| *deaths <= IN_VAIN_MAX)
     }
 
     /// How many rows the next attempt sets aside.
@@ -139,6 +146,7 @@ mod tests {
     use super::*;
 
     const HERE: OperatorPlace = (1, 2);
+    const FIRST: SubtaskIndex = SubtaskIndex(0);
 
     /// Runs attempts over a stream of rows until it ends or `attempts_max` have died; which rows were set
     /// aside. A row kills when `kills` says so; batches hold `batch` rows; no checkpoint is ever committed.
@@ -176,7 +184,10 @@ mod tests {
             match died {
                 None => return Some(aside),
                 Some(rows) => {
-                    assert!(poison.killed(HERE, &rows, "a panic".to_owned()), "it is worth another attempt")
+                    assert!(
+                        poison.killed(HERE, FIRST, &rows, "a panic".to_owned()),
+                        "it is worth another attempt"
+                    )
                 }
             }
         }
@@ -201,7 +212,7 @@ mod tests {
     fn what_is_behind_a_commit_is_forgotten() {
         let mut poison = PoisonRecords::default();
         for rows in [&[4, 5, 6][..], &[5], &[5]] {
-            assert!(poison.killed(HERE, rows, "it".to_owned()));
+            assert!(poison.killed(HERE, FIRST, rows, "it".to_owned()));
         }
         let rows = |poison: &PoisonRecords| {
             poison.suspect_rows().into_iter().flat_map(|suspect_rows| suspect_rows.rows).collect::<Vec<_>>()
@@ -219,7 +230,7 @@ mod tests {
         poison.committed(CheckpointId(10));
         poison.committed(CheckpointId(11));
         assert_eq!(poison.suspect_rows(), [], "three clean checkpoints");
-        assert!(poison.killed(HERE, &[1], "it".to_owned()));
+        assert!(poison.killed(HERE, FIRST, &[1], "it".to_owned()));
         poison.attempt_begins(true);
         assert_eq!(poison.suspect_rows(), [], "another plan");
     }
@@ -227,8 +238,18 @@ mod tests {
     #[test]
     fn deaths_that_no_row_explains_are_given_up() {
         let mut poison = PoisonRecords::default();
-        let verdicts: Vec<bool> = (0..8).map(|_| poison.killed(HERE, &[1, 2], "it".to_owned())).collect();
+        let verdicts: Vec<bool> =
+            (0..8).map(|_| poison.killed(HERE, FIRST, &[1, 2], "it".to_owned())).collect();
         assert_eq!(verdicts, [true, true, true, true, true, true, false, false]);
+    }
+
+    #[test]
+    fn poison_records_of_many_subtasks_are_all_found() {
+        let mut poison = PoisonRecords::default();
+        for subtask in (0..8).cycle().take(3 * 8) {
+            assert!(poison.killed(HERE, SubtaskIndex(subtask), &[subtask.into()], "it".to_owned()));
+        }
+        assert_eq!(poison.set_aside_count(), 8);
     }
 
     proptest! {
