@@ -205,6 +205,11 @@ impl Cluster {
         self.inner.state.lock().ledger.access(worker) == SlotAccess::Open
     }
 
+    /// Whether jobs have to move away from a worker.
+    pub(crate) fn is_to_be_emptied(&self, worker: &WorkerId) -> bool {
+        self.inner.state.lock().ledger.access(worker) >= SlotAccess::Draining
+    }
+
     /// Free slots for regions whose workers are lost: a link for each.
     pub(crate) fn standby_slots(
         &self,

@@ -235,6 +235,9 @@ impl Master {
         if !placement.values().all(|worker| self.context.cluster.is_open(worker)) {
             return Err(Obstacle::WorkerClosed);
         }
+        if self.links.keys().any(|worker| self.context.cluster.is_to_be_emptied(worker)) {
+            return Err(Obstacle::WorkerEmptied);
+        }
         let slots: BTreeSet<_> = lost.keys().map(|task| task.subtask).collect();
         let workers = lost.values().cloned().collect();
         let links = self.context.cluster.standby_slots(self.id, &workers, slots.len() as u32)?;
@@ -275,6 +278,7 @@ impl Master {
         };
         let deadline = self.context.clock.monotonic() + self.context.timeouts.deploy;
         self.failover.step = Some(Step::Starting { tasks: placement.keys().copied().collect(), deadline });
+        self.failover.last_cut = LastCut::Restored;
         for (task, worker) in &placement {
             self.placement.insert(*task, worker.clone());
             let mut record = self.record.lock();

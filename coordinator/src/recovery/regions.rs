@@ -22,6 +22,8 @@ pub enum LastCut {
     Unknown,
     /// A checkpoint was committed.
     Checkpoint,
+    /// Regions have gone back to that checkpoint.
+    Restored,
     /// A savepoint was begun.
     Savepoint,
 }
@@ -52,12 +54,16 @@ pub enum Obstacle {
     /// It would end the tasks that are to run on.
     #[error("a worker has an older version")]
     OlderWorker,
-    /// One restart at a time.
-    #[error("another failure came while regions were being started")]
+    /// One outage would use up a restart for each region, and a region that keeps failing would leave the job
+    /// RUNNING without output.
+    #[error("regions have restarted already since the last checkpoint")]
     FailedAgain,
     /// The job has to leave it anyway, and a region that fails there allows no checkpoint for a move.
     #[error("a region that failed is on a worker that gets no tasks")]
     WorkerClosed,
+    /// The move would restart all tasks anyway, and would have to wait for the region.
+    #[error("a worker of the job is to be emptied")]
+    WorkerEmptied,
     /// A job that waits gives its slots up.
     #[error("there are no free slots for the tasks that were lost")]
     NoSlots,
@@ -108,6 +114,7 @@ impl Situation<'_> {
         }
         match self.last_cut {
             LastCut::Unknown => Err(Obstacle::NoCheckpoint),
+            LastCut::Restored => Err(Obstacle::FailedAgain),
             LastCut::Savepoint => Err(Obstacle::Savepoint),
             _ if !tasks.is_disjoint(&self.finished) => Err(Obstacle::Finished),
             _ if self.has_older_worker => Err(Obstacle::OlderWorker),

@@ -274,3 +274,27 @@ async fn next_coordinator_takes_no_replaced_task_for_its_successor() {
     assert_eq!(numbers(&job.workers[0].deploy().await), (3, 0), "parts of the region have the number 2");
     job.served.kill();
 }
+
+#[tokio::test]
+async fn regions_restart_once_between_two_checkpoints() {
+    let mut job = Job::settled(&[("restart-strategy.fixed-delay.attempts", "3")]).await;
+    job.fail_second_alone().await;
+    job.second_runs_again().await;
+    job.checkpoint().await;
+    job.fail_second_alone().await;
+    job.second_runs_again().await;
+    job.fail(1).await;
+    job.workers[1].cancel().await;
+    job.is_told("full-restart", "restarted already").await;
+    job.served.kill();
+}
+
+#[tokio::test]
+async fn whole_job_restarts_when_the_worker_of_another_region_is_drained() {
+    let mut job = Job::settled(&[]).await;
+    let _spare = attach(&job.served, "spare").await;
+    let drain = v1::CordonWorkersRequest { workers: vec!["a".to_owned()], drain: true, ..Default::default() };
+    job.served.client.cordon_workers(drain).await.expect("accepted");
+    job.fail(1).await;
+    job.restarts_whole("to be emptied").await;
+}
