@@ -278,6 +278,7 @@ impl Master {
     /// A worker has published or discarded the output of a sink, or failed, or reports progress.
     pub(super) fn published(&mut self, worker: &WorkerId, answer: v1::Published) {
         if answer.is_underway {
+            self.failover.progress_at = self.context.clock.monotonic();
             return self.extend_deadline();
         }
         let (sink, asked) = (OperatorUid(answer.operator), (worker, answer.order_id));

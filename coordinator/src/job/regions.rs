@@ -35,6 +35,8 @@ type Placement = BTreeMap<TaskKey, WorkerId>;
 #[derive(Debug, Default)]
 pub(super) struct Failover {
     pub(super) last_cut: LastCut,
+    /// When a worker has last said that a publication makes progress.
+    pub(super) progress_at: Duration,
     step: Option<Step>,
 }
 
@@ -215,15 +217,16 @@ impl Master {
         }
         // The next event tells of it, and there may be more to restart.
         let is_loss_due = self.links.values().any(|link| link.lost().is_cancelled());
-        let (timeout, obstacle) = if is_loss_due || !states().all(TaskState::is_final) {
-            (self.context.timeouts.cancel, Obstacle::NotStopped)
+        let (deadline, obstacle) = if is_loss_due || !states().all(TaskState::is_final) {
+            (pause_ends_at + self.context.timeouts.cancel, Obstacle::NotStopped)
         } else if self.in_progress.is_some() || !self.outbox.is_empty() {
             // A task repeats its output in every checkpoint until it is published. Its successor does not.
-            (self.context.timeouts.publish, Obstacle::NotPublished)
+            let since = pause_ends_at.max(self.failover.progress_at);
+            (since + self.context.timeouts.publish, Obstacle::NotPublished)
         } else {
             return Ok(None);
         };
-        if now < pause_ends_at + timeout { Ok(Some(pause_ends_at + timeout)) } else { Err(obstacle) }
+        if now < deadline { Ok(Some(deadline)) } else { Err(obstacle) }
     }
 
     /// A task stays in its slot, where copies of its state are. Free slots replace those that are lost.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use weir_core::Value;
 use weir_proto::v1::coordinator_message::Message as Order;
+use weir_proto::v1::worker_message::Message as Report;
 use weir_proto::v1::{self, JobState, TaskState};
 
 use crate::nothing;
@@ -297,4 +298,23 @@ async fn whole_job_restarts_when_the_worker_of_another_region_is_drained() {
     job.served.client.cordon_workers(drain).await.expect("accepted");
     job.fail(1).await;
     job.restarts_whole("to be emptied").await;
+}
+
+#[tokio::test]
+async fn region_waits_for_as_long_as_a_publication_makes_progress() {
+    let mut job = Job::settled(&[]).await;
+    job.ask(false);
+    let publish = job.commit().await;
+    job.fail_second_alone().await;
+    job.served.clock.advance(Duration::from_secs(40));
+    let underway = v1::Published { is_underway: true, ..published(&publish) };
+    job.workers[0].send(Report::Published(underway.clone())).await;
+    // Reports are handled in order, and this one can be seen.
+    job.workers[0].report(finished(&job.deploys[0], &job.deploys[0].tasks[0], 7)).await;
+    job.served.until(&job.id, |details| details.source_records == 7, nothing).await;
+    job.served.clock.advance(Duration::from_secs(40));
+    job.workers[0].send(Report::Published(underway)).await;
+    job.confirm(&publish).await;
+    assert_eq!(numbers(&job.workers[1].deploy().await), (1, 2));
+    job.served.kill();
 }
