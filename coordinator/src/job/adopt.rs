@@ -135,8 +135,10 @@ impl Master {
     /// A worker has begun a session, and reports its tasks of this job.
     pub(super) fn worker_attached(&mut self, link: WorkerLink, reports: Vec<v1::TaskStateChanged>) {
         let attempt_of = |report: &v1::TaskStateChanged| Some(token_from_proto(report.token.clone()).ok()?.1);
-        let is_own =
-            |report: &v1::TaskStateChanged| self.search.is_some() && attempt_of(report) == Some(self.token);
+        // A worker that was given up may have got a region before this message is handled. To cancel the
+        // attempt there would end that too.
+        let may_run_tasks = self.search.is_some() || self.links.values().any(|known| known.is(&link));
+        let is_own = |report: &v1::TaskStateChanged| may_run_tasks && attempt_of(report) == Some(self.token);
         let (own, unknown): (Vec<_>, Vec<_>) = reports.into_iter().partition(is_own);
         for attempt in unknown.iter().filter_map(attempt_of).collect::<BTreeSet<FencingToken>>() {
             tracing::info!(worker = %link.worker(), ?attempt, "cancels tasks of an unknown attempt");
