@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use weir_core::{Backoff, JobId};
 
+use super::pace::PERIOD;
+
 /// For how long an incident counts.
 pub const COUNTS_FOR: Duration = Duration::from_secs(10 * 60);
 /// A worker with as many points is sick: three losses or failures, or nine times late or slow.
@@ -68,7 +70,11 @@ impl Incidents {
     /// Something speaks against this worker.
     pub fn happened(&mut self, worker: &str, incident: Incident, now: Duration) {
         let is_old = |(at, ..): &(Duration, String, Incident)| now.saturating_sub(*at) >= COUNTS_FOR;
-        if self.are_ignored {
+        // Every job on a slow worker tells of the same period.
+        let mut of_period = self.recent.iter().rev().take_while(|(at, ..)| now.saturating_sub(*at) < PERIOD);
+        let is_known =
+            incident == Incident::Slow && of_period.any(|(_, of, known)| of == worker && *known == incident);
+        if self.are_ignored || is_known {
             return;
         }
         while self.recent.front().is_some_and(is_old) || self.recent.len() >= REMEMBERED_MAX {
@@ -231,6 +237,16 @@ mod tests {
             (0..9).for_each(|at| incidents.happened("0", Incident::Lost, s(at)));
             assert_eq!(incidents.sick(&workers(count), s(9)), BTreeMap::new());
         }
+    }
+
+    #[test]
+    fn slow_period_counts_once_however_many_jobs_tell_of_it() {
+        let mut incidents = Incidents::default();
+        for at in (0..9).map(|period| PERIOD * period) {
+            assert_eq!(incidents.sick(&workers(3), at), BTreeMap::new());
+            (0..9).for_each(|job| incidents.happened("0", Incident::Slow, at + s(job)));
+        }
+        assert_eq!(incidents.sick(&workers(3), PERIOD * 9)["0"].points, 9);
     }
 
     fn any_incident() -> impl Strategy<Value = Incident> {

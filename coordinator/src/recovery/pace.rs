@@ -1,21 +1,23 @@
 //! Which workers are slow? Pure: the master of a job passes what its tasks report anyway, and tells the
 //! cluster the answer as an incident. It knows nothing of cordons.
 //!
-//! Heartbeats have threads of their own. So a worker with a throttled processor, a bad disk or a slow link to
-//! the store answers in time, and holds its jobs up for ever. It shows beside the other subtasks of the same
-//! vertex: they do as much in a fraction of the time. A hot key is more work and not slower work, and
+//! Heartbeats have threads of their own. So a worker with a throttled processor or a slow link to the
+//! checkpoint store answers in time, and holds its jobs up for ever. It shows beside the other subtasks of the
+//! same vertex: they do as much in a fraction of the time. A hot key is more work and not slower work, and
 //! waiting for others does not count at all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use weir_core::WorkerId;
+use weir_core::{VertexId, WorkerId};
 use weir_proto::v1::{CheckpointStats, TaskMetrics};
 
 use crate::states::TaskKey;
 
 /// Tasks are compared over this time.
-const PERIOD: Duration = Duration::from_secs(30);
+pub(super) const PERIOD: Duration = Duration::from_secs(30);
+/// After this time without a slow subtask a vertex can speak against any worker again.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(10 * 60);
 /// A slow task needs more than this multiple of the time of others. Healthy machines differ by less.
 const SLOWER_BY: u128 = 4;
 /// A checkpoint counts as so many bytes more, one object: small ones take the latency of the store.
@@ -50,9 +52,10 @@ pub struct Pace {
     /// The counters at the last report.
     reported: BTreeMap<TaskKey, Effort>,
     efforts: BTreeMap<(Work, TaskKey), Effort>,
-    /// Where a subtask was first slow. If it is slow elsewhere too, that is due to its rows, and the job must
-    /// not go from one worker to the next.
-    first_slow_on: BTreeMap<TaskKey, WorkerId>,
+    /// Where a vertex was first slow, and when it was last slow anywhere. If it is slow elsewhere too, that
+    /// is due to its rows, and the job must not go from one worker to the next. Not by subtask: a restart
+    /// gives an expensive split to another one.
+    first_slow_on: BTreeMap<VertexId, (WorkerId, Duration)>,
 }
 
 impl Pace {
@@ -99,6 +102,7 @@ impl Pace {
             return slow;
         }
         self.period_began_at = Some(now);
+        self.first_slow_on.retain(|_, (_, last_at)| now.saturating_sub(*last_at) < FORGOTTEN_AFTER);
         let efforts = std::mem::take(&mut self.efforts);
         for (&(work, task), own) in &efforts {
             let matters = Duration::from_millis(own.time_ms) >= period / 2;
@@ -107,9 +111,13 @@ impl Pace {
             let siblings = efforts.range(subtask(0)..=subtask(u32::MAX));
             let elsewhere = siblings.filter(|((_, other), _)| placement.get(other) != Some(worker));
             let faster = elsewhere.clone().filter(|(_, other)| other.outpaces(*own)).count();
-            if 2 * faster > elsewhere.count()
-                && self.first_slow_on.entry(task).or_insert_with(|| worker.clone()) == worker
-            {
+            if 2 * faster <= elsewhere.count() {
+                continue;
+            }
+            let (first, last_at) =
+                self.first_slow_on.entry(task.vertex).or_insert_with(|| (worker.clone(), now));
+            *last_at = now;
+            if first == worker {
                 slow.insert(worker.clone());
             }
         }
@@ -146,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn worker_is_slow_beside_others_unless_the_slowness_moves_with_the_subtask() {
+    fn worker_is_slow_beside_others_unless_the_slowness_moves_with_the_rows() {
         for work in [Work::Rows, Work::Checkpoints] {
             let pace = &mut Pace::default();
             assert!(slow(pace, work, &[("a", 2000, 500), ("b", 20, 500)]).is_empty(), "it holds nobody up");
@@ -154,6 +162,10 @@ mod tests {
             assert!(slow(pace, work, &[("a", 20_000, 500), ("b", 0, 0)]).is_empty(), "nothing to compare");
             assert_eq!(slow(pace, work, &[("a", 20_000, 500), ("b", 2000, 500)]), ["a"]);
             assert!(slow(pace, work, &[("c", 20_000, 500), ("b", 2000, 500)]).is_empty(), "its rows");
+            let moved = [("b", 2000, 500), ("c", 20_000, 500)];
+            assert!(slow(pace, work, &moved).is_empty(), "its split, in another subtask");
+            pace.slow_workers(&BTreeMap::new(), PERIOD + FORGOTTEN_AFTER);
+            assert_eq!(slow(pace, work, &moved), ["c"], "that is long ago");
         }
     }
 
