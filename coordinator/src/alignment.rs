@@ -28,6 +28,7 @@ pub struct AlignmentGroups {
 struct Member {
     worker: WorkerId,
     token: FencingToken,
+    region_attempt: u32,
     /// `None` if nobody has to wait for it.
     watermark: Option<EventTime>,
     heard_at: Duration,
@@ -57,15 +58,18 @@ impl AlignmentGroups {
             let Some(alignment) = &report.alignment else { continue };
             let token = token_from_proto(report.token.clone());
             let (Ok((job, token)), Ok(task)) = (token, task_from_proto(report.task)) else { continue };
+            let region_attempt = report.token.as_ref().map_or(0, |token| token.region_attempt);
             let member = Member {
                 worker: worker.clone(),
                 token,
+                region_attempt,
                 watermark: alignment.watermark_unix_us.map(EventTime),
                 heard_at: now,
             };
             let name = (job, alignment.group.clone(), task);
-            // An old attempt may still be ending elsewhere.
-            if self.members.get(&name).is_none_or(|known| known.token <= token) {
+            // An old attempt, or a task that was replaced, may still be ending elsewhere.
+            let is_no_newer = |known: &Member| (known.token, known.region_attempt) <= (token, region_attempt);
+            if self.members.get(&name).is_none_or(is_no_newer) {
                 self.members.insert(name.clone(), member);
             }
             asking.push((name, report));
@@ -148,5 +152,11 @@ mod tests {
         groups.heard(&b, &[report(2, 3, "g", Some(70))], at(7));
         assert_eq!(others(&groups.heard(&a, &[report(1, 3, "g", Some(5))], at(7))), [None]);
         assert_eq!(others(&groups.heard(&a, &[report(2, 0, "g", Some(90))], at(7))), [Some(70)]);
+        // Nor does a task whose region has restarted.
+        let mut successor = report(2, 3, "g", Some(60));
+        successor.token.as_mut().expect("a token").region_attempt = 3;
+        groups.heard(&b, &[successor], at(7));
+        let with_replaced = [report(2, 0, "g", Some(90)), report(2, 3, "g", Some(5))];
+        assert_eq!(others(&groups.heard(&a, &with_replaced, at(7)))[0], Some(60));
     }
 }

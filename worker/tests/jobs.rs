@@ -417,6 +417,11 @@ async fn region_is_canceled_and_deployed_again_beside_one_that_runs_on() {
         cluster.order_all(Order::CancelTask(v1::CancelTask { token: Some(token(1)), task })).await;
     }
     assert_eq!(cluster.ends(2).await.into_keys().collect::<Vec<_>>(), [(0, 1), (1, 1)]);
+    let only_the_living = async {
+        let is_of_two = |message| matches!(message, Message::Heartbeat(beat) if beat.tasks.len() == 2);
+        while !is_of_two(cluster.messages.recv().await.expect("the worker lives").1) {}
+    };
+    patiently("a heartbeat without the cancelled tasks", only_the_living).await;
     let again = v1::FencingToken { region_attempt: 2, ..token(1) };
     let only_the_region = |deploy: &mut v1::Deploy| {
         deploy.token = Some(again.clone());
@@ -428,5 +433,6 @@ async fn region_is_canceled_and_deployed_again_beside_one_that_runs_on() {
     let ends = cluster.ends(4).await;
     assert_eq!(states(&ends), [TaskState::Finished; 4]);
     assert_eq!((&ends[&(1, 0)].token, &ends[&(1, 1)].token), (&Some(token(1)), &Some(again)));
+    assert_eq!(cluster.reconnect(0, 7).await.tasks.len(), 4, "the next coordinator learns of all ends");
     cluster.end().await;
 }

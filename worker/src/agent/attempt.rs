@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -53,7 +52,7 @@ const FINISHED_KEPT: Duration = Duration::from_secs(10);
 struct Attempt {
     plan: Arc<JobPlan>,
     signals: Signals,
-    /// Each cancels one task.
+    /// Each cancels one task, with its uploads. A task that fails cancels its own.
     cancels: BTreeMap<TaskKey, CancellationToken>,
     start: watch::Sender<bool>,
     stop: watch::Sender<Option<StopMode>>,
@@ -64,8 +63,6 @@ struct Attempt {
     overtake_timers: BTreeMap<TaskKey, Arc<OvertakeTimer>>,
     checkpointing: Option<Checkpointing>,
     tasks: TaskTracker,
-    /// A task was canceled or has failed.
-    is_broken: Arc<AtomicBool>,
     last_reports: LastReports,
 }
 
@@ -77,12 +74,30 @@ impl Attempt {
         self.orders.remove(task);
         self.last_reports.lock().remove(task);
     }
+
+    fn checkpointing_of(&self, task: TaskKey) -> Option<Checkpointing> {
+        Some(self.checkpointing.as_ref()?.of_task(self.cancels[&task].clone()))
+    }
+
+    /// All tasks have ended. Returns the reports that the next coordinator may need: those of finished tasks,
+    /// also beside one that has failed, because its region may restart alone.
+    fn close(&self) -> Option<LastReports> {
+        let mut reports = self.last_reports.lock();
+        reports.retain(|task, last| self.cancels.contains_key(task) && last.state() == TaskState::Finished);
+        if reports.len() < self.cancels.len() {
+            if self.signals.cancel.is_cancelled() {
+                return None;
+            }
+            self.signals.cancel.cancel();
+        }
+        Some(Arc::clone(&self.last_reports))
+    }
 }
 
 /// The last report of each task, for a coordinator that starts later.
 type LastReports = Arc<Mutex<BTreeMap<TaskKey, v1::TaskStateChanged>>>;
 
-/// An attempt whose tasks have all finished.
+/// The finished tasks of an attempt whose tasks have all ended.
 struct FinishedAttempt {
     until: Duration,
     last_reports: LastReports,
@@ -177,7 +192,6 @@ impl Attempts {
             overtake_timers: overtake_timers.clone(),
             checkpointing,
             tasks: TaskTracker::new(),
-            is_broken: Arc::default(),
             last_reports: LastReports::default(),
         };
         let clock = self.worker.environment.clock.clone();
@@ -187,7 +201,7 @@ impl Attempts {
             let reported = ReportedTask { attempt: deployment.key, task };
             let vertex = &deployment.plan.vertices[task.vertex.index()].name;
             let answers = TaskTracker::new();
-            let snapshots = attempt.checkpointing.clone().map(|checkpointing| {
+            let snapshots = attempt.checkpointing_of(task).map(|checkpointing| {
                 let (worker, reporter) = (self.worker.clone(), self.reporter.clone());
                 let (vertex, history, answers) = (vertex.clone(), Arc::default(), answers.clone());
                 Arc::new(TaskSnapshots {
@@ -213,7 +227,7 @@ impl Attempts {
                 writers: writers.remove(&task).unwrap_or_default(),
                 counters,
                 snapshots,
-                checkpointing: attempt.checkpointing.clone(),
+                checkpointing: attempt.checkpointing_of(task),
                 overtake_timer: overtake_timers
                     .remove(&task)
                     .unwrap_or_else(|| Arc::new(OvertakeTimer::new(clock.clone(), None))),
@@ -263,7 +277,7 @@ impl Attempts {
     ) {
         let (worker, reporter) = (self.worker.clone(), self.reporter.clone());
         let signals = Signals { cancel: attempt.cancels[&reported.task].clone(), ..attempt.signals.clone() };
-        let is_broken = Arc::clone(&attempt.is_broken);
+        let cancel = signals.cancel.clone();
         let (counters, plan) = (Arc::clone(&parts.counters), Arc::clone(&parts.plan));
         let last_reports = Arc::clone(&attempt.last_reports);
         last_reports.lock().insert(reported.task, reported.changed(TaskState::Deploying));
@@ -295,7 +309,7 @@ impl Attempts {
                 }
             }
             if !matches!(outcome, Outcome::Finished(_)) {
-                is_broken.store(true, Ordering::Release);
+                cancel.cancel();
             }
             let clock = worker.environment.clock.as_ref();
             let location = FailureLocation { worker: &worker.id, vertex, subtask_index: subtask.0, clock };
@@ -470,16 +484,8 @@ impl Attempts {
             let has_ended = attempt.tasks.is_empty();
             if has_ended {
                 key.inbox().into_iter().for_each(|key| inbox.remove(key));
-                if attempt.is_broken.load(Ordering::Acquire) {
-                    attempt.signals.cancel.cancel();
-                } else {
-                    ended.insert(
-                        *key,
-                        FinishedAttempt {
-                            until: now + FINISHED_KEPT,
-                            last_reports: Arc::clone(&attempt.last_reports),
-                        },
-                    );
+                if let Some(last_reports) = attempt.close() {
+                    ended.insert(*key, FinishedAttempt { until: now + FINISHED_KEPT, last_reports });
                 }
             }
             !has_ended
@@ -510,7 +516,8 @@ impl Attempts {
             .collect()
     }
 
-    /// The counters of all tasks. Also updates `/metrics`.
+    /// The counters of all tasks but those that were cancelled or have failed: sources would wait for their
+    /// watermarks. Also updates `/metrics`.
     pub(crate) fn counters(&self) -> Vec<v1::TaskReport> {
         let environment = &self.worker.environment;
         let budget = &environment.budget;
@@ -518,6 +525,9 @@ impl Attempts {
         let mut reports = Vec::new();
         for (key, attempt) in &self.live {
             for (task, counters) in &attempt.counters {
+                if attempt.cancels[task].is_cancelled() {
+                    continue;
+                }
                 let reported = ReportedTask { attempt: *key, task: *task };
                 let metrics = counters.snapshot();
                 let vertex = &attempt.plan.vertices[task.vertex.index()].name;

@@ -62,6 +62,7 @@ pub struct TriggerOrder {
 #[derive(Clone)]
 pub struct Checkpointing {
     inner: Arc<Inner>,
+    cancel: CancellationToken,
 }
 
 struct Inner {
@@ -82,7 +83,6 @@ struct Inner {
     random: Mutex<SplitMix64>,
     orders: watch::Sender<BTreeMap<CheckpointId, TriggerOrder>>,
     given_up: watch::Sender<CheckpointId>,
-    cancel: CancellationToken,
 }
 
 /// The part of a checkpoint that a task has written.
@@ -125,9 +125,13 @@ impl Checkpointing {
             orders: watch::channel(BTreeMap::new()).0,
             given_up: watch::channel(CheckpointId(0)).0,
             clock,
-            cancel,
         };
-        Ok(Checkpointing { inner: Arc::new(inner) })
+        Ok(Checkpointing { inner: Arc::new(inner), cancel })
+    }
+
+    /// The same for one task, whose uploads end with `cancel` while those of other regions go on.
+    pub fn of_task(&self, cancel: CancellationToken) -> Self {
+        Checkpointing { inner: Arc::clone(&self.inner), cancel }
     }
 
     /// Other tasks of the attempt run on this worker already: neither removes the local copies of the other.
@@ -198,7 +202,7 @@ impl Checkpointing {
         self.inner.stores.get(url, &self.inner.options).map_err(|error| of_store(&error))
     }
 
-    /// Encodes and uploads the snapshot of one task; `None` when the attempt ends or the checkpoint is
+    /// Encodes and uploads the snapshot of one task; `None` when it is cancelled or the checkpoint is
     /// aborted meanwhile. `history` is the task's.
     pub async fn write(
         &self,
@@ -214,7 +218,7 @@ impl Checkpointing {
         };
         tokio::select! {
             biased;
-            () = self.inner.cancel.cancelled() => None,
+            () = self.cancel.cancelled() => None,
             () = is_given_up => None,
             written = self.carry_out(snapshot, history) => Some(written),
         }
@@ -350,9 +354,9 @@ impl Checkpointing {
         Ok(sections.swap_remove(index))
     }
 
-    /// Completes when the attempt is cancelled.
+    /// Completes when the task is cancelled.
     pub(super) async fn cancelled(&self) {
-        self.inner.cancel.cancelled().await;
+        self.cancel.cancelled().await;
     }
 
     /// Waits before the next try to store output, after this many failures.

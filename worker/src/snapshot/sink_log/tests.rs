@@ -28,9 +28,10 @@ fn bench(directory: &Path) -> Bench {
     let setup = v1::CheckpointSetup { store: url.clone(), incarnation: "1".repeat(32), ..Default::default() };
     let owner = (JobId(1), FencingToken { term: 1, attempt: AttemptNumber(1) });
     let checkpointing =
-        Checkpointing::new(owner, &setup, stores.clone(), Arc::new(clock.clone()), cancel.clone());
+        Checkpointing::new(owner, &setup, stores.clone(), Arc::new(clock.clone()), CancellationToken::new());
+    let checkpointing = checkpointing.expect("a store").of_task(cancel.clone());
     let budget = MemoryBudget::new(1 << 30);
-    let log = SinkLog::new(Some(checkpointing.expect("a store")), Arc::clone(&budget), Handle::current());
+    let log = SinkLog::new(Some(checkpointing), Arc::clone(&budget), Handle::current());
     Bench { clock, stores, url, log, budget, cancel }
 }
 
@@ -98,4 +99,16 @@ async fn all_output_is_stored_after_an_outage() {
     assert_eq!(&bench.read(&output.into_state(), &bench.url).await[..], b"rows");
     assert!(bench.budget.used() < UNSTORED_BYTES_MAX as usize, "what is stored takes no memory");
     bench.cancel.cancel();
+}
+
+#[tokio::test]
+async fn output_of_a_cancelled_task_is_given_up_while_its_attempt_goes_on() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let root = directory.path().join("store");
+    std::fs::write(&root, "in the way").expect("writes");
+    let bench = bench(&root);
+    drop(bench.output("rows").await);
+    bench.cancel.cancel();
+    let all_room = bench.log.room.acquire_many(UNSTORED_BYTES_MAX);
+    assert!(tokio::time::timeout(std::time::Duration::from_secs(20), all_room).await.is_ok());
 }
