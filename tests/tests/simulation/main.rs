@@ -41,6 +41,8 @@ const ONCE_FAILED: &[(Kind, u64)] = &[
     (Kind::Mixed, 165),
     // A new leader began an attempt beside tasks that it could not adopt.
     (Kind::Mixed, 86),
+    // A coordinator that was added ended because another one had lost its disk.
+    (Kind::Mixed, 249),
 ];
 
 fn variable(name: &str) -> Option<String> {
