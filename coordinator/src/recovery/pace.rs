@@ -2,7 +2,7 @@
 //! cluster the answer as an incident. It knows nothing of cordons.
 //!
 //! Heartbeats have threads of their own. So a worker with a throttled processor or a slow link to the
-//! checkpoint store answers in time, and holds its jobs up for ever. It shows beside the other subtasks of the
+//! checkpoint store answers in time, and holds its jobs up for ever. It shows beside other subtasks of the
 //! same vertex: they do as much in a fraction of the time. A hot key is more work and not slower work, and
 //! waiting for others does not count at all.
 
