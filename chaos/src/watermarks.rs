@@ -1,7 +1,7 @@
 //! Finds watermarks that go back within one attempt of a task (pure). `watch.rs` feeds it from the metrics
 //! of workers. A new attempt begins at its checkpoint, so its watermark may be earlier.
 //!
-//! The gauges of attempt and watermark are not read in one instant. So a watermark counts as one of an attempt
+//! The gauges of attempt and watermark are not read in one instant. So a watermark counts for an attempt
 //! only if the looks before and after it show that attempt too: otherwise restarts would be false findings.
 
 use std::collections::BTreeMap;
