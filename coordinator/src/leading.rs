@@ -65,7 +65,7 @@ impl Equipment {
         archive: Archive,
     ) -> Result<CoordinatorContext, CoordinatorError> {
         let (config, clock) = (&self.config, Arc::clone(&self.clock));
-        let lease = if planted(planted::LOST_WITHIN_LEASE) { config.lease / 10 } else { config.lease };
+        let lease = if planted(planted::LOST_WITHIN_LEASE) { config.lease * 2 / 5 } else { config.lease };
         let cluster = Cluster::new(Arc::clone(&clock), lease + config.lease_margin);
         let ended = archive.load()?;
         let name = config.replication.as_ref().map_or_else(

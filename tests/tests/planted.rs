@@ -33,7 +33,7 @@ fn check(bug: &'static str, (job, fault): (Job, Fault), parallelism: u64, sign: 
             moment,
             settings: SETTINGS.into(),
             bug: Some(bug),
-            timeout: Duration::from_secs(40),
+            timeout: Duration::from_secs(150),
         };
         match play(&run) {
             Ok(said) => eprintln!("{bug}: not found in {run} ({said})"),

@@ -410,7 +410,9 @@ async fn worker_takes_a_coordinator_with_a_lower_term_when_its_lease_is_over() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn region_is_canceled_and_deployed_again_beside_one_that_runs_on() {
     let mut cluster = Cluster::start(1).await;
-    let plan = Shape { partitioning: Partitioning::Forward, ..Shape::default() }.plan();
+    // The sink reports all its rows at the end, so they must fit into one message.
+    let source = vec![("wait", Value::Bool(true))];
+    let plan = Shape { partitioning: Partitioning::Forward, source, ..Shape::default() }.plan();
     cluster.run(&plan).await;
     for vertex_id in [0, 1] {
         let task = Some(v1::TaskId { vertex_id, subtask_index: 1 });

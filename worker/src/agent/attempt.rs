@@ -531,15 +531,8 @@ impl Attempts {
                 let reported = ReportedTask { attempt: *key, task: *task };
                 let metrics = counters.snapshot();
                 let vertex = &attempt.plan.vertices[task.vertex.index()].name;
-                // Its successor may run already, under the same labels.
-                if !attempt.signals.cancel.is_cancelled() {
-                    let (job_name, attempt) =
-                        (&attempt.plan.name, key.region_attempt.unwrap_or(key.token.attempt));
-                    http::record(
-                        http::Scope { job: key.job, job_name, vertex, task: *task, attempt },
-                        &metrics,
-                    );
-                }
+                let (job_name, attempt) = (&attempt.plan.name, key.own_token().attempt);
+                http::record(http::Scope { job: key.job, job_name, vertex, task: *task, attempt }, &metrics);
                 reports.push(v1::TaskReport {
                     token: Some(reported.token()),
                     task: Some(reported.task()),
