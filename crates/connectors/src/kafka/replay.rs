@@ -265,7 +265,13 @@ mod tests {
         let settings = BTreeMap::from([("brokers".to_owned(), Value::Text(broker.address().to_string()))]);
         let first = Replay::begin(&settings, "weir-dlq-test").expect("the broker is there");
         let records = [record("a", "1"), record("b", "2"), record("c", "3")];
+        // A commit is answered before its marker is in the partition, and readers see nothing until then.
+        let until_visible = |count| {
+            let visible = || broker.committed("in", 2).get(&1).map_or(0, Vec::len);
+            assert!((0..100).any(|_| visible() >= count), "{count} records never become visible");
+        };
         first.write(&records).expect("written");
+        until_visible(3);
         let place = |offset| RecordPlace { topic: "in".to_owned(), partition: 1, offset };
         let found =
             records_at(&settings, &[place(2), place(0), place(99), place(0)]).expect("the broker is there");
@@ -274,6 +280,7 @@ mod tests {
         let second = Replay::begin(&settings, "weir-dlq-test").expect("the broker is there");
         first.write(&[record("a", "twice")]).expect_err("it is shut out");
         second.write(&[record("d", "4")]).expect("written");
+        until_visible(4);
         let values: Vec<String> = broker
             .committed("in", 2)
             .remove(&1)
