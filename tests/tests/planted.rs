@@ -23,7 +23,8 @@ const SETTINGS: [(&str, &str); 3] = [
 /// Plays until the mistake is found. `sign` is what a finding of it says: a failure of another kind is none.
 fn check(bug: &'static str, (job, fault): (Job, Fault), parallelism: u64, sign: &str) {
     for number in 0..RUNS_MAX {
-        let moment = Duration::from_millis(1200 + 150 * number);
+        // On a slow machine checkpoints share their first object later.
+        let moment = Duration::from_millis(1200 << number);
         let run = Run {
             number,
             job,
