@@ -35,15 +35,16 @@ pub fn escape(text: &str) -> String {
 
 /// The whole page.
 pub fn page(suite: &Suite) -> String {
-    let faults: usize = suite.recovery.values().map(|recovery| recovery.faults).sum();
+    let faults = suite.fault_count();
     let (class, word) = verdict(suite.is_right);
     let mut html = format!(
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width\"><title>Chaos: {word}</title>\
          <style>{STYLE}</style>\
          <h1>Chaos: <span class=\"{class}\">{word}</span></h1>\
-         <p class=\"soft\">{faults} faults in {} scenarios; commit {}; {} processors, load {}</p>",
+         <p class=\"soft\">{faults} faults in {} scenarios; {}, commit {}; {} processors, load {}</p>",
         suite.scenarios.len(),
+        suite.date,
         escape(&suite.commit),
         suite.processors,
         escape(&suite.load)

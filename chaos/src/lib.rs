@@ -32,5 +32,6 @@ pub mod workload;
 
 pub mod chart;
 pub mod html;
+pub mod markdown;
 pub mod report;
 pub mod verdict;

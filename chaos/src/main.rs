@@ -9,12 +9,12 @@ use anyhow::Context;
 use clap::{Args, Parser, Subcommand};
 use weir_chaos::fault::Kind;
 use weir_chaos::ground::{self, Ground, Machine};
-use weir_chaos::html;
 use weir_chaos::own::Own;
 use weir_chaos::report::{Report, Suite, say};
 use weir_chaos::run::{Plan, play};
 use weir_chaos::scenario::Scenario;
 use weir_chaos::workload::Workload;
+use weir_chaos::{html, markdown};
 
 /// Breaks clusters of Weir under running jobs, and judges what the jobs leave.
 #[derive(Parser, Debug)]
@@ -123,6 +123,7 @@ fn run(options: &RunOptions) -> anyhow::Result<ExitCode> {
     suite.print();
     write(&out.join("report.json"), &serde_json::to_string(&suite).context("write the report")?)?;
     write(&out.join("report.html"), &html::page(&suite))?;
+    write(&out.join("report.md"), &markdown::page(&suite, &command_line()))?;
     say(&format!("{}", out.join("report.html").display()));
     Ok(if suite.is_right { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -145,6 +146,13 @@ fn play_one(
     // One that cannot be played does not keep the others from being played.
     let report = play(&plan, workload.as_mut(), &machine);
     Ok(report.unwrap_or_else(|why| Report::not_played(&plan, &machine, &why)))
+}
+
+/// How this program was called, for a shell.
+fn command_line() -> String {
+    let words = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
+    let quoted = words.map(|word| if word.contains(' ') { format!(" '{word}'") } else { format!(" {word}") });
+    "weir-chaos".to_owned() + &quoted.collect::<String>()
 }
 
 fn write(path: &Path, text: &str) -> anyhow::Result<()> {

@@ -1,4 +1,5 @@
-//! What a run has shown, as data (`report.json`) and as lines for people. `html.rs` makes the page of it.
+//! What a run has shown, as data (`report.json`) and as lines for people. `html.rs` and
+//! `markdown.rs` make pages of it.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -139,6 +140,8 @@ pub struct Recovery {
 pub struct Suite {
     /// Whether no rule was broken.
     pub is_right: bool,
+    /// The day on which it ended, in UTC.
+    pub date: String,
     /// The revision of the sources, if it is known.
     pub commit: String,
     /// Processors of the machine.
@@ -170,12 +173,18 @@ impl Suite {
         let commit = git.ok().filter(|output| output.status.success());
         Suite {
             is_right: scenarios.iter().all(|scenario| scenario.is_right),
+            date: chrono::Utc::now().date_naive().to_string(),
             commit: commit.map_or_else(String::new, |output| text(&output.stdout)),
             processors: std::thread::available_parallelism().map_or(0, usize::from),
             load: load.split(' ').take(3).collect::<Vec<_>>().join(" "),
             recovery: recovery.collect(),
             scenarios,
         }
+    }
+
+    /// How many faults were played in all.
+    pub fn fault_count(&self) -> usize {
+        self.recovery.values().map(|recovery| recovery.faults).sum()
     }
 
     /// Shows the times by kind.
@@ -186,7 +195,7 @@ impl Suite {
             let (gap, recovered) = (seconds(recovery.gap_ms), seconds(recovery.recovered_ms));
             say(&format!("{kind:<22} {:>6}  {gap:>24}  {recovered:>24}", recovery.faults));
         }
-        let faults: usize = self.recovery.values().map(|recovery| recovery.faults).sum();
+        let faults = self.fault_count();
         let skipped: Vec<&str> = self
             .scenarios
             .iter()
