@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use arrow_array::RecordBatch;
+use arrow_array::{Array, RecordBatch};
 use arrow_schema::{Schema, SchemaRef};
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, ChangeKind, Changes};
@@ -94,7 +94,10 @@ impl Renderer {
     ) -> Result<(Vec<Call>, Vec<BadRecord>)> {
         let json = if self.needs_json { self.json.lines(&batch.records)? } else { Vec::new() };
         let texts = RowTexts::new(&batch.records, &self.used, json)?;
-        let rows = Rows { batch, texts: &texts, newest, is_again: batch.is_again() };
+        let has_nulls = |index: &usize| batch.records.column(*index).logical_null_count() > 0;
+        let is_plain = !self.used.iter().any(has_nulls)
+            && batch.event_times().is_none_or(|times| times.values().iter().all(|time| *time >= 0));
+        let rows = Rows { batch, texts: &texts, newest, is_again: batch.is_again(), is_plain };
         let (mut calls, mut missing) = (Vec::new(), BTreeSet::new());
         let mut start = 0;
         while start < batch.num_rows() {
@@ -164,6 +167,8 @@ struct Rows<'b> {
     texts: &'b RowTexts,
     newest: i64,
     is_again: bool,
+    /// No template meets a null, and no row is from before 1970. Redis writes such hashes faster.
+    is_plain: bool,
 }
 
 impl Rows<'_> {
@@ -295,7 +300,7 @@ impl Rows<'_> {
         (ttl_ms, replaced): (u64, Option<i64>),
         operation: &mut Operation,
     ) -> bool {
-        let is_null = |word: &Word| word.is_null(self.texts, row);
+        let is_null = |word: &Word| !self.is_plain && word.is_null(self.texts, row);
         let text = |items: &mut Items, word: &Word| items.text(|out| word.write(self.texts, row, out));
         let is_again = self.is_again && ttl_ms > 0;
         let kind = |what| {
@@ -308,7 +313,8 @@ impl Rows<'_> {
                     return false;
                 }
                 let is_fixed = fields.iter().all(|(name, _)| name.text().is_some());
-                operation.begin(kind("H"), is_fixed, |shared| {
+                let what = if self.is_plain && replaced.is_none() && !is_again { "F" } else { "H" };
+                operation.begin(kind(what), is_fixed, |shared| {
                     shared.number(fields.len() as u64);
                     fields.iter().for_each(|(name, _)| text(shared, name));
                 });

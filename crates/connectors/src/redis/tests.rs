@@ -174,6 +174,28 @@ fn rows_that_cannot_be_written_are_set_aside() {
     });
 }
 
+/// Plain rows take a shorter way through the script, on which times are compared as texts.
+#[test]
+fn times_of_any_length_and_sign_are_compared_as_numbers() {
+    let server = RedisServer::start();
+    let map = settings(&server, &["HSET truck:{id} v {v}"]);
+    let times = [-50i64, -30, -5, 0, 9, 10, 99, 100];
+    tokio_run(async {
+        let mut sink = Subtask::open(&map, ROWS, 1, Vec::new()).await;
+        for (first, second) in times.iter().flat_map(|first| times.map(|second| (*first, second))) {
+            sink.write(&format!("of{first}and{second} 1 {first}us")).await;
+            sink.write(&format!("of{first}and{second} 2 {second}us")).await;
+            let shown = server.command(&["HGET", &format!("truck:of{first}and{second}"), "v"]);
+            assert_eq!(shown, [if second < first { "1" } else { "2" }], "{second} after {first}");
+        }
+        // The right row is set aside on that way too.
+        server.command(&["SET", "truck:bad", "1"]);
+        let bad = sink.try_write("a 1 1 | bad 2 2 | c 3 3").await.expect("writes");
+        let originals: Vec<_> = bad.iter().filter_map(|bad| bad.original.as_deref()).collect();
+        assert_eq!(originals, [r#"{"id":"bad","v":2,"t":"1970-01-01T00:00:02Z"}"#]);
+    });
+}
+
 /// A row that was set aside comes again when somebody has corrected it: `all` once had it twice.
 #[test]
 fn row_counts_everywhere_or_nowhere() {

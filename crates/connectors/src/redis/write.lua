@@ -18,6 +18,7 @@
 --   count, what, time to live (ms; 0 for ever), whether rows replace others, whether they are written again,
 --   the words that all of them share, then each operation:
 --     H  shares the count of fields and their names; key, times, a value per field or nil to remove it
+--     F  as H, for plain rows: without nil, with a single time, and that from 1970 on
 --     Z  shares the key; member, times, score
 --     G  shares the key; member, times, longitude, latitude
 --     S  key, times, value
@@ -164,6 +165,45 @@ local function write_hashes(count)
   end
 end
 
+-- Most rows of most jobs pass here, and Redis has one thread. Each call of a function, and each number that
+-- is read from text, costs a row some percent. So one that is later than its entry needs neither.
+local function write_plain_hashes(count)
+  local list, try, type, unpack = list, try, type, unpack
+  local width, first, before = list[at], list[at + 1], operation
+  local own_time, expiry = '~' .. first, ttl ~= 0 and string.format('%.0f', ttl)
+  -- The command. Key, time and values take the places of false.
+  local words, last = {'HSET', false, own_time, false}, 2 * width + 4
+  for field = 1, width do
+    words[2 * field + 3], words[2 * field + 4] = list[at + field], false
+  end
+  local next_row = at + width + 1
+  for row = 1, count do
+    local item = next_row
+    local key, stamp = list[item], list[item + 1]
+    local known = try('HGET', key, own_time)
+    -- Numbers of equal length sort as their texts do. A refusal is a table, of length 0.
+    local is_newest = known and #known == #stamp and known <= stamp
+    if not is_newest then
+      operation, limit = before + row, stamp + 0
+      is_newest = not is_old(known, key, first)
+    end
+    if is_newest then
+      for word = 2, last, 2 do
+        words[word], item = list[item], item + 1
+      end
+      local reply = try(unpack(words, 1, last))
+      if type(reply) == 'table' then
+        operation = before + row
+        is_bad(reply)
+      elseif expiry then
+        call('PEXPIRE', key, expiry)
+      end
+    end
+    next_row = next_row + width + 2
+  end
+  at, operation = next_row, before + count
+end
+
 -- Members of one sorted set, all in a few commands. Where Redis refuses one of them, each goes alone.
 local function write_members(count)
   local key, width = list[at], what == 'Z' and 1 or 2
@@ -299,7 +339,9 @@ while list[at] do
   local count
   count, what, ttl, replaces, is_again = unpack(list, at, at + 4)
   at = at + 5
-  if what == 'H' then
+  if what == 'F' then
+    write_plain_hashes(count)
+  elseif what == 'H' then
     write_hashes(count)
   elseif what == 'Z' or what == 'G' then
     write_members(count)
