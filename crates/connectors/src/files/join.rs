@@ -114,7 +114,11 @@ impl PartJoiner {
                     Some(writer) => writer,
                     None => {
                         let out = self.storage.create(whole)?;
-                        let new = ArrowWriter::try_new(out, rows.schema(), Some(parquet_properties()));
+                        let new = ArrowWriter::try_new(
+                            out,
+                            rows.schema(),
+                            Some(parquet_properties(rows.schema_ref())),
+                        );
                         writer.insert(new.map_err(|error| sink_io("create", whole, error))?)
                     }
                 };

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arrow_array::RecordBatch;
-use arrow_schema::SchemaRef;
+use arrow_schema::{DataType, Schema, SchemaRef};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::{Compression as ParquetCompression, ZstdLevel};
 use parquet::file::properties::WriterProperties;
@@ -48,9 +48,16 @@ pub enum PartKind {
     Parquet(SchemaRef),
 }
 
-/// How Parquet is written.
-pub fn parquet_properties() -> WriterProperties {
-    WriterProperties::builder()
+/// How Parquet with these columns is written. Measurements and times get no dictionary: nearly all of their
+/// values differ, and looking each up took longer than all else that is done to it.
+pub fn parquet_properties(schema: &Schema) -> WriterProperties {
+    let mut properties = WriterProperties::builder();
+    for field in schema.fields() {
+        if field.data_type().is_floating() || matches!(field.data_type(), DataType::Timestamp(_, _)) {
+            properties = properties.set_column_dictionary_enabled(field.name().as_str().into(), false);
+        }
+    }
+    properties
         .set_compression(ParquetCompression::ZSTD(ZstdLevel::default()))
         .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
         .set_max_row_group_bytes(Some(ROW_GROUP_BYTES))
@@ -105,7 +112,8 @@ impl PartWriter {
         let body = match kind {
             PartKind::Text(compression) => PartBody::Text(compression.writer(file).map_err(failed)?),
             PartKind::Parquet(schema) => {
-                let writer = ArrowWriter::try_new(file, Arc::clone(&schema), Some(parquet_properties()));
+                let writer =
+                    ArrowWriter::try_new(file, Arc::clone(&schema), Some(parquet_properties(&schema)));
                 PartBody::Parquet(Box::new(
                     writer.map_err(|error| sink_io("create", &paths.in_progress, error))?,
                 ))
