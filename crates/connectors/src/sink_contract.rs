@@ -537,6 +537,7 @@ impl<'a> SinkHarness<'a> {
             slot,
             published: published.unwrap_or_default(),
             control: control.clone(),
+            memory: MemoryBudget::unlimited(),
             clock: Arc::new(self.clock.clone()),
         };
         self.factory.committer(context).await.expect("opens")

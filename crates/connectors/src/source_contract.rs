@@ -12,7 +12,8 @@ use std::time::Duration;
 use arrow_array::RecordBatch;
 use weir_core::{Clock, SplitIndex, SubtaskIndex, Value};
 use weir_operator_api::{
-    BadRecord, Gauges, ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
+    BadRecord, Gauges, MemoryBudget, ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split,
+    SplitPosition,
 };
 
 /// Settings of a source.
@@ -109,6 +110,7 @@ pub(crate) fn context(
         projection: None,
         batch_rows,
         flush_interval: Duration::from_millis(5),
+        memory: MemoryBudget::unlimited(),
         clock: Arc::new(SleepClock::default()),
         gauges: Gauges::default(),
     }

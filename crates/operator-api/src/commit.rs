@@ -13,7 +13,7 @@ use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, Clock, FencingToken, Incarnation, JobId, OperatorUid, SubtaskIndex, Value};
 
 use crate::sink::Committable;
-use crate::{OperatorError, Result};
+use crate::{MemoryBudget, OperatorError, Result};
 
 /// Names the output that a checkpoint, or the end of a job, has committed. Unique over all jobs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,6 +47,8 @@ pub struct CommitContext {
     pub published: CheckpointId,
     /// Reports progress and passes on a cancellation.
     pub control: CommitControl,
+    /// The memory budget of the worker that publishes.
+    pub memory: Arc<MemoryBudget>,
     /// The clock.
     pub clock: Arc<dyn Clock>,
 }
@@ -165,6 +167,7 @@ mod tests {
             slot: Some(SubtaskIndex(0)),
             published: CheckpointId(0),
             control: CommitControl::default(),
+            memory: MemoryBudget::unlimited(),
             clock: Arc::new(crate::SystemClock::default()),
         }
     }

@@ -25,7 +25,7 @@ pub use json_rows::JsonRows;
 pub use metrics::{Gauges, OperatorMetrics};
 pub use operator::{AlignedPosition, Operator, OperatorContext, Output, OutputTag, Progress, SplitEvent};
 pub use weir_state::{
-    BufferShare, FrozenPiece, FrozenTable, MemoryBudget, StateScope, StateStores, StateTable,
+    BufferShare, FrozenPiece, FrozenTable, MemoryBudget, Reservation, StateScope, StateStores, StateTable,
 };
 
 pub use sink::{

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weir_core::{Batch, CheckpointId, Clock, OperatorUid, SplitIndex, SubtaskIndex, Value};
 
 use crate::bad_record::BadRecord;
-use crate::{Gauges, OperatorError, Result};
+use crate::{Gauges, MemoryBudget, OperatorError, Result};
 
 /// A part of a source that one subtask reads.
 #[derive(Clone, Debug, PartialEq)]
@@ -67,6 +67,9 @@ pub struct ReaderContext {
     pub batch_rows: usize,
     /// Longest time that a row waits for its batch to fill, when the source is slow or paced.
     pub flush_interval: Duration,
+    /// The memory budget of the worker. A reader whose client fetches ahead takes the room for that from
+    /// [`MemoryBudget::reserve`].
+    pub memory: Arc<MemoryBudget>,
     /// The clock.
     pub clock: Arc<dyn Clock>,
     /// Shows figures that only the reader knows.

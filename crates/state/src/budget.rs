@@ -5,6 +5,7 @@
 //! at least one task while the budget is exceeded. [`pause`] slows sources down the more, the further it is
 //! exceeded.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -17,6 +18,11 @@ const SPILL_BYTES_MIN: usize = 1 << 20;
 const SPILL_PART_MIN: usize = 16;
 /// Above this share of the limit sources slow down. Below it, spilling gets its chance first.
 const SLOW_PERCENT: usize = 110;
+/// Reservations share one part in this many of the limit. What they take beyond it does not count: it would
+/// slow sources down for ever, which frees none of it.
+const RESERVED_PART: usize = 2;
+/// A reservation takes one part in this many of what is left for them: nobody knows how many more will come.
+const RESERVATION_PART: usize = 8;
 
 /// Memory for state, shared by all tasks of a worker.
 #[derive(Debug)]
@@ -30,6 +36,8 @@ pub struct MemoryBudget {
     copied: CopiedBytes,
     /// Output that sinks buffer. No spill frees it.
     buffered: AtomicUsize,
+    /// What clients of outside systems may fill.
+    reserved: AtomicUsize,
 }
 
 impl MemoryBudget {
@@ -46,7 +54,8 @@ impl MemoryBudget {
     pub fn with_copies(limit: usize, copied: CopiedBytes) -> Arc<Self> {
         let (used, holders) = (AtomicUsize::new(0), AtomicUsize::new(0));
         let (frozen, buffered) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        Arc::new(MemoryBudget { limit, used, holders, frozen, copied, buffered })
+        let reserved = AtomicUsize::new(0);
+        Arc::new(MemoryBudget { limit, used, holders, frozen, copied, buffered, reserved })
     }
 
     /// A budget that is never exceeded.
@@ -64,9 +73,10 @@ impl MemoryBudget {
         self.used.load(Relaxed) + self.beside_tasks()
     }
 
-    /// What no task can free: copies for checkpoints, state that they read, and buffered output.
+    /// What no task can free: copies for checkpoints, state that they read, buffered output, reservations.
     fn beside_tasks(&self) -> usize {
-        self.frozen.load(Relaxed) + self.copied.get() + self.buffered.load(Relaxed)
+        let reserved = self.reserved.load(Relaxed).min(self.limit / RESERVED_PART);
+        self.frozen.load(Relaxed) + self.copied.get() + self.buffered.load(Relaxed) + reserved
     }
 
     /// How long a source waits before it reads its next batch.
@@ -82,6 +92,37 @@ impl MemoryBudget {
     /// A part of the budget for one output buffer, at first empty.
     pub fn buffer(self: &Arc<Self>) -> BufferShare {
         BufferShare { budget: Arc::clone(self), bytes: 0 }
+    }
+
+    /// Sets memory aside for a client that does not tell what it holds, and has to be given a limit when it
+    /// is made. The more there are, the less each gets, down to the least that it asks for.
+    ///
+    /// **Units**: bytes.
+    pub fn reserve(self: &Arc<Self>, wanted: RangeInclusive<usize>) -> Reservation {
+        let left = (self.limit / RESERVED_PART).saturating_sub(self.reserved.load(Relaxed));
+        let bytes = (left / RESERVATION_PART).min(*wanted.end()).max(*wanted.start());
+        self.reserved.fetch_add(bytes, Relaxed);
+        Reservation { budget: Arc::clone(self), bytes }
+    }
+}
+
+/// Memory that counts as used until this is dropped.
+#[derive(Debug)]
+pub struct Reservation {
+    budget: Arc<MemoryBudget>,
+    bytes: usize,
+}
+
+impl Reservation {
+    /// What its owner may hold. **Units**: bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.budget.reserved.fetch_sub(self.bytes, Relaxed);
     }
 }
 
@@ -307,6 +348,23 @@ mod tests {
             }
             drop(held);
             prop_assert_eq!(budget.used(), state);
+        }
+
+        #[test]
+        fn reservations_share_half_of_the_budget_and_never_slow_sources_by_themselves(
+            count in 1usize..100,
+            least in 0usize..8 << 20,
+            limit in 1usize..1 << 30,
+        ) {
+            let budget = MemoryBudget::new(limit);
+            let held: Vec<Reservation> = (0..count).map(|_| budget.reserve(least..=32 << 20)).collect();
+            prop_assert!(held.iter().all(|one| (least..=32 << 20).contains(&one.bytes())));
+            let above_least = held.iter().map(Reservation::bytes).filter(|bytes| *bytes > least);
+            prop_assert!(above_least.sum::<usize>() <= limit / 2);
+            let all: usize = held.iter().map(Reservation::bytes).sum();
+            prop_assert_eq!((budget.used(), budget.pause()), (all.min(limit / 2), None));
+            drop(held);
+            prop_assert_eq!(budget.used(), 0);
         }
 
         /// Copies for checkpoints make tasks spill like state of their own.

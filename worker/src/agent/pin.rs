@@ -56,6 +56,7 @@ async fn carry_out_pin(worker: &Worker, order: v1::PinOutput) -> Result<(), Task
         slot: None,
         published: CheckpointId(0),
         control: CommitControl::default(),
+        memory: worker.environment.budget.clone(),
         clock: worker.environment.clock.clone(),
     };
     let failed = |error| TaskError::of_operator(&uid, &error);

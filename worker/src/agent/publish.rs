@@ -158,6 +158,7 @@ async fn carry_out(worker: &Worker, order: v1::Publish, control: &CommitControl)
         slot: None,
         published: CheckpointId(order.published_checkpoint_id),
         control: control.clone(),
+        memory: Arc::clone(&worker.environment.budget),
         clock: worker.environment.clock.clone(),
     };
     let committables = committables(worker, &order)?;

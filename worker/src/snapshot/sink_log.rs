@@ -27,11 +27,16 @@ use crate::error::TaskError;
 
 /// Most bytes of one sink subtask that are not stored yet.
 const UNSTORED_BYTES_MAX: u32 = 64 << 20;
+/// With little memory a subtask has one part in this many of the budget, but room for some pieces.
+const UNSTORED_PART: usize = 16;
+const UNSTORED_BYTES_MIN: u32 = 4 << 20;
 
 /// The log of one sink subtask.
 pub struct SinkLog {
     checkpointing: Option<Checkpointing>,
     room: Arc<Semaphore>,
+    /// All the room there is.
+    room_bytes: u32,
     budget: Arc<MemoryBudget>,
     control: Handle,
 }
@@ -40,8 +45,10 @@ impl SinkLog {
     /// A log that stores its pieces on the threads of `control`, and counts them in `budget` until then.
     /// Without a checkpoint store every append fails.
     pub fn new(checkpointing: Option<Checkpointing>, budget: Arc<MemoryBudget>, control: Handle) -> Self {
-        let room = Arc::new(Semaphore::new(UNSTORED_BYTES_MAX as usize));
-        SinkLog { checkpointing, room, budget, control }
+        let part = u32::try_from(budget.limit() / UNSTORED_PART).unwrap_or(u32::MAX);
+        let room_bytes = part.clamp(UNSTORED_BYTES_MIN, UNSTORED_BYTES_MAX);
+        let room = Arc::new(Semaphore::new(room_bytes as usize));
+        SinkLog { checkpointing, room, room_bytes, budget, control }
     }
 }
 
@@ -58,7 +65,7 @@ impl WriteAheadLog for SinkLog {
             OperatorError::internal("the sink needs a write-ahead log, and the job has no checkpoint store")
         };
         let checkpointing = self.checkpointing.clone().ok_or_else(no_store)?;
-        let weight = u32::try_from(bytes.len()).unwrap_or(u32::MAX).min(UNSTORED_BYTES_MAX);
+        let weight = u32::try_from(bytes.len()).unwrap_or(u32::MAX).min(self.room_bytes);
         let room = Arc::clone(&self.room).acquire_many_owned(weight).await;
         let room =
             room.map_err(|error| OperatorError::internal("the log of a sink is closed").because(error))?;

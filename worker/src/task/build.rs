@@ -350,6 +350,7 @@ impl TaskParts {
             projection: planned.projection.clone(),
             batch_rows: self.plan.options.batch_rows,
             flush_interval: self.plan.options.flush_interval,
+            memory: Arc::clone(&self.environment.budget),
             clock: self.environment.clock.clone(),
             gauges: self.gauges(&planned.uid),
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use weir_core::{OperatorUid, Problem, Settings, SubtaskIndex};
-use weir_operator_api::{Gauges, ReaderContext, SourceEvent, SourceReader, SystemClock};
+use weir_operator_api::{Gauges, MemoryBudget, ReaderContext, SourceEvent, SourceReader, SystemClock};
 
 use super::letter::Letter;
 use super::place::LetterPlace;
@@ -55,6 +55,7 @@ impl LetterReader {
             projection: None,
             batch_rows: BATCH_ROWS,
             flush_interval: Duration::from_millis(5),
+            memory: MemoryBudget::unlimited(),
             clock: Arc::new(SystemClock::default()),
             gauges: Gauges::default(),
         };

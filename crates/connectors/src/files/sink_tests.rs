@@ -115,6 +115,7 @@ async fn committer() -> Box<dyn SinkCommitter> {
         slot: None,
         published: CheckpointId(0),
         control: CommitControl::default(),
+        memory: MemoryBudget::unlimited(),
         clock: Arc::new(SystemClock::default()),
     };
     SINK.committer(context).await.expect("opens")

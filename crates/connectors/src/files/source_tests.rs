@@ -13,7 +13,8 @@ use expect_test::{Expect, expect};
 use proptest::prelude::*;
 use weir_core::{Clock, ErrorDomain, OperatorUid, Settings, SplitIndex, SubtaskIndex, Value};
 use weir_operator_api::{
-    BadRecord, Gauges, ReaderContext, Result, SourceEvent, SourceFactory, Split, SplitStart, SystemClock,
+    BadRecord, Gauges, MemoryBudget, ReaderContext, Result, SourceEvent, SourceFactory, Split, SplitStart,
+    SystemClock,
 };
 
 use super::FileSource;
@@ -45,6 +46,7 @@ pub(super) fn context(settings: &SettingsMap, splits: Vec<Split>, batch_rows: us
         projection: None,
         batch_rows,
         flush_interval: Duration::from_millis(5),
+        memory: MemoryBudget::unlimited(),
         clock: Arc::new(SystemClock::default()),
         gauges: Gauges::default(),
     }

@@ -10,7 +10,9 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{Int64Type, TimestampMicrosecondType};
 use expect_test::expect;
 use weir_core::{Settings, SubtaskIndex, Value};
-use weir_operator_api::{BadRecord, Gauges, ReaderContext, SourceEvent, SourceFactory, SourceReader, Split};
+use weir_operator_api::{
+    BadRecord, Gauges, MemoryBudget, ReaderContext, SourceEvent, SourceFactory, SourceReader, Split,
+};
 use weir_testkit::FakeClock;
 
 use super::FleetSource;
@@ -62,6 +64,7 @@ fn context(
         projection: None,
         batch_rows,
         flush_interval: Duration::from_millis(5),
+        memory: MemoryBudget::unlimited(),
         clock: Arc::new(clock.clone()),
         gauges: Gauges::default(),
     }

@@ -18,8 +18,8 @@ use weir_core::{
     Value,
 };
 use weir_operator_api::{
-    CommitContext, CommitControl, Committable, CommittedCut, OperatorError, OutputPiece, SinkCommitter,
-    SystemClock, WriteAheadLog,
+    CommitContext, CommitControl, Committable, CommittedCut, MemoryBudget, OperatorError, OutputPiece,
+    SinkCommitter, SystemClock, WriteAheadLog,
 };
 use weir_testkit::{KafkaBroker, MemoryLog};
 
@@ -41,6 +41,9 @@ const TRIES_MIN: u32 = 12;
 const OUTAGE_MAX: Duration = Duration::from_secs(120);
 /// How often the end is looked at: a transaction that nobody ends hides what comes after it for a while.
 const LOOKS_MAX: u32 = 60;
+
+/// What is said when an order is given up.
+pub(super) const UNANSWERED: &str = "orders have failed";
 
 /// A committed cut and its output.
 pub(super) type Cut = (CommittedCut, Vec<Committable>);
@@ -69,6 +72,8 @@ pub(super) struct Publishing<'b> {
     next: BTreeMap<String, u64>,
     /// Counts the reads of output: each is some milliseconds before a commit.
     reads: watch::Sender<u64>,
+    /// After so many cuts the topic is read.
+    pub(super) cuts_per_look: usize,
     /// How long an order takes.
     usual: Duration,
 }
@@ -114,6 +119,7 @@ impl<'b> Publishing<'b> {
             published: CheckpointId(0),
             next: BTreeMap::new(),
             reads: watch::Sender::default(),
+            cuts_per_look: 10,
             usual: Duration::ZERO,
         }
     }
@@ -140,7 +146,7 @@ impl<'b> Publishing<'b> {
                 0 => self.start_from_savepoint().await?,
                 _ => self.publish_cut().await?,
             }
-            if cut % 10 == 0 {
+            if cut % self.cuts_per_look == 0 {
                 self.is_complete().map_err(|difference| format!("after {cut} cuts: {difference}"))?;
             }
         }
@@ -280,6 +286,7 @@ impl<'b> Publishing<'b> {
             slot: Some(SubtaskIndex(0)),
             published: self.published,
             control: CommitControl::default(),
+            memory: MemoryBudget::unlimited(),
             clock: Arc::new(SystemClock::default()),
         };
         let mut committer =
@@ -319,7 +326,7 @@ impl<'b> Publishing<'b> {
                 Box::pin(self.fence()).await?;
             }
         }
-        Err(format!("{tries} orders have failed; the last error: {said}"))
+        Err(format!("{tries} {UNANSWERED}; the last error: {said}"))
     }
 
     /// Whether a reader sees everything that was published. **Errors**: the numbers of a key are not those

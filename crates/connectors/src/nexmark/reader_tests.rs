@@ -6,7 +6,7 @@ use std::time::Duration;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use weir_core::{SubtaskIndex, Value};
-use weir_operator_api::{Gauges, SourceFactory, Split};
+use weir_operator_api::{Gauges, MemoryBudget, SourceFactory, Split};
 use weir_testkit::FakeClock;
 
 use super::*;
@@ -34,6 +34,7 @@ fn context(
         projection: None,
         batch_rows,
         flush_interval: Duration::from_millis(5),
+        memory: MemoryBudget::unlimited(),
         clock: Arc::new(clock.clone()),
         gauges: Gauges::default(),
     }

@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use weir_core::{CheckpointId, FencingToken, Incarnation, SubtaskIndex, Value};
 use weir_operator_api::{
-    CommitContext, CommitControl, Committable, CommittedCut, OutputPiece, Result, SinkContext, SinkCut,
-    SinkFactory, SinkState, SinkWriter, SystemClock,
+    CommitContext, CommitControl, Committable, CommittedCut, MemoryBudget, OutputPiece, Result, SinkContext,
+    SinkCut, SinkFactory, SinkState, SinkWriter, SystemClock,
 };
 use weir_testkit::{FakeClock, RedisServer};
 
@@ -205,6 +205,7 @@ impl Counting {
             slot: Some(SubtaskIndex(0)),
             published: CheckpointId(self.checkpoint - 1),
             control: CommitControl::default(),
+            memory: MemoryBudget::unlimited(),
             clock: Arc::new(SystemClock::default()),
         };
         let output = Committable {

@@ -21,6 +21,10 @@ struct Bench {
 }
 
 fn bench(directory: &Path) -> Bench {
+    bench_with(directory, MemoryBudget::new(1 << 30))
+}
+
+fn bench_with(directory: &Path, budget: Arc<MemoryBudget>) -> Bench {
     let (clock, cancel) = (FakeClock::default(), CancellationToken::new());
     let stores =
         CheckpointStores::of_process(Arc::new(clock.clone()), Seeds::new(Some(1), Arc::new(clock.clone())));
@@ -30,7 +34,6 @@ fn bench(directory: &Path) -> Bench {
     let checkpointing =
         Checkpointing::new(owner, &setup, stores.clone(), Arc::new(clock.clone()), CancellationToken::new());
     let checkpointing = checkpointing.expect("a store").of_task(cancel.clone());
-    let budget = MemoryBudget::new(1 << 30);
     let log = SinkLog::new(Some(checkpointing), Arc::clone(&budget), Handle::current());
     Bench { clock, stores, url, log, budget, cancel }
 }
@@ -98,6 +101,19 @@ async fn all_output_is_stored_after_an_outage() {
     output.refer("").await.expect("it is stored");
     assert_eq!(&bench.read(&output.into_state(), &bench.url).await[..], b"rows");
     assert!(bench.budget.used() < UNSTORED_BYTES_MAX as usize, "what is stored takes no memory");
+    bench.cancel.cancel();
+}
+
+/// Windows that fire are no source that could be slowed down: two sinks once held all that a worker had.
+#[tokio::test]
+async fn sink_of_a_small_worker_waits_sooner() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let root = directory.path().join("store");
+    std::fs::write(&root, "in the way").expect("writes");
+    let bench = bench_with(&root, MemoryBudget::new(128 << 20));
+    bench.log.append(Bytes::from(vec![0; 8 << 20])).await.expect("there is room for just that");
+    let one_more = std::pin::pin!(bench.log.append(Bytes::from_static(b"x")));
+    assert!(futures::poll!(one_more).is_pending(), "the sink waits");
     bench.cancel.cancel();
 }
 
