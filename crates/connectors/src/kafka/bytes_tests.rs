@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use arrow_array::{ArrayRef, RecordBatch, StringArray};
+use arrow_array::{ArrayRef, Int8Array, RecordBatch, StringArray};
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer};
+use weir_core::batch::{CHANGE_COLUMN, ChangeKind};
 use weir_core::{Batch, Value};
 use weir_operator_api::{BadRecord, SinkContext, SinkCut, SinkFactory, SourceEvent, SourceFactory};
 use weir_testkit::KafkaBroker;
@@ -68,6 +69,30 @@ fn raw_values_are_the_one_column_that_is_left_as_it_is() {
         assert_eq!(
             (output.rows.into_values().flatten().collect::<Vec<_>>(), output.bad),
             (hex.map(str::to_owned).to_vec(), vec![])
+        );
+    });
+}
+
+#[test]
+fn rows_that_are_gone_become_tombstones_and_long_ones_dead_letters() {
+    let broker = KafkaBroker::start();
+    tokio_run(async {
+        broker.create_topic("latest", 1).await;
+        let changes = [ChangeKind::Insert, ChangeKind::UpdateAfter, ChangeKind::Insert, ChangeKind::Delete];
+        let long = "x".repeat(100);
+        let columns: Vec<(&str, ArrayRef)> = vec![
+            ("k", Arc::new(StringArray::from(vec!["a", "a", "b", "a"]))),
+            ("v", Arc::new(StringArray::from(vec!["1", "2", long.as_str(), "2"]))),
+            (CHANGE_COLUMN, Arc::new(Int8Array::from(changes.map(|change| change as i8).to_vec()))),
+        ];
+        let more =
+            [("upsert", Value::Bool(true)), ("key", "k".into()), ("max_record_bytes", Value::Integer(100))];
+        let bad = write(&broker, "latest", &rows(columns), &more).await;
+        assert_eq!(bad.iter().map(|bad| bad.code).collect::<Vec<_>>(), ["bad-record-too-long"]);
+        let expected = [r#"{"k":"a","v":"1"}"#, r#"{"k":"a","v":"2"}"#, "-"];
+        assert_eq!(
+            broker.committed("latest", 1)[&0],
+            expected.map(|value| ("a".to_owned(), value.to_owned()))
         );
     });
 }

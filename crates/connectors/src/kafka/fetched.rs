@@ -107,9 +107,21 @@ pub struct Collected {
     /// Topic and partition of the last message, and the place of its run: messages of a partition come
     /// together.
     last: Option<((usize, i32), usize)>,
+    /// Empty lines for new runs.
+    spare: Vec<Vec<u8>>,
 }
 
 impl Collected {
+    /// Nothing yet. Its first runs get these empty lines.
+    pub fn new(spare: Vec<Vec<u8>>) -> Collected {
+        Collected { spare, ..Collected::default() }
+    }
+
+    /// The size of all values.
+    pub fn bytes(&self) -> usize {
+        self.runs.iter().map(|run| run.lines.len()).sum()
+    }
+
     /// Adds a message to the run of its partition. `places` remembers where partitions are in the list.
     pub fn take(
         &mut self,
@@ -139,6 +151,7 @@ impl Collected {
                     self.runs.push(FetchedRun {
                         split: partition.split,
                         framing,
+                        lines: self.spare.pop().unwrap_or_default(),
                         next: partition.next,
                         epoch: partition.epoch,
                         seen: partition.next,

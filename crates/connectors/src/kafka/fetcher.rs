@@ -12,12 +12,14 @@ use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use weir_core::{Clock, SplitIndex};
-use weir_operator_api::{OperatorError, Result};
+use weir_operator_api::{OperatorError, Reservation, Result};
 
 use crate::format::messages::Framing;
 use crate::kafka::client::{Logged, REFUSED, TIMEOUT, TOPIC, failed};
+use crate::kafka::density::Density;
 use crate::kafka::fetched::{Collected, FetchedRun, PartitionError, PartitionStart};
-use crate::kafka::native::{self, MessageQueue, RawMessage};
+use crate::kafka::memory::QueueLimits;
+use crate::kafka::native::{self, MessageQueue};
 use crate::kafka::source_settings::{MetadataField, SourceSettings};
 
 /// Records are gone that were not read.
@@ -30,6 +32,10 @@ const DAMAGED_MAX: u32 = 5;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest wait for the first message.
 const FIRST_WAIT: Duration = Duration::from_millis(100);
+/// Messages that are taken from librdkafka at a time: few enough to stay in the cache until they are freed.
+const CHUNK_MESSAGES: usize = 256;
+/// A fetch ends with so many bytes of values: no more than the smallest reservation has for it.
+const FETCH_BYTES: usize = 1 << 20;
 /// How often the ids of topics are compared.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A topic must be missing so often before it counts as deleted.
@@ -44,6 +50,19 @@ pub struct FetchChanges {
     pub held: Option<BTreeSet<SplitIndex>>,
     /// Offsets to commit for the consumer group, by split.
     pub committed: Vec<(SplitIndex, i64)>,
+    /// Lines that were decoded, to be filled again.
+    spare: Vec<Vec<u8>>,
+}
+
+impl FetchChanges {
+    /// Gives the memory of decoded lines to the next fetch, which would otherwise grow its own step by step,
+    /// in pages that the system has to clear. Most fetches of a busy source have one or two runs.
+    pub fn give_back(&mut self, mut lines: Vec<u8>) {
+        if self.spare.len() < 2 && lines.capacity() <= 4 * FETCH_BYTES {
+            lines.clear();
+            self.spare.push(lines);
+        }
+    }
 }
 
 /// Reads the assigned partitions.
@@ -60,6 +79,7 @@ pub struct Fetcher {
     has_group: bool,
     batch_rows: usize,
     flush_interval: Duration,
+    density: Density,
     clock: Arc<dyn Clock>,
     checked_at: Duration,
     /// How often topics were missing.
@@ -68,14 +88,17 @@ pub struct Fetcher {
     waiting: Vec<PartitionStart>,
     /// The offset of a damaged record, and how often it was met.
     damaged: BTreeMap<(String, i32), (i64, u32)>,
+    _memory: Reservation,
 }
 
 /// How a source is read.
 pub struct FetchOptions {
     /// Most messages of one fetch.
     pub batch_rows: usize,
-    /// Longest wait for a fetch to fill.
+    /// Longest wait for a fetch of a dense stream to fill.
     pub flush_interval: Duration,
+    /// What the client and the fetched messages may hold.
+    pub memory: Reservation,
     /// The clock.
     pub clock: Arc<dyn Clock>,
 }
@@ -86,11 +109,14 @@ impl Fetcher {
     /// **Errors**: a secret is missing, or librdkafka refuses a property.
     pub fn new(settings: &SourceSettings, options: FetchOptions) -> Result<Fetcher> {
         let isolation = if settings.is_uncommitted_read { "read_uncommitted" } else { "read_committed" };
+        let [records, kilobytes] = QueueLimits::of_reader(options.memory.bytes()).as_properties();
         let defaults = [
             // A reader that is faster than the network would otherwise wait for a second.
-            ("fetch.queue.backoff.ms", "5"),
-            // Each subtask has its own client.
-            ("queued.max.messages.kbytes", "32768"),
+            ("fetch.queue.backoff.ms", "2"),
+            // So long a partition that goes on waits for the request of silent ones on its broker.
+            ("fetch.wait.max.ms", "100"),
+            ("queued.min.messages", records.as_str()),
+            ("queued.max.messages.kbytes", kilobytes.as_str()),
         ];
         let owned = [
             // Never looked up, and committed only for people and tools.
@@ -105,8 +131,7 @@ impl Fetcher {
         let consumer: BaseConsumer<Logged> = config
             .create_with_context(Logged::default())
             .map_err(|error| failed("make a Kafka consumer", error))?;
-        let count = options.batch_rows.max(2);
-        let queue = MessageQueue::new(consumer, count);
+        let queue = MessageQueue::new(consumer, CHUNK_MESSAGES);
         Ok(Fetcher {
             queue: queue.ok_or_else(|| OperatorError::internal("a consumer has no queue"))?,
             partitions: Vec::new(),
@@ -117,13 +142,15 @@ impl Fetcher {
             framing: settings.format.framing(),
             skips_lost_records: settings.skips_lost_records,
             has_group: settings.group.is_some(),
-            batch_rows: count,
+            batch_rows: options.batch_rows,
             flush_interval: options.flush_interval,
+            density: Density::default(),
             checked_at: options.clock.monotonic(),
             clock: options.clock,
             missing: BTreeMap::new(),
             waiting: Vec::new(),
             damaged: BTreeMap::new(),
+            _memory: options.memory,
         })
     }
 
@@ -136,18 +163,13 @@ impl Fetcher {
     ///
     /// **Errors**: `kafka-offsets-lost`, `kafka-topic`, `kafka-damaged`, `kafka-refused`. A broker that is
     /// away is none.
-    pub fn fetch(&mut self, changes: FetchChanges) -> Result<Vec<FetchedRun>> {
+    pub fn fetch(&mut self, mut changes: FetchChanges) -> Result<Vec<FetchedRun>> {
+        let mut collected = Collected::new(std::mem::take(&mut changes.spare));
         self.apply(changes)?;
         self.check_connections()?;
-        let mut collected = Collected::default();
         collected.runs.extend(self.check_topics()?);
-        let Fetcher { queue, partitions, places, metadata, framing, .. } = self;
-        let (partitions, options) = (partitions.as_slice(), (metadata.as_slice(), *framing));
-        let mut take = |message: RawMessage<'_>| collected.take(message, (partitions, &mut *places), options);
-        // A fetch waits until it is full, so the first message is awaited alone.
-        if queue.fetch(1, FIRST_WAIT, &mut take) > 0 {
-            queue.fetch(self.batch_rows - 1, self.flush_interval, &mut take);
-        }
+        let count = self.collect(&mut collected);
+        self.density.on_fetched(count, self.clock.monotonic());
         let Collected { runs, errors, .. } = collected;
         for run in &runs {
             if let Some(partition) = self.partitions.iter_mut().find(|known| known.split == run.split) {
@@ -160,6 +182,28 @@ impl Fetcher {
         self.finished.extend(finished);
         errors.into_iter().try_for_each(|error| self.handle(error))?;
         Ok(runs)
+    }
+
+    /// Takes messages until the fetch is full, or no more come in time. Returns how many.
+    fn collect(&mut self, collected: &mut Collected) -> usize {
+        let Fetcher { queue, partitions, places, metadata, framing, .. } = self;
+        let (partitions, options) = (partitions.as_slice(), (metadata.as_slice(), *framing));
+        let mut take = |collected: &mut Collected, count, wait| {
+            queue.fetch(count, wait, |message| collected.take(message, (partitions, &mut *places), options))
+        };
+        // librdkafka waits until all have come that are asked for, so the first message is awaited alone.
+        let mut count = take(collected, 1, FIRST_WAIT);
+        let patience = if self.density.is_dense() { self.flush_interval } else { Duration::ZERO };
+        let until = self.clock.monotonic() + patience;
+        while (1..self.batch_rows).contains(&count) && collected.bytes() < FETCH_BYTES {
+            let wanted = (self.batch_rows - count).min(CHUNK_MESSAGES);
+            let came = take(collected, wanted, until.saturating_sub(self.clock.monotonic()));
+            count += came;
+            if came < wanted {
+                break;
+            }
+        }
+        count
     }
 
     fn apply(&mut self, changes: FetchChanges) -> Result<()> {
@@ -189,7 +233,7 @@ impl Fetcher {
                     start.topic_id.is_some() && now.is_some() && now != start.topic_id.as_ref()
                 };
                 if let Some(start) = self.waiting.iter().find(|start| is_other(start)) {
-                    return Err(created_again(&start.topic));
+                    return Err(created_again(&start.topic, &self.waiting));
                 }
             }
             Err(error) => {
@@ -355,7 +399,7 @@ impl Fetcher {
             let Some(id) = &known.topic_id else { continue };
             match found.get(&known.topic) {
                 Some(now) if now == id => {}
-                Some(_) => return Err(created_again(&known.topic)),
+                Some(_) => return Err(created_again(&known.topic, &self.partitions)),
                 None => _ = gone.insert(known.topic.clone()),
             }
         }
@@ -369,7 +413,8 @@ impl Fetcher {
             if *times < MISSING_MAX {
                 continue;
             }
-            let message = format!("the topic '{topic}' was deleted while the job read it");
+            let unread = unread(&topic, &self.partitions);
+            let message = format!("the topic '{topic}' was deleted while the job read it: {unread}");
             if !self.skips_lost_records {
                 return Err(OperatorError::external(TOPIC, message).permanent());
             }
@@ -383,10 +428,18 @@ impl Fetcher {
     }
 }
 
-fn created_again(topic: &str) -> OperatorError {
+/// What is lost with a topic. Nobody can ask any more where its partitions ended.
+fn unread(topic: &str, partitions: &[PartitionStart]) -> String {
+    let of_topic = partitions.iter().filter(|known| known.topic == topic);
+    let places: Vec<String> =
+        of_topic.map(|known| format!("partition {} from {} on", known.partition, known.next)).collect();
+    format!("its records are lost, if there were any, in {}", places.join(", "))
+}
+
+fn created_again(topic: &str, partitions: &[PartitionStart]) -> OperatorError {
     let message = format!(
-        "the topic '{topic}' was deleted and created again: what was not read of the old one is lost; start \
-         the job anew to read the new one"
+        "the topic '{topic}' was deleted and created again: {}; start the job anew to read the new one",
+        unread(topic, partitions)
     );
     OperatorError::external(TOPIC, message).permanent()
 }

@@ -6,6 +6,7 @@
 //! partitions  which partitions there are, and where each begins and ends (coordinator)
 //! preflight   does a topic suit a sink, and may it write there? (coordinator)
 //! fetched     the messages of one fetch, by partition (worker)
+//! density     is it worth waiting for more messages? (worker)
 //! fetcher     brokers -> messages of each partition, on a thread of its own (worker)
 //! reader      messages -> rows, with an offset per partition (worker)
 //! lag         how far a reader is behind (worker)
@@ -14,6 +15,8 @@
 //! headers     headers <-> columns (worker)
 //! keys        columns -> keys (worker)
 //! sender      a producer (worker)
+//! at_once     records -> the topic, as they come (worker)
+//! memory      how much of the worker's memory each client may hold
 //! marker      what was published through a sink slot (worker)
 //! publish     records -> one short transaction per checkpoint, with a marker (worker)
 //! replay      records that are written to their topic again (a command)
@@ -23,7 +26,9 @@
 //! The engine deals partitions out and keeps their offsets. Consumer groups are never balanced, and committed
 //! offsets are never read: a group's offsets once moved under a restored job.
 
+mod at_once;
 mod client;
+mod density;
 mod envelope;
 mod fetched;
 mod fetcher;
@@ -31,6 +36,7 @@ mod headers;
 mod keys;
 mod lag;
 mod marker;
+mod memory;
 mod native;
 mod partitions;
 mod preflight;

@@ -236,6 +236,17 @@ pub fn wait_for_deliveries(client: &rdkafka::client::Client<impl ClientContext>,
     unsafe { native::rd_kafka_flush(client.native_ptr(), millis(longest)) };
 }
 
+/// How many events of a client wait for its `poll`.
+pub fn event_count(client: &rdkafka::client::Client<impl ClientContext>) -> usize {
+    // SAFETY: the client is alive, and gives a reference to its queue that is ours to destroy.
+    unsafe {
+        let events = native::rd_kafka_queue_get_main(client.native_ptr());
+        let count = native::rd_kafka_queue_length(events);
+        native::rd_kafka_queue_destroy(events);
+        count
+    }
+}
+
 fn millis(timeout: Duration) -> c_int {
     c_int::try_from(timeout.as_millis()).unwrap_or(c_int::MAX)
 }

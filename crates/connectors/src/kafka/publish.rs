@@ -55,9 +55,7 @@ impl SinkCommitter for PlainCommitter {
         if committables.is_empty() {
             return Ok(());
         }
-        let sender = Sender::new(&self.settings, None)?;
-        sender.send_all(&committables, &self.context).await?;
-        sender.flush().await
+        Sender::new(&self.settings, None)?.send_all(&committables, &self.context).await
     }
 }
 
@@ -216,8 +214,6 @@ impl KafkaCommitter {
     ) -> Result<()> {
         sender.begin()?;
         sender.send_all(output, &self.context).await?;
-        // Otherwise the commit waits for them in steps of a tenth of a second.
-        sender.flush().await?;
         for (group, marker) in markers {
             let (group, sender) = (group.clone(), sender.clone());
             blocking(move || group.write(&sender, &marker)).await?;

@@ -25,6 +25,7 @@ use crate::kafka::fetched::{FetchedRun, PartitionStart, ValueKind};
 use crate::kafka::fetcher::{FetchChanges, FetchOptions, Fetcher};
 use crate::kafka::headers;
 use crate::kafka::lag::{LagWatch, ReadPartition};
+use crate::kafka::memory::READER_BYTES;
 use crate::kafka::partitions::PartitionSplit;
 use crate::kafka::source_settings::{MetadataField, SourceSettings};
 
@@ -103,6 +104,7 @@ impl KafkaReader {
         let options = FetchOptions {
             batch_rows: context.batch_rows.max(1) * 2,
             flush_interval: context.flush_interval,
+            memory: context.memory.reserve(READER_BYTES),
             clock: Arc::clone(&context.clock),
         };
         let fetcher = Fetcher::new(&settings, options)?;
@@ -212,6 +214,7 @@ impl KafkaReader {
         if run.is_finished {
             self.ready.push_back(PendingEvent::Finished(split));
         }
+        self.changes.give_back(run.lines);
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use weir_core::planted;
 use weir_testkit::{KafkaBroker, KafkaProxy};
 
-use super::proof::Publishing;
+use super::proof::{Publishing, UNANSWERED};
 
 /// Lines of jobs that publish side by side: they mostly wait.
 const LINES: u64 = 4;
@@ -32,6 +32,10 @@ fn play(broker: &KafkaBroker, seed: u64, cuts: usize, mistake: Option<&'static s
     let topic = format!("{}-{seed}", mistake.unwrap_or("right"));
     let played = runtime.block_on(async {
         let mut publishing = Publishing::start(broker, &topic, seed, TIMEOUT).await;
+        if mistake.is_some() {
+            // What is wrong stays wrong, so this only ends the wait sooner.
+            publishing.cuts_per_look = 1;
+        }
         if mistake == Some(planted::INCARNATION_KEPT) {
             publishing.keep_incarnation();
         }
@@ -76,13 +80,16 @@ fn a1_a2_a3_a4_a5_a7_a12_each_number_is_seen_once_whatever_the_network_does() {
 fn each_planted_mistake_is_found() {
     let proxy = KafkaProxy::start(1);
     let broker = KafkaBroker::start_behind(&proxy);
+    let seed = number("WEIR_KAFKA_SEED").unwrap_or(1);
     std::thread::scope(|scope| {
         for mistake in planted::KAFKA {
             let broker = &broker;
             scope.spawn(move || {
                 let began = Instant::now();
-                let found = play(broker, 1, CUTS_WITH_MISTAKE, Some(mistake));
+                let found = play(broker, seed, CUTS_WITH_MISTAKE, Some(mistake));
                 let why = found.expect_err(mistake);
+                // That says nothing about the mistake.
+                assert!(!why.contains(UNANSWERED), "{mistake}: {why}");
                 eprintln!("{mistake}: found after {:.0?}: {why}", began.elapsed());
             });
         }

@@ -1,5 +1,5 @@
-//! A producer, and the first record that it could not deliver. `sink` sends through it at once, and `publish`
-//! in transactions.
+//! A producer, and the first record that it could not deliver. `at_once` sends through it as rows come,
+//! and `publish` in transactions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,22 +15,15 @@ use rdkafka::topic_partition_list::TopicPartitionList;
 use weir_operator_api::{CommitContext, Committable, OperatorError, Result};
 
 use crate::kafka::client::{EndsElsewhere, Logged, failed};
+use crate::kafka::memory::{PRODUCER_BYTES, QueueLimits};
 use crate::kafka::native;
 use crate::kafka::records::{self, OutputRecord};
 use crate::kafka::sink_settings::SinkSettings;
 
-/// Pause before another try while the queue of the producer is full.
-const ROOM_PAUSE: Duration = Duration::from_millis(5);
 /// Longest wait for deliveries before a look at what has failed.
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
-/// Kilobytes that wait in a producer for their delivery. A worker has many of them.
-const QUEUE_KILOBYTES_MAX: usize = 32 * 1024;
-/// Records of a transaction are sent in bursts, so that all of one are on their way at the same time. A
-/// partition has at most five requests of up to 10,000 records and a megabyte on their way, and as long as
-/// more records wait for the end of one of them, a thread of librdkafka spins: two such threads kept the
-/// broker beside them from answering, so that a job did a third of the work.
-const BURST_RECORDS_MAX: usize = 25_000;
-const BURST_KILOBYTES_MAX: usize = 4 * 1024;
+/// Most events of a producer that are served at once: reports of failures come behind lines of its log.
+const EVENTS_MAX: usize = 1_000;
 /// How often a topic must be missing before it counts as deleted, and the pause between.
 const MISSING_MAX: u32 = 4;
 const MISSING_PAUSE: Duration = Duration::from_millis(200);
@@ -43,7 +36,6 @@ pub struct Sender {
     producer: Arc<EndsElsewhere<BaseProducer<Delivered>>>,
     topic: String,
     timeout: Duration,
-    has_transactions: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -73,23 +65,37 @@ impl ProducerContext for Delivered {
 }
 
 impl Sender {
-    /// A producer; with a transactional id it sends nothing outside of transactions.
+    /// A producer for [`Sender::send_all`]; with a transactional id it sends nothing outside of transactions.
     ///
     /// **Errors**: a secret is missing, or librdkafka refuses a property.
     pub fn new(settings: &SinkSettings, transactional_id: Option<&str>) -> Result<Sender> {
+        // Nobody waits for single records, so requests are full ones. The end of a burst sends them.
+        Sender::open(settings, transactional_id, "100", QueueLimits::of_producer(*PRODUCER_BYTES.end()))
+    }
+
+    /// A producer whose records are waited for. Those that come while a request is on its way share the next.
+    ///
+    /// **Errors**: those of [`Sender::new`].
+    pub fn without_delay(settings: &SinkSettings, queue: QueueLimits) -> Result<Sender> {
+        Sender::open(settings, None, "0", queue)
+    }
+
+    fn open(
+        settings: &SinkSettings,
+        transactional_id: Option<&str>,
+        linger_ms: &str,
+        queue: QueueLimits,
+    ) -> Result<Sender> {
         let bytes_max = settings.record_bytes_max + OVERHEAD_BYTES;
         // A topic that takes only small records refuses large batches of them too.
         let (bytes, batch) = (bytes_max.max(1_000_000).to_string(), bytes_max.min(1_000_000).to_string());
-        // Where nobody waits for single records, requests are full ones.
-        let (linger, queue) = match transactional_id {
-            Some(_) => ("10", (bytes_max * 3 / 1024).max(BURST_KILOBYTES_MAX)),
-            None => ("2", QUEUE_KILOBYTES_MAX),
-        };
-        let queue = queue.to_string();
+        let [records, kilobytes] = QueueLimits { bytes: queue.bytes.max(bytes_max), ..queue }.as_properties();
         let defaults = [
             ("batch.size", batch.as_str()),
-            ("queue.buffering.max.ms", linger),
-            ("queue.buffering.max.kbytes", queue.as_str()),
+            ("batch.num.messages", records.as_str()),
+            ("queue.buffering.max.ms", linger_ms),
+            ("queue.buffering.max.messages", records.as_str()),
+            ("queue.buffering.max.kbytes", kilobytes.as_str()),
             // Readers of committed records wait for a transaction whose producer has died.
             ("transaction.timeout.ms", "60000"),
         ];
@@ -107,7 +113,6 @@ impl Sender {
             producer: Arc::new(EndsElsewhere::new(producer)),
             topic: settings.topic.clone(),
             timeout: settings.timeout,
-            has_transactions: transactional_id.is_some(),
         })
     }
 
@@ -143,67 +148,74 @@ impl Sender {
         committed.map_err(|error| self.failed("commit a transaction", error))
     }
 
-    /// Sends the pieces of some output, in order.
+    /// Sends the pieces of some output, in order, and waits until they are delivered.
+    ///
+    /// Records go in bursts, each when the one before is delivered. librdkafka sends nothing to a partition
+    /// that has five records on their way, and as long as more wait there, one of its threads spins: two such
+    /// threads kept the broker beside them from answering, so that a job did a third of the work.
     ///
     /// **Errors**: the output cannot be read, or a record could not be delivered.
     pub async fn send_all(&self, output: &[Committable], context: &CommitContext) -> Result<()> {
+        if output.is_empty() {
+            return Ok(());
+        }
+        let memory = context.memory.reserve(PRODUCER_BYTES);
+        let mut burst = Burst::new(QueueLimits::of_producer(memory.bytes()));
         for piece in output.iter().flat_map(|committable| &committable.pieces) {
-            let records = piece.read().await?;
-            self.send(&records).await?;
+            let (sender, records) = (self.clone(), piece.read().await?);
+            burst = blocking(move || sender.send_in_bursts(&records, burst)).await?;
             context.control.advance()?;
         }
-        Ok(())
+        self.flush().await
     }
 
-    /// Sends written-ahead records. Waits while the queue of the producer is full.
-    ///
-    /// **Errors**: a record could not be delivered.
-    pub async fn send(&self, records: &[u8]) -> Result<()> {
-        let mut sent = self.send_some(records, 0)?;
-        if sent < records.len() {
-            let (sender, records) = (self.clone(), records.to_vec());
-            return blocking(move || {
-                while sent < records.len() {
-                    sender.make_room()?;
-                    let (before, was_empty) = (sent, sender.producer.in_flight_count() == 0);
-                    sent = sender.send_some(&records, sent)?;
-                    if sent == before && was_empty {
-                        let what = "queue a record that is larger than queue.buffering.max.kbytes";
-                        return Err(failed(what, KafkaError::MessageProduction(Code::QueueFull)));
-                    }
-                }
-                Ok(())
-            })
-            .await;
+    /// Goes on with a burst, and returns the last one, which is not waited for. Blocks its thread.
+    fn send_in_bursts(&self, records: &[u8], mut burst: Burst) -> Result<Burst> {
+        let mut sent = 0;
+        loop {
+            sent = self.send_some(records, sent, |record| burst.takes(record))?;
+            if sent == records.len() {
+                return self.check().map(|()| burst);
+            }
+            self.wait_for_all()?;
+            burst = Burst::new(burst.limits);
         }
-        self.check()
     }
 
-    /// Sends from this offset on; returns that of the first record for which there was no room.
-    fn send_some(&self, records: &[u8], from: usize) -> Result<usize> {
-        let mut room = match self.has_transactions {
-            true => BURST_RECORDS_MAX.saturating_sub(self.producer.in_flight_count().max(0) as usize),
-            false => usize::MAX,
-        };
+    /// Sends records in the form of `records`, from this offset on, as long as `takes` and the queue of the
+    /// producer take them. Returns the offset of the first that is left.
+    ///
+    /// **Errors**: the producer refuses a record.
+    pub fn send_some(
+        &self,
+        records: &[u8],
+        from: usize,
+        mut takes: impl FnMut(OutputRecord<'_>) -> bool,
+    ) -> Result<usize> {
+        let was_empty = !self.is_under_way();
+        let mut is_first = true;
         records::read(records, from, |record| {
-            let has_room = room > 0 && self.try_send(record)?;
-            room -= usize::from(has_room);
+            if !takes(record) {
+                return Ok(false);
+            }
+            let has_room = self.try_send(record)?;
+            if !has_room && was_empty && is_first {
+                let what = "queue a record that is larger than queue.buffering.max.kbytes";
+                return Err(failed(what, KafkaError::MessageProduction(Code::QueueFull)));
+            }
+            is_first = false;
             Ok(has_room)
         })
     }
 
-    /// Waits until there may be room for more records. Blocks its thread.
-    fn make_room(&self) -> Result<()> {
-        if self.has_transactions {
-            return self.wait_for_all();
-        }
-        pause(ROOM_PAUSE);
-        self.check()
+    /// Whether records are not delivered yet, or [`Sender::check`] has something to look at.
+    pub fn is_under_way(&self) -> bool {
+        self.producer.in_flight_count() > 0
     }
 
     /// Waits until everything is delivered. Blocks its thread.
     fn wait_for_all(&self) -> Result<()> {
-        while self.producer.in_flight_count() > 0 {
+        while self.is_under_way() {
             native::wait_for_deliveries(self.producer.client(), FAILURE_PAUSE);
             self.check()?;
         }
@@ -262,25 +274,50 @@ impl Sender {
         .await
     }
 
-    fn check(&self) -> Result<()> {
-        self.producer.poll(Duration::ZERO);
+    /// Looks at what the producer has reported.
+    ///
+    /// **Errors**: a record could not be delivered.
+    pub fn check(&self) -> Result<()> {
+        self.serve_events();
         let failure = self.producer.context().failure.lock().clone();
         failure.map_or(Ok(()), |error| Err(failed(&format!("write to '{}'", self.topic), error)))
     }
 
     /// An error of a blocking call, with the reason that a connection gave.
     fn failed(&self, what: &str, error: KafkaError) -> OperatorError {
-        for _ in 0..100 {
+        self.serve_events();
+        self.producer.context().logged.failed(what, error)
+    }
+
+    /// `poll` of the crate serves only one.
+    fn serve_events(&self) {
+        for _ in 0..native::event_count(self.producer.client()).min(EVENTS_MAX) {
             self.producer.poll(Duration::ZERO);
         }
-        self.producer.context().logged.failed(what, error)
     }
 }
 
-/// Blocks a thread that may block. `poll` of the crate would spin through the last millisecond.
-#[allow(clippy::disallowed_methods, reason = "librdkafka lives on the real clock")]
-fn pause(duration: Duration) {
-    std::thread::sleep(duration);
+/// Records that are on their way together.
+#[derive(Clone, Copy, Debug)]
+struct Burst {
+    limits: QueueLimits,
+    record_count: usize,
+    bytes: usize,
+}
+
+impl Burst {
+    fn new(limits: QueueLimits) -> Burst {
+        Burst { limits, record_count: 0, bytes: 0 }
+    }
+
+    /// Adds a record, unless the burst is full. The first may have any size.
+    fn takes(&mut self, record: OutputRecord<'_>) -> bool {
+        let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+        self.bytes += length(record.key) + length(record.value) + record.headers.len();
+        self.record_count += 1;
+        let fits = self.record_count <= self.limits.record_count && self.bytes <= self.limits.bytes;
+        fits || self.record_count == 1
+    }
 }
 
 /// Runs calls of librdkafka, which block, on a thread for that.

@@ -26,22 +26,22 @@ use weir_core::batch::{CHANGE_COLUMN, ChangeKind};
 use weir_core::{Batch, Settings, SinkInput, Value};
 use weir_operator_api::connector::SinkProperties;
 use weir_operator_api::{
-    BadRecord, BufferShare, CommitContext, OperatorError, OutputPiece, PreparedItem, PreparedOutput, Result,
-    SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkWriter,
+    BackgroundDelivery, BadRecord, BufferShare, CommitContext, OperatorError, OutputPiece, PreparedItem,
+    PreparedOutput, Result, SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkWriter,
 };
 
 use crate::format::messages::{EncodeMessages, Messages};
 use crate::format::{Encode, json};
+use crate::kafka::at_once::AtOnce;
 use crate::kafka::client::{Logged, TIMEOUT, TOPIC, explained, failed};
 use crate::kafka::keys::KeyEncoder;
+use crate::kafka::memory::piece_bytes;
 use crate::kafka::preflight;
 use crate::kafka::publish::{KafkaCommitter, PlainCommitter, description};
 use crate::kafka::records::{self, OutputRecord, partition_of};
-use crate::kafka::sender::{Sender, blocking};
+use crate::kafka::sender::blocking;
 use crate::kafka::sink_settings::{Delivery, SinkSettings};
 
-/// Bytes of records that are written ahead at once.
-const PIECE_BYTES: usize = 4 << 20;
 /// Code of rows that make no record: their key or their partition is missing.
 const NO_RECORD: &str = "bad-record-kafka";
 /// Code of records whose time is too far ahead.
@@ -89,9 +89,9 @@ impl SinkFactory for KafkaSink {
         let settings = SinkSettings::of_checked(&context.settings)?;
         let asked = settings.clone();
         let partition_count = blocking(move || partition_count(&asked)).await?;
-        let sender = match settings.delivery {
+        let at_once = match settings.delivery {
             Delivery::ExactlyOnce => None,
-            Delivery::AtLeastOnce => Some(Sender::new(&settings, None)?),
+            Delivery::AtLeastOnce => Some(AtOnce::new(&settings, &context.memory)?),
         };
         let has_key = !settings.key.is_empty();
         Ok(Box::new(KafkaWriter {
@@ -104,7 +104,7 @@ impl SinkFactory for KafkaSink {
             next_partition: 0,
             buffer: Vec::new(),
             pieces: Vec::new(),
-            sender,
+            at_once,
         }))
     }
 
@@ -195,7 +195,7 @@ struct KafkaWriter {
     memory: BufferShare,
     pieces: Vec<Arc<dyn OutputPiece>>,
     /// Sends at once; `None` when records are written ahead.
-    sender: Option<Sender>,
+    at_once: Option<AtOnce>,
 }
 
 impl KafkaWriter {
@@ -288,21 +288,29 @@ impl KafkaWriter {
 impl SinkWriter for KafkaWriter {
     async fn write(&mut self, batch: Batch) -> Result<Vec<BadRecord>> {
         let bad = self.add(&batch)?;
-        if let Some(sender) = &self.sender {
+        if let Some(at_once) = &self.at_once {
             let records = std::mem::take(&mut self.buffer);
-            sender.send(&records).await?;
+            at_once.send(&records).await?;
         } else {
             self.memory.set(self.buffer.capacity());
-            if self.buffer.len() >= PIECE_BYTES {
+            if self.buffer.len() >= piece_bytes(self.context.memory.limit()) {
                 self.write_ahead().await?;
             }
         }
         Ok(bad)
     }
 
+    async fn flush(&mut self) -> Result<()> {
+        self.at_once.as_ref().map_or(Ok(()), |at_once| at_once.sender().check())
+    }
+
+    fn background(&mut self) -> Option<&mut dyn BackgroundDelivery> {
+        self.at_once.as_mut().map(|at_once| at_once as &mut dyn BackgroundDelivery)
+    }
+
     async fn prepare(&mut self, _cut: SinkCut) -> Result<PreparedOutput> {
-        if let Some(sender) = &self.sender {
-            sender.flush().await?;
+        if let Some(at_once) = &self.at_once {
+            at_once.sender().flush().await?;
             return Ok(PreparedOutput::default());
         }
         if !self.buffer.is_empty() {

@@ -3,10 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow_array::{ArrayRef, Int32Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
-use weir_core::{Batch, Value};
-use weir_operator_api::{Result, SinkContext, SinkCut, SinkFactory, SourceFactory};
+use weir_core::{Batch, Clock, Value};
+use weir_operator_api::{
+    MemoryBudget, Result, SinkContext, SinkCut, SinkFactory, SourceFactory, SystemClock,
+};
 use weir_testkit::KafkaBroker;
 
 use crate::kafka::marker::{Marker, MarkerGroup};
@@ -80,6 +83,27 @@ fn compacted_topics_get_no_record_without_a_key() {
         assert_eq!(bad.len(), 1, "{bad:?}");
         assert!(bad[0].message.contains("the key (trace) is null"), "{bad:?}");
         writer.prepare(SinkCut::End).await.expect("the topic takes the others");
+    });
+}
+
+/// The refusal once waited for the next row or checkpoint, and the job seemed well meanwhile.
+#[test]
+fn refusal_of_the_brokers_is_heard_without_another_row() {
+    let broker = KafkaBroker::start();
+    tokio_run(async {
+        broker.create_topic_with("out", 1, &[("max.message.bytes", "10")]).await;
+        let map = settings(&broker, "out", &[("delivery", "at_least_once".into())]);
+        let memory = MemoryBudget::new(1 << 30);
+        let context = SinkContext { input: rows().schema(), memory: Arc::clone(&memory), ..context(&map, 1) };
+        let mut writer = KafkaSink.writer(context).await.expect("opens");
+        assert_eq!(memory.used(), 16 << 20, "its producer counts");
+        // As the task does when no rows come.
+        let mut outcome = writer.write(Batch::new(rows(), 0)).await.map(drop);
+        while outcome.is_ok() && writer.background().is_some_and(|sent| sent.is_under_way()) {
+            SystemClock::default().sleep(Duration::from_millis(10)).await;
+            outcome = writer.flush().await;
+        }
+        assert_eq!(outcome.expect_err("the topic takes no record").code, "kafka-refused");
     });
 }
 

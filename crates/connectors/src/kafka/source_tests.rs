@@ -159,6 +159,7 @@ fn d7_d8_what_is_lost_stops_the_job_with_its_place() {
         let error = error_of(reader.as_mut()).await;
         assert_eq!(error.code, "kafka-topic", "{error}");
         assert!(error.message.contains("'gone' was deleted while the job read it"), "{error}");
+        assert!(error.message.contains("partition 0 from 10 on"), "{error}");
 
         // One that is created again, with more records: librdkafka goes on in the new data.
         let map = source(&broker, "again", &[]);
