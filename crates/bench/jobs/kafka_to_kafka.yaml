@@ -1,6 +1,6 @@
 # Reports and mean speed per truck and minute, written to Kafka exactly once.
 name: kafka-to-kafka
-parameters: {brokers: null, topic: null, output_topic: null}
+parameters: {brokers: null, topic: null, output_topic: null, patience: 5 s}
 operators:
   - uid: reports
     kind: kafka_source
@@ -8,7 +8,7 @@ operators:
     topic: ${topic}
     end: latest
     schema: [truck_id STRING, speed_kmh DOUBLE, event_time BIGINT]
-  - {uid: times, kind: watermark, input: reports, column: time, time: from_epoch_millis(event_time), max_out_of_orderness: 5 s}
+  - {uid: times, kind: watermark, input: reports, column: time, time: from_epoch_millis(event_time), max_out_of_orderness: "${patience}"}
   - uid: minutes
     kind: window
     input: times

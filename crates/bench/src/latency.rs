@@ -33,11 +33,15 @@ struct SentRecord {
     sent_us: u64,
 }
 
-/// Measures both kinds and prints a line for each.
+/// Measures the kinds whose names (`latency-exactly_once`, `latency-at_least_once`) contain `only`, and prints
+/// a line for each.
 ///
 /// **Errors**: the broker or the job does not answer.
-pub fn measure(weir: &Path, topics: &Topics) -> anyhow::Result<()> {
+pub fn measure(weir: &Path, topics: &Topics, only: &str) -> anyhow::Result<()> {
     for (delivery, goal_ms) in CASES {
+        if !format!("latency-{delivery}").contains(only) {
+            continue;
+        }
         let mut latencies = latencies(weir, topics, delivery)?;
         latencies.sort_unstable();
         let at = |share: f64| latencies[((latencies.len() - 1) as f64 * share) as usize] as f64 / 1000.0;

@@ -140,10 +140,8 @@ fn main() -> anyhow::Result<()> {
         return report::write(&comparisons, &arguments.out.join("beside.json"));
     }
     report::print(&results, &peer)?;
-    if let Some(topics) = &bench.topics
-        && "latency".contains(&arguments.only)
-    {
-        latency::measure(&bench.weir, topics)?;
+    if let Some(topics) = &bench.topics {
+        latency::measure(&bench.weir, topics, &arguments.only)?;
     }
     report::write(&results, &arguments.out.join("results.json"))
 }

@@ -15,10 +15,14 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::kafka::Topics;
+use crate::memory::ALLOWANCE_MIB;
 use crate::scenario::{Input, Mode, Scenario};
 
 /// Where jobs write that write to Kafka.
 const OUTPUT_TOPIC: &str = "weir-bench-output";
+
+/// The least `--memory` from which on it means the whole process.
+const BOUND_FROM_MIB: u64 = 256;
 
 /// Runs measurements.
 pub struct Bench {
@@ -102,6 +106,7 @@ impl Bench {
             .map(|_| self.run(scenario, scenario.job, input))
             .collect::<anyhow::Result<_>>()
             .with_context(|| format!("measure {}", scenario.name))?;
+        measured.iter().try_for_each(|run| check_peak(scenario, run.peak_mb))?;
         let checkpoints = checkpoints(measured.iter().map(|run| &run.summary));
         measured.sort_by(|a, b| b.cpu_seconds.total_cmp(&a.cpu_seconds));
         let rate = |run: &MeasuredRun| scenario.events as f64 / run.cpu_seconds;
@@ -192,6 +197,16 @@ impl Bench {
         let seconds = summary["duration_ms"].as_f64().unwrap_or(0.0).max(1.0) / 1e3;
         Ok(MeasuredRun { seconds, cpu_seconds: children_cpu_seconds()? - before, peak_mb, summary })
     }
+}
+
+/// **Errors**: the process took more than its `--memory` allows.
+fn check_peak(scenario: &Scenario, peak_mb: f64) -> anyhow::Result<()> {
+    let given = scenario.memory.and_then(|memory| memory.strip_suffix("MiB")?.parse::<u64>().ok());
+    let Some(given) = given.filter(|given| *given >= BOUND_FROM_MIB) else { return Ok(()) };
+    let (peak, bound) = ((peak_mb * 1e6) as u64 >> 20, given + ALLOWANCE_MIB);
+    eprintln!("    peak {peak} MiB of {bound}");
+    ensure!(peak < bound, "{} took {peak} MiB, and has to stay below {bound} MiB", scenario.name);
+    Ok(())
 }
 
 /// A coordinator and two workers in separate processes.

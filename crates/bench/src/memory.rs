@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 use crate::measure::{children_cpu_seconds, peak_mb};
 
 /// What a process may take beyond its `--memory`.
-const ALLOWANCE_MIB: u64 = 64;
+pub const ALLOWANCE_MIB: u64 = 64;
 /// Time between two looks at a process.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 

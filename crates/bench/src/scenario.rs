@@ -223,6 +223,17 @@ fn kafka() -> Vec<Scenario> {
             "crates/bench/jobs/kafka_to_kafka.yaml",
             0.5,
         ),
+        // Readers, state, output that is written ahead all at once, and its publishers share the memory.
+        Scenario {
+            memory: Some("256MiB"),
+            definitions: &[("execution.checkpointing.interval", "10 s"), ("patience", "1 h")],
+            ..scenario(
+                "kafka-memory",
+                "Kafka: all windows stay open and are written at the end, within 256 MiB",
+                "crates/bench/jobs/kafka_to_kafka.yaml",
+                0.0,
+            )
+        },
     ]
 }
 
