@@ -228,6 +228,14 @@ impl MemoryShare {
         let is_worth_it = budget.frozen.load(Relaxed) == 0 || self.own >= budget.limit / SPILL_PART_MIN;
         is_worth_it && must_spill(self.own, used, limit, budget.holders.load(Relaxed))
     }
+
+    /// As [`MemoryShare::must_spill`], for a task that restores. It cannot count on those with more state:
+    /// they may be done and wait for the start. And no source slows it down. Tasks once grew until each held
+    /// as much as the first, which had the whole budget.
+    pub fn must_spill_restoring(&self) -> bool {
+        let least = SPILL_BYTES_MIN.max(self.budget.limit / SPILL_PART_MIN);
+        self.must_spill() || self.budget.used() > self.budget.limit && self.own >= least
+    }
 }
 
 /// State that a checkpoint reads. It counts once while the task holds it too. What leaves the task counts
@@ -280,6 +288,18 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn task_that_restores_does_not_wait_for_a_larger_one_to_spill() {
+        let budget = MemoryBudget::new(100 << 20);
+        let (mut done, mut restoring) = (budget.share(), budget.share());
+        done.set(90 << 20);
+        let first_spill_mib = (1..100).find(|mib| {
+            restoring.set(mib << 20);
+            restoring.must_spill_restoring()
+        });
+        assert_eq!(first_spill_mib, Some(11));
+    }
 
     proptest! {
         #[test]

@@ -430,10 +430,13 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         let (memory, disk) = (&self.state.memory, &mut self.state.disk);
         let KeyedMemory { keys, columns, .. } = &**memory;
         let can_leave = |id: &u32| columns.has_row(*id) && columns.can_spill(*id);
-        let (leaving, staying): (Vec<u32>, Vec<u32>) = memory.held_ids().partition(can_leave);
-        let written: Vec<u32> = leaving.iter().copied().filter(|id| memory.has_own_row(*id)).collect();
+        // Memory is used up, so there is one long list of ids at a time.
+        let written: Vec<u32> =
+            memory.held_ids().filter(|id| can_leave(id) && memory.has_own_row(*id)).collect();
         let end = columns.expiry_of(&written);
         disk.put(keys, &written, |ids| columns.copy(ids)?(), |id| memory.bytes_of(id), end)?;
+        drop(written);
+        let (leaving, staying): (Vec<u32>, Vec<u32>) = memory.held_ids().partition(can_leave);
         // A new table for the keys that stay is a copy of them. Memory that is used up has no room for that
         // when most keys stay.
         if staying.len() > leaving.len() {
