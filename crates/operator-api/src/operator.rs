@@ -249,6 +249,14 @@ pub trait Operator: Send {
         }
     }
 
+    /// The first watermark for which the operator needs the keyed rows of its checkpoint; `None` if it needs
+    /// them before any input. Asked once, after the first call of [`Operator::restore`]. Until that
+    /// watermark, further calls may come between two inputs, with the watermark of that moment. Rows that
+    /// have not come at a barrier are added to the checkpoint by the task; after the end none come.
+    fn restore_deadline(&self) -> Option<EventTime> {
+        None
+    }
+
     /// Bytes of state in memory, roughly; for metrics and the memory budget.
     fn state_bytes(&self) -> usize {
         0

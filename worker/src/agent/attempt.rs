@@ -645,6 +645,7 @@ fn read_restores(
         let setup = checkpointing.ok_or_else(|| invalid("a restore order without a checkpoint store"))?;
         let place = format!("restore of subtask {} of vertex {}", task.subtask, task.vertex);
         let state = Snapshot::decode(&restore.state, &place).map_err(|error| of_store(&error))?;
+        setup.keep_copies(CheckpointId(restore.checkpoint_id), &state);
         let restored = Arc::default();
         restores.insert(task, ((state, setup.restore_store(&restore.store, &restored)?), restored));
     }

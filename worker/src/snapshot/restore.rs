@@ -60,10 +60,21 @@ pub enum KeyedRows {
 /// A section of keyed rows that is restored later.
 #[derive(Clone, Debug)]
 pub struct KeyedSection {
-    operator: OperatorUid,
-    table: String,
-    version: u32,
-    section: SectionRef,
+    pub(super) operator: OperatorUid,
+    pub(super) table: String,
+    pub(super) version: u32,
+    pub(super) section: SectionRef,
+}
+
+/// Where a task reads its sections.
+#[derive(Clone)]
+pub struct SectionReader {
+    /// The store of the checkpoint.
+    pub store: Arc<dyn CheckpointStore>,
+    /// The key groups of the task.
+    pub range: KeyGroupRange,
+    /// The threads that fetch and decode.
+    pub control: Handle,
 }
 
 /// Fetches the state that is restored at once, and lists the sections of keyed rows that follow.
@@ -104,35 +115,38 @@ pub async fn begin(
     Ok((restored, follow))
 }
 
-/// Streams the keyed rows, section by section. Some sections are fetched ahead on the threads of `control`.
-/// **Cancel safety**: dropping the stream ends the fetches.
-pub fn keyed_rows(
-    sections: Vec<KeyedSection>,
-    store: Arc<dyn CheckpointStore>,
-    range: KeyGroupRange,
-    control: Handle,
-) -> impl Stream<Item = Result<(OperatorUid, StateTable), TaskError>> {
-    let fetched = stream::iter(sections).map(move |KeyedSection { operator, table, version, section }| {
-        let store = Arc::clone(&store);
-        let fetching = async move { fetch_rows(&store, &table, version, section, range).await };
-        let fetching = AbortOnDropHandle::new(control.spawn(fetching));
-        async move {
-            let rows = match fetching.await {
-                Ok(rows) => rows,
-                Err(error) => match error.try_into_panic() {
-                    Ok(payload) => Err(TaskError::panic(payload.as_ref())),
-                    Err(_) => {
-                        Err(TaskError::external(crate::error::OPEN_TIMEOUT, "the worker is shutting down"))
+impl SectionReader {
+    /// Streams the keyed rows, section by section. Some sections are fetched ahead.
+    /// **Cancel safety**: dropping the stream ends the fetches.
+    pub fn keyed_rows(
+        self,
+        sections: Vec<KeyedSection>,
+    ) -> impl Stream<Item = Result<(OperatorUid, StateTable), TaskError>> {
+        let SectionReader { store, range, control } = self;
+        let fetched =
+            stream::iter(sections).map(move |KeyedSection { operator, table, version, section }| {
+                let store = Arc::clone(&store);
+                let fetching = async move { fetch_rows(&store, &table, version, section, range).await };
+                let fetching = AbortOnDropHandle::new(control.spawn(fetching));
+                async move {
+                    let rows = match fetching.await {
+                        Ok(rows) => rows,
+                        Err(error) => match error.try_into_panic() {
+                            Ok(payload) => Err(TaskError::panic(payload.as_ref())),
+                            Err(_) => Err(TaskError::external(
+                                crate::error::OPEN_TIMEOUT,
+                                "the worker is shutting down",
+                            )),
+                        },
+                    };
+                    match rows {
+                        Ok(table) => Ok((operator, table)),
+                        Err(error) => Err(TaskError { operator: Some(operator), ..error }),
                     }
-                },
-            };
-            match rows {
-                Ok(table) => Ok((operator, table)),
-                Err(error) => Err(TaskError { operator: Some(operator), ..error }),
-            }
-        }
-    });
-    fetched.buffered(FETCHES_MAX)
+                }
+            });
+        fetched.buffered(FETCHES_MAX)
+    }
 }
 
 async fn fetch_rows(

@@ -11,6 +11,7 @@ use weir_operator_api::OperatorMetrics;
 use weir_state::{FrozenShare, FrozenTable};
 
 use super::sink_log::UnpublishedOutput;
+use super::unread::UnreadSections;
 use crate::input::InFlightElements;
 use crate::task_key::SuspectRows;
 
@@ -46,6 +47,8 @@ pub struct TaskSnapshot {
     pub checkpoint: CheckpointId,
     /// The operators in chain order.
     pub operators: Vec<OperatorSnapshot>,
+    /// Restored rows that its operators have not got yet.
+    pub unread: UnreadSections,
     /// When the first barrier arrived, monotonic.
     pub began_at: Duration,
     /// Time from the first barrier to the last.

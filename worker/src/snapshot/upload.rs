@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use weir_checkpoint::layout;
+use weir_checkpoint::retention::ObjectOwner;
 use weir_checkpoint::state_object::SectionHeader;
 use weir_checkpoint::{
     ChannelState, CheckpointError, CheckpointStore, Incarnation, OperatorTaskState, SectionRef,
@@ -34,6 +35,7 @@ use super::reuse::{CheckpointHistory, WrittenPieces};
 use super::sink_log::UnpublishedOutput;
 use super::stores::CheckpointStores;
 use super::take::{OperatorSnapshot, TaskSnapshot};
+use super::unread::UnreadSections;
 use crate::error::TaskError;
 use crate::input::ChannelPayload;
 use crate::input::in_flight::ChannelAtBarrier;
@@ -74,7 +76,7 @@ struct Inner {
     first_checkpoint: CheckpointId,
     stores: CheckpointStores,
     /// The job's own store, open for as long as the attempt lives.
-    _store: Arc<dyn CheckpointStore>,
+    store: Arc<dyn CheckpointStore>,
     /// Copies on the worker's disk, when the job wants them and the store is remote.
     copies: Option<Arc<LocalCopies>>,
     /// Objects that each checkpoint of this attempt refers to.
@@ -121,7 +123,7 @@ impl Checkpointing {
             written: Arc::default(),
             random: Mutex::new(stores.random()),
             stores,
-            _store: store,
+            store,
             orders: watch::channel(BTreeMap::new()).0,
             given_up: watch::channel(CheckpointId(0)).0,
             clock,
@@ -194,6 +196,22 @@ impl Checkpointing {
         Ok(Arc::new(CopiedStore::new(store, copies, Arc::clone(restored))))
     }
 
+    /// Keeps the local copies of what a task has written or restores, until a newer checkpoint completes.
+    pub fn keep_copies(&self, checkpoint: CheckpointId, state: &TaskState) {
+        self.inner
+            .written
+            .lock()
+            .entry(checkpoint)
+            .or_default()
+            .extend(state.object_paths().map(str::to_owned));
+    }
+
+    /// Whose objects in `store` the checkpoints of this attempt can name; `None` if they go to another store.
+    pub fn owner_in(&self, store: &dyn CheckpointStore) -> Option<ObjectOwner> {
+        let Inner { job, incarnation, .. } = *self.inner;
+        (store.url() == self.inner.store.url()).then_some(ObjectOwner { job, incarnation })
+    }
+
     /// The store at an address; the job's own when the address is empty.
     ///
     /// **Errors**: an invalid address.
@@ -250,6 +268,7 @@ impl Checkpointing {
         for output in snapshot.operators.iter_mut().flat_map(|operator| &mut operator.committables) {
             output.refer(&order.savepoint_directory).await?;
         }
+        let unread = self.unread_for(&order, std::mem::take(&mut snapshot.unread)).await?;
         let is_savepoint = !order.savepoint_directory.is_empty();
         // A savepoint is self-contained and refers to no earlier objects.
         let buffers = inner.stores.buffers();
@@ -272,19 +291,30 @@ impl Checkpointing {
         let mut pieces = WrittenPieces::new();
         let operators = operators.into_iter().map(|operator| operator.finish(&sections, &mut pieces));
         let operators = operators.collect::<Result<_, _>>()?;
-        let state = TaskState { operators };
+        let mut state = TaskState { operators };
+        unread.add_to(&mut state)?;
         stats.bytes = state.section_bytes();
         if !is_savepoint {
             history.lock().record(checkpoint, pieces);
-            inner
-                .written
-                .lock()
-                .entry(checkpoint)
-                .or_default()
-                .extend(state.object_paths().map(str::to_owned));
+            self.keep_copies(checkpoint, &state);
         }
         reached(fail_point::UPLOADED).await;
         Ok(WrittenSnapshot { state, stats })
+    }
+
+    /// Unread sections as the checkpoint of this order can name them: a savepoint gets copies.
+    async fn unread_for(
+        &self,
+        order: &TriggerOrder,
+        unread: UnreadSections,
+    ) -> Result<UnreadSections, TaskError> {
+        let directory = &order.savepoint_directory;
+        if directory.is_empty() {
+            return Ok(unread);
+        }
+        let savepoint = self.store(directory)?;
+        let copied = unread.copied((self.inner.store.as_ref(), savepoint.as_ref()), || self.path(directory));
+        copied.await.map_err(|error| of_store(&error))
     }
 
     /// The order for a checkpoint. Waits for it: a barrier from another worker may arrive earlier.

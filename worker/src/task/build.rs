@@ -10,11 +10,11 @@ use std::future::Future;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::stream::{BoxStream, StreamExt};
 use tokio::runtime::Handle;
 use tokio::task::{JoinError, JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use weir_checkpoint::retention::ObjectOwner;
 use weir_checkpoint::{CheckpointStore, TaskState};
 use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, Clock, EdgeId, FencingToken, JobId, KeyGroupRange, OperatorUid};
@@ -25,7 +25,7 @@ use weir_operator_api::{
     SourceReader, Split,
 };
 
-use weir_state::{MemoryBudget, StateStores, StateTable};
+use weir_state::{MemoryBudget, StateStores};
 
 use super::chain::{Chain, NodeBody};
 use super::counters::TaskCounters;
@@ -38,8 +38,9 @@ use crate::input::{Gate, OvertakeTimer};
 use crate::output::EdgeWriter;
 use crate::snapshot::Checkpointing;
 use crate::snapshot::input_end;
-use crate::snapshot::restore::{self, KeyedRows, RestoredTask};
+use crate::snapshot::restore::{self, KeyedRows, RestoredTask, SectionReader};
 use crate::snapshot::sink_log::SinkLog;
+use crate::snapshot::unread::KeyedRestore;
 use crate::task_key::TaskKey;
 
 /// How long a cancelled task waits for connectors that are being opened, before they are closed in the
@@ -136,25 +137,25 @@ impl From<TaskError> for BuildError {
     }
 }
 
-/// Keyed rows to restore, section by section.
-type RestoredRows = BoxStream<'static, Result<(OperatorUid, StateTable), TaskError>>;
-
 /// The state that is being restored into the operators of a task.
 pub struct TaskRestore {
     at_once: RestoredTask,
-    rows: RestoredRows,
+    rows: Option<KeyedRestore>,
+    /// Whose objects may stay unread for now.
+    owner: Option<ObjectOwner>,
+    budget: Arc<MemoryBudget>,
 }
 
 impl TaskRestore {
-    /// Restores the state of the operators. **Cancel safety**: the task can only be aborted afterwards.
-    pub async fn restore(mut self, runner: &mut TaskRunner) -> Result<(), TaskError> {
+    /// Restores the state that the operators need before they run. **Cancel safety**: the task can only be
+    /// aborted afterwards.
+    pub async fn restore(self, runner: &mut TaskRunner) -> Result<(), TaskError> {
         runner.chain.restore(self.at_once)?;
-        while let Some((operator, table)) = self.rows.next().await.transpose()? {
-            runner.restore_rows(&operator, table)?;
-            // Tasks share threads; others get their turn.
-            tokio::task::yield_now().await;
+        let Some(mut rows) = self.rows else { return Ok(()) };
+        if let Some(owner) = self.owner {
+            runner.leave_unread(&mut rows, owner, self.budget);
         }
-        Ok(())
+        runner.restore_all(&mut rows).await
     }
 }
 
@@ -197,8 +198,8 @@ impl TaskParts {
             () = cancel.cancelled() => return Err(BuildError::Canceled),
             begun = self.begin_restore(&planned) => begun,
         };
-        let (mut restored, rows) = begun?;
-        for (uid, operator) in &mut restored {
+        let mut restoring = begun?;
+        for (uid, operator) in &mut restoring.at_once {
             // Operators that were heads of their chains can be in the middle of one now. A job once could not
             // be restored at a smaller parallelism.
             let ended_at = input_end::take(&mut operator.tables);
@@ -207,23 +208,22 @@ impl TaskParts {
                 self.gate.restore_input_end(ended_at);
             }
         }
-        let opening: Vec<_> = planned.iter().map(|operator| self.open(operator, &restored, cancel)).collect();
+        let restored = &restoring.at_once;
+        let opening: Vec<_> = planned.iter().map(|operator| self.open(operator, restored, cancel)).collect();
         let opened = futures::future::join_all(opening).await;
         if cancel.is_cancelled() || opened.iter().any(Result::is_err) {
             return Err(close(opened).await);
         }
         let opened = opened.into_iter().flatten().collect();
         let (runner, head) = self.assemble(&planned, opened);
-        Ok(BuiltTask { runner, head, restoring: TaskRestore { at_once: restored, rows } })
+        Ok(BuiltTask { runner, head, restoring })
     }
 
     /// Fetches the state that is restored at once, on the control threads.
-    async fn begin_restore(
-        &mut self,
-        planned: &[PlannedOperator],
-    ) -> Result<(RestoredTask, RestoredRows), TaskError> {
+    async fn begin_restore(&mut self, planned: &[PlannedOperator]) -> Result<TaskRestore, TaskError> {
+        let budget = Arc::clone(&self.environment.budget);
         let Some((state, store)) = self.restore.take() else {
-            return Ok((RestoredTask::new(), Box::pin(futures::stream::empty())));
+            return Ok(TaskRestore { at_once: RestoredTask::new(), rows: None, owner: None, budget });
         };
         let groups = self.plan.options.key_group_count;
         let mut range = KeyGroupRange::of_subtask(self.key.subtask.0, self.vertex().parallelism, groups);
@@ -243,8 +243,10 @@ impl TaskParts {
             Ok(payload) => TaskError::panic(payload.as_ref()),
             Err(_) => TaskError::external(OPEN_TIMEOUT, "the worker is shutting down"),
         };
-        let (restored, sections) = beginning.await.map_err(gone)??;
-        Ok((restored, Box::pin(restore::keyed_rows(sections, store, range, control.clone()))))
+        let (at_once, sections) = beginning.await.map_err(gone)??;
+        let owner = self.checkpointing.as_ref().and_then(|setup| setup.owner_in(store.as_ref()));
+        let rows = KeyedRestore::new(sections, SectionReader { store, range, control: control.clone() });
+        Ok(TaskRestore { at_once, rows: Some(rows), owner, budget })
     }
 
     async fn open(
@@ -420,6 +422,7 @@ impl TaskParts {
             freeze: Duration::ZERO,
             memory: self.environment.budget.share(),
             frozen: Weak::new(),
+            unread: None,
             spill_after: Duration::ZERO,
             overtake_timer: self.overtake_timer,
             is_cutting: false,

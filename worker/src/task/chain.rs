@@ -27,18 +27,17 @@ use weir_operator_api::{
     AlignedPosition, BadRecord, Operator, OperatorError, OperatorMetrics, Output, OutputTag, Progress,
     SplitEvent,
 };
-use weir_state::StateTable;
 
 use self::blame::{InputRows, RunningOperators};
 use super::bad_log::BadLog;
 use super::suspects::SuspectGuard;
 use crate::error::TaskError;
 use crate::snapshot::OperatorSnapshot;
-use crate::snapshot::restore::RestoredOperator;
-use crate::snapshot::take::{counters, resume_counters};
+use crate::snapshot::take::counters;
 use crate::task_key::Fingerprint;
 
 mod blame;
+mod restore;
 
 /// Most stack that a chain needs per operator, also in a debug build: each operator calls the next.
 const OPERATOR_STACK_BYTES: usize = 16 * 1024;
@@ -257,49 +256,6 @@ impl Chain {
     /// The final snapshots of the operators; they have no state rows.
     pub fn ended(&self) -> Vec<OperatorSnapshot> {
         self.nodes.iter().map(|node| node.snapshot(self.subtask, true)).collect()
-    }
-
-    /// Restores the operators from a checkpoint, before any input, and sends their watermarks downstream.
-    ///
-    /// **Errors**: state that an operator cannot read.
-    pub fn restore(
-        &mut self,
-        mut restored: BTreeMap<OperatorUid, RestoredOperator>,
-    ) -> Result<(), TaskError> {
-        // MAX was the end of an earlier attempt's input and not a time. A job that continues from a drained
-        // savepoint has more input: with MAX all its rows would be late, and no watermark would ever rise.
-        let time = |watermark| if watermark == EventTime::MAX { EventTime::MIN } else { watermark };
-        for node in &mut self.nodes {
-            let Some(state) = restored.remove(&node.uid) else { continue };
-            resume_counters(&node.metrics, &state.counters);
-            (node.watermark_in, node.watermark_out) = (time(state.watermark_in), time(state.watermark_out));
-            node.metrics.watermark_in.store(node.watermark_in.0, Relaxed);
-            node.metrics.watermark_out.store(node.watermark_out.0, Relaxed);
-            if let NodeBody::Operator(Some(operator)) = &mut node.body {
-                let taken = operator.restore(state.tables, node.watermark_in);
-                taken.map_err(|error| TaskError::of_operator(&node.uid, &error))?;
-            }
-        }
-        for index in 0..self.nodes.len() {
-            let watermark = self.nodes[index].watermark_out;
-            if watermark > EventTime::MIN {
-                self.to_edges(index, &StreamElement::Watermark(watermark));
-            }
-        }
-        Ok(())
-    }
-
-    /// Restores more rows of a keyed table, after [`Chain::restore`].
-    ///
-    /// **Errors**: state that it cannot read.
-    pub fn restore_rows(&mut self, uid: &OperatorUid, table: StateTable) -> Result<(), TaskError> {
-        for node in self.nodes.iter_mut().filter(|node| node.uid == *uid) {
-            if let NodeBody::Operator(Some(operator)) = &mut node.body {
-                let taken = operator.restore(vec![table.clone()], node.watermark_in);
-                taken.map_err(|error| TaskError::of_operator(&node.uid, &error))?;
-            }
-        }
-        Ok(())
     }
 
     /// Input watermark of the head operator.

@@ -13,6 +13,7 @@ pub mod runner;
 pub mod source_task;
 pub mod supervise;
 pub mod suspects;
+mod unread_state;
 
 pub use build::{Environment, SourcePart, TaskParts};
 pub use chain::STACK_BYTES;

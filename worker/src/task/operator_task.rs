@@ -68,7 +68,10 @@ pub async fn run(
         } else {
             match task.gate.try_next()? {
                 Some(received) => OperatorWakeup::Received(received),
-                None => task.wait(orders).await?,
+                None => {
+                    task.runner.restore_some()?;
+                    task.wait(orders).await?
+                }
             }
         };
         match woken {
@@ -235,6 +238,7 @@ impl OperatorLoop<'_> {
             runner.send_output().await?;
         }
         for watermark in [change.end_time, change.watermark].into_iter().flatten() {
+            runner.restore_for(watermark).await?;
             runner.chain.watermark(watermark)?;
             runner.send_output().await?;
         }
@@ -243,6 +247,8 @@ impl OperatorLoop<'_> {
             runner.send_output().await?;
         }
         if change.has_ended {
+            // After a stop without drain, nobody needs the state any more.
+            runner.unread = None;
             runner.chain.end()?;
             runner.send_output().await?;
         }

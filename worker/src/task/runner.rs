@@ -15,6 +15,7 @@ use weir_state::{FrozenShare, FrozenTable, MemoryShare, StateTable};
 use super::chain::{Chain, PendingOutput};
 use super::counters::{TaskActivity, TaskCounters};
 use super::last_deliveries::LastDeliveries;
+use super::unread_state::UnreadState;
 use crate::error::TaskError;
 use crate::input::{InFlightElements, OvertakeTimer};
 use crate::output::EdgeWriter;
@@ -91,6 +92,8 @@ pub struct TaskRunner {
     pub memory: MemoryShare,
     /// The part of it that belongs to the newest snapshot, until that is written.
     pub frozen: Weak<FrozenShare>,
+    /// Restored state that is still in its checkpoint.
+    pub unread: Option<UnreadState>,
     /// State is not spilled before this time.
     pub spill_after: Duration,
     /// Says when a barrier has waited long enough, so that the task sends without credit.
@@ -266,7 +269,7 @@ impl TaskRunner {
     pub fn restore_rows(&mut self, operator: &OperatorUid, table: StateTable) -> Result<(), TaskError> {
         self.chain.restore_rows(operator, table)?;
         self.measure_state();
-        if self.memory.must_spill() {
+        if self.memory.must_spill_restoring() {
             self.spill(self.clock.monotonic());
         }
         Ok(())
@@ -391,6 +394,7 @@ impl TaskRunner {
         snapshots.snapshot_taken(TaskSnapshot {
             checkpoint,
             operators,
+            unread: self.unread_sections(),
             began_at,
             alignment,
             freeze,
@@ -420,6 +424,7 @@ impl TaskRunner {
 
     /// A checkpoint is committed, with all output that was prepared up to it.
     pub fn completed(&mut self, checkpoint: CheckpointId) {
+        self.resume_restore();
         self.completed_count += 1;
         if self.completed_count == CLEAN_CHECKPOINTS {
             self.chain.trust();

@@ -179,6 +179,7 @@ fn task() -> TestTask {
         freeze: Duration::ZERO,
         memory: MemoryBudget::unlimited().share(),
         frozen: Weak::new(),
+        unread: None,
         spill_after: Duration::ZERO,
         overtake_timer: Arc::new(OvertakeTimer::new(Arc::clone(&shared), Some(Duration::from_millis(100)))),
         is_cutting: false,

@@ -25,6 +25,7 @@ use weir_proto::v1::coordinator_message::Message as Order;
 use weir_proto::v1::worker_link_service_server::{WorkerLinkService, WorkerLinkServiceServer};
 use weir_proto::v1::worker_message::Message;
 use weir_proto::v1::{self, CoordinatorMessage, TaskState, WorkerMessage};
+use weir_worker::memory::default_bytes;
 use weir_worker::{WorkerConfig, WorkerError};
 
 use super::connectors::{Collect, Numbers};
@@ -158,8 +159,10 @@ fn start_worker(
     sink: &Collect,
     numbers: &Numbers,
     shutdown: &CancellationToken,
+    memory_bytes: u64,
 ) -> JoinHandle<Result<(), WorkerError>> {
     let config = WorkerConfig {
+        memory_bytes,
         data_threads: 2,
         create: operators::create,
         network: Arc::new(network.clone()),
@@ -186,7 +189,7 @@ pub async fn refused_worker(reason: &str) -> Result<(), WorkerError> {
     let (address, mut attaching, door) = open_door().await;
     let (sink, numbers) = (Collect::default(), Numbers::default());
     let network = TestNetwork { coordinator: address, ..TestNetwork::default() };
-    let running = start_worker(&network, &sink, &numbers, &CancellationToken::new());
+    let running = start_worker(&network, &sink, &numbers, &CancellationToken::new(), default_bytes());
     let attached = patiently("a worker", attaching.recv()).await.expect("door is open");
     let refused = Order::Refused(v1::Refused { reason: reason.to_owned() });
     let refused = CoordinatorMessage { message: Some(refused), ..CoordinatorMessage::default() };
@@ -204,6 +207,15 @@ impl Cluster {
 
     /// Workers with a lease of `lease_ms`.
     pub async fn with_lease(count: usize, lease_ms: u32) -> Cluster {
+        Cluster::with(count, lease_ms, default_bytes()).await
+    }
+
+    /// One worker with so little memory.
+    pub async fn with_memory(memory_bytes: u64) -> Cluster {
+        Cluster::with(1, 60_000, memory_bytes).await
+    }
+
+    async fn with(count: usize, lease_ms: u32, memory_bytes: u64) -> Cluster {
         let (address, attaching, door) = open_door().await;
         let (queue, messages) = mpsc::channel(10_000);
         let (workers, sink, numbers, term) = (Vec::new(), Collect::default(), Numbers::default(), 1);
@@ -212,7 +224,8 @@ impl Cluster {
             Cluster { workers, messages, sink, numbers, network, term, lease_ms, queue, attaching, door };
         for index in 0..count {
             let shutdown = CancellationToken::new();
-            let running = start_worker(&cluster.network, &cluster.sink, &cluster.numbers, &shutdown);
+            let running =
+                start_worker(&cluster.network, &cluster.sink, &cluster.numbers, &shutdown, memory_bytes);
             let attached = patiently("a worker", cluster.attaching.recv()).await.expect("door is open");
             let reported = Arc::new(AtomicU64::new(0));
             let queue = cluster.queue.clone();

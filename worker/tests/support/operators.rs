@@ -1,20 +1,22 @@
 //! `tally` counts rows per key and buffers its output. `pass` emits the rows of all inputs. `listening_times`
 //! emits a row -1 for each listening time of its source. `aligned_splits` emits its rows and pauses splits
 //! that are far ahead of others. `times` makes watermarks of its rows, which are a thousand times higher in
-//! subtask 0. `last_time` emits its rows, and the last watermark before the end. All other kinds are those of
-//! the product.
+//! subtask 0. `last_time` emits its rows, and the last watermark before the end. `totals` emits the count of
+//! each key at the last watermark, and needs no restored rows before it. All other kinds are those of the
+//! product.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
-use arrow_array::types::Int64Type;
-use arrow_array::{ArrayRef, Int64Array, RecordBatch};
+use arrow_array::types::{Int64Type, UInt32Type};
+use arrow_array::{ArrayRef, Int64Array, RecordBatch, UInt32Array};
+use arrow_select::take::take_record_batch;
 use weir_core::key_hash::hash_columns;
 use weir_core::{Batch, EventTime, KeyGroup, SplitIndex};
 use weir_graph::PlannedOperator;
 use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result, SplitEvent};
-use weir_state::StateTable;
+use weir_state::{FrozenPiece, FrozenTable, StateTable};
 
 use super::connectors::schema;
 
@@ -26,6 +28,7 @@ const PIECE: usize = 50;
 pub fn create(planned: &PlannedOperator, context: OperatorContext) -> Result<Box<dyn Operator>> {
     match planned.kind.as_str() {
         "tally" => Ok(Box::new(Tally { context, counts: BTreeMap::new(), unsent: Vec::new() })),
+        "totals" => Ok(Box::new(Totals(Tally { context, counts: BTreeMap::new(), unsent: Vec::new() }))),
         "pass" => Ok(Box::new(Pass)),
         "listening_times" => Ok(Box::new(ListeningTimes)),
         "aligned_splits" => Ok(Box::new(AlignedSplits::default())),
@@ -133,6 +136,62 @@ impl Operator for ListeningTimes {
             out.emit(Batch::new(RecordBatch::try_new(schema(), vec![reported])?, 1));
         }
         Ok(Progress::Done)
+    }
+}
+
+/// What each subtask of `totals` claims to hold.
+pub const TOTALS_BYTES: usize = 10_000;
+
+struct Totals(Tally);
+
+impl Operator for Totals {
+    fn process(&mut self, _: usize, batch: Batch, _: &mut dyn Output) -> Result<Progress> {
+        let keys = batch.records.column(0).as_primitive::<Int64Type>().values();
+        keys.iter().for_each(|key| *self.0.counts.entry(*key).or_default() += 1);
+        Ok(Progress::Done)
+    }
+
+    fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
+        if watermark == EventTime::MAX {
+            let counts = std::mem::take(&mut self.0.counts);
+            self.0.unsent = counts.into_iter().map(|(key, count)| key * FACTOR + count).collect();
+            let _ = self.0.send(usize::MAX, out)?;
+        }
+        out.watermark(watermark);
+        Ok(Progress::Done)
+    }
+
+    /// Each piece becomes a section, with a range of key groups.
+    fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
+        let table = self.0.snapshot()?.remove(0);
+        let all = &table.batches[0];
+        let groups = all.column(0).as_primitive::<UInt32Type>();
+        let mut rows: Vec<u32> = (0..all.num_rows() as u32).collect();
+        rows.sort_by_key(|row| groups.value(*row as usize));
+        let mut pieces = Vec::new();
+        for (number, rows) in (0..).zip(rows.chunks(PIECE)) {
+            let rows = take_record_batch(all, &UInt32Array::from(rows.to_vec()))?;
+            pieces.push(FrozenPiece::Numbered(number, Arc::new(move || Ok(vec![rows.clone()]))));
+        }
+        Ok(vec![FrozenTable { pieces, ..table.into() }])
+    }
+
+    fn restore(&mut self, tables: Vec<StateTable>, _: EventTime) -> Result<()> {
+        for batch in tables.iter().flat_map(|table| &table.batches) {
+            let column = |index: usize| batch.column(index).as_primitive::<Int64Type>().values();
+            for (key, count) in column(1).iter().zip(column(2)) {
+                *self.0.counts.entry(*key).or_default() += count;
+            }
+        }
+        Ok(())
+    }
+
+    fn restore_deadline(&self) -> Option<EventTime> {
+        Some(EventTime::MAX)
+    }
+
+    fn state_bytes(&self) -> usize {
+        TOTALS_BYTES
     }
 }
 

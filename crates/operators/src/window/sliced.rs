@@ -245,14 +245,17 @@ impl Sliced {
         Ok(())
     }
 
+    /// Whether restored groups may be added after newer rows. Late rows must find their groups at once.
+    fn restored_groups_can_wait(&self) -> bool {
+        self.shape.is_order_free() && self.options.allowed_lateness == 0 && !self.shape.key_types.is_empty()
+    }
+
     /// The slice of restored groups that need no table yet. Large slices have batches of their own in a
-    /// checkpoint. Late rows must find their groups at once.
+    /// checkpoint.
     fn slice_that_can_wait(&self, rows: &StateRows) -> Option<i64> {
         let key_count = self.shape.key_types.len();
         let starts = rows.columns[key_count].as_primitive::<TimestampMicrosecondType>().values();
-        let can_wait = self.shape.is_order_free()
-            && self.options.allowed_lateness == 0
-            && key_count > 0
+        let can_wait = self.restored_groups_can_wait()
             && starts.len() >= RESTORED_GROUPS_MIN
             && starts[1..] == starts[..starts.len() - 1];
         can_wait.then(|| starts[0])
@@ -575,6 +578,13 @@ impl Operator for Sliced {
                 .extend(windows.filter(|window| window.1 - 1 > watermark.0).map(|(start, end)| (end, start)));
         }
         Ok(restored.finish()?)
+    }
+
+    /// Nothing fires, and no slice is merged or dropped, before the watermark closes the next slice.
+    fn restore_deadline(&self) -> Option<EventTime> {
+        let window = self.options.window;
+        let can_wait = self.restored_groups_can_wait() && EventTime(self.watermark).is_sane();
+        can_wait.then(|| EventTime(window.slice_start(self.watermark + 1) + window.slice() - 1))
     }
 
     /// Includes room for what grows within one call, when it is too late to spill: the merge of the next

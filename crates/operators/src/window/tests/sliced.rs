@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weir_state::StateTable;
+
 use super::*;
 
 fn spec() -> impl Strategy<Value = WindowSpec> {
@@ -189,16 +191,25 @@ proptest! {
 
 /// Another operator that goes on from a checkpoint of this one, which comes in batches of two groups.
 fn restarted(runner: &mut Runner, window: WindowSpec, watermark: i64) -> Runner {
-    let mut tables = runner.snapshot();
+    let mut next = operator(window, 0, Phase::Whole, 3);
+    next.restore(in_small_batches(runner.snapshot()), EventTime(watermark)).expect("the state fits");
+    next
+}
+
+fn in_small_batches(mut tables: Vec<StateTable>) -> Vec<StateTable> {
     for table in tables.iter_mut().filter(|table| !table.batches.is_empty()) {
         let all = arrow_select::concat::concat_batches(table.batches[0].schema_ref(), &table.batches);
         let all = all.expect("a table has one schema");
         let starts = (0..all.num_rows()).step_by(2);
         table.batches = starts.map(|start| all.slice(start, 2.min(all.num_rows() - start))).collect();
     }
-    let mut next = operator(window, 0, Phase::Whole, 3);
-    next.restore(tables, EventTime(watermark)).expect("the state fits");
-    next
+    tables
+}
+
+/// Restores up to `count` of the batches that a restart has left in its checkpoint.
+fn restore_some(runner: &mut Runner, unread: &mut Vec<StateTable>, count: usize, watermark: i64) {
+    let tables = unread.split_off(unread.len().saturating_sub(count));
+    runner.restore(tables, EventTime(watermark)).expect("the state fits");
 }
 
 proptest! {
@@ -231,6 +242,61 @@ proptest! {
         }
         prop_assert_eq!(runner.operator().state_bytes(), 0);
     }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(200))]
+    #[test]
+    fn restored_groups_may_come_at_any_time_before_the_deadline(
+        window in spec(),
+        steps in steps(),
+        strains in strains(),
+        restarts in prop::collection::vec(any::<bool>(), 14),
+        counts in prop::collection::vec(0usize..3, 14),
+    ) {
+        let (rows, emitted) = (BTreeMap::new(), BTreeSet::new());
+        let mut model = Model { window, allowed_lateness: 0, watermark: i64::MIN, rows, emitted };
+        let (mut runner, mut held) = (operator(window, 0, Phase::Whole, 3), Vec::new());
+        let (mut unread, mut deadline) = (Vec::new(), None);
+        for (index, step) in steps.iter().enumerate() {
+            if restarts[index] {
+                let [shared, keyed]: [StateTable; 2] =
+                    in_small_batches(runner.snapshot()).try_into().expect("windows and slices");
+                let alone = |rows: &RecordBatch| StateTable { batches: vec![rows.clone()], ..keyed.clone() };
+                unread.extend(keyed.batches.iter().map(alone));
+                runner = operator(window, 0, Phase::Whole, 3);
+                runner.restore(vec![shared], EventTime(model.watermark)).expect("the state fits");
+                deadline = runner.operator().restore_deadline();
+                prop_assert_eq!(deadline.is_some(), model.watermark > i64::MIN);
+            }
+            match strains[index] {
+                Strain::None => {}
+                Strain::Spill => runner.operator().spill().expect("the store is there"),
+                Strain::Freeze(count) => {
+                    held.push((index + count, runner.operator().freeze().expect("nothing is being emitted")));
+                }
+            }
+            let next = if let Step::Watermark(next) = step { *next } else { model.watermark };
+            let is_due = deadline.is_none_or(|deadline| next >= deadline.0);
+            let count = if is_due { usize::MAX } else { counts[index] };
+            restore_some(&mut runner, &mut unread, count, model.watermark);
+            let found = apply(&mut runner, step);
+            prop_assert_eq!(found.sorted(), model.apply(step).sorted(), "after {:?}", step);
+            held.retain(|(until, _)| *until > index);
+        }
+    }
+}
+
+#[test]
+fn groups_that_late_rows_or_their_order_need_have_no_deadline() {
+    let window = WindowSpec::Tumble { size: 10, offset: 0 };
+    let in_order = WindowAggregate { aggregates: vec!["last(v) AS v".to_owned()], ..descriptor(window, 0) };
+    let deadlines = [descriptor(window, 0), descriptor(window, 5), in_order].map(|descriptor| {
+        let mut runner = operator_of(&descriptor, input(), Phase::Whole, 3);
+        runner.restore(Vec::new(), EventTime(9)).expect("no state fits");
+        runner.operator().restore_deadline()
+    });
+    assert_eq!(deadlines, [Some(EventTime(19)), None, None]);
 }
 
 #[test]
