@@ -137,7 +137,9 @@ impl RangeReader for LocalCheckpoints {
     }
 
     async fn read_range(&self, object: &ObjectRef, start: u64, length: u64) -> Result<Bytes> {
-        let (object, is_cached) = (object.clone(), self.is_cached);
+        // Small objects were written through the page cache.
+        let is_cached = self.is_cached || object.length < DIRECT_BYTES_MIN as u64;
+        let object = object.clone();
         let path = object.path.clone();
         self.blocking("get", &path, move |root| {
             let place = root.join(&object.path);
