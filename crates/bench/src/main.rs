@@ -36,6 +36,9 @@ struct Arguments {
     /// Only measures the pause in results after workers or coordinators are lost.
     #[arg(long)]
     recovery: bool,
+    /// With --recovery: only kills a worker, once, of a job with so many MB of state.
+    #[arg(long, value_name = "MB", requires = "recovery")]
+    state_mb: Option<u64>,
     /// Only measures the peak memory of a worker that is given so many MiB: while jobs with far more state
     /// run, take checkpoints and are restored.
     #[arg(long, value_name = "MIB", num_args = 0..=1, default_missing_value = "256")]
@@ -89,7 +92,8 @@ fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
     std::fs::create_dir_all(&arguments.out).with_context(|| format!("create {}", arguments.out.display()))?;
     if arguments.recovery {
-        return recovery::measure(&arguments.weir, &arguments.out, &arguments.only, arguments.runs);
+        let Arguments { weir, out, only, runs, state_mb, .. } = arguments;
+        return recovery::measure(&weir, &out, &only, runs, state_mb);
     }
     if let Some(memory_mib) = arguments.memory {
         let Arguments { weir, out, only, shrink, .. } = arguments;

@@ -1,5 +1,6 @@
-//! Measures the pause in results when workers or coordinators of a live stream with large state are killed or
-//! frozen, with real processes and default settings. `weir-bench --recovery` calls it.
+//! Measures the pause in results, and the time until the job has caught up, when workers or coordinators of a
+//! live stream with large state are killed or frozen, with real processes and default settings. `weir-bench
+//! --recovery` calls it.
 
 #![allow(clippy::disallowed_methods, reason = "it measures real processes on the real clock")]
 
@@ -23,6 +24,10 @@ const EVENTS_PER_RECORD: f64 = 50.0 / 3.0;
 /// Results that were on their way when the worker was lost are at most this much newer than the last one
 /// seen.
 const ON_THE_WAY_MS: i64 = 150;
+/// A job has caught up when its lag is at most this much above the least before the loss: two results.
+const CAUGHT_UP_MS: i64 = 100;
+/// A key has 28 bytes in a checkpoint.
+const KEYS_PER_MB: u64 = 36_000;
 /// Longest time anything may take.
 const PATIENCE: Duration = Duration::from_secs(600);
 /// Time between two checkpoints: the default.
@@ -39,12 +44,12 @@ enum Loss {
     AllCoordinators(Duration),
 }
 
+#[derive(Clone, Copy)]
 struct RecoveryCase {
     name: &'static str,
     loss: Loss,
     /// Keys in the state.
     keys: u64,
-    /// A case without runs is measured only when `--only` has its whole name.
     runs: usize,
     /// Further arguments of coordinators.
     coordinator: &'static [&'static str],
@@ -56,7 +61,7 @@ struct RecoveryCase {
 const KILLED: RecoveryCase = RecoveryCase {
     name: "worker killed, 100 MB",
     loss: Loss::Worker(Signal::SIGKILL),
-    keys: 3_600_000,
+    keys: 100 * KEYS_PER_MB,
     runs: 10,
     coordinator: &[],
     worker: &[],
@@ -68,22 +73,21 @@ const FROZEN: RecoveryCase = RecoveryCase {
     goal: "pause p99 3.5 s",
     ..KILLED
 };
+/// For state of any size. It needs 9 GiB of memory, and three times the state of disk.
+const SIZED: RecoveryCase = RecoveryCase {
+    name: "worker killed",
+    runs: 1,
+    worker: &["--memory", "4GiB"],
+    goal: "pause 6 s with 10 GB",
+    ..KILLED
+};
 
-const CASES: [RecoveryCase; 10] = [
+const CASES: [RecoveryCase; 9] = [
     KILLED,
     RecoveryCase {
         name: "worker killed, 1 GB",
-        keys: 36_000_000,
+        keys: 1000 * KEYS_PER_MB,
         goal: "pause p50 1.5 s, p99 2 s",
-        ..KILLED
-    },
-    // It needs a machine with 24 GiB, and 40 GB of disk.
-    RecoveryCase {
-        name: "worker killed, 10 GB",
-        keys: 360_000_000,
-        runs: 0,
-        worker: &["--memory", "8GiB"],
-        goal: "pause 6 s",
         ..KILLED
     },
     FROZEN,
@@ -126,8 +130,13 @@ const CASES: [RecoveryCase; 10] = [
 pub struct RecoveryResult {
     name: &'static str,
     runs: usize,
-    /// Time without a new result. Undisturbed, one comes every 50 ms.
+    /// Longest time without a new result, from the loss to the end of a checkpoint after it. Undisturbed, one
+    /// comes every 50 ms.
     pause_s: Option<[f64; 2]>,
+    /// By how much the lag grew at most in that time, above the least before the loss.
+    lag_s: Option<[f64; 2]>,
+    /// From the loss until the lag was back; 0 if it never left.
+    caught_up_s: Option<[f64; 2]>,
     /// From the loss of coordinators until `weir info` answers.
     control_s: Option<[f64; 2]>,
     /// Bytes of checkpoints on disk before the loss, in the last run.
@@ -136,26 +145,37 @@ pub struct RecoveryResult {
     restarts: u64,
 }
 
-/// Measures all cases whose names contain `only`, prints the results and writes them as JSON.
+/// Measures all cases whose names contain `only`, or only a killed worker with so much state. Prints the
+/// results and writes them as JSON.
 ///
 /// **Errors**: a process failed or did not answer.
-pub fn measure(weir: &Path, out: &Path, only: &str, runs: Option<usize>) -> anyhow::Result<()> {
-    let print = |[name, runs, state, pause, control, restarts, goal]: [&str; 7]| {
-        writeln!(
-            std::io::stdout(),
-            "{name:<25} {runs:>4} {state:>8} {pause:>15} {control:>17} {restarts:>8}  {goal}"
-        )
+pub fn measure(
+    weir: &Path,
+    out: &Path,
+    only: &str,
+    runs: Option<usize>,
+    state_mb: Option<u64>,
+) -> anyhow::Result<()> {
+    let print = |[name, runs, state, restarts, goal]: [&str; 5], times: [&str; 4]| {
+        let times = times.map(|time| format!("{time:>14}")).concat();
+        writeln!(std::io::stdout(), "{name:<25} {runs:>4} {state:>8}{times} {restarts:>8}  {goal}")
     };
     let times =
-        |times: Option<[f64; 2]>| times.map_or("-".to_owned(), |[p50, p99]| format!("{p50:.2} / {p99:.2} s"));
-    eprintln!("==> recovery: {RECORDS_PER_S} records per second, three coordinators, two workers");
-    print(["loss", "runs", "state MB", "pause p50 / p99", "control p50 / p99", "restarts", "goal"])?;
+        |times: Option<[f64; 2]>| times.map_or("-".to_owned(), |[p50, p99]| format!("{p50:.2} / {p99:.2}"));
+    let cases: Vec<RecoveryCase> = match state_mb {
+        Some(state_mb) => vec![RecoveryCase { keys: state_mb.max(1) * KEYS_PER_MB, ..SIZED }],
+        None => CASES.into_iter().filter(|case| case.name.contains(only)).collect(),
+    };
+    eprintln!("==> recovery: {RECORDS_PER_S} records per second, three coordinators, two workers; p50 / p99");
+    let header = ["pause s", "more lag s", "caught up s", "control s"];
+    print(["loss", "runs", "state MB", "restarts", "goal"], header)?;
     let mut table = Vec::new();
-    for case in CASES.iter().filter(|case| case.name == only || (case.runs > 0 && case.name.contains(only))) {
+    for case in &cases {
         let row = measure_case(weir, out, case, runs.unwrap_or(case.runs))?;
         let [runs, state, restarts] =
             [row.runs as u64, row.state_bytes / 1_000_000, row.restarts].map(|count| count.to_string());
-        print([row.name, &runs, &state, &times(row.pause_s), &times(row.control_s), &restarts, case.goal])?;
+        let times = [row.pause_s, row.lag_s, row.caught_up_s, row.control_s].map(times);
+        print([row.name, &runs, &state, &restarts, case.goal], times.each_ref().map(String::as_str))?;
         table.push(row);
     }
     std::fs::write(out.join("recovery.json"), serde_json::to_string_pretty(&table)?)
@@ -171,6 +191,8 @@ fn measure_case(weir: &Path, out: &Path, case: &RecoveryCase, runs: usize) -> an
         name: case.name,
         runs: runs.len(),
         pause_s: percentiles(runs.iter().map(|run| run.pause).collect()),
+        lag_s: percentiles(runs.iter().map(|run| run.lag).collect()),
+        caught_up_s: percentiles(runs.iter().map(|run| run.caught_up).collect()),
         control_s: percentiles(runs.iter().filter_map(|run| run.control).collect()),
         state_bytes: runs.last().map_or(0, |run| run.state_bytes),
         restarts: runs.iter().map(|run| run.restarts).sum(),
@@ -185,6 +207,8 @@ fn percentiles(mut times: Vec<Duration>) -> Option<[f64; 2]> {
 
 struct RecoveryRun {
     pause: Duration,
+    lag: Duration,
+    caught_up: Duration,
     control: Option<Duration>,
     state_bytes: u64,
     restarts: u64,
@@ -213,7 +237,9 @@ fn play(weir: &Path, directory: &Path, case: &RecoveryCase, run: usize) -> anyho
         cluster.start_coordinators()?;
     }
     let (pause, control) = if matches!(case.loss, Loss::Worker(_)) {
-        (results.until_new(&cluster.lines)? - failed_at, None)
+        let pause = results.until_new(&cluster.lines)? - failed_at;
+        results.longest_pause = Duration::ZERO;
+        (pause, None)
     } else {
         while let Err(error) = cluster.client(&["info", &job]) {
             ensure!(failed_at.elapsed() < PATIENCE, error);
@@ -222,14 +248,44 @@ fn play(weir: &Path, directory: &Path, case: &RecoveryCase, run: usize) -> anyho
         results.longest_pause = Duration::ZERO;
         results.read_until(&cluster.lines, |_, now| now >= failed_at + control + WATCHED)?;
         results.until_new(&cluster.lines)?;
-        (results.longest_pause, Some(control))
+        (Duration::ZERO, Some(control))
     };
+    results.until_caught_up(&cluster.lines, failed_at)?;
+    // A job that has put a part of its restore off must not stand still for it at its next checkpoint.
+    cluster.client(&["checkpoint", &job])?;
+    results.until_caught_up(&cluster.lines, failed_at)?;
+    let (pause, (lag, caught_up)) = (pause.max(results.longest_pause), catching_up(&results.lags, failed_at));
+    std::fs::write(directory.join("events.txt"), cluster.client(&["events", &job])?)
+        .context("write events")?;
     let info = cluster.client(&["info", &job])?;
     let restarts = info.lines().find_map(|line| line.strip_prefix("Restarts")).unwrap_or("0");
     let restarts = restarts.trim().split([',', ' ']).next().and_then(|count| count.parse().ok());
     let restarts = restarts.with_context(|| format!("read the restarts in:\n{info}"))?;
     ensure!(restarts > 0 || control.is_some(), "the lost worker had no task:\n{info}");
-    Ok(RecoveryRun { pause, control, state_bytes, restarts })
+    drop(cluster);
+    // Only logs and events stay.
+    for entry in std::fs::read_dir(directory)?.flatten().filter(|entry| entry.path().is_dir()) {
+        std::fs::remove_dir_all(entry.path()).context("remove the state")?;
+    }
+    Ok(RecoveryRun { pause, lag, caught_up, control, state_bytes, restarts })
+}
+
+/// When a result came, and its lag plus a constant. **Units**: milliseconds.
+type Lag = (Instant, i64);
+
+/// The least lag before a loss, and the lags after it.
+fn split_at_loss(lags: &[Lag], failed_at: Instant) -> (i64, &[Lag]) {
+    let (before, after) = lags.split_at(lags.partition_point(|lag| lag.0 <= failed_at));
+    (before.iter().map(|lag| lag.1).min().unwrap_or(0), after)
+}
+
+/// By how much the lag grew after a loss, and how long after the loss it was back for the first time.
+fn catching_up(lags: &[Lag], failed_at: Instant) -> (Duration, Duration) {
+    let (usual_ms, after) = split_at_loss(lags, failed_at);
+    let most_ms = after.iter().map(|lag| lag.1 - usual_ms).fold(0, i64::max);
+    let is_usual = |lag: &&Lag| lag.1 <= usual_ms + CAUGHT_UP_MS;
+    let back = after.iter().skip_while(is_usual).find(is_usual);
+    (Duration::from_millis(most_ms as u64), back.map_or(Duration::ZERO, |lag| lag.0 - failed_at))
 }
 
 /// Submits the job, and waits until it has all its keys, in a checkpoint too.
@@ -264,9 +320,22 @@ struct PrintedResults {
     newest_at: Option<Instant>,
     /// Between two results that were the newest.
     longest_pause: Duration,
+    /// Of all results that were the newest.
+    lags: Vec<Lag>,
 }
 
 impl PrintedResults {
+    /// Reads until a result that comes from now on has the lag that they had before the loss.
+    fn until_caught_up(
+        &mut self,
+        lines: &Receiver<(Instant, String)>,
+        failed_at: Instant,
+    ) -> anyhow::Result<()> {
+        let (most_ms, began) = (split_at_loss(&self.lags, failed_at).0 + CAUGHT_UP_MS, Instant::now());
+        let is_back = |lag: &Lag| lag.0 >= began && lag.1 <= most_ms;
+        self.read_until(lines, |results, _| results.lags.last().is_some_and(is_back)).map(drop)
+    }
+
     /// Reads until a result that cannot have been on its way, and returns when it came.
     fn until_new(&mut self, lines: &Receiver<(Instant, String)>) -> anyhow::Result<Instant> {
         let before_ms = self.newest_ms.context("no result before the loss")?;
@@ -290,6 +359,9 @@ impl PrintedResults {
                         (self.first_ms, self.newest_ms) = (self.first_ms.or(moment), moment);
                         let before = self.newest_at.replace(came_at).unwrap_or(came_at);
                         self.longest_pause = self.longest_pause.max(came_at - before);
+                        let first_at = self.lags.first().map_or(came_at, |lag| lag.0);
+                        let came_ms = came_at.saturating_duration_since(first_at).as_millis() as i64;
+                        self.lags.extend(moment.map(|moment| (came_at, came_ms - moment)));
                     }
                     came_at
                 }
@@ -319,4 +391,22 @@ fn size_of(directory: &Path) -> u64 {
         Err(_) => 0,
     };
     entries.filter_map(Result::ok).map(size).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn job_has_caught_up_when_its_lag_is_back_and_not_before_it_has_left() {
+        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let check = |lags: &[(u64, i64)]| {
+            let lags: Vec<Lag> = lags.iter().map(|(at, lag)| (start + ms(*at), *lag)).collect();
+            catching_up(&lags, start + ms(100))
+        };
+        // The third result was on its way.
+        let lost = [(0, 900), (50, 10), (110, 20), (600, 460), (700, 200), (800, 30), (900, 150), (950, 10)];
+        assert_eq!(check(&lost), (ms(450), ms(700)));
+        assert_eq!(check(&[(50, 10), (110, 40), (160, 10)]), (ms(30), ms(0)));
+    }
 }
