@@ -2,7 +2,7 @@
 //! known keys, how long barriers stop the stream, and the batches while checkpoints are read. Each
 //! checkpoint is read beside the stream, and the next barrier comes as soon as it has been. Run with `cargo
 //! run --release -p weir-operators --example barrier_speed -- 10000000`, followed by names of cases to run
-//! only those.
+//! only those. Every barrier counts, so the machine has to be quiet.
 #![allow(clippy::print_stdout, reason = "this is a tool that prints its figures")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 
@@ -34,8 +34,8 @@ const CASES: [&str; 8] =
     ["first", "first-ttl", "last", "last-ttl", "changelog", "last-rows", "top", "absence"];
 /// Checkpoints of a case that are read to their end, while all keys come again and again.
 const CHECKPOINTS: usize = 3;
-/// Barriers of a case that nothing interrupted. Reading so many checkpoints would take minutes, so the others
-/// are given up after one batch.
+/// Barriers of a case. Reading so many checkpoints would take minutes, so the others are given up after one
+/// batch.
 const BARRIERS: usize = 1000;
 
 /// Key, value, time; and a window or a change where the case needs one.
@@ -123,13 +123,6 @@ fn computed() -> Duration {
     )
 }
 
-/// How often this thread has lost its core to another one.
-fn interruptions() -> u64 {
-    let status = std::fs::read_to_string("/proc/thread-self/status").expect("Linux tells");
-    let line = status.lines().find_map(|line| line.strip_prefix("nonvoluntary_ctxt_switches:"));
-    line.and_then(|count| count.trim().parse().ok()).expect("a number")
-}
-
 /// What a pass over all keys took.
 #[derive(Default)]
 struct Pass {
@@ -171,13 +164,9 @@ fn feed(
 
 /// Freezes the state, and notes how long that took.
 fn barrier(operator: &mut dyn Operator, times: &mut Vec<Duration>) -> Vec<FrozenTable> {
-    let (interrupted, began) = (interruptions(), Instant::now());
+    let began = Instant::now();
     let tables = operator.freeze().expect("the state can be frozen");
-    let took = began.elapsed();
-    // On a busy machine others run for some milliseconds in between.
-    if interruptions() == interrupted {
-        times.push(took);
-    }
+    times.push(began.elapsed());
     tables
 }
 
