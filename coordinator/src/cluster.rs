@@ -213,11 +213,6 @@ impl Cluster {
         self.inner.state.lock().ledger.access(worker) == SlotAccess::Open
     }
 
-    /// Whether jobs have to move away from a worker.
-    pub(crate) fn is_to_be_emptied(&self, worker: &WorkerId) -> bool {
-        self.inner.state.lock().ledger.access(worker) >= SlotAccess::Draining
-    }
-
     /// Free slots for regions whose workers are lost: a link for each.
     pub(crate) fn standby_slots(
         &self,
@@ -250,6 +245,12 @@ impl Cluster {
     /// Slots that a job can have now, with those that are kept for it.
     pub(crate) fn free_slots(&self, job: JobId) -> u32 {
         self.inner.state.lock().ledger.free_for(job)
+    }
+
+    /// The session of a worker that is not lost, also while it has no connection: its tasks may run.
+    pub(crate) fn session_of(&self, worker: &WorkerId) -> Option<WorkerLink> {
+        let link = self.inner.state.lock().members.get(worker).map(|member| member.link.clone());
+        link.filter(|link| !link.lost().is_cancelled())
     }
 
     /// The session of `preferred` if it is connected, otherwise any other.

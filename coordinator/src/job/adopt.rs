@@ -9,6 +9,9 @@
 //! Tasks keep running for the lease of their workers, so a coordinator that returns within the lease finds
 //! them. Messages between them and the earlier coordinator (triggers, answers, confirmations) are lost. So
 //! the checkpoint that was in progress is aborted, and the output of the last one is published again.
+//!
+//! The successor of a master that has panicked looks for the tasks in the same way, only to stop them: the
+//! reports in the mailbox of that master are lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -18,6 +21,7 @@ use std::time::Duration;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use weir_checkpoint::{CheckpointError, TaskState as KeptState};
 use weir_core::error::report;
+use weir_core::fail_point::{self, reached};
 use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, FencingToken, OperatorUid, RetryHint, WorkerId};
 use weir_proto::convert::{token_from_proto, token_to_proto};
@@ -58,17 +62,52 @@ pub(super) struct TaskSearch {
 }
 
 impl Master {
-    /// Starts to look for the tasks of an earlier coordinator; `false` if there are none.
+    /// Starts to look for the tasks of an earlier master; `false` if there are none.
     pub(super) fn look_for_tasks(&mut self) -> bool {
+        let has_panicked = self.start_reason == StartReason::MasterPanicked;
+        let may_run =
+            self.start_reason == StartReason::Recovered || has_panicked && !planted(planted::ORPHANS_RUN_ON);
         // After the end no task runs, also when a user has given it up.
-        if self.start_reason != StartReason::Recovered || self.ledger.durable().abandoned_end.is_some() {
+        if !may_run || self.ledger.durable().abandoned_end.is_some() {
             return false;
         }
         let Some(placed) = self.ledger.durable().placed.clone() else { return false };
         // Also tasks that cannot be adopted are looked for: they have to end before the next attempt begins.
-        let can_be_adopted = self.can_be_adopted(&placed);
+        let hopeless = match has_panicked {
+            true => Some("their master has panicked"),
+            false => (!self.can_be_adopted(&placed)).then_some("the tasks were about to end"),
+        };
         let unfinished = placed.placement.iter().filter(|(task, _)| !placed.finished.contains_key(task));
         let adoption_check = AdoptionCheck::new(unfinished);
+        tracing::info!(attempt = %placed.token.attempt, "looks for running tasks");
+        // The attempt keeps its token, because its objects, hidden output and reports are named by it.
+        self.token = placed.token;
+        self.search = Some(TaskSearch {
+            _watches: self.watch_awaited(&placed, &adoption_check),
+            placed,
+            adoption_check,
+            found: BTreeMap::new(),
+            is_state_read: false,
+            hopeless: hopeless.map(str::to_owned),
+        });
+        if has_panicked {
+            self.tell_beginning();
+            self.show_last_placement();
+            self.find_registered_workers();
+        }
+        match self.read_last_state() {
+            _ if hopeless.is_some() => self.search_progressed(),
+            Some(reading) => {
+                self.in_background(async move { BackgroundResult::AdoptedStateRead(reading.await) })
+            }
+            None => self.adopted_state_read(Ok(None)),
+        }
+        true
+    }
+
+    /// Watches for the end of the processes of the awaited workers, and for the end of their leases, until
+    /// the guard is dropped.
+    fn watch_awaited(&self, placed: &PlacedAttempt, adoption_check: &AdoptionCheck) -> DropGuard {
         let search_is_over = CancellationToken::new();
         for worker in adoption_check.awaited() {
             let Some(address) = placed.addresses.get(worker).cloned() else { continue };
@@ -86,29 +125,30 @@ impl Master {
         self.watch_in_background(&search_is_over, async move {
             // Registrations of workers are handled only then.
             jobs_live.cancelled().await;
+            reached(fail_point::ADOPTING).await;
             clock.sleep(timeout).await;
             BackgroundResult::TasksMissing(None)
         });
-        tracing::info!(attempt = %placed.token.attempt, "looks for running tasks");
-        // The attempt keeps its token, because its objects, hidden output and reports are named by it.
-        self.token = placed.token;
-        let _watches = search_is_over.drop_guard();
-        self.search = Some(TaskSearch {
-            placed,
-            adoption_check,
-            found: BTreeMap::new(),
-            is_state_read: false,
-            hopeless: (!can_be_adopted).then(|| "the tasks were about to end".to_owned()),
-            _watches,
-        });
-        match self.read_last_state() {
-            _ if !can_be_adopted => self.search_progressed(),
-            Some(reading) => {
-                self.in_background(async move { BackgroundResult::AdoptedStateRead(reading.await) })
-            }
-            None => self.adopted_state_read(Ok(None)),
+        search_is_over.drop_guard()
+    }
+
+    /// Workers that have a session have told the earlier master what they run, and do not say it again. All
+    /// their tasks count as running.
+    fn find_registered_workers(&mut self) {
+        let Some(TaskSearch { placed, adoption_check, .. }) = &self.search else { return };
+        // So that this master hears of every later session, also of one without tasks.
+        self.context.cluster.expect_slots(self.id, assign::slots_taken(&placed.placement));
+        let running = |task: &TaskKey| v1::TaskStateChanged {
+            token: Some(self.task_token(*task)),
+            task: Some((*task).into()),
+            state: v1::TaskState::Running.into(),
+            ..v1::TaskStateChanged::default()
+        };
+        let links = adoption_check.awaited().filter_map(|worker| self.context.cluster.session_of(worker));
+        let found = links.map(|link| (adoption_check.tasks_of(link.worker()).map(running).collect(), link));
+        for (reports, link) in found.collect::<Vec<_>>() {
+            self.worker_attached(link, reports);
         }
-        true
     }
 
     /// Whether another coordinator can adopt the attempt. It cannot if the sources were told to end after a
@@ -138,7 +178,14 @@ impl Master {
         // A worker that was given up may have got a region before this message is handled. To cancel the
         // attempt there would end that too.
         let may_run_tasks = self.search.is_some() || self.links.values().any(|known| known.is(&link));
-        let is_own = |report: &v1::TaskStateChanged| may_run_tasks && attempt_of(report) == Some(self.token);
+        // Nobody waits for a worker whose tasks have all finished. It may still be sending their last rows.
+        let has_finished = |report: &v1::TaskStateChanged| {
+            let known = report.task.and_then(|task| self.lifecycle.task_state(task.into()));
+            known == Some(TaskState::Finished) && state_of(report) == known
+        };
+        let is_own = |report: &v1::TaskStateChanged| {
+            attempt_of(report) == Some(self.token) && (may_run_tasks || has_finished(report))
+        };
         let (own, unknown): (Vec<_>, Vec<_>) = reports.into_iter().partition(is_own);
         for attempt in unknown.iter().filter_map(attempt_of).collect::<BTreeSet<FencingToken>>() {
             tracing::info!(worker = %link.worker(), ?attempt, "cancels tasks of an unknown attempt");
@@ -157,7 +204,11 @@ impl Master {
         let is_built = |report: &v1::TaskStateChanged| state_of(report).is_some();
         let built = reports.iter().filter(|(_, report)| is_built(report)).map(|(task, _)| *task).collect();
         search.adoption_check.worker_registered(&worker, &built);
-        search.found.insert(worker, FoundWorker { link: link.clone(), reports });
+        let earlier = search.found.insert(worker, FoundWorker { link: link.clone(), reports });
+        if let Some(earlier) = earlier.filter(|earlier| !earlier.link.is(&link)) {
+            // That session is lost, and its tasks are not.
+            self.watched.remove(&earlier.link.session());
+        }
         self.watch(&link);
         self.search_progressed();
     }
@@ -172,13 +223,26 @@ impl Master {
         true
     }
 
-    /// A worker is lost; without a worker: the time for the search is over.
-    pub(super) fn tasks_missing(&mut self, worker: Option<&WorkerId>, why: &str) {
+    /// The time for workers to register is over.
+    pub(super) fn search_timed_out(&mut self) {
+        let awaited = self.search.iter().flat_map(|search| search.adoption_check.awaited());
+        for worker in awaited.cloned().collect::<Vec<_>>() {
+            self.worker_missing(&worker, "it did not come back");
+        }
+    }
+
+    /// A worker seems to be lost. It is not if it has a session by now, of which this master will hear: its
+    /// lease is renewed, and its tasks run.
+    pub(super) fn worker_missing(&mut self, worker: &WorkerId, why: &str) {
         let Some(search) = &mut self.search else { return };
-        match worker {
-            Some(worker) => search.adoption_check.worker_lost(worker, why),
-            None => search.adoption_check.timed_out(),
-        };
+        match self.context.cluster.session_of(worker) {
+            Some(link) if search.found.get(worker).is_some_and(|found| found.link.is(&link)) => {}
+            Some(link) => {
+                search.adoption_check.worker_returns(worker);
+                self.watch(&link);
+            }
+            None => search.adoption_check.worker_lost(worker, why),
+        }
         self.search_progressed();
     }
 
@@ -191,7 +255,10 @@ impl Master {
                 self.point = point;
                 self.search_progressed();
             }
-            Err(error) if error.retry() == RetryHint::GiveUp => self.give_up_search(&report(&error)),
+            Err(error) if error.retry() == RetryHint::GiveUp => {
+                search.hopeless = Some(report(&error));
+                self.search_progressed();
+            }
             // Otherwise the tasks of a canceled job would run for as long as the store is unavailable.
             Err(error) if self.ledger.next().accepted == Some(AcceptedOrder::Cancel) => {
                 // A worker that registers later could not be told, and its slots would be given away.
@@ -217,7 +284,12 @@ impl Master {
 
     fn search_progressed(&mut self) {
         let Some(search) = &self.search else { return };
+        let is_loss_unhandled = |found: &FoundWorker| {
+            found.link.lost().is_cancelled() && self.watched.contains(&found.link.session())
+        };
         match search.adoption_check.state() {
+            // That worker may have another session by now.
+            _ if search.found.values().any(is_loss_unhandled) => {}
             AdoptionState::Complete if search.is_state_read => self.adopt(),
             AdoptionState::Complete => {
                 if let Some(reason) = search.hopeless.clone() {
@@ -231,12 +303,16 @@ impl Master {
 
     /// The tasks cannot be adopted. Those that were found end before another attempt begins.
     fn give_up_search(&mut self, reason: &str) {
-        let Some(search) = self.search.take() else { return };
+        let Some(mut search) = self.search.take() else { return };
+        // The end of their tasks would never be reported.
+        search.found.retain(|_, found| !found.link.lost().is_cancelled());
         tracing::warn!(
             reason,
             "the running tasks cannot be adopted; the job restarts from its last checkpoint"
         );
-        self.tell_not_adopted(reason);
+        if self.start_reason == StartReason::Recovered {
+            self.tell_not_adopted(reason);
+        }
         self.placement.clone_from(&search.placed.placement);
         let mut running = search.placed.placement;
         running.retain(|task, worker| {

@@ -1,7 +1,7 @@
 //! The attempts of a job: the state that each restores, the placement of its tasks, and their reports. Part
 //! of the master.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use weir_operator_api::Split;
 use weir_proto::v1;
 
 use super::failure;
-use super::lifecycle::{Event, StartReason};
+use super::lifecycle::Event;
 use super::master::{BackgroundResult, Continuation, Master};
 use super::state::{TaskKey, TaskState, reported_state};
 use super::submit::{RestorePoint, foreign};
@@ -33,34 +33,13 @@ use crate::timeline::{EventKind, event};
 use crate::worker_link::WorkerLink;
 
 impl Master {
-    /// Tasks that still run after the earlier master has panicked. They are stopped before a new attempt
-    /// begins, and hold their slots until then: other jobs were once placed into slots in which tasks still
-    /// ran. For tasks of an earlier coordinator see `adopt.rs`.
-    pub(super) fn found_running(&mut self) -> Option<BTreeMap<TaskKey, WorkerId>> {
-        let placed = self.ledger.durable().placed.clone().filter(|_| !planted(planted::ORPHANS_RUN_ON));
-        let mut running = BTreeMap::new();
-        if let Some(placed) = placed {
-            // Also for the next placement, which prefers the workers that have the state.
+    /// Shows where the tasks of the earlier master were. The next placement prefers these workers, which have
+    /// the state.
+    pub(super) fn show_last_placement(&mut self) {
+        if let Some(placed) = &self.ledger.durable().placed {
             self.placement.clone_from(&placed.placement);
-            self.show_placed(&placed);
-            if self.start_reason == StartReason::MasterPanicked {
-                self.token = placed.token;
-                running = placed.placement;
-                running.retain(|task, _| !placed.finished.contains_key(task));
-            }
+            self.show_placed(placed);
         }
-        let workers: BTreeSet<&WorkerId> = running.values().collect();
-        for worker in workers {
-            let link = self.context.cluster.some_worker(Some(worker)).filter(|link| link.worker() == worker);
-            self.links.extend(link.map(|link| (worker.clone(), link)));
-        }
-        self.links.values().cloned().collect::<Vec<_>>().iter().for_each(|link| self.watch(link));
-        running.retain(|_, worker| self.links.contains_key(worker));
-        if running.is_empty() {
-            self.context.cluster.release_slots(self.id);
-            return None;
-        }
-        Some(running)
     }
 
     /// Shows the placement, and the counters of finished tasks. A job whose final output was published by

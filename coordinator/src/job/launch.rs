@@ -306,10 +306,11 @@ async fn remove_metadata(meta: &JobMeta, context: &CoordinatorContext) {
 async fn stop_tasks(meta: JobMeta, context: CoordinatorContext) {
     if let Some(placed) = &meta.placed {
         let workers: BTreeSet<&WorkerId> = placed.placement.values().collect();
-        let links = workers.into_iter().filter_map(|worker| context.cluster.some_worker(Some(worker)));
-        // A worker without such tasks ignores the order. One that registers later is told then.
-        let told = links.map(|link| link.cancel(token_to_proto(meta.job, placed.token))).count();
-        if told > 0 {
+        // A worker that registers later is told then.
+        for link in workers.into_iter().filter_map(|worker| context.cluster.session_of(worker)) {
+            link.cancel(token_to_proto(meta.job, placed.token));
+        }
+        if placed.finished.len() < placed.placement.len() {
             context.clock.sleep(context.timeouts.cancel).await;
         }
     }

@@ -291,8 +291,9 @@ pub(crate) struct Master {
     pub(super) failover: Failover,
     /// Workers of the slots that were granted, until the placement is durable.
     pub(super) placing: Vec<WorkerLink>,
-    background: FuturesUnordered<Pin<Box<dyn Future<Output = BackgroundResult> + Send>>>,
-    watched: BTreeSet<WorkerId>,
+    pub(super) background: FuturesUnordered<Pin<Box<dyn Future<Output = BackgroundResult> + Send>>>,
+    /// The sessions of workers whose loss matters, by their numbers.
+    pub(super) watched: BTreeSet<u64>,
     deadline: Option<Duration>,
     pub(super) story: Story,
 }
@@ -383,10 +384,9 @@ impl Master {
         }
         if !self.look_for_tasks() {
             self.tell_beginning();
-            match self.found_running() {
-                Some(placement) => self.happened(Event::FoundRunning(placement)),
-                None => self.happened(Event::Begun),
-            }
+            self.show_last_placement();
+            self.context.cluster.release_slots(self.id);
+            self.happened(Event::Begun);
         }
         while self.lifecycle.stage() != Stage::Over {
             let wakes = [self.deadline, self.checkpoint_wake(), self.output_late_at(), self.regions_wake()];
@@ -519,12 +519,12 @@ impl Master {
 
     fn handle_result(&mut self, result: BackgroundResult) {
         match result {
+            BackgroundResult::WorkerLost(link) if !self.watched.remove(&link.session()) => {}
             BackgroundResult::WorkerLost(link) => {
                 self.tell_worker_lost(&link);
-                self.tasks_missing(Some(link.worker()), link.why_lost());
+                self.worker_missing(link.worker(), link.why_lost());
                 let failure = failure::worker_lost(link.worker(), link.why_lost(), self.wall_unix_us());
                 self.worker_lost(&link, failure);
-                self.watched.remove(link.worker());
                 self.publisher_lost(link.worker());
             }
             BackgroundResult::PublishAgain(sink) => self.publish(&sink),
@@ -538,9 +538,10 @@ impl Master {
             BackgroundResult::ManifestStored(checkpoint, result) => self.manifest_stored(checkpoint, result),
             BackgroundResult::StateRead(result) => self.state_read(result),
             BackgroundResult::AdoptedStateRead(result) => self.adopted_state_read(result.map(Some)),
-            BackgroundResult::TasksMissing(worker) => {
-                self.tasks_missing(worker.as_ref(), "its process is gone")
+            BackgroundResult::TasksMissing(Some(worker)) => {
+                self.worker_missing(&worker, "its process is gone")
             }
+            BackgroundResult::TasksMissing(None) => self.search_timed_out(),
             BackgroundResult::SearchIsOver => {}
             BackgroundResult::CheckpointNeeded if self.lifecycle.stage() == Stage::Running => {
                 self.ask_target_checkpoint();
@@ -582,7 +583,7 @@ impl Master {
     }
 
     pub(super) fn watch(&mut self, link: &WorkerLink) {
-        if self.watched.insert(link.worker().clone()) {
+        if self.watched.insert(link.session()) {
             let link = link.clone();
             self.in_background(async move {
                 link.lost().cancelled().await;

@@ -26,56 +26,54 @@ pub(crate) enum AdoptionState {
 /// The workers of a placement, each with its unfinished tasks.
 #[derive(Clone, Debug)]
 pub(crate) struct AdoptionCheck {
-    awaited: BTreeMap<WorkerId, BTreeSet<TaskKey>>,
-    /// Workers of the placement that have registered.
-    registered: BTreeSet<WorkerId>,
+    tasks: BTreeMap<WorkerId, BTreeSet<TaskKey>>,
+    awaited: BTreeSet<WorkerId>,
     broken: Option<String>,
 }
 
 impl AdoptionCheck {
     /// Waits for the workers of these tasks.
     pub(crate) fn new<'a>(unfinished: impl Iterator<Item = (&'a TaskKey, &'a WorkerId)>) -> Self {
-        let mut awaited: BTreeMap<WorkerId, BTreeSet<TaskKey>> = BTreeMap::new();
+        let mut tasks: BTreeMap<WorkerId, BTreeSet<TaskKey>> = BTreeMap::new();
         for (task, worker) in unfinished {
-            awaited.entry(worker.clone()).or_default().insert(*task);
+            tasks.entry(worker.clone()).or_default().insert(*task);
         }
-        AdoptionCheck { awaited, registered: BTreeSet::new(), broken: None }
+        AdoptionCheck { awaited: tasks.keys().cloned().collect(), tasks, broken: None }
     }
 
     /// The workers that have not registered yet.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = &WorkerId> {
-        self.awaited.keys()
+        self.awaited.iter()
     }
 
-    /// A worker has registered. These tasks of the attempt were built there, and may have ended since.
-    pub(crate) fn worker_registered(
-        &mut self,
-        worker: &WorkerId,
-        built: &BTreeSet<TaskKey>,
-    ) -> AdoptionState {
-        if let Some(tasks) = self.awaited.remove(worker) {
-            self.registered.insert(worker.clone());
-            if let Some(TaskKey { vertex, subtask }) = tasks.difference(built).next() {
-                self.set_broken(format!("worker {worker} does not run subtask {subtask} of vertex {vertex}"));
-            }
+    /// The unfinished tasks of a worker.
+    pub(crate) fn tasks_of(&self, worker: &WorkerId) -> impl Iterator<Item = &TaskKey> + use<'_> {
+        self.tasks.get(worker).into_iter().flatten()
+    }
+
+    /// A worker has registered, maybe again. These tasks of the attempt were built there, and may have ended
+    /// since.
+    pub(crate) fn worker_registered(&mut self, worker: &WorkerId, built: &BTreeSet<TaskKey>) {
+        self.awaited.remove(worker);
+        let missing = self.tasks_of(worker).find(|task| !built.contains(task)).copied();
+        if let Some(TaskKey { vertex, subtask }) = missing {
+            self.set_broken(format!("worker {worker} does not run subtask {subtask} of vertex {vertex}"));
         }
-        self.state()
+    }
+
+    /// A worker has begun a session, and its tasks are not known yet.
+    pub(crate) fn worker_returns(&mut self, worker: &WorkerId) {
+        if self.tasks.contains_key(worker) {
+            self.awaited.insert(worker.clone());
+        }
     }
 
     /// A worker is lost. That does not matter if all its tasks had finished.
-    pub(crate) fn worker_lost(&mut self, worker: &WorkerId, why: &str) -> AdoptionState {
-        if self.awaited.remove(worker).is_some() || self.registered.remove(worker) {
+    pub(crate) fn worker_lost(&mut self, worker: &WorkerId, why: &str) {
+        self.awaited.remove(worker);
+        if self.tasks.contains_key(worker) {
             self.set_broken(format!("worker {worker} is lost: {why}"));
         }
-        self.state()
-    }
-
-    /// The time for workers to register is over.
-    pub(crate) fn timed_out(&mut self) -> AdoptionState {
-        if let Some((worker, _)) = std::mem::take(&mut self.awaited).pop_first() {
-            self.set_broken(format!("worker {worker} did not come back"));
-        }
-        self.state()
     }
 
     /// The result so far. Also if a task is missing, all workers are awaited: their tasks have to end before
@@ -113,13 +111,26 @@ mod tests {
         AdoptionCheck::new(tasks(&[(0, 0, "a"), (0, 1, "b"), (1, 0, "a")]).iter())
     }
 
+    /// The worker registers with all its tasks.
+    fn comes(check: &mut AdoptionCheck, worker: &str) -> AdoptionState {
+        let all = check.tasks_of(&worker.into()).copied().collect();
+        check.worker_registered(&worker.into(), &all);
+        check.state()
+    }
+
+    fn is_broken(state: AdoptionState) -> bool {
+        matches!(state, AdoptionState::Broken(_))
+    }
+
     #[test]
     fn tasks_go_on_when_every_worker_has_come_with_its_own() {
         let mut check = of_two_workers();
-        assert_eq!(check.worker_registered(&"stranger".into(), &built(&[])), AdoptionState::Awaited);
-        assert_eq!(check.worker_registered(&"a".into(), &built(&[(0, 0), (1, 0)])), AdoptionState::Awaited);
+        assert_eq!(comes(&mut check, "stranger"), AdoptionState::Awaited);
+        check.worker_lost(&"stranger".into(), "its process is gone");
+        check.worker_returns(&"stranger".into());
+        assert_eq!(comes(&mut check, "a"), AdoptionState::Awaited);
         assert_eq!(check.awaited().collect::<Vec<_>>(), [&WorkerId::from("b")]);
-        assert_eq!(check.worker_registered(&"b".into(), &built(&[(0, 1)])), AdoptionState::Complete);
+        assert_eq!(comes(&mut check, "b"), AdoptionState::Complete);
         assert_eq!(
             AdoptionCheck::new(BTreeMap::new().iter()).state(),
             AdoptionState::Complete,
@@ -129,21 +140,29 @@ mod tests {
 
     #[test]
     fn one_missing_task_breaks_the_attempt() {
-        let is_broken = |state: AdoptionState| matches!(state, AdoptionState::Broken(_));
         let mut check = of_two_workers();
-        assert_eq!(
-            check.worker_registered(&"a".into(), &built(&[(0, 0)])),
-            AdoptionState::Awaited,
-            "what runs on the other has to end too"
-        );
-        assert!(is_broken(check.worker_registered(&"b".into(), &built(&[(0, 1)]))));
+        check.worker_registered(&"a".into(), &built(&[(0, 0)]));
+        assert_eq!(check.state(), AdoptionState::Awaited, "what runs on the other has to end too");
+        assert!(is_broken(comes(&mut check, "b")));
         let mut check = of_two_workers();
-        assert_eq!(check.worker_lost(&"b".into(), "its process is gone"), AdoptionState::Awaited);
-        assert!(is_broken(check.worker_registered(&"a".into(), &built(&[(0, 0), (1, 0)]))));
-        assert!(is_broken(of_two_workers().timed_out()));
+        check.worker_lost(&"b".into(), "its process is gone");
+        assert_eq!(check.state(), AdoptionState::Awaited);
+        assert!(is_broken(comes(&mut check, "a")));
         let mut check = of_two_workers();
-        check.worker_registered(&"a".into(), &built(&[(0, 0), (1, 0)]));
-        check.worker_registered(&"b".into(), &built(&[(0, 1)]));
-        assert!(is_broken(check.worker_lost(&"a".into(), "its process is gone")), "it had registered before");
+        comes(&mut check, "a");
+        comes(&mut check, "b");
+        check.worker_lost(&"a".into(), "its process is gone");
+        assert!(is_broken(check.state()), "it had registered before");
+    }
+
+    #[test]
+    fn worker_that_registers_again_is_judged_by_what_it_runs_then() {
+        let mut check = of_two_workers();
+        comes(&mut check, "a");
+        check.worker_returns(&"a".into());
+        assert_eq!(comes(&mut check, "b"), AdoptionState::Awaited);
+        assert_eq!(comes(&mut check, "a"), AdoptionState::Complete);
+        check.worker_registered(&"a".into(), &built(&[(0, 0)]));
+        assert!(is_broken(check.state()));
     }
 }

@@ -17,6 +17,7 @@ use crate::job::dispose::dispose;
 use crate::job::launch::{self, NotLaunched};
 use crate::job::master::{CoordinatorContext, JobMessage};
 use crate::job::orders::Reply;
+use crate::job::state::JobState;
 use crate::job::submit::{RestoreRequest, prepare};
 use crate::job::table::{JobHandle, NotAdmitted};
 use crate::recovery::plan::UnclaimedState;
@@ -59,9 +60,13 @@ impl AdminService {
             Ok(Err(why)) => Err(Status::failed_precondition(format!("job {id}: {why}"))),
             Err(_) => {
                 let state = handle.record.lock().state();
-                Err(match state.is_final() {
+                // Otherwise another master goes on with the job, and maybe with the order.
+                Err(match state.is_final() && state != JobState::Suspended {
                     true => has_ended(id, state.name()),
-                    false => Status::aborted(format!("job {id} ended before it could answer")),
+                    false => Status::unknown(format!(
+                        "it is not known whether job {id} has taken the order: its coordinator was \
+                         interrupted; 'weir events' shows what became of it"
+                    )),
                 })
             }
         }

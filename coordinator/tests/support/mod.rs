@@ -344,6 +344,12 @@ impl FakeWorker {
         worker
     }
 
+    /// Registers as if it had never heard the answer to its last registration.
+    pub async fn register_again(mut self, served: &Served, tasks: Vec<v1::TaskStateChanged>) -> FakeWorker {
+        self.register.session = 0;
+        self.come_back(served, tasks).await
+    }
+
     /// The next order; `None` at the end of the stream.
     pub async fn next(&mut self) -> Option<Order> {
         loop {

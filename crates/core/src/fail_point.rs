@@ -18,12 +18,14 @@ pub const MANIFEST_STORED: &str = "manifest-stored";
 pub const METADATA_WRITTEN: &str = "metadata-written";
 /// A member of a replicated log has written entries or a vote, and has not answered for them yet.
 pub const LOG_WRITTEN: &str = "log-written";
+/// A master looks for the tasks of an earlier one, and has not heard of all their workers yet.
+pub const ADOPTING: &str = "adopting";
 /// Output is visible, or discarded, and the coordinator does not know it yet.
 pub const PUBLISHED: &str = "published";
 /// One object that no checkpoint needs is deleted, and others are not yet.
 pub const REMOVED: &str = "removed";
 
-/// All of them, in the order in which a checkpoint passes them.
+/// Those that a checkpoint passes, in that order.
 pub const ALL: [&str; 7] =
     [PREPARED, UPLOADED, PINNED, MANIFEST_STORED, METADATA_WRITTEN, PUBLISHED, REMOVED];
 
