@@ -479,9 +479,7 @@ impl Master {
         if self.is_recovering {
             self.recover();
         }
-        if self.lifecycle.stage() == Stage::Discarding && !self.is_discarding {
-            self.drain_outbox();
-        }
+        self.end_may_go_on();
     }
 
     /// The pointer is durable. This is the commit point.

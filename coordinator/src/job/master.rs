@@ -599,6 +599,9 @@ impl Master {
 
     fn expire(&mut self) {
         self.deadline = None;
+        if self.lifecycle.stage() == Stage::Publishing && self.outbox.is_empty() {
+            return self.sweep_timed_out();
+        }
         let has_committed_output = match self.lifecycle.stage() {
             Stage::Publishing => true,
             Stage::Discarding => !self.outbox.is_empty(),

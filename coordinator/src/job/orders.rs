@@ -125,7 +125,7 @@ impl Master {
     /// publications continue.
     pub(super) fn abandon_output(&mut self, reply: Reply<Vec<v1::AbandonedOutput>>) {
         // Also when the end is still being written.
-        if self.ledger.next().end.is_none() && !self.is_abandoning_output() {
+        if (self.ledger.next().end.is_none() || self.is_end_published()) && !self.is_abandoning_output() {
             let why = "it has no output that is committed and waits to be published";
             return drop(reply.send(Err(why.to_owned())));
         }

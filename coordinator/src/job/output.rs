@@ -1,10 +1,13 @@
 //! Publishes committed output, cut after cut, through the outbox. When the job ends for good, discards the
 //! output that is not committed. Part of the master.
+//!
+//! Sinks with hidden output are swept at every end. A job that finishes first writes down that all is
+//! published: they keep notes for the case that a cut is repeated, and those go with the sweep.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use weir_checkpoint::Manifest;
+use weir_checkpoint::{CheckpointError, Manifest};
 use weir_core::error::report;
 use weir_core::{Backoff, OperatorUid, WorkerId};
 use weir_graph::plan::PlannedRole;
@@ -18,6 +21,7 @@ use super::outbox::{CommittedOutput, END, FENCE, OutboxStep};
 use super::publication::PublicationStep;
 use super::state::{JobState, TaskKey};
 use crate::checkpoint::complete::{committables, cut_of, distinct, wire_output};
+use crate::meta::command::Command;
 use crate::pins::held;
 
 /// Pauses before a sink is published again.
@@ -52,15 +56,8 @@ impl Master {
 
     /// The end is durable: publishes the final output, after all earlier cuts.
     pub(super) fn publish_end(&mut self) {
-        // There is no manifest if the job has no final output.
-        let end = self
-            .ledger
-            .durable()
-            .end
-            .as_ref()
-            .map(|end| Manifest::decode(end, "the end of the job"))
-            .transpose();
-        let output = match end {
+        let output = match self.end_manifest() {
+            Ok(Some(end)) if end.checkpoint <= self.ledger.durable().published => return self.drain_outbox(),
             Ok(end) => end.map(|end| self.output_of(&end)).unwrap_or_default(),
             Err(error) => {
                 let now = self.wall_unix_us();
@@ -70,6 +67,63 @@ impl Master {
         };
         self.outbox.push(END, output);
         self.drain_outbox();
+    }
+
+    /// The committed end. There is none if the job has no final output.
+    fn end_manifest(&self) -> Result<Option<Manifest>, CheckpointError> {
+        self.ledger.durable().end.as_ref().map(|end| Manifest::decode(end, "the end of the job")).transpose()
+    }
+
+    /// Whether the final output is published, and only the sweep is left.
+    pub(super) fn is_end_published(&self) -> bool {
+        matches!(self.end_manifest(), Ok(Some(end)) if end.checkpoint <= self.ledger.next().published)
+    }
+
+    /// All output is published: sweeps the sinks when that is durable. Asked again after every write of the
+    /// metadata.
+    fn sweep_finished(&mut self) {
+        let sinks = self.sinks_to_sweep();
+        if sinks.is_empty() {
+            return self.happened(Event::Published);
+        }
+        if self.is_abandoning_output() {
+            return;
+        }
+        if let Ok(Some(Manifest { checkpoint, .. })) = self.end_manifest()
+            && checkpoint > self.ledger.next().published
+        {
+            self.ledger.record(None, Command::Published { checkpoint, finals: BTreeMap::new() });
+            self.write_ledger();
+        }
+        if self.may_discard() {
+            self.is_discarding = true;
+            self.extend_deadline();
+            sinks.into_iter().for_each(|sink| self.discards.add_sink(sink));
+            self.discards.begin().iter().for_each(|sink| self.publish(sink));
+        }
+    }
+
+    /// That sweep takes too long. The job has finished all the same.
+    pub(super) fn sweep_timed_out(&mut self) {
+        if !self.is_discarding {
+            // The job waits for the coordinator's own disk.
+            return self.extend_deadline();
+        }
+        let sinks = self.discards.unanswered();
+        tracing::warn!(?sinks, "sinks were not swept in time: hidden files stay beside the output");
+        self.happened(Event::Published);
+    }
+
+    /// The metadata was written: continues with the end of the job, if that has waited for it.
+    pub(super) fn end_may_go_on(&mut self) {
+        let waits = match self.lifecycle.stage() {
+            Stage::Discarding => true,
+            Stage::Publishing => self.outbox.is_empty(),
+            _ => false,
+        };
+        if waits && !self.is_discarding {
+            self.drain_outbox();
+        }
     }
 
     /// Publishes the first cut. If the outbox is empty then, continues with what waited for that.
@@ -105,7 +159,7 @@ impl Master {
     fn outbox_empty(&mut self) {
         match self.lifecycle.stage() {
             Stage::Republishing => self.happened(Event::Republished),
-            Stage::Publishing => self.happened(Event::Published),
+            Stage::Publishing => self.sweep_finished(),
             Stage::Discarding if self.may_discard() => self.discard(),
             _ => {}
         }
@@ -167,7 +221,7 @@ impl Master {
     /// died.
     fn sinks_to_sweep(&self) -> Vec<OperatorUid> {
         let has_run = self.lifecycle.has_earlier_attempts() || !self.placement.is_empty();
-        if !has_run || self.is_last_unread() {
+        if !has_run || self.is_last_unread() && self.lifecycle.stage() != Stage::Publishing {
             return Vec::new();
         }
         let leaves =
@@ -185,7 +239,11 @@ impl Master {
     /// Whether the last checkpoint is retained after the job has ended. Then the hidden output that it needs
     /// is pinned, as for a savepoint.
     fn keeps_last(&self) -> bool {
-        let end = if self.lifecycle.failure().is_some() { JobState::Failed } else { JobState::Canceled };
+        let end = match self.lifecycle.failure() {
+            _ if self.lifecycle.stage() == Stage::Publishing => JobState::Finished,
+            Some(_) => JobState::Failed,
+            None => JobState::Canceled,
+        };
         let is_own = self.point.as_ref().is_some_and(|point| point.manifest.job == self.id);
         is_own && !self.are_deleted(end)
     }
@@ -214,7 +272,8 @@ impl Master {
             true => (END, self.discards.committables(sink)),
             false => (self.outbox.front().unwrap_or(END), self.outbox.committables(sink)),
         };
-        let writer = output.first().map(|first| TaskKey::new(vertex as u32, first.subtask_index));
+        let subtask = output.first().map(|first| first.subtask_index).or(self.is_discarding.then_some(0));
+        let writer = subtask.map(|subtask| TaskKey::new(vertex as u32, subtask));
         let writer =
             writer.and_then(|task| self.placement.get(&task).or_else(|| self.placed_before.get(&task)));
         let Some(link) = self.context.cluster.some_worker(writer) else {
@@ -300,6 +359,7 @@ impl Master {
             OutboxStep::Ignore | OutboxStep::Wait => {}
             OutboxStep::Retry(tries) => self.retry(sink, tries),
             OutboxStep::Confirmed(checkpoint) => {
+                self.failover.progress_at = self.context.clock.monotonic();
                 if checkpoint != END && checkpoint != FENCE {
                     self.confirmed(checkpoint);
                 }
@@ -316,7 +376,7 @@ impl Master {
                     }
                     return;
                 }
-                self.happened(Event::PublishFailed(failure));
+                self.publication_failed(failure);
             }
         }
     }
@@ -332,7 +392,8 @@ impl Master {
                         "could not discard all unpublished output"
                     );
                 }
-                self.happened(Event::Discarded);
+                let has_finished = self.lifecycle.stage() == Stage::Publishing;
+                self.happened(if has_finished { Event::Published } else { Event::Discarded });
             }
         }
     }

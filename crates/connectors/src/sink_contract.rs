@@ -597,7 +597,17 @@ impl<'a> SinkHarness<'a> {
             self.publish_all(&output).await.expect("publishes");
         }
         self.writers.clear();
+        self.sweep_finished().await;
         pin
+    }
+
+    /// It is durable that all output is published.
+    pub(crate) async fn sweep_finished(&self) {
+        if self.factory.has_hidden_output() {
+            let leftovers =
+                SinkLeftovers { job: self.job, sink: "out".into(), last: None, keeps_last: false };
+            self.committer().await.sweep(leftovers).await.expect("sweeps");
+        }
     }
 
     /// Starts again from the last completed cut.
@@ -626,6 +636,7 @@ impl<'a> SinkHarness<'a> {
         for published in &self.published {
             self.publish_cut(published, usize::MAX).await.expect("publishes again");
         }
+        self.sweep_finished().await;
         let mut totals = SinkReport::new();
         for (name, total) in self.writers.iter().flat_map(|writer| writer.report()) {
             let sum: &mut u64 = totals.entry(name).or_default();

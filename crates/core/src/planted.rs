@@ -65,6 +65,14 @@ pub const FASTEST_CHANNEL_COUNTS: &str = "fastest-channel-counts";
 pub const SILENT_SPLIT_IGNORED: &str = "silent-split-ignored";
 /// Watermarks begin anew after a restart.
 pub const WATERMARK_NOT_RESTORED: &str = "watermark-not-restored";
+/// A file sink forgets which parts it has shown when a subtask ends, before that is confirmed.
+pub const SHOWN_PARTS_FORGOTTEN: &str = "shown-parts-forgotten";
+/// A stop without drain fires the open windows.
+pub const STOP_DRAINS: &str = "stop-drains";
+/// A rescale is answered, and the job goes on as it was.
+pub const RESCALE_IGNORED: &str = "rescale-ignored";
+/// A submission that is sent again starts another job.
+pub const SUBMITTED_TWICE: &str = "submitted-twice";
 
 /// A publisher shuts no other out: its producer has a name of its own.
 pub const SLOT_NOT_FENCED: &str = "slot-not-fenced";

@@ -133,8 +133,7 @@ pub trait SinkFactory: Send + Sync {
     /// Opens a writer in a worker.
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>>;
 
-    /// Whether the sink has hidden output that must be pinned for savepoints, and swept when the job is
-    /// cancelled or fails.
+    /// Whether the sink has hidden output that must be pinned for savepoints, and swept when the job ends.
     fn has_hidden_output(&self) -> bool {
         false
     }

@@ -267,8 +267,9 @@ pub trait SinkCommitter: Send {
         Ok(())
     }
 
-    /// The job was cancelled or has failed: removes the hidden output of all its attempts, also output that
-    /// has no committable. Only called for sinks with [`crate::SinkFactory::has_hidden_output`].
+    /// The job ends, and no cut will be published again: removes the hidden output of all its attempts, also
+    /// output that has no committable, and what the sink has noted in case a cut is repeated. Only called
+    /// for sinks with [`crate::SinkFactory::has_hidden_output`].
     async fn sweep(&mut self, _leftovers: SinkLeftovers) -> Result<()> {
         Ok(())
     }

@@ -205,6 +205,7 @@ fn b10_lost_answers_at_publishing_show_each_row_once() {
                 harness.publish_all(&output).await.expect("it is published");
                 assert_eq!(proxy.waiting(), 0, "{faults:?} came");
                 harness.publish_all(&output).await.expect("and again");
+                harness.sweep_finished().await;
                 assert_eq!(
                     visible_rows(&server.file(&directory)),
                     sorted(&harness.covered),
@@ -241,6 +242,7 @@ fn faults_while_writing_cost_time_and_no_row() {
             let output = harness.prepare_end().await;
             harness.publish_all(&output).await.expect("it is published");
             assert_eq!(proxy.waiting(), 0, "{method} {fault:?} came");
+            harness.sweep_finished().await;
             assert_eq!(
                 rows_of(&server.file(&directory).join("out.csv")),
                 harness.covered,
@@ -327,8 +329,11 @@ fn only_dead_uploads_of_the_same_job_and_sink_are_swept() {
                 |_| {},
             )
             .await;
-        harness.end(false).await;
+        let output = harness.prepare_end().await;
+        harness.publish_all(&output).await.expect("publishes");
         assert_eq!(names(&server.file("s")).0.len(), 1);
+        // The note stays until the job is swept.
+        kept.push(format!(".{mark}.publishing"));
         let mut left = leftovers(&server, "s").await;
         left.sort();
         kept.sort();

@@ -8,7 +8,7 @@
 //! checkpoint, because a loader had taken the parts away. So publishers record which parts they begin to
 //! publish (`pins.rs`). A part that is gone in both forms is an error unless it was recorded, or is known to
 //! be published. Otherwise a publisher on a machine without the shared disk would confirm rows that nobody
-//! can see.
+//! can see. The record stays until the job is swept: no publisher knows whether its answer will arrive.
 //!
 //! A single file of several parts is first joined: on disk under a hidden name, in a bucket as an upload.
 //! After it is visible its parts are removed in order. So a missing first part means that the file was
@@ -21,6 +21,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
+use weir_core::planted::{self, planted};
 use weir_core::{FencingToken, JobId, OperatorUid};
 use weir_operator_api::sink::SinkCommitter;
 use weir_operator_api::{
@@ -206,7 +207,10 @@ fn close_directory(
         mark,
         |name, hidden| matches!(hidden, HiddenFileKind::Part(part) if is_over(name, part.token)),
     )?;
-    pins::forget_begun(&storage, directory, mark)
+    if planted(planted::SHOWN_PARTS_FORGOTTEN) {
+        pins::forget_begun(&storage, directory, mark)?;
+    }
+    Ok(())
 }
 
 fn bucket_of(path: &Path, storages: &mut OutputStorages) -> Result<Bucket> {
@@ -254,6 +258,15 @@ fn publish_file(whole: &JoinedFile, mark: &str, storages: &mut OutputStorages) -
         own.into_iter().partition(|part| pins.is_pinned(&part.name));
     let pinned: BTreeSet<String> = pinned.into_iter().map(|part| part.name.clone()).collect();
     let removed: Vec<PathBuf> = removed.into_iter().map(|part| directory.join(&part.name)).collect();
+    // Its reader may have taken it since.
+    let was_shown = match whole.parts.as_slice() {
+        [only]
+            if pins.has_begun(mark, &only.name) && storage.size(&directory.join(&only.name))?.is_none() =>
+        {
+            true
+        }
+        _ => pins.has_begun(mark, &version_of(whole)),
+    };
     // Where a savepoint keeps all parts, none goes missing, and the orphans tell what was published. A frozen
     // worker once woke up and replaced the file of a newer job by its own, older one.
     let is_done = whole.mark == mark
@@ -261,8 +274,8 @@ fn publish_file(whole: &JoinedFile, mark: &str, storages: &mut OutputStorages) -
         && removed.is_empty()
         && pins.are_orphans(mark, &pinned)
         && storage.size(&target)?.is_some();
-    if !is_done {
-        show_file(whole, (&target, &removed), storages)?;
+    if !was_shown && !is_done {
+        show_file(whole, mark, (&target, &removed), storages)?;
     }
     pins.record_orphans(&storage, directory, (&whole.mark, pinned))?;
     removed.iter().try_for_each(|part| storage.remove(part))?;
@@ -276,9 +289,17 @@ fn publish_file(whole: &JoinedFile, mark: &str, storages: &mut OutputStorages) -
     pins::release_for_job(&whole.mark, directories, storages)
 }
 
-/// Makes a single file visible, unless it was published before. `removed` are the parts that go afterwards.
+/// Names a single file with its content, in the record of what was shown. A job from a savepoint may publish
+/// the file of the job before it, and later its own.
+fn version_of(whole: &JoinedFile) -> String {
+    format!("{} up to {}", whole.file, whole.parts.last().map_or("", |part| &part.name))
+}
+
+/// Makes a single file visible, unless it was published before, and records that for the job of `mark`.
+/// `removed` are the parts that go afterwards.
 fn show_file(
     whole: &JoinedFile,
+    mark: &str,
     (target, removed): (&Path, &[PathBuf]),
     storages: &mut OutputStorages,
 ) -> Result<()> {
@@ -294,12 +315,21 @@ fn show_file(
         return Err(OperatorError::internal("a file without parts cannot be published"));
     };
     let first_storage = storages.of(&first)?;
-    let shown = match &storage {
+    let record = |name: String| pins::replace_begun(&storage, &whole.directory, (mark, &[name].into()));
+    let shown = match (&storage, whole.parts.as_slice()) {
         _ if first_storage.size(&first)?.is_none() => Err(part_lost(&first, "it is not there")),
-        OutputStorage::Disk => show_on_disk(whole, &parts, (target, removed.len())),
-        OutputStorage::Bucket(bucket) => show_in_bucket(bucket, &parts, target),
+        // A single part is renamed, unless a savepoint needs it. That leaves nothing to join again, so it is
+        // recorded before.
+        (OutputStorage::Disk, [only]) if !removed.is_empty() => {
+            record(only.name.clone()).and_then(|()| rename_only_part(&first, target))
+        }
+        (OutputStorage::Disk, _) => show_on_disk(whole, &parts, target),
+        (OutputStorage::Bucket(bucket), _) => show_in_bucket(bucket, &parts, target),
     };
-    let Err(error) = shown else { return storage.sync(&whole.directory) };
+    let Err(error) = shown else {
+        storage.sync(&whole.directory)?;
+        return record(version_of(whole));
+    };
     // The first part is gone and the file is there: another publisher was faster. The size tells its file
     // from an older one of the same name; Parquet is encoded again, so its size says nothing.
     let bytes: u64 = whole.parts.iter().map(|part| part.bytes).sum();
@@ -310,16 +340,16 @@ fn show_file(
     if was_published { storage.sync(&whole.directory) } else { Err(error) }
 }
 
-/// Makes a single file visible on disk. A single part is renamed, unless a savepoint needs it.
-fn show_on_disk(whole: &JoinedFile, parts: &PartJoiner, (target, removed): (&Path, usize)) -> Result<()> {
-    if let ([only], 1) = (parts.parts.as_slice(), removed) {
-        let from = parts.directory.join(&only.name);
-        private::check(&from).map_err(|error| sink_io("move", &from, error))?;
-        return fs::rename(&from, target).map_err(|error| match error.kind() {
-            ErrorKind::NotFound => part_lost(&from, error),
-            _ => sink_io("publish", target, error),
-        });
-    }
+fn rename_only_part(part: &Path, target: &Path) -> Result<()> {
+    private::check(part).map_err(|error| sink_io("move", part, error))?;
+    fs::rename(part, target).map_err(|error| match error.kind() {
+        ErrorKind::NotFound => part_lost(part, error),
+        _ => sink_io("publish", target, error),
+    })
+}
+
+/// Joins a single file on disk, and makes it visible.
+fn show_on_disk(whole: &JoinedFile, parts: &PartJoiner, target: &Path) -> Result<()> {
     let hidden = whole.directory.join(whole_name(&whole.file, &whole.mark, &unique()));
     parts.join(&hidden)?;
     parts.storages.control.advance()?;

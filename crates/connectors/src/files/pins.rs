@@ -11,7 +11,8 @@
 //! .<job>-<sink>-job.pin             parts of another job that this job continues with; until it ends
 //! .<job>-<sink>.orphans             parts that the job which wrote them has finished with, and a pin needs
 //! .<job>-<sink>.published           parts of a directory that a pin names and that were published after it
-//! .<job>-<sink>.publishing          parts of the last cut whose publication has begun; until the output ends
+//! .<job>-<sink>.publishing          parts of the last cut whose publication has begun, or a single file
+//!                                   that was shown; until the job is swept
 //! ```
 //! A part is removed when its job has finished with it and no pin names it: by the job, or when the last pin
 //! is released. All of this is stored beside the output. So it also works for a coordinator that lost its
@@ -101,6 +102,11 @@ impl Pins {
         self.published.values().any(|names| names.contains(name))
     }
 
+    /// Whether the job of this mark has recorded this name with its last publication.
+    pub fn has_begun(&self, mark: &str, name: &str) -> bool {
+        self.publishing.get(&publishing_name(mark)).is_some_and(|names| names.contains(name))
+    }
+
     /// Whether the job of this mark has finished with all these files.
     pub fn are_orphans(&self, mark: &str, names: &BTreeSet<String>) -> bool {
         self.orphans.get(&orphans_name(mark)).is_some_and(|known| names.is_subset(known))
@@ -158,14 +164,25 @@ pub fn record_begun(
     let begun: BTreeSet<String> = names.iter().filter(can_be_taken).cloned().collect();
     pins.record_published(storage, directory, (mark, begun.clone()))?;
     let own: BTreeSet<String> = begun.iter().filter(is_own).cloned().collect();
-    let file = publishing_name(mark);
-    if !own.is_empty() && pins.publishing.get(&file) != Some(&own) {
-        storage.write_note(&directory.join(file), &encode(&own))?;
+    // A publisher that is late with an older cut must not replace the record of a newer one.
+    if !own.iter().all(|name| pins.has_begun(mark, name)) {
+        replace_begun(storage, directory, (mark, &own))?;
     }
     Ok(begun)
 }
 
-/// The output of a job has ended: no part will be published again.
+/// Records these names as the last publication of a job.
+///
+/// **Errors**: `sink-io`.
+pub fn replace_begun(
+    storage: &OutputStorage,
+    directory: &Path,
+    (mark, names): (&str, &BTreeSet<String>),
+) -> Result<()> {
+    storage.write_note(&directory.join(publishing_name(mark)), &encode(names))
+}
+
+/// The job ends: no part will be published again.
 ///
 /// **Errors**: `sink-io`.
 pub fn forget_begun(storage: &OutputStorage, directory: &Path, mark: &str) -> Result<()> {

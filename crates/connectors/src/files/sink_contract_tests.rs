@@ -386,7 +386,8 @@ fn only_dead_hidden_parts_of_the_same_job_and_sink_are_swept() {
                 |_| {},
             )
             .await;
-        harness.end(false).await;
+        let output = harness.prepare_end().await;
+        harness.publish_all(&output).await.expect("publishes");
     });
     let (visible, hidden) = names(directory.path());
     assert_eq!(visible.len(), 1);
@@ -550,6 +551,33 @@ fn readers_may_take_published_files_away() {
         next.release(&savepoint.pin).await;
     });
     assert_eq!((names(directory.path()).1, notes(directory.path())), (vec![], vec![]), "nothing is left");
+}
+
+/// The publisher of the last output died before it had answered, and a loader was faster than the next one.
+/// The job failed with `sink-part-lost`; a single file whose parts a savepoint kept was shown twice.
+#[test]
+fn readers_may_take_the_last_output_before_it_is_confirmed() {
+    let cases = [("", 1, false), ("out.csv", 1, false), ("out.csv", 3, false), ("out.csv", 3, true)];
+    for (name, cuts, has_savepoint) in cases {
+        let directory = tempfile::tempdir().expect("a directory");
+        let map = settings(&directory.path().join(name), &[("format", "csv".into())]);
+        run(async {
+            let mut harness = SinkHarness::open(&SINK, map, 1).await;
+            harness.run(&small_cuts(cuts), |_| {}).await;
+            let savepoint = if has_savepoint { Some(harness.savepoint().await) } else { None };
+            let output = harness.prepare_end().await;
+            harness.publish_all(&output).await.expect("publishes");
+            assert_eq!(take_away(directory.path()), sorted(&harness.covered));
+            let again = harness.publish_all(&output).await;
+            again.unwrap_or_else(|error| panic!("'{name}' of {cuts} parts: {error}"));
+            assert_eq!(take_away(directory.path()), [0; 0], "'{name}' is not shown again");
+            harness.sweep_finished().await;
+            if let Some(savepoint) = savepoint {
+                harness.release(&savepoint.pin).await;
+            }
+        });
+        assert_eq!((names(directory.path()).1, notes(directory.path())), (vec![], vec![]), "nothing is left");
+    }
 }
 
 /// The next attempt published on a worker that had an empty directory instead of the shared disk. It took the

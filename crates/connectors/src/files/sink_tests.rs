@@ -16,7 +16,7 @@ use weir_core::{
 use weir_operator_api::sink::{SinkCommitter, SinkState};
 use weir_operator_api::{
     CommitContext, CommitControl, Committable, CommittedCut, Gauges, MemoryBudget, PreparedItem,
-    PreparedOutput, SinkContext, SinkCut, SinkFactory, SinkWriter, SystemClock,
+    PreparedOutput, SinkContext, SinkCut, SinkFactory, SinkLeftovers, SinkWriter, SystemClock,
 };
 use weir_testkit::MemoryLog;
 
@@ -106,10 +106,20 @@ fn as_committables(prepared: PreparedOutput) -> Vec<Committable> {
 }
 
 async fn committer() -> Box<dyn SinkCommitter> {
+    committer_of(&SettingsMap::new()).await
+}
+
+/// What the engine orders when the job has finished.
+async fn sweep(settings: &SettingsMap) {
+    let leftovers = SinkLeftovers { job: JobId(0xdb), sink: "out".into(), last: None, keeps_last: false };
+    committer_of(settings).await.sweep(leftovers).await.expect("sweeps");
+}
+
+async fn committer_of(settings: &SettingsMap) -> Box<dyn SinkCommitter> {
     let context = CommitContext {
         job: JobId(0xdb),
         sink: "out".into(),
-        settings: SettingsMap::new(),
+        settings: settings.clone(),
         incarnation: CUT.incarnation,
         token: CUT.attempt,
         slot: None,
@@ -159,6 +169,7 @@ fn nothing_hidden_is_left_when_subtasks_end_in_different_cuts() {
             let output = as_committables(writer.prepare(SinkCut::End).await.expect("prepares"));
             committer().await.publish(&CUT, output).await.expect("publishes");
         }
+        sweep(&map).await;
     });
     let found = files(directory.path());
     assert!(found.len() == 2 && found.iter().all(|(name, _)| !name.starts_with('.')), "{found:?}");
@@ -182,6 +193,7 @@ fn nothing_is_visible_before_publish_and_publishing_twice_changes_nothing() {
         let expected = vec![("out.csv".to_owned(), "k,v\n\"a,\"\"b\"\"\",38000.0\nc,0.5\n".to_owned())];
         for _ in 0..2 {
             committer.publish(&CUT, committables.clone()).await.expect("publishes");
+            sweep(&settings(&target, &more)).await;
             assert_eq!(files(parent), expected);
         }
         committer.discard(committables.clone()).await.expect("discards what is gone");
@@ -202,6 +214,7 @@ fn publishing_replaces_an_older_file() {
             write_and_prepare(&settings(&target, &[]), vec![rows(&[(0, "a", 1.0)], plain_schema())]).await;
         assert_eq!(std::fs::read_to_string(&target).expect("reads"), "old");
         committer().await.publish(&CUT, committables).await.expect("publishes");
+        sweep(&settings(&target, &[])).await;
     });
     assert_eq!(files(directory.path()), [("out.json".to_owned(), "{\"k\":\"a\",\"v\":1.0}\n".to_owned())]);
 }
@@ -241,6 +254,7 @@ fn directory_gets_rolled_parts_named_after_job_and_subtask() {
         let batches = (0..3).map(|n| rows(&[(0, "abc", f64::from(n))], plain_schema())).collect();
         let committables = write_and_prepare(&map, batches).await;
         committer().await.publish(&CUT, committables).await.expect("publishes");
+        sweep(&map).await;
     });
     let job = "000000000000000000000000000000db";
     let names: Vec<_> = files(directory.path()).into_iter().collect();
@@ -261,6 +275,7 @@ fn empty_result_still_writes_its_file() {
                 writer(&map, plain_schema()).await.prepare(SinkCut::End).await.expect("prepares"),
             );
             committer().await.publish(&CUT, committables).await.expect("publishes");
+            sweep(&map).await;
         });
     }
     let found = files(directory.path());
