@@ -66,6 +66,11 @@ async fn is_free(
 ) -> Result<(), String> {
     let jobs = context.meta.load().await.map_err(|error| report(&error))?;
     for job in jobs {
+        // The metadata of an ended job stays until its objects are deleted.
+        context.table.until_archived(job.job).await;
+        if context.table.ended_job(job.job).is_some_and(|ended| !ended.has_unpublished_output) {
+            continue;
+        }
         let origin = job.origin.as_ref().map(|origin| (origin.store.as_str(), origin.manifest.as_str()));
         if origin == Some(place) && job.retained.is_empty() {
             let cure = "try again after its first checkpoint, or when it has ended";

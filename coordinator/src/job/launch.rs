@@ -20,6 +20,7 @@ use weir_core::{ErrorDomain, JobId, WorkerId};
 use weir_proto::convert::token_to_proto;
 use weir_proto::v1;
 
+use super::end::{clear_inherited, remove_metadata};
 use super::failure;
 use super::lifecycle::StartReason;
 use super::master::{CoordinatorContext, JobStart, MAILBOX_MAX, Master};
@@ -137,9 +138,9 @@ async fn resume(meta: JobMeta, context: &CoordinatorContext, panics: u32) {
         let has_output = meta.end.is_some() || meta.abandoned_end.is_some() || ended.has_unpublished_output;
         !has_failed || !has_output
     };
-    if context.table.ended_job(id).is_some_and(|ended| is_over(&ended)) {
+    if let Some(ended) = context.table.ended_job(id).filter(|ended| is_over(ended)) {
         context.cluster.release_slots(id);
-        return remove_metadata(&meta, context).await;
+        return clear_inherited(meta, ended.summary.clone().unwrap_or_default().state(), context);
     }
     let graph = v1::JobGraph::decode(meta.graph.clone())
         .map_err(|error| format!("its graph cannot be read: {error}"));
@@ -287,19 +288,12 @@ async fn fail_for_good(meta: &JobMeta, reason: &str, context: &CoordinatorContex
     context.table.end_failed(meta.job, details).await;
     // Hidden output that a user has given up is removed when the job can be planned again.
     if meta.end.is_none() && meta.abandoned_end.is_none() {
-        remove_metadata(&meta, context).await;
+        remove_metadata(meta.job, context).await;
     } else if let Err(error) = context.meta.keep(meta.job, Some(&meta)).await {
         tracing::error!(job = %meta.job, %error, "cannot write the last events of a job");
     }
     // In the background: other jobs wait to be resumed.
     tokio::spawn(stop_tasks(meta, context.clone()));
-}
-
-async fn remove_metadata(meta: &JobMeta, context: &CoordinatorContext) {
-    if let Err(error) = context.meta.keep(meta.job, None).await {
-        // The next coordinator finds the job in the archive, and removes the metadata.
-        tracing::error!(job = %meta.job, %error, "cannot remove the metadata of an ended job");
-    }
 }
 
 /// Cancels tasks that have no master, and releases their slots after they had time to end.

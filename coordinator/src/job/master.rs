@@ -7,7 +7,8 @@
 //!
 //! Its parts are `adopt.rs` (tasks of an earlier coordinator), `attempt.rs` (from restored state to running
 //! tasks), `bad_records.rs`, `checkpoints.rs`, `retained.rs`, `output.rs`, `orders.rs`, `discovery.rs`,
-//! `in_flight.rs`, `events.rs`, `regions.rs` and `moves.rs` (away from workers that are to be emptied).
+//! `in_flight.rs`, `events.rs`, `regions.rs`, `moves.rs` (away from workers that are to be emptied) and
+//! `end.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -53,7 +54,6 @@ use crate::checkpoint::complete::UncommittedOutput;
 use crate::checkpoint::stores::CheckpointStores;
 use crate::checkpoint::trigger::CheckpointTrigger;
 use crate::cluster::Cluster;
-use crate::meta::command::metadata_after_end;
 use crate::meta::ledger::Ledger;
 use crate::meta::{AcceptedOrder, JobMeta, MetaLog, NotDurable};
 use crate::pins::{PinnedSink, Pins};
@@ -405,73 +405,6 @@ impl Master {
             self.checkpoint_tick();
         }
         self.end().await;
-    }
-
-    /// Writes down how the job ended, answers users who wait, and deletes checkpoints that nobody needs.
-    async fn end(mut self) {
-        let state = self.lifecycle.state();
-        // A write in progress would otherwise replace the last one.
-        while self.ledger.is_writing() {
-            match self.background.next().await {
-                Some(BackgroundResult::MetaWritten(result)) => {
-                    let continuations = self.ledger.wrote(result.is_ok());
-                    continuations.into_iter().for_each(|continuation| self.ledger.repeat(continuation));
-                }
-                Some(_) => {}
-                None => break,
-            }
-        }
-        let has_durable_end = self.ledger.durable().end.is_some();
-        let deletion = self.deletion(state).filter(|_| state == JobState::Finished || !has_durable_end);
-        let Master { id, context, stopping, ledger, .. } = self;
-        let (meta, continuations) = ledger.into_parts();
-        if state != JobState::Suspended
-            && let Err(NotDurable::NotLeading(term)) = context.meta.keep(id, Some(&meta)).await
-        {
-            // The new leader decides. This one archives nothing and deletes nothing.
-            tracing::error!(term, "another coordinator leads: the job is its own now");
-            return context.table.suspend(id);
-        }
-        let remaining = metadata_after_end(meta, state);
-        if state != JobState::Suspended && remaining.is_some() {
-            tracing::error!(
-                "the job stops trying to publish its output, which stays committed: \
-                 'weir publish' tries again"
-            );
-        }
-        let details = if state == JobState::Suspended { None } else { context.table.archive(id).await };
-        let kept = context.meta.keep(id, remaining.as_ref()).await;
-        if let Err(error) = &kept
-            && !context.deposed.is_cancelled()
-        {
-            tracing::error!(%error, "the end of the job could not be written; its checkpoints stay");
-        }
-        if state == JobState::Suspended {
-            return context.table.suspend(id);
-        }
-        for continuation in continuations {
-            if let (Continuation::Accepted(answer), JobState::Canceled | JobState::Finished) =
-                (continuation, state)
-            {
-                // The job has ended as the user ordered.
-                let _ = answer.send(Ok(()));
-            }
-        }
-        if let Some(deletion) = deletion.filter(|_| kept.is_ok()) {
-            deletion.await;
-        }
-        if let Some(stopping) = stopping {
-            let reply = match state {
-                JobState::Finished => Ok(stopping.path),
-                state => Err(format!(
-                    "the job is {} and was not stopped; dispose of its savepoint {}",
-                    state.name(),
-                    stopping.path
-                )),
-            };
-            let _ = stopping.reply.send(reply);
-        }
-        context.table.ended(id, details);
     }
 
     fn handle_message(&mut self, message: JobMessage) {

@@ -10,6 +10,7 @@ pub(crate) mod claims;
 pub(crate) mod counters;
 mod discovery;
 pub(crate) mod dispose;
+mod end;
 mod events;
 pub(crate) mod failure;
 mod in_flight;

@@ -1,7 +1,6 @@
 //! Retention of the checkpoints of a job. A checkpoint is dropped in the metadata first, and deleted when
 //! that is durable. Part of the master; `weir_checkpoint::retention` decides what may be deleted.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,14 +10,14 @@ use weir_core::CheckpointId;
 use weir_core::error::report;
 use weir_graph::config::CheckpointRetention;
 
+use super::end::Remains;
+use super::lifecycle::StartReason;
 use super::master::{BackgroundResult, Continuation, Master};
 use super::state::JobState;
-use crate::checkpoint::retention::{ManifestRef, delete_dropped, delete_unneeded, ids, sweep};
+use crate::checkpoint::retention::{ManifestRef, delete_dropped, ids, sweep};
 use crate::meta::CompletedPointer;
 use crate::meta::command::Command;
 
-/// Longest time the deletion of checkpoints may hold up the end of a job.
-const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often objects that no checkpoint needs are swept.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 /// Younger objects are not swept. Much longer than a checkpoint takes, and than clocks differ.
@@ -155,30 +154,19 @@ impl Master {
         }
     }
 
-    /// Deletes the objects of an ended job in the checkpoint store, except retained checkpoints and what they
-    /// need. Write-ahead output after the last checkpoint once stayed for ever.
-    pub(super) fn deletion(&self, state: JobState) -> Option<impl Future<Output = ()> + Send + use<>> {
-        let is_deleted = self.are_deleted(state);
-        let has_none =
-            self.ledger.next().retained.is_empty() && self.record.lock().history.overview().latest.is_empty();
+    /// What a job that ends in this state has in the checkpoint store, if it may have anything. Write-ahead
+    /// output after the last checkpoint once stayed for ever.
+    pub(super) fn remains(&self, state: JobState) -> Option<Remains> {
+        // Of the failed checkpoints of earlier masters nothing is known.
+        let has_none = self.start_reason == StartReason::New
+            && self.ledger.next().retained.is_empty()
+            && self.record.lock().history.overview().latest.is_empty();
         // Write-ahead output is in the store even if there is no checkpoint.
         let writes_ahead = self.sinks_with_slots().next().is_some();
         if has_none && !writes_ahead {
             return None;
         }
-        let (store, owner) = (Arc::clone(&self.job.store), self.owner());
-        let retained = if is_deleted { Vec::new() } else { self.retained_checkpoints() };
-        let deleting = delete_unneeded(store, owner, retained);
-        let timeout = self.context.clock.sleep(DELETE_TIMEOUT);
-        Some(async move {
-            tokio::select! {
-                result = deleting => if let Err(error) = result {
-                    tracing::warn!(cause = report(&error), "checkpoints of the ended job are left behind");
-                },
-                () = timeout => {
-                    tracing::warn!("deleting the checkpoints of the ended job takes too long; some stay");
-                }
-            }
-        })
+        let retained = if self.are_deleted(state) { Vec::new() } else { self.retained_checkpoints() };
+        Some(Remains { store: Arc::clone(&self.job.store), owner: self.owner(), retained })
     }
 }

@@ -1,6 +1,6 @@
 //! All jobs that the coordinator knows: running ones with the mailboxes of their masters, and ended ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -67,6 +67,8 @@ struct State {
     ended: BTreeMap<JobId, Arc<JobDetails>>,
     /// The claims of FAILED jobs whose output is committed and not published.
     unpublished: BTreeMap<JobId, (OutputClaims, ClaimHolder)>,
+    /// Ended jobs that still have metadata. Without the archive the next leader would resume them.
+    uncleared: BTreeSet<JobId>,
 }
 
 /// Why a job is not accepted.
@@ -168,16 +170,36 @@ impl JobTable {
         self.inner.state.lock().live.iter().map(|(id, handle)| (*id, handle.clone())).collect()
     }
 
-    /// Archives a job that has ended. A disk error is logged, and does not change how the job ended.
-    pub(crate) async fn archive(&self, id: JobId) -> Option<Arc<JobDetails>> {
-        let handle = self.live(id)?;
-        let details = Arc::new(handle.record.lock().details());
-        self.keep(id, Arc::clone(&details)).await;
-        Some(details)
+    /// Whether there is such a job, running or ended.
+    pub(crate) fn knows(&self, id: JobId) -> bool {
+        let state = self.inner.state.lock();
+        state.live.contains_key(&id) || state.ended.contains_key(&id)
     }
 
-    async fn keep(&self, id: JobId, details: Arc<JobDetails>) {
-        log_failure(id, self.inner.archive.store(id, details).await);
+    /// Archives a job that has ended. Returns its details, and whether they are durable. A disk error is
+    /// logged, and does not change how the job ended.
+    pub(crate) async fn archive(&self, id: JobId) -> (Option<Arc<JobDetails>>, bool) {
+        let Some(handle) = self.live(id) else { return (None, false) };
+        let details = Arc::new(handle.record.lock().details());
+        let is_durable = self.keep(id, Arc::clone(&details)).await;
+        (Some(details), is_durable)
+    }
+
+    async fn keep(&self, id: JobId, details: Arc<JobDetails>) -> bool {
+        let stored = self.inner.archive.store(id, details).await;
+        let is_durable = stored.is_ok();
+        log_failure(id, stored);
+        is_durable
+    }
+
+    /// Keeps a job in the archive however old it becomes, until [`JobTable::may_forget`].
+    pub(crate) fn keep_archived(&self, id: JobId) {
+        self.inner.state.lock().uncleared.insert(id);
+    }
+
+    /// An ended job has no metadata any more.
+    pub(crate) fn may_forget(&self, id: JobId) {
+        self.inner.state.lock().uncleared.remove(&id);
     }
 
     /// Moves an archived job to the ended ones, and wakes everyone who waits for its end. Removes the oldest
@@ -317,6 +339,7 @@ impl State {
             let ended_at =
                 |details: &JobDetails| details.summary.as_ref().map_or(0, |job| job.ended_at_unix_ms);
             let done = self.ended.iter().filter(|(_, details)| !details.has_unpublished_output);
+            let done = done.filter(|(id, _)| !self.uncleared.contains(id));
             let oldest = done.min_by_key(|(_, details)| ended_at(details)).map(|(id, _)| *id);
             let Some(oldest) = oldest else { break };
             self.ended.remove(&oldest);
@@ -337,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn oldest_jobs_are_forgotten_but_those_whose_output_is_still_to_be_published() {
+    fn oldest_jobs_are_forgotten_but_those_that_still_have_metadata() {
         let mut state = State::default();
         for age in 0..ENDED_JOBS_MAX as i64 + 2 {
             let summary = JobSummary { ended_at_unix_ms: age, ..JobSummary::default() };
@@ -346,7 +369,8 @@ mod tests {
                 JobDetails { summary: Some(summary), has_unpublished_output, ..JobDetails::default() };
             state.ended.insert(JobId(age as u128), Arc::new(details));
         }
-        assert_eq!(state.take_surplus(), [JobId(1), JobId(2)]);
+        state.uncleared.insert(JobId(2));
+        assert_eq!(state.take_surplus(), [JobId(1), JobId(3)]);
         assert!(state.ended.contains_key(&JobId(0)));
     }
 }

@@ -1,0 +1,210 @@
+//! The end of a job: it is archived, users who wait are answered, and what it has left in the checkpoint
+//! store is deleted. Part of the master; `launch.rs` has it finish what an earlier leader has left.
+//!
+//! ```text
+//! archived -> objects deleted -> metadata removed
+//! ```
+//! The archive says that the job has ended, so nothing restores the objects any more. Metadata beside it says
+//! that some may be left. When that was removed first, they stayed for ever after a fault of the store, or
+//! the death of the leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use prost::Message;
+use weir_checkpoint::retention::ObjectOwner;
+use weir_checkpoint::{CheckpointError, CheckpointStore};
+use weir_core::error::report;
+use weir_core::{Backoff, JobId, RetryHint};
+use weir_graph::config::CheckpointRetention;
+use weir_proto::v1;
+
+use super::failure;
+use super::master::{BackgroundResult, Continuation, CoordinatorContext, Master};
+use super::state::JobState;
+use super::submit::plan;
+use crate::checkpoint::retention::{ManifestRef, delete_unneeded};
+use crate::meta::command::metadata_after_end;
+use crate::meta::{JobMeta, NotDurable};
+
+/// Longest time the deletion may hold up the end of a job. Then it goes on in the background.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pauses between its tries there.
+const DELETE_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
+/// Its tries: for about an hour.
+const DELETE_TRIES_MAX: u32 = 64;
+
+/// What an ended job has in the checkpoint store.
+pub(super) struct Remains {
+    /// The store.
+    pub(super) store: Arc<dyn CheckpointStore>,
+    /// Whose objects these are.
+    pub(super) owner: ObjectOwner,
+    /// The checkpoints that stay, with what they need.
+    pub(super) retained: Vec<ManifestRef>,
+}
+
+impl Remains {
+    async fn delete(&self) -> Result<(), CheckpointError> {
+        delete_unneeded(Arc::clone(&self.store), self.owner, self.retained.clone()).await
+    }
+
+    /// Deletes them, then the metadata. Returns soon, also if that is not done yet.
+    async fn clear(self, context: &CoordinatorContext) {
+        let is_deleted = tokio::select! {
+            deleted = self.delete() => deleted.is_ok(),
+            () = context.clock.sleep(DELETE_TIMEOUT) => false,
+        };
+        if is_deleted {
+            return remove_metadata(self.owner.job, context).await;
+        }
+        context.table.keep_archived(self.owner.job);
+        tokio::spawn(self.clear_patiently(context.clone()));
+    }
+
+    async fn clear_patiently(self, context: CoordinatorContext) {
+        let job = self.owner.job;
+        for tries in 1..=DELETE_TRIES_MAX {
+            if context.table.is_closed() {
+                // The next leader goes on.
+                return;
+            }
+            let Err(error) = self.delete().await else { break };
+            if error.retry() == RetryHint::GiveUp || tries == DELETE_TRIES_MAX {
+                tracing::warn!(%job, cause = report(&error), "checkpoints of the ended job are left behind");
+                break;
+            }
+            tracing::info!(%job, cause = report(&error), "checkpoints of the ended job are not deleted yet");
+            context.clock.sleep(DELETE_BACKOFF.pause(tries, context.stores.draw_unit())).await;
+        }
+        remove_metadata(job, &context).await;
+    }
+}
+
+impl Master {
+    /// Writes down how the job ended, answers users who wait, and deletes checkpoints that nobody needs.
+    pub(super) async fn end(mut self) {
+        let state = self.lifecycle.state();
+        self.until_no_write_is_in_progress().await;
+        let has_durable_end = self.ledger.durable().end.is_some();
+        let remains = self.remains(state).filter(|_| state == JobState::Finished || !has_durable_end);
+        let Master { id, context, stopping, ledger, .. } = self;
+        let (meta, continuations) = ledger.into_parts();
+        if state != JobState::Suspended
+            && let Err(NotDurable::NotLeading(term)) = context.meta.keep(id, Some(&meta)).await
+        {
+            // The new leader decides. This one archives nothing and deletes nothing.
+            tracing::error!(term, "another coordinator leads: the job is its own now");
+            return context.table.suspend(id);
+        }
+        let remaining = metadata_after_end(meta, state);
+        if state != JobState::Suspended && remaining.is_some() {
+            tracing::error!(
+                "the job stops trying to publish its output, which stays committed: \
+                 'weir publish' tries again"
+            );
+        }
+        let (details, is_archived) =
+            if state == JobState::Suspended { (None, false) } else { context.table.archive(id).await };
+        let kept = match (&remaining, &remains) {
+            (None, Some(_)) if is_archived => Ok(()),
+            _ => context.meta.keep(id, remaining.as_ref()).await,
+        };
+        if let Err(error) = &kept
+            && !context.deposed.is_cancelled()
+        {
+            tracing::error!(%error, "the end of the job could not be written; its checkpoints stay");
+        }
+        if state == JobState::Suspended {
+            return context.table.suspend(id);
+        }
+        for continuation in continuations {
+            if let (Continuation::Accepted(answer), JobState::Canceled | JobState::Finished) =
+                (continuation, state)
+            {
+                // The job has ended as the user ordered.
+                let _ = answer.send(Ok(()));
+            }
+        }
+        if let Some(remains) = remains.filter(|_| kept.is_ok() && remaining.is_none()) {
+            remains.clear(&context).await;
+        }
+        if let Some(stopping) = stopping {
+            let reply = match state {
+                JobState::Finished => Ok(stopping.path),
+                state => Err(format!(
+                    "the job is {} and was not stopped; dispose of its savepoint {}",
+                    state.name(),
+                    stopping.path
+                )),
+            };
+            let _ = stopping.reply.send(reply);
+        }
+        context.table.ended(id, details);
+    }
+
+    /// A write in progress would replace the last one.
+    async fn until_no_write_is_in_progress(&mut self) {
+        while self.ledger.is_writing() {
+            match self.background.next().await {
+                Some(BackgroundResult::MetaWritten(result)) => {
+                    let continuations = self.ledger.wrote(result.is_ok());
+                    continuations.into_iter().for_each(|continuation| self.ledger.repeat(continuation));
+                }
+                Some(_) => {}
+                None => break,
+            }
+        }
+    }
+}
+
+/// A job is archived in this state, and still has metadata: deletes in the background what it has left.
+pub(super) fn clear_inherited(meta: JobMeta, state: v1::JobState, context: &CoordinatorContext) {
+    let context = context.clone();
+    context.table.keep_archived(meta.job);
+    tokio::spawn(async move {
+        match inherited_remains(&meta, state, &context).await {
+            Ok(remains) => remains.clear_patiently(context).await,
+            Err(cause) => {
+                tracing::warn!(job = %meta.job, cause, "checkpoints of the ended job may be left behind");
+                remove_metadata(meta.job, &context).await;
+            }
+        }
+    });
+}
+
+/// As its master would have decided; but a FAILED job keeps its checkpoints, because only that knew whether
+/// they could be read.
+///
+/// **Errors**: why the job cannot be planned.
+async fn inherited_remains(
+    meta: &JobMeta,
+    state: v1::JobState,
+    context: &CoordinatorContext,
+) -> Result<Remains, String> {
+    let graph = v1::JobGraph::decode(meta.graph.clone()).map_err(|error| report(&error))?;
+    let job = plan(graph, context).await.map_err(|problems| failure::listed(&problems))?;
+    let is_published = meta.latest().is_none_or(|latest| latest.checkpoint <= meta.published);
+    let is_retained = job.plan.options.checkpoints.retention == CheckpointRetention::RetainOnCancellation;
+    let retained = match state {
+        v1::JobState::Finished => Vec::new(),
+        v1::JobState::Canceled if is_published && !is_retained => Vec::new(),
+        _ => meta.retained.iter().cloned().map(ManifestRef::Unread).collect(),
+    };
+    Ok(Remains {
+        store: job.store,
+        owner: ObjectOwner { job: meta.job, incarnation: meta.incarnation },
+        retained,
+    })
+}
+
+/// Removes the metadata of a job that is archived.
+pub(super) async fn remove_metadata(job: JobId, context: &CoordinatorContext) {
+    // The next coordinator finds the job in the archive, and removes the metadata.
+    match context.meta.keep(job, None).await {
+        Ok(()) => context.table.may_forget(job),
+        Err(NotDurable::NotLeading(_)) => {}
+        Err(error) => tracing::error!(%job, %error, "cannot remove the metadata of an ended job"),
+    }
+}
