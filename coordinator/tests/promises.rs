@@ -10,6 +10,7 @@ use support::*;
 use tonic::Code;
 use weir_core::Value;
 use weir_proto::v1::coordinator_message::Message as Order;
+use weir_proto::v1::job_service_client::JobServiceClient;
 use weir_proto::v1::{self, JobState, TaskState};
 use weir_testkit::clock::FakeClock;
 
@@ -387,4 +388,22 @@ async fn e1_coordinator_that_is_deposed_leaves_its_jobs_as_they_are() {
     served.begin_shutdown();
     assert!(worker.next().await.is_none(), "no order follows: the tasks are the other coordinator's");
     served.ended().await;
+}
+
+/// The answer was lost, and the request that was sent again started a second job.
+#[tokio::test]
+async fn submission_with_an_id_starts_one_job_however_often_it_is_sent() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let id = "0123456789abcdef0123456789abcdef";
+    let request = v1::SubmitJobRequest { job: Some(job(1, 1)), job_id: id.to_owned(), ..Default::default() };
+    for _ in 0..2 {
+        let mut served = Served::start_mortal(dir.path()).await;
+        let submit = async |mut client: JobServiceClient<_>| client.submit_job(request.clone()).await;
+        let answers = tokio::join!(submit(served.client.clone()), submit(served.client.clone()));
+        for answer in [answers.0, answers.1] {
+            assert_eq!(answer.expect("accepted").into_inner().job_id, id);
+        }
+        assert_eq!(served.list().await.len(), 1);
+        served.kill();
+    }
 }

@@ -50,7 +50,7 @@ async fn savepoint_is_the_users_and_a_new_job_goes_on_from_it() {
     let request = v1::SubmitJobRequest {
         job: Some(job(1, 2)),
         restore_path: target.path().join(&name).display().to_string(),
-        allow_non_restored_state: false,
+        ..v1::SubmitJobRequest::default()
     };
     let answer = served.client.submit_job(request.clone()).await.expect("an answer").into_inner();
     assert_eq!(answer.problems, []);
@@ -128,7 +128,7 @@ async fn state_that_a_changed_job_cannot_take_over_is_refused_at_submission() {
     let submit = |job: v1::JobGraph| v1::SubmitJobRequest {
         job: Some(job),
         restore_path: path.clone(),
-        allow_non_restored_state: false,
+        ..v1::SubmitJobRequest::default()
     };
     let refused = served.client.submit_job(submit(keyed_job("t"))).await.expect("an answer").into_inner();
     let found: Vec<_> =

@@ -63,18 +63,27 @@ pub(crate) enum NotLaunched {
 /// Starts a job that was just prepared. Its metadata is durable before this returns, so a user who knows its
 /// id can rely on it.
 ///
-/// `client` is who submits it.
+/// `client` is who submits it, and may have `chosen` its id. If there is such a job, nothing is started: the
+/// request was sent before.
 pub(crate) async fn submitted(
     job: PreparedJob,
     found: Option<(Origin, RestorePoint)>,
-    client: &str,
+    (client, chosen): (&str, Option<JobId>),
     context: &CoordinatorContext,
 ) -> Result<JobId, NotLaunched> {
+    let _guard = if chosen.is_some() { Some(context.table.resume_lock().await) } else { None };
+    if let Some(id) = chosen.filter(|id| context.table.knows(*id)) {
+        return Ok(id);
+    }
+    // Suspended jobs are not known any more, and their metadata must not be replaced.
+    if context.table.is_closed() {
+        return Err(NotAdmitted::Closed.into());
+    }
     let draw = || u128::from(context.stores.draw()) << 64 | u128::from(context.stores.draw());
     // Also before the job is written to disk. If the coordinator died in between, the next one would start a
     // job that was refused.
     context.table.check_claims(&job.claims)?;
-    let id = JobId(draw());
+    let id = chosen.unwrap_or_else(|| JobId(draw()));
     let now = context.clock.wall_unix_us();
     let mut meta = JobMeta::new(id, job.graph_bytes(), Incarnation(draw()), now / 1000);
     let mut point = None;
@@ -89,9 +98,9 @@ pub(crate) async fn submitted(
     let kept = apply(None, Command::Submitted(Box::new(meta.clone())));
     if let Err(error) = context.meta.keep(id, kept.as_ref()).await {
         // If the user is told that the job was not accepted, the next coordinator must not start it.
-        return match context.meta.keep(id, None).await {
-            Ok(()) => Err(NotLaunched::NotDurable(error)),
-            Err(_) => Err(NotLaunched::Unknown(error)),
+        return match is_revoked(&error, (id, None), context).await {
+            true => Err(NotLaunched::NotDurable(error)),
+            false => Err(NotLaunched::Unknown(error)),
         };
     }
     let mut record = JobRecord::new(id, &job.plan, job.config.clone(), now);
@@ -101,6 +110,16 @@ pub(crate) async fn submitted(
         context.meta.keep(id, None).await.map_err(NotLaunched::Unknown)?;
     }
     Ok(launched?)
+}
+
+/// Writes what the metadata was `before` a write that has failed. Returns whether that write is known to have
+/// no effect. It never is when another coordinator leads: that may still commit it.
+async fn is_revoked(
+    error: &NotDurable,
+    (id, before): (JobId, Option<&JobMeta>),
+    context: &CoordinatorContext,
+) -> bool {
+    !matches!(error, NotDurable::NotLeading(_)) && context.meta.keep(id, before).await.is_ok()
 }
 
 /// Reads the jobs of the earlier coordinator, and reserves the slots in which their tasks run. Called before
@@ -207,9 +226,9 @@ pub(crate) async fn abandon(
     };
     if let Err(error) = context.meta.keep(id, Some(&meta)).await {
         // If the user is told that nothing was given up, the next coordinator must not discard it.
-        return match context.meta.keep(id, Some(&before)).await {
-            Ok(()) => Err(error.to_string()),
-            Err(_) => Err(format!(
+        return match is_revoked(&error, (id, Some(&before)), context).await {
+            true => Err(error.to_string()),
+            false => Err(format!(
                 "it is not known whether the order was written to disk: {error}; give the order again"
             )),
         };

@@ -56,7 +56,7 @@ struct Inner {
     cluster: Cluster,
     archive: Archive,
     state: Mutex<State>,
-    /// Held while an ended job is started again.
+    /// Held while a job is started whose id is known already.
     resume_lock: tokio::sync::Mutex<()>,
 }
 
@@ -124,7 +124,7 @@ impl JobTable {
         Ok(())
     }
 
-    /// Held while an ended job is started again: two users could order that at the same time.
+    /// Held while a job is started whose id is known already: two requests could order that at the same time.
     pub(crate) async fn resume_lock(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.inner.resume_lock.lock().await
     }

@@ -7,6 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 use weir_core::error::report;
+use weir_core::planted::{self, planted};
 use weir_core::{JobId, Problem};
 use weir_graph::limits::{GRAPH_BYTES_MAX, PARALLELISM_MAX};
 use weir_proto::v1;
@@ -144,6 +145,12 @@ impl JobService for AdminService {
     ) -> Result<Response<v1::SubmitJobResponse>, Status> {
         let client = client_name(&request);
         let request = request.into_inner();
+        let chosen = Some(request.job_id).filter(|id| !id.is_empty() && !planted(planted::SUBMITTED_TWICE));
+        let chosen = chosen.as_deref().map(job_id).transpose()?;
+        // Before it is prepared again: its input or its savepoint may be gone by now.
+        if let Some(id) = chosen.filter(|id| self.context.table.knows(*id)) {
+            return Ok(Response::new(v1::SubmitJobResponse { job_id: id.to_string(), ..Default::default() }));
+        }
         let graph = request.job.ok_or_else(|| Status::invalid_argument("field 'job' is missing"))?;
         let unclaimed =
             if request.allow_non_restored_state { UnclaimedState::LeftOut } else { UnclaimedState::Refused };
@@ -156,9 +163,8 @@ impl JobService for AdminService {
                 let risks = job.risks.iter().map(wire::problem).collect();
                 let context = self.context.clone();
                 // In a task of its own: if the client disconnects, the job would be on disk without a master.
-                let launched =
-                    tokio::spawn(async move { launch::submitted(job, found, &client, &context).await }).await;
-                let launched = launched.map_err(|error| Status::unknown(report(&error)))?;
+                let launch = async move { launch::submitted(job, found, (&client, chosen), &context).await };
+                let launched = tokio::spawn(launch).await.map_err(|error| Status::unknown(report(&error)))?;
                 if let Err(NotLaunched::NotAdmitted(NotAdmitted::OutputConflict(taken))) = &launched {
                     return Ok(Response::new(refusal(&[taken.problem()])));
                 }

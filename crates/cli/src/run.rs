@@ -1,12 +1,13 @@
 //! `weir run` and `weir local run`: submit a job, show its progress and print how it ended. Both use the same
 //! client; `weir local run` starts a cluster first.
 
+use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use tonic::Code;
-use weir_core::Clock;
+use weir_core::{Clock, JobId};
 use weir_graph::SubmittedJob;
 use weir_graph::limits::PARALLELISM_MAX;
 use weir_operator_api::SystemClock;
@@ -48,14 +49,44 @@ enum OnSignal {
 /// **Errors**: the job was refused, or did not finish.
 pub async fn remote(options: RunOptions) -> anyhow::Result<()> {
     let job = job_file::read(&options.job)?;
-    let mut client = client::connect(&options.target.coordinator).await?;
-    let job_id = submit(&mut client, &job, &options.restore).await?;
+    let (client, job_id) = submit_to_leaders(&job, &options.restore, &options.target.coordinator).await?;
     line(&format!("Job has been submitted with JobID {job_id}"));
     if options.detached {
         return Ok(());
     }
     let ended = follow_leaders(client, &job_id, &options.target.coordinator).await?;
     print_outcome(&ended, options.summary.as_deref())
+}
+
+/// Submits a job. If its coordinator goes before it has answered and there are others, the next leader gets
+/// the same request: the id in it keeps that from starting a second job.
+async fn submit_to_leaders(
+    job: &SubmittedJob,
+    restore: &RestoreOptions,
+    address: &str,
+) -> anyhow::Result<(Client, String)> {
+    // The standard library draws its keys from the operating system.
+    let draw = || u128::from(RandomState::new().hash_one(()));
+    let (id, clock) = (JobId(draw() << 64 | draw()), SystemClock::default());
+    let request = v1::SubmitJobRequest { job_id: id.to_string(), ..submission(job, restore)? };
+    let (has_others, began) = (leader::addresses(address).len() > 1, clock.monotonic());
+    let mut client = client::connect(address).await?;
+    loop {
+        let status = match client.submit_job(client::signed(request.clone())).await {
+            Ok(answer) => return Ok((client, accepted(answer.into_inner())?)),
+            Err(status) => status,
+        };
+        if !matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled) {
+            return Err(client::refused(&status));
+        }
+        let unknown =
+            || format!("job {id} may have been accepted: look at `weir list` before you submit it again");
+        if !has_others || clock.monotonic() - began > LEADER_TIMEOUT {
+            return Err(client::refused(&status).context(unknown()));
+        }
+        clock.sleep(RECONNECT_PAUSE).await;
+        client = client::connect(address).await.with_context(unknown)?;
+    }
 }
 
 /// Shows the progress of a job until it ends. If its coordinator goes and there are others, one of them leads
@@ -132,34 +163,26 @@ async fn run_in(
     restore: &RestoreOptions,
     mut signals: Signals,
 ) -> anyhow::Result<v1::JobDetails> {
-    let job_id = submit(&mut client, job, restore).await?;
+    let answer = client.submit_job(client::signed(submission(job, restore)?)).await;
+    let job_id = accepted(answer.map_err(|status| client::refused(&status))?.into_inner())?;
     tracing::info!(job = job_id, "job has been submitted");
     follow(&mut client, &job_id, &mut signals, OnSignal::Cancel).await
 }
 
-/// Submits a job and returns its id.
+fn submission(job: &SubmittedJob, restore: &RestoreOptions) -> anyhow::Result<v1::SubmitJobRequest> {
+    let restore_path = restore.from_savepoint.as_deref().map(client::absolute_directory).transpose()?;
+    Ok(v1::SubmitJobRequest {
+        job: Some(job_to_proto(job)),
+        restore_path: restore_path.unwrap_or_default(),
+        allow_non_restored_state: restore.allow_non_restored_state,
+        job_id: String::new(),
+    })
+}
+
+/// The id of the job in an answer. Shows its risks.
 ///
 /// **Errors**: [`RefusedJob`] with all its problems.
-pub async fn submit(
-    client: &mut Client,
-    job: &SubmittedJob,
-    restore: &RestoreOptions,
-) -> anyhow::Result<String> {
-    let request = v1::SubmitJobRequest {
-        job: Some(job_to_proto(job)),
-        restore_path: restore
-            .from_savepoint
-            .as_deref()
-            .map(client::absolute_directory)
-            .transpose()?
-            .unwrap_or_default(),
-        allow_non_restored_state: restore.allow_non_restored_state,
-    };
-    let answer = client
-        .submit_job(client::signed(request))
-        .await
-        .map_err(|status| client::refused(&status))?
-        .into_inner();
+fn accepted(answer: v1::SubmitJobResponse) -> anyhow::Result<String> {
     if !answer.problems.is_empty() {
         let problems = answer.problems.into_iter().map(problem_from_proto).collect();
         return Err(RefusedJob { problems }.into());
