@@ -35,7 +35,7 @@ use crate::checkpoint::failure::{CheckpointFailure, task_name};
 use crate::checkpoint::pending::{PendingCheckpoint, PendingStep, TaskAnswer};
 use crate::checkpoint::trigger::DueCheckpoint;
 use crate::meta::command::Command;
-use crate::meta::{CompletedPointer, IDS_RESERVED, NotDurable};
+use crate::meta::{AcceptedOrder, CompletedPointer, IDS_RESERVED, NotDurable};
 use crate::pins::{PinnedSink, pinned_sinks};
 use crate::recovery::plan::UnclaimedState;
 use crate::recovery::regions::LastCut;
@@ -680,10 +680,13 @@ impl Master {
             let bytes = end.encode().map_err(|error| report(&error))?;
             Ok((committables(&end).is_empty(), bytes))
         });
+        let is_stopped =
+            self.stopping.is_some() || matches!(self.ledger.next().accepted, Some(AcceptedOrder::Stop(_)));
         match encoded {
-            // There is no output to commit. After a crash the job would run again, with the same result.
-            Ok((true, _)) => self.happened(Event::EndCommitted),
-            Ok((false, manifest)) => {
+            // There is no output to commit. After a crash the job would run again, with the same result. One
+            // that is stopped would run on, although its user has seen it FINISHED.
+            Ok((true, _)) if !is_stopped => self.happened(Event::EndCommitted),
+            Ok((_, manifest)) => {
                 self.lifecycle.end_is_recorded();
                 self.ledger.record(Some(Continuation::Ended), Command::EndCommitted { manifest });
                 self.write_ledger();
