@@ -521,7 +521,7 @@ impl Master {
                     tasks(after)
                 );
                 self.tell(JobEvent { checkpoint_id: checkpoint.0, ..event(EventKind::Rescaling, text) });
-                self.next_job = Some(job);
+                self.next_job = Some(job).filter(|_| !planted(planted::RESCALE_IGNORED));
                 self.rescaling = Some(RescaleInProgress { checkpoint_id: checkpoint.0, since: now, reply });
                 self.happened(Event::RedeployRequested);
             }
@@ -730,6 +730,7 @@ impl Master {
 
 fn after_barrier(request: Option<&CheckpointRequest>) -> v1::AfterBarrier {
     match request {
+        Some(CheckpointRequest::Stop(..)) if planted(planted::STOP_DRAINS) => v1::AfterBarrier::Drain,
         Some(CheckpointRequest::Stop(_, Drain::Yes, _)) => v1::AfterBarrier::Drain,
         Some(CheckpointRequest::Stop(_, Drain::No, _)) => v1::AfterBarrier::Stop,
         _ => v1::AfterBarrier::GoOn,

@@ -193,7 +193,7 @@ impl SinkCommitter for Committer {
     }
 
     async fn publish(&mut self, cut: &CommittedCut, committables: Vec<Committable>) -> Result<()> {
-        world(|world| world.committed(cut));
+        world(|world| world.committed(self.0.job, cut));
         let (producer, marker) = self.begin(cut.incarnation).await?;
         self.0.check_order(cut, marker.cut.as_ref())?;
         let left = self.0.unpublished(cut, marker.cut.as_ref(), committables);

@@ -1,7 +1,7 @@
 //! The user's connection to the cluster. It asks any coordinator, and asks another one when there is no
 //! answer, so an order may arrive several times. It never gives up: liveness is checked elsewhere.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,9 +23,16 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 #[derive(Default)]
 pub struct Client {
     channel: RefCell<Option<Channel>>,
+    is_repeated: Cell<bool>,
 }
 
 impl Client {
+    /// Whether the last request was sent more than once. Then its answer does not tell what an earlier one
+    /// has done, or will do.
+    pub fn has_repeated(&self) -> bool {
+        self.is_repeated.get()
+    }
+
     /// Sends a request about jobs until some coordinator answers.
     pub async fn request<T>(
         &self,
@@ -39,12 +46,14 @@ impl Client {
         &self,
         send: impl AsyncFn(Channel) -> Result<Response<T>, Status>,
     ) -> Result<T, Status> {
+        self.is_repeated.set(false);
         loop {
             let answer = tokio::time::timeout(TIMEOUT, async { send(self.connect().await?).await }).await;
             match answer.unwrap_or_else(|_| Err(Status::unknown("no answer"))) {
                 Err(status) if is_unknown(&status) => {
                     world(|world| world.count("order: a request is sent again", status.message()));
                     self.channel.take();
+                    self.is_repeated.set(true);
                     tokio::time::sleep(PAUSE).await;
                 }
                 answer => return answer.map(Response::into_inner),

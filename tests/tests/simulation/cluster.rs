@@ -21,7 +21,7 @@ use weir_worker::{Simulated, WorkerConfig};
 
 use crate::broker::TopicSink;
 use crate::faults::Faults;
-use crate::file_sink::FileSink;
+use crate::file_sink::{FileSink, Loader};
 use crate::invariants::{Invariant, Violation};
 use crate::machine::{HostClock, Kernel, SimulatedNetwork, awake};
 use crate::scenario::{COORDINATORS, Kind, PORT, Run, Scenario, USER, address};
@@ -85,6 +85,10 @@ fn play_here(scenario: &Scenario, directory: &Path) {
         .tcp_capacity(4096)
         .build();
     world(|world| world.log(format!("{scenario:?}")));
+    if let Some(publishers_to_kill) = scenario.loader {
+        let loader = Loader { directory: directory.join("job"), publishers_to_kill };
+        world(|world| world.file_sinks.loader = Some(loader));
+    }
     for host in scenario.hosts() {
         sim.host(host, move || machine(host, scenario.clone(), directory.join(host)));
     }
@@ -114,10 +118,8 @@ fn run(sim: &mut Sim<'_>, mut faults: Faults) {
         world(|world| {
             world.now = sim.elapsed();
             if world.now > world.calm_at + LIVENESS {
-                world.violate(
-                    Invariant::Liveness,
-                    format!("the user still waits {LIVENESS:?} after the last fault"),
-                );
+                let details = format!("{LIVENESS:?} after the last fault: waits until {}", world.awaited);
+                world.violate(Invariant::Liveness, details);
             }
         });
         external::serve();
@@ -141,7 +143,7 @@ fn reached(
     else {
         return FailPointAction::Continue;
     };
-    if scenario.kind == Kind::MasterPanics {
+    if failure.panics {
         world.count("fault: MasterPanic", place);
         world.disturb(Duration::ZERO);
         return FailPointAction::Panic;

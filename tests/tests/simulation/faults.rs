@@ -26,6 +26,7 @@ pub struct Faults {
     hosts: Vec<Host>,
     directory: PathBuf,
     to_come: VecDeque<(Duration, Fault)>,
+    to_come_at_end: VecDeque<(Duration, Fault)>,
     /// With the time of their ends.
     lasting: Vec<(Duration, Damage)>,
     /// Hosts that start with an empty directory.
@@ -42,6 +43,7 @@ impl Faults {
             hosts: scenario.hosts(),
             directory: directory.to_owned(),
             to_come: scenario.faults.iter().copied().collect(),
+            to_come_at_end: scenario.last_faults.iter().copied().collect(),
             lasting: Vec::new(),
             lost_disks: BTreeSet::new(),
             has_lost_log: false,
@@ -54,8 +56,12 @@ impl Faults {
         let (now, begun_at, wanted_count) = world(|world| (world.now, world.begun_at, world.wanted.len()));
         let has_ended = self.lasting.extract_if(.., |(until, _)| *until <= now).count() > 0;
         let before = (self.lasting.len(), std::mem::replace(&mut self.wanted_count, wanted_count));
-        let is_due = |at: Duration| begun_at.is_some_and(|begun_at| begun_at + at <= now);
-        while let Some((_, fault)) = self.to_come.pop_front_if(|(at, _)| is_due(*at)) {
+        let is_due = |since: Option<Duration>, at: Duration| since.is_some_and(|since| since + at <= now);
+        while let Some((_, fault)) = self.to_come.pop_front_if(|(at, _)| is_due(begun_at, *at)) {
+            self.begin(fault, now);
+        }
+        let ends_since = begun_at.and(world(|world| world.seen.end_published_at));
+        while let Some((_, fault)) = self.to_come_at_end.pop_front_if(|(at, _)| is_due(ends_since, *at)) {
             self.begin(fault, now);
         }
         for (host, down) in world(|world| std::mem::take(&mut world.dying)) {

@@ -1,12 +1,14 @@
-//! The product's file sink, watched for the invariants. The user can make it slow, or unable to publish.
+//! The product's file sink, watched for the invariants. The user can make it slow, or unable to publish. A
+//! loader may take its files away.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arrow_schema::Schema;
 use async_trait::async_trait;
-use weir_core::{Batch, Settings, Value};
+use weir_core::{Batch, JobId, Settings, Value};
 use weir_operator_api::connector::{OutputLocation, SinkProperties};
 use weir_operator_api::sink::{PreparedOutput, SinkCommitter, SinkCut, SinkReport};
 use weir_operator_api::{
@@ -14,8 +16,9 @@ use weir_operator_api::{
     SinkFactory, SinkLeftovers, SinkState, SinkWriter,
 };
 
+use crate::golden;
 use crate::invariants::{Invariant, OpenWriter};
-use crate::world::world;
+use crate::world::{ms_below, world};
 
 /// How long a slow sink takes to publish.
 const SLOW: Duration = Duration::from_millis(200);
@@ -29,6 +32,30 @@ pub struct FileSinks {
     pub slow: Option<&'static str>,
     /// Sinks that have been told to publish.
     pub asked_to_publish: BTreeSet<String>,
+    pub loader: Option<Loader>,
+}
+
+/// A reader that takes all files away at the worst moment: before their publisher has answered.
+pub struct Loader {
+    /// Where the files of the job are.
+    pub directory: PathBuf,
+    /// So many publishers of the last output of a subtask die then.
+    pub publishers_to_kill: u64,
+}
+
+/// Lets the loader work, if there is one. Returns whether the publisher dies.
+fn load(is_last_output: bool) -> bool {
+    world(|world| {
+        let Some(loader) = &mut world.file_sinks.loader else { return false };
+        golden::take_away(&loader.directory);
+        let dies = is_last_output && loader.publishers_to_kill > 0 && world.begun_at.is_some();
+        if dies {
+            loader.publishers_to_kill -= 1;
+            world.count("fault: CrashBehindLoader", "");
+            world.kill(world.host(), ms_below(1500));
+        }
+        dies
+    })
 }
 
 /// Takes the place of `file_sink`.
@@ -77,8 +104,7 @@ impl SinkFactory for FileSink {
     }
 
     async fn committer(&self, context: CommitContext) -> Result<Box<dyn SinkCommitter>, OperatorError> {
-        let inner = self.inner.committer(context).await?;
-        Ok(Box::new(Committer { inner }))
+        Ok(Box::new(Committer { job: context.job, inner: self.inner.committer(context).await? }))
     }
 }
 
@@ -111,6 +137,7 @@ impl SinkWriter for Writer {
 }
 
 struct Committer {
+    job: JobId,
     inner: Box<dyn SinkCommitter>,
 }
 
@@ -127,7 +154,7 @@ impl SinkCommitter for Committer {
     ) -> Result<(), OperatorError> {
         let sink = committables.first().map_or("", |committable| committable.sink.as_str());
         let (refuses, is_slow) = world(|world| {
-            world.committed(cut);
+            world.committed(self.job, cut);
             let sinks = &mut world.file_sinks;
             sinks.asked_to_publish.insert(sink.to_owned());
             (sinks.refuses_to_publish == Some(sink), sinks.slow == Some(sink))
@@ -138,7 +165,13 @@ impl SinkCommitter for Committer {
         if refuses {
             return Err(OperatorError::external("sink-io", "the file system is read-only"));
         }
-        self.inner.publish(cut, committables).await
+        let mut descriptions = committables.iter().filter_map(|committable| committable.description.as_map());
+        let is_last_output = descriptions.any(|map| map.contains_key("close") || map.contains_key("join"));
+        self.inner.publish(cut, committables).await?;
+        if load(is_last_output) {
+            std::future::pending::<()>().await;
+        }
+        Ok(())
     }
 
     async fn pin(&mut self, pin: PinnedOutput) -> Result<(), OperatorError> {

@@ -3,16 +3,21 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use weir_checkpoint::Manifest;
 use weir_graph::SubmittedJob;
 use weir_tests::files_below;
 
 use crate::invariants::{Checked, Invariant};
+use crate::source;
 use crate::world::{below, world};
 
 /// Rows of the input.
 pub const ROWS: i64 = 240;
 /// The sink that publishes when the job ends.
 pub const WHOLE: &str = "whole";
+
+/// Where the loader puts what it takes, below the directory of the job.
+const TAKEN: &str = "taken";
 
 /// With few key groups each of them has keys, and one that goes to the wrong subtask shows.
 const HEAD: &str = r#"
@@ -104,14 +109,32 @@ impl Job {
 
     /// The job has finished: everything is there, once.
     pub fn is_whole(self, directory: &Path) -> Checked {
-        let topic: Vec<String> = world(|world| world.broker.rows.iter().cloned().collect());
-        let has_parts = || same("the directory of parts", &parts(directory), &rows_expected());
+        let rows = rows_expected(0..ROWS);
         match self {
-            Job::Files => has_parts().and(is_file_whole(directory)),
-            Job::Windows => same("the topic", &topic, &counts_expected()),
-            Job::Forward => has_parts().and(same("the topic", &topic, &rows_expected())),
+            Job::Files => {
+                same("the directory of parts", &parts(directory), &rows).and(is_file_whole(directory))
+            }
+            Job::Windows => same("the topic", &topic(), &counts_expected()),
+            Job::Forward => are_forwarded(directory, &rows),
         }
     }
+
+    /// The job was stopped with this savepoint: it shows the rows before it, and no others. What the other
+    /// jobs show is judged when they have gone on from it.
+    pub fn is_whole_up_to(self, directory: &Path, savepoint: &Manifest) -> Checked {
+        match self {
+            Job::Forward => are_forwarded(directory, &rows_expected(source::ids_before(savepoint))),
+            Job::Files | Job::Windows => Ok(()),
+        }
+    }
+}
+
+fn topic() -> Vec<String> {
+    world(|world| world.broker.rows.iter().cloned().collect())
+}
+
+fn are_forwarded(directory: &Path, rows: &[String]) -> Checked {
+    same("the directory of parts", &parts(directory), rows).and(same("the topic", &topic(), rows))
 }
 
 /// The event time of a row: forty are in one window.
@@ -130,8 +153,8 @@ pub fn write_input(directory: &Path) {
     }
 }
 
-fn rows_expected() -> Vec<String> {
-    sorted((0..ROWS).map(|id| format!("{id},{}", at_ms(id))).collect())
+fn rows_expected(ids: impl IntoIterator<Item = i64>) -> Vec<String> {
+    sorted(ids.into_iter().map(|id| format!("{id},{}", at_ms(id))).collect())
 }
 
 fn counts_expected() -> Vec<String> {
@@ -159,11 +182,23 @@ fn lines_of(files: &[PathBuf]) -> Vec<String> {
     sorted(files.iter().flat_map(|path| text(path).lines().map(str::to_owned).collect::<Vec<_>>()).collect())
 }
 
-/// The rows that readers see in the directory of parts.
+fn visible(directory: &Path) -> Vec<PathBuf> {
+    files_below(directory).into_iter().filter(|path| !is_hidden(path)).collect()
+}
+
+/// The rows that readers see in the directory of parts, and those that the loader has taken.
 fn parts(directory: &Path) -> Vec<String> {
-    let files: Vec<PathBuf> =
-        files_below(&directory.join("parts")).into_iter().filter(|path| !is_hidden(path)).collect();
-    lines_of(&files)
+    lines_of(&[visible(&directory.join("parts")), visible(&directory.join(TAKEN).join("parts"))].concat())
+}
+
+/// What the loader does. A later version of the one file replaces the earlier.
+pub fn take_away(directory: &Path) {
+    std::fs::create_dir_all(directory.join(TAKEN).join("parts")).expect("make the loader's directory");
+    let whole = Some(directory.join("whole.csv")).filter(|path| path.exists());
+    for path in visible(&directory.join("parts")).into_iter().chain(whole) {
+        let target = directory.join(TAKEN).join(path.strip_prefix(directory).expect("it is below"));
+        std::fs::rename(&path, target).expect("move a file");
+    }
 }
 
 fn same(what: &str, found: &[String], expected: &[String]) -> Checked {
@@ -178,12 +213,14 @@ fn same(what: &str, found: &[String], expected: &[String]) -> Checked {
 
 /// The one file has everything; the directory may have more from another run.
 pub fn is_file_whole(directory: &Path) -> Checked {
-    same("the whole file", &lines_of(&[directory.join("whole.csv")]), &counts_expected())
+    let shown = Some(directory.join("whole.csv")).filter(|path| path.exists());
+    let path = shown.unwrap_or_else(|| directory.join(TAKEN).join("whole.csv"));
+    same("the whole file", &lines_of(&[path]), &counts_expected())
 }
 
 /// The job was cancelled: what it has shown is right, as far as it goes, and its end is not there.
 pub fn is_without_end(directory: &Path) -> Checked {
-    let (found, expected) = (parts(directory), rows_expected());
+    let (found, expected) = (parts(directory), rows_expected(0..ROWS));
     let is_one_of = |line: &String| expected.binary_search(line).is_ok();
     if let Some(line) = found.windows(2).find(|two| two[0] == two[1] || !is_one_of(&two[0])) {
         return Err(Invariant::ExactOutput
@@ -197,7 +234,29 @@ pub fn is_without_end(directory: &Path) -> Checked {
 
 /// Nothing is left that no reader sees.
 pub fn has_nothing_hidden(directory: &Path) -> Checked {
-    let hidden: Vec<PathBuf> = files_below(directory).into_iter().filter(|path| is_hidden(path)).collect();
+    none_of(&hidden(directory))
+}
+
+/// The same, but for the pins of savepoints that were never complete, and what belongs to them.
+pub fn has_nothing_hidden_but_pinned(directory: &Path) -> Checked {
+    let is_one = |path: &Path, ending: &str| path.extension().is_some_and(|own| own == ending);
+    let (pins, mut others): (Vec<_>, Vec<_>) =
+        hidden(directory).into_iter().partition(|path| is_one(path, "pin"));
+    for pin in pins {
+        let names = std::fs::read_to_string(&pin).expect("read a pin");
+        let is_named =
+            |path: &Path| path.file_name().is_some_and(|name| names.contains(&*name.to_string_lossy()));
+        let is_list = |path: &Path| is_one(path, "orphans") || is_one(path, "published");
+        others.retain(|path| path.parent() != pin.parent() || !is_named(path) && !is_list(path));
+    }
+    none_of(&others)
+}
+
+fn hidden(directory: &Path) -> Vec<PathBuf> {
+    files_below(directory).into_iter().filter(|path| is_hidden(path)).collect()
+}
+
+fn none_of(hidden: &[PathBuf]) -> Checked {
     if hidden.is_empty() {
         Ok(())
     } else {

@@ -4,11 +4,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use weir_checkpoint::{Manifest, OperatorState};
 use weir_core::{CheckpointId, EventTime, FencingToken, Incarnation, JobId, OperatorUid, SubtaskIndex};
 use weir_operator_api::{CommittedCut, SinkContext};
 
+use crate::golden::WHOLE;
 use crate::world::{Host, World, world};
 
 /// See `docs/simulation.md`.
@@ -22,6 +24,8 @@ pub enum Invariant {
     OneWriterPerSubtask,
     NoOrphans,
     EndsAsOrdered,
+    OrdersTakeEffect,
+    OneJobPerSubmission,
     Liveness,
     NoProcessFails,
     Repeatable,
@@ -57,6 +61,12 @@ pub struct Seen {
     pub leaders: BTreeMap<u64, Host>,
     /// Sink subtasks that are open.
     pub writers: Vec<Writer>,
+    /// The newest attempt of each job, and the parallelism of its sinks.
+    pub parallelisms: BTreeMap<JobId, (FencingToken, u32)>,
+    /// When the publication of the newest cut of each job began.
+    pub published_at: BTreeMap<JobId, Duration>,
+    /// When the publication of the end of a job first began.
+    pub end_published_at: Option<Duration>,
     manifests: BTreeMap<(Incarnation, CheckpointId), Manifest>,
     /// The newest checkpoint whose output somebody was told to publish.
     committed: BTreeMap<Incarnation, CheckpointId>,
@@ -84,6 +94,10 @@ impl OpenWriter {
             if let Some(older) = world.seen.writers.iter().filter(runs).find(|other| other.token < own.token)
             {
                 world.violate(Invariant::OneWriterPerSubtask, format!("{own:?} begins beside {older:?}"));
+            }
+            if context.uid.as_str() != WHOLE {
+                let newest = world.seen.parallelisms.entry(context.job).or_default();
+                *newest = (context.token, context.parallelism).max(*newest);
             }
             world.seen.writers.push(own.clone());
             OpenWriter(own)
@@ -121,13 +135,17 @@ impl World {
     }
 
     /// A cut is being published, so it is committed. No operator is behind its watermark at the cut before.
-    pub fn committed(&mut self, cut: &CommittedCut) {
+    pub fn committed(&mut self, job: JobId, cut: &CommittedCut) {
         let newest = self.seen.committed.entry(cut.incarnation).or_default();
         if cut.checkpoint <= *newest {
             return;
         }
         let ids = [std::mem::replace(newest, cut.checkpoint), cut.checkpoint];
+        self.seen.published_at.insert(job, self.now);
         // The end of a job has no manifest in the store.
+        if !self.seen.manifests.contains_key(&(cut.incarnation, cut.checkpoint)) {
+            self.seen.end_published_at.get_or_insert(self.now);
+        }
         let [Some(old), Some(new)] = ids.map(|id| self.seen.manifests.get(&(cut.incarnation, id))) else {
             return;
         };

@@ -24,7 +24,7 @@ use crate::scenario::host_at;
 use crate::world::{Host, World, world};
 
 /// When every simulation begins: 2026-01-01.
-const EPOCH_UNIX_US: i64 = 1_767_225_600_000_000;
+pub const EPOCH_UNIX_US: i64 = 1_767_225_600_000_000;
 /// Pause before TCP tries to connect again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 

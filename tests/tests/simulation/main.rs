@@ -61,7 +61,7 @@ fn results_are_those_of_an_undisturbed_run() {
         assert!(!kinds.is_empty(), "KIND is 'all' or one of {:?}", Kind::ALL);
     }
     let bug = variable("BUG").map(|name| {
-        let known = bugs::BUGS.map(|(_, bug, _)| bug);
+        let known = bugs::BUGS.map(|(_, bug, ..)| bug);
         known.into_iter().find(|bug| *bug == name).unwrap_or_else(|| panic!("BUG is one of {known:?}"))
     });
     let first = number("FIRST").unwrap_or(0);

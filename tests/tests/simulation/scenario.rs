@@ -52,6 +52,8 @@ pub enum Kind {
     Isolation,
     /// The user changes the parallelism.
     Rescales,
+    /// The user stops the job with a savepoint, and goes on from it.
+    Stops,
     /// Workers of a job without an exchange fail, and there are slots to spare: regions restart alone.
     Regions,
     /// A worker crashes after a savepoint and before the next checkpoint. Later another job starts from the
@@ -65,13 +67,19 @@ pub enum Kind {
     AbandonOutput,
     /// The master of the job panics.
     MasterPanics,
+    /// The coordinator crashes, and the master that looks for its tasks panics.
+    AdoptionPanics,
+    /// The coordinator crashes when it has written the job down, and has not answered.
+    Submission,
+    /// A loader takes the files away, and processes and the store fail while the job ends.
+    LastSteps,
     /// No checkpoint can be written, until the user cancels the job.
     Outage,
 }
 
 impl Kind {
     /// All of them.
-    pub const ALL: [Kind; 14] = {
+    pub const ALL: [Kind; 18] = {
         use Kind::*;
         [
             Mixed,
@@ -81,12 +89,16 @@ impl Kind {
             Partitions,
             Isolation,
             Rescales,
+            Stops,
             Regions,
             Savepoint,
             CancelAtEnd,
             GivesUp,
             AbandonOutput,
             MasterPanics,
+            AdoptionPanics,
+            Submission,
+            LastSteps,
             Outage,
         ]
     };
@@ -122,6 +134,7 @@ pub enum Fault {
 impl Fault {
     const OF_NETWORK: [Fault; 3] = [Fault::Partition, Fault::OneWayPartition, Fault::HeldMessages];
     const OF_PROCESSES: [Fault; 4] = [Fault::Crash, Fault::MachineLoss, Fault::Pause, Fault::Partition];
+    const OF_END: [Fault; 3] = [Fault::Crash, Fault::CoordinatorsCrash, Fault::StoreTrouble];
     const MIXED: [Fault; 10] = {
         use Fault::*;
         [
@@ -169,6 +182,18 @@ pub struct ProcessFailure {
     pub nth: u32,
     /// Time until the process is started again.
     pub down: Duration,
+    /// The master panics, and its process goes on.
+    pub panics: bool,
+}
+
+impl ProcessFailure {
+    fn crash(place: &'static str, nth: u32) -> Self {
+        ProcessFailure { place, nth, down: ms_below(1500), panics: false }
+    }
+
+    fn as_panic(self) -> Self {
+        ProcessFailure { panics: true, ..self }
+    }
 }
 
 /// Names a run. It is shown as the command that plays it.
@@ -187,7 +212,7 @@ impl fmt::Display for Run {
     }
 }
 
-/// The scenario of a run. Times count from when the job first runs.
+/// The scenario of a run. Times count from when the job first runs, or from its submission.
 #[derive(Clone, Debug)]
 pub struct Scenario {
     pub kind: Kind,
@@ -202,35 +227,46 @@ pub struct Scenario {
     pub faults: Vec<(Duration, Fault)>,
     /// In the order of time.
     pub orders: Vec<(Duration, Order)>,
+    /// Faults whose times count from when the end of a job is published, in that order.
+    pub last_faults: Vec<(Duration, Fault)>,
+    /// Whether faults begin with the submission.
+    pub is_troubled_at_once: bool,
+    /// Whether a loader takes the files away, and how many publishers of last output die behind it.
+    pub loader: Option<u64>,
 }
 
 impl Scenario {
     /// Seeds the chance of this thread, and draws a scenario.
     pub fn draw(Run { kind, seed, .. }: Run) -> Scenario {
         world::seed(seed);
-        let slots = 1 + below(2) as u32;
-        let (failures, faults, orders) = Default::default();
-        let (coordinators, workers, job) = (&COORDINATORS[..1], &WORKERS[..2], draw(&Job::ALL));
-        let calm = Scenario { kind, coordinators, workers, slots, job, failures, faults, orders };
+        let calm = Scenario::calm(kind);
         let of_master = [fail_point::MANIFEST_STORED, fail_point::METADATA_WRITTEN];
         match kind {
-            Kind::Mixed => Scenario {
-                // Large clusters cost more, and show little that small ones do not.
-                coordinators: &COORDINATORS[..draw(&[3, 3, 3, 3, 4, 5])],
-                workers: &WORKERS[..3 + below(6).min(below(6)) as usize],
-                failures: at_places(&[&fail_point::ALL[..], &[fail_point::LOG_WRITTEN]].concat(), below(3)),
-                faults: at_times(&Fault::MIXED, 2 + below(4)),
-                orders: at_times(&Order::ALL, below(4)),
-                ..calm
-            },
+            Kind::Mixed => Scenario::mixed(calm),
             Kind::Crashes | Kind::PowerCuts => Scenario { failures: at_places(&fail_point::ALL, 3), ..calm },
             Kind::Adoptions => Scenario { failures: at_places(&of_master, 3), ..calm },
             Kind::MasterPanics => {
                 // Without state to restore, the next tasks follow the old ones most closely.
-                let early =
-                    ProcessFailure { place: fail_point::MANIFEST_STORED, nth: 1, down: Duration::ZERO };
-                Scenario { failures: [vec![early], at_places(&of_master, 2)].concat(), ..calm }
+                let early = ProcessFailure::crash(fail_point::MANIFEST_STORED, 1);
+                let failures = at_places(&of_master, 2).into_iter().chain([early]);
+                Scenario { failures: failures.map(ProcessFailure::as_panic).collect(), ..calm }
             }
+            Kind::AdoptionPanics => {
+                let crash = ProcessFailure::crash(fail_point::MANIFEST_STORED, 1 + below(3) as u32);
+                let panic = ProcessFailure::crash(fail_point::ADOPTING, 1).as_panic();
+                Scenario { failures: vec![crash, panic], slots: PARALLELISM_MAX, ..calm }
+            }
+            Kind::Submission => {
+                let failures = vec![ProcessFailure::crash(fail_point::METADATA_WRITTEN, 1)];
+                Scenario { failures, is_troubled_at_once: true, ..calm }
+            }
+            Kind::LastSteps => Scenario {
+                job: draw(&[Job::Files, Job::Forward]),
+                last_faults: at_end(2),
+                loader: Some(2),
+                ..calm
+            },
+            Kind::Stops => Scenario { orders: at_times(&[Order::StopAndResume], 2), ..calm },
             Kind::Partitions => Scenario {
                 failures: at_places(&fail_point::ALL, 1),
                 faults: at_times(&Fault::OF_NETWORK, 3),
@@ -252,6 +288,45 @@ impl Scenario {
             Kind::Savepoint | Kind::CancelAtEnd | Kind::GivesUp | Kind::AbandonOutput | Kind::Outage => {
                 Scenario { job: Job::Files, ..calm }
             }
+        }
+    }
+
+    fn calm(kind: Kind) -> Scenario {
+        Scenario {
+            kind,
+            coordinators: &COORDINATORS[..1],
+            workers: &WORKERS[..2],
+            slots: 1 + below(2) as u32,
+            job: draw(&Job::ALL),
+            failures: Vec::new(),
+            faults: Vec::new(),
+            orders: Vec::new(),
+            last_faults: Vec::new(),
+            is_troubled_at_once: false,
+            loader: None,
+        }
+    }
+
+    fn mixed(calm: Scenario) -> Scenario {
+        let mut failures = at_places(&[&fail_point::ALL[..], &[fail_point::LOG_WRITTEN]].concat(), below(3));
+        let adopting = ProcessFailure::crash(fail_point::ADOPTING, 1);
+        match below(8) {
+            0 => failures.push(adopting),
+            1 => failures.push(adopting.as_panic()),
+            2 => failures.push(at_places(&[fail_point::MANIFEST_STORED], 1)[0].as_panic()),
+            _ => {}
+        }
+        Scenario {
+            // Large clusters cost more, and show little that small ones do not.
+            coordinators: &COORDINATORS[..draw(&[3, 3, 3, 3, 4, 5])],
+            workers: &WORKERS[..3 + below(6).min(below(6)) as usize],
+            failures,
+            faults: at_times(&Fault::MIXED, 2 + below(4)),
+            orders: at_times(&Order::ALL, below(4)),
+            last_faults: at_end(u64::from(below(4) == 0)),
+            is_troubled_at_once: below(4) == 0,
+            loader: (below(2) == 0).then(|| below(2)),
+            ..calm
         }
     }
 
@@ -278,7 +353,7 @@ fn draw<T: Copy>(all: &[T]) -> T {
 }
 
 fn at_places(places: &[&'static str], count: u64) -> Vec<ProcessFailure> {
-    let failure = |_| ProcessFailure { place: draw(places), nth: 1 + below(12) as u32, down: ms_below(1500) };
+    let failure = |_| ProcessFailure::crash(draw(places), 1 + below(12) as u32);
     (0..count).map(failure).collect()
 }
 
@@ -286,4 +361,9 @@ fn at_times<T: Copy>(all: &[T], count: u64) -> Vec<(Duration, T)> {
     let mut drawn: Vec<_> = (0..count).map(|_| (ms_below(SPAN_MS), draw(all))).collect();
     drawn.sort_by_key(|(at, _)| *at);
     drawn
+}
+
+/// From the publication of its end a job needs some hundred milliseconds until nothing of it is left.
+fn at_end(count: u64) -> Vec<(Duration, Fault)> {
+    at_times(&Fault::OF_END, count).into_iter().map(|(at, fault)| (at / 12, fault)).collect()
 }

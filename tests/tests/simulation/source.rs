@@ -8,6 +8,7 @@ use std::time::Duration;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use async_trait::async_trait;
+use weir_checkpoint::Manifest;
 use weir_core::{Batch, Clock, OperatorUid, Settings, SplitIndex, Value};
 use weir_operator_api::connector::SourceProperties;
 use weir_operator_api::{
@@ -25,6 +26,23 @@ const PAUSE_MS_MAX: u64 = 1000;
 
 fn schema() -> SchemaRef {
     Arc::new(Schema::new(["id", "at"].map(|name| Field::new(name, DataType::Int64, true)).to_vec()))
+}
+
+fn next_id(split: SplitIndex, position: Option<&Value>) -> i64 {
+    match position.and_then(|position| position.as_map()?.get("next")) {
+        Some(Value::Integer(id)) => *id,
+        _ => split.0.into(),
+    }
+}
+
+/// The ids of the rows that were read before a savepoint.
+pub fn ids_before(savepoint: &Manifest) -> Vec<i64> {
+    let subtasks = savepoint.operators.iter().flat_map(|operator| &operator.subtasks);
+    let read = subtasks.flat_map(|subtask| &subtask.splits).flat_map(|split| {
+        let end = if split.is_finished { ROWS } else { next_id(split.index, split.position.as_ref()) };
+        (i64::from(split.index.0)..end.min(ROWS)).step_by(PARTITIONS as usize)
+    });
+    read.collect()
 }
 
 /// Reads the rows of the golden jobs.
@@ -56,10 +74,7 @@ impl SourceFactory for TopicSource {
     async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
         let partition = |split: &Split| Partition {
             split: split.index,
-            next_id: match split.position.as_ref().and_then(|position| position.as_map()?.get("next")) {
-                Some(Value::Integer(id)) => *id,
-                _ => split.index.0.into(),
-            },
+            next_id: next_id(split.index, split.position.as_ref()),
             due_at: context.clock.monotonic() + ms_below(PAUSE_MS_MAX),
             is_finished: false,
         };

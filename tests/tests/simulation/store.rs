@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use weir_checkpoint::{
 };
 
 use crate::external::{System, request};
-use crate::machine::ExternalClock;
+use crate::machine::{EPOCH_UNIX_US, ExternalClock};
 use crate::world::world;
 
 /// Where checkpoints are kept.
@@ -21,14 +22,17 @@ pub const CHECKPOINTS: &str = "/store/checkpoints";
 /// Where savepoints are kept.
 pub const SAVEPOINTS: &str = "/store/savepoints";
 
+/// The cause of every failure of a request.
+pub const NO_ANSWER: &str = "the store does not answer";
+
 /// The stores of a run.
 #[derive(Default)]
 pub struct Stores {
     by_address: BTreeMap<String, MemoryCheckpoints>,
     /// Manifests cannot be written.
     pub refuses_manifests: bool,
-    /// The savepoint whose manifest was sent last.
-    pub last_savepoint: Option<String>,
+    /// The manifests of savepoints that were sent, by their paths.
+    pub savepoints: BTreeMap<String, Manifest>,
 }
 
 fn at(url: &str) -> MemoryCheckpoints {
@@ -42,10 +46,21 @@ pub fn open() -> OpenStore {
     Arc::new(|url, _| Ok(Arc::new(Store(at(url)))))
 }
 
-/// The paths of all objects of a job's checkpoints.
-pub async fn objects_of(job: &str) -> Vec<String> {
+/// The paths of the objects of a job's checkpoints that were written before this time.
+pub async fn objects_of(job: &str, before: Duration) -> Vec<String> {
     let listed = at(CHECKPOINTS).list(&format!("{job}/")).await.expect("memory can be listed");
-    listed.into_iter().map(|object| object.path).collect()
+    let written_at = |object: &ListedObject| (object.modified_unix_ms - EPOCH_UNIX_US / 1000) as u128;
+    let old = listed.into_iter().filter(|object| written_at(object) < before.as_millis());
+    old.map(|object| object.path).collect()
+}
+
+/// The paths of all savepoints that are complete.
+pub async fn savepoints() -> Vec<String> {
+    let mut complete = Vec::new();
+    for path in world(|world| world.stores.savepoints.keys().cloned().collect::<Vec<_>>()) {
+        complete.extend(at(&path).get_small(layout::MANIFEST).await.ok().map(|_| path));
+    }
+    complete
 }
 
 #[derive(Debug)]
@@ -67,7 +82,7 @@ impl Store {
 
     fn unreachable(&self, operation: &'static str, path: &str) -> CheckpointError {
         let place = format!("{}/{path}", self.url());
-        CheckpointError::Unreachable { place, operation, source: "the store does not answer".into() }
+        CheckpointError::Unreachable { place, operation, source: NO_ANSWER.into() }
     }
 }
 
@@ -79,10 +94,10 @@ impl CheckpointStore for Store {
                 return Err(self.unreachable("put", path));
             }
             let manifest = Manifest::decode(&bytes, path)?;
+            if path == layout::MANIFEST {
+                world(|world| world.stores.savepoints.insert(self.url().to_owned(), manifest.clone()));
+            }
             world(|world| world.manifest_sent(manifest));
-        }
-        if path == layout::MANIFEST {
-            world(|world| world.stores.last_savepoint = Some(self.url().to_owned()));
         }
         self.ask(("put", path), async move |objects, path| objects.put_new(&path, bytes).await).await
     }

@@ -1,19 +1,22 @@
 //! The user of a simulated cluster: starts it, submits the job, acts as the scenario says, and checks the
 //! outcome. Here are the scenarios with a fixed plot; the others are in `orders.rs`.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use tonic::{Code, Status};
+use weir_core::JobId;
 use weir_proto::convert::job_to_proto;
 use weir_proto::v1::{self, JobState};
 
 use crate::client::{Client, PAUSE};
 use crate::golden;
-use crate::invariants::Invariant::EndsAsOrdered;
+use crate::invariants::Invariant::{EndsAsOrdered, OneJobPerSubmission};
 use crate::invariants::{Checked, Violation};
 use crate::scenario::{COORDINATORS, Kind, Scenario};
-use crate::store::SAVEPOINTS;
+use crate::store::{NO_ANSWER, SAVEPOINTS};
 use crate::world::{Host, World, below, ms_below, world};
 
 /// The user.
@@ -22,13 +25,15 @@ pub struct User {
     /// Where the files of the job are.
     pub directory: PathBuf,
     pub client: Client,
+    /// The ids of the jobs that were accepted, and their first parallelism.
+    pub submitted: RefCell<BTreeMap<String, u32>>,
     /// Whether the job fails when its end cannot be published, and does not try again.
     gives_up: bool,
 }
 
 /// Waits until something holds.
 pub async fn until(what: &str, holds: impl Fn(&World) -> bool) {
-    world(|world| world.log(format!("waits until {what}")));
+    world(|world| world.waits_until(what));
     while !world(|world| holds(world)) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -52,7 +57,7 @@ impl User {
     pub fn new(scenario: Scenario, directory: PathBuf) -> Self {
         let gives_up =
             scenario.kind == Kind::GivesUp || (scenario.kind == Kind::AbandonOutput && below(2) == 0);
-        User { scenario, directory, client: Client::default(), gives_up }
+        User { scenario, directory, client: Client::default(), submitted: RefCell::default(), gives_up }
     }
 
     /// Plays the scenario.
@@ -62,9 +67,12 @@ impl User {
         world(|world| world.wanted.extend(coordinators));
         until("one leads", |world| coordinators.len() == 1 || !world.seen.leaders.is_empty()).await;
         world(|world| world.wanted.extend(workers));
+        world(|world| world.begun_at = Some(world.now).filter(|_| self.scenario.is_troubled_at_once));
         let id = self.submit("").await?;
-        self.wait_for(&id, JobState::Running).await?;
-        world(|world| world.begun_at = Some(world.now));
+        if !self.scenario.is_troubled_at_once {
+            self.wait_for(&id, JobState::Running).await?;
+            world(|world| world.begun_at = Some(world.now));
+        }
         match self.scenario.kind {
             Kind::Mixed
             | Kind::Crashes
@@ -74,6 +82,10 @@ impl User {
             | Kind::Isolation
             | Kind::Rescales
             | Kind::Regions
+            | Kind::Stops
+            | Kind::AdoptionPanics
+            | Kind::Submission
+            | Kind::LastSteps
             | Kind::MasterPanics => self.gives_orders(id).await,
             Kind::Savepoint => self.restores_savepoint(&id).await,
             Kind::CancelAtEnd => {
@@ -184,45 +196,66 @@ impl User {
     /// Submits the job, which starts from `savepoint` unless that is empty. Returns its id.
     pub async fn submit(&self, savepoint: &str) -> Checked<String> {
         let restarts = if self.gives_up { "none" } else { "fixed-delay" };
-        let job = self.scenario.job.document(&self.directory, self.scenario.parallelism(2), restarts);
-        let request = || v1::SubmitJobRequest {
-            job: Some(job_to_proto(&job)),
+        let parallelism = self.scenario.parallelism(2);
+        let request = v1::SubmitJobRequest {
+            job: Some(job_to_proto(&self.scenario.job.document(&self.directory, parallelism, restarts))),
             restore_path: savepoint.to_owned(),
+            job_id: JobId(below(u64::MAX).into()).to_string(),
             ..v1::SubmitJobRequest::default()
         };
-        let answer = self.client.request(async |mut jobs| jobs.submit_job(request()).await).await;
-        let answer = answer.map_err(refused("the job"))?;
-        match answer.problems.is_empty() {
-            true => Ok(answer.job_id),
-            false => Err(EndsAsOrdered.broken(format!("the job is refused: {:?}", answer.problems))),
+        world(|world| world.waits_until("the job is accepted"));
+        loop {
+            let answer = self.client.request(async |mut jobs| jobs.submit_job(request.clone()).await).await;
+            let answer = answer.map_err(refused("the job"))?;
+            if self.client.has_repeated() {
+                world(|world| world.count("order: a submission is sent again", ""));
+            }
+            match answer.problems.as_slice() {
+                [] => {
+                    self.submitted.borrow_mut().insert(answer.job_id.clone(), parallelism);
+                    return Ok(answer.job_id);
+                }
+                [problem] if problem.reason.contains(NO_ANSWER) => tokio::time::sleep(PAUSE).await,
+                problems => return Err(EndsAsOrdered.broken(format!("the job is refused: {problems:?}"))),
+            }
         }
     }
 
-    async fn details(&self, id: &str) -> Checked<v1::JobDetails> {
+    /// All that the cluster tells of a job.
+    pub async fn details(&self, id: &str) -> Checked<v1::JobDetails> {
         let request = || v1::GetJobRequest { job_id: id.to_owned() };
         let details = self.client.request(async |mut jobs| jobs.get_job(request()).await).await;
         details.map_err(refused("a question about the job"))
     }
 
-    /// Waits until the job is in this state. Returns a time at which it was not yet.
-    pub async fn wait_for(&self, id: &str, wanted: JobState) -> Checked<Duration> {
-        world(|world| world.log(format!("waits until the job is {wanted:?}")));
-        let mut not_yet_at = Duration::ZERO;
+    /// The state of a job. Checks that there are no others than those that were submitted.
+    pub async fn state(&self, id: &str) -> Checked<JobState> {
+        let listed = self.client.request(async |mut jobs| jobs.list_jobs(v1::ListJobsRequest {}).await).await;
+        let jobs = listed.map_err(refused("the list of jobs"))?.jobs;
+        if let Some(other) = jobs.iter().find(|job| !self.submitted.borrow().contains_key(&job.job_id)) {
+            return Err(OneJobPerSubmission.broken(format!("nobody was told of job {}", other.job_id)));
+        }
+        match jobs.iter().find(|job| job.job_id == id) {
+            Some(job) => Ok(job.state()),
+            None => Ok(self.details(id).await?.summary.unwrap_or_default().state()),
+        }
+    }
+
+    /// Waits until the job is in this state.
+    pub async fn wait_for(&self, id: &str, wanted: JobState) -> Checked {
+        world(|world| world.waits_until(format!("the job is {wanted:?}")));
         loop {
-            let asked_at = world(|world| world.now);
-            let listed =
-                self.client.request(async |mut jobs| jobs.list_jobs(v1::ListJobsRequest {}).await).await;
-            let jobs = listed.map_err(refused("the list of jobs"))?.jobs;
-            match jobs.iter().find(|job| job.job_id == id).map(v1::JobSummary::state) {
-                Some(state) if state == wanted => return Ok(not_yet_at),
-                Some(state @ (JobState::Finished | JobState::Failed | JobState::Canceled)) => {
-                    let failure = self.details(id).await?.failure.map(|failure| failure.chain.join(": "));
+            match self.state(id).await? {
+                state if state == wanted => return Ok(()),
+                state @ (JobState::Finished | JobState::Failed | JobState::Canceled) => {
+                    let failure = self.details(id).await?.failure;
+                    let why =
+                        failure.map(|failure| format!("[{}] {}", failure.code, failure.chain.join(": ")));
                     return Err(
-                        EndsAsOrdered.broken(format!("the job is {state:?} and not {wanted:?}: {failure:?}"))
+                        EndsAsOrdered.broken(format!("the job is {state:?} and not {wanted:?}: {why:?}"))
                     );
                 }
-                Some(_) => not_yet_at = asked_at,
-                None => drop(self.details(id).await?),
+                _ => {}
             }
             // A restart is over soon.
             tokio::time::sleep(if wanted == JobState::Restarting { PAUSE / 10 } else { PAUSE }).await;

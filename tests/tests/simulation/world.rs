@@ -56,6 +56,8 @@ pub struct World {
     pub broker: Broker,
     pub file_sinks: FileSinks,
     pub seen: Seen,
+    /// What the user has waited for last.
+    pub awaited: String,
     /// The event log.
     pub events: Vec<String>,
     /// How often each kind of fault, order and check has taken place.
@@ -104,6 +106,12 @@ impl World {
     /// Adds a line to the event log.
     pub fn log(&mut self, text: impl AsRef<str>) {
         self.events.push(format!("{:>6} ms {:<13} {}", self.now.as_millis(), self.host(), text.as_ref()));
+    }
+
+    /// The user begins to wait until something holds.
+    pub fn waits_until(&mut self, what: impl Into<String>) {
+        self.awaited = what.into();
+        self.log(format!("waits until {}", self.awaited));
     }
 
     /// Counts something for the summary, and logs it.
