@@ -66,7 +66,8 @@ impl KeyedRestore {
 
     /// The rows of the next section. After an error that section is still the next one.
     ///
-    /// **Errors**: an object that is missing, damaged or unreadable, by name. **Cancel safety**: loses nothing.
+    /// **Errors**: an object that is missing, damaged or unreadable, by name.
+    /// **Cancel safety**: loses nothing.
     pub async fn next(&mut self) -> Result<Option<(OperatorUid, StateTable)>, TaskError> {
         let KeyedRestore { unread, reader, fetching } = self;
         let rows =
