@@ -62,6 +62,11 @@ impl Cluster {
         state.members.iter().map(|(worker, member)| (member.home().to_owned(), worker.clone())).collect()
     }
 
+    /// The home of a worker, unless it is lost.
+    pub(crate) fn home(&self, worker: &WorkerId) -> Option<String> {
+        self.inner.state.lock().members.get(worker).map(|member| member.home().to_owned())
+    }
+
     /// The worker was asked to end. Its tasks are to move away.
     pub(crate) fn leaves(&self, link: &WorkerLink) {
         let mut state = self.inner.state.lock();

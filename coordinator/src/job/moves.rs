@@ -92,13 +92,14 @@ impl Master {
 
     /// Counters have come: tells the cluster of workers on which tasks are much slower than elsewhere.
     pub(super) fn suspect_slow_workers(&mut self) {
-        for worker in self.pace.slow_workers(&self.placement, self.context.clock.monotonic()) {
+        let home = |worker: &WorkerId| self.context.cluster.home(worker);
+        for worker in self.pace.slow_workers(&self.placement, home, self.context.clock.monotonic()) {
             self.context.cluster.blame(&worker, Incident::Slow);
         }
     }
 
     /// A task has failed. If others of the same operators run elsewhere, that may be the fault of its worker.
-    pub(super) fn suspect_worker(&self, task: TaskKey, worker: &WorkerId, cause: &Failure) {
+    pub(super) fn suspect_worker(&mut self, task: TaskKey, worker: &WorkerId, cause: &Failure) {
         let is_own = cause.domain == ErrorDomain::User.to_string()
             || cause.may_be_one_record
             || OF_OTHERS.contains(&cause.code.as_str());
@@ -106,7 +107,9 @@ impl Master {
             let is_running = self.lifecycle.task_state(*other) == Some(TaskState::Running);
             other.vertex == task.vertex && place != worker && is_running
         };
-        if !is_own && self.placement.iter().any(runs_elsewhere) {
+        // Where regions restart, the others run on while one outage fails task after task.
+        if !is_own && self.placement.iter().any(runs_elsewhere) && self.failover.blamed.insert(worker.clone())
+        {
             self.context.cluster.blame(worker, Incident::TaskFailed(self.id));
         }
     }

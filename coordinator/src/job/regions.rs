@@ -25,18 +25,25 @@ use crate::checkpoint::failure::CheckpointFailure;
 use crate::meta::command::Command;
 use crate::recovery::plan::restore_alone;
 use crate::recovery::regions::{LastCut, Obstacle, Situation};
+use crate::recovery::strategy::may_heal;
 use crate::splits::kept;
 use crate::timeline::{EventKind, event};
 use crate::worker_link::WorkerLink;
 
 type Placement = BTreeMap<TaskKey, WorkerId>;
 
+/// Regions wait for a publication for at most so many of its timeouts. A sink that tries again and again says
+/// that it is under way, and the job would be RUNNING without a checkpoint for as long.
+const PUBLISH_TIMEOUTS_MAX: u32 = 10;
+
 /// What the master knows for restarts of regions. It is forgotten whenever the job enters another stage.
 #[derive(Debug, Default)]
 pub(super) struct Failover {
     pub(super) last_cut: LastCut,
-    /// When a worker has last said that a publication makes progress.
+    /// When a publication has last made progress, or its worker has said so.
     pub(super) progress_at: Duration,
+    /// Workers that the failures of this restart have spoken against already.
+    pub(super) blamed: BTreeSet<WorkerId>,
     step: Option<Step>,
 }
 
@@ -51,6 +58,12 @@ impl Failover {
     /// Whether regions restart. No checkpoint begins meanwhile, and requests for one wait.
     pub(super) fn is_under_way(&self) -> bool {
         self.step.is_some()
+    }
+
+    /// Until when regions wait for committed output to be published.
+    fn published_by(&self, pause_ends_at: Duration, timeout: Duration) -> Duration {
+        let last = pause_ends_at + timeout * PUBLISH_TIMEOUTS_MAX;
+        (pause_ends_at.max(self.progress_at) + timeout).min(last)
     }
 }
 
@@ -105,6 +118,14 @@ impl Master {
             }
         }
         self.happened(news);
+    }
+
+    /// Committed output cannot be published. While regions are stopped, that belongs to their restart.
+    pub(super) fn publication_failed(&mut self, failure: v1::Failure) {
+        if !self.lifecycle.stopped().is_empty() && may_heal(&failure) {
+            return self.widen(&Obstacle::NotPublished);
+        }
+        self.happened(Event::PublishFailed(failure));
     }
 
     fn situation(&self) -> Situation<'_> {
@@ -221,8 +242,7 @@ impl Master {
             (pause_ends_at + self.context.timeouts.cancel, Obstacle::NotStopped)
         } else if self.in_progress.is_some() || !self.outbox.is_empty() {
             // A task repeats its output in every checkpoint until it is published. Its successor does not.
-            let since = pause_ends_at.max(self.failover.progress_at);
-            (since + self.context.timeouts.publish, Obstacle::NotPublished)
+            (self.failover.published_by(pause_ends_at, self.context.timeouts.publish), Obstacle::NotPublished)
         } else {
             return Ok(None);
         };
@@ -238,7 +258,8 @@ impl Master {
         if !placement.values().all(|worker| self.context.cluster.is_open(worker)) {
             return Err(Obstacle::WorkerClosed);
         }
-        if self.links.keys().any(|worker| self.context.cluster.is_to_be_emptied(worker)) {
+        // Not for a drain that waits for room: the job would give up its slots, and get none.
+        if self.context.cluster.jobs_to_move().contains(&self.id) {
             return Err(Obstacle::WorkerEmptied);
         }
         let slots: BTreeSet<_> = lost.keys().map(|task| task.subtask).collect();
@@ -282,6 +303,7 @@ impl Master {
         let deadline = self.context.clock.monotonic() + self.context.timeouts.deploy;
         self.failover.step = Some(Step::Starting { tasks: placement.keys().copied().collect(), deadline });
         self.failover.last_cut = LastCut::Restored;
+        self.failover.blamed.clear();
         for (task, worker) in &placement {
             self.placement.insert(*task, worker.clone());
             let mut record = self.record.lock();
@@ -300,5 +322,19 @@ impl Master {
             link.start(self.wire_token());
         }
         self.stop_again();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_of_a_publication_lets_regions_wait_longer_but_not_for_ever() {
+        let until = |progress_at| {
+            let failover = Failover { progress_at: Duration::from_secs(progress_at), ..Failover::default() };
+            failover.published_by(Duration::from_secs(5), Duration::from_secs(60)).as_secs()
+        };
+        assert_eq!([until(0), until(100), until(600)], [65, 160, 605]);
     }
 }

@@ -52,16 +52,16 @@ pub struct Pace {
     /// The counters at the last report.
     reported: BTreeMap<TaskKey, Effort>,
     efforts: BTreeMap<(Work, TaskKey), Effort>,
-    /// Where a vertex was first slow, and when it was last slow anywhere. If it is slow elsewhere too, that
-    /// is due to its rows, and the job must not go from one worker to the next. Not by subtask: a restart
-    /// gives an expensive split to another one.
-    first_slow_on: BTreeMap<VertexId, (WorkerId, Duration)>,
+    /// The home of the worker that a vertex has last spoken against, and when it was last slow anywhere. If
+    /// it has left that worker and is slow again, that is due to its rows, and the job must not go from one
+    /// worker to the next. Not by subtask: a restart gives an expensive split to another one.
+    blamed: BTreeMap<VertexId, (String, Duration)>,
 }
 
 impl Pace {
     /// Tasks are deployed: counters begin anew, maybe on other workers.
     pub fn tasks_begin(&mut self) {
-        *self = Pace { first_slow_on: std::mem::take(&mut self.first_slow_on), ..Pace::default() };
+        *self = Pace { blamed: std::mem::take(&mut self.blamed), ..Pace::default() };
     }
 
     /// A running task has reported its counters.
@@ -90,10 +90,12 @@ impl Pace {
     }
 
     /// At the end of each period: the workers on which a task has spent half of it on work that most subtasks
-    /// elsewhere do much faster.
+    /// elsewhere do much faster; one for each vertex. `home` names what stays of a worker when its process is
+    /// started again.
     pub fn slow_workers(
         &mut self,
         placement: &BTreeMap<TaskKey, WorkerId>,
+        home: impl Fn(&WorkerId) -> Option<String>,
         now: Duration,
     ) -> BTreeSet<WorkerId> {
         let period = now.saturating_sub(*self.period_began_at.get_or_insert(now));
@@ -102,8 +104,31 @@ impl Pace {
             return slow;
         }
         self.period_began_at = Some(now);
-        self.first_slow_on.retain(|_, (_, last_at)| now.saturating_sub(*last_at) < FORGOTTEN_AFTER);
+        self.blamed.retain(|_, (_, last_at)| now.saturating_sub(*last_at) < FORGOTTEN_AFTER);
+        for (vertex, workers) in self.outpaced(placement, period) {
+            let homes: BTreeMap<String, &WorkerId> =
+                workers.into_iter().filter_map(|worker| Some((home(worker)?, worker))).collect();
+            let Some(first) = homes.keys().next() else { continue };
+            let (blamed, last_at) = self.blamed.entry(vertex).or_insert_with(|| (first.clone(), now));
+            *last_at = now;
+            let mut tasks = placement.iter().filter(|(task, _)| task.vertex == vertex);
+            let has_stayed = tasks.any(|(_, worker)| home(worker).as_ref() == Some(blamed));
+            if has_stayed && !homes.contains_key(blamed) {
+                blamed.clone_from(first);
+            }
+            slow.extend(homes.get(blamed).copied().cloned());
+        }
+        slow
+    }
+
+    /// Ends a period: for each vertex the workers on which one of its tasks was slow.
+    fn outpaced<'a>(
+        &mut self,
+        placement: &'a BTreeMap<TaskKey, WorkerId>,
+        period: Duration,
+    ) -> BTreeMap<VertexId, BTreeSet<&'a WorkerId>> {
         let efforts = std::mem::take(&mut self.efforts);
+        let mut outpaced: BTreeMap<VertexId, BTreeSet<&WorkerId>> = BTreeMap::new();
         for (&(work, task), own) in &efforts {
             let matters = Duration::from_millis(own.time_ms) >= period / 2;
             let Some(worker) = placement.get(&task).filter(|_| matters) else { continue };
@@ -111,17 +136,11 @@ impl Pace {
             let siblings = efforts.range(subtask(0)..=subtask(u32::MAX));
             let elsewhere = siblings.filter(|((_, other), _)| placement.get(other) != Some(worker));
             let faster = elsewhere.clone().filter(|(_, other)| other.outpaces(*own)).count();
-            if 2 * faster <= elsewhere.count() {
-                continue;
-            }
-            let (first, last_at) =
-                self.first_slow_on.entry(task.vertex).or_insert_with(|| (worker.clone(), now));
-            *last_at = now;
-            if first == worker {
-                slow.insert(worker.clone());
+            if 2 * faster > elsewhere.count() {
+                outpaced.entry(task.vertex).or_default().insert(worker);
             }
         }
-        slow
+        outpaced
     }
 }
 
@@ -131,6 +150,11 @@ mod tests {
     use weir_proto::v1::OperatorMetrics;
 
     use super::*;
+
+    /// The workers `a` and `a2` are two processes of one machine.
+    fn home(worker: &WorkerId) -> Option<String> {
+        worker.0.get(..1).map(str::to_owned)
+    }
 
     /// One period with a subtask on each worker, which needs these milliseconds for this amount.
     fn slow(pace: &mut Pace, work: Work, tasks: &[(&str, u64, u64)]) -> Vec<String> {
@@ -149,8 +173,8 @@ mod tests {
                 pace.counted(task, &TaskMetrics { busy_ms, operators, ..TaskMetrics::default() });
             }
         }
-        assert!(pace.slow_workers(&placement, Duration::ZERO).is_empty());
-        pace.slow_workers(&placement, PERIOD).into_iter().map(|worker| worker.0).collect()
+        assert!(pace.slow_workers(&placement, home, Duration::ZERO).is_empty());
+        pace.slow_workers(&placement, home, PERIOD).into_iter().map(|worker| worker.0).collect()
     }
 
     #[test]
@@ -164,9 +188,19 @@ mod tests {
             assert!(slow(pace, work, &[("c", 20_000, 500), ("b", 2000, 500)]).is_empty(), "its rows");
             let moved = [("b", 2000, 500), ("c", 20_000, 500)];
             assert!(slow(pace, work, &moved).is_empty(), "its split, in another subtask");
-            pace.slow_workers(&BTreeMap::new(), PERIOD + FORGOTTEN_AFTER);
+            pace.slow_workers(&BTreeMap::new(), home, PERIOD + FORGOTTEN_AFTER);
             assert_eq!(slow(pace, work, &moved), ["c"], "that is long ago");
         }
+    }
+
+    #[test]
+    fn worker_that_was_slow_once_or_has_a_new_process_spares_none_that_stays_slow() {
+        let pace = &mut Pace::default();
+        assert_eq!(slow(pace, Work::Rows, &[("a", 20_000, 500), ("b", 2000, 500)]), ["a"]);
+        assert_eq!(slow(pace, Work::Rows, &[("a", 2000, 500), ("b", 20_000, 500)]), ["b"]);
+        assert_eq!(slow(pace, Work::Rows, &[("a", 2000, 500), ("b2", 20_000, 500)]), ["b2"]);
+        let two = [("a", 20_000, 500), ("b2", 20_000, 500), ("c", 2000, 500), ("d", 2000, 500)];
+        assert_eq!(slow(pace, Work::Rows, &two), ["b2"], "one at a time");
     }
 
     proptest! {

@@ -20,8 +20,12 @@ const CONFIG: [(&str, &str); 4] = [
 ];
 
 async fn attach(served: &Served, id: &str) -> FakeWorker {
+    attach_with(served, id, 1).await
+}
+
+async fn attach_with(served: &Served, id: &str, slots: u32) -> FakeWorker {
     let mut worker =
-        FakeWorker::connect(served, v1::Register { restarts_regions: true, ..register(id, 1) }).await;
+        FakeWorker::connect(served, v1::Register { restarts_regions: true, ..register(id, slots) }).await;
     assert!(matches!(worker.next().await, Some(Order::Registered(_))));
     worker
 }
@@ -45,9 +49,15 @@ struct Job {
 
 impl Job {
     async fn running(graph: v1::JobGraph) -> Job {
+        Job::running_in(graph, 1).await
+    }
+
+    /// The same with so many regions on each worker.
+    async fn running_in(graph: v1::JobGraph, slots: u32) -> Job {
         let dir = tempfile::tempdir().expect("a directory");
         let mut served = Served::start_mortal(dir.path()).await;
-        let mut workers = vec![attach(&served, "a").await, attach(&served, "b").await];
+        let mut workers =
+            vec![attach_with(&served, "a", slots).await, attach_with(&served, "b", slots).await];
         let id = served.submit(graph).await;
         let deploys = futures::future::join_all(workers.iter_mut().map(FakeWorker::run_alone)).await;
         served.until_state(&id, JobState::Running, nothing).await;
@@ -101,6 +111,20 @@ impl Job {
         self.fail(1).await;
         let order = self.workers[1].next().await;
         assert!(matches!(order, Some(Order::CancelTask(_))), "{order:?}");
+    }
+
+    /// The next order to a worker. The clock goes on in steps between which the coordinator has its turn.
+    async fn next_as_time_passes(&mut self, worker: usize) -> Order {
+        let passes = async {
+            loop {
+                self.served.list().await;
+                self.served.clock.advance(Duration::from_millis(50));
+            }
+        };
+        tokio::select! {
+            order = self.workers[worker].next() => order.expect("an order"),
+            () = passes => unreachable!("time does not end"),
+        }
     }
 
     /// Returns the deployment that is replaced.
@@ -316,5 +340,61 @@ async fn region_waits_for_as_long_as_a_publication_makes_progress() {
     job.workers[0].send(Report::Published(underway)).await;
     job.confirm(&publish).await;
     assert_eq!(numbers(&job.workers[1].deploy().await), (1, 2));
+    job.served.kill();
+}
+
+/// The job would give up its slots, and get none on the drained worker.
+#[tokio::test]
+async fn region_restarts_alone_beside_a_drain_that_waits_for_room() {
+    let mut job = Job::settled(&[]).await;
+    let workers = vec!["a".to_owned()];
+    let spare = attach(&job.served, "spare").await;
+    let drain = v1::CordonWorkersRequest { workers, drain: true, ..Default::default() };
+    job.served.client.cordon_workers(drain).await.expect("accepted");
+    drop(spare);
+    job.served.until_workers(2).await;
+    job.fail(1).await;
+    let deploy = loop {
+        match job.workers[1].next().await.expect("an order") {
+            Order::Deploy(deploy) => break deploy,
+            order => assert!(!matches!(order, Order::Cancel(_)), "the whole job restarts"),
+        }
+    };
+    assert_eq!(numbers(&deploy), (1, 2));
+    job.served.kill();
+}
+
+#[tokio::test]
+async fn publication_that_fails_in_the_pause_of_a_region_belongs_to_its_restart() {
+    let mut job = Job::settled(&[("restart-strategy.fixed-delay.delay", "50 min")]).await;
+    job.ask(false);
+    let mut publish = job.commit().await;
+    job.fail_second_alone().await;
+    loop {
+        job.workers[0].answer(&publish, Some(failure("sink-io", "external"))).await;
+        match job.next_as_time_passes(0).await {
+            Order::Publish(again) => publish = again,
+            _ => break,
+        }
+    }
+    let details = job.served.details(&job.id).await;
+    assert_eq!((job.served.state(&job.id).await, details.restart_count), (JobState::Restarting, 1));
+    job.served.kill();
+}
+
+#[tokio::test]
+async fn tasks_that_fail_together_speak_once_against_their_worker() {
+    let pause = [("restart-strategy.fixed-delay.delay", "30 s")];
+    let mut job = Job::running_in(job_with(6, 6, &[&CONFIG[..], &pause].concat()), 3).await;
+    let _spare = attach_with(&job.served, "spare", 3).await;
+    job.checkpoint().await;
+    for task in &job.deploys[1].tasks {
+        let failed = change(&job.deploys[1], task, TaskState::Failed);
+        let failure = Some(failure("sink-io", "external"));
+        job.workers[1].report(v1::TaskStateChanged { failure, ..failed }).await;
+        assert!(matches!(job.workers[1].next().await, Some(Order::CancelTask(_))));
+    }
+    let order = job.next_as_time_passes(1).await;
+    assert!(matches!(&order, Order::Deploy(deploy) if numbers(deploy) == (1, 2)), "{order:?}");
     job.served.kill();
 }
