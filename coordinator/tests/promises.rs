@@ -407,3 +407,31 @@ async fn submission_with_an_id_starts_one_job_however_often_it_is_sent() {
         served.kill();
     }
 }
+
+/// The coordinator died when the job was archived, and its checkpoints stayed for ever.
+#[tokio::test]
+async fn objects_of_an_ended_job_are_deleted_by_the_successor() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut served = Served::start_mortal(dir.path()).await;
+    let mut worker = FakeWorker::attach(&served, "a", 1).await;
+    let id = served.submit(job(1, 1)).await;
+    let deploy = worker.run_alone().await;
+    served.until_state(&id, JobState::Running, nothing).await;
+    interval(&served);
+    worker.checkpoint(&deploy).await;
+    let files = [job_file(dir.path(), &id), manifests(dir.path()).remove(0)];
+    let contents = files.each_ref().map(|path| std::fs::read(path).expect("read"));
+    worker.report(finished(&deploy, &deploy.tasks[0], 1)).await;
+    let publish = worker.publish().await;
+    worker.answer(&publish, None).await;
+    served.until(&id, |_| !files[0].exists(), nothing).await;
+    served.ended().await;
+    for (path, bytes) in files.iter().zip(contents) {
+        std::fs::create_dir_all(path.parent().expect("it has one")).expect("make");
+        std::fs::write(path, bytes).expect("write");
+    }
+    let mut served = Served::start_mortal(dir.path()).await;
+    served.until(&id, |_| !files[0].exists(), nothing).await;
+    assert_eq!((served.state(&id).await, files[1].exists()), (JobState::Finished, false));
+    served.ended().await;
+}
