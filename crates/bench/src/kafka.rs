@@ -173,6 +173,8 @@ impl Topics {
                 ("group.id", "weir-bench"),
                 ("enable.partition.eof", "true"),
                 ("enable.auto.commit", "false"),
+                // The client would otherwise rest for a second whenever it is ahead of `take`.
+                ("fetch.queue.backoff.ms", "5"),
             ])
             .create()?;
         let mut list = TopicPartitionList::new();
