@@ -11,7 +11,7 @@ parameters:
   truth: ''              # file for the truth about late shipments
 config:
   execution.checkpointing.interval: 0 s
-  execution.buffer-timeout.interval: 50 ms
+  execution.buffer-timeout.interval: 100 ms
 operators:
   - uid: fleet
     kind: fleet
@@ -46,6 +46,7 @@ operators:
     topic: truck-positions
     key: truck_id
     delivery: at_least_once
+    properties: {queue.buffering.max.ms: 100, compression.type: lz4}   # as gateways send: few large requests
   - uid: broken
     kind: project
     input: fleet.dead_letter
@@ -57,3 +58,4 @@ operators:
     topic: truck-positions
     format: raw
     delivery: at_least_once
+    properties: {queue.buffering.max.ms: 1000}

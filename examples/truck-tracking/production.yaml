@@ -9,7 +9,7 @@ parameters:
   archive: null          # s3://bucket/directory
   s3: ''                 # address of the S3 server, if it is not Amazon's
 config:
-  execution.checkpointing.interval: 5 s     # counters, topics and files show what is new this often
+  execution.checkpointing.interval: 3 s     # counters, topics and files follow this often; a failure repeats this much
   execution.buffer-timeout.interval: 50 ms  # larger batches for less work; nobody sees these milliseconds on a map
   restart-strategy.exponential-delay.initial-backoff: 100 ms
   s3.endpoint: ${s3}
@@ -26,6 +26,7 @@ operators:
     kind: kafka_source
     brokers: ${brokers}
     topic: truck-positions
+    properties: {fetch.min.bytes: 262144, fetch.wait.max.ms: 100}   # fewer and larger answers of the broker
     schema:
       - truck_id STRING NOT NULL
       - shipment_id STRING NOT NULL
@@ -48,17 +49,25 @@ operators:
     idle_timeout: 10 s
 
   # Where every truck is, for the map: at once.
+  - uid: map
+    kind: project        # the sink keeps its rows whole, for the day when Redis is empty: give it what it needs
+    input: reports
+    columns: [truck_id, lat, lon, speed_kmh, status, event_time]
   - uid: latest
     kind: redis_sink
-    input: reports
+    input: map
     url: ${redis}
     commands:
       - HSET truck:{truck_id} lat {lat} lon {lon} speed {speed_kmh} status {status} updated {event_time:ms}
 
   # How many reports came from each region: exact, with each checkpoint.
+  - uid: regions
+    kind: project        # all of these rows travel to one subtask
+    input: reports
+    columns: [region]
   - uid: counters
     kind: redis_sink
-    input: reports
+    input: regions
     url: ${redis}
     commands:
       - HINCRBY region:{region} reports 1
