@@ -191,11 +191,11 @@ impl Schedule {
         }
         let fate = match (head.kind, draw) {
             // Without that, the end of the transaction would hide what the late request did.
-            (ADD_OFFSETS | END_TXN, 0..50) if late.is_some() => Fate::LoseRequest,
+            (END_TXN, 0..50) | (ADD_OFFSETS, 0..10) if late.is_some() => Fate::LoseRequest,
             (END_TXN, 0..3) | (TXN_OFFSET_COMMIT, 0..1) => Fate::LoseRequest,
             (END_TXN, 3..7) | (TXN_OFFSET_COMMIT, 1..2) => Fate::LoseAnswer,
             (END_TXN, 7..11) => Fate::LoseAnswerAndWait,
-            (END_TXN, 11..26) | (TXN_OFFSET_COMMIT, 2..14) => Fate::Repeat,
+            (END_TXN, 11..26 | 29..80) | (TXN_OFFSET_COMMIT, 2..14) => Fate::Repeat,
             (END_TXN, 26..29) | (TXN_OFFSET_COMMIT, 14..19) => Fate::Hold,
             (PRODUCE | INIT_PRODUCER_ID | ADD_PARTITIONS | ADD_OFFSETS, 0..1) => Fate::LoseRequest,
             (PRODUCE | INIT_PRODUCER_ID | ADD_PARTITIONS | ADD_OFFSETS, 1..2) => Fate::LoseAnswer,
@@ -277,12 +277,16 @@ async fn is_passed_on(
     if head.client == UNNAMED || head.client.is_empty() {
         return Ok(true);
     }
-    let (fate, late) = lock(schedule).decide(&head, frame);
+    let (mut fate, late) = lock(schedule).decide(&head, frame);
     for request in late {
         let answer = ask(upstream, &request).await?;
         let verdict = match Head::read(&request).map(|head| head.kind) {
             // Length, correlation id and throttle time come before the code.
-            Some(END_TXN) if answer.get(12..14) == Some(&[0, 0]) => "late EndTxn taken",
+            Some(END_TXN) if answer.get(12..14) == Some(&[0, 0]) => {
+                // It has committed records without their marker, which must not follow now.
+                fate = Fate::LoseRequest;
+                "late EndTxn taken"
+            }
             Some(END_TXN) => "late EndTxn refused",
             _ => "late TxnOffsetCommit",
         };

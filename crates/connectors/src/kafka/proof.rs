@@ -48,6 +48,15 @@ pub(super) const UNANSWERED: &str = "orders have failed";
 /// A committed cut and its output.
 pub(super) type Cut = (CommittedCut, Vec<Committable>);
 
+/// Where a job starts from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Savepoint {
+    /// The end of the old job, whose output is not published yet.
+    Last,
+    /// An older one, so that the new job gives checkpoint ids that the old one has given.
+    Older,
+}
+
 /// One job after the other, each from a savepoint of the one before, with one sink slot.
 pub(super) struct Publishing<'b> {
     broker: &'b KafkaBroker,
@@ -89,6 +98,22 @@ struct Noticed {
 impl OutputPiece for Noticed {
     async fn read(&self) -> Result<Bytes, OperatorError> {
         self.reads.send_modify(|reads| *reads += 1);
+        self.piece.read().await
+    }
+}
+
+/// Output whose reader stands still until it is woken.
+#[derive(Debug)]
+struct Freezing {
+    piece: Arc<dyn OutputPiece>,
+    is_frozen: watch::Sender<bool>,
+}
+
+#[async_trait]
+impl OutputPiece for Freezing {
+    async fn read(&self) -> Result<Bytes, OperatorError> {
+        self.is_frozen.send_replace(true);
+        self.is_frozen.closed().await;
         self.piece.read().await
     }
 }
@@ -142,8 +167,11 @@ impl<'b> Publishing<'b> {
     /// Publishes this many cuts. **Errors**: what a reader sees instead, or why a job cannot go on.
     pub(super) async fn play(&mut self, cuts: usize) -> Result<(), String> {
         for cut in 1..=cuts {
-            match self.random.below(8) {
-                0 => self.start_from_savepoint().await?,
+            // Left to chance alone, these two did not come for forty cuts.
+            match (cut % 6, self.random.below(8)) {
+                (2 | 3, _) => self.publish_beside_frozen().await?,
+                (4, _) => self.start_from_savepoint(Savepoint::Older).await?,
+                (_, 0 | 1) => self.start_from_savepoint(Savepoint::Last).await?,
                 _ => self.publish_cut().await?,
             }
             if cut % self.cuts_per_look == 0 {
@@ -181,12 +209,30 @@ impl<'b> Publishing<'b> {
         Ok(())
     }
 
-    /// A user starts another job from a savepoint while publishers of the old job may be at work. Either it
-    /// is the end of the old job, whose output is not published yet, or it is older, so that the new job
-    /// gives checkpoint ids that the old one has given.
-    async fn start_from_savepoint(&mut self) -> Result<(), String> {
+    /// A publisher freezes after it has read the marker, and wakes up when another has published its cut. A
+    /// request that the proxy holds does that too, but only if its client has not given up by then.
+    async fn publish_beside_frozen(&mut self) -> Result<(), String> {
+        self.prepare().await;
+        let (cut, output) = self.complete();
+        let (is_frozen, mut sleeper) = watch::channel(false);
+        let mut freezing = output.clone();
+        for piece in freezing.iter_mut().flat_map(|committable| &mut committable.pieces) {
+            *piece = Arc::new(Freezing { piece: Arc::clone(piece), is_frozen: is_frozen.clone() });
+        }
+        drop(is_frozen);
+        tokio::spawn(self.publisher(Some((cut, freezing))));
+        // It may fail before, or have no output.
+        let _ = tokio::time::timeout(self.patience(), sleeper.wait_for(|is_frozen| *is_frozen)).await;
+        self.order(Some((cut, output.clone()))).await?;
+        (self.published, self.before) = (cut.checkpoint, Some((cut, output)));
+        drop(sleeper);
+        Ok(())
+    }
+
+    /// A user starts another job from a savepoint while publishers of the old job may be at work.
+    async fn start_from_savepoint(&mut self, savepoint: Savepoint) -> Result<(), String> {
         let (mut cut, mut output) = (self.cut(), Vec::new());
-        if self.random.below(2) == 0 {
+        if savepoint == Savepoint::Last {
             for _ in 0..1 + self.random.below(3) {
                 self.prepare().await;
             }
@@ -299,9 +345,13 @@ impl<'b> Publishing<'b> {
         }
     }
 
+    fn patience(&self) -> Duration {
+        PATIENCE.max(self.usual * PATIENCE_FACTOR)
+    }
+
     /// Gives an order until it is confirmed.
     async fn order(&mut self, cut: Option<Cut>) -> Result<(), String> {
-        let (mut patience, mut said) = (PATIENCE.max(self.usual * PATIENCE_FACTOR), String::new());
+        let (mut patience, mut said) = (self.patience(), String::new());
         let (begun, mut tries) = (SystemClock::default(), 0);
         while tries < TRIES_MIN || begun.monotonic() < OUTAGE_MAX {
             tries += 1;

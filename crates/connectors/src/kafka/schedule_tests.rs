@@ -35,6 +35,9 @@ fn play(broker: &KafkaBroker, seed: u64, cuts: usize, mistake: Option<&'static s
         if mistake.is_some() {
             // What is wrong stays wrong, so this only ends the wait sooner.
             publishing.cuts_per_look = 1;
+            // Transactions that nobody fences hide it until the broker ends them.
+            let properties = &mut publishing.settings.connection.properties;
+            properties.insert("transaction.timeout.ms".to_owned(), "3000".to_owned());
         }
         if mistake == Some(planted::INCARNATION_KEPT) {
             publishing.keep_incarnation();
