@@ -33,8 +33,8 @@ struct SentRecord {
     sent_us: u64,
 }
 
-/// Measures the kinds whose names (`latency-exactly_once`, `latency-at_least_once`) contain `only`, and prints
-/// a line for each.
+/// Measures the kinds whose names (`latency-exactly_once`, `latency-at_least_once`) contain `only`, and
+/// prints a line for each.
 ///
 /// **Errors**: the broker or the job does not answer.
 pub fn measure(weir: &Path, topics: &Topics, only: &str) -> anyhow::Result<()> {
