@@ -138,4 +138,9 @@ fn a4_transactions_are_seen_and_ended() {
     let seen = broker.committed("out", 1).remove(&0).expect("records");
     assert_eq!(seen.last().map(|(_, value)| value.as_str()), Some("{\"n\":4}"), "readers go on");
     assert!(!seen.iter().any(|(_, value)| value.contains('3')), "{seen:?}");
+    // Readers would wait for ever, and nothing would say why.
+    assert!(!info.contains("takes no checkpoints"), "{info}");
+    let never = [definitions.as_slice(), &[("execution.checkpointing.interval", "0 s")]].concat();
+    let info = succeed(cluster.client(&["info", &cluster.submit(&[&file], &never)]));
+    assert!(info.contains("operator 'out': the job takes no checkpoints"), "{info}");
 }

@@ -10,6 +10,9 @@ use weir_graph::plan::PlannedRole;
 use crate::config::seconds;
 use crate::splits::enumerate::SplitListing;
 
+const NO_CHECKPOINTS: &str = "the job takes no checkpoints, so nobody sees this output before the job ends: \
+                              set execution.checkpointing.interval";
+
 /// Risks, by sink.
 ///
 /// **Errors**: one problem per sink that cannot work, or did not answer in time.
@@ -26,7 +29,10 @@ pub(super) async fn preflight(plan: &JobPlan, listing: &SplitListing) -> Result<
                 Err(format!("what it writes to did not answer within {}", seconds(listing.timeout)))
             }
         };
-        (sink, answer)
+        // Sinks with slots show nothing before its commit.
+        let waits = plan.options.checkpoints.interval.is_none() && factory.slots(&sink.settings).is_some();
+        let waits = waits.then(|| NO_CHECKPOINTS.to_owned());
+        (sink, answer.map(|risks| risks.into_iter().chain(waits)))
     }))
     .await;
     let (mut risks, mut problems) = (Vec::new(), Vec::new());
@@ -38,7 +44,7 @@ pub(super) async fn preflight(plan: &JobPlan, listing: &SplitListing) -> Result<
             nearest: None,
         };
         match answer {
-            Ok(found) => risks.extend(found.into_iter().map(said)),
+            Ok(found) => risks.extend(found.map(said)),
             Err(reason) => problems.push(said(reason)),
         }
     }
