@@ -61,6 +61,24 @@ const SECRET: [&str; 5] = [
     "ssl.keystore.password",
 ];
 
+/// Second names of properties, and their first. librdkafka gets properties in no order, so that of two names
+/// either could win.
+const ALIASES: [(&str, &str); 9] = [
+    ("compression.type", "compression.codec"),
+    ("delivery.timeout.ms", "message.timeout.ms"),
+    ("linger.ms", "queue.buffering.max.ms"),
+    ("max.in.flight", "max.in.flight.requests.per.connection"),
+    ("max.partition.fetch.bytes", "fetch.message.max.bytes"),
+    ("retries", "message.send.max.retries"),
+    ("sasl.mechanism", "sasl.mechanisms"),
+    ("sasl.oauthbearer.client.credentials.client.id", "sasl.oauthbearer.client.id"),
+    ("sasl.oauthbearer.client.credentials.client.secret", "sasl.oauthbearer.client.secret"),
+];
+
+fn first_name(name: &str) -> &str {
+    ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, first)| first)
+}
+
 /// How brokers are reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Connection {
@@ -84,7 +102,7 @@ impl Connection {
                 let value = given.text(name).unwrap_or_default();
                 if OWNED.contains(&name.as_str()) {
                     given.problem(name, "Weir sets it itself, or does not allow it");
-                } else if SECRET.contains(&name.as_str()) && !value.starts_with("${") {
+                } else if SECRET.contains(&first_name(name)) && !value.starts_with("${") {
                     let cure = "job graphs are stored and shown: write ${env:NAME} or ${file:PATH}";
                     given.problem(name, cure);
                 } else if ClientConfig::new().set(name, plain(&value)).create_native_config().is_err() {
@@ -103,15 +121,15 @@ impl Connection {
     /// **Errors**: `kafka-refused` for a secret that is not there.
     pub fn config(&self, defaults: &[(&str, &str)], owned: &[(&str, &str)]) -> Result<ClientConfig> {
         let mut config = ClientConfig::new();
-        defaults.iter().for_each(|(name, value)| _ = config.set(*name, *value));
+        defaults.iter().for_each(|(name, value)| _ = config.set(first_name(name), *value));
         config.set("bootstrap.servers", &self.brokers);
         // Without it a client asks every broker first, which takes half a second.
         config.set("enable.sparse.connections", "false");
         config.set_log_level(RDKafkaLogLevel::Warning);
         for (name, value) in &self.properties {
-            config.set(name, with_secrets(value)?);
+            config.set(first_name(name), with_secrets(value)?);
         }
-        owned.iter().for_each(|(name, value)| _ = config.set(*name, *value));
+        owned.iter().for_each(|(name, value)| _ = config.set(first_name(name), *value));
         Ok(config)
     }
 }
@@ -316,6 +334,15 @@ mod tests {
             operator 'in', properties.plugin.library.paths: Weir sets it itself, or does not allow it
             operator 'in', properties.sasl.password: job graphs are stored and shown: write ${env:NAME} or ${file:PATH}"#]]
         .assert_eq(&problems.join("\n"));
+    }
+
+    #[test]
+    fn second_name_of_a_property_counts_as_its_first() {
+        let (connection, _) = read(&[("linger.ms", "7")]);
+        let config = connection.config(&[("queue.buffering.max.ms", "100")], &[]).expect("no secrets");
+        assert_eq!((config.get("queue.buffering.max.ms"), config.get("linger.ms")), (Some("7"), None));
+        let (_, problems) = read(&[("sasl.oauthbearer.client.credentials.client.secret", "hunter2")]);
+        assert!(problems.concat().contains("write ${env:NAME}"), "{problems:?}");
     }
 
     #[test]
