@@ -1,12 +1,18 @@
 //! Sends records as they come, for `delivery: at_least_once`. `sink` hands them over, and the task asks until
 //! they are delivered: a refusal of the brokers must not wait for the next row or checkpoint to be heard.
+//!
+//! One group of records is on its way at a time. What comes meanwhile waits here and is the next group: in
+//! librdkafka it would wait as long, and one of its threads would spin (see [`Sender::send_all`]).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use weir_core::Clock;
-use weir_operator_api::{BackgroundDelivery, BadRecord, MemoryBudget, Reservation, Result, SystemClock};
+use weir_operator_api::{
+    BackgroundDelivery, BadRecord, MemoryBudget, OperatorError, Reservation, Result, SystemClock,
+};
 
 use crate::kafka::memory::{PRODUCER_BYTES, QueueLimits};
 use crate::kafka::sender::Sender;
@@ -18,7 +24,19 @@ const PAUSE: Duration = Duration::from_millis(2);
 /// The producer of one subtask.
 pub struct AtOnce {
     sender: Sender,
+    limits: QueueLimits,
+    waiting: Arc<Mutex<WaitingRecords>>,
     _memory: Reservation,
+}
+
+/// The next group.
+#[derive(Default)]
+struct WaitingRecords {
+    lists: Vec<Vec<u8>>,
+    bytes: usize,
+    /// A thread sends groups until none is left. It stays so after a failure.
+    is_sending: bool,
+    failure: Option<OperatorError>,
 }
 
 impl AtOnce {
@@ -27,28 +45,72 @@ impl AtOnce {
     /// **Errors**: those of [`Sender::new`].
     pub fn new(settings: &SinkSettings, memory: &Arc<MemoryBudget>) -> Result<AtOnce> {
         let memory = memory.reserve(PRODUCER_BYTES);
-        let sender = Sender::without_delay(settings, QueueLimits::of_producer(memory.bytes()))?;
-        Ok(AtOnce { sender, _memory: memory })
+        let (sender, limits) = (Sender::new(settings, None)?, QueueLimits::of_producer(memory.bytes()));
+        Ok(AtOnce { sender, limits, waiting: Arc::default(), _memory: memory })
     }
 
-    /// Sends records in the form of `records`. Waits while the queue of the producer is full.
+    /// Sends records in the form of `records`. Waits while the next group is full.
     ///
     /// **Errors**: a record could not be delivered.
-    pub async fn send(&self, records: &[u8]) -> Result<()> {
-        let mut sent = 0;
-        loop {
-            sent = self.sender.send_some(records, sent, |_| true)?;
-            self.sender.check()?;
-            if sent == records.len() {
-                return Ok(());
-            }
+    pub async fn send(&self, records: Vec<u8>) -> Result<()> {
+        self.check()?;
+        while self.waiting.lock().bytes >= self.limits.bytes {
             pause().await;
+            self.check()?;
         }
+        let mut waiting = self.waiting.lock();
+        waiting.bytes += records.capacity();
+        waiting.lists.push(records);
+        if !std::mem::replace(&mut waiting.is_sending, true) {
+            self.begin_sending();
+        }
+        Ok(())
     }
 
-    /// The producer.
-    pub fn sender(&self) -> &Sender {
-        &self.sender
+    fn begin_sending(&self) {
+        let (sender, limits, waiting) = (self.sender.clone(), self.limits, Arc::clone(&self.waiting));
+        let sending = tokio::task::spawn_blocking(move || -> Result<()> {
+            loop {
+                let Some(group) = waiting.lock().take() else { return Ok(()) };
+                sender.deliver(group, limits)?;
+            }
+        });
+        let waiting = Arc::clone(&self.waiting);
+        tokio::spawn(async move {
+            let panicked = |error| Err(OperatorError::internal("a call to Kafka panicked").because(error));
+            if let Err(error) = sending.await.unwrap_or_else(panicked) {
+                waiting.lock().failure = Some(error);
+            }
+        });
+    }
+
+    /// Looks at what the producer has reported.
+    ///
+    /// **Errors**: a record could not be delivered.
+    pub fn check(&self) -> Result<()> {
+        let failure = self.waiting.lock().failure.take();
+        if let Some(error) = failure {
+            // Later calls fail too.
+            self.sender.give_up();
+            return Err(error);
+        }
+        self.sender.check()
+    }
+}
+
+impl WaitingRecords {
+    /// The next group. Without one, the sending ends.
+    fn take(&mut self) -> Option<Vec<Vec<u8>>> {
+        (self.is_sending, self.bytes) = (!self.lists.is_empty(), 0);
+        self.is_sending.then(|| std::mem::take(&mut self.lists))
+    }
+}
+
+/// Records of an attempt that has ended must not follow those of the next.
+impl Drop for AtOnce {
+    fn drop(&mut self) {
+        self.waiting.lock().lists.clear();
+        self.sender.give_up();
     }
 }
 
@@ -70,13 +132,13 @@ impl BackgroundDelivery for AtOnce {
     }
 
     fn is_under_way(&self) -> bool {
-        self.sender.is_under_way()
+        self.waiting.lock().is_sending
     }
 
     async fn settled(&mut self) -> Result<()> {
         loop {
-            self.sender.check()?;
-            if !self.sender.is_under_way() {
+            self.check()?;
+            if !self.is_under_way() {
                 return Ok(());
             }
             pause().await;
@@ -84,4 +146,52 @@ impl BackgroundDelivery for AtOnce {
     }
 
     fn hand_over(&mut self) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_testkit::KafkaBroker;
+
+    use super::*;
+    use crate::kafka::records::{self, OutputRecord};
+    use crate::kafka::tests::{settings, tokio_run};
+
+    fn numbered(numbers: std::ops::Range<u32>) -> Vec<u8> {
+        let mut list = Vec::new();
+        for value in numbers.map(|number| number.to_string()) {
+            let value = Some(value.as_bytes());
+            records::write(
+                OutputRecord { partition: 0, time_ms: -1, key: None, value, headers: &[] },
+                &mut list,
+            );
+        }
+        list
+    }
+
+    #[test]
+    fn records_wait_outside_of_librdkafka_for_a_slow_broker_and_follow_by_themselves() {
+        let broker = KafkaBroker::start();
+        tokio_run(async {
+            broker.create_topic("out", 1).await;
+            let settings = SinkSettings::of_checked(&settings(&broker, "out", &[])).expect("they are right");
+            let mut at_once = AtOnce::new(&settings, &MemoryBudget::unlimited()).expect("a producer");
+            at_once.send(numbered(0..10)).await.expect("sends");
+            at_once.settled().await.expect("the broker is there");
+            broker.freeze();
+            at_once.send(numbered(10..20)).await.expect("sends");
+            while at_once.sender.held_count() < 10 {
+                pause().await;
+            }
+            at_once.send(numbered(20..200)).await.expect("sends");
+            SystemClock::default().sleep(Duration::from_millis(200)).await;
+            let held_count = at_once.sender.held_count();
+            broker.unfreeze();
+            assert!(held_count < 100, "a thread spins for {held_count} records");
+            while at_once.is_under_way() {
+                pause().await;
+            }
+            let found = broker.committed("out", 1).into_values().flatten().map(|(_, value)| value);
+            assert!(found.eq((0..200).map(|number| number.to_string())));
+        });
+    }
 }

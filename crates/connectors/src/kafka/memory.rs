@@ -12,6 +12,8 @@ use std::ops::RangeInclusive;
 pub const READER_BYTES: RangeInclusive<usize> = 8 << 20..=16 << 20;
 /// What a producer reserves. **Units**: bytes.
 pub const PRODUCER_BYTES: RangeInclusive<usize> = 4 << 20..=16 << 20;
+/// What a publisher reserves for each partition. **Units**: bytes.
+const PARTITION_BYTES: usize = 128 << 10;
 /// What librdkafka keeps beside a record, about. **Units**: bytes.
 const BESIDE_RECORD_BYTES: usize = 320;
 
@@ -45,8 +47,33 @@ impl QueueLimits {
     }
 }
 
+/// What a publisher reserves that writes to so many partitions. Each burst costs a request per partition, and
+/// a broker answers them one by one: in small bursts a large checkpoint would outlast its transaction, again
+/// and again. So this does not yield to a small worker.
+pub fn publisher_bytes(partition_count: usize) -> RangeInclusive<usize> {
+    let (least, most) = PRODUCER_BYTES.into_inner();
+    partition_count.saturating_mul(PARTITION_BYTES).clamp(least, most)..=most
+}
+
 /// Bytes of records that are written ahead at once, on a worker with this limit for its state: about the
 /// quarter of a producer's reservation that will hold them.
 pub fn piece_bytes(limit: usize) -> usize {
     (limit / 64).clamp(PRODUCER_BYTES.start() / 4, PRODUCER_BYTES.end() / 4)
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_operator_api::MemoryBudget;
+
+    use super::*;
+
+    #[test]
+    fn bursts_to_many_partitions_are_as_large_on_a_small_worker_as_on_a_large_one() {
+        let burst_mib = |limit, partition_count| {
+            let memory = MemoryBudget::new(limit).reserve(publisher_bytes(partition_count));
+            QueueLimits::of_producer(memory.bytes()).bytes >> 20
+        };
+        assert_eq!([8, 64, 200].map(|count| burst_mib(32 << 20, count)), [1, 2, 4]);
+        assert_eq!([8, 64, 200].map(|count| burst_mib(4 << 30, count)), [4, 4, 4]);
+    }
 }

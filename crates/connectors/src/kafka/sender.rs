@@ -15,7 +15,7 @@ use rdkafka::topic_partition_list::TopicPartitionList;
 use weir_operator_api::{CommitContext, Committable, OperatorError, Result};
 
 use crate::kafka::client::{EndsElsewhere, Logged, failed};
-use crate::kafka::memory::{PRODUCER_BYTES, QueueLimits};
+use crate::kafka::memory::{PRODUCER_BYTES, QueueLimits, publisher_bytes};
 use crate::kafka::native;
 use crate::kafka::records::{self, OutputRecord};
 use crate::kafka::sink_settings::SinkSettings;
@@ -65,27 +65,12 @@ impl ProducerContext for Delivered {
 }
 
 impl Sender {
-    /// A producer for [`Sender::send_all`]; with a transactional id it sends nothing outside of transactions.
+    /// A producer; with a transactional id it sends nothing outside of transactions. It holds one burst at a
+    /// time, for which its user reserves memory.
     ///
     /// **Errors**: a secret is missing, or librdkafka refuses a property.
     pub fn new(settings: &SinkSettings, transactional_id: Option<&str>) -> Result<Sender> {
-        // Nobody waits for single records, so requests are full ones. The end of a burst sends them.
-        Sender::open(settings, transactional_id, "100", QueueLimits::of_producer(*PRODUCER_BYTES.end()))
-    }
-
-    /// A producer whose records are waited for. Those that come while a request is on its way share the next.
-    ///
-    /// **Errors**: those of [`Sender::new`].
-    pub fn without_delay(settings: &SinkSettings, queue: QueueLimits) -> Result<Sender> {
-        Sender::open(settings, None, "0", queue)
-    }
-
-    fn open(
-        settings: &SinkSettings,
-        transactional_id: Option<&str>,
-        linger_ms: &str,
-        queue: QueueLimits,
-    ) -> Result<Sender> {
+        let queue = QueueLimits::of_producer(*PRODUCER_BYTES.end());
         let bytes_max = settings.record_bytes_max + OVERHEAD_BYTES;
         // A topic that takes only small records refuses large batches of them too.
         let (bytes, batch) = (bytes_max.max(1_000_000).to_string(), bytes_max.min(1_000_000).to_string());
@@ -93,7 +78,8 @@ impl Sender {
         let defaults = [
             ("batch.size", batch.as_str()),
             ("batch.num.messages", records.as_str()),
-            ("queue.buffering.max.ms", linger_ms),
+            // Nobody waits for this: the end of a burst sends its records.
+            ("queue.buffering.max.ms", "100"),
             ("queue.buffering.max.messages", records.as_str()),
             ("queue.buffering.max.kbytes", kilobytes.as_str()),
             // Readers of committed records wait for a transaction whose producer has died.
@@ -159,14 +145,33 @@ impl Sender {
         if output.is_empty() {
             return Ok(());
         }
-        let memory = context.memory.reserve(PRODUCER_BYTES);
+        let mut memory = context.memory.reserve(PRODUCER_BYTES);
         let mut burst = Burst::new(QueueLimits::of_producer(memory.bytes()));
         for piece in output.iter().flat_map(|committable| &committable.pieces) {
             let (sender, records) = (self.clone(), piece.read().await?);
             burst = blocking(move || sender.send_in_bursts(&records, burst)).await?;
+            let wanted = publisher_bytes(burst.partition_count);
+            if memory.bytes() < *wanted.start() {
+                memory = context.memory.reserve(wanted);
+                burst.limits = QueueLimits::of_producer(memory.bytes());
+            }
             context.control.advance()?;
         }
         self.flush().await
+    }
+
+    /// Sends lists of records in as few bursts as the limits allow, and waits until they are delivered.
+    /// Blocks its thread.
+    ///
+    /// **Errors**: a record could not be delivered.
+    pub fn deliver(&self, lists: Vec<Vec<u8>>, limits: QueueLimits) -> Result<()> {
+        lists.into_iter().try_fold(Burst::new(limits), |burst, list| self.send_in_bursts(&list, burst))?;
+        self.wait_for_all()
+    }
+
+    /// Ends every wait for deliveries with an error.
+    pub fn give_up(&self) {
+        self.producer.context().failure.lock().get_or_insert(KafkaError::Canceled);
     }
 
     /// Goes on with a burst, and returns the last one, which is not waited for. Blocks its thread.
@@ -178,7 +183,7 @@ impl Sender {
                 return self.check().map(|()| burst);
             }
             self.wait_for_all()?;
-            burst = Burst::new(burst.limits);
+            (burst.record_count, burst.bytes) = (0, 0);
         }
     }
 
@@ -186,7 +191,7 @@ impl Sender {
     /// producer take them. Returns the offset of the first that is left.
     ///
     /// **Errors**: the producer refuses a record.
-    pub fn send_some(
+    fn send_some(
         &self,
         records: &[u8],
         from: usize,
@@ -209,8 +214,13 @@ impl Sender {
     }
 
     /// Whether records are not delivered yet, or [`Sender::check`] has something to look at.
-    pub fn is_under_way(&self) -> bool {
-        self.producer.in_flight_count() > 0
+    fn is_under_way(&self) -> bool {
+        self.held_count() > 0
+    }
+
+    /// Records and events that librdkafka holds.
+    pub fn held_count(&self) -> i32 {
+        self.producer.in_flight_count()
     }
 
     /// Waits until everything is delivered. Blocks its thread.
@@ -303,11 +313,13 @@ struct Burst {
     limits: QueueLimits,
     record_count: usize,
     bytes: usize,
+    /// Up to the last partition that this burst or one before it has written to.
+    partition_count: usize,
 }
 
 impl Burst {
     fn new(limits: QueueLimits) -> Burst {
-        Burst { limits, record_count: 0, bytes: 0 }
+        Burst { limits, record_count: 0, bytes: 0, partition_count: 0 }
     }
 
     /// Adds a record, unless the burst is full. The first may have any size.
@@ -315,6 +327,7 @@ impl Burst {
         let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
         self.bytes += length(record.key) + length(record.value) + record.headers.len();
         self.record_count += 1;
+        self.partition_count = self.partition_count.max(usize::try_from(record.partition).unwrap_or(0) + 1);
         let fits = self.record_count <= self.limits.record_count && self.bytes <= self.limits.bytes;
         fits || self.record_count == 1
     }

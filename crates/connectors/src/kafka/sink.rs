@@ -290,7 +290,7 @@ impl SinkWriter for KafkaWriter {
         let bad = self.add(&batch)?;
         if let Some(at_once) = &self.at_once {
             let records = std::mem::take(&mut self.buffer);
-            at_once.send(&records).await?;
+            at_once.send(records).await?;
         } else {
             self.memory.set(self.buffer.capacity());
             if self.buffer.len() >= piece_bytes(self.context.memory.limit()) {
@@ -301,7 +301,7 @@ impl SinkWriter for KafkaWriter {
     }
 
     async fn flush(&mut self) -> Result<()> {
-        self.at_once.as_ref().map_or(Ok(()), |at_once| at_once.sender().check())
+        self.at_once.as_ref().map_or(Ok(()), AtOnce::check)
     }
 
     fn background(&mut self) -> Option<&mut dyn BackgroundDelivery> {
@@ -309,8 +309,8 @@ impl SinkWriter for KafkaWriter {
     }
 
     async fn prepare(&mut self, _cut: SinkCut) -> Result<PreparedOutput> {
-        if let Some(at_once) = &self.at_once {
-            at_once.sender().flush().await?;
+        if let Some(at_once) = &mut self.at_once {
+            at_once.settled().await?;
             return Ok(PreparedOutput::default());
         }
         if !self.buffer.is_empty() {
