@@ -58,6 +58,8 @@ pub struct FetchedRun {
     pub seen: i64,
     /// When the last message was produced. **Units**: milliseconds since 1970.
     pub time_ms: Option<i64>,
+    /// The broker had no more records for now.
+    pub is_at_end: bool,
     /// The partition has no more records to read.
     pub is_finished: bool,
 }
@@ -168,7 +170,7 @@ impl Collected {
         match error {
             // The range may end in records that only mark transactions: no message has their offsets.
             Some(code) if code == Code::PartitionEOF as i32 => {
-                run.seen = run.seen.max(message.offset());
+                (run.seen, run.is_at_end) = (run.seen.max(message.offset()), true);
                 run.is_finished |= end.is_some_and(|end| message.offset() >= end)
             }
             Some(code) => self.errors.push(PartitionError::of(code, message)),
@@ -177,6 +179,7 @@ impl Collected {
             }
             None => {
                 run.add(message, metadata);
+                run.is_at_end = false;
                 run.is_finished = end.is_some_and(|end| run.next >= end);
             }
         }

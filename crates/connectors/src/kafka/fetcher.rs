@@ -21,6 +21,7 @@ use crate::kafka::fetched::{Collected, FetchedRun, PartitionError, PartitionStar
 use crate::kafka::memory::QueueLimits;
 use crate::kafka::native::{self, MessageQueue};
 use crate::kafka::source_settings::{MetadataField, SourceSettings};
+use crate::kafka::turns::Turns;
 
 /// Records are gone that were not read.
 const LOST: &str = "kafka-offsets-lost";
@@ -72,6 +73,9 @@ pub struct Fetcher {
     /// By the number of its topic and its own: the place in `partitions`.
     places: BTreeMap<(usize, i32), usize>,
     held: BTreeSet<SplitIndex>,
+    turns: Turns,
+    /// Those that are held, or rest.
+    paused: BTreeSet<SplitIndex>,
     finished: BTreeSet<SplitIndex>,
     metadata: Vec<MetadataField>,
     framing: Framing,
@@ -137,6 +141,8 @@ impl Fetcher {
             partitions: Vec::new(),
             places: BTreeMap::new(),
             held: BTreeSet::new(),
+            turns: Turns::default(),
+            paused: BTreeSet::new(),
             finished: BTreeSet::new(),
             metadata: settings.metadata.clone(),
             framing: settings.format.framing(),
@@ -181,7 +187,39 @@ impl Fetcher {
         self.pause(&finished);
         self.finished.extend(finished);
         errors.into_iter().try_for_each(|error| self.handle(error))?;
+        self.take_turns(&runs)?;
         Ok(runs)
+    }
+
+    /// Whether a partition with records waits for its turn, so that its silence says nothing.
+    pub fn is_any_waiting(&self) -> bool {
+        self.turns.is_any_waiting()
+    }
+
+    fn take_turns(&mut self, runs: &[FetchedRun]) -> Result<()> {
+        let (client, now) = (self.queue.consumer().client(), self.clock.monotonic());
+        let wanted = self.partitions.iter();
+        let wanted =
+            wanted.filter(|known| !self.held.contains(&known.split) && !self.finished.contains(&known.split));
+        let ends =
+            wanted.map(|known| (known.split, native::known_end(client, &known.topic, known.partition)));
+        self.turns.on_fetched(runs, now, ends);
+        self.pause_and_resume()
+    }
+
+    /// Pauses the partitions that are held or rest, and lets the others go on.
+    fn pause_and_resume(&mut self) -> Result<()> {
+        let paused: BTreeSet<SplitIndex> = self.held.union(self.turns.resting()).copied().collect();
+        // A finished partition would meet its end again.
+        let released = self.paused.difference(&paused).filter(|split| !self.finished.contains(split));
+        let released: BTreeSet<SplitIndex> = released.copied().collect();
+        self.pause(&paused.difference(&self.paused).copied().collect());
+        if !released.is_empty() {
+            let resumed = self.queue.consumer().resume(&self.listed(&released));
+            resumed.map_err(|error| failed("go on reading partitions", error))?;
+        }
+        self.paused = paused;
+        Ok(())
     }
 
     /// Takes messages until the fetch is full, or no more come in time. Returns how many.
@@ -211,15 +249,8 @@ impl Fetcher {
             self.commit(&changes.committed);
         }
         if let Some(held) = changes.held {
-            // A finished partition would meet its end again.
-            let released = self.held.difference(&held).filter(|split| !self.finished.contains(split));
-            let released: BTreeSet<SplitIndex> = released.copied().collect();
-            self.pause(&held.difference(&self.held).copied().collect());
-            if !released.is_empty() {
-                let resumed = self.queue.consumer().resume(&self.listed(&released));
-                resumed.map_err(|error| failed("go on reading partitions", error))?;
-            }
             self.held = held;
+            self.pause_and_resume()?;
         }
         self.waiting.extend(changes.added);
         if self.waiting.is_empty() {
@@ -291,7 +322,7 @@ impl Fetcher {
         native::set_leader_epochs(&list, &epochs);
         let assigned = self.queue.consumer().incremental_assign(&list);
         assigned.map_err(|error| failed("read the partitions", error))?;
-        self.pause(&self.held.intersection(splits).copied().collect());
+        self.pause(&self.paused.intersection(splits).copied().collect());
         Ok(())
     }
 

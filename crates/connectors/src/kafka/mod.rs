@@ -7,6 +7,7 @@
 //! preflight   does a topic suit a sink, and may it write there? (coordinator)
 //! fetched     the messages of one fetch, by partition (worker)
 //! density     is it worth waiting for more messages? (worker)
+//! turns       which partitions rest, so that others are fetched too? (worker)
 //! fetcher     brokers -> messages of each partition, on a thread of its own (worker)
 //! reader      messages -> rows, with an offset per partition (worker)
 //! lag         how far a reader is behind (worker)
@@ -50,6 +51,7 @@ mod sink_settings;
 mod source;
 mod source_settings;
 pub mod transactions;
+mod turns;
 
 #[cfg(test)]
 mod bytes_tests;

@@ -236,6 +236,26 @@ pub fn wait_for_deliveries(client: &rdkafka::client::Client<impl ClientContext>,
     unsafe { native::rd_kafka_flush(client.native_ptr(), millis(longest)) };
 }
 
+/// Where a partition ended in the last answer to a fetch, open transactions included. Asks no broker.
+pub fn known_end(
+    client: &rdkafka::client::Client<impl ClientContext>,
+    topic: &str,
+    partition: i32,
+) -> Option<i64> {
+    let (topic, mut low, mut high) = (std::ffi::CString::new(topic).ok()?, -1, -1);
+    // SAFETY: the client, the name and both numbers outlive the call. An error leaves them as they are.
+    unsafe {
+        native::rd_kafka_get_watermark_offsets(
+            client.native_ptr(),
+            topic.as_ptr(),
+            partition,
+            &raw mut low,
+            &raw mut high,
+        )
+    };
+    (high >= 0).then_some(high)
+}
+
 /// How many events of a client wait for its `poll`.
 pub fn event_count(client: &rdkafka::client::Client<impl ClientContext>) -> usize {
     // SAFETY: the client is alive, and gives a reference to its queue that is ours to destroy.

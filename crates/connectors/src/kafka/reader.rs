@@ -40,6 +40,8 @@ pub struct KafkaReader {
     settings: SourceSettings,
     context: ReaderContext,
     decoder: Box<dyn Decode>,
+    /// On while the decoder waits for a schema, or a partition for its turn.
+    stall: Stall,
     /// `None` while it fetches.
     fetcher: Option<Fetcher>,
     fetching: Option<Fetching>,
@@ -109,8 +111,10 @@ impl KafkaReader {
         };
         let fetcher = Fetcher::new(&settings, options)?;
         let lag = LagWatch::start(fetcher.consumer(), context.gauges.clone(), Arc::clone(&context.clock));
+        let decoder = settings.decoder(&context)?;
         let mut reader = KafkaReader {
-            decoder: settings.decoder(&context)?,
+            stall: decoder.stall(),
+            decoder,
             fetcher: Some(fetcher),
             lag,
             settings,
@@ -166,6 +170,8 @@ impl KafkaReader {
         self.fetching = None;
         let (fetcher, runs) = joined.map_err(|error| lost("a fetch panicked").because(error))??;
         self.runs.extend(runs);
+        // The decoder waits for nothing, or there would have been no fetch.
+        self.stall.set(fetcher.is_any_waiting());
         // What is held back waits here, so that little is fetched of it.
         self.fetching = Some(begin(fetcher, std::mem::take(&mut self.changes)));
         Ok(())
@@ -427,7 +433,7 @@ impl SourceReader for KafkaReader {
     }
 
     fn stall(&self) -> Stall {
-        self.decoder.stall()
+        self.stall.clone()
     }
 
     fn positions(&self) -> Result<Vec<SplitPosition>> {
@@ -447,7 +453,7 @@ impl SourceReader for KafkaReader {
         if self.held != *splits {
             self.held.clone_from(splits);
             // The run that waits for its schema may be one of these. Others could not become idle meanwhile.
-            self.decoder.stall().set(false);
+            self.stall.set(false);
             self.changes.held = Some(splits.clone());
         }
     }

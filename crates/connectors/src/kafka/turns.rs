@@ -1,0 +1,218 @@
+//! Lets the partitions of a reader take turns (pure). `fetcher` tells what came, and pauses those that rest.
+//!
+//! An answer of a broker has room for one or two partitions with a backlog, and whenever its queue was full,
+//! librdkafka asks for the same ones first. The others would get nothing until those are read to their end,
+//! would become idle, and their rows would be late. So:
+//!
+//! - A partition with records that was passed over is owed a turn. While any is, those that have had theirs
+//!   rest. A reader that keeps up passes nobody over, and pauses nothing.
+//! - Time counts as silence only for one interval each time that all partitions with records have given some.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use weir_core::SplitIndex;
+
+use crate::kafka::fetched::FetchedRun;
+
+/// A turn: several answers, because a pause throws away what was fetched ahead. **Units**: bytes.
+const TURN_BYTES: usize = 8 << 20;
+/// The ends of partitions are looked at after so many bytes, or so much time.
+const LOOK_BYTES: usize = TURN_BYTES / 4;
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Whose turn it is.
+#[derive(Debug, Default)]
+pub struct Turns {
+    partitions: BTreeMap<SplitIndex, PartitionTurn>,
+    /// Partitions that were passed over, each with the offset at which its turn ends early.
+    owed: BTreeMap<SplitIndex, i64>,
+    resting: BTreeSet<SplitIndex>,
+    /// Partitions with records that have given none since time last counted as silence.
+    unheard: BTreeSet<SplitIndex>,
+    is_any_waiting: bool,
+    /// All bytes that came; the same at the last look; the time of the last look at `unheard`.
+    bytes: usize,
+    looked_bytes: usize,
+    looked_at: Option<Duration>,
+}
+
+#[derive(Debug, Default)]
+struct PartitionTurn {
+    /// Nothing before this offset is left to fetch, or it is in an open transaction.
+    seen: i64,
+    /// Where it ends, as far as a broker has told.
+    end: Option<i64>,
+    /// The last that came of it was its end.
+    was_at_end: bool,
+    /// Its bytes since the last round of turns.
+    taken: usize,
+    /// [`Turns::bytes`] when it last gave something, or had nothing to give.
+    served_at: usize,
+}
+
+impl PartitionTurn {
+    fn has_records(&self) -> bool {
+        self.end.map_or(!self.was_at_end, |end| end > self.seen)
+    }
+}
+
+impl Turns {
+    /// Notes a fetch. `ends` has the partitions that are wanted, and is read only now and then.
+    pub fn on_fetched(
+        &mut self,
+        runs: &[FetchedRun],
+        now: Duration,
+        ends: impl Iterator<Item = (SplitIndex, Option<i64>)>,
+    ) {
+        runs.iter().for_each(|run| self.note(run));
+        let is_due = self.looked_at.is_none_or(|at| now.saturating_sub(at) >= LOOK_INTERVAL);
+        if is_due || self.bytes - self.looked_bytes >= LOOK_BYTES {
+            self.look(&ends.collect());
+        }
+        if runs.is_empty() {
+            // Nobody is in the way: who has given nothing is out of reach, or in an open transaction.
+            self.owed.clear();
+            for known in self.partitions.values_mut().filter(|known| known.was_at_end) {
+                known.seen = known.seen.max(known.end.unwrap_or(0));
+            }
+        }
+        if is_due {
+            self.looked_at = Some(now);
+            self.look_at_unheard();
+        }
+        if !self.owed.is_empty() {
+            let served = self.partitions.iter().filter(|(_, known)| known.taken >= TURN_BYTES);
+            self.resting.extend(served.map(|(split, _)| *split));
+        } else if !self.resting.is_empty() {
+            self.resting.clear();
+            self.partitions.values_mut().for_each(|known| known.taken = 0);
+        }
+    }
+
+    /// Partitions that have had their turn.
+    pub fn resting(&self) -> &BTreeSet<SplitIndex> {
+        &self.resting
+    }
+
+    /// Whether a partition with records is silent, so that no split may become idle.
+    pub fn is_any_waiting(&self) -> bool {
+        self.is_any_waiting
+    }
+
+    fn note(&mut self, run: &FetchedRun) {
+        let known = self.partitions.entry(run.split).or_default();
+        self.bytes += run.lines.len();
+        known.taken += run.lines.len();
+        (known.seen, known.served_at) = (known.seen.max(run.seen), self.bytes);
+        known.was_at_end = run.is_at_end;
+        let is_over = |until: &i64| run.is_at_end || known.seen >= *until || known.taken >= TURN_BYTES;
+        if self.owed.get(&run.split).is_some_and(is_over) {
+            self.owed.remove(&run.split);
+        }
+        self.unheard.remove(&run.split);
+    }
+
+    fn look(&mut self, ends: &BTreeMap<SplitIndex, Option<i64>>) {
+        self.looked_bytes = self.bytes;
+        self.partitions.retain(|split, _| ends.contains_key(split));
+        self.owed.retain(|split, _| ends.contains_key(split));
+        for (split, end) in ends {
+            let new = || PartitionTurn { served_at: self.bytes, ..PartitionTurn::default() };
+            let known = self.partitions.entry(*split).or_insert_with(new);
+            known.end = *end;
+            if !known.has_records() {
+                known.served_at = self.bytes;
+                self.owed.remove(split);
+            } else if self.bytes - known.served_at >= TURN_BYTES && !self.resting.contains(split) {
+                known.taken = 0;
+                self.owed.entry(*split).or_insert(end.unwrap_or(i64::MAX));
+            }
+        }
+    }
+
+    fn look_at_unheard(&mut self) {
+        let with_records = self.partitions.iter().filter(|(_, known)| known.has_records());
+        let with_records: BTreeSet<SplitIndex> = with_records.map(|(split, _)| *split).collect();
+        self.unheard.retain(|split| with_records.contains(split));
+        self.is_any_waiting = !self.unheard.is_empty();
+        if !self.is_any_waiting {
+            self.unheard = with_records;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_operator_api::{MemoryBudget, ReaderContext, SourceEvent, SourceFactory};
+    use weir_testkit::KafkaBroker;
+
+    use super::*;
+    use crate::kafka::KafkaSource;
+    use crate::kafka::tests::{source, splits, tokio_run};
+    use crate::source_contract::context;
+
+    /// A broker that always serves the first partition it may, a megabyte in each interval.
+    #[test]
+    fn backlogs_are_read_side_by_side_and_none_is_taken_for_silent() {
+        let (mut turns, mut read, mut silent) = (Turns::default(), [0; 16], [0; 16]);
+        let mut counted = 0;
+        for step in 0..1000 {
+            let served = (0..16).find(|at| !turns.resting().contains(&SplitIndex(*at))).expect("one goes on");
+            read[served as usize] += 1;
+            let (lines, seen) = (vec![0; 1 << 20], read[served as usize]);
+            let run = FetchedRun { split: SplitIndex(served), lines, seen, ..FetchedRun::default() };
+            let ends = (0..16).map(|at| (SplitIndex(at), Some(10_000)));
+            turns.on_fetched(&[run], LOOK_INTERVAL * step, ends);
+            silent[served as usize] = 0;
+            if !turns.is_any_waiting() {
+                counted += 1;
+                silent.iter_mut().for_each(|intervals| *intervals += 1);
+            }
+            assert!(silent.iter().all(|intervals| *intervals <= 2), "{silent:?}");
+        }
+        assert!(read.iter().all(|mib| (50..=75).contains(mib)), "{read:?}");
+        assert!(counted >= 7, "an empty partition beside them becomes idle");
+    }
+
+    #[test]
+    fn open_transaction_keeps_nobody_waiting() {
+        let mut turns = Turns::default();
+        let ends = || [(SplitIndex(0), Some(9)), (SplitIndex(1), Some(9))].into_iter();
+        let end = FetchedRun { split: SplitIndex(1), seen: 5, is_at_end: true, ..FetchedRun::default() };
+        turns.on_fetched(&[end], Duration::ZERO, ends());
+        let busy = FetchedRun { lines: vec![0; TURN_BYTES], seen: 9, ..FetchedRun::default() };
+        turns.on_fetched(&[busy], LOOK_INTERVAL, ends());
+        assert_eq!((turns.resting().len(), turns.is_any_waiting()), (1, true));
+        turns.on_fetched(&[], LOOK_INTERVAL * 2, ends());
+        assert_eq!((turns.resting().len(), turns.is_any_waiting()), (0, false));
+    }
+
+    #[test]
+    fn small_worker_reads_of_every_partition_before_the_first_has_ended() {
+        const COUNT: usize = 2400;
+        let broker = KafkaBroker::start();
+        tokio_run(async {
+            broker.create_topic("in", 4).await;
+            let row = format!("{{\"id\":1,\"name\":\"{}\"}}", "x".repeat(10_000));
+            for partition in 0..4 {
+                broker.produce("in", &vec![(partition, "k", Some(row.as_str())); COUNT]);
+            }
+            let map = source(&broker, "in", &[("end", "latest".into())]);
+            let memory = MemoryBudget::new(96 << 20);
+            let context = ReaderContext { memory, ..context(&map, splits(&map).await, 4, 10) };
+            let mut reader = KafkaSource.reader(context).await.expect("opens");
+            let mut read = [0; 4];
+            loop {
+                match reader.next().await.expect("reads") {
+                    SourceEvent::Batch(batch) => {
+                        read[batch.split.expect("of a partition").0 as usize] += batch.num_rows();
+                    }
+                    SourceEvent::EndOfInput => break,
+                    _ => assert!(!read.contains(&0), "{read:?}"),
+                }
+            }
+            assert_eq!(read, [COUNT; 4], "pauses lose and repeat nothing");
+        });
+    }
+}
