@@ -19,7 +19,7 @@ const SPILL_PART_MIN: usize = 16;
 /// Above this share of the limit sources slow down. Below it, spilling gets its chance first.
 const SLOW_PERCENT: usize = 110;
 /// Reservations share one part in this many of the limit. What they take beyond it does not count: it would
-/// slow sources down for ever, which frees none of it.
+/// leave no memory to state.
 const RESERVED_PART: usize = 2;
 /// A reservation takes one part in this many of what is left for them: nobody knows how many more will come.
 const RESERVATION_PART: usize = 8;
@@ -75,13 +75,17 @@ impl MemoryBudget {
 
     /// What no task can free: copies for checkpoints, state that they read, buffered output, reservations.
     fn beside_tasks(&self) -> usize {
-        let reserved = self.reserved.load(Relaxed).min(self.limit / RESERVED_PART);
-        self.frozen.load(Relaxed) + self.copied.get() + self.buffered.load(Relaxed) + reserved
+        self.on_its_way_out() + self.reserved.load(Relaxed).min(self.limit / RESERVED_PART)
     }
 
-    /// How long a source waits before it reads its next batch.
+    fn on_its_way_out(&self) -> usize {
+        self.frozen.load(Relaxed) + self.copied.get() + self.buffered.load(Relaxed)
+    }
+
+    /// How long a source waits before it reads its next batch. Reservations do not count: they may be empty,
+    /// and no pause frees them.
     pub fn pause(&self) -> Option<Duration> {
-        pause(self.used(), self.limit)
+        pause(self.used.load(Relaxed) + self.on_its_way_out(), self.limit)
     }
 
     /// A share of the budget for one task, at first empty.
@@ -299,6 +303,16 @@ mod tests {
             restoring.must_spill_restoring()
         });
         assert_eq!(first_spill_mib, Some(11));
+    }
+
+    #[test]
+    fn reservations_make_state_spill_earlier_and_slow_no_source() {
+        let budget = MemoryBudget::new(100 << 20);
+        let (_reserved, mut state) = (budget.reserve(50 << 20..=50 << 20), budget.share());
+        state.set(100 << 20);
+        assert_eq!((state.must_spill(), state.pause()), (true, None));
+        state.set(110 << 20);
+        assert!(state.pause().is_some());
     }
 
     proptest! {
