@@ -164,8 +164,10 @@ pub fn record_begun(
     let begun: BTreeSet<String> = names.iter().filter(can_be_taken).cloned().collect();
     pins.record_published(storage, directory, (mark, begun.clone()))?;
     let own: BTreeSet<String> = begun.iter().filter(is_own).cloned().collect();
-    // A publisher that is late with an older cut must not replace the record of a newer one.
-    if !own.iter().all(|name| pins.has_begun(mark, name)) {
+    // A publisher that is late with an older cut must not replace the record of a newer one. It has nothing
+    // left to show, though the list of pinned parts may know its names.
+    let hidden: BTreeSet<&String> = listing.iter().map(|file| &file.name).collect();
+    if own.iter().any(|name| hidden.contains(name) && !pins.has_begun(mark, name)) {
         replace_begun(storage, directory, (mark, &own))?;
     }
     Ok(begun)
@@ -416,6 +418,25 @@ fn damaged(path: &Path) -> OperatorError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The repetition of the second cut failed with `sink-part-lost` behind a loader.
+    #[test]
+    fn late_publisher_of_a_pinned_cut_leaves_the_record_of_the_next() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (disk, directory) = (OutputStorage::Disk, directory.path());
+        let cuts = [0, 1].map(|n| BTreeSet::from([format!(".part-mark-0-1-1-{n}.csv.inprogress")]));
+        disk.write_note(&directory.join(pin_name("mark", "1")), &encode(&cuts[0])).expect("pins");
+        let begin = |cut| record_begun(&disk, directory, ("mark", cut)).expect("records");
+        for cut in &cuts {
+            let part = directory.join(cut.first().expect("it has one"));
+            std::fs::write(&part, "row").expect("writes");
+            assert_eq!(&begin(cut), cut);
+            std::fs::remove_file(part).expect("it is shown and taken");
+        }
+        for cut in &cuts {
+            assert_eq!(&begin(cut), cut);
+        }
+    }
 
     /// A disk format: these bytes never change.
     #[test]
