@@ -33,6 +33,8 @@ pub struct FileSinks {
     /// Sinks that have been told to publish.
     pub asked_to_publish: BTreeSet<String>,
     pub loader: Option<Loader>,
+    /// The single files that the loader has got from each job that is not swept yet, as they were described.
+    pub taken: BTreeMap<JobId, BTreeSet<String>>,
 }
 
 /// A reader that takes all files away at the worst moment: before their publisher has answered.
@@ -43,16 +45,22 @@ pub struct Loader {
     pub publishers_to_kill: u64,
 }
 
-/// Lets the loader work, if there is one. Returns whether the publisher dies.
-fn load(is_last_output: bool) -> bool {
+/// Lets the loader work, if there is one. `joined` is the single file that the publisher had to show. Returns
+/// whether the publisher dies.
+fn load(job: JobId, joined: Option<String>, is_last_output: bool) -> bool {
     world(|world| {
         let Some(loader) = &mut world.file_sinks.loader else { return false };
-        golden::take_away(&loader.directory);
+        let has_file = golden::take_away(&loader.directory);
         let dies = is_last_output && loader.publishers_to_kill > 0 && world.begun_at.is_some();
         if dies {
             loader.publishers_to_kill -= 1;
             world.count("fault: CrashBehindLoader", "");
             world.kill(world.host(), ms_below(1500));
+        }
+        if let Some(joined) = joined.filter(|_| has_file)
+            && !world.file_sinks.taken.entry(job).or_default().insert(joined)
+        {
+            world.violate(Invariant::NothingTwice, "the loader gets the single file twice".to_owned());
         }
         dies
     })
@@ -166,9 +174,10 @@ impl SinkCommitter for Committer {
             return Err(OperatorError::external("sink-io", "the file system is read-only"));
         }
         let mut descriptions = committables.iter().filter_map(|committable| committable.description.as_map());
+        let joined = descriptions.clone().find(|map| map.contains_key("join")).map(|map| format!("{map:?}"));
         let is_last_output = descriptions.any(|map| map.contains_key("close") || map.contains_key("join"));
         self.inner.publish(cut, committables).await?;
-        if load(is_last_output) {
+        if load(self.job, joined, is_last_output) {
             std::future::pending::<()>().await;
         }
         Ok(())
@@ -198,6 +207,7 @@ impl SinkCommitter for Committer {
     }
 
     async fn sweep(&mut self, leftovers: SinkLeftovers) -> Result<(), OperatorError> {
+        world(|world| world.file_sinks.taken.remove(&self.job));
         self.inner.sweep(leftovers).await
     }
 }

@@ -191,14 +191,23 @@ fn parts(directory: &Path) -> Vec<String> {
     lines_of(&[visible(&directory.join("parts")), visible(&directory.join(TAKEN).join("parts"))].concat())
 }
 
-/// What the loader does. A later version of the one file replaces the earlier.
-pub fn take_away(directory: &Path) {
-    std::fs::create_dir_all(directory.join(TAKEN).join("parts")).expect("make the loader's directory");
-    let whole = Some(directory.join("whole.csv")).filter(|path| path.exists());
-    for path in visible(&directory.join("parts")).into_iter().chain(whole) {
-        let target = directory.join(TAKEN).join(path.strip_prefix(directory).expect("it is below"));
+/// What the loader does. A part that is shown again counts again; a later version of the one file replaces
+/// the earlier. Returns whether that file was there.
+pub fn take_away(directory: &Path) -> bool {
+    let taken = directory.join(TAKEN);
+    std::fs::create_dir_all(taken.join("parts")).expect("make the loader's directory");
+    for path in visible(&directory.join("parts")) {
+        let mut target = taken.join(path.strip_prefix(directory).expect("it is below"));
+        while target.exists() {
+            target.as_mut_os_string().push(".again");
+        }
         std::fs::rename(&path, target).expect("move a file");
     }
+    let is_shown = directory.join("whole.csv").exists();
+    if is_shown {
+        std::fs::rename(directory.join("whole.csv"), taken.join("whole.csv")).expect("move the file");
+    }
+    is_shown
 }
 
 fn same(what: &str, found: &[String], expected: &[String]) -> Checked {
