@@ -3,11 +3,13 @@
 
 mod support;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use support::*;
 use tonic::Code;
+use tonic::transport::Channel;
 use weir_core::Value;
 use weir_proto::v1::coordinator_message::Message as Order;
 use weir_proto::v1::job_service_client::JobServiceClient;
@@ -390,22 +392,79 @@ async fn e1_coordinator_that_is_deposed_leaves_its_jobs_as_they_are() {
     served.ended().await;
 }
 
+fn once(key: &str, job: v1::JobGraph) -> v1::SubmitJobOnceRequest {
+    let submission = Some(v1::SubmitJobRequest { job: Some(job), ..Default::default() });
+    v1::SubmitJobOnceRequest { key: key.to_owned(), submission }
+}
+
+async fn submit_once(mut client: JobServiceClient<Channel>, request: v1::SubmitJobOnceRequest) -> String {
+    let answer = client.submit_job_once(request).await.expect("an answer").into_inner();
+    assert_eq!(answer.problems, []);
+    answer.job_id
+}
+
 /// The answer was lost, and the request that was sent again started a second job.
 #[tokio::test]
-async fn submission_with_an_id_starts_one_job_however_often_it_is_sent() {
+async fn submission_with_a_key_starts_one_job_however_often_it_is_sent() {
     let dir = tempfile::tempdir().expect("a directory");
-    let id = "0123456789abcdef0123456789abcdef";
-    let request = v1::SubmitJobRequest { job: Some(job(1, 1)), job_id: id.to_owned(), ..Default::default() };
+    let mut ids = Vec::new();
     for _ in 0..2 {
         let mut served = Served::start_mortal(dir.path()).await;
-        let submit = async |mut client: JobServiceClient<_>| client.submit_job(request.clone()).await;
-        let answers = tokio::join!(submit(served.client.clone()), submit(served.client.clone()));
-        for answer in [answers.0, answers.1] {
-            assert_eq!(answer.expect("accepted").into_inner().job_id, id);
-        }
+        let config = [("pipeline.max-parallelism", "8"), ("execution.checkpointing.timeout", "5 s")];
+        let submit = || submit_once(served.client.clone(), once("k", job_with(1, 1, &config)));
+        ids.extend(<[String; 2]>::from(tokio::join!(submit(), submit())));
         assert_eq!(served.list().await.len(), 1);
         served.kill();
     }
+    // A second start would have drawn another id.
+    assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
+}
+
+/// A job got the id of one that its coordinator did not know, and with it the names of that one's files.
+/// Another job with a known key was answered as accepted, and never ran.
+#[tokio::test]
+async fn key_never_gives_a_job_the_id_of_another() {
+    let mut ids = BTreeSet::new();
+    for earlier_lives in 0..2 {
+        let dir = tempfile::tempdir().expect("a directory");
+        // Here a coordinator draws by the number of its life.
+        for _ in 0..earlier_lives {
+            Served::start(dir.path()).await.ended().await;
+        }
+        let served = Served::start(dir.path()).await;
+        for request in [once("k", job(1, 1)), once("k", job(2, 1)), once("other", job(1, 1))] {
+            assert!(ids.insert(submit_once(served.client.clone(), request).await), "{ids:?}");
+        }
+        served.ended().await;
+    }
+}
+
+/// The successor decided anew, and deleted a checkpoint that the master of the job had kept.
+#[tokio::test]
+async fn successor_keeps_checkpoints_that_the_master_has_not_given_up() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut served = Served::start_mortal(dir.path()).await;
+    let mut worker = FakeWorker::attach(&served, "a", 1).await;
+    let retention = "execution.checkpointing.externalized-checkpoint-retention";
+    let id = served.submit(job_with(1, 1, &[(retention, "DELETE_ON_CANCELLATION")])).await;
+    let deploy = worker.run_alone().await;
+    served.until_state(&id, JobState::Running, nothing).await;
+    interval(&served);
+    worker.checkpoint(&deploy).await;
+    let files = [job_file(dir.path(), &id), manifests(dir.path()).remove(0)];
+    served.client.cancel_job(cancel(&id)).await.expect("accepted");
+    let contents = files.each_ref().map(|path| std::fs::read(path).expect("read"));
+    worker.report_all(&deploy, TaskState::Canceled).await;
+    served.until(&id, |_| !files[0].exists(), nothing).await;
+    served.ended().await;
+    for (path, bytes) in files.iter().zip(contents) {
+        std::fs::create_dir_all(path.parent().expect("it has one")).expect("make");
+        std::fs::write(path, bytes).expect("write");
+    }
+    let mut served = Served::start_mortal(dir.path()).await;
+    served.until(&id, |_| !files[0].exists(), nothing).await;
+    assert_eq!((served.state(&id).await, files[1].exists()), (JobState::Canceled, true));
+    served.ended().await;
 }
 
 /// The coordinator died when the job was archived, and its checkpoints stayed for ever.

@@ -17,7 +17,6 @@ use weir_checkpoint::retention::ObjectOwner;
 use weir_checkpoint::{CheckpointError, CheckpointStore};
 use weir_core::error::report;
 use weir_core::{Backoff, JobId, RetryHint};
-use weir_graph::config::CheckpointRetention;
 use weir_proto::v1;
 
 use super::failure;
@@ -90,7 +89,10 @@ impl Master {
         let has_durable_end = self.ledger.durable().end.is_some();
         let remains = self.remains(state).filter(|_| state == JobState::Finished || !has_durable_end);
         let Master { id, context, stopping, ledger, .. } = self;
-        let (meta, continuations) = ledger.into_parts();
+        let (mut meta, continuations) = ledger.into_parts();
+        // The next leader cannot work this out: it knows neither the outbox nor what could be read.
+        meta.discards_checkpoints =
+            state != JobState::Suspended && remains.as_ref().is_some_and(|left| left.retained.is_empty());
         if state != JobState::Suspended
             && let Err(NotDurable::NotLeading(term)) = context.meta.keep(id, Some(&meta)).await
         {
@@ -118,6 +120,9 @@ impl Master {
         }
         if state == JobState::Suspended {
             return context.table.suspend(id);
+        }
+        if kept.is_err() {
+            context.table.keep_archived(id);
         }
         for continuation in continuations {
             if let (Continuation::Accepted(answer), JobState::Canceled | JobState::Finished) =
@@ -174,8 +179,7 @@ pub(super) fn clear_inherited(meta: JobMeta, state: v1::JobState, context: &Coor
     });
 }
 
-/// As its master would have decided; but a FAILED job keeps its checkpoints, because only that knew whether
-/// they could be read.
+/// As its master has decided. If that is not written down, only a FINISHED job loses its checkpoints.
 ///
 /// **Errors**: why the job cannot be planned.
 async fn inherited_remains(
@@ -185,12 +189,9 @@ async fn inherited_remains(
 ) -> Result<Remains, String> {
     let graph = v1::JobGraph::decode(meta.graph.clone()).map_err(|error| report(&error))?;
     let job = plan(graph, context).await.map_err(|problems| failure::listed(&problems))?;
-    let is_published = meta.latest().is_none_or(|latest| latest.checkpoint <= meta.published);
-    let is_retained = job.plan.options.checkpoints.retention == CheckpointRetention::RetainOnCancellation;
-    let retained = match state {
-        v1::JobState::Finished => Vec::new(),
-        v1::JobState::Canceled if is_published && !is_retained => Vec::new(),
-        _ => meta.retained.iter().cloned().map(ManifestRef::Unread).collect(),
+    let retained = match meta.discards_checkpoints || state == v1::JobState::Finished {
+        true => Vec::new(),
+        false => meta.retained.iter().cloned().map(ManifestRef::Unread).collect(),
     };
     Ok(Remains {
         store: job.store,
@@ -201,7 +202,8 @@ async fn inherited_remains(
 
 /// Removes the metadata of a job that is archived.
 pub(super) async fn remove_metadata(job: JobId, context: &CoordinatorContext) {
-    // The next coordinator finds the job in the archive, and removes the metadata.
+    // If this fails, the next coordinator must find the job in the archive, or it would resume it.
+    context.table.keep_archived(job);
     match context.meta.keep(job, None).await {
         Ok(()) => context.table.may_forget(job),
         Err(NotDurable::NotLeading(_)) => {}

@@ -26,6 +26,7 @@ use super::lifecycle::StartReason;
 use super::master::{CoordinatorContext, JobStart, MAILBOX_MAX, Master};
 use super::output::abandoned;
 use super::record::JobRecord;
+use super::request_key::RequestKey;
 use super::submit::{PreparedJob, RestorePoint, plan};
 use super::table::{JobHandle, NotAdmitted};
 use crate::checkpoint::complete::committables;
@@ -63,19 +64,18 @@ pub(crate) enum NotLaunched {
 /// Starts a job that was just prepared. Its metadata is durable before this returns, so a user who knows its
 /// id can rely on it.
 ///
-/// `client` is who submits it, and may have `chosen` its id. If there is such a job, nothing is started: the
-/// request was sent before.
+/// `client` is who submits it. If its `key` has started a job before, that is the answer.
 pub(crate) async fn submitted(
     job: PreparedJob,
     found: Option<(Origin, RestorePoint)>,
-    (client, chosen): (&str, Option<JobId>),
+    (client, key): (&str, Option<RequestKey>),
     context: &CoordinatorContext,
 ) -> Result<JobId, NotLaunched> {
-    let _guard = if chosen.is_some() { Some(context.table.resume_lock().await) } else { None };
-    if let Some(id) = chosen.filter(|id| context.table.knows(*id)) {
+    let _guard = if key.is_some() { Some(context.table.resume_lock().await) } else { None };
+    if let Some(id) = key.and_then(|key| context.table.started_by(key)) {
         return Ok(id);
     }
-    // Suspended jobs are not known any more, and their metadata must not be replaced.
+    // Suspended jobs are not known any more, and must not be started a second time.
     if context.table.is_closed() {
         return Err(NotAdmitted::Closed.into());
     }
@@ -83,7 +83,16 @@ pub(crate) async fn submitted(
     // Also before the job is written to disk. If the coordinator died in between, the next one would start a
     // job that was refused.
     context.table.check_claims(&job.claims)?;
-    let id = chosen.unwrap_or_else(|| JobId(draw()));
+    let id = match key {
+        Some(key) => context.table.take_doubted(key).unwrap_or_else(|| key.job_id(context.stores.draw())),
+        None => JobId(draw()),
+    };
+    let unknown = |error| {
+        if key.is_some() {
+            context.table.doubt(id);
+        }
+        NotLaunched::Unknown(error)
+    };
     let now = context.clock.wall_unix_us();
     let mut meta = JobMeta::new(id, job.graph_bytes(), Incarnation(draw()), now / 1000);
     let mut point = None;
@@ -100,14 +109,14 @@ pub(crate) async fn submitted(
         // If the user is told that the job was not accepted, the next coordinator must not start it.
         return match is_revoked(&error, (id, None), context).await {
             true => Err(NotLaunched::NotDurable(error)),
-            false => Err(NotLaunched::Unknown(error)),
+            false => Err(unknown(error)),
         };
     }
     let mut record = JobRecord::new(id, &job.plan, job.config.clone(), now);
     record.risks = job.risks.iter().map(wire::problem).collect();
     let launched = launch(JobStart { meta, job, point, start_reason: StartReason::New }, record, context, 0);
     if launched.is_err() {
-        context.meta.keep(id, None).await.map_err(NotLaunched::Unknown)?;
+        context.meta.keep(id, None).await.map_err(unknown)?;
     }
     Ok(launched?)
 }
@@ -148,7 +157,7 @@ pub(crate) async fn resume_all(left: Vec<JobMeta>, context: &CoordinatorContext)
 
 /// Starts the master of a job from its metadata. `panics` is how many masters of it have panicked in this
 /// process.
-async fn resume(meta: JobMeta, context: &CoordinatorContext, panics: u32) {
+async fn resume(mut meta: JobMeta, context: &CoordinatorContext, panics: u32) {
     let id = meta.job;
     // A job that FAILED with its end committed continues: its output is published, or discarded if a user has
     // given it up since.
@@ -161,6 +170,8 @@ async fn resume(meta: JobMeta, context: &CoordinatorContext, panics: u32) {
         context.cluster.release_slots(id);
         return clear_inherited(meta, ended.summary.clone().unwrap_or_default().state(), context);
     }
+    // The end that decided this was not reached.
+    meta.discards_checkpoints = false;
     let graph = v1::JobGraph::decode(meta.graph.clone())
         .map_err(|error| format!("its graph cannot be read: {error}"));
     let planned = match graph {

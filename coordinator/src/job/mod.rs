@@ -26,6 +26,7 @@ mod preflight;
 pub mod publication;
 pub(crate) mod record;
 mod regions;
+pub(crate) mod request_key;
 mod retained;
 pub(crate) mod submit;
 pub(crate) mod table;

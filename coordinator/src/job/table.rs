@@ -16,6 +16,7 @@ use super::failure;
 use super::lifecycle::StartReason;
 use super::master::JobMessage;
 use super::record::JobRecord;
+use super::request_key::RequestKey;
 use super::state::JobState;
 use crate::cluster::Cluster;
 use crate::timeline::Timeline;
@@ -56,7 +57,7 @@ struct Inner {
     cluster: Cluster,
     archive: Archive,
     state: Mutex<State>,
-    /// Held while a job is started whose id is known already.
+    /// Held while a job is started that may be there already.
     resume_lock: tokio::sync::Mutex<()>,
 }
 
@@ -69,6 +70,8 @@ struct State {
     unpublished: BTreeMap<JobId, (OutputClaims, ClaimHolder)>,
     /// Ended jobs that still have metadata. Without the archive the next leader would resume them.
     uncleared: BTreeSet<JobId>,
+    /// Jobs that have not started, and whose metadata may have been written.
+    in_doubt: BTreeSet<JobId>,
 }
 
 /// Why a job is not accepted.
@@ -124,7 +127,7 @@ impl JobTable {
         Ok(())
     }
 
-    /// Held while a job is started whose id is known already: two requests could order that at the same time.
+    /// Held while a job is started that may be there already: two requests could order that at the same time.
     pub(crate) async fn resume_lock(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.inner.resume_lock.lock().await
     }
@@ -170,10 +173,22 @@ impl JobTable {
         self.inner.state.lock().live.iter().map(|(id, handle)| (*id, handle.clone())).collect()
     }
 
-    /// Whether there is such a job, running or ended.
-    pub(crate) fn knows(&self, id: JobId) -> bool {
+    /// The job that this request has started, running or ended.
+    pub(crate) fn started_by(&self, key: RequestKey) -> Option<JobId> {
         let state = self.inner.state.lock();
-        state.live.contains_key(&id) || state.ended.contains_key(&id)
+        state.live.keys().chain(state.ended.keys()).copied().find(|id| key.has_started(*id))
+    }
+
+    /// A job has not started, and may be on disk all the same.
+    pub(crate) fn doubt(&self, id: JobId) {
+        self.inner.state.lock().in_doubt.insert(id);
+    }
+
+    /// Takes the id that this request has left in doubt. With a new one the next leader would find two jobs.
+    pub(crate) fn take_doubted(&self, key: RequestKey) -> Option<JobId> {
+        let mut state = self.inner.state.lock();
+        let id = state.in_doubt.iter().copied().find(|id| key.has_started(*id))?;
+        state.in_doubt.take(&id)
     }
 
     /// Archives a job that has ended. Returns its details, and whether they are durable. A disk error is

@@ -224,6 +224,9 @@ struct JobBody {
     /// The timeline. Older programs ignore it, and lose it. See [`encode_body`] for its place.
     #[prost(message, repeated, tag = "21")]
     events: Vec<JobEvent>,
+    /// Older programs ignore it, and leave objects. So the version is the same.
+    #[prost(bool, tag = "22")]
+    discards_checkpoints: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -463,6 +466,7 @@ fn encode_body(job: &JobMeta) -> Vec<u8> {
         accepted: accepted_number(job.accepted),
         worker_kills: job.worker_kills.iter().map(KillBody::from).collect(),
         abandoned_end: job.abandoned_end.clone(),
+        discards_checkpoints: job.discards_checkpoints,
         ..JobBody::default()
     };
     [first.encode_to_vec(), others.encode_to_vec()].concat()
@@ -504,6 +508,7 @@ fn read_body(body: JobBody) -> Result<JobMeta, String> {
         accepted: accepted_of(body.accepted)?,
         worker_kills: body.worker_kills.into_iter().map(WorkerKill::from).collect(),
         abandoned_end: body.abandoned_end,
+        discards_checkpoints: body.discards_checkpoints,
         timeline: timeline(body.events, body.last_restart_cause),
     })
 }
@@ -666,6 +671,12 @@ mod tests {
         // Without the first write, which brings the whole job.
         let mean = bytes[1..].iter().sum::<usize>() / 40;
         assert!(mean < 8 * 1024, "{mean} bytes for each restart: {bytes:?}");
+    }
+
+    #[test]
+    fn decision_about_checkpoints_is_remembered() {
+        let job = JobMeta { discards_checkpoints: true, ..sample() };
+        assert_eq!(decode(&encode(&job), "a job").expect("it is read"), job);
     }
 
     #[test]

@@ -140,6 +140,9 @@ pub(crate) struct JobMeta {
     pub(crate) accepted: Option<AcceptedOrder>,
     /// The last attempts in which a task has crashed its worker.
     pub(crate) worker_kills: Vec<WorkerKill>,
+    /// Whether its checkpoints are deleted after its end. Decided by its master, and counts only when the job
+    /// is archived.
+    pub(crate) discards_checkpoints: bool,
     /// What happened to it.
     pub(crate) timeline: Timeline,
 }
@@ -166,6 +169,7 @@ impl JobMeta {
             placed: None,
             accepted: None,
             worker_kills: Vec::new(),
+            discards_checkpoints: false,
             timeline: Timeline::default(),
         }
     }

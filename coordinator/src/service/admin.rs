@@ -18,6 +18,7 @@ use crate::job::dispose::dispose;
 use crate::job::launch::{self, NotLaunched};
 use crate::job::master::{CoordinatorContext, JobMessage};
 use crate::job::orders::Reply;
+use crate::job::request_key::RequestKey;
 use crate::job::state::JobState;
 use crate::job::submit::{RestoreRequest, prepare};
 use crate::job::table::{JobHandle, NotAdmitted};
@@ -135,22 +136,15 @@ impl AdminService {
         let name = state.as_str_name().trim_start_matches("JOB_STATE_");
         Err(has_ended(id, name))
     }
-}
 
-#[tonic::async_trait]
-impl JobService for AdminService {
-    async fn submit_job(
+    /// Checks a job and starts it. One that is sent again is checked again: only that tells a new leader its
+    /// risks.
+    async fn submit(
         &self,
-        request: Request<v1::SubmitJobRequest>,
+        request: v1::SubmitJobRequest,
+        client: String,
+        key: Option<RequestKey>,
     ) -> Result<Response<v1::SubmitJobResponse>, Status> {
-        let client = client_name(&request);
-        let request = request.into_inner();
-        let chosen = Some(request.job_id).filter(|id| !id.is_empty() && !planted(planted::SUBMITTED_TWICE));
-        let chosen = chosen.as_deref().map(job_id).transpose()?;
-        // Before it is prepared again: its input or its savepoint may be gone by now.
-        if let Some(id) = chosen.filter(|id| self.context.table.knows(*id)) {
-            return Ok(Response::new(v1::SubmitJobResponse { job_id: id.to_string(), ..Default::default() }));
-        }
         let graph = request.job.ok_or_else(|| Status::invalid_argument("field 'job' is missing"))?;
         let unclaimed =
             if request.allow_non_restored_state { UnclaimedState::LeftOut } else { UnclaimedState::Refused };
@@ -163,7 +157,7 @@ impl JobService for AdminService {
                 let risks = job.risks.iter().map(wire::problem).collect();
                 let context = self.context.clone();
                 // In a task of its own: if the client disconnects, the job would be on disk without a master.
-                let launch = async move { launch::submitted(job, found, (&client, chosen), &context).await };
+                let launch = async move { launch::submitted(job, found, (&client, key), &context).await };
                 let launched = tokio::spawn(launch).await.map_err(|error| Status::unknown(report(&error)))?;
                 if let Err(NotLaunched::NotAdmitted(NotAdmitted::OutputConflict(taken))) = &launched {
                     return Ok(Response::new(refusal(&[taken.problem()])));
@@ -181,9 +175,42 @@ impl JobService for AdminService {
                 })?;
                 v1::SubmitJobResponse { job_id: id.to_string(), problems: Vec::new(), risks }
             }
-            Err(problems) => refusal(&problems),
+            Err(problems) => self.earlier_answer(key).await.unwrap_or_else(|| refusal(&problems)),
         };
         Ok(Response::new(answer))
+    }
+
+    /// The answer to a request that has started its job before. Its input or savepoint may be gone by now.
+    async fn earlier_answer(&self, key: Option<RequestKey>) -> Option<v1::SubmitJobResponse> {
+        let (key, table) = (key?, &self.context.table);
+        let _guard = table.resume_lock().await;
+        let id = table.started_by(key)?;
+        let risks = table.details(id).unwrap_or_default().risks;
+        Some(v1::SubmitJobResponse { job_id: id.to_string(), problems: Vec::new(), risks })
+    }
+}
+
+#[tonic::async_trait]
+impl JobService for AdminService {
+    async fn submit_job(
+        &self,
+        request: Request<v1::SubmitJobRequest>,
+    ) -> Result<Response<v1::SubmitJobResponse>, Status> {
+        let client = client_name(&request);
+        self.submit(request.into_inner(), client, None).await
+    }
+
+    async fn submit_job_once(
+        &self,
+        request: Request<v1::SubmitJobOnceRequest>,
+    ) -> Result<Response<v1::SubmitJobResponse>, Status> {
+        let client = client_name(&request);
+        let v1::SubmitJobOnceRequest { key, submission } = request.into_inner();
+        let Some(submission) = submission.filter(|_| !key.is_empty()) else {
+            return Err(Status::invalid_argument("field 'key' or 'submission' is missing"));
+        };
+        let key = Some(RequestKey::of(&key, &submission)).filter(|_| !planted(planted::SUBMITTED_TWICE));
+        self.submit(submission, client, key).await
     }
 
     async fn list_jobs(

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use tonic::Code;
-use weir_core::{Clock, JobId};
+use weir_core::Clock;
 use weir_graph::SubmittedJob;
 use weir_graph::limits::PARALLELISM_MAX;
 use weir_operator_api::SystemClock;
@@ -35,6 +35,10 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// How long several coordinators may be without one.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// What a user hears when the outcome of a submission is not known.
+const MAY_BE_ACCEPTED: &str =
+    "the job may have been accepted: look at `weir list` before you submit it again";
+
 /// What a signal does to the job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum OnSignal {
@@ -59,34 +63,68 @@ pub async fn remote(options: RunOptions) -> anyhow::Result<()> {
 }
 
 /// Submits a job. If its coordinator goes before it has answered and there are others, the next leader gets
-/// the same request: the id in it keeps that from starting a second job.
+/// the same request: the key in it keeps that from starting a second job.
 async fn submit_to_leaders(
     job: &SubmittedJob,
     restore: &RestoreOptions,
     address: &str,
 ) -> anyhow::Result<(Client, String)> {
     // The standard library draws its keys from the operating system.
-    let draw = || u128::from(RandomState::new().hash_one(()));
-    let (id, clock) = (JobId(draw() << 64 | draw()), SystemClock::default());
-    let request = v1::SubmitJobRequest { job_id: id.to_string(), ..submission(job, restore)? };
+    let draw = || RandomState::new().hash_one(());
+    let (key, clock) = (format!("{:016x}{:016x}", draw(), draw()), SystemClock::default());
+    let submission = submission(job, restore)?;
+    let request = v1::SubmitJobOnceRequest { key, submission: Some(submission.clone()) };
     let (has_others, began) = (leader::addresses(address).len() > 1, clock.monotonic());
     let mut client = client::connect(address).await?;
+    let mut sent = Sent::First;
     loop {
-        let status = match client.submit_job(client::signed(request.clone())).await {
+        let answer = match sent {
+            Sent::First | Sent::Again => client.submit_job_once(client::signed(request.clone())).await,
+            Sent::WithoutKey => client.submit_job(client::signed(submission.clone())).await,
+        };
+        let status = match answer {
             Ok(answer) => return Ok((client, accepted(answer.into_inner())?)),
             Err(status) => status,
         };
-        if !matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled) {
-            return Err(client::refused(&status));
+        match sent.next(status.code()) {
+            Some(Sent::WithoutKey) => sent = Sent::WithoutKey,
+            Some(next) if has_others && clock.monotonic() - began <= LEADER_TIMEOUT => {
+                sent = next;
+                clock.sleep(RECONNECT_PAUSE).await;
+                client = client::connect(address).await.context(MAY_BE_ACCEPTED)?;
+            }
+            _ if sent == Sent::Again || is_unanswered(status.code()) => {
+                return Err(client::refused(&status).context(MAY_BE_ACCEPTED));
+            }
+            _ => return Err(client::refused(&status)),
         }
-        let unknown =
-            || format!("job {id} may have been accepted: look at `weir list` before you submit it again");
-        if !has_others || clock.monotonic() - began > LEADER_TIMEOUT {
-            return Err(client::refused(&status).context(unknown()));
-        }
-        clock.sleep(RECONNECT_PAUSE).await;
-        client = client::connect(address).await.with_context(unknown)?;
     }
+}
+
+/// How a submission is sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Sent {
+    /// With its key, for the first time.
+    First,
+    /// With its key, after a try that may have started the job.
+    Again,
+    /// To a leader of a version that takes no keys.
+    WithoutKey,
+}
+
+impl Sent {
+    /// How it may be sent after this error, so that no second job starts.
+    fn next(self, code: Code) -> Option<Sent> {
+        match self {
+            Sent::First if code == Code::Unimplemented => Some(Sent::WithoutKey),
+            Sent::First | Sent::Again if is_unanswered(code) => Some(Sent::Again),
+            _ => None,
+        }
+    }
+}
+
+fn is_unanswered(code: Code) -> bool {
+    matches!(code, Code::Unavailable | Code::Unknown | Code::Cancelled)
 }
 
 /// Shows the progress of a job until it ends. If its coordinator goes and there are others, one of them leads
@@ -175,7 +213,6 @@ fn submission(job: &SubmittedJob, restore: &RestoreOptions) -> anyhow::Result<v1
         job: Some(job_to_proto(job)),
         restore_path: restore_path.unwrap_or_default(),
         allow_non_restored_state: restore.allow_non_restored_state,
-        job_id: String::new(),
     })
 }
 
@@ -271,4 +308,20 @@ fn print_outcome(job: &v1::JobDetails, summary_file: Option<&Path>) -> anyhow::R
         bail!("job '{}' is SUSPENDED: it goes on when its coordinator is started again", job_summary.name);
     }
     bail!("job '{}' is {}", job_summary.name, crate::report::state_name(job_summary.state()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A leader of the version before ignored what told it that the request was the same.
+    #[test]
+    fn submission_without_a_key_neither_follows_nor_precedes_one_in_doubt() {
+        assert_eq!(Sent::First.next(Code::Unimplemented), Some(Sent::WithoutKey));
+        assert_eq!(Sent::Again.next(Code::Unimplemented), None);
+        for lost in [Code::Unavailable, Code::Unknown, Code::Cancelled] {
+            assert_eq!([Sent::First.next(lost), Sent::Again.next(lost)], [Some(Sent::Again); 2]);
+            assert_eq!(Sent::WithoutKey.next(lost), None);
+        }
+    }
 }

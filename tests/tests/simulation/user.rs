@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tonic::{Code, Status};
-use weir_core::JobId;
 use weir_proto::convert::job_to_proto;
 use weir_proto::v1::{self, JobState};
 
@@ -197,15 +196,17 @@ impl User {
     pub async fn submit(&self, savepoint: &str) -> Checked<String> {
         let restarts = if self.gives_up { "none" } else { "fixed-delay" };
         let parallelism = self.scenario.parallelism(2);
-        let request = v1::SubmitJobRequest {
+        let submission = v1::SubmitJobRequest {
             job: Some(job_to_proto(&self.scenario.job.document(&self.directory, parallelism, restarts))),
             restore_path: savepoint.to_owned(),
-            job_id: JobId(below(u64::MAX).into()).to_string(),
             ..v1::SubmitJobRequest::default()
         };
+        let request =
+            v1::SubmitJobOnceRequest { key: below(u64::MAX).to_string(), submission: Some(submission) };
         world(|world| world.waits_until("the job is accepted"));
         loop {
-            let answer = self.client.request(async |mut jobs| jobs.submit_job(request.clone()).await).await;
+            let answer =
+                self.client.request(async |mut jobs| jobs.submit_job_once(request.clone()).await).await;
             let answer = answer.map_err(refused("the job"))?;
             if self.client.has_repeated() {
                 world(|world| world.count("order: a submission is sent again", ""));
