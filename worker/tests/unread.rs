@@ -4,7 +4,7 @@
 mod support;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use support::checkpoints::{Job, Taken};
 use support::cluster::{Cluster, patiently, token};
@@ -50,6 +50,13 @@ fn plan(parallelism: u32) -> JobPlan {
         step("out", "collect", PlannedRole::Sink, None),
     ];
     plan_of(&steps, &[])
+}
+
+fn flip(object: &Path, at: impl Fn(usize) -> usize) {
+    let mut bytes = std::fs::read(object).expect("it is there");
+    let at = at(bytes.len());
+    bytes[at] ^= 1;
+    std::fs::write(object, bytes).expect("it can be written");
 }
 
 impl Totals {
@@ -114,6 +121,20 @@ impl Totals {
         self.job.run(&mut self.cluster, &self.plan).await;
     }
 
+    /// Flips the last bit of each object, which is in a section that a restart leaves unread.
+    fn damage(&self) {
+        self.named().iter().for_each(|object| flip(object, |length| length - 1));
+    }
+
+    async fn until_checksum_fails(&mut self) {
+        let mut codes = Vec::new();
+        // The source may hear of the end of a receiver first.
+        while !codes.contains(&"checkpoint-checksum".to_owned()) {
+            let failed = self.cluster.next_state(&[v1::TaskState::Failed]).await;
+            codes.extend(failed.failure.map(|cause| cause.code));
+        }
+    }
+
     async fn finish(mut self) {
         self.cluster.numbers.limit.send_replace(i64::MAX);
         self.job.finish(&mut self.cluster, &self.plan).await;
@@ -141,6 +162,8 @@ async fn state_that_memory_does_not_hold_stays_in_the_checkpoints_until_it_is_ne
 async fn savepoint_has_copies_of_unread_state_and_is_read_at_once() {
     let mut totals = Totals::start(2).await;
     totals.restart(2).await;
+    // Damage in the first section, which has been read, does not matter.
+    totals.named().iter().for_each(|object| flip(object, |_| 100));
     let savepoint = tempfile::tempdir().expect("a directory");
     totals.job.restore_store = format!("file://{}", savepoint.path().display());
     totals.take(&totals.job.restore_store.clone()).await;
@@ -180,20 +203,44 @@ async fn state_that_fits_is_read_behind_the_stream_when_the_store_answers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_in_unread_state_fails_the_task_before_any_result() {
     let mut totals = Totals::start(2).await;
-    for object in totals.named() {
-        let mut bytes = std::fs::read(&object).expect("it is there");
-        *bytes.last_mut().expect("it has sections") ^= 1;
-        std::fs::write(&object, bytes).expect("it can be written");
-    }
+    totals.damage();
     totals.restart(2).await;
     totals.cluster.numbers.limit.send_replace(i64::MAX);
-    let mut codes = Vec::new();
-    // The source may hear of the end of a receiver first.
-    while !codes.contains(&"checkpoint-checksum".to_owned()) {
-        codes.extend(
-            totals.cluster.next_state(&[v1::TaskState::Failed]).await.failure.map(|cause| cause.code),
-        );
-    }
+    totals.until_checksum_fails().await;
     assert_eq!(totals.cluster.sink.seen(|seen| seen.rows.len()), 0);
     totals.cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn task_without_input_and_orders_reads_to_the_last_section() {
+    let mut totals = Totals::start(1).await;
+    totals.damage();
+    totals.job.cancel(&mut totals.cluster, &totals.plan).await;
+    totals.job.deploy(&mut totals.cluster, &totals.plan).await;
+    totals.cluster.start_tasks(&totals.plan, totals.job.attempt).await;
+    patiently("the last section", totals.until_checksum_fails()).await;
+    totals.cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn window_that_is_due_waits_for_a_store_that_is_away() {
+    let mut totals = Totals::start(2).await;
+    totals.restart(2).await;
+    let objects = totals.named();
+    let directory = objects.first().and_then(|object| object.parent()).expect("an object in a directory");
+    let away = directory.with_extension("away");
+    std::fs::rename(directory, &away).and_then(|()| std::fs::write(directory, "")).expect("it can be moved");
+    totals.cluster.numbers.limit.send_replace(i64::MAX);
+    while totals.job.finals.is_empty() {
+        totals.job.until_beat(&mut totals.cluster).await;
+    }
+    // The source has sent its last watermark.
+    for _ in 0..10 {
+        totals.job.until_beat(&mut totals.cluster).await;
+    }
+    assert_eq!(totals.cluster.sink.seen(|seen| seen.rows.len()), 0);
+    // The workers must not find the directory missing: that would be a loss.
+    let link = directory.with_extension("link");
+    std::os::unix::fs::symlink(away, &link).and_then(|()| std::fs::rename(link, directory)).expect("a link");
+    totals.finish().await;
 }

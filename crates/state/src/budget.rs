@@ -73,6 +73,11 @@ impl MemoryBudget {
         self.used.load(Relaxed) + self.beside_tasks()
     }
 
+    /// Whether the tasks hold less than half of what the limit leaves to them.
+    pub fn is_half_free(&self) -> bool {
+        self.used.load(Relaxed) < self.limit.saturating_sub(self.beside_tasks()) / 2
+    }
+
     /// What no task can free: copies for checkpoints, state that they read, buffered output, reservations.
     fn beside_tasks(&self) -> usize {
         self.on_its_way_out() + self.reserved.load(Relaxed).min(self.limit / RESERVED_PART)

@@ -21,7 +21,7 @@ use crate::error::{DEPLOY_INVALID, TaskError};
 use crate::input::in_flight::RestoredChannel;
 
 /// Sections of one task that are fetched in parallel.
-const FETCHES_MAX: usize = 4;
+pub(super) const FETCHES_MAX: usize = 4;
 
 /// The state that one operator restores at once.
 #[derive(Clone, Debug)]
@@ -60,10 +60,14 @@ pub enum KeyedRows {
 /// A section of keyed rows that is restored later.
 #[derive(Clone, Debug)]
 pub struct KeyedSection {
-    pub(super) operator: OperatorUid,
-    pub(super) table: String,
-    pub(super) version: u32,
-    pub(super) section: SectionRef,
+    /// Whose rows they are.
+    pub operator: OperatorUid,
+    /// The name of their table.
+    pub table: String,
+    /// The version of their table.
+    pub version: u32,
+    /// Where they are.
+    pub section: SectionRef,
 }
 
 /// Where a task reads its sections.

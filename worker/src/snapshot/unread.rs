@@ -10,17 +10,21 @@
 //! A section that is unread now was unread at every barrier before. So the newest completed checkpoint always
 //! names it, and retention never deletes it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures::stream::{BoxStream, StreamExt};
+use futures::stream::{self, BoxStream, StreamExt};
+use tokio_util::task::AbortOnDropHandle;
 use weir_checkpoint::layout::{self, ObjectName};
 use weir_checkpoint::retention::ObjectOwner;
-use weir_checkpoint::{CheckpointError, CheckpointStore, ObjectRef, TaskState};
+use weir_checkpoint::state_object::SectionHeader;
+use weir_checkpoint::{CheckpointError, CheckpointStore, SectionRef, TaskState};
 use weir_core::{KeyGroupRange, OperatorUid};
 use weir_state::StateTable;
 
-use super::restore::{KeyedSection, SectionReader};
+use super::encode::of_store;
+use super::objects::{SectionPosition, StateObjects};
+use super::restore::{FETCHES_MAX, KeyedSection, SectionReader};
 use crate::error::TaskError;
 
 /// Sections whose rows no operator has got yet; cheap to clone.
@@ -28,6 +32,8 @@ use crate::error::TaskError;
 pub struct UnreadSections {
     all: Arc<[KeyedSection]>,
     read_count: usize,
+    /// Where the task reads them: its local copies, then the store. `None` if it reads none.
+    store: Option<Arc<dyn CheckpointStore>>,
 }
 
 /// Reads sections of keyed rows, in order.
@@ -41,27 +47,45 @@ pub struct KeyedRestore {
 impl KeyedRestore {
     /// Fetches nothing before the first rows are asked for.
     pub fn new(sections: Vec<KeyedSection>, reader: SectionReader) -> Self {
-        KeyedRestore {
-            unread: UnreadSections { all: sections.into(), read_count: 0 },
-            reader,
-            fetching: None,
-        }
+        let store = Some(Arc::clone(&reader.store));
+        let unread = UnreadSections { all: sections.into(), read_count: 0, store };
+        KeyedRestore { unread, reader, fetching: None }
     }
 
-    /// Takes out the sections of one operator that later checkpoints of `owner` can name as they are, all but
-    /// their first `read_bytes`. `None` if there are none.
-    pub fn leave(&mut self, operator: &OperatorUid, owner: ObjectOwner, read_bytes: u64) -> Option<Self> {
-        let (range, mut bytes) = (self.reader.range, 0);
-        let (left, read): (Vec<_>, Vec<_>) = self.unread.sections().iter().cloned().partition(|keyed| {
-            if keyed.operator != *operator {
-                return false;
-            }
-            let is_beyond = bytes >= read_bytes;
-            bytes += keyed.section.length;
-            is_beyond && can_be_named(keyed, owner, range)
+    /// Takes out the sections of one operator that later checkpoints of `owner` can name as they are.
+    pub fn take_nameable(&mut self, operator: &OperatorUid, owner: ObjectOwner) -> Self {
+        let range = self.reader.range;
+        self.take(|keyed| keyed.operator == *operator && can_be_named(keyed, owner, range))
+    }
+
+    /// Takes out the sections whose objects the store does not list with their length; all if it lists
+    /// nothing. Local copies may still have them, but no checkpoint may name them again.
+    pub async fn take_missing(&mut self) -> Self {
+        let paths = self.unread.sections().iter().map(|keyed| &keyed.section.object.path);
+        let directories: BTreeSet<String> =
+            paths.filter_map(|path| Some(path[..=path.rfind('/')?].to_owned())).collect();
+        let listing = self.reader.control.spawn(lengths(Arc::clone(&self.reader.store), directories));
+        let listed = match AbortOnDropHandle::new(listing).await {
+            Ok(listed) => listed.map_err(|error| weir_core::error::report(&error)),
+            Err(error) => Err(error.to_string()),
+        };
+        let listed = listed.unwrap_or_else(|error| {
+            tracing::warn!("all state is restored before the task runs: {error}");
+            BTreeMap::new()
         });
-        *self = KeyedRestore::new(read, self.reader.clone());
-        (!left.is_empty()).then(|| KeyedRestore::new(left, self.reader.clone()))
+        self.take(|keyed| listed.get(&keyed.section.object.path) != Some(&keyed.section.object.length))
+    }
+
+    fn take(&mut self, is_taken: impl Fn(&KeyedSection) -> bool) -> Self {
+        let (taken, kept): (Vec<_>, Vec<_>) = self.unread.sections().iter().cloned().partition(is_taken);
+        *self = KeyedRestore::new(kept, self.reader.clone());
+        KeyedRestore::new(taken, self.reader.clone())
+    }
+
+    /// Drops what was fetched ahead: rows, which take memory, and errors, which may be over when their
+    /// section is needed.
+    pub fn forget_fetched(&mut self) {
+        self.fetching = None;
     }
 
     /// The rows of the next section. After an error that section is still the next one.
@@ -81,6 +105,19 @@ impl KeyedRestore {
     pub fn unread(&self) -> UnreadSections {
         self.unread.clone()
     }
+}
+
+/// The lengths of the objects in these directories, by path.
+async fn lengths(
+    store: Arc<dyn CheckpointStore>,
+    directories: BTreeSet<String>,
+) -> Result<BTreeMap<String, u64>, CheckpointError> {
+    let mut lengths = BTreeMap::new();
+    for directory in directories {
+        let listed = store.list(&directory).await?;
+        lengths.extend(listed.into_iter().map(|object| (object.path, object.length)));
+    }
+    Ok(lengths)
 }
 
 /// A section with rows of other subtasks would be restored twice, and objects of a savepoint or of another
@@ -104,26 +141,42 @@ impl UnreadSections {
         self.sections().iter().map(|keyed| keyed.section.length).sum()
     }
 
-    /// The same sections in copies of their objects, one object at a time: a savepoint refers to nothing
-    /// outside of it. `new_path` names each copy.
+    /// Copies the sections to new objects, and returns their positions: a savepoint refers to nothing outside
+    /// of it. They are read as the task would, so a local copy serves when the store has lost its object.
     ///
-    /// **Errors**: those of the stores.
-    pub async fn copied(
-        &self,
-        (from, to): (&dyn CheckpointStore, &dyn CheckpointStore),
-        new_path: impl Fn() -> String,
-    ) -> Result<UnreadSections, CheckpointError> {
-        let mut copies: BTreeMap<String, ObjectRef> = BTreeMap::new();
-        let mut all = self.sections().to_vec();
-        for keyed in &mut all {
-            let object = &mut keyed.section.object;
-            if !copies.contains_key(&object.path) {
-                let bytes = from.get(object).await?;
-                copies.insert(object.path.clone(), to.put_new(&new_path(), bytes).await?);
-            }
-            *object = copies[&object.path].clone();
+    /// **Errors**: a section that is missing, damaged or unreadable; the uploader has stopped.
+    pub async fn copy_to(&self, mut objects: StateObjects) -> Result<Vec<SectionPosition>, TaskError> {
+        let Some(store) = self.store.clone() else { return Ok(Vec::new()) };
+        let fetch = move |keyed: KeyedSection| {
+            let store = Arc::clone(&store);
+            async move { (store.get_section(&keyed.section).await, keyed) }
+        };
+        let mut fetched = stream::iter(self.sections().to_vec()).map(fetch).buffered(FETCHES_MAX).boxed();
+        let mut positions = Vec::new();
+        while let Some((payload, KeyedSection { table, section, .. })) = fetched.next().await {
+            let payload = payload.map_err(|error| of_store(&error))?;
+            let SectionRef { rows, first_key_group, last_key_group, .. } = section;
+            let header = SectionHeader { table, rows, first_key_group, last_key_group };
+            let appending = weir_blocking::spawn(move || {
+                let position = objects.append(header, payload.len(), |buffer| {
+                    buffer.extend_from_slice(&payload);
+                    Ok(())
+                });
+                position.map(|position| (objects, position))
+            });
+            let position;
+            (objects, position) = appending.await.map_err(broke)??;
+            positions.push(position);
         }
-        Ok(UnreadSections { all: all.into(), read_count: 0 })
+        weir_blocking::spawn(move || objects.finish()).await.map_err(broke)??;
+        Ok(positions)
+    }
+
+    /// The same rows in the copies that [`UnreadSections::copy_to`] has made, in its order.
+    pub fn in_copies(&self, copies: Vec<SectionRef>) -> UnreadSections {
+        let all = self.sections().iter().zip(copies);
+        let all = all.map(|(keyed, section)| KeyedSection { section, ..keyed.clone() });
+        UnreadSections { all: all.collect(), read_count: 0, store: None }
     }
 
     /// Adds the sections to their tables in a new checkpoint.
@@ -139,4 +192,8 @@ impl UnreadSections {
         }
         Ok(())
     }
+}
+
+fn broke(error: tokio::task::JoinError) -> TaskError {
+    TaskError::internal("internal", format!("copying unread state broke: {error}"))
 }

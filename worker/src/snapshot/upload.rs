@@ -43,8 +43,8 @@ use crate::input::in_flight::ChannelAtBarrier;
 /// Trigger orders that are remembered for barriers that arrive later.
 const ORDERS_REMEMBERED: usize = 16;
 
-/// Pauses before write-ahead output is stored again.
-pub(super) const STORE_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(30));
+/// Pauses before write-ahead output is stored again, or state that is due is read again.
+pub const STORE_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(30));
 
 /// How late an object is stored by the planted mistake `manifest-before-last-object`.
 const PLANTED_PAUSE: Duration = Duration::from_millis(500);
@@ -268,7 +268,7 @@ impl Checkpointing {
         for output in snapshot.operators.iter_mut().flat_map(|operator| &mut operator.committables) {
             output.refer(&order.savepoint_directory).await?;
         }
-        let unread = self.unread_for(&order, std::mem::take(&mut snapshot.unread)).await?;
+        let unread = std::mem::take(&mut snapshot.unread);
         let is_savepoint = !order.savepoint_directory.is_empty();
         // A savepoint is self-contained and refers to no earlier objects.
         let buffers = inner.stores.buffers();
@@ -292,7 +292,7 @@ impl Checkpointing {
         let operators = operators.into_iter().map(|operator| operator.finish(&sections, &mut pieces));
         let operators = operators.collect::<Result<_, _>>()?;
         let mut state = TaskState { operators };
-        unread.add_to(&mut state)?;
+        self.unread_for(&order, unread, &mut stats).await?.add_to(&mut state)?;
         stats.bytes = state.section_bytes();
         if !is_savepoint {
             history.lock().record(checkpoint, pieces);
@@ -307,14 +307,17 @@ impl Checkpointing {
         &self,
         order: &TriggerOrder,
         unread: UnreadSections,
+        stats: &mut v1::CheckpointStats,
     ) -> Result<UnreadSections, TaskError> {
-        let directory = &order.savepoint_directory;
-        if directory.is_empty() {
+        if order.savepoint_directory.is_empty() {
             return Ok(unread);
         }
-        let savepoint = self.store(directory)?;
-        let copied = unread.copied((self.inner.store.as_ref(), savepoint.as_ref()), || self.path(directory));
-        copied.await.map_err(|error| of_store(&error))
+        let (objects, full) = StateObjects::new(self.inner.stores.buffers().clone(), Handle::current());
+        let (uploaded, positions) = tokio::join!(self.upload(full, order, stats), unread.copy_to(objects));
+        // An upload that failed also stops the copying, so its error comes first.
+        let sections = uploaded?;
+        let copies = positions?.into_iter().map(|position| section_at(&sections, position));
+        Ok(unread.in_copies(copies.collect::<Result<_, _>>()?))
     }
 
     /// The order for a checkpoint. Waits for it: a barrier from another worker may arrive earlier.
@@ -360,7 +363,7 @@ impl Checkpointing {
             waited += self.inner.clock.monotonic().saturating_sub(began);
             uploaded.push(sections);
         }
-        stats.upload_us = waited.as_micros() as u64;
+        stats.upload_us += waited.as_micros() as u64;
         Ok(uploaded)
     }
 
@@ -452,12 +455,7 @@ impl EncodedOperator {
         sections: &[Vec<SectionRef>],
         written: &mut WrittenPieces,
     ) -> Result<OperatorTaskState, TaskError> {
-        let at_position = |position: SectionPosition| {
-            let section = sections.get(position.object).and_then(|object| object.get(position.section));
-            let missing =
-                || TaskError::internal("internal", format!("section {position:?} was not uploaded"));
-            section.cloned().ok_or_else(missing)
-        };
+        let at_position = |position| section_at(sections, position);
         for (table, pieces) in self.state.state.tables.iter_mut().zip(self.pieces) {
             for EncodedPiece { number, location } in pieces {
                 let references = match location {
@@ -477,6 +475,12 @@ impl EncodedOperator {
         }
         Ok(self.state)
     }
+}
+
+fn section_at(sections: &[Vec<SectionRef>], position: SectionPosition) -> Result<SectionRef, TaskError> {
+    let section = sections.get(position.object).and_then(|object| object.get(position.section));
+    let missing = || TaskError::internal("internal", format!("section {position:?} was not uploaded"));
+    section.cloned().ok_or_else(missing)
 }
 
 /// Encodes all rows that no earlier checkpoint has written.

@@ -153,7 +153,7 @@ impl TaskRestore {
         runner.chain.restore(self.at_once)?;
         let Some(mut rows) = self.rows else { return Ok(()) };
         if let Some(owner) = self.owner {
-            runner.leave_unread(&mut rows, owner, self.budget);
+            runner.leave_unread(&mut rows, owner, self.budget).await?;
         }
         runner.restore_all(&mut rows).await
     }

@@ -12,6 +12,7 @@ use weir_core::{Barrier, CheckpointId, EventTime, Passage, StreamElement};
 use super::counters::TaskActivity;
 use super::orders::TaskOrder;
 use super::runner::{CheckpointCut, TaskRunner};
+use super::unread_state::{Fetched, UnreadState};
 use crate::error::TaskError;
 use crate::input::align::AlignmentVerdict;
 use crate::input::watermark::WatermarkChange;
@@ -34,6 +35,7 @@ enum OperatorWakeup {
     Order(Option<TaskOrder>),
     Timer,
     Overtake,
+    Fetched(Fetched),
 }
 
 /// Runs until all channels have ended. Dropped to cancel.
@@ -68,10 +70,7 @@ pub async fn run(
         } else {
             match task.gate.try_next()? {
                 Some(received) => OperatorWakeup::Received(received),
-                None => {
-                    task.runner.restore_some()?;
-                    task.wait(orders).await?
-                }
+                None => task.wait(orders).await?,
             }
         };
         match woken {
@@ -80,6 +79,7 @@ pub async fn run(
                     return Ok(());
                 }
             }
+            OperatorWakeup::Fetched(fetched) => task.runner.restore_fetched(fetched).await?,
             OperatorWakeup::Order(Some(order)) => task.obey(&order),
             OperatorWakeup::Order(None) | OperatorWakeup::Timer | OperatorWakeup::Overtake => {}
         }
@@ -91,9 +91,9 @@ pub async fn run(
 }
 
 impl OperatorLoop<'_> {
-    /// Waits for an element, an order, or the next flush.
+    /// Waits for an element, an order, the next flush, or a section of unread state.
     async fn wait(&mut self, orders: &mut mpsc::Receiver<TaskOrder>) -> Result<OperatorWakeup, TaskError> {
-        let runner = &*self.runner;
+        let runner = &mut *self.runner;
         let (deadline, clock, counters) =
             (runner.deadline(), Arc::clone(&runner.clock), Arc::clone(&runner.counters));
         let overtake_timer = Arc::clone(&runner.overtake_timer);
@@ -104,6 +104,7 @@ impl OperatorLoop<'_> {
                 order = orders.recv(), if !orders.is_closed() => Ok(OperatorWakeup::Order(order)),
                 () = TaskRunner::wait_for_deadline(deadline, clock.as_ref()) => Ok(OperatorWakeup::Timer),
                 () = overtake_timer.wait() => Ok(OperatorWakeup::Overtake),
+                fetched = UnreadState::fetch(&mut runner.unread) => Ok(OperatorWakeup::Fetched(fetched)),
             }
         };
         counters.watch(TaskActivity::Idle, wait).await

@@ -268,11 +268,29 @@ impl TaskRunner {
     /// Restores more rows of an operator's state, and spills them when memory is used up.
     pub fn restore_rows(&mut self, operator: &OperatorUid, table: StateTable) -> Result<(), TaskError> {
         self.chain.restore_rows(operator, table)?;
-        self.measure_state();
-        if self.memory.must_spill_restoring() {
-            self.spill(self.clock.monotonic());
-        }
+        self.spill_restored();
         Ok(())
+    }
+
+    fn spill_restored(&mut self) {
+        self.measure_state();
+        let now = self.clock.monotonic();
+        if self.memory.must_spill_restoring() && now >= self.spill_after {
+            self.spill(now);
+        }
+    }
+
+    /// Before more rows are restored: waits while neither the disk nor the memory takes them. Slower sources
+    /// do not slow a restore down. **Cancel safety**: loses nothing.
+    pub(super) async fn wait_for_disk(&mut self) {
+        while self.clock.monotonic() < self.spill_after
+            && self.memory.must_spill_restoring()
+            && self.memory.pause().is_some()
+        {
+            let pause = TaskRunner::wait_for_deadline(Some(self.spill_after), self.clock.as_ref());
+            self.counters.watch(TaskActivity::BackPressured, pause).await;
+            self.spill_restored();
+        }
     }
 
     fn measure_state(&mut self) {

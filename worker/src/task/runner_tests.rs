@@ -25,6 +25,9 @@ use crate::output::{Partitioner, WriterOptions};
 use crate::task::chain::NodeBody;
 use crate::task::{AfterBarrier, TaskOrder, operator_task};
 
+#[path = "unread_state_tests.rs"]
+mod unread;
+
 /// What the outside system does, and what a sink was told.
 #[derive(Debug, Default)]
 struct Outside {

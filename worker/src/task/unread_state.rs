@@ -6,24 +6,26 @@
 
 use std::sync::Arc;
 
-use futures::FutureExt;
 use weir_checkpoint::retention::ObjectOwner;
-use weir_core::EventTime;
-use weir_state::MemoryBudget;
+use weir_core::{EventTime, OperatorUid};
+use weir_state::{MemoryBudget, StateTable};
 
+use super::counters::TaskActivity;
 use super::runner::TaskRunner;
 use crate::error::TaskError;
 use crate::snapshot::unread::{KeyedRestore, UnreadSections};
+use crate::snapshot::upload::STORE_BACKOFF;
 
 /// What a task reads before it runs: a tenth of a second of a disk. Most state is all there then, and state
 /// that does not fit its operator is refused before any input. **Units**: bytes of sections.
 const READ_FIRST_BYTES: usize = 64 << 20;
 /// With little memory it reads only one part in this many of the budget: rows are larger than their sections.
 const READ_FIRST_PART: usize = 16;
-/// Sections are read behind the stream while less than one part in this many of the budget is used.
-const SPARE_PART: usize = 2;
 /// The codes of a store that does not answer or refuses, and not of an object that is lost or damaged.
 const STORE_CODES: &str = "checkpoint-store-";
+
+/// The rows of the next section; `None` after the last.
+pub type Fetched = Result<Option<(OperatorUid, StateTable)>, TaskError>;
 
 /// Keyed rows of the head operator that are still in the checkpoint.
 pub struct UnreadState {
@@ -35,60 +37,108 @@ pub struct UnreadState {
     is_paused: bool,
 }
 
+impl UnreadState {
+    /// The next section for a task that has nothing to do. Never completes if none is to be read now.
+    /// **Cancel safety**: loses nothing.
+    pub(super) async fn fetch(unread: &mut Option<UnreadState>) -> Fetched {
+        if let Some(unread) = unread {
+            if !unread.is_paused && unread.budget.is_half_free() {
+                return unread.rows.next().await;
+            }
+            unread.rows.forget_fetched();
+        }
+        std::future::pending().await
+    }
+}
+
 impl TaskRunner {
-    /// Takes the sections out of `rows` that can wait.
-    pub(super) fn leave_unread(
+    /// Takes the sections out of `rows` that can wait, and restores the first of them.
+    /// **Cancel safety**: the task can only be aborted afterwards.
+    pub(super) async fn leave_unread(
         &mut self,
         rows: &mut KeyedRestore,
         owner: ObjectOwner,
         budget: Arc<MemoryBudget>,
-    ) {
-        let Some((head, deadline)) = self.chain.restore_deadline() else { return };
-        let read_bytes = READ_FIRST_BYTES.min(budget.limit() / READ_FIRST_PART);
-        let Some(rows) = rows.leave(head, owner, read_bytes as u64) else { return };
+    ) -> Result<(), TaskError> {
+        let Some((head, deadline)) = self.chain.restore_deadline() else { return Ok(()) };
+        let head = head.clone();
+        let mut rows = rows.take_nameable(&head, owner);
+        let first_bytes = READ_FIRST_BYTES.min(budget.limit() / READ_FIRST_PART) as u64;
+        let left_bytes = rows.unread().size_bytes().saturating_sub(first_bytes);
+        while self.restore_next(&mut rows).await? {
+            if rows.unread().size_bytes() <= left_bytes || !budget.is_half_free() {
+                break;
+            }
+        }
+        if rows.unread().size_bytes() > 0 {
+            let mut missing = rows.take_missing().await;
+            self.restore_all(&mut missing).await?;
+        }
         let unread_bytes = rows.unread().size_bytes();
-        tracing::info!(operator = %head, unread_bytes, "state is restored behind the stream");
-        self.unread = Some(UnreadState { rows, deadline, budget, is_paused: false });
-    }
-
-    /// Restores all rows. **Cancel safety**: loses nothing.
-    pub(super) async fn restore_all(&mut self, rows: &mut KeyedRestore) -> Result<(), TaskError> {
-        while let Some((operator, table)) = rows.next().await? {
-            self.restore_rows(&operator, table)?;
-            // Tasks share threads; others get their turn.
-            tokio::task::yield_now().await;
+        if unread_bytes > 0 {
+            tracing::info!(operator = %head, unread_bytes, "state is restored behind the stream");
+            self.unread = Some(UnreadState { rows, deadline, budget, is_paused: false });
         }
         Ok(())
     }
 
-    /// Restores what the head operator needs for this watermark. **Cancel safety**: the task can only be
-    /// aborted afterwards.
+    /// Restores all rows. **Cancel safety**: loses nothing.
+    pub(super) async fn restore_all(&mut self, rows: &mut KeyedRestore) -> Result<(), TaskError> {
+        while self.restore_next(rows).await? {}
+        Ok(())
+    }
+
+    /// Restores a section; `false` if none is left.
+    async fn restore_next(&mut self, rows: &mut KeyedRestore) -> Result<bool, TaskError> {
+        let fetched = self.counters.watch(TaskActivity::BackPressured, rows.next()).await?;
+        let Some((operator, table)) = fetched else { return Ok(false) };
+        self.wait_for_disk().await;
+        self.restore_rows(&operator, table)?;
+        // Tasks share threads; others get their turn.
+        tokio::task::yield_now().await;
+        Ok(true)
+    }
+
+    /// Restores what the head operator needs for this watermark. Waits for a store that is away: a restart
+    /// would need it too. Output that is due is sent meanwhile.
+    ///
+    /// **Errors**: state that is lost or damaged. **Cancel safety**: the task can only be aborted afterwards.
     pub(super) async fn restore_for(&mut self, watermark: EventTime) -> Result<(), TaskError> {
-        match self.unread.take_if(|unread| watermark >= unread.deadline) {
-            Some(mut unread) => self.restore_all(&mut unread.rows).await,
-            None => Ok(()),
+        let Some(mut unread) = self.unread.take_if(|unread| watermark >= unread.deadline) else {
+            return Ok(());
+        };
+        unread.rows.forget_fetched();
+        let mut failures = 0;
+        loop {
+            match self.restore_next(&mut unread.rows).await {
+                Ok(true) => failures = 0,
+                Ok(false) => return Ok(()),
+                Err(error) if error.code.starts_with(STORE_CODES) => {
+                    tracing::warn!("a window is due, and waits for its state in the store: {error}");
+                    failures += 1;
+                    let pause = self.clock.sleep(STORE_BACKOFF.longest(failures));
+                    self.counters.watch(TaskActivity::BackPressured, pause).await;
+                }
+                Err(error) => return Err(error),
+            }
+            self.flush_due().await?;
         }
     }
 
-    /// The task has nothing to do: restores a section, if one has been fetched.
+    /// Restores what [`UnreadState::fetch`] has returned.
     ///
     /// **Errors**: state that is lost or damaged. A store that is away only delays the rest.
-    pub(super) fn restore_some(&mut self) -> Result<(), TaskError> {
-        let Some(unread) = &mut self.unread else { return Ok(()) };
-        if unread.is_paused || unread.budget.used() >= unread.budget.limit() / SPARE_PART {
-            return Ok(());
-        }
-        let next = unread.rows.next().now_or_never();
-        match next {
-            None => {}
-            Some(Ok(Some((operator, table)))) => self.restore_rows(&operator, table)?,
-            Some(Ok(None)) => self.unread = None,
-            Some(Err(error)) if error.code.starts_with(STORE_CODES) => {
+    pub(super) async fn restore_fetched(&mut self, fetched: Fetched) -> Result<(), TaskError> {
+        match fetched {
+            Ok(Some((operator, table))) => self.restore_rows(&operator, table)?,
+            Ok(None) => self.unread = None,
+            Err(error) if error.code.starts_with(STORE_CODES) => {
                 tracing::warn!("the rest of the state is restored after the next checkpoint: {error}");
-                unread.is_paused = true;
+                self.unread.iter_mut().for_each(|unread| unread.is_paused = true);
             }
-            Some(Err(error)) => return Err(error),
+            Err(error) => return Err(error),
         }
+        tokio::task::yield_now().await;
         Ok(())
     }
 
