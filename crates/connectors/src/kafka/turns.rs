@@ -198,7 +198,9 @@ mod tests {
             for partition in 0..4 {
                 broker.produce("in", &vec![(partition, "k", Some(row.as_str())); COUNT]);
             }
-            let map = source(&broker, "in", &[("end", "latest".into())]);
+            // As with small records: each answer fills the queue.
+            let properties = weir_core::Value::from([("queued.min.messages", "10".into())]);
+            let map = source(&broker, "in", &[("end", "latest".into()), ("properties", properties)]);
             let memory = MemoryBudget::new(96 << 20);
             let context = ReaderContext { memory, ..context(&map, splits(&map).await, 4, 10) };
             let mut reader = KafkaSource.reader(context).await.expect("opens");
