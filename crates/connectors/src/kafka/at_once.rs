@@ -179,14 +179,16 @@ mod tests {
             at_once.settled().await.expect("the broker is there");
             broker.freeze();
             at_once.send(numbered(10..20)).await.expect("sends");
-            while at_once.sender.held_count() < 10 {
+            // A broker can answer once more before all its threads stand.
+            while at_once.sender.held_count() < 10 && at_once.is_under_way() {
                 pause().await;
             }
+            let is_held = at_once.is_under_way();
             at_once.send(numbered(20..200)).await.expect("sends");
             SystemClock::default().sleep(Duration::from_millis(200)).await;
             let held_count = at_once.sender.held_count();
             broker.unfreeze();
-            assert!(held_count < 100, "a thread spins for {held_count} records");
+            assert!(held_count < 100 || !is_held, "a thread spins for {held_count} records");
             while at_once.is_under_way() {
                 pause().await;
             }

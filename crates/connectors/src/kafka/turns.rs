@@ -6,6 +6,7 @@
 //!
 //! - A partition with records that was passed over is owed a turn. While any is, those that have had theirs
 //!   rest. A reader that keeps up passes nobody over, and pauses nothing.
+//! - One that does not take its turn is out of reach, or in an open transaction. It is excused for a while.
 //! - Time counts as silence only for one interval each time that all partitions with records have given some.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,12 @@ const TURN_BYTES: usize = 8 << 20;
 /// The ends of partitions are looked at after so many bytes, or so much time.
 const LOOK_BYTES: usize = TURN_BYTES / 4;
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the others rest while no partition that is owed a turn gives anything.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// The same if these have all been read to their end once: their records are likely in open transactions.
+const PATIENCE_AT_END: Duration = Duration::from_millis(200);
+/// How long nobody rests for a partition that has not taken its turn.
+const EXCUSED_FOR: Duration = Duration::from_secs(30);
 
 /// Whose turn it is.
 #[derive(Debug, Default)]
@@ -27,6 +34,8 @@ pub struct Turns {
     partitions: BTreeMap<SplitIndex, PartitionTurn>,
     /// Partitions that were passed over, each with the offset at which its turn ends early.
     owed: BTreeMap<SplitIndex, i64>,
+    /// When one of them has last given something, or nobody rested for them.
+    owed_heard_at: Duration,
     resting: BTreeSet<SplitIndex>,
     /// Partitions with records that have given none since time last counted as silence.
     unheard: BTreeSet<SplitIndex>,
@@ -49,6 +58,8 @@ struct PartitionTurn {
     taken: usize,
     /// [`Turns::bytes`] when it last gave something, or had nothing to give.
     served_at: usize,
+    /// It is owed no turn before this time.
+    excused_until: Duration,
 }
 
 impl PartitionTurn {
@@ -65,14 +76,17 @@ impl Turns {
         now: Duration,
         ends: impl Iterator<Item = (SplitIndex, Option<i64>)>,
     ) {
+        if self.resting.is_empty() || runs.iter().any(|run| self.owed.contains_key(&run.split)) {
+            self.owed_heard_at = now;
+        }
         runs.iter().for_each(|run| self.note(run));
         let is_due = self.looked_at.is_none_or(|at| now.saturating_sub(at) >= LOOK_INTERVAL);
         if is_due || self.bytes - self.looked_bytes >= LOOK_BYTES {
-            self.look(&ends.collect());
+            self.look(&ends.collect(), now);
         }
-        if runs.is_empty() {
-            // Nobody is in the way: who has given nothing is out of reach, or in an open transaction.
-            self.owed.clear();
+        let has_excused = self.excuse_silent(now);
+        if runs.is_empty() || has_excused {
+            // Nobody is in the way: what follows the end of a partition is in an open transaction.
             for known in self.partitions.values_mut().filter(|known| known.was_at_end) {
                 known.seen = known.seen.max(known.end.unwrap_or(0));
             }
@@ -100,12 +114,25 @@ impl Turns {
         self.is_any_waiting
     }
 
+    /// Ends the turns of partitions that give nothing while the others rest. Returns whether it did.
+    fn excuse_silent(&mut self, now: Duration) -> bool {
+        let is_at_end = |split| self.partitions.get(split).is_some_and(|known| known.was_at_end);
+        let patience = if self.owed.keys().all(is_at_end) { PATIENCE_AT_END } else { PATIENCE };
+        if self.owed.is_empty() || now.saturating_sub(self.owed_heard_at) < patience {
+            return false;
+        }
+        for split in std::mem::take(&mut self.owed).into_keys() {
+            self.partitions.entry(split).or_default().excused_until = now + EXCUSED_FOR;
+        }
+        true
+    }
+
     fn note(&mut self, run: &FetchedRun) {
         let known = self.partitions.entry(run.split).or_default();
         self.bytes += run.lines.len();
         known.taken += run.lines.len();
         (known.seen, known.served_at) = (known.seen.max(run.seen), self.bytes);
-        known.was_at_end = run.is_at_end;
+        (known.was_at_end, known.excused_until) = (run.is_at_end, Duration::ZERO);
         let is_over = |until: &i64| run.is_at_end || known.seen >= *until || known.taken >= TURN_BYTES;
         if self.owed.get(&run.split).is_some_and(is_over) {
             self.owed.remove(&run.split);
@@ -113,7 +140,7 @@ impl Turns {
         self.unheard.remove(&run.split);
     }
 
-    fn look(&mut self, ends: &BTreeMap<SplitIndex, Option<i64>>) {
+    fn look(&mut self, ends: &BTreeMap<SplitIndex, Option<i64>>, now: Duration) {
         self.looked_bytes = self.bytes;
         self.partitions.retain(|split, _| ends.contains_key(split));
         self.owed.retain(|split, _| ends.contains_key(split));
@@ -124,7 +151,10 @@ impl Turns {
             if !known.has_records() {
                 known.served_at = self.bytes;
                 self.owed.remove(split);
-            } else if self.bytes - known.served_at >= TURN_BYTES && !self.resting.contains(split) {
+            } else if self.bytes - known.served_at >= TURN_BYTES
+                && !self.resting.contains(split)
+                && now >= known.excused_until
+            {
                 known.taken = 0;
                 self.owed.entry(*split).or_insert(end.unwrap_or(i64::MAX));
             }
@@ -184,8 +214,30 @@ mod tests {
         let busy = FetchedRun { lines: vec![0; TURN_BYTES], seen: 9, ..FetchedRun::default() };
         turns.on_fetched(&[busy], LOOK_INTERVAL, ends());
         assert_eq!((turns.resting().len(), turns.is_any_waiting()), (1, true));
-        turns.on_fetched(&[], LOOK_INTERVAL * 2, ends());
+        turns.on_fetched(&[], LOOK_INTERVAL + PATIENCE_AT_END, ends());
         assert_eq!((turns.resting().len(), turns.is_any_waiting()), (0, false));
+    }
+
+    /// The busy one rested until a fetch was empty: beside the trickle for an hour, and too briefly for a
+    /// slow broker.
+    #[test]
+    fn partition_out_of_reach_holds_a_busy_one_up_for_a_while_and_no_longer() {
+        for has_trickle in [true, false] {
+            let (mut turns, mut rested) = (Turns::default(), Duration::ZERO);
+            for step in 0..200 {
+                let run = |split, bytes| {
+                    let (split, lines) = (SplitIndex(split), vec![0; bytes]);
+                    FetchedRun { split, lines, seen: i64::from(step), ..FetchedRun::default() }
+                };
+                let is_resting = turns.resting().contains(&SplitIndex(0));
+                rested += LOOK_INTERVAL * u32::from(is_resting);
+                let runs = [(!is_resting).then(|| run(0, 1 << 20)), has_trickle.then(|| run(2, 100))];
+                let ends =
+                    [10_000, 10_000, 0].into_iter().zip(0..).map(|(end, at)| (SplitIndex(at), Some(end)));
+                turns.on_fetched(&Vec::from_iter(runs.into_iter().flatten()), LOOK_INTERVAL * step, ends);
+            }
+            assert_eq!(rested, PATIENCE, "with a trickle: {has_trickle}");
+        }
     }
 
     #[test]
