@@ -26,6 +26,8 @@ use crate::snapshot::{OperatorSnapshot, TaskSnapshot, input_end};
 const STATE_INTERVAL: Duration = Duration::from_millis(20);
 /// After the state store has failed, state stays in memory for this time before the next try.
 const SPILL_AGAIN: Duration = Duration::from_secs(10);
+/// How long a restore waits for a full disk.
+const DISK_WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// How often a sink that delivers in the background is asked for refused records when no rows come.
 const REFUSED_INTERVAL: Duration = Duration::from_millis(100);
@@ -281,16 +283,24 @@ impl TaskRunner {
     }
 
     /// Before more rows are restored: waits while neither the disk nor the memory takes them. Slower sources
-    /// do not slow a restore down. **Cancel safety**: loses nothing.
-    pub(super) async fn wait_for_disk(&mut self) {
+    /// do not slow a restore down.
+    ///
+    /// **Errors**: the disk stays full, which this very state may be the cause of. **Cancel safety**: loses
+    /// nothing.
+    pub(super) async fn wait_for_disk(&mut self) -> Result<(), TaskError> {
+        let gives_up_at = self.clock.monotonic() + DISK_WAIT_MAX;
         while self.clock.monotonic() < self.spill_after
             && self.memory.must_spill_restoring()
             && self.memory.pause().is_some()
         {
             let pause = TaskRunner::wait_for_deadline(Some(self.spill_after), self.clock.as_ref());
             self.counters.watch(TaskActivity::BackPressured, pause).await;
+            if self.clock.monotonic() >= gives_up_at {
+                self.chain.spill()?;
+            }
             self.spill_restored();
         }
+        Ok(())
     }
 
     fn measure_state(&mut self) {

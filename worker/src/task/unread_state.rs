@@ -23,6 +23,9 @@ const READ_FIRST_BYTES: usize = 64 << 20;
 const READ_FIRST_PART: usize = 16;
 /// The codes of a store that does not answer or refuses, and not of an object that is lost or damaged.
 const STORE_CODES: &str = "checkpoint-store-";
+/// The one of them that may heal by waiting. After the others a due window tries only so often again.
+const STORE_AWAY: &str = "checkpoint-store-unreachable";
+const REFUSALS_MAX: u32 = 5;
 
 /// The rows of the next section; `None` after the last.
 pub type Fetched = Result<Option<(OperatorUid, StateTable)>, TaskError>;
@@ -92,7 +95,7 @@ impl TaskRunner {
     async fn restore_next(&mut self, rows: &mut KeyedRestore) -> Result<bool, TaskError> {
         let fetched = self.counters.watch(TaskActivity::BackPressured, rows.next()).await?;
         let Some((operator, table)) = fetched else { return Ok(false) };
-        self.wait_for_disk().await;
+        self.wait_for_disk().await?;
         self.restore_rows(&operator, table)?;
         // Tasks share threads; others get their turn.
         tokio::task::yield_now().await;
@@ -102,7 +105,8 @@ impl TaskRunner {
     /// Restores what the head operator needs for this watermark. Waits for a store that is away: a restart
     /// would need it too. Output that is due is sent meanwhile.
     ///
-    /// **Errors**: state that is lost or damaged. **Cancel safety**: the task can only be aborted afterwards.
+    /// **Errors**: state that is lost or damaged, a store that keeps refusing, a disk that stays full.
+    /// **Cancel safety**: the task can only be aborted afterwards.
     pub(super) async fn restore_for(&mut self, watermark: EventTime) -> Result<(), TaskError> {
         let Some(mut unread) = self.unread.take_if(|unread| watermark >= unread.deadline) else {
             return Ok(());
@@ -113,7 +117,10 @@ impl TaskRunner {
             match self.restore_next(&mut unread.rows).await {
                 Ok(true) => failures = 0,
                 Ok(false) => return Ok(()),
-                Err(error) if error.code.starts_with(STORE_CODES) => {
+                Err(error)
+                    if error.code == STORE_AWAY
+                        || error.code.starts_with(STORE_CODES) && failures < REFUSALS_MAX =>
+                {
                     tracing::warn!("a window is due, and waits for its state in the store: {error}");
                     failures += 1;
                     let pause = self.clock.sleep(STORE_BACKOFF.longest(failures));

@@ -209,3 +209,16 @@ async fn restore_waits_for_a_full_disk_and_the_time_does_not_count_as_busy() {
     assert_eq!(held.restored.load(Relaxed), SECTIONS);
     assert_eq!(Duration::from_millis(counters.snapshot().back_pressured_ms), 2 * SPILL_AGAIN);
 }
+
+/// The state that waits may be what fills the disk: then only the window that it waits for would make room.
+#[tokio::test]
+async fn restore_does_not_wait_for_a_full_disk_for_ever() {
+    let mut task = Restoring::new(false).await;
+    task.begin().await;
+    task.held.is_disk_full.store(true, Relaxed);
+    let mut restoring = pin!(task.runner.restore_for(EventTime::MAX));
+    waits(&mut restoring).await;
+    task.clock.advance(Duration::from_secs(3600));
+    let error = restoring.await.expect_err("gives up");
+    assert!(format!("{error:?}").contains("the disk is full"), "{error:?}");
+}
