@@ -56,8 +56,6 @@ pub struct Seen {
     /// Of all operators.
     pub watermarks: Watermarks,
     counters: BTreeMap<String, u64>,
-    /// The term and the newest checkpoint that each node has shown, by node and job.
-    shown: BTreeMap<(usize, String), (u64, u64)>,
 }
 
 /// The observer.
@@ -111,7 +109,7 @@ impl Seen {
                 let before = self.counters.insert(format!("{node} {name}"), read).unwrap_or(read);
                 records += read.saturating_sub(before);
             }
-            self.add_checkpoints(at_ms, node, text);
+            self.add_checkpoints(at_ms, text);
             self.add_watermarks(node, text);
         }
         let newest = self.completed.iter().map(|completed| completed.at_ms).max().unwrap_or(0);
@@ -130,19 +128,17 @@ impl Seen {
         }
     }
 
-    fn add_checkpoints(&mut self, at_ms: u64, node: usize, text: &str) {
+    fn add_checkpoints(&mut self, at_ms: u64, text: &str) {
         if value(text, "weir_coordinator_isLeader") != Some(1.0) {
             return;
         }
         let term = value(text, "weir_coordinator_leaderTerm").unwrap_or(0.0) as u64;
         for (labels, id) in series(text, "weir_job_lastCompletedCheckpointId") {
             let (job, id) = (label(labels, "job_id").to_owned(), id as u64);
-            // Who leads once more shows for a moment what was the newest in its earlier term.
-            let before = self.shown.get(&(node, job.clone()));
-            if before.is_some_and(|(earlier, shown)| *earlier != term && *shown == id) {
+            // It leads once more, and has completed none in this term.
+            if id == 0 {
                 continue;
             }
-            self.shown.insert((node, job.clone()), (term, id));
             let of_job = self.completed.iter().rev().find(|completed| completed.job == job);
             if of_job.is_none_or(|last| (last.term, last.id) != (term, id)) {
                 self.completed.push(Completed { term, at_ms, job, id });
@@ -232,7 +228,7 @@ mod tests {
         assert_eq!(completed, [(1, 5), (2, 6)]);
         // The first leader leads again, and has not looked yet.
         seen.add(500, &[None, leader(2, 8)]);
-        seen.add(600, &[leader(3, 6), None]);
+        seen.add(600, &[leader(3, 0), None]);
         seen.add(700, &[leader(3, 9), None]);
         assert_eq!(seen.completed.last().map(|one| (one.term, one.id)), Some((3, 9)));
         assert_eq!(seen.completed.len(), 4);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use metrics::gauge;
+use metrics::{Gauge, gauge};
 use weir_core::JobId;
 use weir_proto::v1::WorkerState;
 
@@ -62,16 +62,31 @@ impl Gauges {
     }
 
     fn show(&self, id: JobId, name: &str, state: JobState) {
-        let labels = |state: JobState| {
-            [("job_id", id.to_string()), ("job_name", name.to_owned()), ("state", state.name().to_owned())]
-        };
         let before = self.shown.get(&id).map(|shown| shown.state);
         if let Some(before) = before.filter(|before| *before != state) {
-            gauge!("weir_job_state", &labels(before)).set(0.0);
+            state_gauge(id, name, before).set(0.0);
         }
         // Also when it is the same: the recorder forgets what is not set for two minutes.
-        gauge!("weir_job_state", &labels(state)).set(1.0);
+        state_gauge(id, name, state).set(1.0);
     }
+}
+
+/// The leadership has ended, but the recorder keeps values. A coordinator that led again soon showed the last
+/// checkpoint of its earlier term as the newest.
+impl Drop for Gauges {
+    fn drop(&mut self) {
+        for (id, ShownJob { name, state }) in &self.shown {
+            let labels = [("job_id", id.to_string()), ("job_name", name.clone())];
+            gauge!("weir_job_lastCompletedCheckpointId", &labels).set(0.0);
+            state_gauge(*id, name, *state).set(0.0);
+        }
+    }
+}
+
+fn state_gauge(id: JobId, name: &str, state: JobState) -> Gauge {
+    let labels =
+        [("job_id", id.to_string()), ("job_name", name.to_owned()), ("state", state.name().to_owned())];
+    gauge!("weir_job_state", &labels)
 }
 
 /// Duration in milliseconds and size in bytes, as Flink has them.
