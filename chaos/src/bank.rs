@@ -121,7 +121,11 @@ impl Bank {
                 let broker = site.broker.clone().ok_or("Kafka was not started")?;
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
                 let runtime = runtime.map_err(|error| error.to_string())?;
-                for topic in ["in", "numbers", "balances"] {
+                // A broker that starts forgets producers whose last record has a time older than a day, as
+                // those of the test kit have. What the writer sent again after a kill was in the input twice.
+                let own_times = [("message.timestamp.type", "LogAppendTime")];
+                runtime.block_on(broker.create_topic_with("in", PARTITIONS, &own_times));
+                for topic in ["numbers", "balances"] {
                     runtime.block_on(broker.create_topic(topic, PARTITIONS));
                 }
                 return Ok(Writer::Kafka(broker));
@@ -231,6 +235,10 @@ impl Workload for Bank {
         site.end(&job, &["stop", "--drain", &job])?;
         let mut tally = self.transfers(site, written)?;
         tally.merge(self.windows(site, written)?);
+        if self.between == Between::Kafka && !tally.is_right() {
+            let (found, sent) = (committed(site, "in")?.len(), written * ACCOUNTS);
+            notes.push(format!("the input topic has {found} transfers, and {sent} were sent"));
+        }
         Ok(Outcome { tally: Some(tally), notes })
     }
 }
