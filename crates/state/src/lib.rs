@@ -39,7 +39,9 @@ mod id_set;
 mod key_store;
 mod sizes;
 
-pub use budget::{BufferShare, CopiedBytes, CopiedShare, FrozenShare, MemoryBudget, MemoryShare, Reservation};
+pub use budget::{
+    BufferShare, CopiedBytes, CopiedShare, FrozenShare, MemoryBudget, MemoryShare, Reservation,
+};
 pub use byte_column::ByteColumn;
 pub use byte_slices::ByteSlices;
 pub use error::{Result, StateError};
