@@ -1,0 +1,83 @@
+//! The tables and views that a script has declared. Statements write it, the planner reads it. It holds
+//! declarations only, and nothing of it outlives the session.
+
+use std::collections::BTreeMap;
+
+use sqlparser::tokenizer::TokenWithSpan;
+
+use crate::problem::Position;
+use crate::scalar::Scalar;
+use crate::types::Column;
+
+/// What has been declared, by name.
+#[derive(Clone, Debug, Default)]
+pub struct SqlCatalog {
+    /// The tables.
+    pub tables: BTreeMap<String, Table>,
+    /// The views.
+    pub views: BTreeMap<String, View>,
+}
+
+/// A table: rows that a connector reads or writes.
+#[derive(Clone, Debug)]
+pub struct Table {
+    /// Its name.
+    pub name: String,
+    /// Where it was declared.
+    pub position: Position,
+    /// Its columns, in their order.
+    pub columns: Vec<TableColumn>,
+    /// The columns of its primary key; none if it has none.
+    pub primary_key: Vec<String>,
+    /// Its event time.
+    pub watermark: Option<Watermark>,
+    /// The options after `WITH`, each with its place.
+    pub options: BTreeMap<String, (String, Position)>,
+}
+
+/// A column of a table, and where its values come from.
+#[derive(Clone, Debug)]
+pub struct TableColumn {
+    /// Name and type.
+    pub column: Column,
+    /// Where its values come from.
+    pub origin: Origin,
+}
+
+/// Where the values of a column come from.
+#[derive(Clone, Debug)]
+pub enum Origin {
+    /// From the record.
+    Physical,
+    /// From an expression over the other columns.
+    Computed(Scalar),
+    /// From the wall clock: `PROCTIME()`.
+    ProcessingTime,
+    /// From what the connector knows about the record.
+    Metadata {
+        /// The connector's name for it.
+        key: String,
+        /// Whether it is only read, never written.
+        is_virtual: bool,
+    },
+}
+
+/// `WATERMARK FOR column AS column - delay`.
+#[derive(Clone, Debug)]
+pub struct Watermark {
+    /// The column of the event time.
+    pub column: String,
+    /// **Units**: microseconds.
+    pub delay_us: i64,
+}
+
+/// A view: a query with a name.
+#[derive(Clone, Debug)]
+pub struct View {
+    /// Its name.
+    pub name: String,
+    /// Its columns, under the names that the view gives them.
+    pub columns: Vec<Column>,
+    /// Its query, as written.
+    pub tokens: Vec<TokenWithSpan>,
+}

@@ -1,0 +1,68 @@
+//! Gathers the operators of the job that a script becomes. Tables and the planner add to it. It gives each
+//! operator a uid that depends on names in the script, so that state is found again after a change.
+
+use std::collections::BTreeMap;
+
+use weir_core::Value;
+use weir_graph::SubmittedOperator;
+
+use crate::problem::Position;
+
+/// Most bytes of a uid that a name of the script may take.
+const STEM_BYTES_MAX: usize = 120;
+
+/// The operators of a job so far.
+#[derive(Clone, Debug, Default)]
+pub struct JobBuilder {
+    /// The operators, each after its inputs.
+    pub operators: Vec<SubmittedOperator>,
+    /// Which place of the script each operator stands for, by uid.
+    pub positions: BTreeMap<String, Position>,
+}
+
+impl JobBuilder {
+    /// Adds an operator and returns its uid: `<owner>-<kind>`, with a number from the second one on. The
+    /// owner is the table or view that it belongs to.
+    pub fn add<'a>(
+        &mut self,
+        (owner, position): (&str, Position),
+        kind: &str,
+        inputs: &[&str],
+        settings: impl IntoIterator<Item = (&'a str, Value)>,
+    ) -> String {
+        let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
+        let stem: String = owner.chars().map(plain).take(STEM_BYTES_MAX).collect();
+        let (mut uid, mut number) = (format!("{stem}-{kind}"), 1);
+        while self.positions.contains_key(&uid) {
+            number += 1;
+            uid = format!("{stem}-{kind}-{number}");
+        }
+        self.positions.insert(uid.clone(), position);
+        self.operators.push(SubmittedOperator {
+            uid: uid.clone(),
+            kind: kind.to_owned(),
+            parallelism: None,
+            inputs: inputs.iter().map(|input| (*input).to_owned()).collect(),
+            settings: settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
+        });
+        uid
+    }
+}
+
+/// A setting that is a text.
+pub fn text(text: impl Into<String>) -> Value {
+    Value::Text(text.into())
+}
+
+/// A setting that is a list of texts.
+pub fn texts<T: Into<String>>(texts: impl IntoIterator<Item = T>) -> Value {
+    Value::List(texts.into_iter().map(text).collect())
+}
+
+/// A setting that is a duration, in the largest unit that says it exactly.
+pub fn duration(us: i64) -> Value {
+    let units =
+        [("d", 86_400_000_000), ("h", 3_600_000_000), ("min", 60_000_000), ("s", 1_000_000), ("ms", 1_000)];
+    let (unit, size) = units.into_iter().find(|(_, size)| us % size == 0).unwrap_or(("us", 1));
+    Value::Text(format!("{} {unit}", us / size))
+}

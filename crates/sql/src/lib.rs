@@ -1,0 +1,12 @@
+//! Turns scripts in Flink's SQL into the job graphs that a user could have written by hand. The shell and the
+//! coordinator call it. It must not know the code of operators or connectors, nor the wire: what it plans is
+//! checked and run like any other job.
+
+pub mod catalog;
+pub mod job;
+pub mod problem;
+pub mod scalar;
+pub mod types;
+
+pub use problem::{Position, Result, SqlProblem};
+pub use types::{Column, SqlType};
