@@ -6,7 +6,11 @@ pub mod catalog;
 pub mod job;
 pub mod problem;
 pub mod scalar;
+pub mod settings;
+pub mod syntax;
+pub mod tables;
 pub mod types;
 
 pub use problem::{Position, Result, SqlProblem};
+pub use settings::SessionSettings;
 pub use types::{Column, SqlType};
