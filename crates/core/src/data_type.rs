@@ -21,6 +21,7 @@ pub const TYPE_NAMES: &[&str] = &[
     "STRING",
     "BYTES",
     "DATE",
+    "TIME",
     "TIMESTAMP(p)",
     "ARRAY<t>",
     "MAP<STRING, t>",
@@ -50,7 +51,8 @@ pub fn map_value(data_type: &DataType) -> Option<&DataType> {
 
 /// Reads the name of a type.
 ///
-/// **Units**: `TIMESTAMP` is microseconds in UTC whatever its precision says (0 to 6).
+/// **Units**: `TIMESTAMP` is microseconds in UTC whatever its precision says (0 to 6). `TIME` is
+/// microseconds since midnight.
 /// **Errors**: a sentence that lists the known names.
 pub fn parse(text: &str) -> Result<DataType, String> {
     let mut parser = Parser { text, rest: text.trim() };
@@ -75,6 +77,7 @@ pub fn name(data_type: &DataType) -> String {
         DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => "STRING".to_owned(),
         DataType::Binary => "BYTES".to_owned(),
         DataType::Date32 => "DATE".to_owned(),
+        DataType::Time64(TimeUnit::Microsecond) => "TIME".to_owned(),
         DataType::Timestamp(TimeUnit::Microsecond, Some(_)) => "TIMESTAMP(6)".to_owned(),
         DataType::List(item) => format!("ARRAY<{}>", name(item.data_type())),
         DataType::Struct(fields) => {
@@ -101,6 +104,15 @@ impl Parser<'_> {
         let (word, rest) = self.rest.split_at(end);
         self.rest = rest.trim_start();
         word.to_owned()
+    }
+
+    /// A word, or any text in back quotes.
+    fn field_name(&mut self) -> String {
+        let Some((name, rest)) = self.rest.strip_prefix('`').and_then(|rest| rest.split_once('`')) else {
+            return self.word();
+        };
+        self.rest = rest.trim_start();
+        name.to_owned()
     }
 
     fn eat(&mut self, mark: char) -> bool {
@@ -136,6 +148,7 @@ impl Parser<'_> {
             "STRING" | "VARCHAR" | "TEXT" => DataType::Utf8,
             "BYTES" | "VARBINARY" => DataType::Binary,
             "DATE" => DataType::Date32,
+            "TIME" => DataType::Time64(TimeUnit::Microsecond),
             "DECIMAL" => self.decimal()?,
             "TIMESTAMP" => self.timestamp()?,
             "ARRAY" => {
@@ -185,7 +198,7 @@ impl Parser<'_> {
         self.expect('<')?;
         let mut fields = Vec::new();
         loop {
-            let name = self.word();
+            let name = self.field_name();
             if name.is_empty() {
                 return Err(self.wrong());
             }
@@ -212,6 +225,7 @@ mod tests {
             "STRING",
             "TIMESTAMP(6)",
             "DATE",
+            "TIME",
             "ARRAY<DOUBLE>",
             "ROW<a INT, b ARRAY<ROW<c STRING>>>",
             "MAP<STRING, ARRAY<MAP<STRING, INT>>>",
