@@ -88,8 +88,9 @@ impl Changes {
             return Changes::Append;
         }
         let text = schema.metadata().get(CHANGES_KEY).map_or("", String::as_str);
-        let (word, keys) = text.split_once(' ').unwrap_or((text, ""));
-        let keys = read_keys(keys);
+        // A blank and nothing after it is the key without columns: the stream has at most one row.
+        let (word, keys) =
+            text.split_once(' ').map_or((text, RowKeys::default()), |(word, keys)| (word, read_keys(keys)));
         match word {
             "upsert" => Changes::Upsert { keys, inserts: Inserts::New },
             "upsert-forgetful" => Changes::Upsert { keys, inserts: Inserts::MayReplace },
@@ -155,16 +156,13 @@ fn write_keys(keys: &RowKeys) -> String {
 
 fn read_keys(text: &str) -> RowKeys {
     let mut keys = RowKeys::default();
-    if text.is_empty() {
-        return keys;
-    }
     let (mut key, mut name) = (Vec::new(), String::new());
     let mut marks = text.chars();
     while let Some(mark) = marks.next() {
         match mark {
             '\\' => name.extend(marks.next()),
             ',' | ';' => {
-                key.push(std::mem::take(&mut name));
+                key.extend(Some(std::mem::take(&mut name)).filter(|name| !name.is_empty()));
                 if mark == ';' {
                     keys.0.push(std::mem::take(&mut key));
                 }
@@ -173,7 +171,7 @@ fn read_keys(text: &str) -> RowKeys {
             _ => name.push(mark),
         }
     }
-    key.push(name);
+    key.extend(Some(name).filter(|name| !name.is_empty()));
     keys.0.push(key);
     keys
 }
@@ -192,7 +190,7 @@ mod tests {
     proptest! {
         #[test]
         fn changes_travel_in_the_schema(
-            names in prop::collection::vec(prop::collection::vec("[a,; \\\\é]{1,4}", 1..4), 0..4),
+            names in prop::collection::vec(prop::collection::vec("[a,; \\\\é]{1,4}", 0..4), 0..4),
             kind in 0..3,
         ) {
             let keys = RowKeys(names);
