@@ -25,6 +25,8 @@ pub enum AggregateFunction {
     CountDistinct,
     /// Total; null over no values.
     Sum,
+    /// Total of the distinct values; null over no values.
+    SumDistinct,
     /// Arithmetic mean as `DOUBLE`; null over no values.
     Avg,
     /// Least value.
@@ -63,7 +65,7 @@ impl AggregateFunction {
         };
         match self {
             Count | CountDistinct => Ok(DataType::Int64),
-            Sum => match argument {
+            Sum | SumDistinct => match argument {
                 t if t.is_integer() => Ok(DataType::Int64),
                 t if t.is_floating() => Ok(DataType::Float64),
                 DataType::Decimal128(_, scale) => Ok(DataType::Decimal128(38, *scale)),
@@ -90,7 +92,7 @@ impl AggregateFunction {
             |suffix: &str, data_type: DataType| Field::new(format!("{name}{suffix}"), data_type, true);
         let float_sum = || vec![field("", DataType::Float64), field("#compensation", DataType::Float64)];
         Some(match self {
-            CountDistinct => return None,
+            CountDistinct | SumDistinct => return None,
             Count => vec![field("", DataType::Int64)],
             Sum => match self.output_type(argument).ok()? {
                 DataType::Float64 => float_sum(),
@@ -113,6 +115,7 @@ impl fmt::Display for AggregateFunction {
             AggregateFunction::Count => "count",
             AggregateFunction::CountDistinct => "count distinct",
             AggregateFunction::Sum => "sum",
+            AggregateFunction::SumDistinct => "sum distinct",
             AggregateFunction::Avg => "avg",
             AggregateFunction::Min => "min",
             AggregateFunction::Max => "max",
@@ -164,4 +167,13 @@ pub struct OrderItem {
     pub column: String,
     /// Greatest first.
     pub is_descending: bool,
+    /// Whether nulls come first, if the ordering says where they go.
+    pub nulls_first: Option<bool>,
+}
+
+impl OrderItem {
+    /// Whether nulls come first. Unless the ordering says otherwise, null is the smallest value.
+    pub fn has_nulls_first(&self) -> bool {
+        self.nulls_first.unwrap_or(!self.is_descending)
+    }
 }

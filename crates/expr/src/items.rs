@@ -174,7 +174,7 @@ fn argument(
     list: &FunctionArgumentList,
     schema: &SchemaRef,
 ) -> Result<(AggregateFunction, Option<Expression>), ExpressionError> {
-    use AggregateFunction::{Count, CountDistinct};
+    use AggregateFunction::{Count, CountDistinct, Sum, SumDistinct};
     let is_distinct = list.duplicate_treatment == Some(DuplicateTreatment::Distinct);
     let tree = match list.args.as_slice() {
         [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)] if function == Count && !is_distinct => {
@@ -204,14 +204,15 @@ fn argument(
             ))),
             _ => Ok((CountDistinct, argument)),
         },
+        (true, Sum) => Ok((SumDistinct, argument)),
         (true, function) => Err(ExpressionError::not_allowed(
             format!("DISTINCT in {function}"),
-            "only count(DISTINCT x) knows it; for min and max it changes nothing",
+            "only count and sum know it; for min and max it changes nothing",
         )),
     }
 }
 
-/// Compiles one ordering: `column`, `column ASC`, `column DESC`.
+/// Compiles one ordering: `column`, `column ASC`, `column DESC`, each also with `NULLS FIRST` or `NULLS LAST`.
 pub fn order_item(sql: &str, schema: &SchemaRef) -> Result<OrderItem, ExpressionError> {
     with_room(sql, || compile_order(sql, schema))
 }
@@ -225,11 +226,9 @@ fn compile_order(sql: &str, schema: &SchemaRef) -> Result<OrderItem, ExpressionE
         ));
     };
     names::column(&column.value, schema)?;
-    if item.options.nulls_first.is_some() {
-        return Err(ExpressionError::not_allowed("NULLS FIRST or LAST", "nulls always come last"));
-    }
     if item.with_fill.is_some() {
         return Err(ExpressionError::not_allowed("WITH FILL", "rows are ordered, not made"));
     }
-    Ok(OrderItem { column: column.value, is_descending: item.options.asc == Some(false) })
+    let (is_descending, nulls_first) = (item.options.asc == Some(false), item.options.nulls_first);
+    Ok(OrderItem { column: column.value, is_descending, nulls_first })
 }

@@ -570,7 +570,7 @@ fn aggregates() {
             count(id, price) AS n
                 count takes one argument: count(*), count(x) or count(DISTINCT x)
             sum(DISTINCT price) AS s
-                DISTINCT in sum cannot be used here: only count(DISTINCT x) knows it; for min and max it changes nothing
+                s = sum distinct(price): BIGINT
             sum(price) + 1 AS s
                 'sum(price) + 1 AS s' is not one call of an aggregate function with a name, such as sum(x) AS total; compute on its result in a project after the window
             price AS p
@@ -616,17 +616,17 @@ fn orderings() {
         order,
         expect![[r#"
             price
-                OrderItem { column: "price", is_descending: false }
+                OrderItem { column: "price", is_descending: false, nulls_first: None }
             price ASC
-                OrderItem { column: "price", is_descending: false }
+                OrderItem { column: "price", is_descending: false, nulls_first: None }
             dateTime desc
-                OrderItem { column: "dateTime", is_descending: true }
+                OrderItem { column: "dateTime", is_descending: true, nulls_first: None }
             prize
                 no column 'prize'; did you mean 'price'?; there are: id, price, speed, name, dateTime, stop
             price + 1
                 an order by 'price + 1' cannot be used here: it takes a column; compute the value in a project before
             price DESC NULLS FIRST
-                NULLS FIRST or LAST cannot be used here: nulls always come last
+                OrderItem { column: "price", is_descending: true, nulls_first: Some(true) }
             price, id
                 one expression is expected, but after it comes ', id' (line 1, column 6)
             price DOWN

@@ -50,7 +50,7 @@ pub trait Catalog {
     /// Types one aggregate call: `count(*) AS reports`, `sum(x) FILTER (WHERE y > 0) AS total`.
     fn aggregate(&self, sql: &str, schema: &Schema) -> Result<TypedAggregate, String>;
 
-    /// Reads one ordering: `column`, `column ASC`, `column DESC`.
+    /// Reads one ordering: `column`, `column ASC`, `column DESC NULLS FIRST`.
     fn order_item(&self, sql: &str, schema: &Schema) -> Result<OrderItem, String>;
 
     /// The connector kinds that exist.

@@ -186,25 +186,27 @@ impl Changes<'_> {
         (old, new): (&Schema, &Schema),
         catalog: &dyn Catalog,
     ) {
-        let read = |orders: &[String], schema: &Schema| -> Vec<(String, bool)> {
+        let read = |orders: &[String], schema: &Schema| -> Vec<(String, bool, Option<bool>)> {
             let event_time = event_time_index(schema).filter(|_| orders.is_empty());
-            let event_time = event_time.map(|column| (schema.field(column).name().clone(), false));
+            let event_time = event_time.map(|column| (schema.field(column).name().clone(), false, None));
             let item = |sql: &String| match catalog.order_item(sql, schema) {
-                Ok(item) => (item.column, item.is_descending),
-                Err(_) => (sql.clone(), false),
+                Ok(item) => (item.column, item.is_descending, item.nulls_first),
+                Err(_) => (sql.clone(), false, None),
             };
             orders.iter().map(item).chain(event_time).collect()
         };
         let (was, is) = (read(was, old), read(is, new));
-        let spell = |orders: &Vec<(String, bool)>| {
-            let item = |(column, descends): &(String, bool)| {
-                format!("{column}{}", if *descends { " DESC" } else { "" })
+        let spell = |orders: &Vec<(String, bool, Option<bool>)>| {
+            let item = |(column, descends, nulls_first): &(String, bool, Option<bool>)| {
+                let nulls =
+                    nulls_first.map_or("", |first| if first { " NULLS FIRST" } else { " NULLS LAST" });
+                format!("{column}{}{nulls}", if *descends { " DESC" } else { "" })
             };
             list(&orders.iter().map(item).collect::<Vec<_>>())
         };
         self.same("order_by", &was, &is, spell);
         if was == is {
-            is.iter().for_each(|(name, _)| self.column("order_by", name, (old, new)));
+            is.iter().for_each(|(name, ..)| self.column("order_by", name, (old, new)));
         }
     }
 
@@ -276,7 +278,7 @@ fn state_columns(call: &TypedAggregate) -> Vec<Field> {
     let argument = call.argument.as_ref().map(|argument| &argument.data_type);
     match (call.function.partial_fields(&call.name, argument), call.function, argument) {
         (Some(fields), ..) => fields,
-        (None, AggregateFunction::CountDistinct, Some(argument)) => {
+        (None, AggregateFunction::CountDistinct | AggregateFunction::SumDistinct, Some(argument)) => {
             vec![Field::new(&call.name, DataType::new_list(argument.clone(), true), true)]
         }
         (None, ..) => Vec::new(),

@@ -165,7 +165,8 @@ impl ClosingWindows {
     }
 }
 
-/// The order of the rows. Rows are encoded so that better rows have lesser bytes; nulls are last.
+/// The order of the rows. Rows are encoded so that better rows have lesser bytes; nulls are last unless
+/// an ordering says otherwise.
 struct TopOrder {
     columns: Vec<usize>,
     converter: RowConverter,
@@ -177,12 +178,14 @@ struct TopOrder {
 impl TopOrder {
     fn new(order_by: &[String], input: &SchemaRef) -> Result<Self> {
         let (mut columns, mut fields, mut descending) = (Vec::new(), Vec::new(), Vec::new());
+        let mut first_has_nulls_first = None;
         for sql in order_by {
             let item = order_item(sql, input).map_err(|error| {
                 OperatorError::internal("a planned ordering does not compile").because(error)
             })?;
             let column = input.index_of(&item.column)?;
-            let options = SortOptions { descending: item.is_descending, nulls_first: false };
+            let options = SortOptions::new(item.is_descending, item.nulls_first.unwrap_or(false));
+            first_has_nulls_first.get_or_insert(options.nulls_first);
             fields.push(SortField::new_with_options(input.field(column).data_type().clone(), options));
             columns.push(column);
             descending.push(item.is_descending);
@@ -190,8 +193,9 @@ impl TopOrder {
         let converter = RowConverter::new(fields)?;
         let parser = converter.parser();
         let first_is_descending = descending.first().copied().unwrap_or(false);
-        let first_is_comparable =
-            columns.first().is_some_and(|column| is_key_type(input.field(*column).data_type()));
+        // A comparison with the threshold drops nulls.
+        let first_is_comparable = first_has_nulls_first == Some(false)
+            && columns.first().is_some_and(|column| is_key_type(input.field(*column).data_type()));
         Ok(TopOrder { columns, converter, parser, first_is_descending, first_is_comparable })
     }
 

@@ -44,7 +44,7 @@ impl Catalog for FakeCatalog {
 
     fn order_item(&self, sql: &str, schema: &Schema) -> Result<OrderItem, String> {
         self.expression(sql, schema)?;
-        Ok(OrderItem { column: sql.into(), is_descending: false })
+        Ok(OrderItem { column: sql.into(), is_descending: false, nulls_first: None })
     }
 
     fn connectors(&self) -> Vec<(&'static str, Role)> {

@@ -37,29 +37,29 @@ impl Order {
     pub(super) fn new(order_by: &[String], input: &SchemaRef) -> Result<Self> {
         let missing =
             || OperatorError::internal("last_by_key was planned without an order and without event time");
-        let items: Vec<(usize, bool)> = if order_by.is_empty() {
-            vec![(event_time_index(input).ok_or_else(missing)?, false)]
+        let items: Vec<(usize, SortOptions)> = if order_by.is_empty() {
+            vec![(event_time_index(input).ok_or_else(missing)?, SortOptions::default())]
         } else {
-            let item = |sql: &String| -> Result<(usize, bool)> {
+            let item = |sql: &String| -> Result<(usize, SortOptions)> {
                 let item = order_item(sql, input).map_err(|error| {
                     OperatorError::internal("a planned ordering does not compile").because(error)
                 })?;
-                Ok((input.index_of(&item.column)?, item.is_descending))
+                // Greater bytes are newer, so nulls are the oldest unless the ordering says otherwise.
+                let options = SortOptions::new(item.is_descending, item.nulls_first.unwrap_or(true));
+                Ok((input.index_of(&item.column)?, options))
             };
             order_by.iter().map(item).collect::<Result<_>>()?
         };
         let data_type = |column: usize| input.field(column).data_type().clone();
         let newest = match items.as_slice() {
-            [(column, false)]
+            [(column, SortOptions { descending: false, nulls_first: true })]
                 if matches!(data_type(*column), DataType::Timestamp(TimeUnit::Microsecond, _)) =>
             {
                 Newest::Time(Vec::new(), data_type(*column))
             }
             _ => {
-                // Greater bytes are newer, so nulls are the oldest.
-                let field = |(column, descending): &(usize, bool)| {
-                    let options = SortOptions { descending: *descending, nulls_first: true };
-                    SortField::new_with_options(data_type(*column), options)
+                let field = |(column, options): &(usize, SortOptions)| {
+                    SortField::new_with_options(data_type(*column), *options)
                 };
                 let converter = RowConverter::new(items.iter().map(field).collect())?;
                 Newest::Bytes(ByteColumn::default(), Arc::new(converter))

@@ -1,5 +1,5 @@
-//! `count distinct`: one flat set of (group, value) for all groups. So a million groups with one value cost
-//! as little per pair as one group with a million values: a few words.
+//! `count distinct` and `sum distinct`: one flat set of (group, value) for all groups. So a million groups
+//! with one value cost as little per pair as one group with a million values: a few words.
 //!
 //! Values are interned once for all groups. The pairs of a group are a linked list, so that one group can be
 //! read or cleared without looking at the others.
@@ -17,7 +17,7 @@ use weir_core::key_hash::{hash_columns, mix};
 use weir_operator_api::Result;
 use weir_state::{KeyTable, SlotIndex};
 
-use super::{Accumulator, Input, same_kind};
+use super::{Accumulator, Call, Input, same_kind};
 
 /// The end of a list of pairs.
 const END: u32 = u32::MAX;
@@ -40,6 +40,8 @@ pub(super) struct Distinct {
     groups: Vec<DistinctGroup>,
     hashes: Vec<u64>,
     value_ids: Vec<u32>,
+    /// What is computed of the values of a group. Without it they are counted.
+    call: Option<Call>,
 }
 
 #[derive(Clone, Copy)]
@@ -66,7 +68,29 @@ impl Distinct {
             groups: Vec::new(),
             hashes: Vec::new(),
             value_ids: Vec::new(),
+            call: None,
         })
+    }
+
+    /// Makes the result of a group that of this call over its distinct values.
+    pub(super) fn aggregated_by(self, call: Call) -> Self {
+        Distinct { call: Some(call), ..self }
+    }
+
+    fn aggregate(&self, call: &Call, ids: &[u32]) -> Result<ArrayRef> {
+        let (mut places, mut values) = (Vec::new(), Vec::new());
+        for (place, id) in (0u32..).zip(ids) {
+            values.extend(self.values_of(*id));
+            places.resize(values.len(), place);
+        }
+        let mut accumulator = call.accumulator()?;
+        accumulator.resize(ids.len());
+        accumulator.update(
+            &places,
+            &Input { values: self.values.columns(&values)?.pop(), valid: None },
+            &[],
+        )?;
+        accumulator.evaluate(&(0..ids.len() as u32).collect::<Vec<_>>())
     }
 
     fn insert(&mut self, group: u32, value: u32) {
@@ -171,6 +195,9 @@ impl Accumulator for Distinct {
     }
 
     fn evaluate(&self, ids: &[u32]) -> Result<ArrayRef> {
+        if let Some(call) = &self.call {
+            return self.aggregate(call, ids);
+        }
         let counts = ids.iter().map(|id| i64::from(self.groups[*id as usize].count));
         Ok(Arc::new(Int64Array::from_iter_values(counts)))
     }

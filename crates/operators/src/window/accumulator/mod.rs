@@ -163,6 +163,11 @@ impl Call {
             CountDistinct => {
                 distinct::Distinct::new(argument).map(|made| Box::new(made) as Box<dyn Accumulator>)
             }
+            SumDistinct => {
+                let sum = Call { function: Sum, ..self.clone() };
+                let made = distinct::Distinct::new(argument);
+                made.map(|made| Box::new(made.aggregated_by(sum)) as Box<dyn Accumulator>)
+            }
             Sum => sum::sum(argument, name),
             Avg => sum::average(argument),
             Min => extreme::least(argument),

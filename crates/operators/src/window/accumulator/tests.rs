@@ -76,6 +76,12 @@ fn expected(function: AggregateFunction, kind: usize, rows: &[Row]) -> ArrayRef 
             ranks.dedup();
             Arc::new(Int64Array::from(vec![ranks.len() as i64]))
         }
+        SumDistinct => {
+            let mut distinct = counted.clone();
+            distinct.sort_by_key(|row| row.1);
+            distinct.dedup_by_key(|row| row.1);
+            expected(Sum, kind, &distinct)
+        }
         Min => one(counted.iter().min_by_key(|row| rank(row))),
         Max => one(counted.iter().max_by_key(|row| rank(row))),
         First => one(counted.iter().min_by_key(|row| row.3)),
@@ -105,12 +111,13 @@ fn expected(function: AggregateFunction, kind: usize, rows: &[Row]) -> ArrayRef 
 }
 
 fn applies(function: AggregateFunction, kind: usize) -> bool {
-    !matches!(function, AggregateFunction::Sum | AggregateFunction::Avg) || kind < 4
+    !matches!(function, AggregateFunction::Sum | AggregateFunction::SumDistinct | AggregateFunction::Avg)
+        || kind < 4
 }
 
 fn function() -> impl Strategy<Value = AggregateFunction> {
     use AggregateFunction::*;
-    prop::sample::select(vec![Count, CountDistinct, Sum, Avg, Min, Max, First, Last])
+    prop::sample::select(vec![Count, CountDistinct, Sum, SumDistinct, Avg, Min, Max, First, Last])
 }
 
 /// Compares all groups. Averages of decimals may differ in the last bit.
@@ -163,7 +170,7 @@ proptest! {
         }
         check(&merged.evaluate(&all).expect("evaluate"), function, kind, &groups)?;
 
-        if function != AggregateFunction::CountDistinct {
+        if !matches!(function, AggregateFunction::CountDistinct | AggregateFunction::SumDistinct) {
             let mut from_partials = empty();
             for part in &parts {
                 let mut slice = empty();
