@@ -32,6 +32,7 @@ mod cut_runs;
 mod kept_rows;
 mod long_rows;
 mod retraction;
+mod time_order;
 mod window_rows;
 
 pub use bad_rows::row_texts;
