@@ -66,7 +66,8 @@ const GENERAL: &[Key] = &[
     Key {
         name: "pipeline.auto-watermark-interval",
         default: "200 ms",
-        doc: "How often splits are checked for idleness.",
+        doc: "How often splits are checked for idleness. With 0, rows are late as if a watermark followed \
+              every row.",
     },
     Key {
         name: "execution.buffer-timeout.interval",
@@ -102,7 +103,7 @@ pub struct JobOptions {
     pub parallelism: u32,
     /// `pipeline.max-parallelism`.
     pub key_group_count: u32,
-    /// `pipeline.auto-watermark-interval`.
+    /// `pipeline.auto-watermark-interval`; zero for a watermark after every row.
     pub watermark_interval: Duration,
     /// `execution.buffer-timeout.interval`.
     pub flush_interval: Duration,
@@ -130,6 +131,8 @@ impl JobOptions {
             settings.integer(name, 1..=i64::from(max)).map_or(default, |number| number as u32)
         };
         let duration = |name: &str, default: Duration| settings.duration(name).unwrap_or(default);
+        let watermark_interval = watermark_interval(&settings);
+        let flush_interval = duration("execution.buffer-timeout.interval", Duration::from_millis(5));
         let options = JobOptions {
             parallelism: integer("parallelism.default", PARALLELISM_MAX, 1),
             key_group_count: integer(
@@ -137,9 +140,9 @@ impl JobOptions {
                 KEY_GROUP_COUNT_MAX,
                 KEY_GROUP_COUNT_DEFAULT,
             ),
-            watermark_interval: duration("pipeline.auto-watermark-interval", Duration::from_millis(200))
-                .max(Duration::from_millis(1)),
-            flush_interval: duration("execution.buffer-timeout.interval", Duration::from_millis(5)),
+            watermark_interval,
+            // Rows that wait for their batch to fill overtake the watermarks between them.
+            flush_interval: if watermark_interval.is_zero() { Duration::ZERO } else { flush_interval },
             batch_rows: integer("execution.batch.target-rows", 65_536, 8192) as usize,
             credit_bytes: integer("execution.exchange.credit-bytes", 1 << 30, 1 << 20) as usize,
             slot_timeout: duration("slot.request.timeout", Duration::from_secs(300)),
@@ -159,6 +162,11 @@ impl JobOptions {
         options
     }
 
+    /// How often splits are checked for idleness.
+    pub fn idleness_interval(&self) -> Duration {
+        if self.watermark_interval.is_zero() { WATERMARK_INTERVAL_DEFAULT } else { self.watermark_interval }
+    }
+
     /// Writes the options as configuration for workers; reading it again returns the same options, except
     /// the failover strategy: they do not need it, and older ones refuse a key that they do not know.
     pub fn to_config(&self) -> BTreeMap<String, String> {
@@ -174,6 +182,20 @@ impl JobOptions {
         let all = general.into_iter().chain(self.checkpoints.to_config()).chain(self.restart.to_config());
         let all = all.chain(ErrorBudget::to_config(self.budget.as_ref()));
         all.map(|(name, text)| (name.to_owned(), text)).collect()
+    }
+}
+
+const WATERMARK_INTERVAL_DEFAULT: Duration = Duration::from_millis(200);
+
+fn watermark_interval(settings: &Settings<'_>) -> Duration {
+    const KEY: &str = "pipeline.auto-watermark-interval";
+    // Flink's users write this zero without a unit.
+    if settings.get(KEY).is_some_and(|value| *value == Value::Integer(0) || *value == Value::from("0")) {
+        return Duration::ZERO;
+    }
+    match settings.duration(KEY).unwrap_or(WATERMARK_INTERVAL_DEFAULT) {
+        Duration::ZERO => Duration::ZERO,
+        interval => interval.max(Duration::from_millis(1)),
     }
 }
 

@@ -7,6 +7,7 @@ use weir_core::{Settings, Value};
 
 use crate::limits::COLUMNS_MAX;
 use crate::quality::Quality;
+use crate::time::TimeOperator;
 use crate::window::WindowSpec;
 use crate::window_schema::{WINDOW_END, WINDOW_START};
 
@@ -29,6 +30,8 @@ pub enum OperatorKind {
     KeyBy(KeyBy),
     /// Names the event-time column and generates watermarks.
     Watermark(WatermarkStrategy),
+    /// Adds columns of time: windows, a shifted event time, or the wall clock.
+    Time(TimeOperator),
     /// Aggregates per key and window.
     Window(WindowAggregate),
     /// Joins two inputs within windows.
@@ -105,6 +108,8 @@ pub struct WatermarkStrategy {
     pub max_drift: Option<i64>,
     /// Names the sources that wait for each other; each source alone when absent.
     pub alignment_group: Option<String>,
+    /// Whether rows are late as if a watermark followed every row, and not every batch.
+    pub per_row: bool,
 }
 
 /// Settings of `window`.
@@ -229,6 +234,9 @@ pub const KINDS: &[&str] = &[
     "union",
     "key_by",
     "watermark",
+    "shift_time",
+    "processing_time",
+    "window_assign",
     "window",
     "window_join",
     "window_top_n",
@@ -251,6 +259,7 @@ fn watermark(settings: &Settings<'_>) -> WatermarkStrategy {
         max_future_skew: duration("max_future_skew"),
         max_drift: duration("max_drift"),
         alignment_group: settings.text("alignment_group"),
+        per_row: settings.boolean("per_row").unwrap_or(false),
     };
     if strategy.alignment_group.is_some() && strategy.max_drift.is_none() {
         settings.problem("alignment_group", "needs 'max_drift': how far one may be ahead of the others");
@@ -339,7 +348,7 @@ impl OperatorKind {
                 key: columns(settings, "key", false),
                 state_ttl: state_ttl(settings),
             }),
-            _ => return None,
+            _ => OperatorKind::Time(TimeOperator::read(kind, settings)?),
         })
     }
 
@@ -418,6 +427,7 @@ impl OperatorKind {
     /// Whether the kind needs event time and watermarks.
     pub fn needs_event_time(&self) -> bool {
         match self {
+            OperatorKind::Time(time) => time.needs_event_time(),
             OperatorKind::Window(_)
             | OperatorKind::WindowJoin(_)
             | OperatorKind::WindowTopN(_)

@@ -18,6 +18,8 @@ pub mod resolve;
 pub mod row_schema;
 pub mod state_change;
 pub mod submitted;
+pub mod time;
+pub mod time_zone;
 pub mod topology;
 pub mod window;
 pub mod window_schema;

@@ -251,16 +251,19 @@ impl Resolver<'_> {
             Some(columns) => project(&typed.output, columns),
             None => typed.output,
         };
-        let mut settings = submitted.settings.clone();
+        let (mut kind, mut settings) = (kind.clone(), submitted.settings.clone());
         if typed.takes_store_keys {
             for (key, value) in &self.options.checkpoints.store {
                 settings.entry(key.clone()).or_insert_with(|| Value::Text(value.clone()));
             }
         }
+        if self.options.watermark_interval.is_zero() {
+            watermark_per_row(&mut kind, &mut settings);
+        }
         let resolved = ResolvedOperator {
             uid: submitted.uid.clone(),
             kind_name: submitted.kind.clone(),
-            kind: kind.clone(),
+            kind,
             settings,
             parallelism,
             inputs,
@@ -308,6 +311,19 @@ impl Resolver<'_> {
             }
             _ => wanted.min(max),
         }
+    }
+}
+
+/// Changes an operator for a job that has a watermark after every row.
+fn watermark_per_row(kind: &mut OperatorKind, settings: &mut BTreeMap<String, Value>) {
+    match kind {
+        OperatorKind::Watermark(strategy) => {
+            strategy.per_row = true;
+            settings.insert("per_row".to_owned(), Value::Bool(true));
+        }
+        // A final phase hears each watermark on two inputs, and a late row can come between the two.
+        OperatorKind::Window(window) => window.two_phase = false,
+        _ => {}
     }
 }
 

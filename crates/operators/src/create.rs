@@ -24,6 +24,7 @@ pub fn create(planned: &PlannedOperator, context: OperatorContext) -> Result<Box
         OperatorKind::Union => union::create(&context),
         OperatorKind::KeyBy(_) => key_by::create(),
         OperatorKind::Watermark(descriptor) => watermark::create(&descriptor, &context),
+        OperatorKind::Time(descriptor) => crate::time::create(&descriptor, &context),
         OperatorKind::WindowJoin(descriptor) => window_join::create(&descriptor, &context),
         OperatorKind::WindowTopN(descriptor) => top_n::create(&descriptor, &context),
         OperatorKind::LastByKey(descriptor) => last_by_key::create(&descriptor, &context),

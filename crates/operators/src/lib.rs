@@ -8,6 +8,7 @@ pub mod filter;
 pub mod flat_map;
 pub mod key_by;
 pub mod project;
+pub mod time;
 pub mod union;
 pub mod watermark;
 

@@ -2,6 +2,9 @@
 //! which tells it about splits. [`tracker`] makes the decisions.
 //!
 //! Rows without a usable time are bad records. So after this operator every row has a valid event time.
+//!
+//! A watermark follows each batch. With `per_row` the same rows are late as if one followed each row: a batch
+//! is cut before the rows that the rows before them would make late, and nowhere else.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -58,6 +61,7 @@ pub fn create(strategy: &WatermarkStrategy, context: &OperatorContext) -> Result
         is_new,
         output: context.output.clone(),
         max_future_skew_us: strategy.max_future_skew,
+        per_row_disorder_us: strategy.per_row.then_some(strategy.max_out_of_orderness),
         clock: context.clock.clone(),
         tracker: WatermarkTracker::new(strategy.max_out_of_orderness, strategy.idle_timeout)
             .with_max_drift(strategy.max_drift),
@@ -84,6 +88,8 @@ struct Watermark {
     is_new: bool,
     output: SchemaRef,
     max_future_skew_us: Option<i64>,
+    /// The allowed disorder, if rows are late as if a watermark followed each of them.
+    per_row_disorder_us: Option<i64>,
     clock: Arc<dyn Clock>,
     tracker: WatermarkTracker,
     /// The sources that wait for each other.
@@ -204,6 +210,13 @@ impl Watermark {
         }
     }
 
+    /// Activity comes before the rows, so that no operator downstream gets rows from an idle input.
+    fn note_rows(&mut self, split: Option<SplitIndex>, time_max: Option<i64>, out: &mut dyn Output) {
+        if self.tracker.on_rows(split, time_max) == Idleness::BecameActive {
+            out.idle(false);
+        }
+    }
+
     fn advance(&mut self, out: &mut dyn Output) {
         if let Some(watermark) = self.tracker.advance() {
             out.watermark(watermark);
@@ -260,6 +273,21 @@ fn bounds(values: &[i64]) -> (i64, i64) {
         .fold((i64::MAX, i64::MIN), |(least, greatest), value| (least.min(*value), greatest.max(*value)))
 }
 
+/// The rows before which a watermark must be sent, each with the greatest time before it. These are the rows
+/// that are behind that watermark, unless it has not risen since the last cut.
+fn cuts_before_late_rows(times: &[i64], disorder_us: i64) -> Vec<(usize, i64)> {
+    let mut cuts = Vec::new();
+    let (mut greatest, mut greatest_at_cut) = (i64::MIN, i64::MIN);
+    for (row, time) in times.iter().enumerate() {
+        if time + disorder_us < greatest && greatest > greatest_at_cut {
+            cuts.push((row, greatest));
+            greatest_at_cut = greatest;
+        }
+        greatest = greatest.max(*time);
+    }
+    cuts
+}
+
 impl Operator for Watermark {
     fn process(&mut self, _input: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
         self.finish_restore(out);
@@ -268,16 +296,28 @@ impl Operator for Watermark {
             Some((batch, time)) => self.check(batch.records, &time, out)?,
             None => None,
         };
-        // Activity comes before the rows, so that no operator downstream gets rows from an idle input.
-        let time_max = good.as_ref().map(|(_, _, greatest)| *greatest);
-        if self.tracker.on_rows(split, time_max) == Idleness::BecameActive {
-            out.idle(false);
+        let Some((records, times, greatest)) = good else {
+            // Rows without a time count too: they wake their split, and its watermark counts again.
+            self.note_rows(split, None, out);
+            self.advance(out);
+            return Ok(Progress::Done);
+        };
+        let cuts = self.per_row_disorder_us.map_or_else(Vec::new, |disorder_us| {
+            cuts_before_late_rows(times.as_primitive::<TimestampMicrosecondType>().values(), disorder_us)
+        });
+        let records = self.output(&records, times)?;
+        let mut start = 0;
+        for (end, time_max) in cuts.into_iter().chain([(records.num_rows(), greatest)]) {
+            self.note_rows(split, Some(time_max), out);
+            let records = if end - start == records.num_rows() {
+                records.clone()
+            } else {
+                records.slice(start, end - start)
+            };
+            out.emit(Batch { records, split, origin_us });
+            self.advance(out);
+            start = end;
         }
-        if let Some((records, times, _)) = good {
-            out.emit(Batch { records: self.output(&records, times)?, split, origin_us });
-        }
-        // Rows without a time count too: they wake their split, and its watermark counts again.
-        self.advance(out);
         Ok(Progress::Done)
     }
 

@@ -396,7 +396,7 @@ impl TaskParts {
                 OpenedOperator::Operator(operator) => NodeBody::Operator(Some(operator)),
                 OpenedOperator::Reader(reader) => {
                     let (uid, splits) = (planned[node].uid.clone(), self.source.splits.clone());
-                    let interval = self.plan.options.watermark_interval;
+                    let interval = self.plan.options.idleness_interval();
                     head = TaskInput::Source(Box::new(TaskSource::new(uid, reader, splits, interval)));
                     NodeBody::Source
                 }

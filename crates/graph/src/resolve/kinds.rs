@@ -22,6 +22,7 @@ use crate::window_schema::{self, WINDOW_END, WINDOW_START, WINDOW_TIME};
 use crate::{changes, join_schema, row_schema};
 
 mod quality;
+mod time;
 
 /// The context in which one operator is resolved. Problems are recorded in `settings`.
 pub(super) struct Context<'a> {
@@ -90,6 +91,7 @@ pub(super) fn resolve(kind: &OperatorKind, kind_name: &str, context: &Context<'_
             Some(TypedOperator::new(changes.annotate(context.schema())).reading(key_by.key.iter().cloned()))
         }
         OperatorKind::Watermark(strategy) => context.watermark(strategy),
+        OperatorKind::Time(time) => context.time(time),
         OperatorKind::Window(window) => context.window(window),
         OperatorKind::WindowJoin(join) => context.window_join(join),
         OperatorKind::WindowTopN(top) => context.window_top_n(top),

@@ -4,7 +4,7 @@ use expect_test::{Expect, expect};
 use proptest::prelude::*;
 use weir_graph::descriptor::WatermarkStrategy;
 use weir_operator_api::OperatorContext;
-use weir_testkit::{Event, RestoreCheck, RowDistribution, Runner, context, events, schema};
+use weir_testkit::{Event, Recorded, RestoreCheck, RowDistribution, Runner, context, events, schema};
 
 fn strategy() -> WatermarkStrategy {
     WatermarkStrategy {
@@ -15,6 +15,7 @@ fn strategy() -> WatermarkStrategy {
         max_future_skew: None,
         max_drift: None,
         alignment_group: None,
+        per_row: false,
     }
 }
 
@@ -222,5 +223,45 @@ proptest! {
         let place = 4 + place.index(events.len() - 3);
         let parallelism = if with_idleness { (1, 1) } else { parallelism };
         with_cuts(&strategy(), |cuts| cuts.check_at(&events, place, parallelism));
+    }
+}
+
+/// For each row, the watermark that it is behind, if it is late; and the number of batches.
+fn lateness(per_row: bool, batches: &[&[i64]]) -> (Vec<Option<i64>>, usize) {
+    let (context, clock) = context(vec![schema(PLAIN.0)], schema(PLAIN.1));
+    let operator = super::create(&WatermarkStrategy { per_row, ..strategy() }, &context).expect("planned");
+    let mut runner = Runner::new(operator, &context, clock);
+    for times in batches {
+        let rows: Vec<String> = times.iter().map(|time| format!("a {time}")).collect();
+        runner.apply(&events(&format!("rows {}", rows.join(" | ")), &context.inputs)[0]);
+    }
+    let (mut behind, mut batch_count, mut watermark) = (Vec::new(), 0, i64::MIN);
+    for element in runner.recorder.take() {
+        match element {
+            Recorded::Watermark(time) => watermark = time.0,
+            Recorded::Batch(_, batch) => {
+                let times = batch.event_times().expect("it has an event time").values();
+                behind.extend(times.iter().map(|time| (*time <= watermark).then_some(watermark)));
+                batch_count += 1;
+            }
+            _ => {}
+        }
+    }
+    (behind, batch_count)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+    #[test]
+    fn per_row_makes_rows_late_as_batches_of_one_row_do(
+        jitters in prop::collection::vec(0i64..10, 1..40),
+        batch_rows in 1usize..40,
+    ) {
+        let times: Vec<i64> = jitters.iter().zip(0..).map(|(jitter, row)| row + jitter).collect();
+        let batches: Vec<&[i64]> = times.chunks(batch_rows).collect();
+        let (expected, _) = lateness(false, &times.chunks(1).collect::<Vec<_>>());
+        let (found, batch_count) = lateness(true, &batches);
+        prop_assert!(batch_count <= batches.len() + expected.iter().flatten().count());
+        prop_assert_eq!(found, expected);
     }
 }

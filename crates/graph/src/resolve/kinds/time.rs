@@ -1,0 +1,15 @@
+//! Types the operators that add columns of time.
+
+use weir_core::batch::EVENT_TIME_KEY;
+
+use super::{Context, TypedOperator};
+use crate::time::TimeOperator;
+
+impl Context<'_> {
+    pub(super) fn time(&self, time: &TimeOperator) -> Option<TypedOperator> {
+        let schema = self.schema();
+        let output = time.output_schema(schema).map_err(|reason| self.settings.problem("column", reason));
+        let reads = schema.metadata().get(EVENT_TIME_KEY).filter(|_| time.needs_event_time());
+        Some(TypedOperator::new(output.ok()?).reading(reads.cloned()))
+    }
+}

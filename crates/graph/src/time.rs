@@ -1,0 +1,134 @@
+//! Settings and schemas of the operators that give rows another event time: `window_assign`, `shift_time` and
+//! `processing_time` (pure). The planner and the operators both use them.
+
+use arrow_schema::{Field, Schema, SchemaRef};
+use weir_core::Settings;
+use weir_core::batch::{EVENT_TIME_KEY, event_time_type, with_event_time};
+use weir_core::settings::nearest;
+
+use crate::time_zone::TimeZone;
+use crate::window::WindowSpec;
+use crate::window_schema::{WINDOW_END, WINDOW_START, WINDOW_TIME};
+
+/// An operator that adds columns of time to its rows.
+#[derive(Clone, Debug, PartialEq)]
+pub enum TimeOperator {
+    /// `window_assign`: emits each row once for each of its windows.
+    WindowAssign(WindowSpec),
+    /// `shift_time`: computes a new event time from the old one.
+    Shift(ShiftTime),
+    /// `processing_time`: adds the wall clock.
+    Processing(ProcessingTime),
+}
+
+/// Settings of `shift_time`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ShiftTime {
+    /// Name of the new event-time column.
+    pub column: String,
+    /// The conversion that comes first.
+    pub zone: Option<ZoneShift>,
+    /// What is added then. **Units**: microseconds.
+    pub by: i64,
+}
+
+/// A conversion between instants and wall times.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum ZoneShift {
+    /// From instants to the wall times of the zone.
+    To(TimeZone),
+    /// From the wall times of the zone to instants.
+    From(TimeZone),
+}
+
+/// Settings of `processing_time`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ProcessingTime {
+    /// Name of the column with the wall clock.
+    pub column: String,
+    /// Whether that column becomes the event time. Otherwise event time and watermarks stay as they are.
+    pub is_event_time: bool,
+}
+
+impl TimeOperator {
+    /// Reads the settings of one of the three kinds; `None` when `kind` is another one.
+    pub(crate) fn read(kind: &str, settings: &Settings<'_>) -> Option<TimeOperator> {
+        Some(match kind {
+            "window_assign" => {
+                TimeOperator::WindowAssign(WindowSpec::read(settings, &["tumble", "hop", "cumulate"]))
+            }
+            "shift_time" => TimeOperator::Shift(ShiftTime::read(settings)),
+            "processing_time" => TimeOperator::Processing(ProcessingTime {
+                column: settings.required_text("column"),
+                is_event_time: settings.boolean("event_time").unwrap_or(true),
+            }),
+            _ => return None,
+        })
+    }
+
+    /// Whether it reads the event time of its input.
+    pub fn needs_event_time(&self) -> bool {
+        !matches!(self, TimeOperator::Processing(_))
+    }
+
+    /// The columns that it computes. The last one is the new event time, if there is a new one.
+    pub fn columns(&self) -> Vec<&str> {
+        match self {
+            TimeOperator::WindowAssign(_) => vec![WINDOW_START, WINDOW_END, WINDOW_TIME],
+            TimeOperator::Shift(ShiftTime { column, .. })
+            | TimeOperator::Processing(ProcessingTime { column, .. }) => vec![column],
+        }
+    }
+
+    /// The columns of the input, then those that it computes. One whose name the input has takes the place of
+    /// that column.
+    ///
+    /// **Errors**: the event time would be overwritten and its watermarks kept.
+    pub fn output_schema(&self, input: &Schema) -> Result<SchemaRef, String> {
+        let mut fields: Vec<Field> = input.fields().iter().map(|field| field.as_ref().clone()).collect();
+        let computed = self.columns();
+        for name in &computed {
+            let field = Field::new(*name, event_time_type(), false);
+            match input.index_of(name) {
+                Ok(index) => fields[index] = field,
+                Err(_) => fields.push(field),
+            }
+        }
+        let old = input.metadata().get(EVENT_TIME_KEY).map(String::as_str);
+        let event_time = match self {
+            TimeOperator::Processing(ProcessingTime { column, is_event_time: false }) => {
+                if old == Some(column.as_str()) {
+                    return Err(format!("'{column}' is the event time of the input; choose another name"));
+                }
+                old
+            }
+            _ => computed.last().copied(),
+        };
+        Ok(with_event_time(&Schema::new(fields), event_time))
+    }
+}
+
+impl ShiftTime {
+    fn read(settings: &Settings<'_>) -> ShiftTime {
+        let to = zone(settings, "to_zone").map(ZoneShift::To);
+        let from = zone(settings, "from_zone").map(ZoneShift::From);
+        if to.is_some() && from.is_some() {
+            settings.problem("to_zone", "cannot be given with 'from_zone'; use one operator for each");
+        }
+        if !["by", "to_zone", "from_zone"].iter().any(|field| settings.has(field)) {
+            settings.problem("by", "is missing: give 'by', 'to_zone' or 'from_zone'");
+        }
+        let by = settings.shift_us("by").unwrap_or(0);
+        ShiftTime { column: settings.required_text("column"), zone: to.or(from), by }
+    }
+}
+
+fn zone(settings: &Settings<'_>, field: &str) -> Option<TimeZone> {
+    let name = settings.text(field)?;
+    let zone = TimeZone::parse(&name);
+    if zone.is_none() {
+        let reason = format!("'{name}' is not a time zone: expected a name like Europe/Berlin, or +08:00");
+        settings.problem_near(field, reason, nearest(&name, TimeZone::names().map(|name| -> &str { name })));
+    }
+    zone
+}
