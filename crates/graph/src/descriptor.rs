@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use weir_core::{Settings, Value};
 
 use crate::limits::COLUMNS_MAX;
+use crate::over::Over;
 use crate::quality::Quality;
 use crate::time::TimeOperator;
 use crate::window::WindowSpec;
@@ -44,6 +45,8 @@ pub enum OperatorKind {
     FirstByKey(FirstByKey),
     /// Reports keys that have had no rows for a while.
     Absence(Absence),
+    /// Adds to each row aggregates over earlier rows of its key.
+    Over(Over),
     /// Checks rows against rules.
     Quality(Quality),
     /// Adds up how many rows have broken the rules of a quality operator. Only the planner adds it to a job.
@@ -242,6 +245,7 @@ pub const KINDS: &[&str] = &[
     "window_top_n",
     "last_by_key",
     "first_by_key",
+    "over",
     "absence",
     "quality",
 ];
@@ -340,6 +344,7 @@ impl OperatorKind {
                 timeout: settings.required_duration("timeout").as_micros() as i64,
                 processing_time: settings.boolean("processing_time").unwrap_or(false),
             }),
+            "over" => OperatorKind::Over(Over::read(settings)),
             "quality" => OperatorKind::Quality(Quality::read(settings)),
             QUALITY_RESULTS => OperatorKind::QualityResults(Quality::read(settings)),
             CHANGELOG => OperatorKind::Changelog(RowsByKey { key: columns(settings, "key", false) }),
@@ -397,6 +402,7 @@ impl OperatorKind {
                 key.extend(top.partition.iter().cloned());
                 Some(key)
             }
+            OperatorKind::Over(over) => Some(over.partition.clone()),
             OperatorKind::Quality(quality) => quality.unique().map(|(key, _)| key.to_vec()),
             _ => None,
         }
@@ -418,6 +424,7 @@ impl OperatorKind {
             OperatorKind::Window(_) | OperatorKind::WindowJoin(_) | OperatorKind::WindowTopN(_) => true,
             OperatorKind::FirstByKey(first) => !first.processing_time || first.state_ttl.is_some(),
             OperatorKind::LastByKey(last) => last.state_ttl.is_some(),
+            OperatorKind::Over(over) => !over.is_on_arrival,
             // By the wall clock no row comes too late.
             OperatorKind::Absence(absence) => !absence.processing_time,
             _ => false,
@@ -434,13 +441,14 @@ impl OperatorKind {
             | OperatorKind::FirstByKey(_) => true,
             OperatorKind::Absence(absence) => !absence.processing_time,
             OperatorKind::LastByKey(last) => last.order_by.is_empty() || last.state_ttl.is_some(),
+            OperatorKind::Over(over) => over.needs_event_time(),
             OperatorKind::Quality(quality) => quality.unique().is_some(),
             _ => false,
         }
     }
 }
 
-fn state_ttl(settings: &Settings<'_>) -> Option<i64> {
+pub(crate) fn state_ttl(settings: &Settings<'_>) -> Option<i64> {
     let ttl = settings.duration("state_ttl")?.as_micros() as i64;
     if ttl == 0 {
         settings.problem("state_ttl", "must be longer than zero; leave it out to remember keys for ever");
@@ -448,7 +456,7 @@ fn state_ttl(settings: &Settings<'_>) -> Option<i64> {
     Some(ttl.max(1))
 }
 
-fn columns(settings: &Settings<'_>, field: &str, is_required: bool) -> Vec<String> {
+pub(crate) fn columns(settings: &Settings<'_>, field: &str, is_required: bool) -> Vec<String> {
     let names =
         if is_required { settings.required_texts(field) } else { settings.texts(field).unwrap_or_default() };
     if names.len() > COLUMNS_MAX {

@@ -12,6 +12,7 @@ pub mod descriptor;
 pub mod document;
 pub mod join_schema;
 pub mod limits;
+pub mod over;
 pub mod plan;
 pub mod quality;
 pub mod resolve;

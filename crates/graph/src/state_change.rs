@@ -21,6 +21,8 @@ use crate::catalog::Catalog;
 use crate::descriptor::{OperatorKind, WindowAggregate, WindowTopN};
 use crate::plan::{JobPlan, Phase, PlannedOperator, PlannedRole};
 
+mod over;
+
 /// Every reason why operators of `new` cannot use the state of the operators with the same uid in `old`.
 ///
 /// Operators whose kind has changed are skipped: their whole state is rejected elsewhere.
@@ -125,6 +127,7 @@ impl Changes<'_> {
                 self.keys("key", (&was.key, &is.key), first);
                 self.rows(first);
             }
+            (Over(was), Over(is)) => self.over((was, is), first, catalog),
             (Quality(was), Quality(is)) => {
                 if let (Some((was, _)), Some((is, _))) = (was.unique(), is.unique()) {
                     self.keys("rules.unique.key", (was, is), first);

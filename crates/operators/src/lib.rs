@@ -19,6 +19,7 @@ pub mod window_join;
 pub mod absence;
 pub mod first_by_key;
 pub mod last_by_key;
+pub mod over;
 
 pub mod quality;
 pub mod quality_results;

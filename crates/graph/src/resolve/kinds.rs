@@ -21,6 +21,7 @@ use crate::window::WindowSpec;
 use crate::window_schema::{self, WINDOW_END, WINDOW_START, WINDOW_TIME};
 use crate::{changes, join_schema, row_schema};
 
+mod over;
 mod quality;
 mod time;
 
@@ -111,6 +112,7 @@ pub(super) fn resolve(kind: &OperatorKind, kind_name: &str, context: &Context<'_
             context.keys("key", &absence.key, 0)?;
             context.known(row_schema::absence(context.schema(), absence))
         }
+        OperatorKind::Over(over) => context.over(over),
         OperatorKind::Quality(quality) => context.quality(quality),
         // The planner inserts them with their schemas.
         OperatorKind::Changelog(_)

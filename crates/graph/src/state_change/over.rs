@@ -1,0 +1,54 @@
+//! Which changes of an over operator its state allows: new calls, and another time to live (pure).
+
+use std::collections::BTreeMap;
+
+use arrow_schema::Schema;
+use weir_core::data_type;
+
+use super::{Changes, normalized};
+use crate::catalog::Catalog;
+use crate::over::{Frame, Over, OverCall};
+
+impl Changes<'_> {
+    pub(super) fn over(
+        &mut self,
+        (was, is): (&Over, &Over),
+        (old, new): (&Schema, &Schema),
+        catalog: &dyn Catalog,
+    ) {
+        let emit = |is_on_arrival: &bool| if *is_on_arrival { "on_arrival" } else { "final" }.to_owned();
+        self.same("emit", &was.is_on_arrival, &is.is_on_arrival, emit);
+        self.keys("partition", (&was.partition, &is.partition), (old, new));
+        if !was.is_on_arrival {
+            self.rows((old, new));
+        }
+        let calls = described_calls(is, new, catalog);
+        for (name, was) in described_calls(was, old, catalog) {
+            let reason = match calls.get(&name) {
+                Some(is) if normalized(is) == normalized(&was) => continue,
+                Some(is) => {
+                    format!("the call '{name}' was '{was}' and is '{is}'; give the new one another name")
+                }
+                None => format!("state has the call '{name}' ({was}), which the job no longer has"),
+            };
+            self.add("calls", reason);
+        }
+    }
+}
+
+/// Everything that the state of each call depends on, by the name of the call.
+fn described_calls(over: &Over, schema: &Schema, catalog: &dyn Catalog) -> BTreeMap<String, String> {
+    let describe = |call: &OverCall| {
+        let typed = catalog.aggregate(&call.aggregate, schema).ok()?;
+        let frame = match call.frame {
+            Frame::Rows(Some(count)) => format!("rows {count}"),
+            Frame::Range(Some(length)) => format!("range {length} us"),
+            Frame::Rows(None) => "rows unbounded".to_owned(),
+            Frame::Range(None) => "range unbounded".to_owned(),
+        };
+        let argument =
+            typed.argument.map(|argument| format!(", of {}", data_type::name(&argument.data_type)));
+        Some((typed.name, format!("{}, {frame}{}", call.sql, argument.unwrap_or_default())))
+    };
+    over.calls.iter().filter_map(describe).collect()
+}

@@ -1,0 +1,228 @@
+//! Aggregates over a frame of earlier rows of the same key, added to each row. Built by `create`.
+//!
+//! ```text
+//! TimeOrder   rows wait until the watermark has passed them, in one buffer for all keys
+//! keys        gives the rows of a batch their keys and their numbers within the key; forgets keys
+//! call        one call over the whole batch: its arguments as bytes, then one loop over the rows
+//!   queue       what is kept of one key for one call
+//!   totals, distinct, picks   what a row that enters or leaves a frame does to it
+//! ```
+//! A row costs each call a constant time on average, however long the frame is.
+//!
+//! The result of a range needs all rows of its time. When these are more than a batch holds, they first all
+//! enter the ranges, and then leave batch by batch.
+
+use std::collections::VecDeque;
+
+use arrow_array::{ArrayRef, RecordBatch};
+use arrow_schema::{DataType, SchemaRef};
+use weir_core::{Batch, EventTime};
+use weir_graph::over::Over;
+use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Progress, Result};
+use weir_state::layout::{Column, Layout, RestoredTables};
+use weir_state::{FrozenTable, KeyIds, KeyedMemory, KeyedState, StateTable};
+
+use crate::bad_rows::isolate;
+use crate::time_order::TimeOrder;
+
+mod call;
+mod distinct;
+mod keys;
+mod picks;
+mod queue;
+mod totals;
+
+use call::{Arguments, Call, Pass};
+use keys::{Frames, KeyedRows};
+
+/// Builds the operator of one subtask.
+pub fn create(over: &Over, context: &OperatorContext) -> Result<Box<dyn Operator>> {
+    let input = &context.inputs[0];
+    let keys = KeyIds::new(&over.partition, input)?;
+    let calls: Vec<Call> =
+        over.calls.iter().map(|call| Call::compile(call, over, input)).collect::<Result<_>>()?;
+    let queues = calls.iter().map(|call| Column::optional(format!("call.{}", call.name), DataType::Binary));
+    let columns = keys.state_columns(input).chain(Frames::own_columns()).chain(queues).collect();
+    let waiting = if over.is_on_arrival { None } else { Some(TimeOrder::new(keys.columns(), context)?) };
+    let frames = Frames::new(calls.iter().map(Call::word_count), over.horizon_us());
+    Ok(Box::new(OverOperator {
+        state: KeyedState::new(context.keyed(), Layout::keyed("frames", columns), keys, frames)?,
+        calls,
+        waiting,
+        peers: VecDeque::new(),
+        watermark: EventTime::MIN,
+        has_times: over.needs_event_time(),
+        forgotten_at_once: context.stores.sizes().forgotten_at_once,
+        created_us: context.clock.wall_unix_us(),
+        output: context.output.clone(),
+    }))
+}
+
+struct OverOperator {
+    state: KeyedState<Frames>,
+    calls: Vec<Call>,
+    /// Absent when rows leave on arrival.
+    waiting: Option<TimeOrder>,
+    /// Rows of one time that have entered the ranges and have not left yet.
+    peers: VecDeque<Admitted>,
+    watermark: EventTime,
+    has_times: bool,
+    forgotten_at_once: usize,
+    created_us: i64,
+    output: SchemaRef,
+}
+
+/// Rows whose keys are in memory and have counted them.
+struct Admitted {
+    batch: Batch,
+    rows: KeyedRows,
+    /// One per call.
+    arguments: Vec<Arguments>,
+}
+
+impl OverOperator {
+    /// Evaluates the arguments and finds the keys. `None` if all rows are bad.
+    fn admit(&mut self, batch: Batch, out: &mut dyn Output) -> Result<Option<Admitted>> {
+        let evaluate = |batch: &Batch| -> Result<Vec<Arguments>> {
+            self.calls.iter().map(|call| call.arguments(&batch.records)).collect()
+        };
+        let (arguments, batch) = match evaluate(&batch) {
+            Ok(arguments) => (arguments, batch),
+            Err(_) => match isolate(self.calls.iter().flat_map(Call::expressions), &batch, out)? {
+                Some(good) => (evaluate(&good)?, good),
+                None => return Ok(None),
+            },
+        };
+        let times = match batch.event_times().filter(|_| self.has_times) {
+            Some(times) => times.values().to_vec(),
+            None => vec![0; batch.num_rows()],
+        };
+        let mut state = self.state.open();
+        state.load(&batch.records)?;
+        let KeyedMemory { keys, columns, .. } = &mut *state;
+        let rows = columns.count(keys.ids(), times);
+        Ok(Some(Admitted { batch, rows, arguments }))
+    }
+
+    /// Leads the rows through all calls. Returns the columns of the calls.
+    fn run(&mut self, admitted: &Admitted, pass: Pass) -> Result<Vec<ArrayRef>> {
+        let mut state = self.state.open();
+        let calls = self.calls.iter().zip(&mut state.columns.calls).zip(&admitted.arguments);
+        calls.map(|((call, queues), arguments)| call.run(queues, &admitted.rows, arguments, pass)).collect()
+    }
+
+    fn emit(&mut self, admitted: &Admitted, pass: Pass, out: &mut dyn Output) -> Result<()> {
+        let mut columns = admitted.batch.records.columns().to_vec();
+        columns.extend(self.run(admitted, pass)?);
+        out.emit(admitted.batch.with_records(RecordBatch::try_new(self.output.clone(), columns)?));
+        Ok(())
+    }
+
+    /// Emits rows after which none of their time follows.
+    fn emit_whole(&mut self, batch: Batch, out: &mut dyn Output) -> Result<()> {
+        match self.admit(batch, out)? {
+            Some(admitted) => self.emit(&admitted, Pass::Whole, out),
+            None => Ok(()),
+        }
+    }
+
+    /// Emits the next rows that the watermark has passed.
+    fn release(&mut self, out: &mut dyn Output) -> Result<()> {
+        let Some(waiting) = &mut self.waiting else { return Ok(()) };
+        let Some(batch) = waiting.pop(self.watermark)? else { return Ok(()) };
+        let times = waiting.times(&batch.records);
+        let last = EventTime(*times.last().ok_or_else(|| OperatorError::internal("an empty batch waited"))?);
+        if !waiting.is_due(last) || !self.calls.iter().any(Call::has_peers) {
+            return self.emit_whole(batch, out);
+        }
+        let earlier = times.partition_point(|time| *time < last.0);
+        let mut peers = vec![batch.with_records(batch.records.slice(earlier, times.len() - earlier))];
+        while let Some(more) = waiting.pop(last)? {
+            peers.push(more);
+        }
+        if earlier > 0 {
+            self.emit_whole(batch.with_records(batch.records.slice(0, earlier)), out)?;
+        }
+        for batch in peers {
+            let Some(admitted) = self.admit(batch, out)? else { continue };
+            self.run(&admitted, Pass::PeersEnter)?;
+            self.peers.push_back(admitted);
+        }
+        Ok(())
+    }
+
+    /// Does the next piece of what the watermark asks for: rows leave, keys are forgotten, and it goes on.
+    fn step(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        match self.peers.pop_front() {
+            Some(peers) => self.emit(&peers, Pass::PeersLeave, out)?,
+            None => self.release(out)?,
+        }
+        if !self.peers.is_empty() || self.waiting.as_ref().is_some_and(|rows| rows.is_due(self.watermark)) {
+            return Ok(Progress::More);
+        }
+        // After the last watermark no row follows, so there is no use in forgetting keys.
+        if self.has_times && self.watermark < EventTime::MAX {
+            let mut state = self.state.open();
+            let (gone, has_more) = state.columns.expire(self.watermark.0, self.forgotten_at_once);
+            state.remove(&gone)?;
+            if has_more {
+                return Ok(Progress::More);
+            }
+            state.shrink();
+        }
+        out.watermark(self.watermark);
+        Ok(Progress::Done)
+    }
+}
+
+impl Operator for OverOperator {
+    fn process(&mut self, _input: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
+        match &mut self.waiting {
+            Some(waiting) => waiting.push(batch, self.watermark, out)?,
+            None => self.emit_whole(batch, out)?,
+        }
+        Ok(Progress::Done)
+    }
+
+    fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
+        self.watermark = self.watermark.max(watermark);
+        self.step(out)
+    }
+
+    fn resume(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        self.step(out)
+    }
+
+    fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
+        let frames = self.state.open().freeze()?;
+        Ok(std::iter::once(frames).chain(self.waiting.iter().map(TimeOrder::freeze)).collect())
+    }
+
+    fn spill(&mut self) -> Result<()> {
+        self.state.open().spill()?;
+        self.waiting.as_mut().map_or(Ok(()), TimeOrder::spill)
+    }
+
+    fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
+        let mut restored = RestoredTables::new(tables);
+        self.watermark = watermark;
+        if self.has_times && watermark < EventTime::MAX {
+            self.state.open().columns.now = watermark.0;
+        }
+        for rows in restored.take(self.state.layout())? {
+            self.state.open().restore(&rows)?;
+        }
+        if let Some(waiting) = &mut self.waiting {
+            waiting.restore(&mut restored, self.created_us)?;
+        }
+        Ok(restored.finish()?)
+    }
+
+    fn state_bytes(&self) -> usize {
+        let peers: usize = self.peers.iter().map(|peers| peers.batch.size_bytes()).sum();
+        self.state.size_bytes() + self.waiting.as_ref().map_or(0, TimeOrder::size_bytes) + peers
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,252 @@
+//! One call of `over`: evaluates its arguments for a batch, and leads the rows through the queues of their
+//! keys. What a row does to a queue is up to a [`Fold`].
+
+use arrow_array::{Array, ArrayRef, BinaryArray, RecordBatch, new_empty_array};
+use arrow_buffer::NullBuffer;
+use arrow_schema::{DataType, SchemaRef};
+use weir_core::AggregateFunction;
+use weir_expr::{AggregateCall, Expression, ExpressionError, Predicate, aggregate_call};
+use weir_graph::over::{Frame, Over, OverCall, OverFunction, typed_default};
+use weir_operator_api::{OperatorError, Result};
+
+use super::distinct::Distinct;
+use super::keys::{KeyedRows, Queues};
+use super::picks::{Pick, Picks, ValueCodec};
+use super::queue::Queue;
+use super::totals::{Ranks, Total, Totals};
+
+/// A row that enters a frame.
+#[derive(Clone, Copy)]
+pub(super) struct Row<'v> {
+    /// Its key.
+    pub(super) id: u32,
+    /// Its event time in a range, else its number within the key.
+    pub(super) position: i64,
+    /// Its argument.
+    pub(super) value: &'v [u8],
+}
+
+/// Keeps the queues of one function up to date, and gathers its results for one batch.
+pub(super) trait Fold {
+    /// The queue of a key was emptied.
+    fn forget(&mut self, _id: u32) {}
+
+    /// The rows before this position leave the frame of a key.
+    fn evict(&mut self, queue: &mut Queue, id: u32, before: i64);
+
+    /// A row enters the frame.
+    fn add(&mut self, queue: &mut Queue, row: Row<'_>) -> Result<()>;
+
+    /// Notes the result for the row at this position.
+    fn result(&mut self, queue: &Queue, position: i64);
+
+    /// All results as a column.
+    fn finish(self) -> Result<ArrayRef>;
+}
+
+/// Which part of its work a call does for a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pass {
+    /// All of it.
+    Whole,
+    /// More rows of the same time follow: the rows only enter ranges, and there are no results.
+    PeersEnter,
+    /// Everything that [`Pass::PeersEnter`] has left out.
+    PeersLeave,
+}
+
+/// A compiled call.
+pub(super) struct Call {
+    pub(super) name: String,
+    method: Method,
+    argument: Option<Expression>,
+    filter: Option<Predicate>,
+    /// The result of `lag` without a row.
+    default: Option<Expression>,
+    frame: Frame,
+    has_peers: bool,
+    pub(super) is_average: bool,
+    pub(super) output: DataType,
+}
+
+enum Method {
+    Total(Total),
+    /// Values that are only counted have a codec. Those that are added are kept as the total has them.
+    Distinct(Total, Option<ValueCodec>),
+    Pick(Pick, ValueCodec),
+    Rank,
+    DenseRank,
+}
+
+/// What the rows of a batch bring to one call.
+pub(super) struct Arguments {
+    values: Option<BinaryArray>,
+    /// Rows that are null here do not enter the frame.
+    entering: Option<NullBuffer>,
+    defaults: Option<ArrayRef>,
+}
+
+fn not_planned(error: ExpressionError) -> OperatorError {
+    OperatorError::internal("a planned call does not compile").because(error)
+}
+
+impl Call {
+    pub(super) fn compile(call: &OverCall, over: &Over, input: &SchemaRef) -> Result<Call> {
+        let AggregateCall { name, function, argument, filter, data_type } =
+            aggregate_call(&call.aggregate, input).map_err(not_planned)?;
+        let argument_type = argument.as_ref().map_or(&DataType::Null, Expression::data_type);
+        let pick = |pick: Pick| ValueCodec::new(argument_type).map(|codec| Method::Pick(pick, codec));
+        let method = match (&call.function, function) {
+            (OverFunction::Rank, _) => Method::Rank,
+            (OverFunction::DenseRank, _) => Method::DenseRank,
+            (OverFunction::Lag { .. }, _) => pick(Pick::Lag)?,
+            (_, AggregateFunction::Count) => Method::Total(Total::Count),
+            (_, AggregateFunction::Sum | AggregateFunction::Avg) => Method::Total(Total::of(argument_type)),
+            (_, AggregateFunction::CountDistinct) => {
+                Method::Distinct(Total::Count, Some(ValueCodec::new(argument_type)?))
+            }
+            (_, AggregateFunction::SumDistinct) => Method::Distinct(Total::of(argument_type), None),
+            (_, AggregateFunction::Min) => pick(Pick::Least)?,
+            (_, AggregateFunction::Max) => pick(Pick::Greatest)?,
+            (_, AggregateFunction::First) => pick(Pick::First)?,
+            (_, AggregateFunction::Last) => pick(Pick::Last)?,
+        };
+        let compile = |sql: &str| Expression::compile(sql, input).map_err(not_planned);
+        let default = match &call.function {
+            OverFunction::Lag { default: Some(sql) } => {
+                Some(compile(&typed_default(sql, compile(sql)?.data_type(), &data_type))?)
+            }
+            _ => None,
+        };
+        let has_peers = matches!(call.frame, Frame::Range(_)) && !over.is_on_arrival;
+        let is_average = function == AggregateFunction::Avg;
+        let frame = call.frame;
+        Ok(Call { name, method, argument, filter, default, frame, has_peers, is_average, output: data_type })
+    }
+
+    /// Whether its result for a row depends on later rows of the same time.
+    pub(super) fn has_peers(&self) -> bool {
+        self.has_peers
+    }
+
+    /// How many words its queues begin with.
+    pub(super) fn word_count(&self) -> usize {
+        match &self.method {
+            Method::Total(total) | Method::Distinct(total, _) => total.word_count(),
+            Method::Pick(..) => 0,
+            Method::Rank | Method::DenseRank => Ranks::WORD_COUNT,
+        }
+    }
+
+    /// All that it evaluates for a row.
+    pub(super) fn expressions(&self) -> impl Iterator<Item = &Expression> {
+        self.argument.iter().chain(self.filter.iter().map(Predicate::expression)).chain(&self.default)
+    }
+
+    /// **Errors**: an expression fails for some row.
+    pub(super) fn arguments(&self, records: &RecordBatch) -> Result<Arguments> {
+        let failed = |error| OperatorError::internal("an argument fails for a good row").because(error);
+        let evaluate = |expression: &Option<Expression>| {
+            expression.as_ref().map(|expression| expression.evaluate(records).map_err(failed)).transpose()
+        };
+        let column = evaluate(&self.argument)?;
+        let passing =
+            self.filter.as_ref().map(|filter| filter.evaluate(records).map_err(failed)).transpose()?;
+        let passing = passing.map(|passing| NullBuffer::new(passing.values().clone()));
+        let entering = match &self.method {
+            Method::Pick(Pick::Lag, _) => None,
+            _ => NullBuffer::union(column.as_ref().and_then(Array::logical_nulls).as_ref(), passing.as_ref()),
+        };
+        let values = match (&self.method, column) {
+            (Method::Pick(_, codec) | Method::Distinct(_, Some(codec)), Some(column)) => {
+                Some(codec.encode(column)?)
+            }
+            (Method::Total(total) | Method::Distinct(total, None), Some(column)) => total.encode(&column)?,
+            _ => None,
+        };
+        Ok(Arguments { values, entering, defaults: evaluate(&self.default)? })
+    }
+
+    /// Leads rows through their queues. Returns a result per row, or none at all for [`Pass::PeersEnter`].
+    ///
+    /// **Errors**: `sum-overflow`, `frame-too-large`.
+    pub(super) fn run(
+        &self,
+        queues: &mut Queues,
+        rows: &KeyedRows,
+        arguments: &Arguments,
+        pass: Pass,
+    ) -> Result<ArrayRef> {
+        let pass = match pass {
+            Pass::PeersEnter if !self.has_peers => return Ok(new_empty_array(&self.output)),
+            _ if !self.has_peers => Pass::Whole,
+            other => other,
+        };
+        let (positions, length) = match self.frame {
+            Frame::Rows(length) => (&rows.numbers[..], length),
+            Frame::Range(length) => (&rows.times[..], length),
+        };
+        let Queues { queues, bytes, indexes, .. } = queues;
+        let walk =
+            Walk { queues, bytes, rows, arguments, positions, length, has_peers: self.has_peers, pass };
+        let totals = |total: &Total| Totals::new(*total, self, length);
+        match &self.method {
+            Method::Total(total) => walk.through(totals(total)),
+            Method::Distinct(total, _) => walk.through(Distinct::new(totals(total), indexes)),
+            Method::Pick(pick, codec) => {
+                walk.through(Picks::new(*pick, codec, length, arguments.defaults.clone()))
+            }
+            Method::Rank => walk.through(Ranks::with_gaps()),
+            Method::DenseRank => walk.through(Ranks::dense()),
+        }
+    }
+}
+
+/// One batch on its way through the queues of one call.
+struct Walk<'a> {
+    queues: &'a mut [Queue],
+    bytes: &'a mut usize,
+    rows: &'a KeyedRows,
+    arguments: &'a Arguments,
+    positions: &'a [i64],
+    length: Option<i64>,
+    has_peers: bool,
+    pass: Pass,
+}
+
+impl Walk<'_> {
+    /// Rows are sorted by time where peers count, so the peers of all keys are neighbours.
+    fn through(mut self, mut fold: impl Fold) -> Result<ArrayRef> {
+        let (positions, has_peers, mut start) = (self.positions, self.has_peers, 0);
+        for peers in positions.chunk_by(|a, b| has_peers && a == b) {
+            let rows = start..start + peers.len();
+            start = rows.end;
+            if self.pass != Pass::PeersLeave {
+                rows.clone().try_for_each(|row| self.enter(&mut fold, row))?;
+            }
+            if self.pass != Pass::PeersEnter {
+                rows.for_each(|row| fold.result(&self.queues[self.rows.ids[row] as usize], positions[row]));
+            }
+        }
+        fold.finish()
+    }
+
+    #[inline]
+    fn enter(&mut self, fold: &mut impl Fold, row: usize) -> Result<()> {
+        let (id, position) = (self.rows.ids[row], self.positions[row]);
+        let queue = &mut self.queues[id as usize];
+        let held = queue.size_bytes();
+        if self.rows.numbers[row] == 1 {
+            *queue = Queue::default();
+            fold.forget(id);
+        } else if let Some(length) = self.length {
+            fold.evict(queue, id, position.saturating_sub(length));
+        }
+        if self.arguments.entering.as_ref().is_none_or(|entering| entering.is_valid(row)) {
+            let value = self.arguments.values.as_ref().map_or(&[][..], |values| values.value(row));
+            fold.add(queue, Row { id, position, value })?;
+        }
+        *self.bytes = *self.bytes + queue.size_bytes() - held;
+        Ok(())
+    }
+}

@@ -1,0 +1,200 @@
+//! What is kept of one key for one call: some words of totals, and the entries of the frame from the oldest
+//! to the newest, all in one allocation (pure). It does not know what words and values mean.
+//!
+//! ```text
+//! | words | free | entry | entry | entry | free |       entry: position (8 bytes), length, value
+//!                ^ head                  ^ tail
+//! ```
+//! A length has one byte, or five from 255 on. Checkpoints hold the number of words, the words and the
+//! entries as they are here, so this is a format on disk. Numbers are little-endian.
+
+use std::ops::Range;
+
+use weir_operator_api::{OperatorError, Result};
+
+const WORD: usize = size_of::<i64>();
+/// In the place of a length: the length follows in four bytes.
+const LONG: u8 = u8::MAX;
+/// A column of a checkpoint holds no more than 2 GiB. **Units**: bytes.
+const BYTES_MAX: usize = 1 << 30;
+
+/// The words and entries of one key. A new queue has no memory, and all its words are zero.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Queue {
+    bytes: Box<[u8]>,
+    head: u32,
+    tail: u32,
+}
+
+/// One entry of a queue.
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    /// Where it begins.
+    pub(super) start: usize,
+    /// The event time of its row, or the number of the row within its key.
+    pub(super) position: i64,
+    /// Where its value is. The next entry begins at the end of it.
+    pub(super) value: Range<usize>,
+}
+
+/// The first bytes of a slice as an array; zeros if there are too few.
+#[inline]
+pub(super) fn first<const N: usize>(bytes: &[u8]) -> [u8; N] {
+    bytes.first_chunk().copied().unwrap_or([0; N])
+}
+
+impl Queue {
+    /// Bytes of memory held, with what the allocator adds on average.
+    #[inline]
+    pub(super) fn size_bytes(&self) -> usize {
+        self.bytes.len() + self.bytes.len() / 16
+    }
+
+    /// Bytes of the entries.
+    #[inline]
+    pub(super) fn entry_bytes(&self) -> usize {
+        (self.tail - self.head) as usize
+    }
+
+    #[inline]
+    pub(super) fn head(&self) -> usize {
+        self.head as usize
+    }
+
+    #[inline]
+    pub(super) fn tail(&self) -> usize {
+        self.tail as usize
+    }
+
+    #[inline]
+    pub(super) fn word(&self, index: usize) -> i64 {
+        i64::from_le_bytes(first(self.bytes.get(index * WORD..).unwrap_or_default()))
+    }
+
+    /// Sets a word. [`Queue::reserve`] has made room for it.
+    #[inline]
+    pub(super) fn set_word(&mut self, index: usize, word: i64) {
+        self.bytes[index * WORD..][..WORD].copy_from_slice(&word.to_le_bytes());
+    }
+
+    #[inline]
+    pub(super) fn bytes(&self, range: Range<usize>) -> &[u8] {
+        &self.bytes[range]
+    }
+
+    #[inline]
+    pub(super) fn bytes_mut(&mut self, range: Range<usize>) -> &mut [u8] {
+        &mut self.bytes[range]
+    }
+
+    /// The entry that begins here.
+    #[inline]
+    pub(super) fn entry(&self, start: usize) -> Entry {
+        let position = i64::from_le_bytes(first(&self.bytes[start..]));
+        let after = start + WORD + 1;
+        let value = match self.bytes[start + WORD] {
+            LONG => after + 4..after + 4 + u32::from_le_bytes(first(&self.bytes[after..])) as usize,
+            length => after..after + usize::from(length),
+        };
+        Entry { start, position, value }
+    }
+
+    #[inline]
+    pub(super) fn oldest(&self) -> Option<Entry> {
+        (self.head < self.tail).then(|| self.entry(self.head()))
+    }
+
+    /// All entries, from the oldest on.
+    #[inline]
+    pub(super) fn entries(&self) -> impl Iterator<Item = Entry> {
+        let next = |entry: &Entry| (entry.value.end < self.tail()).then(|| self.entry(entry.value.end));
+        std::iter::successors(self.oldest(), next)
+    }
+
+    /// Removes the oldest entry if its position is before this one. Its value can be read until the next
+    /// [`Queue::reserve`].
+    #[inline]
+    pub(super) fn pop_before(&mut self, position: i64) -> Option<Entry> {
+        let oldest = self.oldest().filter(|oldest| oldest.position < position)?;
+        self.head = oldest.value.end as u32;
+        Some(oldest)
+    }
+
+    /// Removes the entries from the one that begins here on.
+    #[inline]
+    pub(super) fn truncate(&mut self, start: usize) {
+        self.tail = start as u32;
+    }
+
+    /// Makes room for the words, and for an entry with a value of this length if there is one. Entries may
+    /// move, all by the same distance.
+    ///
+    /// **Errors**: `frame-too-large`.
+    #[inline]
+    pub(super) fn reserve(&mut self, word_count: usize, value: Option<usize>) -> Result<()> {
+        let added = value.map_or(0, |length| WORD + 1 + length + if length < LONG.into() { 0 } else { 4 });
+        if !self.bytes.is_empty() && self.tail() + added <= self.bytes.len() {
+            return Ok(());
+        }
+        self.move_entries(word_count * WORD, added)
+    }
+
+    /// Moves the entries to the front, or to new memory. At least an eighth is free afterwards, so that each
+    /// byte is moved a few times only.
+    fn move_entries(&mut self, word_bytes: usize, added: usize) -> Result<()> {
+        let (entries, end) = (self.head()..self.tail(), word_bytes + self.entry_bytes());
+        let needed = end + added;
+        if needed > BYTES_MAX {
+            let message = "the rows of one key in the frame of one call take more than 1 GiB";
+            return Err(OperatorError::user("frame-too-large", message));
+        }
+        if (needed + entries.len() / 8..2 * needed + 64).contains(&self.bytes.len()) {
+            self.bytes.copy_within(entries, word_bytes);
+        } else {
+            let mut bytes = vec![0; (needed + entries.len() / 4).next_multiple_of(16)].into_boxed_slice();
+            if !self.bytes.is_empty() {
+                bytes[..word_bytes].copy_from_slice(&self.bytes[..word_bytes]);
+                bytes[word_bytes..end].copy_from_slice(&self.bytes[entries]);
+            }
+            self.bytes = bytes;
+        }
+        (self.head, self.tail) = (word_bytes as u32, end as u32);
+        Ok(())
+    }
+
+    /// Adds an entry whose value has two parts. [`Queue::reserve`] has made room for it.
+    #[inline]
+    pub(super) fn push(&mut self, position: i64, value: &[u8], suffix: &[u8]) {
+        self.append(&position.to_le_bytes());
+        match value.len() + suffix.len() {
+            short if short < LONG.into() => self.append(&[short as u8]),
+            long => {
+                self.append(&[LONG]);
+                self.append(&(long as u32).to_le_bytes());
+            }
+        }
+        self.append(value);
+        self.append(suffix);
+    }
+
+    #[inline]
+    fn append(&mut self, bytes: &[u8]) {
+        self.bytes[self.tail as usize..][..bytes.len()].copy_from_slice(bytes);
+        self.tail += bytes.len() as u32;
+    }
+
+    /// Appends its form in a checkpoint.
+    pub(super) fn write(&self, word_count: usize, out: &mut Vec<u8>) {
+        if !self.bytes.is_empty() {
+            out.push(word_count as u8);
+            out.extend_from_slice(&self.bytes[..word_count * WORD]);
+            out.extend_from_slice(&self.bytes[self.head()..self.tail()]);
+        }
+    }
+
+    /// Reads what [`Queue::write`] wrote.
+    pub(super) fn read(written: &[u8]) -> Queue {
+        let Some((word_count, bytes)) = written.split_first() else { return Queue::default() };
+        Queue { bytes: bytes.into(), head: u32::from(*word_count) * WORD as u32, tail: bytes.len() as u32 }
+    }
+}

@@ -1,0 +1,283 @@
+//! Tests of `over.rs` and of the buffer before it: scripts, and a model that computes each frame anew.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use arrow_array::{ArrayRef, Decimal128Array, Float64Array, Int64Array, StringArray};
+use arrow_schema::{Field, Schema, SchemaRef};
+use expect_test::expect;
+use proptest::prelude::*;
+use weir_core::{Batch, EventTime, OutputTag, Value};
+use weir_graph::OperatorKind;
+use weir_graph::over::Over;
+use weir_operator_api::OperatorContext;
+use weir_testkit::{Runner, context, read_rows, schema};
+
+use super::picks::ValueCodec;
+use crate::cut_runs::{KeyedCase, RandomRow, runs, word};
+
+const INPUT: &str = "k STRING, v BIGINT, t TIMESTAMP*";
+
+/// Settings with calls that are written `call; rows 3` or `call; range 5 us`, and the schema of the result.
+fn planned(calls: &[String], others: &[(&str, &str)], input: &SchemaRef) -> (Over, SchemaRef) {
+    let call = |text: &String| match text.split_once("; ").and_then(|(a, b)| Some((a, b.split_once(' ')?))) {
+        Some((call, (unit, length))) => Value::from([("call", call.into()), (unit, length.into())]),
+        None => Value::from([("call", text.as_str().into())]),
+    };
+    let mut settings: BTreeMap<String, Value> = [("partition", "k")]
+        .iter()
+        .chain(others)
+        .map(|(name, text)| (name.to_string(), (*text).into()))
+        .collect();
+    settings.insert("calls".to_owned(), Value::List(calls.iter().map(call).collect()));
+    let Ok(OperatorKind::Over(over)) = OperatorKind::read_planned("over", "op", &settings) else {
+        panic!("{settings:?} are refused")
+    };
+    let mut fields = input.fields().to_vec();
+    for call in &over.calls {
+        let call = weir_expr::aggregate_call(&call.aggregate, input).expect("it compiles");
+        fields.push(Arc::new(Field::new(call.name, call.data_type, true)));
+    }
+    (over, Arc::new(Schema::new_with_metadata(fields, input.metadata().clone())))
+}
+
+fn runner(input: &str, calls: &[impl ToString], others: &[(&str, &str)], batch_rows: usize) -> Runner {
+    let calls: Vec<String> = calls.iter().map(ToString::to_string).collect();
+    let (over, output) = planned(&calls, others, &schema(input));
+    let (mut context, clock) = context(vec![schema(input)], output);
+    context.batch_rows = batch_rows;
+    Runner::new(super::create(&over, &context).expect("it was planned"), &context, clock)
+}
+
+#[test]
+fn range_has_both_ends_and_peers_and_late_rows_leave_aside() {
+    let calls = ["sum(v) AS s; range 5 s", "lag(v, 1, -v) AS p", "rank() AS r", "avg(v) AS a; rows 1"];
+    let script = "rows a 1 10 | a 2 5 | b 4 10\nrows a 8 10 | a 16 11\nwm 10\nrows a 32 10\nwm max";
+    expect![[r#"
+        > rows a 1 10 | a 2 5 | b 4 10
+        > rows a 8 10 | a 16 11
+        > wm 10
+          main (k v t* s p r a)
+          main a 2 5 2 -2 1 2.0
+          (more)
+          main a 1 10 11 2 2 1.5
+          (more)
+          main b 4 10 4 -4 1 4.0
+          main a 8 10 11 1 2 4.5
+          wm 10
+        > rows a 32 10
+          late (k v t*)
+          late a 32 10
+        > wm max
+          main a 16 11 25 8 4 12.0
+          wm max
+    "#]].assert_eq(&runner(INPUT, &calls, &[], 2).run(script));
+}
+
+#[test]
+fn on_arrival_an_old_row_counts_as_of_the_newest_time() {
+    let calls = ["count(*) AS n; range 5 s", "sum(100 / v) AS s; range 5 s"];
+    let script = "rows a 1 10 | a 2 3 | a 0 11\nrows a 4 15\nwm 30\nrows a 5 16 | a 10 35";
+    expect![[r#"
+        > rows a 1 10 | a 2 3 | a 0 11
+          bad bad-record-expression: division by zero <- {"k":"a","v":0,"t":"1970-01-01T00:00:11Z"}
+          main (k v t* n s)
+          main a 1 10 1 100
+          main a 2 3 2 150
+        > rows a 4 15
+          main a 4 15 3 175
+        > wm 30
+          wm 30
+        > rows a 5 16 | a 10 35
+          main a 5 16 1 20
+          main a 10 35 2 30
+    "#]].assert_eq(&runner(INPUT, &calls, &[("emit", "on_arrival")], 9).run(script));
+}
+
+#[test]
+fn sums_of_floats_keep_nothing_of_rows_that_have_left() {
+    let calls = ["sum(f) AS s; rows 1", "sum(DISTINCT f) AS u; rows 1", "sum(d) AS e; rows 1"];
+    let script = "rows a 1e30 -0.01 1 | a 1e15 -1.28 2 | a 0.5 1.28 3 | a 0.25 - 4 | a 0.25 - 5\nwm max";
+    let input = "k STRING, f DOUBLE, d DECIMAL(12, 2), t TIMESTAMP*";
+    expect![[r#"
+        > rows a 1e30 -0.01 1 | a 1e15 -1.28 2 | a 0.5 1.28 3 | a 0.25 - 4 | a 0.25 - 5
+        > wm max
+          main (k f d t* s u e)
+          main a 1e30 -0.01 1 1e30 1e30 -0.01
+          main a 1000000000000000.0 -1.28 2 1.000000000000001e30 1.000000000000001e30 -1.29
+          main a 0.5 1.28 3 1000000000000000.5 1000000000000000.5 0.00
+          main a 0.25 - 4 0.75 0.75 1.28
+          main a 0.25 - 5 0.5 0.25 -
+          wm max
+    "#]].assert_eq(&runner(input, &calls, &[], 9).run(script));
+}
+
+#[test]
+fn sum_that_does_not_fit_fails_the_job() {
+    let mut runner = runner(INPUT, &["sum(v) AS s; rows 1"], &[("emit", "on_arrival")], 9);
+    let batch = Batch::new(read_rows(&schema(INPUT), &format!("a {} 1 | a 1 2", i64::MAX)), 0);
+    let failed = runner.operator().process(0, batch, &mut weir_testkit::Recorder::default());
+    assert_eq!(failed.map_err(|error| error.code), Err("sum-overflow"));
+}
+
+#[test]
+fn keys_whose_ranges_have_run_out_are_forgotten() {
+    let mut runner = runner(INPUT, &["max(v) AS m; range 10 s"], &[], 100);
+    let rows: Vec<String> = (0..200).map(|key| format!("k{key} 1 1")).collect();
+    runner.run(&format!("rows {}\nwm 10", rows.join(" | ")));
+    let full = runner.operator().state_bytes();
+    assert_eq!(runner.snapshot()[0].num_rows(), 200);
+    runner.run("wm 11");
+    assert_eq!(runner.snapshot()[0].num_rows(), 0);
+    assert!(runner.operator().state_bytes() < full / 10);
+}
+
+#[test]
+fn call_that_was_added_begins_empty() {
+    let mut old = runner(INPUT, &["sum(v) AS s; rows 5"], &[], 9);
+    old.run("rows a 1 1 | a 2 2\nwm 1");
+    let mut new = runner(INPUT, &["lag(v) AS p", "sum(v) AS s; rows 5"], &[], 9);
+    new.restore(old.snapshot(), EventTime(1_000_000)).expect("the state fits");
+    new.watermark(EventTime::MAX);
+    assert_eq!(new.recorder.rows(OutputTag::Main), ["a 2 2 - 3"]);
+}
+
+/// If this fails with a new version of Arrow, checkpoints of `over` need a conversion.
+#[test]
+fn values_have_the_bytes_that_checkpoints_hold() {
+    let columns: [ArrayRef; 4] = [
+        Arc::new(Int64Array::from(vec![Some(-2), None])),
+        Arc::new(Float64Array::from(vec![1.5])),
+        Arc::new(Decimal128Array::from(vec![7])),
+        Arc::new(StringArray::from(vec!["more than eight", ""])),
+    ];
+    let encode = |column: ArrayRef| {
+        let values = ValueCodec::new(column.data_type()).and_then(|codec| codec.encode(column));
+        let hex = |value: &[u8]| value.iter().map(|byte| format!("{byte:02x}")).collect::<String>() + "\n";
+        values.expect("it has bytes").iter().flatten().map(hex).collect::<String>()
+    };
+    expect![[r#"
+        017ffffffffffffffe
+        000000000000000000
+        01bff8000000000000
+        0180000000000000000000000000000007
+        026d6f726520746861ff6e2065696768740007
+        01
+    "#]].assert_eq(&columns.map(encode).concat());
+}
+
+/// Each call, and how it follows from the values of its frame.
+const MODELS: [(&str, fn(&[i64]) -> Option<i64>); 10] = [
+    ("count(v)", |values| Some(values.len() as i64)),
+    ("sum(v)", |values| values.iter().copied().reduce(|a, b| a + b)),
+    ("sum(CAST(v AS DOUBLE))", |values| values.iter().copied().reduce(|a, b| a + b)),
+    ("sum(v) FILTER (WHERE v > 0)", |values| values.iter().copied().filter(|v| *v > 0).reduce(|a, b| a + b)),
+    ("count(DISTINCT v)", |values| Some(BTreeSet::from_iter(values).len() as i64)),
+    ("sum(DISTINCT v)", |values| {
+        BTreeSet::from_iter(values.iter().copied()).into_iter().reduce(|a, b| a + b)
+    }),
+    ("min(v)", |values| values.iter().copied().min()),
+    ("max(v)", |values| values.iter().copied().max()),
+    ("first(v)", |values| values.first().copied()),
+    ("last(v)", |values| values.last().copied()),
+];
+
+/// Whether a frame is a range, and its length.
+type RandomFrame = (bool, Option<i64>);
+
+fn frames() -> impl Strategy<Value = RandomFrame> {
+    (any::<bool>(), prop::option::weighted(0.8, 0i64..16))
+}
+
+fn calls_over((is_range, length): RandomFrame) -> Vec<String> {
+    let frame = match (is_range, length) {
+        (true, Some(length)) => format!("range {length} us"),
+        (false, Some(length)) => format!("rows {length}"),
+        (true, None) => "range unbounded".to_owned(),
+        (false, None) => "rows unbounded".to_owned(),
+    };
+    MODELS.iter().enumerate().map(|(at, (call, _))| format!("{call} AS c{at}; {frame}")).collect()
+}
+
+const NUMBERING: [&str; 4] = ["lag(v, 2) AS p", "row_number() AS n", "rank() AS r", "dense_rank() AS d"];
+
+/// The results for the rows of one key, which are in order.
+fn model(rows: &[RandomRow], (is_range, length): RandomFrame) -> impl Iterator<Item = String> {
+    rows.iter().enumerate().map(move |(at, (key, value, time))| {
+        let is_in = |(other, row): &(usize, &RandomRow)| {
+            let distance = if is_range { time - row.2 } else { at as i64 - *other as i64 };
+            (0..=length.unwrap_or(i64::MAX)).contains(&distance)
+        };
+        let values: Vec<i64> = rows.iter().enumerate().filter(is_in).filter_map(|(_, row)| row.1).collect();
+        let earlier: Vec<i64> = rows.iter().map(|row| row.2).filter(|other| other < time).collect();
+        let lag = at.checked_sub(2).and_then(|at| rows[at].1);
+        let numbers = [at, earlier.len(), BTreeSet::from_iter(&earlier).len()].map(|n| Some(n as i64 + 1));
+        let results = MODELS.iter().map(|(_, result)| result(&values)).chain([lag]).chain(numbers);
+        let results: Vec<String> = results.map(|result| word("", result)).collect();
+        format!(
+            "{} {} {} {}",
+            word("k", *key),
+            word("", *value),
+            weir_testkit::seconds(*time),
+            results.join(" ")
+        )
+    })
+}
+
+fn print_row(_input: usize, (key, value, time): RandomRow) -> String {
+    format!("{} {} {time}us", word("k", key), word("", value))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(60))]
+    /// Rows in any order and batches, with true watermarks, spills and a time to live.
+    #[test]
+    fn results_are_those_of_frames_computed_anew(
+        rows in prop::collection::vec(
+            (prop::option::of(0u8..2), prop::option::weighted(0.9, (-4i64..5).prop_map(|v| v * 50)), 0i64..40),
+            1..90,
+        ),
+        frame in frames(),
+        ttl in prop::option::of(1i64..6),
+        (batch_rows, cut) in (1usize..12, 1usize..12),
+    ) {
+        let calls = [calls_over(frame), NUMBERING.map(str::to_owned).to_vec()].concat();
+        let ttl_text = ttl.map(|ttl| format!("{ttl} us"));
+        let others: Vec<(&str, &str)> = ttl_text.iter().map(|ttl| ("state_ttl", ttl.as_str())).collect();
+        let mut runner = runner(INPUT, &calls, &others, batch_rows);
+        let mut rows = rows;
+        rows.sort_by_key(|row| row.2 / 10);
+        for (at, batch) in rows.chunks(cut).enumerate() {
+            let texts: Vec<String> = batch.iter().map(|row| print_row(0, *row)).collect();
+            runner.batch(0, Batch::new(read_rows(&schema(INPUT), &texts.join("\n")), 0));
+            let next = rows.iter().skip((at + 1) * cut).map(|row| row.2).min();
+            runner.watermark(next.map_or(EventTime::MAX, |time| EventTime(time - 1)));
+            if at % 3 == 1 {
+                runner.operator().spill().expect("the store is there");
+            }
+        }
+        let horizon = ttl.map_or(i64::MAX, |ttl| ttl.max(frame.1.filter(|_| frame.0).unwrap_or(0)));
+        rows.sort_by_key(|row| (row.0, row.2));
+        let lives = rows.chunk_by(|a, b| a.0 == b.0 && b.2 - a.2 <= horizon);
+        let expected: Vec<String> = lives.flat_map(|rows| model(rows, frame)).collect();
+        let mut found = runner.recorder.rows(OutputTag::Main);
+        found.sort_by_key(|row| row.split(' ').next().map(str::to_owned));
+        let whole = |row: &String| row.replace(".0 ", " ");
+        prop_assert_eq!(found.iter().map(whole).collect::<Vec<_>>(), expected);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+    #[test]
+    fn restore_at_another_parallelism_changes_nothing(
+        run in runs(1, |input, (key, value, time)| print_row(input, (key, value, time / 4 * 4))),
+        frame in frames(),
+        emit in prop::sample::select(vec!["final", "final", "on_arrival"]),
+    ) {
+        let calls: Vec<String> = calls_over(frame).into_iter().step_by(2).collect();
+        let (over, output) = planned(&calls, &[("emit", emit), ("state_ttl", "20 us")], &schema(INPUT));
+        let make = |context: &OperatorContext| super::create(&over, context);
+        KeyedCase { inputs: vec![schema(INPUT)], output, keys: vec![vec![0]], make: &make }.check_at(&run);
+    }
+}
