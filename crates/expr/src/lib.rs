@@ -41,6 +41,7 @@ mod parse;
 mod precision;
 mod registry;
 mod result_type;
+mod sql_functions;
 mod stack;
 
 #[cfg(test)]

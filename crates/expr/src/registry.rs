@@ -16,7 +16,7 @@ use datafusion_functions::unicode::planner::UnicodeFunctionPlanner;
 use datafusion_functions_nested::planner::{FieldAccessPlanner, NestedFunctionPlanner};
 use datafusion_sql::sqlparser::ast::DataType as SqlType;
 
-use crate::functions;
+use crate::{functions, sql_functions};
 
 /// Names of DataFusion's aggregate functions, so that the refusal of a call can say what it is.
 const AGGREGATES: [&str; 32] = [
@@ -127,7 +127,8 @@ impl Registry {
         };
         let theirs = datafusion_functions::all_default_functions();
         let nested = datafusion_functions_nested::all_default_nested_functions();
-        for function in theirs.into_iter().chain(nested).chain(functions::all()) {
+        let ours = functions::all().into_iter().chain(sql_functions::all());
+        for function in theirs.into_iter().chain(nested).chain(ours) {
             registry.add(&function);
         }
         registry
@@ -160,9 +161,10 @@ impl Registry {
         }
     }
 
-    /// The names that may be called.
+    /// The names that may be called, without those that only plans of SQL call.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.functions.keys().map(String::as_str).filter(|name| !name.contains('(')).chain(["mod"])
+        let is_for_users = |name: &&str| !name.contains('(') && !name.starts_with(sql_functions::PREFIX);
+        self.functions.keys().map(String::as_str).filter(is_for_users).chain(["mod"])
     }
 
     /// DataFusion's settings.

@@ -1,11 +1,37 @@
 //! Expressions of Flink's SQL, typed by Flink's rules and written as the expressions of a job graph. The
 //! planner and the tables call it. It must not know relations: what a name means is asked of a [`Scope`].
 //!
-//! Every conversion is spelled out in what it writes, so the coercions of `weir-expr` never decide a result.
+//! Every conversion that may change a value is spelled out in what it writes, so the coercions of `weir-expr`
+//! never decide a result. Where DataFusion's functions differ from Flink's, it calls those named `sql_*`.
+//!
+//! ```text
+//! spelling (syntax) -> construct -> literal, arithmetic, compare, function (math, text, time, ...) -> cast, write
+//! ```
+
+mod aggregate;
+mod arithmetic;
+mod cast;
+mod collection;
+mod compare;
+mod construct;
+mod function;
+mod literal;
+mod math;
+mod spelling;
+mod time;
+mod write;
 
 use std::collections::BTreeSet;
 
 use sqlparser::ast::Expr;
+
+pub use aggregate::{AggregatePart, aggregate, is_aggregate};
+pub use cast::{assign, cast, common_type, null};
+pub use collection::field;
+pub use construct::{condition, lower};
+pub use function::function_names;
+pub use literal::interval_us;
+pub(crate) use spelling::parse_special;
 
 use crate::problem::Result;
 use crate::types::{Column, SqlType};

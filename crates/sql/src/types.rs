@@ -1,7 +1,12 @@
 //! The types of Flink's SQL. They say more than the types of a job graph: a `TIMESTAMP` and a `TIMESTAMP_LTZ`
 //! are the same column there, and only the planner knows which of them a time zone applies to.
 
+mod parse;
+
 use std::fmt;
+use std::sync::Arc;
+
+use arrow_schema::{DataType, Field, TimeUnit};
 
 /// The type of a column or an expression. Whether it may be null is kept beside it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -36,9 +41,9 @@ pub enum SqlType {
     Timestamp(u8),
     /// `TIMESTAMP_LTZ(precision)`: an instant, which is read in the time zone of the session.
     TimestampLtz(u8),
-    /// `INTERVAL DAY TO SECOND` and its parts.
+    /// `INTERVAL DAY TO SECOND` and its parts. Its column is a `BIGINT` of microseconds.
     IntervalDayTime,
-    /// `INTERVAL YEAR TO MONTH` and its parts.
+    /// `INTERVAL YEAR TO MONTH` and its parts. Its column is a `BIGINT` of months.
     IntervalYearMonth,
     /// `ARRAY<t>`.
     Array(Box<SqlType>),
@@ -57,6 +62,112 @@ pub struct Column {
     pub sql_type: SqlType,
     /// Whether it may be null.
     pub is_nullable: bool,
+}
+
+impl SqlType {
+    /// The type of its column.
+    pub fn arrow(&self) -> DataType {
+        match self {
+            SqlType::Null => DataType::Null,
+            SqlType::Boolean => DataType::Boolean,
+            SqlType::TinyInt => DataType::Int8,
+            SqlType::SmallInt => DataType::Int16,
+            SqlType::Int => DataType::Int32,
+            SqlType::BigInt | SqlType::IntervalDayTime | SqlType::IntervalYearMonth => DataType::Int64,
+            SqlType::Float => DataType::Float32,
+            SqlType::Double => DataType::Float64,
+            SqlType::Decimal(precision, scale) => DataType::Decimal128(*precision, *scale as i8),
+            SqlType::String => DataType::Utf8,
+            SqlType::Bytes => DataType::Binary,
+            SqlType::Date => DataType::Date32,
+            SqlType::Time(_) => DataType::Time64(TimeUnit::Microsecond),
+            SqlType::Timestamp(_) | SqlType::TimestampLtz(_) => weir_core::batch::event_time_type(),
+            SqlType::Array(item) => DataType::List(Arc::new(Field::new("item", item.arrow(), true))),
+            SqlType::Map(value) => weir_core::data_type::map_of(value.arrow()),
+            SqlType::Row(fields) => {
+                DataType::Struct(fields.iter().map(|(name, of)| Field::new(name, of.arrow(), true)).collect())
+            }
+        }
+    }
+
+    /// The name of the type of its column, as the `schema` of a source has it.
+    pub fn graph_name(&self) -> String {
+        match self {
+            SqlType::Null => "NULL".to_owned(),
+            SqlType::Timestamp(_) | SqlType::TimestampLtz(_) => "TIMESTAMP".to_owned(),
+            SqlType::Array(item) => format!("ARRAY<{}>", item.graph_name()),
+            SqlType::Map(value) => format!("MAP<STRING, {}>", value.graph_name()),
+            SqlType::Row(fields) => row_name(fields, SqlType::graph_name),
+            plain => weir_core::data_type::name(&plain.arrow()),
+        }
+    }
+
+    /// Whether it is `TINYINT`, `SMALLINT`, `INT` or `BIGINT`.
+    pub fn is_integer(&self) -> bool {
+        matches!(self, SqlType::TinyInt | SqlType::SmallInt | SqlType::Int | SqlType::BigInt)
+    }
+
+    /// Whether it is `FLOAT` or `DOUBLE`.
+    pub fn is_approximate(&self) -> bool {
+        matches!(self, SqlType::Float | SqlType::Double)
+    }
+
+    /// Whether it is a number of any type.
+    pub fn is_numeric(&self) -> bool {
+        self.is_approximate() || self.exact_digits().is_some()
+    }
+
+    /// Whether it is `TIMESTAMP` or `TIMESTAMP_LTZ`.
+    pub fn is_timestamp(&self) -> bool {
+        matches!(self, SqlType::Timestamp(_) | SqlType::TimestampLtz(_))
+    }
+
+    /// Whether it is a date, a time of day or a timestamp.
+    pub fn is_temporal(&self) -> bool {
+        self.second_digits().is_some()
+    }
+
+    /// Whether it is an interval of either kind.
+    pub fn is_interval(&self) -> bool {
+        matches!(self, SqlType::IntervalDayTime | SqlType::IntervalYearMonth)
+    }
+
+    /// Whether it is an array, a map or a row.
+    pub fn is_nested(&self) -> bool {
+        matches!(self, SqlType::Array(_) | SqlType::Map(_) | SqlType::Row(_))
+    }
+
+    /// The precision and the scale of a decimal, or of the decimal that stands for a type of integers.
+    pub fn exact_digits(&self) -> Option<(u8, u8)> {
+        match self {
+            SqlType::TinyInt => Some((3, 0)),
+            SqlType::SmallInt => Some((5, 0)),
+            SqlType::Int => Some((10, 0)),
+            SqlType::BigInt => Some((19, 0)),
+            SqlType::Decimal(precision, scale) => Some((*precision, *scale)),
+            _ => None,
+        }
+    }
+
+    /// How many digits of the second a time has.
+    pub fn second_digits(&self) -> Option<u8> {
+        match self {
+            SqlType::Date => Some(0),
+            SqlType::Time(digits) | SqlType::Timestamp(digits) | SqlType::TimestampLtz(digits) => {
+                Some(*digits)
+            }
+            _ => None,
+        }
+    }
+}
+
+fn row_name(fields: &[(String, SqlType)], type_name: fn(&SqlType) -> String) -> String {
+    let field = |(name, of): &(String, SqlType)| {
+        let is_word = name.chars().all(|letter| letter.is_alphanumeric() || letter == '_');
+        let quote = if is_word { "" } else { "`" };
+        format!("{quote}{name}{quote} {}", type_name(of))
+    };
+    format!("ROW<{}>", fields.iter().map(field).collect::<Vec<_>>().join(", "))
 }
 
 impl fmt::Display for SqlType {
@@ -82,8 +193,7 @@ impl fmt::Display for SqlType {
             SqlType::Array(item) => return write!(f, "ARRAY<{item}>"),
             SqlType::Map(value) => return write!(f, "MAP<STRING, {value}>"),
             SqlType::Row(fields) => {
-                let fields: Vec<_> = fields.iter().map(|(name, of)| format!("{name} {of}")).collect();
-                return write!(f, "ROW<{}>", fields.join(", "));
+                return f.write_str(&row_name(fields, SqlType::to_string));
             }
         })
     }

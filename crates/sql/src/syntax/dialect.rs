@@ -1,7 +1,9 @@
 //! Tells sqlparser how Flink's SQL is spelled. The tokenizer and every parser of this crate use it. It must
 //! not know what a name means.
 
+use sqlparser::ast::Expr;
 use sqlparser::dialect::Dialect;
+use sqlparser::parser::{Parser, ParserError};
 
 /// Flink's SQL: names in back quotes, and texts in which a backslash is no escape.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,6 +24,10 @@ impl Dialect for FlinkDialect {
 
     fn is_identifier_part(&self, character: char) -> bool {
         character.is_alphanumeric() || character == '_' || character == '$'
+    }
+
+    fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+        crate::scalar::parse_special(parser)
     }
 
     fn supports_unicode_string_literal(&self) -> bool {

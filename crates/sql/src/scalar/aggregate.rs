@@ -1,0 +1,150 @@
+//! Flink's aggregates as expressions over the few that operators compute. The planner calls it for groups,
+//! windows, `OVER` and patterns. It must not know which of them it serves.
+
+use super::write::{self, fill, long, refuse};
+use super::{Scalar, arithmetic, cast, collection, compare};
+use crate::problem::Result;
+use crate::types::SqlType;
+
+/// The aggregates that can be computed.
+pub(super) const NAMES: &str =
+    "AVG COUNT FIRST_VALUE LAST_VALUE MAX MIN STDDEV STDDEV_POP STDDEV_SAMP SUM VARIANCE VAR_POP VAR_SAMP";
+/// Those of Flink that keep every value, which no operator does.
+const COLLECTING: &str = "ARRAY_AGG COLLECT JSON_ARRAYAGG JSON_OBJECTAGG LISTAGG PERCENTILE";
+
+/// An aggregate that an operator computes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AggregatePart {
+    /// `count`, `sum`, `min`, `max`, `first` or `last`.
+    pub function: &'static str,
+    /// Whether each value counts once.
+    pub is_distinct: bool,
+    /// What it is computed over; `None` for `count(*)`.
+    pub argument: Option<Scalar>,
+    /// The type of its result.
+    pub sql_type: SqlType,
+    /// Whether its result may be null.
+    pub is_nullable: bool,
+}
+
+/// Whether a name, in any case, is that of an aggregate.
+pub fn is_aggregate(name: &str) -> bool {
+    NAMES.split(' ').chain(COLLECTING.split(' ')).any(|other| other.eq_ignore_ascii_case(name))
+}
+
+/// The result of an aggregate. `part` is asked for each aggregate of an operator that it needs, and answers
+/// with the scalar of that result. `COUNT(*)` has no arguments.
+pub fn aggregate(
+    name: &str,
+    is_distinct: bool,
+    arguments: Vec<Scalar>,
+    part: &mut dyn FnMut(AggregatePart) -> Scalar,
+) -> Result<Scalar> {
+    let name = name.to_uppercase();
+    if COLLECTING.split(' ').any(|other| other == name) {
+        return refuse(format!(
+            "Weir has no {name}, whose state has no bound; keep the rows by a Top-N instead"
+        ));
+    }
+    let mut parts = Parts { is_distinct, part };
+    if name == "COUNT" {
+        return Ok(parts.count(counted(arguments, is_distinct)?));
+    }
+    let [value] = arguments.as_slice() else { return refuse(format!("{name} takes one argument")) };
+    let of = &value.sql_type;
+    match name.as_str() {
+        _ if *of == SqlType::Null => {
+            refuse(format!("{name} needs a value with a type; write CAST(NULL AS INT)"))
+        }
+        "MIN" | "MAX" if of.is_nested() => refuse(format!("{name} cannot compare values of type {of}")),
+        "MIN" => Ok(parts.one_of("min", value)),
+        "MAX" => Ok(parts.one_of("max", value)),
+        "FIRST_VALUE" => Ok(parts.one_of("first", value)),
+        "LAST_VALUE" => Ok(parts.one_of("last", value)),
+        _ if !of.is_numeric() => refuse(format!("{name} takes a number, not {of}")),
+        "SUM" if matches!(of, SqlType::Decimal(..)) => Ok(parts.sum(value)),
+        "SUM" => cast::cast(parts.sum(value), of, "UTC"),
+        "AVG" => parts.mean(value),
+        _ if is_distinct => {
+            refuse(format!("{name} takes no DISTINCT; select the distinct rows in a subquery"))
+        }
+        _ => parts.spread(&name, value),
+    }
+}
+
+/// What `COUNT` counts. Several values count if none of them is null.
+fn counted(mut values: Vec<Scalar>, is_distinct: bool) -> Result<Option<Scalar>> {
+    match values.as_slice() {
+        [value] if !is_distinct && !value.is_nullable && value.columns().is_empty() => Ok(None),
+        [value] if value.sql_type == SqlType::Null => Ok(Some(cast::null(&SqlType::Int))),
+        [] | [_] => Ok(values.pop()),
+        _ => {
+            let all: Vec<_> = values.iter().collect();
+            let are_there = write::list(["(", " IS NOT NULL AND ", " IS NOT NULL)"], &all, SqlType::Boolean);
+            // Bytes stand for the row: equal rows have the same bytes, and no others.
+            let row = collection::row(values)?;
+            let key = write::call("sql_row_key", &[&row], SqlType::Bytes);
+            compare::case(None, vec![are_there], vec![key, cast::null(&SqlType::Null)], "UTC").map(Some)
+        }
+    }
+}
+
+struct Parts<'a> {
+    is_distinct: bool,
+    part: &'a mut dyn FnMut(AggregatePart) -> Scalar,
+}
+
+impl Parts<'_> {
+    fn count(&mut self, argument: Option<Scalar>) -> Scalar {
+        let (is_distinct, sql_type) = (self.is_distinct && argument.is_some(), SqlType::BigInt);
+        (self.part)(AggregatePart { function: "count", is_distinct, argument, sql_type, is_nullable: false })
+    }
+
+    fn sum(&mut self, value: &Scalar) -> Scalar {
+        let sql_type = match value.sql_type {
+            SqlType::Decimal(_, scale) => SqlType::Decimal(38, scale),
+            SqlType::Float | SqlType::Double => SqlType::Double,
+            _ => SqlType::BigInt,
+        };
+        let (is_distinct, argument) = (self.is_distinct, Some(value.clone()));
+        (self.part)(AggregatePart { function: "sum", is_distinct, argument, sql_type, is_nullable: true })
+    }
+
+    /// An aggregate that picks one of its values, for which `DISTINCT` makes no difference.
+    fn one_of(&mut self, function: &'static str, value: &Scalar) -> Scalar {
+        let (argument, sql_type) = (Some(value.clone()), value.sql_type.clone());
+        (self.part)(AggregatePart { function, is_distinct: false, argument, sql_type, is_nullable: true })
+    }
+
+    /// The mean of integers is cut to their type.
+    fn mean(&mut self, value: &Scalar) -> Result<Scalar> {
+        let (sum, count) = (self.sum(value), self.count(Some(value.clone())));
+        match mean_type(&value.sql_type) {
+            SqlType::Decimal(precision, scale) => {
+                Ok(arithmetic::decimals(&sum, '/', &count, (precision, scale)))
+            }
+            of => cast::cast(arithmetic::binary(sum, '/', count)?, &of, "UTC"),
+        }
+    }
+
+    /// Variance and standard deviation, from the sums of the values and of their squares as `DOUBLE`.
+    fn spread(&mut self, name: &str, value: &Scalar) -> Result<Scalar> {
+        let double = cast::cast(value.clone(), &SqlType::Double, "UTC")?;
+        let squares = self.sum(&fill("sql_math({}, 'SQUARE')", &[&double], SqlType::Double));
+        let (sum, count) = (self.sum(&double), self.count(Some(value.clone())));
+        let lost = long(i64::from(!name.ends_with("_POP")));
+        let mut result =
+            write::call("sql_variance", &[&squares, &sum, &count, &lost], SqlType::Double).or_null();
+        if name.starts_with("STDDEV") {
+            result = fill("sql_math({}, 'SQRT')", &[&result], SqlType::Double);
+        }
+        cast::cast(result, &mean_type(&value.sql_type), "UTC")
+    }
+}
+
+fn mean_type(of: &SqlType) -> SqlType {
+    match of {
+        SqlType::Decimal(_, scale) => SqlType::Decimal(38, (*scale).max(6)),
+        other => other.clone(),
+    }
+}

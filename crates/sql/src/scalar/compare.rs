@@ -1,0 +1,203 @@
+//! Comparisons, `IN`, `BETWEEN`, `LIKE` and `CASE`. `construct` calls it with the lowered operands.
+
+use super::cast::{self, common_type};
+use super::write::{self, fill, list, refuse, string};
+use super::{Scalar, literal};
+use crate::problem::Result;
+use crate::types::SqlType;
+
+/// Brings values into forms that can be compared with each other without a loss.
+pub(super) fn alike(values: Vec<Scalar>, zone: &str) -> Result<Vec<Scalar>> {
+    let is_other = |value: &&Scalar| !matches!(value.sql_type, SqlType::String | SqlType::Null);
+    let other = values.iter().find(is_other).map(|value| value.sql_type.clone());
+    let values = match &other {
+        Some(other) => values.into_iter().map(|value| text_as(value, other, zone)).collect::<Result<_>>()?,
+        None => values,
+    };
+    if values.iter().all(|value| value.sql_type.exact_digits().is_some()) {
+        // `weir-expr` compares exact numbers exactly. A literal takes the type of a column, which saves a cast.
+        let column = values.iter().find(|value| value.as_number().is_none()).map(|value| &value.sql_type);
+        let decimal = column.filter(|of| !of.is_integer());
+        let retyped = |value: &Scalar| literal::exact_as(value.as_number()?, decimal?);
+        return Ok(values.iter().map(|value| retyped(value).unwrap_or_else(|| value.bare())).collect());
+    }
+    let misfit =
+        |value: &&Scalar| other.as_ref().is_some_and(|of| common_type(of, &value.sql_type).is_none());
+    if let (Some(value), Some(other)) = (values.iter().find(misfit), &other) {
+        return refuse(format!("{other} cannot be compared with {}; write a CAST", value.sql_type));
+    }
+    let (values, common) = cast::unite(values, "values that are compared", zone)?;
+    Ok(if common == SqlType::Null { vec![cast::null(&SqlType::Boolean); values.len()] } else { values })
+}
+
+/// A text beside a time is a time. A text in quotes beside a number or a truth is one.
+fn text_as(value: Scalar, other: &SqlType, zone: &str) -> Result<Scalar> {
+    let to = match (other, value.as_string()) {
+        _ if value.sql_type != SqlType::String => return Ok(value),
+        (SqlType::Time(_), _) => SqlType::Time(6),
+        (SqlType::Timestamp(_), _) => SqlType::Timestamp(6),
+        (SqlType::TimestampLtz(_), _) => SqlType::TimestampLtz(6),
+        (SqlType::Date, _) | (SqlType::Boolean, Some(_)) => other.clone(),
+        (_, Some(text)) if other.is_numeric() => {
+            return literal::number(text.trim())
+                .or_else(|_| refuse(format!("'{text}' is compared with a number")));
+        }
+        _ => return Ok(value),
+    };
+    let is_literal = value.as_string().is_some();
+    let value = cast::cast(value, &to, zone)?;
+    if is_literal {
+        write::probe(&value)?;
+    }
+    Ok(value)
+}
+
+/// `left operator right`.
+pub(super) fn comparison(left: Scalar, operator: &str, right: Scalar, zone: &str) -> Result<Scalar> {
+    let sides = alike(vec![left, right], zone)?;
+    let result = fill(&format!("({{}} {operator} {{}})"), &[&sides[0], &sides[1]], SqlType::Boolean);
+    Ok(if operator.starts_with("IS") { result.never_null() } else { result })
+}
+
+/// The first value `IN` the others. `not` is empty or `NOT `.
+pub(super) fn within(values: Vec<Scalar>, not: &str, zone: &str) -> Result<Scalar> {
+    let values = alike(values, zone)?;
+    let others = list(["", ", ", ""], &values[1..].iter().collect::<Vec<_>>(), SqlType::Null);
+    Ok(fill(&format!("({{}} {not}IN ({{}}))"), &[&values[0], &others], SqlType::Boolean))
+}
+
+/// The first value `BETWEEN` the two others.
+pub(super) fn between(values: Vec<Scalar>, not: &str, zone: &str) -> Result<Scalar> {
+    let values = alike(values, zone)?;
+    Ok(fill(
+        &format!("({{}} {not}BETWEEN {{}} AND {{}})"),
+        &values.iter().collect::<Vec<_>>(),
+        SqlType::Boolean,
+    ))
+}
+
+/// Demands a truth. `what` names its place in a refusal.
+pub(super) fn truth(value: Scalar, what: &str) -> Result<Scalar> {
+    match &value.sql_type {
+        SqlType::Boolean => Ok(value),
+        SqlType::Null => Ok(cast::null(&SqlType::Boolean)),
+        other => refuse(format!("{what} must be BOOLEAN, not {other}")),
+    }
+}
+
+/// `CASE`, over the `tested` value if there is one. `results` has one value per condition, and the last
+/// `ELSE`.
+pub(super) fn case(
+    tested: Option<Scalar>,
+    whens: Vec<Scalar>,
+    results: Vec<Scalar>,
+    zone: &str,
+) -> Result<Scalar> {
+    let has_else = results.last().is_some_and(|last| last.sql_type != SqlType::Null);
+    let (results, sql_type) = cast::unite(results, "the results of CASE", zone)?;
+    if sql_type == SqlType::Null {
+        return Ok(cast::null(&sql_type));
+    }
+    let (mut template, mut operands) = ("CASE".to_owned(), Vec::new());
+    let whens = match tested {
+        Some(tested) => alike(std::iter::once(tested).chain(whens).collect(), zone)?,
+        None => whens,
+    };
+    let (tested, whens) = whens.split_at(whens.len() + 1 - results.len());
+    if let [tested] = tested {
+        template.push_str(" {}");
+        operands.push(tested);
+    }
+    for (when, then) in whens.iter().zip(&results) {
+        template.push_str(" WHEN {} THEN {}");
+        operands.extend([when, then]);
+    }
+    if has_else {
+        template.push_str(" ELSE {}");
+        operands.extend(results.last());
+    }
+    let is_nullable = results.iter().any(|result| result.is_nullable);
+    Ok(Scalar::template(&(template + " END"), &operands, sql_type, is_nullable))
+}
+
+/// `text LIKE pattern`, or with `operator` `ILIKE` or `SIMILAR TO`.
+pub(super) fn matches(text: Scalar, operator: &str, pattern: Scalar, escape: Option<&str>) -> Result<Scalar> {
+    for side in [&text, &pattern] {
+        if !matches!(side.sql_type, SqlType::String | SqlType::Null) {
+            return refuse(format!(
+                "{operator} needs texts, not {}; write CAST(... AS STRING)",
+                side.sql_type
+            ));
+        }
+    }
+    let text = cast::cast(text, &SqlType::String, "UTC")?;
+    let mut letters = escape.unwrap_or_default().chars();
+    let (escape, None) = (letters.next(), letters.next()) else {
+        return refuse("ESCAPE takes one character");
+    };
+    let pattern = match (pattern.as_string(), escape) {
+        (Some(written), _) if operator == "SIMILAR TO" => {
+            let regex = string(&similar_regex(&written, escape)?);
+            write::probe(&fill("sql_regexp('', {})", &[&regex], SqlType::Boolean))?;
+            return Ok(write::call("sql_regexp", &[&text, &regex], SqlType::Boolean));
+        }
+        (Some(written), _) => string(&like_pattern(&written, escape)?),
+        (None, None) if operator != "SIMILAR TO" => {
+            fill(r"replace({}, '\', '\\')", &[&pattern], SqlType::String)
+        }
+        (None, Some('\\')) if operator != "SIMILAR TO" => pattern,
+        (None, _) => return refuse(format!("this pattern of {operator} must be a text in quotes")),
+    };
+    Ok(fill(&format!("({{}} {operator} {{}})"), &[&text, &pattern], SqlType::Boolean))
+}
+
+/// The characters of a pattern, each with whether it is escaped.
+fn unescaped(pattern: &str, escape: Option<char>) -> Result<Vec<(char, bool)>> {
+    let (mut letters, mut read) = (pattern.chars(), Vec::new());
+    while let Some(letter) = letters.next() {
+        read.push(match escape == Some(letter) {
+            false => (letter, false),
+            true => match letters.next() {
+                Some(next) => (next, true),
+                None => return refuse(format!("the pattern '{pattern}' ends in its escape character")),
+            },
+        });
+    }
+    Ok(read)
+}
+
+/// The pattern with a backslash as its escape character. Without `ESCAPE`, Flink's patterns have none.
+fn like_pattern(pattern: &str, escape: Option<char>) -> Result<String> {
+    let mut written = String::new();
+    for (letter, is_escaped) in unescaped(pattern, escape)? {
+        if letter == '\\' || (is_escaped && matches!(letter, '%' | '_')) {
+            written.push('\\');
+        }
+        written.push(letter);
+    }
+    Ok(written)
+}
+
+fn similar_regex(pattern: &str, escape: Option<char>) -> Result<String> {
+    let (mut regex, mut open_sets) = (String::new(), 0_u32);
+    for (letter, is_escaped) in unescaped(pattern, escape)? {
+        match letter {
+            _ if is_escaped && !letter.is_ascii_punctuation() => regex.push(letter),
+            _ if is_escaped || matches!(letter, '\\' | '$') => {
+                regex.push_str(&format!("\\x{:02x}", u32::from(letter)))
+            }
+            '[' | ']' => {
+                open_sets = if letter == '[' { open_sets + 1 } else { open_sets.saturating_sub(1) };
+                regex.push(letter);
+            }
+            '%' if open_sets == 0 => regex.push_str(".*"),
+            '_' if open_sets == 0 => regex.push('.'),
+            '.' => regex.push_str("\\."),
+            _ => regex.push(letter),
+        }
+    }
+    for class in ["ALPHA", "UPPER", "LOWER", "DIGIT", "SPACE", "ALNUM"] {
+        regex = regex.replace(&format!("[:{class}:]"), &format!("[:{}:]", class.to_lowercase()));
+    }
+    Ok(format!("(?s)^(?:{})$", regex.replace("[:WHITESPACE:]", "[:space:]")))
+}

@@ -1,0 +1,234 @@
+//! The expressions that Flink spells in a way of its own. The dialect asks this file before sqlparser reads an
+//! operand. Calls with keywords between their arguments become plain calls, whose keywords are texts:
+//! `FLOOR(t TO HOUR)` is `FLOOR(t, 'HOUR')`. It must not know types of values.
+
+use sqlparser::ast::{
+    CaseWhen, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList,
+    FunctionArguments, Ident, TypedString, Value, helpers::attached_token::AttachedToken,
+};
+use sqlparser::keywords::Keyword;
+use sqlparser::parser::{Parser, ParserError};
+use sqlparser::tokenizer::Token;
+
+use super::Scalar;
+use super::write::{call, long, string};
+use crate::syntax;
+use crate::types::SqlType;
+
+type Parsed<T> = Result<T, ParserError>;
+/// Reads what stands between the parentheses of a call.
+type Arguments = fn(&mut Parser<'_>) -> Parsed<Vec<Expr>>;
+
+/// Reads an operand, if it is one of those that this file knows.
+pub(crate) fn parse_special(parser: &mut Parser<'_>) -> Option<Parsed<Expr>> {
+    let token = parser.peek_token_ref();
+    let Token::Word(word) = &token.token else { return None };
+    let name = Ident::with_span(token.span, word.value.to_uppercase());
+    word.quote_style.is_none().then_some(())?;
+    let arguments: Arguments = match (name.value.as_str(), parser.peek_nth_token(1).token) {
+        ("CASE", _) => return Some(case(parser)),
+        ("CAST" | "TRY_CAST", Token::LParen) => return Some(cast(parser, &name)),
+        ("TIMESTAMP", Token::Word(_)) if take(parser, "TIMESTAMP WITH LOCAL TIME ZONE") => {
+            return Some(instant(parser));
+        }
+        ("MAP", Token::LBracket) => {
+            return Some(enclosed(parser, name, |parser| listed(parser, Vec::new()), Token::RBracket));
+        }
+        ("FLOOR" | "CEIL" | "CEILING", Token::LParen) => rounded,
+        ("EXTRACT", Token::LParen) => |parser| {
+            let unit = word_as_text(parser)?;
+            parser.expect_keyword_is(Keyword::FROM)?;
+            Ok(vec![unit, parser.parse_expr()?])
+        },
+        ("TIMESTAMPADD" | "TIMESTAMPDIFF", Token::LParen) => |parser| {
+            let unit = word_as_text(parser)?;
+            parser.expect_token(&Token::Comma)?;
+            listed(parser, vec![unit])
+        },
+        ("SUBSTRING" | "SUBSTR" | "OVERLAY", Token::LParen) => |parser| {
+            let first = parser.parse_expr()?;
+            separated(parser, first)
+        },
+        ("POSITION", Token::LParen) => |parser| {
+            // The precedence of `BETWEEN`, which stops before `IN`.
+            let first = parser.parse_subexpr(20)?;
+            separated(parser, first)
+        },
+        ("TRIM", Token::LParen) => trimmed,
+        _ => return None,
+    };
+    Some(enclosed(parser, name, arguments, Token::RParen))
+}
+
+/// Takes these words, if they come next.
+fn take(parser: &mut Parser<'_>, words: &str) -> bool {
+    let are_next = words.split(' ').enumerate().all(|(index, word)| {
+        matches!(&parser.peek_nth_token_ref(index).token,
+            Token::Word(found) if found.quote_style.is_none() && found.value.eq_ignore_ascii_case(word))
+    });
+    if are_next {
+        words.split(' ').for_each(|_| parser.advance_token());
+    }
+    are_next
+}
+
+/// Takes the first of these phrases that comes next.
+fn take_any(parser: &mut Parser<'_>, phrases: &[&'static str]) -> Option<&'static str> {
+    phrases.iter().copied().find(|words| take(parser, words))
+}
+
+fn text(text: &str) -> Expr {
+    Expr::Value(Value::SingleQuotedString(text.to_owned()).into())
+}
+
+fn function(name: Ident, arguments: Vec<Expr>) -> Expr {
+    let args =
+        arguments.into_iter().map(|argument| FunctionArg::Unnamed(FunctionArgExpr::Expr(argument))).collect();
+    Expr::Function(Function {
+        name: name.into(),
+        uses_odbc_syntax: false,
+        parameters: FunctionArguments::None,
+        args: FunctionArguments::List(FunctionArgumentList {
+            duplicate_treatment: None,
+            args,
+            clauses: Vec::new(),
+        }),
+        filter: None,
+        null_treatment: None,
+        over: None,
+        within_group: Vec::new(),
+    })
+}
+
+/// A name, an opening mark, the arguments and the closing mark.
+fn enclosed(parser: &mut Parser<'_>, name: Ident, arguments: Arguments, close: Token) -> Parsed<Expr> {
+    parser.advance_token();
+    parser.advance_token();
+    let arguments = arguments(parser)?;
+    parser.expect_token(&close)?;
+    Ok(function(name, arguments))
+}
+
+fn listed(parser: &mut Parser<'_>, mut before: Vec<Expr>) -> Parsed<Vec<Expr>> {
+    before.extend(parser.parse_comma_separated(Parser::parse_expr)?);
+    Ok(before)
+}
+
+fn separated(parser: &mut Parser<'_>, first: Expr) -> Parsed<Vec<Expr>> {
+    let mut arguments = vec![first];
+    while parser.consume_token(&Token::Comma) || take_any(parser, &["IN", "PLACING", "FROM", "FOR"]).is_some()
+    {
+        arguments.push(parser.parse_expr()?);
+    }
+    Ok(arguments)
+}
+
+fn word_as_text(parser: &mut Parser<'_>) -> Parsed<Expr> {
+    let token = parser.next_token();
+    match &token.token {
+        Token::Word(word) => {
+            Ok(Expr::Value(Value::SingleQuotedString(word.value.to_uppercase()).with_span(token.span)))
+        }
+        _ => parser.expected("a unit such as DAY or SECOND", token),
+    }
+}
+
+fn rounded(parser: &mut Parser<'_>) -> Parsed<Vec<Expr>> {
+    let mut arguments = vec![parser.parse_expr()?];
+    if take(parser, "TO") {
+        arguments.push(word_as_text(parser)?);
+    }
+    Ok(arguments)
+}
+
+/// The text, the characters, and the side.
+fn trimmed(parser: &mut Parser<'_>) -> Parsed<Vec<Expr>> {
+    let side = text(take_any(parser, &["BOTH", "LEADING", "TRAILING"]).unwrap_or("BOTH"));
+    let first = if parser.peek_keyword(Keyword::FROM) { text(" ") } else { parser.parse_expr()? };
+    Ok(if take(parser, "FROM") {
+        vec![parser.parse_expr()?, first, side]
+    } else {
+        vec![first, text(" "), side]
+    })
+}
+
+/// The literal after `TIMESTAMP WITH LOCAL TIME ZONE`.
+fn instant(parser: &mut Parser<'_>) -> Parsed<Expr> {
+    let data_type = DataType::Custom(Ident::new("TIMESTAMP WITH LOCAL TIME ZONE").into(), Vec::new());
+    Ok(Expr::TypedString(TypedString { data_type, value: parser.parse_value()?, uses_odbc_syntax: false }))
+}
+
+/// Flink allows several values after `WHEN`. They become a row.
+fn case(parser: &mut Parser<'_>) -> Parsed<Expr> {
+    let case_token = AttachedToken(parser.next_token());
+    let operand =
+        if parser.peek_keyword(Keyword::WHEN) { None } else { Some(Box::new(parser.parse_expr()?)) };
+    let mut conditions = Vec::new();
+    while conditions.is_empty() || parser.peek_keyword(Keyword::WHEN) {
+        parser.expect_keyword_is(Keyword::WHEN)?;
+        let mut values = listed(parser, Vec::new())?;
+        let condition = if values.len() == 1 { values.remove(0) } else { Expr::Tuple(values) };
+        parser.expect_keyword_is(Keyword::THEN)?;
+        conditions.push(CaseWhen { condition, result: parser.parse_expr()? });
+    }
+    let else_result = if take(parser, "ELSE") { Some(Box::new(parser.parse_expr()?)) } else { None };
+    let end_token = AttachedToken(parser.expect_keyword(Keyword::END)?);
+    Ok(Expr::Case { case_token, end_token, operand, conditions, else_result })
+}
+
+/// sqlparser has no place for Flink's types, so a cast keeps the text of its type.
+fn cast(parser: &mut Parser<'_>, name: &Ident) -> Parsed<Expr> {
+    parser.advance_token();
+    parser.advance_token();
+    let expr = Box::new(parser.parse_expr()?);
+    parser.expect_keyword_is(Keyword::AS)?;
+    let data_type = DataType::Custom(Ident::new(type_text(parser)?).into(), Vec::new());
+    take(parser, "NOT NULL");
+    parser.expect_token(&Token::RParen)?;
+    let kind = if name.value == "CAST" { CastKind::Cast } else { CastKind::TryCast };
+    Ok(Expr::Cast { kind, expr, data_type, array: false, format: None })
+}
+
+/// Reads a type, and gives its name as [`cast_target`] takes it.
+fn type_text(parser: &mut Parser<'_>) -> Parsed<String> {
+    let head = parser.peek_tokens::<4>().map(|token| token.to_string().to_uppercase());
+    let sql_type = SqlType::parse(parser).map_err(|problem| {
+        let (line, column) = (problem.position.line, problem.position.column);
+        let reason = crate::SqlProblem { position: crate::Position::default(), ..problem };
+        ParserError::ParserError(format!("{reason} at Line: {line}, Column: {column}"))
+    })?;
+    Ok(match (&sql_type, head[0].as_str(), head[1].as_str()) {
+        (SqlType::String, "VARCHAR" | "CHAR", "(") => head.concat(),
+        (SqlType::String, "CHAR", _) => "CHAR(1)".to_owned(),
+        _ => sql_type.to_string(),
+    })
+}
+
+/// The length that a cast gives a text.
+pub(super) enum Length {
+    Any,
+    AtMost(i64),
+    Exactly(i64),
+}
+
+impl Length {
+    pub(super) fn apply(&self, text: Scalar) -> Scalar {
+        match *self {
+            Length::AtMost(length) if length < i64::from(i32::MAX) => {
+                call("sql_substring", &[&text, &long(1), &long(length)], SqlType::String)
+            }
+            Length::Exactly(length) => {
+                call("sql_rpad", &[&text, &long(length), &string(" ")], SqlType::String)
+            }
+            _ => text,
+        }
+    }
+}
+
+/// The type of a cast.
+pub(super) fn cast_target(data_type: &DataType) -> crate::Result<(SqlType, Length)> {
+    let name = data_type.to_string();
+    let length = |prefix| name.strip_prefix(prefix)?.strip_suffix(')')?.parse().ok();
+    let length = length("VARCHAR(").map(Length::AtMost).or(length("CHAR(").map(Length::Exactly));
+    Ok((SqlType::parse(&mut syntax::parser(syntax::tokenize(&name)?))?, length.unwrap_or(Length::Any)))
+}
