@@ -24,6 +24,7 @@ use datafusion_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF};
 
 pub(crate) use coalesce::{Coalesce, FirstValid};
 pub(crate) use comparable::Comparable;
+pub(crate) use date_pattern::{MONTHS, PatternPart, WEEKDAYS, pattern_parts};
 pub(crate) use null_if::NullIf;
 
 /// The name of the function for `TIMESTAMP(p)`. It is not a word, so users cannot call it.

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! text -> parse (depth) -> check (names, refusals) -> compile: coerce, cast, fold, checked -> Expression
-//!                                                       with registry and functions
+//!                                                       with registry, functions and sql_functions
 //! ```
 //!
 //! Intended differences to plain DataFusion:
@@ -53,9 +53,9 @@ pub use items::{AggregateCall, SelectItem, aggregate_call, order_item, select_it
 pub use predicate::Predicate;
 
 /// Most bytes of one expression.
-pub const TEXT_BYTES_MAX: usize = 16 * 1024;
+pub const TEXT_BYTES_MAX: usize = 64 * 1024;
 /// Deepest nesting of one expression, by parentheses, calls, `CASE`, and operators on results of operators.
-pub const DEPTH_MAX: usize = 50;
+pub const DEPTH_MAX: usize = 100;
 /// Most `AND`s and `OR`s of one expression.
 pub const CONDITIONS_MAX: usize = 1_000;
 /// Most parts of one expression. Parts that are computed twice count twice.

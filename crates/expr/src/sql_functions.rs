@@ -10,8 +10,15 @@ mod call;
 mod cast;
 mod collection;
 mod decimal;
+mod encoding;
+mod json;
+mod json_path;
+mod math;
+mod regexp;
+mod text;
 mod text_of;
 mod time;
+mod time_text;
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -32,7 +39,19 @@ pub(crate) const PREFIX: &str = "sql_";
 
 /// All these functions.
 pub(crate) fn all() -> impl Iterator<Item = Arc<ScalarUDF>> {
-    let tables = [cast::KERNELS, collection::KERNELS, decimal::KERNELS, text_of::KERNELS, time::KERNELS];
+    let tables = [
+        cast::KERNELS,
+        collection::KERNELS,
+        decimal::KERNELS,
+        encoding::KERNELS,
+        json::KERNELS,
+        math::KERNELS,
+        regexp::KERNELS,
+        text::KERNELS,
+        text_of::KERNELS,
+        time::KERNELS,
+        time_text::KERNELS,
+    ];
     tables.into_iter().flatten().map(|kernel| {
         let signature = Signature::user_defined(Volatility::Immutable);
         Arc::new(ScalarUDF::from(SqlFunction { kernel, signature }))
@@ -171,7 +190,8 @@ impl ScalarUDFImpl for SqlFunction {
                 .map_err(|error| plan_datafusion_err!("{error}"))?,
             Gives::Derived(derive) => derive(&arguments).ok_or_else(misfit)?,
         };
-        let nullable = *nulls != Nulls::Strict || arguments.arg_fields.iter().any(|field| field.is_nullable());
+        let nullable =
+            *nulls != Nulls::Strict || arguments.arg_fields.iter().any(|field| field.is_nullable());
         Ok(Arc::new(Field::new(*name, data_type, nullable)))
     }
 

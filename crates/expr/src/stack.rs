@@ -1,7 +1,7 @@
 //! Stack for compiling. Everything that takes expressions from a user calls it.
 //!
 //! `depth` bounds the nesting of an expression, but for each level the parser, the planner and the simplifier
-//! make dozens of calls. 50 levels need more than the 2 MiB of a thread that also serves requests or runs a
+//! make dozens of calls. 100 levels need more than the 2 MiB of a thread that also serves requests or runs a
 //! task. An overflow would end the process with all its jobs, so compiling gets a stack of its own.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,7 +10,7 @@ use std::thread;
 use crate::error::ExpressionError;
 
 /// This is reserved, not used: only pages that are touched take memory.
-const COMPILE_STACK_BYTES: usize = 64 << 20;
+const COMPILE_STACK_BYTES: usize = 128 << 20;
 /// A text with so few words and marks cannot be nested deep enough to need more stack than any thread
 /// has: each level takes at least one. Most texts of a job are that simple, and starting a thread takes
 /// longer than compiling them.

@@ -644,7 +644,7 @@ fn depth_is_bounded() {
         open.repeat(count) + inner + &close.repeat(count)
     };
     let refused = [
-        nested("(", "id", ")", 51),
+        nested("(", "id", ")", 101),
         nested("(", "id", ")", 8000),
         nested("abs(", "id", ")", 1000),
         nested("- ", "id", "", 3000),
@@ -662,15 +662,15 @@ fn depth_is_bounded() {
         format!("stop{}", ".city".repeat(3000)),
         format!("name{}", " LIKE name".repeat(1500)),
         format!("id = 1{}", " OR id = 1".repeat(1500)),
-        nested("(", "id", " + 1)", 40),
+        nested("(", "id", " + 1)", 60),
     ];
     for sql in refused {
         let shown: String = sql.chars().take(40).collect();
         let error = expression(&sql[..sql.len().min(16 * 1024)]).map(drop).expect_err(&shown);
         assert!(error.contains("nests deeper") || error.contains("ANDs and ORs"), "{shown}: {error}");
     }
-    let text = format!("'{}'", "x".repeat(20_000));
-    assert!(expression(&text).map(drop).expect_err("too long").contains("20002 bytes"));
+    let text = format!("'{}'", "x".repeat(70_000));
+    assert!(expression(&text).map(drop).expect_err("too long").contains("70002 bytes"));
 }
 
 #[test]
@@ -679,17 +679,17 @@ fn what_the_limits_allow_compiles() {
         open.repeat(count) + inner + &close.repeat(count)
     };
     for sql in [
-        nested("(", "id", ")", 49),
-        nested("abs(", "id", ")", 49),
-        nested("CASE WHEN id > 1 THEN ", "id", " END", 45),
-        nested("coalesce(price, ", "id", ")", 48),
-        nested("NOT ", "id = 1", "", 45),
-        format!("id{}", " + price".repeat(49)),
+        nested("(", "id", ")", 99),
+        nested("abs(", "id", ")", 99),
+        nested("CASE WHEN id > 1 THEN ", "id", " END", 95),
+        nested("coalesce(price, ", "id", ")", 98),
+        nested("NOT ", "id = 1", "", 95),
+        format!("id{}", " + price".repeat(99)),
         format!("id = 0{}", (0..900).map(|n| format!(" OR id = {n}")).collect::<String>()),
         format!("id > 0{}", " AND speed > 1".repeat(900)),
         format!("id IN (0{})", (0..2500).map(|n| format!(", {n}")).collect::<String>()),
         format!("CASE {} END", (0..300).map(|n| format!("WHEN id = {n} THEN '{n}' ")).collect::<String>()),
-        format!("name || {}", vec!["name"; 48].join(" || ")),
+        format!("name || {}", vec!["name"; 98].join(" || ")),
     ] {
         let shown: String = sql.chars().take(40).collect();
         if let Err(error) = expression(&sql) {

@@ -5,7 +5,7 @@
 //! never decide a result. Where DataFusion's functions differ from Flink's, it calls those named `sql_*`.
 //!
 //! ```text
-//! spelling (syntax) -> construct -> literal, arithmetic, compare, function (math, text, time, ...) -> cast, write
+//! spelling (syntax) -> construct -> literal, arithmetic, compare, function and its tables -> cast, write
 //! ```
 
 mod aggregate;
@@ -15,9 +15,11 @@ mod collection;
 mod compare;
 mod construct;
 mod function;
+mod json;
 mod literal;
 mod math;
 mod spelling;
+mod text;
 mod time;
 mod write;
 
@@ -31,7 +33,7 @@ pub use collection::field;
 pub use construct::{condition, lower};
 pub use function::function_names;
 pub use literal::interval_us;
-pub(crate) use spelling::parse_special;
+pub(crate) use spelling::{parse_special, parse_test};
 
 use crate::problem::Result;
 use crate::types::{Column, SqlType};
@@ -142,3 +144,6 @@ fn push(pieces: &mut Vec<Piece>, piece: Piece) {
 pub fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
+
+#[cfg(test)]
+mod tests;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use arrow_array::builder::StringBuilder;
+use arrow::buffer::OffsetBuffer;
 use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMicrosecondType;
-use arrow_array::{Array, ArrayRef};
+use arrow_array::{Array, ArrayRef, StringArray};
 use arrow_schema::{DataType, Field, FieldRef};
 use chrono::DateTime;
 use datafusion_common::{Result, ScalarValue, exec_err, internal_err, plan_datafusion_err, plan_err};
@@ -80,25 +80,37 @@ fn read(pattern: &ScalarValue) -> Result<DatePattern> {
     }
 }
 
+/// The times of a batch are close to each other, so a text is written once and copied while it stays the
+/// same.
 fn format(times: &ArrayRef, pattern: &DatePattern) -> Result<ArrayRef> {
     let times = times.as_primitive::<TimestampMicrosecondType>();
-    let mut texts = StringBuilder::with_capacity(times.len(), 24 * times.len());
-    for row in 0..times.len() {
-        if times.is_null(row) {
-            texts.append_null();
-            continue;
+    let resolution = pattern.resolution();
+    let (mut text, mut same_text) = (String::new(), 0..0);
+    let (mut bytes, mut ends) = (Vec::new(), Vec::with_capacity(times.len() + 1));
+    ends.push(0);
+    for (row, &micros) in times.values().iter().enumerate() {
+        if times.is_valid(row) {
+            if micros < same_text.start || micros >= same_text.end {
+                let Some(time) = DateTime::from_timestamp_micros(micros) else {
+                    return exec_err!(
+                        "date_format: {micros} microseconds since 1970 are beyond the calendar"
+                    );
+                };
+                text.clear();
+                if pattern.write(&time, &mut text).is_err() {
+                    return internal_err!("a string refused text");
+                }
+                let start = micros - micros.rem_euclid(resolution);
+                same_text = start..start + resolution;
+                bytes.reserve(text.len() * (times.len() - row));
+            }
+            bytes.extend_from_slice(text.as_bytes());
         }
-        let Some(time) = DateTime::from_timestamp_micros(times.value(row)) else {
-            return exec_err!(
-                "date_format: {} microseconds since 1970 are beyond the calendar",
-                times.value(row)
-            );
-        };
-        // The builder collects what is written until the value ends.
-        if pattern.write(&time, &mut texts).is_err() {
-            return internal_err!("a string builder refused text");
-        }
-        texts.append_value("");
+        ends.push(bytes.len() as i32);
     }
-    Ok(Arc::new(texts.finish()))
+    if i32::try_from(bytes.len()).is_err() {
+        return exec_err!("date_format: the texts have more than 2 GiB");
+    }
+    let ends = OffsetBuffer::new(ends.into());
+    Ok(Arc::new(StringArray::try_new(ends, bytes.into(), times.nulls().cloned())?))
 }

@@ -18,14 +18,18 @@ use std::fmt::{self, Write};
 
 use chrono::{DateTime, Datelike, Timelike, Utc};
 
+use super::wall_clock::DAY;
+
 /// A parsed pattern.
 #[derive(Debug, PartialEq)]
 pub(super) struct DatePattern {
     parts: Vec<PatternPart>,
 }
 
+/// A part of a pattern.
 #[derive(Debug, PartialEq)]
-enum PatternPart {
+pub(crate) enum PatternPart {
+    /// What stands for itself.
     Text(String),
     /// A letter and how often it is repeated.
     Letters(char, usize),
@@ -36,25 +40,25 @@ impl DatePattern {
     ///
     /// **Errors**: a sentence.
     pub(super) fn parse(pattern: &str) -> Result<DatePattern, String> {
-        let mut parts = Vec::new();
-        let mut chars = pattern.chars().peekable();
-        while let Some(c) = chars.next() {
-            if c == '\'' {
-                parts.push(PatternPart::Text(quoted(&mut chars, pattern)?));
-            } else if c.is_ascii_alphabetic() {
-                let mut count = 1;
-                while chars.next_if_eq(&c).is_some() {
-                    count += 1;
-                }
-                check(c, count, pattern)?;
-                parts.push(PatternPart::Letters(c, count));
-            } else if let Some(PatternPart::Text(text)) = parts.last_mut() {
-                text.push(c);
-            } else {
-                parts.push(PatternPart::Text(c.to_string()));
+        let parts = pattern_parts(pattern)?;
+        for part in &parts {
+            if let PatternPart::Letters(letter, count) = part {
+                check(*letter, *count, pattern)?;
             }
         }
         Ok(DatePattern { parts })
+    }
+
+    /// The microseconds of the finest unit that it shows. Within one such unit all times have the same text.
+    pub(super) fn resolution(&self) -> i64 {
+        let unit = |part: &PatternPart| match part {
+            PatternPart::Letters('S', count) => 10_i64.pow(6_usize.saturating_sub(*count) as u32),
+            PatternPart::Letters('s', _) => 1_000_000,
+            PatternPart::Letters('m', _) => 60_000_000,
+            PatternPart::Letters('H' | 'h' | 'k' | 'K' | 'a', _) => 3_600_000_000,
+            _ => DAY,
+        };
+        self.parts.iter().map(unit).min().unwrap_or(DAY)
     }
 
     /// Formats a time.
@@ -67,6 +71,28 @@ impl DatePattern {
         }
         Ok(())
     }
+}
+
+/// Cuts a pattern into its parts, whatever its letters are.
+pub(crate) fn pattern_parts(pattern: &str) -> Result<Vec<PatternPart>, String> {
+    let mut parts = Vec::new();
+    let mut chars = pattern.chars().peekable();
+    while let Some(c) = chars.next() {
+        if c == '\'' {
+            parts.push(PatternPart::Text(quoted(&mut chars, pattern)?));
+        } else if c.is_ascii_alphabetic() {
+            let mut count = 1;
+            while chars.next_if_eq(&c).is_some() {
+                count += 1;
+            }
+            parts.push(PatternPart::Letters(c, count));
+        } else if let Some(PatternPart::Text(text)) = parts.last_mut() {
+            text.push(c);
+        } else {
+            parts.push(PatternPart::Text(c.to_string()));
+        }
+    }
+    Ok(parts)
 }
 
 fn quoted(chars: &mut std::iter::Peekable<std::str::Chars<'_>>, pattern: &str) -> Result<String, String> {
@@ -107,7 +133,7 @@ fn check(letter: char, count: usize, pattern: &str) -> Result<(), String> {
     Ok(())
 }
 
-const MONTHS: [&str; 12] = [
+pub(crate) const MONTHS: [&str; 12] = [
     "January",
     "February",
     "March",
@@ -121,7 +147,8 @@ const MONTHS: [&str; 12] = [
     "November",
     "December",
 ];
-const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
+pub(crate) const WEEKDAYS: [&str; 7] =
+    ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 
 fn write_letters(letter: char, count: usize, time: &DateTime<Utc>, out: &mut impl Write) -> fmt::Result {
     let name = |names: &[&'static str], index: u32, is_long: bool| {

@@ -26,8 +26,20 @@ use super::{Gives, Kernel, Nulls, last_text};
 pub(super) const KERNELS: &[Kernel] = &[
     Kernel("sql_row", &[Any, More], Gives::Named, Nulls::Own, row),
     Kernel("sql_field", &[Any, Text], Gives::Derived(field_type), Nulls::Also, field),
-    Kernel("sql_array", &[Any, More], Gives::Derived(|call| Some(list_of(type_at(call, 0)?))), Nulls::Own, array),
-    Kernel("sql_map", &[List, List], Gives::Derived(|call| Some(map_of(item_at(call, 1)?))), Nulls::Also, map),
+    Kernel(
+        "sql_array",
+        &[Any, More],
+        Gives::Derived(|call| Some(list_of(type_at(call, 0)?))),
+        Nulls::Own,
+        array,
+    ),
+    Kernel(
+        "sql_map",
+        &[List, List],
+        Gives::Derived(|call| Some(map_of(item_at(call, 1)?))),
+        Nulls::Also,
+        map,
+    ),
     Kernel("sql_item", &[List, Long], Gives::Derived(|call| item_at(call, 0)), Nulls::Also, item),
     Kernel("sql_only_item", &[List], Gives::Derived(|call| item_at(call, 0)), Nulls::Also, only_item),
     Kernel("sql_map_get", &[List, Text], Gives::Derived(value_type), Nulls::Also, map_get),
@@ -59,6 +71,7 @@ pub(super) const KERNELS: &[Kernel] = &[
     Kernel("sql_array_extreme", &[List, Long], Gives::Derived(|call| item_at(call, 0)), Nulls::Also, extreme),
     Kernel("sql_array_slice", &[List, Long, Long], Gives::First, Nulls::Strict, slice),
     Kernel("sql_array_concat", &[List, More], Gives::First, Nulls::Strict, concat),
+    Kernel("sql_array_match", &[List, List, Long], Gives::First, Nulls::Strict, matching),
 ];
 
 fn type_at(call: &ReturnFieldArgs<'_>, index: usize) -> Option<DataType> {
@@ -129,7 +142,7 @@ impl<'a> Lists<'a> {
         self.lists.values()
     }
 
-    fn is_null(&self, row: usize) -> bool {
+    pub(super) fn is_null(&self, row: usize) -> bool {
         self.lists.is_null(row * self.step)
     }
 
@@ -209,7 +222,8 @@ fn map(call: &Call) -> Result<ArrayRef> {
 
 /// The items of maps.
 pub(super) fn entries(keys: ArrayRef, values: ArrayRef) -> Result<ArrayRef> {
-    let fields = [Field::new("key", DataType::Utf8, true), Field::new("value", values.data_type().clone(), true)];
+    let fields =
+        [Field::new("key", DataType::Utf8, true), Field::new("value", values.data_type().clone(), true)];
     Ok(Arc::new(StructArray::try_new(fields.into_iter().collect(), vec![keys, values], None)?))
 }
 
@@ -253,7 +267,8 @@ fn finder(call: &Call) -> Result<impl Fn(usize, usize) -> bool> {
 fn position(call: &Call) -> Result<ArrayRef> {
     let (lists, is_sought) = (Lists::of(call, 0), finder(call)?);
     call.give::<Int32Type>(|row| {
-        let place = || lists.at(row).position(|item| is_sought(item, row)).map_or(0, |index| index as i32 + 1);
+        let place =
+            || lists.at(row).position(|item| is_sought(item, row)).map_or(0, |index| index as i32 + 1);
         Ok((!lists.is_null(row)).then(place))
     })
 }
@@ -299,4 +314,18 @@ fn concat(call: &Call) -> Result<ArrayRef> {
     }
     let items = interleave(&parts.iter().map(|part| part.items().as_ref()).collect::<Vec<_>>(), &places)?;
     give_lists(call, lengths, items, call.nulls.clone())
+}
+
+/// The items of the first array that have a partner in the second if the third argument is 1, else those that
+/// have none. No item is the partner of two.
+fn matching(call: &Call) -> Result<ArrayRef> {
+    let (lists, others, wanted) = (Lists::of(call, 0), Lists::of(call, 1), call.long(2));
+    let order = make_comparator(lists.items(), others.items(), SortOptions::default())?;
+    lists.rearrange(call, &|row, kept| {
+        let mut free: Vec<usize> = others.at(row).collect();
+        kept.extend(lists.at(row).filter(|item| {
+            let partner = free.iter().position(|other| order(*item, *other).is_eq());
+            partner.map(|index| free.swap_remove(index)).is_some() == (wanted.at(row) == 1)
+        }));
+    })
 }

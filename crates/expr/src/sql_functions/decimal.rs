@@ -58,7 +58,8 @@ macro_rules! scaled_in {
 
             #[inline(always)]
             fn apply(&self, left: $number, right: $number) -> Option<$number> {
-                let (left, right) = (left.checked_mul(self.left_factor)?, right.checked_mul(self.right_factor)?);
+                let (left, right) =
+                    (left.checked_mul(self.left_factor)?, right.checked_mul(self.right_factor)?);
                 let (zero, one) = ($from(0_i64), $from(1_i64));
                 let (dividend, divisor) = match self.operation {
                     Operation::Add => (left.checked_add(right)?, self.divisor),
@@ -89,7 +90,7 @@ scaled_in!(i128, i128::from);
 scaled_in!(i256, i256::from);
 
 /// The digits of an argument, how far their index moves per row, and their scale.
-fn digits(call: &Call, index: usize) -> (arrow::buffer::ScalarBuffer<i128>, usize, i32) {
+pub(super) fn digits(call: &Call, index: usize) -> (arrow::buffer::ScalarBuffer<i128>, usize, i32) {
     let (array, step) = call.argument(index);
     match array.data_type() {
         DataType::Decimal128(_, scale) => {
@@ -108,7 +109,8 @@ fn bounds(call: &Call) -> Result<(u128, i32)> {
 }
 
 fn arithmetic(call: &Call, operation: Operation) -> Result<ArrayRef> {
-    let ((left, left_step, left_scale), (right, right_step, right_scale)) = (digits(call, 0), digits(call, 1));
+    let ((left, left_step, left_scale), (right, right_step, right_scale)) =
+        (digits(call, 0), digits(call, 1));
     let (limit, scale) = bounds(call)?;
     let common = left_scale.max(right_scale).max(scale);
     let zeros = match operation {

@@ -15,7 +15,8 @@ pub(super) fn alike(values: Vec<Scalar>, zone: &str) -> Result<Vec<Scalar>> {
         None => values,
     };
     if values.iter().all(|value| value.sql_type.exact_digits().is_some()) {
-        // `weir-expr` compares exact numbers exactly. A literal takes the type of a column, which saves a cast.
+        // `weir-expr` compares exact numbers exactly. A literal takes the type of a column, which saves a
+        // cast.
         let column = values.iter().find(|value| value.as_number().is_none()).map(|value| &value.sql_type);
         let decimal = column.filter(|of| !of.is_integer());
         let retyped = |value: &Scalar| literal::exact_as(value.as_number()?, decimal?);

@@ -149,8 +149,8 @@ fn unary(operator: UnaryOperator, operand: &Expr, scope: &mut dyn Scope) -> Resu
     }
 }
 
-/// Lowers `a op b op c ...` in a loop: the tree of a long chain is too deep for recursion. A run of `AND`, `OR`
-/// or `||` is written flat.
+/// Lowers `a op b op c ...` in a loop: the tree of a long chain is too deep for recursion. A run of `AND`,
+/// `OR` or `||` is written flat.
 fn chain(whole: &Expr, scope: &mut dyn Scope) -> Result<Scalar> {
     let (mut steps, mut expr) = (Vec::new(), whole);
     let first = loop {

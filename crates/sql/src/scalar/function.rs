@@ -4,7 +4,7 @@
 use sqlparser::ast::{Function, FunctionArg, FunctionArgExpr, FunctionArguments};
 
 use super::write::{self, refuse};
-use super::{Scalar, Scope, aggregate, cast, collection, compare, construct, math, time};
+use super::{Scalar, Scope, aggregate, cast, collection, compare, construct, json, math, text, time};
 use crate::problem::{Position, Result, SqlProblem};
 use crate::types::SqlType;
 
@@ -95,12 +95,13 @@ const NOT_REPEATABLE: [(&str, &str); 2] = [
 ];
 
 fn forms() -> impl Iterator<Item = &'static Form> {
-    [CONDITIONAL, math::FORMS, time::FORMS, collection::FORMS].into_iter().flatten()
+    [CONDITIONAL, math::FORMS, text::FORMS, time::FORMS, collection::FORMS, json::FORMS].into_iter().flatten()
 }
 
 /// The names of all functions, aggregates among them, in capitals and sorted.
 pub fn function_names() -> Vec<&'static str> {
-    let scalars = forms().flat_map(|form| form.0.split(' '));
+    // `IS_JSON` is only what `IS JSON` is parsed as.
+    let scalars = forms().flat_map(|form| form.0.split(' ')).filter(|name| *name != "IS_JSON");
     let mut names: Vec<_> = scalars.chain(aggregate::NAMES.split(' ')).chain(["CAST", "TRY_CAST"]).collect();
     names.sort_unstable();
     names.dedup();
@@ -158,7 +159,8 @@ fn misfit(name: &str, forms: &[&Form], arguments: &[Scalar]) -> SqlProblem {
     let cure = NOT_REPEATABLE.iter().find(|(names, _)| names.split(' ').any(|other| other == name));
     if let Some((_, cure)) = cure.filter(|_| forms.is_empty() || arguments.is_empty()) {
         return problem(format!(
-            "{name} gives another result each time, and after a recovery the same rows must give the same results; {cure}"
+            "{name} gives another result each time, and after a recovery the same rows must give the \
+             same results; {cure}"
         ));
     }
     if forms.is_empty() {

@@ -151,8 +151,8 @@ pub(super) fn interval(interval: &Interval) -> Result<Scalar> {
     match UNITS.get(first..=last).and_then(|units| length(digits, units)) {
         Some(length) => Ok(write::long(sign * length).retyped(UNITS[first].1.clone())),
         None => refuse(format!(
-            "{interval} cannot be read; write one like INTERVAL '5' MINUTE, INTERVAL '1 02:30:00.5' DAY TO SECOND \
-             or INTERVAL '1-6' YEAR TO MONTH"
+            "{interval} cannot be read; write one like INTERVAL '5' MINUTE, INTERVAL '1 02:30:00.5' \
+             DAY TO SECOND or INTERVAL '1-6' YEAR TO MONTH"
         )),
     }
 }

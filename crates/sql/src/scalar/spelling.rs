@@ -1,10 +1,13 @@
-//! The expressions that Flink spells in a way of its own. The dialect asks this file before sqlparser reads an
-//! operand. Calls with keywords between their arguments become plain calls, whose keywords are texts:
+//! The expressions that Flink spells in a way of its own. The dialect asks this file before sqlparser reads
+//! an operand. Calls with keywords between their arguments become plain calls, whose keywords are texts:
 //! `FLOOR(t TO HOUR)` is `FLOOR(t, 'HOUR')`. It must not know types of values.
 
+mod json;
+
 use sqlparser::ast::{
-    CaseWhen, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList,
-    FunctionArguments, Ident, TypedString, Value, helpers::attached_token::AttachedToken,
+    BinaryOperator, CaseWhen, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr,
+    FunctionArgumentList, FunctionArguments, Ident, TypedString, Value,
+    helpers::attached_token::AttachedToken,
 };
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
@@ -55,9 +58,42 @@ pub(crate) fn parse_special(parser: &mut Parser<'_>) -> Option<Parsed<Expr>> {
             separated(parser, first)
         },
         ("TRIM", Token::LParen) => trimmed,
+        ("JSON_VALUE", Token::LParen) => json::value,
+        ("JSON_QUERY", Token::LParen) => json::query,
+        ("JSON_EXISTS", Token::LParen) => json::exists,
+        ("JSON_OBJECT", Token::LParen) => json::object,
+        ("JSON_ARRAY", Token::LParen) => json::array,
         _ => return None,
     };
     Some(enclosed(parser, name, arguments, Token::RParen))
+}
+
+/// Reads a test of the operand before it, if it is one that sqlparser lacks or reads otherwise.
+pub(crate) fn parse_test(parser: &mut Parser<'_>, operand: &Expr, precedence: u8) -> Option<Parsed<Expr>> {
+    // sqlparser would take all of `b AND c` as the right side of `a IS DISTINCT FROM b AND c`.
+    if let Some(words) = take_any(parser, &["IS DISTINCT FROM", "IS NOT DISTINCT FROM"]) {
+        let test = if words.contains("NOT") { Expr::IsNotDistinctFrom } else { Expr::IsDistinctFrom };
+        return Some(
+            parser.parse_subexpr(precedence).map(|right| test(Box::new(operand.clone()), Box::new(right))),
+        );
+    }
+    let ranges =
+        ["BETWEEN SYMMETRIC", "NOT BETWEEN SYMMETRIC", "BETWEEN ASYMMETRIC", "NOT BETWEEN ASYMMETRIC"];
+    match take_any(parser, &ranges) {
+        Some(words) => Some(
+            parser
+                .parse_between(operand.clone(), words.starts_with("NOT"))
+                .map(|test| if words.ends_with(" SYMMETRIC") { in_either_order(test) } else { test }),
+        ),
+        None => json::is_json(parser, operand).map(Ok),
+    }
+}
+
+fn in_either_order(between: Expr) -> Expr {
+    let Expr::Between { expr, negated, low, high } = between.clone() else { return between };
+    let swapped = Expr::Between { expr, negated, low: high, high: low };
+    let op = if negated { BinaryOperator::And } else { BinaryOperator::Or };
+    Expr::Nested(Box::new(Expr::BinaryOp { left: Box::new(between), op, right: Box::new(swapped) }))
 }
 
 /// Takes these words, if they come next.
@@ -230,5 +266,9 @@ pub(super) fn cast_target(data_type: &DataType) -> crate::Result<(SqlType, Lengt
     let name = data_type.to_string();
     let length = |prefix| name.strip_prefix(prefix)?.strip_suffix(')')?.parse().ok();
     let length = length("VARCHAR(").map(Length::AtMost).or(length("CHAR(").map(Length::Exactly));
-    Ok((SqlType::parse(&mut syntax::parser(syntax::tokenize(&name)?))?, length.unwrap_or(Length::Any)))
+    Ok((named_type(&name)?, length.unwrap_or(Length::Any)))
+}
+
+pub(super) fn named_type(name: &str) -> crate::Result<SqlType> {
+    SqlType::parse(&mut syntax::parser(syntax::tokenize(name)?))
 }

@@ -85,11 +85,7 @@ pub(super) const FORMS: &[Form] = &[
     Form(
         "CONVERT_TZ",
         &[Text, Text, Text],
-        Nullable(
-            "date_format(sql_convert_zone(sql_parse_time({0}, 'yyyy-MM-dd HH:mm:ss', 'UTC'), {1}, {2}), \
-         'yyyy-MM-dd HH:mm:ss')",
-            SqlType::String,
-        ),
+        Nullable("date_format(sql_convert_zone({*}), 'yyyy-MM-dd HH:mm:ss')", SqlType::String),
     ),
 ];
 

@@ -30,6 +30,15 @@ impl Dialect for FlinkDialect {
         crate::scalar::parse_special(parser)
     }
 
+    fn parse_infix(
+        &self,
+        parser: &mut Parser,
+        expr: &Expr,
+        precedence: u8,
+    ) -> Option<Result<Expr, ParserError>> {
+        crate::scalar::parse_test(parser, expr, precedence)
+    }
+
     fn supports_unicode_string_literal(&self) -> bool {
         true
     }

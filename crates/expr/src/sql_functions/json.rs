@@ -1,0 +1,217 @@
+//! Flink's functions that read and write JSON. The table of `sql_functions` lists them. What a query wants
+//! `ON EMPTY` and `ON ERROR` is the business of the caller, which asks `sql_json_outcome`.
+
+use arrow_array::cast::AsArray;
+use arrow_array::{Array, ArrayRef};
+use arrow_schema::DataType;
+use base64::Engine;
+use datafusion_common::{DataFusionError, Result, exec_err};
+
+use super::Takes::{Any, More, Text};
+use super::call::Call;
+use super::json_path::{self, Path};
+use super::text::{give_parts, join, rewrite};
+use super::{Gives, Kernel, Nulls, collection, text_of};
+
+pub(super) const KERNELS: &[Kernel] = &[
+    // Both take a text, a path, and what is sought: VALUE, QUERY, EXISTS, or QUERY with a wrapper.
+    Kernel("sql_json_find", &[Text, Text, Text], Gives::Text, Nulls::Also, |call| {
+        let (texts, mut search) = (call.text(0), Search::of(call)?);
+        call.give_texts(|row, out| Ok((search.run(texts.at(row), out) == FOUND).then_some(())))
+    }),
+    Kernel("sql_json_outcome", &[Text, Text, Text], Gives::Text, Nulls::Strict, |call| {
+        let (texts, mut search, mut unused) = (call.text(0), Search::of(call)?, String::new());
+        give_parts(call, |row| {
+            unused.clear();
+            Some(search.run(texts.at(row), &mut unused))
+        })
+    }),
+    Kernel("sql_fail", &[Text], Gives::Text, Nulls::Strict, |call| exec_err!("{}", call.text(0).at(0))),
+    Kernel("sql_is_json", &[Text, Text], Gives::Boolean, Nulls::Strict, |call| {
+        let (texts, sought) = (call.text(0), call.constant(1)?);
+        call.give_booleans(|row| {
+            Ok(Some(json_path::whole(texts.at(row)).is_some_and(|value| match value.as_bytes()[0] {
+                _ if sought == "VALUE" => true,
+                b'{' => sought == "OBJECT",
+                b'[' => sought == "ARRAY",
+                _ => sought == "SCALAR",
+            })))
+        })
+    }),
+    Kernel("sql_json_unquote", &[Text], Gives::Text, Nulls::Strict, |call| {
+        rewrite(call, |text, out| {
+            out.push_str(json_path::whole(text).and_then(json_path::unquoted).as_deref().unwrap_or(text));
+        })
+    }),
+    Kernel("sql_json_parse", &[Text], Gives::Text, Nulls::Also, |call| {
+        let texts = call.text(0);
+        call.give_texts(|row, out| match json_path::whole(texts.at(row)) {
+            None if !texts.at(row).trim().is_empty() => Err("the text is no JSON".to_owned()),
+            value => Ok(value.map(|value| json_path::compact(value, out))),
+        })
+    }),
+    // The second argument is what follows a timestamp: Z or nothing.
+    Kernel("sql_json_text", &[Any, Text], Gives::Text, Nulls::Strict, |call| {
+        json(&call.column(0)?, call.constant(1)?)
+    }),
+    // The first argument says what becomes of nulls: NULL or ABSENT. Values are texts of JSON.
+    Kernel("sql_json_array", &[Text, More], Gives::Text, Nulls::Own, |call| {
+        let for_null = (call.constant(0)? == "NULL").then_some("null");
+        let items: Vec<_> = (1..call.argument_count()).map(|index| call.text(index)).collect();
+        call.give_texts(|row, out| {
+            array(items.iter().filter_map(|item| item.get(row).or(for_null)), out);
+            Ok(Some(()))
+        })
+    }),
+    Kernel("sql_json_object", &[Text, More], Gives::Text, Nulls::Own, |call| {
+        let for_null = (call.constant(0)? == "NULL").then_some("null");
+        let parts: Vec<_> = (1..call.argument_count()).map(|index| call.text(index)).collect();
+        let mut members = Vec::new();
+        call.give_texts(|row, out| {
+            for pair in parts.chunks_exact(2) {
+                let key = pair[0].get(row).ok_or("a key of an object is null")?;
+                members.extend(pair[1].get(row).or(for_null).map(|value| (key, value)));
+            }
+            object(&mut members, out);
+            Ok(Some(()))
+        })
+    }),
+];
+
+const FOUND: &str = "FOUND";
+const EMPTY: &str = "EMPTY";
+const ERROR: &str = "ERROR";
+
+struct Search<'a> {
+    path: Path,
+    sought: &'a str,
+    found: Vec<&'a str>,
+}
+
+impl<'a> Search<'a> {
+    fn of(call: &'a Call) -> Result<Self> {
+        let path = Path::parse(call.constant(1)?).map_err(DataFusionError::Execution)?;
+        Ok(Search { path, sought: call.constant(2)?, found: Vec::new() })
+    }
+
+    /// Appends what it finds, and says how it went. As in Flink, a null is as good as not there.
+    fn run(&mut self, text: &'a str, out: &mut String) -> &'static str {
+        let Some(whole) = json_path::whole(text) else { return ERROR };
+        let missed = if self.path.is_strict { ERROR } else { EMPTY };
+        self.found.clear();
+        self.path.find(whole, &mut self.found);
+        let mut several = String::new();
+        let value = match self.found[..] {
+            _ if self.path.is_plural() => {
+                array(self.found.iter().copied(), &mut several);
+                &several
+            }
+            [value] if value != "null" => value,
+            _ => return missed,
+        };
+        let is_scalar = !value.starts_with(['{', '[']);
+        match self.sought {
+            "EXISTS" => {}
+            "VALUE" if is_scalar => out.push_str(json_path::unquoted(value).as_deref().unwrap_or(value)),
+            "VALUE" => return missed,
+            "QUERY" if is_scalar => return missed,
+            "QUERY" => json_path::compact(value, out),
+            "CONDITIONAL" if value.starts_with('[') => json_path::compact(value, out),
+            _ => json_path::compact(&format!("[{value}]"), out),
+        }
+        FOUND
+    }
+}
+
+fn array<'a>(items: impl Iterator<Item = &'a str>, out: &mut String) {
+    out.push('[');
+    join(out, items, ",");
+    out.push(']');
+}
+
+/// Writes the members in the order of their keys, as Flink does, and takes them out of the list.
+fn object(members: &mut Vec<(&str, &str)>, out: &mut String) {
+    members.reverse();
+    members.sort_by_key(|(key, _)| *key);
+    members.dedup_by_key(|(key, _)| *key);
+    out.push('{');
+    for (index, (key, value)) in members.drain(..).enumerate() {
+        out.push_str(if index == 0 { "" } else { "," });
+        quote(key, out);
+        out.extend([":", value]);
+    }
+    out.push('}');
+}
+
+fn quote(text: &str, out: &mut String) {
+    if text.bytes().any(|byte| byte < b' ' || matches!(byte, b'"' | b'\\')) {
+        text_of::put(out, serde_json::Value::from(text));
+    } else {
+        out.extend(["\"", text, "\""]);
+    }
+}
+
+fn shown(texts: &ArrayRef, index: usize) -> &str {
+    if texts.is_null(index) { "null" } else { texts.as_string::<i32>().value(index) }
+}
+
+/// Each value as a text of JSON.
+fn json(values: &ArrayRef, zone: &str) -> Result<ArrayRef> {
+    let call = Call::over(values, &DataType::Utf8);
+    let each = |write: &dyn Fn(usize, &mut String)| {
+        call.give_texts(|row, out| {
+            write(row, out);
+            Ok(Some(()))
+        })
+    };
+    match values.data_type() {
+        DataType::Struct(fields) => {
+            let parts = values.as_struct().columns().iter().map(|part| json(part, zone));
+            let parts = parts.collect::<Result<Vec<_>>>()?;
+            each(&|row, out| {
+                let members =
+                    fields.iter().zip(&parts).map(|(field, part)| (field.name().as_str(), shown(part, row)));
+                object(&mut members.collect(), out);
+            })
+        }
+        DataType::List(_) => {
+            let lists = collection::compact(values.as_list())?;
+            if weir_core::data_type::map_value(values.data_type()).is_none() {
+                let items = json(lists.values(), zone)?;
+                return each(&|row, out| {
+                    array(collection::items(&lists, row).map(|item| shown(&items, item)), out)
+                });
+            }
+            let entries = lists.values().as_struct();
+            let items = json(entries.column(1), zone)?;
+            each(&|row, out| {
+                let members = collection::items(&lists, row)
+                    .map(|at| (shown(entries.column(0), at), shown(&items, at)));
+                object(&mut members.collect(), out);
+            })
+        }
+        DataType::Boolean => each(&|row, out| text_of::put(out, values.as_boolean().value(row))),
+        DataType::Binary => each(&|row, out| {
+            quote(
+                &base64::engine::general_purpose::STANDARD.encode(values.as_binary::<i32>().value(row)),
+                out,
+            );
+        }),
+        number if number.is_numeric() => text_of::texts(values, 0),
+        other => {
+            let texts = text_of::texts(values, if matches!(other, DataType::Time64(_)) { 0 } else { 6 })?;
+            each(&|row, out| match other {
+                DataType::Timestamp(..) => quote(&iso(shown(&texts, row), zone), out),
+                _ => quote(shown(&texts, row), out),
+            })
+        }
+    }
+}
+
+/// A timestamp with six digits of the second as Java writes it: without zeros at its end, and a local one
+/// even without its seconds if they are 0.
+fn iso(text: &str, zone: &str) -> String {
+    let text = text.strip_suffix(".000000").or(text.strip_suffix("000")).unwrap_or(text);
+    let text = text.strip_suffix(":00").filter(|_| zone.is_empty()).unwrap_or(text);
+    text.replace(' ', "T") + zone
+}

@@ -1,0 +1,247 @@
+//! Expressions from their text to their values: each case of the files in `tests/` is parsed, lowered,
+//! compiled and evaluated. A case is `expression => type => value`, or `expression => ! a part of the
+//! refusal`.
+
+use std::sync::{Arc, OnceLock};
+
+use arrow_array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow_cast::display::{ArrayFormatter, FormatOptions};
+use arrow_schema::Schema;
+use sqlparser::ast::Expr;
+use sqlparser::tokenizer::Token;
+use weir_expr::Expression;
+
+use super::*;
+use crate::syntax;
+
+/// The columns, each with the value of the row that a case is about. The row before it has only nulls, and
+/// the row before that is sliced off.
+const COLUMNS: [(&str, &str); 12] = [
+    ("i", "7"),
+    ("b", "CAST(1000498 AS BIGINT)"),
+    ("d", "CAST(215.46 AS DECIMAL(12, 2))"),
+    ("f", "2.5E0"),
+    ("s", "'Stone Books'"),
+    ("u", "'Über 日本'"),
+    ("n", "CAST(NULL AS INT)"),
+    ("t", "TIMESTAMP '2025-03-27 17:38:31.181'"),
+    ("z", "TO_TIMESTAMP_LTZ(1743296400123, 3)"),
+    ("a", "ARRAY[3, 1, NULL, 3]"),
+    ("m", "MAP['x', 1, 'y', 2]"),
+    ("r", "CAST(ROW(1.5, ARRAY['p', 'q']) AS ROW<lat DOUBLE, `the tags` ARRAY<STRING>>)"),
+];
+
+struct Columns(Vec<Column>);
+
+impl Scope for Columns {
+    fn resolve(&mut self, expr: &Expr) -> Result<Option<Scalar>> {
+        let names = match expr {
+            Expr::Identifier(name) => std::slice::from_ref(name),
+            Expr::CompoundIdentifier(names) => names,
+            _ => return Ok(None),
+        };
+        let column = self.0.iter().find(|column| column.name == names[0].value);
+        column.map(|column| names[1..].iter().try_fold(Scalar::column(column), field)).transpose()
+    }
+
+    fn time_zone(&self) -> &str {
+        "Europe/Berlin"
+    }
+}
+
+fn parsed(text: &str) -> Result<Expr> {
+    let mut parser = syntax::parser(syntax::tokenize(text)?);
+    let expr = parser.parse_expr()?;
+    parser.expect_token(&Token::EOF)?;
+    Ok(expr)
+}
+
+fn lowered(text: &str) -> Result<Scalar> {
+    lower(&parsed(text)?, &mut Columns(table().0.clone()))
+}
+
+fn rows(count: usize) -> RecordBatch {
+    let options = RecordBatchOptions::new().with_row_count(Some(count));
+    RecordBatch::try_new_with_options(Arc::new(Schema::empty()), vec![], &options).unwrap()
+}
+
+fn table() -> &'static (Vec<Column>, RecordBatch) {
+    static TABLE: OnceLock<(Vec<Column>, RecordBatch)> = OnceLock::new();
+    TABLE.get_or_init(|| {
+        let picks: ArrayRef = Arc::new(arrow_array::BooleanArray::from(vec![true, false, true]));
+        let picks = RecordBatch::try_from_iter([("pick", picks)]).unwrap();
+        let (mut columns, mut arrays) = (Vec::new(), Vec::new());
+        for (name, text) in COLUMNS {
+            let value = lower(&parsed(text).unwrap(), &mut Columns(Vec::new())).unwrap();
+            let sql_type = value.sql_type.clone();
+            let picked = Scalar::template("CASE WHEN pick THEN {} END", &[&value], sql_type.clone(), true);
+            arrays.push((name, evaluate(&picked, &picks).unwrap().slice(1, 2), true));
+            columns.push(Column { name: name.to_owned(), sql_type, is_nullable: true });
+        }
+        (columns, RecordBatch::try_from_iter_with_nullable(arrays).unwrap())
+    })
+}
+
+fn evaluate(scalar: &Scalar, batch: &RecordBatch) -> std::result::Result<ArrayRef, String> {
+    let text = scalar.text();
+    let expression =
+        Expression::compile(&text, &batch.schema()).map_err(|error| format!("{text}: {error}"))?;
+    let values = expression.evaluate(batch).map_err(|error| error.to_string())?;
+    if *values.data_type() != scalar.sql_type.arrow() || *expression.data_type() != scalar.sql_type.arrow() {
+        return Err(format!("{text} has the column type {}", values.data_type()));
+    }
+    if values.null_count() > 0 && !(scalar.is_nullable && expression.typed().nullable) {
+        return Err(format!("{text} is said never to be null"));
+    }
+    Ok(values)
+}
+
+fn shown(values: &ArrayRef, row: usize) -> String {
+    let options = FormatOptions::new().with_null("NULL").with_timestamp_tz_format(Some("%F %T%.f"));
+    ArrayFormatter::try_new(values, &options).unwrap().value(row).to_string()
+}
+
+fn outcome(scalar: Result<Scalar>, batch: &RecordBatch) -> String {
+    let value = scalar.map_err(|problem| problem.to_string()).and_then(|scalar| {
+        Ok(format!("{} => {}", scalar.sql_type, shown(&evaluate(&scalar, batch)?, batch.num_rows() - 1)))
+    });
+    value.unwrap_or_else(|error| format!("! {error}"))
+}
+
+fn check(cases: &str) {
+    let mut wrong = Vec::new();
+    for case in cases.lines().filter(|line| !line.is_empty() && !line.starts_with("--")) {
+        let (text, expected) = case.split_once(" => ").unwrap();
+        let found = outcome(lowered(text), &table().1);
+        let is_right = match expected.strip_prefix("! ") {
+            Some(part) => found.starts_with('!') && found.contains(part),
+            None => found.trim_end() == expected.trim_end_matches(" ''"),
+        };
+        if !is_right {
+            wrong.push(format!("{case}\n    found {found}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{} cases are wrong:\n{}", wrong.len(), wrong.join("\n"));
+}
+
+#[test]
+fn operators_have_the_types_and_values_of_flink() {
+    check(include_str!("tests/operators.txt"));
+}
+
+#[test]
+fn casts_give_what_flink_gives() {
+    check(include_str!("tests/casts.txt"));
+}
+
+#[test]
+fn functions_of_numbers_and_texts_give_what_flink_gives() {
+    check(include_str!("tests/functions.txt"));
+}
+
+#[test]
+fn times_are_read_in_the_zone_of_the_session() {
+    check(include_str!("tests/times.txt"));
+}
+
+#[test]
+fn arrays_maps_rows_and_json_are_made_and_read() {
+    check(include_str!("tests/nested.txt"));
+}
+
+#[test]
+fn a_formatted_time_is_reused_only_within_its_unit() {
+    let micros =
+        [Some(59_999_999), Some(0), None, Some(60_000_000), Some(-1), Some(-60_000_000), Some(-60_000_001)];
+    let times = arrow_array::TimestampMicrosecondArray::from(micros.to_vec()).with_timezone("UTC");
+    let batch = RecordBatch::try_from_iter([("t", Arc::new(times) as ArrayRef)]).unwrap();
+    let texts = evaluate(&lowered("DATE_FORMAT(t, 'dd HH:mm')").unwrap(), &batch).unwrap();
+    let texts: Vec<_> = (0..texts.len()).map(|row| shown(&texts, row)).collect();
+    assert_eq!(texts, ["01 00:00", "01 00:00", "NULL", "01 00:01", "31 23:59", "31 23:59", "31 23:58"]);
+}
+
+#[test]
+fn long_chains_stay_flat() {
+    let conditions: Vec<_> = (0..900).map(|number| format!("i = {number}")).collect();
+    assert_eq!(outcome(lowered(&conditions.join(" OR ")), &table().1), "BOOLEAN => true");
+}
+
+#[test]
+fn aggregates_are_expressions_over_their_parts() {
+    // The answers are the parts over the values 1, 2 and 4, in the order in which they are asked for.
+    for (name, argument, answers, expected) in [
+        ("COUNT", "1", "3", "count(*): BIGINT => 3"),
+        ("SUM", "i", "7", "sum(\"i\"): INT => 7"),
+        ("SUM", "d", "7", "sum(\"d\"): DECIMAL(38, 2) => 7.00"),
+        ("AVG", "i", "7 3", "sum(\"i\") count(\"i\"): INT => 2"),
+        ("AVG", "i", "NULL 0", "sum(\"i\") count(\"i\"): INT => NULL"),
+        ("AVG", "d", "8 3", "sum(\"d\") count(\"d\"): DECIMAL(38, 6) => 2.666667"),
+        ("AVG", "f", "7 2", "sum(\"f\") count(\"f\"): DOUBLE => 3.5"),
+        ("VAR_POP", "f", "21 7 3", "DOUBLE => 1.555555555555556"),
+        ("STDDEV_SAMP", "f", "21 7 3", "DOUBLE => 1.5275252316519468"),
+        ("VAR_SAMP", "f", "1 1 1", "DOUBLE => NULL"),
+        ("last_value", "s", "NULL", "last(\"s\"): STRING => NULL"),
+        ("SUM", "s", "", "SUM takes a number, not STRING"),
+    ] {
+        let (mut asked, mut answers) = (Vec::new(), answers.split(' '));
+        let result = aggregate(name, false, vec![lowered(argument).unwrap()], &mut |part| {
+            asked.push(format!(
+                "{}({})",
+                part.function,
+                part.argument.map_or("*".to_owned(), |of| of.text())
+            ));
+            cast(lowered(answers.next().unwrap()).unwrap(), &part.sql_type, "UTC").unwrap().or_null()
+        });
+        let found = format!("{}: {}", asked.join(" "), outcome(result, &rows(1)));
+        assert!(found.ends_with(expected), "{name}({argument}): {found}");
+    }
+}
+
+#[test]
+fn several_values_are_counted_as_one() {
+    let mut counted = None;
+    let arguments = vec![lowered("i").unwrap(), lowered("s").unwrap()];
+    aggregate("COUNT", true, arguments, &mut |part| counted.insert(part.argument.unwrap()).clone()).unwrap();
+    let keys = evaluate(&counted.unwrap(), &table().1).unwrap();
+    assert!(keys.is_null(0) && keys.is_valid(1));
+}
+
+#[test]
+fn an_insert_widens_but_does_not_narrow() {
+    for (value, to, fits) in [
+        ("i", "BIGINT", true),
+        ("b", "INT", false),
+        ("f", "DECIMAL(3, 1)", true),
+        ("d", "BIGINT", false),
+        ("i", "STRING", false),
+        ("z", "TIMESTAMP(3)", true),
+        ("a", "ARRAY<DOUBLE>", true),
+        ("NULL", "MAP<STRING, ARRAY<ROW<a TIME>>>", true),
+    ] {
+        let to = spelling::named_type(to).unwrap();
+        assert_eq!(weir_core::data_type::parse(&to.graph_name()), Ok(to.arrow()));
+        let found = outcome(assign(lowered(value).unwrap(), &to, "UTC"), &table().1);
+        assert_eq!(!found.starts_with('!'), fits, "{found}");
+    }
+}
+
+#[test]
+fn constant_intervals_are_known_by_their_length() {
+    for (text, expected) in [
+        ("INTERVAL '1.5' SECOND", Some(1_500_000)),
+        ("-(2 * INTERVAL '1' MINUTE + INTERVAL '1' SECONDS)", Some(-121_000_000)),
+        ("INTERVAL '1' MONTH", None),
+        ("i * INTERVAL '1' DAY", None),
+        ("5", None),
+    ] {
+        assert_eq!(interval_us(&parsed(text).unwrap()), Ok(expected), "{text}");
+    }
+}
+
+#[test]
+fn every_function_is_on_its_page() {
+    let page = include_str!("../../../../docs/sql-functions.md");
+    let words: BTreeSet<_> = page.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').collect();
+    let missing: Vec<_> = function_names().into_iter().filter(|name| !words.contains(name)).collect();
+    assert_eq!(missing, Vec::<&str>::new());
+}
