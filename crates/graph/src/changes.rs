@@ -119,6 +119,7 @@ pub(crate) fn inserted_before(kind: &OperatorKind, input: &Changes) -> Result<Op
         }
         OperatorKind::KeyBy(key_by) => is_fixed(keys, &key_by.key),
         OperatorKind::Union => false,
+        OperatorKind::Join(join) if takes_changes(kind) => join.is_timed(),
         _ => return Err(refusal(kind)),
     };
     if takes_upserts { Ok(None) } else { changelog(keys).map(Some) }
@@ -126,6 +127,9 @@ pub(crate) fn inserted_before(kind: &OperatorKind, input: &Changes) -> Result<Op
 
 fn takes_changes(kind: &OperatorKind) -> bool {
     use OperatorKind::*;
+    if let Join(join) = kind {
+        return !matches!(join.timing, crate::join::JoinTiming::Interval { .. });
+    }
     matches!(kind, Filter(_) | Project(_) | Union | KeyBy(_) | Sink)
 }
 

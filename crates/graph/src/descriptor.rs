@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use weir_core::{Settings, Value};
 
+use crate::join::{Join, read_key};
 use crate::limits::COLUMNS_MAX;
 use crate::over::Over;
 use crate::quality::Quality;
@@ -37,6 +38,8 @@ pub enum OperatorKind {
     Window(WindowAggregate),
     /// Joins two inputs within windows.
     WindowJoin(WindowJoin),
+    /// Joins two inputs without windows: `join`, `interval_join`, `temporal_join`.
+    Join(Join),
     /// Emits the first rows of each window by an ordering.
     WindowTopN(WindowTopN),
     /// Emits the newest row of each key, as upserts.
@@ -141,6 +144,10 @@ pub enum JoinType {
     Right,
     /// Pairs, and rows of both sides without a partner.
     Full,
+    /// Left rows with a partner, each once.
+    Semi,
+    /// Left rows without a partner.
+    Anti,
 }
 
 /// Settings of `window_join`.
@@ -154,6 +161,8 @@ pub struct WindowJoin {
     pub window: WindowSpec,
     /// Which rows are kept.
     pub join_type: JoinType,
+    /// SQL condition over the columns of both sides; null counts as false.
+    pub condition: Option<String>,
 }
 
 /// Settings of `window_top_n`.
@@ -242,6 +251,9 @@ pub const KINDS: &[&str] = &[
     "window_assign",
     "window",
     "window_join",
+    "join",
+    "interval_join",
+    "temporal_join",
     "window_top_n",
     "last_by_key",
     "first_by_key",
@@ -312,16 +324,13 @@ impl OperatorKind {
                 two_phase: settings.boolean("two_phase").unwrap_or(true),
             }),
             "window_join" => OperatorKind::WindowJoin(WindowJoin {
-                left_key: columns(settings, "left_key", true),
-                right_key: columns(settings, "right_key", true),
+                left_key: read_key(settings, "left_key"),
+                right_key: read_key(settings, "right_key"),
                 window: WindowSpec::read(settings, JOIN_WINDOWS),
-                join_type: match settings.choice("join", &["inner", "left", "right", "full"]) {
-                    Some("left") => JoinType::Left,
-                    Some("right") => JoinType::Right,
-                    Some("full") => JoinType::Full,
-                    _ => JoinType::Inner,
-                },
+                join_type: JoinType::read(settings),
+                condition: settings.text("condition"),
             }),
+            "join" | "interval_join" | "temporal_join" => OperatorKind::Join(Join::read(kind, settings)),
             "window_top_n" => OperatorKind::WindowTopN(WindowTopN {
                 partition: columns(settings, "partition", false),
                 order_by: columns(settings, "order_by", true),
@@ -381,7 +390,7 @@ impl OperatorKind {
         match self {
             OperatorKind::Source => (0, 0),
             OperatorKind::Union => (2, crate::limits::INPUTS_MAX),
-            OperatorKind::WindowJoin(_) => (2, 2),
+            OperatorKind::WindowJoin(_) | OperatorKind::Join(_) => (2, 2),
             _ => (1, 1),
         }
     }
@@ -414,6 +423,7 @@ impl OperatorKind {
             OperatorKind::WindowJoin(join) => {
                 Some(if input == 0 { join.left_key.clone() } else { join.right_key.clone() })
             }
+            OperatorKind::Join(join) => join.keys.get(input).cloned(),
             _ => self.partition_key(),
         }
     }
@@ -422,6 +432,7 @@ impl OperatorKind {
     pub fn has_late_output(&self) -> bool {
         match self {
             OperatorKind::Window(_) | OperatorKind::WindowJoin(_) | OperatorKind::WindowTopN(_) => true,
+            OperatorKind::Join(join) => join.is_timed(),
             OperatorKind::FirstByKey(first) => !first.processing_time || first.state_ttl.is_some(),
             OperatorKind::LastByKey(last) => last.state_ttl.is_some(),
             OperatorKind::Over(over) => !over.is_on_arrival,
@@ -439,6 +450,7 @@ impl OperatorKind {
             | OperatorKind::WindowJoin(_)
             | OperatorKind::WindowTopN(_)
             | OperatorKind::FirstByKey(_) => true,
+            OperatorKind::Join(join) => join.is_timed(),
             OperatorKind::Absence(absence) => !absence.processing_time,
             OperatorKind::LastByKey(last) => last.order_by.is_empty() || last.state_ttl.is_some(),
             OperatorKind::Over(over) => over.needs_event_time(),

@@ -1,26 +1,15 @@
 //! Schema of the results of a window join (pure). The planner and the join operator both use it.
 
-use std::collections::BTreeSet;
-
 use arrow_schema::{Field, Schema, SchemaRef};
 use weir_core::batch::{event_time_type, is_changing, with_event_time};
 
 use crate::descriptor::JoinType;
+use crate::join::{self, LEFT, RIGHT};
 use crate::window::WindowSpec;
 use crate::window_schema::{WINDOW_END, WINDOW_START, WINDOW_TIME};
 
 /// The window columns, in their order in results.
 pub const WINDOW_COLUMNS: [&str; 3] = [WINDOW_START, WINDOW_END, WINDOW_TIME];
-
-/// Whether results may lack the left side.
-pub fn may_lack_left(join: JoinType) -> bool {
-    matches!(join, JoinType::Right | JoinType::Full)
-}
-
-/// Whether results may lack the right side.
-pub fn may_lack_right(join: JoinType) -> bool {
-    matches!(join, JoinType::Left | JoinType::Full)
-}
 
 /// Indexes of the columns of the right side that results have: all, except its window columns for `same`.
 pub fn right_columns(right: &Schema, window: &WindowSpec) -> Vec<usize> {
@@ -28,7 +17,15 @@ pub fn right_columns(right: &Schema, window: &WindowSpec) -> Vec<usize> {
     (0..right.fields().len()).filter(|index| is_kept(right.field(*index).name())).collect()
 }
 
-/// Schema of the results of a window join.
+/// Schema of the pairs over which a condition is computed: the left columns, then [`right_columns`].
+///
+/// **Errors**: a name on both sides.
+pub fn pair_schema(left: &Schema, right: &Schema, window: &WindowSpec) -> Result<SchemaRef, String> {
+    let kept = right_columns(right, window).into_iter().map(|index| right.field(index).clone());
+    join::pair_schema(left.fields(), &kept.collect())
+}
+
+/// Schema of the results of a window join. Those of semi and anti joins have no right columns.
 ///
 /// **Shapes**: for `same` the columns of the left side, then those of the right side without its window
 /// columns. For other windows the columns of the left side, those of the right side, `window_start`,
@@ -56,23 +53,17 @@ pub fn output_schema(
         |field: &Field| *window == WindowSpec::Same && WINDOW_COLUMNS.contains(&field.name().as_str());
     let mut fields: Vec<Field> = Vec::new();
     for field in left.fields() {
-        let is_nullable = field.is_nullable() || (may_lack_left(join) && !is_window(field));
+        let is_nullable = field.is_nullable() || (join.keeps_unmatched(RIGHT) && !is_window(field));
         fields.push(field.as_ref().clone().with_nullable(is_nullable));
     }
-    for index in right_columns(right, window) {
+    for index in right_columns(right, window).into_iter().filter(|_| join.gives_pairs()) {
         let field = right.field(index);
-        fields.push(field.clone().with_nullable(field.is_nullable() || may_lack_right(join)));
+        fields.push(field.clone().with_nullable(field.is_nullable() || join.keeps_unmatched(LEFT)));
     }
     if *window != WindowSpec::Same {
         fields.extend(WINDOW_COLUMNS.map(|name| Field::new(name, event_time_type(), false)));
     }
-    let mut names = BTreeSet::new();
-    let twice: Vec<&str> =
-        fields.iter().map(|field| field.name().as_str()).filter(|name| !names.insert(*name)).collect();
-    if !twice.is_empty() {
-        let cure = "rename them on one side with a project before the join";
-        return Err(format!("these columns would occur twice in the result: {}; {cure}", twice.join(", ")));
-    }
+    join::check_names(fields.iter())?;
     Ok(with_event_time(&Schema::new(fields), Some(WINDOW_TIME)))
 }
 

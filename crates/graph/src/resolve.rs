@@ -299,7 +299,7 @@ impl Resolver<'_> {
                 format!("{wanted} is more than the job's {groups} key groups; {cure}"),
             );
         }
-        let is_single = matches!(kind, OperatorKind::Window(window) if window.key.is_empty());
+        let is_single = kind.input_key(0).is_some_and(|key| key.is_empty());
         let max = if is_single { 1 } else { parallelism_max.unwrap_or(u32::MAX) };
         match submitted.parallelism {
             Some(set) if set > max && !is_single => {
@@ -369,12 +369,6 @@ fn check_stream(kind: &OperatorKind, context: &kinds::Context<'_>, upstream: &[R
                  operator before it",
                 checked.uid
             );
-            context.settings.problem("inputs", reason);
-        }
-        let late_of_join = input.output == OutputTag::Late
-            && matches!(upstream[input.from].kind, OperatorKind::WindowJoin(_));
-        if late_of_join && upstream[input.from].inputs[0].schema != upstream[input.from].inputs[1].schema {
-            let reason = "a join has a late output only when both its inputs have the same columns";
             context.settings.problem("inputs", reason);
         }
         if let Err(reason) = changes::inserted_before(kind, &Changes::of(&input.schema)) {

@@ -21,6 +21,7 @@ use crate::catalog::Catalog;
 use crate::descriptor::{OperatorKind, WindowAggregate, WindowTopN};
 use crate::plan::{JobPlan, Phase, PlannedOperator, PlannedRole};
 
+mod join;
 mod over;
 
 /// Every reason why operators of `new` cannot use the state of the operators with the same uid in `old`.
@@ -107,6 +108,7 @@ impl Changes<'_> {
                     self.rows(schemas);
                 }
             }
+            (Join(was), Join(is)) => self.join((was, old), (is, new)),
             (WindowTopN(was), WindowTopN(is)) => {
                 self.top_n(was, is);
                 self.orders((&was.order_by, &is.order_by), first, catalog);

@@ -139,6 +139,10 @@ pub trait Operator: Send {
         Ok(Progress::Done)
     }
 
+    /// The watermark of each input, for an operator with several that does not always wait for the least. It
+    /// comes before the [`Operator::on_watermark`] that follows from it. An idle input stays where it was.
+    fn on_input_watermarks(&mut self, _watermarks: &[EventTime]) {}
+
     /// Continues after [`Progress::More`].
     fn resume(&mut self, _out: &mut dyn Output) -> Result<Progress> {
         Ok(Progress::Done)

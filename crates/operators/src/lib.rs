@@ -16,6 +16,8 @@ pub mod top_n;
 pub mod window;
 pub mod window_join;
 
+pub mod join;
+
 pub mod absence;
 pub mod first_by_key;
 pub mod last_by_key;

@@ -14,13 +14,14 @@ use arrow_array::RecordBatch;
 use arrow_schema::{DataType, SchemaRef};
 use arrow_select::concat::concat_batches;
 use weir_core::{Batch, EventTime, OutputTag};
-use weir_graph::descriptor::{self, JoinType};
+use weir_graph::descriptor;
 use weir_graph::{WindowSpec, join_schema};
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Progress, Result};
 use weir_state::layout::{RestoredTables, RowTable};
 use weir_state::row_run::{RowRun, RunWriter};
 use weir_state::{FrozenPiece, FrozenTable, StateTable};
 
+use crate::join::late::LateOutput;
 use crate::long_rows::BATCH_BYTES;
 use crate::window_rows::{Bounds, WindowColumns, cut, split_late};
 
@@ -52,6 +53,7 @@ pub fn create(join: &descriptor::WindowJoin, context: &OperatorContext) -> Resul
         window_columns,
         tables: [table("left-rows", 0), table("right-rows", 1)],
         layout,
+        late: (left != right).then(|| LateOutput::new(context)),
         slices: BTreeMap::new(),
         runs: RunWriter::new(context.stores.clone()),
         pending: BTreeSet::new(),
@@ -109,6 +111,8 @@ struct WindowJoin {
     /// The window columns of the rows, for `same`.
     window_columns: Option<[WindowColumns; 2]>,
     layout: Layout,
+    /// Absent if both inputs have the same columns: then late rows leave as they came.
+    late: Option<LateOutput>,
     /// The tables of a checkpoint: the rows of both sides. Their slices follow from them.
     tables: [Arc<RowTable>; 2],
     /// Rows by slice: its start and end.
@@ -262,10 +266,12 @@ impl WindowJoin {
                 self.closing = Some(closing);
                 continue;
             };
-            if let Some(records) = closing.run.next(&self.layout, self.batch_rows - emitted)? {
-                emitted += records.num_rows();
+            if let Some((records, work)) = closing.run.next(&self.layout, self.batch_rows - emitted, out)? {
+                emitted += work;
                 bytes += size_bytes(&records);
-                out.emit(Batch::new(records, self.origin_us));
+                if records.num_rows() > 0 {
+                    out.emit(Batch::new(records, self.origin_us));
+                }
                 continue;
             }
             let Some(mut closing) = self.closing.take() else { continue };
@@ -285,8 +291,10 @@ impl Operator for WindowJoin {
         let watermark = self.watermark.0;
         let is_late = |slice: &Bounds| self.last_end(*slice).saturating_sub(1) <= watermark;
         let (batch, bounds, late) = split_late(batch, bounds, is_late)?;
-        if let Some(late) = late {
-            out.emit_to(OutputTag::Late, late);
+        match (late, &self.late) {
+            (Some(late), Some(output)) => output.emit(input, &late, out)?,
+            (Some(late), None) => out.emit_to(OutputTag::Late, late),
+            (None, _) => {}
         }
         for (slice, records) in cut(&batch.records, &bounds)? {
             self.keep(input, slice, records)?;
@@ -396,11 +404,6 @@ fn size_bytes(records: &RecordBatch) -> usize {
 /// The types of the key columns, which are the same on both sides.
 fn key_types(columns: &[usize], schema: &SchemaRef) -> Vec<DataType> {
     columns.iter().map(|column| schema.field(*column).data_type().clone()).collect()
-}
-
-/// Which sides of a result may be missing.
-fn may_lack(join: JoinType) -> [bool; 2] {
-    [join_schema::may_lack_left(join), join_schema::may_lack_right(join)]
 }
 
 #[cfg(test)]

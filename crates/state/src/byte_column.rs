@@ -114,6 +114,10 @@ impl ByteColumn {
         let closed = self.open.replace(next);
         // It may have got holes while it was open.
         if let Some(closed) = closed {
+            // A column that has filled one page will fill the next: growing it would copy its bytes again.
+            let bytes = &mut self.pages[next as usize].bytes;
+            bytes.reserve_exact(PAGE_BYTES);
+            self.capacity += bytes.capacity();
             self.empty_if_sparse(closed);
         }
         next

@@ -94,6 +94,21 @@ impl WatermarkValve {
         self.channels.iter().map(|(time, _)| *time).collect()
     }
 
+    /// The watermark of each input by itself. `input_of` says to which input a channel belongs.
+    pub fn input_watermarks(&self, inputs: usize, input_of: impl Fn(usize) -> usize) -> Vec<EventTime> {
+        let of_input = |input: usize| {
+            let open = |wanted: Status| {
+                let channels =
+                    self.channels.iter().enumerate().filter(|(channel, _)| input_of(*channel) == input);
+                let open =
+                    channels.filter(move |(_, (time, status))| *status == wanted && *time < EventTime::MAX);
+                open.map(|(_, (time, _))| *time)
+            };
+            open(Status::Active).min().or_else(|| open(Status::Idle).max()).unwrap_or(EventTime::MAX)
+        };
+        (0..inputs).map(of_input).collect()
+    }
+
     /// A channel's watermark; one that goes back is ignored.
     pub fn on_watermark(&mut self, channel: usize, watermark: EventTime) -> WatermarkChange {
         let (last, _) = &mut self.channels[channel];

@@ -221,6 +221,13 @@ impl Chain {
         self.check()
     }
 
+    /// Tells the head operator the watermark of each of its two inputs.
+    pub fn input_watermarks(&mut self, watermarks: &[EventTime]) {
+        if let NodeBody::Operator(Some(operator)) = &mut self.nodes[0].body {
+            operator.on_input_watermarks(watermarks);
+        }
+    }
+
     /// Tells the head operator that its inputs are idle, or active again.
     pub fn idle(&mut self, is_idle: bool) -> Result<(), TaskError> {
         self.call(0, Call::Idle(is_idle));

@@ -23,6 +23,7 @@ struct OperatorLoop<'a> {
     gate: &'a mut Gate,
     valve: WatermarkValve,
     aligner: Aligner,
+    has_two_inputs: bool,
     /// When the first barrier of the current checkpoint was read, monotonic.
     began_at: Duration,
     /// A snapshot that a planted mistake takes one batch too late.
@@ -51,7 +52,9 @@ pub async fn run(
     };
     let valve = valve.with_input_end(gate.restored_input_end());
     let aligner = Aligner::new(channels);
-    let mut task = OperatorLoop { runner, gate, valve, aligner, began_at: Duration::ZERO, late_cut: None };
+    let has_two_inputs = (0..channels).map(|channel| gate.input_of(channel)).max() == Some(1);
+    let began_at = Duration::ZERO;
+    let mut task = OperatorLoop { runner, gate, valve, aligner, has_two_inputs, began_at, late_cut: None };
     if channels == 0 {
         // There are fewer senders than receivers, and each sender has one receiver: this task gets no input.
         let end = WatermarkChange {
@@ -167,6 +170,10 @@ impl OperatorLoop<'_> {
                 WatermarkChange::default()
             }
         };
+        if !is_batch && self.has_two_inputs {
+            let watermarks = self.valve.input_watermarks(2, |channel| self.gate.input_of(channel));
+            self.runner.chain.input_watermarks(&watermarks);
+        }
         self.apply(change).await?;
         if is_batch {
             // Tasks share threads; others get their turn after each batch.

@@ -11,7 +11,7 @@ use super::{Partitioning, Phase, PlannedOperator, PlannedRole};
 use crate::descriptor::{OperatorKind, WindowAggregate};
 use crate::quality::counts_schema;
 use crate::resolve::{ResolvedInput, ResolvedOperator, StreamGraph};
-use crate::window_schema;
+use crate::{join, window_schema};
 
 /// Operators as they will run, producers before consumers.
 pub(super) struct PhysicalGraph {
@@ -201,9 +201,13 @@ fn senders(expanded: &[PhysicalParts], input: &ResolvedInput) -> Vec<usize> {
 pub(crate) fn output_schema(operator: &ResolvedOperator, output: OutputTag) -> SchemaRef {
     match output {
         OutputTag::DeadLetter => dead_letter_schema(),
-        OutputTag::Late => {
-            operator.inputs.first().map_or_else(dead_letter_schema, |input| Arc::clone(&input.schema))
-        }
+        OutputTag::Late => match (&operator.kind, operator.inputs.as_slice()) {
+            (OperatorKind::Join(_), [left, right]) => join::late_schema([&left.schema, &right.schema]),
+            (OperatorKind::WindowJoin(_), [left, right]) if left.schema != right.schema => {
+                join::late_schema([&left.schema, &right.schema])
+            }
+            (_, inputs) => inputs.first().map_or_else(dead_letter_schema, |input| Arc::clone(&input.schema)),
+        },
         OutputTag::Counts => counts_schema(),
         OutputTag::Main | OutputTag::Raw => Arc::clone(&operator.output),
     }

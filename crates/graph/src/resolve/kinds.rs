@@ -13,14 +13,12 @@ use weir_core::{Changes, Settings, TypedAggregate};
 
 use super::{ResolvedInput, no_column};
 use crate::catalog::Catalog;
-use crate::descriptor::{
-    FlatMap, OperatorKind, Project, WatermarkStrategy, WindowAggregate, WindowJoin, WindowTopN,
-};
+use crate::descriptor::{FlatMap, OperatorKind, Project, WatermarkStrategy, WindowAggregate, WindowTopN};
 use crate::limits::EXPRESSION_BYTES_MAX;
-use crate::window::WindowSpec;
 use crate::window_schema::{self, WINDOW_END, WINDOW_START, WINDOW_TIME};
-use crate::{changes, join_schema, row_schema};
+use crate::{changes, row_schema};
 
+mod join;
 mod over;
 mod quality;
 mod time;
@@ -95,6 +93,7 @@ pub(super) fn resolve(kind: &OperatorKind, kind_name: &str, context: &Context<'_
         OperatorKind::Time(time) => context.time(time),
         OperatorKind::Window(window) => context.window(window),
         OperatorKind::WindowJoin(join) => context.window_join(join),
+        OperatorKind::Join(join) => context.join(join),
         OperatorKind::WindowTopN(top) => context.window_top_n(top),
         OperatorKind::LastByKey(last) => {
             context.keys("key", &last.key, 0)?;
@@ -380,39 +379,6 @@ impl Context<'_> {
         let mut typed = TypedOperator::new(changes::of_window(window).annotate(&output));
         typed.aggregates = aggregates;
         Some(typed.reading(reads))
-    }
-
-    fn window_join(&self, join: &WindowJoin) -> Option<TypedOperator> {
-        let left = self.keys("left_key", &join.left_key, 0);
-        let right = self.keys("right_key", &join.right_key, 1);
-        let (left, right) = (left?, right?);
-        if left.len() != right.len() {
-            self.settings
-                .problem("right_key", format!("has {} columns, left_key has {}", right.len(), left.len()));
-            return None;
-        }
-        for (left, right) in left.iter().zip(&right) {
-            if left.data_type() != right.data_type() {
-                let spelled = |field: &Field| {
-                    format!("'{}' ({})", field.name(), weir_core::data_type::name(field.data_type()))
-                };
-                let reason = format!(
-                    "{} cannot equal {}: cast one in a project before",
-                    spelled(right),
-                    spelled(left)
-                );
-                self.settings.problem("right_key", reason);
-            }
-        }
-        if join.window == WindowSpec::Same {
-            self.inputs.iter().for_each(|input| self.window_columns(&input.schema));
-        }
-        self.known(join_schema::output_schema(
-            self.schema(),
-            &self.inputs[1].schema,
-            &join.window,
-            join.join_type,
-        ))
     }
 
     fn window_columns(&self, schema: &Schema) {

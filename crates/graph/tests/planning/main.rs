@@ -1,5 +1,6 @@
 //! Plans whole jobs with a small catalog: which problems are reported, what is chained and what is exchanged.
 
+mod joins;
 mod quality;
 
 use std::collections::BTreeMap;

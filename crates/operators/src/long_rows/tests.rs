@@ -132,6 +132,7 @@ fn long_rows_leave_a_few_at_a_time() {
     );
     let window = WindowSpec::Tumble { size: 1000, offset: 0 };
     let join = WindowJoin {
+        condition: None,
         left_key: key.clone(),
         right_key: vec!["r".to_owned()],
         window,

@@ -1,6 +1,7 @@
 //! Joins one closed window: numbers the keys of both sides, groups the right side by key, and goes through
 //! the left side. Rows are (batch, row) pairs until they are emitted.
 
+use std::mem::take;
 use std::sync::Arc;
 
 use arrow_array::{Array, ArrayRef, RecordBatch, new_null_array};
@@ -9,13 +10,15 @@ use arrow_select::interleave::interleave;
 use weir_core::batch::EventTimeArray;
 use weir_core::key_hash::hash_columns;
 use weir_graph::WindowSpec;
-use weir_graph::descriptor;
-use weir_graph::join_schema::{WINDOW_COLUMNS, right_columns};
+use weir_graph::descriptor::{self, JoinType};
+use weir_graph::join::{LEFT, RIGHT};
+use weir_graph::join_schema::{WINDOW_COLUMNS, pair_schema, right_columns};
 use weir_graph::window_schema::{WINDOW_END, WINDOW_START};
-use weir_operator_api::Result;
+use weir_operator_api::{Output, Result};
 use weir_state::{KeyTable, row_bytes};
 
-use super::{SideRows, key_types, may_lack};
+use super::{SideRows, key_types};
+use crate::join::condition::Condition;
 use crate::long_rows::{BATCH_BYTES, widest_row};
 use crate::window_rows::Bounds;
 
@@ -28,8 +31,10 @@ pub(super) struct Layout {
     key_types: Vec<DataType>,
     columns: Vec<Column>,
     inputs: [SchemaRef; 2],
-    may_lack_left: bool,
-    may_lack_right: bool,
+    join_type: JoinType,
+    condition: Option<Condition>,
+    /// The columns of a pair, as the condition has them: side and index.
+    pair_columns: Vec<(usize, usize)>,
     output: SchemaRef,
 }
 
@@ -70,18 +75,21 @@ impl Layout {
             _ => Column::Left(index),
         };
         let mut columns: Vec<Column> = (0..left.fields().len()).map(left_column).collect();
-        columns.extend(right_columns(right, &join.window).into_iter().map(Column::Right));
+        let of_right = right_columns(right, &join.window).into_iter();
+        columns.extend(of_right.clone().filter(|_| join.join_type.gives_pairs()).map(Column::Right));
         if !is_same {
             columns.extend(WINDOW_COLUMNS.map(Column::of_window));
         }
-        let [may_lack_left, may_lack_right] = may_lack(join.join_type);
+        let of_left = (0..left.fields().len()).map(|index| (LEFT, index));
+        let compile = |sql: &String| Condition::compile(sql, pair_schema(left, right, &join.window));
         Ok(Layout {
             key_types: key_types(&key_columns[0], left),
             key_columns,
             columns,
             inputs: [left.clone(), right.clone()],
-            may_lack_left,
-            may_lack_right,
+            join_type: join.join_type,
+            condition: join.condition.as_ref().map(compile).transpose()?,
+            pair_columns: of_left.chain(of_right.map(|index| (RIGHT, index))).collect(),
             output,
         })
     }
@@ -90,7 +98,8 @@ impl Layout {
 impl Layout {
     /// Whether rows of these sides can give results.
     pub(super) fn gives(&self, [has_left, has_right]: [bool; 2]) -> bool {
-        has_left && (has_right || self.may_lack_right) || has_right && self.may_lack_left
+        let keeps = |side: usize| self.join_type.keeps_unmatched(side);
+        has_left && (has_right || keeps(LEFT)) || has_right && keeps(RIGHT)
     }
 
     /// The key columns of one side.
@@ -111,7 +120,9 @@ pub(super) struct RunningJoin {
     /// `right_rows[right_starts[key]..right_starts[key + 1]]` are the right rows with that key.
     right_starts: Vec<u32>,
     right_rows: Vec<RowIndex>,
-    /// Right rows without a partner that are still to be emitted, last first.
+    /// By batch and row, whether a right row has had a partner; empty if the join does not ask.
+    has_partner: Vec<Vec<bool>>,
+    /// Right rows without a partner that are still to be emitted, last first. Known after the last left row.
     right_alone: Vec<RowIndex>,
     next: LeftCursor,
     /// Bytes of the longest row of each batch, by side.
@@ -125,8 +136,18 @@ struct LeftCursor {
     row: usize,
     /// The same row, counted over all batches.
     left_row: usize,
-    /// Partners of this row that were emitted.
+    /// Candidates of this row that were looked at.
     partner: usize,
+    /// Whether one of them has matched.
+    has_partner: bool,
+}
+
+/// A left row with a right row of its key, if there is one.
+struct Candidate {
+    row: RowIndex,
+    partner: Option<RowIndex>,
+    /// The left row has no further candidates.
+    is_last: bool,
 }
 
 /// A key with a null equals nothing.
@@ -140,6 +161,7 @@ impl RunningJoin {
             left_keys: Vec::new(),
             right_starts: vec![0],
             right_rows: Vec::new(),
+            has_partner: Vec::new(),
             right_alone: Vec::new(),
             next: LeftCursor::default(),
             widest: Default::default(),
@@ -153,8 +175,8 @@ impl RunningJoin {
         let right_keys = number_keys(&mut table, &run.sides[1], &layout.key_columns[1])?;
         run.left_keys = number_keys(&mut table, &run.sides[0], &layout.key_columns[0])?;
         run.group_right(&right_keys, table.id_bound());
-        if layout.may_lack_left {
-            run.find_right_alone(&right_keys, table.id_bound());
+        if layout.join_type.keeps_unmatched(RIGHT) {
+            run.has_partner = run.sides[RIGHT].iter().map(|batch| vec![false; batch.num_rows()]).collect();
         }
         Ok(run)
     }
@@ -177,15 +199,6 @@ impl RunningJoin {
         self.right_starts = starts;
     }
 
-    fn find_right_alone(&mut self, right_keys: &[u32], key_count: usize) {
-        let mut is_on_left = vec![false; key_count];
-        self.left_keys.iter().filter(|key| **key != NO_KEY).for_each(|key| is_on_left[*key as usize] = true);
-        let is_alone = |key: u32| key == NO_KEY || !is_on_left[key as usize];
-        let alone = row_indexes(&self.sides[1]).zip(right_keys).filter(|(_, key)| is_alone(**key));
-        self.right_alone = alone.map(|(row_index, _)| row_index).collect();
-        self.right_alone.reverse();
-    }
-
     fn partners(&self, left_row: usize) -> &[RowIndex] {
         match self.left_keys[left_row] {
             NO_KEY => &[],
@@ -196,42 +209,82 @@ impl RunningJoin {
         }
     }
 
-    /// The next at most `row_count` rows of the result; `None` when there are no more.
-    pub(super) fn next(&mut self, layout: &Layout, row_count: usize) -> Result<Option<RecordBatch>> {
-        let mut bytes = 0;
-        let nulls = [0, 1].map(|side: usize| (self.sides[side].len() as u32, 0));
+    /// The results of the next at most `count` candidates and rows without any, and how many these were;
+    /// `None` when there are no more.
+    pub(super) fn next(
+        &mut self,
+        layout: &Layout,
+        count: usize,
+        out: &mut dyn Output,
+    ) -> Result<Option<(RecordBatch, usize)>> {
+        let nulls = [LEFT, RIGHT].map(|side| (self.sides[side].len() as u32, 0));
+        let (candidates, mut bytes) = self.next_candidates(layout, count);
+        let mut matches = self.matches(layout, &candidates, out)?.into_iter();
         let (mut left, mut right): (Vec<RowIndex>, Vec<RowIndex>) = (Vec::new(), Vec::new());
-        while left.len() < row_count && bytes < BATCH_BYTES && self.next.left_row < self.left_keys.len() {
-            let row_index = (self.next.batch as u32, self.next.row as u32);
-            let partners = self.partners(self.next.left_row);
-            // A long row may have thousands of partners.
-            let own = self.size_of(0, row_index);
-            let mut taken = 0;
-            for partner in partners[self.next.partner..].iter().take(row_count - left.len()) {
-                if bytes >= BATCH_BYTES {
-                    break;
+        for Candidate { row, partner, is_last } in &candidates {
+            if let Some(partner) = partner.filter(|_| matches.next() == Some(true)) {
+                self.next.has_partner = true;
+                if let Some(batch) = self.has_partner.get_mut(partner.0 as usize) {
+                    batch[partner.1 as usize] = true;
                 }
-                bytes += own + self.size_of(1, *partner);
-                right.push(*partner);
-                taken += 1;
+                right.extend(layout.join_type.gives_pairs().then_some(partner));
             }
-            let is_done = self.next.partner + taken == partners.len();
-            if partners.is_empty() && layout.may_lack_right {
-                right.push(nulls[1]);
+            if *is_last && layout.join_type.shows_alone(LEFT, take(&mut self.next.has_partner).into()) {
+                right.push(nulls[RIGHT]);
             }
-            left.resize(right.len(), row_index);
-            if is_done { self.step_left() } else { self.next.partner += taken }
+            left.resize(right.len(), *row);
         }
-        while left.len() < row_count && bytes < BATCH_BYTES {
+        if self.next.left_row == self.left_keys.len() && !self.has_partner.is_empty() {
+            let rows = row_indexes(&self.sides[RIGHT]).zip(take(&mut self.has_partner).into_iter().flatten());
+            self.right_alone = rows.filter(|(_, has_partner)| !has_partner).map(|(row, _)| row).collect();
+            self.right_alone.reverse();
+        }
+        let mut work = candidates.len();
+        while work < count && bytes < BATCH_BYTES {
             let Some(row_index) = self.right_alone.pop() else { break };
-            bytes += self.size_of(1, row_index);
-            left.push(nulls[0]);
+            (work, bytes) = (work + 1, bytes + self.size_of(RIGHT, row_index));
+            left.push(nulls[LEFT]);
             right.push(row_index);
         }
-        if left.is_empty() {
+        if work == 0 {
             return Ok(None);
         }
-        Ok(Some(self.put_together(layout, &left, &right)?))
+        Ok(Some((self.put_together(layout, &left, &right)?, work)))
+    }
+
+    /// The next at most `count` candidates, and their bytes.
+    fn next_candidates(&mut self, layout: &Layout, count: usize) -> (Vec<Candidate>, usize) {
+        // Without a condition, the first row of its key decides about a row of a semi or anti join.
+        let is_first_enough = layout.condition.is_none() && !layout.join_type.gives_pairs();
+        let (mut candidates, mut bytes) = (Vec::new(), 0);
+        while candidates.len() < count && bytes < BATCH_BYTES && self.next.left_row < self.left_keys.len() {
+            let row = (self.next.batch as u32, self.next.row as u32);
+            let partners = self.partners(self.next.left_row);
+            let partner = partners.get(self.next.partner).copied();
+            let is_last = is_first_enough || self.next.partner + 1 >= partners.len();
+            if is_last {
+                self.step_left();
+            } else {
+                self.next.partner += 1;
+            }
+            if partner.is_some() || layout.join_type.keeps_unmatched(LEFT) {
+                // A long row may have thousands of partners.
+                bytes += self.size_of(LEFT, row) + partner.map_or(0, |partner| self.size_of(RIGHT, partner));
+                candidates.push(Candidate { row, partner, is_last });
+            }
+        }
+        (candidates, bytes)
+    }
+
+    /// For each candidate with a partner, whether the two match.
+    fn matches(&self, layout: &Layout, candidates: &[Candidate], out: &mut dyn Output) -> Result<Vec<bool>> {
+        let Some(condition) = &layout.condition else { return Ok(vec![true; candidates.len()]) };
+        let pairs = candidates.iter().filter_map(|candidate| Some((candidate.row, candidate.partner?)));
+        let (left, right): (Vec<RowIndex>, Vec<RowIndex>) = pairs.unzip();
+        let rows = [indexes(&left), indexes(&right)];
+        let column =
+            |at: usize| self.gather(layout, layout.pair_columns[at], &rows[layout.pair_columns[at].0]);
+        Ok(condition.matches(left.len(), column, |_| true, out)?.iter().collect())
     }
 
     /// Bytes of a row, or a few more if its whole batch has short ones: that is cheaper to know.
@@ -255,9 +308,6 @@ impl RunningJoin {
     }
 
     fn put_together(&self, layout: &Layout, left: &[RowIndex], right: &[RowIndex]) -> Result<RecordBatch> {
-        let indexes = |row_indexes: &[RowIndex]| -> Vec<(usize, usize)> {
-            row_indexes.iter().map(|(batch, row)| (*batch as usize, *row as usize)).collect()
-        };
         let (left_indexes, right_indexes) = (indexes(left), indexes(right));
         let time = |time: i64| -> ArrayRef {
             Arc::new(EventTimeArray::from_value(time, left.len()).with_timezone("UTC"))
@@ -289,6 +339,10 @@ impl RunningJoin {
     }
 }
 
+fn indexes(rows: &[RowIndex]) -> Vec<(usize, usize)> {
+    rows.iter().map(|(batch, row)| (*batch as usize, *row as usize)).collect()
+}
+
 fn row_indexes(batches: &[RecordBatch]) -> impl Iterator<Item = RowIndex> {
     let of_batch = |(batch, records): (usize, &RecordBatch)| {
         let rows = 0..records.num_rows() as u32;
@@ -303,6 +357,7 @@ fn number_keys(table: &mut KeyTable, batches: &[RecordBatch], columns: &[usize])
     for records in batches {
         let keys: Vec<ArrayRef> = columns.iter().map(|column| records.column(*column).clone()).collect();
         hash_columns(&keys, &mut hashes)?;
+        hashes.resize(records.num_rows(), 0);
         table.intern(&keys, &hashes, &mut ids)?;
         for key in keys.iter().filter(|key| key.null_count() > 0) {
             (0..ids.len()).filter(|row| key.is_null(*row)).for_each(|row| ids[row] = NO_KEY);

@@ -13,15 +13,22 @@ const LEFT: &str = "k STRING, a BIGINT, t TIMESTAMP*";
 const RIGHT: &str = "b BIGINT, rk STRING, rt TIMESTAMP*";
 const TUMBLE: WindowSpec = WindowSpec::Tumble { size: 10_000_000, offset: 0 };
 
-fn runner(window: WindowSpec, join_type: JoinType, (left, right): (&str, &str), batch_rows: usize) -> Runner {
-    let inputs = vec![schema(left), schema(right)];
+fn settings(window: WindowSpec, join_type: JoinType) -> WindowJoin {
+    let (left_key, right_key) = (vec!["k".to_owned()], vec!["rk".to_owned()]);
+    WindowJoin { left_key, right_key, window, join_type, condition: None }
+}
+
+fn runner(window: WindowSpec, join_type: JoinType, inputs: (&str, &str), batch_rows: usize) -> Runner {
+    runner_of(&settings(window, join_type), inputs, batch_rows)
+}
+
+fn runner_of(join: &WindowJoin, (left, right): (&str, &str), batch_rows: usize) -> Runner {
+    let (inputs, window, join_type) = (vec![schema(left), schema(right)], join.window, join.join_type);
     let output =
         join_schema::output_schema(&inputs[0], &inputs[1], &window, join_type).expect("the inputs fit");
     let (mut context, clock) = context(inputs, output);
     context.batch_rows = batch_rows;
-    let join =
-        WindowJoin { left_key: vec!["k".to_owned()], right_key: vec!["rk".to_owned()], window, join_type };
-    Runner::new(super::create(&join, &context).expect("the keys exist"), &context, clock)
+    Runner::new(super::create(join, &context).expect("the keys exist"), &context, clock)
 }
 
 fn check(window: WindowSpec, join_type: JoinType, script: &str, expected: Expect) {
@@ -45,26 +52,26 @@ fn pairs_of_a_window_leave_when_it_closes_and_nulls_equal_nothing() {
         JoinType::Inner,
         SCRIPT,
         expect![[r#"
-        > rows x 1 1 | y 2 2 | x 3 11 | - 4 3
-        > rows@1 7 x 5 | 8 x 6 | 9 z 1 | 6 x 12 | 5 - 1
-        > wm 9
-          wm 9
-        > wm 9.999999
-          main (k a t b rk rt window_start window_end window_time*)
-          main x 1 1 7 x 5 0 10 9.999999
-          main x 1 1 8 x 6 0 10 9.999999
-          wm 9.999999
-        > rows@1 1 x 9 | 2 x 10
-          late (b rk rt*)
-          late 1 x 9
-        > rows x 4 9.999999
-          late x 4 9.999999
-        > wm max
-          main x 3 11 6 x 12 10 20 19.999999
-          main x 3 11 2 x 10 10 20 19.999999
-          wm max
-        > end
-    "#]],
+            > rows x 1 1 | y 2 2 | x 3 11 | - 4 3
+            > rows@1 7 x 5 | 8 x 6 | 9 z 1 | 6 x 12 | 5 - 1
+            > wm 9
+              wm 9
+            > wm 9.999999
+              main (k a t b rk rt window_start window_end window_time*)
+              main x 1 1 7 x 5 0 10 9.999999
+              main x 1 1 8 x 6 0 10 9.999999
+              wm 9.999999
+            > rows@1 1 x 9 | 2 x 10
+              late (left_row right_row)
+              late - {b: 1, rk: x, rt: 1970-01-01T00:00:09Z}
+            > rows x 4 9.999999
+              late {k: x, a: 4, t: 1970-01-01T00:00:09.999999Z} -
+            > wm max
+              main x 3 11 6 x 12 10 20 19.999999
+              main x 3 11 2 x 10 10 20 19.999999
+              wm max
+            > end
+        "#]],
     );
 }
 
@@ -76,86 +83,86 @@ fn outer_joins_keep_rows_without_a_partner() {
         JoinType::Left,
         SCRIPT,
         expect![[r#"
-        > rows x 1 1 | y 2 2 | x 3 11 | - 4 3
-        > rows@1 7 x 5 | 8 x 6 | 9 z 1 | 6 x 12 | 5 - 1
-        > wm 9
-          wm 9
-        > wm 9.999999
-          main (k a t b rk rt window_start window_end window_time*)
-          main x 1 1 7 x 5 0 10 9.999999
-          main x 1 1 8 x 6 0 10 9.999999
-          main y 2 2 - - - 0 10 9.999999
-          main - 4 3 - - - 0 10 9.999999
-          wm 9.999999
-        > rows@1 1 x 9 | 2 x 10
-          late (b rk rt*)
-          late 1 x 9
-        > rows x 4 9.999999
-          late x 4 9.999999
-        > wm max
-          main x 3 11 6 x 12 10 20 19.999999
-          main x 3 11 2 x 10 10 20 19.999999
-          wm max
-        > end
-    "#]],
+            > rows x 1 1 | y 2 2 | x 3 11 | - 4 3
+            > rows@1 7 x 5 | 8 x 6 | 9 z 1 | 6 x 12 | 5 - 1
+            > wm 9
+              wm 9
+            > wm 9.999999
+              main (k a t b rk rt window_start window_end window_time*)
+              main x 1 1 7 x 5 0 10 9.999999
+              main x 1 1 8 x 6 0 10 9.999999
+              main y 2 2 - - - 0 10 9.999999
+              main - 4 3 - - - 0 10 9.999999
+              wm 9.999999
+            > rows@1 1 x 9 | 2 x 10
+              late (left_row right_row)
+              late - {b: 1, rk: x, rt: 1970-01-01T00:00:09Z}
+            > rows x 4 9.999999
+              late {k: x, a: 4, t: 1970-01-01T00:00:09.999999Z} -
+            > wm max
+              main x 3 11 6 x 12 10 20 19.999999
+              main x 3 11 2 x 10 10 20 19.999999
+              wm max
+            > end
+        "#]],
     );
     check(
         TUMBLE,
         JoinType::Right,
         SCRIPT,
         expect![[r#"
-        > rows x 1 1 | y 2 2 | x 3 11 | - 4 3
-        > rows@1 7 x 5 | 8 x 6 | 9 z 1 | 6 x 12 | 5 - 1
-        > wm 9
-          wm 9
-        > wm 9.999999
-          main (k a t b rk rt window_start window_end window_time*)
-          main x 1 1 7 x 5 0 10 9.999999
-          main x 1 1 8 x 6 0 10 9.999999
-          main - - - 9 z 1 0 10 9.999999
-          main - - - 5 - 1 0 10 9.999999
-          wm 9.999999
-        > rows@1 1 x 9 | 2 x 10
-          late (b rk rt*)
-          late 1 x 9
-        > rows x 4 9.999999
-          late x 4 9.999999
-        > wm max
-          main x 3 11 6 x 12 10 20 19.999999
-          main x 3 11 2 x 10 10 20 19.999999
-          wm max
-        > end
-    "#]],
+            > rows x 1 1 | y 2 2 | x 3 11 | - 4 3
+            > rows@1 7 x 5 | 8 x 6 | 9 z 1 | 6 x 12 | 5 - 1
+            > wm 9
+              wm 9
+            > wm 9.999999
+              main (k a t b rk rt window_start window_end window_time*)
+              main x 1 1 7 x 5 0 10 9.999999
+              main x 1 1 8 x 6 0 10 9.999999
+              main - - - 9 z 1 0 10 9.999999
+              main - - - 5 - 1 0 10 9.999999
+              wm 9.999999
+            > rows@1 1 x 9 | 2 x 10
+              late (left_row right_row)
+              late - {b: 1, rk: x, rt: 1970-01-01T00:00:09Z}
+            > rows x 4 9.999999
+              late {k: x, a: 4, t: 1970-01-01T00:00:09.999999Z} -
+            > wm max
+              main x 3 11 6 x 12 10 20 19.999999
+              main x 3 11 2 x 10 10 20 19.999999
+              wm max
+            > end
+        "#]],
     );
     check(
         TUMBLE,
         JoinType::Full,
         SCRIPT,
         expect![[r#"
-        > rows x 1 1 | y 2 2 | x 3 11 | - 4 3
-        > rows@1 7 x 5 | 8 x 6 | 9 z 1 | 6 x 12 | 5 - 1
-        > wm 9
-          wm 9
-        > wm 9.999999
-          main (k a t b rk rt window_start window_end window_time*)
-          main x 1 1 7 x 5 0 10 9.999999
-          main x 1 1 8 x 6 0 10 9.999999
-          main y 2 2 - - - 0 10 9.999999
-          main - 4 3 - - - 0 10 9.999999
-          main - - - 9 z 1 0 10 9.999999
-          main - - - 5 - 1 0 10 9.999999
-          wm 9.999999
-        > rows@1 1 x 9 | 2 x 10
-          late (b rk rt*)
-          late 1 x 9
-        > rows x 4 9.999999
-          late x 4 9.999999
-        > wm max
-          main x 3 11 6 x 12 10 20 19.999999
-          main x 3 11 2 x 10 10 20 19.999999
-          wm max
-        > end
-    "#]],
+            > rows x 1 1 | y 2 2 | x 3 11 | - 4 3
+            > rows@1 7 x 5 | 8 x 6 | 9 z 1 | 6 x 12 | 5 - 1
+            > wm 9
+              wm 9
+            > wm 9.999999
+              main (k a t b rk rt window_start window_end window_time*)
+              main x 1 1 7 x 5 0 10 9.999999
+              main x 1 1 8 x 6 0 10 9.999999
+              main y 2 2 - - - 0 10 9.999999
+              main - 4 3 - - - 0 10 9.999999
+              main - - - 9 z 1 0 10 9.999999
+              main - - - 5 - 1 0 10 9.999999
+              wm 9.999999
+            > rows@1 1 x 9 | 2 x 10
+              late (left_row right_row)
+              late - {b: 1, rk: x, rt: 1970-01-01T00:00:09Z}
+            > rows x 4 9.999999
+              late {k: x, a: 4, t: 1970-01-01T00:00:09.999999Z} -
+            > wm max
+              main x 3 11 6 x 12 10 20 19.999999
+              main x 3 11 2 x 10 10 20 19.999999
+              wm max
+            > end
+        "#]],
     );
 }
 
@@ -168,22 +175,22 @@ fn row_is_joined_in_every_hopping_window_it_belongs_to() {
         JoinType::Inner,
         script,
         expect![[r#"
-        > rows x 1 6
-        > rows@1 7 x 4 | 8 x 12
-        > wm 9.999999
-          main (k a t b rk rt window_start window_end window_time*)
-          main x 1 6 7 x 4 0 10 9.999999
-          wm 9.999999
-        > rows x 2 7 | x 3 4
-          late (k a t*)
-          late x 3 4
-        > wm 20
-          main x 1 6 8 x 12 5 15 14.999999
-          main x 2 7 8 x 12 5 15 14.999999
-          wm 20
-        > wm max
-          wm max
-    "#]],
+            > rows x 1 6
+            > rows@1 7 x 4 | 8 x 12
+            > wm 9.999999
+              main (k a t b rk rt window_start window_end window_time*)
+              main x 1 6 7 x 4 0 10 9.999999
+              wm 9.999999
+            > rows x 2 7 | x 3 4
+              late (left_row right_row)
+              late {k: x, a: 3, t: 1970-01-01T00:00:04Z} -
+            > wm 20
+              main x 1 6 8 x 12 5 15 14.999999
+              main x 2 7 8 x 12 5 15 14.999999
+              wm 20
+            > wm max
+              wm max
+        "#]],
     );
 }
 
@@ -231,8 +238,8 @@ fn results_of_windows_join_on_their_bounds() {
           main y 3 0 10 9.999999 - -
           wm 9.999999
         > rows@1 0 10 9.999999 x 9
-          late (window_start window_end window_time* rk b)
-          late 0 10 9.999999 x 9
+          late (left_row right_row)
+          late - {window_start: 1970-01-01T00:00:00Z, window_end: 1970-01-01T00:00:10Z, window_time: 1970-01-01T00:00:09.999999Z, rk: x, b: 9}
         > wm max
           main x 2 0 20 19.999999 - -
           main - - 10 20 19.999999 x 8
@@ -269,7 +276,8 @@ fn big_windows_leave_in_pieces() {
 type Row = (i64, u8, Option<u8>);
 
 /// The definition: compares every pair of rows of every window.
-fn definition(windows: &[(i64, i64)], join_type: JoinType, left: &[Row], right: &[Row]) -> Vec<String> {
+fn definition(windows: &[(i64, i64)], join: &WindowJoin, left: &[Row], right: &[Row]) -> Vec<String> {
+    let join_type = join.join_type;
     let text = |key: Option<u8>| key.map_or("-".to_owned(), |key| format!("k{key}"));
     let mut results = Vec::new();
     for (start, end) in windows {
@@ -280,9 +288,17 @@ fn definition(windows: &[(i64, i64)], join_type: JoinType, left: &[Row], right: 
         let window = format!("{} {} {}", seconds(*start), seconds(*end), seconds(end - 1));
         let print_left = |row: &Row| format!("{} {} {}", text(row.2), row.1, seconds(row.0));
         let print_right = |row: &Row| format!("{} {} {}", row.1, text(row.2), seconds(row.0));
-        let equal = |a: &Row, b: &Row| a.2.is_some() && a.2 == b.2;
+        let equal = |a: &Row, b: &Row| {
+            (join.left_key.is_empty() || a.2.is_some() && a.2 == b.2)
+                && (join.condition.is_none() || a.1 < b.1)
+        };
         for a in &left {
             let partners: Vec<_> = right.iter().filter(|b| equal(a, b)).collect();
+            if !join_type.gives_pairs() {
+                let is_kept = partners.is_empty() == (join_type == JoinType::Anti);
+                results.extend(is_kept.then(|| format!("{} {window}", print_left(a))));
+                continue;
+            }
             results.extend(partners.iter().map(|b| format!("{} {} {window}", print_left(a), print_right(b))));
             if partners.is_empty() && matches!(join_type, JoinType::Left | JoinType::Full) {
                 results.push(format!("{} - - - {window}", print_left(a)));
@@ -307,8 +323,8 @@ proptest! {
     fn join_gives_the_pairs_of_the_definition(
         left in side(),
         right in side(),
-        join_type in
-            prop::sample::select(vec![JoinType::Inner, JoinType::Left, JoinType::Right, JoinType::Full]),
+        join_type in prop::sample::select([&TYPES[..], &[JoinType::Semi, JoinType::Anti]].concat()),
+        (has_key, has_condition) in (prop::bool::weighted(0.8), any::<bool>()),
         window in prop::sample::select(vec![
             WindowSpec::Tumble { size: 10, offset: 3 },
             WindowSpec::Hop { size: 12, slide: 4, offset: 1 },
@@ -325,7 +341,12 @@ proptest! {
         let (mut sorted_left, mut sorted_right) = (left.clone(), right.clone());
         sorted_left.sort();
         sorted_right.sort();
-        let mut runner = runner(window, join_type, (LEFT, RIGHT), pieces);
+        let mut join = settings(window, join_type);
+        join.condition = has_condition.then(|| "a < b".to_owned());
+        if !has_key {
+            (join.left_key, join.right_key) = (Vec::new(), Vec::new());
+        }
+        let mut runner = runner_of(&join, (LEFT, RIGHT), pieces);
         // All rows first, or in steps that the watermark follows.
         let steps: Vec<(i64, i64)> =
             if advance { (0..4).map(|n| (n * 10, n * 10 + 10)).collect() } else { vec![(0, 40)] };
@@ -349,7 +370,7 @@ proptest! {
         let mut found = runner.recorder.rows(OutputTag::Main);
         found.sort();
         prop_assert!(runner.recorder.rows(OutputTag::Late).is_empty());
-        prop_assert_eq!(found, definition(&windows, join_type, &left, &right));
+        prop_assert_eq!(found, definition(&windows, &join, &left, &right));
     }
 }
 
@@ -363,8 +384,7 @@ fn with_keyed(window: WindowSpec, join_type: JoinType, check: impl FnOnce(&Keyed
         }
         _ => vec![schema(LEFT), schema(RIGHT)],
     };
-    let join =
-        WindowJoin { left_key: vec!["k".to_owned()], right_key: vec!["rk".to_owned()], window, join_type };
+    let join = settings(window, join_type);
     check(&KeyedCase {
         output: join_schema::output_schema(&inputs[0], &inputs[1], &window, join_type)
             .expect("the inputs fit"),

@@ -1,0 +1,331 @@
+//! Rows as bytes and back, for the store of joins (pure). Packing a row is little more than a copy, each
+//! column can be read without the others, and equal rows have equal bytes.
+//!
+//! ```text
+//! row      a bit per column, set if it is not null | a slot per column | the bytes of long values
+//! slot     the value, if its type has a fixed width; else where its bytes end, as u32
+//! ROW      as a long value: a row of its fields
+//! ARRAY    as a long value: for each element its length as u32, and a row of one column
+//! ```
+//! Numbers are little-endian, and everything of a null is zero. **Checkpoints have rows in this format.**
+
+use std::sync::Arc;
+
+use arrow_array::builder::BinaryBuilder;
+use arrow_array::cast::AsArray;
+use arrow_array::{
+    Array, ArrayRef, BinaryArray, BooleanArray, ListArray, NullArray, StringArray, StructArray, make_array,
+    new_empty_array,
+};
+use arrow_buffer::{BooleanBuffer, MutableBuffer, NullBuffer, OffsetBuffer};
+use arrow_schema::{ArrowError, DataType, FieldRef, Fields};
+
+type Result<T> = std::result::Result<T, ArrowError>;
+
+/// Bytes of a length or an end.
+const WORD: usize = size_of::<u32>();
+
+/// Converts rows with some columns.
+pub(super) struct Codec {
+    fields: Fields,
+    slots: Vec<Slot>,
+    /// A row of nulls. It is as long as the bits and slots of any row.
+    nulls: Vec<u8>,
+}
+
+/// Where and how a column is kept.
+struct Slot {
+    at: usize,
+    shape: Shape,
+    /// The slot of the last long value before it.
+    previous: Option<usize>,
+}
+
+enum Shape {
+    Null,
+    Boolean,
+    Fixed(usize),
+    Text,
+    Binary,
+    Struct(Codec),
+    List(FieldRef, Codec),
+}
+
+/// The rows of a batch as bytes.
+pub(super) struct PackedRows {
+    bytes: Vec<u8>,
+    /// One more than there are rows.
+    starts: Vec<usize>,
+}
+
+impl PackedRows {
+    #[inline]
+    pub(super) fn row(&self, row: usize) -> &[u8] {
+        &self.bytes[self.starts[row]..self.starts[row + 1]]
+    }
+}
+
+/// Calls a function that is generic over the width of values, so that each copy is one instruction.
+macro_rules! with_width {
+    ($width:expr, $function:ident($($argument:expr),*)) => {
+        match $width {
+            1 => $function::<1>($($argument),*),
+            2 => $function::<2>($($argument),*),
+            4 => $function::<4>($($argument),*),
+            8 => $function::<8>($($argument),*),
+            16 => $function::<16>($($argument),*),
+            _ => $function::<32>($($argument),*),
+        }
+    };
+}
+
+impl Shape {
+    fn of(data_type: &DataType) -> Result<Shape> {
+        Ok(match (data_type, data_type.primitive_width()) {
+            (DataType::Null, _) => Shape::Null,
+            (DataType::Boolean, _) => Shape::Boolean,
+            (DataType::Utf8, _) => Shape::Text,
+            (DataType::Binary, _) => Shape::Binary,
+            (DataType::Struct(fields), _) => Shape::Struct(Codec::new(fields.clone())?),
+            (DataType::List(item), _) => Shape::List(item.clone(), Codec::new(vec![item.clone()].into())?),
+            (_, Some(width @ (1 | 2 | 4 | 8 | 16 | 32))) => Shape::Fixed(width),
+            _ => return Err(ArrowError::NotYetImplemented(format!("a join cannot keep {data_type}"))),
+        })
+    }
+}
+
+impl Codec {
+    /// **Errors**: a type that no job has.
+    pub(super) fn new(fields: Fields) -> Result<Codec> {
+        let (mut at, mut previous) = (fields.len().div_ceil(8), None);
+        let mut slots = Vec::with_capacity(fields.len());
+        for field in &fields {
+            let slot = Slot { at, shape: Shape::of(field.data_type())?, previous };
+            at += match slot.shape {
+                Shape::Null => 0,
+                Shape::Boolean => 1,
+                Shape::Fixed(width) => width,
+                _ => {
+                    previous = Some(at);
+                    WORD
+                }
+            };
+            slots.push(slot);
+        }
+        Ok(Codec { fields, slots, nulls: vec![0; at] })
+    }
+
+    pub(super) fn fields(&self) -> &Fields {
+        &self.fields
+    }
+
+    /// A row in which all columns are null.
+    pub(super) fn null_row(&self) -> &[u8] {
+        &self.nulls
+    }
+
+    /// Packs `count` rows.
+    pub(super) fn pack(&self, columns: &[ArrayRef], count: usize) -> Result<PackedRows> {
+        let long = self.slots.iter().zip(columns).map(|(slot, column)| long_values(&slot.shape, column));
+        let long: Vec<Option<BinaryArray>> = long.collect::<Result<_>>()?;
+        let mut starts = vec![self.nulls.len(); count + 1];
+        for values in long.iter().flatten() {
+            starts[1..].iter_mut().zip(values).for_each(|(len, value)| *len += value.map_or(0, <[u8]>::len));
+        }
+        starts[0] = 0;
+        (1..=count).for_each(|row| starts[row] += starts[row - 1]);
+        let mut rows = PackedRows { bytes: vec![0; starts[count]], starts };
+        for (index, ((slot, column), long)) in self.slots.iter().zip(columns).zip(&long).enumerate() {
+            let nulls = column.logical_nulls();
+            let valid = || (0..count).filter(|row| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(*row)));
+            valid().for_each(|row| rows.bytes[rows.starts[row] + index / 8] |= 1 << (index % 8));
+            match (&slot.shape, long) {
+                (_, Some(values)) => self.write_long(&mut rows, slot, values),
+                (Shape::Boolean, _) => {
+                    let values = column.as_boolean();
+                    valid().for_each(|row| rows.bytes[rows.starts[row] + slot.at] = values.value(row).into());
+                }
+                (Shape::Fixed(width), _) => {
+                    let data = column.to_data();
+                    let values = &data.buffers()[0][data.offset() * width..];
+                    with_width!(width, write_fixed(&mut rows, slot.at, values, valid()));
+                }
+                _ => {}
+            }
+        }
+        Ok(rows)
+    }
+
+    fn write_long(&self, rows: &mut PackedRows, slot: &Slot, values: &BinaryArray) {
+        for (start, value) in rows.starts.iter().zip(values) {
+            let (row, value) = (&mut rows.bytes[*start..], value.unwrap_or_default());
+            let from = slot.previous.map_or(0, |previous| word(row, previous));
+            row[self.nulls.len() + from..][..value.len()].copy_from_slice(value);
+            row[slot.at..][..WORD].copy_from_slice(&((from + value.len()) as u32).to_le_bytes());
+        }
+    }
+
+    #[inline]
+    fn long_value<'r>(&self, slot: &Slot, row: &'r [u8]) -> &'r [u8] {
+        let from = slot.previous.map_or(0, |previous| word(row, previous));
+        &row[self.nulls.len()..][from..word(row, slot.at)]
+    }
+
+    /// All columns of some rows.
+    pub(super) fn columns(&self, rows: &[&[u8]]) -> Result<Vec<ArrayRef>> {
+        (0..self.slots.len()).map(|index| self.column(index, rows)).collect()
+    }
+
+    /// One column of some rows.
+    pub(super) fn column(&self, index: usize, rows: &[&[u8]]) -> Result<ArrayRef> {
+        let (slot, count) = (&self.slots[index], rows.len());
+        let is_valid = BooleanBuffer::collect_bool(count, |row| rows[row][index / 8] >> (index % 8) & 1 == 1);
+        let nulls = Some(NullBuffer::new(is_valid)).filter(|nulls| nulls.null_count() > 0);
+        let long = rows.iter().map(|row| self.long_value(slot, row));
+        Ok(match &slot.shape {
+            Shape::Null => Arc::new(NullArray::new(count)),
+            Shape::Boolean => {
+                let values = BooleanBuffer::collect_bool(count, |row| rows[row][slot.at] == 1);
+                Arc::new(BooleanArray::new(values, nulls))
+            }
+            Shape::Fixed(width) => {
+                let values = with_width!(width, read_fixed(rows, slot.at));
+                let empty = new_empty_array(self.fields[index].data_type()).to_data().into_builder();
+                make_array(empty.len(count).buffers(vec![values.into()]).nulls(nulls).build()?)
+            }
+            Shape::Text => Arc::new(StringArray::try_from_binary(binary_array(long, nulls)?)?),
+            Shape::Binary => Arc::new(binary_array(long, nulls)?),
+            Shape::Struct(codec) => {
+                let inner: Vec<&[u8]> =
+                    long.map(|row| if row.is_empty() { codec.null_row() } else { row }).collect();
+                let (fields, columns) = (codec.fields.clone(), codec.columns(&inner)?);
+                Arc::new(StructArray::try_new_with_length(fields, columns, nulls, count)?)
+            }
+            Shape::List(item, codec) => {
+                let (offsets, elements) = elements(long);
+                Arc::new(ListArray::try_new(item.clone(), offsets, codec.column(0, &elements)?, nulls)?)
+            }
+        })
+    }
+}
+
+#[inline]
+fn word(bytes: &[u8], at: usize) -> usize {
+    bytes[at..].first_chunk().map_or(0, |word| u32::from_le_bytes(*word) as usize)
+}
+
+fn write_fixed<const WIDTH: usize>(
+    rows: &mut PackedRows,
+    at: usize,
+    values: &[u8],
+    valid: impl Iterator<Item = usize>,
+) {
+    for row in valid {
+        rows.bytes[rows.starts[row] + at..][..WIDTH].copy_from_slice(&values[row * WIDTH..][..WIDTH]);
+    }
+}
+
+fn read_fixed<const WIDTH: usize>(rows: &[&[u8]], at: usize) -> MutableBuffer {
+    let mut values = MutableBuffer::from_len_zeroed(rows.len() * WIDTH);
+    for (value, row) in values.as_slice_mut().chunks_exact_mut(WIDTH).zip(rows) {
+        value.copy_from_slice(&row[at..][..WIDTH]);
+    }
+    values
+}
+
+/// The bytes of each value of a column without a fixed width.
+fn long_values(shape: &Shape, column: &ArrayRef) -> Result<Option<BinaryArray>> {
+    Ok(Some(match shape {
+        Shape::Null | Shape::Boolean | Shape::Fixed(_) => return Ok(None),
+        Shape::Text => {
+            let (offsets, values, nulls) = column.as_string::<i32>().clone().into_parts();
+            BinaryArray::try_new(offsets, values, nulls)?
+        }
+        Shape::Binary => column.as_binary::<i32>().clone(),
+        Shape::Struct(codec) => {
+            let rows = codec.pack(column.as_struct().columns(), column.len())?;
+            binary_array((0..column.len()).map(|row| rows.row(row)), column.nulls().cloned())?
+        }
+        Shape::List(_, codec) => {
+            let (lists, offsets) = (column.as_list::<i32>(), column.as_list::<i32>().value_offsets());
+            let (first, count) = (offsets[0] as usize, (offsets[lists.len()] - offsets[0]) as usize);
+            let elements = codec.pack(&[lists.values().slice(first, count)], count)?;
+            let (mut values, mut value) = (BinaryBuilder::new(), Vec::new());
+            for (row, ends) in offsets.windows(2).enumerate() {
+                value.clear();
+                for element in (ends[0]..ends[1]).map(|at| elements.row(at as usize - first)) {
+                    value.extend_from_slice(&(element.len() as u32).to_le_bytes());
+                    value.extend_from_slice(element);
+                }
+                values.append_option(lists.is_valid(row).then_some(&value));
+            }
+            values.finish()
+        }
+    }))
+}
+
+fn binary_array<'v>(
+    values: impl ExactSizeIterator<Item = &'v [u8]> + Clone,
+    nulls: Option<NullBuffer>,
+) -> Result<BinaryArray> {
+    let size: usize = values.clone().map(<[u8]>::len).sum();
+    i32::try_from(size).map_err(|_| ArrowError::OffsetOverflowError(size))?;
+    let (mut bytes, mut offsets) = (Vec::with_capacity(size), Vec::with_capacity(values.len() + 1));
+    offsets.push(0);
+    for value in values {
+        bytes.extend_from_slice(value);
+        offsets.push(bytes.len() as i32);
+    }
+    BinaryArray::try_new(OffsetBuffer::new(offsets.into()), bytes.into(), nulls)
+}
+
+/// The elements of some arrays, and where each array begins.
+fn elements<'v>(lists: impl Iterator<Item = &'v [u8]>) -> (OffsetBuffer<i32>, Vec<&'v [u8]>) {
+    let (mut offsets, mut elements) = (vec![0], Vec::new());
+    for mut rest in lists {
+        while !rest.is_empty() {
+            let element;
+            (element, rest) = rest[WORD..].split_at(word(rest, 0));
+            elements.push(element);
+        }
+        offsets.push(elements.len() as i32);
+    }
+    (OffsetBuffer::new(offsets.into()), elements)
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow_array::{Int64Array, new_null_array};
+    use weir_testkit::{read_rows, schema};
+
+    use super::*;
+
+    #[test]
+    fn rows_of_all_types_come_back() {
+        let schema = schema(
+            "a TINYINT, s STRING, b BOOLEAN, d DECIMAL(12,2), l ARRAY<ROW<x STRING, y ARRAY<INT>>>, \
+             t TIMESTAMP, r ROW<p DOUBLE, q STRING>, e STRING, i SMALLINT",
+        );
+        let text = r#"9 skipped true 1 [{"x":"z"}] 1 - z 1
+            1 é true 1.25 [{"x":"u","y":[1,null]},null,{"y":[]}] 5 {"p":0.5} "" 3
+            - - - - - - - - -
+            -3 "" false -7 [] 0 {"q":"w"} end -"#;
+        let records = read_rows(&schema, text).slice(1, 3);
+        let codec = Codec::new(schema.fields().clone()).expect("the types are those of jobs");
+        let packed = codec.pack(records.columns(), 3).expect("the columns fit");
+        let rows: Vec<&[u8]> = (0..3).map(|row| packed.row(row)).collect();
+        assert_eq!(codec.columns(&rows).expect("the rows were packed"), records.columns());
+        assert_eq!(rows[1], codec.null_row());
+    }
+
+    /// Checkpoints have these bytes. A retraction finds its row by them, whatever lies under a null.
+    #[test]
+    fn bytes_follow_from_the_values_alone() {
+        let codec = Codec::new(schema("a BIGINT, s STRING, n STRING").fields().clone()).expect("plain types");
+        let hidden = Int64Array::new(vec![7].into(), Some(NullBuffer::new_null(1)));
+        let columns: [ArrayRef; 3] =
+            [Arc::new(hidden), Arc::new(StringArray::from(vec!["ab"])), new_null_array(&DataType::Utf8, 1)];
+        let packed = codec.pack(&columns, 1).expect("the columns fit");
+        assert_eq!(packed.row(0), b"\x02\0\0\0\0\0\0\0\0\x02\0\0\0\x02\0\0\0ab");
+    }
+}

@@ -1,0 +1,218 @@
+//! `interval_join`: rows of a key meet when their times are within bounds of each other.
+//!
+//! The rows of a key are ordered by time, so a new row looks only at its range, and pairs leave at once. A
+//! row is kept until the watermark has passed the time of its last possible partner. Then the timer of its
+//! key removes it, and emits it if it never had a partner and the join keeps such rows.
+
+use weir_core::{Batch, ChangeKind, EventTime};
+use weir_graph::descriptor::JoinType;
+use weir_graph::join::{Join, LEFT, RIGHT};
+use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result};
+use weir_state::{FrozenTable, StateTable};
+
+use super::input::{Input, times_of};
+use super::late::LateOutput;
+use super::pairs::{NO_ROW, Pairing, Pairs, Source};
+use super::probe::{Candidates, Found, Probe, ProbingRow};
+use super::rows::{Due, Entry, Order, Side};
+use super::store::JoinStore;
+use crate::long_rows::BATCH_BYTES;
+
+pub(super) struct IntervalJoin {
+    inputs: [Input; 2],
+    store: JoinStore,
+    pairing: Pairing,
+    late: LateOutput,
+    probe: Option<Probe>,
+    /// Where the partners of the rows of each side are.
+    ranges: [PartnerRange; 2],
+    /// How far the times of results may be behind the watermark. **Units**: microseconds.
+    delay: i64,
+    watermark: EventTime,
+    is_watermark_sent: bool,
+}
+
+/// The least and the greatest distance from the time of a row to those of its partners.
+#[derive(Clone, Copy)]
+struct PartnerRange {
+    from: i64,
+    to: i64,
+}
+
+impl Candidates for PartnerRange {
+    #[inline]
+    fn first(&self, stored: &Side, key: u32, row: &ProbingRow) -> Option<u32> {
+        let from = row.own.time.saturating_add(self.from);
+        stored.entries.seek(key, |_, entry| entry.time < from)
+    }
+
+    #[inline]
+    fn judge(&self, entry: &Entry, row: &ProbingRow) -> Option<bool> {
+        (entry.time <= row.own.time.saturating_add(self.to)).then_some(true)
+    }
+}
+
+impl IntervalJoin {
+    pub(super) fn new(
+        join: &Join,
+        (lower, upper): (i64, i64),
+        event_time: usize,
+        context: &OperatorContext,
+    ) -> Result<Self> {
+        let inputs = Input::both(join, context)?;
+        let ranges = [PartnerRange { from: lower, to: upper }, PartnerRange { from: -upper, to: -lower }];
+        let sides = ranges.map(|range| Side::new(Order::Time, Due::After(range.to)));
+        Ok(IntervalJoin {
+            store: JoinStore::new(join, &inputs, sides, context)?,
+            pairing: Pairing::new(join, &inputs, context)?,
+            inputs,
+            late: LateOutput::new(context),
+            probe: None,
+            ranges,
+            delay: ranges[event_time].to.max(0),
+            watermark: EventTime::MIN,
+            is_watermark_sent: true,
+        })
+    }
+
+    /// Emits the results of one piece of the batch. The count of a row is 1 once it has had a partner.
+    fn probe(&mut self, mut probe: Probe, out: &mut dyn Output) -> Result<Progress> {
+        let (side, join_type) = (probe.side, self.pairing.join_type);
+        let mut state = self.store.open();
+        let stored = &mut state.columns;
+        let mut results = Pairs::default();
+        for found in probe.next_piece(stored, &self.ranges[side], &self.pairing, out)? {
+            match found {
+                Found::Partner(at, entry) => {
+                    let row = &mut probe.rows[at as usize];
+                    row.own.count = 1;
+                    let before =
+                        std::mem::replace(&mut stored.sides[1 - side].entries.get_mut(entry).count, 1);
+                    if join_type.gives_pairs() {
+                        results.push(side, row.row, entry, ChangeKind::Insert);
+                    } else if join_type == JoinType::Semi && side == RIGHT && before == 0 {
+                        results.push(LEFT, entry, NO_ROW, ChangeKind::Insert);
+                    }
+                }
+                Found::End(at) => {
+                    let row = &probe.rows[at as usize];
+                    if let Some(entry) = row.entry.filter(|_| row.own.count > 0) {
+                        stored.sides[side].entries.get_mut(entry).count = 1;
+                    }
+                    // A stored row without a partner may still get one.
+                    let is_decided = row.own.count > 0 || row.entry.is_none();
+                    if is_decided && join_type.shows_alone(side, row.own.count) {
+                        results.push(side, row.row, NO_ROW, ChangeKind::Insert);
+                    }
+                }
+            }
+        }
+        self.pairing.emit(results, probe.sources(stored), None, out)?;
+        drop(state);
+        if !probe.is_done() {
+            self.probe = Some(probe);
+            return Ok(Progress::More);
+        }
+        self.store.release(probe.keys)?;
+        // With bounds on one side of zero, all partners of a new row may have come before it.
+        Ok(if self.store.is_due(self.watermark.0) { Progress::More } else { Progress::Done })
+    }
+
+    /// Removes rows of some keys for which no partner can come, and emits those that never had one.
+    fn expire(&mut self, keys: &[u32], out: &mut dyn Output) -> Result<()> {
+        let (now, join_type) = (self.watermark.0, self.pairing.join_type);
+        let mut state = self.store.open();
+        let stored = &mut state.columns;
+        let (mut results, mut bytes, mut expired) = (Pairs::default(), 0, Vec::with_capacity(keys.len()));
+        for (key, side) in keys.iter().flat_map(|key| [(*key, LEFT), (*key, RIGHT)]) {
+            let mut next = None;
+            for (id, entry) in stored.sides[side].entries.of(key) {
+                let due = entry.time.saturating_add(self.ranges[side].to);
+                let is_full = results.len() >= self.pairing.batch_rows || bytes >= BATCH_BYTES;
+                if due > now || is_full || expired.len() >= EXPIRED_AT_ONCE {
+                    next = Some(due);
+                    break;
+                }
+                expired.push((key, side));
+                if entry.count == 0 && join_type.keeps_unmatched(side) {
+                    results.push(side, id, NO_ROW, ChangeKind::Insert);
+                    bytes += stored.sides[side].row(id).len();
+                }
+            }
+            next.into_iter().for_each(|due| stored.set_timer(key, due));
+        }
+        self.pairing.emit(results, Source::stored(stored), None, out)?;
+        expired.into_iter().for_each(|(key, side)| stored.remove_first(side, key));
+        Ok(())
+    }
+
+    /// Fires some timers. After the last it passes the watermark on.
+    fn fire(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        let (now, join_type) = (self.watermark.0, self.pairing.join_type);
+        // At the end of the input only results matter: the memory is freed as a whole.
+        let gives_results = join_type.keeps_unmatched(LEFT) || join_type.keeps_unmatched(RIGHT);
+        if gives_results || self.watermark < EventTime::MAX {
+            if let Some(keys) = self.store.due_keys(now, self.pairing.batch_rows)? {
+                self.expire(&keys, out)?;
+                self.store.release(keys)?;
+            }
+            if self.store.is_due(now) {
+                return Ok(Progress::More);
+            }
+        }
+        if !std::mem::replace(&mut self.is_watermark_sent, true) {
+            out.watermark(self.watermark.minus_micros(self.delay));
+        }
+        Ok(Progress::Done)
+    }
+}
+
+/// Rows that are removed in one step. This bounds how long a hot key holds up a barrier.
+const EXPIRED_AT_ONCE: usize = 64 * 1024;
+
+impl Operator for IntervalJoin {
+    fn process(&mut self, side: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
+        self.pairing.origin_us = batch.origin_us;
+        let times = times_of(&batch)?;
+        let batch = self.late.split(side, &batch, |row| times[row] <= self.watermark.0, out)?;
+        let loaded = self.inputs[side].load(&batch.records, &mut self.store)?;
+        let mut state = self.store.open();
+        let store_row = |(at, time): (usize, &i64)| {
+            let (key, own) = (loaded.key(at), Entry { time: *time, count: 0 });
+            let entry = key.map(|key| state.columns.insert(side, key, own, loaded.packed.row(at)));
+            ProbingRow { row: at as u32, key, kind: ChangeKind::Insert, entry, own }
+        };
+        let probing = times_of(&batch)?.iter().enumerate().map(store_row).collect();
+        drop(state);
+        self.probe(Probe::new(side, loaded, probing), out)
+    }
+
+    fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
+        (self.watermark, self.is_watermark_sent) = (self.watermark.max(watermark), false);
+        self.fire(out)
+    }
+
+    fn resume(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        match self.probe.take() {
+            Some(probe) => self.probe(probe, out),
+            None => self.fire(out),
+        }
+    }
+
+    fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
+        self.store.freeze(self.watermark.0)
+    }
+
+    fn spill(&mut self) -> Result<()> {
+        self.store.spill()
+    }
+
+    fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
+        self.watermark = watermark;
+        self.store.restore(tables).map(drop)
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.store.size_bytes()
+    }
+}

@@ -1,0 +1,125 @@
+//! The rows of a batch meet the stored rows of the other side, piece by piece. `join` and `interval_join` use
+//! it. It does not know what follows from a match.
+//!
+//! All rows of a batch are of one side, so the rows of the other side stay where they are until the last
+//! piece. A row with a million partners goes on in the next piece at the entry where it stopped.
+
+use arrow_array::RecordBatch;
+use weir_core::ChangeKind;
+use weir_graph::join::{LEFT, RIGHT};
+use weir_operator_api::{Output, Result};
+
+use super::input::LoadedRows;
+use super::pairs::{Pairing, Pairs, Source};
+use super::rows::{Entry, JoinRows, Side};
+use crate::long_rows::{BATCH_BYTES, widest_row};
+
+/// A row of the batch that looks for partners.
+#[derive(Clone, Copy)]
+pub(super) struct ProbingRow {
+    /// Its place in the batch.
+    pub(super) row: u32,
+    /// Its key, unless that equals nothing.
+    pub(super) key: Option<u32>,
+    /// Whether it is added or taken back.
+    pub(super) kind: ChangeKind,
+    /// Its entry, if it was stored and is to get the number of its partners.
+    pub(super) entry: Option<u32>,
+    /// Its time and its partners: those found so far if it is added, those it had if it is taken back.
+    pub(super) own: Entry,
+}
+
+/// Which stored rows of its key are candidates for a row.
+pub(super) trait Candidates {
+    /// The first one to look at.
+    fn first(&self, stored: &Side, key: u32, row: &ProbingRow) -> Option<u32>;
+    /// Whether this one is a candidate; `None` if no later one is either.
+    fn judge(&self, entry: &Entry, row: &ProbingRow) -> Option<bool>;
+}
+
+/// What was found for a row, by its number in [`Probe::rows`].
+#[derive(Clone, Copy)]
+pub(super) enum Found {
+    /// A partner, by its entry.
+    Partner(u32, u32),
+    /// It has no more partners.
+    End(u32),
+}
+
+pub(super) struct Probe {
+    pub(super) side: usize,
+    pub(super) rows: Vec<ProbingRow>,
+    /// The keys that were loaded for the batch.
+    pub(super) keys: Vec<u32>,
+    records: RecordBatch,
+    /// Bytes of the longest row of the batch.
+    widest: usize,
+    /// The current row, and its next entry if it has begun.
+    next: usize,
+    entry: Option<u32>,
+}
+
+impl Probe {
+    pub(super) fn new(side: usize, loaded: LoadedRows, rows: Vec<ProbingRow>) -> Self {
+        let LoadedRows { records, keys, .. } = loaded;
+        Probe { side, rows, keys, widest: widest_row(&records), records, next: 0, entry: None }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.next == self.rows.len()
+    }
+
+    /// Where the rows of pairs are.
+    pub(super) fn sources<'a>(&'a self, stored: &'a JoinRows) -> [Source<'a>; 2] {
+        [LEFT, RIGHT].map(|side| {
+            if side == self.side { Source::Batch(&self.records) } else { Source::Stored(&stored.sides[side]) }
+        })
+    }
+
+    /// What the next piece of candidates gives, in the order of the rows.
+    pub(super) fn next_piece(
+        &mut self,
+        stored: &JoinRows,
+        candidates: &impl Candidates,
+        pairing: &Pairing,
+        out: &mut dyn Output,
+    ) -> Result<Vec<Found>> {
+        let mut found = self.next_candidates(&stored.sides[1 - self.side], candidates, pairing.batch_rows);
+        if pairing.has_condition() {
+            let mut pairs = Pairs::default();
+            for found in &found {
+                if let Found::Partner(at, entry) = *found {
+                    let row = &self.rows[at as usize];
+                    pairs.push(self.side, row.row, entry, row.kind);
+                }
+            }
+            let matches = pairing.matches(&pairs, self.sources(stored), out)?;
+            let mut matches = matches.iter();
+            found.retain(|found| matches!(found, Found::End(_)) || matches.next() == Some(true));
+        }
+        Ok(found)
+    }
+
+    fn next_candidates(&mut self, stored: &Side, candidates: &impl Candidates, limit: usize) -> Vec<Found> {
+        let (mut found, mut pairs, mut bytes) = (Vec::with_capacity(self.rows.len() - self.next), 0, 0);
+        while let Some(row) = self.rows.get(self.next) {
+            let mut next = self.entry.take().or_else(|| candidates.first(stored, row.key?, row));
+            while let Some(entry) = next {
+                let Some(is_candidate) = candidates.judge(stored.entries.get(entry), row) else { break };
+                if is_candidate {
+                    if pairs >= limit || bytes >= BATCH_BYTES {
+                        self.entry = Some(entry);
+                        return found;
+                    }
+                    found.push(Found::Partner(self.next as u32, entry));
+                    pairs += 1;
+                    bytes += self.widest + stored.row(entry).len();
+                }
+                next = stored.entries.next(entry);
+            }
+            found.push(Found::End(self.next as u32));
+            self.next += 1;
+        }
+        found
+    }
+}

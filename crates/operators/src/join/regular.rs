@@ -1,0 +1,357 @@
+//! `join`: all rows of a key meet, whenever they come, and either input may take rows back.
+//!
+//! A batch is first applied to the rows of its own side. Then its rows look for their partners. Each stored
+//! row has the number of its partners: when that leaves or reaches zero, the row by itself is taken back or
+//! sent (outer, semi and anti joins).
+//!
+//! A row whose time to live is over has no part in anything from that watermark on. Its memory is freed a
+//! little later, so that the rows of a hot key are not looked through at every watermark. Results stay as
+//! they are when a row expires.
+
+use weir_core::batch::is_changing;
+use weir_core::{Batch, ChangeKind, EventTime};
+use weir_graph::descriptor::JoinType;
+use weir_graph::join::{Join, LEFT, RIGHT, SIDES};
+use weir_operator_api::{Gauges, Operator, OperatorContext, Output, Progress, Result};
+use weir_state::{FrozenTable, StateTable};
+
+use super::input::{Input, LoadedRows, known_times};
+use super::pairs::{NO_ROW, Pairing, Pairs, compile_condition};
+use super::probe::{Candidates, Found, Probe, ProbingRow};
+use super::rows::{Due, Entry, JoinRows, NEVER, Order, Side};
+use super::store::JoinStore;
+use crate::bad_rows::bad_rows;
+
+/// A retraction has found no row.
+const BAD_RETRACTION: &str = "bad-record-retraction";
+/// The count of a row of the current batch, together with its number among the probing rows.
+const UNCOUNTED: u32 = 1 << 31;
+/// The rows of a key are looked through at most so often in one time to live.
+const SWEEPS_PER_TTL: i64 = 4;
+
+pub(super) struct RegularJoin {
+    inputs: [Input; 2],
+    store: JoinStore,
+    pairing: Pairing,
+    probe: Option<Probe>,
+    ttls: [Option<i64>; 2],
+    watermark: EventTime,
+    first_watermark: EventTime,
+    /// Rows of each side that have expired since the task began.
+    expired: [u64; 2],
+    gauges: Gauges,
+}
+
+/// Says which rows of one side have expired.
+#[derive(Clone, Copy)]
+struct Aging {
+    ttl: Option<i64>,
+    watermark: i64,
+    first_watermark: i64,
+}
+
+impl Aging {
+    /// The watermark at which a row expires. One without event time that came before all watermarks is as
+    /// old as the first of them.
+    #[inline]
+    fn end_of(&self, entry: &Entry) -> i64 {
+        let time = if entry.time == i64::MIN { self.first_watermark } else { entry.time };
+        self.ttl.map_or(NEVER, |ttl| time.saturating_add(ttl))
+    }
+
+    #[inline]
+    fn is_expired(&self, entry: &Entry) -> bool {
+        self.end_of(entry) <= self.watermark
+    }
+
+    /// The oldest row with these bytes that has not expired.
+    fn find(&self, stored: &Side, key: u32, row: &[u8]) -> Option<u32> {
+        let first = stored.entries.seek(key, |id, entry| {
+            let order = stored.row(id).cmp(row);
+            order.is_lt() || order.is_eq() && self.is_expired(entry)
+        });
+        first.filter(|id| stored.row(*id) == row)
+    }
+}
+
+impl Candidates for Aging {
+    #[inline]
+    fn first(&self, stored: &Side, key: u32, _row: &ProbingRow) -> Option<u32> {
+        stored.entries.first(key)
+    }
+
+    #[inline]
+    fn judge(&self, entry: &Entry, _row: &ProbingRow) -> Option<bool> {
+        Some(!self.is_expired(entry))
+    }
+}
+
+/// Applies the rows of a batch to those of its side.
+struct Applier<'a> {
+    stored: &'a mut JoinRows,
+    side: usize,
+    aging: Aging,
+    /// Equal rows are kept once, and their count says how many they are.
+    is_set: bool,
+    /// The rows that have to look for partners; `None` for one that the same batch has taken back.
+    probing: Vec<Option<ProbingRow>>,
+}
+
+impl Applier<'_> {
+    #[inline]
+    fn add(&mut self, mut row: ProbingRow, key: u32, bytes: &[u8]) {
+        let time = row.own.time;
+        if !self.is_set {
+            let count = UNCOUNTED | self.probing.len() as u32;
+            row.entry = Some(self.stored.insert(self.side, key, Entry { time, count }, bytes));
+        } else if let Some(id) = self.aging.find(&self.stored.sides[self.side], key, bytes) {
+            let known = self.stored.sides[self.side].entries.get_mut(id);
+            *known = Entry { time: known.time.max(time), count: known.count.saturating_add(1) };
+            return;
+        } else {
+            self.stored.insert(self.side, key, Entry { time, count: 1 }, bytes);
+        }
+        self.probing.push(Some(row));
+    }
+
+    /// Returns whether the row was there.
+    fn retract(&mut self, row: ProbingRow, key: u32, bytes: &[u8]) -> bool {
+        let Some(id) = self.aging.find(&self.stored.sides[self.side], key, bytes) else { return false };
+        let known = self.stored.sides[self.side].entries.get_mut(id);
+        if self.is_set && known.count > 1 {
+            known.count -= 1;
+            return true;
+        }
+        let own = *known;
+        self.stored.remove_entry(self.side, key, id);
+        if own.count & UNCOUNTED == 0 {
+            self.probing.push(Some(ProbingRow { own, ..row }));
+        } else {
+            self.probing[(own.count & !UNCOUNTED) as usize] = None;
+        }
+        true
+    }
+}
+
+impl RegularJoin {
+    pub(super) fn new(join: &Join, ttls: [Option<i64>; 2], context: &OperatorContext) -> Result<Self> {
+        let mut inputs = Input::both(join, context)?;
+        if is_set(join.join_type, RIGHT) {
+            let condition = compile_condition(join, &inputs)?;
+            let is_read = |name: &String| condition.as_ref().is_some_and(|condition| condition.reads(name));
+            inputs[RIGHT] = Input::new(join, RIGHT, context, is_read)?;
+        }
+        let sides = [LEFT, RIGHT].map(|side| {
+            let is_searched = is_changing(&context.inputs[side]) || is_set(join.join_type, side);
+            let order = if is_searched { Order::Bytes } else { Order::Time };
+            Side::new(order, ttls[side].map_or(Due::Never, Due::After))
+        });
+        Ok(RegularJoin {
+            store: JoinStore::new(join, &inputs, sides, context)?,
+            pairing: Pairing::new(join, &inputs, context)?,
+            inputs,
+            probe: None,
+            ttls,
+            watermark: EventTime::MIN,
+            first_watermark: EventTime::MIN,
+            expired: [0; 2],
+            gauges: context.gauges.clone(),
+        })
+    }
+
+    fn aging(&self, side: usize) -> Aging {
+        Aging { ttl: self.ttls[side], watermark: self.watermark.0, first_watermark: self.first_watermark.0 }
+    }
+
+    /// Adds and removes the rows of a batch. Returns those that have to look for partners, and the
+    /// retractions that found nothing.
+    fn apply(&mut self, side: usize, batch: &Batch, loaded: &LoadedRows) -> (Vec<ProbingRow>, Vec<u32>) {
+        let (aging, is_set) = (self.aging(side), is_set(self.pairing.join_type, side));
+        let mut state = self.store.open();
+        let probing = Vec::with_capacity(batch.num_rows());
+        let mut applier = Applier { stored: &mut state.columns, side, aging, is_set, probing };
+        let (kinds, time_of, mut unknown) = (batch.changes(), known_times(batch), Vec::new());
+        for at in 0..batch.num_rows() {
+            let change = kinds.and_then(|kinds| ChangeKind::from_i8(kinds.value(at)));
+            let is_addition = change.is_none_or(ChangeKind::is_addition);
+            // The rows of an update may have other keys and other partners, so none is sure to follow.
+            let kind = if is_addition { ChangeKind::Insert } else { ChangeKind::Delete };
+            // A row behind the watermark has its whole time to live.
+            let time = time_of(at).map_or(aging.watermark, |time| time.0.max(aging.watermark));
+            let own = Entry { time, count: 0 };
+            let row = ProbingRow { row: at as u32, key: loaded.key(at), kind, entry: None, own };
+            match row.key {
+                None => applier.probing.push(Some(row)),
+                Some(key) if is_addition => applier.add(row, key, loaded.packed.row(at)),
+                Some(key) if applier.retract(row, key, loaded.packed.row(at)) => {}
+                Some(_) => unknown.push(row.row),
+            }
+        }
+        (applier.probing.into_iter().flatten().collect(), unknown)
+    }
+
+    /// Emits the results of one piece of the batch.
+    fn probe(&mut self, mut probe: Probe, out: &mut dyn Output) -> Result<Progress> {
+        let (side, join_type, aging) = (probe.side, self.pairing.join_type, self.aging(1 - probe.side));
+        let mut state = self.store.open();
+        let stored = &mut state.columns;
+        let mut results = Pairs::default();
+        for found in probe.next_piece(stored, &aging, &self.pairing, out)? {
+            match found {
+                Found::Partner(at, entry) => {
+                    let partners = &mut stored.sides[1 - side].entries.get_mut(entry).count;
+                    meet(join_type, side, &mut probe.rows[at as usize], (entry, partners), &mut results);
+                }
+                Found::End(at) => {
+                    let row = &probe.rows[at as usize];
+                    if let Some(entry) = row.entry {
+                        stored.sides[side].entries.get_mut(entry).count = row.own.count;
+                    }
+                    if join_type.shows_alone(side, row.own.count) {
+                        results.push(side, row.row, NO_ROW, row.kind);
+                    }
+                }
+            }
+        }
+        self.pairing.emit(results, probe.sources(stored), None, out)?;
+        drop(state);
+        if probe.is_done() {
+            self.store.release(probe.keys)?;
+            return Ok(Progress::Done);
+        }
+        self.probe = Some(probe);
+        Ok(Progress::More)
+    }
+
+    /// Frees the expired rows of some keys. After the last it passes the watermark on.
+    fn sweep(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        let now = self.watermark.0;
+        if let Some(keys) = self.store.due_keys(now, usize::MAX)? {
+            for side in [LEFT, RIGHT] {
+                let (aging, Some(ttl)) = (self.aging(side), self.ttls[side]) else { continue };
+                let (mut state, mut expired) = (self.store.open(), 0);
+                for key in &keys {
+                    let (count, next) = sweep_key(&mut state.columns, side, *key, aging);
+                    state.columns.set_timer(*key, next.max(now.saturating_add(ttl / SWEEPS_PER_TTL)));
+                    expired += count;
+                }
+                self.expired[side] += expired;
+                self.gauges.set("numExpiredRows", &[("side", SIDES[side])], self.expired[side] as f64);
+            }
+            self.store.release(keys)?;
+        }
+        if self.store.is_due(now) {
+            return Ok(Progress::More);
+        }
+        out.watermark(self.watermark);
+        Ok(Progress::Done)
+    }
+}
+
+/// Whether only the distinct rows of a side count. Then one more equal row costs the same with any number of
+/// partners.
+fn is_set(join_type: JoinType, side: usize) -> bool {
+    side == RIGHT && !join_type.gives_pairs()
+}
+
+/// A row of one side that is added or taken back meets a stored row, given with the number of its partners.
+#[inline]
+fn meet(
+    join_type: JoinType,
+    side: usize,
+    row: &mut ProbingRow,
+    (entry, partners): (u32, &mut u32),
+    results: &mut Pairs,
+) {
+    let (other, is_addition) = (1 - side, row.kind == ChangeKind::Insert);
+    row.own.count += u32::from(is_addition);
+    let was_shown = join_type.shows_alone(other, *partners);
+    if !is_set(join_type, other) {
+        *partners = if is_addition { partners.saturating_add(1) } else { partners.saturating_sub(1) };
+        *partners = (*partners).min(UNCOUNTED - 1);
+    }
+    let is_shown = join_type.shows_alone(other, *partners);
+    if was_shown && !is_shown {
+        results.push(other, entry, NO_ROW, ChangeKind::Delete);
+    }
+    if join_type.gives_pairs() {
+        results.push(side, row.row, entry, row.kind);
+    }
+    if is_shown && !was_shown {
+        results.push(other, entry, NO_ROW, ChangeKind::Insert);
+    }
+}
+
+/// Removes the expired rows of one side of a key. Returns how many they were, and when the next one expires.
+fn sweep_key(stored: &mut JoinRows, side: usize, key: u32, aging: Aging) -> (u64, i64) {
+    let (mut count, mut earliest) = (0, NEVER);
+    let mut next = stored.sides[side].entries.first(key);
+    while let Some(id) = next {
+        next = stored.sides[side].entries.next(id);
+        match aging.end_of(stored.sides[side].entries.get(id)) {
+            end if end > aging.watermark => earliest = earliest.min(end),
+            _ => {
+                stored.remove_entry(side, key, id);
+                count += 1;
+            }
+        }
+    }
+    (count, earliest)
+}
+
+impl Operator for RegularJoin {
+    fn process(&mut self, side: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
+        self.pairing.origin_us = batch.origin_us;
+        let loaded = self.inputs[side].load(&batch.records, &mut self.store)?;
+        let (probing, unknown) = self.apply(side, &batch, &loaded);
+        if !unknown.is_empty() {
+            let cause =
+                if self.ttls[side].is_some() { "it has expired, or never came" } else { "it never came" };
+            let message =
+                format!("the {} input takes back a row that the join does not have: {cause}", SIDES[side]);
+            let bad = unknown.into_iter().map(|row| (row, message.clone())).collect();
+            out.bad(bad_rows(BAD_RETRACTION, &batch.records, bad)?);
+        }
+        self.probe(Probe::new(side, loaded, probing), out)
+    }
+
+    fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
+        // The end of the input is no time: nothing expires by it.
+        if watermark == EventTime::MAX {
+            out.watermark(watermark);
+            return Ok(Progress::Done);
+        }
+        if self.first_watermark == EventTime::MIN {
+            self.first_watermark = watermark;
+        }
+        self.watermark = self.watermark.max(watermark);
+        self.sweep(out)
+    }
+
+    fn resume(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        match self.probe.take() {
+            Some(probe) => self.probe(probe, out),
+            None => self.sweep(out),
+        }
+    }
+
+    fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
+        self.store.freeze(self.first_watermark.0)
+    }
+
+    fn spill(&mut self) -> Result<()> {
+        self.store.spill()
+    }
+
+    fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
+        // The earliest: no row that came after its subtask's first watermark is older than that.
+        let firsts = self.store.restore(tables)?.into_iter().filter(|first| *first > i64::MIN);
+        self.first_watermark = firsts.min().map_or(self.first_watermark, EventTime);
+        self.watermark = watermark;
+        Ok(())
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.store.size_bytes()
+    }
+}

@@ -1,0 +1,322 @@
+//! The rows of both sides of a join that are in memory, by key: the columns of its keyed state.
+//! [`super::store`] owns them. They do not know which rows meet.
+//!
+//! A key has one row in the table of checkpoints and on disk: its version, and for each side its rows, one
+//! after the other. Each is its time (i64), its count (u32), its length (u32), and its bytes
+//! ([`super::codec`]). A key without rows is a deletion.
+
+use std::sync::Arc;
+
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int64Type;
+use arrow_array::{ArrayRef, BinaryArray, Int64Array};
+use arrow_buffer::OffsetBuffer;
+use weir_graph::join::{LEFT, RIGHT};
+use weir_operator_api::OperatorError;
+use weir_state::keyed::CopiedColumns;
+use weir_state::{ByteColumn, KeyedColumns, SortedLists, StateError};
+
+use super::timers::TimerRuns;
+
+/// Later than all times.
+pub(super) const NEVER: i64 = i64::MAX;
+/// Bytes in front of each row in a table.
+const HEADER_BYTES: usize = 16;
+
+/// What is kept beside the bytes of a row.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Entry {
+    /// Its event time.
+    pub(super) time: i64,
+    /// A number that belongs to the operator, mostly that of its partners.
+    pub(super) count: u32,
+}
+
+/// How the rows of a key are ordered.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Order {
+    /// By time, then by arrival.
+    Time,
+    /// By their bytes, then by time: a row can be found by its values.
+    Bytes,
+}
+
+/// When a row makes the timer of its key fire.
+#[derive(Clone, Copy)]
+pub(super) enum Due {
+    Never,
+    /// So long after its time.
+    After(i64),
+    /// At its time, when it replaces a row or has a count: the only version of a key stays for ever.
+    AsVersion,
+}
+
+/// The rows of one side.
+pub(super) struct Side {
+    pub(super) entries: SortedLists<Entry>,
+    bytes: ByteColumn,
+    order: Order,
+    due: Due,
+}
+
+impl Side {
+    pub(super) fn new(order: Order, due: Due) -> Self {
+        Side { entries: SortedLists::default(), bytes: ByteColumn::default(), order, due }
+    }
+
+    /// The bytes of a row.
+    #[inline]
+    pub(super) fn row(&self, entry: u32) -> &[u8] {
+        self.bytes.get(entry).unwrap_or_default()
+    }
+
+    /// The rows of some keys as a column of the table.
+    fn copy(&self, keys: &[u32]) -> weir_state::Result<ArrayRef> {
+        let (mut bytes, mut offsets) = (Vec::new(), vec![0]);
+        for key in keys {
+            self.entries.of(*key).for_each(|(id, entry)| write_entry(&mut bytes, *entry, self.row(id)));
+            offsets.push(end_of(&bytes)?);
+        }
+        Ok(Arc::new(BinaryArray::try_new(OffsetBuffer::new(offsets.into()), bytes.into(), None)?))
+    }
+}
+
+/// The offset after these bytes in a column of the table.
+pub(super) fn end_of(bytes: &[u8]) -> weir_state::Result<i32> {
+    let message = "the rows that a join keeps of one key take more than 2 GiB";
+    i32::try_from(bytes.len())
+        .map_err(|_| StateError::other(OperatorError::user("join-key-too-large", message)))
+}
+
+/// Adds a row to those of a key in the table.
+pub(super) fn write_entry(bytes: &mut Vec<u8>, entry: Entry, row: &[u8]) {
+    bytes.extend_from_slice(&entry.time.to_le_bytes());
+    bytes.extend_from_slice(&entry.count.to_le_bytes());
+    bytes.extend_from_slice(&(row.len() as u32).to_le_bytes());
+    bytes.extend_from_slice(row);
+}
+
+/// The rows of a key in the table.
+pub(super) fn read_entries(mut bytes: &[u8]) -> impl Iterator<Item = (Entry, &[u8])> {
+    std::iter::from_fn(move || {
+        let (time, rest) = bytes.split_first_chunk()?;
+        let (count, rest) = rest.split_first_chunk()?;
+        let (len, rest) = rest.split_first_chunk()?;
+        let row;
+        (row, bytes) = rest.split_at(u32::from_le_bytes(*len) as usize);
+        Some((Entry { time: i64::from_le_bytes(*time), count: u32::from_le_bytes(*count) }, row))
+    })
+}
+
+/// What is kept of a key beside its rows.
+#[derive(Clone, Copy)]
+struct KeyFacts {
+    /// Greater with each change, so that the newest of its rows in a checkpoint is known; 0 for unknown keys.
+    version: i64,
+    /// The time of its timer. Timers with other times are outdated.
+    due: i64,
+    /// The time of a timer that it still has from when it was on disk.
+    parked_due: i64,
+    /// Bytes of its rows in the table.
+    bytes: usize,
+}
+
+const UNKNOWN: KeyFacts = KeyFacts { version: 0, due: NEVER, parked_due: NEVER, bytes: 0 };
+
+/// The rows of both sides, and the timers of their keys.
+pub(super) struct JoinRows {
+    pub(super) sides: [Side; 2],
+    keys: Vec<KeyFacts>,
+    timers: TimerRuns,
+    /// The greatest version of any key.
+    version: i64,
+    /// Restored rows come from a checkpoint, and not from disk: they have no parked timers.
+    pub(super) is_restoring: bool,
+}
+
+impl JoinRows {
+    pub(super) fn new(sides: [Side; 2]) -> Self {
+        JoinRows { sides, keys: Vec::new(), timers: TimerRuns::default(), version: 0, is_restoring: false }
+    }
+
+    /// These keys are about to change.
+    pub(super) fn touch(&mut self, keys: &[u32]) {
+        self.version += 1;
+        keys.iter().for_each(|key| self.keys[*key as usize].version = self.version);
+    }
+
+    pub(super) fn is_empty(&self, key: u32) -> bool {
+        self.keys[key as usize].bytes == 0
+    }
+
+    /// Adds a row after those that are not greater in the order of its side, and returns its entry.
+    #[inline]
+    pub(super) fn insert(&mut self, side: usize, key: u32, entry: Entry, row: &[u8]) -> u32 {
+        let Side { entries, bytes, order, due } = &mut self.sides[side];
+        let due = match *due {
+            Due::After(lifetime) => entry.time.saturating_add(lifetime),
+            Due::AsVersion if entry.count > 0 || !entries.is_empty(key) => entry.time,
+            Due::AsVersion | Due::Never => NEVER,
+        };
+        let id = match order {
+            Order::Time => entries.insert(key, entry, |_, other| other.time <= entry.time),
+            Order::Bytes => entries.insert(key, entry, |id, other| {
+                (bytes.get(id).unwrap_or_default(), other.time) <= (row, entry.time)
+            }),
+        };
+        bytes.set(id, row);
+        self.keys[key as usize].bytes += HEADER_BYTES + row.len();
+        self.set_timer(key, due);
+        id
+    }
+
+    /// Removes the first row of a key.
+    #[inline]
+    pub(super) fn remove_first(&mut self, side: usize, key: u32) {
+        let removed = self.sides[side].entries.remove(key, |_, _| false);
+        self.release(side, key, removed);
+    }
+
+    /// Removes a row. Of rows that the order of their side does not tell apart it must be the first.
+    pub(super) fn remove_entry(&mut self, side: usize, key: u32, id: u32) {
+        let Side { entries, bytes, order, .. } = &mut self.sides[side];
+        let time = entries.get(id).time;
+        let removed = match order {
+            Order::Time => entries.remove(key, |_, other| other.time < time),
+            Order::Bytes => {
+                entries.remove(key, |at, other| (bytes.get(at), other.time) < (bytes.get(id), time))
+            }
+        };
+        debug_assert_eq!(removed.map(|removed| removed.0), Some(id));
+        self.release(side, key, removed);
+    }
+
+    #[inline]
+    fn release(&mut self, side: usize, key: u32, removed: Option<(u32, Entry)>) {
+        if let Some((id, _)) = removed {
+            self.keys[key as usize].bytes -= HEADER_BYTES + self.sides[side].row(id).len();
+            self.sides[side].bytes.remove(id);
+        }
+    }
+
+    /// Sets the timer of a key, unless it fires earlier already.
+    #[inline]
+    pub(super) fn set_timer(&mut self, key: u32, time: i64) {
+        let due = &mut self.keys[key as usize].due;
+        if time < *due {
+            *due = time;
+            self.timers.set(key, time);
+        }
+    }
+
+    pub(super) fn is_due(&self, now: i64) -> bool {
+        self.timers.is_due(now)
+    }
+
+    /// At most `count` keys whose timers are due, each once. They have no timers afterwards.
+    pub(super) fn take_due(&mut self, now: i64, count: usize) -> Vec<u32> {
+        let timers = self.timers.take_due(now, count).into_iter();
+        let is_valid = |(time, key): (i64, u32)| {
+            let facts = &mut self.keys[key as usize];
+            (facts.due == time).then(|| {
+                (facts.due, facts.parked_due) = (NEVER, NEVER);
+                key
+            })
+        };
+        timers.filter_map(is_valid).collect()
+    }
+
+    /// The timers that would be lost if all keys went to disk now.
+    pub(super) fn unparked_timers(&self) -> Vec<(i64, u32)> {
+        let unparked = (0u32..).zip(&self.keys).filter(|(_, facts)| facts.due < facts.parked_due);
+        unparked.map(|(key, facts)| (facts.due, key)).collect()
+    }
+
+    /// The parked timers of these keys have fired.
+    pub(super) fn unpark(&mut self, keys: &[u32]) {
+        keys.iter().for_each(|key| self.keys[*key as usize].parked_due = NEVER);
+    }
+}
+
+impl KeyedColumns for JoinRows {
+    fn resize(&mut self, bound: usize) {
+        // Outdated timers may name any id that there has been.
+        self.keys.resize(bound.max(self.keys.len()), UNKNOWN);
+    }
+
+    fn holds(&self, id: u32) -> bool {
+        self.keys[id as usize].version != 0
+    }
+
+    fn remove(&mut self, id: u32) {
+        for side in [LEFT, RIGHT] {
+            while !self.is_empty(id) && !self.sides[side].entries.is_empty(id) {
+                self.remove_first(side, id);
+            }
+        }
+        self.keys[id as usize] = UNKNOWN;
+    }
+
+    fn select(&self, ids: &[u32]) -> Self {
+        let sides = self.sides.each_ref().map(|side| Side::new(side.order, side.due));
+        let mut selected = JoinRows { version: self.version, ..JoinRows::new(sides) };
+        for (new, id) in (0u32..).zip(ids) {
+            let facts = self.keys[*id as usize];
+            selected.keys.push(KeyFacts { due: NEVER, ..facts });
+            selected.set_timer(new, facts.due);
+            for (from, to) in self.sides.iter().zip(&mut selected.sides) {
+                for (id, entry) in from.entries.of(*id) {
+                    to.bytes.set(to.entries.push(new, *entry), from.row(id));
+                }
+            }
+        }
+        selected
+    }
+
+    fn copy(&self, ids: &[u32]) -> weir_state::Result<CopiedColumns> {
+        let versions = Int64Array::from_iter_values(ids.iter().map(|id| self.keys[*id as usize].version));
+        let columns = vec![Arc::new(versions), self.sides[LEFT].copy(ids)?, self.sides[RIGHT].copy(ids)?];
+        Ok(Box::new(move || Ok(columns)))
+    }
+
+    fn restore(&mut self, ids: &[u32], columns: &[ArrayRef]) -> weir_state::Result<()> {
+        let versions = columns[0].as_primitive::<Int64Type>().values();
+        let sides = [LEFT, RIGHT].map(|side| columns[1 + side].as_binary::<i32>());
+        for (at, (id, version)) in ids.iter().zip(versions).enumerate() {
+            self.version = self.version.max(*version);
+            if *version <= self.keys[*id as usize].version {
+                continue;
+            }
+            self.remove(*id);
+            for (side, rows) in sides.iter().enumerate() {
+                read_entries(rows.value(at)).for_each(|(entry, row)| _ = self.insert(side, *id, entry, row));
+            }
+            let facts = &mut self.keys[*id as usize];
+            facts.version = *version;
+            facts.parked_due = if self.is_restoring { NEVER } else { facts.due };
+        }
+        Ok(())
+    }
+
+    fn size_bytes(&self) -> usize {
+        let sides = self.sides.iter().map(|side| side.entries.size_bytes() + side.bytes.size_bytes());
+        sides.sum::<usize>() + self.keys.capacity() * size_of::<KeyFacts>() + self.timers.size_bytes()
+    }
+
+    fn bytes_of(&self, id: u32) -> usize {
+        self.keys[id as usize].bytes
+    }
+
+    /// Only keys without rows are removed, and their version is that of the deletion already.
+    fn delete(&mut self, _id: u32) -> bool {
+        true
+    }
+
+    fn is_deleted(&self, id: u32) -> bool {
+        self.holds(id) && self.is_empty(id)
+    }
+
+    fn is_deletion(&self, columns: &[ArrayRef], row: usize) -> bool {
+        columns[1..].iter().all(|side| side.as_binary::<i32>().value_length(row) == 0)
+    }
+}

@@ -1,0 +1,267 @@
+//! The state of a join: the rows of both sides by key, in memory, on disk and in checkpoints. The three
+//! joins use it. It does not know which rows meet, nor what a timer means.
+//!
+//! Any key may go to disk, also one that has a timer. The timer is then *parked*: it stays in memory with
+//! the values of its key, and when it is due the key is read again.
+//!
+//! Tables of a checkpoint: `rows` has the keys ([`super::rows`]). `left-columns` and `right-columns` have one
+//! row of nulls: their schemas say with which columns the rows were packed. `time` has a time of the
+//! operator.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int64Type;
+use arrow_array::{ArrayRef, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions, new_null_array};
+use arrow_buffer::OffsetBuffer;
+use arrow_schema::{DataType, Field, Schema, SchemaRef};
+use weir_graph::join::{Join, LEFT, RIGHT, SIDES};
+use weir_operator_api::{OperatorContext, Result};
+use weir_state::keyed::KeyedAccess;
+use weir_state::layout::{Column, Layout, RestoredTables};
+use weir_state::{FrozenTable, KeyIds, KeyedState, StateTable, StepSizes, steps};
+
+use super::codec::Codec;
+use super::input::Input;
+use super::rows::{Entry, JoinRows, Side, end_of, read_entries, write_entry};
+
+const COLUMN_TABLES: [&str; 2] = ["left-columns", "right-columns"];
+
+pub(super) struct JoinStore {
+    state: KeyedState<JoinRows>,
+    key_schema: SchemaRef,
+    formats: [RowFormat; 2],
+    time_table: Layout,
+    /// Parked timers, by the earliest time of each group and a number.
+    parked: BTreeMap<(i64, u64), ParkedTimers>,
+    parked_groups: u64,
+    parked_bytes: usize,
+    sizes: StepSizes,
+}
+
+/// Timers of keys on disk, in the order of their times.
+struct ParkedTimers {
+    times: Int64Array,
+    keys: RecordBatch,
+    /// What the group took when it was parked. Its arrays are freed as a whole.
+    bytes: usize,
+}
+
+/// How the rows of one side are packed.
+struct RowFormat {
+    codec: Arc<Codec>,
+    table: Layout,
+    /// How they were packed in the checkpoint that is being restored, if that was different.
+    restored: Option<Codec>,
+}
+
+impl JoinStore {
+    pub(super) fn new(
+        join: &Join,
+        inputs: &[Input; 2],
+        sides: [Side; 2],
+        context: &OperatorContext,
+    ) -> Result<Self> {
+        let field = |name: &String| {
+            Ok(Field::new(name, context.inputs[LEFT].field_with_name(name)?.data_type().clone(), true))
+        };
+        let key_schema = Schema::new(join.keys[LEFT].iter().map(field).collect::<Result<Vec<_>>>()?);
+        let keys = KeyIds::new(&join.keys[LEFT], &key_schema)?;
+        let columns = keys.state_columns(&key_schema).chain([Column::new("version", DataType::Int64)]);
+        let columns = columns.chain(SIDES.map(|side| Column::new(side, DataType::Binary))).collect();
+        let formats = [LEFT, RIGHT].map(|side| {
+            let codec = Arc::clone(&inputs[side].codec);
+            let table =
+                Layout::shared(COLUMN_TABLES[side], Column::rows(&Schema::new(codec.fields().clone())));
+            RowFormat { codec, table, restored: None }
+        });
+        Ok(JoinStore {
+            state: KeyedState::new(
+                context.keyed(),
+                Layout::keyed("rows", columns),
+                keys,
+                JoinRows::new(sides),
+            )?,
+            key_schema: Arc::new(key_schema),
+            formats,
+            time_table: Layout::shared("time", vec![Column::new("time", DataType::Int64)]),
+            parked: BTreeMap::new(),
+            parked_groups: 0,
+            parked_bytes: 0,
+            sizes: context.stores.sizes(),
+        })
+    }
+
+    /// The rows in memory. Only those of keys from [`JoinStore::load`] or [`JoinStore::due_keys`] may change.
+    pub(super) fn open(&mut self) -> KeyedAccess<'_, JoinRows> {
+        self.state.open()
+    }
+
+    /// Numbers the keys of `count` rows, and has their rows in memory until [`JoinStore::release`].
+    pub(super) fn load(&mut self, keys: Vec<ArrayRef>, count: usize) -> Result<Vec<u32>> {
+        let keys = batch(&self.key_schema, keys, count)?;
+        let mut state = self.state.open();
+        state.columns.is_restoring = false;
+        state.load(&keys)?;
+        let ids = state.keys.ids().to_vec();
+        state.columns.touch(&ids);
+        Ok(ids)
+    }
+
+    /// Forgets those of the keys that have no rows. All keys may have other numbers afterwards.
+    pub(super) fn release(&mut self, mut keys: Vec<u32>) -> Result<()> {
+        let mut state = self.state.open();
+        keys.retain(|key| state.columns.is_empty(*key));
+        keys.sort_unstable();
+        keys.dedup();
+        state.remove(&keys)?;
+        state.shrink();
+        Ok(())
+    }
+
+    /// Some keys whose timers are due at `now`, until [`JoinStore::release`]; `None` when no timer is due.
+    /// They have no timers afterwards.
+    pub(super) fn due_keys(&mut self, now: i64, count: usize) -> Result<Option<Vec<u32>>> {
+        let count = count.min(self.sizes.forgotten_at_once);
+        // Memory comes first, so that what was read from disk is gone before more is read.
+        if !self.state.open().columns.is_due(now) && !self.unpark(now, count)? {
+            return Ok(None);
+        }
+        let mut state = self.state.open();
+        let keys = state.columns.take_due(now, count);
+        state.before_change(&keys)?;
+        state.columns.touch(&keys);
+        Ok(Some(keys))
+    }
+
+    /// Whether a timer is due at `now`.
+    pub(super) fn is_due(&mut self, now: i64) -> bool {
+        self.parked.keys().next().is_some_and(|(time, _)| *time <= now)
+            || self.state.open().columns.is_due(now)
+    }
+
+    /// Reads at most `count` keys whose parked timers are due. Returns whether there were any.
+    fn unpark(&mut self, now: i64, count: usize) -> Result<bool> {
+        let Some(first) = self.parked.first_entry().filter(|first| first.key().0 <= now) else {
+            return Ok(false);
+        };
+        let ParkedTimers { times, keys, bytes } = first.remove();
+        self.parked_bytes -= bytes;
+        let due = times.values().partition_point(|time| *time <= now).min(count);
+        let rest = times.len() - due;
+        self.park(ParkedTimers { times: times.slice(due, rest), keys: keys.slice(due, rest), bytes });
+        let ids = self.load(keys.slice(0, due).columns().to_vec(), due)?;
+        self.state.open().columns.unpark(&ids);
+        self.release(ids)?;
+        Ok(true)
+    }
+
+    fn park(&mut self, timers: ParkedTimers) {
+        if let Some(earliest) = timers.times.values().first().copied() {
+            self.parked_groups += 1;
+            self.parked_bytes += timers.bytes;
+            self.parked.insert((earliest, self.parked_groups), timers);
+        }
+    }
+
+    /// Writes all keys to disk if that frees enough memory.
+    pub(super) fn spill(&mut self) -> Result<()> {
+        let is_worth = self.state.disk().is_worth(self.state.size_bytes() - self.state.disk().size_bytes());
+        let mut state = self.state.open();
+        if !is_worth || state.keys.len() == 0 || self.key_schema.fields().is_empty() {
+            return Ok(());
+        }
+        let (mut timers, mut groups) = (state.columns.unparked_timers(), Vec::new());
+        timers.sort_unstable();
+        let step = (self.sizes.forgotten_at_once, self.sizes.bytes_at_once);
+        for timers in steps(&timers, step, |(_, key)| state.keys.bytes_of(*key)) {
+            let (times, ids): (Vec<i64>, Vec<u32>) = timers.iter().copied().unzip();
+            let keys = batch(&self.key_schema, state.keys.columns_of(&ids)?, ids.len())?;
+            let bytes = keys.get_array_memory_size() + size_of_val(times.as_slice());
+            groups.push(ParkedTimers { times: times.into(), keys, bytes });
+        }
+        drop(timers);
+        let written = state.spill_all();
+        // The keys may be on disk in spite of an error: a merge can fail after they were written.
+        let are_on_disk = state.keys.len() == 0;
+        drop(state);
+        groups.into_iter().filter(|_| are_on_disk).for_each(|timers| self.park(timers));
+        Ok(written?)
+    }
+
+    /// The tables of a checkpoint, with a time that the operator gets back from [`JoinStore::restore`].
+    pub(super) fn freeze(&mut self, time: i64) -> Result<Vec<FrozenTable>> {
+        let time = self.time_table.shared_table(vec![Arc::new(Int64Array::from(vec![time]))])?;
+        let mut tables = vec![self.state.open().freeze()?, time.into()];
+        for format in self.formats.iter().filter(|format| !format.codec.fields().is_empty()) {
+            let nulls = format.codec.fields().iter().map(|field| new_null_array(field.data_type(), 1));
+            tables.push(format.table.shared_table(nulls.collect())?.into());
+        }
+        Ok(tables)
+    }
+
+    /// Adds tables of a checkpoint. Returns the times of the subtasks that wrote it, with the first call.
+    pub(super) fn restore(&mut self, tables: Vec<StateTable>) -> Result<Vec<i64>> {
+        self.formats.iter_mut().try_for_each(|format| format.learn(&tables))?;
+        let mut restored = RestoredTables::new(tables);
+        for format in &self.formats {
+            restored.take(&format.table)?;
+        }
+        let mut times = Vec::new();
+        for rows in restored.take(&self.time_table)? {
+            times.extend_from_slice(rows.columns[0].as_primitive::<Int64Type>().values());
+        }
+        for mut rows in restored.take(self.state.layout())? {
+            let first = rows.columns.len() - self.formats.len();
+            for (format, column) in self.formats.iter().zip(&mut rows.columns[first..]) {
+                format.repack(column)?;
+            }
+            let mut state = self.state.open();
+            state.columns.is_restoring = true;
+            state.restore(&rows)?;
+        }
+        restored.finish()?;
+        Ok(times)
+    }
+
+    pub(super) fn size_bytes(&self) -> usize {
+        self.state.size_bytes() + self.parked_bytes
+    }
+}
+
+impl RowFormat {
+    /// Notes with which columns the rows of a checkpoint were packed.
+    fn learn(&mut self, tables: &[StateTable]) -> Result<()> {
+        let own = tables.iter().filter(|table| table.name == self.table.name());
+        if let Some(found) = own.flat_map(|table| &table.batches).map(RecordBatch::schema_ref).next()
+            && found.fields() != self.table.schema().fields()
+        {
+            self.restored = Some(Codec::new(found.fields().clone())?);
+        }
+        Ok(())
+    }
+
+    /// Packs the rows of a checkpoint with the columns that the job has now.
+    fn repack(&self, column: &mut ArrayRef) -> Result<()> {
+        let Some(old) = &self.restored else { return Ok(()) };
+        let keys = || column.as_binary::<i32>().iter().map(|rows| read_entries(rows.unwrap_or_default()));
+        let (entries, rows): (Vec<Entry>, Vec<&[u8]>) = keys().flatten().unzip();
+        let records = batch(&Arc::new(Schema::new(old.fields().clone())), old.columns(&rows)?, rows.len())?;
+        let packed = self.codec.pack(&self.table.read(&records)?.columns, rows.len())?;
+        let (mut bytes, mut offsets, mut rows) = (Vec::new(), vec![0], 0..rows.len());
+        for of_key in keys() {
+            let own = rows.by_ref().take(of_key.count());
+            own.for_each(|row| write_entry(&mut bytes, entries[row], packed.row(row)));
+            offsets.push(end_of(&bytes)?);
+        }
+        *column = Arc::new(BinaryArray::try_new(OffsetBuffer::new(offsets.into()), bytes.into(), None)?);
+        Ok(())
+    }
+}
+
+/// A batch that may have no columns.
+pub(super) fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, count: usize) -> Result<RecordBatch> {
+    let options = RecordBatchOptions::new().with_row_count(Some(count));
+    Ok(RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options)?)
+}

@@ -1,0 +1,278 @@
+//! `temporal_join`: a left row meets the version of its key that was valid at its time.
+//!
+//! Left rows and versions are kept by key, in the order of their times. When the watermark reaches a row, no
+//! earlier version can come: the timer of its key walks along both lists, emits the row, and drops the
+//! versions before the one that is valid now.
+//!
+//! With `max_wait`, a right watermark that stands still for so long no longer holds the rows up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow_array::{ArrayRef, BooleanArray};
+use weir_core::{Batch, ChangeKind, Clock, EventTime};
+use weir_graph::join::{Join, LEFT, RIGHT};
+use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result};
+use weir_state::{FrozenTable, StateTable};
+
+use super::input::{Input, known_times, times_of};
+use super::late::LateOutput;
+use super::pairs::{NO_ROW, Pairing, Pairs, Source};
+use super::rows::{Due, Entry, JoinRows, NEVER, Order, Side};
+use super::store::JoinStore;
+use crate::long_rows::BATCH_BYTES;
+
+/// The count of a version that says that its key has no row from its time on.
+const DELETION: u32 = 1;
+
+pub(super) struct TemporalJoin {
+    inputs: [Input; 2],
+    store: JoinStore,
+    pairing: Pairing,
+    late: LateOutput,
+    has_flag: bool,
+    /// Rows up to this time are joined: the watermark of both inputs, or of the left after `max_wait`.
+    reached: EventTime,
+    is_watermark_sent: bool,
+    input_watermarks: [EventTime; 2],
+    max_wait: Option<Duration>,
+    /// Since when the right watermark has stood behind the left one, by the monotonic clock.
+    waiting_since: Option<Duration>,
+    clock: Arc<dyn Clock>,
+}
+
+/// Left rows whose time has come, with their versions.
+#[derive(Default)]
+struct ReadyRows {
+    /// Those that have a version.
+    candidates: Pairs,
+    /// All of them: key, entry, and whether it is among the candidates.
+    rows: Vec<(u32, u32, bool)>,
+    bytes: usize,
+}
+
+impl ReadyRows {
+    /// Adds the rows of a key up to `now`, while there are fewer than `limit`.
+    fn add(&mut self, stored: &JoinRows, key: u32, now: i64, limit: usize) {
+        let [lefts, versions] = &stored.sides;
+        let (mut valid, mut later) = (None, versions.entries.of(key).peekable());
+        for (id, row) in lefts.entries.of(key).take_while(|(_, row)| row.time <= now) {
+            if self.rows.len() >= limit || self.bytes >= BATCH_BYTES {
+                return;
+            }
+            while let Some((version, entry)) = later.next_if(|(_, version)| version.time <= row.time) {
+                valid = Some(version).filter(|_| entry.count != DELETION);
+            }
+            self.rows.push((key, id, valid.is_some()));
+            self.bytes += lefts.row(id).len();
+            if let Some(version) = valid {
+                self.candidates.push(LEFT, id, version, ChangeKind::Insert);
+                self.bytes += versions.row(version).len();
+            }
+        }
+    }
+}
+
+/// Drops the versions of a key that no row can need, and sets its timer.
+fn tidy(stored: &mut JoinRows, key: u32, now: i64) {
+    let next_row = stored.sides[LEFT].entries.of(key).next().map_or(NEVER, |(_, row)| row.time);
+    loop {
+        let mut versions = stored.sides[RIGHT].entries.of(key).map(|(_, version)| *version);
+        // When the first version stops being of use. Before the first there is no row, as after a deletion.
+        let end = match (versions.next(), versions.next()) {
+            (Some(first), _) if first.count == DELETION => first.time,
+            (_, second) => second.map_or(NEVER, |second| second.time),
+        };
+        drop(versions);
+        if end == NEVER || end > now.min(next_row) {
+            return stored.set_timer(key, end.min(next_row));
+        }
+        stored.remove_first(RIGHT, key);
+    }
+}
+
+impl TemporalJoin {
+    pub(super) fn new(
+        join: &Join,
+        max_wait_us: Option<i64>,
+        flag_column: Option<&str>,
+        context: &OperatorContext,
+    ) -> Result<Self> {
+        let inputs = Input::both(join, context)?;
+        let sides = [Due::After(0), Due::AsVersion].map(|due| Side::new(Order::Time, due));
+        Ok(TemporalJoin {
+            store: JoinStore::new(join, &inputs, sides, context)?,
+            pairing: Pairing::new(join, &inputs, context)?,
+            inputs,
+            late: LateOutput::new(context),
+            has_flag: flag_column.is_some(),
+            reached: EventTime::MIN,
+            is_watermark_sent: true,
+            input_watermarks: [EventTime::MIN; 2],
+            max_wait: max_wait_us.map(|micros| Duration::from_micros(micros as u64)),
+            waiting_since: None,
+            clock: Arc::clone(&context.clock),
+        })
+    }
+
+    fn add_rows(&mut self, batch: &Batch, out: &mut dyn Output) -> Result<()> {
+        let times = times_of(batch)?;
+        let batch = self.late.split(LEFT, batch, |row| times[row] <= self.reached.0, out)?;
+        let loaded = self.inputs[LEFT].load(&batch.records, &mut self.store)?;
+        let (mut state, mut alone) = (self.store.open(), Pairs::default());
+        for (at, time) in times_of(&batch)?.iter().enumerate() {
+            let entry = Entry { time: *time, count: 0 };
+            match loaded.key(at) {
+                Some(key) => _ = state.columns.insert(LEFT, key, entry, loaded.packed.row(at)),
+                None if self.pairing.join_type.keeps_unmatched(LEFT) => {
+                    alone.push(LEFT, at as u32, NO_ROW, ChangeKind::Insert);
+                }
+                None => {}
+            }
+        }
+        let flag = self.has_flag.then(|| Arc::new(BooleanArray::from(vec![false; alone.len()])) as ArrayRef);
+        let sources = [Source::Batch(&loaded.records), Source::Stored(&state.columns.sides[RIGHT])];
+        self.pairing.emit(alone, sources, flag, out)?;
+        drop(state);
+        self.store.release(loaded.keys)
+    }
+
+    /// A late version is reported, and counts all the same: without it, all later rows would get an old one.
+    fn add_versions(&mut self, batch: &Batch, out: &mut dyn Output) -> Result<()> {
+        let (kinds, time_of) = (batch.changes(), known_times(batch));
+        let kind_of = |row: usize| kinds.and_then(|kinds| ChangeKind::from_i8(kinds.value(row)));
+        // The row that an update replaces was valid until the time of the new one.
+        let is_version = |row: usize| kind_of(row) != Some(ChangeKind::UpdateBefore);
+        let is_late = |row: usize| is_version(row) && time_of(row).is_some_and(|time| time <= self.reached);
+        self.late.split(RIGHT, batch, is_late, out)?;
+        let loaded = self.inputs[RIGHT].load(&batch.records, &mut self.store)?;
+        let mut state = self.store.open();
+        for at in (0..batch.num_rows()).filter(|row| is_version(*row)) {
+            let Some(key) = loaded.key(at) else { continue };
+            // A deletion without a time follows all that has happened so far.
+            let time = time_of(at).map(|time| time.0).unwrap_or_else(|| {
+                let versions = &state.columns.sides[RIGHT].entries;
+                versions.last(key).map_or(i64::MIN, |last| versions.get(last).time).max(self.reached.0 + 1)
+            });
+            let (count, row) = match kind_of(at) {
+                Some(ChangeKind::Delete) => (DELETION, &[][..]),
+                _ => (0, loaded.packed.row(at)),
+            };
+            state.columns.insert(RIGHT, key, Entry { time, count }, row);
+        }
+        drop(state);
+        self.store.release(loaded.keys)
+    }
+
+    /// Emits the rows of some keys whose time has come.
+    fn join(&mut self, keys: &[u32], out: &mut dyn Output) -> Result<()> {
+        let mut state = self.store.open();
+        let (stored, mut ready) = (&mut state.columns, ReadyRows::default());
+        keys.iter().for_each(|key| ready.add(stored, *key, self.reached.0, self.pairing.batch_rows));
+        let matches = self.pairing.matches(&ready.candidates, Source::stored(stored), out)?;
+        let mut versions = ready.candidates.rows[RIGHT].iter().zip(&matches);
+        let mut results = Pairs::default();
+        for (_, row, has_version) in &ready.rows {
+            let version = if *has_version { versions.next().filter(|(_, is_match)| *is_match) } else { None };
+            if version.is_some() || self.pairing.join_type.keeps_unmatched(LEFT) {
+                results.push(LEFT, *row, version.map_or(NO_ROW, |(version, _)| *version), ChangeKind::Insert);
+            }
+        }
+        let flag = self.has_flag.then(|| {
+            let is_uncertain =
+                |row: &u32| stored.sides[LEFT].entries.get(*row).time > self.input_watermarks[RIGHT].0;
+            Arc::new(BooleanArray::from(results.rows[LEFT].iter().map(is_uncertain).collect::<Vec<_>>()))
+                as ArrayRef
+        });
+        self.pairing.emit(results, Source::stored(stored), flag, out)?;
+        ready.rows.iter().for_each(|(key, ..)| stored.remove_first(LEFT, *key));
+        keys.iter().for_each(|key| tidy(stored, *key, self.reached.0));
+        Ok(())
+    }
+
+    /// Fires some timers. After the last it passes the watermark on.
+    fn fire(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        if let Some(keys) = self.store.due_keys(self.reached.0, self.pairing.batch_rows)? {
+            self.join(&keys, out)?;
+            self.store.release(keys)?;
+            if self.store.is_due(self.reached.0) {
+                return Ok(Progress::More);
+            }
+        }
+        if !std::mem::replace(&mut self.is_watermark_sent, true) {
+            out.watermark(self.reached);
+        }
+        Ok(Progress::Done)
+    }
+
+    fn advance(&mut self, time: EventTime, out: &mut dyn Output) -> Result<Progress> {
+        if time > self.reached {
+            (self.reached, self.is_watermark_sent) = (time, false);
+        }
+        self.fire(out)
+    }
+
+    /// How far the left input has come. Its end is not that of the operator.
+    fn left_time(&self) -> EventTime {
+        self.input_watermarks[LEFT].min(EventTime::SANE_MAX)
+    }
+}
+
+impl Operator for TemporalJoin {
+    fn process(&mut self, side: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
+        if side == LEFT {
+            self.pairing.origin_us = batch.origin_us;
+            self.add_rows(&batch, out)?;
+        } else {
+            self.add_versions(&batch, out)?;
+        }
+        self.fire(out)
+    }
+
+    fn on_input_watermarks(&mut self, watermarks: &[EventTime]) {
+        let [left, right] = *watermarks else { return };
+        if right > self.input_watermarks[RIGHT] || left <= right {
+            self.waiting_since = None;
+        }
+        if left > right {
+            self.waiting_since.get_or_insert_with(|| self.clock.monotonic());
+        }
+        self.input_watermarks = [left, right.max(self.input_watermarks[RIGHT])];
+    }
+
+    fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
+        self.advance(watermark, out)
+    }
+
+    fn wake_at(&self) -> Option<Duration> {
+        Some(self.waiting_since? + self.max_wait?).filter(|_| self.left_time() > self.reached)
+    }
+
+    fn on_wake(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        self.advance(self.left_time(), out)
+    }
+
+    fn resume(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        self.fire(out)
+    }
+
+    fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
+        self.store.freeze(self.reached.0)
+    }
+
+    fn spill(&mut self) -> Result<()> {
+        self.store.spill()
+    }
+
+    fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
+        // The end of an earlier input is no time: a job that goes on may have more rows.
+        let reached = self.store.restore(tables)?.into_iter().min().map(EventTime);
+        let reached = reached.filter(|reached| *reached < EventTime::SANE_MAX);
+        self.reached = self.reached.max(watermark).max(reached.unwrap_or(EventTime::MIN));
+        Ok(())
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.store.size_bytes()
+    }
+}
