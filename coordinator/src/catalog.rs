@@ -9,6 +9,7 @@ use weir_core::error::report;
 use weir_core::{OrderItem, Settings, TypedAggregate, TypedExpression, TypedItem};
 use weir_expr::Expression;
 use weir_graph::catalog::Role;
+use weir_graph::lookup::LookupDescription;
 use weir_graph::{Catalog, SinkDescription, SourceDescription};
 use weir_operator_api::Registry;
 
@@ -58,6 +59,18 @@ impl Catalog for ConnectorCatalog {
             can_project: properties.can_project,
             parallelism_max: properties.parallelism_max,
         })
+    }
+
+    fn lookup_table(&self, kind: &str, settings: &Settings<'_>, key: &[String]) -> Option<LookupDescription> {
+        let known = &self.registry.lookups().0;
+        let Some(factory) = known.get(kind) else {
+            let kinds: Vec<&str> = known.keys().copied().collect();
+            let reason = format!("'{kind}' is not a kind of table; known are {}", kinds.join(", "));
+            settings.problem_near("kind", reason, weir_core::settings::nearest(kind, kinds));
+            return None;
+        };
+        let properties = factory.describe(settings, key)?;
+        Some(LookupDescription { schema: properties.schema, is_constant: properties.is_constant })
     }
 
     fn sink(&self, kind: &str, settings: &Settings<'_>, input: &Schema) -> Option<SinkDescription> {

@@ -23,6 +23,8 @@ pub mod secret;
 pub mod totals;
 
 #[cfg(test)]
+mod lookup_contract;
+#[cfg(test)]
 mod sink_contract;
 #[cfg(test)]
 mod source_contract;
@@ -35,6 +37,8 @@ pub fn registry() -> Registry {
         .with_source(files::FileSource)
         .with_source(fleet::FleetSource)
         .with_source(nexmark::NexmarkSource)
+        .with_lookup(files::FileLookup)
+        .with_lookup(redis::RedisLookup)
         .with_sink(blackhole::BlackholeSink)
         .with_sink(files::AppendSink)
         .with_sink(console::PrintSink)

@@ -4,6 +4,8 @@
 use arrow_schema::{Schema, SchemaRef};
 use weir_core::{OrderItem, Settings, SinkInput, TypedAggregate, TypedExpression, TypedItem};
 
+use crate::lookup::LookupDescription;
+
 /// What a connector says about a source with given settings.
 #[derive(Clone, Debug)]
 pub struct SourceDescription {
@@ -61,4 +63,16 @@ pub trait Catalog {
 
     /// Describes a sink; `None` after recording problems in `settings`. The caller finishes `settings`.
     fn sink(&self, kind: &str, settings: &Settings<'_>, input: &Schema) -> Option<SinkDescription>;
+
+    /// Describes a table in which rows are looked up by the columns `key`; `None` after recording problems in
+    /// `settings`. The caller finishes `settings`.
+    fn lookup_table(
+        &self,
+        kind: &str,
+        settings: &Settings<'_>,
+        _key: &[String],
+    ) -> Option<LookupDescription> {
+        settings.problem("kind", format!("'{kind}' is not a kind of table"));
+        None
+    }
 }

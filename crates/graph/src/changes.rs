@@ -118,7 +118,7 @@ pub(crate) fn inserted_before(kind: &OperatorKind, input: &Changes) -> Result<Op
             of_project(input, &project.columns).keys() != Some(&RowKeys::default())
         }
         OperatorKind::KeyBy(key_by) => is_fixed(keys, &key_by.key),
-        OperatorKind::Union => false,
+        OperatorKind::Union | OperatorKind::Lookup(_) => false,
         OperatorKind::Join(join) if takes_changes(kind) => join.is_timed(),
         _ => return Err(refusal(kind)),
     };
@@ -130,7 +130,7 @@ fn takes_changes(kind: &OperatorKind) -> bool {
     if let Join(join) = kind {
         return !matches!(join.timing, crate::join::JoinTiming::Interval { .. });
     }
-    matches!(kind, Filter(_) | Project(_) | Union | KeyBy(_) | Sink)
+    matches!(kind, Filter(_) | Project(_) | Lookup(_) | Union | KeyBy(_) | Sink)
 }
 
 fn refusal(kind: &OperatorKind) -> String {

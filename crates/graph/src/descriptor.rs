@@ -7,6 +7,7 @@ use weir_core::{Settings, Value};
 
 use crate::join::{Join, read_key};
 use crate::limits::COLUMNS_MAX;
+use crate::lookup::Lookup;
 use crate::over::Over;
 use crate::quality::Quality;
 use crate::time::TimeOperator;
@@ -40,6 +41,8 @@ pub enum OperatorKind {
     WindowJoin(WindowJoin),
     /// Joins two inputs without windows: `join`, `interval_join`, `temporal_join`.
     Join(Join),
+    /// Adds to each row the rows of its key in a table outside of the job.
+    Lookup(Lookup),
     /// Emits the first rows of each window by an ordering.
     WindowTopN(WindowTopN),
     /// Emits the newest row of each key, as upserts.
@@ -254,6 +257,7 @@ pub const KINDS: &[&str] = &[
     "join",
     "interval_join",
     "temporal_join",
+    "lookup",
     "window_top_n",
     "last_by_key",
     "first_by_key",
@@ -331,6 +335,7 @@ impl OperatorKind {
                 condition: settings.text("condition"),
             }),
             "join" | "interval_join" | "temporal_join" => OperatorKind::Join(Join::read(kind, settings)),
+            "lookup" => OperatorKind::Lookup(Lookup::read(settings)),
             "window_top_n" => OperatorKind::WindowTopN(WindowTopN {
                 partition: columns(settings, "partition", false),
                 order_by: columns(settings, "order_by", true),

@@ -14,6 +14,7 @@ pub mod join;
 pub mod join_schema;
 pub mod limits;
 pub mod over;
+pub mod lookup;
 pub mod plan;
 pub mod quality;
 pub mod resolve;

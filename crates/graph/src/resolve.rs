@@ -234,8 +234,9 @@ impl Resolver<'_> {
         // The topology step has read the settings of built-in kinds and reported unknown fields.
         let is_connector = matches!(kind, OperatorKind::Source | OperatorKind::Sink);
         let found = settings.finish();
+        let is_of_connector = |problem: &Problem| is_connector || problem.field.starts_with("table.");
         let is_unknown_field =
-            |problem: &Problem| !is_connector && problem.reason.starts_with("unknown field");
+            |problem: &Problem| !is_of_connector(problem) && problem.reason.starts_with("unknown field");
         problems.extend(found.into_iter().filter(|problem| !is_unknown_field(problem)));
         // An operator with problems may still have a schema; then the operators after it can be checked too.
         // Not when it is too wide: each project can add a thousand columns to those of the one before. A wide

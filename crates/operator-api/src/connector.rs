@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use weir_core::{OperatorUid, Settings, SinkInput, Value};
 
 use crate::commit::CommitContext;
+use crate::lookup::{LookupFactories, LookupFactory};
 use crate::sink::{SinkCommitter, SinkContext, SinkState, SinkWriter};
 use crate::source::{ReaderContext, SourceReader, Split};
 use crate::{OperatorError, Result};
@@ -194,6 +195,7 @@ fn check_slots(slots: Option<u32>, restored: &[SinkState]) -> Result<()> {
 pub struct Registry {
     sources: BTreeMap<&'static str, Arc<dyn SourceFactory>>,
     sinks: BTreeMap<&'static str, Arc<dyn SinkFactory>>,
+    lookups: LookupFactories,
 }
 
 impl Registry {
@@ -207,6 +209,17 @@ impl Registry {
     pub fn with_sink(mut self, factory: impl SinkFactory + 'static) -> Self {
         self.sinks.insert(factory.kind(), Arc::new(factory));
         self
+    }
+
+    /// Adds a kind of lookup table.
+    pub fn with_lookup(mut self, factory: impl LookupFactory + 'static) -> Self {
+        self.lookups.0.insert(factory.kind(), Arc::new(factory));
+        self
+    }
+
+    /// All kinds of lookup tables.
+    pub fn lookups(&self) -> &LookupFactories {
+        &self.lookups
     }
 
     /// Finds a kind of source.

@@ -10,6 +10,7 @@ pub mod connector;
 pub mod dead_letter;
 pub mod error;
 pub mod json_rows;
+pub mod lookup;
 pub mod metrics;
 pub mod operator;
 pub mod sink;

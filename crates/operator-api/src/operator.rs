@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use arrow_schema::SchemaRef;
@@ -12,6 +13,7 @@ use weir_core::{Batch, Clock, EventTime, KeyGroupRange, OperatorUid, SplitIndex,
 use weir_state::{FrozenTable, KeyedContext, StateStores, StateTable};
 
 use crate::bad_record::BadRecord;
+use crate::lookup::LookupFactories;
 use crate::{Gauges, OperatorError, Result};
 
 /// Takes the results of an operator. The chain implements it. Calls never block and never fail: if there is
@@ -111,6 +113,8 @@ pub struct OperatorContext {
     pub stores: StateStores,
     /// Figures that only this operator knows.
     pub gauges: Gauges,
+    /// The kinds of tables in which rows can be looked up.
+    pub lookups: LookupFactories,
 }
 
 impl OperatorContext {
@@ -142,6 +146,12 @@ pub trait Operator: Send {
     /// The watermark of each input, for an operator with several that does not always wait for the least. It
     /// comes before the [`Operator::on_watermark`] that follows from it. An idle input stays where it was.
     fn on_input_watermarks(&mut self, _watermarks: &[EventTime]) {}
+
+    /// Whether [`Operator::resume`] can go on. An operator that waits for another system lets its requests
+    /// run here, and the task gives its thread to others meanwhile. Barriers wait too, so the wait must end.
+    fn poll_resumable(&mut self, _context: &mut Context<'_>) -> Poll<()> {
+        Poll::Ready(())
+    }
 
     /// Continues after [`Progress::More`].
     fn resume(&mut self, _out: &mut dyn Output) -> Result<Progress> {

@@ -93,6 +93,7 @@ fn operator(case: &str) -> Box<dyn Operator> {
         batch_rows: BATCH_ROWS,
         stores: weir_state::StateStores::in_memory(),
         gauges: weir_operator_api::Gauges::default(),
+        lookups: Default::default(),
         clock: Arc::new(SystemClock::default()),
     };
     let state_ttl = case.ends_with("-ttl").then_some(1_000_000_000);

@@ -44,6 +44,7 @@ fn context(stores: StateStores, output: SchemaRef) -> OperatorContext {
         batch_rows: BATCH_ROWS,
         stores,
         gauges: weir_operator_api::Gauges::default(),
+        lookups: Default::default(),
         clock: Arc::new(SystemClock::default()),
     }
 }

@@ -54,6 +54,7 @@ fn operator() -> Box<dyn Operator> {
         batch_rows: 8192,
         stores: weir_state::StateStores::in_memory(),
         gauges: weir_operator_api::Gauges::default(),
+        lookups: Default::default(),
         clock: Arc::new(SystemClock::default()),
     };
     let key = vec!["k".to_owned()];

@@ -46,6 +46,7 @@ fn operator(window: WindowSpec, phase: Phase) -> Box<dyn Operator> {
         batch_rows: BATCH_ROWS,
         stores: weir_state::StateStores::in_memory(),
         gauges: weir_operator_api::Gauges::default(),
+        lookups: Default::default(),
         clock: Arc::new(SystemClock::default()),
     };
     weir_operators::window::create(&descriptor, phase, &context).expect("the descriptor is right")

@@ -13,7 +13,7 @@
 use weir_graph::join::{Join, JoinTiming};
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Result};
 
-mod codec;
+pub(crate) mod codec;
 pub(crate) mod condition;
 mod input;
 mod interval;

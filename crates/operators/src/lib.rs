@@ -17,6 +17,7 @@ pub mod window;
 pub mod window_join;
 
 pub mod join;
+pub mod lookup;
 
 pub mod absence;
 pub mod first_by_key;

@@ -45,6 +45,7 @@ pub fn context(inputs: Vec<SchemaRef>, output: SchemaRef) -> (OperatorContext, A
         clock: Arc::clone(&clock) as Arc<dyn Clock>,
         stores: StateStores::tiny(),
         gauges: Gauges::default(),
+        lookups: Default::default(),
     };
     (context, clock)
 }

@@ -338,6 +338,7 @@ impl TaskParts {
             clock: self.environment.clock.clone(),
             stores: self.environment.stores.clone(),
             gauges: self.gauges(&planned.uid),
+            lookups: self.environment.registry.lookups().clone(),
         }
     }
 

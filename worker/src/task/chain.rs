@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use weir_core::{
@@ -350,6 +351,14 @@ impl Chain {
         match self.feeder(node).map(|feeder| &self.nodes[feeder].body) {
             Some(NodeBody::Operator(Some(operator))) => operator.keeps_state_after_end(),
             _ => false,
+        }
+    }
+
+    /// Whether [`Chain::advance`] can go on: the operator whose turn it is may wait for another system.
+    pub fn poll_resumable(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        match self.nodes.iter_mut().rfind(|node| node.unfinished.is_some()).map(|node| &mut node.body) {
+            Some(NodeBody::Operator(Some(operator))) => operator.poll_resumable(context),
+            _ => Poll::Ready(()),
         }
     }
 

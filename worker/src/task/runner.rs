@@ -2,6 +2,7 @@
 //! the chain, in order, before the chain gets new input.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -132,6 +133,9 @@ impl TaskRunner {
             while let Some(pending) = self.chain.pop() {
                 self.deliver(pending).await?;
             }
+            if poll_fn(|context| self.chain.poll_resumable(context)).now_or_never().is_none() {
+                self.wait_for_operator().await?;
+            }
             if !self.chain.advance()? {
                 break;
             }
@@ -140,6 +144,25 @@ impl TaskRunner {
         }
         self.look_at_state();
         Ok(())
+    }
+
+    /// Waits for an operator that asks another system. Rows that it has emitted before are sent meanwhile.
+    async fn wait_for_operator(&mut self) -> Result<(), TaskError> {
+        loop {
+            let flush = TaskRunner::wait_for_deadline(self.edges_due(), self.clock.as_ref());
+            let resumable = poll_fn(|context| self.chain.poll_resumable(context));
+            let wait = async {
+                tokio::select! {
+                    biased;
+                    () = resumable => true,
+                    () = flush => false,
+                }
+            };
+            if self.counters.watch(TaskActivity::BackPressured, wait).await {
+                return Ok(());
+            }
+            self.flush_edges().await?;
+        }
     }
 
     async fn deliver(&mut self, pending: PendingOutput) -> Result<(), TaskError> {

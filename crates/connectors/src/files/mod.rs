@@ -3,7 +3,8 @@
 //! Reading: `enumerate.rs` lists files and cuts them into splits. `blocks.rs` reads a split as blocks of
 //! whole records, away from the data threads, and `text.rs` decodes them; `parquet.rs` reads Parquet.
 //! `reader.rs` emits the rows, `position.rs` has its positions, and `signature.rs` recognizes files that are
-//! not text. `private.rs` refuses files with the secrets of processes.
+//! not text. `private.rs` refuses files with the secrets of processes. `lookup.rs` holds files in memory as a
+//! lookup table.
 //!
 //! Writing: `part.rs` writes one part, and `writer.rs` puts the rows of a subtask into parts. `names.rs` has
 //! their names, and `sink_state.rs` the state that checkpoints save. `commit.rs` describes what to publish,
@@ -20,6 +21,7 @@ pub mod committer;
 pub mod compression;
 pub mod enumerate;
 pub mod join;
+pub mod lookup;
 pub mod names;
 pub mod parquet;
 pub mod part;
@@ -38,6 +40,7 @@ pub mod text;
 pub mod writer;
 
 pub use append_sink::AppendSink;
+pub use lookup::FileLookup;
 pub use sink::FileSink;
 pub use source::FileSource;
 

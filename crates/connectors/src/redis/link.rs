@@ -155,7 +155,7 @@ impl Link {
     }
 
     async fn connect(&self) -> Result<Result<MultiplexedConnection, RedisError>> {
-        let client = self.client()?;
+        let client = client(&self.address)?;
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(self.address.timeout))
             .set_response_timeout(Some(self.address.timeout * 2u32.pow(self.expiries)));
@@ -169,28 +169,6 @@ impl Link {
             }
         }
         Ok(Ok(connection))
-    }
-
-    /// A client with secrets looked up: a password may have changed since the last connection.
-    fn client(&self) -> Result<Client> {
-        let wrong = |error: RedisError| {
-            OperatorError::user(REFUSED, format!("cannot make a client for {}", self.name)).because(error)
-        };
-        let info = self.address.url.as_str().into_connection_info().map_err(wrong)?;
-        let mut settings = info.redis_settings().clone();
-        if let Some(user) = &self.address.user {
-            settings = settings.set_username(user);
-        }
-        if let Some(password) = &self.address.password {
-            settings = settings.set_password(secret(password)?);
-        }
-        let info = info.set_redis_settings(settings);
-        let Some(path) = &self.address.certificate else { return Client::open(info).map_err(wrong) };
-        let certificate = std::fs::read(path).map_err(|error| {
-            OperatorError::user(REFUSED, format!("the certificate '{path}' cannot be read")).because(error)
-        })?;
-        let certificates = TlsCertificates { client_tls: None, root_cert: Some(certificate) };
-        Client::build_with_tls(info, certificates).map_err(wrong)
     }
 
     /// The error for what no waiting heals.
@@ -218,6 +196,28 @@ impl Link {
         let message = format!("Redis at {} refuses the sink ({error}): {cure}", self.name);
         Some(OperatorError::external(REFUSED, message))
     }
+}
+
+/// A client with secrets looked up: a password may have changed since the last connection.
+pub fn client(address: &Address) -> Result<Client> {
+    let wrong = |error: RedisError| {
+        OperatorError::user(REFUSED, format!("cannot make a client for {}", address.url)).because(error)
+    };
+    let info = address.url.as_str().into_connection_info().map_err(wrong)?;
+    let mut settings = info.redis_settings().clone();
+    if let Some(user) = &address.user {
+        settings = settings.set_username(user);
+    }
+    if let Some(password) = &address.password {
+        settings = settings.set_password(secret(password)?);
+    }
+    let info = info.set_redis_settings(settings);
+    let Some(path) = &address.certificate else { return Client::open(info).map_err(wrong) };
+    let certificate = std::fs::read(path).map_err(|error| {
+        OperatorError::user(REFUSED, format!("the certificate '{path}' cannot be read")).because(error)
+    })?;
+    let certificates = TlsCertificates { client_tls: None, root_cert: Some(certificate) };
+    Client::build_with_tls(info, certificates).map_err(wrong)
 }
 
 /// Looks up `${env:NAME}` or `${file:PATH}`.

@@ -12,6 +12,7 @@
 //! counters       adds rows up, written ahead into the checkpoint
 //! increments     the format of that
 //! publish        increments -> Redis, once per checkpoint
+//! lookup         the lookup table: keys -> rows
 //! ```
 //! Nothing that was read before a write is relied on: event times, fences and markers are in Redis, and are
 //! compared there.
@@ -20,6 +21,7 @@ mod command;
 mod counters;
 mod increments;
 mod link;
+mod lookup;
 mod operations;
 mod publish;
 mod render;
@@ -36,4 +38,5 @@ mod restart_tests;
 #[cfg(test)]
 mod tests;
 
+pub use lookup::RedisLookup;
 pub use sink::RedisSink;

@@ -159,7 +159,8 @@ fn is_expire(template: &str) -> bool {
     template.split_whitespace().next().is_some_and(|name| name.eq_ignore_ascii_case("EXPIRE"))
 }
 
-fn read_address(settings: &Settings<'_>) -> Address {
+/// Reads how Redis is reached.
+pub fn read_address(settings: &Settings<'_>) -> Address {
     let url = settings.required_text("url");
     let password = settings.text("password");
     let address = Address {

@@ -19,6 +19,7 @@ use crate::window_schema::{self, WINDOW_END, WINDOW_START, WINDOW_TIME};
 use crate::{changes, row_schema};
 
 mod join;
+mod lookup;
 mod over;
 mod quality;
 mod time;
@@ -94,6 +95,7 @@ pub(super) fn resolve(kind: &OperatorKind, kind_name: &str, context: &Context<'_
         OperatorKind::Window(window) => context.window(window),
         OperatorKind::WindowJoin(join) => context.window_join(join),
         OperatorKind::Join(join) => context.join(join),
+        OperatorKind::Lookup(lookup) => context.lookup(lookup),
         OperatorKind::WindowTopN(top) => context.window_top_n(top),
         OperatorKind::LastByKey(last) => {
             context.keys("key", &last.key, 0)?;

@@ -1,4 +1,4 @@
-//! Rows as bytes and back, for the store of joins (pure). Packing a row is little more than a copy, each
+//! Rows as bytes and back, for joins and lookups (pure). Packing a row is little more than a copy, each
 //! column can be read without the others, and equal rows have equal bytes.
 //!
 //! ```text
@@ -26,7 +26,7 @@ type Result<T> = std::result::Result<T, ArrowError>;
 const WORD: usize = size_of::<u32>();
 
 /// Converts rows with some columns.
-pub(super) struct Codec {
+pub(crate) struct Codec {
     fields: Fields,
     slots: Vec<Slot>,
     /// A row of nulls. It is as long as the bits and slots of any row.
@@ -52,7 +52,7 @@ enum Shape {
 }
 
 /// The rows of a batch as bytes.
-pub(super) struct PackedRows {
+pub(crate) struct PackedRows {
     bytes: Vec<u8>,
     /// One more than there are rows.
     starts: Vec<usize>,
@@ -60,7 +60,7 @@ pub(super) struct PackedRows {
 
 impl PackedRows {
     #[inline]
-    pub(super) fn row(&self, row: usize) -> &[u8] {
+    pub(crate) fn row(&self, row: usize) -> &[u8] {
         &self.bytes[self.starts[row]..self.starts[row + 1]]
     }
 }
@@ -96,7 +96,7 @@ impl Shape {
 
 impl Codec {
     /// **Errors**: a type that no job has.
-    pub(super) fn new(fields: Fields) -> Result<Codec> {
+    pub(crate) fn new(fields: Fields) -> Result<Codec> {
         let (mut at, mut previous) = (fields.len().div_ceil(8), None);
         let mut slots = Vec::with_capacity(fields.len());
         for field in &fields {
@@ -115,17 +115,17 @@ impl Codec {
         Ok(Codec { fields, slots, nulls: vec![0; at] })
     }
 
-    pub(super) fn fields(&self) -> &Fields {
+    pub(crate) fn fields(&self) -> &Fields {
         &self.fields
     }
 
     /// A row in which all columns are null.
-    pub(super) fn null_row(&self) -> &[u8] {
+    pub(crate) fn null_row(&self) -> &[u8] {
         &self.nulls
     }
 
     /// Packs `count` rows.
-    pub(super) fn pack(&self, columns: &[ArrayRef], count: usize) -> Result<PackedRows> {
+    pub(crate) fn pack(&self, columns: &[ArrayRef], count: usize) -> Result<PackedRows> {
         let long = self.slots.iter().zip(columns).map(|(slot, column)| long_values(&slot.shape, column));
         let long: Vec<Option<BinaryArray>> = long.collect::<Result<_>>()?;
         let mut starts = vec![self.nulls.len(); count + 1];
@@ -172,12 +172,12 @@ impl Codec {
     }
 
     /// All columns of some rows.
-    pub(super) fn columns(&self, rows: &[&[u8]]) -> Result<Vec<ArrayRef>> {
+    pub(crate) fn columns(&self, rows: &[&[u8]]) -> Result<Vec<ArrayRef>> {
         (0..self.slots.len()).map(|index| self.column(index, rows)).collect()
     }
 
     /// One column of some rows.
-    pub(super) fn column(&self, index: usize, rows: &[&[u8]]) -> Result<ArrayRef> {
+    pub(crate) fn column(&self, index: usize, rows: &[&[u8]]) -> Result<ArrayRef> {
         let (slot, count) = (&self.slots[index], rows.len());
         let is_valid = BooleanBuffer::collect_bool(count, |row| rows[row][index / 8] >> (index % 8) & 1 == 1);
         let nulls = Some(NullBuffer::new(is_valid)).filter(|nulls| nulls.null_count() > 0);

@@ -49,7 +49,11 @@ impl Context<'_> {
     /// Checks that the keys of both sides can be compared.
     fn join_keys(&self, left: &[String], right: &[String]) -> Option<()> {
         let (left, right) = (self.keys("left_key", left, LEFT), self.keys("right_key", right, RIGHT));
-        let (left, right) = (left?, right?);
+        self.compare_keys(&left?, &right?)
+    }
+
+    /// Checks that `left_key` and `right_key` have as many columns, of the same types.
+    pub(super) fn compare_keys(&self, left: &[Field], right: &[Field]) -> Option<()> {
         if left.len() != right.len() {
             let reason = format!("has {} columns, left_key has {}", right.len(), left.len());
             self.settings.problem("right_key", reason);
@@ -57,7 +61,7 @@ impl Context<'_> {
         }
         let spelled =
             |field: &Field| format!("'{}' ({})", field.name(), weir_core::data_type::name(field.data_type()));
-        for (left, right) in left.iter().zip(&right) {
+        for (left, right) in left.iter().zip(right) {
             if left.data_type() != right.data_type() {
                 let (left, right) = (spelled(left), spelled(right));
                 let reason = format!("{right} cannot equal {left}: cast one in a project before");
