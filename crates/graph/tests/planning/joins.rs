@@ -20,13 +20,42 @@ fn self_join(kind: &str, before: &str, settings: &[(&str, Value)]) -> SubmittedJ
 #[test]
 fn both_inputs_are_spread_by_their_keys_and_unread_columns_are_left_out() {
     let settings = [("lower", "-1 s".into()), ("upper", "0 s".into()), ("condition", "b = rb".into())];
-    check(&self_join("interval_join", "wm", &settings), expect_test::expect![[r#""#]]);
+    check(
+        &self_join("interval_join", "wm", &settings),
+        expect_test::expect![[r#"
+        src -> wm -> right x2
+          src Whole (a, b, t) Main->[1].0
+          wm Whole (a, b, t) Main->[2].0; Main->v1.0 Hash { columns: [0] }
+          right Whole (ra, rb, rt) Main->v1.1 Hash { columns: [0] }
+        j -> kept -> sink x2
+          j Whole (a, b, t, ra, rb, rt) Main->[1].0
+          kept Whole (a) Main->[2].0
+          sink Whole (a) 
+    "#]],
+    );
 }
 
 #[test]
 fn upserts_become_full_changes_and_a_join_without_keys_has_one_subtask() {
     let settings = [("left_key", Value::List(Vec::new())), ("right_key", Value::List(Vec::new()))];
-    check(&self_join("join", "last", &settings), expect_test::expect![[r#""#]]);
+    check(
+        &self_join("join", "last", &settings),
+        expect_test::expect![[r#"
+        src -> wm x2
+          src Whole (a, b, c, t) Main->[1].0
+          wm Whole (a, b, c, t) Main->v1.0 Hash { columns: [0] }; Main->v3.0 Rescale
+        last -> right x2
+          last Whole (a, b, c, t, __weir_change) Main->[1].0
+          right Whole (ra, rb, rt, __weir_change) Main->v2.0 Hash { columns: [0] }
+        right~changelog x2
+          right~changelog Whole (ra, rb, rt, __weir_change) Main->v3.1 Rescale
+        j x1
+          j Whole (a, b, c, t, ra, rb, rt, __weir_change) Main->v4.0 Rescale
+        kept -> sink x2
+          kept Whole (a, __weir_change) Main->[1].0
+          sink Whole (a, __weir_change) 
+    "#]],
+    );
 }
 
 #[test]
@@ -43,6 +72,15 @@ fn what_a_join_cannot_do_is_refused() {
         ),
     ];
     let problems = jobs.iter().flat_map(|job| plan(job, &FakeCatalog).expect_err("it is wrong"));
-    expect_test::expect![[r#""#]]
+    expect_test::expect![[r#"
+        operator 'j', inputs: 'right' updates its rows, and this operator takes only streams that never do: let it read the stream before last_by_key, or the results of a window without allowed_lateness (whose late rows go to its late output)
+        operator 'j', lower: is required: left.time + lower <= right.time <= left.time + upper
+        operator 'j', upper: is required: left.time + lower <= right.time <= left.time + upper
+        operator 'j', event_time: must be left: results of semi and anti joins have no right columns
+        operator 'j', right_key: the second input has its versions by (ra): name these columns, and compare others in the condition
+        operator 'j', null_equal: 'b' is not a column of left_key
+        operator 'j', right_key: 'rb' (STRING) cannot equal 'a' (BIGINT): cast one in a project before
+        operator 'j', condition: must be Boolean, but 'a' is Int64
+    "#]]
         .assert_eq(&problems.map(|problem| format!("{problem}\n")).collect::<String>());
 }

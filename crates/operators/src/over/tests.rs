@@ -71,7 +71,8 @@ fn range_has_both_ends_and_peers_and_late_rows_leave_aside() {
         > wm max
           main a 16 11 25 8 4 12.0
           wm max
-    "#]].assert_eq(&runner(INPUT, &calls, &[], 2).run(script));
+    "#]]
+    .assert_eq(&runner(INPUT, &calls, &[], 2).run(script));
 }
 
 #[test]
@@ -91,7 +92,8 @@ fn on_arrival_an_old_row_counts_as_of_the_newest_time() {
         > rows a 5 16 | a 10 35
           main a 5 16 1 20
           main a 10 35 2 30
-    "#]].assert_eq(&runner(INPUT, &calls, &[("emit", "on_arrival")], 9).run(script));
+    "#]]
+    .assert_eq(&runner(INPUT, &calls, &[("emit", "on_arrival")], 9).run(script));
 }
 
 #[test]
@@ -109,7 +111,8 @@ fn sums_of_floats_keep_nothing_of_rows_that_have_left() {
           main a 0.25 - 4 0.75 0.75 1.28
           main a 0.25 - 5 0.5 0.25 -
           wm max
-    "#]].assert_eq(&runner(input, &calls, &[], 9).run(script));
+    "#]]
+    .assert_eq(&runner(input, &calls, &[], 9).run(script));
 }
 
 #[test]
@@ -163,7 +166,8 @@ fn values_have_the_bytes_that_checkpoints_hold() {
         0180000000000000000000000000000007
         026d6f726520746861ff6e2065696768740007
         01
-    "#]].assert_eq(&columns.map(encode).concat());
+    "#]]
+    .assert_eq(&columns.map(encode).concat());
 }
 
 /// Each call, and how it follows from the values of its frame.
