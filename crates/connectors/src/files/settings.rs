@@ -12,6 +12,7 @@ use weir_operator_api::{OperatorError, Result};
 use crate::files::compression::Compression;
 #[cfg(feature = "schemas")]
 use crate::format::avro;
+use crate::format::convert::Conversion;
 use crate::format::messages::{Framing, read_key, refuses_unknown_fields};
 use crate::format::schema::read_schema;
 use crate::format::{Decode, csv, json, raw, unreadable_columns};
@@ -24,9 +25,11 @@ pub enum Format {
     Json {
         /// Whether fields that the schema does not declare make a line bad.
         refuses_unknown: bool,
+        /// What becomes of values that do not have the type of their column.
+        conversion: Conversion,
     },
     /// Lines with changes of rows, as Debezium describes them.
-    DebeziumJson,
+    DebeziumJson(Conversion),
     /// Lines that one column gets as they are.
     Raw,
     /// Parquet files, which `parquet.rs` reads.
@@ -47,7 +50,7 @@ impl Format {
     /// Whether every line end ends a record. Then a file can be cut at any line.
     pub fn is_line_cuttable(&self) -> bool {
         match self {
-            Format::Json { .. } | Format::DebeziumJson | Format::Raw => true,
+            Format::Json { .. } | Format::DebeziumJson(_) | Format::Raw => true,
             #[cfg(feature = "schemas")]
             Format::Avro => false,
             Format::Parquet => false,
@@ -138,7 +141,7 @@ impl SourceSettings {
         }
         check_pace(settings, &schema, &pace);
         let schema = match format {
-            Format::DebeziumJson => json::changelog(&schema, &read_key(settings, &schema)),
+            Format::DebeziumJson(_) => json::changelog(&schema, &read_key(settings, &schema)),
             _ => schema,
         };
         Some(SourceSettings {
@@ -184,12 +187,13 @@ impl SourceSettings {
     pub fn decoder(&self) -> Result<SplitDecoder> {
         let schema = Arc::clone(&self.schema);
         Ok(match &self.format {
-            Format::Json { refuses_unknown } => {
-                let decoder = json::Decoder::new(schema, self.line_bytes_max)?;
+            Format::Json { refuses_unknown, conversion } => {
+                let decoder = json::Decoder::new(schema, self.line_bytes_max)?.converting(*conversion);
                 SplitDecoder::Json(Box::new(decoder.refusing_unknown(*refuses_unknown)))
             }
-            Format::DebeziumJson => {
-                SplitDecoder::Debezium(Box::new(json::DebeziumDecoder::new(schema, self.line_bytes_max)?))
+            Format::DebeziumJson(conversion) => {
+                let decoder = json::DebeziumDecoder::new(schema, self.line_bytes_max)?;
+                SplitDecoder::Debezium(Box::new(decoder.converting(*conversion)))
             }
             Format::Raw => {
                 let decoder = raw::Decoder::new(schema, Framing::Lines, self.line_bytes_max)?;
@@ -249,22 +253,16 @@ fn read_format(settings: &Settings<'_>, paths: &[String], line_bytes_max: usize)
     let by_name = paths.first().and_then(|path| format_of_name(path));
     let word =
         settings.choice("format", FORMATS).or_else(|| if settings.has("format") { None } else { by_name });
-    let delimiter = settings.text("delimiter");
+    let delimiter = csv::read_delimiter(settings, "delimiter");
     let has_header = settings.boolean("header");
     let null = settings.text("null");
     let quoted_newlines = settings.boolean("quoted_newlines");
     match word {
         Some("csv") => {
-            let delimiter = delimiter.as_deref().map_or(Some(b','), one_byte);
-            if delimiter.is_none() {
-                settings.problem(
-                    "delimiter",
-                    "expected one ASCII character (\\t for a tab) that is no quote or line end",
-                );
-            }
             let options = csv::CsvOptions {
-                delimiter: delimiter?,
-                null: null.unwrap_or_default(),
+                delimiter: delimiter.unwrap_or(b','),
+                null,
+                conversion: Conversion::read(settings),
                 quoted_newlines: quoted_newlines.unwrap_or(true),
                 line_bytes_max,
             };
@@ -279,10 +277,13 @@ fn read_format(settings: &Settings<'_>, paths: &[String], line_bytes_max: usize)
             Some(match word {
                 #[cfg(feature = "schemas")]
                 "avro" => Format::Avro,
-                "debezium-json" => Format::DebeziumJson,
+                "debezium-json" => Format::DebeziumJson(Conversion::read(settings)),
                 "raw" => Format::Raw,
                 "parquet" => Format::Parquet,
-                _ => Format::Json { refuses_unknown: refuses_unknown_fields(settings) },
+                _ => Format::Json {
+                    refuses_unknown: refuses_unknown_fields(settings),
+                    conversion: Conversion::read(settings),
+                },
             })
         }
         None => {
@@ -311,23 +312,12 @@ pub fn format_of_name(path: &str) -> Option<&'static str> {
     }
 }
 
-fn one_byte(text: &str) -> Option<u8> {
-    match text.as_bytes() {
-        b"\\t" => Some(b'\t'),
-        [byte] if byte.is_ascii() && !matches!(byte, b'"' | b'\n' | b'\r') => Some(*byte),
-        _ => None,
-    }
-}
-
 fn check_types(settings: &Settings<'_>, schema: &Schema, format: &Format) {
     for (column, reason) in unreadable_columns(schema) {
         settings.problem(&format!("schema.{column}"), reason);
     }
-    if let Format::Csv { .. } = format {
-        for field in schema.fields().iter().filter(|field| field.data_type().is_nested()) {
-            let reason = format!("column '{}': ARRAY and ROW cannot be read from CSV", field.name());
-            settings.problem(&format!("schema.{}", field.name()), reason);
-        }
+    if let Format::Csv { options, .. } = format {
+        options.check(settings, schema);
     }
 }
 

@@ -22,8 +22,9 @@ use crate::files::sink_state::FileSinkState;
 #[cfg(feature = "schemas")]
 use crate::format::avro;
 use crate::format::csv::CsvHeader;
+use crate::format::spelling::Spelling;
 use crate::format::text::can_write;
-use crate::format::{Encode, csv, json, raw};
+use crate::format::{Encode, raw};
 
 /// The formats that are written.
 #[cfg(feature = "schemas")]
@@ -43,6 +44,8 @@ pub struct SinkSettings {
     pub format: &'static str,
     /// Whether CSV begins with the names of the columns.
     pub header: CsvHeader,
+    /// How values are spelled in text.
+    pub spelling: Spelling,
     /// How text is compressed, or the blocks of Avro.
     pub compression: Compression,
     /// Key columns, if the input is only the last row per key, at the end.
@@ -105,6 +108,7 @@ impl SinkSettings {
             is_single_file,
             format,
             header,
+            spelling: Spelling::read(settings, format),
             compression,
             upsert_key,
             roll_bytes,
@@ -121,6 +125,7 @@ impl SinkSettings {
     /// Checks them against the input.
     pub fn check_input(&self, settings: &Settings<'_>, input: &Schema) {
         let visible = visible_schema(input);
+        self.spelling.check(settings, &visible);
         let names = || visible.fields().iter().map(|field| field.name().as_str());
         for name in self.upsert_key.iter().flatten() {
             match visible.field_with_name(name) {
@@ -204,8 +209,8 @@ impl SinkSettings {
     /// Encodes rows as text or Avro; `None` for Parquet.
     pub fn encoder(&self, schema: &SchemaRef) -> Result<Option<Box<dyn Encode>>> {
         Ok(match self.format {
-            "json" => Some(Box::new(json::Encoder::new(schema))),
-            "csv" => Some(Box::new(csv::Encoder::new(schema, self.header))),
+            "json" => Some(Box::new(self.spelling.json(schema))),
+            "csv" => Some(Box::new(self.spelling.csv(schema, self.header))),
             "raw" => Some(Box::new(raw::Encoder)),
             #[cfg(feature = "schemas")]
             "avro" => {

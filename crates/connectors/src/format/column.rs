@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrow_array::types::{
     ArrowPrimitiveType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type,
-    Int64Type, TimestampMicrosecondType,
+    Int64Type, Time64MicrosecondType, TimestampMicrosecondType,
 };
 use arrow_array::{ArrayRef, BinaryArray, BooleanArray, ListArray, PrimitiveArray, StringArray, StructArray};
 use arrow_buffer::{BooleanBufferBuilder, Buffer, NullBuffer, NullBufferBuilder, OffsetBuffer, ScalarBuffer};
@@ -203,6 +203,8 @@ pub enum ColumnBuilder {
     Bytes(TextBuilder),
     /// `DATE`
     Date(NumberBuilder<Date32Type>),
+    /// `TIME`
+    Time(NumberBuilder<Time64MicrosecondType>),
     /// `TIMESTAMP`
     Timestamp(NumberBuilder<TimestampMicrosecondType>),
     /// `ARRAY`
@@ -231,6 +233,7 @@ impl ColumnBuilder {
             DataType::Utf8 => ColumnBuilder::Text(TextBuilder::new()),
             DataType::Binary => ColumnBuilder::Bytes(TextBuilder::new()),
             DataType::Date32 => ColumnBuilder::Date(NumberBuilder::new(data_type)),
+            DataType::Time64(TimeUnit::Microsecond) => ColumnBuilder::Time(NumberBuilder::new(data_type)),
             DataType::Timestamp(TimeUnit::Microsecond, _) => {
                 ColumnBuilder::Timestamp(NumberBuilder::new(data_type))
             }
@@ -279,6 +282,7 @@ impl ColumnBuilder {
             ColumnBuilder::Decimal(column, _, _) => column.values.len(),
             ColumnBuilder::Text(column) | ColumnBuilder::Bytes(column) => column.ends.len() - 1,
             ColumnBuilder::Date(column) => column.values.len(),
+            ColumnBuilder::Time(column) => column.values.len(),
             ColumnBuilder::Timestamp(column) => column.values.len(),
             ColumnBuilder::List(column) => column.ends.len() - 1,
             ColumnBuilder::Row(column) => column.closed(),
@@ -306,6 +310,7 @@ impl ColumnBuilder {
             ColumnBuilder::Decimal(column, _, _) => column.push_null(),
             ColumnBuilder::Text(column) | ColumnBuilder::Bytes(column) => column.push_null(),
             ColumnBuilder::Date(column) => column.push_null(),
+            ColumnBuilder::Time(column) => column.push_null(),
             ColumnBuilder::Timestamp(column) => column.push_null(),
             ColumnBuilder::List(column) => {
                 column.ends.push(column.items.len() as i32);
@@ -334,6 +339,7 @@ impl ColumnBuilder {
             ColumnBuilder::Decimal(column, _, _) => column.truncate(rows),
             ColumnBuilder::Text(column) | ColumnBuilder::Bytes(column) => column.truncate(rows),
             ColumnBuilder::Date(column) => column.truncate(rows),
+            ColumnBuilder::Time(column) => column.truncate(rows),
             ColumnBuilder::Timestamp(column) => column.truncate(rows),
             ColumnBuilder::List(column) => {
                 column.ends.truncate(rows + 1);
@@ -364,6 +370,7 @@ impl ColumnBuilder {
             ColumnBuilder::Text(column) => column.finish()?,
             ColumnBuilder::Bytes(column) => column.finish_bytes()?,
             ColumnBuilder::Date(column) => column.finish()?,
+            ColumnBuilder::Time(column) => column.finish()?,
             ColumnBuilder::Timestamp(column) => column.finish()?,
             ColumnBuilder::List(column) => {
                 let ends = std::mem::replace(&mut column.ends, vec![0]);

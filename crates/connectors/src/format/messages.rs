@@ -11,8 +11,10 @@ use weir_core::key_hash::is_key_type;
 use weir_core::settings::nearest;
 use weir_operator_api::{ReaderContext, Result};
 
+use crate::format::convert::Conversion;
 #[cfg(feature = "schemas")]
 use crate::format::registry::{RegistryDecoder, RegistrySettings, SinkSchema};
+use crate::format::spelling::Spelling;
 use crate::format::text::can_write;
 use crate::format::{Decode, Encode, csv, json, raw, unreadable_columns};
 #[cfg(feature = "schemas")]
@@ -26,10 +28,10 @@ const READ: &[&str] = &["json", "csv", "raw", "debezium-json", "debezium-avro", 
 const READ: &[&str] = &["json", "csv", "raw", "debezium-json"];
 /// The formats of messages that are written.
 #[cfg(feature = "schemas")]
-const WRITTEN: &[&str] = &["json", "raw", "avro", "protobuf"];
+const WRITTEN: &[&str] = &["json", "csv", "raw", "avro", "protobuf"];
 /// The formats of messages that are written.
 #[cfg(not(feature = "schemas"))]
-const WRITTEN: &[&str] = &["json", "raw"];
+const WRITTEN: &[&str] = &["json", "csv", "raw"];
 
 /// How the values of messages are put together, so that one call decodes many.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,11 +70,15 @@ pub enum ReadFormat {
     Json {
         /// Whether fields that the schema does not declare make a record bad.
         refuses_unknown: bool,
+        /// What becomes of values that do not have the type of their column.
+        conversion: Conversion,
     },
     /// A change of a row with this key, as Debezium describes it.
     DebeziumJson {
         /// The columns of the key.
         key: Vec<String>,
+        /// What becomes of values that do not have the type of their column.
+        conversion: Conversion,
     },
     /// A CSV line.
     Csv(csv::CsvOptions),
@@ -108,8 +114,9 @@ impl ReadFormat {
         let word = settings.choice("format", READ);
         let format = match word {
             Some("csv") => ReadFormat::Csv(csv::CsvOptions {
-                delimiter: b',',
-                null: settings.text("null").unwrap_or_default(),
+                delimiter: csv::read_delimiter(settings, "delimiter").unwrap_or(b','),
+                null: settings.text("null"),
+                conversion: Conversion::read(settings),
                 quoted_newlines: false,
                 line_bytes_max: record_bytes_max,
             }),
@@ -123,9 +130,18 @@ impl ReadFormat {
             }
             #[cfg(feature = "schemas")]
             Some("protobuf") => ReadFormat::Protobuf(registry()?),
-            Some("debezium-json") => ReadFormat::DebeziumJson { key: read_key(settings, columns) },
-            _ => ReadFormat::Json { refuses_unknown: refuses_unknown_fields(settings) },
+            Some("debezium-json") => ReadFormat::DebeziumJson {
+                key: read_key(settings, columns),
+                conversion: Conversion::read(settings),
+            },
+            _ => ReadFormat::Json {
+                refuses_unknown: refuses_unknown_fields(settings),
+                conversion: Conversion::read(settings),
+            },
         };
+        if let ReadFormat::Csv(options) = &format {
+            options.check(settings, columns);
+        }
         if format == ReadFormat::Raw {
             if let Some((field, reason)) = raw::unreadable(columns) {
                 settings.problem(&field, reason);
@@ -154,7 +170,7 @@ impl ReadFormat {
     /// The schema of the rows that the decoder gives. Those of a changelog say what has changed.
     pub fn rows(&self, columns: &SchemaRef) -> SchemaRef {
         match self {
-            ReadFormat::DebeziumJson { key } => json::changelog(columns, key),
+            ReadFormat::DebeziumJson { key, .. } => json::changelog(columns, key),
             #[cfg(feature = "schemas")]
             ReadFormat::DebeziumAvro { key, .. } => json::changelog(columns, key),
             _ => Arc::clone(columns),
@@ -176,11 +192,13 @@ impl ReadFormat {
     ) -> Result<Box<dyn Decode>> {
         let columns = Arc::clone(columns);
         Ok(match self {
-            ReadFormat::Json { refuses_unknown } => {
-                Box::new(json::Decoder::new(columns, record_bytes_max)?.refusing_unknown(*refuses_unknown))
+            ReadFormat::Json { refuses_unknown, conversion } => {
+                let decoder = json::Decoder::new(columns, record_bytes_max)?.converting(*conversion);
+                Box::new(decoder.refusing_unknown(*refuses_unknown))
             }
-            ReadFormat::DebeziumJson { .. } => {
-                Box::new(json::DebeziumDecoder::new(self.rows(&columns), record_bytes_max)?)
+            ReadFormat::DebeziumJson { conversion, .. } => {
+                let decoder = json::DebeziumDecoder::new(self.rows(&columns), record_bytes_max)?;
+                Box::new(decoder.converting(*conversion))
             }
             ReadFormat::Csv(options) => Box::new(csv::Decoder::new(columns, options.clone())?),
             ReadFormat::Raw => Box::new(raw::Decoder::new(columns, Framing::Lengths, record_bytes_max)?),
@@ -276,7 +294,9 @@ impl EncodeMessages for json::Encoder {
 #[derive(Clone, Debug, PartialEq)]
 pub enum WriteFormat {
     /// A JSON object.
-    Json,
+    Json(Spelling),
+    /// A line of CSV.
+    Csv(Spelling),
     /// The one column that is left for the value.
     Raw,
     /// Avro, with the id of its schema.
@@ -297,10 +317,19 @@ impl WriteFormat {
             #[cfg(feature = "schemas")]
             Some("protobuf") => SinkSchema::read(settings, topic).map(WriteFormat::Protobuf),
             Some("raw") => Some(WriteFormat::Raw),
+            Some("csv") => Some(WriteFormat::Csv(Spelling::read(settings, "csv"))),
             _ => {
                 let _ = topic;
-                Some(WriteFormat::Json)
+                Some(WriteFormat::Json(Spelling::read(settings, "json")))
             }
+        }
+    }
+
+    /// How it spells values, if they are text.
+    pub fn spelling(&self) -> Option<&Spelling> {
+        match self {
+            WriteFormat::Json(spelling) | WriteFormat::Csv(spelling) => Some(spelling),
+            _ => None,
         }
     }
 
@@ -308,10 +337,10 @@ impl WriteFormat {
     pub fn refusals(&self, columns: &Schema) -> Vec<String> {
         let fields = columns.fields().iter().map(|field| (field.name(), field.data_type()));
         match self {
-            WriteFormat::Json => fields
+            WriteFormat::Json(_) | WriteFormat::Csv(_) => fields
                 .filter(|(_, data_type)| !can_write(data_type))
                 .map(|(name, data_type)| {
-                    format!("column '{name}' of type {data_type} cannot be written as JSON")
+                    format!("column '{name}' of type {data_type} cannot be written as text")
                 })
                 .collect(),
             WriteFormat::Raw => raw::unwritable(columns).into_iter().collect(),
@@ -329,7 +358,8 @@ impl WriteFormat {
     /// **Errors**: those of the registry, which gets to know the schema.
     pub async fn encoder(&self, columns: &SchemaRef) -> Result<Box<dyn EncodeMessages>> {
         Ok(match self {
-            WriteFormat::Json => Box::new(json::Encoder::new(columns)),
+            WriteFormat::Json(spelling) => Box::new(spelling.json(columns)),
+            WriteFormat::Csv(spelling) => Box::new(spelling.csv(columns, csv::CsvHeader::None)),
             WriteFormat::Raw => Box::new(raw::Encoder),
             #[cfg(feature = "schemas")]
             WriteFormat::Avro(schema) => Box::new(avro::AvroEncoder::new(schema, columns).await?),

@@ -6,6 +6,7 @@
 #[cfg(feature = "schemas")]
 pub mod avro;
 pub mod column;
+pub mod convert;
 pub mod csv;
 pub mod json;
 pub mod messages;
@@ -18,6 +19,7 @@ pub mod registry;
 #[cfg(feature = "schemas")]
 pub mod rows;
 pub mod schema;
+pub mod spelling;
 pub mod values;
 
 use arrow_array::RecordBatch;

@@ -8,6 +8,7 @@ use weir_core::SplitIndex;
 
 use crate::format::messages::{Framing, LENGTH_BYTES};
 use crate::kafka::headers::MessageHeaders;
+use crate::kafka::key_columns::KeyColumns;
 use crate::kafka::native::RawMessage;
 use crate::kafka::source_settings::MetadataField;
 
@@ -73,6 +74,8 @@ pub struct FetchedMessage {
     pub offset: i64,
     /// What its value is.
     pub kind: ValueKind,
+    /// Whether it has no value. Its key may stand for one.
+    pub is_tombstone: bool,
 }
 
 /// Which values give a row.
@@ -129,7 +132,7 @@ impl Collected {
         &mut self,
         message: RawMessage<'_>,
         (partitions, places): (&[PartitionStart], &mut BTreeMap<(usize, i32), usize>),
-        (metadata, framing): (&[MetadataField], Framing),
+        (metadata, framing, keys): (&[MetadataField], Framing, Option<&KeyColumns>),
     ) {
         let error = message.error();
         let from = (message.topic_number(), message.partition());
@@ -178,7 +181,7 @@ impl Collected {
                 run.is_finished = true
             }
             None => {
-                run.add(message, metadata);
+                run.add(message, metadata, keys);
                 run.is_at_end = false;
                 run.is_finished = end.is_some_and(|end| run.next >= end);
             }
@@ -210,10 +213,16 @@ impl FetchedRun {
         }
     }
 
-    fn add(&mut self, message: RawMessage<'_>, metadata: &[MetadataField]) {
+    fn add(&mut self, message: RawMessage<'_>, metadata: &[MetadataField], keys: Option<&KeyColumns>) {
         let (at, value) = (self.lines.len(), message.payload());
-        let kind = value.map_or(ValueKind::Tombstone, |value| self.add_value(value));
-        self.messages.push(FetchedMessage { at, offset: message.offset(), kind });
+        let object = keys.and_then(|keys| keys.object(message.key(), value));
+        let kind = object.as_deref().or(value).map_or(ValueKind::Tombstone, |value| self.add_value(value));
+        self.messages.push(FetchedMessage {
+            at,
+            offset: message.offset(),
+            kind,
+            is_tombstone: value.is_none(),
+        });
         (self.next, self.epoch) = (message.offset() + 1, message.leader_epoch());
         (self.seen, self.time_ms) = (self.next, message.timestamp_ms());
         if metadata.contains(&MetadataField::Key) {

@@ -18,6 +18,7 @@ use crate::format::messages::Framing;
 use crate::kafka::client::{Logged, REFUSED, TIMEOUT, TOPIC, failed};
 use crate::kafka::density::Density;
 use crate::kafka::fetched::{Collected, FetchedRun, PartitionError, PartitionStart};
+use crate::kafka::key_columns::KeyColumns;
 use crate::kafka::memory::QueueLimits;
 use crate::kafka::native::{self, MessageQueue};
 use crate::kafka::source_settings::{MetadataField, SourceSettings};
@@ -79,6 +80,7 @@ pub struct Fetcher {
     finished: BTreeSet<SplitIndex>,
     metadata: Vec<MetadataField>,
     framing: Framing,
+    key_columns: Option<KeyColumns>,
     skips_lost_records: bool,
     has_group: bool,
     batch_rows: usize,
@@ -146,6 +148,7 @@ impl Fetcher {
             finished: BTreeSet::new(),
             metadata: settings.metadata.clone(),
             framing: settings.format.framing(),
+            key_columns: settings.keys.clone(),
             skips_lost_records: settings.skips_lost_records,
             has_group: settings.group.is_some(),
             batch_rows: options.batch_rows,
@@ -224,8 +227,9 @@ impl Fetcher {
 
     /// Takes messages until the fetch is full, or no more come in time. Returns how many.
     fn collect(&mut self, collected: &mut Collected) -> usize {
-        let Fetcher { queue, partitions, places, metadata, framing, .. } = self;
-        let (partitions, options) = (partitions.as_slice(), (metadata.as_slice(), *framing));
+        let Fetcher { queue, partitions, places, metadata, framing, key_columns, .. } = self;
+        let (partitions, options) =
+            (partitions.as_slice(), (metadata.as_slice(), *framing, key_columns.as_ref()));
         let mut take = |collected: &mut Collected, count, wait| {
             queue.fetch(count, wait, |message| collected.take(message, (partitions, &mut *places), options))
         };

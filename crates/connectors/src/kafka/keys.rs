@@ -13,6 +13,7 @@ use weir_operator_api::text::{TextColumn, TimeStyle};
 
 use crate::format::json;
 use crate::format::messages::EncodeMessages;
+use crate::format::spelling::{Spelled, Spelling};
 
 /// Makes keys of some columns.
 pub enum KeyEncoder {
@@ -27,7 +28,7 @@ pub enum KeyEncoder {
         /// Their schema.
         schema: SchemaRef,
         /// Writes them.
-        rows: json::Encoder,
+        rows: Spelled<json::Encoder>,
     },
 }
 
@@ -36,15 +37,23 @@ impl KeyEncoder {
     ///
     /// **Errors**: internal: a column is missing.
     pub fn new(input: &Schema, names: &[String]) -> Result<KeyEncoder> {
+        match names {
+            [name] => Ok(KeyEncoder::One(input.index_of(name)?)),
+            _ => KeyEncoder::json(input, names, None),
+        }
+    }
+
+    /// Makes keys that are JSON objects, also of one column.
+    ///
+    /// **Errors**: internal: a column is missing.
+    pub fn json(input: &Schema, names: &[String], spelling: Option<&Spelling>) -> Result<KeyEncoder> {
+        if names.is_empty() {
+            return Ok(KeyEncoder::None);
+        }
         let columns = names.iter().map(|name| input.index_of(name)).collect::<Result<Vec<_>, _>>()?;
-        Ok(match columns[..] {
-            [] => KeyEncoder::None,
-            [column] => KeyEncoder::One(column),
-            _ => {
-                let schema: SchemaRef = Arc::new(Schema::new(input.project(&columns)?.fields().clone()));
-                KeyEncoder::Several { rows: json::Encoder::new(&schema), schema, columns }
-            }
-        })
+        let schema: SchemaRef = Arc::new(Schema::new(input.project(&columns)?.fields().clone()));
+        let rows = spelling.cloned().unwrap_or_default().json(&schema);
+        Ok(KeyEncoder::Several { rows, schema, columns })
     }
 
     /// The key of each row; `None` where the only column is null. Nothing at all if records have no key.

@@ -34,6 +34,7 @@ mod envelope;
 mod fetched;
 mod fetcher;
 mod headers;
+mod key_columns;
 mod keys;
 mod lag;
 mod marker;

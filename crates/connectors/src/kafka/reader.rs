@@ -11,11 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use arrow_array::{ArrayRef, Int32Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
+use arrow_array::{
+    ArrayRef, Int8Array, Int32Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray,
+};
 use arrow_select::filter::filter_record_batch;
 use async_trait::async_trait;
 use tokio::task::JoinHandle;
-use weir_core::{Batch, CheckpointId, SplitIndex, Value};
+use weir_core::{Batch, ChangeKind, CheckpointId, SplitIndex, Value};
 use weir_operator_api::{
     BadRecord, OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition, Stall,
 };
@@ -374,13 +376,14 @@ impl RunPart<'_> {
         Ok(((rows.num_rows() > 0).then_some(rows), lines))
     }
 
-    /// Adds the columns that the setting `metadata` names.
+    /// Adds the columns that the setting `metadata` names, and that of the changes of upserts.
     fn with_metadata(
         &self,
         rows: RecordBatch,
         (settings, lines): (&SourceSettings, &[usize]),
     ) -> Result<RecordBatch> {
-        if settings.metadata.is_empty() {
+        let is_upsert = settings.keys.as_ref().is_some_and(|keys| keys.is_upsert);
+        if settings.metadata.is_empty() && !is_upsert {
             return Ok(rows);
         }
         let count = lines.len();
@@ -408,7 +411,14 @@ impl RunPart<'_> {
             })
         };
         let metadata = settings.metadata.iter().map(column);
-        let columns = rows.columns().iter().cloned().map(Ok).chain(metadata).collect::<Result<_>>()?;
+        let kind = |line: &usize| match self.run.messages[*line].is_tombstone {
+            true => ChangeKind::Delete as i8,
+            false => ChangeKind::Insert as i8,
+        };
+        let changes =
+            is_upsert.then(|| Arc::new(Int8Array::from_iter_values(lines.iter().map(kind))) as ArrayRef);
+        let columns =
+            rows.columns().iter().cloned().chain(changes).map(Ok).chain(metadata).collect::<Result<_>>()?;
         Ok(RecordBatch::try_new(Arc::clone(&settings.schema), columns)?)
     }
 }

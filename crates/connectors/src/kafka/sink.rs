@@ -11,6 +11,7 @@
 //! | `headers` | a column for each header, as `name: column`, or a column with all of them | none |
 //! | `delivery` | `exactly_once` or `at_least_once` | `exactly_once` |
 //! | `upsert` | whether rows are updated: a row that is gone becomes a record without value | false |
+//! | `key_format`, `not_in_value`, `fold_updates` | see `docs/connectors.md` | |
 //! | `slots` | most subtasks of an exactly-once sink; each costs a transaction per checkpoint | 8 |
 //! | `max_record_bytes` | longest record; longer ones are bad records | 1,000,000 |
 //! | `lost_marker` | `fail`, or what to do with unpublished output of a savepoint when nobody can say whether it was published: `publish` or `skip` | `fail` |
@@ -23,7 +24,7 @@ use arrow_schema::{Schema, SchemaRef};
 use async_trait::async_trait;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use weir_core::batch::{CHANGE_COLUMN, ChangeKind};
-use weir_core::{Batch, Settings, SinkInput, Value};
+use weir_core::{Batch, Settings, Value};
 use weir_operator_api::connector::SinkProperties;
 use weir_operator_api::{
     BackgroundDelivery, BadRecord, BufferShare, CommitContext, OperatorError, OutputPiece, PreparedItem,
@@ -70,7 +71,7 @@ impl SinkFactory for KafkaSink {
         let is_exact = read.delivery == Delivery::ExactlyOnce;
         Some(SinkProperties {
             parallelism_max: is_exact.then_some(read.slots),
-            takes: if read.is_upsert { SinkInput::FullChanges } else { SinkInput::NewRows },
+            takes: read.takes(input),
             // The changes of a row stay in order.
             partition_by: read.is_upsert.then(|| read.key.clone()),
             ..SinkProperties::default()
@@ -152,7 +153,10 @@ struct RowEncoder {
 impl RowEncoder {
     async fn new(input: &SchemaRef, settings: &SinkSettings) -> Result<RowEncoder> {
         let visible = settings.value_columns(input);
-        let keys = KeyEncoder::new(input, &settings.key)?;
+        let keys = match settings.is_key_json {
+            true => KeyEncoder::json(input, &settings.key, settings.format.spelling())?,
+            false => KeyEncoder::new(input, &settings.key)?,
+        };
         // Without the metadata of the stream, which no encoder knows.
         let schema: SchemaRef = Arc::new(Schema::new(input.project(&visible)?.fields().clone()));
         let values = settings.format.encoder(&schema).await?;
@@ -210,7 +214,7 @@ impl KafkaWriter {
     /// Adds the records of a batch to the buffer. Returns those that the topic would not take.
     fn add(&mut self, batch: &Batch) -> Result<Vec<BadRecord>> {
         let encoded = self.rows.values(&batch.records)?;
-        let mut keys = self.rows.keys.keys(&batch.records)?.into_iter();
+        let mut keys = self.rows.keys.keys(&batch.records)?.into_iter().peekable();
         let mut envelopes = self.settings.envelope.of(&batch.records)?;
         let mut values = encoded.iter();
         let (changes, now_ms) = (batch.changes(), self.context.clock.wall_unix_us() / 1000);
@@ -223,6 +227,10 @@ impl KafkaWriter {
             let key = keys.next().flatten();
             let change = changes.and_then(|changes| ChangeKind::from_i8(changes.value(row)));
             let is_gone = matches!(change, Some(ChangeKind::UpdateBefore | ChangeKind::Delete));
+            if is_gone && self.settings.folds_updates && key.is_some() && keys.peek() == Some(&key) {
+                // The next record replaces the row.
+                continue;
+            }
             let asked = envelopes.partition(row);
             let by_key = key.as_ref().map_or(without_key, |key| partition_of(key, self.partition_count));
             let headers = envelopes.headers(row);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use arrow_schema::Schema;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::settings::nearest;
-use weir_core::{Settings, Value};
+use weir_core::{Changes, RowKeys, Settings, SinkInput, Value};
 use weir_operator_api::{OperatorError, Result};
 
 use crate::format::messages::WriteFormat;
@@ -53,6 +53,12 @@ pub struct SinkSettings {
     pub format: WriteFormat,
     /// The columns of the key; none for records without one.
     pub key: Vec<String>,
+    /// Whether a key of one column is a JSON object too.
+    pub is_key_json: bool,
+    /// Columns that are left out of the values.
+    pub not_in_value: Vec<String>,
+    /// Whether an update gives no tombstone before its new value.
+    pub folds_updates: bool,
     /// What records have beside key and value.
     pub envelope: EnvelopeSettings,
     /// Whether rows are updated by their key.
@@ -105,6 +111,9 @@ impl SinkSettings {
             topic,
             format: format?,
             key,
+            is_key_json: settings.choice("key_format", &["text", "json"]) == Some("json"),
+            not_in_value: settings.texts("not_in_value").unwrap_or_default(),
+            folds_updates: settings.boolean("fold_updates").unwrap_or(false),
             envelope,
             is_upsert,
             delivery,
@@ -127,6 +136,7 @@ impl SinkSettings {
     /// comes with it, is none of them; a raw value is the one column that has no other use.
     pub fn value_columns(&self, input: &Schema) -> Vec<usize> {
         let mut beside = self.envelope.beside_value();
+        beside.extend(self.not_in_value.iter().map(String::as_str));
         if self.format == WriteFormat::Raw {
             beside.extend(self.envelope.timestamp.as_deref());
             beside.extend(self.key.iter().map(String::as_str));
@@ -139,9 +149,25 @@ impl SinkSettings {
     /// Records a problem for each column that the settings name and the input does not have.
     pub fn check_columns(&self, settings: &Settings<'_>, input: &Schema) {
         self.envelope.check(settings, input);
-        for name in self.key.iter().filter(|name| input.field_with_name(name).is_err()) {
-            let near = nearest(name, input.fields().iter().map(|field| field.name().as_str()));
-            settings.problem_near("key", format!("there is no column '{name}'"), near);
+        self.format.spelling().into_iter().for_each(|spelling| spelling.check(settings, input));
+        for (field, names) in [("key", &self.key), ("not_in_value", &self.not_in_value)] {
+            for name in names.iter().filter(|name| input.field_with_name(name).is_err()) {
+                let near = nearest(name, input.fields().iter().map(|field| field.name().as_str()));
+                settings.problem_near(field, format!("there is no column '{name}'"), near);
+            }
+        }
+    }
+
+    /// Which changes the sink takes. Upserts by its own key need no retractions.
+    pub fn takes(&self, input: &Schema) -> SinkInput {
+        let is_by_key = |keys: &RowKeys| {
+            let fixed = keys.fixed_columns();
+            keys.is_unique_by(&self.key) && self.key.iter().all(|column| fixed.contains(column.as_str()))
+        };
+        match Changes::of(input) {
+            _ if !self.is_upsert => SinkInput::NewRows,
+            Changes::Upsert { keys, .. } if self.folds_updates && is_by_key(&keys) => SinkInput::AnyChanges,
+            _ => SinkInput::FullChanges,
         }
     }
 }

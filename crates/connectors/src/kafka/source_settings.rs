@@ -10,11 +10,12 @@ use chrono::DateTime;
 use weir_core::{OperatorUid, Settings, Value};
 use weir_operator_api::{OperatorError, ReaderContext, Result};
 
-use crate::format::Decode;
 use crate::format::messages::ReadFormat;
 use crate::format::schema::read_schema;
+use crate::format::{Decode, json};
 use crate::kafka::client::Connection;
 use crate::kafka::headers;
+use crate::kafka::key_columns::KeyColumns;
 use crate::pattern::matches;
 
 /// Longest record. Brokers take a megabyte unless told otherwise.
@@ -93,6 +94,8 @@ pub struct SourceSettings {
     pub topics: Vec<String>,
     /// The format of the values.
     pub format: ReadFormat,
+    /// What keys mean, if they give columns.
+    pub keys: Option<KeyColumns>,
     /// The columns of the values.
     pub values: SchemaRef,
     /// The columns of all rows: those of the values, then metadata.
@@ -138,11 +141,20 @@ impl SourceSettings {
         let lost_records = settings.choice("lost_records", &["fail", "skip"]);
         let group = settings.text("group");
         let (values, format) = (values?, format?);
-        let (schema, metadata) = read_metadata(settings, &format.rows(&values));
+        let keys = KeyColumns::read(settings, &format, &values);
+        let (values, rows) = match &keys {
+            Some(keys) if keys.is_upsert => {
+                let rows = json::changelog(&values, &keys.names);
+                (Arc::new(Schema::new(rows.fields()[..values.fields().len()].to_vec())), rows)
+            }
+            _ => (Arc::clone(&values), format.rows(&values)),
+        };
+        let (schema, metadata) = read_metadata(settings, &rows);
         Some(SourceSettings {
             connection,
             topics,
             format,
+            keys,
             values,
             schema,
             metadata,

@@ -8,6 +8,8 @@
 //! - Numbers may have white space around them. Booleans are `true` and `false` in any case. TIMESTAMP accepts
 //!   RFC 3339 texts and whole numbers (epoch milliseconds). ARRAY and ROW cannot be read from CSV.
 //! - Every record must have as many fields as the header, or as the schema if there is no header.
+//! - With a [`Conversion`] the rules are Flink's: an empty field in a `STRING` is a text unless null is named,
+//!   a null text that is named counts in quotes too, and items of ARRAY and ROW are separated by `;`.
 //! - A quote that is never closed makes only its own line a bad record.
 //! - Blank lines are skipped. But in a file with one column an empty line is a null, as PostgreSQL and
 //!   `encode.rs` write it: otherwise nulls would get lost on their way through a file. (If the column is NOT
@@ -16,11 +18,13 @@
 use std::ops::Range;
 
 use arrow_array::{RecordBatch, RecordBatchOptions};
-use arrow_schema::SchemaRef;
+use arrow_schema::{DataType, Schema, SchemaRef};
+use weir_core::Settings;
 use weir_operator_api::{OperatorError, Result};
 
 use super::record::{quoted_end, record_end};
 use crate::format::column::ColumnBuilder;
+use crate::format::convert::{Conversion, read_time};
 use crate::format::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, Decode, DecodePosition, text, too_long};
 
 /// Code of records that do not match the schema.
@@ -33,13 +37,77 @@ const CODE_TOO_LONG: &str = "bad-record-too-long";
 pub struct CsvOptions {
     /// Separator of fields.
     pub delimiter: u8,
-    /// The unquoted text that means null.
-    pub null: String,
+    /// The unquoted text that means null; the empty one when absent.
+    pub null: Option<String>,
+    /// What becomes of values that do not have the type of their column.
+    pub conversion: Conversion,
     /// Whether quoted fields may contain line ends.
     pub quoted_newlines: bool,
     /// Longest record.
     pub line_bytes_max: usize,
 }
+
+impl CsvOptions {
+    /// Records a problem for each column that cannot be read from a field.
+    pub fn check(&self, settings: &Settings<'_>, schema: &Schema) {
+        for field in schema.fields() {
+            let is_deep = match field.data_type() {
+                DataType::List(item) => item.data_type().is_nested(),
+                DataType::Struct(fields) => fields.iter().any(|field| field.data_type().is_nested()),
+                _ => continue,
+            };
+            let what = match self.conversion {
+                Conversion::None => "ARRAY and ROW",
+                _ if is_deep => "MAP, and ARRAY and ROW within others,",
+                _ => continue,
+            };
+            let reason = format!("column '{}': {what} cannot be read from CSV", field.name());
+            settings.problem(&format!("schema.{}", field.name()), reason);
+        }
+    }
+
+    fn null(&self) -> &[u8] {
+        self.null.as_deref().unwrap_or_default().as_bytes()
+    }
+
+    fn is_null(&self, column: &ColumnBuilder, raw: &[u8], is_quoted: bool) -> bool {
+        raw == self.null()
+            && match self.conversion {
+                Conversion::None => !is_quoted,
+                _ => self.null.is_some() || !matches!(column, ColumnBuilder::Text(_)),
+            }
+    }
+
+    /// Adds a field that is not null to a column.
+    fn push(&self, column: &mut ColumnBuilder, raw: &[u8], conversion: Conversion) -> Pushed {
+        let item = |column: &mut ColumnBuilder, raw: &[u8]| match self.is_null(column, raw, false) {
+            true => {
+                column.push_null();
+                Ok(())
+            }
+            false => self.push(column, raw, self.conversion),
+        };
+        let items = || raw.split(|byte| *byte == b';');
+        match column {
+            ColumnBuilder::List(lists) => {
+                items().try_for_each(|raw| item(&mut lists.items, raw))?;
+                lists.close();
+            }
+            ColumnBuilder::Row(rows) if items().count() == rows.columns.len() => {
+                rows.columns.iter_mut().zip(items()).try_for_each(|(column, raw)| item(column, raw))?;
+                rows.close();
+            }
+            _ => match push_text(column, raw) {
+                Err(reason) if !conversion.push(column, raw) => return Err(reason),
+                _ => {}
+            },
+        }
+        Ok(())
+    }
+}
+
+/// Nothing, or why a field does not fit its column.
+type Pushed = std::result::Result<(), &'static str>;
 
 /// Decodes CSV records into rows of one schema.
 pub struct Decoder {
@@ -63,7 +131,7 @@ impl Decoder {
     pub fn new(schema: SchemaRef, options: CsvOptions) -> Result<Self> {
         let columns = schema.fields().iter().map(|field| {
             let column = ColumnBuilder::new(field.data_type())
-                .filter(|column| !matches!(column, ColumnBuilder::List(_) | ColumnBuilder::Row(_)))
+                .filter(|_| !field.data_type().is_nested() || options.conversion != Conversion::None)
                 .filter(|column| !matches!(column, ColumnBuilder::Bytes(_)));
             column.ok_or_else(|| {
                 OperatorError::internal(format!("column '{}' cannot be read from CSV", field.name()))
@@ -138,8 +206,8 @@ impl Decoder {
     /// Whether a line contains no record.
     fn is_blank(&self, record: &[u8]) -> bool {
         if self.field_count == 1 {
-            let is_null =
-                self.options.null.is_empty() && self.schema.fields().iter().all(|field| field.is_nullable());
+            let is_null = self.options.null().is_empty()
+                && self.schema.fields().iter().all(|field| field.is_nullable());
             return record.is_empty() && !is_null;
         }
         // Most records begin with something else.
@@ -183,19 +251,23 @@ impl Decoder {
     fn append(&mut self, record: &[u8]) -> std::result::Result<(), String> {
         std::str::from_utf8(record).map_err(|_| "not UTF-8".to_owned())?;
         self.split_fields(record)?;
-        if self.fields.len() != self.field_count {
+        let may_be_short = self.options.conversion == Conversion::FlinkOrNull;
+        if self.fields.len() > self.field_count || self.fields.len() < self.field_count && !may_be_short {
             return Err(format!("{} fields where {} are expected", self.fields.len(), self.field_count));
         }
         for (index, column) in self.columns.iter_mut().enumerate() {
-            let (range, is_quoted) = self.fields[self.field_numbers[index]].clone();
+            let found = self.fields.get(self.field_numbers[index]);
+            let (range, is_quoted) = found.cloned().unwrap_or_default();
             let raw = unquote(&record[range], is_quoted, &mut self.unquoted);
             let field = self.schema.field(index);
-            if !is_quoted && raw == self.options.null.as_bytes() {
+            let conversion = self.options.conversion;
+            let conversion = if field.is_nullable() { conversion } else { conversion.never_null() };
+            if found.is_none() || self.options.is_null(column, raw, is_quoted) {
                 if !field.is_nullable() {
                     return Err(format!("column '{}': null in a column that is NOT NULL", field.name()));
                 }
                 column.push_null();
-            } else if let Err(reason) = push_text(column, raw) {
+            } else if let Err(reason) = self.options.push(column, raw, conversion) {
                 let type_name = weir_core::data_type::name(field.data_type());
                 let found = String::from_utf8_lossy(&raw[..raw.len().min(100)]);
                 return Err(format!("column '{}' ({type_name}): {reason}, found '{found}'", field.name()));
@@ -309,7 +381,7 @@ fn parse_float<T: fast_float2::FastFloat>(raw: &[u8]) -> std::result::Result<T, 
 }
 
 /// Parses the text of a field and adds it to a column.
-fn push_text(column: &mut ColumnBuilder, raw: &[u8]) -> std::result::Result<(), &'static str> {
+fn push_text(column: &mut ColumnBuilder, raw: &[u8]) -> Pushed {
     const INTEGER: &str = "expected a whole number that fits the type";
     match column {
         ColumnBuilder::Boolean(booleans) => booleans.push(match raw.trim_ascii() {
@@ -330,6 +402,9 @@ fn push_text(column: &mut ColumnBuilder, raw: &[u8]) -> std::result::Result<(), 
         ColumnBuilder::Date(numbers) => {
             numbers.push(text::read_date(raw.trim_ascii()).ok_or("expected a date like 2018-08-01")?);
         }
+        ColumnBuilder::Time(numbers) => {
+            numbers.push(read_time(raw.trim_ascii()).ok_or("expected a time like 06:30:00")?);
+        }
         ColumnBuilder::Timestamp(numbers) => {
             let word = raw.trim_ascii();
             let millis = parse::<i64>(word, "").ok();
@@ -342,7 +417,7 @@ fn push_text(column: &mut ColumnBuilder, raw: &[u8]) -> std::result::Result<(), 
             );
         }
         ColumnBuilder::List(_) | ColumnBuilder::Row(_) => {
-            return Err("ARRAY and ROW cannot be read from CSV");
+            return Err("expected as many items as the ROW has fields");
         }
         ColumnBuilder::Bytes(_) => return Err("BYTES cannot be read from CSV"),
     }
@@ -371,7 +446,13 @@ mod tests {
     }
 
     fn options() -> CsvOptions {
-        CsvOptions { delimiter: b',', null: String::new(), quoted_newlines: true, line_bytes_max: 1000 }
+        CsvOptions {
+            delimiter: b',',
+            null: None,
+            conversion: Conversion::None,
+            quoted_newlines: true,
+            line_bytes_max: 1000,
+        }
     }
 
     fn decode(schema: SchemaRef, text: &[u8], options: CsvOptions) -> (RecordBatch, Vec<String>) {

@@ -3,14 +3,15 @@
 //! Nulls are empty (in a file with one column: an empty line), and empty strings are `""`. Fields are quoted
 //! only if necessary. Floats are the shortest text that parses to the same number, always with a fraction
 //! (`38000.0`). Decimals have all digits of their scale (`438.535000`), timestamps are RFC 3339. Lines end
-//! with a single newline.
+//! with a single newline. [`CsvMarks`] can say otherwise of nulls and of what separates fields.
 
 use arrow_array::RecordBatch;
 use arrow_schema::Schema;
 use weir_operator_api::Result;
 
 use crate::format::Encode;
-use crate::format::text::{TextColumn, TimeStyle};
+use crate::format::messages::{EncodeMessages, Messages};
+use crate::format::text::{TextColumn, TimeStyle, list_range};
 
 /// Whether the first line names the columns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,9 +23,27 @@ pub enum CsvHeader {
     None,
 }
 
+/// What separates values, and what stands for null.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CsvMarks {
+    /// Separates fields.
+    pub delimiter: u8,
+    /// Separates the items of an ARRAY or a ROW. Without it they are `[a, b]` and `(a, b)`.
+    pub item_delimiter: Option<u8>,
+    /// The text of null.
+    pub null: String,
+}
+
+impl Default for CsvMarks {
+    fn default() -> Self {
+        CsvMarks { delimiter: b',', item_delimiter: None, null: String::new() }
+    }
+}
+
 /// Encodes rows of one schema as CSV.
 pub struct Encoder {
     header: CsvHeader,
+    marks: CsvMarks,
     names: Vec<String>,
     scratch: Vec<u8>,
 }
@@ -33,7 +52,41 @@ impl Encoder {
     /// An encoder of rows of `schema`.
     pub fn new(schema: &Schema, header: CsvHeader) -> Self {
         let names = schema.fields().iter().map(|field| field.name().clone()).collect();
-        Encoder { header, names, scratch: Vec::new() }
+        Encoder { header, marks: CsvMarks::default(), names, scratch: Vec::new() }
+    }
+
+    /// The same with other marks.
+    pub fn with(self, marks: CsvMarks) -> Self {
+        Encoder { marks, ..self }
+    }
+
+    /// Appends all rows, and tells `ended` where each one ends, before its newline.
+    fn write(&mut self, rows: &RecordBatch, out: &mut Vec<u8>, mut ended: impl FnMut(usize)) -> Result<()> {
+        let columns =
+            rows.columns().iter().map(TextColumn::new).collect::<std::result::Result<Vec<_>, _>>()?;
+        // Another delimiter may be part of a number or a date.
+        let is_plain = self.marks.delimiter == b',';
+        for row in 0..rows.num_rows() {
+            for (index, column) in columns.iter().enumerate() {
+                if index > 0 {
+                    out.push(self.marks.delimiter);
+                }
+                let is_nested = matches!(column, TextColumn::List(..) | TextColumn::Row(..));
+                match column {
+                    _ if column.is_null(row) => out.extend_from_slice(self.marks.null.as_bytes()),
+                    TextColumn::Text(array) => self.marks.write_field(array.value(row).as_bytes(), out),
+                    _ if is_plain && !is_nested => column.write(row, TimeStyle::Rfc3339, out),
+                    _ => {
+                        self.scratch.clear();
+                        self.marks.write_items(column, row, &mut self.scratch);
+                        self.marks.write_field(&self.scratch, out);
+                    }
+                }
+            }
+            ended(out.len());
+            out.push(b'\n');
+        }
+        Ok(())
     }
 }
 
@@ -44,53 +97,59 @@ impl Encode for Encoder {
         }
         for (index, name) in self.names.iter().enumerate() {
             if index > 0 {
-                out.push(b',');
+                out.push(self.marks.delimiter);
             }
-            write_field(name.as_bytes(), out);
+            self.marks.write_field(name.as_bytes(), out);
         }
         out.push(b'\n');
     }
 
     fn rows(&mut self, rows: &RecordBatch, out: &mut Vec<u8>) -> Result<()> {
-        let columns =
-            rows.columns().iter().map(TextColumn::new).collect::<std::result::Result<Vec<_>, _>>()?;
-        for row in 0..rows.num_rows() {
-            for (index, column) in columns.iter().enumerate() {
-                if index > 0 {
-                    out.push(b',');
-                }
-                if column.is_null(row) {
-                    continue;
-                }
-                match column {
-                    TextColumn::Text(array) => write_field(array.value(row).as_bytes(), out),
-                    TextColumn::List(..) | TextColumn::Row(..) => {
-                        self.scratch.clear();
-                        column.write(row, TimeStyle::Rfc3339, &mut self.scratch);
-                        write_field(&self.scratch, out);
-                    }
-                    _ => column.write(row, TimeStyle::Rfc3339, out),
-                }
-            }
-            out.push(b'\n');
-        }
-        Ok(())
+        self.write(rows, out, |_| {})
     }
 }
 
-fn write_field(field: &[u8], out: &mut Vec<u8>) {
-    let needs_quotes =
-        field.is_empty() || field.iter().any(|byte| matches!(byte, b',' | b'"' | b'\n' | b'\r'));
-    if !needs_quotes {
-        out.extend_from_slice(field);
-        return;
+impl EncodeMessages for Encoder {
+    fn messages(&mut self, rows: &RecordBatch) -> Result<Messages> {
+        let mut messages = Messages::default();
+        self.write(rows, &mut messages.bytes, |end| messages.ends.push((end, end + 1)))?;
+        Ok(messages)
     }
-    out.push(b'"');
-    for byte in field {
-        if *byte == b'"' {
-            out.push(b'"');
+}
+
+impl CsvMarks {
+    fn write_items(&self, column: &TextColumn, row: usize, out: &mut Vec<u8>) {
+        let mut item = |index: usize, column: &TextColumn, row: usize| {
+            out.extend(self.item_delimiter.filter(|_| index > 0));
+            match column.is_null(row) {
+                true => out.extend_from_slice(self.null.as_bytes()),
+                false => column.write(row, TimeStyle::Rfc3339, out),
+            }
+        };
+        match column {
+            TextColumn::List(array, items) if self.item_delimiter.is_some() => {
+                list_range(array, row).enumerate().for_each(|(index, at)| item(index, items, at));
+            }
+            TextColumn::Row(_, fields) if self.item_delimiter.is_some() => {
+                fields.iter().enumerate().for_each(|(index, (_, field))| item(index, field, row));
+            }
+            _ => item(0, column, row),
         }
-        out.push(*byte);
     }
-    out.push(b'"');
+
+    fn write_field(&self, field: &[u8], out: &mut Vec<u8>) {
+        let is_mark = |byte: &u8| *byte == self.delimiter || matches!(byte, b'"' | b'\n' | b'\r');
+        if !field.is_empty() && field != self.null.as_bytes() && !field.iter().any(is_mark) {
+            out.extend_from_slice(field);
+            return;
+        }
+        out.push(b'"');
+        for byte in field {
+            if *byte == b'"' {
+                out.push(b'"');
+            }
+            out.push(*byte);
+        }
+        out.push(b'"');
+    }
 }

@@ -24,6 +24,7 @@ use weir_operator_api::Result;
 
 use super::decode::Decoder;
 use super::scan::{ScanResult, byte, colon, fault, skip_space, skip_value, string_end};
+use crate::format::convert::Conversion;
 use crate::format::{BAD_TEXTS_MAX, BadText, Decode, DecodePosition, too_long};
 
 /// Code of events that are no changes of rows.
@@ -68,6 +69,11 @@ impl DebeziumDecoder {
         let columns = &schema.fields()[..schema.fields().len() - 1];
         let rows = Decoder::new(Arc::new(Schema::new(columns.to_vec())), line_bytes_max)?;
         Ok(DebeziumDecoder { rows, schema, kinds: Vec::new(), line_bytes_max })
+    }
+
+    /// Says what becomes of values that do not have the type of their column.
+    pub fn converting(self, conversion: Conversion) -> Self {
+        DebeziumDecoder { rows: self.rows.converting(conversion), ..self }
     }
 
     /// Decodes the event at the beginning of `rest`, which has `len` bytes without its newline.

@@ -15,6 +15,7 @@
 //!   not a string. There are three exceptions. DECIMAL accepts numbers and strings, exactly. TIMESTAMP
 //!   accepts RFC 3339 strings and whole numbers (epoch milliseconds). FLOAT and DOUBLE accept `"NaN"`,
 //!   `"Infinity"` and `"-Infinity"`.
+//! - With a [`Conversion`], a value that does not fit gets a second try by Flink's rules.
 //! - Every line must be UTF-8. Values may be nested 100 levels deep. Lines of white space are skipped.
 
 use arrow_array::{RecordBatch, RecordBatchOptions};
@@ -26,6 +27,7 @@ use super::scan::{
     skip_space, skip_value, string_end, unescape,
 };
 use crate::format::column::{ColumnBuilder, ListBuilder, RowBuilder};
+use crate::format::convert::{Conversion, read_time, whole_part};
 use crate::format::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, Decode, DecodePosition, text, too_long};
 
 /// Code of lines that do not match the schema.
@@ -57,6 +59,7 @@ pub struct Decoder {
     bytes: usize,
     line_bytes_max: usize,
     refuses_unknown: bool,
+    conversion: Conversion,
 }
 
 impl Decoder {
@@ -83,6 +86,7 @@ impl Decoder {
             bytes: 0,
             line_bytes_max,
             refuses_unknown: false,
+            conversion: Conversion::None,
         })
     }
 
@@ -90,6 +94,12 @@ impl Decoder {
     pub fn refusing_unknown(mut self, refuses_unknown: bool) -> Self {
         self.refuses_unknown = refuses_unknown;
         self.columns.iter_mut().for_each(|column| column.set_refuses_unknown(refuses_unknown));
+        self
+    }
+
+    /// Says what becomes of values that do not have the type of their column.
+    pub fn converting(mut self, conversion: Conversion) -> Self {
+        self.conversion = conversion;
         self
     }
 
@@ -172,7 +182,15 @@ impl Decoder {
             column.push_null();
             literal(bytes, at, b"null", "expected a value")?
         } else {
-            value(column, bytes, at)?
+            match value(column, bytes, at, self.conversion) {
+                Ok(end) => end,
+                Err(error) => {
+                    let may_be_null = !self.required[index];
+                    let conversion = if may_be_null { self.conversion } else { self.conversion.never_null() };
+                    column.truncate(self.rows);
+                    converted(column, bytes, at, conversion).ok_or(error)?
+                }
+            }
         };
         self.current = None;
         Ok(end)
@@ -384,7 +402,7 @@ impl FieldOrder {
 
 /// Parses a value that is not null into a column. Returns the offset after it.
 #[inline]
-fn value(column: &mut ColumnBuilder, bytes: &[u8], at: usize) -> ScanResult<usize> {
+fn value(column: &mut ColumnBuilder, bytes: &[u8], at: usize, conversion: Conversion) -> ScanResult<usize> {
     match column {
         ColumnBuilder::Text(texts) => {
             if byte(bytes, at) != b'"' {
@@ -416,12 +434,17 @@ fn value(column: &mut ColumnBuilder, bytes: &[u8], at: usize) -> ScanResult<usiz
             numbers.push(time);
             Ok(end)
         }
-        other => rare_value(other, bytes, at),
+        other => rare_value(other, bytes, at, conversion),
     }
 }
 
 /// Parses values of less frequent types, so that the function for the others stays small.
-fn rare_value(column: &mut ColumnBuilder, bytes: &[u8], at: usize) -> ScanResult<usize> {
+fn rare_value(
+    column: &mut ColumnBuilder,
+    bytes: &[u8],
+    at: usize,
+    conversion: Conversion,
+) -> ScanResult<usize> {
     fn small<T: TryFrom<i64>>(bytes: &[u8], at: usize) -> ScanResult<(T, usize)> {
         let (number, end) = integer(bytes, at)?;
         match T::try_from(number) {
@@ -454,15 +477,48 @@ fn rare_value(column: &mut ColumnBuilder, bytes: &[u8], at: usize) -> ScanResult
             push!(numbers, decimal(bytes, at, *precision, *scale))
         }
         ColumnBuilder::Date(numbers) => push!(numbers, date(bytes, at)),
-        ColumnBuilder::List(lists) => list(lists, bytes, at),
-        ColumnBuilder::Row(rows) => row(rows, bytes, at),
+        ColumnBuilder::Time(numbers) => push!(numbers, time_of_day(bytes, at)),
+        ColumnBuilder::List(lists) => list(lists, bytes, at, conversion),
+        ColumnBuilder::Row(rows) => row(rows, bytes, at, conversion),
         // Such columns are refused when the job is submitted.
         ColumnBuilder::Bytes(_) => fault("text has no BYTES", at),
         ColumnBuilder::Text(_)
         | ColumnBuilder::Float64(_)
         | ColumnBuilder::Int64(_)
-        | ColumnBuilder::Timestamp(_) => value(column, bytes, at),
+        | ColumnBuilder::Timestamp(_) => value(column, bytes, at, conversion),
     }
+}
+
+/// Gives a value that does not have the type of its column a second try. Returns the offset after it, or
+/// `None` if its record is bad.
+#[cold]
+fn converted(column: &mut ColumnBuilder, bytes: &[u8], at: usize, conversion: Conversion) -> Option<usize> {
+    if conversion == Conversion::None {
+        return None;
+    }
+    let end = skip_value(bytes, at).ok()?;
+    let (raw, mut text) = (bytes[at..end].trim_ascii_end(), Vec::new());
+    let is_whole = matches!(column, ColumnBuilder::Int32(_) | ColumnBuilder::Int64(_));
+    match raw.first()? {
+        b'"' => unescape(bytes, at + 1, at + raw.len() - 1, |piece| text.extend_from_slice(piece)).ok()?,
+        b'{' | b'[' => without_space(raw, &mut text)?,
+        _ => match whole_part(raw).filter(|_| is_whole) {
+            Some(number) => text.extend_from_slice(itoa::Buffer::new().format(number).as_bytes()),
+            None => text.extend_from_slice(raw),
+        },
+    }
+    conversion.push(column, &text).then_some(end)
+}
+
+/// Copies JSON without the white space between its tokens.
+fn without_space(json: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    let mut at = 0;
+    while at < json.len() {
+        let end = if json[at] == b'"' { string_end(json, at + 1).ok()?.end + 1 } else { at + 1 };
+        out.extend_from_slice(&json[at..end]);
+        at = skip_space(json, end);
+    }
+    Some(())
 }
 
 /// Reads a quoted value of a type that never needs escapes.
@@ -514,6 +570,12 @@ fn date(bytes: &[u8], at: usize) -> ScanResult<(i32, usize)> {
     }
 }
 
+fn time_of_day(bytes: &[u8], at: usize) -> ScanResult<(i64, usize)> {
+    const EXPECTED: &str = "expected a time like \"06:30:00\"";
+    let (content, end) = plain_text(bytes, at, EXPECTED)?;
+    read_time(content).map_or_else(|| fault(EXPECTED, at), |time| Ok((time, end)))
+}
+
 fn decimal(bytes: &[u8], at: usize, precision: u8, scale: u8) -> ScanResult<(i128, usize)> {
     let (content, end) = if byte(bytes, at) == b'"' {
         plain_text(bytes, at, "expected a decimal number")?
@@ -528,18 +590,27 @@ fn decimal(bytes: &[u8], at: usize, precision: u8, scale: u8) -> ScanResult<(i12
 }
 
 /// Parses a value in an array or a row, which may be null. The declared type limits the depth.
-fn inner_value(column: &mut ColumnBuilder, bytes: &[u8], at: usize) -> ScanResult<usize> {
+fn inner_value(
+    column: &mut ColumnBuilder,
+    bytes: &[u8],
+    at: usize,
+    conversion: Conversion,
+) -> ScanResult<usize> {
     if byte(bytes, at) == b'n' {
         column.push_null();
         literal(bytes, at, b"null", "expected a value")
     } else {
-        value(column, bytes, at)
+        let len = column.len();
+        value(column, bytes, at, conversion).or_else(|error| {
+            column.truncate(len);
+            converted(column, bytes, at, conversion).ok_or(error)
+        })
     }
 }
 
-fn list(lists: &mut ListBuilder, bytes: &[u8], at: usize) -> ScanResult<usize> {
+fn list(lists: &mut ListBuilder, bytes: &[u8], at: usize, conversion: Conversion) -> ScanResult<usize> {
     if lists.is_map {
-        return map(lists, bytes, at);
+        return map(lists, bytes, at, conversion);
     }
     if byte(bytes, at) != b'[' {
         return fault("expected an array", at);
@@ -550,7 +621,7 @@ fn list(lists: &mut ListBuilder, bytes: &[u8], at: usize) -> ScanResult<usize> {
         return Ok(at + 1);
     }
     loop {
-        at = skip_space(bytes, inner_value(&mut lists.items, bytes, at)?);
+        at = skip_space(bytes, inner_value(&mut lists.items, bytes, at, conversion)?);
         match byte(bytes, at) {
             b',' => at = skip_space(bytes, at + 1),
             b']' => {
@@ -563,7 +634,7 @@ fn list(lists: &mut ListBuilder, bytes: &[u8], at: usize) -> ScanResult<usize> {
 }
 
 /// Parses an object into the entries of a map.
-fn map(lists: &mut ListBuilder, bytes: &[u8], at: usize) -> ScanResult<usize> {
+fn map(lists: &mut ListBuilder, bytes: &[u8], at: usize, conversion: Conversion) -> ScanResult<usize> {
     let ColumnBuilder::Row(entries) = lists.items.as_mut() else { return fault("expected an object", at) };
     if byte(bytes, at) != b'{' {
         return fault("expected an object", at);
@@ -575,8 +646,8 @@ fn map(lists: &mut ListBuilder, bytes: &[u8], at: usize) -> ScanResult<usize> {
     }
     loop {
         let [keys, values] = entries.columns.as_mut_slice() else { return fault("expected an object", at) };
-        at = colon(bytes, value(keys, bytes, at)?)?;
-        at = skip_space(bytes, inner_value(values, bytes, at)?);
+        at = colon(bytes, value(keys, bytes, at, conversion)?)?;
+        at = skip_space(bytes, inner_value(values, bytes, at, conversion)?);
         entries.close();
         match byte(bytes, at) {
             b',' => at = skip_space(bytes, at + 1),
@@ -589,7 +660,7 @@ fn map(lists: &mut ListBuilder, bytes: &[u8], at: usize) -> ScanResult<usize> {
     }
 }
 
-fn row(rows: &mut RowBuilder, bytes: &[u8], at: usize) -> ScanResult<usize> {
+fn row(rows: &mut RowBuilder, bytes: &[u8], at: usize, conversion: Conversion) -> ScanResult<usize> {
     if byte(bytes, at) != b'{' {
         return fault("expected an object", at);
     }
@@ -619,7 +690,7 @@ fn row(rows: &mut RowBuilder, bytes: &[u8], at: usize) -> ScanResult<usize> {
                 if column.len() > closed {
                     column.truncate(closed);
                 }
-                inner_value(column, bytes, at)?
+                inner_value(column, bytes, at, conversion)?
             }
             None if rows.refuses_unknown => return fault(UNKNOWN_FIELD, at),
             None => skip_value(bytes, at)?,
