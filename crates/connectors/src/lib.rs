@@ -6,6 +6,7 @@
 
 pub mod blackhole;
 pub mod console;
+pub mod datagen;
 pub mod files;
 pub mod fleet;
 pub mod format;
@@ -34,6 +35,7 @@ use weir_operator_api::Registry;
 /// All sources and sinks that come with Weir, by kind.
 pub fn registry() -> Registry {
     let registry = Registry::default()
+        .with_source(datagen::DatagenSource)
         .with_source(files::FileSource)
         .with_source(fleet::FleetSource)
         .with_source(nexmark::NexmarkSource)
@@ -57,7 +59,8 @@ mod tests {
     fn every_connector_is_registered() {
         let registry = super::registry();
         let is_there = |kind: &&str| cfg!(feature = "kafka") || !kind.starts_with("kafka");
-        let sources = ["file_source", "fleet", "kafka_source", "nexmark"].into_iter().filter(is_there);
+        let sources =
+            ["datagen", "file_source", "fleet", "kafka_source", "nexmark"].into_iter().filter(is_there);
         assert_eq!(registry.source_kinds(), sources.collect::<Vec<_>>());
         let sinks = [
             "append_sink",
