@@ -56,6 +56,15 @@ pub fn read(text: &str, given: &BTreeMap<String, String>, file_name: &str) -> Re
     if problems.is_empty() { Ok(Document { job }) } else { Err(problems) }
 }
 
+/// Reads YAML or JSON that is no job, within the same limits.
+///
+/// **Errors**: as [`read`].
+pub fn read_value(text: &str, file_name: &str) -> Result<Value, Vec<Problem>> {
+    let mut problems = Vec::new();
+    let value = tree::read(text, file_name, &mut problems);
+    value.filter(|_| problems.is_empty()).ok_or(problems)
+}
+
 fn problem(field: &str, reason: impl Into<String>) -> Problem {
     Problem { operator: String::new(), field: field.to_owned(), reason: reason.into(), nearest: None }
 }

@@ -372,11 +372,23 @@ fn check_stream(kind: &OperatorKind, context: &kinds::Context<'_>, upstream: &[R
             );
             context.settings.problem("inputs", reason);
         }
+        // Changes that a source has read come in the order of their splits, as new rows do.
+        if matches!(kind, OperatorKind::Watermark(_)) && is_as_read(upstream, input.from) {
+            continue;
+        }
         if let Err(reason) = changes::inserted_before(kind, &Changes::of(&input.schema)) {
             let uid = &upstream[input.from].uid;
             context.settings.problem("inputs", format!("'{uid}' {reason}"));
         }
     }
+}
+
+/// Whether the rows of `from` come from a source through projects only.
+fn is_as_read(upstream: &[ResolvedOperator], mut from: usize) -> bool {
+    while let OperatorKind::Project(_) = upstream[from].kind {
+        from = upstream[from].inputs[0].from;
+    }
+    matches!(upstream[from].kind, OperatorKind::Source)
 }
 
 /// Why the rows of `from` have no event time, and what to do about it. Visits every operator once: a search

@@ -349,7 +349,7 @@ impl Context<'_> {
             None => fields.push(field),
         }
         let output = with_event_time(&Schema::new(fields), Some(&strategy.column));
-        Some(TypedOperator::new(output).reading(columns))
+        Some(TypedOperator::new(self.changes().annotate(&output)).reading(columns))
     }
 
     fn window(&self, window: &WindowAggregate) -> Option<TypedOperator> {
