@@ -9,6 +9,7 @@ use crate::join::{Join, read_key};
 use crate::limits::COLUMNS_MAX;
 use crate::lookup::Lookup;
 use crate::over::Over;
+use crate::pattern::Pattern;
 use crate::quality::Quality;
 use crate::time::TimeOperator;
 use crate::window::WindowSpec;
@@ -53,6 +54,8 @@ pub enum OperatorKind {
     Absence(Absence),
     /// Adds to each row aggregates over earlier rows of its key.
     Over(Over),
+    /// Finds sequences of rows.
+    Pattern(Pattern),
     /// Checks rows against rules.
     Quality(Quality),
     /// Adds up how many rows have broken the rules of a quality operator. Only the planner adds it to a job.
@@ -263,6 +266,7 @@ pub const KINDS: &[&str] = &[
     "first_by_key",
     "over",
     "absence",
+    "pattern",
     "quality",
 ];
 
@@ -359,6 +363,7 @@ impl OperatorKind {
                 processing_time: settings.boolean("processing_time").unwrap_or(false),
             }),
             "over" => OperatorKind::Over(Over::read(settings)),
+            "pattern" => OperatorKind::Pattern(Pattern::read(settings)),
             "quality" => OperatorKind::Quality(Quality::read(settings)),
             QUALITY_RESULTS => OperatorKind::QualityResults(Quality::read(settings)),
             CHANGELOG => OperatorKind::Changelog(RowsByKey { key: columns(settings, "key", false) }),
@@ -408,6 +413,7 @@ impl OperatorKind {
             | OperatorKind::LastByKey(LastByKey { key, .. })
             | OperatorKind::FirstByKey(FirstByKey { key, .. })
             | OperatorKind::Absence(Absence { key, .. })
+            | OperatorKind::Pattern(Pattern { partition: key, .. })
             | OperatorKind::Changelog(RowsByKey { key })
             | OperatorKind::LastRows(RowsByKey { key })
             | OperatorKind::NewestRows(NewestRows { key, .. }) => Some(key.clone()),
@@ -441,6 +447,7 @@ impl OperatorKind {
             OperatorKind::FirstByKey(first) => !first.processing_time || first.state_ttl.is_some(),
             OperatorKind::LastByKey(last) => last.state_ttl.is_some(),
             OperatorKind::Over(over) => !over.is_on_arrival,
+            OperatorKind::Pattern(_) => true,
             // By the wall clock no row comes too late.
             OperatorKind::Absence(absence) => !absence.processing_time,
             _ => false,
@@ -459,6 +466,7 @@ impl OperatorKind {
             OperatorKind::Absence(absence) => !absence.processing_time,
             OperatorKind::LastByKey(last) => last.order_by.is_empty() || last.state_ttl.is_some(),
             OperatorKind::Over(over) => over.needs_event_time(),
+            OperatorKind::Pattern(_) => true,
             OperatorKind::Quality(quality) => quality.unique().is_some(),
             _ => false,
         }

@@ -15,6 +15,7 @@ pub mod join_schema;
 pub mod limits;
 pub mod lookup;
 pub mod over;
+pub mod pattern;
 pub mod plan;
 pub mod quality;
 pub mod resolve;

@@ -23,6 +23,7 @@ use crate::plan::{JobPlan, Phase, PlannedOperator, PlannedRole};
 
 mod join;
 mod over;
+mod pattern;
 
 /// Every reason why operators of `new` cannot use the state of the operators with the same uid in `old`.
 ///
@@ -130,6 +131,7 @@ impl Changes<'_> {
                 self.rows(first);
             }
             (Over(was), Over(is)) => self.over((was, is), first, catalog),
+            (Pattern(was), Pattern(is)) => self.pattern((was, is), first, catalog),
             (Quality(was), Quality(is)) => {
                 if let (Some((was, _)), Some((is, _))) = (was.unique(), is.unique()) {
                     self.keys("rules.unique.key", (was, is), first);

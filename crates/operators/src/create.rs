@@ -33,6 +33,7 @@ pub fn create(planned: &PlannedOperator, context: OperatorContext) -> Result<Box
         OperatorKind::FirstByKey(descriptor) => first_by_key::create(&descriptor, &context),
         OperatorKind::Absence(descriptor) => absence::create(&descriptor, &context),
         OperatorKind::Over(descriptor) => crate::over::create(&descriptor, &context),
+        OperatorKind::Pattern(descriptor) => crate::pattern::create(&descriptor, &context),
         OperatorKind::Quality(descriptor) => quality::create(&descriptor, &context),
         OperatorKind::QualityResults(descriptor) => quality_results::create(&descriptor, &context),
         OperatorKind::Changelog(descriptor) => changelog::create(&descriptor, &context),

@@ -24,6 +24,8 @@ pub mod first_by_key;
 pub mod last_by_key;
 pub mod over;
 
+pub mod pattern;
+
 pub mod quality;
 pub mod quality_results;
 

@@ -21,6 +21,7 @@ use crate::{changes, row_schema};
 mod join;
 mod lookup;
 mod over;
+mod pattern;
 mod quality;
 mod time;
 
@@ -114,6 +115,7 @@ pub(super) fn resolve(kind: &OperatorKind, kind_name: &str, context: &Context<'_
             context.known(row_schema::absence(context.schema(), absence))
         }
         OperatorKind::Over(over) => context.over(over),
+        OperatorKind::Pattern(pattern) => context.pattern(pattern),
         OperatorKind::Quality(quality) => context.quality(quality),
         // The planner inserts them with their schemas.
         OperatorKind::Changelog(_)

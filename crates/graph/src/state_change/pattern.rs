@@ -1,0 +1,43 @@
+//! Which changes a pattern operator survives (pure). Its state is rows, each with the variables that it fits;
+//! open matches are found again from them. So conditions, quantifiers, measures and durations may change.
+
+use arrow_schema::Schema;
+
+use super::{Changes, list};
+use crate::Catalog;
+use crate::pattern::Pattern;
+use crate::pattern::navigation::{Condition, Formulas};
+
+impl Changes<'_> {
+    pub(super) fn pattern(
+        &mut self,
+        (was, is): (&Pattern, &Pattern),
+        (old, new): (&Schema, &Schema),
+        catalog: &dyn Catalog,
+    ) {
+        self.keys("partition", (&was.partition, &is.partition), (old, new));
+        self.same("emit_early", &was.emits_early, &is.emits_early, bool::to_string);
+        self.same("pattern", &was.variables, &is.variables, |names| format!("the variables {}", list(names)));
+        // Rows wait for the watermark with all their columns. Rows of matches have only some of them.
+        self.rows((old, new));
+        if !self.problems.is_empty() {
+            return;
+        }
+        let type_of = |sql: &str, schema: &Schema| Ok(catalog.expression(sql, schema)?.data_type);
+        let before = Formulas::new(was, old, &type_of).unwrap_or_default();
+        let now = Formulas::new(is, new, &type_of).unwrap_or_default();
+        self.rows((&kept_columns(&before, old), &kept_columns(&now, new)));
+        for (name, conditions) in is.variables.iter().zip(before.conditions.iter().zip(&now.conditions)) {
+            if let (Condition::Running(_), Condition::Row(_) | Condition::Neighbours(_)) = conditions {
+                let reason = "the condition read the match, so rows in state do not say whether they meet \
+                              it; give the operator a new uid";
+                self.add(&format!("define.{name}"), reason.to_owned());
+            }
+        }
+    }
+}
+
+fn kept_columns(formulas: &Formulas, input: &Schema) -> Schema {
+    let fields = formulas.values.iter().filter_map(|value| Some(input.field(value.column?).clone()));
+    Schema::new(fields.map(|field| field.with_nullable(true)).collect::<Vec<_>>())
+}

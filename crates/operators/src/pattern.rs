@@ -1,0 +1,366 @@
+//! Finds sequences of rows: SQL's `MATCH_RECOGNIZE`. Built by `create`. It is an ordinary [`Operator`] that
+//! needs nothing but its settings and a context, so other operators may hold one and give it an output of
+//! their own.
+//!
+//! ```text
+//! feed       rows wait for the watermark, and leave in order, a batch at a time
+//! program    conditions over single rows become a bit mask per row
+//! state      rows that matter join the partition of their key; timers for deadlines
+//! matcher    decides and settles starts: in groups, or in rounds
+//! results    measures of many matches at once
+//! early      provisional matches, from rows that are ahead of the watermark
+//! ```
+//! **Source**: ISO/IEC 19075-5 for what a match is; docs/decisions/0033-patterns.md for how it is found.
+
+mod early;
+mod feed;
+mod formula;
+mod groups;
+mod matcher;
+mod partition;
+mod program;
+mod registers;
+mod results;
+mod rounds;
+mod sleepers;
+mod state;
+mod values;
+
+use std::sync::Arc;
+
+use arrow_array::{RecordBatch, UInt32Array};
+use arrow_schema::SchemaRef;
+use arrow_select::take::take;
+use weir_core::{Batch, EventTime, OutputTag};
+use weir_graph::pattern::{Pattern, RowsPerMatch};
+use weir_operator_api::{Gauges, Operator, OperatorContext, Output, Progress, Result};
+use weir_state::layout::RestoredTables;
+use weir_state::{FrozenTable, KeyIds, KeyedColumns, KeyedMemory, KeyedState, StateTable};
+
+use crate::long_rows::rows_at_once;
+use crate::time_order::TimeOrder;
+use crate::window_rows::split_late;
+use early::Early;
+use feed::Feed;
+use matcher::{Context, Found, Matcher, over_budget};
+use partition::{OPEN, Partition, Position, Row};
+use program::Program;
+use results::Results;
+use sleepers::Sleepers;
+use state::Partitions;
+
+/// Builds the operator of one subtask.
+pub fn create(pattern: &Pattern, context: &OperatorContext) -> Result<Box<dyn Operator>> {
+    operator_of(&Arc::new(Program::new(pattern, &context.inputs[0])?), context)
+}
+
+fn operator_of(program: &Arc<Program>, context: &OperatorContext) -> Result<Box<dyn Operator>> {
+    let (pattern, input) = (&program.pattern, &context.inputs[0]);
+    let key_columns = KeyIds::new(&pattern.partition, input)?.columns().to_vec();
+    let key_schema = Arc::new(input.project(&key_columns)?);
+    let keys = KeyIds::new(&pattern.partition, &key_schema)?;
+    let layout = Partitions::layout(keys.state_columns(&key_schema), program);
+    Ok(Box::new(PatternOperator {
+        feed: Feed::new(TimeOrder::new(&key_columns, context)?, &pattern.order_by, input)?,
+        sleepers: Sleepers::new(&keys),
+        state: KeyedState::new(context.keyed(), layout, keys, Partitions::new(program.clone()))?,
+        early: pattern.emits_early.then(|| Early::new(program.clone(), &context.output)).transpose()?,
+        program: program.clone(),
+        key_columns,
+        key_schema,
+        matcher: Matcher::default(),
+        found: Found::default(),
+        touched: Vec::new(),
+        busy: Vec::new(),
+        watermark: EventTime::MIN,
+        clock: i64::MIN,
+        origin_us: context.clock.wall_unix_us(),
+        output: context.output.clone(),
+        batch_rows: context.batch_rows.max(1),
+        keys_at_once: context.stores.sizes().forgotten_at_once,
+        gauges: context.gauges.clone(),
+    }))
+}
+
+struct PatternOperator {
+    program: Arc<Program>,
+    /// With provisional matches it stays empty: rows wait in their partitions then.
+    feed: Feed,
+    state: KeyedState<Partitions>,
+    sleepers: Sleepers,
+    early: Option<Early>,
+    key_columns: Vec<usize>,
+    key_schema: SchemaRef,
+    matcher: Matcher,
+    found: Found,
+    /// The keys of the current piece of work, and those of them that are still to be searched.
+    touched: Vec<u32>,
+    busy: Vec<u32>,
+    watermark: EventTime,
+    /// All rows up to this time have left the feed.
+    clock: i64,
+    /// When the last rows entered the job. Results get this time too.
+    origin_us: i64,
+    output: SchemaRef,
+    batch_rows: usize,
+    /// Keys whose timers are served in one step.
+    keys_at_once: usize,
+    gauges: Gauges,
+}
+
+impl PatternOperator {
+    /// Does one piece of the work of a watermark. After the last it passes the watermark on.
+    fn step(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        if self.touched.is_empty() && !self.find_work()? {
+            let mut state = self.state.open();
+            state.columns.watermark = self.watermark.0;
+            state.shrink();
+            out.watermark(self.watermark);
+            return Ok(Progress::Done);
+        }
+        self.search(out)?;
+        if self.busy.is_empty() {
+            self.finish_work(out)?;
+        }
+        if !self.found.bad.is_empty() {
+            out.bad(std::mem::take(&mut self.found.bad));
+        }
+        Ok(Progress::More)
+    }
+
+    /// Touches the keys whose time has come, or else those of the next rows. Whether there were any of these.
+    fn find_work(&mut self) -> Result<bool> {
+        if !self.feed.buffer.is_due(self.watermark) {
+            self.clock = self.watermark.0;
+        }
+        if !self.wake()? {
+            let Some(batch) = self.feed.pop(self.watermark)? else { return Ok(false) };
+            self.admit(&batch)?;
+            // More rows may have the time of the last.
+            let last = self.feed.buffer.times(&batch.records).last().map_or(self.clock, |time| time - 1);
+            self.clock = if self.feed.buffer.is_due(self.watermark) { last } else { self.watermark.0 };
+        }
+        self.busy.clone_from(&self.touched);
+        Ok(true)
+    }
+
+    /// Touches some keys whose timers are due, in memory or on disk. Whether there were any timers.
+    fn wake(&mut self) -> Result<bool> {
+        let mut state = self.state.open();
+        if let Some(keys) = self.sleepers.pop_due(self.clock, self.keys_at_once)? {
+            // Loading sets their timers.
+            state.load(&RecordBatch::try_new(self.key_schema.clone(), keys)?)?;
+            state.drop_unused_keys();
+        } else if !state.columns.timers.is_due(self.clock) {
+            return Ok(false);
+        }
+        let mut ids: Vec<u32> =
+            (0..self.keys_at_once).map_while(|_| state.columns.timers.pop_due(self.clock)).collect();
+        ids.retain(|id| state.columns.holds(*id));
+        state.before_change(&ids)?;
+        let Partitions { partitions, values, .. } = &mut state.columns;
+        let mut added = Vec::new();
+        for id in &ids {
+            let partition = &mut partitions[*id as usize];
+            while let Some(row) = partition.waiting.front().copied().filter(|row| row.time <= self.clock) {
+                partition.waiting.pop_front();
+                added.push((*id, partition.push(row, &self.program)));
+            }
+        }
+        let context = Context { program: &self.program, values, clock: self.clock, is_provisional: false };
+        self.matcher.judge(partitions, &added, &context, &mut self.found.bad)?;
+        self.touched = ids;
+        Ok(true)
+    }
+
+    /// Adds the rows that matter to their partitions, and touches their keys.
+    fn admit(&mut self, batch: &Batch) -> Result<()> {
+        let (program, records, bad) = (&*self.program, &batch.records, &mut self.found.bad);
+        self.origin_us = batch.origin_us;
+        let (times, fits) = (self.feed.buffer.times(records), program.fits(records, bad)?);
+        let mut state = self.state.open();
+        state.load(&records.project(&self.key_columns)?)?;
+        let KeyedMemory { keys, columns: Partitions { partitions, entries, values, .. }, .. } = &mut *state;
+        let keeps_all = program.keeps_all_rows() || self.early.is_some();
+        let (mut rows, mut slots, mut added): (Vec<u32>, Vec<u32>, Vec<(u32, Position)>) = Default::default();
+        for (index, &id) in keys.ids().iter().enumerate() {
+            let entry = &mut entries[id as usize];
+            if !entry.is_held && !keeps_all && !program.may_start(fits[index]) {
+                continue;
+            }
+            entry.is_held = true;
+            if !std::mem::replace(&mut entry.is_touched, true) {
+                self.touched.push(id);
+            }
+            let row = Row::new(times[index], fits[index], values.take_slot());
+            match self.early {
+                Some(_) => partitions[id as usize].hold(row),
+                None => added.push((id, partitions[id as usize].push(row, program))),
+            }
+            rows.push(index as u32);
+            slots.push(row.slot);
+        }
+        let rows = UInt32Array::from(rows);
+        let kept = program.kept_columns.iter().map(|(column, _)| take(records.column(*column), &rows, None));
+        values.write(&slots, &program.values_of(kept.collect::<Result<_, _>>()?, rows.len(), bad)?)?;
+        let context = Context { program, values, clock: self.clock, is_provisional: false };
+        self.matcher.judge(partitions, &added, &context, bad)?;
+        if rows.len() < records.num_rows() {
+            state.drop_unused_keys();
+        }
+        Ok(())
+    }
+
+    /// Searches the busy keys until about a batch of results is there, and emits it.
+    fn search(&mut self, out: &mut dyn Output) -> Result<()> {
+        let mut state = self.state.open();
+        let Partitions { partitions, values, watermark, .. } = &mut state.columns;
+        let rows_max = rows_at_once(self.batch_rows, values.widest * self.output.fields().len());
+        let context = Context { program: &self.program, values, clock: self.clock, is_provisional: false };
+        let expired_count = self.found.expired_count;
+        self.found.reset(rows_max, &self.program);
+        self.matcher.search(partitions, &mut self.busy, &context, &mut self.found)?;
+        if self.found.expired_count > expired_count {
+            self.gauges.set("partialMatchesExpired", &[], self.found.expired_count as f64);
+        }
+        if self.found.findings.is_empty() {
+            return Ok(());
+        }
+        let mut bad = std::mem::take(&mut self.found.bad);
+        let results =
+            Results::new(partitions, &self.found, (&context, watermark.saturating_add(1)), &mut bad)?;
+        self.found.bad = bad;
+        let records = match &self.early {
+            Some(early) => early.confirm(&mut state, &self.found, results)?,
+            None if self.program.pattern.rows == RowsPerMatch::One => {
+                let ids: Vec<u32> =
+                    results.findings.iter().map(|index| self.found.findings[*index].id).collect();
+                RecordBatch::try_new(
+                    self.output.clone(),
+                    [state.keys.columns_of(&ids)?, results.columns].concat(),
+                )?
+            }
+            None => RecordBatch::try_new(self.output.clone(), results.columns)?,
+        };
+        // One match may have more rows than a batch.
+        for first in (0..records.num_rows()).step_by(rows_max) {
+            out.emit(Batch::new(
+                records.slice(first, rows_max.min(records.num_rows() - first)),
+                self.origin_us,
+            ));
+        }
+        Ok(())
+    }
+
+    /// Frees what the touched keys no longer need, holds them to the budget, and sets their timers.
+    fn finish_work(&mut self, out: &mut dyn Output) -> Result<()> {
+        let has_disk = !self.state.disk().is_empty();
+        let mut state = self.state.open();
+        if let Some(early) = &self.early {
+            let rows_max =
+                rows_at_once(self.batch_rows, state.columns.values.widest * self.output.fields().len());
+            let mut emit = |records| out.emit(Batch::new(records, self.origin_us));
+            early.announce((&mut state, &self.touched), &mut self.matcher, rows_max, &mut emit)?;
+        }
+        let (columns, mut gone) = (&mut state.columns, Vec::new());
+        for id in self.touched.drain(..) {
+            let (partition, entry) =
+                (&mut columns.partitions[id as usize], &mut columns.entries[id as usize]);
+            entry.is_touched = false;
+            partition.trim(self.clock, &mut columns.values, &self.program);
+            check_budget(partition, &self.program)?;
+            if partition.is_empty() {
+                if !has_disk || entry.stored_until <= columns.watermark {
+                    gone.push(id);
+                    continue;
+                }
+                columns.timers.set(id, entry.stored_until.max(self.watermark.0.saturating_add(1)));
+            }
+            columns.note_change(id);
+        }
+        Ok(state.remove(&gone)?)
+    }
+}
+
+fn check_budget(partition: &mut Partition, program: &Program) -> Result<()> {
+    let Pattern { open_matches_max, kept_rows_max, .. } = program.pattern;
+    if partition.rows.len() + partition.waiting.len() > kept_rows_max {
+        return Err(over_budget("rows in open matches", "max_kept_rows", kept_rows_max));
+    }
+    if partition.open_bound > open_matches_max {
+        let rows = (partition.front..partition.end()).map(|position| partition.row(position));
+        let count = rows.filter(|row| row.start.decided_at == OPEN && program.may_start(row.fits)).count();
+        if count > open_matches_max {
+            return Err(over_budget("open matches", "max_open_matches", open_matches_max));
+        }
+        partition.open_bound = count;
+    }
+    Ok(())
+}
+
+impl Operator for PatternOperator {
+    fn process(&mut self, _input: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
+        if self.early.is_none() {
+            self.feed.buffer.push(batch, self.watermark, out)?;
+            return Ok(Progress::Done);
+        }
+        let times = self.feed.buffer.times(&batch.records).to_vec();
+        let (batch, _, late) = split_late(batch, times, |time| *time <= self.watermark.0)?;
+        late.into_iter().for_each(|late| out.emit_to(OutputTag::Late, late));
+        self.admit(&batch)?;
+        self.finish_work(out)?;
+        if !self.found.bad.is_empty() {
+            out.bad(std::mem::take(&mut self.found.bad));
+        }
+        Ok(Progress::Done)
+    }
+
+    fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
+        self.watermark = self.watermark.max(watermark);
+        self.step(out)
+    }
+
+    fn resume(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        self.step(out)
+    }
+
+    fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
+        Ok(vec![self.state.open().freeze()?, self.feed.buffer.freeze()])
+    }
+
+    fn spill(&mut self) -> Result<()> {
+        self.feed.buffer.spill()?;
+        let is_worth = self.state.disk().is_worth(self.state.size_bytes() - self.state.disk().size_bytes());
+        if self.key_columns.is_empty() || !is_worth {
+            return Ok(());
+        }
+        let mut state = self.state.open();
+        let due = |id: u32| {
+            let partition = &state.columns.partitions[id as usize];
+            Some((id, partition.due(&self.program).filter(|_| partition.may_emit(&self.program))?))
+        };
+        let (ids, times): (Vec<u32>, Vec<i64>) = state.held_ids().filter_map(due).unzip();
+        for (ids, times) in ids.chunks(self.keys_at_once).zip(times.chunks(self.keys_at_once)) {
+            self.sleepers.add(&state.keys.columns_of(ids)?, times)?;
+        }
+        Ok(state.spill_all()?)
+    }
+
+    fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
+        let mut restored = RestoredTables::new(tables);
+        (self.watermark, self.clock) = (watermark, watermark.0);
+        self.state.open().columns.watermark = watermark.0;
+        for rows in restored.take(self.state.layout())? {
+            self.state.open().restore(&rows)?;
+        }
+        self.feed.buffer.restore(&mut restored, self.origin_us)?;
+        Ok(restored.finish()?)
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.state.size_bytes() + self.feed.buffer.size_bytes() + self.sleepers.size_bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests;

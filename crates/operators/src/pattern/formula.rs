@@ -1,0 +1,212 @@
+//! Computes a condition or a measure for many matches with one call of its expression. The matcher asks
+//! question after question, each a few cells; then all are answered at once. It does not know who asks.
+
+use std::sync::Arc;
+
+use arrow_array::cast::AsArray;
+use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions, StringArray, UInt32Array};
+use arrow_buffer::BooleanBuffer;
+use arrow_schema::{DataType, SchemaRef};
+use arrow_select::take::take;
+use weir_expr::Expression;
+use weir_graph::pattern::Variables;
+use weir_graph::pattern::navigation::{self, Aggregate, Reading, ReadingKind};
+use weir_operator_api::{BadRecord, OperatorError, Result};
+use weir_state::ByteColumn;
+
+use super::partition::{Partition, Position};
+use super::program::{Program, compile};
+use super::registers::{Registers, Taken};
+use super::values::{Cell, CellType, NULL, Values};
+use crate::bad_rows::{BAD_EXPRESSION, bad_rows};
+
+/// A compiled condition or measure.
+pub(super) struct Formula {
+    expression: Expression,
+    schema: SchemaRef,
+    sources: Vec<Source>,
+    /// Whether it is `match_rowtime()` and nothing else.
+    pub(super) is_match_time: bool,
+}
+
+/// Where a column of a formula comes from.
+struct Source {
+    reading: Reading,
+    /// The cell of its register.
+    cell: Option<usize>,
+    cell_type: CellType,
+}
+
+/// A match up to one of its rows.
+#[derive(Clone, Copy)]
+pub(super) struct Progress<'a> {
+    pub(super) registers: &'a [Cell],
+    /// That row as registers have it; null in a match without rows.
+    pub(super) current: Cell,
+}
+
+/// The match about which a formula is asked.
+pub(super) struct Subject<'a> {
+    pub(super) partition: &'a Partition,
+    pub(super) start: Position,
+    pub(super) running: Progress<'a>,
+    pub(super) whole: Progress<'a>,
+    pub(super) number: Cell,
+    pub(super) time: Cell,
+}
+
+impl<'a> Subject<'a> {
+    /// A match that is under way.
+    #[inline]
+    pub(super) fn open(partition: &'a Partition, start: Position, running: Progress<'a>) -> Self {
+        Subject { partition, start, running, whole: running, number: NULL, time: NULL }
+    }
+}
+
+/// The questions to one formula so far, as columns.
+#[derive(Default)]
+pub(super) struct Questions {
+    columns: Vec<Vec<Cell>>,
+    pub(super) len: usize,
+}
+
+/// The values of an expression. It is null in the rows for which it has failed.
+pub(super) struct Answers {
+    pub(super) values: ArrayRef,
+    pub(super) failed: Vec<u32>,
+}
+
+impl Answers {
+    /// Evaluates an expression, and reports the rows for which it fails.
+    pub(super) fn of(
+        expression: &Expression,
+        records: &RecordBatch,
+        bad: &mut Vec<BadRecord>,
+    ) -> Result<Self> {
+        if let Ok(values) = expression.evaluate(records) {
+            return Ok(Answers { values, failed: Vec::new() });
+        }
+        let results = expression.evaluate_rows(records);
+        let mut places: Vec<Option<u32>> = vec![None; records.num_rows()];
+        results.good.iter().zip(0..).for_each(|(row, place)| places[*row as usize] = Some(place));
+        let failed = results.bad.iter().map(|(row, _)| *row).collect();
+        bad.extend(bad_rows(BAD_EXPRESSION, records, results.bad)?);
+        Ok(Answers { values: take(&results.values, &UInt32Array::from(places), None)?, failed })
+    }
+
+    /// Where a condition is true: neither false nor unknown.
+    pub(super) fn truths(&self) -> BooleanBuffer {
+        let truths = self.values.as_boolean().values();
+        self.values.nulls().map_or_else(|| truths.clone(), |nulls| truths & nulls.inner())
+    }
+}
+
+impl Formula {
+    /// Compiles a formula, and adds the registers that it needs.
+    pub(super) fn new(
+        formula: &navigation::Formula,
+        registers: &mut Registers,
+        all: Variables,
+    ) -> Result<Self> {
+        let mut sources = Vec::new();
+        for (reading, field) in formula.readings.iter().zip(formula.schema.fields()) {
+            let (cell, cell_type) = (registers.cell_for(reading, all), CellType::new(field.data_type())?);
+            sources.push(Source { reading: *reading, cell, cell_type });
+        }
+        let (expression, schema) = (compile(&formula.sql, &formula.schema)?, formula.schema.clone());
+        Ok(Formula { expression, schema, sources, is_match_time: formula.is_match_time() })
+    }
+
+    pub(super) fn readings(&self) -> impl Iterator<Item = ReadingKind> {
+        self.sources.iter().map(|source| source.reading.kind)
+    }
+
+    /// How many rows it may read before and after those of a match.
+    pub(super) fn reach(&self) -> (u32, u32) {
+        let shifts =
+            self.readings().map(|kind| if let ReadingKind::Value(.., shift) = kind { shift } else { 0 });
+        let (least, most) =
+            shifts.fold((0i32, 0i32), |(least, most), shift| (least.min(shift), most.max(shift)));
+        (least.unsigned_abs(), most.unsigned_abs())
+    }
+
+    /// Adds a question.
+    #[inline]
+    pub(super) fn ask(
+        &self,
+        questions: &mut Questions,
+        subject: &Subject<'_>,
+        values: &Values,
+        program: &Program,
+    ) {
+        if questions.len == 0 {
+            questions.columns.resize(self.sources.len(), Vec::new());
+        }
+        questions.len += 1;
+        for (source, column) in self.sources.iter().zip(&mut questions.columns) {
+            let progress = if source.reading.is_final { subject.whole } else { subject.running };
+            let cell = source.cell.map_or(progress.current, |cell| progress.registers[cell]);
+            column.push(match source.reading.kind {
+                ReadingKind::Value(value, _, shift) => Taken::of_cell(cell)
+                    .and_then(|(position, _)| {
+                        subject.partition.shifted(subject.start, position, shift, program)
+                    })
+                    .map_or(NULL, |row| values.cell(row.slot, value)),
+                ReadingKind::Classifier(_) | ReadingKind::Aggregate(..) => cell,
+                ReadingKind::MatchNumber => subject.number,
+                ReadingKind::MatchTime => subject.time,
+            });
+        }
+    }
+
+    /// Answers all questions, and forgets them.
+    ///
+    /// **Errors**: `sum-overflow`.
+    pub(super) fn answer(
+        &self,
+        questions: &mut Questions,
+        (values, program): (&Values, &Program),
+        bad: &mut Vec<BadRecord>,
+    ) -> Result<Answers> {
+        questions.columns.resize(self.sources.len(), Vec::new());
+        let mut columns = Vec::with_capacity(self.sources.len());
+        for (index, cells) in questions.columns.iter_mut().enumerate() {
+            columns.push(self.column(index, cells, values, program)?);
+            cells.clear();
+        }
+        let options = RecordBatchOptions::new().with_row_count(Some(std::mem::take(&mut questions.len)));
+        let records = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)?;
+        Answers::of(&self.expression, &records, bad)
+    }
+
+    fn column(&self, index: usize, cells: &[Cell], values: &Values, program: &Program) -> Result<ArrayRef> {
+        use Aggregate::*;
+        let Source { reading, cell_type, .. } = &self.sources[index];
+        match reading.kind {
+            ReadingKind::Value(value, ..) | ReadingKind::Aggregate(Min | Max, Some(value)) => {
+                Ok(values.array(value, cells)?)
+            }
+            ReadingKind::Classifier(_) => {
+                let name =
+                    |(_, variable): (Position, u8)| program.pattern.variables[variable as usize].as_str();
+                Ok(Arc::new(
+                    cells.iter().map(|cell| Taken::of_cell(*cell).map(name)).collect::<StringArray>(),
+                ))
+            }
+            ReadingKind::Aggregate(Sum | SumDistinct, _) if overflows(cells, cell_type.data_type()) => {
+                let name = self.schema.field(index).name();
+                Err(OperatorError::user("sum-overflow", format!("{name} of a match does not fit its type")))
+            }
+            _ => Ok(cell_type.array(cells, &ByteColumn::default())?),
+        }
+    }
+}
+
+fn overflows(sums: &[Cell], data_type: &DataType) -> bool {
+    const DECIMAL_MAX: Cell = (10 as Cell).pow(38) - 1;
+    let range = match data_type {
+        DataType::Int64 => Cell::from(i64::MIN)..=Cell::from(i64::MAX),
+        _ => -DECIMAL_MAX..=DECIMAL_MAX,
+    };
+    sums.iter().any(|sum| *sum != NULL && !range.contains(sum))
+}

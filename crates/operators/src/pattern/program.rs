@@ -1,0 +1,160 @@
+//! A pattern compiled for one input: its automaton, its conditions by what they read, and its measures. All
+//! other parts of the operator read it, and nothing changes it.
+
+use std::sync::Arc;
+
+use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow_schema::{Field, Schema, SchemaRef};
+use weir_expr::Expression;
+use weir_graph::pattern::automaton::Automaton;
+use weir_graph::pattern::navigation::{Condition, Formulas, ReadingKind};
+use weir_graph::pattern::{Pattern, RowsPerMatch, Variables};
+use weir_operator_api::{BadRecord, OperatorError, Result};
+
+use super::formula::{Answers, Formula};
+use super::registers::Registers;
+use super::values::CellType;
+
+pub(super) struct Program {
+    pub(super) pattern: Pattern,
+    pub(super) automaton: Automaton,
+    /// The conditions that read one row, with their variables.
+    row_conditions: Vec<(usize, Expression)>,
+    /// Those that read rows before it too.
+    pub(super) neighbour_conditions: Vec<(usize, Formula)>,
+    /// For each variable its condition and the rows that it looks ahead, if it reads the match.
+    pub(super) running_conditions: Vec<Option<(Formula, u32)>>,
+    pub(super) running_variables: Variables,
+    pub(super) condition_registers: Registers,
+    pub(super) measures: Vec<Formula>,
+    pub(super) measure_registers: Registers,
+    /// The columns of the input that are kept of rows: their indexes there and among the values.
+    pub(super) kept_columns: Vec<(usize, usize)>,
+    pub(super) kept_schema: SchemaRef,
+    /// The values that are kept of rows, over the kept columns.
+    values: Vec<Expression>,
+    pub(super) value_types: Arc<[CellType]>,
+    /// Most rows that are read before the first of a match, and by measures after its last.
+    pub(super) lookback: u32,
+    pub(super) measure_lookahead: u32,
+    pub(super) numbers_matches: bool,
+    /// Whether an open start without a match may give a row though no further row comes.
+    pub(super) emits_without_match: bool,
+}
+
+impl Program {
+    /// **Errors**: only internal ones, since the planner has checked the same.
+    pub(super) fn new(pattern: &Pattern, input: &SchemaRef) -> Result<Self> {
+        let type_of = |sql: &str, schema: &Schema| match Expression::compile(sql, &Arc::new(schema.clone())) {
+            Ok(expression) => Ok(expression.data_type().clone()),
+            Err(error) => Err(error.to_string()),
+        };
+        let formulas = Formulas::new(pattern, input, &type_of).map_err(|problems| {
+            OperatorError::internal(format!("a planned pattern is wrong: {problems:?}"))
+        })?;
+        let kept =
+            formulas.values.iter().enumerate().filter_map(|(index, value)| Some((value.column?, index)));
+        let kept_columns: Vec<(usize, usize)> = kept.collect();
+        let kept_field = |(column, _): &(usize, usize)| input.field(*column).clone().with_nullable(true);
+        let kept_schema = Arc::new(Schema::new(kept_columns.iter().map(kept_field).collect::<Vec<Field>>()));
+        let types = formulas.values.iter().map(|value| CellType::new(&value.data_type));
+        let mut program = Program {
+            pattern: pattern.clone(),
+            automaton: Automaton::new(&pattern.term, pattern.preference).map_err(OperatorError::internal)?,
+            row_conditions: Vec::new(),
+            neighbour_conditions: Vec::new(),
+            running_conditions: pattern.variables.iter().map(|_| None).collect(),
+            running_variables: 0,
+            condition_registers: Registers::default(),
+            measures: Vec::new(),
+            measure_registers: Registers::default(),
+            values: formulas
+                .values
+                .iter()
+                .map(|value| compile(&value.sql, &kept_schema))
+                .collect::<Result<_>>()?,
+            value_types: types.collect::<weir_state::Result<_>>()?,
+            kept_columns,
+            kept_schema,
+            lookback: 0,
+            measure_lookahead: 0,
+            numbers_matches: false,
+            emits_without_match: pattern.emits_timeouts || pattern.rows == RowsPerMatch::AllWithUnmatched,
+        };
+        program.add_formulas(&formulas, input)?;
+        Ok(program)
+    }
+
+    fn add_formulas(&mut self, formulas: &Formulas, input: &SchemaRef) -> Result<()> {
+        let all = self.pattern.all_variables();
+        for (variable, condition) in formulas.conditions.iter().enumerate() {
+            match condition {
+                Condition::Any => {}
+                Condition::Row(sql) => self.row_conditions.push((variable, compile(sql, input)?)),
+                Condition::Neighbours(formula) => {
+                    let formula = Formula::new(formula, &mut self.condition_registers, all)?;
+                    self.lookback = self.lookback.max(formula.reach().0);
+                    self.neighbour_conditions.push((variable, formula));
+                }
+                Condition::Running(formula) => {
+                    let formula = Formula::new(formula, &mut self.condition_registers, all)?;
+                    let (back, ahead) = formula.reach();
+                    self.lookback = self.lookback.max(back);
+                    self.emits_without_match |= ahead > 0;
+                    self.running_variables |= 1 << variable;
+                    self.running_conditions[variable] = Some((formula, ahead));
+                }
+            }
+        }
+        for (_, formula) in &formulas.measures {
+            let formula = Formula::new(formula, &mut self.measure_registers, all)?;
+            let (back, ahead) = formula.reach();
+            self.lookback = self.lookback.max(back);
+            self.measure_lookahead = self.measure_lookahead.max(ahead);
+            self.numbers_matches |= formula.readings().any(|kind| kind == ReadingKind::MatchNumber);
+            self.measures.push(formula);
+        }
+        Ok(())
+    }
+
+    /// Whether a match may begin at a row that fits these variables.
+    #[inline]
+    pub(super) fn may_start(&self, fits: Variables) -> bool {
+        let first = &self.automaton.states[0];
+        first.accepts || fits & first.variables != 0
+    }
+
+    /// Whether a row matters even if it can start nothing and its key has no open match.
+    pub(super) fn keeps_all_rows(&self) -> bool {
+        self.lookback > 0 || self.pattern.rows == RowsPerMatch::AllWithUnmatched
+    }
+
+    /// For each row of the input all variables but those whose condition it fails by itself.
+    pub(super) fn fits(&self, records: &RecordBatch, bad: &mut Vec<BadRecord>) -> Result<Vec<Variables>> {
+        let judged: Variables = self.row_conditions.iter().map(|(variable, _)| 1 << variable).sum();
+        let mut fits = vec![self.pattern.all_variables() & !judged; records.num_rows()];
+        for (variable, condition) in &self.row_conditions {
+            let truths = Answers::of(condition, records, bad)?.truths();
+            truths.set_indices().for_each(|row| fits[row] |= 1 << variable);
+        }
+        Ok(fits)
+    }
+
+    /// The values of rows that are given by their kept columns.
+    pub(super) fn values_of(
+        &self,
+        kept: Vec<ArrayRef>,
+        row_count: usize,
+        bad: &mut Vec<BadRecord>,
+    ) -> Result<Vec<ArrayRef>> {
+        let options = RecordBatchOptions::new().with_row_count(Some(row_count));
+        let records = RecordBatch::try_new_with_options(self.kept_schema.clone(), kept, &options)?;
+        self.values.iter().map(|value| Ok(Answers::of(value, &records, bad)?.values)).collect()
+    }
+}
+
+pub(super) fn compile(sql: &str, schema: &SchemaRef) -> Result<Expression> {
+    Expression::compile(sql, schema).map_err(|error| {
+        OperatorError::internal("an expression of a planned pattern is wrong").because(error)
+    })
+}

@@ -1,0 +1,413 @@
+//! The search for patterns with conditions that read the match. The matcher calls it.
+//!
+//! Each start is a run with threads of its own, in the order of preference, and each thread has its
+//! registers. A condition costs a call of its expression, so runs move in rounds:
+//!
+//! ```text
+//! drive    every run goes on until it needs a condition that reads the match, or a row that has not come
+//! ask      its threads put their questions
+//! answer   one call for each variable, over the questions of all runs of all keys
+//! step     the runs take their row
+//! ```
+//! Runs of one key stand at different rows, so a key with many rows fills the rounds by itself. Their number
+//! follows the length of the longest partial match, not the rows of a key.
+
+use std::hash::BuildHasher;
+
+use arrow_buffer::BooleanBuffer;
+use hashbrown::hash_table::Entry;
+use hashbrown::{DefaultHashBuilder, HashTable};
+use weir_graph::pattern::Variables;
+use weir_graph::pattern::automaton::Label;
+use weir_operator_api::Result;
+
+use super::formula::{Progress, Questions, Subject};
+use super::matcher::{Context, Ending, Found, Outcome, Search, over_budget, settle};
+use super::partition::{OPEN, Partition, Position, Sight};
+use super::program::Program;
+use super::registers::{Seen, Taken};
+use super::values::Cell;
+
+/// Most open runs of one key. Later starts wait: their results could not leave before those of earlier ones,
+/// and many of them will be skipped. This many threads cost about as much as one call of an expression.
+const RUNS_MAX: usize = if cfg!(test) { 3 } else { 64 };
+/// With fewer threads, equal ones are cheaper to keep than to find.
+const DISTINCT_MIN: usize = if cfg!(test) { 2 } else { 6 };
+/// Most runs whose memory waits for another start.
+const SPARE_MAX: usize = 4096;
+/// The stretch before the first.
+const NO_STRETCH: u32 = u32::MAX;
+
+/// The search from one start.
+#[derive(Default)]
+pub(super) struct Run {
+    start: Position,
+    /// The position of the row that it takes next.
+    next: Position,
+    /// The time of the latest row that it has looked at.
+    time: i64,
+    threads: Vec<Thread>,
+    /// The registers of each thread, one after the other.
+    registers: Vec<Cell>,
+    /// The labels of all threads, as a tree.
+    stretches: Vec<Stretch>,
+    /// The end of the best match so far, and its last stretch.
+    best: Option<(Position, u32)>,
+    is_asking: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Thread {
+    state: u32,
+    /// The stretch of its last row.
+    stretch: u32,
+}
+
+/// Rows in succession with the same label.
+#[derive(Clone, Copy)]
+struct Stretch {
+    from: Position,
+    label: Label,
+    before: u32,
+}
+
+impl Run {
+    pub(super) fn has_match(&self) -> bool {
+        self.best.is_some()
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.threads.capacity() * size_of::<Thread>()
+            + self.registers.capacity() * size_of::<Cell>()
+            + self.stretches.capacity() * size_of::<Stretch>()
+    }
+
+    /// The position after the rows of a run that has ended, and their last stretch.
+    fn result(&self) -> Option<(Position, u32)> {
+        self.best.or_else(|| Some((self.next, self.threads.first()?.stretch)))
+    }
+}
+
+/// Memory that the search uses again and again.
+#[derive(Default)]
+pub(super) struct Rounds {
+    /// By variable: the questions of this round, their answers, and how many of these were read.
+    questions: Vec<Questions>,
+    answers: Vec<(BooleanBuffer, usize)>,
+    spare: Vec<Run>,
+    /// The threads and the registers of a run after its next row.
+    threads: Vec<Thread>,
+    registers: Vec<Cell>,
+    distinct: HashTable<usize>,
+    hasher: DefaultHashBuilder,
+    /// Conditions have no aggregates with `DISTINCT`, so it stays empty.
+    seen: Seen,
+}
+
+impl Rounds {
+    /// Searches the partitions in `busy` until `found` is full. Those with which it is done leave `busy`.
+    pub(super) fn search(
+        &mut self,
+        partitions: &mut [Partition],
+        busy: &mut Vec<u32>,
+        context: &Context<'_>,
+        found: &mut Found,
+    ) -> Result<()> {
+        let Context { program, values, .. } = *context;
+        self.questions.resize_with(program.running_conditions.len(), Questions::default);
+        self.answers.resize(program.running_conditions.len(), (BooleanBuffer::new_unset(0), 0));
+        let mut asking = Vec::new();
+        while !busy.is_empty() && !found.is_full() {
+            while let Some(id) = busy.pop() {
+                let partition = &mut partitions[id as usize];
+                self.drive((id, partition), context, found)?;
+                if self.ask(partition, context) || found.is_full() {
+                    asking.push(id);
+                }
+                if found.is_full() {
+                    break;
+                }
+            }
+            for (variable, condition) in program.running_conditions.iter().enumerate() {
+                if let Some((formula, _)) = condition.as_ref().filter(|_| self.questions[variable].len > 0) {
+                    let answers =
+                        formula.answer(&mut self.questions[variable], (values, program), &mut found.bad)?;
+                    self.answers[variable] = (answers.truths(), 0);
+                }
+            }
+            for id in asking.drain(..) {
+                let partition = &mut partitions[id as usize];
+                let mut runs = std::mem::take(&mut partition.runs);
+                runs.iter_mut()
+                    .filter(|run| run.is_asking)
+                    .for_each(|run| self.step(run, partition, context));
+                partition.runs = runs;
+                busy.push(id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Does all that needs no answer: begins starts, moves runs, and settles.
+    fn drive(
+        &mut self,
+        (id, partition): (u32, &mut Partition),
+        context: &Context<'_>,
+        found: &mut Found,
+    ) -> Result<()> {
+        let most = context.program.pattern.open_matches_max;
+        loop {
+            self.begin(partition, context.program);
+            let (mut runs, front) = (std::mem::take(&mut partition.runs), partition.front);
+            let count = runs.len();
+            runs.retain_mut(|run| {
+                let has_ended = run.start < front || self.proceed(run, partition, context);
+                if has_ended {
+                    self.retire(std::mem::take(run), partition, context.program);
+                }
+                !has_ended
+            });
+            let (has_room, thread_count) =
+                (runs.len() < count, runs.iter().map(|run| run.threads.len()).sum::<usize>());
+            partition.runs = runs;
+            if thread_count > most {
+                return Err(over_budget("open matches", "max_open_matches", most));
+            }
+            settle(self, (id, partition), context, found)?;
+            self.drop_settled(partition);
+            let may_begin = has_room && partition.begun < partition.end();
+            let is_overtaken = partition.runs.first().is_some_and(|run| run.start < partition.front);
+            if !is_overtaken && (found.is_full() || !may_begin) {
+                return Ok(());
+            }
+        }
+    }
+
+    fn begin(&mut self, partition: &mut Partition, program: &Program) {
+        while partition.runs.len() < RUNS_MAX && partition.begun < partition.end() {
+            let start = partition.begun;
+            partition.begun += 1;
+            let row = partition.row_mut(start);
+            if !program.may_start(row.fits) {
+                row.start.decided_at = row.time;
+                continue;
+            }
+            let accepts = program.automaton.states[0].accepts;
+            let best = accepts.then_some((start, NO_STRETCH));
+            let spare = self.spare.pop().unwrap_or_default();
+            let mut run = Run { start, next: start, time: row.time, best, is_asking: false, ..spare };
+            run.threads.clear();
+            run.stretches.clear();
+            run.registers.clone_from(&program.condition_registers.initial);
+            if !(accepts && program.automaton.takes_shortest) {
+                run.threads.push(Thread { state: 0, stretch: NO_STRETCH });
+            }
+            partition.runs.push(run);
+        }
+    }
+
+    /// Moves a run as far as it can go without answers. Returns whether it has ended.
+    #[inline]
+    fn proceed(&mut self, run: &mut Run, partition: &Partition, context: &Context<'_>) -> bool {
+        let Context { program, clock, .. } = *context;
+        // Too many threads are the caller's to report.
+        while !run.is_asking && (1..=program.pattern.open_matches_max).contains(&run.threads.len()) {
+            if run.next > run.start {
+                match partition.sight((run.start, run.next - 1), clock, program) {
+                    Sight::Row(time) => run.time = run.time.max(time),
+                    Sight::Closed(time) => {
+                        run.time = time;
+                        return true;
+                    }
+                    Sight::Unknown => return false,
+                }
+            }
+            let states = &program.automaton.states;
+            let tried =
+                run.threads.iter().fold(0, |tried, thread| tried | states[thread.state as usize].variables);
+            let asked = tried & program.running_variables;
+            if asked == 0 {
+                self.step(run, partition, context);
+                continue;
+            }
+            let conditions = bits(asked).filter_map(|variable| program.running_conditions[variable].as_ref());
+            let ahead = conditions.map(|(_, ahead)| *ahead).max().unwrap_or(0);
+            let Some(time) = partition.sees_ahead((run.start, run.next), ahead, clock, program) else {
+                return false;
+            };
+            (run.time, run.is_asking) = (run.time.max(time), true);
+        }
+        run.threads.is_empty()
+    }
+
+    /// Notes that a run has ended, or was skipped. It is kept if its labels may be needed.
+    fn retire(&mut self, run: Run, partition: &mut Partition, program: &Program) {
+        if run.start < partition.front {
+            return self.recycle(run);
+        }
+        partition.row_mut(run.start).start.decided_at = run.time;
+        let counts_timeout = program.pattern.emits_timeouts || program.pattern.within.is_none();
+        if run.best.is_some() || (counts_timeout && !run.threads.is_empty()) {
+            let index = partition.decided.partition_point(|other| other.start < run.start);
+            partition.decided.insert(index, run);
+        } else {
+            self.recycle(run);
+        }
+    }
+
+    #[inline]
+    fn drop_settled(&mut self, partition: &mut Partition) {
+        while partition.decided.front().is_some_and(|run| run.start < partition.front) {
+            partition.decided.pop_front().into_iter().for_each(|run| self.recycle(run));
+        }
+    }
+
+    fn recycle(&mut self, run: Run) {
+        const SPARE_BYTES_MAX: usize = 1024;
+        if self.spare.len() < SPARE_MAX && run.heap_bytes() <= SPARE_BYTES_MAX {
+            self.spare.push(run);
+        }
+    }
+
+    /// Puts the questions of the runs of a partition. Returns whether there are any.
+    fn ask(&mut self, partition: &Partition, context: &Context<'_>) -> bool {
+        let Context { program, values, .. } = *context;
+        let width = program.condition_registers.initial.len();
+        let mut has_asked = false;
+        for run in partition.runs.iter().filter(|run| run.is_asking) {
+            has_asked = true;
+            let slot = partition.row(run.next).slot;
+            for (index, thread) in run.threads.iter().enumerate() {
+                let tried = program.automaton.states[thread.state as usize].variables;
+                for variable in bits(tried & program.running_variables) {
+                    let Some((formula, _)) = &program.running_conditions[variable] else { continue };
+                    // A condition sees the match as if the row were in it already.
+                    let row = Taken { position: run.next, variable: variable as u8, slot };
+                    self.registers.clear();
+                    self.registers.extend_from_slice(&run.registers[index * width..][..width]);
+                    program.condition_registers.update(&mut self.registers, row, values, &mut self.seen);
+                    let progress = Progress { registers: &self.registers, current: row.cell() };
+                    let subject = Subject::open(partition, run.start, progress);
+                    formula.ask(&mut self.questions[variable], &subject, values, program);
+                }
+            }
+        }
+        has_asked
+    }
+
+    /// Lets a run take its next row. It reads the answers in the order in which it has asked.
+    #[inline]
+    fn step(&mut self, run: &mut Run, partition: &Partition, context: &Context<'_>) {
+        let Context { program, values, .. } = *context;
+        let (automaton, width) = (&program.automaton, program.condition_registers.initial.len());
+        let (position, row) = (run.next, partition.row(run.next));
+        self.threads.clear();
+        self.registers.clear();
+        let mut has_accepted = false;
+        for (index, thread) in run.threads.iter().enumerate() {
+            let state = &automaton.states[thread.state as usize];
+            let mut fits = row.fits & !program.running_variables;
+            for variable in bits(state.variables & program.running_variables) {
+                let (truths, read) = &mut self.answers[variable];
+                fits |= Variables::from(truths.value(*read)) << variable;
+                *read += 1;
+            }
+            for edge in state.edges.iter().filter(|edge| edge.takes(fits)) {
+                if has_accepted {
+                    break;
+                }
+                let mut stretch = thread.stretch;
+                if run.stretches.get(stretch as usize).is_none_or(|last| last.label != edge.label) {
+                    run.stretches.push(Stretch { from: position, label: edge.label, before: stretch });
+                    stretch = run.stretches.len() as u32 - 1;
+                }
+                let target = &automaton.states[edge.target as usize];
+                if !target.edges.is_empty() {
+                    let (at, taken) = (
+                        self.registers.len(),
+                        Taken { position, variable: edge.label.variable, slot: row.slot },
+                    );
+                    self.threads.push(Thread { state: edge.target, stretch });
+                    self.registers.extend_from_slice(&run.registers[index * width..][..width]);
+                    program.condition_registers.update(
+                        &mut self.registers[at..],
+                        taken,
+                        values,
+                        &mut self.seen,
+                    );
+                }
+                if target.accepts {
+                    (run.best, has_accepted) = (Some((position + 1, stretch)), true);
+                }
+            }
+        }
+        (run.next, run.is_asking) = (position + 1, false);
+        run.threads.clear();
+        run.registers.clear();
+        if !(has_accepted && automaton.takes_shortest) {
+            self.keep_distinct(run, width);
+        }
+    }
+
+    /// Gives a run its new threads. One with the state and the registers of an earlier one could never win.
+    #[inline]
+    fn keep_distinct(&mut self, run: &mut Run, width: usize) {
+        if self.threads.len() < DISTINCT_MIN {
+            run.threads.extend_from_slice(&self.threads);
+            return run.registers.extend_from_slice(&self.registers);
+        }
+        let identity = |index: usize| (self.threads[index].state, &self.registers[index * width..][..width]);
+        let hash = |index: &usize| self.hasher.hash_one(identity(*index));
+        for index in 0..self.threads.len() {
+            let is_same = |other: &usize| identity(*other) == identity(index);
+            if let Entry::Vacant(entry) = self.distinct.entry(hash(&index), is_same, hash) {
+                entry.insert(index);
+                run.threads.push(self.threads[index]);
+                run.registers.extend_from_slice(identity(index).1);
+            }
+        }
+        self.distinct.clear();
+    }
+}
+
+impl Search for Rounds {
+    #[inline]
+    fn outcome(&mut self, partition: &mut Partition, _context: &Context<'_>) -> Option<Outcome> {
+        let front = partition.front;
+        let time = Some(partition.row(front).start.decided_at).filter(|time| *time != OPEN)?;
+        self.drop_settled(partition);
+        let run = partition.decided.front().filter(|run| run.start == front);
+        Some(match run.and_then(|run| Some((run.has_match(), run.result()?.0))) {
+            Some((true, end)) => Outcome { ending: Ending::Match, end, time },
+            Some((false, end)) => Outcome { ending: Ending::Timeout, end, time },
+            None => Outcome { ending: Ending::Failure, end: front, time },
+        })
+    }
+
+    fn label(
+        &mut self,
+        partition: &Partition,
+        outcome: &Outcome,
+        _program: &Program,
+        labels: &mut Vec<Label>,
+    ) {
+        let Some(run) = partition.decided.front() else { return };
+        let (mut end, mut next) = run.result().unwrap_or((outcome.end, NO_STRETCH));
+        let first = labels.len();
+        while let Some(stretch) = run.stretches.get(next as usize) {
+            labels.extend((stretch.from..end).map(|_| stretch.label));
+            (end, next) = (stretch.from, stretch.before);
+        }
+        labels[first..].reverse();
+    }
+}
+
+/// The indexes of some variables.
+#[inline]
+fn bits(mut variables: Variables) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let index = (variables != 0).then(|| variables.trailing_zeros() as usize)?;
+        variables &= variables - 1;
+        Some(index)
+    })
+}

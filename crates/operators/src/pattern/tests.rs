@@ -1,0 +1,313 @@
+//! Tests of `pattern.rs`: scripts here, and random patterns against backtracking in `model`.
+
+mod model;
+
+use std::sync::Arc;
+
+use arrow_schema::{Schema, SchemaRef};
+use expect_test::{Expect, expect};
+use weir_core::{Batch, EventTime, Settings, Value};
+use weir_expr::Expression;
+use weir_graph::pattern::Pattern;
+use weir_graph::pattern::navigation::Formulas;
+use weir_operator_api::{OperatorContext, OperatorError, Progress};
+use weir_testkit::{Recorder, Runner, context, read_rows, schema};
+
+use super::operator_of;
+use super::program::Program;
+use crate::cut_runs::KeyedCase;
+
+const INPUT: &str = "k STRING, v BIGINT, t TIMESTAMP*";
+
+/// A compiled pattern with its schemas.
+struct Case {
+    program: Arc<Program>,
+    input: SchemaRef,
+    output: SchemaRef,
+}
+
+/// Reads lines of `setting: value`. `define.A` and `subsets.U` are entries of maps; lists have semicolons.
+fn pattern_of(text: &str) -> Pattern {
+    let mut fields = std::collections::BTreeMap::from([("partition".to_owned(), Value::from("k"))]);
+    for (name, value) in text.lines().filter_map(|line| line.trim().split_once(':')) {
+        let items = || value.split(';').filter(|item| !item.is_empty()).map(|item| item.trim().into());
+        let is_list = ["measures", "subsets", "partition"].iter().any(|list| name.starts_with(list));
+        let value = if is_list { Value::List(items().collect()) } else { value.trim().into() };
+        let Some((map, name)) = name.split_once('.') else {
+            fields.insert(name.to_owned(), value);
+            continue;
+        };
+        if let Value::Map(map) = fields.entry(map.to_owned()).or_insert(Value::Map(Default::default())) {
+            map.insert(name.to_owned(), value);
+        }
+    }
+    let settings = Settings::new("op", &fields);
+    let pattern = Pattern::read(&settings);
+    assert_eq!(settings.finish(), [], "{text}");
+    pattern
+}
+
+fn formulas_of(pattern: &Pattern, input: &Schema) -> Result<Formulas, Vec<(String, String)>> {
+    Formulas::new(pattern, input, &|sql, schema| {
+        let expression = Expression::compile(sql, &Arc::new(schema.clone()));
+        expression.map(|expression| expression.data_type().clone()).map_err(|error| error.to_string())
+    })
+}
+
+impl Case {
+    fn new(input: &str, settings: &str) -> Case {
+        let (input, pattern) = (schema(input), pattern_of(settings));
+        let formulas = formulas_of(&pattern, &input).expect("the expressions are right");
+        let output = formulas.output_schema(&pattern, &input).expect("the names differ");
+        Case { program: Arc::new(Program::new(&pattern, &input).expect("it was checked")), input, output }
+    }
+
+    fn runner(&self, batch_rows: usize) -> Runner {
+        let (context, clock) = context(vec![self.input.clone()], self.output.clone());
+        let context = OperatorContext { batch_rows, ..context };
+        Runner::new(operator_of(&self.program, &context).expect("it was checked"), &context, clock)
+    }
+
+    fn with_cuts(&self, check: impl FnOnce(&KeyedCase<'_>)) {
+        let keys = vec![(0..self.program.pattern.partition.len()).collect()];
+        let make = |context: &OperatorContext| operator_of(&self.program, context);
+        check(&KeyedCase {
+            inputs: vec![self.input.clone()],
+            output: self.output.clone(),
+            keys,
+            make: &make,
+        });
+    }
+
+    /// The error that these rows end in.
+    fn error(&self, rows: &str) -> OperatorError {
+        let (mut runner, mut out) = (self.runner(100), Recorder::expecting(self.output.clone()));
+        runner.batch(0, Batch::new(read_rows(&self.input, rows), 0));
+        let mut progress = runner.operator().on_watermark(EventTime(1_000_000_000), &mut out);
+        while matches!(progress, Ok(Progress::More)) {
+            progress = runner.operator().resume(&mut out);
+        }
+        progress.expect_err("the job fails")
+    }
+}
+
+fn run(runner: &mut Runner, script: &str) -> String {
+    runner.run(script).replace("  (more)\n", "")
+}
+
+fn check(settings: &str, script: &str, expected: Expect) {
+    expected.assert_eq(&run(&mut Case::new(INPUT, settings).runner(100), script));
+}
+
+const CARD_TESTING: &str = "pattern: S{2,} B
+    within: 10 s
+    define.S: S.v < 2
+    define.B: B.v > 500
+    measures: FIRST(S.t) AS since; count(S.*) AS smalls; B.v; match_rowtime() AS at";
+
+#[test]
+fn rows_are_matched_in_the_order_of_event_time_and_within_excludes_its_end() {
+    check(
+        CARD_TESTING,
+        "rows a 600 4 | a 1 1 | b 1 1 | b 1 2 | b 700 11 | a 0 3\nwm 3\nrows a 1 2 | a 1 3.5\nwm 4\nwm max",
+        expect![[r#"
+            > rows a 600 4 | a 1 1 | b 1 1 | b 1 2 | b 700 11 | a 0 3
+            > wm 3
+              wm 3
+            > rows a 1 2 | a 1 3.5
+              late (k v t*)
+              late a 1 2
+            > wm 4
+              main (k since smalls v at*)
+              main a 1 3 600 4
+              wm 4
+            > wm max
+              wm max
+        "#]],
+    );
+}
+
+#[test]
+fn greedy_gives_back_by_the_standard_and_never_in_flink() {
+    let matches = |pattern: &str, preference: &str| {
+        let settings = format!(
+            "pattern: {pattern}\npreference: {preference}\ndefine.A: v = 0\ndefine.B: v BETWEEN 1 AND 2
+            define.C: v >= 2\nmeasures: count(*) AS n"
+        );
+        let script = "rows a 0 1 | a 1 2 | a 2 3 | a 0 4 | a 2 5 | a 3 6\nwm max";
+        let transcript = run(&mut Case::new(INPUT, &settings).runner(100), script);
+        transcript.lines().filter_map(|line| line.strip_prefix("  main a ")).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!([matches("A B* C", "standard"), matches("A B* C", "flink")], ["3 3", "3"]);
+    assert_eq!([matches("A B C?", "standard"), matches("A B C?", "flink")], ["3 3", "2 2"]);
+}
+
+#[test]
+fn absence_is_a_timeout_also_of_a_key_on_disk() {
+    let settings = "pattern: Order Paid\nwithin: 5 s\nemit_timeout: true\ndefine.Order: v = 1
+        define.Paid: v = 2\nmeasures: Order.t AS ordered; Paid.t AS paid; match_rowtime() AS at";
+    let script = "rows a 1 1 | b 1 2 | b 2 3 | c 1 3 | c 7 4\nwm 4\nwm 5.9\nwm 6\nwm max";
+    check(
+        settings,
+        script,
+        expect![[r#"
+        > rows a 1 1 | b 1 2 | b 2 3 | c 1 3 | c 7 4
+        > wm 4
+          main (k ordered paid at* is_timeout)
+          main b 2 3 3 false
+          wm 4
+        > wm 5.9
+          wm 5.9
+        > wm 6
+          main a 1 - 6 true
+          wm 6
+        > wm max
+          wm max
+    "#]],
+    );
+    Case::new(INPUT, settings).with_cuts(|cuts| cuts.check_everywhere(script));
+}
+
+#[test]
+fn provisional_match_is_withdrawn_or_confirmed() {
+    check(
+        &format!("{CARD_TESTING}\nemit_early: true"),
+        "rows a 1 1 | a 1 3 | a 600 5 | b 1 1 | b 1 3 | b 600 5\nrows a 50 4 | b 1 2\nwm 5\nwm max",
+        expect![[r#"
+            > rows a 1 1 | a 1 3 | a 600 5 | b 1 1 | b 1 3 | b 600 5
+              main (k since smalls v at match_id is_final)
+              main +I b 1 2 600 5 575a0b1c44d8843f-1000000-0 false
+              main +I a 1 2 600 5 e6c632b61e964e1f-1000000-0 false
+            > rows a 50 4 | b 1 2
+              main +U b 1 3 600 5 575a0b1c44d8843f-1000000-0 false
+              main -D a - - - - e6c632b61e964e1f-1000000-0 false
+            > wm 5
+              main +U b 1 3 600 5 575a0b1c44d8843f-1000000-0 true
+              wm 5
+            > wm max
+              wm max
+        "#]],
+    );
+}
+
+#[test]
+fn all_rows_have_running_and_final_measures_of_any_type() {
+    let settings = "pattern: A {- B -} C+\nrows: all\norder_by: s DESC\npartition:\nsubsets.U: A; C
+        define.B: s < A.s\ndefine.C: max(C.s) < 'x'
+        measures: classifier() AS c; avg(U.x) AS mean; FINAL min(s) AS least; count(DISTINCT s) AS kinds; \
+                  FINAL LAST(A.r.f) AS f; sum(d * 2) AS twice";
+    let case = Case::new("s STRING, x FLOAT, d DECIMAL(5,2), r ROW<f INT>, t TIMESTAMP*", settings);
+    let script =
+        "rows b 1 1.5 - 1 | m 2.5 1.25 {\"f\": 7} 1 | b - - - 2\nwm 2\nrows a 0.5 2 - 3 | z 1 1 - 4\nwm max";
+    expect![[r#"
+        > rows b 1 1.5 - 1 | m 2.5 1.25 {"f": 7} 1 | b - - - 2
+        > wm 2
+          wm 2
+        > rows a 0.5 2 - 3 | z 1 1 - 4
+        > wm max
+          main (s x d r t c mean least kinds f twice)
+          main m 2.5 1.25 {f: 7} 1 A 2.5 a 1 7 2.50
+          main b - - - 2 C 2.5 a 2 7 5.50
+          main a 0.5 2.00 - 3 C 1.5 a 3 7 9.50
+          wm max
+    "#]]
+    .assert_eq(&run(&mut case.runner(100), script));
+    case.with_cuts(|cuts| cuts.check_everywhere(script));
+}
+
+#[test]
+fn failing_condition_is_reported_and_counts_as_false() {
+    check(
+        "pattern: A B\ndefine.A: 10 / v > 0\ndefine.B: A.v / (v - 5) < 9\nmeasures: B.v; 1 / (B.v - 7) AS q",
+        "rows a 0 1 | a 1 2 | a 5 3 | a 6 4 | a 1 5 | a 7 6\nwm max",
+        expect![[r#"
+            > rows a 0 1 | a 1 2 | a 5 3 | a 6 4 | a 1 5 | a 7 6
+            > wm max
+              main (k v q)
+              main a 6 -1
+              bad bad-record-expression: division by zero <- {"k":"a","v":0,"t":"1970-01-01T00:00:01Z"}
+              bad bad-record-expression: division by zero <- {"A.v":1,"v":5}
+              bad bad-record-expression: division by zero <- {"B.v":7}
+              wm max
+        "#]],
+    );
+}
+
+#[test]
+fn changed_constants_and_measures_keep_partial_matches() {
+    let mut before = Case::new(INPUT, CARD_TESTING).runner(100);
+    before.run("rows a 1 1 | a 1 2\nwm 2");
+    let changed =
+        CARD_TESTING.replace("< 2", "< 1").replace("500", "400").replace("B.v;", "sum(v + 1) AS sum;");
+    let mut after = Case::new(INPUT, &changed).runner(100);
+    after.restore(before.snapshot(), EventTime(2_000_000)).expect("the state fits");
+    assert!(after.run("rows a 450 3\nwm 3").contains("main a 1 2 455 3\n"));
+}
+
+#[test]
+fn budgets_and_impossible_skips_fail_the_job() {
+    let rows = (1..40).map(|time| format!("a {time} {time}")).collect::<Vec<_>>().join("|");
+    let cases = [
+        "pattern: A+ B\ndefine.B: v < 0\nmax_open_matches: 30",
+        "pattern: A+ B\ndefine.B: v < 0\nmax_kept_rows: 30",
+        "pattern: (A | C)+ B\ndefine.B: sum(A.v) < 0\nmax_open_matches: 100",
+        "pattern: A B\nafter_match_skip: to first A",
+        "pattern: A B?? C\nafter_match_skip: to B",
+    ];
+    let error = |settings| Case::new(INPUT, settings).error(&rows);
+    let lines = cases.map(error).map(|error| format!("{}: {error}\n", error.code));
+    expect![[r#"
+        pattern-budget: a key has more than 30 open matches, the limit of max_open_matches
+        pattern-budget: a key has more than 30 rows in open matches, the limit of max_kept_rows
+        pattern-budget: a key has more than 100 open matches, the limit of max_open_matches
+        pattern-skip: after a match the search is to skip to its first row, and so for ever
+        pattern-skip: after a match the search is to skip to a variable that has no row in it
+    "#]].assert_eq(&lines.concat());
+}
+
+#[test]
+fn mistakes_in_expressions_are_all_told() {
+    let pattern = pattern_of(
+        "pattern: A B C\ndefine.A: v + 1\ndefine.B: FINAL sum(v) > 0\ndefine.C: A.w > 0
+        measures: sum(A.v + B.v) AS a; sum(PREV(v)) AS b; LAST(v, v) AS c; A.v + vv AS d; sum(k) AS e; v + 1",
+    );
+    let problems = formulas_of(&pattern, &schema(INPUT)).expect_err("all are wrong");
+    let lines: String = problems.iter().map(|(field, reason)| format!("{field}: {reason}\n")).collect();
+    expect![[r#"
+        define.A: must be BOOLEAN, but 'v + 1' is BIGINT
+        define.B: 'FINAL sum(v)' is only known of a whole match: it may stand in a measure only
+        define.C: no column 'w'; did you mean 'k'?; there are: k, v, t
+        measures: 'A.v + B.v' reads rows of several variables; use one
+        measures: 'PREV(v)' cannot stand inside an aggregate or another navigation
+        measures: 'LAST(v, v)' takes a value, and after it may have a number up to 1000
+        measures: no column 'vv'; did you mean 'v'?; there are: k, v, t, A.v
+        measures: sum needs a number, not Utf8
+        measures: 'v + 1' needs a name: write AS and the name after it
+    "#]]
+    .assert_eq(&lines);
+}
+
+#[test]
+fn keys_leave_memory_with_their_matches() {
+    let mut runner = Case::new(INPUT, CARD_TESTING).runner(100);
+    let mut sizes = Vec::new();
+    for round in 0..20 {
+        let rows: Vec<String> =
+            (0..50).map(|key| format!("k{round}-{key} {} {}", key % 3, round * 20)).collect();
+        runner.run(&format!("rows {}\nwm {}", rows.join("|"), round * 20));
+        sizes.push(runner.operator().state_bytes());
+    }
+    assert!(sizes[19] <= sizes[4] * 5 / 4, "{sizes:?}");
+}
+
+/// Twenty thousand open starts would take minutes if each of them took each row.
+#[test]
+fn open_starts_take_rows_together() {
+    let case = Case::new(
+        INPUT,
+        "pattern: (A A)+ B\nwithin: 10 ms\ndefine.A: v = 0\ndefine.B: v = 1\nmeasures: count(*) AS n",
+    );
+    let rows: Vec<String> = (0..=20_000).map(|time| format!("a {} {time}us", time / 20_000)).collect();
+    let transcript = run(&mut case.runner(8192), &format!("rows {}\nwm max", rows.join("|")));
+    assert!(transcript.ends_with("main a 9999\n  wm max\n"));
+}
