@@ -2,11 +2,17 @@
 //! all start here, so that each token keeps its line and column. It must not know what a name means.
 
 mod dialect;
+mod reader;
+pub mod script;
+pub mod statement;
+pub mod table;
 
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{TokenWithSpan, Tokenizer};
 
 pub use dialect::FlinkDialect;
+pub use reader::Name;
+pub use script::is_complete;
 
 use crate::problem::{Position, Result, SqlProblem};
 

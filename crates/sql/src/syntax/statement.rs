@@ -1,0 +1,310 @@
+//! Reads one statement of Flink's SQL. The session calls it. Queries stay tokens, which the planner reads; it
+//! must not know what a name means.
+
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::reader::{Name, Reader};
+use super::script::{is_significant, is_word, spelled};
+use super::table::{self, TableDeclaration};
+use super::tokenize;
+use crate::problem::{Position, Result, SqlProblem};
+
+/// The words that statements begin with.
+const FIRST_WORDS: [&str; 14] = [
+    "SELECT", "WITH", "VALUES", "TABLE", "INSERT", "CREATE", "DROP", "EXECUTE", "BEGIN", "EXPLAIN",
+    "DESCRIBE", "SHOW", "SET", "RESET",
+];
+/// Statements of Flink that there are not, and what to do without them.
+const ABSENT: [(&[&str], &str); 5] = [
+    (&["ALTER", "REPLACE"], "DROP the table or view and CREATE it again"),
+    (&["UPDATE", "DELETE", "TRUNCATE"], "tables are written by INSERT INTO only"),
+    (&["USE"], "there is one catalog with one database, so leave the statement out"),
+    (
+        &["ADD", "REMOVE", "LOAD", "UNLOAD"],
+        "connectors and functions are built in, so leave the statement out",
+    ),
+    (&["STOP"], "stop jobs with `weir stop`"),
+];
+/// What Flink's EXPLAIN can be asked for. Ours always shows all that it has.
+const DETAILS: [&str; 4] = ["ESTIMATED_COST", "CHANGELOG_MODE", "JSON_EXECUTION_PLAN", "PLAN_ADVICE"];
+
+/// A statement.
+#[derive(Clone, Debug)]
+pub enum Statement {
+    /// `CREATE TABLE`.
+    CreateTable(Box<TableDeclaration>),
+    /// `CREATE VIEW`.
+    CreateView(ViewDeclaration),
+    /// `DROP TABLE` or `DROP VIEW`.
+    Drop {
+        /// `TABLE` or `VIEW`.
+        what: &'static str,
+        /// Its name.
+        name: Name,
+        /// `IF EXISTS`.
+        may_be_missing: bool,
+    },
+    /// What becomes a job.
+    Run(Work),
+    /// `EXPLAIN`.
+    Explain(Work),
+    /// `DESCRIBE`.
+    Describe(Name),
+    /// `SHOW`, with the pattern that names must match.
+    Show(Shown, Option<NamePattern>),
+    /// `SET` with key and value; alone it shows the settings.
+    Set(Option<(Name, String)>),
+    /// `RESET` of one key, or of all.
+    Reset(Option<Name>),
+}
+
+/// What becomes a job.
+#[derive(Clone, Debug)]
+pub enum Work {
+    /// A query whose result goes to the caller.
+    Query(Vec<TokenWithSpan>),
+    /// One `INSERT`, or those of a statement set.
+    Inserts(Vec<Insert>),
+}
+
+/// `INSERT INTO`.
+#[derive(Clone, Debug)]
+pub struct Insert {
+    /// The table.
+    pub table: Name,
+    /// The options of a hint after its name, and what `ON CONFLICT` says.
+    pub options: Vec<(Name, String)>,
+    /// The columns that the query fills; all when there are none.
+    pub columns: Vec<Name>,
+    /// The query.
+    pub query: Vec<TokenWithSpan>,
+}
+
+/// `CREATE VIEW`.
+#[derive(Clone, Debug)]
+pub struct ViewDeclaration {
+    /// Its name.
+    pub name: Name,
+    /// `IF NOT EXISTS`.
+    pub may_exist: bool,
+    /// The names of its columns; those of the query when there are none.
+    pub columns: Vec<Name>,
+    /// Its query.
+    pub query: Vec<TokenWithSpan>,
+}
+
+/// What `SHOW` shows.
+#[derive(Clone, Debug)]
+pub enum Shown {
+    /// Tables and views.
+    Tables,
+    /// Views.
+    Views,
+    /// Functions.
+    Functions,
+    /// The columns of a table or a view.
+    Columns(Name),
+    /// The statement that creates a table or a view.
+    Create(Name),
+}
+
+/// `[NOT] LIKE 'pattern'`.
+#[derive(Clone, Debug)]
+pub struct NamePattern {
+    /// The pattern, with `%` and `_`.
+    pub pattern: String,
+    /// `NOT`.
+    pub is_negated: bool,
+}
+
+/// Reads a statement. Of a statement set it gives the problems of all its inserts.
+pub fn parse(tokens: &[TokenWithSpan]) -> std::result::Result<Statement, Vec<SqlProblem>> {
+    let mut reader = Reader::new(tokens);
+    if reader.eat("EXPLAIN") {
+        if !reader.eat("PLAN FOR") {
+            while DETAILS.iter().any(|detail| reader.eat(detail)) {
+                _ = reader.parser.consume_token(&Token::Comma);
+            }
+        }
+        return work(&mut reader).map(Statement::Explain);
+    }
+    if reader.sees_query() || ["INSERT", "EXECUTE", "BEGIN"].iter().any(|word| reader.sees(word)) {
+        return work(&mut reader).map(Statement::Run);
+    }
+    let position = reader.position();
+    other(&mut reader).map_err(|problem| vec![problem.or_at(position)])
+}
+
+/// The name that a statement wants to create, also if the rest of it cannot be read.
+pub fn created_name(tokens: &[TokenWithSpan]) -> Option<String> {
+    let mut reader = Reader::new(tokens);
+    reader.one_of(&["CREATE OR REPLACE", "CREATE"]).ok()?;
+    created(&mut reader).ok().map(|(_, _, name)| name.text)
+}
+
+/// Where a statement or a query begins.
+pub fn beginning(tokens: &[TokenWithSpan]) -> Position {
+    tokens.iter().find(|token| is_significant(token)).map(|token| token.span.into()).unwrap_or_default()
+}
+
+fn work(reader: &mut Reader<'_>) -> std::result::Result<Work, Vec<SqlProblem>> {
+    let position = reader.position();
+    reader.eat("EXECUTE");
+    if reader.sees_query() {
+        return reader.query().map(Work::Query).map_err(|problem| vec![problem]);
+    }
+    if reader.sees("INSERT") {
+        return insert(reader.rest())
+            .map(|insert| Work::Inserts(vec![insert]))
+            .map_err(|problem| vec![problem]);
+    }
+    let openings = ["STATEMENT SET BEGIN", "BEGIN STATEMENT SET", "INSERT", "SELECT"];
+    reader.one_of(&openings).map_err(|problem| vec![problem])?;
+    let pieces = reader.rest().split(|token| token.token == Token::SemiColon);
+    let mut pieces: Vec<_> = pieces.filter(|piece| piece.iter().any(is_significant)).collect();
+    let is_ended = pieces.pop_if(|last| spelled(last).eq_ignore_ascii_case("END")).is_some();
+    if !is_ended || pieces.is_empty() {
+        let reason = "a statement set needs at least one INSERT with a ';' after it, and then END";
+        return Err(vec![SqlProblem::new(position, reason)]);
+    }
+    let (mut inserts, mut problems) = (Vec::new(), Vec::new());
+    for piece in pieces {
+        match insert(piece) {
+            Ok(insert) => inserts.push(insert),
+            Err(problem) => problems.push(problem),
+        }
+    }
+    if problems.is_empty() { Ok(Work::Inserts(inserts)) } else { Err(problems) }
+}
+
+fn insert(tokens: &[TokenWithSpan]) -> Result<Insert> {
+    let (tokens, on_conflict) = without_on_conflict(tokens)?;
+    let mut reader = Reader::new(tokens);
+    reader.one_of(&["INSERT"])?;
+    if reader.sees("OVERWRITE") {
+        let reason = "INSERT OVERWRITE is not supported: remove the old files, and write INSERT INTO";
+        return Err(SqlProblem::new(reader.position(), reason));
+    }
+    reader.one_of(&["INTO"])?;
+    let table = reader.table_name()?;
+    let mut options = Vec::from_iter(on_conflict);
+    if let Some((hint, span)) = reader.hint() {
+        let placed = |problem: SqlProblem| SqlProblem { position: span.into(), ..problem };
+        let tokens = tokenize(hint).map_err(placed)?;
+        let mut hint = Reader::new(&tokens);
+        let given = hint.one_of(&["OPTIONS"]).and_then(|_| hint.options()).map_err(placed)?;
+        hint.end().map_err(placed)?;
+        options.extend(given.into_iter().map(|(key, value)| (Name { position: span.into(), ..key }, value)));
+    }
+    if reader.sees("PARTITION") {
+        let reason = "PARTITION with fixed values is not supported: select the values as columns";
+        return Err(SqlProblem::new(reader.position(), reason));
+    }
+    let has_columns = *reader.peek(0) == Token::LParen && !reader.sees_query();
+    let columns = if has_columns { reader.column_names()? } else { Vec::new() };
+    Ok(Insert { table, options, columns, query: reader.query()? })
+}
+
+/// Cuts `ON CONFLICT DO ...` off the end of an insert, and gives it as an option of the table.
+fn without_on_conflict(tokens: &[TokenWithSpan]) -> Result<(&[TokenWithSpan], Option<(Name, String)>)> {
+    let mut backwards = tokens.iter().enumerate().rev().filter(|(_, token)| is_significant(token));
+    let Some((at, _)) = backwards.nth(3).filter(|(_, token)| is_word(&token.token, "ON")) else {
+        return Ok((tokens, None));
+    };
+    let mut reader = Reader::new(&tokens[at..]);
+    let key = Name { text: "sink.on-conflict".to_owned(), position: reader.position() };
+    if !reader.eat("ON CONFLICT DO") {
+        return Ok((tokens, None));
+    }
+    let choice = match reader.one_of(&["ERROR", "NOTHING", "DEDUPLICATE"])? {
+        "ERROR" => "error",
+        "NOTHING" => "first",
+        _ => "newest",
+    };
+    Ok((&tokens[..at], Some((key, choice.to_owned()))))
+}
+
+fn other(reader: &mut Reader<'_>) -> Result<Statement> {
+    let position = reader.position();
+    for (words, cure) in ABSENT {
+        if let Some(word) = words.iter().find(|word| reader.sees(word)) {
+            return Err(SqlProblem::new(position, format!("{word} is not supported: {cure}")));
+        }
+    }
+    let first = if reader.eat("DESC") { "DESCRIBE" } else { reader.one_of(&FIRST_WORDS)? };
+    let statement = match first {
+        "CREATE" => return create(reader),
+        "SET" if reader.is_at_end() => Statement::Set(None),
+        "SET" => {
+            let key = setting(reader, "a key")?;
+            reader.mark(&Token::Eq)?;
+            Statement::Set(Some((key, setting(reader, "a value")?.text)))
+        }
+        "RESET" if reader.is_at_end() => Statement::Reset(None),
+        "RESET" => Statement::Reset(Some(setting(reader, "a key")?)),
+        "DROP" => {
+            reader.eat("TEMPORARY");
+            let what = reader.one_of(&["TABLE", "VIEW"])?;
+            Statement::Drop { what, may_be_missing: reader.eat("IF EXISTS"), name: reader.table_name()? }
+        }
+        "SHOW" => show(reader)?,
+        _ => Statement::Describe(reader.table_name()?),
+    };
+    reader.end().map(|()| statement)
+}
+
+/// A key or a value of `SET`. Older scripts have them without quotes.
+fn setting(reader: &mut Reader<'_>, what: &str) -> Result<Name> {
+    if matches!(reader.peek(0), Token::SingleQuotedString(_) | Token::EOF | Token::Eq) {
+        return reader.text(what);
+    }
+    let (position, rest) = (reader.position(), reader.rest());
+    let tokens = rest.split(|token| token.token == Token::Eq).next().unwrap_or(rest);
+    tokens.iter().filter(|token| is_significant(token)).for_each(|_| reader.parser.advance_token());
+    Ok(Name { text: spelled(tokens), position })
+}
+
+fn show(reader: &mut Reader<'_>) -> Result<Statement> {
+    let shown = match reader.one_of(&["TABLES", "VIEWS", "FUNCTIONS", "COLUMNS", "CREATE"])? {
+        "TABLES" => Shown::Tables,
+        "VIEWS" => Shown::Views,
+        "FUNCTIONS" => Shown::Functions,
+        "COLUMNS" => Shown::Columns(reader.one_of(&["FROM", "IN"]).and_then(|_| reader.table_name())?),
+        _ => {
+            reader.one_of(&["TABLE", "VIEW"])?;
+            return Ok(Statement::Show(Shown::Create(reader.table_name()?), None));
+        }
+    };
+    let is_negated = reader.eat("NOT LIKE");
+    let pattern = if is_negated || reader.eat("LIKE") { Some(reader.text("a pattern")?) } else { None };
+    Ok(Statement::Show(shown, pattern.map(|pattern| NamePattern { pattern: pattern.text, is_negated })))
+}
+
+/// What follows `CREATE`: `TABLE` or `VIEW`, whether it may exist, and its name.
+fn created(reader: &mut Reader<'_>) -> Result<(&'static str, bool, Name)> {
+    reader.eat("TEMPORARY");
+    if let Some(what) = ["FUNCTION", "SYSTEM FUNCTION", "CATALOG", "DATABASE"].iter().find(|w| reader.sees(w))
+    {
+        let reason = format!("CREATE {what} is not supported: only tables and views can be declared");
+        return Err(SqlProblem::new(reader.position(), reason));
+    }
+    Ok((reader.one_of(&["TABLE", "VIEW"])?, reader.eat("IF NOT EXISTS"), reader.table_name()?))
+}
+
+fn create(reader: &mut Reader<'_>) -> Result<Statement> {
+    if reader.sees("OR REPLACE") {
+        let reason = "OR REPLACE is not supported: DROP the table or view IF EXISTS before";
+        return Err(SqlProblem::new(reader.position(), reason));
+    }
+    let (what, may_exist, name) = created(reader)?;
+    if what == "TABLE" {
+        let declaration = TableDeclaration { may_exist, ..table::parse(reader, name)? };
+        return Ok(Statement::CreateTable(Box::new(declaration)));
+    }
+    let columns = if *reader.peek(0) == Token::LParen { reader.column_names()? } else { Vec::new() };
+    if reader.eat("COMMENT") {
+        reader.text("a comment")?;
+    }
+    reader.one_of(&["AS"])?;
+    Ok(Statement::CreateView(ViewDeclaration { name, may_exist, columns, query: reader.query()? }))
+}

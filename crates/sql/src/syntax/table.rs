@@ -1,0 +1,189 @@
+//! Reads what follows the name in `CREATE TABLE`. The parser of statements calls it. It must not know what a
+//! name or an option means.
+
+use sqlparser::ast::Expr;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::reader::{Name, Reader};
+use crate::problem::{Result, SqlProblem};
+use crate::types::SqlType;
+
+/// The parts of a table that `LIKE` can name.
+const PARTS: [&str; 8] =
+    ["ALL", "CONSTRAINTS", "DISTRIBUTION", "GENERATED", "METADATA", "OPTIONS", "PARTITIONS", "WATERMARKS"];
+
+/// `CREATE TABLE`, as it was written.
+#[derive(Clone, Debug)]
+pub struct TableDeclaration {
+    /// Its name.
+    pub name: Name,
+    /// `IF NOT EXISTS`.
+    pub may_exist: bool,
+    /// Its columns.
+    pub columns: Vec<ColumnDeclaration>,
+    /// The columns of its primary key.
+    pub primary_key: Vec<Name>,
+    /// The column after `WATERMARK FOR`, and the expression after `AS`.
+    pub watermark: Option<(Name, Expr)>,
+    /// `COMMENT`.
+    pub comment: Option<String>,
+    /// `PARTITIONED BY`.
+    pub partitioned_by: Vec<Name>,
+    /// `WITH`.
+    pub options: Vec<(Name, String)>,
+    /// `LIKE`.
+    pub like: Option<Like>,
+    /// The query after `AS`.
+    pub query: Option<Vec<TokenWithSpan>>,
+}
+
+/// A column, as it was written.
+#[derive(Clone, Debug)]
+pub struct ColumnDeclaration {
+    /// Its name.
+    pub name: Name,
+    /// What it is.
+    pub definition: Definition,
+    /// `COMMENT`.
+    pub comment: Option<String>,
+}
+
+/// What follows the name of a column.
+#[derive(Clone, Debug)]
+pub enum Definition {
+    /// A type.
+    Typed {
+        /// The type.
+        sql_type: SqlType,
+        /// False with `NOT NULL`.
+        is_nullable: bool,
+        /// With `METADATA`: its key, and whether it is `VIRTUAL`.
+        metadata: Option<(String, bool)>,
+    },
+    /// `AS expression`.
+    Computed(Box<Expr>),
+}
+
+/// `LIKE table (EXCLUDING ... )`.
+#[derive(Clone, Debug)]
+pub struct Like {
+    /// The other table.
+    pub table: Name,
+    /// `INCLUDING`, `EXCLUDING` or `OVERWRITING`, each with the part that it is said of.
+    pub choices: Vec<(&'static str, &'static str)>,
+}
+
+impl Like {
+    /// What is said of a part of the other table. What names the part wins over `ALL`.
+    pub fn choice(&self, part: &str) -> &'static str {
+        let said = |of: &str| self.choices.iter().rfind(|(_, part)| *part == of).map(|(choice, _)| *choice);
+        said(part).or(said("ALL")).unwrap_or(if part == "OPTIONS" { "OVERWRITING" } else { "INCLUDING" })
+    }
+}
+
+pub(super) fn parse(reader: &mut Reader<'_>, name: Name) -> Result<TableDeclaration> {
+    let mut table = TableDeclaration {
+        name,
+        may_exist: false,
+        columns: Vec::new(),
+        primary_key: Vec::new(),
+        watermark: None,
+        comment: None,
+        partitioned_by: Vec::new(),
+        options: Vec::new(),
+        like: None,
+        query: None,
+    };
+    if *reader.peek(0) == Token::LParen {
+        reader.list(|reader| element(reader, &mut table))?;
+    }
+    let mut clauses = vec!["COMMENT", "PARTITIONED BY", "WITH", "LIKE", "AS"];
+    while !reader.is_at_end() && table.query.is_none() {
+        let clause = reader.one_of(&clauses).map_err(|problem| SqlProblem {
+            reason: problem.reason.replacen("expected ", "expected ';', ", 1),
+            ..problem
+        })?;
+        clauses.retain(|other| *other != clause);
+        match clause {
+            "COMMENT" => table.comment = Some(reader.text("a comment")?.text),
+            "PARTITIONED BY" => table.partitioned_by = reader.column_names()?,
+            "WITH" => table.options = reader.options()?,
+            "LIKE" => table.like = Some(like(reader)?),
+            _ => table.query = Some(reader.query()?),
+        }
+    }
+    Ok(table)
+}
+
+fn like(reader: &mut Reader<'_>) -> Result<Like> {
+    let mut like = Like { table: reader.table_name()?, choices: Vec::new() };
+    if reader.parser.consume_token(&Token::LParen) {
+        while !reader.parser.consume_token(&Token::RParen) {
+            like.choices
+                .push((reader.one_of(&["INCLUDING", "EXCLUDING", "OVERWRITING"])?, reader.one_of(&PARTS)?));
+            _ = reader.parser.consume_token(&Token::Comma);
+        }
+    }
+    Ok(like)
+}
+
+/// A column, a primary key or a watermark.
+fn element(reader: &mut Reader<'_>, table: &mut TableDeclaration) -> Result<()> {
+    let position = reader.position();
+    if reader.eat("WATERMARK FOR") {
+        let column = reader.name("the column of the event time")?;
+        reader.one_of(&["AS"])?;
+        return match table.watermark.replace((column, reader.parser.parse_expr()?)) {
+            Some(_) => Err(SqlProblem::new(position, "a table has one WATERMARK at most")),
+            None => Ok(()),
+        };
+    }
+    if reader.sees("CONSTRAINT") || reader.sees("PRIMARY KEY") {
+        return primary_key(reader, table, None);
+    }
+    let name = reader.name("a column, PRIMARY KEY or WATERMARK FOR")?;
+    let definition = match reader.eat("AS") {
+        true => Definition::Computed(Box::new(reader.parser.parse_expr()?)),
+        false => typed(reader, &name)?,
+    };
+    if reader.sees("CONSTRAINT") || reader.sees("PRIMARY KEY") {
+        primary_key(reader, table, Some(&name))?;
+    }
+    let comment = if reader.eat("COMMENT") { Some(reader.text("a comment")?.text) } else { None };
+    table.columns.push(ColumnDeclaration { name, definition, comment });
+    Ok(())
+}
+
+fn typed(reader: &mut Reader<'_>, name: &Name) -> Result<Definition> {
+    let position = reader.position();
+    let sql_type = SqlType::parse(&mut reader.parser).map_err(|problem| problem.or_at(position))?;
+    let is_nullable = reader.eat("NULL") || !reader.eat("NOT NULL");
+    let mut metadata = None;
+    if reader.eat("METADATA") {
+        let key = if reader.eat("FROM") { reader.text("a key")?.text } else { name.text.clone() };
+        metadata = Some((key, reader.eat("VIRTUAL")));
+    }
+    Ok(Definition::Typed { sql_type, is_nullable, metadata })
+}
+
+/// A primary key: that of the column before it, or one with a list of columns.
+fn primary_key(reader: &mut Reader<'_>, table: &mut TableDeclaration, column: Option<&Name>) -> Result<()> {
+    let position = reader.position();
+    if reader.eat("CONSTRAINT") {
+        reader.name("the name of the constraint")?;
+    }
+    reader.one_of(&["PRIMARY KEY"])?;
+    let columns = match column {
+        Some(column) => vec![column.clone()],
+        None => reader.column_names()?,
+    };
+    if !reader.eat("NOT ENFORCED") {
+        return Err(reader.expected("NOT ENFORCED (nobody checks a key, and the declaration has to say so)"));
+    }
+    if !table.primary_key.is_empty() {
+        let reason = "a table has one PRIMARY KEY at most; for several columns write PRIMARY KEY (a, b)";
+        return Err(SqlProblem::new(position, reason));
+    }
+    table.primary_key = columns;
+    Ok(())
+}
