@@ -1,41 +1,159 @@
 //! What `SET` has said in a session. Statements write it; the planner and the tables read it. It holds only
 //! values that were checked, and must not know how a job runs.
 
+mod keys;
+
 use std::collections::BTreeMap;
 
-use crate::problem::Position;
+use weir_core::Value;
+use weir_core::settings::parse_duration;
+use weir_graph::time_zone::TimeZone;
+use weir_graph::{JobOptions, config};
 
-/// The settings of a session, under the keys that the script has used.
+use crate::problem::{Position, Result, SqlProblem};
+pub use keys::{DEAD_LETTERS, JOB_NAME};
+use keys::{MINI_BATCH, MINI_BATCH_LATENCY, STATE_TTL, TIME_ZONE, Takes};
+
+/// The settings of a session, under the newest names of their keys.
 #[derive(Clone, Debug, Default)]
 pub struct SessionSettings {
     values: BTreeMap<String, (String, Position)>,
-    state_ttl_us: Option<i64>,
 }
 
 impl SessionSettings {
-    /// The time zone of the session, by its IANA name or as an offset (`+08:00`).
+    /// The time zone of the session, by its IANA name.
     pub fn time_zone(&self) -> &str {
-        self.get("table.local-time-zone").unwrap_or("UTC")
+        self.get(TIME_ZONE).unwrap_or("UTC")
     }
 
     /// For how long state is kept, if not for ever. **Units**: microseconds of event time.
     pub fn state_ttl_us(&self) -> Option<i64> {
-        self.state_ttl_us
+        self.duration_us(STATE_TTL)
+    }
+
+    /// For how long updates may be gathered, if mini-batches are asked for. **Units**: microseconds.
+    pub fn mini_batch_us(&self) -> Option<i64> {
+        self.duration_us(MINI_BATCH_LATENCY).filter(|_| self.get(MINI_BATCH) == Some("true"))
+    }
+
+    /// After how long without rows a split holds no watermark back. **Units**: microseconds.
+    pub fn idle_timeout_us(&self) -> Option<i64> {
+        self.duration_us(keys::IDLE_TIMEOUT)
+    }
+
+    fn duration_us(&self, key: &str) -> Option<i64> {
+        Some(parse_duration(self.get(key)?).ok()?.as_micros() as i64).filter(|us| *us > 0)
     }
 
     /// The value of a key, if it was set.
     pub fn get(&self, key: &str) -> Option<&str> {
-        self.values.get(key).map(|(value, _)| value.as_str())
+        self.values.get(keys::newest_name(key)).map(|(value, _)| value.as_str())
+    }
+
+    /// Where a key was set.
+    pub fn position(&self, key: &str) -> Option<Position> {
+        self.values.get(key).map(|(_, position)| *position)
+    }
+
+    /// All keys that were set, with their values.
+    pub fn all(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.values.iter().map(|(key, (value, _))| (key.as_str(), value.as_str()))
+    }
+
+    /// The keys that are configuration of a job.
+    pub fn job_config(&self) -> BTreeMap<String, Value> {
+        let of_jobs = self.all().filter(|(key, _)| config::is_key(key));
+        of_jobs.map(|(key, value)| (key.to_owned(), Value::from(value))).collect()
+    }
+
+    /// The keys that have an effect.
+    pub fn keys() -> impl Iterator<Item = &'static str> {
+        keys::names()
+    }
+
+    /// Whether a name is that of a key, with or without an effect.
+    pub fn is_key(name: &str) -> bool {
+        keys::takes(keys::newest_name(name)).is_some()
     }
 
     /// Sets a key. Returns a warning if it has no effect.
-    pub fn set(&mut self, key: &str, value: &str, at: Position) -> crate::Result<Option<String>> {
-        if key == "table.exec.state.ttl" {
-            let ttl =
-                weir_core::settings::parse_duration(value).map_err(|why| crate::SqlProblem::new(at, why))?;
-            self.state_ttl_us = Some(ttl.as_micros() as i64).filter(|us| *us > 0);
+    pub fn set(&mut self, key: &str, value: &str, at: Position) -> Result<Option<String>> {
+        let (key, takes) = known(key, at)?;
+        let wrong = |reason: String| SqlProblem::new(at, format!("'{key}': {reason}"));
+        let (mut value, mut warning) = (value.trim().to_owned(), None);
+        match takes {
+            Takes::Job { is_duration } => {
+                value = if is_duration { with_unit(&value) } else { value };
+                check_job_key(key, &value, at)?;
+            }
+            Takes::Duration => {
+                value = with_unit(&value);
+                parse_duration(&value).map_err(wrong)?;
+            }
+            Takes::Count if value.parse::<u32>().is_ok_and(|count| count > 0) => {}
+            Takes::Count => return Err(wrong("expected a whole number above zero".to_owned())),
+            Takes::OneOf(words) => {
+                value.make_ascii_lowercase();
+                if !words.contains(&value.as_str()) {
+                    return Err(wrong(format!("expected {}", words.join(" or "))));
+                }
+            }
+            Takes::Zone => value = zone(&value).map_err(wrong)?,
+            Takes::Text => {}
+            Takes::Ignored(why) => warning = Some(format!("'{key}' has no effect: {why}")),
+            Takes::Refused(cure) => return Err(wrong(format!("it is not supported: {cure}"))),
         }
-        self.values.insert(key.to_owned(), (value.to_owned(), at));
-        Ok(None)
+        self.values.insert(key.to_owned(), (value, at));
+        Ok(warning)
     }
+
+    /// Gives a key its default again.
+    pub fn reset(&mut self, key: &str, at: Position) -> Result<()> {
+        self.values.remove(known(key, at)?.0);
+        Ok(())
+    }
+}
+
+/// A duration of Flink, where a bare number is milliseconds.
+pub fn with_unit(duration: &str) -> String {
+    let is_bare = !duration.is_empty() && duration.bytes().all(|byte| byte.is_ascii_digit());
+    if is_bare { format!("{duration} ms") } else { duration.to_owned() }
+}
+
+fn known(key: &str, at: Position) -> Result<(&str, Takes)> {
+    let key = keys::newest_name(key);
+    let takes = keys::takes(key).ok_or_else(|| {
+        let reason = format!("there is no key '{key}'; docs/sql-tables.md lists them");
+        SqlProblem::new(at, reason).near(key, keys::names())
+    })?;
+    Ok((key, takes))
+}
+
+/// Checks a value by itself. Whether it fits the other keys is seen when a job is planned.
+fn check_job_key(key: &str, value: &str, at: Position) -> Result<()> {
+    let mut problems = Vec::new();
+    JobOptions::read(&BTreeMap::from([(key.to_owned(), Value::from(value))]), &mut problems);
+    let is_of_value = |reason: &str| reason.starts_with("expected") || reason.starts_with('\'');
+    match problems.into_iter().find(|problem| problem.field == key && is_of_value(&problem.reason)) {
+        Some(problem) => {
+            let reason = format!("'{key}': {}", problem.reason);
+            Err(SqlProblem { position: at, reason, nearest: problem.nearest })
+        }
+        None => Ok(()),
+    }
+}
+
+/// The IANA name of a zone, which may be given as Flink's `GMT+08:00`.
+fn zone(name: &str) -> std::result::Result<String, String> {
+    let offset = name.strip_prefix("GMT").or(name.strip_prefix("UTC")).unwrap_or(name);
+    let name = match offset.strip_suffix(":00").unwrap_or(offset).parse::<i8>() {
+        Ok(0) => "UTC".to_owned(),
+        // These names count towards the west.
+        Ok(hours) => format!("Etc/GMT{:+}", -i16::from(hours)),
+        Err(_) => name.to_owned(),
+    };
+    if offset.starts_with(['+', '-']) && name.contains(':') || TimeZone::parse(&name).is_none() {
+        return Err("expected a zone like 'Europe/Berlin', or whole hours like 'GMT+08:00'".to_owned());
+    }
+    Ok(name)
 }

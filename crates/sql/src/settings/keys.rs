@@ -1,0 +1,141 @@
+//! The keys that `SET` knows, and what each one takes. The settings of a session ask here. It must not know
+//! their values.
+
+use weir_core::settings::parse_duration;
+use weir_graph::config;
+
+/// The name of jobs.
+pub const JOB_NAME: &str = "pipeline.name";
+/// The table that gets the dead letters of jobs.
+pub const DEAD_LETTERS: &str = "dead-letters.table";
+pub(super) const TIME_ZONE: &str = "table.local-time-zone";
+pub(super) const STATE_TTL: &str = "table.exec.state.ttl";
+pub(super) const IDLE_TIMEOUT: &str = "table.exec.source.idle-timeout";
+pub(super) const MINI_BATCH: &str = "table.exec.mini-batch.enabled";
+pub(super) const MINI_BATCH_LATENCY: &str = "table.exec.mini-batch.allow-latency";
+
+/// What a key takes.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Takes {
+    /// What a job takes under this key.
+    Job {
+        is_duration: bool,
+    },
+    Duration,
+    Count,
+    OneOf(&'static [&'static str]),
+    Zone,
+    Text,
+    /// Anything, without an effect, for this reason.
+    Ignored(&'static str),
+    /// Nothing, because to ignore it would give other results. With the cure.
+    Refused(&'static str),
+}
+
+const BOOLEAN: Takes = Takes::OneOf(&["true", "false"]);
+
+const OWN: [(&str, Takes); 11] = [
+    (JOB_NAME, Takes::Text),
+    (DEAD_LETTERS, Takes::Text),
+    (TIME_ZONE, Takes::Zone),
+    (STATE_TTL, Takes::Duration),
+    (IDLE_TIMEOUT, Takes::Duration),
+    (MINI_BATCH, BOOLEAN),
+    (MINI_BATCH_LATENCY, Takes::Duration),
+    // The shell reads these.
+    ("sql-client.display.max-column-width", Takes::Count),
+    ("sql-client.execution.max-table-result.rows", Takes::Count),
+    ("sql-client.execution.result-mode", Takes::OneOf(&["table", "changelog", "tableau"])),
+    ("table.dml-sync", BOOLEAN),
+];
+
+/// Older names of Flink, and the names that they stand for.
+const OLDER: [(&str, &str); 7] = [
+    ("execution.buffer-timeout", "execution.buffer-timeout.interval"),
+    ("restart-strategy", "restart-strategy.type"),
+    ("s3.path.style.access", "s3.path-style-access"),
+    ("state.checkpoints.dir", "execution.checkpointing.dir"),
+    ("state.checkpoints.num-retained", "execution.checkpointing.num-retained"),
+    ("state.savepoints.dir", "execution.checkpointing.savepoint-dir"),
+    ("table.exec.resource.default-parallelism", "parallelism.default"),
+];
+
+/// Other keys of Flink, by what they begin with.
+const OF_FLINK: [(&[&str], Takes); 10] = [
+    (
+        &["execution.savepoint.path", "execution.state-recovery.path"],
+        Takes::Refused("name the savepoint where the job is submitted"),
+    ),
+    (&["s3.access", "s3.secret"], Takes::Refused("credentials come from the environment of the workers")),
+    (
+        &["table.sql-dialect", "table.exec.legacy-cast-behaviour"],
+        Takes::Ignored("Flink's default always holds"),
+    ),
+    (&["execution.runtime-mode"], Takes::Ignored("jobs are streams, which end when their inputs do")),
+    (
+        &[
+            "execution.checkpointing.mode",
+            "execution.checkpointing.unaligned",
+            "execution.checkpointing.incremental",
+            "execution.checkpointing.max-concurrent-checkpoints",
+            "execution.checkpointing.storage",
+            "execution.checkpointing.checkpoints-after-tasks-finish",
+            "execution.checkpointing.snapshot-compression",
+        ],
+        Takes::Ignored("checkpoints are exactly once, and choose by themselves how they are taken"),
+    ),
+    (
+        &["state.backend", "state.changelog.", "state.checkpoint-storage"],
+        Takes::Ignored("state is kept in memory and goes to disk by itself"),
+    ),
+    (
+        &["table.exec.sink.not-null-enforcer", "table.exec.sink.type-length-enforcer"],
+        Takes::Ignored("sinks check neither nulls nor lengths"),
+    ),
+    (&["sql-client.", "table.display."], Takes::Ignored("it is for Flink's client")),
+    (
+        &["taskmanager.", "jobmanager.memory.", "env.", "rest.", "metrics.", "yarn.", "kubernetes."],
+        Takes::Ignored("it is for the processes of Flink"),
+    ),
+    (
+        &[
+            "pipeline.object-reuse",
+            "pipeline.operator-chaining",
+            "table.dynamic-table-options.enabled",
+            "table.exec.async-",
+            "table.exec.deduplicate.",
+            "table.exec.disabled-operators",
+            "table.exec.local-hash-agg.",
+            "table.exec.mini-batch.size",
+            "table.exec.rank.",
+            "table.exec.simplify-operator-name-enabled",
+            "table.exec.sink.keyed-shuffle",
+            "table.exec.sink.upsert-materialize",
+            "table.exec.source.cdc-events-duplicate",
+            "table.exec.uid.",
+            "table.exec.window-agg.",
+            "table.generated-code.",
+            "table.optimizer.",
+        ],
+        Takes::Ignored("it tunes a part of Flink that Weir does not have"),
+    ),
+];
+
+/// The keys that have an effect.
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    OWN.iter().map(|(name, _)| *name).chain(config::KEYS.iter().map(|key| key.name))
+}
+
+pub(super) fn newest_name(key: &str) -> &str {
+    OLDER.iter().find(|(older, _)| *older == key).map_or(key, |(_, newest)| newest)
+}
+
+/// What a key takes; `None` if there is no such key.
+pub(super) fn takes(key: &str) -> Option<Takes> {
+    if let Some(known) = config::KEYS.iter().find(|known| known.name == key) {
+        return Some(Takes::Job { is_duration: parse_duration(known.default).is_ok() });
+    }
+    let own = OWN.iter().find(|(name, _)| *name == key).map(|(_, takes)| *takes);
+    let of_flink = OF_FLINK.iter().find(|(starts, _)| starts.iter().any(|start| key.starts_with(start)));
+    own.or(of_flink.map(|(_, takes)| *takes))
+}
