@@ -18,6 +18,9 @@ pub struct JobBuilder {
     pub operators: Vec<SubmittedOperator>,
     /// Which place of the script each operator stands for, by uid.
     pub positions: BTreeMap<String, Position>,
+    /// Which option of a table a setting comes from, by uid and path of the setting: the words that begin a
+    /// problem with it, and its place. The empty path stands for all other settings.
+    pub origins: BTreeMap<(String, String), (String, Position)>,
 }
 
 impl JobBuilder {

@@ -1,0 +1,221 @@
+//! The options of Flink's `kafka` and `upsert-kafka` as settings of `kafka_source` and `kafka_sink`. The
+//! sources and sinks of tables call it. It must not know the query.
+
+use chrono::{DateTime, SecondsFormat};
+use weir_core::Value;
+use weir_core::settings::parse_duration;
+
+use super::draft::Draft;
+use super::{connector, formats, items, option, physical, primary_key, refused, wrong};
+use crate::catalog::{Origin, Table};
+use crate::job::{text, texts};
+use crate::problem::Result;
+use crate::settings::with_unit;
+use crate::types::{Column, SqlType};
+
+/// Properties that have a setting of their own, or none at all.
+const NO_PROPERTIES: [&str; 5] =
+    ["bootstrap.servers", "group.id", "auto.offset.reset", "enable.auto.commit", "isolation.level"];
+const METADATA: [&str; 6] = ["topic", "partition", "offset", "timestamp", "key", "headers"];
+
+/// The type that `kafka_source` gives a column of metadata.
+pub(super) fn metadata_type(table: &Table, column: &Column, key: &str) -> Result<SqlType> {
+    Ok(match key {
+        "topic" | "key" => SqlType::String,
+        "partition" => SqlType::Int,
+        "offset" => SqlType::BigInt,
+        "timestamp" => SqlType::TimestampLtz(3),
+        "headers" => {
+            let header = ["key", "value"].map(|name| (name.to_owned(), SqlType::String));
+            let headers = SqlType::Array(Box::new(SqlType::Row(header.into())));
+            if column.sql_type != headers {
+                let cure = "or take one by STRING METADATA FROM 'headers.NAME'";
+                return Err(refused(table, format!("declare '{}' as {headers}, {cure}", column.name)));
+            }
+            headers
+        }
+        _ if key.starts_with("headers.") => SqlType::String,
+        _ => {
+            let reason = format!("there is no metadata '{key}'; Kafka has {}", METADATA.join(", "));
+            return Err(refused(table, reason).near(key, METADATA));
+        }
+    })
+}
+
+fn connection<'a>(table: &'a Table, kind: &'static str) -> Draft<'a> {
+    let mut draft = Draft::new(table, kind);
+    draft.copy_list("properties.bootstrap.servers", "brokers");
+    for (key, name, value) in draft.under("properties.") {
+        if !NO_PROPERTIES.contains(&name) {
+            draft.put(key, &["properties", name], text(value));
+        }
+    }
+    draft
+}
+
+/// The columns of the keys of records.
+fn key_columns(table: &Table) -> Result<Vec<&str>> {
+    if connector(table) == "upsert-kafka" {
+        return Ok(primary_key(table, "upsert-kafka updates rows by a key")?
+            .iter()
+            .map(String::as_str)
+            .collect());
+    }
+    let key = items(table, "key.fields");
+    let names = || physical(table).map(|column| column.name.as_str());
+    if let Some(name) = key.iter().find(|name| names().all(|known| known != **name)) {
+        return Err(wrong(table, "key.fields", format!("there is no column '{name}'")).near(name, names()));
+    }
+    if key.is_empty() != option(table, "key.format").is_none() {
+        return Err(refused(table, "'key.format' and 'key.fields' belong together"));
+    }
+    Ok(key)
+}
+
+fn key_format(table: &Table, key: &[&str]) -> Result<Value> {
+    match option(table, "key.format") {
+        Some("raw") if key.len() > 1 => {
+            Err(wrong(table, "key.format", "a raw key has one column: take 'json'"))
+        }
+        Some("raw") => Ok(text("text")),
+        _ => Ok(text("json")),
+    }
+}
+
+fn is_key_in_value(table: &Table) -> bool {
+    option(table, "value.fields-include") != Some("EXCEPT_KEY")
+}
+
+/// A source of these physical columns, and these columns of metadata with their keys.
+pub(super) fn source<'a>(
+    table: &'a Table,
+    columns: &[&Column],
+    metadata: &[(&str, &str)],
+) -> Result<Draft<'a>> {
+    let mut draft = connection(table, "kafka_source");
+    formats::set_for_reading(&mut draft)?;
+    set_topics(&mut draft)?;
+    draft.copy("properties.group.id", "group");
+    draft.copy("properties.isolation.level", "isolation");
+    for (column, key) in metadata {
+        draft.put("connector", &["metadata", column], text(*key));
+    }
+    let (key, mut columns) = (key_columns(table)?, columns.to_vec());
+    let is_upsert = connector(table) == "upsert-kafka";
+    if is_upsert || !key.is_empty() && !is_key_in_value(table) {
+        let format = key_format(table, &key)?;
+        let is_text = |column: &Column| column.name == key[0] && column.sql_type == SqlType::String;
+        if !is_upsert
+            && format == text("text")
+            && formats::name(table) != "json"
+            && physical(table).any(is_text)
+        {
+            columns.retain(|column| column.name != key[0]);
+            columns.extend(
+                physical(table).filter(|column| column.name != key[0]).take(usize::from(columns.is_empty())),
+            );
+            draft.put("key.fields", &["metadata", key[0]], text("key"));
+        } else {
+            draft.set("upsert", Value::Bool(is_upsert));
+            draft.set("key", texts(key));
+            draft.set("key_format", format);
+            draft.set("key_in_value", Value::Bool(is_key_in_value(table)));
+        }
+    }
+    draft.set_schema(columns);
+    if option(table, "properties.auto.offset.reset") == Some("latest") && !is_upsert {
+        draft.set("start", text("latest"));
+    }
+    set_bound(&mut draft, "scan.startup", "start")?;
+    set_bound(&mut draft, "scan.bounded", "end")?;
+    let discovery = "scan.topic-partition-discovery.interval";
+    if let Some(interval) = option(table, discovery).map(with_unit).filter(|_| !super::is_bounded(table)) {
+        let is_never = parse_duration(&interval).is_ok_and(|interval| interval.is_zero());
+        draft.put(discovery, &["discovery_interval"], text(if is_never { "36500 d" } else { &interval }));
+    }
+    Ok(draft)
+}
+
+fn set_topics(draft: &mut Draft<'_>) -> Result<()> {
+    let table = draft.table;
+    match (option(table, "topic"), option(table, "topic-pattern")) {
+        (Some(_), None) => draft.copy_list("topic", "topic"),
+        (None, Some(pattern)) => {
+            let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
+            let parts: Vec<String> = pattern.split(".*").map(|part| part.replace("\\.", ".")).collect();
+            if !parts.iter().all(|part| part.chars().all(is_plain)) {
+                let reason = "of regular expressions only '.*' is understood; list other topics in 'topic'";
+                return Err(wrong(table, "topic-pattern", reason));
+            }
+            draft.put("topic-pattern", &["topic"], text(parts.join("*")));
+        }
+        _ => return Err(refused(table, "expected either 'topic' or 'topic-pattern'")),
+    }
+    Ok(())
+}
+
+/// Sets where a source starts or ends.
+fn set_bound(draft: &mut Draft<'_>, prefix: &str, setting: &str) -> Result<()> {
+    let (table, mode) = (draft.table, format!("{prefix}.mode"));
+    let bound = match option(table, &mode) {
+        Some("earliest-offset") => text("earliest"),
+        Some("latest-offset") => text("latest"),
+        Some("timestamp") => {
+            let key = format!("{prefix}.timestamp-millis");
+            let time = option(table, &key).and_then(|ms| DateTime::from_timestamp_millis(ms.parse().ok()?));
+            let time = time.ok_or_else(|| wrong(table, &key, "expected milliseconds since 1970"))?;
+            text(time.to_rfc3339_opts(SecondsFormat::Millis, true))
+        }
+        Some("specific-offsets") => {
+            let key = format!("{prefix}.specific-offsets");
+            let offset = |item: &str| {
+                let (partition, offset) = item.trim().strip_prefix("partition:")?.split_once(",offset:")?;
+                Some((partition.to_owned(), text(offset)))
+            };
+            let offsets = option(table, &key).and_then(|all| all.split(';').map(offset).collect());
+            let expected = "expected 'partition:0,offset:42;partition:1,offset:300'";
+            Value::Map(offsets.ok_or_else(|| wrong(table, &key, expected))?)
+        }
+        _ => return Ok(()),
+    };
+    draft.put(&mode, &[setting], bound);
+    Ok(())
+}
+
+/// A sink for all columns that are written.
+pub(super) fn sink(table: &Table) -> Result<Draft<'_>> {
+    let mut draft = connection(table, "kafka_sink");
+    formats::set_for_writing(&mut draft)?;
+    if items(table, "topic").len() != 1 {
+        return Err(wrong(table, "topic", "a table that is written needs exactly one topic"));
+    }
+    draft.copy("topic", "topic");
+    let is_exact = option(table, "sink.delivery-guarantee") == Some("exactly-once");
+    draft.set("delivery", text(if is_exact { "exactly_once" } else { "at_least_once" }));
+    let (key, mut not_in_value) = (key_columns(table)?, Vec::new());
+    if !key.is_empty() {
+        draft.set("key_format", key_format(table, &key)?);
+        not_in_value.extend(key.iter().copied().filter(|_| !is_key_in_value(table)));
+        draft.set("key", texts(key));
+    }
+    if connector(table) == "upsert-kafka" {
+        draft.set("upsert", Value::Bool(true));
+        draft.set("fold_updates", Value::Bool(true));
+    }
+    for column in &table.columns {
+        let (Origin::Metadata { key, is_virtual: false }, name) = (&column.origin, &column.column.name)
+        else {
+            continue;
+        };
+        match (key.as_str(), key.strip_prefix("headers.")) {
+            (_, Some(header)) => draft.put("connector", &["headers", header], text(name)),
+            ("timestamp" | "partition" | "headers", _) => draft.set(key, text(name)),
+            _ => return Err(refused(table, format!("'{key}' cannot be written: declare '{name}' VIRTUAL"))),
+        }
+        not_in_value.push(name);
+    }
+    if !not_in_value.is_empty() {
+        draft.set("not_in_value", texts(not_in_value));
+    }
+    Ok(draft)
+}
