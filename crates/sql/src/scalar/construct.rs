@@ -133,6 +133,29 @@ fn rows_equal(left: &Expr, right: &Expr, scope: &mut dyn Scope) -> Result<Scalar
     Ok(write::list(["(", " AND ", ")"], &fields.iter().collect::<Vec<_>>(), SqlType::Boolean))
 }
 
+/// `(start, end) OVERLAPS (start, end)`. An end may be an interval; periods that touch overlap.
+fn overlaps(left: &Expr, right: &Expr, scope: &mut dyn Scope) -> Result<Scalar> {
+    let zone = scope.time_zone().to_owned();
+    let mut period = |expr: &Expr| {
+        let times = match expr {
+            Expr::Tuple(times) => lower_all(times, scope)?,
+            _ => Vec::new(),
+        };
+        let times = match times.as_slice() {
+            [start, end] if start.sql_type.is_temporal() && end.sql_type.is_temporal() => times,
+            [start, length] if start.sql_type.is_temporal() && length.sql_type.is_interval() => {
+                vec![start.clone(), arithmetic::shift(start.clone(), length.clone())?]
+            }
+            _ => return refuse("each side of OVERLAPS is (a time, a time or an interval)"),
+        };
+        Ok((function::apply("LEAST", times.clone(), &zone)?, function::apply("GREATEST", times, &zone)?))
+    };
+    let ((start, end), (other_start, other_end)) = (period(left)?, period(right)?);
+    let ends_later = compare::comparison(end, ">=", other_start, &zone)?;
+    let starts_earlier = compare::comparison(start, "<=", other_end, &zone)?;
+    Ok(fill("({} AND {})", &[&ends_later, &starts_earlier], SqlType::Boolean))
+}
+
 fn unary(operator: UnaryOperator, operand: &Expr, scope: &mut dyn Scope) -> Result<Scalar> {
     match (operator, operand) {
         (UnaryOperator::Not, _) => Ok(fill("(NOT {})", &[&condition(operand, scope)?], SqlType::Boolean)),
@@ -169,6 +192,9 @@ fn chain(whole: &Expr, scope: &mut dyn Scope) -> Result<Scalar> {
             } else {
                 fill("(NOT {})", &[&equal], SqlType::Boolean)
             };
+        }
+        if *op == BinaryOperator::Overlaps {
+            break overlaps(left, right, scope)?;
         }
         steps.push((op, right.as_ref()));
         expr = left;

@@ -167,6 +167,11 @@ fn long_chains_stay_flat() {
 }
 
 #[test]
+fn a_deep_expression_runs_on_the_stack_of_an_ordinary_thread() {
+    assert_eq!(outcome(lowered(&["d"; 90].join(" - ")), &table().1), "DECIMAL(38, 2) => -18960.48");
+}
+
+#[test]
 fn aggregates_are_expressions_over_their_parts() {
     // The answers are the parts over the values 1, 2 and 4, in the order in which they are asked for.
     for (name, argument, answers, expected) in [
