@@ -78,6 +78,7 @@ fn cast(values: &ArrayRef, to: &DataType, unreadable: Unreadable) -> Result<Arra
             let numbers = wide.long(0);
             integers(&call, &|row| Ok(Some(numbers.at(row))))
         }
+        (Decimal128(..), Decimal128(..)) => Ok(arrow_cast::cast(values, to)?),
         (DataType::Float32, Decimal128(..)) => cast(&arrow_cast::cast(values, &Float64)?, to, unreadable),
         (DataType::Boolean, Decimal128(..)) => cast(&arrow_cast::cast(values, &Int64)?, to, unreadable),
         (Timestamp(..), Date32) => {
