@@ -11,7 +11,7 @@ use arrow::array::{DynComparator, make_comparator};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
-use arrow_array::{Array, ArrayRef, ListArray, StructArray, UInt32Array};
+use arrow_array::{Array, ArrayRef, Int64Array, ListArray, StructArray, UInt32Array};
 use arrow_schema::{DataType, Field, SortOptions};
 use arrow_select::interleave::interleave;
 use arrow_select::take::take;
@@ -72,7 +72,29 @@ pub(super) const KERNELS: &[Kernel] = &[
     Kernel("sql_array_slice", &[List, Long, Long], Gives::First, Nulls::Strict, slice),
     Kernel("sql_array_concat", &[List, More], Gives::First, Nulls::Strict, concat),
     Kernel("sql_array_match", &[List, List, Long], Gives::First, Nulls::Strict, matching),
+    Kernel(
+        "sql_sequence",
+        &[Long],
+        Gives::Derived(|_| Some(list_of(DataType::Int64))),
+        Nulls::Strict,
+        sequence,
+    ),
 ];
+
+/// Most numbers that `sql_sequence` gives for one batch. A batch that fails is tried again in parts.
+const SEQUENCE_ITEMS_MAX: usize = 1 << 24;
+
+/// The numbers from 1 to the argument. `flat_map` over them repeats a row, or numbers the items of an array.
+fn sequence(call: &Call) -> Result<ArrayRef> {
+    let last = call.long(0);
+    let length = |row| if call.is_null(row) { 0 } else { usize::try_from(last.at(row)).unwrap_or(0) };
+    let lengths: Vec<usize> = (0..call.rows).map(length).collect();
+    if lengths.iter().fold(0usize, |sum, length| sum.saturating_add(*length)) > SEQUENCE_ITEMS_MAX {
+        return exec_err!("a row cannot be repeated more than {SEQUENCE_ITEMS_MAX} times");
+    }
+    let items = Int64Array::from_iter_values(lengths.iter().flat_map(|length| 1..=*length as i64));
+    give_lists(call, lengths, Arc::new(items), call.nulls.clone())
+}
 
 fn type_at(call: &ReturnFieldArgs<'_>, index: usize) -> Option<DataType> {
     Some(call.arg_fields.get(index)?.data_type().clone())
