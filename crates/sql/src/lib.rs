@@ -5,6 +5,7 @@
 pub mod catalog;
 pub mod job;
 pub mod problem;
+pub mod query;
 pub mod scalar;
 pub mod settings;
 pub mod syntax;

@@ -1,0 +1,99 @@
+//! The planner of queries: from their tokens to operators of a job. The session calls it. It must not know
+//! statements, sinks, or the options of connectors.
+//!
+//! A query is read ([`parse`]), its names are resolved ([`bind`]) into a logical plan ([`plan`]), and the plan is
+//! written as operators ([`emit`]). `docs/sql.md` says which query becomes which operator.
+
+mod ast;
+mod bind;
+mod emit;
+mod formula;
+mod parse;
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use sqlparser::tokenizer::TokenWithSpan;
+
+use crate::catalog::SqlCatalog;
+use crate::job::JobBuilder;
+use crate::problem::{Position, Result, SqlProblem};
+use crate::settings::SessionSettings;
+use crate::types::Column;
+
+/// The stack of the planner. The limits on nesting keep it far below this; pages that it does not touch cost
+/// nothing.
+const STACK_BYTES: usize = 256 << 20;
+
+/// One query of a job.
+#[derive(Clone, Debug)]
+pub struct QueryInput {
+    /// The name that the uids of its operators begin with.
+    pub owner: String,
+    /// The query.
+    pub tokens: Vec<TokenWithSpan>,
+    /// The names and types that its columns get, by position.
+    pub target: Option<Vec<Column>>,
+}
+
+/// What the queries of a job have become.
+#[derive(Clone, Debug)]
+pub struct QueryPlan {
+    /// One for each query.
+    pub outputs: Vec<QueryOutput>,
+    /// The logical plan, for `EXPLAIN`.
+    pub logical: String,
+    /// What runs, but may not be meant.
+    pub warnings: Vec<SqlProblem>,
+}
+
+/// The result of one query.
+#[derive(Clone, Debug)]
+pub struct QueryOutput {
+    /// The operator that gives it.
+    pub uid: String,
+    /// Its columns.
+    pub columns: Vec<Column>,
+    /// Whether rows may be updated or taken back.
+    pub is_updating: bool,
+    /// Sets of columns that the job graph knows to identify an updated row.
+    pub keys: Vec<Vec<String>>,
+    /// Whether it ends.
+    pub is_bounded: bool,
+}
+
+/// Checks a query and returns its columns. A second `x` is named `x0`, a column without a name `EXPR$n`.
+pub fn describe(
+    tokens: &[TokenWithSpan],
+    catalog: &SqlCatalog,
+    settings: &SessionSettings,
+) -> Result<Vec<Column>> {
+    on_large_stack(|| Ok(bind::Binder::new(catalog, settings).tokens(tokens)?.columns))
+}
+
+/// Adds the operators of queries to a job. The queries share their sources and views.
+pub fn plan(
+    queries: &[QueryInput],
+    catalog: &SqlCatalog,
+    settings: &SessionSettings,
+    job: &mut JobBuilder,
+) -> Result<QueryPlan> {
+    on_large_stack(|| {
+        let mut binder = bind::Binder::new(catalog, settings);
+        let roots = queries.iter().map(|query| binder.root(query)).collect::<Result<Vec<_>>>()?;
+        let (plan, mut warnings) = binder.finish();
+        let outputs = emit::emit(&plan, &roots, settings, job, &mut warnings)?;
+        Ok(QueryPlan { outputs, logical: plan.explain(&roots), warnings })
+    })
+}
+
+/// Binding recurses as deeply as a query is nested, and the caller may be a server with a small stack.
+fn on_large_stack<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    let failed = |why: &str| SqlProblem::new(Position::default(), format!("the planner {why}"));
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("sql-planner".to_owned()).stack_size(STACK_BYTES);
+        let running =
+            thread.spawn_scoped(scope, work).map_err(|error| failed(&format!("cannot start: {error}")))?;
+        running.join().map_err(|_| failed("has failed on this query; please report it"))?
+    })
+}

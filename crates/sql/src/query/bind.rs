@@ -1,0 +1,273 @@
+//! Resolves the names of a query and builds its logical plan. This file has whole queries: `WITH`, set operations,
+//! `VALUES`, `ORDER BY` and `LIMIT`. It must not know the settings of operators.
+
+mod from;
+mod group;
+mod over;
+mod rows;
+mod select;
+mod sets;
+mod subquery;
+mod window;
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use sqlparser::ast::{Expr, OrderByExpr, Spanned, Value};
+use sqlparser::tokenizer::TokenWithSpan;
+
+use self::rows::{Field, Rows};
+use super::QueryInput;
+use super::ast::{Body, Queries, Query, QueryIndex};
+use super::formula::{column_of, formula, free_name, named};
+use super::parse::parse;
+use super::plan::{Condition, Items, NodeId, Op, Ordering, Plan, Rank};
+use crate::catalog::SqlCatalog;
+use crate::problem::{Position, Result, SqlProblem};
+use crate::scalar::{self, Scalar};
+use crate::settings::SessionSettings;
+use crate::types::Column;
+
+/// Most queries within each other, those of views included.
+const DEPTH_MAX: usize = 200;
+
+pub(super) struct Binder<'a> {
+    plan: Plan<'a>,
+    settings: &'a SessionSettings,
+    /// The text that is being bound: a query of the script, or a view.
+    queries: Rc<Queries>,
+    /// The queries of `WITH` that can be seen, the innermost last.
+    named: Vec<(String, Relation)>,
+    /// Each view is bound once.
+    views: BTreeMap<String, Relation>,
+    depth: usize,
+    warnings: Vec<SqlProblem>,
+}
+
+/// The result of a query.
+#[derive(Clone)]
+pub(super) struct Relation {
+    /// It has the columns under their names, and those that `correlated` reads.
+    node: NodeId,
+    pub(super) columns: Vec<Column>,
+    /// Conditions on columns of an outer query, which the join with it has to apply.
+    correlated: Vec<Condition>,
+    /// Whether it aggregates without `GROUP BY`, and so has a row even if its input has none.
+    is_total: bool,
+}
+
+impl Relation {
+    fn items(&self) -> Items {
+        self.columns.iter().map(|column| (column.name.clone(), Scalar::column(column))).collect()
+    }
+}
+
+impl<'a> Binder<'a> {
+    pub(super) fn new(catalog: &'a SqlCatalog, settings: &'a SessionSettings) -> Self {
+        Binder {
+            plan: Plan::new(catalog, settings.time_zone()),
+            settings,
+            queries: Rc::new(Queries { all: Vec::new() }),
+            named: Vec::new(),
+            views: BTreeMap::new(),
+            depth: 0,
+            warnings: Vec::new(),
+        }
+    }
+
+    pub(super) fn finish(self) -> (Plan<'a>, Vec<SqlProblem>) {
+        (self.plan, self.warnings)
+    }
+
+    /// The node of a query of the job, with the columns of its target.
+    pub(super) fn root(&mut self, query: &QueryInput) -> Result<NodeId> {
+        self.plan.place =
+            (query.owner.clone(), query.tokens.first().map(|t| t.span.into()).unwrap_or_default());
+        let relation = self.tokens(&query.tokens)?;
+        let Some(target) = &query.target else { return Ok(relation.node) };
+        if target.len() != relation.columns.len() {
+            let names: Vec<&str> = target.iter().map(|column| column.name.as_str()).collect();
+            let (own, wanted) = (relation.columns.len(), names.len());
+            return Err(self.plan.problem(format!(
+                "the query has {own} columns, and the table takes {wanted}: {}",
+                names.join(", ")
+            )));
+        }
+        let mut items = Items::new();
+        for (own, wanted) in relation.columns.iter().zip(target) {
+            let value = scalar::assign(Scalar::column(own), &wanted.sql_type, self.plan.zone);
+            let value = value
+                .map_err(|wrong| self.plan.problem(format!("column '{}': {}", wanted.name, wrong.reason)))?;
+            items.push((wanted.name.clone(), value));
+        }
+        self.plan.project(relation.node, items)
+    }
+
+    /// Binds a text of its own, which sees no `WITH` of others.
+    pub(super) fn tokens(&mut self, tokens: &[TokenWithSpan]) -> Result<Relation> {
+        let queries = std::mem::replace(&mut self.queries, Rc::new(parse(tokens)?));
+        let named = std::mem::take(&mut self.named);
+        let relation = self.query(self.queries.all.len() - 1, &[]);
+        (self.queries, self.named) = (queries, named);
+        relation
+    }
+
+    /// Does something at a place of the script: its nodes get the place, and its problems if they have none.
+    fn at<T>(&mut self, at: impl Into<Position>, work: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let (before, at) = (self.plan.place.1, at.into());
+        self.plan.place.1 = if at.line == 0 { before } else { at };
+        let result = work(self).map_err(|problem| problem.or_at(self.plan.place.1));
+        self.plan.place.1 = before;
+        result
+    }
+
+    fn formula(&self, sql: &str, operands: &[&Scalar]) -> Result<Scalar> {
+        formula(sql, operands, self.plan.zone)
+    }
+
+    fn query(&mut self, index: QueryIndex, outer: &[Field]) -> Result<Relation> {
+        let queries = Rc::clone(&self.queries);
+        let query = &queries.all[index];
+        if self.depth == DEPTH_MAX {
+            return Err(SqlProblem::new(
+                query.position,
+                "queries and views are nested too deeply, or read themselves",
+            ));
+        }
+        let visible = self.named.len();
+        self.depth += 1;
+        let relation = self.at(query.position, |binder| {
+            for (alias, index) in &query.with {
+                let relation = binder.query(*index, &[])?;
+                let relation = binder.with_names(relation, alias)?;
+                binder.plan.share(relation.node);
+                binder.named.push((alias.name.value.clone(), relation));
+            }
+            binder.ordered(query, outer)
+        });
+        self.depth -= 1;
+        self.named.truncate(visible);
+        relation
+    }
+
+    fn ordered(&mut self, query: &Query, outer: &[Field]) -> Result<Relation> {
+        // As in Flink, the order of an inner query means nothing without a limit.
+        let is_cut = query.limit.is_some() || query.offset > 0;
+        let (mut relation, order) = match &query.body {
+            Body::Select(select) => {
+                self.at(select.position, |binder| binder.select(select, &query.order_by, outer))?
+            }
+            Body::Nested(index) if query.order_by.is_empty() => (self.query(*index, outer)?, Vec::new()),
+            body => {
+                let mut relation = self.body(body)?;
+                let (mut rows, mut items) = (self.rows_of(&relation, None), relation.items());
+                let order = orderings(&query.order_by, &mut rows, &mut items)?;
+                relation.node = self.plan.project(relation.node, items)?;
+                (relation, order)
+            }
+        };
+        if !relation.correlated.is_empty() {
+            let refusal =
+                "a subquery that reads columns of the outer query cannot have a LIMIT; use ROW_NUMBER()";
+            return if is_cut { Err(self.plan.problem(refusal)) } else { Ok(relation) };
+        }
+        if is_cut {
+            let limit = query.limit.ok_or_else(|| self.plan.problem("OFFSET needs a LIMIT"))?;
+            let column = free_name("rank", |name| self.plan.facts(relation.node).has(name));
+            let (offset, last) = (query.offset, Some(query.offset + limit.max(1)));
+            let rank = Rank {
+                function: "row_number",
+                partition: Vec::new(),
+                order: order.clone(),
+                column,
+                offset,
+                last,
+            };
+            relation.node = self.plan.add(Op::Rank(rank), vec![relation.node])?;
+            if limit == 0 {
+                relation.node =
+                    self.plan.filter(relation.node, vec![Condition::plain(self.formula("FALSE", &[])?)])?;
+            }
+            relation.is_total = false;
+        }
+        if self.depth == 1 && !order.is_empty() && (!is_cut || self.plan.facts(relation.node).is_bounded) {
+            if let Some(time) = order[0].value.as_column() {
+                relation.node = self.plan.timed_by(relation.node, time)?;
+            }
+            relation.node = self.plan.add(Op::Sort(order), vec![relation.node])?;
+        }
+        relation.node = self.plan.project(relation.node, relation.items())?;
+        Ok(relation)
+    }
+
+    fn body(&mut self, body: &Body) -> Result<Relation> {
+        match body {
+            Body::Select(select) => Ok(self.at(select.position, |binder| binder.select(select, &[], &[]))?.0),
+            Body::Values(rows) => self.values(rows),
+            Body::Nested(index) => self.query(*index, &[]),
+            Body::Set(first, steps) => self.set_operations(first, steps),
+            Body::Table(table) => {
+                let rows = self.factor(table)?;
+                self.relation(
+                    rows.node,
+                    rows.fields.into_iter().map(|field| (field.name, field.value)).collect(),
+                )
+            }
+        }
+    }
+
+    /// The relation with these columns.
+    fn relation(&mut self, input: NodeId, items: Items) -> Result<Relation> {
+        let node = self.plan.project(input, items)?;
+        Ok(self.whole(node))
+    }
+
+    /// The relation with all columns of a node.
+    fn whole(&self, node: NodeId) -> Relation {
+        Relation {
+            node,
+            columns: self.plan.facts(node).columns.clone(),
+            correlated: Vec::new(),
+            is_total: false,
+        }
+    }
+}
+
+/// Resolves `ORDER BY` to columns of a projection. What the projection lacks is added to it.
+fn orderings(order_by: &[OrderByExpr], rows: &mut Rows<'_>, items: &mut Items) -> Result<Vec<Ordering>> {
+    rows.aliases = items.clone();
+    let (visible, mut order) = (items.len(), Vec::new());
+    for by in order_by {
+        let value = match &by.expr {
+            Expr::Value(value) if matches!(value.value, Value::Number(..)) => {
+                let index =
+                    value.to_string().parse::<usize>().ok().filter(|index| (1..=visible).contains(index));
+                let reason = || format!("there is no column {value}: the query has {visible}");
+                items[index.ok_or_else(|| SqlProblem::new(value.span, reason()))? - 1].1.clone()
+            }
+            expr => rows.lower(expr)?,
+        };
+        order.push(ordering(by, carried(items, "order", value))?);
+    }
+    Ok(order)
+}
+
+/// Null is the smallest value unless the query says otherwise.
+fn ordering(by: &OrderByExpr, value: Scalar) -> Result<Ordering> {
+    if by.with_fill.is_some() {
+        return Err(SqlProblem::new(by.expr.span(), "WITH FILL is not supported"));
+    }
+    let is_descending = by.options.asc == Some(false);
+    Ok(Ordering { value, is_descending, has_nulls_first: by.options.nulls_first.unwrap_or(!is_descending) })
+}
+
+/// The column of a projection that has this value; it is added if there is none.
+fn carried(items: &mut Items, name: &str, value: Scalar) -> Scalar {
+    if let Some((name, own)) = items.iter().find(|(_, own)| own.pieces == value.pieces) {
+        return named(name, own);
+    }
+    let name = free_name(value.as_column().unwrap_or(name), |name| items.iter().any(|item| item.0 == name));
+    let column = column_of(name.clone(), &value);
+    items.push((name, value));
+    Scalar::column(&column)
+}

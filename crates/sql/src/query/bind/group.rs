@@ -1,0 +1,261 @@
+//! Binds `GROUP BY` and aggregates. Each grouping set is an aggregate of its own, and a union puts them together.
+
+use sqlparser::ast::{DuplicateTreatment, Expr, Function, FunctionArguments, Spanned};
+
+use super::rows::{OUTER, Rows, arguments, called, is_aggregate, parts, reads_outer};
+use super::window::{is_window, property};
+use super::{Binder, carried};
+use crate::problem::{Result, SqlProblem};
+use crate::query::ast::Select;
+use crate::query::formula::{free_name, named, number};
+use crate::query::parse::GROUPING_SETS_MAX;
+use crate::query::plan::{Call, Condition, Items, NodeId};
+use crate::scalar::{self, AggregatePart, Scalar};
+use crate::types::Column;
+
+/// What the columns begin with that say whether a key is left out of a row's grouping set.
+const LEFT_OUT: &str = "$grouping.";
+
+/// The keys of all grouping sets.
+#[derive(Default)]
+struct Groups {
+    keys: Items,
+    /// The names of the keys of each set.
+    sets: Vec<Vec<String>>,
+    /// A window in `GROUP BY`, and its start, end and time.
+    window: Option<(Expr, [Scalar; 3])>,
+}
+
+impl Groups {
+    /// The name of the key with this value.
+    fn key(&mut self, value: Scalar) -> String {
+        carried(&mut self.keys, "key", value).as_column().unwrap_or_default().to_owned()
+    }
+
+    /// Adds a key to every set, and returns its value after the aggregate.
+    fn common_key(&mut self, value: Scalar) -> Scalar {
+        let name = self.key(value.clone());
+        self.sets.iter_mut().for_each(|set| set.push(name.clone()));
+        named(&name, &value)
+    }
+}
+
+impl<'a> Binder<'a> {
+    /// Groups the rows, if the query does. Conditions on the outer query become keys.
+    pub(super) fn group(
+        &mut self,
+        rows: &mut Rows<'a>,
+        select: &Select,
+        after: &[&Expr],
+        correlated: &mut [Condition],
+        ttl_us: Option<i64>,
+    ) -> Result<()> {
+        let aggregates = parts(after.iter().copied(), is_aggregate);
+        if aggregates.is_empty() && select.group_by.is_empty() && select.having.is_none() {
+            return Ok(());
+        }
+        rows.outer.clear();
+        for aggregate in aggregates.iter().filter_map(called) {
+            let filter = aggregate.1.filter.as_deref();
+            self.subqueries(rows, &arguments(aggregate.1)?.into_iter().chain(filter).collect::<Vec<_>>())?;
+        }
+        let mut groups = self.groups(rows, select)?;
+        let is_inner = |name: &str| !name.starts_with(OUTER);
+        for condition in
+            correlated.iter_mut().filter(|condition| condition.holds.columns().into_iter().any(is_inner))
+        {
+            let refusal =
+                "a subquery with aggregates can compare its columns with the outer query's only by '='";
+            let (inner, test, outer) =
+                condition.equality(is_inner).ok_or_else(|| self.plan.problem(refusal))?;
+            *condition = Condition::equal(&groups.common_key(inner.clone()), test, outer, self.plan.zone)?;
+        }
+        let (mut calls, mut planned) = (Vec::new(), Vec::new());
+        for expr in &aggregates {
+            let Some((name, call)) = called(expr) else { continue };
+            let is_taken = |name: &str| groups.keys.iter().any(|key| key.0 == name);
+            planned.push((
+                expr.clone(),
+                aggregate(rows, (&name, call), &mut |call| register(&mut calls, call, is_taken))?,
+            ));
+        }
+        rows.node = self.grouping_sets(rows.node, &groups, &calls, ttl_us)?;
+        let facts = self.plan.facts(rows.node);
+        let keys = groups
+            .keys
+            .iter()
+            .filter_map(|(name, value)| Some((value.clone(), facts.value(name)?)))
+            .collect();
+        let is_grouping =
+            |expr: &Expr| called(expr).is_some_and(|(name, _)| name == "GROUPING" || name == "GROUPING_ID");
+        for expr in parts(after.iter().copied(), is_grouping) {
+            let value = self.grouping(rows, &groups, &expr)?;
+            planned.push((expr, value));
+        }
+        rows.keys = Some(keys);
+        for expr in parts(after.iter().copied(), |expr| property(expr).is_some()) {
+            let value = window_property(&groups, &expr).and_then(|value| rows.grouped(value));
+            let reason = "this needs the same window, with the same arguments, in GROUP BY";
+            planned.push((expr.clone(), value.ok_or_else(|| SqlProblem::new(expr.span(), reason))?));
+        }
+        rows.planned = planned;
+        Ok(())
+    }
+
+    fn groups(&mut self, rows: &mut Rows<'a>, select: &Select) -> Result<Groups> {
+        let mut groups = Groups { sets: vec![Vec::new()], ..Groups::default() };
+        let mut window = None;
+        for item in &select.group_by {
+            if let [set] = item.as_slice()
+                && let [only] = set.as_slice()
+                && is_window(only)
+                && window.is_none()
+            {
+                window = Some(only);
+                continue;
+            }
+            if groups.sets.len() * item.len() > GROUPING_SETS_MAX {
+                return Err(self
+                    .plan
+                    .problem(format!("these are more than {GROUPING_SETS_MAX} grouping sets")));
+            }
+            let mut sets = Vec::new();
+            for set in item {
+                let names =
+                    set.iter().map(|expr| Ok(groups.key(rows.lower(expr)?))).collect::<Result<Vec<_>>>()?;
+                sets.extend(groups.sets.iter().map(|before| [before.clone(), names.clone()].concat()));
+            }
+            groups.sets = sets;
+        }
+        if let Some(expr) = window {
+            let keys = groups.keys.iter().map(|(_, value)| value.clone()).collect();
+            let values = self.at(expr.span(), |binder| binder.group_window(rows, expr, keys))?;
+            for value in &values {
+                groups.common_key(value.clone());
+            }
+            groups.window = Some((expr.clone(), values));
+        }
+        Ok(groups)
+    }
+
+    fn grouping_sets(
+        &mut self,
+        input: NodeId,
+        groups: &Groups,
+        calls: &[Call],
+        ttl_us: Option<i64>,
+    ) -> Result<NodeId> {
+        let mut nodes = Vec::new();
+        for set in &groups.sets {
+            let keys = groups.keys.iter().filter(|(name, _)| set.contains(name)).cloned().collect();
+            let node = self.plan.aggregate(input, keys, calls.to_vec(), ttl_us)?;
+            if groups.sets.len() == 1 {
+                return Ok(node);
+            }
+            let mut items = Items::new();
+            for (name, value) in &groups.keys {
+                let is_in = set.contains(name);
+                items.push((
+                    name.clone(),
+                    if is_in { named(name, value) } else { scalar::null(&value.sql_type) },
+                ));
+                items.push((format!("{LEFT_OUT}{name}"), number((!is_in).into())));
+            }
+            items.extend(calls.iter().map(|call| (call.result.name.clone(), Scalar::column(&call.result))));
+            nodes.push(self.plan.project(node, items)?);
+        }
+        self.union(nodes)
+    }
+
+    /// `GROUPING(a, b, ...)`: one bit for each key, set if the row's grouping set leaves it out.
+    fn grouping(&self, rows: &mut Rows<'a>, groups: &Groups, expr: &Expr) -> Result<Scalar> {
+        let mut bits = None;
+        for argument in called(expr).map(|(_, call)| arguments(call)).transpose()?.unwrap_or_default() {
+            let value = rows.lower(argument)?;
+            let key = groups.keys.iter().find(|(_, key)| key.pieces == value.pieces);
+            let (name, _) = key.ok_or_else(|| SqlProblem::new(argument.span(), "this is not in GROUP BY"))?;
+            let bit =
+                self.plan.facts(rows.node).value(&format!("{LEFT_OUT}{name}")).unwrap_or_else(|| number(0));
+            bits = Some(match bits {
+                Some(higher) => self.formula("_0 * 2 + _1", &[&higher, &bit])?,
+                None => bit,
+            });
+        }
+        bits.ok_or_else(|| SqlProblem::new(expr.span(), "GROUPING takes keys of GROUP BY"))
+    }
+
+    /// One row for each combination of these values.
+    pub(super) fn distinct(&mut self, input: NodeId, items: Items, ttl_us: Option<i64>) -> Result<NodeId> {
+        let columns = items.iter().map(|(name, value)| (name.clone(), named(name, value))).collect();
+        let node = self.plan.aggregate(input, items, Vec::new(), ttl_us)?;
+        self.plan.project(node, columns)
+    }
+}
+
+/// The value of `TUMBLE_START(...)` and its like, before the aggregate.
+fn window_property<'a>(groups: &'a Groups, expr: &Expr) -> Option<&'a Scalar> {
+    let ((window, values), (function, index)) = (groups.window.as_ref()?, property(expr)?);
+    let ((name, window), (_, call)) = (called(window)?, called(expr)?);
+    (name == function && window.args == call.args).then(|| &values[index])
+}
+
+/// The value of an aggregate of SQL, as an expression over calls that `register` gives a column each.
+pub(super) fn aggregate(
+    rows: &mut Rows<'_>,
+    (name, call): (&str, &Function),
+    register: &mut dyn FnMut(Call) -> Scalar,
+) -> Result<Scalar> {
+    let values = arguments(call)?.into_iter().map(|expr| rows.lower(expr)).collect::<Result<Vec<_>>>()?;
+    let filter =
+        call.filter.as_ref().map(|filter| rows.condition(filter)).transpose()?.map(|filter| filter.holds);
+    if values.iter().chain(&filter).any(reads_outer) {
+        return Err(SqlProblem::new(call.name.span(), "an aggregate cannot read columns of the outer query"));
+    }
+    let is_distinct = matches!(&call.args, FunctionArguments::List(list) if list.duplicate_treatment == Some(DuplicateTreatment::Distinct));
+    let mut part = |part: AggregatePart| {
+        let AggregatePart { function, is_distinct, argument, sql_type, is_nullable } = part;
+        let result = Column { name: String::new(), sql_type, is_nullable };
+        register(Call {
+            function,
+            is_distinct,
+            arguments: argument.into_iter().collect(),
+            filter: filter.clone(),
+            result,
+        })
+    };
+    scalar::aggregate(name, is_distinct, values, &mut part).map_err(|problem| problem.or_at(call.name.span()))
+}
+
+/// A name for the result of a call. It is made of what is computed, so that state is found again when others are added.
+pub(super) fn result_name(call: &Call, is_taken: impl Fn(&str) -> bool) -> String {
+    let column = call.arguments.first().and_then(|argument| argument.columns().first().copied());
+    let words = [
+        Some(call.function),
+        call.is_distinct.then_some("distinct"),
+        column,
+        call.filter.as_ref().map(|_| "if"),
+    ];
+    free_name(&words.into_iter().flatten().collect::<Vec<_>>().join("_"), is_taken)
+}
+
+/// The column of a call, which is added unless an equal one is there.
+pub(super) fn register(calls: &mut Vec<Call>, mut call: Call, is_taken: impl Fn(&str) -> bool) -> Scalar {
+    if let Some(equal) = calls.iter().find(|own| own.text() == call.text()) {
+        call.result.name.clone_from(&equal.result.name);
+        return Scalar::column(&call.result);
+    }
+    call.result.name =
+        result_name(&call, |name| is_taken(name) || calls.iter().any(|own| own.result.name == name));
+    let value = Scalar::column(&call.result);
+    calls.push(call);
+    value
+}
+
+/// A call of the planner's own.
+pub(super) fn call(function: &'static str, argument: Option<&Scalar>, filter: Option<Scalar>) -> Call {
+    let sql_type = argument
+        .filter(|_| function != "count")
+        .map_or(crate::SqlType::BigInt, |value| value.sql_type.clone());
+    let result = Column { name: String::new(), sql_type, is_nullable: function != "count" };
+    Call { function, is_distinct: false, arguments: argument.into_iter().cloned().collect(), filter, result }
+}

@@ -1,0 +1,155 @@
+//! Binds windows: the table functions `TUMBLE`, `HOP`, `CUMULATE` and `SESSION`, and the older functions of the same
+//! names in `GROUP BY`. Both add the bounds to each row; the plan merges that with an aggregate after it.
+
+use std::collections::BTreeMap;
+
+use sqlparser::ast::{Expr, Ident, Spanned};
+
+use super::Binder;
+use super::from::field;
+use super::rows::{Rows, arguments, called};
+use crate::problem::{Result, SqlProblem};
+use crate::query::ast::WindowCall;
+use crate::query::formula::free_name;
+use crate::query::plan::{NodeId, Op, Window, Windowing};
+use crate::scalar::{self, Scalar};
+use crate::types::{Column, SqlType};
+
+/// Each function, its kind in a job graph, and its lengths in the order of its arguments.
+const FUNCTIONS: [(&str, &str, &[&str]); 4] = [
+    ("TUMBLE", "tumble", &["size", "offset"]),
+    ("HOP", "hop", &["slide", "size", "offset"]),
+    ("CUMULATE", "cumulate", &["step", "size", "offset"]),
+    ("SESSION", "session", &["gap"]),
+];
+
+/// Whether an expression of `GROUP BY` is a window.
+pub(super) fn is_window(expr: &Expr) -> bool {
+    called(expr).is_some_and(|(name, _)| FUNCTIONS.iter().any(|(own, ..)| *own == name))
+}
+
+/// Of a call like `TUMBLE_START(...)`: the function that it belongs to, and which column of [`Binder::assign`] it is.
+pub(super) fn property(expr: &Expr) -> Option<(String, usize)> {
+    let (name, _) = called(expr)?;
+    let (function, property) = name.split_once('_')?;
+    let index = ["START", "END", "ROWTIME", "PROCTIME"].iter().position(|own| *own == property)?;
+    FUNCTIONS.iter().any(|(own, ..)| *own == function).then(|| (function.to_owned(), index.min(2)))
+}
+
+impl<'a> Binder<'a> {
+    pub(super) fn window_table(&mut self, call: &WindowCall) -> Result<Rows<'a>> {
+        let mut rows = self.factor(&call.input)?;
+        if let Some(column) = call.partition_by.first().filter(|_| call.function != "SESSION") {
+            return Err(SqlProblem::new(column.span, "only SESSION takes PARTITION BY"));
+        }
+        let column = |name: &Ident| rows.column(std::slice::from_ref(name));
+        let (time, partition) =
+            (column(&call.time)?, call.partition_by.iter().map(column).collect::<Result<_>>()?);
+        self.at(call.time.span, |binder| binder.time_attribute(rows.node, &time, &call.function))?;
+        let lengths: Vec<_> = call.lengths.iter().map(|(name, length)| (name.as_ref(), length)).collect();
+        let window = self.window(&call.function, &lengths, &time)?;
+        let values = self.assign(&mut rows.node, window, &time, partition)?;
+        let qualifier = rows.fields.first().and_then(|field| field.qualifier.clone());
+        for (name, value) in ["window_start", "window_end", "window_time"].into_iter().zip(values) {
+            rows.fields.push(field(qualifier.as_deref(), name.to_owned(), value));
+        }
+        Ok(rows)
+    }
+
+    /// Binds a window in `GROUP BY`. Sessions are those of the other keys.
+    pub(super) fn group_window(
+        &mut self,
+        rows: &mut Rows<'a>,
+        expr: &Expr,
+        keys: Vec<Scalar>,
+    ) -> Result<[Scalar; 3]> {
+        let (function, call) = called(expr).ok_or_else(|| self.plan.problem("expected a window"))?;
+        let arguments = arguments(call)?;
+        let (time, lengths) =
+            arguments.split_first().ok_or_else(|| self.plan.problem("expected a time and intervals"))?;
+        let (time, lengths): (_, Vec<_>) =
+            (rows.lower(time)?, lengths.iter().map(|length| (None, *length)).collect());
+        let window = self.window(&function, &lengths, &time)?;
+        let partition = if function == "SESSION" { keys } else { Vec::new() };
+        self.assign(&mut rows.node, window, &time, partition)
+    }
+
+    /// The name of the column, if the value is a time attribute of the node.
+    pub(super) fn time_attribute(&self, node: NodeId, value: &Scalar, user: &str) -> Result<String> {
+        let facts = self.plan.facts(node);
+        if let Some(name) = value.as_column().filter(|name| facts.times.contains_key(*name)) {
+            return Ok(name.to_owned());
+        }
+        let names: Vec<&str> = facts.times.keys().map(String::as_str).collect();
+        let why = match names.as_slice() {
+            _ if facts.is_updating => {
+                "its input updates its rows, and so has none: apply it before the aggregate, \
+                                       the Top-N or the outer join that updates them"
+                    .to_owned()
+            }
+            [] => {
+                "its input has none: declare a WATERMARK or a column AS PROCTIME(), and pass that column on \
+                   unchanged; a join keeps it only if it is an interval, window or temporal join"
+                    .to_owned()
+            }
+            names => format!("this is none; its input has {}", names.join(", ")),
+        };
+        Err(self.plan.problem(format!("{user} needs a time attribute, and {why}")))
+    }
+
+    fn window(&self, function: &str, arguments: &[(Option<&Ident>, &Expr)], time: &Scalar) -> Result<Window> {
+        let found = FUNCTIONS.iter().find(|(own, ..)| *own == function);
+        let (_, kind, names) = found.ok_or_else(|| self.plan.problem("expected a window"))?;
+        let usage = format!(
+            "{function} takes these intervals: {}",
+            names.join(", ").replace("offset", "optionally offset")
+        );
+        let mut lengths = BTreeMap::new();
+        for (index, (label, expr)) in arguments.iter().enumerate() {
+            let name = match label {
+                Some(label) => names.iter().find(|name| name.eq_ignore_ascii_case(&label.value)),
+                None => names.get(index),
+            };
+            let wrong = |reason: &str| SqlProblem::new(expr.span(), reason);
+            let name = *name.filter(|name| !lengths.contains_key(**name)).ok_or_else(|| wrong(&usage))?;
+            let us = scalar::interval_us(expr)?;
+            let us = us.ok_or_else(|| {
+                wrong("expected a constant interval of days or less, like INTERVAL '10' MINUTE")
+            })?;
+            if us <= 0 && name != "offset" {
+                return Err(wrong(&format!("the {name} of a window must be more than zero")));
+            }
+            lengths.insert(name, us);
+        }
+        if names.iter().any(|name| *name != "offset" && !lengths.contains_key(name)) {
+            return Err(self.plan.problem(usage));
+        }
+        lengths.retain(|_, us| *us != 0);
+        let is_zoned = matches!(time.sql_type, SqlType::TimestampLtz(_)) && self.plan.zone != "UTC";
+        Ok(Window { kind, lengths, is_zoned })
+    }
+
+    /// Gives the rows their windows. Returns the values of `window_start`, `window_end` and `window_time`.
+    fn assign(
+        &mut self,
+        node: &mut NodeId,
+        window: Window,
+        time: &Scalar,
+        partition: Vec<Scalar>,
+    ) -> Result<[Scalar; 3]> {
+        let name = self.time_attribute(*node, time, "a window")?;
+        let input = self.plan.timed_by(*node, &name)?;
+        let bounds = ["window_start", "window_end"]
+            .map(|name| free_name(name, |name| self.plan.facts(input).has(name)));
+        let column =
+            |name| Scalar::column(&Column { name, sql_type: SqlType::Timestamp(3), is_nullable: false });
+        let [start, end] = bounds.clone().map(column);
+        *node =
+            self.plan.add(Op::Assign(Windowing { window, time: name, partition, bounds }), vec![input])?;
+        let is_instant = matches!(time.sql_type, SqlType::TimestampLtz(_));
+        let last = self
+            .plan
+            .window_time(&end, if is_instant { &SqlType::TimestampLtz(3) } else { &end.sql_type })?;
+        Ok([start, end, self.plan.extend(node, "window_time", last)?])
+    }
+}

@@ -1,0 +1,294 @@
+//! Writes a logical plan as operators of a job, node by node, with only the columns that are read. This file has the
+//! nodes without state. It must not know syntax, and it changes no plan: what a node becomes was decided when it was
+//! made.
+
+mod joins;
+mod keyed;
+mod stream;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weir_core::Value;
+
+use self::stream::{CLOCK, LATE, Stream, Wanted};
+use super::QueryOutput;
+use super::formula::{detached, named, truth};
+use super::plan::{Facts, Items, Node, NodeId, Op, Place, Plan, Ready, Time};
+use crate::catalog::{Origin, Table, TableColumn};
+use crate::job::{JobBuilder, text};
+use crate::problem::{Result, SqlProblem};
+use crate::scalar::Scalar;
+use crate::settings::SessionSettings;
+use crate::tables;
+use crate::types::Column;
+
+struct Emitter<'a> {
+    plan: &'a Plan<'a>,
+    settings: &'a SessionSettings,
+    job: &'a mut JobBuilder,
+    warnings: &'a mut Vec<SqlProblem>,
+    /// Of the node that is being written.
+    place: &'a Place,
+    /// The columns that are read of the late rows of each table.
+    late_columns: BTreeMap<&'a str, BTreeSet<String>>,
+    /// The late outputs so far.
+    late_outputs: Vec<Stream>,
+}
+
+/// A node with the columns of it that are read.
+#[derive(Clone, Copy)]
+struct Step<'a> {
+    node: &'a Node,
+    needed: &'a BTreeSet<String>,
+}
+
+/// Adds the operators that give the rows of the roots.
+pub(super) fn emit(
+    plan: &Plan<'_>,
+    roots: &[NodeId],
+    settings: &SessionSettings,
+    job: &mut JobBuilder,
+    warnings: &mut Vec<SqlProblem>,
+) -> Result<Vec<QueryOutput>> {
+    let (needs, reader_counts) = (plan.needs(roots), plan.reader_counts(roots));
+    let (late_columns, late_outputs) = Default::default();
+    let mut emitter =
+        Emitter { plan, settings, job, warnings, place: &plan.place, late_columns, late_outputs };
+    let (mut steps, mut reads_late) = (Vec::new(), BTreeSet::new());
+    for (id, node) in plan.nodes.iter().enumerate() {
+        let Some(needed) = &needs[id] else { continue };
+        if let Op::Late { table } = &node.op {
+            emitter.late_columns.insert(table, needed.clone());
+        }
+        if matches!(node.op, Op::Late { .. }) || node.inputs.iter().any(|input| reads_late.contains(input)) {
+            reads_late.insert(id);
+        }
+        steps.push((id, Step { node, needed }));
+    }
+    // Late rows come from the operators of all other nodes.
+    steps.sort_by_key(|(id, _)| reads_late.contains(id));
+    let mut streams: BTreeMap<NodeId, Stream> = BTreeMap::new();
+    for (id, step) in steps {
+        emitter.place = &step.node.place;
+        let inputs = step.node.inputs.iter().map(|input| streams[input].clone()).collect();
+        let mut stream = emitter.node(step, inputs).map_err(|problem| problem.or_at(step.node.place.1))?;
+        stream.values.retain(|name, _| step.needed.contains(name) || name.starts_with(LATE));
+        if reader_counts[id] > 1 {
+            emitter.share(&mut stream);
+        }
+        streams.insert(id, stream);
+    }
+    Ok(roots.iter().map(|root| emitter.output(&plan.nodes[*root], streams[root].clone())).collect())
+}
+
+impl<'a> Emitter<'a> {
+    fn add(&mut self, kind: &str, inputs: &[&str], settings: Vec<(&str, Value)>) -> String {
+        let given = settings
+            .into_iter()
+            .filter(|(_, value)| *value != Value::Null && *value != Value::List(Vec::new()));
+        self.job.add((&self.place.0, self.place.1), kind, inputs, given)
+    }
+
+    fn input_facts(&self, step: Step<'_>, side: usize) -> &'a Facts {
+        self.plan.facts(step.node.inputs[side])
+    }
+
+    /// The columns of an input that an operator has to pass on. Processing time that stays one needs no value yet.
+    fn passed(&self, step: Step<'_>, side: usize, stream: &Stream) -> Vec<String> {
+        let is_stored = |name: &&String| {
+            stream.values.contains_key(*name) || step.node.facts.times.get(*name) != Some(&Time::Processing)
+        };
+        step.needed
+            .iter()
+            .filter(|name| self.input_facts(step, side).has(name))
+            .filter(is_stored)
+            .cloned()
+            .collect()
+    }
+
+    fn node(&mut self, step: Step<'_>, mut inputs: Vec<Stream>) -> Result<Stream> {
+        let mut input = if inputs.is_empty() { Stream::default() } else { inputs.remove(0) };
+        match &step.node.op {
+            Op::Scan { table, options } => self.scan(table, options, step.needed),
+            Op::Late { table } => self.late(table, step),
+            Op::OneRow => self.one_row(),
+            Op::ProcessingTime(_) => Ok(input),
+            Op::Project(items) => {
+                // Processing time is read where its value is needed.
+                let is_later =
+                    |value: &Scalar| value.as_column().is_some_and(|name| !input.values.contains_key(name));
+                let items =
+                    items.iter().filter(|(name, value)| step.needed.contains(name) && !is_later(value));
+                let (names, values): (Vec<String>, Vec<Scalar>) = items.cloned().unzip();
+                let values = self.express(&mut input, &values);
+                input.values.retain(|name, _| name.starts_with(LATE));
+                input.values.extend(names.into_iter().zip(values));
+                Ok(input)
+            }
+            Op::Filter(conditions) => {
+                self.filter(&mut input, conditions.iter().map(|condition| &condition.holds));
+                Ok(input)
+            }
+            Op::Unnest { array, element, keeps_empty } => {
+                let passed = self.passed(step, 0, &input);
+                // The operator replaces the array, so that must be a column of its own.
+                let wanted =
+                    Wanted { passed, keys: vec![detached(array)], keeps_clock: true, ..Wanted::default() };
+                let array = self.prepare(&mut input, wanted).remove(0);
+                let settings = vec![("array", text(&array)), ("keep_empty", Value::Bool(*keeps_empty))];
+                input.uid = self.add("flat_map", &[&input.uid], settings);
+                input.keys.clear();
+                input.values.insert(element.name.clone(), named(&array, &Scalar::column(element)));
+                Ok(input)
+            }
+            Op::Union => Ok(self.union(step, [vec![input], inputs].concat())),
+            Op::Assign(windowing) => self.assign(step, windowing, input),
+            Op::Aggregate(aggregate) => Ok(self.aggregate(step, aggregate, input)),
+            Op::Over(over) => Ok(self.over(step, over, input)),
+            Op::Rank(rank) => self.rank(step, rank, input),
+            Op::Sort(order) => self.sort(step, order, input),
+            Op::Join(join) => self.join(step, join, [input, inputs.remove(0)]),
+            Op::Ready(ready) => Ok(self.ready(step, ready, input)),
+        }
+    }
+
+    fn scan(
+        &mut self,
+        name: &str,
+        options: &BTreeMap<String, String>,
+        needed: &BTreeSet<String>,
+    ) -> Result<Stream> {
+        let table = self.plan.table(name, &BTreeMap::new())?;
+        let late = self.late_columns.get(name).cloned().unwrap_or_default();
+        let stored = table.columns.iter().filter(|column| !matches!(column.origin, Origin::ProcessingTime));
+        let (mut stream, mut read) = (Stream::default(), BTreeSet::new());
+        for column in stored.map(|column| &column.column) {
+            let names = [
+                needed.contains(&column.name).then(|| column.name.clone()),
+                late.contains(&column.name).then(|| format!("{LATE}{}", column.name)),
+            ];
+            for name in names.into_iter().flatten() {
+                stream.values.insert(name, Scalar::column(column));
+                read.insert(column.name.clone());
+            }
+        }
+        if tables::source_changes(&table) && !table.primary_key.is_empty() {
+            read.extend(table.primary_key.iter().cloned());
+            stream.keys.push(table.primary_key.clone());
+        }
+        stream.uid = tables::source(&table, &read, options, self.settings, self.job)?;
+        stream.clock = table.watermark.as_ref().map(|watermark| watermark.column.clone());
+        stream.late_of = self.late_columns.contains_key(name).then(|| name.to_owned());
+        Ok(stream)
+    }
+
+    fn one_row(&mut self) -> Result<Stream> {
+        let column = super::formula::column_of("row", &truth());
+        let options = [("connector", "datagen"), ("number-of-rows", "1")];
+        let table = Table {
+            name: "values".to_owned(),
+            position: self.place.1,
+            columns: vec![TableColumn { column, origin: Origin::Physical }],
+            primary_key: Vec::new(),
+            watermark: None,
+            options: options.map(|(key, value)| (key.to_owned(), (value.to_owned(), self.place.1))).into(),
+        };
+        let uid =
+            tables::source(&table, &["row".to_owned()].into(), &BTreeMap::new(), self.settings, self.job)?;
+        Ok(Stream { uid, ..Stream::default() })
+    }
+
+    /// The rows of a table that operators have found late, once for each that has.
+    fn late(&mut self, table: &str, step: Step<'_>) -> Result<Stream> {
+        let outputs = self.late_outputs.iter().filter(|output| output.late_of.as_deref() == Some(table));
+        let mut outputs: Vec<Stream> =
+            outputs.map(|output| Stream { late_of: None, ..output.clone() }).collect();
+        if outputs.is_empty() {
+            let reason = format!(
+                "no operator of this job can find rows of '{table}' late: put this query into one STATEMENT SET with \
+                 the query that has windows, deduplication or joins on its event time"
+            );
+            return Err(SqlProblem::new(self.place.1, reason));
+        }
+        Ok(if outputs.len() == 1 { outputs.remove(0) } else { self.union(step, outputs) })
+    }
+
+    fn union(&mut self, step: Step<'_>, inputs: Vec<Stream>) -> Stream {
+        let facts = &step.node.facts;
+        let columns: Vec<&Column> =
+            facts.columns.iter().filter(|column| step.needed.contains(&column.name)).collect();
+        let has_clock = facts.times.values().any(|time| *time != Time::Processing);
+        let mut output = Stream::default();
+        let mut uids = Vec::new();
+        for (side, mut input) in inputs.into_iter().enumerate() {
+            if has_clock && let Some(time) = self.plan.union_time(&step.node.inputs) {
+                self.set_clock(&mut input, self.input_facts(step, side), time, 0);
+            }
+            let values = self.express(
+                &mut input,
+                &columns.iter().map(|column| Scalar::column(column)).collect::<Vec<_>>(),
+            );
+            // All inputs must have the same event time, or none.
+            let clock = input.clock_value();
+            let value = |value: Scalar| {
+                if value.as_column() == input.clock.as_deref() && value.as_column().is_some() && !has_clock {
+                    detached(&value)
+                } else {
+                    value
+                }
+            };
+            let mut items: Items =
+                columns.iter().map(|column| column.name.clone()).zip(values.into_iter().map(value)).collect();
+            items.extend(clock.filter(|_| has_clock).map(|clock| (CLOCK.to_owned(), clock)));
+            self.project(&mut input, items);
+            uids.push(input.uid);
+            (output.columns, output.clock) = (input.columns, input.clock);
+        }
+        output.uid = self.add("union", &uids.iter().map(String::as_str).collect::<Vec<_>>(), Vec::new());
+        output.values = columns.iter().map(|column| (column.name.clone(), Scalar::column(column))).collect();
+        output
+    }
+
+    fn ready(&mut self, step: Step<'_>, ready: &Ready, mut input: Stream) -> Stream {
+        let facts = self.input_facts(step, 0);
+        if let Some(time) = &ready.time {
+            self.set_clock(&mut input, facts, time, 0);
+        }
+        // The time attribute comes last, and so is the event time.
+        let names = ready.reads.iter().filter(|name| Some(*name) != ready.time.as_ref()).chain(&ready.time);
+        let (names, values): (Vec<String>, Vec<Scalar>) =
+            names.filter_map(|name| Some((name.clone(), facts.value(name)?))).unzip();
+        let mut fixed: Items = names.into_iter().zip(self.express(&mut input, &values)).collect();
+        if let (Some(_), Some(last), Some(clock)) = (&ready.time, fixed.last_mut(), input.clock_value()) {
+            last.1 = clock;
+        }
+        self.prepare(&mut input, Wanted { fixed, finds_late: ready.time.is_some(), ..Wanted::default() });
+        let uid =
+            self.job.add((&self.place.0, self.place.1), ready.kind, &[&input.uid], ready.settings.clone());
+        self.note_late(&mut input, &uid);
+        let values = step.node.facts.items().into_iter().collect();
+        Stream { uid, values, clock: ready.times.first().cloned(), ..Stream::default() }
+    }
+
+    fn output(&mut self, node: &'a Node, mut stream: Stream) -> QueryOutput {
+        self.place = &node.place;
+        let Facts { columns, is_updating, is_bounded, .. } = node.facts.clone();
+        let values = self.express(&mut stream, &columns.iter().map(Scalar::column).collect::<Vec<_>>());
+        self.project(&mut stream, columns.iter().map(|column| column.name.clone()).zip(values).collect());
+        let keys = if is_updating { stream.keys } else { Vec::new() };
+        QueryOutput { uid: stream.uid, columns, is_updating, keys, is_bounded }
+    }
+
+    /// Warns if state has no bound: its input does not end, and nothing is forgotten.
+    fn warn_of_growth(&mut self, step: Step<'_>, ttl_us: Option<i64>, what: &str) {
+        if ttl_us.is_none() && !step.node.facts.is_bounded {
+            let reason = format!(
+                "{what} for ever; bound it by a window, or SET 'table.exec.state.ttl' to forget idle keys"
+            );
+            let warning = SqlProblem::new(self.place.1, reason);
+            if !self.warnings.contains(&warning) {
+                self.warnings.push(warning);
+            }
+        }
+    }
+}

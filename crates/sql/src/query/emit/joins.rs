@@ -1,0 +1,143 @@
+//! Writes joins. Each side is cut down to the columns that the join keeps or compares, under names that the other
+//! side does not have.
+
+use sqlparser::ast::Ident;
+use weir_core::Value;
+
+use super::keyed::{lifetime, window, window_columns};
+use super::stream::{Stream, Wanted};
+use super::{Emitter, Step};
+use crate::job::{duration, text, texts};
+use crate::problem::{Result, SqlProblem};
+use crate::query::formula::all_of;
+use crate::query::plan::{Join, JoinKind, Method};
+use crate::scalar::{self, Scalar};
+use crate::types::{Column, SqlType};
+
+impl Emitter<'_> {
+    pub(super) fn join(&mut self, step: Step<'_>, join: &Join, mut inputs: [Stream; 2]) -> Result<Stream> {
+        let (keys, rest) = join.split(self.input_facts(step, 0), self.plan.zone);
+        let condition = (!rest.is_empty()).then(|| all_of(&rest));
+        let mut key_columns = [Vec::new(), Vec::new()];
+        for side in [0, 1] {
+            let facts = self.input_facts(step, side);
+            let read = condition.iter().flat_map(Scalar::columns).filter_map(|name| facts.value(name));
+            let mut wanted = Wanted {
+                keys: keys.iter().map(|key| key.values[side].clone()).collect(),
+                computed: read.collect(),
+                reserved: if side == 1 { inputs[0].columns.clone() } else { Default::default() },
+                finds_late: join.method != Method::Regular,
+                ..Wanted::default()
+            };
+            let input = &mut inputs[side];
+            match &join.method {
+                Method::Regular => wanted.keeps_clock = join.ttl_us[side].is_some(),
+                Method::Window { starts, ends } => {
+                    wanted.fixed = self.own_windows(step, side, input, [&starts[side], &ends[side]])
+                }
+                Method::Interval { times, .. } | Method::Temporal { times, .. } => {
+                    self.set_clock(input, facts, &times[side], 0);
+                    wanted.keeps_clock = true;
+                }
+            }
+            wanted.passed = self.passed(step, side, input);
+            key_columns[side] = self.prepare(input, wanted);
+            // What a key is called in the plan means nothing beyond its side.
+            input.values.retain(|name, _| facts.has(name) || name.starts_with(super::LATE));
+        }
+        let [left, right] = &inputs;
+        let (kind, mut settings, clock) = self.method(step, join, &inputs);
+        let matching_nulls =
+            keys.iter().zip(&key_columns[0]).filter(|(key, _)| key.matches_nulls).map(|(_, name)| name);
+        settings.extend([
+            ("join", text(join.kind.name())),
+            ("left_key", texts(&key_columns[0])),
+            ("right_key", texts(&key_columns[1])),
+            ("null_equal", texts(matching_nulls)),
+        ]);
+        let mut output =
+            Stream { columns: left.columns.clone(), values: left.values.clone(), clock, ..Stream::default() };
+        output.values.extend(right.values.clone());
+        if !matches!(join.kind, JoinKind::Semi | JoinKind::Anti) {
+            output.columns.extend(right.columns.iter().cloned());
+        }
+        settings.extend(condition.map(|condition| ("condition", text(output.lower(&condition).text()))));
+        output.uid = self.add(kind, &[&left.uid, &right.uid], settings);
+        output.forget_late();
+        for (input, column) in inputs.iter_mut().zip(["left_row", "right_row"]) {
+            self.note_late_side(input, &output.uid, column)?;
+        }
+        Ok(output)
+    }
+
+    /// The kind of the operator, the settings that only it has, and the event time of its output.
+    fn method(
+        &mut self,
+        step: Step<'_>,
+        join: &Join,
+        inputs: &[Stream; 2],
+    ) -> (&'static str, Vec<(&'static str, Value)>, Option<String>) {
+        match &join.method {
+            Method::Regular => {
+                let has_key = !join.split(self.input_facts(step, 0), self.plan.zone).0.is_empty();
+                if !has_key && join.kind == JoinKind::Inner && !step.node.facts.is_bounded {
+                    let reason =
+                        "this join has no equality, so one subtask compares every row with every other";
+                    self.warnings.push(SqlProblem::new(self.place.1, reason));
+                }
+                self.warn_of_growth(
+                    step,
+                    join.ttl_us[0].or(join.ttl_us[1]),
+                    "this join keeps the rows of both sides",
+                );
+                let [left, right] = join.ttl_us.map(lifetime);
+                ("join", vec![("left_state_ttl", left), ("right_state_ttl", right)], None)
+            }
+            Method::Window { .. } => {
+                ("window_join", vec![("window", window("same", []))], window_columns().take("window_time"))
+            }
+            Method::Interval { lower_us, upper_us, clock, .. } => {
+                let side = text(["left", "right"][*clock]);
+                let settings = vec![
+                    ("lower", duration(*lower_us)),
+                    ("upper", duration(*upper_us)),
+                    ("event_time", side),
+                ];
+                (
+                    "interval_join",
+                    settings,
+                    inputs[*clock].clock.clone().filter(|_| !join.kind.may_lack(*clock)),
+                )
+            }
+            Method::Temporal { .. } => ("temporal_join", Vec::new(), inputs[0].clock.clone()),
+        }
+    }
+
+    /// A late row of a join is a row in one of two columns.
+    fn note_late_side(&mut self, input: &mut Stream, uid: &str, column: &str) -> Result<()> {
+        if input.late_of.is_none() {
+            return Ok(());
+        }
+        self.note_late(input, uid);
+        let Some(late) = self.late_outputs.last_mut() else { return Ok(()) };
+        let row = |fields| {
+            Scalar::column(&Column {
+                name: column.to_owned(),
+                sql_type: SqlType::Row(fields),
+                is_nullable: true,
+            })
+        };
+        for value in late.values.values_mut() {
+            let name = value.as_column().unwrap_or_default().to_owned();
+            *value = scalar::field(row(vec![(name.clone(), value.sql_type.clone())]), &Ident::new(name))?;
+        }
+        late.conditions.push(Scalar::template(
+            "({} IS NOT NULL)",
+            &[&row(Vec::new())],
+            SqlType::Boolean,
+            false,
+        ));
+        late.clock = None;
+        Ok(())
+    }
+}

@@ -1,0 +1,345 @@
+//! Writes the nodes with state and one input: aggregates, windows, `OVER`, ranks and sorts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weir_core::Value;
+
+use super::stream::{Stream, Wanted, time_column};
+use super::{Emitter, Step};
+use crate::job::{duration, text, texts};
+use crate::problem::{Result, SqlProblem};
+use crate::query::formula::{column_of, named, number};
+use crate::query::plan::{
+    Aggregate, Call, Frame, Items, Ordering, Over, Rank, Ranking, Span, Time, Windowing,
+};
+use crate::scalar::{Scalar, quoted};
+
+/// The columns that the window operators of a job graph give and take; the last is the event time.
+const WINDOW_COLUMNS: [&str; 3] = ["window_start", "window_end", "window_time"];
+
+pub(super) fn window_columns() -> BTreeSet<String> {
+    WINDOW_COLUMNS.map(str::to_owned).into()
+}
+
+pub(super) fn lifetime(ttl_us: Option<i64>) -> Value {
+    ttl_us.map_or(Value::Null, duration)
+}
+
+pub(super) fn window(kind: &str, lengths: impl IntoIterator<Item = (&'static str, i64)>) -> Value {
+    let lengths = lengths.into_iter().map(|(name, us)| (name.to_owned(), duration(us)));
+    Value::Map(lengths.chain([("type".to_owned(), text(kind))]).collect())
+}
+
+fn order_by(order: &[Ordering], columns: &[String]) -> Value {
+    texts(order.iter().zip(columns).map(|(by, column)| by.text(&quoted(column))))
+}
+
+impl Emitter<'_> {
+    fn set_window_clock(&mut self, step: Step<'_>, windowing: &Windowing, input: &mut Stream) -> Value {
+        self.set_clock(input, self.input_facts(step, 0), &windowing.time, 0);
+        if windowing.window.is_zoned {
+            self.set_zone(input);
+        }
+        window(windowing.window.kind, windowing.window.lengths.clone())
+    }
+
+    /// The columns by which an operator knows the windows that the rows of one of its inputs already have.
+    pub(super) fn own_windows(
+        &mut self,
+        step: Step<'_>,
+        side: usize,
+        input: &mut Stream,
+        [start, end]: [&str; 2],
+    ) -> Items {
+        self.set_clock(input, self.input_facts(step, side), end, 1);
+        let values = [start, end].map(|name| input.lower(&time_column(name)));
+        WINDOW_COLUMNS
+            .map(str::to_owned)
+            .into_iter()
+            .zip(values.into_iter().chain(input.clock_value()))
+            .collect()
+    }
+
+    pub(super) fn assign(
+        &mut self,
+        step: Step<'_>,
+        windowing: &Windowing,
+        mut stream: Stream,
+    ) -> Result<Stream> {
+        if windowing.window.kind == "session" {
+            let reason = "SESSION must be followed by GROUP BY window_start, window_end and the columns of its PARTITION \
+                          BY; filters and aggregates in between cannot read the bounds";
+            return Err(SqlProblem::new(self.place.1, reason));
+        }
+        let window = self.set_window_clock(step, windowing, &mut stream);
+        let (passed, reserved) = (self.passed(step, 0, &stream), window_columns());
+        self.prepare(
+            &mut stream,
+            Wanted { passed, reserved, keeps_clock: true, finds_late: true, ..Wanted::default() },
+        );
+        stream.uid = self.add("window_assign", &[&stream.uid], vec![("window", window)]);
+        add_bounds(&mut stream, Some(windowing));
+        Ok(stream)
+    }
+
+    pub(super) fn aggregate(&mut self, step: Step<'_>, aggregate: &Aggregate, mut input: Stream) -> Stream {
+        let (mut settings, mut windowing) = (Vec::new(), None);
+        match &aggregate.span {
+            Span::Unbounded { ttl_us } => {
+                let flush_interval = lifetime(self.settings.mini_batch_us());
+                settings.extend([("state_ttl", lifetime(*ttl_us)), ("flush_interval", flush_interval)]);
+                if !aggregate.keys.is_empty() || aggregate.calls.iter().any(|call| call.is_distinct) {
+                    self.warn_of_growth(step, *ttl_us, "this keeps every group");
+                }
+            }
+            Span::Windows(own) => {
+                settings.push(("window", self.set_window_clock(step, own, &mut input)));
+                windowing = Some(own);
+            }
+            Span::Attached { end } => {
+                // The rows of a window all have its last microsecond as their event time.
+                self.set_clock(&mut input, self.input_facts(step, 0), end, 1);
+                settings.push(("window", window("tumble", [("size", 1)])));
+            }
+        }
+        let has_windows = !matches!(aggregate.span, Span::Unbounded { .. });
+        let calls: Vec<&Call> =
+            aggregate.calls.iter().filter(|call| step.needed.contains(&call.result.name)).collect();
+        let wanted = Wanted {
+            keys: aggregate.keys.iter().map(|(_, value)| value.clone()).collect(),
+            computed: calls.iter().flat_map(|call| call.scalars()).cloned().collect(),
+            reserved: if has_windows { window_columns() } else { BTreeSet::new() },
+            keeps_clock: !matches!(aggregate.span, Span::Unbounded { ttl_us: None }),
+            finds_late: has_windows,
+            ..Wanted::default()
+        };
+        let key = self.prepare(&mut input, wanted);
+        let mut output = Stream { columns: key.iter().cloned().collect(), ..Stream::default() };
+        output.values.extend(
+            aggregate
+                .keys
+                .iter()
+                .zip(&key)
+                .map(|((name, value), column)| (name.clone(), named(column, value))),
+        );
+        if has_windows {
+            add_bounds(&mut output, windowing);
+        }
+        let mut aggregates: Vec<String> =
+            calls.iter().map(|call| call_text(call, &input, &mut output)).collect();
+        if key.is_empty() && aggregates.is_empty() {
+            aggregates
+                .push(format!("count(*) AS {}", quoted(&output.add_column(&column_of("$rows", &number(0))))));
+        }
+        output.keys.extend((!has_windows).then(|| key.clone()));
+        settings.extend([("key", texts(key)), ("aggregates", texts(aggregates))]);
+        output.uid =
+            self.add(if has_windows { "window" } else { "group_aggregate" }, &[&input.uid], settings);
+        self.note_late(&mut input, &output.uid);
+        output
+    }
+
+    pub(super) fn over(&mut self, step: Step<'_>, over: &Over, mut stream: Stream) -> Stream {
+        let facts = self.input_facts(step, 0);
+        let is_on_arrival = facts.times.get(&over.time) == Some(&Time::Processing);
+        if !is_on_arrival || over.has_range() {
+            self.set_clock(&mut stream, facts, &over.time, 0);
+        }
+        let mut calls: Vec<_> =
+            over.calls.iter().filter(|(call, _)| step.needed.contains(&call.result.name)).collect();
+        if calls.is_empty() {
+            return stream;
+        }
+        let wanted = Wanted {
+            passed: self.passed(step, 0, &stream),
+            keys: over.partition.clone(),
+            computed: calls.iter().flat_map(|(call, _)| call.scalars()).cloned().collect(),
+            keeps_clock: true,
+            finds_late: !is_on_arrival,
+            ..Wanted::default()
+        };
+        let partition = self.prepare(&mut stream, wanted);
+        let mut input = stream.clone();
+        let calls = calls.drain(..).map(|(call, frame)| {
+            let frame = match *frame {
+                Frame::Rows(Some(rows)) => ("rows", Value::Integer(rows)),
+                Frame::Range(Some(us)) => ("range", duration(us)),
+                // Rows that arrive one after the other have no peers.
+                Frame::Range(None) if !is_on_arrival => ("range", text("unbounded")),
+                Frame::Rows(None) | Frame::Range(None) => ("rows", text("unbounded")),
+            };
+            let call = ("call", text(call_text(call, &input, &mut stream)));
+            Value::Map(
+                [call, frame]
+                    .into_iter()
+                    .map(|(name, value)| (name.to_owned(), value))
+                    .collect::<BTreeMap<_, _>>(),
+            )
+        });
+        let (calls, ttl_us) = (Value::List(calls.collect()), self.settings.state_ttl_us());
+        if !over.partition.is_empty()
+            && over.calls.iter().any(|(_, frame)| !matches!(frame, Frame::Range(Some(_))))
+        {
+            self.warn_of_growth(step, ttl_us, "this keeps every partition");
+        }
+        let emit = if is_on_arrival { text("on_arrival") } else { Value::Null };
+        let settings = vec![
+            ("partition", texts(partition)),
+            ("calls", calls),
+            ("emit", emit),
+            ("state_ttl", lifetime(ttl_us)),
+        ];
+        stream.uid = self.add("over", &[&input.uid], settings);
+        self.note_late(&mut input, &stream.uid);
+        stream.forget_late();
+        stream
+    }
+
+    pub(super) fn rank(&mut self, step: Step<'_>, rank: &Rank, stream: Stream) -> Result<Stream> {
+        let (facts, ttl_us) = (self.input_facts(step, 0), self.settings.state_ttl_us());
+        let ranking = rank.ranking(facts);
+        if !rank.partition.is_empty()
+            && matches!(ranking, Ranking::First(_) | Ranking::Last(_) | Ranking::Top)
+        {
+            self.warn_of_growth(step, ttl_us, "this keeps every partition");
+        }
+        let mut stream = match ranking {
+            Ranking::Running(time) => {
+                self.over(step, &running(rank.function, &rank.partition, time, &rank.column), stream)
+            }
+            Ranking::Unlimited if !step.needed.contains(&rank.column) => stream,
+            Ranking::Unlimited => {
+                let reason = "a rank in this order needs a limit: select from this query WHERE its column is <= a number. \
+                              Without a limit, order by one time attribute, ascending";
+                return Err(SqlProblem::new(self.place.1, reason));
+            }
+            Ranking::First(time) => self.deduplicate(step, rank, time, stream),
+            Ranking::Last(time) if facts.times.get(time) != Some(&Time::Processing) => {
+                self.deduplicate(step, rank, time, stream)
+            }
+            Ranking::Window(..) | Ranking::Last(_) | Ranking::Top => self.top(step, rank, stream),
+        };
+        if rank.last == Some(1) {
+            stream.values.insert(rank.column.clone(), number(1));
+        }
+        Ok(stream)
+    }
+
+    fn deduplicate(&mut self, step: Step<'_>, rank: &Rank, time: &str, mut stream: Stream) -> Stream {
+        let (facts, keeps_last) = (self.input_facts(step, 0), rank.order[0].is_descending);
+        let is_on_arrival = facts.times.get(time) == Some(&Time::Processing);
+        match (is_on_arrival, &stream.clock) {
+            (false, _) => self.set_clock(&mut stream, facts, time, 0),
+            (true, None) => self.follow_wall_clock(&mut stream),
+            (true, Some(_)) => {}
+        }
+        let (passed, keys) = (self.passed(step, 0, &stream), rank.partition.clone());
+        let finds_late = !keeps_last && !is_on_arrival;
+        let key = self.prepare(
+            &mut stream,
+            Wanted { passed, keys, keeps_clock: true, finds_late, ..Wanted::default() },
+        );
+        let mut settings = vec![("key", texts(&key)), ("state_ttl", lifetime(self.settings.state_ttl_us()))];
+        settings.extend(is_on_arrival.then_some(("processing_time", Value::Bool(true))));
+        let uid = self.add(if keeps_last { "last_by_key" } else { "first_by_key" }, &[&stream.uid], settings);
+        self.note_late(&mut stream, &uid);
+        Stream { uid, keys: if keeps_last { vec![key] } else { Vec::new() }, ..stream }
+    }
+
+    fn top(&mut self, step: Step<'_>, rank: &Rank, mut stream: Stream) -> Stream {
+        let (facts, ttl_us) = (self.input_facts(step, 0), self.settings.state_ttl_us());
+        let (ranking, limit) = (rank.ranking(facts), rank.last.unwrap_or(1) - rank.offset);
+        let mut wanted = Wanted {
+            passed: self.passed(step, 0, &stream),
+            keys: rank.partition.clone(),
+            ..Wanted::default()
+        };
+        let mut settings = vec![("limit", Value::Integer(limit)), ("rank", text(rank.function))];
+        // The newest by processing time is the one that came last.
+        let order = if let Ranking::Last(_) = ranking { &[] } else { rank.order.as_slice() };
+        if let Ranking::Window(start, end) = ranking {
+            wanted.keys.retain(|key| key.as_column().is_none_or(|name| name != start && name != end));
+            (wanted.fixed, wanted.finds_late) = (self.own_windows(step, 0, &mut stream, [start, end]), true);
+        } else {
+            settings.extend((rank.offset > 0).then_some(("offset", Value::Integer(rank.offset))));
+            settings.extend(matches!(ranking, Ranking::Last(_)).then(|| ("ties", text("last"))));
+            settings.push(("state_ttl", lifetime(ttl_us)));
+        }
+        let (partition_length, is_in_windows) = (wanted.keys.len(), wanted.finds_late);
+        wanted.keys.extend(order.iter().map(|by| by.value.clone()));
+        let mut partition = self.prepare(&mut stream, wanted);
+        settings.extend([
+            ("order_by", order_by(order, &partition.split_off(partition_length))),
+            ("partition", texts(&partition)),
+        ]);
+        let is_shown = step.needed.contains(&rank.column) && rank.last != Some(1);
+        let mut input = stream.clone();
+        let column = is_shown.then(|| stream.add_column(&column_of(&rank.column, &number(0))));
+        settings.extend(column.iter().map(|name| ("rank_column", text(name))));
+        stream.uid = self.add(if is_in_windows { "window_top_n" } else { "top_n" }, &[&input.uid], settings);
+        self.note_late(&mut input, &stream.uid);
+        stream.forget_late();
+        if !is_in_windows {
+            let is_keyed = rank.function == "row_number" && (is_shown || limit == 1);
+            partition.extend(column);
+            (stream.clock, stream.keys) = (None, is_keyed.then_some(partition).into_iter().collect());
+        }
+        stream
+    }
+
+    pub(super) fn sort(&mut self, step: Step<'_>, order: &[Ordering], mut stream: Stream) -> Result<Stream> {
+        let facts = self.input_facts(step, 0);
+        let time = order[0]
+            .value
+            .as_column()
+            .filter(|name| facts.times.contains_key(*name) && !order[0].is_descending);
+        if let Some(time) = time.filter(|_| order.len() == 1) {
+            // One partition passes its rows on in the order of time.
+            let needed = step.needed.iter().cloned().chain(["$position".to_owned()]).collect();
+            return Ok(self.over(
+                Step { needed: &needed, ..step },
+                &running("row_number", &[], time, "$position"),
+                stream,
+            ));
+        }
+        if !facts.is_bounded {
+            let reason =
+                "a stream without an end can only be ordered by one time attribute, ascending; add a LIMIT";
+            return Err(SqlProblem::new(self.place.1, reason));
+        }
+        let (passed, keys) =
+            (self.passed(step, 0, &stream), order.iter().map(|by| by.value.clone()).collect());
+        let columns = self.prepare(&mut stream, Wanted { passed, keys, ..Wanted::default() });
+        let uid = self.add("final_rows", &[&stream.uid], vec![("order_by", order_by(order, &columns))]);
+        Ok(Stream { uid, clock: None, keys: Vec::new(), ..stream })
+    }
+}
+
+/// Numbers rows in the order of time.
+fn running(function: &'static str, partition: &[Scalar], time: &str, column: &str) -> Over {
+    let call = Call {
+        function,
+        is_distinct: false,
+        arguments: Vec::new(),
+        filter: None,
+        result: column_of(column, &number(0)),
+    };
+    Over { partition: partition.to_vec(), time: time.to_owned(), calls: vec![(call, Frame::Rows(None))] }
+}
+
+/// A call over the input, as an operator takes it. The output gets its column.
+fn call_text(call: &Call, input: &Stream, output: &mut Stream) -> String {
+    format!(
+        "{} AS {}",
+        call.map(|scalar| input.lower(scalar)).text(),
+        quoted(&output.add_column(&call.result))
+    )
+}
+
+/// Gives a stream the columns of its window.
+fn add_bounds(stream: &mut Stream, windowing: Option<&Windowing>) {
+    stream.columns.extend(window_columns());
+    stream.clock = Some(WINDOW_COLUMNS[2].to_owned());
+    let names = windowing.into_iter().flat_map(|windowing| &windowing.bounds);
+    stream.values.extend(names.zip(WINDOW_COLUMNS).map(|(name, column)| (name.clone(), time_column(column))));
+}

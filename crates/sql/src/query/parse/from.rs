@@ -1,0 +1,183 @@
+//! Reads what follows `FROM`: tables, joins, window functions and `UNNEST`. It must not know what a name means.
+
+use sqlparser::ast::Ident;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::{Reader, is_one_of};
+use crate::problem::{Result, SqlProblem};
+use crate::query::ast::{Alias, Constraint, Factor, From, Join, Source, WindowCall};
+use crate::query::plan::JoinKind;
+
+const WINDOW_FUNCTIONS: &str = "TUMBLE HOP CUMULATE SESSION";
+
+impl Reader {
+    pub(super) fn relations(&mut self) -> Result<From> {
+        let mut from = From { first: self.factor()?, joins: Vec::new() };
+        loop {
+            let position = self.position();
+            if self.parser.consume_token(&Token::Comma) || self.take("CROSS JOIN") {
+                let (kind, constraint) = (JoinKind::Inner, Constraint::None);
+                from.joins.push(Join { position, kind, right: self.factor()?, constraint });
+                continue;
+            }
+            if !is_one_of(self.peek(0), "NATURAL JOIN INNER LEFT RIGHT FULL") {
+                return Ok(from);
+            }
+            let is_natural = self.take("NATURAL");
+            let outer = [("LEFT", JoinKind::Left), ("RIGHT", JoinKind::Right), ("FULL", JoinKind::Full)];
+            let kind = outer.into_iter().find(|(word, _)| self.take(word)).map(|(_, kind)| kind);
+            self.take(if kind.is_some() { "OUTER" } else { "INNER" });
+            self.expect("JOIN")?;
+            let right = self.factor()?;
+            let constraint = if is_natural {
+                Constraint::Natural
+            } else if self.take("USING") {
+                Constraint::Using(self.names()?)
+            } else if self.take("ON") {
+                Constraint::On(Box::new(self.expression()?))
+            } else {
+                return Err(self.expected("ON or USING"));
+            };
+            from.joins.push(Join { position, kind: kind.unwrap_or(JoinKind::Inner), right, constraint });
+        }
+    }
+
+    fn factor(&mut self) -> Result<Factor> {
+        let mut factor =
+            Factor { position: self.position(), source: self.source()?, as_of: None, alias: None };
+        factor.as_of = self.after("FOR SYSTEM_TIME AS OF")?.map(Box::new);
+        factor.alias = self.alias()?;
+        let position = self.position();
+        if self.take("MATCH_RECOGNIZE") {
+            let source = Source::Match { input: Box::new(factor), tokens: self.enclosed_tokens()? };
+            factor = Factor { position, source, as_of: None, alias: self.alias()? };
+        }
+        Ok(factor)
+    }
+
+    fn alias(&mut self) -> Result<Option<Alias>> {
+        self.optional_name()?.map(|name| self.with_columns(name)).transpose()
+    }
+
+    pub(super) fn with_columns(&mut self, name: Ident) -> Result<Alias> {
+        Ok(Alias { name, columns: if *self.peek(0) == Token::LParen { self.names()? } else { Vec::new() } })
+    }
+
+    fn enclosed_tokens(&mut self) -> Result<Vec<TokenWithSpan>> {
+        self.symbol(&Token::LParen)?;
+        let (mut tokens, mut depth) = (Vec::new(), 0);
+        while let Some(token) = self.parser.next_token_no_skip() {
+            match token.token {
+                Token::RParen if depth == 0 => return Ok(tokens),
+                Token::RParen => depth -= 1,
+                Token::LParen => depth += 1,
+                _ => {}
+            }
+            tokens.push(token.clone());
+        }
+        Err(self.expected("')'"))
+    }
+
+    fn source(&mut self) -> Result<Source> {
+        let is_lateral = self.take("LATERAL");
+        if let Some(index) = self.inner_query() {
+            Ok(Source::Query { index, is_lateral })
+        } else if self.take("TABLE") {
+            self.enclosed(Self::function)
+        } else if *self.peek(0) == Token::LParen {
+            let from = self.enclosed(Self::relations)?;
+            let is_bare = from.joins.is_empty() && from.first.alias.is_none() && from.first.as_of.is_none();
+            Ok(if is_bare { from.first.source } else { Source::Nested(Box::new(from)) })
+        } else if *self.peek(1) == Token::LParen {
+            self.function()
+        } else {
+            Ok(self.table()?.source)
+        }
+    }
+
+    /// The name of a table or view, with its hints. There is one catalog with one database, as Flink names them.
+    pub(super) fn table(&mut self) -> Result<Factor> {
+        let position = self.position();
+        let mut name = self.name()?;
+        for default in ["default_catalog", "default_database"] {
+            if name.value == default && self.parser.consume_token(&Token::Period) {
+                name = self.name()?;
+            }
+        }
+        if *self.peek(0) == Token::Period {
+            let reason = format!("there is no catalog or database '{}': name the table alone", name.value);
+            return Err(SqlProblem::new(name.span, reason));
+        }
+        Ok(Factor {
+            position,
+            source: Source::Named { name, hints: self.hints()? },
+            as_of: None,
+            alias: None,
+        })
+    }
+
+    fn function(&mut self) -> Result<Source> {
+        if self.take("UNNEST") {
+            let array = Box::new(self.enclosed(Self::expression)?);
+            return Ok(Source::Unnest { array, has_ordinality: self.take("WITH ORDINALITY") });
+        }
+        let name = self.name()?;
+        let function = name.value.to_uppercase();
+        if !WINDOW_FUNCTIONS.split(' ').any(|known| known == function) {
+            let problem = SqlProblem::new(name.span, format!("there is no table function '{}'", name.value));
+            return Err(problem.near(&function, WINDOW_FUNCTIONS.split(' ').chain(["UNNEST"])));
+        }
+        let (mut input, mut time, mut partition_by, mut lengths) = (None, None, Vec::new(), Vec::new());
+        self.symbol(&Token::LParen)?;
+        self.list(|reader| {
+            let label =
+                (*reader.peek(1) == Token::RArrow).then(|| reader.parser.parse_identifier()).transpose()?;
+            let _ = reader.parser.consume_token(&Token::RArrow);
+            if time.is_none() && reader.take("DESCRIPTOR") {
+                time = Some(reader.enclosed(Self::name)?);
+            } else if input.is_none()
+                && let Some(table) = reader.table_argument()?
+            {
+                input = Some(table);
+                partition_by = reader.partition_by()?;
+            } else {
+                lengths.push((label, reader.expression()?));
+            }
+            Ok(())
+        })?;
+        self.symbol(&Token::RParen)?;
+        let (Some(input), Some(time)) = (input, time) else {
+            let reason = format!("write {function}(TABLE name, DESCRIPTOR(time_column), INTERVAL ...)");
+            return Err(SqlProblem::new(name.span, reason));
+        };
+        Ok(Source::Window(Box::new(WindowCall { function, input, partition_by, time, lengths })))
+    }
+
+    fn table_argument(&mut self) -> Result<Option<Factor>> {
+        let (has_word, position) = (self.take("TABLE"), self.position());
+        match self.inner_query() {
+            Some(index) => {
+                let source = Source::Query { index, is_lateral: false };
+                Ok(Some(Factor { position, source, as_of: None, alias: None }))
+            }
+            None if has_word && *self.peek(0) == Token::LParen => self.enclosed(Self::table).map(Some),
+            None => has_word.then(|| self.table()).transpose(),
+        }
+    }
+
+    fn partition_by(&mut self) -> Result<Vec<Ident>> {
+        if !self.take("PARTITION BY") {
+            return Ok(Vec::new());
+        }
+        if *self.peek(0) == Token::LParen {
+            return self.names();
+        }
+        let mut names = vec![self.name()?];
+        // Commas also part the arguments: a name of the list is followed by another one.
+        while (self.peek(0), self.peek(2)) == (&Token::Comma, &Token::Comma) {
+            self.parser.advance_token();
+            names.push(self.name()?);
+        }
+        Ok(names)
+    }
+}

@@ -1,0 +1,375 @@
+//! The logical plan: relational operators over columns with unique names. The binder builds it, the emitter
+//! turns it into operators of a job. It must not know syntax, nor the settings of operators.
+//!
+//! Nodes are never changed, come after their inputs, and exist once: asking for an equal node gives the one that
+//! is there. So views and equal subqueries are shared, and a pass over the plan is a loop. Rewrites happen while
+//! the plan is built ([`rewrite`], [`join`]), because what a query may do with time depends on them.
+
+mod condition;
+mod explain;
+mod facts;
+mod join;
+mod rewrite;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weir_core::Value;
+
+pub(super) use condition::{Comparison, Condition, Term, Test};
+use facts::Bound;
+pub(super) use facts::{Facts, Time};
+pub(super) use join::{Join, JoinKind, Method};
+
+use crate::catalog::SqlCatalog;
+use crate::problem::{Position, Result, SqlProblem};
+use crate::scalar::Scalar;
+use crate::types::Column;
+
+/// Most nodes of a plan, those that rewrites have left behind included.
+const NODES_MAX: usize = 20_000;
+
+/// The index of a node.
+pub(super) type NodeId = usize;
+
+/// Expressions, each with the name of the column that it gives.
+pub(super) type Items = Vec<(String, Scalar)>;
+
+/// The table or view that a node belongs to, and its place in the script.
+pub(super) type Place = (String, Position);
+
+pub(super) struct Plan<'a> {
+    pub(super) catalog: &'a SqlCatalog,
+    /// The time zone of the session.
+    pub(super) zone: &'a str,
+    pub(super) nodes: Vec<Node>,
+    /// The place that new nodes get.
+    pub(super) place: Place,
+    /// The nodes by their first input.
+    readers: BTreeMap<Option<NodeId>, Vec<NodeId>>,
+    /// The nodes that several queries may read, through a view. Rewrites avoid copies of their state.
+    shared: BTreeSet<NodeId>,
+}
+
+pub(super) struct Node {
+    pub(super) op: Op,
+    pub(super) inputs: Vec<NodeId>,
+    pub(super) facts: Facts,
+    pub(super) place: Place,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub(super) enum Op {
+    Scan {
+        table: String,
+        options: BTreeMap<String, String>,
+    },
+    /// The rows of a table that other operators of the job find late.
+    Late {
+        table: String,
+    },
+    OneRow,
+    /// Adds `PROCTIME()` as a column of this name.
+    ProcessingTime(String),
+    Project(Items),
+    Filter(Vec<Condition>),
+    /// One row for each element, which is added as a column.
+    Unnest {
+        array: Scalar,
+        element: Column,
+        keeps_empty: bool,
+    },
+    /// The columns of all inputs have the same names and types.
+    Union,
+    /// Each row once for each of its windows.
+    Assign(Windowing),
+    Aggregate(Aggregate),
+    Over(Over),
+    Rank(Rank),
+    Join(Join),
+    Sort(Vec<Ordering>),
+    Ready(Ready),
+}
+
+/// How time is cut into windows. **Units**: microseconds.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Window {
+    /// `tumble`, `hop`, `cumulate` or `session`.
+    pub(super) kind: &'static str,
+    /// Under the names of the job graph: `size`, `slide`, `step`, `gap`, `offset`.
+    pub(super) lengths: BTreeMap<&'static str, i64>,
+    /// Whether it cuts the wall time of the session's zone, and that is not UTC.
+    pub(super) is_zoned: bool,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Windowing {
+    pub(super) window: Window,
+    /// The time attribute of the input.
+    pub(super) time: String,
+    /// Only of sessions.
+    pub(super) partition: Vec<Scalar>,
+    /// The names of the columns for the start and the end.
+    pub(super) bounds: [String; 2],
+}
+
+/// Gives the keys, the bounds if it has windows of its own, then the calls.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Aggregate {
+    pub(super) keys: Items,
+    pub(super) calls: Vec<Call>,
+    pub(super) span: Span,
+}
+
+/// For how long a group takes rows.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) enum Span {
+    /// For ever; each row updates the result.
+    Unbounded {
+        ttl_us: Option<i64>,
+    },
+    Windows(Windowing),
+    /// Until the end of the window that the rows already have, which is in this column.
+    Attached {
+        end: String,
+    },
+}
+
+/// A call of an aggregate or window function of job graphs.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Call {
+    pub(super) function: &'static str,
+    pub(super) is_distinct: bool,
+    pub(super) arguments: Vec<Scalar>,
+    pub(super) filter: Option<Scalar>,
+    pub(super) result: Column,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Over {
+    pub(super) partition: Vec<Scalar>,
+    pub(super) time: String,
+    pub(super) calls: Vec<(Call, Frame)>,
+}
+
+/// How far back from the current row a call looks; `None` is unbounded.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) enum Frame {
+    Rows(Option<i64>),
+    /// **Units**: microseconds.
+    Range(Option<i64>),
+}
+
+/// Numbers the rows of each partition, and keeps those after `offset` and up to `last`.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Rank {
+    pub(super) function: &'static str,
+    pub(super) partition: Vec<Scalar>,
+    pub(super) order: Vec<Ordering>,
+    pub(super) column: String,
+    pub(super) offset: i64,
+    /// `None` until a filter on the rank is found.
+    pub(super) last: Option<i64>,
+}
+
+/// Which operator a [`Rank`] needs.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) enum Ranking<'a> {
+    /// Without a limit, in the order of this time attribute.
+    Running(&'a str),
+    /// Without a limit and in another order, which no operator does.
+    Unlimited,
+    /// Within the windows whose start and end are in these columns.
+    Window(&'a str, &'a str),
+    /// The first row by this time attribute.
+    First(&'a str),
+    /// The last row by this time attribute.
+    Last(&'a str),
+    Top,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Ordering {
+    pub(super) value: Scalar,
+    pub(super) is_descending: bool,
+    pub(super) has_nulls_first: bool,
+}
+
+/// An operator with one input, whose settings the binder has written itself.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Ready {
+    pub(super) kind: &'static str,
+    pub(super) settings: Vec<(&'static str, Value)>,
+    /// Its input has these columns, under these names, and its event time.
+    pub(super) reads: BTreeSet<String>,
+    /// The time attribute that must be the event time of its input.
+    pub(super) time: Option<String>,
+    /// Its output.
+    pub(super) columns: Vec<Column>,
+    /// The columns of its output that equal its event time; the first is that column itself.
+    pub(super) times: Vec<String>,
+    pub(super) is_updating: bool,
+}
+
+impl<'a> Plan<'a> {
+    pub(super) fn new(catalog: &'a SqlCatalog, zone: &'a str) -> Self {
+        let (readers, shared) = Default::default();
+        Plan { catalog, zone, nodes: Vec::new(), place: Place::default(), readers, shared }
+    }
+
+    pub(super) fn facts(&self, node: NodeId) -> &Facts {
+        &self.nodes[node].facts
+    }
+
+    /// A problem at the place that is being planned.
+    pub(super) fn problem(&self, reason: impl Into<String>) -> SqlProblem {
+        SqlProblem::new(self.place.1, reason)
+    }
+
+    /// The node that does this with these inputs.
+    pub(super) fn add(&mut self, op: Op, inputs: Vec<NodeId>) -> Result<NodeId> {
+        let mut readers = self.readers.get(&inputs.first().copied()).into_iter().flatten();
+        if let Some(equal) = readers.find(|id| self.nodes[**id].inputs == inputs && self.nodes[**id].op == op)
+        {
+            return Ok(*equal);
+        }
+        if self.nodes.len() == NODES_MAX {
+            return Err(self.problem("this query is too large; split it into several jobs"));
+        }
+        let facts = self.derive(&op, &inputs)?;
+        self.readers.entry(inputs.first().copied()).or_default().push(self.nodes.len());
+        self.nodes.push(Node { op, inputs, facts, place: self.place.clone() });
+        Ok(self.nodes.len() - 1)
+    }
+
+    /// Says that a node has a name, so that several queries may read it.
+    pub(super) fn share(&mut self, node: NodeId) {
+        let mut open = vec![node];
+        while let Some(node) = open.pop() {
+            if self.shared.insert(node) {
+                open.extend(&self.nodes[node].inputs);
+            }
+        }
+    }
+
+    /// The columns of each node that are read when all columns of the roots are; `None` for nodes that are not.
+    pub(super) fn needs(&self, roots: &[NodeId]) -> Vec<Option<BTreeSet<String>>> {
+        let mut needs: Vec<Option<BTreeSet<String>>> = vec![None; self.nodes.len()];
+        for root in roots {
+            needs[*root] = Some(self.facts(*root).names().map(str::to_owned).collect());
+        }
+        for (id, node) in self.nodes.iter().enumerate().rev() {
+            let Some(needed) = needs[id].clone() else { continue };
+            let mut read = node.op.reads(&needed);
+            if !matches!(node.op, Op::Project(_) | Op::Aggregate(_) | Op::Ready(_)) {
+                read.extend(needed.iter().map(String::as_str));
+            }
+            for input in &node.inputs {
+                let own = self.facts(*input).names().filter(|name| read.contains(name));
+                needs[*input].get_or_insert_default().extend(own.map(str::to_owned));
+            }
+        }
+        needs
+    }
+}
+
+impl Op {
+    /// The columns of its inputs that it looks at, when these of its own are needed.
+    pub(super) fn reads(&self, needed: &BTreeSet<String>) -> BTreeSet<&str> {
+        let is_needed = |call: &&Call| needed.contains(&call.result.name);
+        let (mut scalars, mut names): (Vec<&Scalar>, Vec<&String>) = (Vec::new(), Vec::new());
+        match self {
+            Op::Scan { .. } | Op::Late { .. } | Op::OneRow | Op::ProcessingTime(_) | Op::Union => {}
+            Op::Project(items) => {
+                scalars
+                    .extend(items.iter().filter(|(name, _)| needed.contains(name)).map(|(_, value)| value));
+            }
+            Op::Filter(conditions) => scalars.extend(conditions.iter().map(|condition| &condition.holds)),
+            Op::Unnest { array, .. } => scalars.push(array),
+            Op::Assign(windowing) => names.push(&windowing.time),
+            Op::Aggregate(aggregate) => {
+                scalars.extend(aggregate.keys.iter().map(|(_, value)| value));
+                scalars.extend(aggregate.calls.iter().filter(is_needed).flat_map(Call::scalars));
+                if let Span::Windows(windowing) = &aggregate.span {
+                    names.push(&windowing.time);
+                }
+            }
+            Op::Over(over) => {
+                scalars.extend(&over.partition);
+                scalars.extend(
+                    over.calls.iter().map(|(call, _)| call).filter(is_needed).flat_map(Call::scalars),
+                );
+                names.push(&over.time);
+            }
+            Op::Rank(rank) => {
+                scalars.extend(rank.partition.iter().chain(rank.order.iter().map(|by| &by.value)))
+            }
+            Op::Sort(order) => scalars.extend(order.iter().map(|by| &by.value)),
+            Op::Join(join) => {
+                scalars.extend(join.conditions.iter().map(|condition| &condition.holds));
+                if let Method::Temporal { times, .. } = &join.method {
+                    names.extend(times);
+                }
+            }
+            Op::Ready(ready) => names.extend(ready.reads.iter().chain(&ready.time)),
+        }
+        scalars.into_iter().flat_map(Scalar::columns).chain(names.into_iter().map(String::as_str)).collect()
+    }
+}
+
+impl Call {
+    pub(super) fn scalars(&self) -> impl Iterator<Item = &Scalar> {
+        self.arguments.iter().chain(&self.filter)
+    }
+
+    /// The same call over other columns.
+    pub(super) fn map(&self, change: impl Fn(&Scalar) -> Scalar) -> Call {
+        let arguments = self.arguments.iter().map(&change).collect();
+        Call { arguments, filter: self.filter.as_ref().map(&change), ..self.clone() }
+    }
+
+    /// As a job graph has it, without the name of its result.
+    pub(super) fn text(&self) -> String {
+        let arguments: Vec<String> = self.arguments.iter().map(Scalar::text).collect();
+        let inner = match (self.function, self.is_distinct) {
+            ("count", _) if arguments.is_empty() => "*".to_owned(),
+            (_, true) => format!("DISTINCT {}", arguments.join(", ")),
+            (_, false) => arguments.join(", "),
+        };
+        let filter = self.filter.as_ref().map(|filter| format!(" FILTER (WHERE {})", filter.text()));
+        format!("{}({inner}){}", self.function, filter.unwrap_or_default())
+    }
+}
+
+impl Over {
+    /// Whether a frame is a length of time.
+    pub(super) fn has_range(&self) -> bool {
+        self.calls.iter().any(|(_, frame)| matches!(frame, Frame::Range(Some(_))))
+    }
+}
+
+impl Ordering {
+    /// As a job graph has it, for a column of this name.
+    pub(super) fn text(&self, column: &str) -> String {
+        let direction = if self.is_descending { "DESC" } else { "ASC" };
+        format!("{column} {direction} NULLS {}", if self.has_nulls_first { "FIRST" } else { "LAST" })
+    }
+}
+
+impl Rank {
+    pub(super) fn ranking<'a>(&'a self, input: &Facts) -> Ranking<'a> {
+        let time = match self.order.as_slice() {
+            [only] => only.value.as_column().filter(|name| input.times.contains_key(*name)),
+            _ => None,
+        };
+        let is_descending = self.order.first().is_some_and(|by| by.is_descending);
+        let is_single = self.function == "row_number" && (self.offset, self.last) == (0, Some(1));
+        match (self.last, input.window_among(&self.partition), time) {
+            (None, _, Some(time)) if !is_descending => Ranking::Running(time),
+            (None, ..) => Ranking::Unlimited,
+            (_, Some((start, end)), _) => Ranking::Window(start, end),
+            (_, _, Some(time)) if is_single && is_descending => Ranking::Last(time),
+            (_, _, Some(time)) if is_single => Ranking::First(time),
+            _ => Ranking::Top,
+        }
+    }
+}

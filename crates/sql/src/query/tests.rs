@@ -1,0 +1,1 @@
+//! Snapshots of plans, of the jobs that they become, and of refusals.
