@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::{DataType, Field, Schema};
-use weir_core::key_hash::hash_columns;
+use weir_core::key_hash::{hash_columns, mix};
 
 use crate::layout::{Column, group_of};
 use crate::{KeyTable, Result};
@@ -15,6 +15,32 @@ pub struct KeyIds {
     table: KeyTable,
     hashes: Vec<u64>,
     ids: Vec<u32>,
+    outer: Option<OuterKey>,
+}
+
+/// The first columns of a key, if they alone decide its key group.
+#[derive(Clone, Copy)]
+struct OuterKey {
+    column_count: usize,
+    key_group_count: u32,
+}
+
+impl OuterKey {
+    /// Hashes that lie in the key groups of the outer keys, and are spread evenly within these.
+    fn hash(self, keys: &[ArrayRef], row_count: usize, hashes: &mut Vec<u64>) -> Result<()> {
+        let ((outer, inner), mut inner_hashes) = (keys.split_at(self.column_count), Vec::new());
+        hash_columns(outer, hashes)?;
+        hashes.resize(row_count, 0);
+        hash_columns(inner, &mut inner_hashes)?;
+        // Group g begins at g * 2^64 / count, which is at most `count` above g * width.
+        let count = u64::from(self.key_group_count);
+        let width = u64::MAX / count;
+        for (hash, inner) in hashes.iter_mut().zip(inner_hashes) {
+            let within = (u128::from(mix(hash.rotate_left(23) ^ inner)) * u128::from(width - count)) >> 64;
+            *hash = u64::from(group_of(*hash, self.key_group_count)) * width + count + within as u64;
+        }
+        Ok(())
+    }
 }
 
 impl KeyIds {
@@ -25,7 +51,21 @@ impl KeyIds {
         let types: Vec<DataType> =
             columns.iter().map(|column| schema.field(*column).data_type().clone()).collect();
         let table = KeyTable::new(&types)?;
-        Ok(KeyIds { columns, table, hashes: Vec::new(), ids: Vec::new() })
+        Ok(KeyIds { columns, table, hashes: Vec::new(), ids: Vec::new(), outer: None })
+    }
+
+    /// Numbers entries within the keys of a stream: by all columns of `schema`, of which the first
+    /// `outer_count` are that key. An entry is in the key group of its key, and else a key like any other. So
+    /// the millions of entries of a hot key are copied, written to disk and found one by one.
+    pub fn within(outer_count: usize, schema: &Schema, key_group_count: u32) -> Result<Self> {
+        let types: Vec<DataType> = schema.fields().iter().map(|field| field.data_type().clone()).collect();
+        Ok(KeyIds {
+            columns: (0..types.len()).collect(),
+            table: KeyTable::keeping_hashes(&types)?,
+            hashes: Vec::new(),
+            ids: Vec::new(),
+            outer: Some(OuterKey { column_count: outer_count, key_group_count }),
+        })
     }
 
     /// The number of each row's key. Null is a key like any other.
@@ -36,7 +76,10 @@ impl KeyIds {
 
     /// The number of each key, given as columns.
     pub fn intern_keys(&mut self, keys: &[ArrayRef], row_count: usize) -> Result<&[u32]> {
-        hash_columns(keys, &mut self.hashes)?;
+        match self.outer {
+            Some(outer) => outer.hash(keys, row_count, &mut self.hashes)?,
+            None => hash_columns(keys, &mut self.hashes)?,
+        }
         // Without key columns there is one key, and its hash is that of its key group.
         self.hashes.resize(row_count, 0);
         self.table.intern(keys, &self.hashes, &mut self.ids)?;
@@ -121,6 +164,7 @@ impl KeyIds {
         KeyIds {
             columns: self.columns.clone(),
             table: self.table.new_like(),
+            outer: self.outer,
             hashes: Vec::new(),
             ids: Vec::new(),
         }

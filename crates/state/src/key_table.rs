@@ -230,9 +230,19 @@ impl KeyTable {
         Ok(KeyTable { types: types.to_vec(), keys, entries: KeyEntries::default() })
     }
 
+    /// As [`KeyTable::new`], for an owner with hashes of its own: the table never computes one again.
+    pub(crate) fn keeping_hashes(types: &[DataType]) -> Result<KeyTable, NotAKey> {
+        let table = KeyTable::new(types)?;
+        let [one] = types else { return Ok(table) };
+        let encoded = EncodedKeys::new(types).map_err(|_| NotAKey(one.clone()))?;
+        Ok(KeyTable { keys: Keys::Encoded(Box::new(encoded), Vec::new()), ..table })
+    }
+
     /// Makes an empty table for the same key columns.
     pub fn new_like(&self) -> KeyTable {
-        KeyTable::new(&self.types).expect("the types were keys before")
+        let new =
+            if matches!(self.keys, Keys::Encoded(..)) { KeyTable::keeping_hashes } else { KeyTable::new };
+        new(&self.types).expect("the types were keys before")
     }
 
     /// Number of keys held.

@@ -6,6 +6,7 @@
 //! both types. Columns of the user have a prefix (`key.`, `row.`, `agg.`), so that they never collide with
 //! the engine's own.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -64,7 +65,7 @@ impl Column {
 /// Name, scope and columns of a table.
 #[derive(Clone, Debug)]
 pub struct Layout {
-    name: &'static str,
+    name: Cow<'static, str>,
     scope: StateScope,
     columns: Vec<Column>,
     /// Columns that a table may have in other jobs and that are ignored here.
@@ -76,15 +77,20 @@ pub struct Layout {
 impl Layout {
     /// A table whose rows go to the subtask that owns their key group.
     pub fn keyed(name: &'static str, columns: Vec<Column>) -> Self {
-        Self::new(name, StateScope::Keyed, columns)
+        Self::new(name.into(), StateScope::Keyed, columns)
+    }
+
+    /// As [`Layout::keyed`], for an operator whose settings say how many tables it has.
+    pub fn keyed_as(name: String, columns: Vec<Column>) -> Self {
+        Self::new(name.into(), StateScope::Keyed, columns)
     }
 
     /// A table whose rows go to every subtask.
     pub fn shared(name: &'static str, columns: Vec<Column>) -> Self {
-        Self::new(name, StateScope::Shared, columns)
+        Self::new(name.into(), StateScope::Shared, columns)
     }
 
-    fn new(name: &'static str, scope: StateScope, columns: Vec<Column>) -> Self {
+    fn new(name: Cow<'static, str>, scope: StateScope, columns: Vec<Column>) -> Self {
         let key_group =
             (scope == StateScope::Keyed).then(|| Field::new(KEY_GROUP_COLUMN, DataType::UInt32, false));
         let fields = columns.iter().map(|column| Field::new(&column.name, column.data_type.clone(), true));
@@ -114,12 +120,12 @@ impl Layout {
 
     /// The table of these batches.
     pub fn table(&self, batches: Vec<RecordBatch>) -> StateTable {
-        StateTable { name: self.name.to_owned(), version: VERSION, scope: self.scope, batches }
+        StateTable { name: self.name.to_string(), version: VERSION, scope: self.scope, batches }
     }
 
     /// Its name.
-    pub fn name(&self) -> &'static str {
-        self.name
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
     /// The schema of its batches, with the column of key groups first in keyed tables.
@@ -133,7 +139,7 @@ impl Layout {
     }
 
     fn incompatible(&self, message: impl std::fmt::Display) -> StateError {
-        let name = self.name;
+        let name = self.name();
         StateError::incompatible(format!("table '{name}' of the checkpoint cannot be restored: {message}"))
     }
 
@@ -232,7 +238,7 @@ impl RowTable {
     pub fn records(&self, rows: &StateRows) -> Result<RecordBatch> {
         let columns = rows.columns[self.own_columns..].to_vec();
         RecordBatch::try_new(self.schema.clone(), columns).map_err(|error| {
-            let name = self.layout.name;
+            let name = self.layout.name();
             let message = format!(
                 "table '{name}' of the checkpoint cannot be restored: a column that the job calls NOT NULL \
                  holds nulls"
@@ -257,7 +263,7 @@ impl RestoredTables {
 
     /// Whether there is a table with this layout.
     pub fn has(&self, layout: &Layout) -> bool {
-        self.tables.contains_key(layout.name)
+        self.tables.contains_key(layout.name())
     }
 
     /// The rows of one table; empty if no subtask had any.
@@ -265,7 +271,7 @@ impl RestoredTables {
     /// **Errors**: `state-incompatible`.
     pub fn take(&mut self, layout: &Layout) -> Result<Vec<StateRows>> {
         let mut rows = Vec::new();
-        for table in self.tables.remove(layout.name).unwrap_or_default() {
+        for table in self.tables.remove(layout.name()).unwrap_or_default() {
             if table.version != VERSION {
                 let version = table.version;
                 let message = format!("it has version {version}, and this Weir knows version {VERSION} only");
@@ -283,7 +289,7 @@ impl RestoredTables {
 
     /// Skips a table that belongs to another part of the same operator.
     pub fn ignore(&mut self, layout: &Layout) {
-        self.tables.remove(layout.name);
+        self.tables.remove(layout.name());
     }
 
     /// Ends the restore. Every table must have been taken: state that no operator reads would be lost
