@@ -6,6 +6,7 @@
 //! | new rows | all | |
 //! | upserts | `filter`; `project` and `key_by` that keep a key; sinks that show or keep rows by such a key | `changelog` |
 //! | full changes | `filter`, `project`, `key_by`, `union`; sinks that apply retractions | `last_rows`, for a sink that keeps rows |
+//! | full changes | `flat_map`, `group_aggregate`, `top_n`, `upsert_by_key`, `final_rows` | |
 //! | any | | `newest_rows`, for a sink whose system may lose its rows |
 //!
 //! Everything else is rejected with a message that says what to do.
@@ -100,6 +101,12 @@ fn first_word(sql: &str) -> Option<(&str, &str)> {
     }
 }
 
+/// Whether the kind takes any changes, as long as rows are retracted as they were.
+fn takes_full_changes_only(kind: &OperatorKind) -> bool {
+    use OperatorKind::*;
+    matches!(kind, FlatMap(_) | GroupAggregate(_) | TopN(_) | UpsertByKey(_) | FinalRows(_))
+}
+
 fn is_fixed(keys: &RowKeys, columns: &[String]) -> bool {
     let fixed = keys.fixed_columns();
     columns.iter().all(|column| fixed.contains(column.as_str()))
@@ -109,6 +116,9 @@ fn is_fixed(keys: &RowKeys, columns: &[String]) -> bool {
 ///
 /// **Errors**: the operator cannot accept such a stream at all; a sentence that says what to do instead.
 pub(crate) fn inserted_before(kind: &OperatorKind, input: &Changes) -> Result<Option<OperatorKind>, String> {
+    if takes_full_changes_only(kind) {
+        return if let Changes::Upsert { keys, .. } = input { changelog(keys).map(Some) } else { Ok(None) };
+    }
     let Changes::Upsert { keys, .. } = input else {
         return if *input == Changes::Append || takes_changes(kind) { Ok(None) } else { Err(refusal(kind)) };
     };
@@ -136,7 +146,7 @@ fn takes_changes(kind: &OperatorKind) -> bool {
 fn refusal(kind: &OperatorKind) -> String {
     let cure = match kind {
         OperatorKind::Watermark(_) => "name the event time before the rows are updated",
-        OperatorKind::FlatMap(_) => "unnest the arrays before the rows are updated",
+        OperatorKind::LastByKey(_) | OperatorKind::FirstByKey(_) => "top_n takes such a stream",
         _ => {
             "let it read the stream before last_by_key, or the results of a window without allowed_lateness \
              (whose late rows go to its late output)"

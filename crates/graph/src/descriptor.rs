@@ -12,6 +12,7 @@ use crate::over::Over;
 use crate::pattern::Pattern;
 use crate::quality::Quality;
 use crate::time::TimeOperator;
+use crate::updating::{FinalRows, GroupAggregate, Rank, TopN, UpsertByKey};
 use crate::window::WindowSpec;
 use crate::window_schema::{WINDOW_END, WINDOW_START};
 
@@ -48,6 +49,14 @@ pub enum OperatorKind {
     WindowTopN(WindowTopN),
     /// Emits the newest row of each key, as upserts.
     LastByKey(LastByKey),
+    /// Aggregates per key over all rows so far.
+    GroupAggregate(GroupAggregate),
+    /// Keeps the first rows of each partition by an ordering up to date.
+    TopN(TopN),
+    /// Turns any changes into upserts by a key.
+    UpsertByKey(UpsertByKey),
+    /// Emits the rows that are left at the end of the input.
+    FinalRows(FinalRows),
     /// Emits the first row of each key by event time, once.
     FirstByKey(FirstByKey),
     /// Reports keys that have had no rows for a while.
@@ -180,8 +189,8 @@ pub struct WindowTopN {
     pub order_by: Vec<String>,
     /// How many rows are kept.
     pub limit: i64,
-    /// Whether rows that tie with the last one are kept too (RANK instead of ROW_NUMBER).
-    pub ties: bool,
+    /// How rows are numbered.
+    pub rank: Rank,
     /// Name of a column with the rank from 1; none when absent.
     pub rank_column: Option<String>,
 }
@@ -263,6 +272,10 @@ pub const KINDS: &[&str] = &[
     "lookup",
     "window_top_n",
     "last_by_key",
+    "group_aggregate",
+    "top_n",
+    "upsert_by_key",
+    "final_rows",
     "first_by_key",
     "over",
     "absence",
@@ -302,6 +315,15 @@ fn watermark(settings: &Settings<'_>) -> WatermarkStrategy {
         settings.problem("max_drift", format!("needs '{field}' as well: {otherwise}"));
     }
     strategy
+}
+
+/// `ties: true` is another way to say `rank: rank`.
+fn window_rank(settings: &Settings<'_>) -> Rank {
+    let (rank, ties) = (Rank::read(settings), settings.boolean("ties"));
+    if rank.is_some() && ties.is_some() {
+        settings.problem("ties", "'rank' says already what happens to ties; leave one of them out");
+    }
+    rank.unwrap_or(if ties == Some(true) { Rank::Rank } else { Rank::RowNumber })
 }
 
 impl OperatorKind {
@@ -344,16 +366,20 @@ impl OperatorKind {
                 partition: columns(settings, "partition", false),
                 order_by: columns(settings, "order_by", true),
                 limit: settings.integer("limit", 1..=1_000_000).unwrap_or(1),
-                ties: settings.boolean("ties").unwrap_or(false),
+                rank: window_rank(settings),
                 rank_column: settings.text("rank_column"),
             }),
             "last_by_key" => OperatorKind::LastByKey(LastByKey {
-                key: columns(settings, "key", true),
+                key: columns(settings, "key", false),
                 order_by: columns(settings, "order_by", false),
                 state_ttl: state_ttl(settings),
             }),
+            "group_aggregate" => OperatorKind::GroupAggregate(GroupAggregate::read(settings)),
+            "top_n" => OperatorKind::TopN(TopN::read(settings)),
+            "upsert_by_key" => OperatorKind::UpsertByKey(UpsertByKey::read(settings)),
+            "final_rows" => OperatorKind::FinalRows(FinalRows::read(settings)),
             "first_by_key" => OperatorKind::FirstByKey(FirstByKey {
-                key: columns(settings, "key", true),
+                key: columns(settings, "key", false),
                 state_ttl: state_ttl(settings),
                 processing_time: settings.boolean("processing_time").unwrap_or(false),
             }),
@@ -411,6 +437,9 @@ impl OperatorKind {
             OperatorKind::KeyBy(KeyBy { key })
             | OperatorKind::Window(WindowAggregate { key, .. })
             | OperatorKind::LastByKey(LastByKey { key, .. })
+            | OperatorKind::GroupAggregate(GroupAggregate { key, .. })
+            | OperatorKind::TopN(TopN { partition: key, .. })
+            | OperatorKind::UpsertByKey(UpsertByKey { key, .. })
             | OperatorKind::FirstByKey(FirstByKey { key, .. })
             | OperatorKind::Absence(Absence { key, .. })
             | OperatorKind::Pattern(Pattern { partition: key, .. })

@@ -25,6 +25,7 @@ pub mod submitted;
 pub mod time;
 pub mod time_zone;
 pub mod topology;
+pub mod updating;
 pub mod window;
 pub mod window_schema;
 

@@ -188,7 +188,8 @@ impl Resolver<'_> {
             _ => (CHANGELOG, &operators[input.from]),
         };
         let uid = format!("{}~{kind_name}", owner.uid);
-        let parallelism = owner.parallelism.min(self.options.key_group_count);
+        let is_single = matches!(&inserted, OperatorKind::Changelog(rows) if rows.key.is_empty());
+        let parallelism = if is_single { 1 } else { owner.parallelism.min(self.options.key_group_count) };
         let known = operators.iter().position(|operator| operator.uid == uid);
         let from = known.unwrap_or(operators.len());
         if known.is_none() {
@@ -405,6 +406,17 @@ fn no_event_time(upstream: &[ResolvedOperator], from: usize) -> String {
             return format!(
                 "needs event time, but '{uid}' measures silence by the wall clock: put a watermark operator \
                  on '{SILENT_UNTIL}' between them"
+            );
+        }
+        if matches!(
+            kind,
+            OperatorKind::GroupAggregate(_)
+                | OperatorKind::TopN(_)
+                | OperatorKind::UpsertByKey(_)
+                | OperatorKind::FinalRows(_)
+        ) {
+            return format!(
+                "needs event time, but the results of '{uid}' have none: use a window in its place"
             );
         }
         if event_time_index(output).is_some() {

@@ -24,6 +24,7 @@ use crate::plan::{JobPlan, Phase, PlannedOperator, PlannedRole};
 mod join;
 mod over;
 mod pattern;
+mod updating;
 
 /// Every reason why operators of `new` cannot use the state of the operators with the same uid in `old`.
 ///
@@ -119,6 +120,10 @@ impl Changes<'_> {
                 self.keys("key", (&was.key, &is.key), first);
                 self.orders((&was.order_by, &is.order_by), first, catalog);
             }
+            (GroupAggregate(was), GroupAggregate(is)) => self.group_aggregate((was, is), first, catalog),
+            (TopN(was), TopN(is)) => self.running_top_n((was, is), first),
+            (UpsertByKey(was), UpsertByKey(is)) => self.upsert_by_key((was, is), first),
+            (FinalRows(was), FinalRows(is)) => self.final_rows((was, is), first),
             (FirstByKey(was), FirstByKey(is)) => {
                 self.same("processing_time", &was.processing_time, &is.processing_time, bool::to_string);
                 self.keys("key", (&was.key, &is.key), first);
@@ -155,7 +160,7 @@ impl Changes<'_> {
     fn top_n(&mut self, was: &WindowTopN, is: &WindowTopN) {
         self.same("partition", &was.partition, &is.partition, |columns| list(columns));
         self.same("limit", &was.limit, &is.limit, i64::to_string);
-        self.same("ties", &was.ties, &is.ties, bool::to_string);
+        self.same("rank", &was.rank, &is.rank, |rank| rank.name().to_owned());
     }
 
     /// The columns by which rows are partitioned and looked up: the same in the same order, with the same or

@@ -109,7 +109,13 @@ fn operator(case: &str) -> Box<dyn Operator> {
         "last-rows" => last_rows::create(&RowsByKey { key }, &context),
         _ => {
             let order_by = vec!["v DESC".to_owned()];
-            let top = WindowTopN { partition: key, order_by, limit: 3, ties: false, rank_column: None };
+            let top = WindowTopN {
+                partition: key,
+                order_by,
+                limit: 3,
+                rank: weir_graph::updating::Rank::RowNumber,
+                rank_column: None,
+            };
             top_n::create(&top, &context)
         }
     };

@@ -3,7 +3,7 @@
 //! Rows are kept whole, as bytes. Each has the number of the batch it came with, so that the newest of
 //! several rows in a checkpoint is known.
 
-mod aging;
+pub(crate) mod aging;
 
 use std::sync::Arc;
 

@@ -29,6 +29,10 @@ pub mod pattern;
 pub mod quality;
 pub mod quality_results;
 
+pub mod final_rows;
+pub mod group_aggregate;
+pub mod running_top_n;
+
 pub mod changelog;
 pub mod last_rows;
 pub mod newest_rows;
@@ -38,8 +42,11 @@ mod bad_rows;
 mod cut_runs;
 mod kept_rows;
 mod long_rows;
+mod mini_batch;
 mod retraction;
+mod sorted_rows;
 mod time_order;
+mod versioned;
 mod window_rows;
 
 pub use bad_rows::row_texts;

@@ -51,7 +51,7 @@ pub fn create(top: &descriptor::WindowTopN, context: &OperatorContext) -> Result
         has_partition: !top.partition.is_empty(),
         order: TopOrder::new(&top.order_by, input)?,
         codec: Arc::new(RowCodec::new(input)?),
-        rule: TopRule { limit: top.limit.max(1) as usize, ties: top.ties },
+        rule: TopRule { limit: top.limit.max(1) as usize, rank: top.rank },
         has_rank: top.rank_column.is_some(),
         windows: BTreeMap::new(),
         lists: SharedMemory::new(Lists::default(), &context.stores),

@@ -24,6 +24,7 @@ mod over;
 mod pattern;
 mod quality;
 mod time;
+mod updating;
 
 /// The context in which one operator is resolved. Problems are recorded in `settings`.
 pub(super) struct Context<'a> {
@@ -106,6 +107,10 @@ pub(super) fn resolve(kind: &OperatorKind, kind_name: &str, context: &Context<'_
             let schema = row_schema::last_by_key(context.schema());
             context.known(schema.map(|schema| changes::of_last_by_key(last).annotate(&schema)))
         }
+        OperatorKind::GroupAggregate(group) => context.group_aggregate(group),
+        OperatorKind::TopN(top) => context.top_n("partition", top),
+        OperatorKind::UpsertByKey(upsert) => context.top_n("key", &upsert.as_top_n()),
+        OperatorKind::FinalRows(last) => context.final_rows(last),
         OperatorKind::FirstByKey(first) => {
             context.keys("key", &first.key, 0)?;
             context.known(row_schema::first_by_key(context.schema()))
@@ -279,7 +284,11 @@ impl Context<'_> {
         if fields.iter().filter(|field| *field.name() == flat_map.name).count() > 1 {
             self.settings.problem("as", format!("there is a column '{}' already", flat_map.name));
         }
-        Some(TypedOperator::new(Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone()))))
+        // The elements of one row share its key, so no key is left: as if several streams came together.
+        let changes = changes::of_union([&self.changes()]);
+        Some(TypedOperator::new(
+            changes.annotate(&Schema::new_with_metadata(fields, schema.metadata().clone())),
+        ))
     }
 
     fn union(&self) -> Option<TypedOperator> {

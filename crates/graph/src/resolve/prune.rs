@@ -47,7 +47,7 @@ pub(super) fn projections(graph: &StreamGraph) -> BTreeMap<usize, Vec<String>> {
 fn needs(operator: &ResolvedOperator, read: &BTreeSet<String>) -> Option<BTreeSet<String>> {
     let own = operator.reads.clone()?;
     Some(match &operator.kind {
-        OperatorKind::Project(_) | OperatorKind::Window(_) => own,
+        OperatorKind::Project(_) | OperatorKind::Window(_) | OperatorKind::GroupAggregate(_) => own,
         OperatorKind::Watermark(strategy) => {
             let passed = read.iter().filter(|name| **name != strategy.column).cloned();
             own.into_iter().chain(passed).collect()

@@ -1,5 +1,6 @@
 //! When rows that are kept for a sink are forgotten: some time after their event time, measured by the
-//! watermark. What they stand for is gone from the outside system by then. `kept_rows` uses it.
+//! watermark. What they stand for is gone from the outside system by then. `kept_rows` uses it, and
+//! `versioned` forgets its keys in the same way.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMicrosecondType;
@@ -9,10 +10,10 @@ use weir_state::Expiry;
 
 /// The event times of the rows that are kept.
 #[derive(Debug)]
-pub(super) struct Aging {
+pub(crate) struct Aging {
     ttl_us: i64,
     /// How far event time has come.
-    pub(super) watermark: i64,
+    pub(crate) watermark: i64,
     /// The greatest time of any row of a key: an older one may still be on disk, and must not come back when
     /// the newest is forgotten.
     times: Vec<i64>,
@@ -20,29 +21,29 @@ pub(super) struct Aging {
 }
 
 impl Aging {
-    pub(super) fn new(ttl_us: i64) -> Aging {
+    pub(crate) fn new(ttl_us: i64) -> Aging {
         Aging { ttl_us, watermark: i64::MIN, times: Vec::new(), expiry: Expiry::default() }
     }
 
-    pub(super) fn resize(&mut self, bound: usize) {
+    pub(crate) fn resize(&mut self, bound: usize) {
         self.times.resize(bound, i64::MIN);
     }
 
     /// A key has a row of this time. A row without one counts as if it came now.
-    pub(super) fn set(&mut self, id: u32, time: Option<i64>) {
+    pub(crate) fn set(&mut self, id: u32, time: Option<i64>) {
         let known = &mut self.times[id as usize];
         *known = time.unwrap_or(self.watermark).max(*known);
         self.expiry.set(id, known.saturating_add(self.ttl_us));
     }
 
     /// Nothing is kept of a key any more.
-    pub(super) fn remove(&mut self, id: u32) {
+    pub(crate) fn remove(&mut self, id: u32) {
         self.times[id as usize] = i64::MIN;
     }
 
     /// The next keys whose time is over, at most `count`, and whether there may be more. `holds` says whether
     /// a key still has a row.
-    pub(super) fn over(&mut self, count: usize, holds: impl Fn(u32) -> bool) -> (Vec<u32>, bool) {
+    pub(crate) fn over(&mut self, count: usize, holds: impl Fn(u32) -> bool) -> (Vec<u32>, bool) {
         let mut gone = Vec::new();
         for _ in 0..count {
             let Some(id) = self.expiry.pop_due(self.watermark) else { return (gone, false) };
@@ -63,34 +64,34 @@ impl Aging {
     }
 
     /// When all of these keys are forgotten.
-    pub(super) fn end_of(&self, ids: &[u32]) -> i64 {
+    pub(crate) fn end_of(&self, ids: &[u32]) -> i64 {
         ids.iter().map(|id| self.end(*id)).max().unwrap_or(i64::MIN)
     }
 
     /// The time in a row of the table of a checkpoint; absent if the job forgot nothing then.
-    pub(super) fn read(times: &ArrayRef, row: usize) -> Option<i64> {
+    pub(crate) fn read(times: &ArrayRef, row: usize) -> Option<i64> {
         times.is_valid(row).then(|| times.as_primitive::<TimestampMicrosecondType>().value(row))
     }
 
     /// Whether a row of this time is forgotten.
-    pub(super) fn is_over(&self, time: Option<i64>) -> bool {
+    pub(crate) fn is_over(&self, time: Option<i64>) -> bool {
         time.is_some_and(|time| time.saturating_add(self.ttl_us) <= self.watermark)
     }
 
     /// The times of some keys, as a column.
-    pub(super) fn column(&self, ids: &[u32]) -> EventTimeArray {
+    pub(crate) fn column(&self, ids: &[u32]) -> EventTimeArray {
         EventTimeArray::from_iter_values(ids.iter().map(|id| self.times[*id as usize])).with_timezone("UTC")
     }
 
     /// What is kept of some keys, numbered anew in this order.
-    pub(super) fn select(&self, ids: &[u32]) -> Aging {
+    pub(crate) fn select(&self, ids: &[u32]) -> Aging {
         let mut selected = Aging { watermark: self.watermark, ..Aging::new(self.ttl_us) };
         selected.resize(ids.len());
         (0u32..).zip(ids).for_each(|(new, id)| selected.set(new, Some(self.times[*id as usize])));
         selected
     }
 
-    pub(super) fn size_bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         self.times.capacity() * size_of::<i64>() + self.expiry.size_bytes()
     }
 }

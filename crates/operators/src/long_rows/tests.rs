@@ -113,7 +113,7 @@ fn long_rows_leave_a_few_at_a_time() {
         partition: key.clone(),
         order_by: vec!["text".to_owned()],
         limit: 2,
-        ties: false,
+        rank: weir_graph::updating::Rank::RowNumber,
         rank_column: None,
     };
     check(

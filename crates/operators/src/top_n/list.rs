@@ -1,13 +1,32 @@
 //! The best rows of one list (pure). A row is bytes that compare like it: what rows are ordered by, then the
 //! whole row. So ties have the same winner whatever order rows came in.
 
+use std::borrow::Borrow;
+
+use weir_graph::updating::Rank;
+
 /// Which rows a list keeps.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TopRule {
-    /// How many rows.
+    /// How many ranks.
     pub(super) limit: usize,
-    /// Whether rows that tie with the last of them are kept too.
-    pub(super) ties: bool,
+    pub(super) rank: Rank,
+}
+
+impl TopRule {
+    /// Whether rows that tie with the last one are kept too.
+    fn keeps_ties(self) -> bool {
+        self.rank != Rank::RowNumber
+    }
+
+    /// Finds the worst row that counts, if the limit is reached. Better rows are before it afterwards.
+    fn last<R: Borrow<TopRow> + Ord>(self, rows: &mut [R]) -> Option<&R> {
+        if self.rank != Rank::DenseRank {
+            return (rows.len() >= self.limit).then(|| &*rows.select_nth_unstable(self.limit - 1).1);
+        }
+        rows.sort_unstable();
+        rows.chunk_by(|one, next| one.borrow().order() == next.borrow().order()).nth(self.limit - 1)?.last()
+    }
 }
 
 /// One row, with its order.
@@ -45,6 +64,8 @@ pub(super) struct TopList {
     threshold: Option<TopRow>,
     /// Rows better than the threshold. When they reach the limit, the threshold can move.
     better_count: usize,
+    /// With dense ranks any number of rows may count: the list is pruned again when it has this many.
+    dense_len_max: usize,
     row_bytes: usize,
 }
 
@@ -60,12 +81,12 @@ impl TopList {
     /// Adds a row if it may be among the best.
     pub(super) fn offer(&mut self, order: &[u8], row: &[u8], rule: TopRule) {
         if let Some(threshold) = &self.threshold {
-            let is_better = if rule.ties {
+            let is_better = if rule.keeps_ties() {
                 order < threshold.order()
             } else {
                 (order, row) < (threshold.order(), threshold.row())
             };
-            let is_tie = rule.ties && order == threshold.order();
+            let is_tie = rule.keeps_ties() && order == threshold.order();
             if !is_better && !is_tie {
                 return;
             }
@@ -83,12 +104,16 @@ impl TopList {
     /// Drops rows that are not among the best. Whether the threshold moved.
     pub(super) fn prune(&mut self, rule: TopRule) -> bool {
         let is_tight = self.threshold.is_some() && self.better_count < rule.limit;
-        if is_tight || self.entries.len() < rule.limit {
+        if is_tight || self.entries.len() < self.dense_len_max {
             return false;
         }
-        let (_, last, _) = self.entries.select_nth_unstable(rule.limit - 1);
-        let last = last.clone();
-        if rule.ties {
+        let last = rule.last(&mut self.entries).cloned();
+        if rule.rank == Rank::DenseRank {
+            let counts = |entry: &&TopRow| last.as_ref().is_none_or(|last| entry.order() <= last.order());
+            self.dense_len_max = 2 * self.entries.iter().filter(counts).count();
+        }
+        let Some(last) = last else { return false };
+        if rule.keeps_ties() {
             self.entries.retain(|entry| entry.order() <= last.order());
             self.better_count = self.entries.iter().filter(|entry| entry.order() < last.order()).count();
         } else {
@@ -110,10 +135,8 @@ impl TopList {
     /// The best rows, in no order.
     pub(super) fn best(&self, rule: TopRule) -> impl Iterator<Item = &[u8]> {
         let mut best: Vec<&TopRow> = self.entries.iter().collect();
-        if best.len() > rule.limit {
-            let (_, last, _) = best.select_nth_unstable(rule.limit - 1);
-            let last = *last;
-            if rule.ties {
+        if let Some(last) = rule.last(&mut best).copied() {
+            if rule.keeps_ties() {
                 best.retain(|entry| entry.order() <= last.order());
             } else {
                 best.truncate(rule.limit);
@@ -128,7 +151,8 @@ impl TopList {
         let mut ranked: Vec<(TopRow, i64)> = Vec::with_capacity(self.entries.len().min(rule.limit));
         for (place, entry) in self.entries.into_iter().enumerate() {
             let rank = match ranked.last() {
-                Some((before, rank)) if rule.ties && before.order() == entry.order() => *rank,
+                Some((before, rank)) if rule.keeps_ties() && before.order() == entry.order() => *rank,
+                Some((_, rank)) if rule.rank == Rank::DenseRank => rank + 1,
                 _ => place as i64 + 1,
             };
             if rank > rule.limit as i64 {
@@ -157,10 +181,10 @@ mod tests {
         fn best_rows_are_those_of_the_definition(
             rows in prop::collection::vec((0u8..6, 0u8..4), 0..400),
             limit in 1usize..8,
-            ties in any::<bool>(),
+            kind in prop::sample::select(vec![Rank::RowNumber, Rank::Rank, Rank::DenseRank]),
             prune_every in 1usize..50,
         ) {
-            let rule = TopRule { limit, ties };
+            let rule = TopRule { limit, rank: kind };
             let mut list = TopList::default();
             for (count, (order, row)) in rows.iter().enumerate() {
                 if list.may_take(&[*order]) {
@@ -174,11 +198,12 @@ mod tests {
                 list.finish(rule).into_iter().map(|(entry, rank)| (entry.bytes.to_vec(), rank)).collect();
             let mut sorted = rows.clone();
             sorted.sort();
-            let rank = |place: usize| match ties {
-                true => {
+            let rank = |place: usize| match kind {
+                Rank::DenseRank => sorted[..=place].chunk_by(|one, next| one.0 == next.0).count(),
+                Rank::Rank => {
                     sorted.iter().position(|(order, _)| *order == sorted[place].0).expect("it is there") + 1
                 }
-                false => place + 1,
+                Rank::RowNumber => place + 1,
             };
             let expected: Vec<_> = (0..sorted.len())
                 .filter(|place| rank(*place) <= limit)
@@ -190,8 +215,8 @@ mod tests {
 
     #[test]
     fn memory_stays_within_a_few_times_the_limit() {
-        for ties in [false, true] {
-            let rule = TopRule { limit: 10, ties };
+        for rank in [Rank::RowNumber, Rank::Rank, Rank::DenseRank] {
+            let rule = TopRule { limit: 10, rank };
             let mut list = TopList::default();
             // Ever better rows are the worst case for a threshold.
             for number in (0..100_000u32).rev() {

@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use weir_core::{Batch, EventTime, OutputTag};
 use weir_graph::descriptor::WindowTopN;
 use weir_graph::row_schema;
+use weir_graph::updating::Rank;
 use weir_testkit::{Runner, context, read_rows, schema};
 
 use crate::cut_runs::{KeyedCase, RandomRow, runs, word};
@@ -20,7 +21,7 @@ fn top(partition: &[&str], order_by: &[&str], limit: i64, ties: bool) -> WindowT
         partition: texts(partition),
         order_by: texts(order_by),
         limit,
-        ties,
+        rank: if ties { Rank::Rank } else { Rank::RowNumber },
         rank_column: Some("rank".to_owned()),
     }
 }

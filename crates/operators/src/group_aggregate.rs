@@ -1,0 +1,292 @@
+//! Aggregates per key over all rows so far, as upserts. Built by `create`.
+//!
+//! ```text
+//! calls      the arguments and filters of a batch, each computed once
+//! distinct   per argument of DISTINCT calls a set, which passes on the values that come or go
+//! groups     per key the state of each call, in columns
+//! ```
+//! When a group becomes dirty, its result is computed before its rows are applied. A flush computes it again
+//! and emits it if it differs. So what was emitted is no part of the state.
+
+mod aggregate;
+mod calls;
+mod distinct;
+mod exact_float;
+mod groups;
+mod sums;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use arrow_array::{Array, ArrayRef, Int8Array, RecordBatch, RecordBatchOptions};
+use arrow_ord::ord::make_comparator;
+use arrow_schema::{Schema, SchemaRef, SortOptions};
+use arrow_select::concat::concat;
+use arrow_select::interleave::interleave;
+use weir_core::batch::is_changing;
+use weir_core::{Batch, ChangeKind, EventTime};
+use weir_graph::updating;
+use weir_operator_api::{Operator, OperatorContext, Output, Result};
+use weir_state::layout::RestoredTables;
+use weir_state::{FrozenTable, KeyIds, KeyedColumns, KeyedMemory, steps};
+
+use crate::long_rows::BATCH_BYTES;
+use crate::mini_batch::{self, Folded, report_unmatched, signs};
+use crate::versioned::{TableKeys, Versioned, VersionedState};
+use crate::window::accumulator::Input;
+
+use calls::Calls;
+use distinct::{DistinctSet, GroupedRows};
+use groups::Groups;
+
+/// A flush comes when this many groups are dirty, or when their keys and results have this many bytes.
+const DIRTY_MAX: usize = if cfg!(test) { 6 } else { 64 * 1024 };
+const DIRTY_BYTES_MAX: usize = 32 << 20;
+
+/// Builds the operator of one subtask.
+pub fn create(group: &updating::GroupAggregate, context: &OperatorContext) -> Result<Box<dyn Operator>> {
+    let input = &context.inputs[0];
+    let calls = Calls::compile(&group.aggregates, input)?;
+    let (ids, ttl_us) = (KeyIds::new(&group.key, input)?, group.folding.state_ttl);
+    let key_schema = input.project(ids.columns())?;
+    let set = |(number, of): (usize, Vec<usize>)| {
+        DistinctSet::new(number, (of, &calls), (&key_schema, ttl_us), context)
+    };
+    let sets = calls.distinct_sets().into_iter().enumerate().map(set).collect::<Result<_>>()?;
+    let keys = TableKeys { name: "groups".to_owned(), ids, schema: input, ttl_us };
+    let folded = GroupAggregate {
+        state: VersionedState::new(keys, Groups::new(&calls, input)?, context)?,
+        calls,
+        sets,
+        version: 0,
+        before: VecDeque::new(),
+        before_bytes: 0,
+        flushed: 0,
+        deletes: is_changing(input) && !group.emit_empty,
+        emit_empty: group.emit_empty,
+        output: context.output.clone(),
+        batch_rows: context.batch_rows.max(1),
+    };
+    Ok(mini_batch::create(folded, &group.folding, context))
+}
+
+struct GroupAggregate {
+    calls: Calls,
+    state: VersionedState<Groups>,
+    sets: Vec<DistinctSet>,
+    /// The number of the last batch. All tables share it.
+    version: i64,
+    /// The results of the dirty groups at the last flush, in the order in which they became dirty.
+    before: VecDeque<OldResults>,
+    before_bytes: usize,
+    /// Dirty groups that the current flush is done with.
+    flushed: usize,
+    /// Whether a group goes with its last row.
+    deletes: bool,
+    emit_empty: bool,
+    output: SchemaRef,
+    batch_rows: usize,
+}
+
+/// What was emitted of some groups.
+struct OldResults {
+    /// One per call.
+    columns: Vec<ArrayRef>,
+    /// Whether anything was emitted of each group.
+    existed: Vec<bool>,
+    /// With those of the keys.
+    bytes: usize,
+}
+
+impl GroupAggregate {
+    /// Gives rows their groups and makes these dirty. `keys` has the key columns where the input has them.
+    fn begin(&mut self, keys: &Batch) -> Result<()> {
+        self.version += 1;
+        let mut state = self.state.open();
+        state.load(&keys.records)?;
+        let KeyedMemory { keys: ids, columns, .. } = &mut *state;
+        let fresh: Vec<u32> = ids.ids().iter().copied().filter(|id| columns.mark_dirty(*id)).collect();
+        let size_of = |id: &u32| ids.bytes_of(*id) + columns.bytes_of(*id);
+        for fresh in steps(&fresh, (self.batch_rows, BATCH_BYTES), size_of) {
+            let results = columns.contents.evaluate(fresh)?;
+            let key_bytes: usize = fresh.iter().map(|id| ids.bytes_of(*id)).sum();
+            let bytes =
+                key_bytes + results.iter().map(|column| column.get_array_memory_size()).sum::<usize>();
+            let existed = fresh.iter().map(|id| columns.version(*id) > 0).collect();
+            self.before_bytes += bytes;
+            self.before.push_back(OldResults { columns: results, existed, bytes });
+        }
+        for id in fresh {
+            if columns.version(id) <= 0 {
+                columns.contents.born[id as usize] = self.version;
+            }
+        }
+        columns.touch(ids.ids(), self.version, keys.event_times());
+        Ok(())
+    }
+
+    /// Applies the rows that [`GroupAggregate::begin`] got. Returns the retractions that found no group.
+    fn update(&mut self, batch: &Batch, inputs: &[Input]) -> Result<Vec<u32>> {
+        let mut state = self.state.open();
+        let KeyedMemory { keys, columns: Versioned { contents: groups, .. }, .. } = &mut *state;
+        let mut signs = signs(batch);
+        let unmatched = groups.count_rows(keys.ids(), &mut signs);
+        for (call, input) in inputs.iter().enumerate().filter(|(call, _)| !self.calls.is_distinct(*call)) {
+            groups.aggregates[call].update(keys.ids(), input, &signs)?;
+        }
+        let (ids, version) = (keys.ids(), self.version);
+        let rows = GroupedRows {
+            batch,
+            key_columns: keys.columns(),
+            ids,
+            signs: &signs,
+            born: &groups.born,
+            version,
+        };
+        for set in &mut self.sets {
+            for passed in set.apply(&rows, inputs)? {
+                groups.aggregates[passed.call].update(&passed.ids, &passed.input, &passed.signs)?;
+            }
+        }
+        Ok(unmatched)
+    }
+
+    /// The old results of the next dirty groups, as many as fit a batch.
+    fn next_old_results(&mut self) -> Result<Option<OldResults>> {
+        let (mut count, mut bytes, mut parts) = (0, 0, Vec::new());
+        while let Some(next) = self.before.front()
+            && (count == 0 || (count + next.existed.len() <= self.batch_rows && bytes < BATCH_BYTES))
+        {
+            (count, bytes) = (count + next.existed.len(), bytes + next.bytes);
+            parts.extend(self.before.pop_front());
+        }
+        if parts.len() <= 1 {
+            return Ok(parts.pop());
+        }
+        let column = |call: usize| {
+            Ok(concat(&parts.iter().map(|part| part.columns[call].as_ref()).collect::<Vec<_>>())?)
+        };
+        let columns = (0..parts[0].columns.len()).map(column).collect::<Result<_>>()?;
+        Ok(Some(OldResults {
+            columns,
+            existed: parts.into_iter().flat_map(|part| part.existed).collect(),
+            bytes,
+        }))
+    }
+
+    /// The changes of the next dirty groups. A deletion has the last result of its group.
+    fn changes_since(&mut self, old: &OldResults) -> Result<RecordBatch> {
+        const NEW: usize = 0;
+        const OLD: usize = 1;
+        let mut state = self.state.open();
+        let ids = state.columns.dirty()[self.flushed..][..old.existed.len()].to_vec();
+        self.flushed += ids.len();
+        let groups = &state.columns.contents;
+        let new = groups.evaluate(&ids)?;
+        let pairs = || new.iter().zip(&old.columns);
+        let comparators = pairs().map(|(new, old)| Ok(make_comparator(new, old, SortOptions::default())?));
+        let comparators = comparators.collect::<Result<Vec<_>>>()?;
+        let (mut changed, mut sources, mut kinds, mut gone) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        for (row, id) in ids.iter().enumerate() {
+            let exists = !self.deletes || groups.has_rows(*id);
+            gone.extend((!exists).then_some(*id));
+            let (kind, source) = match (old.existed[row], exists) {
+                (false, true) => (ChangeKind::Insert, NEW),
+                (true, false) => (ChangeKind::Delete, OLD),
+                (true, true) if comparators.iter().any(|compare| compare(row, row).is_ne()) => {
+                    (ChangeKind::UpdateAfter, NEW)
+                }
+                _ => continue,
+            };
+            changed.push(*id);
+            sources.push((source, row));
+            kinds.push(kind as i8);
+        }
+        let mut columns = state.keys.columns_of(&changed)?;
+        for (new, old) in pairs() {
+            let is_whole = changed.len() == ids.len() && gone.is_empty();
+            columns.push(if is_whole {
+                Arc::clone(new)
+            } else {
+                interleave(&[new.as_ref(), old.as_ref()], &sources)?
+            });
+        }
+        if columns.len() < self.output.fields().len() {
+            columns.push(Arc::new(Int8Array::from(kinds)));
+        }
+        state.remove(&gone)?;
+        Ok(RecordBatch::try_new(self.output.clone(), columns)?)
+    }
+}
+
+impl Folded for GroupAggregate {
+    fn apply(&mut self, batch: Batch, out: &mut dyn Output) -> Result<()> {
+        let Some((batch, inputs)) = self.calls.read(batch, out)? else { return Ok(()) };
+        self.begin(&batch)?;
+        let unmatched = self.update(&batch, &inputs)?;
+        report_unmatched(&batch, unmatched, out)
+    }
+
+    fn is_full(&mut self) -> bool {
+        self.before_bytes >= DIRTY_BYTES_MAX || self.state.open().columns.dirty().len() >= DIRTY_MAX
+    }
+
+    fn next_changes(&mut self) -> Result<Option<RecordBatch>> {
+        if let Some(old) = self.next_old_results()? {
+            return self.changes_since(&old).map(Some);
+        }
+        (self.flushed, self.before_bytes) = (0, 0);
+        let mut state = self.state.open();
+        state.columns.mark_all_clean();
+        state.shrink();
+        Ok(None)
+    }
+
+    /// Makes the only group, if no row has made it.
+    fn finish(&mut self) -> Result<()> {
+        if !self.emit_empty {
+            return Ok(());
+        }
+        let one_row = RecordBatchOptions::new().with_row_count(Some(1));
+        let no_key = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &one_row)?;
+        self.begin(&Batch::new(no_key, 0))
+    }
+
+    /// The values of a group are never younger than the group, so they expire with it at the latest.
+    fn forget_some(&mut self, watermark: i64) -> Result<(usize, bool)> {
+        let (count, mut has_more) = self.state.forget_some(watermark)?;
+        for set in &mut self.sets {
+            has_more |= set.state.forget_some(watermark)?.1;
+        }
+        Ok((count, has_more))
+    }
+
+    fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
+        let mut tables = vec![self.state.open().freeze()?];
+        for set in &mut self.sets {
+            tables.push(set.state.open().freeze()?);
+        }
+        Ok(tables)
+    }
+
+    fn spill(&mut self) -> Result<()> {
+        self.sets.iter_mut().try_for_each(|set| set.state.open().spill())?;
+        Ok(self.state.open().spill()?)
+    }
+
+    fn restore(&mut self, tables: &mut RestoredTables, watermark: EventTime) -> Result<()> {
+        self.state.restore(tables, watermark)?;
+        self.version = self.version.max(self.state.open().columns.newest());
+        for set in &mut self.sets {
+            set.state.restore(tables, watermark)?;
+            self.version = self.version.max(set.state.open().columns.newest());
+        }
+        Ok(())
+    }
+
+    fn state_bytes(&self) -> usize {
+        let sets: usize = self.sets.iter().map(|set| set.state.keyed.size_bytes()).sum();
+        self.state.keyed.size_bytes() + sets + self.before_bytes
+    }
+}

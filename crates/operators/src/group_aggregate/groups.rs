@@ -1,0 +1,133 @@
+//! What `group_aggregate` keeps of each group: the number of its rows, and the state of each call (pure). It
+//! does not know what was emitted.
+
+use std::sync::Arc;
+
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int64Type;
+use arrow_array::{ArrayRef, Int64Array};
+use arrow_schema::{DataType, Schema};
+use weir_core::batch::is_changing;
+use weir_operator_api::Result;
+use weir_state::StateError;
+use weir_state::keyed::CopiedColumns;
+use weir_state::layout::Column;
+
+use super::aggregate::{self, Aggregate};
+use super::calls::Calls;
+use crate::versioned::Contents;
+
+pub(super) struct Groups {
+    /// Rows that were added and not taken back. Only counted if the input takes rows back.
+    rows: Vec<i64>,
+    /// The version at which a group began. Older distinct values belong to an earlier group of its key.
+    pub(super) born: Vec<i64>,
+    pub(super) aggregates: Vec<Box<dyn Aggregate>>,
+    /// The name of each call, and the types of its columns in the table.
+    shapes: Arc<[(String, Vec<DataType>)]>,
+}
+
+impl Groups {
+    pub(super) fn new(calls: &Calls, input: &Schema) -> Result<Self> {
+        let make = if is_changing(input) { aggregate::retracting } else { aggregate::appending };
+        let aggregates: Vec<Box<dyn Aggregate>> = calls.iter().map(make).collect::<Result<_>>()?;
+        let mut shapes = Vec::new();
+        for (call, aggregate) in calls.iter().zip(&aggregates) {
+            let types = aggregate.copy(&[])?()?.iter().map(|column| column.data_type().clone()).collect();
+            shapes.push((call.name.clone(), types));
+        }
+        Ok(Groups { rows: Vec::new(), born: Vec::new(), aggregates, shapes: shapes.into() })
+    }
+
+    /// Counts rows that come and go. A retraction from a group without rows gets the sign 0, and is returned.
+    pub(super) fn count_rows(&mut self, ids: &[u32], signs: &mut [i8]) -> Vec<u32> {
+        let mut unmatched = Vec::new();
+        for ((row, id), sign) in (0u32..).zip(ids).zip(signs) {
+            let rows = &mut self.rows[*id as usize];
+            if *sign < 0 && *rows == 0 {
+                unmatched.push(row);
+                *sign = 0;
+            }
+            *rows += i64::from(*sign);
+        }
+        unmatched
+    }
+
+    pub(super) fn has_rows(&self, id: u32) -> bool {
+        self.rows[id as usize] > 0
+    }
+
+    /// The results of some groups, a column per call.
+    pub(super) fn evaluate(&self, ids: &[u32]) -> Result<Vec<ArrayRef>> {
+        self.aggregates.iter().map(|aggregate| aggregate.evaluate(ids)).collect()
+    }
+}
+
+impl Contents for Groups {
+    fn columns(&self) -> weir_state::Result<Vec<Column>> {
+        let mut columns = vec![Column::new("rows", DataType::Int64), Column::new("born", DataType::Int64)];
+        for (name, types) in self.shapes.iter() {
+            let column = |(part, data_type): (usize, &DataType)| {
+                Column::new(format!("agg.{name}#{part}"), data_type.clone())
+            };
+            columns.extend(types.iter().enumerate().map(column));
+        }
+        Ok(columns)
+    }
+
+    fn resize(&mut self, bound: usize) {
+        self.rows.resize(bound, 0);
+        self.born.resize(bound, 0);
+        self.aggregates.iter_mut().for_each(|aggregate| aggregate.resize(bound));
+    }
+
+    fn clear(&mut self, id: u32) {
+        (self.rows[id as usize], self.born[id as usize]) = (0, 0);
+        self.aggregates.iter_mut().for_each(|aggregate| aggregate.clear(id));
+    }
+
+    fn select(&self, ids: &[u32]) -> Self {
+        Groups {
+            rows: aggregate::selected(&self.rows, ids),
+            born: aggregate::selected(&self.born, ids),
+            aggregates: self.aggregates.iter().map(|aggregate| aggregate.select(ids)).collect(),
+            shapes: Arc::clone(&self.shapes),
+        }
+    }
+
+    fn copy(&self, ids: &[u32]) -> weir_state::Result<CopiedColumns> {
+        let column =
+            |values: &[i64]| Arc::new(Int64Array::from(aggregate::selected(values, ids))) as ArrayRef;
+        let mut columns = vec![column(&self.rows), column(&self.born)];
+        let copies = self.aggregates.iter().map(|aggregate| aggregate.copy(ids));
+        let copies = copies.collect::<Result<Vec<_>>>().map_err(StateError::other)?;
+        Ok(Box::new(move || {
+            for copy in copies {
+                columns.extend(copy()?);
+            }
+            Ok(columns)
+        }))
+    }
+
+    fn restore(&mut self, ids: &[u32], columns: &[ArrayRef]) -> weir_state::Result<()> {
+        let [rows, born] = [0, 1].map(|column: usize| columns[column].as_primitive::<Int64Type>());
+        for (row, id) in ids.iter().enumerate() {
+            (self.rows[*id as usize], self.born[*id as usize]) = (rows.value(row), born.value(row));
+        }
+        let mut first = 2;
+        for (aggregate, (_, types)) in self.aggregates.iter_mut().zip(self.shapes.iter()) {
+            aggregate.restore(ids, &columns[first..][..types.len()]).map_err(StateError::other)?;
+            first += types.len();
+        }
+        Ok(())
+    }
+
+    fn size_bytes(&self) -> usize {
+        let aggregates: usize = self.aggregates.iter().map(|aggregate| aggregate.size_bytes()).sum();
+        (self.rows.capacity() + self.born.capacity()) * size_of::<i64>() + aggregates
+    }
+
+    fn bytes_of(&self, id: u32) -> usize {
+        self.aggregates.iter().map(|aggregate| size_of::<i64>() + aggregate.bytes_of(id)).sum()
+    }
+}

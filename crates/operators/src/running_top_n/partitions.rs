@@ -1,0 +1,198 @@
+//! The rows of the partitions of `top_n`, and their ranks (pure). `running_top_n` uses it. It does not know
+//! what was emitted.
+//!
+//! Where no row is taken back, a row behind the last rank never comes forward again, and is dropped. A full
+//! partition has a threshold, the beginning of the order of its last row: one comparison of numbers rejects
+//! most rows.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow_array::ArrayRef;
+use weir_graph::updating::{Rank, TopN};
+use weir_state::Result;
+use weir_state::keyed::CopiedColumns;
+use weir_state::layout::Column;
+
+use crate::sorted_rows::{Order, Placed, RowFormat, SortedRows, TieOrder};
+use crate::versioned::Contents;
+
+/// The threshold of a partition that is not known to be full.
+const OPEN: u128 = u128::MAX;
+
+/// Which rows are kept.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Keeping {
+    /// Those up to the last rank.
+    Best,
+    /// All of them: those in front may be taken back.
+    All,
+    /// All of them, and which partitions have rows that differ.
+    AllAndConflicts,
+}
+
+pub(super) struct Partitions {
+    pub(super) rows: SortedRows,
+    thresholds: Vec<u128>,
+    /// Partitions with rows that differ, and when that was first noticed.
+    conflicts: BTreeMap<u32, Option<Duration>>,
+    keeping: Keeping,
+    rank: Rank,
+    /// The ranks after `offset` and up to `end` are shown.
+    offset: i64,
+    end: i64,
+}
+
+impl Partitions {
+    pub(super) fn new(format: Arc<RowFormat>, top: &TopN, keeping: Keeping) -> Self {
+        Partitions {
+            rows: SortedRows::new(format),
+            thresholds: Vec::new(),
+            conflicts: BTreeMap::new(),
+            keeping,
+            rank: top.rank,
+            offset: top.offset,
+            end: top.end(),
+        }
+    }
+
+    /// The rows of a partition up to the last rank, with their ranks.
+    fn ranked(&self, id: u32) -> impl Iterator<Item = (i64, &[u8])> {
+        let rows =
+            self.rows.entries(id).flat_map(|entry| (0..entry.count).map(move |_| (entry.order, entry.row)));
+        let (mut before, mut rank) = (None, 0);
+        let ranked = (1i64..).zip(rows).map(move |(number, (order, row))| {
+            let is_tie = before.replace(order) == Some(order);
+            rank = match self.rank {
+                Rank::Rank | Rank::DenseRank if is_tie => rank,
+                Rank::RowNumber | Rank::Rank => number,
+                Rank::DenseRank => rank + 1,
+            };
+            (rank, row)
+        });
+        ranked.take_while(|(rank, _)| *rank <= self.end)
+    }
+
+    /// The rows of a partition that are in the result.
+    pub(super) fn shown(&self, id: u32) -> impl Iterator<Item = (i64, &[u8])> {
+        self.ranked(id).skip_while(|(rank, _)| *rank <= self.offset)
+    }
+
+    /// Whether a row with this order may be among the best.
+    #[inline]
+    pub(super) fn may_take(&self, id: u32, order: Order<'_>) -> bool {
+        let threshold = self.thresholds[id as usize];
+        if order.prefix != threshold || threshold == OPEN {
+            return order.prefix <= threshold;
+        }
+        let takes_ties = self.rank != Rank::RowNumber || self.rows.format().ties() == TieOrder::LastInFront;
+        self.rows.last_order(id).is_none_or(|last| order < last || (takes_ties && order == last))
+    }
+
+    /// Gives a row its place, and drops rows that it has pushed out.
+    #[inline]
+    pub(super) fn place(&mut self, id: u32, order: Order<'_>) -> Placed {
+        let placed = self.rows.place(id, order);
+        let len = self.rows.len(id) as i64;
+        // To find the last rank among ties takes a walk, so it is done when a list has doubled.
+        if len >= self.end && (self.rank == Rank::RowNumber || len.count_ones() == 1) {
+            self.prune(id);
+        }
+        placed
+    }
+
+    fn prune(&mut self, id: u32) {
+        let (kept, reached) = match self.rank {
+            Rank::RowNumber => {
+                let kept = self.end.min(self.rows.len(id) as i64);
+                (kept, kept)
+            }
+            Rank::Rank => {
+                let kept = self.ranked(id).count() as i64;
+                (kept, kept)
+            }
+            Rank::DenseRank => self.ranked(id).fold((0, 0), |(kept, _), (rank, _)| (kept + 1, rank)),
+        };
+        while self.rows.len(id) as i64 > kept {
+            self.rows.remove_last(id);
+        }
+        let last = self.rows.last_order(id).filter(|_| reached >= self.end);
+        self.thresholds[id as usize] = last.map_or(OPEN, |last| last.prefix);
+    }
+
+    /// A partition has changed and is clean again.
+    pub(super) fn settle(&mut self, id: u32) {
+        match self.keeping {
+            Keeping::Best if self.rank != Rank::RowNumber => self.prune(id),
+            Keeping::Best | Keeping::All => {}
+            Keeping::AllAndConflicts if self.rows.has_different_rows(id) => {
+                _ = self.conflicts.entry(id).or_default()
+            }
+            Keeping::AllAndConflicts => _ = self.conflicts.remove(&id),
+        }
+    }
+
+    /// A partition whose rows have differed for this long.
+    pub(super) fn lasting_conflict(&mut self, now: Duration, patience: Duration) -> Option<u32> {
+        self.conflicts
+            .iter_mut()
+            .find_map(|(id, since)| (*since.get_or_insert(now) + patience <= now).then_some(*id))
+    }
+}
+
+impl Contents for Partitions {
+    fn columns(&self) -> Result<Vec<Column>> {
+        self.rows.columns()
+    }
+
+    fn resize(&mut self, bound: usize) {
+        self.rows.resize(bound);
+        self.thresholds.resize(bound, OPEN);
+    }
+
+    fn clear(&mut self, id: u32) {
+        self.rows.clear(id);
+        self.thresholds[id as usize] = OPEN;
+        self.conflicts.remove(&id);
+    }
+
+    fn select(&self, ids: &[u32]) -> Self {
+        let conflicts = (0u32..).zip(ids).filter_map(|(new, id)| Some((new, *self.conflicts.get(id)?)));
+        Partitions {
+            rows: self.rows.select(ids),
+            thresholds: ids.iter().map(|id| self.thresholds[*id as usize]).collect(),
+            conflicts: conflicts.collect(),
+            ..*self
+        }
+    }
+
+    fn copy(&self, ids: &[u32]) -> Result<CopiedColumns> {
+        self.rows.copy(ids)
+    }
+
+    fn restore(&mut self, ids: &[u32], columns: &[ArrayRef]) -> Result<()> {
+        self.rows.restore(ids, columns)?;
+        for id in ids {
+            if self.keeping == Keeping::Best { self.prune(*id) } else { self.settle(*id) }
+        }
+        Ok(())
+    }
+
+    fn size_bytes(&self) -> usize {
+        let conflicts = self.conflicts.len() * size_of::<(u32, Option<Duration>)>();
+        self.rows.size_bytes() + self.thresholds.capacity() * size_of::<u128>() + conflicts
+    }
+
+    fn bytes_of(&self, id: u32) -> usize {
+        self.rows.bytes_of(id)
+    }
+
+    fn is_pinned(&self, id: u32) -> bool {
+        self.conflicts.contains_key(&id)
+    }
+
+    fn pinned_count(&self) -> usize {
+        self.conflicts.len()
+    }
+}
