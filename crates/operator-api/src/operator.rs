@@ -68,6 +68,8 @@ pub enum SplitEvent {
     Queued(SplitIndex),
     /// The split was read to its end.
     Finished(SplitIndex),
+    /// The split has records that wait for their turn, so the next `Waited` is no silence of it.
+    Backlogged(SplitIndex),
     /// The source has waited `waited_us` microseconds for rows of all added splits, whichever of them had
     /// some. Time under backpressure does not count. Sent about every `pipeline.auto-watermark-interval`.
     Waited {

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use weir_core::{Batch, CheckpointId, Clock, OperatorUid, SplitIndex, SubtaskIndex, Value};
 
@@ -105,17 +106,32 @@ pub enum SplitStart {
 /// Says that a reader has records which it cannot give yet, because something outside is missing, like the
 /// schema that wrote them. Its splits are not idle then: their rows would be late. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Stall(Arc<AtomicBool>);
+pub struct Stall {
+    is_on: Arc<AtomicBool>,
+    backlogged: Arc<Mutex<Vec<SplitIndex>>>,
+}
 
 impl Stall {
-    /// Begins or ends it.
+    /// Begins or ends it, for all splits.
     pub fn set(&self, is_on: bool) {
-        self.0.store(is_on, Relaxed);
+        self.is_on.store(is_on, Relaxed);
     }
 
     /// Whether it lasts.
     pub fn is_on(&self) -> bool {
-        self.0.load(Relaxed)
+        self.is_on.load(Relaxed)
+    }
+
+    /// Names the single splits whose records wait for their turn. The others may become idle meanwhile.
+    pub fn set_backlogged(&self, splits: impl IntoIterator<Item = SplitIndex>) {
+        let mut backlogged = self.backlogged.lock();
+        backlogged.clear();
+        backlogged.extend(splits);
+    }
+
+    /// The splits that were named last.
+    pub fn backlogged(&self) -> Vec<SplitIndex> {
+        self.backlogged.lock().clone()
     }
 }
 

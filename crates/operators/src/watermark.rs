@@ -344,6 +344,7 @@ impl Operator for Watermark {
             SplitEvent::Added(_) if planted(planted::SILENT_SPLIT_IGNORED) => return Ok(Progress::Done),
             SplitEvent::Added(split) => self.tracker.on_added(split),
             SplitEvent::Queued(split) => self.tracker.on_queued(split),
+            SplitEvent::Backlogged(split) => self.tracker.on_backlogged(split),
             SplitEvent::Unassigned => self.tracker.on_unassigned(),
             SplitEvent::Finished(split) => self.tracker.on_finished(split),
             SplitEvent::Waited { waited_us } => self.tracker.on_waited(waited_us),

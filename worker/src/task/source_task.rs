@@ -191,6 +191,9 @@ async fn listen(
     let listened = listening.look(now, back_pressured);
     let Some(listened) = listened else { return Ok(()) };
     let waited_us = listened.as_micros() as i64;
+    for split in stall.backlogged() {
+        runner.chain.split(SplitEvent::Backlogged(split))?;
+    }
     runner.chain.split(if open_splits == 0 {
         SplitEvent::Unassigned
     } else {

@@ -194,9 +194,9 @@ impl Fetcher {
         Ok(runs)
     }
 
-    /// Whether a partition with records waits for its turn, so that its silence says nothing.
-    pub fn is_any_waiting(&self) -> bool {
-        self.turns.is_any_waiting()
+    /// Partitions whose records wait for their turn, so that their silence says nothing.
+    pub fn backlogged(&self) -> impl Iterator<Item = SplitIndex> {
+        self.turns.backlogged()
     }
 
     fn take_turns(&mut self, runs: &[FetchedRun]) -> Result<()> {

@@ -42,7 +42,7 @@ pub struct KafkaReader {
     settings: SourceSettings,
     context: ReaderContext,
     decoder: Box<dyn Decode>,
-    /// On while the decoder waits for a schema, or a partition for its turn.
+    /// On while the decoder waits for a schema; names the partitions that wait for their turn.
     stall: Stall,
     /// `None` while it fetches.
     fetcher: Option<Fetcher>,
@@ -172,8 +172,7 @@ impl KafkaReader {
         self.fetching = None;
         let (fetcher, runs) = joined.map_err(|error| lost("a fetch panicked").because(error))??;
         self.runs.extend(runs);
-        // The decoder waits for nothing, or there would have been no fetch.
-        self.stall.set(fetcher.is_any_waiting());
+        self.stall.set_backlogged(fetcher.backlogged().chain(self.runs.iter().map(|run| run.split)));
         // What is held back waits here, so that little is fetched of it.
         self.fetching = Some(begin(fetcher, std::mem::take(&mut self.changes)));
         Ok(())

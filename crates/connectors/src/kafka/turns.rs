@@ -7,7 +7,7 @@
 //! - A partition with records that was passed over is owed a turn. While any is, those that have had theirs
 //!   rest. A reader that keeps up passes nobody over, and pauses nothing.
 //! - One that does not take its turn is out of reach, or in an open transaction. It is excused for a while.
-//! - Time counts as silence only for one interval each time that all partitions with records have given some.
+//! - A partition with records is not silent, however long it waits for its turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,10 +37,7 @@ pub struct Turns {
     /// When one of them has last given something, or nobody rested for them.
     owed_heard_at: Duration,
     resting: BTreeSet<SplitIndex>,
-    /// Partitions with records that have given none since time last counted as silence.
-    unheard: BTreeSet<SplitIndex>,
-    is_any_waiting: bool,
-    /// All bytes that came; the same at the last look; the time of the last look at `unheard`.
+    /// All bytes that came; the same at the last look; when a look was last due.
     bytes: usize,
     looked_bytes: usize,
     looked_at: Option<Duration>,
@@ -93,7 +90,6 @@ impl Turns {
         }
         if is_due {
             self.looked_at = Some(now);
-            self.look_at_unheard();
         }
         if !self.owed.is_empty() {
             let served = self.partitions.iter().filter(|(_, known)| known.taken >= TURN_BYTES);
@@ -109,9 +105,9 @@ impl Turns {
         &self.resting
     }
 
-    /// Whether a partition with records is silent, so that no split may become idle.
-    pub fn is_any_waiting(&self) -> bool {
-        self.is_any_waiting
+    /// Partitions with records that have not come yet: they must not become idle.
+    pub fn backlogged(&self) -> impl Iterator<Item = SplitIndex> {
+        self.partitions.iter().filter(|(_, known)| known.has_records()).map(|(split, _)| *split)
     }
 
     /// Ends the turns of partitions that give nothing while the others rest. Returns whether it did.
@@ -137,7 +133,6 @@ impl Turns {
         if self.owed.get(&run.split).is_some_and(is_over) {
             self.owed.remove(&run.split);
         }
-        self.unheard.remove(&run.split);
     }
 
     fn look(&mut self, ends: &BTreeMap<SplitIndex, Option<i64>>, now: Duration) {
@@ -160,16 +155,6 @@ impl Turns {
             }
         }
     }
-
-    fn look_at_unheard(&mut self) {
-        let with_records = self.partitions.iter().filter(|(_, known)| known.has_records());
-        let with_records: BTreeSet<SplitIndex> = with_records.map(|(split, _)| *split).collect();
-        self.unheard.retain(|split| with_records.contains(split));
-        self.is_any_waiting = !self.unheard.is_empty();
-        if !self.is_any_waiting {
-            self.unheard = with_records;
-        }
-    }
 }
 
 #[cfg(test)]
@@ -185,24 +170,17 @@ mod tests {
     /// A broker that always serves the first partition it may, a megabyte in each interval.
     #[test]
     fn backlogs_are_read_side_by_side_and_none_is_taken_for_silent() {
-        let (mut turns, mut read, mut silent) = (Turns::default(), [0; 16], [0; 16]);
-        let mut counted = 0;
+        let (mut turns, mut read) = (Turns::default(), [0; 16]);
         for step in 0..1000 {
             let served = (0..16).find(|at| !turns.resting().contains(&SplitIndex(*at))).expect("one goes on");
             read[served as usize] += 1;
             let (lines, seen) = (vec![0; 1 << 20], read[served as usize]);
             let run = FetchedRun { split: SplitIndex(served), lines, seen, ..FetchedRun::default() };
-            let ends = (0..16).map(|at| (SplitIndex(at), Some(10_000)));
+            let ends = (0..17).map(|at| (SplitIndex(at), Some(if at < 16 { 10_000 } else { 0 })));
             turns.on_fetched(&[run], LOOK_INTERVAL * step, ends);
-            silent[served as usize] = 0;
-            if !turns.is_any_waiting() {
-                counted += 1;
-                silent.iter_mut().for_each(|intervals| *intervals += 1);
-            }
-            assert!(silent.iter().all(|intervals| *intervals <= 2), "{silent:?}");
+            assert!(turns.backlogged().eq((0..16).map(SplitIndex)), "the empty one may become idle");
         }
         assert!(read.iter().all(|mib| (50..=75).contains(mib)), "{read:?}");
-        assert!(counted >= 7, "an empty partition beside them becomes idle");
     }
 
     #[test]
@@ -213,9 +191,9 @@ mod tests {
         turns.on_fetched(&[end], Duration::ZERO, ends());
         let busy = FetchedRun { lines: vec![0; TURN_BYTES], seen: 9, ..FetchedRun::default() };
         turns.on_fetched(&[busy], LOOK_INTERVAL, ends());
-        assert_eq!((turns.resting().len(), turns.is_any_waiting()), (1, true));
+        assert_eq!((turns.resting().len(), turns.backlogged().count()), (1, 1));
         turns.on_fetched(&[], LOOK_INTERVAL + PATIENCE_AT_END, ends());
-        assert_eq!((turns.resting().len(), turns.is_any_waiting()), (0, false));
+        assert_eq!((turns.resting().len(), turns.backlogged().count()), (0, 0));
     }
 
     /// The busy one rested until a fetch was empty: beside the trickle for an hour, and too briefly for a

@@ -84,7 +84,7 @@ struct Split {
     /// `MIN` until its first row, which holds the watermark back.
     watermark: EventTime,
     waited_us: i64,
-    /// Whether rows came since the source last reported waiting.
+    /// Whether rows came, or waited for their turn, since the source last reported waiting.
     gave_rows: bool,
     is_idle: bool,
     /// Whether its turn has not come yet, so that it is never idle.
@@ -191,6 +191,15 @@ impl WatermarkTracker {
         let at = self.find_or_add(Some(index));
         self.splits[at].is_queued = true;
         self.on_added(index)
+    }
+
+    /// A split has records that have not come yet, so it is not silent. One that is idle stays so until they
+    /// come.
+    pub fn on_backlogged(&mut self, index: SplitIndex) -> Idleness {
+        if let Some(split) = self.splits.iter_mut().find(|split| split.index == Some(index)) {
+            split.gave_rows = true;
+        }
+        Idleness::Unchanged
     }
 
     /// The subtask has no split to read. Its silence must never hold back others.

@@ -151,6 +151,20 @@ fn d3_time_under_backpressure_makes_nothing_idle() {
 
 /// Carries d4: arithmetic at the ends of time neither overflows nor makes the last watermark.
 #[test]
+fn d3_empty_split_beside_a_backlogged_one_becomes_idle_in_time() {
+    let mut tracker = WatermarkTracker::new(0, Some(1_000));
+    let empty = SplitIndex(2);
+    tracker.on_added(empty);
+    tracker.on_rows(Some(B), Some(50));
+    for step in 1..=20 {
+        tracker.on_rows(Some(A), Some(100 * step));
+        tracker.on_backlogged(B);
+        tracker.on_waited(200);
+        assert_eq!(tracker.advance(), (step == 5).then_some(EventTime(49)), "step {step}");
+    }
+}
+
+#[test]
 fn d4_extreme_times_saturate() {
     for time in [i64::MIN, i64::MIN + 1, -1, 0, i64::MAX - 1, i64::MAX] {
         for disorder in [0, 1, i64::MAX] {
