@@ -14,6 +14,7 @@ use rdkafka::metadata::Metadata;
 use weir_operator_api::{OperatorError, Result};
 
 use crate::kafka::client::{EndsElsewhere, Logged, REFUSED, TIMEOUT, TOPIC, explained, failed};
+use crate::kafka::limits::TopicLimits;
 use crate::kafka::marker::{Marker, MarkerGroup};
 use crate::kafka::native::{self, TopicRight};
 use crate::kafka::sender::{OVERHEAD_BYTES, Sender, blocking};
@@ -172,21 +173,15 @@ async fn topic_config(settings: &SinkSettings) -> Result<ConfigResource, String>
     found.ok_or("no answer")?.map_err(|error| error.to_string())
 }
 
-/// Whether a topic keeps the newest record of each key, and so takes none without a key. One that does not
-/// tell was checked when the job was submitted.
-pub async fn is_compacted(settings: &SinkSettings) -> bool {
+/// What a topic demands of its records now. One that does not tell was checked when the job was submitted.
+pub async fn limits(settings: &SinkSettings) -> TopicLimits {
     match topic_config(settings).await {
-        Ok(config) => has_compaction(&config),
+        Ok(config) => TopicLimits::of_config(&config),
         Err(reason) => {
-            tracing::warn!("'{}' does not tell whether it is compacted: {reason}", settings.topic);
-            false
+            tracing::warn!("'{}' does not tell which records it takes: {reason}", settings.topic);
+            TopicLimits::default()
         }
     }
-}
-
-fn has_compaction(config: &ConfigResource) -> bool {
-    let policy = config.get("cleanup.policy").and_then(|entry| entry.value.as_deref());
-    policy.is_some_and(|policy| policy.contains("compact"))
 }
 
 /// **Errors**: records that the topic would refuse, and with them every checkpoint.
@@ -204,7 +199,7 @@ fn check_config(settings: &SinkSettings, config: &ConfigResource, replicas: usiz
              job: set max_record_bytes to {fits}, or let the topic take more"
         ));
     }
-    let is_compacted = has_compaction(config);
+    let is_compacted = TopicLimits::of_config(config).is_compacted;
     if is_compacted && settings.key.is_empty() {
         return wrong(format!(
             "'{topic}' is compacted and takes no record without a key: name its columns (key)"

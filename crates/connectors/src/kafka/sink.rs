@@ -36,22 +36,13 @@ use crate::format::{Encode, json};
 use crate::kafka::at_once::AtOnce;
 use crate::kafka::client::{Logged, TIMEOUT, TOPIC, explained, failed};
 use crate::kafka::keys::KeyEncoder;
+use crate::kafka::limits::{NO_RECORD, TopicLimits};
 use crate::kafka::memory::piece_bytes;
 use crate::kafka::preflight;
 use crate::kafka::publish::{KafkaCommitter, PlainCommitter, description};
 use crate::kafka::records::{self, OutputRecord, partition_of};
 use crate::kafka::sender::blocking;
 use crate::kafka::sink_settings::{Delivery, SinkSettings};
-
-/// Code of rows that make no record: their key or their partition is missing.
-const NO_RECORD: &str = "bad-record-kafka";
-/// Code of records whose time is too far ahead.
-const TOO_EARLY: &str = "bad-record-future";
-/// How far the time of a record may be ahead of the clock: Kafka's `message.timestamp.after.max.ms`.
-/// **Units**: milliseconds.
-const AHEAD_MAX_MS: i64 = 3_600_000;
-/// Code of records that the topic does not take.
-const TOO_LONG: &str = "bad-record-too-long";
 
 /// Makes sinks that write to Kafka.
 #[derive(Clone, Copy, Debug, Default)]
@@ -94,9 +85,10 @@ impl SinkFactory for KafkaSink {
             Delivery::ExactlyOnce => None,
             Delivery::AtLeastOnce => Some(AtOnce::new(&settings, &context.memory)?),
         };
-        let has_key = !settings.key.is_empty();
+        let limits = preflight::limits(&settings).await;
         Ok(Box::new(KafkaWriter {
-            needs_key: settings.is_upsert || has_key && preflight::is_compacted(&settings).await,
+            needs_key: settings.is_upsert || limits.is_compacted && !settings.key.is_empty(),
+            limits,
             rows: RowEncoder::new(&context.input, &settings).await?,
             memory: context.memory.buffer(),
             context,
@@ -188,6 +180,7 @@ struct KafkaWriter {
     context: SinkContext,
     /// Whether the topic refuses records without a key, and with them their checkpoint.
     needs_key: bool,
+    limits: TopicLimits,
     settings: SinkSettings,
     rows: RowEncoder,
     partition_count: i32,
@@ -267,11 +260,9 @@ impl KafkaWriter {
     /// also if the record only says that it is gone.
     fn refusal(&self, record: OutputRecord<'_>, value: &[u8], now_ms: i64) -> Option<(&'static str, String)> {
         let bytes = record.key.map_or(0, <[u8]>::len) + value.len() + record.headers.len();
-        let (topic, most) = (&self.settings.topic, self.settings.record_bytes_max);
-        if bytes > most {
-            let message =
-                format!("the record has {bytes} bytes, and '{topic}' takes {most} (max_record_bytes)");
-            return Some((TOO_LONG, message));
+        let topic = &self.settings.topic;
+        if let Some(refusal) = self.limits.refusal_of_size(topic, bytes, self.settings.record_bytes_max) {
+            return Some(refusal);
         }
         if self.needs_key && record.key.is_none() {
             let key = self.settings.key.join(", ");
@@ -284,11 +275,9 @@ impl KafkaWriter {
                 format!("'{topic}' has {count} partitions, and not the one of this row"),
             ));
         }
-        let ahead_ms = record.time_ms.saturating_sub(now_ms);
-        let message =
-            || format!("its time lies {ahead_ms} ms ahead of the clock: '{topic}' takes an hour at most");
-        (self.settings.envelope.timestamp.is_some() && ahead_ms > AHEAD_MAX_MS)
-            .then(|| (TOO_EARLY, message()))
+        // Other times are those of clocks, and a clock that has jumped must not make records bad.
+        self.settings.envelope.timestamp.as_ref()?;
+        self.limits.refusal_of_time(topic, record.time_ms.saturating_sub(now_ms))
     }
 }
 

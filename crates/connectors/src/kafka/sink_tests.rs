@@ -72,7 +72,7 @@ fn columns_become_headers_time_and_partition() {
 
 /// One row without a key once stopped the publication of its whole checkpoint, again and again.
 #[test]
-fn compacted_topics_get_no_record_without_a_key() {
+fn records_that_a_topic_would_refuse_are_bad_records() {
     let broker = KafkaBroker::start();
     tokio_run(async {
         broker.create_topic_with("out", 1, &[("cleanup.policy", "compact")]).await;
@@ -83,7 +83,25 @@ fn compacted_topics_get_no_record_without_a_key() {
         assert_eq!(bad.len(), 1, "{bad:?}");
         assert!(bad[0].message.contains("the key (trace) is null"), "{bad:?}");
         writer.prepare(SinkCut::End).await.expect("the topic takes the others");
+        other_limits_of_a_topic_make_bad_records(&broker).await;
     });
+}
+
+/// Each of these once failed the job, since only the brokers knew the limit.
+async fn other_limits_of_a_topic_make_bad_records(broker: &KafkaBroker) {
+    let limits = [("message.timestamp.before.max.ms", "86400000", 2), ("max.message.bytes", "100", 3)];
+    for (limit, value, refused) in limits {
+        broker.create_topic_with(limit, 1, &[(limit, value)]).await;
+        let map =
+            settings(broker, limit, &[("delivery", "at_least_once".into()), ("timestamp", "at".into())]);
+        let clock = Arc::new(SystemClock::default());
+        let batch = Batch::new(rows(), clock.wall_unix_us());
+        let context = SinkContext { input: rows().schema(), clock, ..context(&map, 1) };
+        let mut writer = KafkaSink.writer(context).await.expect("opens");
+        let bad = writer.write(batch).await.expect("writes");
+        writer.prepare(SinkCut::End).await.expect("the topic takes the others");
+        assert!(bad.len() == refused && bad.iter().all(|bad| bad.message.contains(limit)), "{bad:?}");
+    }
 }
 
 /// The refusal once waited for the next row or checkpoint, and the job seemed well meanwhile.
@@ -91,7 +109,8 @@ fn compacted_topics_get_no_record_without_a_key() {
 fn refusal_of_the_brokers_is_heard_without_another_row() {
     let broker = KafkaBroker::start();
     tokio_run(async {
-        broker.create_topic_with("out", 1, &[("max.message.bytes", "10")]).await;
+        // A topic that takes no record without a key, which only the check at submission would find.
+        broker.create_topic_with("out", 1, &[("cleanup.policy", "compact")]).await;
         let map = settings(&broker, "out", &[("delivery", "at_least_once".into())]);
         let memory = MemoryBudget::new(1 << 30);
         let context = SinkContext { input: rows().schema(), memory: Arc::clone(&memory), ..context(&map, 1) };
