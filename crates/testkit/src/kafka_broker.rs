@@ -52,7 +52,7 @@ pub struct KafkaBroker {
 }
 
 /// A broker among its neighbours.
-struct Place {
+struct Place<'a> {
     /// Its number. The first is the controller too.
     node: u32,
     /// Where it listens for clients.
@@ -64,7 +64,7 @@ struct Place {
     /// Copies of the topics that Kafka keeps for itself.
     copies: u32,
     /// Further properties.
-    more: &'static str,
+    more: &'a str,
 }
 
 /// Everybody may do everything, except with what [`KafkaBroker::allow_only`] names.
@@ -84,6 +84,29 @@ impl KafkaBroker {
         KafkaBroker::start_advertising(|own| own, RIGHTS)
     }
 
+    /// A broker that also listens with TLS and SASL/PLAIN, at the address that comes with it. Its only user is
+    /// `weir`, with this password. `identity` is a file with its key and its certificate, as PEM.
+    pub fn start_secured(identity: &Path, password: &str) -> (KafkaBroker, SocketAddr) {
+        for _ in 0..STARTS_MAX {
+            let [address, internal, controller, secure] = free_addresses();
+            // Later lines take the place of earlier ones.
+            let more = format!(
+                "listeners=CLIENT://{address},INTERNAL://{internal},CONTROLLER://{controller},SECURE://{secure}\n\
+                 advertised.listeners=CLIENT://{address},INTERNAL://{internal},SECURE://{secure}\n\
+                 listener.security.protocol.map=CLIENT:PLAINTEXT,INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT,\
+                 SECURE:SASL_SSL\nssl.keystore.type=PEM\nssl.keystore.location={}\n\
+                 sasl.enabled.mechanisms=PLAIN\nlistener.name.secure.plain.sasl.jaas.config=\
+                 org.apache.kafka.common.security.plain.PlainLoginModule required user_weir=\"{password}\";\n",
+                identity.display()
+            );
+            let place = Place { node: 1, address, internal, controller, copies: 1, more: &more };
+            if let Some(broker) = place.start([address, internal]) {
+                return (broker, secure);
+            }
+        }
+        panic!("Kafka did not start {STARTS_MAX} times on free ports");
+    }
+
     /// As [`KafkaBroker::start`], but its clients, and it itself, are told to connect to a proxy.
     pub fn start_behind(proxy: &KafkaProxy) -> KafkaBroker {
         let lead = |own| {
@@ -99,7 +122,7 @@ impl KafkaBroker {
         for _ in 0..STARTS_MAX {
             let [address, internal, controller] = free_addresses();
             let first = Place { node: 1, address, internal, controller, copies: 2, more: "" };
-            let [address, internal, _] = free_addresses();
+            let [address, internal] = free_addresses();
             let second = Place { node: 2, address, internal, controller, copies: 2, more: "" };
             let pair = [first, second].map(|place| place.start([place.address, place.internal]));
             if let [Some(first), Some(second)] = pair {
@@ -380,7 +403,7 @@ impl KafkaBroker {
     }
 }
 
-impl Place {
+impl Place<'_> {
     /// Starts the broker, which says that it is reached at the `advertised` addresses. `None` when another
     /// process has taken a port.
     fn start(&self, advertised: [SocketAddr; 2]) -> Option<KafkaBroker> {
@@ -483,7 +506,7 @@ fn java() -> Command {
     command
 }
 
-fn free_addresses() -> [SocketAddr; 3] {
-    let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("loopback has free ports"));
+fn free_addresses<const N: usize>() -> [SocketAddr; N] {
+    let listeners = [(); N].map(|()| TcpListener::bind("127.0.0.1:0").expect("loopback has free ports"));
     listeners.map(|listener| listener.local_addr().expect("a bound socket has an address"))
 }

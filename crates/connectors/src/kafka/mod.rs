@@ -37,6 +37,7 @@ mod headers;
 mod key_columns;
 mod keys;
 mod lag;
+mod limits;
 mod marker;
 mod memory;
 mod native;
@@ -66,6 +67,8 @@ mod outage_tests;
 mod proof;
 #[cfg(test)]
 mod schedule_tests;
+#[cfg(test)]
+mod security_tests;
 #[cfg(test)]
 mod sink_tests;
 #[cfg(test)]
