@@ -38,6 +38,9 @@ pub enum Framing {
     },
     /// Each has its length before it.
     Frames,
+    /// Each has its length before it as a varint, and the lengths are as the file has them.
+    #[cfg(feature = "schemas")]
+    Delimited,
 }
 
 /// What to read and how.
@@ -107,6 +110,9 @@ enum ReadError {
     Io(io::Error),
     /// The file has changed since it was listed or read before, and how.
     Changed(String),
+    /// The message at this offset is too long, and nothing but its length says where the next one begins.
+    #[cfg(feature = "schemas")]
+    Endless(u64),
 }
 
 impl From<io::Error> for ReadError {
@@ -138,6 +144,12 @@ impl BlockReader {
             let path = &self.options.piece.path;
             match error {
                 ReadError::Changed(how) => file_changed(path, &how),
+                #[cfg(feature = "schemas")]
+                ReadError::Endless(at) => {
+                    let cure = "raise 'max_line_bytes' if the file is right, else copy it again";
+                    let message = format!("the message at byte {at} of '{path}' is too long: {cure}");
+                    OperatorError::user("file-damaged", message)
+                }
                 ReadError::Io(error) if self.options.compression.is_damage(&error) => self.damaged(error),
                 // A disk or mount may come back by itself, but permissions do not.
                 ReadError::Io(error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -197,6 +209,10 @@ impl BlockReader {
                 self.offset = block.offset + cut as u64;
                 return Ok((!block.bytes.is_empty()).then_some(block));
             }
+            #[cfg(feature = "schemas")]
+            if block.bytes.len() > self.options.line_bytes_max && self.options.framing == Framing::Delimited {
+                return Err(ReadError::Endless(block.offset));
+            }
             let has_lines = self.options.framing != Framing::Frames;
             if block.bytes.len() > self.options.line_bytes_max && has_lines {
                 self.skip_line(&mut block)?;
@@ -228,6 +244,8 @@ impl BlockReader {
         match self.options.framing {
             Framing::Lines => memchr::memrchr(b'\n', bytes).map(|at| at + 1),
             Framing::Frames => last_frame_end(bytes),
+            #[cfg(feature = "schemas")]
+            Framing::Delimited => crate::format::protobuf::delimited::last_message_end(bytes),
             Framing::QuotedCsv { delimiter } => last_record_end(bytes, delimiter).or_else(|| {
                 // A quote that is not closed for so long is an error of its line: returns that line alone.
                 let is_long = bytes.len() > self.options.line_bytes_max;

@@ -52,6 +52,8 @@ mod avro_tests;
 mod bucket_tests;
 #[cfg(test)]
 mod parquet_tests;
+#[cfg(all(test, feature = "schemas"))]
+mod protobuf_tests;
 #[cfg(test)]
 mod sink_contract_tests;
 #[cfg(test)]

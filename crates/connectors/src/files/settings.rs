@@ -14,6 +14,8 @@ use crate::files::compression::Compression;
 use crate::format::avro;
 use crate::format::convert::Conversion;
 use crate::format::messages::{Framing, read_key, refuses_unknown_fields};
+#[cfg(feature = "schemas")]
+use crate::format::protobuf::delimited::{DelimitedDecoder, MessageType};
 use crate::format::schema::read_schema;
 use crate::format::{Decode, csv, json, raw, unreadable_columns};
 use crate::pace::Pace;
@@ -37,6 +39,9 @@ pub enum Format {
     /// Container files of Avro.
     #[cfg(feature = "schemas")]
     Avro,
+    /// Protobuf messages of one type, each after its length.
+    #[cfg(feature = "schemas")]
+    Protobuf(MessageType),
     /// CSV.
     Csv {
         /// Whether the first record of each file names the columns.
@@ -52,7 +57,7 @@ impl Format {
         match self {
             Format::Json { .. } | Format::DebeziumJson(_) | Format::Raw => true,
             #[cfg(feature = "schemas")]
-            Format::Avro => false,
+            Format::Avro | Format::Protobuf(_) => false,
             Format::Parquet => false,
             Format::Csv { options, .. } => !options.quoted_newlines,
         }
@@ -60,13 +65,17 @@ impl Format {
 
     /// Whether each file starts with a header, or with its schema.
     pub fn has_header(&self) -> bool {
-        self.has_frames() || matches!(self, Format::Csv { has_header: true, .. })
+        match self {
+            #[cfg(feature = "schemas")]
+            Format::Avro => true,
+            _ => matches!(self, Format::Csv { has_header: true, .. }),
+        }
     }
 
     /// Whether records are no text.
     pub fn has_frames(&self) -> bool {
         #[cfg(feature = "schemas")]
-        let has_frames = matches!(self, Format::Avro);
+        let has_frames = matches!(self, Format::Avro | Format::Protobuf(_));
         #[cfg(not(feature = "schemas"))]
         let has_frames = false;
         has_frames
@@ -98,7 +107,7 @@ pub struct SourceSettings {
 
 /// The formats that are read.
 #[cfg(feature = "schemas")]
-const FORMATS: &[&str] = &["json", "csv", "raw", "debezium-json", "parquet", "avro"];
+const FORMATS: &[&str] = &["json", "csv", "raw", "debezium-json", "parquet", "avro", "protobuf"];
 /// The formats that are read.
 #[cfg(not(feature = "schemas"))]
 const FORMATS: &[&str] = &["json", "csv", "raw", "debezium-json", "parquet"];
@@ -128,17 +137,7 @@ impl SourceSettings {
             settings.problem("watch", format!("expected at least {WATCH_MIN:?}"));
         }
         let (schema, format) = (schema?, format?);
-        if format == Format::Raw {
-            if let Some((field, reason)) = raw::unreadable(&schema) {
-                settings.problem(&field, reason);
-            }
-        } else if format.has_frames() || format == Format::Parquet {
-            if settings.has("compression") {
-                settings.problem("compression", "files of this format say it themselves: leave it out");
-            }
-        } else {
-            check_types(settings, &schema, &format);
-        }
+        check_format(settings, &schema, &format);
         check_pace(settings, &schema, &pace);
         let schema = match format {
             Format::DebeziumJson(_) => json::changelog(&schema, &read_key(settings, &schema)),
@@ -202,6 +201,10 @@ impl SourceSettings {
             Format::Parquet => return Err(OperatorError::internal("Parquet is no text to decode")),
             #[cfg(feature = "schemas")]
             Format::Avro => SplitDecoder::Avro(Box::new(avro::ContainerDecoder::new(schema)?)),
+            #[cfg(feature = "schemas")]
+            Format::Protobuf(of_type) => {
+                SplitDecoder::Protobuf(Box::new(DelimitedDecoder::new(of_type, schema)?))
+            }
             Format::Csv { options, .. } => {
                 SplitDecoder::Csv(Box::new(csv::Decoder::new(schema, options.clone())?))
             }
@@ -220,6 +223,9 @@ pub enum SplitDecoder {
     /// Container files of Avro.
     #[cfg(feature = "schemas")]
     Avro(Box<avro::ContainerDecoder>),
+    /// Protobuf messages.
+    #[cfg(feature = "schemas")]
+    Protobuf(Box<DelimitedDecoder>),
     /// CSV.
     Csv(Box<csv::Decoder>),
 }
@@ -233,6 +239,8 @@ impl SplitDecoder {
             SplitDecoder::Raw(decoder) => decoder.as_mut(),
             #[cfg(feature = "schemas")]
             SplitDecoder::Avro(decoder) => decoder.as_mut(),
+            #[cfg(feature = "schemas")]
+            SplitDecoder::Protobuf(decoder) => decoder.as_mut(),
             SplitDecoder::Csv(decoder) => decoder.as_mut(),
         }
     }
@@ -277,6 +285,8 @@ fn read_format(settings: &Settings<'_>, paths: &[String], line_bytes_max: usize)
             Some(match word {
                 #[cfg(feature = "schemas")]
                 "avro" => Format::Avro,
+                #[cfg(feature = "schemas")]
+                "protobuf" => Format::Protobuf(MessageType::read(settings)?),
                 "debezium-json" => Format::DebeziumJson(Conversion::read(settings)),
                 "raw" => Format::Raw,
                 "parquet" => Format::Parquet,
@@ -308,7 +318,29 @@ pub fn format_of_name(path: &str) -> Option<&'static str> {
         "parquet" => Some("parquet"),
         #[cfg(feature = "schemas")]
         "avro" => Some("avro"),
+        #[cfg(feature = "schemas")]
+        "binpb" => Some("protobuf"),
         _ => None,
+    }
+}
+
+fn check_format(settings: &Settings<'_>, schema: &Schema, format: &Format) {
+    match format {
+        Format::Raw => {
+            if let Some((field, reason)) = raw::unreadable(schema) {
+                settings.problem(&field, reason);
+            }
+        }
+        #[cfg(feature = "schemas")]
+        Format::Protobuf(of_type) => {
+            of_type.unreadable(schema).into_iter().for_each(|reason| settings.problem("proto", reason));
+        }
+        _ if format.has_frames() || *format == Format::Parquet => {
+            if settings.has("compression") {
+                settings.problem("compression", "files of this format say it themselves: leave it out");
+            }
+        }
+        _ => check_types(settings, schema, format),
     }
 }
 

@@ -22,13 +22,15 @@ use crate::files::sink_state::FileSinkState;
 #[cfg(feature = "schemas")]
 use crate::format::avro;
 use crate::format::csv::CsvHeader;
+#[cfg(feature = "schemas")]
+use crate::format::protobuf::delimited::{DelimitedEncoder, MessageType};
 use crate::format::spelling::Spelling;
 use crate::format::text::can_write;
 use crate::format::{Encode, raw};
 
 /// The formats that are written.
 #[cfg(feature = "schemas")]
-const FORMATS: &[&str] = &["json", "csv", "raw", "parquet", "avro"];
+const FORMATS: &[&str] = &["json", "csv", "raw", "parquet", "avro", "protobuf"];
 /// The formats that are written.
 #[cfg(not(feature = "schemas"))]
 const FORMATS: &[&str] = &["json", "csv", "raw", "parquet"];
@@ -40,8 +42,11 @@ pub struct SinkSettings {
     pub path: String,
     /// Whether the path names one file.
     pub is_single_file: bool,
-    /// `json`, `csv`, `raw`, `parquet` or `avro`.
+    /// `json`, `csv`, `raw`, `parquet`, `avro` or `protobuf`.
     pub format: &'static str,
+    /// The type of the messages of `protobuf`.
+    #[cfg(feature = "schemas")]
+    pub message_type: Option<MessageType>,
     /// Whether CSV begins with the names of the columns.
     pub header: CsvHeader,
     /// How values are spelled in text.
@@ -107,6 +112,8 @@ impl SinkSettings {
             path,
             is_single_file,
             format,
+            #[cfg(feature = "schemas")]
+            message_type: if format == "protobuf" { Some(MessageType::read(settings)?) } else { None },
             header,
             spelling: Spelling::read(settings, format),
             compression,
@@ -146,6 +153,11 @@ impl SinkSettings {
             let refusal = |field: &FieldRef| avro::refusal(field.name(), field.data_type());
             let refused = visible.fields().iter().filter_map(refusal);
             refused.for_each(|reason| settings.problem("format", reason));
+            return;
+        }
+        #[cfg(feature = "schemas")]
+        if let Some(of_type) = &self.message_type {
+            of_type.unwritable(&visible).into_iter().for_each(|reason| settings.problem("proto", reason));
             return;
         }
         if self.format == "raw" {
@@ -208,6 +220,10 @@ impl SinkSettings {
 
     /// Encodes rows as text or Avro; `None` for Parquet.
     pub fn encoder(&self, schema: &SchemaRef) -> Result<Option<Box<dyn Encode>>> {
+        #[cfg(feature = "schemas")]
+        if let Some(of_type) = &self.message_type {
+            return Ok(Some(Box::new(DelimitedEncoder::new(of_type, schema)?)));
+        }
         Ok(match self.format {
             "json" => Some(Box::new(self.spelling.json(schema))),
             "csv" => Some(Box::new(self.spelling.csv(schema, self.header))),
@@ -266,7 +282,11 @@ impl SinkSettings {
     pub fn extension(&self) -> String {
         let is_packed_inside = matches!(self.format, "parquet" | "avro");
         let compression = if is_packed_inside { "" } else { self.compression.extension() };
-        let name = if self.format == "raw" { "txt" } else { self.format };
+        let name = match self.format {
+            "raw" => "txt",
+            "protobuf" => "binpb",
+            format => format,
+        };
         format!(".{name}{compression}")
     }
 

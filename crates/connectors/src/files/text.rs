@@ -66,6 +66,8 @@ impl TextSplit {
             Format::Csv { options, .. } if options.quoted_newlines => {
                 Framing::QuotedCsv { delimiter: options.delimiter }
             }
+            #[cfg(feature = "schemas")]
+            Format::Protobuf(_) => Framing::Delimited,
             format if format.has_frames() => Framing::Frames,
             _ => Framing::Lines,
         };

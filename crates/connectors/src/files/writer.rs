@@ -435,7 +435,7 @@ impl SinkWriter for FileSinkWriter {
         // Drops the metadata of the stream, which the schema of the files does not have.
         let rows = RecordBatch::try_new(Arc::clone(&self.schema), rows.columns().to_vec())?;
         self.add(rows).await?;
-        Ok(Vec::new())
+        Ok(self.encoder.as_mut().map(|encoder| encoder.take_refused()).unwrap_or_default())
     }
 
     async fn prepare(&mut self, cut: SinkCut) -> Result<PreparedOutput> {

@@ -26,7 +26,7 @@ use arrow_array::RecordBatch;
 use arrow_schema::{DataType, Schema};
 use async_trait::async_trait;
 pub use weir_operator_api::text;
-use weir_operator_api::{Result, Stall};
+use weir_operator_api::{BadRecord, Result, Stall};
 
 /// The position of a decoder in a block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -95,6 +95,11 @@ pub trait Encode: Send {
 
     /// Appends all rows. The batch has exactly the columns of the encoder's schema.
     fn rows(&mut self, rows: &RecordBatch, out: &mut Vec<u8>) -> Result<()>;
+
+    /// Takes the rows that were left out since the last call, because the format has no form for them.
+    fn take_refused(&mut self) -> Vec<BadRecord> {
+        Vec::new()
+    }
 }
 
 /// Bytes of input after which buffered rows are large. Keeps batches of long records small, because offsets

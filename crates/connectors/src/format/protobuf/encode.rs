@@ -49,6 +49,19 @@ impl ProtobufEncoder {
         let header = [&[MAGIC], id.to_be_bytes().as_slice(), &[0]].concat();
         Ok(ProtobufEncoder { header, message })
     }
+
+    /// An encoder of bare messages of a given type.
+    ///
+    /// **Errors**: why the type does not fit the columns.
+    pub fn of_type(of_type: &MessageDescriptor, columns: &Schema) -> Result<ProtobufEncoder, String> {
+        let message = OutputMessage::new(columns.fields().iter().map(AsRef::as_ref), Some(of_type))?;
+        if !has_same_fields(of_type, columns.fields()) {
+            let fitting = OutputMessage::new(columns.fields().iter().map(AsRef::as_ref), None)?;
+            let fitting = fitting.file(of_type.name());
+            return Err(format!("the message must have these fields, with any numbers: {fitting}"));
+        }
+        Ok(ProtobufEncoder { header: Vec::new(), message })
+    }
 }
 
 /// The type whose fields keep their numbers: that of the newest version with the same columns, so that two
@@ -351,8 +364,8 @@ impl OutputField {
             TextColumn::Int64(array) => whole(array.value(row), out),
             TextColumn::Float32(array) => out.extend_from_slice(&array.value(row).to_le_bytes()),
             TextColumn::Float64(array) => out.extend_from_slice(&array.value(row).to_le_bytes()),
-            TextColumn::Text(array) => bytes(array.value(row).as_bytes(), out),
-            TextColumn::Bytes(array) => bytes(array.value(row), out),
+            TextColumn::Text(array) => with_varint_length(array.value(row).as_bytes(), out),
+            TextColumn::Bytes(array) => with_varint_length(array.value(row), out),
             TextColumn::Timestamp(array) => {
                 let time = array.value(row);
                 return with_length(out, |out| {
@@ -413,7 +426,8 @@ fn varint(mut number: u64, out: &mut Vec<u8>) {
     out.push(number as u8);
 }
 
-fn bytes(value: &[u8], out: &mut Vec<u8>) {
+/// Appends bytes with their length before them.
+pub(super) fn with_varint_length(value: &[u8], out: &mut Vec<u8>) {
     varint(value.len() as u64, out);
     out.extend_from_slice(value);
 }

@@ -5,11 +5,13 @@
 //! resolve   a message type + columns of the job -> how to read a record, or why it cannot be read
 //! decode    bytes -> values of columns
 //! encode    rows -> bytes, and the schema for them
+//! delimited files of messages
 //! ```
 //! **Source**: <https://protobuf.dev/programming-guides/encoding/>, and for what comes before a message
 //! <https://docs.confluent.io/platform/current/schema-registry/fundamentals/serdes-develop/>
 
 mod decode;
+pub mod delimited;
 mod encode;
 mod resolve;
 
