@@ -209,10 +209,9 @@ impl<T: Send + 'static> Drop for EndsElsewhere<T> {
 /// An error of a blocking call. Looks for the reason among the errors of connections, which nobody has read
 /// yet.
 pub fn explained(client: &BaseConsumer<Logged>, what: &str, error: KafkaError) -> OperatorError {
+    // A line of the log gives `None` too. Stopping there once hid a wrong password behind it.
     for _ in 0..EVENTS_MAX {
-        if client.poll(Duration::ZERO).is_none() {
-            break;
-        }
+        let _ = client.poll(Duration::ZERO);
     }
     client.context().failed(what, error)
 }
@@ -241,7 +240,11 @@ impl ClientContext for Logged {
 
     fn error(&self, error: KafkaError, reason: &str) {
         tracing::warn!(error = said(&error), "Kafka: {reason}");
-        *self.last.lock() = Some((error, reason.to_owned()));
+        let mut last = self.last.lock();
+        // That all brokers are down follows from the error before it, which says why.
+        if last.is_none() || error.rdkafka_error_code() != Some(Code::AllBrokersDown) {
+            *last = Some((error, reason.to_owned()));
+        }
     }
 }
 
