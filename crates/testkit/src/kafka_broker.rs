@@ -387,7 +387,8 @@ impl KafkaBroker {
             .stderr(errors)
             .spawn();
         *self.child() = Some(child.expect("java was there a moment ago"));
-        for _ in 0..POLLS_MAX {
+        // On a busy machine it takes minutes to read its logs again, and a second start would begin anew.
+        for _ in 0..10 * POLLS_MAX {
             let ended = self.child().as_mut().is_none_or(|child| !matches!(child.try_wait(), Ok(None)));
             if ended {
                 self.kill();
