@@ -39,7 +39,7 @@ const COMPLETED_AGAIN: usize = 2;
 /// How long the cluster runs undisturbed before the first fault and after each recovery.
 const CALM: Duration = Duration::from_millis(1500);
 /// How long left-over objects may stay.
-const SWEPT_WITHIN: Duration = Duration::from_secs(20);
+const SWEPT_WITHIN: Duration = Duration::from_secs(45);
 
 /// What is to be played.
 pub struct Plan<'a> {

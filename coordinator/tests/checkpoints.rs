@@ -333,7 +333,49 @@ async fn a8_end_that_was_committed_is_published_by_the_next_coordinator() {
     assert_eq!((again.checkpoint_id, &again.committables), (0, &publish.committables));
     worker.answer(&again, None).await;
     served.until_state(&id, JobState::Finished, nothing).await;
-    until_on_disk(&mut served, || !job_file(dir.path(), &id).exists()).await;
+    until_swept(&mut served, &job_file(dir.path(), &id)).await;
+    served.ended().await;
+}
+
+/// Lets time pass until the metadata of an ended job is gone.
+async fn until_swept(served: &mut Served, job_file: &Path) {
+    let clock = served.clock.clone();
+    let is_gone = || {
+        clock.advance(Duration::from_millis(100));
+        !job_file.exists()
+    };
+    until_on_disk(served, is_gone).await;
+}
+
+/// A leader that was paused once wrote its manifest after the next one had cleared the store.
+#[tokio::test]
+async fn what_a_deposed_leader_writes_after_the_end_is_deleted_too() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut served = Served::start_mortal(dir.path()).await;
+    let mut worker = FakeWorker::attach(&served, "a", 1).await;
+    let id = served.submit(job(1, 1)).await;
+    let deploy = worker.run_alone().await;
+    served.until_state(&id, JobState::Running, nothing).await;
+    interval(&served);
+    worker.checkpoint(&deploy).await;
+    let late = manifests(dir.path()).remove(0);
+    worker.report(finished(&deploy, &deploy.tasks[0], 5)).await;
+    worker.publish().await;
+    served.kill();
+    drop(worker);
+    let mut served = Served::start_mortal(dir.path()).await;
+    let mut worker = FakeWorker::attach(&served, "b", 1).await;
+    let again = tokio::select! {
+        again = worker.publish() => again,
+        _ = served.until(&id, |_| false, a_little) => panic!("nothing is published"),
+    };
+    worker.answer(&again, None).await;
+    served.until_state(&id, JobState::Finished, nothing).await;
+    until_on_disk(&mut served, || !late.exists()).await;
+    std::fs::create_dir_all(late.parent().expect("has one")).expect("is ours");
+    std::fs::write(&late, "late").expect("is ours");
+    until_swept(&mut served, &job_file(dir.path(), &id)).await;
+    assert!(!late.exists());
     served.ended().await;
 }
 

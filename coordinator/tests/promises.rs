@@ -95,6 +95,7 @@ async fn committed_end_is_given_up_by_an_explicit_order_alone() {
     worker.answer(&discard, None).await;
     served.until_state(&id, JobState::Canceled, nothing).await;
     while job_file(dir.path(), &id).exists() {
+        served.clock.advance(Duration::from_secs(1));
         served.list().await;
     }
     served.ended().await;
@@ -267,6 +268,7 @@ async fn end_of_a_job_that_gave_up_is_published_by_the_next_coordinator() {
     served.until_state(&id, JobState::Finished, nothing).await;
     // Nothing is left to be done.
     while job_file(dir.path(), &id).exists() {
+        served.clock.advance(Duration::from_secs(1));
         served.list().await;
     }
     served.ended().await;

@@ -6,7 +6,8 @@
 //! ```
 //! The archive says that the job has ended, so nothing restores the objects any more. Metadata beside it says
 //! that some may be left. When that was removed first, they stayed for ever after a fault of the store, or
-//! the death of the leader.
+//! the death of the leader. A job that has lost a worker or a leader is swept a second time: whoever was only
+//! paused finishes the write that it had begun, after the first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use weir_core::{Backoff, JobId, RetryHint};
 use weir_proto::v1;
 
 use super::failure;
+use super::lifecycle::StartReason;
 use super::master::{BackgroundResult, Continuation, CoordinatorContext, Master};
 use super::state::JobState;
 use super::submit::plan;
@@ -33,6 +35,8 @@ const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
 const DELETE_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
 /// Its tries: for about an hour.
 const DELETE_TRIES_MAX: u32 = 64;
+/// How long after the end a process that was given up may still write, and be cleaned up after.
+const LATE_WRITES: Duration = Duration::from_secs(15);
 
 /// What an ended job has in the checkpoint store.
 pub(super) struct Remains {
@@ -50,12 +54,12 @@ impl Remains {
     }
 
     /// Deletes them, then the metadata. Returns soon, also if that is not done yet.
-    async fn clear(self, context: &CoordinatorContext) {
+    async fn clear(self, was_disturbed: bool, context: &CoordinatorContext) {
         let is_deleted = tokio::select! {
             deleted = self.delete() => deleted.is_ok(),
             () = context.clock.sleep(DELETE_TIMEOUT) => false,
         };
-        if is_deleted {
+        if is_deleted && !(was_disturbed && self.retained.is_empty()) {
             return remove_metadata(self.owner.job, context).await;
         }
         context.table.keep_archived(self.owner.job);
@@ -64,6 +68,12 @@ impl Remains {
 
     async fn clear_patiently(self, context: CoordinatorContext) {
         let job = self.owner.job;
+        // Checkpoints that stay may soon be those of another job, so only a job without any is swept again.
+        if self.retained.is_empty() && !context.table.is_closed() {
+            // What fails here is tried again below.
+            let _ = self.delete().await;
+            context.clock.sleep(LATE_WRITES).await;
+        }
         for tries in 1..=DELETE_TRIES_MAX {
             if context.table.is_closed() {
                 // The next leader goes on.
@@ -88,6 +98,7 @@ impl Master {
         self.until_no_write_is_in_progress().await;
         let has_durable_end = self.ledger.durable().end.is_some();
         let remains = self.remains(state).filter(|_| state == JobState::Finished || !has_durable_end);
+        let was_disturbed = self.start_reason != StartReason::New || self.ledger.durable().attempt > 1;
         let Master { id, context, stopping, ledger, .. } = self;
         let (mut meta, continuations) = ledger.into_parts();
         // The next leader cannot work this out: it knows neither the outbox nor what could be read.
@@ -133,7 +144,7 @@ impl Master {
             }
         }
         if let Some(remains) = remains.filter(|_| kept.is_ok() && remaining.is_none()) {
-            remains.clear(&context).await;
+            remains.clear(was_disturbed, &context).await;
         }
         if let Some(stopping) = stopping {
             let reply = match state {

@@ -23,7 +23,7 @@ use crate::world::{World, one_of, world};
 /// So long after a fault nothing of it is under way any more.
 const SETTLED: Duration = Duration::from_secs(1);
 /// So long after the last fault the objects of an ended job are deleted. The pauses between tries grow.
-const DELETED: Duration = Duration::from_secs(20);
+const DELETED: Duration = Duration::from_secs(35);
 
 /// What the user knows of the orders so far.
 #[derive(Default)]
