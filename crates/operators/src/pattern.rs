@@ -16,6 +16,7 @@ mod early;
 mod feed;
 mod formula;
 mod groups;
+mod key_filter;
 mod matcher;
 mod partition;
 mod program;
@@ -30,9 +31,10 @@ use std::sync::Arc;
 
 use arrow_array::{RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
-use arrow_select::take::take;
+use arrow_select::take::{take, take_record_batch};
+use weir_core::key_hash::hash_columns;
 use weir_core::{Batch, EventTime, OutputTag};
-use weir_graph::pattern::{Pattern, RowsPerMatch};
+use weir_graph::pattern::{Pattern, RowsPerMatch, Variables};
 use weir_operator_api::{Gauges, Operator, OperatorContext, Output, Progress, Result};
 use weir_state::layout::RestoredTables;
 use weir_state::{FrozenTable, KeyIds, KeyedColumns, KeyedMemory, KeyedState, StateTable};
@@ -42,6 +44,7 @@ use crate::time_order::TimeOrder;
 use crate::window_rows::split_late;
 use early::Early;
 use feed::Feed;
+use key_filter::KeyFilter;
 use matcher::{Context, Found, Matcher, over_budget};
 use partition::{OPEN, Partition, Position, Row};
 use program::Program;
@@ -68,6 +71,7 @@ fn operator_of(program: &Arc<Program>, context: &OperatorContext) -> Result<Box<
         program: program.clone(),
         key_columns,
         key_schema,
+        key_filter: KeyFilter::default(),
         matcher: Matcher::default(),
         found: Found::default(),
         touched: Vec::new(),
@@ -91,6 +95,7 @@ struct PatternOperator {
     early: Option<Early>,
     key_columns: Vec<usize>,
     key_schema: SchemaRef,
+    key_filter: KeyFilter,
     matcher: Matcher,
     found: Found,
     /// The keys of the current piece of work, and those of them that are still to be searched.
@@ -148,6 +153,7 @@ impl PatternOperator {
     fn wake(&mut self) -> Result<bool> {
         let mut state = self.state.open();
         if let Some(keys) = self.sleepers.pop_due(self.clock, self.keys_at_once)? {
+            self.key_filter.invalidate();
             // Loading sets their timers.
             state.load(&RecordBatch::try_new(self.key_schema.clone(), keys)?)?;
             state.drop_unused_keys();
@@ -173,15 +179,46 @@ impl PatternOperator {
         Ok(true)
     }
 
+    fn keeps_all_rows(&self) -> bool {
+        self.program.keeps_all_rows() || self.early.is_some()
+    }
+
+    /// The rows that may matter, with the variables that they fit: those that may begin a match, and those
+    /// whose key may have state.
+    fn sift(&mut self, records: &RecordBatch) -> Result<(RecordBatch, Vec<Variables>)> {
+        let fits = self.program.fits(records, &mut self.found.bad)?;
+        let drops_rows = !self.keeps_all_rows() && !self.program.may_start(self.program.unjudged_variables());
+        if !drops_rows || self.key_columns.is_empty() || !self.state.disk().is_empty() {
+            self.key_filter.invalidate();
+            return Ok((records.clone(), fits));
+        }
+        if self.key_filter.is_stale() {
+            let state = self.state.open();
+            self.key_filter.build(state.held_ids().map(|id| state.keys.hash_of(id)), state.keys.id_bound());
+        }
+        let (mut hashes, mut rows) = (Vec::new(), Vec::new());
+        hash_columns(records.project(&self.key_columns)?.columns(), &mut hashes)?;
+        for (row, (hash, fits)) in (0u32..).zip(hashes.into_iter().zip(&fits)) {
+            if self.program.may_start(*fits) {
+                self.key_filter.insert(hash);
+            }
+            if self.key_filter.may_hold(hash) {
+                rows.push(row);
+            }
+        }
+        let fits = rows.iter().map(|row| fits[*row as usize]).collect();
+        Ok((take_record_batch(records, &UInt32Array::from(rows))?, fits))
+    }
+
     /// Adds the rows that matter to their partitions, and touches their keys.
     fn admit(&mut self, batch: &Batch) -> Result<()> {
-        let (program, records, bad) = (&*self.program, &batch.records, &mut self.found.bad);
         self.origin_us = batch.origin_us;
-        let (times, fits) = (self.feed.buffer.times(records), program.fits(records, bad)?);
+        let (records, fits) = self.sift(&batch.records)?;
+        let (times, keeps_all) = (self.feed.buffer.times(&records), self.keeps_all_rows());
+        let (program, bad) = (&*self.program, &mut self.found.bad);
         let mut state = self.state.open();
         state.load(&records.project(&self.key_columns)?)?;
         let KeyedMemory { keys, columns: Partitions { partitions, entries, values, .. }, .. } = &mut *state;
-        let keeps_all = program.keeps_all_rows() || self.early.is_some();
         let (mut rows, mut slots, mut added): (Vec<u32>, Vec<u32>, Vec<(u32, Position)>) = Default::default();
         for (index, &id) in keys.ids().iter().enumerate() {
             let entry = &mut entries[id as usize];
@@ -348,6 +385,7 @@ impl Operator for PatternOperator {
 
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         let mut restored = RestoredTables::new(tables);
+        self.key_filter.invalidate();
         (self.watermark, self.clock) = (watermark, watermark.0);
         self.state.open().columns.watermark = watermark.0;
         for rows in restored.take(self.state.layout())? {
@@ -358,7 +396,10 @@ impl Operator for PatternOperator {
     }
 
     fn state_bytes(&self) -> usize {
-        self.state.size_bytes() + self.feed.buffer.size_bytes() + self.sleepers.size_bytes()
+        self.state.size_bytes()
+            + self.feed.buffer.size_bytes()
+            + self.sleepers.size_bytes()
+            + self.key_filter.size_bytes()
     }
 }
 

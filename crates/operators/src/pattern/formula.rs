@@ -1,6 +1,8 @@
 //! Computes a condition or a measure for many matches with one call of its expression. The matcher asks
 //! question after question, each a few cells; then all are answered at once. It does not know who asks.
 
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
@@ -11,7 +13,7 @@ use arrow_select::take::take;
 use weir_expr::Expression;
 use weir_graph::pattern::Variables;
 use weir_graph::pattern::navigation::{self, Aggregate, Reading, ReadingKind};
-use weir_operator_api::{BadRecord, OperatorError, Result};
+use weir_operator_api::{BadRecord, Result};
 use weir_state::ByteColumn;
 
 use super::partition::{Partition, Position};
@@ -73,25 +75,40 @@ pub(super) struct Questions {
 /// The values of an expression. It is null in the rows for which it has failed.
 pub(super) struct Answers {
     pub(super) values: ArrayRef,
-    pub(super) failed: Vec<u32>,
+    /// What is to be reported of these rows.
+    pub(super) failed: BTreeMap<u32, BadRecord>,
 }
 
 impl Answers {
-    /// Evaluates an expression, and reports the rows for which it fails.
-    pub(super) fn of(
+    /// Evaluates an expression.
+    pub(super) fn of(expression: &Expression, records: &RecordBatch) -> Result<Self> {
+        match expression.evaluate(records) {
+            Ok(values) => Ok(Answers { values, failed: BTreeMap::new() }),
+            Err(_) => Answers::row_by_row(expression, records, BTreeMap::new()),
+        }
+    }
+
+    /// Evaluates an expression where it can. `failed` has the rows that are known to fail, with the reason.
+    fn row_by_row(
         expression: &Expression,
         records: &RecordBatch,
-        bad: &mut Vec<BadRecord>,
+        mut failed: BTreeMap<u32, String>,
     ) -> Result<Self> {
-        if let Ok(values) = expression.evaluate(records) {
-            return Ok(Answers { values, failed: Vec::new() });
-        }
         let results = expression.evaluate_rows(records);
         let mut places: Vec<Option<u32>> = vec![None; records.num_rows()];
-        results.good.iter().zip(0..).for_each(|(row, place)| places[*row as usize] = Some(place));
-        let failed = results.bad.iter().map(|(row, _)| *row).collect();
-        bad.extend(bad_rows(BAD_EXPRESSION, records, results.bad)?);
-        Ok(Answers { values: take(&results.values, &UInt32Array::from(places), None)?, failed })
+        let good = results.good.iter().zip(0..).filter(|(row, _)| !failed.contains_key(*row));
+        good.for_each(|(row, place)| places[*row as usize] = Some(place));
+        results.bad.into_iter().for_each(|(row, reason)| _ = failed.entry(row).or_insert(reason));
+        let rows: Vec<u32> = failed.keys().copied().collect();
+        let bad = bad_rows(BAD_EXPRESSION, records, failed.into_iter().collect())?;
+        let values = take(&results.values, &UInt32Array::from(places), None)?;
+        Ok(Answers { values, failed: rows.into_iter().zip(bad).collect() })
+    }
+
+    /// Reports all rows that have failed.
+    pub(super) fn reported(mut self, bad: &mut Vec<BadRecord>) -> Self {
+        bad.extend(std::mem::take(&mut self.failed).into_values());
+        self
     }
 
     /// Where a condition is true: neither false nor unknown.
@@ -159,24 +176,32 @@ impl Formula {
         }
     }
 
-    /// Answers all questions, and forgets them.
-    ///
-    /// **Errors**: `sum-overflow`.
+    /// Answers all questions, and forgets them. One whose sum does not fit its type fails.
     pub(super) fn answer(
         &self,
         questions: &mut Questions,
-        (values, program): (&Values, &Program),
-        bad: &mut Vec<BadRecord>,
+        values: &Values,
+        program: &Program,
     ) -> Result<Answers> {
         questions.columns.resize(self.sources.len(), Vec::new());
-        let mut columns = Vec::with_capacity(self.sources.len());
+        let (mut columns, mut failed) = (Vec::with_capacity(self.sources.len()), BTreeMap::new());
         for (index, cells) in questions.columns.iter_mut().enumerate() {
+            if let Some(range) = self.sources[index].sum_range() {
+                let sums = (0u32..).zip(cells.iter_mut());
+                for (row, sum) in sums.filter(|(_, sum)| **sum != NULL && !range.contains(&**sum)) {
+                    failed.insert(row, format!("{} does not fit its type", self.schema.field(index).name()));
+                    *sum = NULL;
+                }
+            }
             columns.push(self.column(index, cells, values, program)?);
             cells.clear();
         }
         let options = RecordBatchOptions::new().with_row_count(Some(std::mem::take(&mut questions.len)));
         let records = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)?;
-        Answers::of(&self.expression, &records, bad)
+        match failed.is_empty() {
+            true => Answers::of(&self.expression, &records),
+            false => Answers::row_by_row(&self.expression, &records, failed),
+        }
     }
 
     fn column(&self, index: usize, cells: &[Cell], values: &Values, program: &Program) -> Result<ArrayRef> {
@@ -193,20 +218,21 @@ impl Formula {
                     cells.iter().map(|cell| Taken::of_cell(*cell).map(name)).collect::<StringArray>(),
                 ))
             }
-            ReadingKind::Aggregate(Sum | SumDistinct, _) if overflows(cells, cell_type.data_type()) => {
-                let name = self.schema.field(index).name();
-                Err(OperatorError::user("sum-overflow", format!("{name} of a match does not fit its type")))
-            }
             _ => Ok(cell_type.array(cells, &ByteColumn::default())?),
         }
     }
 }
 
-fn overflows(sums: &[Cell], data_type: &DataType) -> bool {
-    const DECIMAL_MAX: Cell = (10 as Cell).pow(38) - 1;
-    let range = match data_type {
-        DataType::Int64 => Cell::from(i64::MIN)..=Cell::from(i64::MAX),
-        _ => -DECIMAL_MAX..=DECIMAL_MAX,
-    };
-    sums.iter().any(|sum| *sum != NULL && !range.contains(sum))
+impl Source {
+    /// The values that it may have, if it is a sum of whole numbers or decimals.
+    fn sum_range(&self) -> Option<RangeInclusive<Cell>> {
+        const DECIMAL_MAX: Cell = Cell::pow(10, 38) - 1;
+        let is_sum =
+            matches!(self.reading.kind, ReadingKind::Aggregate(Aggregate::Sum | Aggregate::SumDistinct, _));
+        match self.cell_type.data_type() {
+            DataType::Int64 if is_sum => Some(i64::MIN.into()..=i64::MAX.into()),
+            DataType::Decimal128(..) if is_sum => Some(-DECIMAL_MAX..=DECIMAL_MAX),
+            _ => None,
+        }
+    }
 }

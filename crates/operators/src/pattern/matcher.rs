@@ -126,7 +126,7 @@ impl Matcher {
                     Subject::open(&partitions[id as usize], position, Progress { registers: &[], current });
                 condition.ask(&mut self.questions, &subject, values, program);
             }
-            let truths = condition.answer(&mut self.questions, (values, program), bad)?.truths();
+            let truths = condition.answer(&mut self.questions, values, program)?.reported(bad).truths();
             for (&(id, position), _) in rows.iter().zip(&truths).filter(|(_, is_true)| !is_true) {
                 partitions[id as usize].row_mut(position).fits &= !(1 << variable);
             }
@@ -136,7 +136,7 @@ impl Matcher {
 
     /// Searches the partitions in `busy` until `found` is full. Those with which it is done leave `busy`.
     ///
-    /// **Errors**: `pattern-skip`, `pattern-budget`, `sum-overflow`.
+    /// **Errors**: `pattern-skip`, `pattern-budget`.
     pub(super) fn search(
         &mut self,
         partitions: &mut [Partition],

@@ -129,12 +129,17 @@ impl Program {
         self.lookback > 0 || self.pattern.rows == RowsPerMatch::AllWithUnmatched
     }
 
+    /// The variables that no row fails by itself.
+    pub(super) fn unjudged_variables(&self) -> Variables {
+        let judged: Variables = self.row_conditions.iter().map(|(variable, _)| 1 << variable).sum();
+        self.pattern.all_variables() & !judged
+    }
+
     /// For each row of the input all variables but those whose condition it fails by itself.
     pub(super) fn fits(&self, records: &RecordBatch, bad: &mut Vec<BadRecord>) -> Result<Vec<Variables>> {
-        let judged: Variables = self.row_conditions.iter().map(|(variable, _)| 1 << variable).sum();
-        let mut fits = vec![self.pattern.all_variables() & !judged; records.num_rows()];
+        let mut fits = vec![self.unjudged_variables(); records.num_rows()];
         for (variable, condition) in &self.row_conditions {
-            let truths = Answers::of(condition, records, bad)?.truths();
+            let truths = Answers::of(condition, records)?.reported(bad).truths();
             truths.set_indices().for_each(|row| fits[row] |= 1 << variable);
         }
         Ok(fits)
@@ -149,7 +154,7 @@ impl Program {
     ) -> Result<Vec<ArrayRef>> {
         let options = RecordBatchOptions::new().with_row_count(Some(row_count));
         let records = RecordBatch::try_new_with_options(self.kept_schema.clone(), kept, &options)?;
-        self.values.iter().map(|value| Ok(Answers::of(value, &records, bad)?.values)).collect()
+        self.values.iter().map(|value| Ok(Answers::of(value, &records)?.reported(bad).values)).collect()
     }
 }
 

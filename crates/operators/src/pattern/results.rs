@@ -39,8 +39,6 @@ struct Gathered<'a> {
 
 impl Results {
     /// Computes the rows. One for which a measure fails is reported and left out.
-    ///
-    /// **Errors**: `sum-overflow`.
     pub(super) fn new(
         partitions: &[Partition],
         found: &Found,
@@ -77,8 +75,9 @@ impl Results {
             (program.pattern.rows == RowsPerMatch::AllWithUnmatched).then(|| ended(Ending::Failure));
         let mut is_good = vec![true; findings.len()];
         for (measure, questions) in program.measures.iter().zip(&mut questions) {
-            let answers = measure.answer(questions, (values, program), bad)?;
-            answers.failed.iter().for_each(|row| is_good[*row as usize] = false);
+            let answers = measure.answer(questions, values, program)?;
+            answers.failed.keys().for_each(|row| is_good[*row as usize] = false);
+            let answers = answers.reported(bad);
             columns.push(match is_unmatched.as_ref().filter(|_| !measure.is_match_time) {
                 Some(is_unmatched) => nullif(&answers.values, is_unmatched)?,
                 None => answers.values,

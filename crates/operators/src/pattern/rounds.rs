@@ -9,9 +9,11 @@
 //! answer   one call for each variable, over the questions of all runs of all keys
 //! step     the runs take their row
 //! ```
-//! Runs of one key stand at different rows, so a key with many rows fills the rounds by itself. Their number
-//! follows the length of the longest partial match, not the rows of a key.
+//! Runs of one key stand at different rows, so a key with many rows fills the rounds by itself. A run that
+//! has stayed in one loop for some rows guesses that it will for as many more, and asks about all of them at
+//! once. So a long match needs few rounds too.
 
+use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 
 use arrow_buffer::BooleanBuffer;
@@ -19,7 +21,7 @@ use hashbrown::hash_table::Entry;
 use hashbrown::{DefaultHashBuilder, HashTable};
 use weir_graph::pattern::Variables;
 use weir_graph::pattern::automaton::Label;
-use weir_operator_api::Result;
+use weir_operator_api::{BadRecord, Result};
 
 use super::formula::{Progress, Questions, Subject};
 use super::matcher::{Context, Ending, Found, Outcome, Search, over_budget, settle};
@@ -31,6 +33,8 @@ use super::values::Cell;
 /// Most open runs of one key. Later starts wait: their results could not leave before those of earlier ones,
 /// and many of them will be skipped. This many threads cost about as much as one call of an expression.
 const RUNS_MAX: usize = if cfg!(test) { 3 } else { 64 };
+/// Most rows that a run asks about at once.
+const ASKED_MAX: u32 = 256;
 /// With fewer threads, equal ones are cheaper to keep than to find.
 const DISTINCT_MIN: usize = if cfg!(test) { 2 } else { 6 };
 /// Most runs whose memory waits for another start.
@@ -53,10 +57,13 @@ pub(super) struct Run {
     stretches: Vec<Stretch>,
     /// The end of the best match so far, and its last stretch.
     best: Option<(Position, u32)>,
-    is_asking: bool,
+    /// For how many rows it has had one thread, with the same state and label.
+    streak: u32,
+    /// How many rows it asks about in this round.
+    asked: u32,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 struct Thread {
     state: u32,
     /// The stretch of its last row.
@@ -88,12 +95,23 @@ impl Run {
     }
 }
 
+/// The answers to the questions about one variable.
+struct Verdicts {
+    truths: BooleanBuffer,
+    /// A failure is reported when its answer is used: a wrong guess is nobody's bad record.
+    failed: BTreeMap<u32, BadRecord>,
+    next: usize,
+}
+
 /// Memory that the search uses again and again.
 #[derive(Default)]
 pub(super) struct Rounds {
-    /// By variable: the questions of this round, their answers, and how many of these were read.
+    /// The questions of this round and their answers, by variable.
     questions: Vec<Questions>,
-    answers: Vec<(BooleanBuffer, usize)>,
+    verdicts: Vec<Verdicts>,
+    bad: Vec<BadRecord>,
+    /// The registers of a run if its guess is right.
+    guessed: Vec<Cell>,
     spare: Vec<Run>,
     /// The threads and the registers of a run after its next row.
     threads: Vec<Thread>,
@@ -115,7 +133,9 @@ impl Rounds {
     ) -> Result<()> {
         let Context { program, values, .. } = *context;
         self.questions.resize_with(program.running_conditions.len(), Questions::default);
-        self.answers.resize(program.running_conditions.len(), (BooleanBuffer::new_unset(0), 0));
+        let no_verdicts =
+            || Verdicts { truths: BooleanBuffer::new_unset(0), failed: BTreeMap::new(), next: 0 };
+        self.verdicts.resize_with(program.running_conditions.len(), no_verdicts);
         let mut asking = Vec::new();
         while !busy.is_empty() && !found.is_full() {
             while let Some(id) = busy.pop() {
@@ -130,20 +150,21 @@ impl Rounds {
             }
             for (variable, condition) in program.running_conditions.iter().enumerate() {
                 if let Some((formula, _)) = condition.as_ref().filter(|_| self.questions[variable].len > 0) {
-                    let answers =
-                        formula.answer(&mut self.questions[variable], (values, program), &mut found.bad)?;
-                    self.answers[variable] = (answers.truths(), 0);
+                    let answers = formula.answer(&mut self.questions[variable], values, program)?;
+                    self.verdicts[variable] =
+                        Verdicts { truths: answers.truths(), failed: answers.failed, next: 0 };
                 }
             }
             for id in asking.drain(..) {
                 let partition = &mut partitions[id as usize];
                 let mut runs = std::mem::take(&mut partition.runs);
-                runs.iter_mut()
-                    .filter(|run| run.is_asking)
-                    .for_each(|run| self.step(run, partition, context));
+                for run in runs.iter_mut().filter(|run| run.asked > 0) {
+                    self.take_answered_rows(run, partition, context);
+                }
                 partition.runs = runs;
                 busy.push(id);
             }
+            found.bad.append(&mut self.bad);
         }
         Ok(())
     }
@@ -195,7 +216,7 @@ impl Rounds {
             let accepts = program.automaton.states[0].accepts;
             let best = accepts.then_some((start, NO_STRETCH));
             let spare = self.spare.pop().unwrap_or_default();
-            let mut run = Run { start, next: start, time: row.time, best, is_asking: false, ..spare };
+            let mut run = Run { start, next: start, time: row.time, best, streak: 0, asked: 0, ..spare };
             run.threads.clear();
             run.stretches.clear();
             run.registers.clone_from(&program.condition_registers.initial);
@@ -211,7 +232,7 @@ impl Rounds {
     fn proceed(&mut self, run: &mut Run, partition: &Partition, context: &Context<'_>) -> bool {
         let Context { program, clock, .. } = *context;
         // Too many threads are the caller's to report.
-        while !run.is_asking && (1..=program.pattern.open_matches_max).contains(&run.threads.len()) {
+        while run.asked == 0 && (1..=program.pattern.open_matches_max).contains(&run.threads.len()) {
             if run.next > run.start {
                 match partition.sight((run.start, run.next - 1), clock, program) {
                     Sight::Row(time) => run.time = run.time.max(time),
@@ -235,7 +256,12 @@ impl Rounds {
             let Some(time) = partition.sees_ahead((run.start, run.next), ahead, clock, program) else {
                 return false;
             };
-            (run.time, run.is_asking) = (run.time.max(time), true);
+            let guessed = if ahead == 0 { run.streak.min(ASKED_MAX).saturating_sub(1) } else { 0 };
+            let has_next = |last: &Position| {
+                matches!(partition.sight((run.start, *last), clock, program), Sight::Row(_))
+            };
+            let further = (run.next..).take(guessed as usize).take_while(has_next).count();
+            (run.time, run.asked) = (run.time.max(time), 1 + further as u32);
         }
         run.threads.is_empty()
     }
@@ -273,26 +299,68 @@ impl Rounds {
     fn ask(&mut self, partition: &Partition, context: &Context<'_>) -> bool {
         let Context { program, values, .. } = *context;
         let width = program.condition_registers.initial.len();
-        let mut has_asked = false;
-        for run in partition.runs.iter().filter(|run| run.is_asking) {
-            has_asked = true;
-            let slot = partition.row(run.next).slot;
+        let mut guessed = std::mem::take(&mut self.guessed);
+        for run in partition.runs.iter().filter(|run| run.asked > 0) {
             for (index, thread) in run.threads.iter().enumerate() {
-                let tried = program.automaton.states[thread.state as usize].variables;
-                for variable in bits(tried & program.running_variables) {
-                    let Some((formula, _)) = &program.running_conditions[variable] else { continue };
-                    // A condition sees the match as if the row were in it already.
-                    let row = Taken { position: run.next, variable: variable as u8, slot };
-                    self.registers.clear();
-                    self.registers.extend_from_slice(&run.registers[index * width..][..width]);
-                    program.condition_registers.update(&mut self.registers, row, values, &mut self.seen);
-                    let progress = Progress { registers: &self.registers, current: row.cell() };
-                    let subject = Subject::open(partition, run.start, progress);
-                    formula.ask(&mut self.questions[variable], &subject, values, program);
-                }
+                let registers = &run.registers[index * width..][..width];
+                self.ask_about((run.start, run.next), (thread, registers), partition, context);
+            }
+            if run.asked == 1 {
+                continue;
+            }
+            let thread = &run.threads[0];
+            let variable = run.stretches[thread.stretch as usize].label.variable;
+            guessed.clone_from(&run.registers);
+            for position in (run.next..).take(run.asked as usize - 1) {
+                let row = Taken { position, variable, slot: partition.row(position).slot };
+                program.condition_registers.update(&mut guessed, row, values, &mut self.seen);
+                self.ask_about((run.start, position + 1), (thread, &guessed), partition, context);
             }
         }
-        has_asked
+        self.guessed = guessed;
+        partition.runs.iter().any(|run| run.asked > 0)
+    }
+
+    /// Puts the questions of one thread about one row.
+    #[inline]
+    fn ask_about(
+        &mut self,
+        (start, position): (Position, Position),
+        (thread, registers): (&Thread, &[Cell]),
+        partition: &Partition,
+        context: &Context<'_>,
+    ) {
+        let Context { program, values, .. } = *context;
+        let tried = program.automaton.states[thread.state as usize].variables;
+        for variable in bits(tried & program.running_variables) {
+            let Some((formula, _)) = &program.running_conditions[variable] else { continue };
+            // A condition sees the match as if the row were in it already.
+            let row = Taken { position, variable: variable as u8, slot: partition.row(position).slot };
+            self.registers.clear();
+            self.registers.extend_from_slice(registers);
+            program.condition_registers.update(&mut self.registers, row, values, &mut self.seen);
+            let progress = Progress { registers: &self.registers, current: row.cell() };
+            formula.ask(
+                &mut self.questions[variable],
+                &Subject::open(partition, start, progress),
+                values,
+                program,
+            );
+        }
+    }
+
+    /// Lets a run take the rows that it has asked about, as far as it has guessed right.
+    #[inline]
+    fn take_answered_rows(&mut self, run: &mut Run, partition: &Partition, context: &Context<'_>) {
+        let tried = context.program.automaton.states[run.threads[0].state as usize].variables;
+        for left in (0..std::mem::take(&mut run.asked) as usize).rev() {
+            run.time = run.time.max(partition.row(run.next).time);
+            self.step(run, partition, context);
+            if run.streak == 0 {
+                let asked = bits(tried & context.program.running_variables);
+                return asked.for_each(|variable| self.verdicts[variable].next += left);
+            }
+        }
     }
 
     /// Lets a run take its next row. It reads the answers in the order in which it has asked.
@@ -308,9 +376,12 @@ impl Rounds {
             let state = &automaton.states[thread.state as usize];
             let mut fits = row.fits & !program.running_variables;
             for variable in bits(state.variables & program.running_variables) {
-                let (truths, read) = &mut self.answers[variable];
-                fits |= Variables::from(truths.value(*read)) << variable;
-                *read += 1;
+                let Verdicts { truths, failed, next } = &mut self.verdicts[variable];
+                fits |= Variables::from(truths.value(*next)) << variable;
+                if !failed.is_empty() {
+                    self.bad.extend(failed.remove(&(*next as u32)));
+                }
+                *next += 1;
             }
             for edge in state.edges.iter().filter(|edge| edge.takes(fits)) {
                 if has_accepted {
@@ -323,38 +394,34 @@ impl Rounds {
                 }
                 let target = &automaton.states[edge.target as usize];
                 if !target.edges.is_empty() {
-                    let (at, taken) = (
-                        self.registers.len(),
-                        Taken { position, variable: edge.label.variable, slot: row.slot },
-                    );
+                    let taken = Taken { position, variable: edge.label.variable, slot: row.slot };
+                    let at = self.registers.len();
                     self.threads.push(Thread { state: edge.target, stretch });
                     self.registers.extend_from_slice(&run.registers[index * width..][..width]);
-                    program.condition_registers.update(
-                        &mut self.registers[at..],
-                        taken,
-                        values,
-                        &mut self.seen,
-                    );
+                    let cells = &mut self.registers[at..];
+                    program.condition_registers.update(cells, taken, values, &mut self.seen);
                 }
                 if target.accepts {
                     (run.best, has_accepted) = (Some((position + 1, stretch)), true);
                 }
             }
         }
-        (run.next, run.is_asking) = (position + 1, false);
-        run.threads.clear();
-        run.registers.clear();
-        if !(has_accepted && automaton.takes_shortest) {
-            self.keep_distinct(run, width);
+        if has_accepted && automaton.takes_shortest {
+            self.threads.clear();
         }
+        let has_stayed = self.threads.len() == 1 && self.threads == run.threads;
+        (run.next, run.streak) = (position + 1, if has_stayed { run.streak + 1 } else { 0 });
+        self.keep_distinct(run, width);
     }
 
     /// Gives a run its new threads. One with the state and the registers of an earlier one could never win.
     #[inline]
     fn keep_distinct(&mut self, run: &mut Run, width: usize) {
+        run.threads.clear();
+        run.registers.clear();
         if self.threads.len() < DISTINCT_MIN {
             run.threads.extend_from_slice(&self.threads);
-            return run.registers.extend_from_slice(&self.registers);
+            return run.registers.extend_from_slice(&self.registers[..self.threads.len() * width]);
         }
         let identity = |index: usize| (self.threads[index].state, &self.registers[index * width..][..width]);
         let hash = |index: &usize| self.hasher.hash_one(identity(*index));

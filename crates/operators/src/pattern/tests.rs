@@ -234,6 +234,24 @@ fn failing_condition_is_reported_and_counts_as_false() {
 }
 
 #[test]
+fn long_loop_reports_only_failures_that_it_meets() {
+    let settings = "pattern: A B* C\ndefine.A: v = 9\ndefine.B: 10 / (v + A.v) > 0\ndefine.C: v > 9
+        measures: count(*) AS n; sum(v * 461168601842738790) AS sum";
+    let rows = |key: &str, values: &[i64]| {
+        values.iter().zip(1..).map(|(value, time)| format!("{key} {value} {time} | ")).collect::<String>()
+    };
+    let (guessed, too_large) = (rows("a", &[9, 0, 0, 0, 0, 0, 0, 10, -9, -9]), rows("b", &[9, 1, 1, 10]));
+    let transcript =
+        run(&mut Case::new(INPUT, settings).runner(100), &format!("rows {guessed}{too_large}\nwm max"));
+    expect![[r#"
+          main (k n sum)
+          main a 8 8762203435012037010
+          bad bad-record-expression: sum(v * 461168601842738790) does not fit its type <- {"sum(v * 461168601842738790)":null}
+          wm max
+    "#]].assert_eq(transcript.split_once("max\n").map_or("", |(_, results)| results));
+}
+
+#[test]
 fn changed_constants_and_measures_keep_partial_matches() {
     let mut before = Case::new(INPUT, CARD_TESTING).runner(100);
     before.run("rows a 1 1 | a 1 2\nwm 2");
@@ -262,7 +280,8 @@ fn budgets_and_impossible_skips_fail_the_job() {
         pattern-budget: a key has more than 100 open matches, the limit of max_open_matches
         pattern-skip: after a match the search is to skip to its first row, and so for ever
         pattern-skip: after a match the search is to skip to a variable that has no row in it
-    "#]].assert_eq(&lines.concat());
+    "#]]
+    .assert_eq(&lines.concat());
 }
 
 #[test]
