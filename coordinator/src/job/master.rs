@@ -627,6 +627,7 @@ impl Master {
         for action in reaction.actions {
             self.act(action);
         }
+        self.end_rule_sources();
         reaction.is_accepted
     }
 

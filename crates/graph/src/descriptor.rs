@@ -11,6 +11,7 @@ use crate::lookup::Lookup;
 use crate::over::Over;
 use crate::pattern::Pattern;
 use crate::quality::Quality;
+use crate::rules::{RULES, RULES_CHECK, RULES_SAMPLE, Rules};
 use crate::time::TimeOperator;
 use crate::updating::{FinalRows, GroupAggregate, Rank, TopN, UpsertByKey};
 use crate::window::WindowSpec;
@@ -61,6 +62,12 @@ pub enum OperatorKind {
     FirstByKey(FirstByKey),
     /// Reports keys that have had no rows for a while.
     Absence(Absence),
+    /// Decides on each event by rules that change while the job runs.
+    Rules(Rules),
+    /// Passes a few events on to the check of rules. Only the planner adds it to a job.
+    RulesSample,
+    /// Accepts or refuses the rules of a rules operator. Only the planner adds it to a job.
+    RulesCheck(Rules),
     /// Adds to each row aggregates over earlier rows of its key.
     Over(Over),
     /// Finds sequences of rows.
@@ -278,6 +285,7 @@ pub const KINDS: &[&str] = &[
     "final_rows",
     "first_by_key",
     "over",
+    RULES,
     "absence",
     "pattern",
     "quality",
@@ -388,6 +396,9 @@ impl OperatorKind {
                 timeout: settings.required_duration("timeout").as_micros() as i64,
                 processing_time: settings.boolean("processing_time").unwrap_or(false),
             }),
+            RULES => OperatorKind::Rules(Rules::read(settings)),
+            RULES_SAMPLE => OperatorKind::RulesSample,
+            RULES_CHECK => OperatorKind::RulesCheck(Rules::read(settings)),
             "over" => OperatorKind::Over(Over::read(settings)),
             "pattern" => OperatorKind::Pattern(Pattern::read(settings)),
             "quality" => OperatorKind::Quality(Quality::read(settings)),
@@ -425,6 +436,7 @@ impl OperatorKind {
     pub fn input_bounds(&self) -> (usize, usize) {
         match self {
             OperatorKind::Source => (0, 0),
+            OperatorKind::Rules(_) => (1, 2),
             OperatorKind::Union => (2, crate::limits::INPUTS_MAX),
             OperatorKind::WindowJoin(_) | OperatorKind::Join(_) => (2, 2),
             _ => (1, 1),

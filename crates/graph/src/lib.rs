@@ -20,6 +20,7 @@ pub mod plan;
 pub mod quality;
 pub mod resolve;
 pub mod row_schema;
+pub mod rules;
 pub mod state_change;
 pub mod submitted;
 pub mod time;

@@ -143,6 +143,8 @@ pub enum Partitioning {
     Rebalance,
     /// Each sender has one fixed receiver (`subtask * receivers / senders`), which keeps the order of rows.
     Rescale,
+    /// Every row to all subtasks. Such rows have no event time: the edge holds no watermark back.
+    Broadcast,
 }
 
 impl JobPlan {
@@ -197,7 +199,7 @@ impl Edge {
     pub fn receivers(&self, from: u32, senders: u32, receivers: u32) -> std::ops::Range<u32> {
         match self.partitioning {
             Partitioning::Forward => from..from + 1,
-            Partitioning::Hash { .. } | Partitioning::Rebalance => 0..receivers,
+            Partitioning::Hash { .. } | Partitioning::Rebalance | Partitioning::Broadcast => 0..receivers,
             Partitioning::Rescale => {
                 let to = (u64::from(from) * u64::from(receivers) / u64::from(senders)) as u32;
                 to..to + 1

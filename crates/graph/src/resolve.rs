@@ -23,6 +23,7 @@ use crate::topology::{Topology, takes_all_dead_letters};
 
 mod kinds;
 mod prune;
+mod rules;
 
 /// A job with all schemas known. Operators come after the ones they read from.
 #[derive(Debug)]
@@ -151,6 +152,7 @@ impl Resolver<'_> {
                     *input = self.insert_between(&mut operators, input.clone(), inserted, None);
                 }
             }
+            rules::insert_check(&mut operators, (submitted, kind), &mut inputs, problems);
             let resolved_operator =
                 self.operator(operators.len(), submitted, (kind, inputs, &operators), problems);
             if let Some((mut resolved, inserted_before)) = resolved_operator {
@@ -164,6 +166,7 @@ impl Resolver<'_> {
                         resolved.parallelism = resolved.parallelism.min(self.options.key_group_count);
                     }
                 }
+                rules::choose_switch(&mut resolved, self.options);
                 positions.insert(index, operators.len());
                 operators.push(resolved);
             }

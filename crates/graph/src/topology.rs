@@ -213,11 +213,12 @@ fn read_input(
         "late" if kind.is_none_or(OperatorKind::has_late_output) => OutputTag::Late,
         // The counts of the subtasks; `resolve` puts the operator between that adds them up.
         "results" if kind.is_none_or(|kind| matches!(kind, OperatorKind::Quality(_))) => OutputTag::Counts,
-        "late" | "results" => {
+        "shadow" if kind.is_none_or(|kind| matches!(kind, OperatorKind::Rules(_))) => crate::rules::SHADOW,
+        "late" | "results" | "shadow" => {
             return Err((format!("'{uid}' ({}) has no {output} output", job.operators[from].kind), None));
         }
         other => {
-            let known = ["late", "dead_letter", "results"];
+            let known = ["late", "dead_letter", "results", "shadow"];
             let reason = format!("'{text}': there is no output '{other}'; outputs are {}", known.join(", "));
             return Err((reason, nearest(other, known)));
         }

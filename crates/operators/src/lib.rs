@@ -28,6 +28,7 @@ pub mod pattern;
 
 pub mod quality;
 pub mod quality_results;
+pub mod rules;
 
 pub mod final_rows;
 pub mod group_aggregate;

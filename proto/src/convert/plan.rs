@@ -119,6 +119,7 @@ fn edge_to_proto(edge: &Edge) -> v1::Edge {
         Partitioning::Hash { .. } => v1::Partitioning::Hash,
         Partitioning::Rebalance => v1::Partitioning::Rebalance,
         Partitioning::Rescale => v1::Partitioning::Rescale,
+        Partitioning::Broadcast => v1::Partitioning::Broadcast,
     };
     let key_columns = match &edge.partitioning {
         Partitioning::Hash { columns } => columns.iter().map(|column| *column as u32).collect(),
@@ -248,6 +249,7 @@ fn edge_from_proto(index: u32, edge: v1::Edge, vertices: &[Vertex]) -> Result<Ed
         v1::Partitioning::Hash => Partitioning::Hash { columns: key_columns(edge.key_columns, &schema)? },
         v1::Partitioning::Rebalance => Partitioning::Rebalance,
         v1::Partitioning::Rescale => Partitioning::Rescale,
+        v1::Partitioning::Broadcast => Partitioning::Broadcast,
     };
     check_input("input", edge.input as usize, &target.operators[0])?;
     Ok(Edge {

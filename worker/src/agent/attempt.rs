@@ -698,6 +698,9 @@ impl<'a> ChannelWiring<'a> {
         let (mut gate, credit_bytes) = (Gate::new(overtake_timer), plan.options.credit_bytes);
         for edge in plan.inputs_of(task.vertex) {
             let name = &self.edge_names[edge.id.index()];
+            if edge.partitioning == weir_graph::Partitioning::Broadcast {
+                gate.set_timeless(edge.input);
+            }
             let (senders, receivers) = parallelism(plan, edge);
             for source in (0..senders)
                 .filter(|from| edge.receivers(*from, senders, receivers).contains(&task.subtask.0))

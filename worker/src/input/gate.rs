@@ -97,6 +97,8 @@ pub struct Gate {
     watermarks: Option<Vec<EventTime>>,
     /// The greatest time of channels that had ended before the restore.
     input_end: Option<EventTime>,
+    /// Inputs whose rows have no event time.
+    timeless_inputs: Vec<usize>,
 }
 
 #[derive(Debug, Default)]
@@ -145,6 +147,17 @@ impl Gate {
         self.room_bytes = self.room_bytes.saturating_add(credit_bytes);
         self.blocked.push(BlockedChannel::default());
         self.channels.len() - 1
+    }
+
+    /// The channels of this input hold no watermark back.
+    pub fn set_timeless(&mut self, input: usize) {
+        self.timeless_inputs.push(input);
+    }
+
+    /// The channels that hold no watermark back.
+    pub fn timeless_channels(&self) -> Vec<usize> {
+        let is_timeless = |channel: &usize| self.timeless_inputs.contains(&self.input_of(*channel));
+        (0..self.channels.len()).filter(is_timeless).collect()
     }
 
     /// How many channels there are.

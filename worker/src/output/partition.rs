@@ -27,6 +27,8 @@ enum Strategy {
         next: usize,
     },
     Hash(HashPartitioner),
+    /// Every batch to all channels.
+    All,
 }
 
 #[derive(Debug)]
@@ -45,6 +47,7 @@ impl Partitioner {
         let strategy = match partitioning {
             _ if target_count == 1 => Strategy::Single,
             Partitioning::Forward | Partitioning::Rescale => Strategy::Single,
+            Partitioning::Broadcast => Strategy::All,
             Partitioning::Rebalance => Strategy::InTurn { next: first % target_count },
             Partitioning::Hash { columns } => Strategy::Hash(HashPartitioner {
                 columns: columns.clone(),
@@ -67,6 +70,7 @@ impl Partitioner {
     ) -> Result<(), OperatorError> {
         match &mut self.strategy {
             Strategy::Single => send(0, records),
+            Strategy::All => (0..self.target_count).for_each(|target| send(target, records.clone())),
             Strategy::InTurn { next } => {
                 send(*next, records);
                 *next = (*next + 1) % self.target_count;

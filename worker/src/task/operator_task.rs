@@ -64,6 +64,10 @@ pub async fn run(
         };
         return task.apply(end).await;
     }
+    for channel in task.gate.timeless_channels() {
+        let change = task.valve.on_watermark(channel, EventTime::MAX);
+        task.apply(change).await?;
+    }
     loop {
         if let Some(checkpoint) = task.runner.overtake_timer.overtaking() {
             task.overtake(checkpoint).await?;

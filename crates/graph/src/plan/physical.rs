@@ -11,7 +11,7 @@ use super::{Partitioning, Phase, PlannedOperator, PlannedRole};
 use crate::descriptor::{OperatorKind, WindowAggregate};
 use crate::quality::counts_schema;
 use crate::resolve::{ResolvedInput, ResolvedOperator, StreamGraph};
-use crate::{join, window_schema};
+use crate::{join, rules, window_schema};
 
 /// Operators as they will run, producers before consumers.
 pub(super) struct PhysicalGraph {
@@ -173,6 +173,9 @@ impl PhysicalGraph {
         let is_in_place =
             output == OutputTag::Main && key.is_some() && sender.partitioned_by.as_deref() == key && is_equal;
         let partitioning = match key {
+            _ if sender.planned.kind == rules::RULES_CHECK && output == OutputTag::Main => {
+                Partitioning::Broadcast
+            }
             _ if is_equal && receiver.parallelism == 1 => Partitioning::Forward,
             _ if is_in_place => Partitioning::Forward,
             Some(key) if receiver.parallelism > 1 && !key.is_empty() => {
@@ -209,6 +212,9 @@ pub(crate) fn output_schema(operator: &ResolvedOperator, output: OutputTag) -> S
             (_, inputs) => inputs.first().map_or_else(dead_letter_schema, |input| Arc::clone(&input.schema)),
         },
         OutputTag::Counts => counts_schema(),
+        rules::SHADOW if matches!(operator.kind, OperatorKind::Rules(_)) => {
+            rules::appended(&operator.inputs[0].schema, rules::shadow_fields())
+        }
         OutputTag::Main | OutputTag::Raw => Arc::clone(&operator.output),
     }
 }

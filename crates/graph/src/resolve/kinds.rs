@@ -23,6 +23,7 @@ mod lookup;
 mod over;
 mod pattern;
 mod quality;
+mod rules;
 mod time;
 mod updating;
 
@@ -119,6 +120,7 @@ pub(super) fn resolve(kind: &OperatorKind, kind_name: &str, context: &Context<'_
             context.keys("key", &absence.key, 0)?;
             context.known(row_schema::absence(context.schema(), absence))
         }
+        OperatorKind::Rules(rules) => context.rules(rules),
         OperatorKind::Over(over) => context.over(over),
         OperatorKind::Pattern(pattern) => context.pattern(pattern),
         OperatorKind::Quality(quality) => context.quality(quality),
@@ -126,6 +128,8 @@ pub(super) fn resolve(kind: &OperatorKind, kind_name: &str, context: &Context<'_
         OperatorKind::Changelog(_)
         | OperatorKind::LastRows(_)
         | OperatorKind::NewestRows(_)
+        | OperatorKind::RulesSample
+        | OperatorKind::RulesCheck(_)
         | OperatorKind::QualityResults(_) => None,
     }
 }

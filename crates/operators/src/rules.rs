@@ -1,0 +1,281 @@
+//! Decides on each event by rules that change while the job runs. Built by `create`.
+//!
+//! ```text
+//! sample     passes a few events on to the check
+//! check      accepts or refuses each rule, once for the whole job
+//! running    one version that runs: its condition, its figures, and when it is switched off
+//! decisions  what fired -> the columns of decisions and of the shadow output
+//! ```
+//! Accepted rules come to every subtask, and wait there for the next barrier. So the output of one checkpoint
+//! is decided by one set of rules. Before the first barrier of a job they do not wait: it reads the rules that
+//! were there before it, and should not decide without them for a whole interval.
+//!
+//! Each subtask writes all rules to a shared table, and is restored with those of all subtasks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow_array::cast::AsArray;
+use arrow_array::{RecordBatch, StringArray};
+use arrow_schema::{DataType, SchemaRef};
+use weir_core::{Batch, Clock, EventTime};
+use weir_graph::rules::{RULE_INPUT, Rule, RuleBook, Rules, SHADOW, appended, shadow_fields};
+use weir_operator_api::{
+    BadRecord, Gauges, Operator, OperatorContext, OperatorError, Output, Progress, Result,
+};
+use weir_state::StateTable;
+use weir_state::layout::{Column, Layout, RestoredTables};
+
+pub mod check;
+mod decisions;
+mod running;
+pub mod sample;
+
+use decisions::Decisions;
+use running::Running;
+
+/// The code of a rule that was not accepted.
+const REFUSED: &str = "bad-record-rule-refused";
+/// The code of a rule that failed too often or was too slow.
+const SWITCHED_OFF: &str = "bad-record-rule-switched-off";
+
+/// Rows times rules of one step. All rules may fire for all rows.
+const EVALUATIONS_AT_ONCE: usize = if cfg!(test) { 8 } else { 256 * 1024 };
+/// How old the gauges may be.
+const GAUGE_DELAY: Duration = Duration::from_millis(200);
+
+/// Builds the operator of one subtask.
+pub fn create(rules: &Rules, context: &OperatorContext) -> Result<Box<dyn Operator>> {
+    let events = Arc::clone(&context.inputs[0]);
+    let mut operator = RulesOperator {
+        book: rules.book(),
+        running: Vec::new(),
+        arrived: Vec::new(),
+        waits_for_barriers: false,
+        rest: None,
+        letters: Vec::new(),
+        gauges_due: None,
+        settings: rules.clone(),
+        has_rule_input: context.inputs.len() > RULE_INPUT,
+        is_first_subtask: context.subtask.0 == 0,
+        outputs: (Arc::clone(&context.output), appended(&events, shadow_fields())),
+        events,
+        clock: Arc::clone(&context.clock),
+        gauges: context.gauges.clone(),
+    };
+    operator.switch();
+    Ok(Box::new(operator))
+}
+
+struct RulesOperator {
+    book: RuleBook,
+    /// The versions of the book that run, by id and version.
+    running: Vec<Running>,
+    /// Versions that were accepted and are not in the book yet.
+    arrived: Vec<Rule>,
+    waits_for_barriers: bool,
+    /// Events of the current batch that have no decision yet.
+    rest: Option<Batch>,
+    /// Alarms that leave with the next decisions.
+    letters: Vec<BadRecord>,
+    gauges_due: Option<Duration>,
+    settings: Rules,
+    has_rule_input: bool,
+    /// It reports what all subtasks know.
+    is_first_subtask: bool,
+    events: SchemaRef,
+    /// Of decisions, and of the shadow output.
+    outputs: (SchemaRef, SchemaRef),
+    clock: Arc<dyn Clock>,
+    gauges: Gauges,
+}
+
+/// The table with the versions that came by the second input. Those of the settings are no state.
+fn rules_layout() -> Layout {
+    Layout::shared("rules", vec![Column::new("rule", DataType::Utf8)])
+}
+
+fn switched_off_layout() -> Layout {
+    let columns = ["rule", "reason"].map(|name| Column::new(name, DataType::Utf8));
+    Layout::shared("switched-off", columns.to_vec())
+}
+
+fn book_table(book: &RuleBook, settings: &Rules) -> Result<StateTable> {
+    let texts = book.versions().filter(|rule| !settings.initial.contains(rule)).map(Rule::to_json);
+    Ok(rules_layout().shared_table(vec![Arc::new(StringArray::from(texts.collect::<Vec<_>>()))])?)
+}
+
+/// Adds the versions of a checkpoint to a book.
+fn restore_book(book: &mut RuleBook, tables: &mut RestoredTables) -> Result<()> {
+    for rows in tables.take(&rules_layout())? {
+        for text in rows.columns[0].as_string::<i32>().iter().flatten() {
+            let incompatible = |reason| {
+                OperatorError::user("state-incompatible", format!("a rule of the checkpoint: {reason}"))
+            };
+            Rule::parse(text).and_then(|rule| book.add(rule)).map_err(incompatible)?;
+        }
+    }
+    Ok(())
+}
+
+fn letter(code: &'static str, message: String, rule: &str) -> BadRecord {
+    let original = Some(BadRecord::original_text(rule.as_bytes()));
+    BadRecord { code, message, source: None, position: None, original }
+}
+
+impl RulesOperator {
+    /// Takes the verdicts of the check.
+    fn take_verdicts(&mut self, verdicts: &RecordBatch, out: &mut dyn Output) -> Result<()> {
+        let [texts, refusals] = [0, 1].map(|column| verdicts.column(column).as_string::<i32>());
+        for (text, refusal) in texts.iter().flatten().zip(refusals) {
+            match refusal {
+                Some(reason) if self.is_first_subtask => {
+                    out.bad(vec![letter(REFUSED, reason.to_owned(), text)])
+                }
+                Some(_) => {}
+                None => self.arrived.push(Rule::parse(text).map_err(OperatorError::internal)?),
+            }
+        }
+        Ok(())
+    }
+
+    fn admit_arrived(&mut self) -> Result<()> {
+        if self.arrived.is_empty() {
+            return Ok(());
+        }
+        for rule in std::mem::take(&mut self.arrived) {
+            self.book.add(rule).map_err(OperatorError::internal)?;
+        }
+        self.switch();
+        Ok(())
+    }
+
+    /// Lets the versions of the book run. Those that ran before keep their figures, and stay off if they are.
+    fn switch(&mut self) {
+        let by_name = |running: Running| ((running.rule.id.clone(), running.rule.version), running);
+        let mut before: BTreeMap<_, _> = self.running.drain(..).map(by_name).collect();
+        for span in self.book.spans() {
+            let mut running =
+                before.remove(&(span.rule.id.clone(), span.rule.version)).unwrap_or_else(|| {
+                    let running = Running::new(span.rule, &self.settings, &self.events);
+                    // The columns of the job have changed since the rule was accepted.
+                    self.letters.extend(running.alarm().filter(|_| self.is_first_subtask));
+                    running
+                });
+            running.times = span.from..span.until;
+            running.show(&self.gauges);
+            self.running.push(running);
+        }
+        before.values().for_each(|replaced| replaced.show_replaced(&self.gauges));
+        self.gauges.set("rulesRevision", &[], self.book.revision() as f64);
+    }
+
+    /// Decides on the next events of the current batch.
+    fn step(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        let Some(mut batch) = self.rest.take() else { return Ok(Progress::Done) };
+        let count = (EVALUATIONS_AT_ONCE / self.running.len().max(1)).max(1);
+        if batch.num_rows() > count {
+            self.rest = Some(batch.with_records(batch.records.slice(count, batch.num_rows() - count)));
+            batch.records = batch.records.slice(0, count);
+        }
+        let mut outcomes = Vec::with_capacity(self.running.len());
+        for running in &mut self.running {
+            let was_off = running.off_reason().is_some();
+            outcomes.push(running.evaluate(&batch, &self.settings, self.clock.as_ref()));
+            self.letters.extend(if was_off { None } else { running.alarm() });
+        }
+        let decisions = Decisions::new(&batch.records, &self.running, &outcomes, &self.settings.actions);
+        let differences = decisions.differences();
+        out.emit(batch.with_records(decisions.records(&self.outputs.0, self.book.revision())?));
+        if !differences.is_empty() && out.is_connected(SHADOW) {
+            out.emit_to(SHADOW, batch.with_records(decisions.shadow_records(&self.outputs.1, &differences)?));
+        }
+        differences.iter().for_each(|found| self.running[found.shadow].differences[found.kind] += 1);
+        if !self.letters.is_empty() {
+            out.bad(std::mem::take(&mut self.letters));
+        }
+        self.gauges_due.get_or_insert_with(|| self.clock.monotonic() + GAUGE_DELAY);
+        Ok(if self.rest.is_some() { Progress::More } else { Progress::Done })
+    }
+
+    fn show(&mut self) {
+        self.gauges_due = None;
+        self.running.iter().for_each(|running| running.show(&self.gauges));
+    }
+}
+
+impl Operator for RulesOperator {
+    fn process(&mut self, input: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
+        if input == RULE_INPUT {
+            self.take_verdicts(&batch.records, out)?;
+        } else {
+            self.rest = Some(batch);
+        }
+        if !self.waits_for_barriers {
+            self.admit_arrived()?;
+        }
+        self.step(out)
+    }
+
+    fn resume(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        self.step(out)
+    }
+
+    fn wake_at(&self) -> Option<Duration> {
+        self.gauges_due
+    }
+
+    fn on_wake(&mut self, _out: &mut dyn Output) -> Result<Progress> {
+        self.show();
+        Ok(Progress::Done)
+    }
+
+    fn on_end(&mut self, _out: &mut dyn Output) -> Result<Progress> {
+        self.show();
+        Ok(Progress::Done)
+    }
+
+    fn on_barrier(&mut self, _out: &mut dyn Output) -> Result<Progress> {
+        self.waits_for_barriers = self.settings.switches_at_barrier;
+        self.admit_arrived()?;
+        Ok(Progress::Done)
+    }
+
+    fn snapshot(&mut self) -> Result<Vec<StateTable>> {
+        let off = |running: &Running| Some((running.rule.to_json(), running.tripped_reason()?.to_owned()));
+        let (texts, reasons): (Vec<String>, Vec<String>) = self.running.iter().filter_map(off).unzip();
+        let switched_off = switched_off_layout()
+            .shared_table(vec![Arc::new(StringArray::from(texts)), Arc::new(StringArray::from(reasons))])?;
+        Ok(vec![book_table(&self.book, &self.settings)?, switched_off])
+    }
+
+    fn restore(&mut self, tables: Vec<StateTable>, _watermark: EventTime) -> Result<()> {
+        let mut restored = RestoredTables::new(tables);
+        self.waits_for_barriers = self.settings.switches_at_barrier;
+        if self.has_rule_input {
+            restore_book(&mut self.book, &mut restored)?;
+            self.switch();
+        } else {
+            // Nothing could change those rules any more. The state of the check was given up with them.
+            restored.ignore(&rules_layout());
+        }
+        for rows in restored.take(&switched_off_layout())? {
+            let [texts, reasons] =
+                [0, 1].map(|column| rows.columns[column].as_string::<i32>().iter().flatten());
+            let off: BTreeMap<&str, &str> = texts.zip(reasons).collect();
+            for running in &mut self.running {
+                off.get(running.rule.to_json().as_str()).into_iter().for_each(|reason| running.trip(reason));
+            }
+        }
+        self.show();
+        Ok(restored.finish()?)
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.book.versions().chain(&self.arrived).map(|rule| size_of::<Running>() + 2 * rule.when.len()).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,187 @@
+//! Accepts or refuses each rule that comes by the second input of `rules`. Built by `create`.
+//!
+//! A rule must read as one, fit the book, compile for the columns of the events, and pass a dry run on the
+//! newest sampled events. The job has one subtask of this operator: with a sample of its own, each subtask of
+//! `rules` could come to another verdict.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use arrow_array::cast::AsArray;
+use arrow_array::{RecordBatch, StringArray};
+use arrow_schema::{DataType, SchemaRef};
+use arrow_select::concat::concat_batches;
+use weir_core::{Batch, Clock, EventTime};
+use weir_graph::rules::{Addition, Mode, RULE_INPUT, Rule, RuleBook, Rules, rule_column};
+use weir_operator_api::{Gauges, Operator, OperatorContext, OperatorError, Output, Progress, Result};
+use weir_state::StateTable;
+use weir_state::layout::{Column, Layout, RestoredTables};
+
+use super::running::{Condition, is_failing, is_slow};
+use super::{book_table, restore_book};
+use crate::long_rows::BATCH_BYTES;
+
+/// The most rows of the sample.
+const SAMPLE_ROWS: usize = 1024;
+/// A dry run begins with so many rows, so that a very slow rule is not run on all.
+const FIRST_ROWS: usize = 16;
+/// A rule is too slow if it is so this often in a row. Once may be the fault of the machine.
+const TRIES: usize = 3;
+/// The most refusals that checkpoints hold.
+const REFUSED_MAX: usize = 1000;
+
+/// Builds the operator.
+pub fn create(rules: &Rules, context: &OperatorContext) -> Result<Box<dyn Operator>> {
+    Ok(Box::new(Check {
+        book: rules.book(),
+        refused: VecDeque::new(),
+        sample: VecDeque::new(),
+        settings: rules.clone(),
+        rule_column: rule_column(&context.inputs[RULE_INPUT]).map_err(OperatorError::internal)?,
+        events: Arc::clone(&context.inputs[0]),
+        output: Arc::clone(&context.output),
+        clock: Arc::clone(&context.clock),
+        gauges: context.gauges.clone(),
+    }))
+}
+
+struct Check {
+    book: RuleBook,
+    /// Id and version of the last rules that were refused. `weir rules` asks for them, also after a restart.
+    refused: VecDeque<(String, String)>,
+    /// Batches of events with their bytes, the newest last. They are no state.
+    sample: VecDeque<(RecordBatch, usize)>,
+    settings: Rules,
+    rule_column: usize,
+    events: SchemaRef,
+    output: SchemaRef,
+    clock: Arc<dyn Clock>,
+    gauges: Gauges,
+}
+
+fn refused_layout() -> Layout {
+    Layout::shared("refused", ["rule", "version"].map(|name| Column::new(name, DataType::Utf8)).to_vec())
+}
+
+impl Check {
+    fn note_refusal(&mut self, id: &str, version: &str) {
+        self.gauges.set("ruleIsRefused", &[("rule", id), ("version", version)], 1.0);
+        self.refused.drain(..self.refused.len().saturating_sub(REFUSED_MAX - 1));
+        self.refused.push_back((id.to_owned(), version.to_owned()));
+    }
+
+    fn keep_sample(&mut self, batch: Batch) {
+        let bytes = batch.size_bytes();
+        self.sample.push_back((batch.records, bytes));
+        let rows = |check: &Check| check.sample.iter().map(|(records, _)| records.num_rows()).sum::<usize>();
+        while self.sample.len() > 1 && (rows(self) > SAMPLE_ROWS || self.state_bytes() > BATCH_BYTES) {
+            self.sample.pop_front();
+        }
+    }
+
+    /// The rule as subtasks get it; `None` if it changes nothing.
+    ///
+    /// **Errors**: why it is refused.
+    fn judge(&mut self, text: &str, sample: &RecordBatch) -> Result<Option<String>, String> {
+        let rule = Rule::parse(text).map_err(|reason| format!("a record is no rule: {reason}"))?;
+        let mut book = self.book.clone();
+        let accepted = book.add(rule.clone()).and_then(|addition| match addition {
+            Addition::New => self.try_out(&rule, sample).map(|()| addition),
+            Addition::Known | Addition::Replaced => Ok(addition),
+        });
+        match accepted {
+            Ok(Addition::New) => {
+                tracing::info!(mode = rule.mode.name(), "{rule} is accepted");
+                self.book = book;
+                Ok(Some(rule.to_json()))
+            }
+            Ok(addition) => {
+                tracing::info!(?addition, "{rule} changes nothing");
+                Ok(None)
+            }
+            Err(reason) => {
+                self.note_refusal(&rule.id, &rule.version.to_string());
+                Err(format!("{rule} is refused: {reason}"))
+            }
+        }
+    }
+
+    fn try_out(&self, rule: &Rule, sample: &RecordBatch) -> Result<(), String> {
+        self.settings.severity_of(rule, &self.events)?;
+        if rule.mode == Mode::Off {
+            return Ok(());
+        }
+        let condition = Condition::compile(rule, &self.events)?;
+        let count = sample.num_rows();
+        for rows in [count.min(FIRST_ROWS), count].map(|count| sample.slice(0, count)) {
+            let mut is_fast = false;
+            for _ in 0..TRIES {
+                let (_, failures, time) = condition.evaluate(&rows, self.clock.as_ref());
+                if let Some((_, message)) = failures.first()
+                    && (failures.len() == count || is_failing(failures.len(), count, &self.settings))
+                {
+                    let (failed, tried) = (failures.len(), rows.num_rows());
+                    return Err(format!("it fails for {failed} of {tried} recent events: {message}"));
+                }
+                is_fast = !failures.is_empty() || !is_slow(time, rows.num_rows(), &self.settings);
+                if is_fast {
+                    break;
+                }
+            }
+            if !is_fast {
+                let limit = self.settings.time_per_row_max_us;
+                return Err(format!(
+                    "it takes more than {limit} us per row on recent events (max_time_per_row)"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Operator for Check {
+    fn process(&mut self, input: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
+        if input != RULE_INPUT {
+            self.keep_sample(batch);
+            return Ok(Progress::Done);
+        }
+        let sample = concat_batches(&self.events, self.sample.iter().map(|(records, _)| records))?;
+        let (mut texts, mut refusals): (Vec<String>, Vec<Option<String>>) = Default::default();
+        let offered = batch.records.column(self.rule_column).as_string::<i32>();
+        // Blank lines are no records.
+        for text in offered.iter().flatten().filter(|text| !text.trim().is_empty()) {
+            let Some(verdict) = self.judge(text, &sample).transpose() else { continue };
+            refusals.push(verdict.as_ref().err().cloned());
+            texts.push(verdict.unwrap_or_else(|_| text.to_owned()));
+        }
+        if !texts.is_empty() {
+            let (texts, refusals) = (StringArray::from(texts), StringArray::from(refusals));
+            let verdicts =
+                RecordBatch::try_new(self.output.clone(), vec![Arc::new(texts), Arc::new(refusals)])?;
+            out.emit(batch.with_records(verdicts));
+        }
+        Ok(Progress::Done)
+    }
+
+    fn snapshot(&mut self) -> Result<Vec<StateTable>> {
+        let (ids, versions): (Vec<String>, Vec<String>) = self.refused.iter().cloned().unzip();
+        let refused = refused_layout()
+            .shared_table(vec![Arc::new(StringArray::from(ids)), Arc::new(StringArray::from(versions))])?;
+        Ok(vec![book_table(&self.book, &self.settings)?, refused])
+    }
+
+    fn restore(&mut self, tables: Vec<StateTable>, _watermark: EventTime) -> Result<()> {
+        let mut restored = RestoredTables::new(tables);
+        restore_book(&mut self.book, &mut restored)?;
+        for rows in restored.take(&refused_layout())? {
+            let [ids, versions] =
+                [0, 1].map(|column| rows.columns[column].as_string::<i32>().iter().flatten());
+            ids.zip(versions).for_each(|(id, version)| self.note_refusal(id, version));
+        }
+        Ok(restored.finish()?)
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.sample.iter().map(|(_, bytes)| bytes).sum()
+    }
+}
