@@ -14,13 +14,13 @@ use weir_graph::{Catalog, SinkDescription, SourceDescription};
 use weir_operator_api::Registry;
 
 /// Answers the planner.
-pub(crate) struct ConnectorCatalog {
+pub struct ConnectorCatalog {
     registry: Registry,
 }
 
 impl ConnectorCatalog {
     /// Answers with the connectors of `registry`.
-    pub(crate) fn new(registry: Registry) -> Self {
+    pub fn new(registry: Registry) -> Self {
         ConnectorCatalog { registry }
     }
 }

@@ -41,6 +41,7 @@ mod timeline;
 mod wire;
 mod worker_link;
 
+pub use catalog::ConnectorCatalog;
 pub use config::{AtShutdown, CoordinatorConfig, MetricsRender, WhenReady};
 pub use error::CoordinatorError;
 pub use members::Replication;

@@ -6,6 +6,9 @@ use std::path::Path;
 
 use weir_tests::{command, succeed};
 
+#[path = "topologies/rules.rs"]
+mod rules;
+
 /// A multiplicative hash; the jobs are the same in every run.
 struct Dice(u64);
 

@@ -12,6 +12,7 @@ use weir_graph::limits::PARALLELISM_MAX;
 
 use crate::dlq::arguments::DlqCommand;
 use crate::events::EventsOptions;
+use crate::rules::arguments::RulesCommand;
 use crate::workers::WorkerCommand;
 
 /// Default address of the coordinator, for servers and clients.
@@ -102,6 +103,9 @@ pub enum Command {
     Checkpoint(JobOptions),
     /// Change the parallelism of a job; it restarts from a checkpoint that is taken now.
     Rescale(RescaleOptions),
+    /// Show, change and try out the rules of a job while it runs.
+    #[command(subcommand)]
+    Rules(RulesCommand),
     /// Look at dead letters, and have their records processed again.
     #[command(subcommand)]
     Dlq(DlqCommand),

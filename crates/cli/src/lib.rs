@@ -17,10 +17,12 @@ pub mod network;
 pub mod output;
 pub mod progress;
 pub mod report;
+pub mod rules;
 pub mod run;
 pub mod servers;
 pub mod service_manager;
 pub mod signals;
+mod source_rows;
 pub mod summary;
 pub mod table;
 #[cfg(feature = "kafka")]
@@ -97,6 +99,7 @@ async fn execute(command: Command) -> anyhow::Result<()> {
         Command::Savepoint(options) => client::savepoint(&options).await,
         Command::Checkpoint(options) => client::checkpoint(&options).await,
         Command::Rescale(options) => client::rescale(&options).await,
+        Command::Rules(command) => rules::run(command).await,
         Command::Dlq(command) => dlq::run(command).await,
         #[cfg(feature = "kafka")]
         Command::Txn(TransactionCommand::List(options)) => transactions::list(&options).await,

@@ -195,7 +195,8 @@ pub async fn local(options: LocalRunOptions) -> anyhow::Result<()> {
     stopped
 }
 
-async fn run_in(
+/// Submits a job and follows it to its end. A signal cancels it.
+pub(crate) async fn run_in(
     mut client: Client,
     job: &SubmittedJob,
     restore: &RestoreOptions,
@@ -291,7 +292,7 @@ async fn follow(
 /// Prints the results of a job that has ended.
 ///
 /// **Errors**: the job did not finish.
-fn print_outcome(job: &v1::JobDetails, summary_file: Option<&Path>) -> anyhow::Result<()> {
+pub(crate) fn print_outcome(job: &v1::JobDetails, summary_file: Option<&Path>) -> anyhow::Result<()> {
     if let Some(path) = summary_file {
         let text = format!("{:#}\n", summary::json(job));
         std::fs::write(path, text).with_context(|| format!("write the summary '{}'", path.display()))?;
