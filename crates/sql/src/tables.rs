@@ -1,6 +1,6 @@
-//! Turns the declaration of a table into sources and sinks of a job graph: Flink's options become the settings
-//! of Weir's connectors. The planner and the session call it. It must not know the code of a connector: values
-//! that only a connector can judge are checked when the job is planned.
+//! Turns the declaration of a table into sources and sinks of a job graph: Flink's options become the
+//! settings of Weir's connectors. The planner and the session call it. It must not know the code of a
+//! connector: values that only a connector can judge are checked when the job is planned.
 
 mod draft;
 mod formats;

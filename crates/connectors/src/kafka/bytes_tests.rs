@@ -97,6 +97,42 @@ fn rows_that_are_gone_become_tombstones_and_long_ones_dead_letters() {
     });
 }
 
+#[test]
+fn a_table_of_upserts_comes_back_from_its_topic() {
+    use ChangeKind::{Delete, Insert, UpdateAfter, UpdateBefore};
+    let broker = KafkaBroker::start();
+    tokio_run(async {
+        broker.create_topic("table", 1).await;
+        let changes = [Insert, Insert, UpdateBefore, UpdateAfter, Delete].map(|change| change as i8);
+        let columns: Vec<(&str, ArrayRef)> = vec![
+            ("k", Arc::new(StringArray::from(vec!["a", "b", "a", "a", "b"]))),
+            ("v", Arc::new(StringArray::from(vec!["1", "2", "1", "3", "2"]))),
+            (CHANGE_COLUMN, Arc::new(Int8Array::from(changes.to_vec()))),
+        ];
+        let key = [("upsert", Value::Bool(true)), ("key", "k".into()), ("key_format", "json".into())];
+        let more = [("not_in_value", "k".into()), ("fold_updates", Value::Bool(true))];
+        assert_eq!(write(&broker, "table", &rows(columns), &[&key[..], &more].concat()).await, []);
+        assert_eq!(broker.committed("table", 1)[&0][0], (r#"{"k":"a"}"#.into(), r#"{"v":"1"}"#.into()));
+
+        let schema = Value::List(vec!["k STRING".into(), "v STRING".into()]);
+        let more = [
+            ("schema", schema),
+            ("key_in_value", Value::Bool(false)),
+            ("metadata", Value::from([("at", "offset".into())])),
+            ("end", "latest".into()),
+        ];
+        let output = read_all(&settings(&broker, "table", &[&key[..], &more].concat())).await;
+        let (insert, delete) = (Insert as i8, Delete as i8);
+        let expected = [
+            format!("a,1,{insert},0"),
+            format!("b,2,{insert},1"),
+            format!("a,3,{insert},2"),
+            format!("b,,{delete},3"),
+        ];
+        assert_eq!(output.rows.into_values().flatten().collect::<Vec<_>>(), expected);
+    });
+}
+
 /// A copy of a topic had the text `\\xff` where a key or a single header had a byte.
 #[test]
 fn keys_and_headers_keep_their_bytes_from_topic_to_topic() {

@@ -34,7 +34,7 @@ pub(super) enum Takes {
 
 const BOOLEAN: Takes = Takes::OneOf(&["true", "false"]);
 
-const OWN: [(&str, Takes); 11] = [
+const OWN: [(&str, Takes); 14] = [
     (JOB_NAME, Takes::Text),
     (DEAD_LETTERS, Takes::Text),
     (TIME_ZONE, Takes::Zone),
@@ -42,6 +42,9 @@ const OWN: [(&str, Takes); 11] = [
     (IDLE_TIMEOUT, Takes::Duration),
     (MINI_BATCH, BOOLEAN),
     (MINI_BATCH_LATENCY, Takes::Duration),
+    ("pattern.max-kept-rows", Takes::Count),
+    ("pattern.max-open-matches", Takes::Count),
+    ("pattern.preference", Takes::OneOf(&["standard", "flink"])),
     // The shell reads these.
     ("sql-client.display.max-column-width", Takes::Count),
     ("sql-client.execution.max-table-result.rows", Takes::Count),

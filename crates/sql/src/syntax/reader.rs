@@ -1,5 +1,5 @@
-//! Reads the small parts that statements are made of: words, names, texts and lists. The parsers of statements
-//! use it. It must not know a statement.
+//! Reads the small parts that statements are made of: words, names, texts and lists. The parsers of
+//! statements use it. It must not know a statement.
 
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Whitespace};

@@ -18,7 +18,8 @@ pub fn is_significant(token: &TokenWithSpan) -> bool {
 
 /// Whether a token is this word, in any case and without quotes.
 pub fn is_word(token: &Token, wanted: &str) -> bool {
-    matches!(token, Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(wanted))
+    let Token::Word(word) = token else { return false };
+    word.quote_style.is_none() && word.value.eq_ignore_ascii_case(wanted)
 }
 
 /// The statements of a script, without the semicolons after them. A statement set is one statement.

@@ -157,8 +157,8 @@ pub(super) fn set_for_writing(draft: &mut Draft<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Says of each timestamp within a type how it is spelled: with the digits of its precision, and with a `Z` if
-/// it is an instant.
+/// Says of each timestamp within a type how it is spelled: with the digits of its precision, and with a `Z`
+/// if it is an instant.
 fn add_patterns(path: &str, of: &SqlType, between: char, patterns: &mut BTreeMap<String, Value>) {
     match of {
         SqlType::Timestamp(precision) | SqlType::TimestampLtz(precision) => {

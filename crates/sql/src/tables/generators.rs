@@ -1,5 +1,6 @@
 //! Tables whose rows are made up: `datagen`, and `nexmark` and `fleet`, which have columns of their own. The
-//! sources of tables call it, and the session for a table that declares no columns. It must not know the query.
+//! sources of tables call it, and the session for a table that declares no columns. It must not know the
+//! query.
 
 use super::draft::Draft;
 use super::{connector, option, physical, wrong};

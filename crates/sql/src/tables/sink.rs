@@ -96,7 +96,8 @@ fn with_fitting_changes(table: &Table, rows: &SinkRows, job: &mut JobBuilder) ->
         // The row that comes last wins, as in Flink. By itself the sink would go by event time.
         ("redis", false) if option(table, "commands").is_none() => {
             let last = [("partition", texts(key)), ("limit", Value::Integer(1)), ("ties", text("last"))];
-            job.add(owner, "top_n", &[&rows.uid], last)
+            let ttl = option(table, "ttl").map(|ttl| ("state_ttl", text(with_unit(ttl))));
+            job.add(owner, "top_n", &[&rows.uid], last.into_iter().chain(ttl))
         }
         _ => rows.uid.clone(),
     })

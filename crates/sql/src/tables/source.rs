@@ -173,7 +173,8 @@ fn watermarks<'a>(table: &'a Table, watermark: &Watermark, settings: &SessionSet
 pub struct LookupTable {
     /// `file_source` or `redis`.
     pub kind: &'static str,
-    /// Those of `file_source`; or for Redis those of its address, `schema`, `format`, and `key` as a template.
+    /// Those of `file_source`; or for Redis those of its address, `schema`, `format`, and `key` as a
+    /// template.
     pub settings: BTreeMap<String, Value>,
     /// The options that begin with `lookup.`, under their whole names.
     pub options: BTreeMap<String, String>,

@@ -8,8 +8,8 @@
 //! - Numbers may have white space around them. Booleans are `true` and `false` in any case. TIMESTAMP accepts
 //!   RFC 3339 texts and whole numbers (epoch milliseconds). ARRAY and ROW cannot be read from CSV.
 //! - Every record must have as many fields as the header, or as the schema if there is no header.
-//! - With a [`Conversion`] the rules are Flink's: an empty field in a `STRING` is a text unless null is named,
-//!   a null text that is named counts in quotes too, and items of ARRAY and ROW are separated by `;`.
+//! - With a [`Conversion`] the rules are Flink's: an empty field in a `STRING` is a text unless null is
+//!   named, a null text that is named counts in quotes too, and items of ARRAY and ROW are separated by `;`.
 //! - A quote that is never closed makes only its own line a bad record.
 //! - Blank lines are skipped. But in a file with one column an empty line is a null, as PostgreSQL and
 //!   `encode.rs` write it: otherwise nulls would get lost on their way through a file. (If the column is NOT
