@@ -11,7 +11,7 @@ fn settings(fields: Value) -> SettingsMap {
     let all = [
         ("schema", Value::List(schema.into())),
         ("fields", fields),
-        ("rate", 100.into()),
+        ("rate", 0.into()),
         ("start", "2026-01-01T00:00:00Z".into()),
     ];
     all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
@@ -46,7 +46,7 @@ async fn rows_are_the_same_at_any_parallelism_and_over_restores() {
         104,-1,15.69,815,2026-01-01T00:00:00.030Z
         105,0,67.36,2d1,2026-01-01T00:00:00.040Z
         106,1,29.57,c6e,2026-01-01T00:00:00.050Z"#]]
-    .assert_eq(&found[0][..6].join("\n"));
+    .assert_eq(&found[0].chunks(10).map(|rows| &*rows[0]).collect::<Vec<_>>().join("\n"));
 }
 
 #[test]
