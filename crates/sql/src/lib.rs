@@ -7,11 +7,13 @@ pub mod job;
 pub mod problem;
 pub mod query;
 pub mod scalar;
+pub mod session;
 pub mod settings;
 pub mod syntax;
 pub mod tables;
 pub mod types;
 
 pub use problem::{Position, Result, SqlProblem};
+pub use session::{PreparedJob, ResultStream, Session, Step};
 pub use settings::SessionSettings;
 pub use types::{Column, SqlType};

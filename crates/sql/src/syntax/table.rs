@@ -5,12 +5,17 @@ use sqlparser::ast::Expr;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::reader::{Name, Reader};
+use super::script::is_significant;
 use crate::problem::{Result, SqlProblem};
 use crate::types::SqlType;
 
 /// The parts of a table that `LIKE` can name.
 const PARTS: [&str; 8] =
     ["ALL", "CONSTRAINTS", "DISTRIBUTION", "GENERATED", "METADATA", "OPTIONS", "PARTITIONS", "WATERMARKS"];
+
+/// Most tokens of an expression in a declaration. Its tree can be half as deep, and is walked on the stack of
+/// the caller, which may be a server.
+const EXPRESSION_TOKENS_MAX: usize = 300;
 
 /// `CREATE TABLE`, as it was written.
 #[derive(Clone, Debug)]
@@ -133,7 +138,7 @@ fn element(reader: &mut Reader<'_>, table: &mut TableDeclaration) -> Result<()> 
     if reader.eat("WATERMARK FOR") {
         let column = reader.name("the column of the event time")?;
         reader.one_of(&["AS"])?;
-        return match table.watermark.replace((column, reader.parser.parse_expr()?)) {
+        return match table.watermark.replace((column, expression(reader)?)) {
             Some(_) => Err(SqlProblem::new(position, "a table has one WATERMARK at most")),
             None => Ok(()),
         };
@@ -143,7 +148,7 @@ fn element(reader: &mut Reader<'_>, table: &mut TableDeclaration) -> Result<()> 
     }
     let name = reader.name("a column, PRIMARY KEY or WATERMARK FOR")?;
     let definition = match reader.eat("AS") {
-        true => Definition::Computed(Box::new(reader.parser.parse_expr()?)),
+        true => Definition::Computed(Box::new(expression(reader)?)),
         false => typed(reader, &name)?,
     };
     if reader.sees("CONSTRAINT") || reader.sees("PRIMARY KEY") {
@@ -152,6 +157,25 @@ fn element(reader: &mut Reader<'_>, table: &mut TableDeclaration) -> Result<()> 
     let comment = if reader.eat("COMMENT") { Some(reader.text("a comment")?.text) } else { None };
     table.columns.push(ColumnDeclaration { name, definition, comment });
     Ok(())
+}
+
+fn expression(reader: &mut Reader<'_>) -> Result<Expr> {
+    let mut depth = 0;
+    let is_within = |token: &&TokenWithSpan| {
+        match token.token {
+            Token::LParen | Token::LBracket => depth += 1,
+            Token::RParen | Token::RBracket => depth -= 1,
+            _ => {}
+        }
+        depth > 0 || depth == 0 && token.token != Token::Comma
+    };
+    let tokens = reader.rest().iter().filter(|token| is_significant(token)).take_while(is_within);
+    if tokens.count() > EXPRESSION_TOKENS_MAX {
+        let reason =
+            format!("this has more than {EXPRESSION_TOKENS_MAX} words and signs: compute it in a view");
+        return Err(SqlProblem::new(reader.position(), reason));
+    }
+    Ok(reader.parser.parse_expr()?)
 }
 
 fn typed(reader: &mut Reader<'_>, name: &Name) -> Result<Definition> {

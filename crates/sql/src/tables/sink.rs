@@ -71,10 +71,7 @@ fn with_fitting_changes(table: &Table, rows: &SinkRows, job: &mut JobBuilder) ->
     let (owner, key) = ((table.name.as_str(), rows.position), &table.primary_key);
     let is_key =
         |known: &Vec<String>| known.len() == key.len() && known.iter().all(|name| key.contains(name));
-    // A join does not tell a job graph the keys of its rows, which Redis needs to know.
-    let is_known =
-        connector(table) != "redis" || job.operators.iter().all(|operator| operator.kind != "join");
-    let is_proven = is_known && rows.keys.iter().any(is_key);
+    let is_proven = rows.keys.iter().any(is_key);
     Ok(match (connector(table), rows.is_updating) {
         ("filesystem", true) if rows.is_bounded => job.add(owner, "final_rows", &[&rows.uid], []),
         ("filesystem" | "kafka" | "http", true) => {

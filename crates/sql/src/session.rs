@@ -1,0 +1,249 @@
+//! A session: the tables, views and settings that scripts have declared so far. The shell and the coordinator
+//! give it scripts, and get the steps to take. It runs nothing itself, and must not know a cluster.
+
+mod declare;
+mod explain;
+mod jobs;
+mod like;
+mod show;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+use weir_graph::{Catalog, SubmittedJob};
+
+use crate::catalog::SqlCatalog;
+use crate::problem::{Position, SqlProblem};
+use crate::settings::{DEAD_LETTERS, SessionSettings};
+use crate::syntax::statement::{self, Statement};
+use crate::syntax::table::TableDeclaration;
+use crate::syntax::{Name, script, tokenize};
+use crate::types::Column;
+
+/// A result, or all problems that there are.
+type Checked<T> = Result<T, Vec<SqlProblem>>;
+
+/// What a statement asks of the caller.
+#[derive(Clone, Debug)]
+pub enum Step {
+    /// Nothing: the text says what was done. Lines that begin with `warning: ` may follow.
+    Done(String),
+    /// To show a table.
+    Rows {
+        /// The names of its columns.
+        columns: Vec<String>,
+        /// Its rows.
+        rows: Vec<Vec<String>>,
+    },
+    /// To show a text.
+    Text(String),
+    /// To run a job.
+    Insert(PreparedJob),
+    /// To attach a sink to the result of a job, and run it.
+    Select(PreparedJob, ResultStream),
+}
+
+/// A job that has been checked.
+#[derive(Clone, Debug)]
+pub struct PreparedJob {
+    /// The job.
+    pub job: SubmittedJob,
+    /// What its user should know.
+    pub warnings: Vec<SqlProblem>,
+    /// Whether it ends by itself.
+    pub is_bounded: bool,
+    /// The settings of the session at its statement.
+    pub settings: SessionSettings,
+    /// Which place of the script each operator stands for, by uid.
+    pub positions: BTreeMap<String, Position>,
+}
+
+/// The result of a query within its job.
+#[derive(Clone, Debug)]
+pub struct ResultStream {
+    /// The operator that gives it.
+    pub uid: String,
+    /// Its columns.
+    pub columns: Vec<Column>,
+    /// Whether it takes rows back.
+    pub is_updating: bool,
+}
+
+/// What has been declared and set.
+#[derive(Clone, Debug, Default)]
+pub struct Session {
+    catalog: SqlCatalog,
+    /// The tables as they were written, for `LIKE` and `SHOW CREATE TABLE`.
+    declarations: BTreeMap<String, TableDeclaration>,
+    settings: SessionSettings,
+}
+
+/// The work on one script. It changes a copy of the session.
+struct Preparation<'a> {
+    session: Session,
+    connectors: &'a dyn Catalog,
+    parameters: &'a BTreeMap<String, String>,
+    /// Names whose declarations have failed. Statements that use them are passed over.
+    failed: BTreeSet<String>,
+    /// Names of tables with wrong options, and of views over them. Queries are checked, and become no job.
+    unusable: BTreeSet<String>,
+    steps: Vec<Step>,
+}
+
+impl Session {
+    /// A session without tables, with the default settings.
+    pub fn new() -> Session {
+        Session::default()
+    }
+
+    /// Reads and checks a script, and plans its jobs. `parameters` fill `${name}`; those that are keys of
+    /// `SET` win over it.
+    ///
+    /// **Errors**: the problems of all statements, in their order. The session is as it was then.
+    pub fn prepare(
+        &mut self,
+        script: &str,
+        parameters: &BTreeMap<String, String>,
+        connectors: &dyn Catalog,
+    ) -> Checked<Vec<Step>> {
+        let tokens = tokenize(script).map_err(|problem| vec![problem])?;
+        let mut preparation = Preparation {
+            session: self.clone(),
+            connectors,
+            parameters,
+            failed: BTreeSet::new(),
+            unusable: BTreeSet::new(),
+            steps: Vec::new(),
+        };
+        let mut problems = preparation.set_parameters();
+        for tokens in script::statements(&tokens) {
+            for problem in preparation.statement(tokens).err().into_iter().flatten() {
+                let problem = problem.or_at(statement::beginning(tokens));
+                // A problem of a table or a view is met by every statement that uses it.
+                if !problems.contains(&problem) {
+                    problems.push(problem);
+                }
+            }
+        }
+        if !problems.is_empty() {
+            return Err(problems);
+        }
+        *self = preparation.session;
+        Ok(preparation.steps)
+    }
+
+    /// The names of all tables, views and their columns, for completion.
+    pub fn names(&self) -> Vec<String> {
+        let of_tables = self.catalog.tables.values().flat_map(|table| &table.columns).map(|of| &of.column);
+        let columns = of_tables.chain(self.catalog.views.values().flat_map(|view| &view.columns));
+        let names = self.relations().chain(columns.map(|column| column.name.as_str()));
+        names.collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect()
+    }
+
+    /// What `SET` has said.
+    pub fn settings(&self) -> &SessionSettings {
+        &self.settings
+    }
+
+    /// The names of all tables and views.
+    fn relations(&self) -> impl Iterator<Item = &str> {
+        self.catalog.tables.keys().chain(self.catalog.views.keys()).map(String::as_str)
+    }
+
+    /// The problem of a name that is not that of a table, or of a view.
+    fn missing(&self, what: &str, name: &Name) -> SqlProblem {
+        let text = &name.text;
+        let reason = match self.relations().any(|known| known == text) {
+            true => format!("'{text}' is not a {what}"),
+            false => format!("there is no {what} '{text}'"),
+        };
+        SqlProblem::new(name.position, reason).near(text, self.relations().filter(|known| known != text))
+    }
+}
+
+impl Preparation<'_> {
+    /// Sets the parameters that are keys.
+    fn set_parameters(&mut self) -> Vec<SqlProblem> {
+        let keys = self.parameters.iter().filter(|(name, _)| SessionSettings::is_key(name));
+        keys.filter_map(|(key, value)| self.session.settings.set(key, value, Position::default()).err())
+            .collect()
+    }
+
+    fn statement(&mut self, tokens: &[TokenWithSpan]) -> Checked<()> {
+        let filled = script::fill(tokens, self.parameters);
+        let tokens = filled.as_deref().unwrap_or(tokens);
+        let done = match &filled {
+            Err(problem) => Err(vec![problem.clone()]),
+            Ok(_) => statement::parse(tokens).and_then(|statement| match names_any(tokens, &self.failed) {
+                true => Err(Vec::new()),
+                false => self.take(statement, tokens),
+            }),
+        };
+        if let Some(name) = statement::created_name(tokens) {
+            if done.is_err() && self.session.relations().all(|known| known != name) {
+                self.failed.insert(name);
+            } else if names_any(tokens, &self.unusable) {
+                self.unusable.insert(name);
+            }
+        }
+        done
+    }
+
+    fn take(&mut self, statement: Statement, tokens: &[TokenWithSpan]) -> Checked<()> {
+        let letters = self.session.settings.get(DEAD_LETTERS).map(str::to_owned).unwrap_or_default();
+        let is_unusable = names_any(tokens, &self.unusable)
+            || self.unusable.contains(&letters)
+            || self.failed.contains(&letters);
+        let one = |problem| vec![problem];
+        let step = match statement {
+            Statement::CreateTable(declaration) => {
+                let insert = self.create_table(*declaration)?;
+                let Some(work) = insert.filter(|_| !is_unusable) else { return Ok(()) };
+                self.plan(&work)?.step()
+            }
+            Statement::CreateView(view) => self.session.create_view(view).map_err(one)?,
+            Statement::Drop { what, name, may_be_missing } => match self.session.remove(what, &name) {
+                Err(_) if may_be_missing && self.session.relations().all(|known| known != name.text) => {
+                    Step::Done(format!("there was no '{}'", name.text))
+                }
+                removed => removed.map_err(one)?,
+            },
+            Statement::Run(work) | Statement::Explain(work) if is_unusable => return self.check(&work),
+            Statement::Run(work) => self.plan(&work)?.step(),
+            Statement::Explain(work) => Step::Text(explain::explain(&self.plan(&work)?)),
+            Statement::Describe(name) => self.session.describe(&name).map_err(one)?,
+            Statement::Show(shown, pattern) => self.session.show(&shown, pattern.as_ref()).map_err(one)?,
+            Statement::Set(None) => self.session.show_settings(),
+            Statement::Set(Some((key, value))) => {
+                let warning = self.session.settings.set(&key.text, &value, key.position).map_err(one)?;
+                self.set_parameters();
+                done(format!("'{}' is set", key.text), warning.map(|why| SqlProblem::new(key.position, why)))
+            }
+            Statement::Reset(key) => {
+                match &key {
+                    Some(key) => self.session.settings.reset(&key.text, key.position).map_err(one)?,
+                    None => self.session.settings = SessionSettings::default(),
+                }
+                self.set_parameters();
+                Step::Done(
+                    key.map_or("all keys are reset".to_owned(), |key| format!("'{}' is reset", key.text)),
+                )
+            }
+        };
+        self.steps.push(step);
+        Ok(())
+    }
+}
+
+/// Whether a statement has one of these names in it, also as that of its late rows.
+fn names_any(tokens: &[TokenWithSpan], names: &BTreeSet<String>) -> bool {
+    let is_named = |word: &str| names.contains(word.strip_suffix("$late").unwrap_or(word));
+    tokens.iter().any(|token| matches!(&token.token, Token::Word(word) if is_named(&word.value)))
+}
+
+fn done(text: String, warnings: impl IntoIterator<Item = SqlProblem>) -> Step {
+    Step::Done(warnings.into_iter().fold(text, |text, warning| format!("{text}\nwarning: {warning}")))
+}
+
+#[cfg(test)]
+mod tests;

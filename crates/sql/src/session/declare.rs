@@ -1,0 +1,299 @@
+//! `CREATE` and `DROP`: checks declarations and writes them into the catalog of a session. The session calls
+//! it. It must not know how a table is read or written.
+
+use std::collections::BTreeSet;
+
+use sqlparser::ast::{BinaryOperator, Expr};
+
+use super::{Checked, Preparation, Session, Step, done, like};
+use crate::catalog::{Origin, Table, TableColumn, View, Watermark};
+use crate::problem::{Result, SqlProblem};
+use crate::scalar::{self, Scalar, Scope};
+use crate::syntax::statement::{Insert, ViewDeclaration, Work};
+use crate::syntax::table::{ColumnDeclaration, Definition, TableDeclaration};
+use crate::syntax::{self, Name};
+use crate::types::{Column, SqlType};
+use crate::{query, tables};
+
+impl Preparation<'_> {
+    /// Declares a table. Returns the insert that fills it, if it has a query.
+    pub(super) fn create_table(&mut self, declaration: TableDeclaration) -> Checked<Option<Work>> {
+        let (session, name) = (&mut self.session, declaration.name.clone());
+        if let Some(step) = session.existing(&name, declaration.may_exist).map_err(|problem| vec![problem])? {
+            self.steps.push(step);
+            return Ok(None);
+        }
+        let (declaration, insert) = session.completed(declaration).map_err(|problem| vec![problem])?;
+        let (mut table, mut problems) = (without_columns(&declaration), Vec::new());
+        add_columns(&declaration, session.settings.time_zone(), &mut table, &mut problems);
+        let has_columns = problems.is_empty();
+        let (wrong_options, mut warnings) = tables::check(&table);
+        problems.extend(wrong_options);
+        let mut keys = BTreeSet::new();
+        for (key, _) in declaration.options.iter().filter(|(key, _)| !keys.insert(&key.text)) {
+            problems.push(SqlProblem::new(key.position, format!("the option '{}' is given twice", key.text)));
+        }
+        if let Some(first) = declaration.partitioned_by.first() {
+            let reason = "PARTITIONED BY makes no directories: all files are in one, and have all columns";
+            warnings.push(SqlProblem::new(first.position, reason));
+        }
+        if has_columns {
+            session.catalog.tables.insert(name.text.clone(), table);
+            session.declarations.insert(name.text.clone(), declaration);
+        }
+        if !problems.is_empty() {
+            self.unusable.insert(name.text);
+            problems.sort_by_key(|problem| problem.position);
+            return Err(problems);
+        }
+        self.steps.push(done(format!("table '{}' is created", name.text), warnings));
+        Ok(insert.map(|insert| Work::Inserts(vec![insert])))
+    }
+}
+
+impl Session {
+    /// The answer to a `CREATE` of a name that is taken; `None` if it is free.
+    fn existing(&self, name: &Name, may_exist: bool) -> Result<Option<Step>> {
+        let text = format!("'{}' exists already", name.text);
+        match self.relations().any(|known| known == name.text) {
+            false => Ok(None),
+            true if may_exist => Ok(Some(Step::Done(text))),
+            true => {
+                Err(SqlProblem::new(name.position, format!("{text}: DROP it first, or write IF NOT EXISTS")))
+            }
+        }
+    }
+
+    /// The declaration with what `LIKE`, `AS` and its connector add to it, and the insert of `AS`.
+    fn completed(&self, mut declaration: TableDeclaration) -> Result<(TableDeclaration, Option<Insert>)> {
+        if let Some(like) = declaration.like.take() {
+            let other =
+                self.declarations.get(&like.table.text).ok_or_else(|| self.missing("table", &like.table))?;
+            declaration = like::merged(declaration, &like, other)?;
+        }
+        let position = declaration.name.position;
+        let named = |text: &str| Name { text: text.to_owned(), position };
+        let (mut more, mut insert) = (Vec::new(), None);
+        if let Some(query) = declaration.query.take() {
+            more = query::describe(&query, &self.catalog, &self.settings)?;
+            let columns = more.iter().map(|column| named(&column.name)).collect();
+            insert = Some(Insert { table: declaration.name.clone(), options: Vec::new(), columns, query });
+        } else if !declaration.columns.iter().any(is_physical)
+            && let Some(own) = tables::own_table(&without_columns(&declaration))?
+        {
+            let text = format!("`{}` - INTERVAL '{}' SECOND", own.event_time, own.delay_s);
+            let expr = syntax::parser(syntax::tokenize(&text)?).parse_expr()?;
+            declaration.watermark.get_or_insert((named(own.event_time), expr));
+            more = own.columns;
+        }
+        for Column { name, sql_type, is_nullable } in more {
+            if declaration.columns.iter().all(|column| column.name.text != name) {
+                let definition = Definition::Typed { sql_type, is_nullable, metadata: None };
+                declaration.columns.push(ColumnDeclaration { name: named(&name), definition, comment: None });
+            }
+        }
+        Ok((declaration, insert))
+    }
+
+    pub(super) fn create_view(&mut self, view: ViewDeclaration) -> Result<Step> {
+        if let Some(step) = self.existing(&view.name, view.may_exist)? {
+            return Ok(step);
+        }
+        let mut columns = query::describe(&view.query, &self.catalog, &self.settings)?;
+        if let Some(first) = view.columns.first().filter(|_| view.columns.len() != columns.len()) {
+            let reason =
+                format!("{} columns are named, and the query has {}", view.columns.len(), columns.len());
+            return Err(SqlProblem::new(first.position, reason));
+        }
+        once_each(&view.columns)?;
+        columns.iter_mut().zip(view.columns).for_each(|(column, name)| column.name = name.text);
+        let name = view.name.text;
+        self.catalog.views.insert(name.clone(), View { name: name.clone(), columns, tokens: view.query });
+        Ok(Step::Done(format!("view '{name}' is created")))
+    }
+
+    /// Drops a `TABLE` or a `VIEW`.
+    pub(super) fn remove(&mut self, what: &str, name: &Name) -> Result<Step> {
+        let was_there = match what {
+            "TABLE" => {
+                self.declarations.remove(&name.text).and(self.catalog.tables.remove(&name.text)).is_some()
+            }
+            _ => self.catalog.views.remove(&name.text).is_some(),
+        };
+        let what = what.to_lowercase();
+        if !was_there {
+            return Err(self.missing(&what, name));
+        }
+        Ok(Step::Done(format!("{what} '{}' is dropped", name.text)))
+    }
+}
+
+/// Refuses a list that has the name of a column twice.
+pub(super) fn once_each<'a>(names: impl IntoIterator<Item = &'a Name>) -> Result<()> {
+    let mut seen = BTreeSet::new();
+    match names.into_iter().find(|name| !seen.insert(&name.text)) {
+        Some(name) => {
+            Err(SqlProblem::new(name.position, format!("the column '{}' is named twice", name.text)))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Finds a column by a name of the script. `what` says which columns these are.
+pub(super) fn find<'a>(columns: &'a [Column], name: &Name, what: &str) -> Result<&'a Column> {
+    columns.iter().find(|column| column.name == name.text).ok_or_else(|| {
+        let names = columns.iter().map(|column| column.name.as_str());
+        SqlProblem::new(name.position, format!("there is no {what} '{}'", name.text)).near(&name.text, names)
+    })
+}
+
+fn is_physical(column: &ColumnDeclaration) -> bool {
+    matches!(column.definition, Definition::Typed { metadata: None, .. })
+}
+
+fn without_columns(declaration: &TableDeclaration) -> Table {
+    let options = declaration.options.iter();
+    Table {
+        name: declaration.name.text.clone(),
+        position: declaration.name.position,
+        columns: Vec::new(),
+        primary_key: declaration.primary_key.iter().map(|name| name.text.clone()).collect(),
+        watermark: None,
+        options: options.map(|(key, value)| (key.text.clone(), (value.clone(), key.position))).collect(),
+    }
+}
+
+/// Gives a table its columns and its watermark, and checks what names them.
+fn add_columns(
+    declaration: &TableDeclaration,
+    zone: &str,
+    table: &mut Table,
+    problems: &mut Vec<SqlProblem>,
+) {
+    let typed = |declared: &ColumnDeclaration| {
+        let Definition::Typed { sql_type, is_nullable, metadata } = &declared.definition else { return None };
+        let name = declared.name.text.clone();
+        let is_nullable = *is_nullable && !table.primary_key.contains(&name);
+        let origin = metadata
+            .clone()
+            .map_or(Origin::Physical, |(key, is_virtual)| Origin::Metadata { key, is_virtual });
+        Some(TableColumn { column: Column { name, sql_type: sql_type.clone(), is_nullable }, origin })
+    };
+    let read: Vec<Column> = declaration.columns.iter().filter_map(typed).map(|of| of.column).collect();
+    let physical = declaration.columns.iter().filter(|column| is_physical(column));
+    let physical: Vec<Column> = physical.filter_map(typed).map(|of| of.column).collect();
+    let mut columns = Vec::new();
+    for declared in &declaration.columns {
+        match &declared.definition {
+            Definition::Typed { .. } => columns.extend(typed(declared)),
+            Definition::Computed(expr) => {
+                match computed(&declared.name, expr, &mut Row { columns: &read, zone }) {
+                    Ok(column) => columns.push(column),
+                    Err(problem) => problems.push(problem.or_at(declared.name.position)),
+                }
+            }
+        }
+    }
+    table.columns = columns;
+    if physical.is_empty() {
+        problems.push(SqlProblem::new(table.position, "a table needs at least one column with a type"));
+    }
+    if let Some(of) = table.columns.iter().find(|of| of.column.sql_type == SqlType::Null) {
+        let reason = format!("the column '{}' is a bare NULL: CAST it to a type", of.column.name);
+        problems.push(SqlProblem::new(table.position, reason));
+    }
+    problems.extend(once_each(declaration.columns.iter().map(|column| &column.name)).err());
+    problems.extend(once_each(&declaration.primary_key).err());
+    let named = declaration.primary_key.iter().chain(&declaration.partitioned_by);
+    problems.extend(named.filter_map(|name| find(&physical, name, "physical column").err()));
+    if let Some((name, expr)) = &declaration.watermark
+        && table.columns.len() == declaration.columns.len()
+    {
+        match watermark(table, name, expr) {
+            Ok(watermark) => table.watermark = Some(watermark),
+            Err(problem) => problems.push(problem.or_at(name.position)),
+        }
+    }
+}
+
+fn computed(name: &Name, expr: &Expr, row: &mut Row<'_>) -> Result<TableColumn> {
+    let column = |sql_type, is_nullable| Column { name: name.text.clone(), sql_type, is_nullable };
+    if expr.to_string().eq_ignore_ascii_case("PROCTIME()") {
+        return Ok(TableColumn {
+            column: column(SqlType::TimestampLtz(3), false),
+            origin: Origin::ProcessingTime,
+        });
+    }
+    let value = scalar::lower(expr, row)?;
+    Ok(TableColumn {
+        column: column(value.sql_type.clone(), value.is_nullable),
+        origin: Origin::Computed(value),
+    })
+}
+
+fn watermark(table: &Table, name: &Name, expr: &Expr) -> Result<Watermark> {
+    let candidates = table.columns.iter().filter(|of| !matches!(of.origin, Origin::ProcessingTime));
+    let candidates: Vec<Column> = candidates.map(|of| of.column.clone()).collect();
+    let column = find(&candidates, name, "column of event time")?;
+    if !matches!(column.sql_type, SqlType::Timestamp(_) | SqlType::TimestampLtz(_)) {
+        let reason = format!(
+            "an event time is TIMESTAMP or TIMESTAMP_LTZ, and '{}' is {}: compute one by TO_TIMESTAMP_LTZ",
+            column.name, column.sql_type
+        );
+        return Err(SqlProblem::new(name.position, reason));
+    }
+    let delay_us = delay_us(&column.name, expr)?.filter(|us| *us >= 0).ok_or_else(|| {
+        let reason =
+            format!("expected AS {0}, or AS {0} - INTERVAL '5' SECOND with any interval", column.name);
+        SqlProblem::new(name.position, reason)
+    })?;
+    Ok(Watermark { column: column.name.clone(), delay_us })
+}
+
+/// How far an expression is behind a column, if it is that column less intervals.
+fn delay_us(column: &str, expr: &Expr) -> Result<Option<i64>> {
+    Ok(match expr {
+        Expr::Identifier(name) if name.value == column => Some(0),
+        Expr::Nested(inner) => delay_us(column, inner)?,
+        Expr::BinaryOp { left, op: BinaryOperator::Minus, right } => {
+            delay_us(column, left)?.zip(scalar::interval_us(right)?).map(|(one, two)| one.saturating_add(two))
+        }
+        _ => None,
+    })
+}
+
+/// What the expression of a computed column can name: columns that are not computed, and the wall clock.
+struct Row<'a> {
+    columns: &'a [Column],
+    zone: &'a str,
+}
+
+impl Scope for Row<'_> {
+    fn resolve(&mut self, expr: &Expr) -> Result<Option<Scalar>> {
+        let path = match expr {
+            Expr::Identifier(name) => std::slice::from_ref(name),
+            Expr::CompoundIdentifier(path) => path.as_slice(),
+            Expr::Function(_) => {
+                let sql_type = SqlType::TimestampLtz(3);
+                let clock =
+                    Scalar::column(&Column { name: tables::CLOCK.to_owned(), sql_type, is_nullable: false });
+                return match expr.to_string().to_uppercase().as_str() {
+                    "NOW()" | "CURRENT_TIMESTAMP" | "CURRENT_ROW_TIMESTAMP()" | "PROCTIME()" => {
+                        Ok(Some(clock))
+                    }
+                    "LOCALTIMESTAMP" => scalar::cast(clock, &SqlType::Timestamp(3), self.zone).map(Some),
+                    _ => Ok(None),
+                };
+            }
+            _ => return Ok(None),
+        };
+        let Some((first, fields)) = path.split_first() else { return Ok(None) };
+        let name = Name { text: first.value.clone(), position: first.span.into() };
+        let column = Scalar::column(find(self.columns, &name, "physical or metadata column")?);
+        fields.iter().try_fold(column, scalar::field).map(Some)
+    }
+
+    fn time_zone(&self) -> &str {
+        self.zone
+    }
+}

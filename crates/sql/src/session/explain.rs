@@ -1,0 +1,190 @@
+//! `EXPLAIN`: the logical plan, the physical plan with the changes on each edge, and the state of each
+//! operator with what bounds it (pure). The session calls it. It shows no settings of connectors, which may
+//! hold secrets.
+
+use arrow_schema::Schema;
+use weir_core::{Changes, OutputTag, Value};
+use weir_graph::plan::PlannedRole;
+use weir_graph::{JobPlan, Partitioning, Phase, PlannedOperator, Route, Target, Vertex};
+
+use super::jobs::{CALLER, PlannedJob};
+
+const BY_WINDOW: &str = "until the watermark closes the window";
+
+pub(super) fn explain(job: &PlannedJob) -> String {
+    let plan = &job.physical;
+    let mut lines = vec!["== Logical plan ==".to_owned(), job.logical.trim_end().to_owned()];
+    lines.push("\n== Physical plan ==".to_owned());
+    for vertex in &plan.vertices {
+        lines.push(format!("vertex {}, parallelism {}", vertex.id.index(), vertex.parallelism));
+        for operator in vertex.operators.iter().filter(|operator| operator.uid.as_str() != CALLER) {
+            lines.push(format!("  {}: {}{}", name(operator), operator.kind, settings(operator)));
+            lines.extend(operator.routes.iter().map(|route| format!("    {}", edge(plan, vertex, *route))));
+        }
+    }
+    lines.push("\n== State ==".to_owned());
+    let operators = || plan.vertices.iter().flat_map(|vertex| &vertex.operators);
+    let states: Vec<String> = operators()
+        .filter_map(|operator| Some(format!("{}: {}", name(operator), state(operator)?)))
+        .collect();
+    let has_ttl =
+        |operator: &PlannedOperator| operator.settings.keys().any(|name| name.ends_with("state_ttl"));
+    lines.push(if states.is_empty() { "none".to_owned() } else { states.join("\n") });
+    if operators().any(has_ttl) {
+        lines.push(
+            "A TTL counts event time, as watermarks tell it; Flink's counts the wall clock.".to_owned(),
+        );
+    }
+    if !job.prepared.warnings.is_empty() {
+        lines.push("\n== Warnings ==".to_owned());
+        lines.extend(job.prepared.warnings.iter().map(ToString::to_string));
+    }
+    lines.join("\n") + "\n"
+}
+
+fn name(operator: &PlannedOperator) -> String {
+    match operator.phase {
+        _ if operator.uid.as_str() == CALLER => "the result".to_owned(),
+        Phase::Whole => operator.uid.to_string(),
+        Phase::Local => format!("{} (local)", operator.uid),
+        Phase::Final => format!("{} (final)", operator.uid),
+    }
+}
+
+/// A value without the quotes and escapes of JSON.
+fn plain(value: &Value) -> String {
+    match value {
+        Value::Text(text) => text.clone(),
+        Value::List(items) => format!("[{}]", items.iter().map(plain).collect::<Vec<_>>().join(", ")),
+        Value::Map(fields) => {
+            let fields: Vec<_> =
+                fields.iter().map(|(name, value)| format!("{name}: {}", plain(value))).collect();
+            format!("{{{}}}", fields.join(", "))
+        }
+        other => other.to_string(),
+    }
+}
+
+fn settings(operator: &PlannedOperator) -> String {
+    match operator.role {
+        PlannedRole::Source => {
+            let names = operator.output.fields().iter().map(|field| field.name().as_str());
+            let names: Vec<&str> = names.filter(|name| *name != weir_core::batch::CHANGE_COLUMN).collect();
+            format!(" of {}", names.join(", "))
+        }
+        PlannedRole::Operator if !operator.settings.is_empty() && operator.kind != "lookup" => {
+            format!(" {}", plain(&Value::Map(operator.settings.clone())))
+        }
+        _ => String::new(),
+    }
+}
+
+fn edge(plan: &JobPlan, vertex: &Vertex, route: Route) -> String {
+    let (target, schema) = match route.target {
+        Target::Operator { index, input } => {
+            (name(&vertex.operators[index]), &vertex.operators[index].inputs[input])
+        }
+        Target::Edge(id) => {
+            let edge = &plan.edges[id.index()];
+            let how = match &edge.partitioning {
+                Partitioning::Hash { columns } if columns.is_empty() => "all to one subtask".to_owned(),
+                Partitioning::Hash { columns } => {
+                    let names: Vec<&str> =
+                        columns.iter().map(|at| edge.schema.field(*at).name().as_str()).collect();
+                    format!("hash({})", names.join(", "))
+                }
+                other => format!("{other:?}").to_lowercase(),
+            };
+            let head = plan.vertices[edge.target.index()].operators.first().map(name).unwrap_or_default();
+            (format!("{head} in vertex {}, {how}", edge.target.index()), &edge.schema)
+        }
+    };
+    let output = match route.output {
+        OutputTag::Main => String::new(),
+        OutputTag::DeadLetter => "dead letters ".to_owned(),
+        other => format!("{other:?} ").to_lowercase(),
+    };
+    format!("{output}-> {target}: {}", changes(schema))
+}
+
+fn changes(schema: &Schema) -> String {
+    match Changes::of(schema) {
+        Changes::Append => "append (+I)".to_owned(),
+        Changes::Upsert { keys, .. } => {
+            format!("upsert by ({}) (+I +U -D)", keys.first().unwrap_or_default().join(", "))
+        }
+        Changes::Full { .. } => "full changes (+I -U +U -D)".to_owned(),
+    }
+}
+
+/// What an operator keeps and what bounds it; `None` if it keeps nothing.
+fn state(operator: &PlannedOperator) -> Option<String> {
+    let get = |name: &str| operator.settings.get(name).map(plain);
+    let said = |name: &str| get(name).unwrap_or_else(|| "[]".to_owned());
+    let ttl = |name: &str| match get(name) {
+        Some(ttl) => format!("until {ttl} of event time after its last change (TTL)"),
+        None => "for ever, unless 'table.exec.state.ttl' is set".to_owned(),
+    };
+    let is_input_updating = operator.inputs.iter().any(|input| Changes::of(input) != Changes::Append);
+    let live = "until they are taken back; no TTL bounds them";
+    Some(match operator.kind.as_str() {
+        _ if operator.role == PlannedRole::Source => "a position for each split".to_owned(),
+        "file_sink" | "kafka_sink" | "redis_sink" | "http_sink" => {
+            "output that is not delivered yet".to_owned()
+        }
+        _ if operator.role == PlannedRole::Sink => return None,
+        "filter" | "project" | "flat_map" | "union" | "key_by" => return None,
+        "window_assign" | "shift_time" | "processing_time" => return None,
+        "watermark" => "a watermark for each split".to_owned(),
+        "window" if operator.phase == Phase::Local => {
+            "partial aggregates, which it passes on soon".to_owned()
+        }
+        "window" => format!("the aggregates of each key {} and window, {BY_WINDOW}", said("key")),
+        "window_join" => format!("the rows of both sides, {BY_WINDOW}"),
+        "window_top_n" => {
+            format!("the best rows of each partition {} and window, {BY_WINDOW}", said("partition"))
+        }
+        "group_aggregate" => {
+            let aggregates = said("aggregates").to_lowercase();
+            let has_extremes =
+                is_input_updating && (aggregates.contains("min(") || aggregates.contains("max("));
+            let values =
+                if has_extremes || aggregates.contains("distinct") { " and distinct values" } else { "" };
+            format!("the aggregates{values} of each key {}, {}", said("key"), ttl("state_ttl"))
+        }
+        "top_n" => {
+            let rows = if is_input_updating { "all rows" } else { "the best rows" };
+            format!("{rows} of each partition {}, {}", said("partition"), ttl("state_ttl"))
+        }
+        "last_by_key" => format!("the newest row of each key {}, {}", said("key"), ttl("state_ttl")),
+        "first_by_key" => format!("each key {}, {}; rows until the watermark", said("key"), ttl("state_ttl")),
+        "join" => {
+            format!("each left row {}; each right row {}", ttl("left_state_ttl"), ttl("right_state_ttl"))
+        }
+        "interval_join" => format!(
+            "the rows of both sides, until the watermark has passed their interval ({} to {})",
+            said("lower"),
+            said("upper")
+        ),
+        "temporal_join" => {
+            "left rows until the watermark; the newest version of each right key for ever".to_owned()
+        }
+        "lookup" => "nothing in checkpoints; its cache is in memory".to_owned(),
+        "over" => format!(
+            "rows until the watermark; the frames of each partition {}, {}",
+            said("partition"),
+            ttl("state_ttl")
+        ),
+        "pattern" => match get("within") {
+            Some(within) => {
+                format!("rows until the watermark; partial matches for {within} of event time (WITHIN)")
+            }
+            None => format!("rows until the watermark; each partial match {}", ttl("state_ttl")),
+        },
+        "final_rows" | "last_rows" => "all rows of the result, until the input ends".to_owned(),
+        "changelog" | "newest_rows" | "upsert_by_key" => {
+            format!("the rows of each key {}, {live}", said("key"))
+        }
+        other => format!("see docs/operators/{other}.md"),
+    })
+}

@@ -1,0 +1,284 @@
+//! Makes the job of a query or of inserts: the planner gives the operators of the queries, the tables give
+//! the sinks, and `weir-graph` checks the whole as it checks any job. The session calls it. It must not know
+//! what the queries do.
+
+use std::collections::BTreeMap;
+
+use weir_core::batch::dead_letter_schema;
+use weir_core::{Problem, data_type};
+use weir_graph::topology::ALL_DEAD_LETTERS;
+use weir_graph::{JobPlan, SubmittedJob, SubmittedOperator};
+
+use super::declare::{find, once_each};
+use super::{Checked, Preparation, PreparedJob, ResultStream, Step};
+use crate::catalog::Table;
+use crate::job::{JobBuilder, texts};
+use crate::problem::{Position, Result, SqlProblem};
+use crate::query::{self, QueryInput, QueryOutput, QueryPlan};
+use crate::scalar::{self, Scalar, quoted};
+use crate::settings::{DEAD_LETTERS, JOB_NAME};
+use crate::syntax::Name;
+use crate::syntax::statement::{Insert, Work, beginning};
+use crate::tables::{self, SinkRows};
+use crate::types::{Column, SqlType};
+
+/// The sink that stands for the caller while the job of a query is checked.
+pub(super) const CALLER: &str = "caller";
+
+/// A job with all that is known of it.
+pub(super) struct PlannedJob {
+    pub(super) prepared: PreparedJob,
+    pub(super) result: Option<ResultStream>,
+    pub(super) logical: String,
+    pub(super) physical: JobPlan,
+}
+
+impl PlannedJob {
+    pub(super) fn step(self) -> Step {
+        match self.result {
+            Some(result) => Step::Select(self.prepared, result),
+            None => Step::Insert(self.prepared),
+        }
+    }
+}
+
+impl Preparation<'_> {
+    /// Checks queries that cannot become a job, because of a problem that was reported.
+    pub(super) fn check(&self, work: &Work) -> Checked<()> {
+        let queries = match work {
+            Work::Query(tokens) => vec![tokens],
+            Work::Inserts(inserts) => inserts.iter().map(|insert| &insert.query).collect(),
+        };
+        let (catalog, settings) = (&self.session.catalog, &self.session.settings);
+        all(queries.into_iter().map(|tokens| query::describe(tokens, catalog, settings))).map(drop)
+    }
+
+    pub(super) fn plan(&self, work: &Work) -> Checked<PlannedJob> {
+        let mut builder = JobBuilder::default();
+        let (name, plan, result) = match work {
+            Work::Query(tokens) => {
+                let input = QueryInput { owner: "query".to_owned(), tokens: tokens.clone(), target: None };
+                let plan = self.queries(&[input], &mut builder).map_err(|problem| vec![problem])?;
+                let result = plan.outputs.first().map(|output| ResultStream {
+                    uid: output.uid.clone(),
+                    columns: output.columns.clone(),
+                    is_updating: output.is_updating,
+                });
+                ("query".to_owned(), plan, result)
+            }
+            Work::Inserts(inserts) => {
+                let names: Vec<&str> = inserts.iter().map(|insert| insert.table.text.as_str()).collect();
+                let name: String = format!("insert into {}", names.join(", ")).chars().take(50).collect();
+                (name, self.inserts(inserts, &mut builder)?, None)
+            }
+        };
+        let is_bounded = plan.outputs.iter().all(|output| output.is_bounded);
+        self.add_dead_letters(is_bounded, &mut builder).map_err(|problem| vec![problem])?;
+        let settings = &self.session.settings;
+        let name = settings.get(JOB_NAME).map_or(name, str::to_owned);
+        let job = SubmittedJob { name, config: settings.job_config(), operators: builder.operators.clone() };
+        let mut checked = job.clone();
+        checked.operators.extend(result.iter().map(|result| SubmittedOperator {
+            uid: CALLER.to_owned(),
+            kind: "blackhole".to_owned(),
+            inputs: vec![result.uid.clone()],
+            ..SubmittedOperator::default()
+        }));
+        let physical = weir_graph::plan::plan(&checked, self.connectors).map_err(|problems| {
+            Vec::from_iter(problems.into_iter().map(|found| self.placed(found, &builder)))
+        })?;
+        let prepared = PreparedJob {
+            job,
+            warnings: plan.warnings,
+            is_bounded,
+            settings: settings.clone(),
+            positions: builder.positions,
+        };
+        Ok(PlannedJob { prepared, result, logical: plan.logical, physical })
+    }
+
+    fn queries(&self, inputs: &[QueryInput], builder: &mut JobBuilder) -> Result<QueryPlan> {
+        query::plan(inputs, &self.session.catalog, &self.session.settings, builder)
+    }
+
+    fn inserts(&self, inserts: &[Insert], builder: &mut JobBuilder) -> Checked<QueryPlan> {
+        let planned = all(inserts.iter().map(|insert| self.target(insert))).and_then(|targets| {
+            let (tables, inputs): (Vec<Table>, Vec<QueryInput>) = targets.into_iter().unzip();
+            Ok((tables, self.queries(&inputs, builder).map_err(|problem| vec![problem])?))
+        });
+        let (tables, plan) = planned.map_err(|problems| {
+            // The planner stops at its first problem. Each insert by itself shows those of the others.
+            let alone = |insert: &Insert| {
+                let plan = self.queries(&[self.target(insert)?.1], &mut JobBuilder::default());
+                plan.map_err(|problem| problem.or_at(beginning(&insert.query)))
+            };
+            all(inserts.iter().map(alone)).err().unwrap_or(problems)
+        })?;
+        // Inserts into one table share its sink, unless their hints differ.
+        let mut sinks: Vec<(&Table, Vec<SinkRows>)> = Vec::new();
+        let values = |table: &Table| -> BTreeMap<String, String> {
+            table.options.iter().map(|(key, (value, _))| (key.clone(), value.clone())).collect()
+        };
+        for ((insert, table), output) in inserts.iter().zip(&tables).zip(&plan.outputs) {
+            let rows = with_all_columns(table, output, insert.table.position, builder);
+            match sinks
+                .iter_mut()
+                .find(|(known, _)| known.name == table.name && values(known) == values(table))
+            {
+                Some((_, others)) => others.push(rows),
+                None => sinks.push((table, vec![rows])),
+            }
+        }
+        all(sinks
+            .into_iter()
+            .map(|(table, rows)| tables::sink(table, &together(table, &rows, builder), builder)))?;
+        Ok(plan)
+    }
+
+    fn table(&self, name: &Name) -> Result<&Table> {
+        self.session.catalog.tables.get(&name.text).ok_or_else(|| self.session.missing("table", name))
+    }
+
+    /// The table of an insert with its hints, and what the planner is asked for.
+    fn target(&self, insert: &Insert) -> Result<(Table, QueryInput)> {
+        let hints =
+            insert.options.iter().map(|(key, value)| (key.text.clone(), (value.clone(), key.position)));
+        let table = tables::with_options(self.table(&insert.table)?, hints)?;
+        let mut columns = tables::written_columns(&table);
+        if !insert.columns.is_empty() {
+            once_each(&insert.columns)?;
+            let is_left_out = |column: &&Column| insert.columns.iter().all(|name| name.text != column.name);
+            let named = insert.columns.iter().map(|name| find(&columns, name, "writable column").cloned());
+            let named = named.collect::<Result<Vec<_>>>()?;
+            if let Some(column) = columns.iter().filter(is_left_out).find(|column| !column.is_nullable) {
+                let reason = format!("the column '{}' is NOT NULL, so it cannot be left out", column.name);
+                return Err(SqlProblem::new(insert.table.position, reason));
+            }
+            columns = named;
+        }
+        let input =
+            QueryInput { owner: table.name.clone(), tokens: insert.query.clone(), target: Some(columns) };
+        Ok((table, input))
+    }
+
+    /// Writes the dead letters of all operators into the table that the settings name.
+    fn add_dead_letters(&self, is_bounded: bool, builder: &mut JobBuilder) -> Result<()> {
+        let settings = &self.session.settings;
+        let Some(name) = settings.get(DEAD_LETTERS).filter(|name| !name.is_empty()) else { return Ok(()) };
+        let position = settings.position(DEAD_LETTERS).unwrap_or_default();
+        let table = self.table(&Name { text: name.to_owned(), position })?;
+        let schema = dead_letter_schema();
+        let letters = schema.fields().iter().map(|field| {
+            let sql_type = match data_type::name(field.data_type()).as_str() {
+                "STRING" => SqlType::String,
+                "BIGINT" => SqlType::BigInt,
+                _ => SqlType::TimestampLtz(6),
+            };
+            Column { name: field.name().clone(), sql_type, is_nullable: true }
+        });
+        let (letters, mut items): (Vec<Column>, _) = (letters.collect(), Vec::new());
+        for Column { name, sql_type, .. } in tables::written_columns(table) {
+            let name = Name { text: name, position: table.position };
+            let value = Scalar::column(find(&letters, &name, "column of dead letters")?);
+            let value = scalar::assign(value, &sql_type, settings.time_zone())
+                .map_err(|p| p.or_at(table.position))?;
+            items.push(format!("{} AS {}", value.text(), quoted(&name.text)));
+        }
+        let first = builder.operators.len();
+        let uid = builder.add((name, position), "project", &[ALL_DEAD_LETTERS], [("columns", texts(items))]);
+        tables::sink(
+            table,
+            &SinkRows { uid, position, is_updating: false, keys: Vec::new(), is_bounded },
+            builder,
+        )?;
+        // Letters are few, and each subtask costs files or a transaction per checkpoint.
+        builder.operators[first..].iter_mut().for_each(|operator| _ = operator.parallelism.get_or_insert(1));
+        Ok(())
+    }
+
+    /// A problem of a job graph at the place of the script that it comes from.
+    fn placed(&self, problem: Problem, builder: &JobBuilder) -> SqlProblem {
+        let Problem { operator, field, reason, nearest } = problem;
+        // What the graph inserts has the uid of its owner before a `~`.
+        let uid = operator.split('~').next().unwrap_or_default();
+        let origins = builder.origins.iter().filter(|((of, setting), _)| {
+            let rest = field.strip_prefix(setting.as_str());
+            of == uid
+                && rest
+                    .is_some_and(|rest| setting.is_empty() || rest.is_empty() || rest.starts_with(['.', '[']))
+        });
+        let field_first = if field.is_empty() { reason.clone() } else { format!("{field}: {reason}") };
+        let (position, reason) = match origins.max_by_key(|((_, setting), _)| setting.len()) {
+            Some(((_, setting), (what, position))) if !setting.is_empty() => {
+                (*position, format!("{what}{reason}"))
+            }
+            Some((_, (what, position))) => (*position, format!("{what}{field_first}")),
+            None if uid.is_empty() => {
+                (self.session.settings.position(&field).unwrap_or_default(), field_first)
+            }
+            None => (
+                builder.positions.get(uid).copied().unwrap_or_default(),
+                format!("operator '{operator}', {field_first}"),
+            ),
+        };
+        SqlProblem { position, reason, nearest }
+    }
+}
+
+/// All values, or all problems.
+fn all<T>(results: impl Iterator<Item = Result<T>>) -> Checked<Vec<T>> {
+    let (mut values, mut problems) = (Vec::new(), Vec::new());
+    for result in results {
+        match result {
+            Ok(value) => values.push(value),
+            Err(problem) => problems.push(problem),
+        }
+    }
+    if problems.is_empty() { Ok(values) } else { Err(problems) }
+}
+
+/// The result of a query with the columns of its table in their order, null where the insert names none.
+fn with_all_columns(
+    table: &Table,
+    output: &QueryOutput,
+    position: Position,
+    builder: &mut JobBuilder,
+) -> SinkRows {
+    let (columns, mut uid) = (tables::written_columns(table), output.uid.clone());
+    if !columns.iter().map(|column| &column.name).eq(output.columns.iter().map(|column| &column.name)) {
+        let item = |column: &Column| match output.columns.iter().any(|given| given.name == column.name) {
+            true => quoted(&column.name),
+            false => format!("{} AS {}", scalar::null(&column.sql_type).text(), quoted(&column.name)),
+        };
+        uid = builder.add(
+            (&table.name, position),
+            "project",
+            &[&uid],
+            [("columns", texts(columns.iter().map(item)))],
+        );
+    }
+    SinkRows {
+        uid,
+        position,
+        is_updating: output.is_updating,
+        keys: output.keys.clone(),
+        is_bounded: output.is_bounded,
+    }
+}
+
+/// The rows of all inserts into a table.
+fn together(table: &Table, parts: &[SinkRows], builder: &mut JobBuilder) -> SinkRows {
+    if let [only] = parts {
+        return only.clone();
+    }
+    let position =
+        parts.iter().find(|rows| rows.is_updating).or(parts.first()).map_or(table.position, |r| r.position);
+    let inputs: Vec<&str> = parts.iter().map(|rows| rows.uid.as_str()).collect();
+    SinkRows {
+        uid: builder.add((&table.name, position), "union", &inputs, []),
+        position,
+        is_updating: parts.iter().any(|rows| rows.is_updating),
+        keys: Vec::new(),
+        is_bounded: parts.iter().all(|rows| rows.is_bounded),
+    }
+}

@@ -1,0 +1,165 @@
+//! `DESCRIBE`, `SHOW` and a bare `SET`: what a session has, as rows or as text. The session calls it. It
+//! changes nothing, and must never show a secret.
+
+use std::collections::BTreeSet;
+
+use super::{Session, Step};
+use crate::catalog::{Origin, Table, TableColumn};
+use crate::problem::Result;
+use crate::syntax::Name;
+use crate::syntax::script::spelled;
+use crate::syntax::statement::{NamePattern, Shown};
+use crate::syntax::table::{ColumnDeclaration, Definition, TableDeclaration};
+use crate::types::Column;
+use crate::{scalar, tables};
+
+/// What stands in the place of a secret.
+const HIDDEN: &str = "******";
+
+impl Session {
+    /// The columns of a table or a view, as Flink describes them.
+    pub(super) fn describe(&self, name: &Name) -> Result<Step> {
+        let first = |column: &Column| {
+            vec![
+                column.name.clone(),
+                column.sql_type.to_string(),
+                column.is_nullable.to_string().to_uppercase(),
+            ]
+        };
+        let mut rows = Vec::new();
+        if let Some(view) = self.catalog.views.get(&name.text) {
+            rows.extend(view.columns.iter().map(first));
+        } else {
+            let (table, declaration) = self.declared(name)?;
+            for (TableColumn { column, origin }, declared) in table.columns.iter().zip(&declaration.columns) {
+                let watermark = declaration.watermark.as_ref().filter(|(of, _)| of.text == column.name);
+                let mut row = first(column);
+                row[1] += match origin {
+                    Origin::ProcessingTime => " *PROCTIME*",
+                    _ => watermark.map_or("", |_| " *ROWTIME*"),
+                };
+                let key = format!("PRI({})", table.primary_key.join(", "));
+                row.push(if table.primary_key.contains(&column.name) { key } else { String::new() });
+                row.push(extras(declared));
+                row.push(watermark.map(|(_, expr)| expr.to_string()).unwrap_or_default());
+                row.extend(declared.comment.clone());
+                rows.push(row);
+            }
+        }
+        let width = rows.iter().map(Vec::len).max().unwrap_or(0).max(6);
+        rows.iter_mut().for_each(|row| row.resize(width, String::new()));
+        let columns = ["name", "type", "null", "key", "extras", "watermark", "comment"];
+        Ok(Step::Rows { columns: columns.iter().take(width).map(|name| (*name).to_owned()).collect(), rows })
+    }
+
+    pub(super) fn show(&self, shown: &Shown, pattern: Option<&NamePattern>) -> Result<Step> {
+        let list = |column: &str, names: BTreeSet<&str>| Step::Rows {
+            columns: vec![column.to_owned()],
+            rows: names.into_iter().map(|name| vec![name.to_owned()]).collect(),
+        };
+        let mut step = match shown {
+            Shown::Tables => list("table name", self.relations().collect()),
+            Shown::Views => list("view name", self.catalog.views.keys().map(String::as_str).collect()),
+            Shown::Functions => list("function name", scalar::function_names().into_iter().collect()),
+            Shown::Columns(name) => self.describe(name)?,
+            Shown::Create(name) => Step::Text(match self.catalog.views.get(&name.text) {
+                Some(view) => {
+                    let columns = listed(view.columns.iter().map(|column| &column.name));
+                    format!("CREATE VIEW {} {columns} AS\n{}", name_of(&view.name), spelled(&view.tokens))
+                }
+                None => self.declared(name).map(|(table, declaration)| create_table(table, declaration))?,
+            }),
+        };
+        if let (Step::Rows { rows, .. }, Some(NamePattern { pattern, is_negated })) = (&mut step, pattern) {
+            rows.retain(|row| row.first().is_some_and(|name| is_like(name, pattern) != *is_negated));
+        }
+        Ok(step)
+    }
+
+    pub(super) fn show_settings(&self) -> Step {
+        let row = |(key, value): (&str, &str)| {
+            let is_secret = ["secret", "password", "token", "env."].iter().any(|sign| key.contains(sign));
+            vec![key.to_owned(), if is_secret { HIDDEN } else { value }.to_owned()]
+        };
+        Step::Rows {
+            columns: vec!["key".to_owned(), "value".to_owned()],
+            rows: self.settings.all().map(row).collect(),
+        }
+    }
+
+    fn declared(&self, name: &Name) -> Result<(&Table, &TableDeclaration)> {
+        let both = self.catalog.tables.get(&name.text).zip(self.declarations.get(&name.text));
+        both.ok_or_else(|| self.missing("table or view", name))
+    }
+}
+
+/// SQL's `LIKE`, in any case.
+fn is_like(name: &str, pattern: &str) -> bool {
+    let name: Vec<char> = name.to_lowercase().chars().collect();
+    // Which beginnings of the name, by their lengths, match the pattern so far.
+    let mut matched: Vec<bool> = (0..=name.len()).map(|length| length == 0).collect();
+    for wanted in pattern.to_lowercase().chars() {
+        let fits = |length: usize| match wanted {
+            '%' => matched[..=length].contains(&true),
+            _ => length > 0 && matched[length - 1] && (wanted == '_' || wanted == name[length - 1]),
+        };
+        matched = (0..=name.len()).map(fits).collect();
+    }
+    matched[name.len()]
+}
+
+fn name_of(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}
+
+fn text_of(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+fn listed<'a>(names: impl Iterator<Item = &'a String>) -> String {
+    format!("({})", names.map(|name| name_of(name)).collect::<Vec<_>>().join(", "))
+}
+
+/// Where the values of a column come from, if not from the record.
+fn extras(column: &ColumnDeclaration) -> String {
+    match &column.definition {
+        Definition::Computed(expr) => format!("AS {expr}"),
+        Definition::Typed { metadata: Some((key, is_virtual)), .. } => {
+            format!("METADATA FROM {}{}", text_of(key), if *is_virtual { " VIRTUAL" } else { "" })
+        }
+        Definition::Typed { .. } => String::new(),
+    }
+}
+
+fn create_table(table: &Table, declaration: &TableDeclaration) -> String {
+    let comment = |text: &Option<String>| text.as_ref().map(|text| format!("COMMENT {}", text_of(text)));
+    let column = |column: &ColumnDeclaration| {
+        let mut words = vec![name_of(&column.name.text)];
+        if let Definition::Typed { sql_type, is_nullable, .. } = &column.definition {
+            words.push(format!("{sql_type}{}", if *is_nullable { "" } else { " NOT NULL" }));
+        }
+        words.extend(Some(extras(column)).filter(|extras| !extras.is_empty()));
+        words.extend(comment(&column.comment));
+        words.join(" ")
+    };
+    let mut elements: Vec<String> = declaration.columns.iter().map(column).collect();
+    if let Some((name, expr)) = &declaration.watermark {
+        elements.push(format!("WATERMARK FOR {} AS {expr}", name_of(&name.text)));
+    }
+    if !table.primary_key.is_empty() {
+        elements.push(format!("PRIMARY KEY {} NOT ENFORCED", listed(table.primary_key.iter())));
+    }
+    let mut lines = vec![format!("CREATE TABLE {} (\n  {}\n)", name_of(&table.name), elements.join(",\n  "))];
+    lines.extend(comment(&declaration.comment));
+    if !declaration.partitioned_by.is_empty() {
+        lines.push(format!(
+            "PARTITIONED BY {}",
+            listed(declaration.partitioned_by.iter().map(|name| &name.text))
+        ));
+    }
+    let options = table.options.iter().map(|(key, (value, _))| {
+        format!("{} = {}", text_of(key), text_of(if tables::is_secret(table, key) { HIDDEN } else { value }))
+    });
+    lines.push(format!("WITH (\n  {}\n)", options.collect::<Vec<_>>().join(",\n  ")));
+    lines.join("\n")
+}
