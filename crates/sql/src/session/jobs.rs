@@ -67,7 +67,8 @@ impl Preparation<'_> {
                 ("query".to_owned(), plan, result)
             }
             Work::Inserts(inserts) => {
-                let names: Vec<&str> = inserts.iter().map(|insert| insert.table.text.as_str()).collect();
+                let mut names: Vec<&str> = inserts.iter().map(|insert| insert.table.text.as_str()).collect();
+                names.dedup();
                 let name: String = format!("insert into {}", names.join(", ")).chars().take(50).collect();
                 (name, self.inserts(inserts, &mut builder)?, None)
             }

@@ -99,7 +99,8 @@ fn job_text(job: &SubmittedJob) -> String {
         lines.push(format!("  {}", operator.kind));
         let settings = operator.settings.iter().filter(|_| is_of_table);
         lines.extend(
-            settings.map(|(name, value)| format!("    {name}: {}", value.to_string().replace('"', ""))),
+            settings
+                .map(|(name, value)| format!("    {name}: {}", value.to_string().replace(['"', '\\'], ""))),
         );
     }
     lines.join("\n")
@@ -149,7 +150,32 @@ INSERT INTO counts (page, m) SELECT page, 1 FROM clicks;
 INSERT INTO counts SELECT pag, 1 FROM clicks;
 END;
 CREATE TABLE g (x INT",
-        expect![[r#""#]],
+        expect![[r#"
+            line 1, column 23: expected ',' or ')', found 'y'
+            line 4, column 58: table 'b', 'pth': the connector 'filesystem' has no such option; docs/sql-tables.md lists them (did you mean 'path'?)
+            line 5, column 3: table 'b', 'csv.nul-literal': the connector 'filesystem' has no such option; docs/sql-tables.md lists them (did you mean 'csv.null-literal'?)
+            line 7, column 8: there is no column 'xx' (did you mean 'x'?)
+            line 8, column 24: the column 'x' is named twice
+            line 8, column 36: there is no physical or metadata column 'y' (did you mean 'x'?)
+            line 8, column 52: there is no physical column 'k' (did you mean 'x'?)
+            line 8, column 75: table 'c', 'connector': expected one of blackhole, datagen, filesystem, fleet, hash, http, kafka, nexmark, print, redis, upsert-kafka (did you mean 'kafka'?)
+            line 9, column 38: an event time is TIMESTAMP or TIMESTAMP_LTZ, and 'x' is INT: compute one by TO_TIMESTAMP_LTZ
+            line 9, column 77: table 'd', 'fields.x.mni': the connector 'datagen' has no such option; docs/sql-tables.md lists them (did you mean 'fields.x.min'?)
+            line 10, column 34: expected NOT ENFORCED (nobody checks a key, and the declaration has to say so), found ')'
+            line 11, column 67: the parameter 'date' has no value: give it with -D date=value (did you mean 'data'?)
+            line 12, column 5: there is no key 'table.local-time-zon'; docs/sql-tables.md lists them (did you mean 'table.local-time-zone'?)
+            line 12, column 41: 'parallelism.default': expected a whole number from 1 to 1024, found text: "many"
+            line 12, column 77: 'table.local-time-zone': expected a zone like 'Europe/Berlin', or whole hours like 'GMT+08:00'
+            line 13, column 1: expected SELECT, WITH, VALUES, TABLE, INSERT, CREATE, DROP, EXECUTE, BEGIN, EXPLAIN, DESCRIBE, SHOW, SET or RESET, found 'SELEKT' (did you mean 'SELECT'?)
+            line 13, column 22: there is no table 'click' (did you mean 'clicks'?)
+            line 13, column 39: 'clicks' is not a view
+            line 13, column 60: 'clicks' exists already: DROP it first, or write IF NOT EXISTS
+            line 13, column 76: ALTER is not supported: DROP the table or view and CREATE it again
+            line 15, column 13: there is no table 'count' (did you mean 'counts'?)
+            line 16, column 27: there is no writable column 'm' (did you mean 'n'?)
+            line 17, column 27: there is no column 'pag' (did you mean 'page'?)
+            line 19, column 22: expected ',' or ')', found the end of the statement
+        "#]],
     );
 }
 
@@ -181,7 +207,55 @@ fn declarations_are_shown_without_their_secrets() {
            'it''s' FROM clicks;
          SHOW CREATE VIEW v; SHOW COLUMNS FROM v LIKE 'o%'; SHOW TABLES NOT LIKE 'c_%s';
          CREATE TABLE bid WITH ('connector' = 'nexmark', 'events' = '50'); SHOW COLUMNS IN bid LIKE '%time';",
-        expect![[r#""#]],
+        expect![[r#"
+            warning: line 8, column 12: table 'my orders', 'sink.partitioner': it has no effect
+            name | type | null | key | extras | watermark | comment
+            id | BIGINT | FALSE | PRI(id) |  |  | it's unique
+            tags | ARRAY<ROW<a INT>> | FALSE
+            at | TIMESTAMP_LTZ(3) *ROWTIME* | TRUE |  | METADATA FROM 'timestamp' VIRTUAL | at
+            twice | BIGINT | FALSE |  | AS id * 2
+            now | TIMESTAMP_LTZ(3) *PROCTIME* | FALSE |  | AS PROCTIME()
+            CREATE TABLE `my orders` (
+              `id` BIGINT COMMENT 'it''s unique',
+              `tags` ARRAY<ROW<a INT>> NOT NULL,
+              `at` TIMESTAMP_LTZ(3) METADATA FROM 'timestamp' VIRTUAL,
+              `twice` AS id * 2,
+              `now` AS PROCTIME(),
+              WATERMARK FOR `at` AS at,
+              PRIMARY KEY (`id`) NOT ENFORCED
+            )
+            COMMENT 'orders'
+            WITH (
+              'connector' = 'kafka',
+              'format' = 'json',
+              'properties.bootstrap.servers' = 'b:1',
+              'properties.sasl.password' = '******',
+              'properties.ssl.key.password' = '${env:KEY}',
+              'sink.partitioner' = 'fixed',
+              'topic' = 'o'
+            )
+            CREATE TABLE `copy` (
+              `id` INT,
+              `page` STRING,
+              `t` TIMESTAMP(3),
+              `more` INT
+            )
+            WITH (
+              'connector' = 'filesystem',
+              'format' = 'json',
+              'path' = 'other'
+            )
+            CREATE VIEW `v` (`p`, `one`) AS
+            SELECT page, 'it''s' FROM clicks
+            name | type | null | key | extras | watermark
+            one | STRING | FALSE
+            table name
+            copy
+            my orders
+            v
+            name | type | null | key | extras | watermark
+            dateTime | TIMESTAMP(3) *ROWTIME* | FALSE |  |  | `dateTime` - INTERVAL '4' SECOND
+        "#]],
     );
 }
 
@@ -194,7 +268,28 @@ fn keys_of_flink_become_the_configuration_of_jobs() {
          SET 'pipeline.max-parallelism' = '2'; SET 'parallelism.default' = '3';
          RESET 'parallelism.default'; SET;
          TABLE clicks",
-        expect![[r#""#]],
+        expect![[r#"
+            warning: line 2, column 57: 'state.backend.type' has no effect: state is kept in memory and goes to disk by itself
+            key | value
+            execution.checkpointing.dir | file:///c
+            execution.checkpointing.interval | 5000 ms
+            pipeline.max-parallelism | 64
+            pipeline.name | pages
+            state.backend.type | rocksdb
+            table.exec.source.idle-timeout | 1 min
+            table.local-time-zone | Etc/GMT-8
+            job 'pages' {"execution.checkpointing.dir": "file:///c", "execution.checkpointing.interval": "5000 ms", "pipeline.max-parallelism": "64"}
+              file_source
+                convert: flink
+                format: json
+                path: in.json
+                schema: [{name: id, type: INT}, {name: page, type: STRING}, {name: t, type: TIMESTAMP}]
+              watermark
+                column: t
+                idle_timeout: 1 min
+                max_out_of_orderness: 5 s
+              project
+        "#]],
     );
 }
 
@@ -209,7 +304,35 @@ fn files_get_the_final_rows_of_a_query_that_updates() {
            INSERT INTO counts SELECT page, COUNT(*) FROM clicks GROUP BY page;
            INSERT INTO counts (page) SELECT page FROM clicks;
          END;",
-        expect![[r#""#]],
+        expect![[r#"
+            job 'insert into counts' {"pipeline.max-parallelism": "64"}
+              file_source
+                convert: flink
+                format: json
+                path: in.json
+                schema: [{name: page, type: STRING}, {name: t, type: TIMESTAMP}]
+              watermark
+                column: t
+                max_out_of_orderness: 5 s
+              project
+              group_aggregate
+              project
+              project
+              project
+              union
+              final_rows
+              file_sink
+                format: csv
+                header: false
+                item_delimiter: ;
+                path: out
+              project
+              file_sink
+                format: json
+                path: /data/bad
+                roll_bytes: 2097152
+                timestamps: {failed_at: yyyy-MM-ddTHH:mm:ss.SSSZ}
+        "#]],
     );
 }
 
@@ -233,7 +356,46 @@ fn topics_are_read_and_written_by_their_keys() {
              SELECT owner, COUNT(*) FROM cards GROUP BY owner;
              END;"
         ),
-        expect![[r#""#]],
+        expect![[r#"
+            job 'insert into owners, kept' {"pipeline.max-parallelism": "64"}
+              kafka_source
+                brokers: [a:1, b:2]
+                convert: flink
+                format: json
+                key: [id]
+                key_format: json
+                key_in_value: true
+                metadata: {at: timestamp}
+                properties: {client.id: me}
+                schema: [{name: id, type: INT NOT NULL}, {name: owner, type: STRING}]
+                start: 1970-01-01T00:00:01.500Z
+                topic: [cards]
+                upsert: true
+              project
+              watermark
+                column: at
+                max_out_of_orderness: 0 d
+              project
+              group_aggregate
+              project
+              project
+              upsert_by_key
+                key: [owner]
+                on_conflict: error
+              kafka_sink
+                brokers: [a:1, b:2]
+                delivery: at_least_once
+                fold_updates: true
+                format: json
+                key: [owner]
+                key_format: json
+                not_in_value: [owner]
+                topic: owners
+                upsert: true
+              redis_sink
+                commands: [HSET n:{owner} owner {owner} n {n}, EXPIRE n:{owner} 3600]
+                url: redis://r
+        "#]],
     );
 }
 
@@ -243,7 +405,22 @@ fn a_table_can_be_made_of_a_query() {
         "CREATE TABLE rows (n INT, s STRING, t AS LOCALTIMESTAMP, WATERMARK FOR t AS t)
          WITH ('connector' = 'datagen', 'fields.n.max' = '9', 'fields.s.length' = '1', 'weir.rows' = '5');
          CREATE TABLE shown WITH ('connector' = 'print') AS SELECT n + 1 AS m FROM rows; DESC shown",
-        expect![[r#""#]],
+        expect![[r#"
+            job 'insert into shown' {"pipeline.max-parallelism": "64"}
+              datagen
+                fields: {n: {max: 9}}
+                rows: 5
+                schema: [{name: n, type: INT}]
+              processing_time
+              project
+              watermark
+                column: t
+                max_out_of_orderness: 0 d
+              project
+              print
+            name | type | null | key | extras | watermark
+            m | INT | TRUE
+        "#]],
     );
 }
 
@@ -260,7 +437,15 @@ CREATE TABLE hook (page STRING, n BIGINT) WITH ('connector' = 'http', 'url' = 'h
 INSERT INTO hook SELECT page, COUNT(*) FROM clicks GROUP BY page;
 SELECT * FROM hook;
 INSERT INTO counts /*+ OPTIONS('pat' = 'x') */ SELECT page, 1 FROM clicks;",
-        expect![[r#""#]],
+        expect![[r#"
+            line 2, column 13: the query updates its rows, but its input has no end, and files can only get the final rows: write 'counts' with 'upsert-kafka' or 'redis' and a PRIMARY KEY, or group by a window, whose results are final
+            line 3, column 13: 'endless' is a table of 'datagen', which can only be read
+            line 5, column 3: table 'fast', 'rows-per-second': expected a whole number from 0 to 1000, found text: "all"
+            line 5, column 30: table 'fast', 'weir.rowz': unknown field; known here: brokers, commands, convert, delimiter, delivery, end, fields, fold_updates, format, group, header, headers, idempotency_key, item_delimiter, key, key_format, key_in_value, label, metadata, not_in_value, null, path, properties, rate, roll_bytes, rows, schema, schema_registry, start, timestamp, timestamps, topic, upsert, url, watch (did you mean 'rows'?)
+            line 8, column 13: the query updates its rows, but a table of 'http' takes only new rows: write 'hook' with 'upsert-kafka' or 'redis' and a PRIMARY KEY, or group by a window, whose results are final
+            line 9, column 15: 'hook' is a table of 'http', which can only be written
+            line 10, column 20: table 'counts', 'pat': the connector 'filesystem' has no such option; docs/sql-tables.md lists them (did you mean 'path'?)
+        "#]],
     );
 }
 
@@ -274,5 +459,30 @@ fn explain_says_which_changes_flow_and_what_bounds_state() {
     // The logical plan, and the settings of operators, are the planner's.
     let physical = text.split_once("== Physical plan ==\n").expect("it has one").1;
     let lines = physical.lines().map(|line| line.split(" {").next().unwrap_or(line));
-    expect![[r#""#]].assert_eq(&lines.collect::<Vec<_>>().join("\n"));
+    expect![[r#"
+        vertex 0, parallelism 1
+          clicks-file_source: file_source of id, page, t
+            -> clicks-watermark: append (+I)
+          clicks-watermark: watermark
+            -> counts-project: append (+I)
+          counts-project: project
+            -> counts-group_aggregate: append (+I)
+          counts-group_aggregate: group_aggregate
+            -> counts-project-2: upsert by (page) (+I +U -D)
+          counts-project-2: project
+            -> counts-project-2~changelog: upsert by (page) (+I +U -D)
+          counts-project-2~changelog: changelog
+            -> counts-final_rows: full changes (+I -U +U -D)
+          counts-final_rows: final_rows
+            -> counts-file_sink: append (+I)
+          counts-file_sink: file_sink
+
+        == State ==
+        clicks-file_source: a position for each split
+        clicks-watermark: a watermark for each split
+        counts-group_aggregate: the aggregates and distinct values of each key [page], until 1 h of event time after its last change (TTL)
+        counts-project-2~changelog: the rows of each key [page], until they are taken back; no TTL bounds them
+        counts-final_rows: all rows of the result, until the input ends
+        counts-file_sink: output that is not delivered yet
+        A TTL counts event time, as watermarks tell it; Flink's counts the wall clock."#]].assert_eq(&lines.collect::<Vec<_>>().join("\n"));
 }

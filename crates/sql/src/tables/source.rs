@@ -11,7 +11,7 @@ use super::{
 };
 use crate::catalog::{Origin, Table, TableColumn, Watermark};
 use crate::job::{JobBuilder, duration, text, texts};
-use crate::problem::Result;
+use crate::problem::{Position, Result, SqlProblem};
 use crate::scalar::{self, Scalar, quoted};
 use crate::settings::SessionSettings;
 use crate::types::{Column, SqlType};
@@ -95,11 +95,15 @@ fn reader<'a>(table: &'a Table, read: &BTreeSet<&str>) -> Result<Draft<'a>> {
         "datagen" => generators::datagen(table, &columns),
         "nexmark" => Ok(generators::nexmark(table)),
         "fleet" => Ok(generators::fleet(table)),
-        "redis" => {
-            let cure = "JOIN it FOR SYSTEM_TIME AS OF a processing time, by its primary key";
-            Err(refused(table, format!("rows of Redis can only be looked up: {cure}")))
+        other => {
+            let only = match other {
+                "redis" => "written, or joined by its primary key FOR SYSTEM_TIME AS OF a processing time",
+                _ => "written",
+            };
+            // The caller knows where the table is read.
+            let reason = format!("'{}' is a table of '{other}', which can only be {only}", table.name);
+            Err(SqlProblem::new(Position::default(), reason))
         }
-        other => Err(refused(table, format!("a table of '{other}' can only be written"))),
     }
 }
 
