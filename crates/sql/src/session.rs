@@ -246,4 +246,4 @@ fn done(text: String, warnings: impl IntoIterator<Item = SqlProblem>) -> Step {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

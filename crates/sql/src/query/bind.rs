@@ -4,6 +4,7 @@
 mod from;
 mod group;
 mod over;
+mod pattern;
 mod rows;
 mod select;
 mod sets;

@@ -267,7 +267,13 @@ impl<'a> Emitter<'a> {
             self.job.add((&self.place.0, self.place.1), ready.kind, &[&input.uid], ready.settings.clone());
         self.note_late(&mut input, &uid);
         let values = step.node.facts.items().into_iter().collect();
-        Stream { uid, values, clock: ready.times.first().cloned(), ..Stream::default() }
+        Stream {
+            uid,
+            values,
+            clock: ready.times.first().cloned(),
+            keys: ready.keys.clone(),
+            ..Stream::default()
+        }
     }
 
     fn output(&mut self, node: &'a Node, mut stream: Stream) -> QueryOutput {

@@ -6,6 +6,7 @@
 //! where it is.
 
 mod from;
+pub(super) mod pattern;
 
 use std::ops::ControlFlow;
 

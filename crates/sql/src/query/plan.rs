@@ -208,6 +208,8 @@ pub(super) struct Ready {
     /// The columns of its output that equal its event time; the first is that column itself.
     pub(super) times: Vec<String>,
     pub(super) is_updating: bool,
+    /// The sets of columns that identify a row, if it updates its rows.
+    pub(super) keys: Vec<Vec<String>>,
 }
 
 impl<'a> Plan<'a> {

@@ -179,7 +179,10 @@ fn state(operator: &PlannedOperator) -> Option<String> {
             Some(within) => {
                 format!("rows until the watermark; partial matches for {within} of event time (WITHIN)")
             }
-            None => format!("rows until the watermark; each partial match {}", ttl("state_ttl")),
+            None => format!(
+                "rows until the watermark; partial matches until their key pauses for {} of event time",
+                get("state_ttl").unwrap_or("30 d".into())
+            ),
         },
         "final_rows" | "last_rows" => "all rows of the result, until the input ends".to_owned(),
         "changelog" | "newest_rows" | "upsert_by_key" => {

@@ -21,7 +21,7 @@ const SETTINGS: &str = "\
     headers idempotency_key item_delimiter key key_format key_in_value label metadata not_in_value null path \
     properties roll_bytes rows schema_registry start timestamp timestamps topic upsert url watch";
 
-struct FakeConnectors;
+pub(crate) struct FakeConnectors;
 
 impl Catalog for FakeConnectors {
     fn expression(&self, sql: &str, schema: &Schema) -> Result<TypedExpression, String> {

@@ -69,9 +69,8 @@ impl<'a> Binder<'a> {
                     rows
                 }
                 Source::Match { input, tokens } => {
-                    binder.factor(input)?;
-                    let at = tokens.first().map_or(factor.position, |token| token.span.into());
-                    return Err(SqlProblem::new(at, "MATCH_RECOGNIZE is not supported"));
+                    let rows = binder.factor(input)?;
+                    binder.recognize(rows, tokens)?
                 }
             };
             give_alias(&mut rows.fields, factor.alias.as_ref())?;
