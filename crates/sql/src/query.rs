@@ -1,8 +1,8 @@
 //! The planner of queries: from their tokens to operators of a job. The session calls it. It must not know
 //! statements, sinks, or the options of connectors.
 //!
-//! A query is read ([`parse`]), its names are resolved ([`bind`]) into a logical plan ([`plan`]), and the plan is
-//! written as operators ([`emit`]). `docs/sql.md` says which query becomes which operator.
+//! A query is read ([`parse`]), its names are resolved ([`bind`]) into a logical plan ([`plan`]), and the
+//! plan is written as operators ([`emit`]). `docs/sql.md` says which query becomes which operator.
 
 mod ast;
 mod bind;

@@ -1,5 +1,5 @@
-//! The clauses of a query, as [`super::parse`] reads them and the binder takes them. There is a field only for
-//! what the binder handles, so that no clause can be read and then ignored. Expressions are sqlparser's.
+//! The clauses of a query, as [`super::parse`] reads them and the binder takes them. There is a field only
+//! for what the binder handles, so that no clause can be read and then ignored. Expressions are sqlparser's.
 
 use sqlparser::ast::{Expr, Ident, OrderByExpr, WindowSpec};
 use sqlparser::tokenizer::TokenWithSpan;

@@ -1,6 +1,6 @@
-//! Writes a logical plan as operators of a job, node by node, with only the columns that are read. This file has the
-//! nodes without state. It must not know syntax, and it changes no plan: what a node becomes was decided when it was
-//! made.
+//! Writes a logical plan as operators of a job, node by node, with only the columns that are read. This file
+//! has the nodes without state. It must not know syntax, and it changes no plan: what a node becomes was
+//! decided when it was made.
 
 mod joins;
 mod keyed;
@@ -83,9 +83,12 @@ pub(super) fn emit(
 
 impl<'a> Emitter<'a> {
     fn add(&mut self, kind: &str, inputs: &[&str], settings: Vec<(&str, Value)>) -> String {
-        let given = settings
-            .into_iter()
-            .filter(|(_, value)| *value != Value::Null && *value != Value::List(Vec::new()));
+        // A key must be given even if it is empty.
+        let is_given = |(name, value): &(&str, Value)| match value {
+            Value::List(items) => !items.is_empty() || name.ends_with("key"),
+            other => *other != Value::Null,
+        };
+        let given = settings.into_iter().filter(is_given);
         self.job.add((&self.place.0, self.place.1), kind, inputs, given)
     }
 
@@ -93,7 +96,8 @@ impl<'a> Emitter<'a> {
         self.plan.facts(step.node.inputs[side])
     }
 
-    /// The columns of an input that an operator has to pass on. Processing time that stays one needs no value yet.
+    /// The columns of an input that an operator has to pass on. Processing time that stays one needs no value
+    /// yet.
     fn passed(&self, step: Step<'_>, side: usize, stream: &Stream) -> Vec<String> {
         let is_stored = |name: &&String| {
             stream.values.contains_key(*name) || step.node.facts.times.get(*name) != Some(&Time::Processing)
@@ -142,7 +146,7 @@ impl<'a> Emitter<'a> {
                 Ok(input)
             }
             Op::Union => Ok(self.union(step, [vec![input], inputs].concat())),
-            Op::Assign(windowing) => self.assign(step, windowing, input),
+            Op::Assign(windowing) => Ok(self.assign(step, windowing, input)),
             Op::Aggregate(aggregate) => Ok(self.aggregate(step, aggregate, input)),
             Op::Over(over) => Ok(self.over(step, over, input)),
             Op::Rank(rank) => self.rank(step, rank, input),
@@ -205,8 +209,8 @@ impl<'a> Emitter<'a> {
             outputs.map(|output| Stream { late_of: None, ..output.clone() }).collect();
         if outputs.is_empty() {
             let reason = format!(
-                "no operator of this job can find rows of '{table}' late: put this query into one STATEMENT SET with \
-                 the query that has windows, deduplication or joins on its event time"
+                "no operator of this job can find rows of '{table}' late: put this query into one \
+                 STATEMENT SET with the query that has windows, deduplication or joins on its event time"
             );
             return Err(SqlProblem::new(self.place.1, reason));
         }
@@ -287,14 +291,15 @@ impl<'a> Emitter<'a> {
 
     /// Warns if state has no bound: its input does not end, and nothing is forgotten.
     fn warn_of_growth(&mut self, step: Step<'_>, ttl_us: Option<i64>, what: &str) {
-        if ttl_us.is_none() && !step.node.facts.is_bounded {
-            let reason = format!(
-                "{what} for ever; bound it by a window, or SET 'table.exec.state.ttl' to forget idle keys"
-            );
-            let warning = SqlProblem::new(self.place.1, reason);
-            if !self.warnings.contains(&warning) {
-                self.warnings.push(warning);
-            }
+        let cure = match ttl_us {
+            _ if step.node.facts.is_bounded => return,
+            None => "bound it by a window, or SET 'table.exec.state.ttl' to forget idle keys",
+            Some(_) if step.node.facts.has_watermarks => return,
+            Some(_) => "its time to live counts event time, so give the tables that it reads a WATERMARK",
+        };
+        let warning = SqlProblem::new(self.place.1, format!("{what} for ever; {cure}"));
+        if !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The expressions that the planner makes up itself. They are written in Flink's SQL and go the way of a user's,
-//! so that the planner need not know the types and spellings of job graphs.
+//! The expressions that the planner makes up itself. They are written in Flink's SQL and go the way of a
+//! user's, so that the planner need not know the types and spellings of job graphs.
 
 use sqlparser::ast::Expr;
 

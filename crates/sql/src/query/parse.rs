@@ -1,9 +1,9 @@
-//! Reads the clauses of a query from its tokens; sqlparser reads only the expressions in them. The binder calls
-//! it. It must not know what a name means.
+//! Reads the clauses of a query from its tokens; sqlparser reads only the expressions in them. The binder
+//! calls it. It must not know what a name means.
 //!
-//! Queries in parentheses are read first, from the inside out, and each leaves `(SELECT ?index)` in its place.
-//! So a subquery in an expression is read by this parser too, nothing is read twice, and an error is reported
-//! where it is.
+//! Queries in parentheses are read first, from the inside out, and each leaves `(SELECT ?index)` in its
+//! place. So a subquery in an expression is read by this parser too, nothing is read twice, and an error is
+//! reported where it is.
 
 mod from;
 pub(super) mod pattern;
@@ -28,9 +28,9 @@ const EXPRESSION_DEPTH_MAX: usize = 1_000;
 pub(super) const GROUPING_SETS_MAX: usize = 64;
 
 /// Words that end an item or a relation, and so are no alias.
-const RESERVED: &str = "CROSS EXCEPT FETCH FOR FROM FULL GROUP HAVING INNER INTERSECT JOIN LATERAL LEFT LIMIT \
-                        MATCH_RECOGNIZE MINUS NATURAL OFFSET ON ORDER OUTER QUALIFY RIGHT SELECT TABLESAMPLE \
-                        UNION USING WHERE WINDOW WITH";
+const RESERVED: &str = "CROSS EXCEPT FETCH FOR FROM FULL GROUP HAVING INNER INTERSECT JOIN LATERAL LEFT \
+                        LIMIT MATCH_RECOGNIZE MINUS NATURAL OFFSET ON ORDER OUTER QUALIFY RIGHT SELECT \
+                        TABLESAMPLE UNION USING WHERE WINDOW WITH";
 
 /// Reads a query.
 pub(super) fn parse(tokens: &[TokenWithSpan]) -> Result<Queries> {

@@ -1,9 +1,10 @@
 //! The logical plan: relational operators over columns with unique names. The binder builds it, the emitter
 //! turns it into operators of a job. It must not know syntax, nor the settings of operators.
 //!
-//! Nodes are never changed, come after their inputs, and exist once: asking for an equal node gives the one that
-//! is there. So views and equal subqueries are shared, and a pass over the plan is a loop. Rewrites happen while
-//! the plan is built ([`rewrite`], [`join`]), because what a query may do with time depends on them.
+//! Nodes are never changed, come after their inputs, and exist once: asking for an equal node gives the one
+//! that is there. So views and equal subqueries are shared, and a pass over the plan is a loop. Rewrites
+//! happen while the plan is built ([`rewrite`], [`join`]), because what a query may do with time depends on
+//! them.
 
 mod condition;
 mod explain;
@@ -253,7 +254,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// The columns of each node that are read when all columns of the roots are; `None` for nodes that are not.
+    /// The columns of each node that are read when all columns of the roots are; `None` for nodes that are
+    /// not.
     pub(super) fn needs(&self, roots: &[NodeId]) -> Vec<Option<BTreeSet<String>>> {
         let mut needs: Vec<Option<BTreeSet<String>>> = vec![None; self.nodes.len()];
         for root in roots {
@@ -287,7 +289,10 @@ impl Op {
             }
             Op::Filter(conditions) => scalars.extend(conditions.iter().map(|condition| &condition.holds)),
             Op::Unnest { array, .. } => scalars.push(array),
-            Op::Assign(windowing) => names.push(&windowing.time),
+            Op::Assign(windowing) => {
+                names.push(&windowing.time);
+                scalars.extend(&windowing.partition);
+            }
             Op::Aggregate(aggregate) => {
                 scalars.extend(aggregate.keys.iter().map(|(_, value)| value));
                 scalars.extend(aggregate.calls.iter().filter(is_needed).flat_map(Call::scalars));

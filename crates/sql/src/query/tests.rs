@@ -1,1 +1,109 @@
-//! Snapshots of plans, of the jobs that they become, and of refusals.
+//! Snapshots of plans, of the jobs that they become, and of refusals. `weir-graph` checks each job, with real
+//! expressions. `tests/` holds results to Flink's.
+//!
+//! In the files of `tests/`, lines with `>` are a script, and what follows is what it gives: the logical
+//! plan, the kinds of the operators after `=`, warnings after `?`, problems after `!`.
+
+use std::collections::BTreeMap;
+
+use expect_test::{ExpectFile, expect_file};
+
+use crate::session::tests::FakeConnectors;
+use crate::session::{Session, Step};
+
+const TABLES: &str = "
+    CREATE TABLE a (k INT, v BIGINT, s STRING, tags ARRAY<STRING>, place ROW<x INT, y INT>,
+      m MAP<STRING, INT>, t TIMESTAMP(3), p AS PROCTIME(), WATERMARK FOR t AS t - INTERVAL '5' SECOND)
+    WITH ('connector' = 'filesystem', 'path' = 'a', 'format' = 'json');
+    CREATE TABLE b (k INT, w INT, u TIMESTAMP(3), WATERMARK FOR u AS u, PRIMARY KEY (k) NOT ENFORCED)
+    WITH ('connector' = 'filesystem', 'path' = 'b', 'format' = 'json');
+    CREATE TABLE z (k INT, t TIMESTAMP_LTZ(3), WATERMARK FOR t AS t)
+    WITH ('connector' = 'filesystem', 'path' = 'z', 'format' = 'json');
+    CREATE TABLE endless (k INT, v INT) WITH ('connector' = 'datagen');
+    CREATE TABLE sink (k INT, n BIGINT) WITH ('connector' = 'blackhole');
+    CREATE VIEW hours AS SELECT k, window_start, window_end, window_time, COUNT(*) AS n
+    FROM TABLE(TUMBLE(TABLE a, DESCRIPTOR(t), INTERVAL '1' HOUR))
+    GROUP BY k, window_start, window_end, window_time;";
+
+fn declared() -> Session {
+    let mut session = Session::new();
+    session.prepare(TABLES, &BTreeMap::new(), &FakeConnectors).expect("the tables are right");
+    session
+}
+
+/// What the last statement of a script becomes.
+fn outcome(session: &Session, script: &str) -> Vec<String> {
+    let (before, query) = script.rsplit_once(";\n").unwrap_or(("", script));
+    let script = format!("{before}{}EXPLAIN {query}", if before.is_empty() { "" } else { ";\n" });
+    let steps = match session.clone().prepare(&script, &BTreeMap::new(), &FakeConnectors) {
+        Ok(steps) => steps,
+        Err(problems) => return problems.iter().map(|problem| format!("! {problem}")).collect(),
+    };
+    let Some(Step::Text(text)) = steps.last() else { panic!("EXPLAIN gives a text") };
+    let section = |title: &'static str| {
+        text.lines().skip_while(move |line| *line != title).skip(1).take_while(|line| !line.is_empty())
+    };
+    let operators =
+        section("== Physical plan ==").filter(|line| line.starts_with("  ") && !line.starts_with("   "));
+    let kinds: Vec<&str> =
+        operators.filter_map(|line| line.split_once(": ")?.1.split([' ', ',']).next()).collect();
+    let logical = section("== Logical plan ==").map(|line| line.replace('"', ""));
+    let warnings = section("== Warnings ==").map(|line| format!("? {line}"));
+    logical.chain([format!("= {}", kinds.join(" "))]).chain(warnings).collect()
+}
+
+fn check(cases: &str, expected: ExpectFile) {
+    let session = declared();
+    let case = |case: &str| {
+        let written = case.lines().filter(|line| line.starts_with("> ") || line.starts_with("-- "));
+        let script: Vec<&str> = case.lines().filter_map(|line| line.strip_prefix("> ")).collect();
+        written.map(str::to_owned).chain(outcome(&session, &script.join("\n"))).collect::<Vec<_>>().join("\n")
+    };
+    expected.assert_eq(&(cases.split("\n\n").map(case).collect::<Vec<_>>().join("\n\n") + "\n"));
+}
+
+#[test]
+fn queries_without_time_become_their_operators() {
+    check(include_str!("tests/relations.txt"), expect_file!["tests/relations.txt"]);
+}
+
+#[test]
+fn time_attributes_choose_the_operators() {
+    check(include_str!("tests/time.txt"), expect_file!["tests/time.txt"]);
+}
+
+#[test]
+fn what_is_wrong_or_not_supported_is_refused_at_its_place() {
+    check(include_str!("tests/refusals.txt"), expect_file!["tests/refusals.txt"]);
+}
+
+#[test]
+fn views_that_are_read_twice_at_each_level_are_planned_once() {
+    let mut script = "WITH v0 AS (SELECT k, v FROM a)".to_owned();
+    for level in 1..=24 {
+        let (before, test) = (level - 1, format!("x.v > {level} AND y.v < {level}"));
+        let query =
+            format!("SELECT x.k, x.v + y.v AS v FROM v{before} x, v{before} y WHERE x.k = y.k AND {test}");
+        script += &format!(", v{level} AS ({query})");
+    }
+    let lines = outcome(&declared(), &format!("{script} SELECT * FROM v24"));
+    let kinds = lines.last().expect("a plan");
+    assert_eq!((kinds.matches("join").count(), kinds.matches("source").count()), (24, 1), "{kinds}");
+}
+
+#[test]
+fn projections_that_double_a_value_do_not_double_its_text() {
+    let query =
+        (0..40).fold("SELECT v FROM a".to_owned(), |inner, _| format!("SELECT v + v AS v FROM ({inner})"));
+    assert_eq!(outcome(&declared(), &query).last().expect("a plan").matches("project").count(), 40);
+}
+
+#[test]
+fn deep_nesting_is_refused_and_overflows_no_stack() {
+    let subqueries = format!("{}SELECT 1{}", "SELECT * FROM (".repeat(5_000), ")".repeat(5_000));
+    let sum = format!("SELECT {}1", "1 + ".repeat(20_000));
+    for (query, reason) in [(subqueries, "nested too deeply"), (sum, "too long")] {
+        let lines = outcome(&declared(), &query);
+        assert!(lines[0].contains(reason), "{lines:?}");
+    }
+}

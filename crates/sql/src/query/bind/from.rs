@@ -21,7 +21,8 @@ const LATE: &str = "$late";
 pub(super) struct Renaming(BTreeMap<String, String>);
 
 impl Renaming {
-    /// A value of the right side as a value of the join. Columns of the outer query are those of the left side.
+    /// A value of the right side as a value of the join. Columns of the outer query are those of the left
+    /// side.
     pub(super) fn apply(&self, value: &Scalar) -> Scalar {
         renamed(value, |name| {
             name.strip_prefix(OUTER).map(str::to_owned).or_else(|| self.0.get(name).cloned())

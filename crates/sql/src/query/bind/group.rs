@@ -1,4 +1,5 @@
-//! Binds `GROUP BY` and aggregates. Each grouping set is an aggregate of its own, and a union puts them together.
+//! Binds `GROUP BY` and aggregates. Each grouping set is an aggregate of its own, and a union puts them
+//! together.
 
 use sqlparser::ast::{DuplicateTreatment, Expr, Function, FunctionArguments, Spanned};
 
@@ -211,7 +212,10 @@ pub(super) fn aggregate(
     if values.iter().chain(&filter).any(reads_outer) {
         return Err(SqlProblem::new(call.name.span(), "an aggregate cannot read columns of the outer query"));
     }
-    let is_distinct = matches!(&call.args, FunctionArguments::List(list) if list.duplicate_treatment == Some(DuplicateTreatment::Distinct));
+    let is_distinct = match &call.args {
+        FunctionArguments::List(list) => list.duplicate_treatment == Some(DuplicateTreatment::Distinct),
+        _ => false,
+    };
     let mut part = |part: AggregatePart| {
         let AggregatePart { function, is_distinct, argument, sql_type, is_nullable } = part;
         let result = Column { name: String::new(), sql_type, is_nullable };
@@ -226,7 +230,8 @@ pub(super) fn aggregate(
     scalar::aggregate(name, is_distinct, values, &mut part).map_err(|problem| problem.or_at(call.name.span()))
 }
 
-/// A name for the result of a call. It is made of what is computed, so that state is found again when others are added.
+/// A name for the result of a call. It is made of what is computed, so that state is found again when others
+/// are added.
 pub(super) fn result_name(call: &Call, is_taken: impl Fn(&str) -> bool) -> String {
     let column = call.arguments.first().and_then(|argument| argument.columns().first().copied());
     let words = [

@@ -1,5 +1,5 @@
-//! Binds functions with `OVER`. Aggregates and `LAG` follow a time attribute, and those of one partition share an
-//! operator. A rank may have any order; a filter on it later makes it a Top-N or a deduplication.
+//! Binds functions with `OVER`. Aggregates and `LAG` follow a time attribute, and those of one partition
+//! share an operator. A rank may have any order; a filter on it later makes it a Top-N or a deduplication.
 
 use sqlparser::ast::{
     Expr, Function, Ident, Spanned, WindowFrame, WindowFrameBound, WindowFrameUnits, WindowSpec, WindowType,
@@ -11,7 +11,7 @@ use super::{Binder, ordering};
 use crate::problem::{Result, SqlProblem};
 use crate::query::ast::Select;
 use crate::query::formula::{column_of, free_name, named, number};
-use crate::query::plan::{Call, Frame, Op, Over, Rank};
+use crate::query::plan::{Call, Frame, NodeId, Op, Ordering, Over, Rank};
 use crate::scalar::{self, Scalar};
 use crate::types::SqlType;
 
@@ -39,15 +39,10 @@ impl<'a> Binder<'a> {
                 .map(|by| ordering(by, rows.lower(&by.expr)?))
                 .collect::<Result<Vec<_>>>()?;
             if let Some(function) = RANKS.into_iter().find(|function| function.eq_ignore_ascii_case(&name)) {
-                if order.is_empty()
-                    || spec.window_frame.is_some()
-                    || call.filter.is_some()
-                    || !arguments(call)?.is_empty()
-                {
-                    return Err(SqlProblem::new(
-                        at,
-                        format!("write {name}() OVER ([PARTITION BY ...] ORDER BY ...)"),
-                    ));
+                let has_more = spec.window_frame.is_some() || call.filter.is_some();
+                if order.is_empty() || has_more || !arguments(call)?.is_empty() {
+                    let reason = format!("write {name}() OVER ([PARTITION BY ...] ORDER BY ...)");
+                    return Err(SqlProblem::new(at, reason));
                 }
                 let is_taken = |name: &str| {
                     self.plan.facts(rows.node).has(name) || ranks.iter().any(|own| own.1.column == name)
@@ -57,17 +52,7 @@ impl<'a> Binder<'a> {
                 ranks.push((at, Rank { function, partition, order, column, offset: 0, last: None }));
                 continue;
             }
-            let time = match order.as_slice() {
-                [only] if !only.is_descending => {
-                    self.at(at, |binder| binder.time_attribute(rows.node, &only.value, "ORDER BY in OVER"))?
-                }
-                _ => {
-                    return Err(SqlProblem::new(
-                        at,
-                        format!("{name} with OVER needs ORDER BY one time attribute, ascending"),
-                    ));
-                }
-            };
+            let time = self.at(at, |binder| binder.time_order(rows.node, &name, &order))?;
             let index = overs
                 .iter()
                 .position(|over| (&over.partition, &over.time) == (&partition, &time))
@@ -87,6 +72,8 @@ impl<'a> Binder<'a> {
             };
             planned.push((expr.clone(), value));
         }
+        // A range of processing time replaces the event time, so it comes last.
+        overs.sort_by_key(Over::has_range);
         for over in overs {
             let input = self.plan.timed_by(rows.node, &over.time)?;
             self.time_attribute(input, &named(&over.time, &number(0)), "ORDER BY in OVER")?;
@@ -98,6 +85,14 @@ impl<'a> Binder<'a> {
         }
         rows.planned.extend(planned);
         Ok(())
+    }
+
+    /// The time attribute that a function follows.
+    fn time_order(&self, node: NodeId, function: &str, order: &[Ordering]) -> Result<String> {
+        match order {
+            [only] if !only.is_descending => self.time_attribute(node, &only.value, "ORDER BY in OVER"),
+            _ => Err(self.plan.problem(format!("{function} needs ORDER BY one time attribute, ascending"))),
+        }
     }
 
     fn lag(&self, rows: &mut Rows<'a>, call: &Function) -> Result<Call> {
@@ -200,7 +195,8 @@ fn frame(frame: Option<&WindowFrame>) -> Result<Frame> {
         }
         _ => None,
     };
-    let reason = "a frame begins a number of ROWS, an interval of RANGE, or UNBOUNDED PRECEDING, and ends with the CURRENT ROW";
+    let reason = "a frame begins a number of ROWS, an interval of RANGE, or UNBOUNDED PRECEDING, \
+                  and ends with the CURRENT ROW";
     found.ok_or_else(|| SqlProblem::new(crate::Position::default(), reason))
 }
 

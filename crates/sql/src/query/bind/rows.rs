@@ -1,6 +1,6 @@
-//! The rows that the clauses of a `SELECT` work on, and what the names in its expressions mean there. The binder
-//! plans aggregates, window functions and subqueries before it lowers the expressions around them, so here they are
-//! only looked up.
+//! The rows that the clauses of a `SELECT` work on, and what the names in its expressions mean there. The
+//! binder plans aggregates, window functions and subqueries before it lowers the expressions around them, so
+//! here they are only looked up.
 
 use std::ops::ControlFlow;
 

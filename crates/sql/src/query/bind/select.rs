@@ -14,7 +14,8 @@ use crate::query::plan::{Condition, Items, NodeId, Op, Ordering};
 use crate::scalar::{self, Scalar};
 use crate::types::SqlType;
 
-/// For how long the state that comes from each relation is kept, by its alias or name. **Units**: microseconds.
+/// For how long the state that comes from each relation is kept, by its alias or name. **Units**:
+/// microseconds.
 pub(super) type Lifetimes = BTreeMap<String, Option<i64>>;
 
 impl<'a> Binder<'a> {
@@ -26,28 +27,10 @@ impl<'a> Binder<'a> {
         outer: &[Field],
     ) -> Result<(Relation, Vec<Ordering>)> {
         let lifetimes = self.lifetimes(select)?;
-        let mut rows = match &select.from {
-            Some(from) => self.relations(from, &lifetimes)?,
-            None => Rows::new(self.plan.add(Op::OneRow, Vec::new())?, Vec::new(), self.plan.zone),
-        };
-        let qualifiers = || rows.fields.iter().filter_map(|field| field.qualifier.as_deref());
-        if let Some(name) = lifetimes.keys().find(|name| !qualifiers().any(|own| own == *name)) {
-            return Err(self
-                .plan
-                .problem(format!("STATE_TTL names '{name}', which is not in FROM"))
-                .near(name, qualifiers()));
-        }
+        let mut rows = self.input(select, &lifetimes)?;
         rows.outer = outer.to_vec();
-        let shown = select.items.iter().filter_map(|item| match item {
-            Item::One(expr, _) => Some(&**expr),
-            Item::All(..) => None,
-        });
-        let windows = select.windows.iter().map(|(_, spec)| spec);
-        let in_windows =
-            windows.flat_map(|spec| spec.partition_by.iter().chain(spec.order_by.iter().map(|by| &by.expr)));
-        let ordered = order_by.iter().map(|by| &by.expr);
-        let after_groups: Vec<&Expr> =
-            shown.chain(&select.having).chain(&select.qualify).chain(in_windows).chain(ordered).collect();
+        let shown = shown(select, order_by);
+        let after_groups: Vec<&Expr> = shown.iter().copied().chain(&select.having).collect();
         let before_groups = select.filter.iter().chain(select.group_by.iter().flatten().flatten());
         self.processing_time(&mut rows, before_groups.chain(after_groups.iter().copied()))?;
 
@@ -60,12 +43,9 @@ impl<'a> Binder<'a> {
         }
         rows.outer.clear();
         self.filter(&mut rows, select.having.as_ref())?;
-        let is_having =
-            |expr: &&Expr| select.having.as_ref().is_some_and(|having| std::ptr::eq(*expr, having));
-        let after_groups: Vec<&Expr> = after_groups.into_iter().filter(|expr| !is_having(expr)).collect();
-        self.subqueries(&mut rows, &after_groups)?;
+        self.subqueries(&mut rows, &shown)?;
         let before_windows = rows.node;
-        self.window_functions(&mut rows, select, &after_groups)?;
+        self.window_functions(&mut rows, select, &shown)?;
         if rows.node != before_windows && !correlated.is_empty() {
             return Err(self
                 .plan
@@ -95,7 +75,22 @@ impl<'a> Binder<'a> {
         Ok((Relation { node, columns, correlated, is_total }, order))
     }
 
-    /// Adds the columns that conditions read to a projection, and returns the conditions as they are after it.
+    /// The rows of `FROM`; one without columns if there is none.
+    fn input(&mut self, select: &Select, lifetimes: &Lifetimes) -> Result<Rows<'a>> {
+        let rows = match &select.from {
+            Some(from) => self.relations(from, lifetimes)?,
+            None => Rows::new(self.plan.add(Op::OneRow, Vec::new())?, Vec::new(), self.plan.zone),
+        };
+        let qualifiers = || rows.fields.iter().filter_map(|field| field.qualifier.as_deref());
+        if let Some(name) = lifetimes.keys().find(|name| !qualifiers().any(|own| own == *name)) {
+            let problem = self.plan.problem(format!("STATE_TTL names '{name}', which is not in FROM"));
+            return Err(problem.near(name, qualifiers()));
+        }
+        Ok(rows)
+    }
+
+    /// Adds the columns that conditions read to a projection, and returns the conditions as they are after
+    /// it.
     pub(super) fn carry(&self, node: NodeId, conditions: &[Condition], items: &mut Items) -> Vec<Condition> {
         let read = conditions.iter().flat_map(|condition| condition.holds.columns());
         let inner = read.filter(|name| !name.starts_with(OUTER));
@@ -148,12 +143,28 @@ impl<'a> Binder<'a> {
         Ok(lifetimes)
     }
 
-    /// For how long state of these rows is kept: as the hint says if they come from one relation, else as the session.
+    /// For how long state of these rows is kept: as the hint says if they come from one relation, else as the
+    /// session.
     pub(super) fn lifetime(&self, rows: &Rows<'_>, lifetimes: &Lifetimes) -> Option<i64> {
         let first = rows.fields.first().and_then(|field| field.qualifier.as_ref());
         let only = first.filter(|_| rows.fields.iter().all(|field| field.qualifier.as_ref() == first));
         only.and_then(|name| lifetimes.get(name).copied()).unwrap_or(self.settings.state_ttl_us())
     }
+}
+
+/// The expressions that are computed after `HAVING`.
+fn shown<'a>(select: &'a Select, order_by: &'a [OrderByExpr]) -> Vec<&'a Expr> {
+    let items = select.items.iter().filter_map(|item| match item {
+        Item::One(expr, _) => Some(&**expr),
+        Item::All(..) => None,
+    });
+    let windows = || select.windows.iter().map(|(_, spec)| spec);
+    let orderings = windows().flat_map(|spec| &spec.order_by).chain(order_by).map(|by| &by.expr);
+    items
+        .chain(&select.qualify)
+        .chain(windows().flat_map(|spec| &spec.partition_by))
+        .chain(orderings)
+        .collect()
 }
 
 /// What a function of the wall clock makes of its time, if the expression calls one.

@@ -116,7 +116,8 @@ impl Binder<'_> {
         self.plan.join([left, right], Join::new(kind, conditions, [ttl_us; 2]))
     }
 
-    /// `INTERSECT ALL` and `EXCEPT ALL`: counts each row on both sides, and repeats it as often as that leaves.
+    /// `INTERSECT ALL` and `EXCEPT ALL`: counts each row on both sides, and repeats it as often as that
+    /// leaves.
     fn by_counts(&mut self, mut sides: [NodeId; 2], operator: SetOperator) -> Result<NodeId> {
         let mut is_left = self.formula("TRUE", &[])?;
         for (side, flag) in sides.iter_mut().zip(["TRUE", "FALSE"]) {

@@ -1,13 +1,13 @@
-//! Binds `WHERE` and subqueries, which all become joins. `IN` and `EXISTS` that a row must meet are semi and anti
-//! joins. Elsewhere a left join gives each row what the subquery says about it, in at most one partner.
+//! Binds `WHERE` and subqueries, which all become joins. `IN` and `EXISTS` that a row must meet are semi and
+//! anti joins. Elsewhere a left join gives each row what the subquery says about it, in at most one partner.
 
 use sqlparser::ast::{Expr, Query, Spanned, UnaryOperator};
 
 use super::group::{call, register};
 use super::rows::{OUTER, Rows, bare, conjuncts, is_aggregate, is_subquery, outer, parts, reads_outer};
 use super::{Binder, Relation, carried};
-use crate::problem::Result;
-use crate::query::formula::{all_of, number};
+use crate::problem::{Result, SqlProblem};
+use crate::query::formula::{all_of, number, renamed};
 use crate::query::parse::index_of;
 use crate::query::plan::{Call, Condition, Items, Join, JoinKind, NodeId, Op, Test};
 use crate::scalar::Scalar;
@@ -72,7 +72,7 @@ impl<'a> Binder<'a> {
             Some(count) => {
                 let reason =
                     format!("this subquery must have {count} column(s), and has {}", relation.columns.len());
-                Err(crate::SqlProblem::new(query.span(), reason))
+                Err(SqlProblem::new(query.span(), reason))
             }
             None => Ok(relation),
         }
@@ -98,10 +98,7 @@ impl<'a> Binder<'a> {
         for (expr, column) in values.into_iter().zip(&relation.columns) {
             let value = rows.lower(expr)?;
             if reads_outer(&value) {
-                return Err(crate::SqlProblem::new(
-                    expr.span(),
-                    "a subquery sees only the query right around it",
-                ));
+                return Err(SqlProblem::new(expr.span(), "a subquery sees only the query right around it"));
             }
             if let Some((own, other)) = compared.replace((outer(&value), Scalar::column(column))) {
                 others.push(Condition::equal(&own, Test::Equal, &other, self.plan.zone)?);
@@ -162,7 +159,8 @@ impl<'a> Binder<'a> {
         else {
             return Ok(None);
         };
-        // NOT IN is not true either if a null is compared. That takes at most two rows of the subquery to know.
+        // NOT IN is not true either if a null is compared. That takes at most two rows of the subquery to
+        // know.
         let mut items = Items::new();
         let is_null = carried(&mut items, "is_null", self.formula("_0 IS NULL", &[other])?);
         let mut on = self.carry(*node, correlated, &mut items);
@@ -190,10 +188,9 @@ impl<'a> Binder<'a> {
                 Some((own, other)) if equal.is_nullable => {
                     let counts = [call("count", None, None), call("count", Some(other), None)];
                     let counts = self.summary(rows, node, &relation.correlated, &counts)?;
-                    let own = crate::query::formula::renamed(own, |name| {
-                        name.strip_prefix(OUTER).map(str::to_owned)
-                    });
-                    let sql = "CASE WHEN _0 IS NOT NULL THEN TRUE WHEN _1 > _2 OR _1 > 0 AND _3 IS NULL THEN NULL ELSE FALSE END";
+                    let own = renamed(own, |name| name.strip_prefix(OUTER).map(str::to_owned));
+                    let sql = "CASE WHEN _0 IS NOT NULL THEN TRUE \
+                               WHEN _1 > _2 OR _1 > 0 AND _3 IS NULL THEN NULL ELSE FALSE END";
                     self.formula(sql, &[&found[0], &counts[0], &counts[1], &own])?
                 }
                 _ => self.formula("_0 IS NOT NULL", &[&found[0]])?,
@@ -215,12 +212,13 @@ impl<'a> Binder<'a> {
         for condition in on {
             conditions.push(match condition.between(is_inner) {
                 Some((inner, test @ (Test::Equal | Test::Same), other)) => {
-                    Condition::equal(&carried(&mut keys, "key", inner.value.clone()), test, &other.value, self.plan.zone)?
+                    let key = carried(&mut keys, "key", inner.value.clone());
+                    Condition::equal(&key, test, &other.value, self.plan.zone)?
                 }
                 _ if !condition.holds.columns().into_iter().any(is_inner) => condition.clone(),
                 _ => {
-                    let reason = "this subquery can compare its columns with the outer query's only by '='; EXISTS and \
-                                  IN can do more where they are a whole condition of WHERE";
+                    let reason = "this subquery can compare its columns with the outer query's \
+                                  only by '='; EXISTS and IN can do more as a whole condition of WHERE";
                     return Err(self.plan.problem(reason));
                 }
             });
@@ -232,8 +230,8 @@ impl<'a> Binder<'a> {
         self.attach(rows, (JoinKind::Left, groups), &conditions, &values)
     }
 
-    /// A value of a subquery that aggregates without `GROUP BY`, or the other value where `HAVING` drops its row. Rows
-    /// without a partner get what the aggregates give for no rows. `None` for other subqueries.
+    /// A value of a subquery that aggregates without `GROUP BY`, or the other value where `HAVING` drops its
+    /// row. Rows without a partner get what the aggregates give for no rows. `None` for other subqueries.
     fn total(
         &mut self,
         rows: &mut Rows<'a>,
@@ -273,7 +271,8 @@ impl<'a> Binder<'a> {
         }
         let calls = [call("count", None, None), call("max", Some(&value), None)];
         let found = self.summary(rows, relation.node, &relation.correlated, &calls)?;
-        let sql = "CASE WHEN CAST(CASE WHEN _0 > 1 THEN 'the subquery has more than one row' ELSE '1' END AS INT) = 1 THEN _1 END";
+        let sql = "CASE WHEN CAST(CASE WHEN _0 > 1 THEN 'the subquery has more than one row' \
+                   ELSE '1' END AS INT) = 1 THEN _1 END";
         self.formula(sql, &[&found[0], &found[1]])
     }
 }

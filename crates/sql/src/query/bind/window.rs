@@ -1,5 +1,6 @@
-//! Binds windows: the table functions `TUMBLE`, `HOP`, `CUMULATE` and `SESSION`, and the older functions of the same
-//! names in `GROUP BY`. Both add the bounds to each row; the plan merges that with an aggregate after it.
+//! Binds windows: the table functions `TUMBLE`, `HOP`, `CUMULATE` and `SESSION`, and the older functions of
+//! the same names in `GROUP BY`. Both add the bounds to each row; the plan merges that with an aggregate
+//! after it.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,8 @@ pub(super) fn is_window(expr: &Expr) -> bool {
     called(expr).is_some_and(|(name, _)| FUNCTIONS.iter().any(|(own, ..)| *own == name))
 }
 
-/// Of a call like `TUMBLE_START(...)`: the function that it belongs to, and which column of [`Binder::assign`] it is.
+/// Of a call like `TUMBLE_START(...)`: the function that it belongs to, and which column of
+/// [`Binder::assign`] it is.
 pub(super) fn property(expr: &Expr) -> Option<(String, usize)> {
     let (name, _) = called(expr)?;
     let (function, property) = name.split_once('_')?;

@@ -1,5 +1,5 @@
-//! Writes joins. Each side is cut down to the columns that the join keeps or compares, under names that the other
-//! side does not have.
+//! Writes joins. Each side is cut down to the columns that the join keeps or compares, under names that the
+//! other side does not have.
 
 use sqlparser::ast::Ident;
 use weir_core::Value;

@@ -17,6 +17,9 @@ use crate::scalar::{Scalar, quoted};
 /// The columns that the window operators of a job graph give and take; the last is the event time.
 const WINDOW_COLUMNS: [&str; 3] = ["window_start", "window_end", "window_time"];
 
+/// The longest duration of a job graph: a hundred years.
+const FOR_EVER_US: i64 = 36_500 * 86_400_000_000;
+
 pub(super) fn window_columns() -> BTreeSet<String> {
     WINDOW_COLUMNS.map(str::to_owned).into()
 }
@@ -60,26 +63,57 @@ impl Emitter<'_> {
             .collect()
     }
 
-    pub(super) fn assign(
-        &mut self,
-        step: Step<'_>,
-        windowing: &Windowing,
-        mut stream: Stream,
-    ) -> Result<Stream> {
-        if windowing.window.kind == "session" {
-            let reason = "SESSION must be followed by GROUP BY window_start, window_end and the columns of its PARTITION \
-                          BY; filters and aggregates in between cannot read the bounds";
-            return Err(SqlProblem::new(self.place.1, reason));
-        }
+    pub(super) fn assign(&mut self, step: Step<'_>, windowing: &Windowing, mut stream: Stream) -> Stream {
         let window = self.set_window_clock(step, windowing, &mut stream);
-        let (passed, reserved) = (self.passed(step, 0, &stream), window_columns());
-        self.prepare(
-            &mut stream,
-            Wanted { passed, reserved, keeps_clock: true, finds_late: true, ..Wanted::default() },
-        );
-        stream.uid = self.add("window_assign", &[&stream.uid], vec![("window", window)]);
+        let wanted = Wanted {
+            passed: self.passed(step, 0, &stream),
+            keys: windowing.partition.clone(),
+            reserved: window_columns(),
+            keeps_clock: true,
+            finds_late: windowing.window.kind != "session",
+            ..Wanted::default()
+        };
+        let partition = self.prepare(&mut stream, wanted);
+        if windowing.window.kind == "session" {
+            self.join_sessions(step, window, &partition, &mut stream);
+        } else {
+            stream.uid = self.add("window_assign", &[&stream.uid], vec![("window", window)]);
+        }
         add_bounds(&mut stream, Some(windowing));
-        Ok(stream)
+        stream
+    }
+
+    /// A row does not know its session until that has ended, so rows are joined with the sessions that they
+    /// make. Only a time to live says how long a row has to wait at most.
+    fn join_sessions(&mut self, step: Step<'_>, window: Value, key: &[String], rows: &mut Stream) {
+        let ttl_us = self.settings.state_ttl_us();
+        self.warn_of_growth(
+            step,
+            ttl_us,
+            "SESSION without GROUP BY its bounds and its partition keeps every row",
+        );
+        let count = key.is_empty().then_some("count(*) AS \"$rows\"");
+        let settings = vec![("window", window), ("key", texts(key)), ("aggregates", texts(count))];
+        let sessions = self.add("window", &[&rows.uid], settings);
+        let own_key: Vec<String> = (0..key.len()).map(|index| format!("$session{index}")).collect();
+        let renamed =
+            key.iter().zip(&own_key).map(|(old, new)| format!("{} AS {}", quoted(old), quoted(new)));
+        let sessions =
+            self.add("project", &[&sessions], vec![("columns", texts(renamed.chain(window_columns())))]);
+        let settings = vec![
+            ("left_key", texts(key)),
+            ("right_key", texts(&own_key)),
+            ("null_equal", texts(key)),
+            ("lower", duration(0)),
+            ("upper", duration(ttl_us.unwrap_or(FOR_EVER_US))),
+            ("event_time", text("right")),
+            (
+                "condition",
+                text(format!("window_start <= {}", quoted(rows.clock.as_deref().unwrap_or_default()))),
+            ),
+        ];
+        rows.uid = self.add("interval_join", &[&rows.uid, &sessions], settings);
+        rows.columns.extend(own_key);
     }
 
     pub(super) fn aggregate(&mut self, step: Step<'_>, aggregate: &Aggregate, mut input: Stream) -> Stream {
@@ -144,6 +178,8 @@ impl Emitter<'_> {
         let is_on_arrival = facts.times.get(&over.time) == Some(&Time::Processing);
         if !is_on_arrival || over.has_range() {
             self.set_clock(&mut stream, facts, &over.time, 0);
+        } else if stream.clock.is_none() && self.settings.state_ttl_us().is_some() {
+            self.follow_wall_clock(&mut stream);
         }
         let mut calls: Vec<_> =
             over.calls.iter().filter(|(call, _)| step.needed.contains(&call.result.name)).collect();
@@ -204,13 +240,17 @@ impl Emitter<'_> {
             self.warn_of_growth(step, ttl_us, "this keeps every partition");
         }
         let mut stream = match ranking {
+            // Rows that arrive one after the other have no ties.
+            Ranking::Running(time) if facts.times.get(time) == Some(&Time::Processing) => {
+                self.over(step, &running("row_number", &rank.partition, time, &rank.column), stream)
+            }
             Ranking::Running(time) => {
                 self.over(step, &running(rank.function, &rank.partition, time, &rank.column), stream)
             }
             Ranking::Unlimited if !step.needed.contains(&rank.column) => stream,
             Ranking::Unlimited => {
-                let reason = "a rank in this order needs a limit: select from this query WHERE its column is <= a number. \
-                              Without a limit, order by one time attribute, ascending";
+                let reason = "a rank in this order needs a limit: select from this query WHERE its column \
+                              is <= a number. Without a limit, order by one time attribute, ascending";
                 return Err(SqlProblem::new(self.place.1, reason));
             }
             Ranking::First(time) => self.deduplicate(step, rank, time, stream),
@@ -263,7 +303,10 @@ impl Emitter<'_> {
         } else {
             settings.extend((rank.offset > 0).then_some(("offset", Value::Integer(rank.offset))));
             settings.extend(matches!(ranking, Ranking::Last(_)).then(|| ("ties", text("last"))));
-            settings.push(("state_ttl", lifetime(ttl_us)));
+            settings.extend([
+                ("state_ttl", lifetime(ttl_us)),
+                ("flush_interval", lifetime(self.settings.mini_batch_us())),
+            ]);
         }
         let (partition_length, is_in_windows) = (wanted.keys.len(), wanted.finds_late);
         wanted.keys.extend(order.iter().map(|by| by.value.clone()));

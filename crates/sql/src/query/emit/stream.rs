@@ -1,6 +1,6 @@
-//! The output of an operator together with the projection and the filter that are still to be applied to it. They
-//! become operators only when an operator with state, or a second reader, needs them. So projections and filters merge,
-//! names cost nothing, and values are computed after filters.
+//! The output of an operator together with the projection and the filter that are still to be applied to it.
+//! They become operators only when an operator with state, or a second reader, needs them. So projections and
+//! filters merge, names cost nothing, and values are computed after filters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +32,8 @@ pub(super) struct Stream {
     pub(super) clock: Option<String>,
     /// The sets of its columns that the job graph knows to identify a row.
     pub(super) keys: Vec<Vec<String>>,
-    /// The columns of the plan, as expressions over its columns. Processing time is missing until it is needed.
+    /// The columns of the plan, as expressions over its columns. Processing time is missing until it is
+    /// needed.
     pub(super) values: BTreeMap<String, Scalar>,
     /// The conditions that its rows have yet to meet.
     pub(super) conditions: Vec<Scalar>,
@@ -133,7 +134,8 @@ impl Emitter<'_> {
         stream.is_shared = false;
     }
 
-    /// Adds a projection to exactly these expressions over the stream's columns. Its values are the caller's matter.
+    /// Adds a projection to exactly these expressions over the stream's columns. Its values are the caller's
+    /// matter.
     pub(super) fn project(&mut self, stream: &mut Stream, mut items: Items) {
         stream.values = items.iter().cloned().collect();
         self.settle(stream);
@@ -234,8 +236,8 @@ impl Emitter<'_> {
         column
     }
 
-    /// These expressions over the columns of the plan as expressions over the stream's. Values that are due are
-    /// computed first if they would be repeated, or if an expression would grow too large.
+    /// These expressions over the columns of the plan as expressions over the stream's. Values that are due
+    /// are computed first if they would be repeated, or if an expression would grow too large.
     pub(super) fn express(&mut self, stream: &mut Stream, scalars: &[Scalar]) -> Vec<Scalar> {
         self.read_wall_clock(stream, scalars.iter().flat_map(Scalar::columns));
         let is_due = |name: &str| stream.values.get(name).is_some_and(|value| value.as_column().is_none());

@@ -1,4 +1,5 @@
-//! Reads what follows `FROM`: tables, joins, window functions and `UNNEST`. It must not know what a name means.
+//! Reads what follows `FROM`: tables, joins, window functions and `UNNEST`. It must not know what a name
+//! means.
 
 use sqlparser::ast::Ident;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -95,7 +96,8 @@ impl Reader {
         }
     }
 
-    /// The name of a table or view, with its hints. There is one catalog with one database, as Flink names them.
+    /// The name of a table or view, with its hints. There is one catalog with one database, as Flink names
+    /// them.
     pub(super) fn table(&mut self) -> Result<Factor> {
         let position = self.position();
         let mut name = self.name()?;

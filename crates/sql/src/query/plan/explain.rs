@@ -1,5 +1,5 @@
-//! Writes a plan as text, for `EXPLAIN` and for tests: one node on each line, its inputs indented below it, and
-//! only the columns that are read. A node that is read twice is written once and has a number.
+//! Writes a plan as text, for `EXPLAIN` and for tests: one node on each line, its inputs indented below it,
+//! and only the columns that are read. A node that is read twice is written once and has a number.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! What is known about the rows of a node, derived from its inputs when it is made: their columns, which of
 //! these are time attributes or bounds of a window, whether they are updated, and whether they end.
 //!
-//! A stream of a job has one event time, here called its **clock**, which its watermarks follow. It need not be a
-//! column of the query: a time attribute is a column whose distance from the clock is known.
+//! A stream of a job has one event time, here called its **clock**, which its watermarks follow. It need not
+//! be a column of the query: a time attribute is a column whose distance from the clock is known.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +23,8 @@ pub(in crate::query) struct Facts {
     pub(in crate::query) bounds: BTreeMap<String, (Bound, Window)>,
     pub(in crate::query) is_updating: bool,
     pub(in crate::query) is_bounded: bool,
+    /// Whether event time moves on: each table that it reads has watermarks, or ends.
+    pub(in crate::query) has_watermarks: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -143,7 +145,7 @@ impl Facts {
 
 impl Plan<'_> {
     pub(super) fn derive(&self, op: &Op, inputs: &[NodeId]) -> Result<Facts> {
-        let no_input = Facts { is_bounded: true, ..Facts::default() };
+        let no_input = Facts { is_bounded: true, has_watermarks: true, ..Facts::default() };
         let input = inputs.first().map_or(&no_input, |input| self.facts(*input));
         Ok(match op {
             Op::Scan { table, options } => of_table(&self.table(table, options)?),
@@ -238,6 +240,7 @@ impl Plan<'_> {
             facts.bounds.retain(|name, bound| other.bounds.get(name) == Some(&*bound));
             facts.is_updating |= other.is_updating;
             facts.is_bounded &= other.is_bounded;
+            facts.has_watermarks &= other.has_watermarks;
         }
         facts.times.extend(self.union_time(inputs).map(|name| (name.to_owned(), Time::Event(0))));
         facts
@@ -247,6 +250,7 @@ impl Plan<'_> {
 fn of_table(table: &Table) -> Facts {
     let columns = table.columns.iter().map(|column| column.column.clone()).collect();
     let mut facts = Facts { columns, is_bounded: tables::is_bounded(table), ..Facts::default() };
+    facts.has_watermarks = facts.is_bounded || table.watermark.is_some();
     let clocks = table.columns.iter().filter(|column| matches!(column.origin, Origin::ProcessingTime));
     facts.times.extend(clocks.map(|column| (column.column.name.clone(), Time::Processing)));
     facts.times.extend(table.watermark.iter().map(|watermark| (watermark.column.clone(), Time::Event(0))));

@@ -1,5 +1,5 @@
-//! Joins: which conditions go to a side, which are the key, and which operator the others call for. Equal windows
-//! make a window join, two bounds on time an interval join; what is left keeps both sides for ever.
+//! Joins: which conditions go to a side, which are the key, and which operator the others call for. Equal
+//! windows make a window join, two bounds on time an interval join; what is left keeps both sides for ever.
 
 use super::{Bound, Condition, Facts, NodeId, Op, Plan, Ranking, Test, Time};
 use crate::problem::Result;
@@ -127,6 +127,7 @@ impl Join {
 
     pub(super) fn facts(&self, left: &Facts, right: &Facts) -> Facts {
         let mut facts = Facts { is_bounded: left.is_bounded && right.is_bounded, ..Facts::default() };
+        facts.has_watermarks = left.has_watermarks && right.has_watermarks;
         for (side, input) in
             [left, right].into_iter().enumerate().take(1 + usize::from(self.kind.gives_right()))
         {
@@ -302,6 +303,7 @@ impl Plan<'_> {
             return Err(self
                 .problem("one event time is a TIMESTAMP and the other a TIMESTAMP_LTZ; declare both alike"));
         }
+        let declared: Vec<String> = key.iter().map(|value| value.text().replace('"', "")).collect();
         let mut items: super::Items = flat.values.into_iter().collect();
         let mut name_of = |value: &Scalar| match items.iter().find(|(_, own)| own.pieces == value.pieces) {
             Some((name, _)) => name.clone(),
@@ -322,7 +324,7 @@ impl Plan<'_> {
         join.method = Method::Temporal { times: [time.to_owned(), version_time], key: key.clone() };
         if join.split(self.facts(left), self.zone).0.len() < key.len() {
             let reason =
-                format!("ON must compare the whole key of the versions with '=': {}", key.join(", "));
+                format!("ON must compare the whole key of the versions with '=': {}", declared.join(", "));
             return Err(self.problem(reason));
         }
         let right = self.project(versions, items)?;
@@ -349,8 +351,8 @@ impl Plan<'_> {
         };
         found.ok_or_else(|| {
             self.problem(
-                "FOR SYSTEM_TIME AS OF needs a table with a PRIMARY KEY and a WATERMARK, or a view of the newest \
-                 rows by ROW_NUMBER() OVER (PARTITION BY key ORDER BY event_time DESC) = 1",
+                "FOR SYSTEM_TIME AS OF needs a table with a PRIMARY KEY and a WATERMARK, or a view of \
+                 the newest rows by ROW_NUMBER() OVER (PARTITION BY key ORDER BY event_time DESC) = 1",
             )
         })
     }

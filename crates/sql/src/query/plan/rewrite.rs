@@ -1,6 +1,6 @@
-//! Makes projections, filters and aggregates, and rewrites the plan as it does so. A filter moves only to where it
-//! changes something: into a join, or onto a rank, which it makes a Top-N. An aggregate takes over the window
-//! function before it. Everything else stays as it is written, so that it stays shared.
+//! Makes projections, filters and aggregates, and rewrites the plan as it does so. A filter moves only to
+//! where it changes something: into a join, or onto a rank, which it makes a Top-N. An aggregate takes over
+//! the window function before it. Everything else stays as it is written, so that it stays shared.
 
 use std::collections::BTreeMap;
 
@@ -164,7 +164,8 @@ impl Plan<'_> {
     }
 
     /// One operator for a window function and the groups of its rows, which then are never copied for each
-    /// window. That takes filters and calls that do not look at the bounds.
+    /// window. That takes filters and calls that do not look at the bounds, and sessions of the groups' own
+    /// keys.
     fn aggregate_in_windows(
         &mut self,
         input: NodeId,
@@ -191,9 +192,7 @@ impl Plan<'_> {
             && !(values.iter().all(|key| is_among(key, partition))
                 && partition.iter().all(|key| is_among(key, &values)))
         {
-            return Err(
-                self.problem("group sessions by their bounds and the columns of PARTITION BY, and no others")
-            );
+            return Ok(None);
         }
         let is_taken =
             |name: &str| keys.iter().any(|key| key.0 == name) || calls.iter().any(|c| c.result.name == name);
@@ -208,8 +207,8 @@ impl Plan<'_> {
         self.project(node, items).map(Some)
     }
 
-    /// The same rows, in which this column can be the clock if it is a time attribute at all. An interval join
-    /// has the clock of its left side until somebody asks for the time of its right side.
+    /// The same rows, in which this column can be the clock if it is a time attribute at all. An interval
+    /// join has the clock of its left side until somebody asks for the time of its right side.
     pub(in crate::query) fn timed_by(&mut self, node: NodeId, column: &str) -> Result<NodeId> {
         if self.facts(node).times.get(column) != Some(&Time::Rival) {
             return Ok(node);
