@@ -210,3 +210,6 @@ impl Operator for FinalRows {
         self.state.keyed.size_bytes()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -290,3 +290,6 @@ impl Folded for GroupAggregate {
         self.state.keyed.size_bytes() + sets + self.before_bytes
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -47,6 +47,8 @@ mod mini_batch;
 mod retraction;
 mod sorted_rows;
 mod time_order;
+#[cfg(test)]
+mod updating_runs;
 mod versioned;
 mod window_rows;
 

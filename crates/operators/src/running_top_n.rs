@@ -318,3 +318,6 @@ impl Folded for RunningTopN {
         self.state.keyed.size_bytes() + self.shown.size_bytes()
     }
 }
+
+#[cfg(test)]
+mod tests;

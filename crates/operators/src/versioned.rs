@@ -2,7 +2,7 @@
 //! `final_rows` keep their [`Contents`] in it. It does not know what the contents mean.
 //!
 //! ```text
-//! version   the number of the last batch of a key: of several rows on disk or in a checkpoint the newest wins
+//! version   the number of its last batch: of several rows on disk or in a checkpoint the newest wins
 //! touched   with a time to live: the latest event time of its rows, at least the watermark at their arrival
 //! dirty     its result may differ from the one that was emitted; such a key stays in memory
 //! ```

@@ -119,6 +119,13 @@ impl Engine {
         }
     }
 
+    /// Has the operators emit the changes that they have folded.
+    fn flush(&mut self) {
+        for at in places(&self.plan) {
+            self.call(at, |operator, out| operator.on_barrier(out));
+        }
+    }
+
     fn spill(&mut self) {
         for operator in self.operators.values_mut().flatten() {
             operator.spill().expect("the store is there");
@@ -172,6 +179,10 @@ enum Step {
     SpreadByKey,
     SpreadByValue,
     WithAllRows,
+    SumByKey,
+    CountByValue,
+    Greatest,
+    BestTwo,
 }
 
 impl Step {
@@ -188,6 +199,10 @@ impl Step {
             Step::DropKey => "kind: project, columns: [v]",
             Step::SpreadByKey if has_key => "kind: key_by, key: [k]",
             Step::SpreadByValue => "kind: key_by, key: [v]",
+            Step::SumByKey if has_key => "kind: group_aggregate, key: [k], aggregates: [sum(v) AS v]",
+            Step::CountByValue => "kind: group_aggregate, key: [v], aggregates: [count(*) AS n]",
+            Step::Greatest => "kind: group_aggregate, aggregates: [max(v) AS v]",
+            Step::BestTwo if has_key => "kind: top_n, order_by: [v DESC, k], limit: 2",
             _ => return None,
         })
     }
@@ -204,6 +219,22 @@ impl Step {
             }
             Step::DropKey => rows.into_iter().map(|(_, value)| (None, value)).collect(),
             Step::SpreadByKey | Step::SpreadByValue | Step::WithAllRows => rows,
+            Step::SumByKey => {
+                let mut sums: BTreeMap<Option<String>, i64> = BTreeMap::new();
+                rows.into_iter().for_each(|(key, value)| *sums.entry(key).or_default() += value);
+                sums.into_iter().collect()
+            }
+            Step::CountByValue => {
+                let mut counts: BTreeMap<i64, i64> = BTreeMap::new();
+                rows.iter().for_each(|row| *counts.entry(row.1).or_default() += 1);
+                counts.into_values().map(|count| (None, count)).collect()
+            }
+            Step::Greatest => rows.iter().map(|row| (None, row.1)).max().into_iter().collect(),
+            Step::BestTwo => {
+                let mut rows = rows;
+                rows.sort_by_key(|(key, value)| (-value, key.clone()));
+                rows.into_iter().take(2).collect()
+            }
         }
     }
 }
@@ -221,6 +252,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         SpreadByKey,
         SpreadByValue,
         WithAllRows,
+        SumByKey,
+        CountByValue,
+        Greatest,
+        BestTwo,
     ];
     prop::collection::vec(prop::sample::select(all), 0..5)
 }
@@ -244,7 +279,7 @@ fn job(
     );
     let (mut rows, mut input, mut has_key, mut is_keyed) = (newest, "s".to_owned(), true, true);
     for (number, step) in steps.iter().enumerate() {
-        let uid = format!("s{number}");
+        let mut uid = format!("s{number}");
         if let (Step::WithAllRows, true) = (step, has_key) {
             text.push_str(&format!("- {{uid: {uid}, kind: union, inputs: [{input}, all]}}\n"));
             rows.extend_from_slice(all);
@@ -252,7 +287,13 @@ fn job(
         } else if let Some(settings) = step.settings(has_key) {
             text.push_str(&format!("- {{uid: {uid}, input: {input}, {settings}}}\n"));
             rows = step.apply(rows);
-            has_key &= !matches!(step, Step::DropKey);
+            if let Step::CountByValue = step {
+                text.push_str(&format!(
+                    "- {{uid: {uid}n, input: {uid}, kind: project, columns: [n AS v]}}\n"
+                ));
+                uid.push('n');
+            }
+            has_key &= !matches!(step, Step::DropKey | Step::CountByValue | Step::Greatest);
             is_keyed &= has_key && !matches!(step, Step::SpreadByValue);
         } else {
             continue;
@@ -336,6 +377,7 @@ proptest! {
             // All rows of a key come from one subtask, in order.
             engine.give((0, 0, 0), 0, Batch::new(read_rows(&schema(COLUMNS), &rows.join("\n")), 0));
             if spills {
+                engine.flush();
                 engine.spill();
             }
         }

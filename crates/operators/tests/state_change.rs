@@ -223,8 +223,8 @@ fn top_n_keeps_its_rule() {
             "operator 'op', partition: the state was kept with [k], the job has []; give the operator a new \
              uid",
             "operator 'op', limit: the state was kept with 2, the job has 3; give the operator a new uid",
-            "operator 'op', rank: the state was kept with row_number, the job has rank; give the operator a new \
-             uid",
+            "operator 'op', rank: the state was kept with row_number, the job has rank; give the operator a \
+             new uid",
             "operator 'op', order_by: the state was kept with [m DESC], the job has [m]; give the operator a \
              new uid",
         ],

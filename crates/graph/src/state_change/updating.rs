@@ -1,6 +1,7 @@
 //! Which changes of a job the state of `group_aggregate`, `top_n`, `upsert_by_key` and `final_rows` allows
-//! (pure): another `state_ttl` or `flush_interval`, and little else. What they have emitted follows from their
-//! state, and is taken back by it: with other settings or columns they would take back rows that never were.
+//! (pure): another `state_ttl` or `flush_interval`, and little else. What they have emitted follows from
+//! their state, and is taken back by it: with other settings or columns they would take back rows that never
+//! were.
 
 use arrow_schema::Schema;
 use weir_core::batch::{CHANGE_COLUMN, is_changing};

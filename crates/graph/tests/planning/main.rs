@@ -294,7 +294,7 @@ fn all_problems_are_reported_at_once() {
         expect_test::expect![[r#"
             parallelism.default: expected a whole number from 1 to 1024, found a whole number: 0
             operator 's', uid: is used by more than one operator; uids must be unique
-            operator 'src2', kind: 'numbrs' is not a kind of operator; known are filter, project, flat_map, union, key_by, watermark, shift_time, processing_time, window_assign, window, window_join, join, interval_join, temporal_join, lookup, window_top_n, last_by_key, first_by_key, over, rules, absence, quality, numbers, out; did you mean 'numbers'?
+            operator 'src2', kind: 'numbrs' is not a kind of operator; known are filter, project, flat_map, union, key_by, watermark, shift_time, processing_time, window_assign, window, window_join, join, interval_join, temporal_join, lookup, window_top_n, last_by_key, group_aggregate, top_n, upsert_by_key, final_rows, first_by_key, over, absence, pattern, quality, numbers, out; did you mean 'numbers'?
             operator 'win', sise: unknown field; known here: aggregates, allowed_lateness, key, two_phase, window
             operator 'g', inputs: 'nowhere': there is no operator 'nowhere'
             operator 'g', inputs: needs 1 input, 2 given
@@ -604,7 +604,7 @@ fn operators_that_cannot_accept_updates_say_what_to_do_instead() {
         expect_test::expect![[r#"
             operator 'plain', inputs: the input updates its rows, and this sink takes only new ones; a file_sink with an upsert_key (the columns that identify a row) writes the last row of each key
             operator 'other', inputs: the input has one row per (a), and several of them may have the same (b), so that the sink would keep an arbitrary one: name all columns of the input's key
-            operator 'first', inputs: 'last' updates its rows, and this operator takes only streams that never do: let it read the stream before last_by_key, or the results of a window without allowed_lateness (whose late rows go to its late output)
+            operator 'first', inputs: 'last' updates its rows, and this operator takes only streams that never do: top_n takes such a stream
             operator 'again', inputs: 'last' updates its rows, and this operator takes only streams that never do: name the event time before the rows are updated
             operator 'lost', inputs: the input updates its rows, but the key that identifies them was dropped on the way; of several rows with the same (b) the sink would keep an arbitrary one: keep the key's columns unchanged in every project, and put a union before the operator that updates, not after it
             operator 'windows', inputs: the input has one row per (a, window_start), and several of them may have the same (a), so that the sink would keep an arbitrary one: name all columns of the input's key

@@ -96,7 +96,9 @@ impl Partitions {
         let placed = self.rows.place(id, order);
         let len = self.rows.len(id) as i64;
         // To find the last rank among ties takes a walk, so it is done when a list has doubled.
-        if len >= self.end && (self.rank == Rank::RowNumber || len.count_ones() == 1) {
+        let has_doubled = || len / 2 >= self.end && len.count_ones() == 1;
+        let is_due = if self.rank == Rank::RowNumber { len >= self.end } else { has_doubled() };
+        if is_due {
             self.prune(id);
         }
         placed

@@ -1,0 +1,225 @@
+//! Tests of `group_aggregate.rs`: scripts, a re-computation, and cuts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use expect_test::expect;
+use proptest::prelude::*;
+
+use crate::cut_runs::{runs, word};
+use crate::updating_runs::*;
+
+const CALLS: &str = "['count(*) AS n', 'count(v) AS c', 'sum(v) AS s', 'min(v) AS lo', \
+    'max(CAST(v AS STRING)) FILTER (WHERE v >= 0) AS hi', 'avg(v) AS a', \
+    'first(v) FILTER (WHERE k = ''k1'' AND t = from_epoch_millis(0)) AS f', \
+    'last(v) FILTER (WHERE k = ''k1'' AND t = from_epoch_millis(0)) AS l', \
+    'count(DISTINCT v) AS d', 'sum(DISTINCT v) FILTER (WHERE v > 0) AS ds', 'count(DISTINCT t) AS dt', \
+    'sum(CAST(v AS DECIMAL(5, 0))) AS sd']";
+const SUMS: &str = "kind: group_aggregate, key: [k], aggregates: ['sum(v) AS s', 'count(DISTINCT v) AS d']";
+
+/// The results of [`CALLS`].
+fn aggregates(rows: &[&Row]) -> String {
+    let values: Vec<i64> = rows.iter().filter_map(|row| row.1).collect();
+    // A retraction takes the first of equal values, so these are of rows that differ in nothing else.
+    let picked = rows.iter().filter(|row| (row.0, row.2) == (Some(1), 0));
+    let picked: Vec<i64> = picked.filter_map(|row| row.1).collect();
+    let sum = |values: &mut dyn Iterator<Item = &i64>| values.copied().reduce(|sum, value| sum + value);
+    let (total, distinct) = (sum(&mut values.iter()), values.iter().copied().collect::<BTreeSet<_>>());
+    let results = [
+        rows.len().to_string(),
+        values.len().to_string(),
+        word("", total),
+        word("", values.iter().min()),
+        word("", values.iter().filter(|value| **value >= 0).max()),
+        word("", total.map(|total| format!("{:?}", total as f64 / values.len() as f64))),
+        word("", picked.first()),
+        word("", picked.last()),
+        distinct.len().to_string(),
+        word("", sum(&mut distinct.range(1..))),
+        rows.iter().map(|row| row.2).collect::<BTreeSet<_>>().len().to_string(),
+        word("", total),
+    ];
+    results.join(" ")
+}
+
+fn by_key(rows: &[Row]) -> BTreeMap<String, Vec<&Row>> {
+    let mut groups: BTreeMap<String, Vec<&Row>> = BTreeMap::new();
+    rows.iter().for_each(|row| groups.entry(word("k", row.0)).or_default().push(row));
+    groups
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(40))]
+
+    #[test]
+    fn results_are_those_of_the_rows_that_are_there(
+        batches in batches(),
+        columns in prop::sample::select(vec![APPENDING, UPDATING, UPDATING]),
+        shape in 0..6,
+    ) {
+        let plan = |settings: &str| operator(columns, &format!("kind: group_aggregate, {settings}"));
+        match shape {
+            0 => check_model(&plan("key: [k]"), &batches, |rows| by_key(rows).into_keys().collect()),
+            1 => check_model(&plan(&format!("aggregates: {CALLS}")), &batches, |rows| {
+                rows.first().map(|_| aggregates(&rows.iter().collect::<Vec<_>>())).into_iter().collect()
+            }),
+            _ => check_model(&plan(&format!("key: [k], aggregates: {CALLS}")), &batches, |rows| {
+                by_key(rows).iter().map(|(key, rows)| format!("{key} {}", aggregates(rows))).collect()
+            }),
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(6))]
+
+    #[test]
+    fn runs_go_on_wherever_they_are_cut(
+        appending in runs(1, print_appending),
+        updating in runs(1, print_updating),
+        rest in prop::sample::select(vec!["key: [k]", "key: [k], state_ttl: 9 us", "state_ttl: 9 us"]),
+    ) {
+        let calls = "['last(v) AS l', 'avg(v) AS a', 'sum(v) AS s', 'count(DISTINCT v) AS d']";
+        let settings = format!("kind: group_aggregate, aggregates: {calls}, flush_interval: 0 s, {rest}");
+        check_cut(APPENDING, &settings, &appending);
+        check_cut(UPDATING, &settings, &updating);
+    }
+}
+
+#[test]
+fn one_change_per_key_leaves_and_none_for_the_same_result() {
+    let script = "rows a 1 1 0 | b 2 1 0\nwm 5\nrows a 3 1 0 | c 1 1 0 | c 1 1 3\nclock 0.099\nclock 0.001\n\
+                  rows a 3 1 1 | a 3 1 2 | b 2 1 3 | b 2 1 3\nclock 1\nrows a 5 1 0\nwm max\nend";
+    expect![[r#"
+        > rows a 1 1 0 | b 2 1 0
+        > wm 5
+          wm 5
+        > rows a 3 1 0 | c 1 1 0 | c 1 1 3
+        > clock 0.099
+        > clock 0.001
+          main (k s d)
+          main +I a 4 2
+          main +I b 2 1
+        > rows a 3 1 1 | a 3 1 2 | b 2 1 3 | b 2 1 3
+          bad bad-record-retraction: a row is taken back that is not there: it never came, or its state has expired <- {"k":"b","v":2,"t":"1970-01-01T00:00:01Z","__weir_change":3}
+        > clock 1
+          main -D b 2 1
+        > rows a 5 1 0
+        > wm max
+          main +U a 9 3
+          wm max
+        > end
+    "#]].assert_eq(&transcript(UPDATING, SUMS, script));
+}
+
+#[test]
+fn group_is_forgotten_when_the_watermark_has_passed_its_last_row_by_the_time_to_live() {
+    let script = "rows a 1 10 | b 1 10\nwm 14.999999\nrows a 1 11\nwm 15\nrows a 2 12 | b 1 12\nwm max";
+    expect![[r#"
+        > rows a 1 10 | b 1 10
+        > wm 14.999999
+          main (k s d)
+          main +I a 1 1
+          main +I b 1 1
+          wm 14.999999
+        > rows a 1 11
+        > wm 15
+          wm 15
+        > rows a 2 12 | b 1 12
+        > wm max
+          main +U a 4 2
+          main +I b 1 1
+          wm max
+    "#]]
+    .assert_eq(&transcript(APPENDING, &format!("{SUMS}, state_ttl: 5 s"), script));
+}
+
+#[test]
+fn rows_without_event_time_are_as_old_as_the_watermark() {
+    let script = "rows a 1 | b 1\nwm 100\nwm 104\nrows a 2\nwm 105\nrows a 4 | b 4\nwm max";
+    expect![[r#"
+        > rows a 1 | b 1
+        > wm 100
+          main (k s d)
+          main +I a 1 1
+          main +I b 1 1
+          wm 100
+        > wm 104
+          wm 104
+        > rows a 2
+        > wm 105
+          wm 105
+        > rows a 4 | b 4
+        > wm max
+          main +U a 7 3
+          main +I b 4 1
+          wm max
+    "#]]
+    .assert_eq(&transcript("k STRING, v BIGINT", &format!("{SUMS}, state_ttl: 5 s"), script));
+}
+
+#[test]
+fn input_without_rows_has_a_result_if_that_is_asked_for() {
+    let settings = "kind: group_aggregate, aggregates: ['count(*) AS n', 'max(v) AS m'], emit_empty: true";
+    let found = transcript(UPDATING, settings, "wm max")
+        + &transcript(UPDATING, settings, "rows a 1 1 0\nclock 1\nrows a 1 1 3\nclock 1\nwm max");
+    expect![[r#"
+        > wm max
+          main (n m)
+          main +I 0 -
+          wm max
+        > rows a 1 1 0
+        > clock 1
+          main (n m)
+          main +I 1 1
+        > rows a 1 1 3
+        > clock 1
+          main +U 0 -
+        > wm max
+          wm max
+    "#]]
+    .assert_eq(&found);
+}
+
+#[test]
+fn keys_have_any_type_and_failing_rows_are_set_aside() {
+    let settings = "kind: group_aggregate, key: [x, y, z], aggregates: ['sum(6 / v) AS s']";
+    let script = "rows 0.0 1.5 true 1 | -0.0 1.50 true 2 | - - - 3 | - - - 0 | - - - 6\nend";
+    expect![[r#"
+        > rows 0.0 1.5 true 1 | -0.0 1.50 true 2 | - - - 3 | - - - 0 | - - - 6
+          bad bad-record-expression: division by zero <- {"x":null,"y":null,"z":null,"v":0}
+        > end
+          main (x y z s)
+          main +I 0.0 1.50 true 9
+          main +I - - - 3
+    "#]]
+    .assert_eq(&transcript("x DOUBLE, y DECIMAL(4,2), z BOOLEAN, v BIGINT", settings, script));
+}
+
+#[test]
+fn only_times_may_change_with_a_savepoint() {
+    let changes = |columns: &str, settings: &str| refused_changes((APPENDING, SUMS), (columns, settings));
+    assert_eq!(changes(APPENDING, &format!("{SUMS}, state_ttl: 1 h, flush_interval: 1 s")), [""; 0]);
+    assert_eq!(changes(UPDATING, SUMS), ["inputs"]);
+    assert_eq!(changes("k STRING, v DOUBLE", SUMS), ["aggregates"]);
+    assert_eq!(
+        changes(APPENDING, &SUMS.replace("[k]", "[k, t]").replace("sum", "max")),
+        ["key", "aggregates"]
+    );
+}
+
+#[test]
+fn time_to_live_may_come_and_go_with_a_savepoint() {
+    let (forever, forgetting) =
+        (operator(APPENDING, SUMS), operator(APPENDING, &format!("{SUMS}, state_ttl: 5 s")));
+    let mut running = runner(&forever, 100);
+    running.run("rows a 1 1 | b 1 1");
+    for (planned, script) in [(&forgetting, "rows a 2 13\nwm 15"), (&forever, "rows a 1 99 | b 1 99\nwm 999")]
+    {
+        let tables = running.snapshot();
+        running = runner(planned, 100);
+        running.restore(tables, weir_core::EventTime(10_000_000)).expect("only the time to live differs");
+        running.run(script);
+    }
+    // The value 1 of `a` was forgotten, and counts again.
+    assert!(running.run("end").contains("main +U a 4 3\n  main +I b 1 1\n"));
+}

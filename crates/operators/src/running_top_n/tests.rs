@@ -1,0 +1,246 @@
+//! Tests of `running_top_n.rs`: scripts, a re-computation, and cuts.
+
+use std::cmp::Reverse;
+
+use expect_test::expect;
+use proptest::prelude::*;
+use weir_core::EventTime;
+use weir_testkit::Recorder;
+
+use crate::cut_runs::runs;
+use crate::updating_runs::*;
+
+/// A ranking by `v DESC`.
+#[derive(Clone, Debug)]
+struct Ranking {
+    columns: &'static str,
+    has_partition: bool,
+    rank: &'static str,
+    has_rank: bool,
+    ties: &'static str,
+    offset: usize,
+    limit: usize,
+    /// Whether the order is longer than its prefix.
+    is_long: bool,
+}
+
+fn rankings() -> impl Strategy<Value = Ranking> {
+    let one_of = |words: &[&'static str]| prop::sample::select(words.to_vec());
+    let rank = one_of(&["row_number", "row_number", "rank", "dense_rank"]);
+    let words = (one_of(&[APPENDING, UPDATING]), rank, one_of(&["", "first", "last"]));
+    (words, any::<[bool; 3]>(), 0usize..2, 1usize..4).prop_map(
+        |((columns, rank, ties), [has_partition, has_rank, is_long], offset, limit)| Ranking {
+            columns,
+            has_partition,
+            rank,
+            has_rank,
+            ties,
+            offset,
+            limit,
+            is_long,
+        },
+    )
+}
+
+impl Ranking {
+    fn settings(&self) -> String {
+        let Ranking { rank, ties, offset, limit, .. } = self;
+        let optional = [
+            (self.has_partition, ", partition: [k]".to_owned()),
+            (self.has_rank, ", rank_column: place".to_owned()),
+            (!ties.is_empty(), format!(", ties: {ties}")),
+        ];
+        let optional: String = optional.into_iter().filter_map(|(has, text)| has.then_some(text)).collect();
+        let order = if self.is_long { "t, t, v DESC" } else { "v DESC" };
+        format!("kind: top_n, order_by: [{order}], rank: {rank}, offset: {offset}, limit: {limit}{optional}")
+    }
+
+    fn result(&self, rows: &[Row]) -> Vec<String> {
+        let partition = |row: &Row| row.0.filter(|_| self.has_partition);
+        let order = |row: &Row| (if self.is_long { row.2 } else { 0 }, Reverse(row.1));
+        let mut rows = rows.to_vec();
+        match (self.ties, self.columns) {
+            ("last", _) => rows.reverse(),
+            ("", UPDATING) => rows.sort_by_key(|row| (row.0.map(|key| key.to_string()), row.1, row.2)),
+            _ => {}
+        }
+        rows.sort_by_key(|row| (partition(row), order(row)));
+        let mut result = Vec::new();
+        for rows in rows.chunk_by(|one, next| partition(one) == partition(next)) {
+            for (place, row) in rows.iter().enumerate() {
+                let rank = match self.rank {
+                    "rank" => rows.partition_point(|other| order(other) < order(row)) + 1,
+                    "dense_rank" => rows[..=place].chunk_by(|one, next| order(one) == order(next)).count(),
+                    _ => place + 1,
+                };
+                if self.offset < rank && rank <= self.offset + self.limit {
+                    result.push(
+                        print_row(row) + &if self.has_rank { format!(" {rank}") } else { String::new() },
+                    );
+                }
+            }
+        }
+        result
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(128))]
+
+    #[test]
+    fn results_are_the_best_of_the_rows_that_are_there(batches in batches(), ranking in rankings()) {
+        check_model(&operator(ranking.columns, &ranking.settings()), &batches, |rows| ranking.result(rows));
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(12))]
+
+    #[test]
+    fn runs_go_on_wherever_they_are_cut(
+        appending in runs(1, print_appending),
+        updating in runs(1, print_updating),
+        ranking in rankings(),
+        ttl in prop::sample::select(vec!["", ", state_ttl: 9 us"]),
+    ) {
+        let settings = format!("{}, flush_interval: 0 s{ttl}", ranking.settings());
+        check_cut(ranking.columns, &settings, if ranking.columns == UPDATING { &updating } else { &appending });
+    }
+}
+
+#[test]
+fn only_the_difference_leaves() {
+    let settings = "kind: top_n, order_by: [v DESC NULLS FIRST], limit: 2";
+    let script = "rows a 1 1 0 | b 2 1 0 | c 3 1 0\nclock 1\nrows c 3 1 1 | c 3 1 2 | z 1 1 3\nclock 1\n\
+                  rows d - 1 0 | e 9 1 0 | e 9 1 3\nwm 3\nclock 1\nrows d - 1 3 | c 3 1 3\nend";
+    expect![[r#"
+        > rows a 1 1 0 | b 2 1 0 | c 3 1 0
+        > clock 1
+          main (k v t)
+          main +I c 3 1
+          main +I b 2 1
+        > rows c 3 1 1 | c 3 1 2 | z 1 1 3
+          bad bad-record-retraction: a row is taken back that is not there: it never came, or its state has expired <- {"k":"z","v":1,"t":"1970-01-01T00:00:01Z","__weir_change":3}
+        > clock 1
+        > rows d - 1 0 | e 9 1 0 | e 9 1 3
+        > wm 3
+          wm 3
+        > clock 1
+          main -D b 2 1
+          main +I d - 1
+        > rows d - 1 3 | c 3 1 3
+        > end
+          main -D c 3 1
+          main -D d - 1
+          main +I a 1 1
+          main +I b 2 1
+    "#]].assert_eq(&transcript(UPDATING, settings, script));
+}
+
+#[test]
+fn rows_behind_the_last_rank_are_not_kept_if_none_is_taken_back() {
+    for rank in ["row_number", "rank", "dense_rank"] {
+        let settings = format!("kind: top_n, order_by: [v DESC], limit: 3, rank: {rank}");
+        let mut runner = runner(&operator(APPENDING, &settings), 100);
+        let rows: Vec<String> = (0..300).map(|value| format!("a {value} 1")).collect();
+        runner.run(&format!("rows {}", rows.join(" | ")));
+        assert!(runner.operator().state_bytes() < 2000, "{rank}: {}", runner.operator().state_bytes());
+    }
+}
+
+#[test]
+fn key_of_a_sink_goes_to_the_row_that_is_left() {
+    let script = "rows a 1 1 0 | a 2 1 0\nclock 1\nrows a 1 1 3\nclock 1\nrows a 2 1 3\nend";
+    let found = ["first", "newest"].map(|rule| {
+        transcript(UPDATING, &format!("kind: upsert_by_key, key: [k], on_conflict: {rule}"), script)
+    });
+    expect![[r#"
+        > rows a 1 1 0 | a 2 1 0
+        > clock 1
+          main (k v t)
+          main +I a 1 1
+        > rows a 1 1 3
+        > clock 1
+          main +U a 2 1
+        > rows a 2 1 3
+        > end
+          main -D a 2 1
+        > rows a 1 1 0 | a 2 1 0
+        > clock 1
+          main (k v t)
+          main +I a 2 1
+        > rows a 1 1 3
+        > clock 1
+        > rows a 2 1 3
+        > end
+          main -D a 2 1
+    "#]]
+    .assert_eq(&found.concat());
+}
+
+#[test]
+fn conflict_is_an_error_when_it_lasts() {
+    let planned = operator(UPDATING, "kind: upsert_by_key, key: [k]");
+    let conflict = "rows a 1 1 0 | a 2 1 2 | b 1 1 0 | b 1 1 0\nclock 1";
+    runner(&planned, 100).run(&format!("{conflict}\nclock 100\nrows a 1 1 1\nwm max\nend"));
+    for is_last in [false, true] {
+        let mut runner = runner(&planned, 100);
+        runner.run(conflict);
+        runner.operator().spill().expect("the store is there");
+        let ended = if is_last {
+            runner.operator().on_watermark(EventTime::MAX, &mut Recorder::default())
+        } else {
+            runner.run("clock 60");
+            runner.operator().on_barrier(&mut Recorder::default())
+        };
+        assert_eq!(ended.expect_err("two rows are left").message, "different rows have the same key (a)");
+    }
+}
+
+#[test]
+fn first_and_last_row_need_no_key() {
+    let script = "rows a 1 2 | b 2 1\nrows c 3 3\nwm 5\nrows d 4 6\nwm max\nend";
+    let found =
+        ["first_by_key", "last_by_key"].map(|kind| transcript(APPENDING, &format!("kind: {kind}"), script));
+    expect![[r#"
+        > rows a 1 2 | b 2 1
+        > rows c 3 3
+        > wm 5
+          main (k v t*)
+          main b 2 1
+          wm 5
+        > rows d 4 6
+        > wm max
+          wm max
+        > end
+        > rows a 1 2 | b 2 1
+          main (k v t*)
+          main +I a 1 2
+        > rows c 3 3
+          main +U c 3 3
+        > wm 5
+          wm 5
+        > rows d 4 6
+          main +U d 4 6
+        > wm max
+          wm max
+        > end
+    "#]]
+    .assert_eq(&found.concat());
+}
+
+#[test]
+fn ranking_must_not_change_with_a_savepoint() {
+    let was = (APPENDING, "kind: top_n, order_by: [v DESC], limit: 2");
+    let same = "kind: top_n, order_by: [v desc], limit: 2, state_ttl: 1 h";
+    assert_eq!(refused_changes(was, (APPENDING, same)), [""; 0]);
+    let other = ("k STRING, v BIGINT", "kind: top_n, order_by: [v], limit: 3");
+    assert_eq!(refused_changes(was, other), ["order_by", "limit", "inputs"]);
+}
+
+#[test]
+fn elements_of_arrays_are_taken_back_with_their_row() {
+    let columns = "k STRING, list ARRAY<INT>, __weir_change TINYINT NOT NULL";
+    let found = transcript(columns, "kind: flat_map, array: list", "rows a [1,2] 1 | a [2] 2");
+    assert!(found.ends_with("main -U a 1\n  main -U a 2\n  main +U a 2\n"), "{found}");
+}
