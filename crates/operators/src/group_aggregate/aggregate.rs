@@ -54,7 +54,7 @@ pub(super) trait Aggregate: Send {
 
 /// The state of a call whose rows are never taken back.
 pub(super) fn appending(call: &Call) -> Result<Box<dyn Aggregate>> {
-    Ok(Box::new(Appending { accumulator: call.accumulator()?, call: call.clone(), bound: 0 }))
+    Ok(Box::new(Appending { accumulator: Ok(call.accumulator()?), call: call.clone(), bound: 0 }))
 }
 
 /// The state of a call whose rows may be taken back.
@@ -102,57 +102,73 @@ pub(super) fn argument_of(input: &Input) -> Result<&ArrayRef> {
 }
 
 struct Appending {
-    accumulator: Box<dyn Accumulator>,
+    /// A selection has no way to fail, so its error waits here for the next call that has one.
+    accumulator: Result<Box<dyn Accumulator>>,
     call: Call,
     bound: usize,
+}
+
+fn lost(error: &OperatorError) -> OperatorError {
+    OperatorError::internal(format!("the state of an aggregate was lost when it was moved: {error}"))
+}
+
+impl Appending {
+    fn accumulator(&self) -> Result<&dyn Accumulator> {
+        self.accumulator.as_deref().map_err(lost)
+    }
+
+    fn accumulator_mut(&mut self) -> Result<&mut Box<dyn Accumulator>> {
+        self.accumulator.as_mut().map_err(|error| lost(error))
+    }
+
+    fn selection(&self, ids: &[u32]) -> Result<Box<dyn Accumulator>> {
+        let mut selection = self.call.accumulator()?;
+        selection.resize(ids.len());
+        selection.merge(&(0..ids.len() as u32).collect::<Vec<_>>(), self.accumulator()?, ids)?;
+        Ok(selection)
+    }
 }
 
 impl Aggregate for Appending {
     fn resize(&mut self, bound: usize) {
         self.bound = bound;
-        self.accumulator.resize(bound);
+        self.accumulator.iter_mut().for_each(|accumulator| accumulator.resize(bound));
     }
 
     /// All rows have the same time, so `first` and `last` go by arrival.
     fn update(&mut self, ids: &[u32], input: &Input, _signs: &[i8]) -> Result<()> {
         let reads_times = matches!(self.call.function, AggregateFunction::First | AggregateFunction::Last);
-        self.accumulator.update(ids, input, &vec![0; if reads_times { ids.len() } else { 0 }])
+        self.accumulator_mut()?.update(ids, input, &vec![0; if reads_times { ids.len() } else { 0 }])
     }
 
     fn evaluate(&self, ids: &[u32]) -> Result<ArrayRef> {
-        self.accumulator.evaluate(ids)
+        self.accumulator()?.evaluate(ids)
     }
 
     fn clear(&mut self, id: u32) {
-        self.accumulator.reset(id);
+        self.accumulator.iter_mut().for_each(|accumulator| accumulator.reset(id));
     }
 
     fn select(&self, ids: &[u32]) -> Box<dyn Aggregate> {
-        let mut accumulator = self.call.accumulator().expect("the call has made one before");
-        accumulator.resize(ids.len());
-        let places: Vec<u32> = (0..ids.len() as u32).collect();
-        accumulator.merge(&places, self.accumulator.as_ref(), ids).expect("merging only copies values");
-        Box::new(Appending { accumulator, call: self.call.clone(), bound: ids.len() })
+        Box::new(Appending { accumulator: self.selection(ids), call: self.call.clone(), bound: ids.len() })
     }
 
     fn copy(&self, ids: &[u32]) -> Result<CopiedColumns> {
-        let columns = self.accumulator.partial(ids)?;
+        let columns = self.accumulator()?.partial(ids)?;
         Ok(Box::new(move || Ok(columns)))
     }
 
     fn restore(&mut self, ids: &[u32], columns: &[ArrayRef]) -> Result<()> {
-        self.accumulator.merge_partial(ids, columns)
+        self.accumulator_mut()?.merge_partial(ids, columns)
     }
 
     fn size_bytes(&self) -> usize {
-        self.accumulator.size_bytes()
+        self.accumulator.iter().map(|accumulator| accumulator.size_bytes()).sum()
     }
 
     fn bytes_of(&self, _id: u32) -> usize {
-        match self.accumulator.long_bytes() {
-            0 => 0,
-            bytes => bytes / self.bound.max(1),
-        }
+        let bytes: usize = self.accumulator.iter().map(|accumulator| accumulator.long_bytes()).sum();
+        if bytes == 0 { 0 } else { bytes / self.bound.max(1) }
     }
 }
 

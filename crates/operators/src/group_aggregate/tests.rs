@@ -70,7 +70,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(6))]
+    #![proptest_config(ProptestConfig::with_cases(16))]
 
     #[test]
     fn runs_go_on_wherever_they_are_cut(
@@ -222,4 +222,21 @@ fn time_to_live_may_come_and_go_with_a_savepoint() {
     }
     // The value 1 of `a` was forgotten, and counts again.
     assert!(running.run("end").contains("main +U a 4 3\n  main +I b 1 1\n"));
+}
+
+#[test]
+fn values_of_one_hot_group_are_copied_in_steps_and_go_to_disk() {
+    let planned = operator(APPENDING, "kind: group_aggregate, aggregates: ['count(DISTINCT v) AS d']");
+    let mut running = runner(&planned, 100);
+    let rows = |values: std::ops::Range<i32>| {
+        values.map(|value| format!("a {value} 1")).collect::<Vec<_>>().join("|")
+    };
+    running.run(&format!("rows {}", rows(0..500)));
+    let tables = running.snapshot();
+    assert_eq!(tables[1].num_rows(), 500);
+    assert!(tables[1].batches.iter().all(|batch| batch.num_rows() <= 2));
+    let before = running.operator().state_bytes();
+    running.operator().spill().expect("the store is there");
+    assert!(running.operator().state_bytes() < before / 2);
+    assert!(running.run(&format!("rows {}\nend", rows(400..600))).contains("main +U 600\n"));
 }
