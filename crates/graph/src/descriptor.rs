@@ -325,6 +325,16 @@ fn watermark(settings: &Settings<'_>) -> WatermarkStrategy {
     strategy
 }
 
+fn window_top_n(settings: &Settings<'_>) -> WindowTopN {
+    WindowTopN {
+        partition: columns(settings, "partition", false),
+        order_by: columns(settings, "order_by", true),
+        limit: settings.integer("limit", 1..=1_000_000).unwrap_or(1),
+        rank: window_rank(settings),
+        rank_column: settings.text("rank_column"),
+    }
+}
+
 /// `ties: true` is another way to say `rank: rank`.
 fn window_rank(settings: &Settings<'_>) -> Rank {
     let (rank, ties) = (Rank::read(settings), settings.boolean("ties"));
@@ -370,13 +380,7 @@ impl OperatorKind {
             }),
             "join" | "interval_join" | "temporal_join" => OperatorKind::Join(Join::read(kind, settings)),
             "lookup" => OperatorKind::Lookup(Lookup::read(settings)),
-            "window_top_n" => OperatorKind::WindowTopN(WindowTopN {
-                partition: columns(settings, "partition", false),
-                order_by: columns(settings, "order_by", true),
-                limit: settings.integer("limit", 1..=1_000_000).unwrap_or(1),
-                rank: window_rank(settings),
-                rank_column: settings.text("rank_column"),
-            }),
+            "window_top_n" => OperatorKind::WindowTopN(window_top_n(settings)),
             "last_by_key" => OperatorKind::LastByKey(LastByKey {
                 key: columns(settings, "key", false),
                 order_by: columns(settings, "order_by", false),
