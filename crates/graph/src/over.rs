@@ -144,7 +144,12 @@ pub fn typed_default(default: &str, found: &DataType, wanted: &DataType) -> Stri
 }
 
 fn frame(settings: &Settings<'_>) -> Option<Frame> {
-    let is_unbounded = |field: &str| matches!(settings.get(field), Some(Value::Text(text)) if text.eq_ignore_ascii_case("unbounded"));
+    let is_unbounded = |field: &str| {
+        settings
+            .get(field)
+            .and_then(Value::as_text)
+            .is_some_and(|text| text.eq_ignore_ascii_case("unbounded"))
+    };
     match (settings.has("rows"), settings.has("range")) {
         (true, true) => {
             settings.problem("range", "a call has either 'rows' or 'range'");

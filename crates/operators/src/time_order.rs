@@ -6,9 +6,9 @@
 //! pop     merges the runs up to a time; a heap knows which run is next
 //! spill   merges all runs into parts on disk; each part becomes a run again when its first row is next
 //! ```
-//! There is one buffer for all keys, so a watermark costs nothing for keys without waiting rows. Rows of equal
-//! time leave in the order in which they came, as in Flink. For that each row has a number, which checkpoints
-//! keep. Numbers of different subtasks may be equal after a restore; those of one key never are.
+//! There is one buffer for all keys, so a watermark costs nothing for keys without waiting rows. Rows of
+//! equal time leave in the order in which they came, as in Flink. For that each row has a number, which
+//! checkpoints keep. Numbers of different subtasks may be equal after a restore; those of one key are not.
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;

@@ -1,6 +1,7 @@
 //! One call of `over`: evaluates its arguments for a batch, and leads the rows through the queues of their
 //! keys. What a row does to a queue is up to a [`Fold`].
 
+use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BinaryArray, RecordBatch, new_empty_array};
 use arrow_buffer::NullBuffer;
 use arrow_schema::{DataType, SchemaRef};
@@ -158,6 +159,10 @@ impl Call {
             _ => NullBuffer::union(column.as_ref().and_then(Array::logical_nulls).as_ref(), passing.as_ref()),
         };
         let values = match (&self.method, column) {
+            // Texts that are only compared for equality are shortest as they are.
+            (Method::Distinct(..), Some(column)) if *column.data_type() == DataType::Utf8 => {
+                Some(column.as_string::<i32>().clone().into())
+            }
             (Method::Pick(_, codec) | Method::Distinct(_, Some(codec)), Some(column)) => {
                 Some(codec.encode(column)?)
             }

@@ -85,6 +85,9 @@ impl<'a> Distinct<'a> {
     /// Makes room for a row, and finds the newest entry of its value.
     #[inline]
     fn find(&mut self, queue: &mut Queue, row: Row<'_>) -> Result<Option<Entry>> {
+        if queue.entry_bytes() > SEARCHED_MAX && self.indexes.of(queue, row.id).is_none() {
+            self.indexes.extend(queue, row.id, queue.entries().filter(|entry| is_newest(queue, entry)));
+        }
         let head = queue.head();
         queue.reserve(self.totals.total.word_count(), Some(row.value.len() + 1))?;
         let is_same = |entry: &Entry| is_newest(queue, entry) && value_of(queue, entry) == row.value;
@@ -145,8 +148,6 @@ impl Fold for Distinct<'_> {
         queue.push(row.position, row.value, &[NEWEST]);
         if has_index {
             self.indexes.extend(queue, row.id, std::iter::once(queue.entry(start)));
-        } else if queue.entry_bytes() > SEARCHED_MAX {
-            self.indexes.extend(queue, row.id, queue.entries().filter(|entry| is_newest(queue, entry)));
         }
         Ok(())
     }

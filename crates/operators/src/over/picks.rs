@@ -107,7 +107,7 @@ impl Fold for Picks<'_> {
             Pick::First | Pick::Lag => false,
         };
         while let Some(beaten) = newest(queue).filter(|entry| is_beaten(value_of(queue, entry))) {
-            queue.truncate(beaten.start);
+            queue.pop_newest(beaten.start);
         }
         // Where no row leaves, only the oldest entry is ever the result.
         if self.length.is_none() && queue.entry_bytes() > 0 {
@@ -123,9 +123,8 @@ impl Fold for Picks<'_> {
 
     #[inline]
     fn result(&mut self, queue: &Queue, position: i64) {
-        let is_result =
-            |entry: &Entry| self.pick != Pick::Lag || Some(position - entry.position) == self.length;
-        let found = queue.oldest().filter(is_result);
+        let is_full = || queue.oldest_position().map(|oldest| position - oldest) == self.length;
+        let found = queue.oldest().filter(|_| self.pick != Pick::Lag || is_full());
         self.is_found.push(found.is_some());
         self.values.push(found.map_or(&self.codec.null[..], |entry| value_of(queue, &entry)));
     }

@@ -2,19 +2,37 @@
 //! to the newest, all in one allocation (pure). It does not know what words and values mean.
 //!
 //! ```text
-//! | words | free | entry | entry | entry | free |       entry: position (8 bytes), length, value
-//!                ^ head                  ^ tail
+//! | two positions | words | free | entry | entry | entry | free |       entry: tag, step, length, value
+//!                                ^ head                  ^ tail
 //! ```
-//! A length has one byte, or five from 255 on. Checkpoints hold the number of words, the words and the
-//! entries as they are here, so this is a format on disk. Numbers are little-endian.
+//! An entry has only the step from the position of the entry before it. Its tag says how many bytes the step
+//! has (3 bits), whether it counts in thousands (1 bit; most times are whole milliseconds), and how long the
+//! value is (4 bits). Only a long value has four more bytes for its length. So a row of a week's frame costs
+//! five bytes and its argument.
+//!
+//! Checkpoints hold the number of words and then all this without the free parts, so it is a format on disk.
+//! Numbers are little-endian.
 
 use std::ops::Range;
 
 use weir_operator_api::{OperatorError, Result};
 
 const WORD: usize = size_of::<i64>();
+/// Before the words of the owner: the position that the step of the oldest entry counts from, and the position
+/// of the newest entry.
+const BASE: usize = 0;
+const NEWEST: usize = 1;
+const OWN_WORDS: usize = 2;
+/// The parts of a tag.
+const STEP_BYTES: u8 = 0b111;
+const IN_THOUSANDS: u8 = 0b1000;
+const LENGTH_SHIFT: u8 = 4;
 /// In the place of a length: the length follows in four bytes.
-const LONG: u8 = u8::MAX;
+const LONG: usize = 15;
+/// No bounded frame is longer than this, and in others positions do not matter.
+const STEP_MAX: i64 = (1 << 56) - 1;
+/// The most bytes of an entry besides its value.
+const OVERHEAD_MAX: usize = 12;
 /// A column of a checkpoint holds no more than 2 GiB. **Units**: bytes.
 const BYTES_MAX: usize = 1 << 30;
 
@@ -31,8 +49,6 @@ pub(super) struct Queue {
 pub(super) struct Entry {
     /// Where it begins.
     pub(super) start: usize,
-    /// The event time of its row, or the number of the row within its key.
-    pub(super) position: i64,
     /// Where its value is. The next entry begins at the end of it.
     pub(super) value: Range<usize>,
 }
@@ -68,12 +84,22 @@ impl Queue {
 
     #[inline]
     pub(super) fn word(&self, index: usize) -> i64 {
-        i64::from_le_bytes(first(self.bytes.get(index * WORD..).unwrap_or_default()))
+        self.own_word(OWN_WORDS + index)
     }
 
     /// Sets a word. [`Queue::reserve`] has made room for it.
     #[inline]
     pub(super) fn set_word(&mut self, index: usize, word: i64) {
+        self.set_own_word(OWN_WORDS + index, word);
+    }
+
+    #[inline]
+    fn own_word(&self, index: usize) -> i64 {
+        i64::from_le_bytes(first(self.bytes.get(index * WORD..).unwrap_or_default()))
+    }
+
+    #[inline]
+    fn set_own_word(&mut self, index: usize, word: i64) {
         self.bytes[index * WORD..][..WORD].copy_from_slice(&word.to_le_bytes());
     }
 
@@ -90,13 +116,28 @@ impl Queue {
     /// The entry that begins here.
     #[inline]
     pub(super) fn entry(&self, start: usize) -> Entry {
-        let position = i64::from_le_bytes(first(&self.bytes[start..]));
-        let after = start + WORD + 1;
-        let value = match self.bytes[start + WORD] {
+        let tag = self.bytes[start];
+        let after = start + 1 + usize::from(tag & STEP_BYTES);
+        let value = match usize::from(tag >> LENGTH_SHIFT) {
             LONG => after + 4..after + 4 + u32::from_le_bytes(first(&self.bytes[after..])) as usize,
-            length => after..after + usize::from(length),
+            length => after..after + length,
         };
-        Entry { start, position, value }
+        Entry { start, value }
+    }
+
+    /// The step of the entry that begins here.
+    #[inline]
+    fn step(&self, start: usize) -> i64 {
+        let tag = self.bytes[start];
+        let bytes = &self.bytes[start + 1..][..usize::from(tag & STEP_BYTES)];
+        let step = bytes.iter().rev().fold(0, |step: i64, byte| step << 8 | i64::from(*byte));
+        if tag & IN_THOUSANDS == 0 { step } else { step * 1000 }
+    }
+
+    /// The position of the oldest entry: the event time of its row, or the number of the row within its key.
+    #[inline]
+    pub(super) fn oldest_position(&self) -> Option<i64> {
+        (self.head < self.tail).then(|| self.own_word(BASE) + self.step(self.head()))
     }
 
     #[inline]
@@ -115,14 +156,16 @@ impl Queue {
     /// [`Queue::reserve`].
     #[inline]
     pub(super) fn pop_before(&mut self, position: i64) -> Option<Entry> {
-        let oldest = self.oldest().filter(|oldest| oldest.position < position)?;
+        self.set_own_word(BASE, self.oldest_position().filter(|oldest| *oldest < position)?);
+        let oldest = self.entry(self.head());
         self.head = oldest.value.end as u32;
         Some(oldest)
     }
 
-    /// Removes the entries from the one that begins here on.
+    /// Removes the newest entry, which begins here.
     #[inline]
-    pub(super) fn truncate(&mut self, start: usize) {
+    pub(super) fn pop_newest(&mut self, start: usize) {
+        self.set_own_word(NEWEST, self.own_word(NEWEST) - self.step(start));
         self.tail = start as u32;
     }
 
@@ -132,15 +175,15 @@ impl Queue {
     /// **Errors**: `frame-too-large`.
     #[inline]
     pub(super) fn reserve(&mut self, word_count: usize, value: Option<usize>) -> Result<()> {
-        let added = value.map_or(0, |length| WORD + 1 + length + if length < LONG.into() { 0 } else { 4 });
+        let added = value.map_or(0, |length| OVERHEAD_MAX + length);
         if !self.bytes.is_empty() && self.tail() + added <= self.bytes.len() {
             return Ok(());
         }
-        self.move_entries(word_count * WORD, added)
+        self.move_entries((OWN_WORDS + word_count) * WORD, added)
     }
 
-    /// Moves the entries to the front, or to new memory. At least an eighth is free afterwards, so that each
-    /// byte is moved a few times only.
+    /// Moves the entries to the front, or to new memory. At least a sixteenth is free afterwards, so that
+    /// each byte is moved a bounded number of times.
     fn move_entries(&mut self, word_bytes: usize, added: usize) -> Result<()> {
         let (entries, end) = (self.head()..self.tail(), word_bytes + self.entry_bytes());
         let needed = end + added;
@@ -148,10 +191,10 @@ impl Queue {
             let message = "the rows of one key in the frame of one call take more than 1 GiB";
             return Err(OperatorError::user("frame-too-large", message));
         }
-        if (needed + entries.len() / 8..2 * needed + 64).contains(&self.bytes.len()) {
+        if (needed + entries.len() / 16..2 * needed + 64).contains(&self.bytes.len()) {
             self.bytes.copy_within(entries, word_bytes);
         } else {
-            let mut bytes = vec![0; (needed + entries.len() / 4).next_multiple_of(16)].into_boxed_slice();
+            let mut bytes = vec![0; (needed + entries.len() / 8).next_multiple_of(16)].into_boxed_slice();
             if !self.bytes.is_empty() {
                 bytes[..word_bytes].copy_from_slice(&self.bytes[..word_bytes]);
                 bytes[word_bytes..end].copy_from_slice(&self.bytes[entries]);
@@ -162,16 +205,21 @@ impl Queue {
         Ok(())
     }
 
-    /// Adds an entry whose value has two parts. [`Queue::reserve`] has made room for it.
+    /// Adds an entry whose value has two parts. [`Queue::reserve`] has made room for it. Positions never go
+    /// back.
     #[inline]
     pub(super) fn push(&mut self, position: i64, value: &[u8], suffix: &[u8]) {
-        self.append(&position.to_le_bytes());
-        match value.len() + suffix.len() {
-            short if short < LONG.into() => self.append(&[short as u8]),
-            long => {
-                self.append(&[LONG]);
-                self.append(&(long as u32).to_le_bytes());
-            }
+        if self.head == self.tail {
+            [BASE, NEWEST].into_iter().for_each(|index| self.set_own_word(index, position));
+        }
+        let step = position.saturating_sub(self.own_word(NEWEST)).min(STEP_MAX);
+        self.set_own_word(NEWEST, position);
+        let (step, unit) = if step % 1000 == 0 { (step / 1000, IN_THOUSANDS) } else { (step, 0) };
+        let (step_bytes, length) = (WORD - step.leading_zeros() as usize / 8, value.len() + suffix.len());
+        self.append(&[step_bytes as u8 | unit | (length.min(LONG) as u8) << LENGTH_SHIFT]);
+        self.append(&step.to_le_bytes()[..step_bytes]);
+        if length >= LONG {
+            self.append(&(length as u32).to_le_bytes());
         }
         self.append(value);
         self.append(suffix);
@@ -187,7 +235,7 @@ impl Queue {
     pub(super) fn write(&self, word_count: usize, out: &mut Vec<u8>) {
         if !self.bytes.is_empty() {
             out.push(word_count as u8);
-            out.extend_from_slice(&self.bytes[..word_count * WORD]);
+            out.extend_from_slice(&self.bytes[..(OWN_WORDS + word_count) * WORD]);
             out.extend_from_slice(&self.bytes[self.head()..self.tail()]);
         }
     }
@@ -195,6 +243,7 @@ impl Queue {
     /// Reads what [`Queue::write`] wrote.
     pub(super) fn read(written: &[u8]) -> Queue {
         let Some((word_count, bytes)) = written.split_first() else { return Queue::default() };
-        Queue { bytes: bytes.into(), head: u32::from(*word_count) * WORD as u32, tail: bytes.len() as u32 }
+        let head = (OWN_WORDS + usize::from(*word_count)) * WORD;
+        Queue { bytes: bytes.into(), head: head as u32, tail: bytes.len() as u32 }
     }
 }

@@ -116,6 +116,18 @@ fn sums_of_floats_keep_nothing_of_rows_that_have_left() {
 }
 
 #[test]
+fn positions_are_exact_whatever_their_steps() {
+    let calls = ["count(*) AS n; range 36500 d", "max(v) AS m; range 1 s"];
+    let times = [-5, 995, 1_000_995, 1_000_996, 3_153_600_000_000_995i64, 3_153_600_000_000_996];
+    let rows: Vec<String> = (0..).zip(times).map(|(at, time)| format!("a {} {time}us", 9 - at)).collect();
+    let mut runner = runner(INPUT, &calls, &[("emit", "on_arrival")], 9);
+    runner.batch(0, Batch::new(read_rows(&schema(INPUT), &rows.join("\n")), 0));
+    let results = |row: &String| row.splitn(4, ' ').last().map(str::to_owned);
+    let found: Vec<String> = runner.recorder.rows(OutputTag::Main).iter().filter_map(results).collect();
+    assert_eq!(found, ["1 9", "2 9", "3 8", "4 7", "4 5", "4 5"]);
+}
+
+#[test]
 fn sum_that_does_not_fit_fails_the_job() {
     let mut runner = runner(INPUT, &["sum(v) AS s; rows 1"], &[("emit", "on_arrival")], 9);
     let batch = Batch::new(read_rows(&schema(INPUT), &format!("a {} 1 | a 1 2", i64::MAX)), 0);
@@ -133,6 +145,43 @@ fn keys_whose_ranges_have_run_out_are_forgotten() {
     runner.run("wm 11");
     assert_eq!(runner.snapshot()[0].num_rows(), 0);
     assert!(runner.operator().state_bytes() < full / 10);
+}
+
+/// A million cards have to fit 1.5 GB.
+#[test]
+fn card_with_three_rows_a_day_for_a_week_takes_less_than_1500_bytes() {
+    let calls = [
+        "count(*) AS n5; range 5 min",
+        "count(*) AS n; range 7 d",
+        "sum(amount) AS spent; range 7 d",
+        "max(amount) AS most; range 7 d",
+        "count(DISTINCT merchant) AS merchants; range 7 d",
+    ];
+    let input = "k STRING, amount DECIMAL(12, 2), merchant STRING, t TIMESTAMP*";
+    let mut runner = runner(input, &calls, &[("emit", "on_arrival")], 8192);
+    for round in 0..30 {
+        let row = |card: i64| {
+            let (cents, merchant) = ((card * 7 + round * 7919) % 50_000, card + round % 9);
+            format!("card-{card:07} {}.{:02} m{merchant:06} {}", cents / 100, cents % 100, round * 8 * 3600)
+        };
+        let rows: Vec<String> = (0..128).map(row).collect();
+        runner.batch(0, Batch::new(read_rows(&schema(input), &rows.join("\n")), 0));
+    }
+    let bytes = runner.operator().state_bytes() / 128;
+    println!("{bytes} bytes per card");
+    assert!(bytes < 1500, "{bytes}");
+}
+
+#[test]
+fn rows_of_one_time_keep_their_order_over_spills_and_restores() {
+    let [mut old, mut new] = [(); 2].map(|()| runner(INPUT, &["row_number() AS n"], &[], 2));
+    old.run("rows a 4 1 | a 3 1 | a 9 1");
+    old.operator().spill().expect("the store is there");
+    old.run("rows a 2 1");
+    new.restore(old.snapshot(), EventTime::MIN).expect("the state fits");
+    new.batch(0, Batch::new(read_rows(&schema(INPUT), "a 1 1"), 0));
+    new.watermark(EventTime::MAX);
+    assert_eq!(new.recorder.rows(OutputTag::Main), ["a 4 1 1", "a 3 1 2", "a 9 1 3", "a 2 1 4", "a 1 1 5"]);
 }
 
 #[test]
@@ -171,7 +220,7 @@ fn values_have_the_bytes_that_checkpoints_hold() {
 }
 
 /// Each call, and how it follows from the values of its frame.
-const MODELS: [(&str, fn(&[i64]) -> Option<i64>); 10] = [
+const MODELS: [(&str, fn(&[i64]) -> Option<i64>); 11] = [
     ("count(v)", |values| Some(values.len() as i64)),
     ("sum(v)", |values| values.iter().copied().reduce(|a, b| a + b)),
     ("sum(CAST(v AS DOUBLE))", |values| values.iter().copied().reduce(|a, b| a + b)),
@@ -179,6 +228,9 @@ const MODELS: [(&str, fn(&[i64]) -> Option<i64>); 10] = [
     ("count(DISTINCT v)", |values| Some(BTreeSet::from_iter(values).len() as i64)),
     ("sum(DISTINCT v)", |values| {
         BTreeSet::from_iter(values.iter().copied()).into_iter().reduce(|a, b| a + b)
+    }),
+    ("count(DISTINCT 'a rather long text ' || CAST(v AS STRING))", |values| {
+        Some(BTreeSet::from_iter(values).len() as i64)
     }),
     ("min(v)", |values| values.iter().copied().min()),
     ("max(v)", |values| values.iter().copied().max()),
@@ -188,6 +240,10 @@ const MODELS: [(&str, fn(&[i64]) -> Option<i64>); 10] = [
 
 /// Whether a frame is a range, and its length.
 type RandomFrame = (bool, Option<i64>);
+
+fn values() -> impl Strategy<Value = Option<i64>> {
+    prop::option::weighted(0.9, (-4i64..5).prop_map(|value| value * 50))
+}
 
 fn frames() -> impl Strategy<Value = RandomFrame> {
     (any::<bool>(), prop::option::weighted(0.8, 0i64..16))
@@ -238,7 +294,7 @@ proptest! {
     #[test]
     fn results_are_those_of_frames_computed_anew(
         rows in prop::collection::vec(
-            (prop::option::of(0u8..2), prop::option::weighted(0.9, (-4i64..5).prop_map(|v| v * 50)), 0i64..40),
+            (prop::option::of(0u8..2), values(), 0i64..40),
             1..90,
         ),
         frame in frames(),

@@ -9,6 +9,7 @@
 //! **Source**: the Two-Stacks Lite algorithm in Tangwongsan, Hirzel and Schneider, In-order sliding-window
 //! aggregation in worst-case constant time, 2021; Neumaier's compensated sum.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow_array::builder::BinaryBuilder;
@@ -139,12 +140,23 @@ pub(super) struct Totals<'c> {
     exact: Vec<i128>,
     floats: Vec<f64>,
     has_overflowed: bool,
+    /// Scratch: the values of the entries that become the older part.
+    turned: Vec<Range<usize>>,
 }
 
 impl<'c> Totals<'c> {
     pub(super) fn new(total: Total, call: &'c Call, length: Option<i64>) -> Self {
-        let (counts, exact, floats) = Default::default();
-        Totals { total, is_bounded: length.is_some(), call, counts, exact, floats, has_overflowed: false }
+        let (counts, exact, floats, turned) = Default::default();
+        Totals {
+            total,
+            is_bounded: length.is_some(),
+            call,
+            counts,
+            exact,
+            floats,
+            has_overflowed: false,
+            turned,
+        }
     }
 
     /// Adds a value to the words.
@@ -160,7 +172,7 @@ impl<'c> Totals<'c> {
 
     /// Takes a value of the queue from the words. The sum of floats stays as it is.
     #[inline]
-    pub(super) fn exclude(&self, queue: &mut Queue, value: std::ops::Range<usize>) {
+    pub(super) fn exclude(&self, queue: &mut Queue, value: Range<usize>) {
         queue.set_word(COUNT, queue.word(COUNT) - 1);
         if let Total::Exact(_) = self.total {
             // No decimal is the least number of 128 bits.
@@ -176,17 +188,16 @@ impl<'c> Totals<'c> {
     }
 
     /// Makes all entries of floats the older part.
-    fn turn(queue: &mut Queue) {
+    fn turn(&mut self, queue: &mut Queue) {
         Compensated::default().store(queue);
-        let Some(oldest) = queue.oldest() else { return };
-        let (count, stride) = (queue.word(COUNT), oldest.value.end - oldest.start);
+        self.turned.extend(queue.entries().map(|entry| entry.value));
         let mut sum = Compensated::default();
-        for offset in (0..count as usize).rev().map(|entry| entry * stride) {
-            let value = queue.bytes_mut(oldest.value.start + offset..oldest.value.end + offset);
+        for value in self.turned.drain(..).rev() {
+            let value = queue.bytes_mut(value);
             sum = sum.plus(value);
             value.copy_from_slice(&sum.total().to_le_bytes());
         }
-        queue.set_word(OLDER, count);
+        queue.set_word(OLDER, queue.word(COUNT));
     }
 
     fn exact_column(self, nulls: Option<NullBuffer>) -> Result<ArrayRef> {
@@ -225,7 +236,7 @@ impl Fold for Totals<'_> {
                 continue;
             }
             match queue.word(OLDER) {
-                0 => Totals::turn(queue),
+                0 => self.turn(queue),
                 older => queue.set_word(OLDER, older - 1),
             }
         }
