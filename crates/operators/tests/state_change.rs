@@ -248,3 +248,21 @@ fn quality_keeps_the_key_of_its_unique_rule() {
              operator a new uid"],
     );
 }
+
+#[test]
+fn joins_keep_what_their_numbers_of_partners_and_their_watermarks_rest_on() {
+    let join = |rest: &str| format!("inputs: [wm, other], left_key: [k], right_key: [k], {rest}");
+    let (regular, interval) =
+        (join("kind: join, join: semi"), join("kind: interval_join, join: semi, lower: 0 s"));
+    let old = ("k INT, v INT", regular.as_str(), ROWS);
+    taken(old, ("k BIGINT, v BIGINT, w STRING", &format!("{regular}, left_state_ttl: 1 h")));
+    let new_uid = "give the operator a new uid";
+    let expected = format!("operator 'op', join: the state was kept with semi, the job has anti; {new_uid}");
+    refused(old, (old.0, &join("kind: join, join: anti")), &[&expected]);
+    let expected = format!("operator 'op', upper: the state was kept with 1 us, the job has 2 us; {new_uid}");
+    refused(
+        (old.0, &format!("{interval}, upper: 1 us"), ROWS),
+        (old.0, &format!("{interval}, upper: 2 us")),
+        &[&expected],
+    );
+}

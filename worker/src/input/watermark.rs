@@ -329,4 +329,20 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn each_input_has_the_watermark_of_its_own_channels() {
+        let mut valve = WatermarkValve::new(3);
+        let inputs = |valve: &WatermarkValve| valve.input_watermarks(2, |channel| channel / 2);
+        [5, 7, 3]
+            .into_iter()
+            .enumerate()
+            .for_each(|(channel, time)| _ = valve.on_watermark(channel, EventTime(time)));
+        assert_eq!(inputs(&valve), [EventTime(5), EventTime(3)]);
+        valve.on_idle(0);
+        valve.on_idle(2);
+        assert_eq!(inputs(&valve), [EventTime(7), EventTime(3)]);
+        valve.on_watermark(2, EventTime::MAX);
+        assert_eq!(inputs(&valve), [EventTime(7), EventTime::MAX]);
+    }
 }

@@ -181,7 +181,13 @@ fn answers_are_kept_for_their_time_and_while_there_is_room() {
     told += &harness.tell("x 0 | y 0");
     harness.table.1.advance(Duration::from_secs(10));
     told += &harness.tell("x 0 | q 0 | - 0");
-    expect![[r#""#]].assert_eq(&told);
+    expect![[r#"
+        x 0 1 | q 0 - | x 0 1 | y 0 2 <- ["x q", "y"]
+        q 0 - | x 0 1 | z 0 9 <- ["z"]
+        x 0 1 | y 0 8 <- ["y"]
+        x 0 7 | q 0 6 | - 0 - <- ["x q"]
+    "#]]
+    .assert_eq(&told);
 }
 
 #[test]
@@ -192,5 +198,10 @@ fn requests_are_made_again_unless_that_cannot_help() {
         harness.table.0.lock().fates = fates.to_vec();
         told += &harness.tell("x 0");
     }
-    expect![[r#""#]].assert_eq(&told);
+    expect![[r#"
+        x 0 1 <- ["x", "x", "x"]
+        the table of the lookup has not answered in 3 tries: no answer within 1s <- ["x", "x", "x"]
+        the password is wrong <- ["x"]
+    "#]]
+    .assert_eq(&told);
 }
