@@ -49,6 +49,11 @@ pub fn is_lookup(table: &Table) -> bool {
     matches!(connector(table), "redis" | "filesystem")
 }
 
+/// The columns by which alone rows of the table can be looked up; `None` if any will do.
+pub fn lookup_key(table: &Table) -> Result<Option<&[String]>> {
+    (connector(table) == "redis").then(|| primary_key(table, "rows are kept in Redis by a key")).transpose()
+}
+
 /// The table with the options of a hint in the place of its own.
 ///
 /// **Errors**: the first option that the table cannot have.

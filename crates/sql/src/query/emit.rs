@@ -4,6 +4,7 @@
 
 mod joins;
 mod keyed;
+mod lookup;
 mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -152,6 +153,7 @@ impl<'a> Emitter<'a> {
             Op::Rank(rank) => self.rank(step, rank, input),
             Op::Sort(order) => self.sort(step, order, input),
             Op::Join(join) => self.join(step, join, [input, inputs.remove(0)]),
+            Op::Lookup(lookup) => self.lookup(step, lookup, input),
             Op::Ready(ready) => Ok(self.ready(step, ready, input)),
         }
     }

@@ -10,6 +10,7 @@ mod condition;
 mod explain;
 mod facts;
 mod join;
+mod lookup;
 mod rewrite;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ pub(super) use condition::{Comparison, Condition, Term, Test};
 use facts::Bound;
 pub(super) use facts::{Facts, Time};
 pub(super) use join::{Join, JoinKind, Method};
+pub(super) use lookup::Lookup;
 
 use crate::catalog::SqlCatalog;
 use crate::problem::{Position, Result, SqlProblem};
@@ -87,6 +89,7 @@ pub(super) enum Op {
     Over(Over),
     Rank(Rank),
     Join(Join),
+    Lookup(Lookup),
     Sort(Vec<Ordering>),
     Ready(Ready),
 }
@@ -316,6 +319,9 @@ impl Op {
                 if let Method::Temporal { times, .. } = &join.method {
                     names.extend(times);
                 }
+            }
+            Op::Lookup(lookup) => {
+                scalars.extend(lookup.key.iter().map(|part| &part.1).chain(&lookup.conditions))
             }
             Op::Ready(ready) => names.extend(ready.reads.iter().chain(&ready.time)),
         }

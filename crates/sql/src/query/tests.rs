@@ -107,3 +107,30 @@ fn deep_nesting_is_refused_and_overflows_no_stack() {
         assert!(lines[0].contains(reason), "{lines:?}");
     }
 }
+
+#[test]
+fn joins_as_of_processing_time_look_rows_up() {
+    check(include_str!("tests/lookups.txt"), expect_file!["tests/lookups.txt"]);
+}
+
+#[test]
+fn options_of_a_lookup_become_its_settings() {
+    let script = "
+        CREATE TABLE r (k INT, w INT, x INT, PRIMARY KEY (k) NOT ENFORCED)
+        WITH ('connector' = 'redis', 'url' = 'redis://r', 'format' = 'json', 'lookup.cache' = 'partial',
+          'lookup.partial-cache.max-rows' = '10', 'lookup.partial-cache.expire-after-write' = '1min');
+        SELECT w FROM a JOIN r /*+ OPTIONS('lookup.max-retries' = '7') */ FOR SYSTEM_TIME AS OF p USING (k)";
+    let steps = declared().prepare(script, &BTreeMap::new(), &FakeConnectors).expect("it is right");
+    let Some(Step::Select(prepared, _)) = steps.last() else { panic!("a SELECT gives a job") };
+    let lookup = prepared.job.operators.iter().find(|operator| operator.kind == "lookup").expect("a lookup");
+    let lines = lookup.settings.iter().map(|(name, value)| format!("{name}: {value}\n"));
+    expect_test::expect![[r#"
+        cache: {"rows": 10, "ttl": "1 min"}
+        columns: ["\"w\" AS \"r.w\""]
+        join: "inner"
+        left_key: ["k"]
+        retries: 7
+        right_key: ["k"]
+        table: {"key": "\"r:{k}\"", "kind": "redis", "schema": [{"name": "k", "type": "INT NOT NULL"}, {"name": "w", "type": "INT"}, {"name": "x", "type": "INT"}], "url": "redis://r", "value": "json"}
+    "#]].assert_eq(&lines.collect::<String>());
+}

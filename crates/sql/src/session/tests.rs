@@ -12,6 +12,7 @@ use weir_core::{
 };
 use weir_expr::Expression;
 use weir_graph::catalog::Role;
+use weir_graph::lookup::LookupDescription;
 use weir_graph::{SinkDescription, SourceDescription};
 
 use super::*;
@@ -67,6 +68,11 @@ impl Catalog for FakeConnectors {
             schema = Changes::Upsert { keys, inserts: Inserts::MayReplace }.annotate(&Schema::new(fields));
         }
         Some(SourceDescription { schema, is_bounded: true, can_project: false, parallelism_max: None })
+    }
+
+    fn lookup_table(&self, kind: &str, settings: &Settings<'_>, _: &[String]) -> Option<LookupDescription> {
+        ["reload", "value"].into_iter().for_each(|name| settings.allow(name));
+        Some(LookupDescription { schema: self.source(kind, settings)?.schema, is_constant: kind == "file" })
     }
 
     fn sink(&self, kind: &str, settings: &Settings<'_>, _: &Schema) -> Option<SinkDescription> {

@@ -175,10 +175,9 @@ fn watermarks<'a>(table: &'a Table, watermark: &Watermark, settings: &SessionSet
 /// Where the rows of a table are looked up.
 #[derive(Clone, Debug)]
 pub struct LookupTable {
-    /// `file_source` or `redis`.
+    /// `file` or `redis`.
     pub kind: &'static str,
-    /// Those of `file_source`; or for Redis those of its address, `schema`, `format`, and `key` as a
-    /// template.
+    /// The settings of a table of that kind.
     pub settings: BTreeMap<String, Value>,
     /// The options that begin with `lookup.`, under their whole names.
     pub options: BTreeMap<String, String>,
@@ -188,12 +187,20 @@ pub struct LookupTable {
 pub fn lookup(table: &Table, hints: &BTreeMap<String, String>) -> Result<LookupTable> {
     let table = &with_hints(table, hints)?;
     let mut draft = match connector(table) {
-        "filesystem" => files(table, &physical(table).collect::<Vec<_>>())?,
+        "filesystem" => {
+            let mut draft = files(table, &physical(table).collect::<Vec<_>>())?;
+            // Where a scan looks for new files, a lookup reads all of them again.
+            if let Some(interval) = draft.settings.remove("watch") {
+                draft.set("reload", interval);
+            }
+            draft.kind = "file";
+            draft
+        }
         "redis" => {
             let mut draft = Draft::new(table, "redis");
             draft.copy_all("url user password certificate timeout");
-            draft.set("key", text(sink::redis_key(table)?));
-            draft.set("format", text(option(table, "format").unwrap_or("hash")));
+            draft.set("key", text(format!("\"{}\"", sink::redis_key(table)?)));
+            draft.set("value", text(option(table, "format").unwrap_or("hash")));
             draft.set_schema(physical(table));
             draft
         }

@@ -225,11 +225,9 @@ impl<'a> Binder<'a> {
         if !matches!(join.kind, JoinKind::Inner | JoinKind::Left) {
             return Err(self.plan.problem("a join with FOR SYSTEM_TIME AS OF is an inner or a left join"));
         }
-        let time = self.time_attribute(inputs[0], time, "FOR SYSTEM_TIME AS OF")?;
+        let (value, time) = (time, self.time_attribute(inputs[0], time, "FOR SYSTEM_TIME AS OF")?);
         if self.plan.facts(inputs[0]).times.get(&time) == Some(&Time::Processing) {
-            return Err(self
-                .plan
-                .problem("a join as of processing time is not supported; use an event time"));
+            return self.plan.lookup(inputs, value, join);
         }
         self.plan.temporal_join(inputs, &time, join)
     }

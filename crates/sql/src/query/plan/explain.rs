@@ -104,6 +104,10 @@ impl Plan<'_> {
                     all_of(join.conditions.iter().map(|c| &c.holds)).text()
                 )
             }
+            Op::Lookup(lookup) => {
+                let (kind, key) = (lookup.kind.name(), items(&lookup.key));
+                format!("Lookup ({kind}) in {} by [{key}] {}", lookup.table, values(&lookup.conditions))
+            }
             Op::Sort(by) => format!("Sort {}", order(by)),
             Op::Ready(ready) => format!("Operator {}: {}", ready.kind, columns()),
         }

@@ -174,6 +174,7 @@ impl Plan<'_> {
             }
             Op::Rank(rank) => of_rank(input, rank),
             Op::Join(join) => join.facts(input, self.facts(inputs[1])),
+            Op::Lookup(lookup) => lookup.facts(input),
             Op::Sort(_) => Facts { is_updating: false, ..input.clone().without_time() },
             Op::Ready(ready) => {
                 let times = ready.times.iter().map(|name| (name.clone(), Time::Event(0))).collect();

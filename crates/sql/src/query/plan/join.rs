@@ -163,6 +163,16 @@ impl Join {
 /// The condition as a key, if it is an equality of the two sides.
 fn key_of(condition: &Condition, left: &Facts, keeps_right: bool, zone: &str) -> Option<Key> {
     let (left, test, right) = condition.equality(|name| left.has(name))?;
+    Some(Key { values: key_values(left, right, keeps_right, zone)?, matches_nulls: test == Test::Same })
+}
+
+/// The two sides of an equality as values of one type, if that can be the type of a key.
+pub(super) fn key_values(
+    left: &Scalar,
+    right: &Scalar,
+    keeps_right: bool,
+    zone: &str,
+) -> Option<[Scalar; 2]> {
     let common = scalar::common_type(&left.sql_type, &right.sql_type)?;
     if matches!(common, SqlType::Null | SqlType::Array(_) | SqlType::Map(_) | SqlType::Row(_)) {
         return None;
@@ -174,7 +184,7 @@ fn key_of(condition: &Condition, left: &Facts, keeps_right: bool, zone: &str) ->
         let sql = format!("CASE WHEN TRY_CAST(_0 AS {0}) = _0 THEN TRY_CAST(_0 AS {0}) END", right.sql_type);
         values = [crate::query::formula::formula(&sql, &[left], zone).ok()?, right.clone()];
     }
-    Some(Key { values, matches_nulls: test == Test::Same })
+    Some(values)
 }
 
 impl Plan<'_> {

@@ -80,6 +80,14 @@ impl Plan<'_> {
             }
             Op::Rank(rank) => return self.instead_of(node, |plan| plan.limit(inputs[0], rank, condition)),
             Op::Filter(_) => condition.clone(),
+            // Rows that are dropped anyway need not be looked up.
+            Op::Lookup(_)
+                if !self.shared.contains(&node)
+                    && read.iter().all(|name| self.facts(inputs[0]).has(name)) =>
+            {
+                let input = self.filter(inputs[0], vec![condition.clone()])?;
+                return self.instead_of(node, |plan| plan.add(op, vec![input])).map(Some);
+            }
             Op::Unnest { element, .. } if !read.contains(element.name.as_str()) => condition.clone(),
             Op::Project(items) => {
                 let plain = |name: &str| {
