@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use prost::Message;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["job", "admin", "control", "coordinators", "events", "exchange"]
+    let files = ["job", "admin", "control", "coordinators", "events", "exchange", "results"]
         .map(|name| format!("weir/v1/{name}.proto"));
     for file in &files {
         println!("cargo::rerun-if-changed={file}");

@@ -30,3 +30,6 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 /// Header of a request in which a client says who orders, like `alice@laptop`. The events of jobs name it.
 /// Nobody checks it.
 pub const CLIENT_NAME: &str = "weir-client";
+
+/// The kind of sink whose rows a client reads by `weir.v1.ResultService`.
+pub const RESULT_SINK: &str = "result_sink";

@@ -13,6 +13,7 @@ pub mod channel;
 pub mod exchange;
 pub mod input;
 pub mod output;
+pub mod results;
 pub mod seed;
 pub mod snapshot;
 pub mod task;

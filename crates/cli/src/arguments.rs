@@ -13,6 +13,7 @@ use weir_graph::limits::PARALLELISM_MAX;
 use crate::dlq::arguments::DlqCommand;
 use crate::events::EventsOptions;
 use crate::rules::arguments::RulesCommand;
+use crate::sql::arguments::SqlOptions;
 use crate::workers::WorkerCommand;
 
 /// Default address of the coordinator, for servers and clients.
@@ -85,6 +86,8 @@ pub enum LogFormat {
 pub enum Command {
     /// Submit a job and wait for its end.
     Run(RunOptions),
+    /// Run SQL: a script, or a shell.
+    Sql(Box<SqlOptions>),
     /// List the jobs of a cluster.
     List(Target),
     /// Show one job: its operators, counters and failure.
@@ -136,6 +139,15 @@ pub enum Command {
 }
 
 impl Command {
+    /// Whether the command talks only to a cluster in its own process.
+    pub fn has_own_cluster(&self) -> bool {
+        match self {
+            Command::Local(_) => true,
+            Command::Sql(options) => options.coordinator.is_none(),
+            _ => false,
+        }
+    }
+
     /// Whether the command is a server, which runs until it is stopped and logs what it does.
     pub fn is_server(&self) -> bool {
         match self {
@@ -477,12 +489,12 @@ fn peer(text: &str) -> Result<(u64, String), String> {
 }
 
 /// Parses a parallelism or a number of slots.
-fn parallelism() -> RangedI64ValueParser<u32> {
+pub(crate) fn parallelism() -> RangedI64ValueParser<u32> {
     clap::value_parser!(u32).range(1..=i64::from(PARALLELISM_MAX))
 }
 
 /// Parses a size such as `512MiB` or `2GiB`. Plain digits are bytes.
-fn memory(text: &str) -> Result<u64, String> {
+pub(crate) fn memory(text: &str) -> Result<u64, String> {
     let digits = text.find(|mark: char| !mark.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = (&text[..digits], text[digits..].trim().to_ascii_lowercase());
     let scale = match unit.as_str() {

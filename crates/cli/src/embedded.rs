@@ -130,7 +130,7 @@ impl Cluster {
     /// **Errors**: addresses or a directory that cannot be used.
     pub async fn start(options: ClusterOptions) -> anyhow::Result<Cluster> {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
-        let (registry, worker_dir) = (weir_connectors::registry(), options.worker_dir());
+        let (registry, worker_dir) = (crate::servers::connectors(), options.worker_dir());
         let mut config = CoordinatorConfig::new(options.listen, options.data_dir.join("coordinator"));
         config.http = options.http;
         config.metrics_render = options.metrics_render;

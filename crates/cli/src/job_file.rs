@@ -14,22 +14,33 @@ use crate::output::{RefusedJob, line};
 /// **Errors**: a file that cannot be read, a name that is given twice, or all problems of the file
 /// ([`RefusedJob`]).
 pub fn read(options: &JobFile) -> anyhow::Result<SubmittedJob> {
-    let mut given = BTreeMap::new();
-    for (name, value) in &options.definitions {
-        if given.insert(name.clone(), value.clone()).is_some() {
-            bail!("-D {name} is given twice");
-        }
-    }
-    if let Some(parallelism) = options.parallelism
-        && given.insert("parallelism.default".to_owned(), parallelism.to_string()).is_some()
-    {
-        bail!("-p and -D parallelism.default say the same thing; give one of them");
-    }
+    let given = definitions(&options.definitions, options.parallelism)?;
     let name = options.file.display().to_string();
     let text =
         std::fs::read_to_string(&options.file).with_context(|| format!("read the job file '{name}'"))?;
     let document = document::read(&text, &given, &name).map_err(|problems| RefusedJob { problems })?;
     Ok(document.job)
+}
+
+/// What `-D` and `-p` say, by name.
+///
+/// **Errors**: a name that is given twice.
+pub fn definitions(
+    definitions: &[(String, String)],
+    parallelism: Option<u32>,
+) -> anyhow::Result<BTreeMap<String, String>> {
+    let mut given = BTreeMap::new();
+    for (name, value) in definitions {
+        if given.insert(name.clone(), value.clone()).is_some() {
+            bail!("-D {name} is given twice");
+        }
+    }
+    if let Some(parallelism) = parallelism
+        && given.insert("parallelism.default".to_owned(), parallelism.to_string()).is_some()
+    {
+        bail!("-p and -D parallelism.default say the same thing; give one of them");
+    }
+    Ok(given)
 }
 
 /// `weir validate`.

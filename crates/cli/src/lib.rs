@@ -23,6 +23,7 @@ pub mod servers;
 pub mod service_manager;
 pub mod signals;
 mod source_rows;
+pub mod sql;
 pub mod summary;
 pub mod table;
 #[cfg(feature = "kafka")]
@@ -48,7 +49,7 @@ pub fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let result = logging::install(&arguments).and_then(|()| {
         let runtime = tokio::runtime::Runtime::new()?;
-        if !matches!(arguments.command, Command::Local(_)) {
+        if !arguments.command.has_own_cluster() {
             network::configure(&arguments.tls)?;
         }
         let result = runtime.block_on(execute(arguments.command));
@@ -90,6 +91,7 @@ async fn execute(command: Command) -> anyhow::Result<()> {
             None => servers::local(local.options).await,
         },
         Command::Run(options) => run::remote(options).await,
+        Command::Sql(options) => sql::run(*options).await,
         Command::List(options) => client::list(&options).await,
         Command::Info(options) => client::info(&options).await,
         Command::Events(options) => events::run(&options).await,

@@ -2,6 +2,7 @@
 //! client; `weir local run` starts a cluster first.
 
 use std::hash::{BuildHasher, RandomState};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ const MAY_BE_ACCEPTED: &str =
 
 /// What a signal does to the job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum OnSignal {
+pub(crate) enum OnSignal {
     /// The job goes on without this client.
     Leave,
     /// The job is cancelled.
@@ -58,13 +59,14 @@ pub async fn remote(options: RunOptions) -> anyhow::Result<()> {
     if options.detached {
         return Ok(());
     }
-    let ended = follow_leaders(client, &job_id, &options.target.coordinator).await?;
+    let job = (job_id.as_str(), options.target.coordinator.as_str());
+    let ended = follow_leaders(client, job, &mut Signals::listen()?, OnSignal::Leave).await?;
     print_outcome(&ended, options.summary.as_deref())
 }
 
 /// Submits a job. If its coordinator goes before it has answered and there are others, the next leader gets
 /// the same request: the key in it keeps that from starting a second job.
-async fn submit_to_leaders(
+pub(crate) async fn submit_to_leaders(
     job: &SubmittedJob,
     restore: &RestoreOptions,
     address: &str,
@@ -129,11 +131,16 @@ fn is_unanswered(code: Code) -> bool {
 
 /// Shows the progress of a job until it ends. If its coordinator goes and there are others, one of them leads
 /// soon.
-async fn follow_leaders(mut client: Client, job_id: &str, address: &str) -> anyhow::Result<v1::JobDetails> {
-    let (mut signals, clock) = (Signals::listen()?, SystemClock::default());
+pub(crate) async fn follow_leaders(
+    mut client: Client,
+    (job_id, address): (&str, &str),
+    signals: &mut Signals,
+    on_signal: OnSignal,
+) -> anyhow::Result<v1::JobDetails> {
+    let clock = SystemClock::default();
     let has_others = leader::addresses(address).len() > 1;
     loop {
-        let ended = follow(&mut client, job_id, &mut signals, OnSignal::Leave).await;
+        let ended = follow(&mut client, job_id, signals, on_signal).await;
         let goes_on = match &ended {
             Ok(job) => job.summary.clone().unwrap_or_default().state() == v1::JobState::Suspended,
             Err(error) => error.is::<LostCoordinator>(),
@@ -167,24 +174,9 @@ enum LostCoordinator {
 /// **Errors**: the job was refused or did not finish, or the cluster does not start.
 pub async fn local(options: LocalRunOptions) -> anyhow::Result<()> {
     let mut job = job_file::read(&options.job)?;
-    if !job.config.contains_key(CHECKPOINT_DIR) {
-        // Checkpoints are in a directory that is removed with this process. If they were kept, hidden output
-        // would be too.
-        job.config.insert(CHECKPOINT_RETENTION.to_owned(), "NO_EXTERNALIZED_CHECKPOINTS".into());
-    }
+    forget_checkpoints(&mut job);
     let signals = Signals::listen()?;
-    let data = tempfile::Builder::new()
-        .prefix("weir-local-")
-        .tempdir()
-        .context("make a directory for the cluster")?;
-    let mut cluster_options = ClusterOptions::new(data.path());
-    // As many slots as any job may need, because this cluster runs only one job.
-    cluster_options.slots = PARALLELISM_MAX;
-    cluster_options.http = options.http;
-    crate::trim::start(options.memory).context("watch the memory of the process")?;
-    cluster_options.memory_bytes = options.memory;
-    servers::write_crashes(&cluster_options.worker_dir());
-    let mut cluster = Cluster::start(cluster_options).await?;
+    let (mut cluster, _directory) = start_temporary_cluster(options.memory, options.http).await?;
     let client = cluster.client().await?;
     let ended = tokio::select! {
         ended = run_in(client, &job, &options.restore, signals) => ended,
@@ -193,6 +185,34 @@ pub async fn local(options: LocalRunOptions) -> anyhow::Result<()> {
     let stopped = cluster.stop().await;
     print_outcome(&ended?, options.summary.as_deref())?;
     stopped
+}
+
+/// Prepares a job for a temporary cluster.
+pub(crate) fn forget_checkpoints(job: &mut SubmittedJob) {
+    if !job.config.contains_key(CHECKPOINT_DIR) {
+        // Checkpoints are in a directory that is removed with this process. If they were kept, hidden output
+        // would be too.
+        job.config.insert(CHECKPOINT_RETENTION.to_owned(), "NO_EXTERNALIZED_CHECKPOINTS".into());
+    }
+}
+
+/// Starts a cluster in this process. Its files are removed when the directory is dropped.
+pub(crate) async fn start_temporary_cluster(
+    memory: Option<u64>,
+    http: Option<SocketAddr>,
+) -> anyhow::Result<(Cluster, tempfile::TempDir)> {
+    let data = tempfile::Builder::new()
+        .prefix("weir-local-")
+        .tempdir()
+        .context("make a directory for the cluster")?;
+    let mut cluster_options = ClusterOptions::new(data.path());
+    // As many slots as any job may need, because this cluster has only one user.
+    cluster_options.slots = PARALLELISM_MAX;
+    cluster_options.http = http;
+    crate::trim::start(memory).context("watch the memory of the process")?;
+    cluster_options.memory_bytes = memory;
+    servers::write_crashes(&cluster_options.worker_dir());
+    Ok((Cluster::start(cluster_options).await?, data))
 }
 
 /// Submits a job and follows it to its end. A signal cancels it.

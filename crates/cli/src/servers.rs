@@ -20,6 +20,11 @@ use crate::signals;
 use crate::worker_dir::TemporaryWorkerDir;
 use crate::{client, network};
 
+/// The sources and sinks that a job may name. A worker adds a result sink of its own.
+pub fn connectors() -> weir_operator_api::Registry {
+    weir_connectors::registry().with_sink(weir_worker::results::ResultSink::default())
+}
+
 /// `weir coordinator`.
 pub async fn coordinator(options: CoordinatorOptions) -> anyhow::Result<()> {
     let shutdown = signals::shutdown()?;
@@ -41,8 +46,7 @@ pub async fn coordinator(options: CoordinatorOptions) -> anyhow::Result<()> {
         config.publish_lease = publish_lease;
     }
     config.cordons_sick_workers = !options.keep_sick_workers;
-    let bound =
-        Coordinator::bind(config, weir_connectors::registry(), Arc::new(SystemClock::default())).await?;
+    let bound = Coordinator::bind(config, connectors(), Arc::new(SystemClock::default())).await?;
     let scheme = networks.scheme;
     let http =
         bound.http_addr().map_or_else(String::new, |http| format!(" (metrics at {scheme}://{http}/metrics)"));

@@ -9,6 +9,7 @@ pub mod query;
 pub mod scalar;
 pub mod session;
 pub mod settings;
+pub mod submission;
 pub mod syntax;
 pub mod tables;
 pub mod types;

@@ -35,6 +35,7 @@ use crate::exchange::transport::{
     CONNECTION_WINDOW_BYTES, HTTP_FRAME_BYTES_MAX, KEEP_ALIVE, STREAM_WINDOW_BYTES,
 };
 use crate::exchange::{Inbox, TonicTransport, Transport};
+use crate::results::ResultSink;
 use crate::seed::Seeds;
 use crate::snapshot::CheckpointStores;
 use crate::snapshot::buffers::ObjectBuffers;
@@ -122,11 +123,12 @@ pub async fn run(
         None => Some(data_threads(config.data_threads)?),
     };
     let data_handle = threads.as_ref().map_or_else(Handle::current, |threads| threads.handle().clone());
-    let worker = assemble(&config, registry, clock, data_handle);
+    let results = ResultSink::default();
+    let worker = assemble(&config, registry.with_sink(results.clone()), clock, data_handle);
     tracing::info!(worker = %worker.id, data = %addresses.data, slots = config.slots, "worker starts");
     let closed = CancellationToken::new();
     let servers = TaskTracker::new();
-    servers.spawn(serve_data(data, worker.inbox.clone(), closed.clone()));
+    servers.spawn(serve_data(data, worker.inbox.clone(), results, closed.clone()));
     if let Some(web) = web {
         let (closed, lease) = (closed.clone(), Arc::clone(&worker.lease));
         servers.spawn(async move {
@@ -218,7 +220,7 @@ fn data_threads(count: usize) -> Result<Runtime, WorkerError> {
         .map_err(WorkerError::Threads)
 }
 
-async fn serve_data(listener: Listener, inbox: Inbox, closed: CancellationToken) {
+async fn serve_data(listener: Listener, inbox: Inbox, results: ResultSink, closed: CancellationToken) {
     let served = tonic::transport::Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -226,6 +228,8 @@ async fn serve_data(listener: Listener, inbox: Inbox, closed: CancellationToken)
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
         .add_service(InterceptedService::new(inbox.service(), only_nodes))
+        // Clients may call it: whoever may submit a job can read its sources anyway.
+        .add_service(results.service())
         .serve_with_incoming_shutdown(listener.incoming, closed.cancelled())
         .await;
     if let Err(error) = served {

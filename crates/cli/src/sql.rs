@@ -1,0 +1,193 @@
+//! `weir sql`: runs scripts, or statements that a person types. They are planned in this process, and their
+//! jobs are submitted like any other. `lib.rs` calls [`run`]. It must not know what a statement means.
+
+pub mod arguments;
+mod cells;
+mod cluster;
+mod editor;
+mod grid;
+mod query;
+mod shell;
+mod transcript;
+mod view;
+
+use std::collections::BTreeMap;
+use std::io::IsTerminal;
+use std::path::Path;
+
+use anyhow::{Context, bail};
+use weir_coordinator::ConnectorCatalog;
+use weir_sql::{Position, PreparedJob, Session, SessionSettings, SqlProblem, Step};
+
+use self::arguments::SqlOptions;
+use self::cluster::SqlCluster;
+use self::transcript::Transcript;
+use crate::arguments::RestoreOptions;
+use crate::output::{RefusedJob, line, warning};
+use crate::run::{OnSignal, follow_leaders, print_outcome};
+use crate::signals::Signals;
+use crate::{job_file, servers};
+
+/// `weir sql`.
+///
+/// **Errors**: a script was refused, or one of its jobs did not finish.
+pub async fn run(options: SqlOptions) -> anyhow::Result<()> {
+    let script = match (&options.file, &options.execute) {
+        (Some(file), _) => Some(read(file)?),
+        (None, Some(text)) => Some(("-e".to_owned(), text.clone())),
+        (None, None) if std::io::stdin().is_terminal() => None,
+        (None, None) => Some(read(Path::new("-"))?),
+    };
+    if script.is_none() && options.restore.from_savepoint.is_some() {
+        bail!("a savepoint belongs to the job of a script: name that with -f");
+    }
+    let init = options.init.as_deref().map(read).transpose()?;
+    if let Some(script) = &script {
+        warn_of_unused(&options.definitions, init.iter().chain([script]).map(|(_, text)| text.as_str()));
+    }
+    let mut runner = Runner {
+        session: Session::new(),
+        parameters: job_file::definitions(&options.definitions, options.parallelism)?,
+        transcript: Transcript::default(),
+        cluster: SqlCluster::new(&options),
+        signals: Signals::listen()?,
+        is_shell: false,
+        unbounded: Vec::new(),
+        options,
+    };
+    let result = runner.run_all(init, script).await;
+    let stopped = runner.cluster.stop().await;
+    result.and(stopped)
+}
+
+/// The name and the text of a script; `-` is standard input.
+fn read(file: &Path) -> anyhow::Result<(String, String)> {
+    if file == Path::new("-") {
+        let text = std::io::read_to_string(std::io::stdin()).context("read standard input")?;
+        return Ok(("standard input".to_owned(), text));
+    }
+    let name = file.display().to_string();
+    let text = std::fs::read_to_string(file).with_context(|| format!("read the script '{name}'"))?;
+    Ok((name, text))
+}
+
+/// A key that is misspelled would be taken for a parameter. It is not refused, since the same parameters may
+/// serve many scripts.
+fn warn_of_unused<'a>(definitions: &[(String, String)], scripts: impl Iterator<Item = &'a str> + Clone) {
+    for (name, _) in definitions.iter().filter(|(name, _)| !SessionSettings::is_key(name)) {
+        if !scripts.clone().any(|text| text.contains(&format!("${{{name}}}"))) {
+            let reason = format!("-D {name} is neither a parameter of the script nor a configuration key");
+            let keys: Vec<&str> = SessionSettings::keys().collect();
+            warning(&format!("warning: {}", SqlProblem::new(Position::default(), reason).near(name, keys)));
+        }
+    }
+}
+
+/// One session, and the cluster that runs its jobs.
+struct Runner {
+    options: SqlOptions,
+    session: Session,
+    parameters: BTreeMap<String, String>,
+    transcript: Transcript,
+    cluster: SqlCluster,
+    signals: Signals,
+    /// Whether a person types the statements.
+    is_shell: bool,
+    /// Jobs that were started and do not end by themselves.
+    unbounded: Vec<String>,
+}
+
+impl Runner {
+    async fn run_all(
+        &mut self,
+        init: Option<(String, String)>,
+        script: Option<(String, String)>,
+    ) -> anyhow::Result<()> {
+        if let Some((name, text)) = init {
+            self.run_script(&name, &text, &RestoreOptions::default()).await?;
+        }
+        let Some((name, text)) = script else { return shell::run(self).await };
+        let restore = self.options.restore.clone();
+        self.run_script(&name, &text, &restore).await?;
+        for job_id in std::mem::take(&mut self.unbounded) {
+            self.follow(&job_id).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks all statements of a script, and then carries them out in their order.
+    async fn run_script(&mut self, name: &str, text: &str, restore: &RestoreOptions) -> anyhow::Result<()> {
+        let script = self.transcript.add(name, text);
+        let catalog = ConnectorCatalog::new(servers::connectors());
+        let steps = self.session.prepare(&script, &self.parameters, &catalog);
+        let steps = steps.map_err(|problems| self.transcript.refusal(&problems))?;
+        let inserts = steps.iter().filter(|step| matches!(step, Step::Insert(_))).count();
+        if restore.from_savepoint.is_some() && inserts != 1 {
+            bail!("a savepoint belongs to one INSERT or STATEMENT SET, and '{name}' has {inserts}");
+        }
+        for step in steps {
+            match step {
+                Step::Done(text) => {
+                    for said in text.lines() {
+                        match said.starts_with("warning: ") {
+                            true => warning(said),
+                            false if self.is_shell => line(said),
+                            false => {}
+                        }
+                    }
+                }
+                Step::Text(text) => line(&text),
+                Step::Rows { columns, rows } => line(&grid::table(&columns, &rows)),
+                Step::Insert(job) => self.insert(job, restore).await?,
+                Step::Select(mut job, result) => {
+                    let view = view::View::new(&job, &result)?;
+                    job.send_result(&result, weir_proto::RESULT_SINK);
+                    let job_id = self.submit(&job, &RestoreOptions::default()).await?;
+                    query::show(&self.cluster.address().await?, &job_id, view, &mut self.signals).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn submit(&mut self, job: &PreparedJob, restore: &RestoreOptions) -> anyhow::Result<String> {
+        for problem in &job.warnings {
+            warning(&format!("warning: {}", self.transcript.show(problem)));
+        }
+        self.cluster.submit(&job.job, restore).await.map_err(|error| match error.downcast::<RefusedJob>() {
+            Ok(refused) => {
+                let problems: Vec<_> = refused.problems.iter().map(|problem| job.placed(problem)).collect();
+                self.transcript.refusal(&problems)
+            }
+            Err(error) => error,
+        })
+    }
+
+    /// Starts a job. The next statement waits for it if it ends by itself, since it may read its output.
+    async fn insert(&mut self, job: PreparedJob, restore: &RestoreOptions) -> anyhow::Result<()> {
+        let job_id = self.submit(&job, restore).await?;
+        let is_sync = job.settings.get("table.dml-sync").map(|value| value.eq_ignore_ascii_case("true"));
+        let waits = is_sync.unwrap_or(job.is_bounded);
+        if self.options.coordinator.is_some() || (self.is_shell && !waits) {
+            line(&format!("Job has been submitted with JobID {job_id}"));
+        }
+        match (self.options.detached, waits) {
+            (true, _) => {}
+            (false, true) => self.follow(&job_id).await?,
+            (false, false) => self.unbounded.push(job_id),
+        }
+        Ok(())
+    }
+
+    async fn follow(&mut self, job_id: &str) -> anyhow::Result<()> {
+        let outlives_script = self.options.coordinator.is_some() && !self.is_shell;
+        let on_signal = if outlives_script { OnSignal::Leave } else { OnSignal::Cancel };
+        let address = self.cluster.address().await?;
+        let client = crate::client::connect(&address).await?;
+        let ended = tokio::select! {
+            ended = follow_leaders(client, (job_id, &address), &mut self.signals, on_signal) => ended?,
+            error = self.cluster.broken() => return Err(error),
+        };
+        print_outcome(&ended, self.options.summary.as_deref())
+    }
+}

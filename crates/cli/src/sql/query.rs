@@ -1,0 +1,193 @@
+//! Reads the result of a query from the worker that has its sink, and writes it to standard output. However
+//! it ends, the job of the query does not run on. It must not know how rows are drawn.
+
+use std::io::{ErrorKind, Write};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use tonic::{Code, Streaming};
+use weir_core::Clock;
+use weir_operator_api::SystemClock;
+use weir_proto::v1;
+use weir_proto::v1::result_service_client::ResultServiceClient;
+use weir_sql::submission::RESULT_UID;
+
+use super::view::{Ending, View};
+use crate::client::{self, Client};
+use crate::output::{number, warning};
+use crate::report::is_terminal;
+use crate::run::print_outcome;
+use crate::signals::Signals;
+
+/// Pause between two questions about a job that begins or ends.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Time between two updates of what is shown.
+const TICK: Duration = Duration::from_millis(250);
+/// How long a job may wait for slots before that is said.
+const WAITING_NOTICE: Duration = Duration::from_secs(1);
+/// How long the coordinator may take to learn how a job has ended.
+const END_TIMEOUT: Duration = Duration::from_secs(5);
+/// Most bytes of a page. It has one row at least.
+const PAGE_BYTES_MAX: usize = 64 << 20;
+/// Columns and lines of a screen whose size is not known.
+const SCREEN_DEFAULT: (usize, usize) = (80, 24);
+
+/// Why no more rows are read.
+enum End {
+    /// All have come.
+    Complete,
+    /// Nobody reads standard output any more, as with `| head`.
+    OutputClosed,
+    /// The job has ended before, or its worker is gone.
+    Broken(anyhow::Error),
+}
+
+/// Shows the result of a job until it is complete, or a signal comes.
+///
+/// **Errors**: the result is not complete.
+pub(super) async fn show(
+    address: &str,
+    job_id: &str,
+    mut view: View,
+    signals: &mut Signals,
+) -> anyhow::Result<()> {
+    let mut query = Query { client: client::connect(address).await?, job_id, clock: SystemClock::default() };
+    let end = tokio::select! {
+        end = query.read(&mut view) => end,
+        () = signals.next() => Err(anyhow!("the query was cancelled")),
+    };
+    let written = write(&view.end(match end {
+        Ok(End::Complete) => Ending::Complete,
+        _ => Ending::BrokenOff,
+    }));
+    let ended = match end {
+        Ok(End::Complete | End::Broken(_)) => query.ended().await,
+        _ => None,
+    };
+    if ended.is_none() {
+        // If this does not arrive, the job fails at its next rows.
+        let request = v1::CancelJobRequest { job_id: job_id.to_owned(), ..Default::default() };
+        let _ = query.client.cancel_job(client::signed(request)).await;
+    }
+    match (end?, ended) {
+        (End::Broken(error), ended) => {
+            ended.map_or(Ok(()), |job| print_outcome(&job, None))?;
+            Err(error.context("the result is not complete, and a query is not restarted: run it again"))
+        }
+        (End::Complete, Some(job)) if job.late_records + job.bad_records > 0 => {
+            let (late, bad) = (number(job.late_records), number(job.bad_records));
+            warning(&format!("Left out: {late} late and {bad} bad records."));
+            written.map(drop)
+        }
+        _ => written.map(drop),
+    }
+}
+
+/// Writes to standard output. Returns whether somebody still reads it.
+fn write(text: &str) -> anyhow::Result<bool> {
+    let mut stdout = std::io::stdout().lock();
+    match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
+        written => written.map(|()| true).context("write the result"),
+    }
+}
+
+fn screen() -> (usize, usize) {
+    terminal_size::terminal_size().map_or(SCREEN_DEFAULT, |(width, height)| (width.0.into(), height.0.into()))
+}
+
+struct Query<'a> {
+    client: Client,
+    job_id: &'a str,
+    clock: SystemClock,
+}
+
+impl Query<'_> {
+    async fn read(&mut self, view: &mut View) -> anyhow::Result<End> {
+        let mut pages = match self.open().await? {
+            Some(pages) => pages,
+            None => return Ok(End::Broken(anyhow!("the job has ended before its first row"))),
+        };
+        let mut tick = self.clock.sleep(TICK);
+        loop {
+            let text = tokio::select! {
+                biased;
+                () = &mut tick => {
+                    tick = self.clock.sleep(TICK);
+                    view.tick(screen())
+                }
+                page = pages.message() => match page {
+                    Ok(Some(page)) if page.is_last => return Ok(End::Complete),
+                    Ok(Some(page)) => view.add(&page.rows)?,
+                    Ok(None) => return Ok(End::Broken(anyhow!("the worker sends no more rows"))),
+                    Err(status) => return Ok(End::Broken(client::refused(&status))),
+                },
+            };
+            if !write(&text)? {
+                return Ok(End::OutputClosed);
+            }
+        }
+    }
+
+    /// Waits until the sink runs, and asks its worker for the rows. `None` if the job ends before.
+    async fn open(&mut self) -> anyhow::Result<Option<Streaming<v1::ResultPage>>> {
+        let mut notice_at = Some(self.clock.monotonic() + WAITING_NOTICE);
+        loop {
+            let job = self.details().await?;
+            if has_ended(&job) {
+                return Ok(None);
+            }
+            if !job.waiting_for.is_empty() && notice_at.take_if(|at| *at <= self.clock.monotonic()).is_some()
+            {
+                warning(&format!("The query waits: {}", job.waiting_for));
+            }
+            if let Some(address) = self.worker_of_sink(&job).await? {
+                let channel = client::channel(&address).await.map_err(|error| {
+                    let cause = error.root_cause();
+                    anyhow!("cannot reach the worker at {address}, from which the result is read: {cause}")
+                })?;
+                let mut worker = ResultServiceClient::new(channel).max_decoding_message_size(PAGE_BYTES_MAX);
+                let (job_id, sink) = (self.job_id.to_owned(), RESULT_UID.to_owned());
+                match worker.read_results(v1::ReadResultsRequest { job_id, sink }).await {
+                    Ok(pages) => return Ok(Some(pages.into_inner())),
+                    Err(status) if status.code() == Code::NotFound => {}
+                    Err(status) => bail!("the worker at {address} refuses: {}", client::refused(&status)),
+                }
+            }
+            self.clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The data address of the worker that has the sink, if it is placed.
+    async fn worker_of_sink(&mut self, job: &v1::JobDetails) -> anyhow::Result<Option<String>> {
+        let vertex =
+            job.vertices.iter().find(|vertex| vertex.name.split(" -> ").any(|uid| uid == RESULT_UID));
+        let Some(subtask) = vertex.and_then(|vertex| vertex.subtasks.first()) else { return Ok(None) };
+        let cluster = self.client.get_cluster(v1::GetClusterRequest {}).await;
+        let mut workers =
+            cluster.map_err(|status| client::refused(&status))?.into_inner().workers.into_iter();
+        Ok(workers.find(|worker| worker.worker == subtask.worker).map(|worker| worker.data_address))
+    }
+
+    async fn details(&mut self) -> anyhow::Result<v1::JobDetails> {
+        let answer = self.client.get_job(v1::GetJobRequest { job_id: self.job_id.to_owned() }).await;
+        Ok(answer.map_err(|status| client::refused(&status))?.into_inner())
+    }
+
+    /// The job after its end, if that comes soon.
+    async fn ended(&mut self) -> Option<v1::JobDetails> {
+        let deadline = self.clock.monotonic() + END_TIMEOUT;
+        while self.clock.monotonic() < deadline {
+            let job = self.details().await.ok()?;
+            if has_ended(&job) {
+                return Some(job);
+            }
+            self.clock.sleep(POLL_INTERVAL).await;
+        }
+        None
+    }
+}
+
+fn has_ended(job: &v1::JobDetails) -> bool {
+    job.summary.as_ref().is_some_and(|summary| is_terminal(summary.state()))
+}

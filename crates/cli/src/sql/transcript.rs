@@ -1,0 +1,93 @@
+//! Everything that a session was given, so that a problem can be shown with its line and a caret (pure).
+//!
+//! A problem may lie in a view or table of an earlier input. So the lines of a session are numbered through,
+//! and each input is planned behind as many empty lines as came before it.
+
+use anyhow::anyhow;
+use unicode_width::UnicodeWidthChar;
+use weir_sql::SqlProblem;
+
+/// Characters of a line that are shown on each side of a problem.
+const CONTEXT_CHARS: usize = 100;
+
+#[derive(Debug, Default)]
+pub(super) struct Transcript {
+    lines: Vec<String>,
+    /// The name of each input, and the number of lines before it.
+    inputs: Vec<(String, usize)>,
+}
+
+impl Transcript {
+    /// Adds an input; what is typed has no name. Returns the text to be planned.
+    pub(super) fn add(&mut self, name: &str, text: &str) -> String {
+        let (before, text) = (self.lines.len(), text.strip_prefix('\u{feff}').unwrap_or(text));
+        self.inputs.push((name.to_owned(), before));
+        self.lines.extend(text.split('\n').map(|line| line.trim_end_matches('\r').to_owned()));
+        "\n".repeat(before) + text
+    }
+
+    /// The error that lists all problems of an input.
+    pub(super) fn refusal(&self, problems: &[SqlProblem]) -> anyhow::Error {
+        let shown: Vec<String> = problems.iter().map(|problem| self.show(problem)).collect();
+        match &shown[..] {
+            [only] => anyhow!("{only}"),
+            all => anyhow!("{} problems:\n{}", all.len(), all.join("\n")),
+        }
+    }
+
+    /// Where a problem is, what it is, and its line with a caret.
+    pub(super) fn show(&self, problem: &SqlProblem) -> String {
+        let reason = SqlProblem { position: Default::default(), ..problem.clone() };
+        let (line, column) = (problem.position.line as usize, problem.position.column as usize);
+        let input = self.inputs.iter().rfind(|(_, before)| *before < line);
+        let Some(((name, before), text)) = input.zip(self.lines.get(line.saturating_sub(1))) else {
+            return reason.to_string();
+        };
+        let number = (line - before).to_string();
+        let place = match name.as_str() {
+            "" => format!("line {number}, column {column}"),
+            name => format!("{name}:{number}:{column}"),
+        };
+        let characters: Vec<char> = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+        let at = column.saturating_sub(1).min(characters.len());
+        let from = at.saturating_sub(CONTEXT_CHARS);
+        let shown: String = characters[from..characters.len().min(at + CONTEXT_CHARS)].iter().collect();
+        let indent: usize = characters[from..at].iter().filter_map(|c| c.width()).sum();
+        let (margin, indent) = (" ".repeat(number.len()), " ".repeat(indent));
+        format!("{place}: {reason}\n  {number} | {shown}\n  {margin} | {indent}^")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_sql::Position;
+
+    use super::*;
+
+    #[test]
+    fn problems_are_shown_in_the_input_that_has_them() {
+        let mut transcript = Transcript::default();
+        transcript.add("init.sql", "CREATE VIEW v AS\r\n\tSELECT '東京', nme FROM t;\n");
+        assert_eq!(transcript.add("", "SELECT * FORM v"), "\n\n\nSELECT * FORM v");
+        let at = |line, column, reason: &str| SqlProblem::new(Position { line, column }, reason);
+        let problems = [
+            at(2, 15, "there is no column 'nme'").near("nme", ["name"]),
+            at(4, 10, "expected FROM"),
+            at(4, 99, "expected more"),
+            at(0, 0, "the job is too large"),
+        ];
+        expect_test::expect![[r#"
+            4 problems:
+            init.sql:2:15: there is no column 'nme' (did you mean 'name'?)
+              2 |  SELECT '東京', nme FROM t;
+                |                 ^
+            line 1, column 10: expected FROM
+              1 | SELECT * FORM v
+                |          ^
+            line 1, column 99: expected more
+              1 | SELECT * FORM v
+                |                ^
+            the job is too large"#]]
+        .assert_eq(&transcript.refusal(&problems).to_string());
+    }
+}

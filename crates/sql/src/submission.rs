@@ -1,0 +1,40 @@
+//! What lies between a prepared job and a cluster: the sink of a `SELECT`, and places in the script for what
+//! the cluster finds wrong. The shell and the coordinator call it. It must not know how rows reach a client.
+
+use weir_core::Problem;
+use weir_graph::SubmittedOperator;
+
+use crate::job::text;
+use crate::problem::SqlProblem;
+use crate::session::{PreparedJob, ResultStream};
+
+/// The uid of the sink of a `SELECT`. Those of all other operators have a hyphen.
+pub const RESULT_UID: &str = "result";
+
+impl PreparedJob {
+    /// Ends the job of a `SELECT` in a sink of this kind. Such a job takes no checkpoints and is not
+    /// restarted: its client would get rows twice.
+    pub fn send_result(&mut self, result: &ResultStream, sink_kind: &str) {
+        self.job.operators.push(SubmittedOperator {
+            uid: RESULT_UID.to_owned(),
+            kind: sink_kind.to_owned(),
+            parallelism: None,
+            inputs: vec![result.uid.clone()],
+            settings: Default::default(),
+        });
+        self.job.config.retain(|key, _| !key.starts_with("restart-strategy."));
+        let config = [
+            ("restart-strategy.type", "none"),
+            ("execution.checkpointing.interval", "0 s"),
+            ("execution.checkpointing.externalized-checkpoint-retention", "NO_EXTERNALIZED_CHECKPOINTS"),
+        ];
+        self.job.config.extend(config.map(|(key, value)| (key.to_owned(), text(value))));
+    }
+
+    /// A problem of an operator, at the place of the script that the operator stands for.
+    pub fn placed(&self, problem: &Problem) -> SqlProblem {
+        // What the planner inserts is named after its owner, with a tilde.
+        let owner = problem.operator.split('~').next().unwrap_or_default();
+        SqlProblem::new(self.positions.get(owner).copied().unwrap_or_default(), problem.to_string())
+    }
+}
