@@ -13,16 +13,15 @@ use weir_graph::limits::{GRAPH_BYTES_MAX, PARALLELISM_MAX};
 use weir_proto::v1;
 use weir_proto::v1::job_service_server::{JobService, JobServiceServer};
 
+use super::{sql, submission};
 use crate::drains::{self, NotOrdered};
 use crate::job::dispose::dispose;
-use crate::job::launch::{self, NotLaunched};
+use crate::job::launch;
 use crate::job::master::{CoordinatorContext, JobMessage};
 use crate::job::orders::Reply;
 use crate::job::request_key::RequestKey;
 use crate::job::state::JobState;
-use crate::job::submit::{RestoreRequest, prepare};
-use crate::job::table::{JobHandle, NotAdmitted};
-use crate::recovery::plan::UnclaimedState;
+use crate::job::table::JobHandle;
 use crate::timeline::{EventKind, event};
 use crate::wire;
 use crate::worker_link::Drain;
@@ -137,56 +136,24 @@ impl AdminService {
         Err(has_ended(id, name))
     }
 
-    /// Checks a job and starts it. One that is sent again is checked again: only that tells a new leader its
-    /// risks.
+    /// Checks a job and starts it.
     async fn submit(
         &self,
         request: v1::SubmitJobRequest,
         client: String,
         key: Option<RequestKey>,
     ) -> Result<Response<v1::SubmitJobResponse>, Status> {
-        let graph = request.job.ok_or_else(|| Status::invalid_argument("field 'job' is missing"))?;
-        let unclaimed =
-            if request.allow_non_restored_state { UnclaimedState::LeftOut } else { UnclaimedState::Refused };
-        let request = match request.restore_path {
-            path if path.is_empty() => None,
-            path => Some(RestoreRequest { path, unclaimed }),
+        let started = match submission::check(request, key, &self.context).await? {
+            Ok(checked) => submission::start(checked, &client, &self.context).await?,
+            Err(problems) => Err(problems),
         };
-        let answer = match prepare(graph, request, &self.context).await {
-            Ok((job, found)) => {
+        Ok(Response::new(match started {
+            Ok(job) => {
                 let risks = job.risks.iter().map(wire::problem).collect();
-                let context = self.context.clone();
-                // In a task of its own: if the client disconnects, the job would be on disk without a master.
-                let launch = async move { launch::submitted(job, found, (&client, key), &context).await };
-                let launched = tokio::spawn(launch).await.map_err(|error| Status::unknown(report(&error)))?;
-                if let Err(NotLaunched::NotAdmitted(NotAdmitted::OutputConflict(taken))) = &launched {
-                    return Ok(Response::new(refusal(&[taken.problem()])));
-                }
-                let id = launched.map_err(|error| match error {
-                    NotLaunched::NotAdmitted(NotAdmitted::Full) => {
-                        Status::resource_exhausted(error.to_string())
-                    }
-                    NotLaunched::NotAdmitted(NotAdmitted::Closed) => Status::unavailable(error.to_string()),
-                    NotLaunched::NotAdmitted(NotAdmitted::OutputConflict(_)) => {
-                        Status::failed_precondition(error.to_string())
-                    }
-                    NotLaunched::NotDurable(_) => Status::internal(report(&error)),
-                    NotLaunched::Unknown(_) => Status::unknown(report(&error)),
-                })?;
-                v1::SubmitJobResponse { job_id: id.to_string(), problems: Vec::new(), risks }
+                v1::SubmitJobResponse { job_id: job.job_id, problems: Vec::new(), risks }
             }
-            Err(problems) => self.earlier_answer(key).await.unwrap_or_else(|| refusal(&problems)),
-        };
-        Ok(Response::new(answer))
-    }
-
-    /// The answer to a request that has started its job before. Its input or savepoint may be gone by now.
-    async fn earlier_answer(&self, key: Option<RequestKey>) -> Option<v1::SubmitJobResponse> {
-        let (key, table) = (key?, &self.context.table);
-        let _guard = table.resume_lock().await;
-        let id = table.started_by(key)?;
-        let risks = table.details(id).unwrap_or_default().risks;
-        Some(v1::SubmitJobResponse { job_id: id.to_string(), problems: Vec::new(), risks })
+            Err(problems) => refusal(&problems),
+        }))
     }
 }
 
@@ -211,6 +178,14 @@ impl JobService for AdminService {
         };
         let key = Some(RequestKey::of(&key, &submission)).filter(|_| !planted(planted::SUBMITTED_TWICE));
         self.submit(submission, client, key).await
+    }
+
+    async fn submit_sql(
+        &self,
+        request: Request<v1::SubmitSqlRequest>,
+    ) -> Result<Response<v1::SubmitSqlResponse>, Status> {
+        let client = client_name(&request);
+        sql::submit(request.into_inner(), &client, &self.context).await.map(Response::new)
     }
 
     async fn list_jobs(

@@ -5,4 +5,6 @@ pub(crate) mod admin;
 pub(crate) mod coordinators;
 pub(crate) mod gate;
 mod report_queue;
+mod sql;
+mod submission;
 pub(crate) mod worker_facing;

@@ -1,0 +1,87 @@
+//! The two steps of a submission, as the service for clients answers them: a job is checked, then it is
+//! started. A script checks all its jobs before it starts the first.
+
+use tonic::Status;
+use weir_core::Problem;
+use weir_core::error::report;
+use weir_proto::{convert, v1};
+
+use crate::job::launch::{self, NotLaunched};
+use crate::job::master::CoordinatorContext;
+use crate::job::request_key::RequestKey;
+use crate::job::submit::{PreparedJob, RestorePoint, RestoreRequest, prepare};
+use crate::job::table::NotAdmitted;
+use crate::meta::Origin;
+use crate::recovery::plan::UnclaimedState;
+
+/// A step that was taken, or all problems of the job.
+pub(super) type Verdict<T> = Result<T, Vec<Problem>>;
+
+/// A job without problems.
+pub(super) enum CheckedJob {
+    /// It can be started.
+    Ready { job: Box<PreparedJob>, found: Option<(Origin, RestorePoint)>, key: Option<RequestKey> },
+    /// The same request has started it before. Its input or savepoint may be gone by now.
+    Started(StartedJob),
+}
+
+/// A job that was accepted.
+pub(super) struct StartedJob {
+    pub(super) job_id: String,
+    pub(super) risks: Vec<Problem>,
+}
+
+/// Checks a job. One that is sent again is checked again: only that tells a new leader its risks.
+pub(super) async fn check(
+    request: v1::SubmitJobRequest,
+    key: Option<RequestKey>,
+    context: &CoordinatorContext,
+) -> Result<Verdict<CheckedJob>, Status> {
+    let graph = request.job.ok_or_else(|| Status::invalid_argument("field 'job' is missing"))?;
+    let unclaimed =
+        if request.allow_non_restored_state { UnclaimedState::LeftOut } else { UnclaimedState::Refused };
+    let request = match request.restore_path {
+        path if path.is_empty() => None,
+        path => Some(RestoreRequest { path, unclaimed }),
+    };
+    Ok(match prepare(graph, request, context).await {
+        Ok((job, found)) => Ok(CheckedJob::Ready { job: Box::new(job), found, key }),
+        Err(problems) => started_earlier(key, context).await.map(CheckedJob::Started).ok_or(problems),
+    })
+}
+
+async fn started_earlier(key: Option<RequestKey>, context: &CoordinatorContext) -> Option<StartedJob> {
+    let (key, table) = (key?, &context.table);
+    let _guard = table.resume_lock().await;
+    let id = table.started_by(key)?;
+    let risks = table.details(id).unwrap_or_default().risks.into_iter().map(convert::problem_from_proto);
+    Some(StartedJob { job_id: id.to_string(), risks: risks.collect() })
+}
+
+/// Starts a job, unless its request has started it before.
+pub(super) async fn start(
+    checked: CheckedJob,
+    client: &str,
+    context: &CoordinatorContext,
+) -> Result<Verdict<StartedJob>, Status> {
+    let (job, found, key) = match checked {
+        CheckedJob::Ready { job, found, key } => (job, found, key),
+        CheckedJob::Started(started) => return Ok(Ok(started)),
+    };
+    let (risks, client, context) = (job.risks.clone(), client.to_owned(), context.clone());
+    // In a task of its own: if the client disconnects, the job would be on disk without a master.
+    let launch = async move { launch::submitted(*job, found, (&client, key), &context).await };
+    let error = match tokio::spawn(launch).await.map_err(|error| Status::unknown(report(&error)))? {
+        Ok(id) => return Ok(Ok(StartedJob { job_id: id.to_string(), risks })),
+        Err(error) => error,
+    };
+    Err(match &error {
+        NotLaunched::NotAdmitted(NotAdmitted::OutputConflict(taken)) => {
+            return Ok(Err(vec![taken.problem()]));
+        }
+        NotLaunched::NotAdmitted(NotAdmitted::Full) => Status::resource_exhausted(error.to_string()),
+        NotLaunched::NotAdmitted(NotAdmitted::Closed) => Status::unavailable(error.to_string()),
+        NotLaunched::NotDurable(_) => Status::internal(report(&error)),
+        NotLaunched::Unknown(_) => Status::unknown(report(&error)),
+    })
+}
