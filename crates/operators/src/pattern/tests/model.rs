@@ -321,7 +321,7 @@ fn settings() -> impl Strategy<Value = String> {
 }
 
 /// Rows in the order of arrival, and a script of them with watermarks that are true.
-fn streams() -> impl Strategy<Value = (Vec<Event>, String)> {
+fn streams(len: std::ops::Range<usize>) -> impl Strategy<Value = (Vec<Event>, String)> {
     let step = prop_oneof![9 => 0i64..2, 2 => 2i64..4, 1 => 4i64..9];
     let row = (
         prop_oneof![3 => Just(0u8), 1 => 1u8..4],
@@ -330,7 +330,7 @@ fn streams() -> impl Strategy<Value = (Vec<Event>, String)> {
         0i64..3,
         0..4,
     );
-    prop::collection::vec(row, 4..14).prop_map(|rows| {
+    prop::collection::vec(row, len).prop_map(|rows| {
         let (mut stream, mut now, mut script) = (Vec::new(), 10, "rows ".to_owned());
         for (id, (key, value, step, delay, cut)) in (1..).zip(rows) {
             now += step;
@@ -352,7 +352,7 @@ proptest! {
     #[test]
     fn matches_are_those_of_backtracking(
         settings in settings(),
-        streams in prop::collection::vec(streams(), 1..8),
+        streams in prop::collection::vec(streams(4..14), 1..8),
         (batch_rows, place, from, to) in (1usize..6, any::<prop::sample::Index>(), 1u32..3, 1u32..3),
     ) {
         let (case, mut is_cut) = (Case::new(INPUT, &settings), false);
@@ -372,5 +372,25 @@ proptest! {
                 cuts.check_at(&events, place.index(events.len() + 1), (from, to));
             }
         }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+    /// Short streams seldom stay in a loop for long enough that a run guesses.
+    #[test]
+    fn long_loops_are_those_of_backtracking(
+        term in prop::sample::select(vec!["A B* C", "A B*? C", "A B+ C?"]),
+        (stays, ends) in (prop::sample::select(vec![5, 7]), PLAIN..CONDITIONS.len()),
+        (stream, _) in streams(60..90),
+    ) {
+        let settings = format!(
+            "pattern: {term}\ndefine.A: v < 2\ndefine.B: {}\ndefine.C: {}\nafter_match_skip: to next row
+            within: 12 s\nmeasures: {MEASURES}; id AS f; match_rowtime() AS at",
+            CONDITIONS[stays].0, CONDITIONS[ends].0
+        );
+        let (case, rows) = (Case::new(INPUT, &settings), stream.iter().map(printed).collect::<Vec<_>>());
+        let [plain, _] = found(&case, &format!("rows {}\nwm max", rows.join("|")), 100);
+        prop_assert_eq!(Some(plain), expected(&stream, &case.program.pattern));
     }
 }
