@@ -185,6 +185,9 @@ fn state(operator: &PlannedOperator) -> Option<String> {
             ),
         },
         "final_rows" | "last_rows" => "all rows of the result, until the input ends".to_owned(),
+        "newest_rows" if get("state_ttl").is_some() => {
+            format!("the newest row of each key {}, {}", said("key"), ttl("state_ttl"))
+        }
         "changelog" | "newest_rows" | "upsert_by_key" => {
             format!("the rows of each key {}, {live}", said("key"))
         }
