@@ -18,6 +18,7 @@ mod prepare;
 mod recovery;
 mod report;
 mod scenario;
+mod sql;
 mod truck_records;
 
 /// Measures throughput per CPU-second, memory and latency of the release build.
@@ -43,6 +44,10 @@ struct Arguments {
     /// run, take checkpoints and are restored.
     #[arg(long, value_name = "MIB", num_args = 0..=1, default_missing_value = "256")]
     memory: Option<u64>,
+    /// Only measures SQL: queries of NEXMark with state, and scripts that look for fraud. --only takes
+    /// several texts, with commas between them.
+    #[arg(long)]
+    sql: bool,
     /// Divides the size of every scenario, for a quick test.
     #[arg(long, default_value_t = 1)]
     shrink: u64,
@@ -91,6 +96,11 @@ const PAIRS: usize = 7;
 fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
     std::fs::create_dir_all(&arguments.out).with_context(|| format!("create {}", arguments.out.display()))?;
+    let peer = arguments.peer.as_deref().map(report::read_peer).transpose()?.unwrap_or_default();
+    if arguments.sql {
+        let Arguments { weir, out, only, runs, shrink, .. } = arguments;
+        return sql::SqlBench { weir, out, runs: runs.unwrap_or(3), shrink, peer }.measure(&only);
+    }
     if arguments.recovery {
         let Arguments { weir, out, only, runs, state_mb, .. } = arguments;
         return recovery::measure(&weir, &out, &only, runs, state_mb);
@@ -115,7 +125,6 @@ fn main() -> anyhow::Result<()> {
     }
     let topics = arguments.kafka.as_deref().map(kafka::Topics::new);
     let bench = measure::Bench { weir: arguments.weir.clone(), out: arguments.out.clone(), topics };
-    let peer = arguments.peer.as_deref().map(report::read_peer).transpose()?.unwrap_or_default();
     let other = arguments.beside.map(|weir| measure::Bench { weir, out: bench.out.clone(), topics: None });
     let (mut results, mut comparisons) = (Vec::new(), Vec::new());
     if other.is_some() {

@@ -263,7 +263,7 @@ impl Drop for Cluster {
 }
 
 /// Waits for a process and polls its peak memory, which cannot be read after its end.
-fn watch(child: &mut Child) -> anyhow::Result<(std::process::ExitStatus, f64)> {
+pub fn watch(child: &mut Child) -> anyhow::Result<(std::process::ExitStatus, f64)> {
     let mut peak = 0.0f64;
     let started = Instant::now();
     loop {
