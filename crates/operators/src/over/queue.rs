@@ -18,8 +18,8 @@ use std::ops::Range;
 use weir_operator_api::{OperatorError, Result};
 
 const WORD: usize = size_of::<i64>();
-/// Before the words of the owner: the position that the step of the oldest entry counts from, and the position
-/// of the newest entry.
+/// Before the words of the owner: the position that the step of the oldest entry counts from, and the
+/// position of the newest entry.
 const BASE: usize = 0;
 const NEWEST: usize = 1;
 const OWN_WORDS: usize = 2;
