@@ -1,6 +1,6 @@
 # The commands of the project; each installs what it needs and says what it does. README.md explains them.
 SHELL := /bin/bash
-.PHONY: demo demo-kafka test bench crash sim sim-bugs chaos dist verify fmt
+.PHONY: demo demo-kafka test bench crash sql sim sim-bugs chaos dist verify fmt
 
 # The main job on the real position reports, in an embedded cluster, with something to look at at the end.
 demo:
@@ -26,6 +26,11 @@ bench:
 crash:
 	@scripts/setup
 	@scripts/crash
+
+# Every SQL script and NEXMark query in every mode, against Flink's results (SCRIPTS=02,q4. MODES=kills-3 for some).
+sql:
+	@scripts/setup
+	@scripts/sql
 
 # Whole clusters in one thread under faults, one for each seed (SEEDS=1000); SEED=17 plays one again, with its event log.
 sim:

@@ -6,6 +6,7 @@
 pub mod client;
 pub mod coordinators;
 pub mod crash;
+pub mod sql;
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};

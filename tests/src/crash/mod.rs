@@ -19,8 +19,8 @@ pub use order::Order;
 pub use store::BrokenStore;
 pub use summary::Summary;
 
-pub(crate) use order::count;
-use order::{OrderOutcome, RunUser, is_in};
+use order::{OrderOutcome, RunUser};
+pub(crate) use order::{count, is_in, path_of};
 use weir_core::Random;
 use weir_core::random::SplitMix64;
 

@@ -314,7 +314,7 @@ impl RunUser<'_> {
 }
 
 /// Whether the job says that it is in this state.
-pub(super) fn is_in(info: &str, state: &str) -> bool {
+pub(crate) fn is_in(info: &str, state: &str) -> bool {
     info.lines().any(|line| line.strip_prefix("State      ").is_some_and(|line| line.starts_with(state)))
 }
 
@@ -325,7 +325,7 @@ pub(crate) fn count(info: &str, word: &str) -> u64 {
     digits.unwrap_or_default().replace(',', "").parse().unwrap_or(0)
 }
 
-fn path_of(answer: &str) -> Result<String, String> {
+pub(crate) fn path_of(answer: &str) -> Result<String, String> {
     let path = answer.lines().find_map(|line| line.strip_prefix("Savepoint completed. Path: "));
     path.map(str::to_owned).ok_or_else(|| format!("no path in:\n{answer}"))
 }

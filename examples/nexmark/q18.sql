@@ -1,0 +1,16 @@
+-- The last bid of each bidder in each auction.
+-- Prints its rows inserted, its rows taken back and its hash; testdata/nexmark/golden-1M.txt has Flink's.
+SET 'pipeline.name' = 'q18';
+CREATE TABLE bid (
+  auction BIGINT, bidder BIGINT, price BIGINT, channel STRING, url STRING, `dateTime` TIMESTAMP(3), extra STRING,
+  WATERMARK FOR `dateTime` AS `dateTime` - INTERVAL '4' SECOND
+) WITH ('connector' = 'nexmark', 'table' = 'bid', 'events' = '1000000', 'rate' = '100000');
+CREATE TABLE `result` (
+  auction BIGINT, bidder BIGINT, price BIGINT, channel STRING, url STRING, `dateTime` TIMESTAMP(3),
+  extra STRING
+) WITH ('connector' = 'hash');
+
+INSERT INTO `result`
+SELECT auction, bidder, price, channel, url, `dateTime`, extra FROM (
+  SELECT *, ROW_NUMBER() OVER (PARTITION BY bidder, auction ORDER BY `dateTime` DESC) AS rn FROM bid)
+WHERE rn <= 1;
