@@ -18,6 +18,9 @@ pub(super) const CLOCK: &str = "$time";
 /// What the names of values begin with that are carried only for the late rows of their table.
 pub(super) const LATE: &str = "$late.";
 
+/// The name of a column that only keeps a batch from having none, and so from losing its number of rows.
+const ROW: &str = "$row";
+
 /// Merged expressions stay well within the limits of a job graph.
 const MERGED_BYTES_MAX: usize = 4_000;
 const MERGED_DEPTH_MAX: usize = 20;
@@ -140,8 +143,7 @@ impl Emitter<'_> {
         stream.values = items.iter().cloned().collect();
         self.settle(stream);
         if items.is_empty() {
-            // A batch without columns could not hold its number of rows.
-            items.push(("$row".to_owned(), truth()));
+            items.push((ROW.to_owned(), truth()));
         }
         let item = |(name, value): &(String, Scalar)| match value.as_column() {
             Some(column) if column == name => quoted(name),
@@ -187,8 +189,11 @@ impl Emitter<'_> {
             items.push((column, value));
         }
         items.extend(wanted.fixed.iter().cloned());
+        if items.is_empty() {
+            items.push((free_name(ROW, |name| wanted.reserved.contains(name)), truth()));
+        }
         let is_unchanged = items.iter().all(|(name, value)| value.as_column() == Some(name));
-        if is_unchanged && !items.is_empty() && items.len() == stream.columns.len() {
+        if is_unchanged && items.len() == stream.columns.len() {
             stream.is_shared = false;
             self.settle(stream);
         } else {
