@@ -1,7 +1,7 @@
 //! Gathers the operators of the job that a script becomes. Tables and the planner add to it. It gives each
 //! operator a uid that depends on names in the script, so that state is found again after a change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weir_core::Value;
 use weir_graph::SubmittedOperator;
@@ -21,6 +21,8 @@ pub struct JobBuilder {
     /// Which option of a table a setting comes from, by uid and path of the setting: the words that begin a
     /// problem with it, and its place. The empty path stands for all other settings.
     pub origins: BTreeMap<(String, String), (String, Position)>,
+    /// The operators whose rows are sorted. Who reads only such rows has one subtask, and keeps their order.
+    pub sorted: BTreeSet<String>,
 }
 
 impl JobBuilder {
@@ -41,10 +43,12 @@ impl JobBuilder {
             uid = format!("{stem}-{kind}-{number}");
         }
         self.positions.insert(uid.clone(), position);
+        let is_sorted = matches!(inputs, [only] if self.sorted.contains(*only));
+        self.sorted.extend(is_sorted.then(|| uid.clone()));
         self.operators.push(SubmittedOperator {
             uid: uid.clone(),
             kind: kind.to_owned(),
-            parallelism: None,
+            parallelism: is_sorted.then_some(1),
             inputs: inputs.iter().map(|input| (*input).to_owned()).collect(),
             settings: settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
         });

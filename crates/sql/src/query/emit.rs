@@ -151,7 +151,11 @@ impl<'a> Emitter<'a> {
             Op::Aggregate(aggregate) => Ok(self.aggregate(step, aggregate, input)),
             Op::Over(over) => Ok(self.over(step, over, input)),
             Op::Rank(rank) => self.rank(step, rank, input),
-            Op::Sort(order) => self.sort(step, order, input),
+            Op::Sort(order) => {
+                let sorted = self.sort(step, order, input)?;
+                self.job.sorted.insert(sorted.uid.clone());
+                Ok(sorted)
+            }
             Op::Join(join) => self.join(step, join, [input, inputs.remove(0)]),
             Op::Lookup(lookup) => self.lookup(step, lookup, input),
             Op::Ready(ready) => Ok(self.ready(step, ready, input)),

@@ -92,6 +92,15 @@ fn views_that_are_read_twice_at_each_level_are_planned_once() {
 }
 
 #[test]
+fn sorted_rows_stay_in_one_subtask_up_to_their_sink() {
+    let script = "INSERT INTO sink SELECT k, v + 1 FROM a ORDER BY v";
+    let steps = declared().prepare(script, &BTreeMap::new(), &FakeConnectors).expect("a job");
+    let Some(Step::Insert(prepared)) = steps.last() else { panic!("an insert") };
+    let after = prepared.job.operators.iter().skip_while(|operator| operator.kind != "final_rows").skip(1);
+    assert_eq!(after.map(|operator| operator.parallelism).collect::<Vec<_>>(), [Some(1); 2]);
+}
+
+#[test]
 fn projections_that_double_a_value_do_not_double_its_text() {
     let query =
         (0..40).fold("SELECT v FROM a".to_owned(), |inner, _| format!("SELECT v + v AS v FROM ({inner})"));

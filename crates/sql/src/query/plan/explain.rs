@@ -98,11 +98,8 @@ impl Plan<'_> {
                     Method::Interval { .. } => "Interval join".to_owned(),
                     Method::Temporal { times, .. } => format!("Temporal join as of {}", times[0]),
                 };
-                format!(
-                    "{method} ({}) on {}",
-                    join.kind.name(),
-                    all_of(join.conditions.iter().map(|c| &c.holds)).text()
-                )
+                let on = all_of(join.conditions.iter().map(|condition| &condition.holds));
+                format!("{method} ({}) on {}", join.kind.name(), on.text())
             }
             Op::Lookup(lookup) => {
                 let (kind, key) = (lookup.kind.name(), items(&lookup.key));
