@@ -82,8 +82,7 @@ fn views_that_are_read_twice_at_each_level_are_planned_once() {
     let mut script = "WITH v0 AS (SELECT k, v FROM a)".to_owned();
     for level in 1..=24 {
         let (before, test) = (level - 1, format!("x.v > {level} AND y.v < {level}"));
-        let query =
-            format!("SELECT x.k, x.v + y.v AS v FROM v{before} x, v{before} y WHERE x.k = y.k AND {test}");
+        let query = format!("SELECT x.k, y.v FROM v{before} x, v{before} y WHERE x.k = y.k AND {test}");
         script += &format!(", v{level} AS ({query})");
     }
     let lines = outcome(&declared(), &format!("{script} SELECT * FROM v24"));
