@@ -2,7 +2,7 @@
 //! tree. Coercions and casts are done here where DataFusion's would change values. Constants are folded; the
 //! rest is simplified and checked for overflow.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Schema, SchemaRef};
@@ -52,8 +52,12 @@ pub(crate) fn compile(mut tree: SqlExpr, schema: &SchemaRef) -> Result<Compiled,
     {
         return column(index, schema);
     }
-    let expr = plan(tree, schema, registry)?;
-    program(expr, schema)
+    let (expr, named) = plan(tree, schema, registry)?;
+    let mut compiled = program(expr, schema)?;
+    // Also those that were simplified away: callers keep only these columns, and compile the text again.
+    let columns = schema.fields().iter().map(|field| field.name()).filter(|name| named.contains(*name));
+    compiled.typed.columns = columns.cloned().collect();
+    Ok(compiled)
 }
 
 /// Compiles a column by its index.
@@ -62,11 +66,12 @@ pub(crate) fn column(index: usize, schema: &SchemaRef) -> Result<Compiled, Expre
     program(Arc::new(Column::new(name, index)), schema)
 }
 
+/// Also returns the columns that the tree names.
 fn plan(
     tree: SqlExpr,
     schema: &SchemaRef,
     registry: &Registry,
-) -> Result<Arc<dyn PhysicalExpr>, ExpressionError> {
+) -> Result<(Arc<dyn PhysicalExpr>, BTreeSet<String>), ExpressionError> {
     let df_schema = Arc::new(DFSchema::try_from(schema.clone())?);
     let options = ParserOptions::default()
         .with_parse_float_as_decimal(true)
@@ -74,6 +79,7 @@ fn plan(
         .with_map_string_types_to_utf8view(false);
     let planner = SqlToRel::new_with_options(registry, options);
     let expr = planner.sql_to_expr(tree, &df_schema, &mut PlannerContext::new())?;
+    let named = expr.column_refs().into_iter().map(|column| column.name.clone()).collect();
     let expr = fold::plain_numbers(expr.unalias_nested().data)?;
     let context = SimplifyContext::builder()
         .with_schema(df_schema.clone())
@@ -88,7 +94,7 @@ fn plan(
     let mut properties = ExecutionProps::new();
     properties.config_options = Some(registry.options().clone());
     let expr = create_physical_expr(&expr, &df_schema, &properties, &PhysicalPlanningContext::default())?;
-    Ok(checked::checked(expr, schema)?)
+    Ok((checked::checked(expr, schema)?, named))
 }
 
 fn program(expr: Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> Result<Compiled, ExpressionError> {

@@ -96,9 +96,9 @@ impl Expression {
 
     /// The name of the column, if the expression is only a column.
     pub fn field_name(&self) -> Option<&str> {
-        match self.inner.compiled.program {
-            Program::Pick(_) => self.typed().columns.first().map(String::as_str),
-            Program::Compute { .. } => None,
+        match (&self.inner.compiled.program, self.typed().columns.as_slice()) {
+            (Program::Pick(_), [only]) => Some(only),
+            _ => None,
         }
     }
 

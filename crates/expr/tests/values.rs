@@ -460,6 +460,8 @@ fn columns_read_are_listed_once_in_schema_order() {
     assert_eq!(columns("CASE WHEN speed > 1 THEN price ELSE id + price END"), ["id", "price", "speed"]);
     assert_eq!(columns("stop.city"), ["stop"]);
     assert_eq!(columns("1 + 1"), Vec::<String>::new());
+    // Without this column the text would not compile.
+    assert_eq!(columns("speed > 1 OR 3 <> 1"), ["speed"]);
 }
 
 #[test]
