@@ -222,6 +222,8 @@ pub struct FirstByKey {
     pub state_ttl: Option<i64>,
     /// Whether the row that arrives first is the first one, and not the one with the earliest event time.
     pub processing_time: bool,
+    /// Whether of rows with the same time the one that came first counts, and not the smallest one.
+    pub ties_by_arrival: bool,
 }
 
 /// Settings of `absence`.
@@ -394,6 +396,7 @@ impl OperatorKind {
                 key: columns(settings, "key", false),
                 state_ttl: state_ttl(settings),
                 processing_time: settings.boolean("processing_time").unwrap_or(false),
+                ties_by_arrival: settings.choice("ties", &["smallest", "first"]) == Some("first"),
             }),
             "absence" => OperatorKind::Absence(Absence {
                 key: columns(settings, "key", true),

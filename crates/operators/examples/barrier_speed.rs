@@ -98,9 +98,10 @@ fn operator(case: &str) -> Box<dyn Operator> {
     };
     let state_ttl = case.ends_with("-ttl").then_some(1_000_000_000);
     let made = match case {
-        "first" | "first-ttl" => {
-            first_by_key::create(&FirstByKey { key, state_ttl, processing_time: false }, &context)
-        }
+        "first" | "first-ttl" => first_by_key::create(
+            &FirstByKey { key, state_ttl, processing_time: false, ties_by_arrival: false },
+            &context,
+        ),
         "last" | "last-ttl" => {
             last_by_key::create(&LastByKey { key, order_by: Vec::new(), state_ttl }, &context)
         }

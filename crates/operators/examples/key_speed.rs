@@ -137,7 +137,12 @@ fn main() {
     }
     if is_wanted("first") {
         let stores = stores("first");
-        let first = FirstByKey { key: vec!["k".to_owned()], state_ttl: None, processing_time: false };
+        let first = FirstByKey {
+            key: vec!["k".to_owned()],
+            state_ttl: None,
+            processing_time: false,
+            ties_by_arrival: false,
+        };
         let mut operator =
             first_by_key::create(&first, &context(stores.clone(), input())).expect("the descriptor is right");
         measure("first", operator.as_mut(), &stores);

@@ -5,7 +5,7 @@
 //! Each key has a candidate: the earliest of its rows so far. When the watermark reaches the time of the
 //! candidate, no earlier row can come, and the candidate is emitted. From then on only the key is kept. Of
 //! several rows with the same time the smallest in row order is first, so that the result does not depend on
-//! the order of arrival.
+//! the order of arrival; with `ties: first` it is the one that came first, as in Flink.
 //!
 //! Most keys have had their first row. They go to disk when memory does not hold them. Candidates stay in
 //! memory: there are only as many as keys that came since the watermark.
@@ -43,8 +43,9 @@ pub fn create(first: &descriptor::FirstByKey, context: &OperatorContext) -> Resu
     if first.processing_time {
         return Ok(Box::new(by_arrival::FirstByArrival::new(keys, first.state_ttl, context)?));
     }
+    let ties = if first.ties_by_arrival { Ties::First } else { Ties::Smallest };
     if let Some(ttl_us) = first.state_ttl {
-        return Ok(Box::new(key_sessions::FirstBySession::new(keys, ttl_us, context)?));
+        return Ok(Box::new(key_sessions::FirstBySession::new(keys, (ttl_us, ties), context)?));
     }
     // The table of a job with a time to live also has the last time of each key.
     let emitted = Layout::keyed(EMITTED_KEYS, keys.state_columns(input).collect()).ignoring(TOUCHED);
@@ -54,6 +55,7 @@ pub fn create(first: &descriptor::FirstByKey, context: &OperatorContext) -> Resu
         state: KeyedState::new(context.keyed(), emitted, keys, Firsts::default())?,
         candidates: Arc::new(candidates.ignoring(TOUCHED)),
         codec: Arc::new(RowCodec::new(input)?),
+        ties,
         watermark: EventTime::MIN,
         origin_us: context.clock.wall_unix_us(),
         output: context.output.clone(),
@@ -66,8 +68,23 @@ const EMITTED: i64 = i64::MIN;
 /// The key has no candidate. Every time is less.
 const NO_CANDIDATE: i64 = i64::MAX;
 
+/// Which of several rows with the same time is first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ties {
+    Smallest,
+    First,
+}
+
+impl Ties {
+    /// Whether a row takes the place of the one that is kept.
+    fn replaces(self, row: &[u8], kept: Option<&[u8]>) -> bool {
+        kept.is_none_or(|kept| self == Ties::Smallest && row < kept)
+    }
+}
+
 struct FirstByKey {
     state: KeyedState<Firsts>,
+    ties: Ties,
     codec: Arc<RowCodec>,
     /// The second table of a checkpoint. The first table has the keys whose first row was emitted.
     candidates: Arc<RowTable>,
@@ -118,12 +135,18 @@ impl Firsts {
         (candidates, late)
     }
 
-    /// Keeps the smallest candidate per key.
-    fn store(&mut self, records: &RecordBatch, candidates: &[Candidate], codec: &RowCodec) -> Result<()> {
+    /// Keeps one candidate per key.
+    fn store(
+        &mut self,
+        records: &RecordBatch,
+        candidates: &[Candidate],
+        codec: &RowCodec,
+        ties: Ties,
+    ) -> Result<()> {
         let indexes: Vec<u32> = candidates.iter().map(|(row, _)| *row).collect();
         let encoded = codec.encode(records, &indexes)?;
         for (row, (_, id)) in encoded.iter().zip(candidates) {
-            if self.rows.get(*id).is_none_or(|kept| row.data() < kept) {
+            if ties.replaces(row.data(), self.rows.get(*id)) {
                 self.rows.set(*id, row.data());
             }
         }
@@ -199,7 +222,7 @@ impl FirstByKey {
         let KeyedMemory { keys, columns, .. } = &mut *state;
         let (candidates, late) = columns.sort_in(times, keys.ids(), self.watermark.0);
         if !candidates.is_empty() {
-            columns.store(&batch.records, &candidates, &self.codec)?;
+            columns.store(&batch.records, &candidates, &self.codec, self.ties)?;
         }
         if !late.is_empty() {
             state.drop_unused_keys();

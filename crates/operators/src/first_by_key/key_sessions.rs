@@ -30,11 +30,12 @@ use weir_state::{
     StateTable, Timers,
 };
 
-use super::{EMITTED_KEYS, FIRST_ROWS, emit_late, times_of};
+use super::{EMITTED_KEYS, FIRST_ROWS, Ties, emit_late, times_of};
 use crate::long_rows::BATCH_BYTES;
 
 pub(super) struct FirstBySession {
     state: KeyedState<KeySessions>,
+    ties: Ties,
     codec: Arc<RowCodec>,
     /// The second table of a checkpoint: first rows that were not emitted yet. The first table has the keys
     /// of the others. Both have the last time of each key.
@@ -140,13 +141,19 @@ impl KeySessions {
         (candidates, late)
     }
 
-    /// Keeps the smallest row at the start of each session.
-    fn store(&mut self, records: &RecordBatch, candidates: &[Candidate], codec: &RowCodec) -> Result<()> {
+    /// Keeps one row at the start of each session.
+    fn store(
+        &mut self,
+        records: &RecordBatch,
+        candidates: &[Candidate],
+        codec: &RowCodec,
+        ties: Ties,
+    ) -> Result<()> {
         // Later rows of this batch may have replaced some.
         let first = |(row, id, time): &Candidate| Some((*row, self.waiting(*id, *time)?));
         let (rows, sessions): (Vec<u32>, Vec<u32>) = candidates.iter().filter_map(first).unzip();
         for (row, session) in codec.encode(records, &rows)?.iter().zip(sessions) {
-            if self.rows.get(session).is_none_or(|kept| row.data() < kept) {
+            if ties.replaces(row.data(), self.rows.get(session)) {
                 self.rows.set(session, row.data());
             }
         }
@@ -297,7 +304,7 @@ fn lasts(times: impl Iterator<Item = i64>) -> ArrayRef {
 }
 
 impl FirstBySession {
-    pub(super) fn new(keys: KeyIds, ttl_us: i64, context: &OperatorContext) -> Result<Self> {
+    pub(super) fn new(keys: KeyIds, (ttl_us, ties): (i64, Ties), context: &OperatorContext) -> Result<Self> {
         let input = &context.inputs[0];
         let touched = || Column::optional(TOUCHED, event_time_type());
         let emitted = Layout::keyed(EMITTED_KEYS, keys.state_columns(input).chain([touched()]).collect());
@@ -307,6 +314,7 @@ impl FirstBySession {
         let sessions = KeySessions::new(ttl_us, EventTime::MIN);
         Ok(FirstBySession {
             state: KeyedState::new(context.keyed(), emitted, keys, sessions)?,
+            ties,
             codec: Arc::new(RowCodec::new(input)?),
             candidates: Arc::new(candidates),
             origin_us: context.clock.wall_unix_us(),
@@ -386,7 +394,7 @@ impl Operator for FirstBySession {
         let KeyedMemory { keys, columns, .. } = &mut *state;
         let (candidates, late) = columns.sort_in(times_of(&batch)?, keys.ids());
         if !candidates.is_empty() {
-            columns.store(&batch.records, &candidates, &self.codec)?;
+            columns.store(&batch.records, &candidates, &self.codec, self.ties)?;
         }
         if !late.is_empty() {
             state.drop_unused_keys();

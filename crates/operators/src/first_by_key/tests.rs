@@ -16,7 +16,12 @@ fn runner(batch_rows: usize) -> Runner {
     let (mut context, clock) = context(vec![schema(INPUT)], schema(INPUT));
     context.batch_rows = batch_rows;
     let operator = super::create(
-        &FirstByKey { key: vec!["k".to_owned()], state_ttl: None, processing_time: false },
+        &FirstByKey {
+            key: vec!["k".to_owned()],
+            state_ttl: None,
+            processing_time: false,
+            ties_by_arrival: false,
+        },
         &context,
     )
     .expect("the key exists");
@@ -69,6 +74,19 @@ fn late_row_goes_to_the_late_output_unless_its_key_has_left() {
           wm max
     "#]],
     );
+}
+
+#[test]
+fn of_rows_that_tie_the_one_that_came_first_counts_if_that_is_asked_for() {
+    for state_ttl in [None, Some(1_000_000)] {
+        let (context, clock) = context(vec![schema(INPUT)], schema(INPUT));
+        let key = vec!["k".to_owned()];
+        let first = FirstByKey { key, state_ttl, processing_time: false, ties_by_arrival: true };
+        let mut runner =
+            Runner::new(super::create(&first, &context).expect("the key exists"), &context, clock);
+        let transcript = runner.run("rows a 4 6 | a 3 5 | a 2 5\nrows a 1 5\nwm max");
+        assert!(transcript.ends_with("main a 3 5\n  wm max\n"), "{transcript}");
+    }
 }
 
 #[test]
@@ -130,7 +148,12 @@ proptest! {
 }
 
 fn with_keyed(check: impl FnOnce(&KeyedCase<'_>)) {
-    let first = FirstByKey { key: vec!["k".to_owned()], state_ttl: None, processing_time: false };
+    let first = FirstByKey {
+        key: vec!["k".to_owned()],
+        state_ttl: None,
+        processing_time: false,
+        ties_by_arrival: false,
+    };
     check(&KeyedCase {
         inputs: vec![schema(INPUT)],
         output: schema(INPUT),
@@ -167,7 +190,12 @@ fn column_that_may_be_null_can_be_added_to_rows() {
         let input = schema("k STRING, t TIMESTAMP*");
         let (context, clock) = context(vec![input.clone()], input);
         let operator = super::create(
-            &FirstByKey { key: vec!["k".to_owned()], state_ttl: None, processing_time: false },
+            &FirstByKey {
+                key: vec!["k".to_owned()],
+                state_ttl: None,
+                processing_time: false,
+                ties_by_arrival: false,
+            },
             &context,
         )
         .expect("the key exists");
@@ -189,7 +217,12 @@ fn column_that_may_be_null_can_be_added_to_rows() {
     let strict = schema("k STRING, v BIGINT NOT NULL, t TIMESTAMP*");
     let (context, _) = context(vec![strict.clone()], strict);
     let mut operator = super::create(
-        &FirstByKey { key: vec!["k".to_owned()], state_ttl: None, processing_time: false },
+        &FirstByKey {
+            key: vec!["k".to_owned()],
+            state_ttl: None,
+            processing_time: false,
+            ties_by_arrival: false,
+        },
         &context,
     )
     .expect("the key exists");
@@ -237,7 +270,12 @@ fn full_disk_leaves_keys_in_memory() {
     let full =
         || weir_state::StateStoreError { place: "d".to_owned(), doing: "write", reason: "full".to_owned() };
     context.stores = weir_state::StateStores::new(move || Err(full()));
-    let first = FirstByKey { key: vec!["k".to_owned()], state_ttl: None, processing_time: false };
+    let first = FirstByKey {
+        key: vec!["k".to_owned()],
+        state_ttl: None,
+        processing_time: false,
+        ties_by_arrival: false,
+    };
     let mut runner = Runner::new(super::create(&first, &context).expect("the key exists"), &context, clock);
     pass(&mut runner, 0..10);
     let before = runner.snapshot();

@@ -88,7 +88,8 @@ fn long_rows_leave_a_few_at_a_time() {
     let (long, key) = ("x".repeat(1000), vec!["k".to_owned()]);
     let row = |_, row| format!("k{row} {long} {row}us");
     for state_ttl in [None, Some(1000)] {
-        let first = FirstByKey { key: key.clone(), state_ttl, processing_time: false };
+        let first =
+            FirstByKey { key: key.clone(), state_ttl, processing_time: false, ties_by_arrival: false };
         let make = |context: &OperatorContext| crate::first_by_key::create(&first, context);
         check("first_by_key", (&[ROWS], schema(ROWS)), make, row);
     }

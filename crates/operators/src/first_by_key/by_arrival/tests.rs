@@ -12,7 +12,7 @@ use crate::first_by_key::create;
 const INPUT: &str = "k STRING, v BIGINT, t TIMESTAMP*";
 
 fn first(state_ttl: Option<i64>) -> FirstByKey {
-    FirstByKey { key: vec!["k".to_owned()], state_ttl, processing_time: true }
+    FirstByKey { key: vec!["k".to_owned()], state_ttl, processing_time: true, ties_by_arrival: false }
 }
 
 fn runner(state_ttl: Option<i64>) -> Runner {

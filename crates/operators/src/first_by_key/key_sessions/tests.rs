@@ -15,7 +15,10 @@ use crate::first_by_key::create;
 const INPUT: &str = "k STRING, v BIGINT, t TIMESTAMP*";
 
 fn make(state_ttl: Option<i64>, context: &OperatorContext) -> Result<Box<dyn Operator>> {
-    create(&FirstByKey { key: vec!["k".to_owned()], state_ttl, processing_time: false }, context)
+    create(
+        &FirstByKey { key: vec!["k".to_owned()], state_ttl, processing_time: false, ties_by_arrival: false },
+        context,
+    )
 }
 
 fn runner(state_ttl: Option<i64>, batch_rows: usize) -> Runner {

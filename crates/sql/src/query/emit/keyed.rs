@@ -281,6 +281,7 @@ impl Emitter<'_> {
         );
         let mut settings = vec![("key", texts(&key)), ("state_ttl", lifetime(self.settings.state_ttl_us()))];
         settings.extend(is_on_arrival.then_some(("processing_time", Value::Bool(true))));
+        settings.extend((!keeps_last && !is_on_arrival).then(|| ("ties", text("first"))));
         let uid = self.add(if keeps_last { "last_by_key" } else { "first_by_key" }, &[&stream.uid], settings);
         self.note_late(&mut stream, &uid);
         Stream { uid, keys: if keeps_last { vec![key] } else { Vec::new() }, ..stream }
