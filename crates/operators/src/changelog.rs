@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use arrow_array::{Int8Array, RecordBatch};
 use arrow_schema::SchemaRef;
+use weir_core::planted::planted;
 use weir_core::{Batch, ChangeKind, EventTime};
 use weir_graph::descriptor;
 use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result};
@@ -14,6 +15,7 @@ use weir_state::{ByteSlices, FrozenTable, StateTable, steps};
 
 use crate::kept_rows::{DiskLookup, KeptRows};
 use crate::long_rows::BATCH_BYTES;
+use crate::planted::RETRACTION_LOST;
 
 /// Builds the operator of one subtask.
 pub fn create(kept: &descriptor::RowsByKey, context: &OperatorContext) -> Result<Box<dyn Operator>> {
@@ -75,9 +77,10 @@ pub(crate) fn emit_changes(
     out: &mut dyn Output,
 ) -> Result<()> {
     let (mut kinds, mut rows) = (Vec::with_capacity(batch.num_rows()), ByteSlices::default());
+    let loses_deletions = planted(RETRACTION_LOST);
     kept.apply(batch, DiskLookup::Rows, |before, now, came| {
         let cause = Some(came).filter(|_| now.is_none() && removals == Removals::All);
-        if before == now && cause.is_none() {
+        if before == now && cause.is_none() || loses_deletions && now.is_none() {
             return;
         }
         let is_update = before.is_some() && now.is_some();

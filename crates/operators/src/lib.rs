@@ -3,6 +3,7 @@
 //! coordinator.
 
 pub mod create;
+pub mod planted;
 
 pub mod filter;
 pub mod flat_map;

@@ -22,6 +22,7 @@ use arrow_schema::DataType;
 use arrow_select::interleave::interleave_record_batch;
 use arrow_select::take::take_record_batch;
 use weir_core::batch::event_time_index;
+use weir_core::planted::planted;
 use weir_core::{Batch, EventTime, OutputTag};
 use weir_operator_api::{OperatorContext, OperatorError, Output, Result};
 use weir_state::layout::{Column, RestoredTables, RowTable};
@@ -29,6 +30,7 @@ use weir_state::state_table::FreezeError;
 use weir_state::{FrozenPiece, FrozenTable, StateError, StateSpace, StateStores, rows_codec};
 
 use crate::long_rows::{BATCH_BYTES, widest_row};
+use crate::planted::LATE_ROW_COUNTED;
 use crate::window_rows::split_late;
 
 /// The table of a checkpoint.
@@ -122,6 +124,7 @@ impl TimeOrder {
     /// Adds rows. Those that the watermark has passed go to the late output.
     pub(crate) fn push(&mut self, batch: Batch, watermark: EventTime, out: &mut dyn Output) -> Result<()> {
         let times = self.times(&batch.records).to_vec();
+        let watermark = if planted(LATE_ROW_COUNTED) { EventTime::MIN } else { watermark };
         let (batch, times, late) = split_late(batch, times, |time| *time <= watermark.0)?;
         if let Some(late) = late {
             out.emit_to(OutputTag::Late, late);

@@ -357,7 +357,7 @@ impl<'a> Subtasks<'a> {
     fn restore(mut self, parallelism: u32, input_watermark: EventTime) -> Subtasks<'a> {
         let count = self.check.context.key_group_count;
         let old_parallelism = self.runners.len() as u32;
-        let mut tables: BTreeMap<String, Vec<StateTable>> = BTreeMap::new();
+        let mut stored = Vec::new();
         for (subtask, runner) in self.runners.iter_mut().enumerate() {
             let owned = KeyGroupRange::of_subtask(subtask as u32, old_parallelism, count);
             let given = runner.snapshot();
@@ -365,7 +365,7 @@ impl<'a> Subtasks<'a> {
             assert_eq!(names.len(), given.len(), "two tables have the same name");
             for table in given {
                 check_table(&table, owned);
-                tables.entry(table.name.clone()).or_default().push(table);
+                stored.push(table);
             }
         }
         let flushed = self.collect();
@@ -376,8 +376,7 @@ impl<'a> Subtasks<'a> {
         let mut new = Subtasks::new(self.check, parallelism, self.elapsed);
         for (subtask, runner) in new.runners.iter_mut().enumerate() {
             let owned = KeyGroupRange::of_subtask(subtask as u32, parallelism, count);
-            let own = tables.values().map(|pieces| own_rows(pieces, owned)).collect();
-            for part in restore_calls(own) {
+            for part in restore_calls(&stored, owned) {
                 runner.restore(part, input_watermark).expect("restore succeeds");
                 if self.stress == Stress::Spilling {
                     runner.operator().spill().expect("spill succeeds");
@@ -495,8 +494,12 @@ fn check_table(table: &StateTable, owned: KeyGroupRange) {
     }
 }
 
-/// The calls of `restore`: first all shared tables and the first batch of keyed ones, then the other batches.
-fn restore_calls(tables: Vec<StateTable>) -> Vec<Vec<StateTable>> {
+/// The calls of `restore` for a subtask with these key groups, from the tables that all subtasks have stored:
+/// first all shared tables and the first batch of keyed ones, then the other batches.
+pub fn restore_calls(stored: &[StateTable], owned: KeyGroupRange) -> Vec<Vec<StateTable>> {
+    let mut by_name: BTreeMap<&str, Vec<StateTable>> = BTreeMap::new();
+    stored.iter().for_each(|table| by_name.entry(&table.name).or_default().push(table.clone()));
+    let tables: Vec<StateTable> = by_name.values().map(|pieces| own_rows(pieces, owned)).collect();
     let calls =
         tables.iter().filter(|table| table.scope == StateScope::Keyed).map(|table| table.batches.len());
     let part = |call: usize| {

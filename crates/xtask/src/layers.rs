@@ -107,7 +107,9 @@ fn compare(metadata: &Value) -> Vec<String> {
             let uses = dependency["name"].as_str().unwrap_or_default();
             let is_dev = dependency["kind"].as_str() == Some("dev");
             let is_ours = uses.starts_with("weir-");
-            let is_test_help = is_dev && (uses == "weir-testkit" || name == "weir-tests");
+            // The differential tests run what SQL has planned (decision 34).
+            let runs_plans = name == "weir-sql" && ["weir-operators", "weir-operator-api"].contains(&uses);
+            let is_test_help = is_dev && (uses == "weir-testkit" || name == "weir-tests" || runs_plans);
             if is_ours && !is_test_help && !may_use.contains(&uses) {
                 findings
                     .push(format!("{name} uses {uses}: not an edge of the table of rooms (ARCHITECTURE.md)"));

@@ -6,12 +6,14 @@ use std::sync::Arc;
 use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_buffer::NullBuffer;
 use weir_core::batch::CHANGE_COLUMN;
+use weir_core::planted::planted;
 use weir_core::{Batch, EventTime};
 use weir_graph::join::{Join, LEFT, RIGHT};
 use weir_operator_api::{OperatorContext, OperatorError, Result};
 
 use super::codec::{Codec, PackedRows};
 use super::store::JoinStore;
+use crate::planted::NULL_EQUALS_NULL;
 
 pub(super) struct Input {
     /// Packs the columns that are kept.
@@ -62,7 +64,7 @@ impl Input {
         let key: Vec<usize> =
             join.keys[side].iter().map(|name| Ok(schema.index_of(name)?)).collect::<Result<_>>()?;
         let strict = key.iter().zip(&join.keys[LEFT]).filter(|(_, name)| !join.null_equal.contains(name));
-        let strict = strict.map(|(column, _)| *column).collect();
+        let strict = strict.map(|(column, _)| *column).filter(|_| !planted(NULL_EQUALS_NULL)).collect();
         let codec = Arc::new(Codec::new(schema.project(&kept)?.fields().clone())?);
         Ok(Input { codec, kept, key, strict })
     }

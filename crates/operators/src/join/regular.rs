@@ -9,6 +9,7 @@
 //! they are when a row expires.
 
 use weir_core::batch::is_changing;
+use weir_core::planted::planted;
 use weir_core::{Batch, ChangeKind, EventTime};
 use weir_graph::descriptor::JoinType;
 use weir_graph::join::{Join, LEFT, RIGHT, SIDES};
@@ -21,6 +22,7 @@ use super::probe::{Candidates, Found, Probe, ProbingRow};
 use super::rows::{Due, Entry, JoinRows, NEVER, Order, Side};
 use super::store::JoinStore;
 use crate::bad_rows::bad_rows;
+use crate::planted::TTL_ONE_STEP_EARLY;
 
 /// A retraction has found no row.
 const BAD_RETRACTION: &str = "bad-record-retraction";
@@ -135,6 +137,7 @@ impl Applier<'_> {
 
 impl RegularJoin {
     pub(super) fn new(join: &Join, ttls: [Option<i64>; 2], context: &OperatorContext) -> Result<Self> {
+        let ttls = ttls.map(|ttl| ttl.map(|us| us - i64::from(planted(TTL_ONE_STEP_EARLY))));
         let mut inputs = Input::both(join, context)?;
         if is_set(join.join_type, RIGHT) {
             let condition = compile_condition(join, &inputs)?;
