@@ -227,7 +227,7 @@ impl<'a> Emitter<'a> {
         let facts = &step.node.facts;
         let columns: Vec<&Column> =
             facts.columns.iter().filter(|column| step.needed.contains(&column.name)).collect();
-        let has_clock = facts.times.values().any(|time| *time != Time::Processing);
+        let has_clock = facts.times.values().any(|time| matches!(time, Time::Event(_) | Time::FromZone(_)));
         let mut output = Stream::default();
         let mut uids = Vec::new();
         for (side, mut input) in inputs.into_iter().enumerate() {

@@ -244,6 +244,14 @@ impl Plan<'_> {
             facts.has_watermarks &= other.has_watermarks;
         }
         facts.times.extend(self.union_time(inputs).map(|name| (name.to_owned(), Time::Event(0))));
+        // What can become the clock of every input can become that of the union.
+        for name in self.facts(inputs[0]).times.keys() {
+            let times = || inputs.iter().map(|input| self.facts(*input).times.get(name).copied());
+            let are_events = times().all(|time| time.is_some_and(|time| time != Time::Processing));
+            if are_events && times().any(|time| time == Some(Time::Rival)) {
+                facts.times.insert(name.clone(), Time::Rival);
+            }
+        }
         facts
     }
 }

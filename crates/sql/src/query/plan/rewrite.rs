@@ -229,8 +229,16 @@ impl Plan<'_> {
                     items.iter().find(|(name, _)| name == column).and_then(|(_, value)| value.as_column());
                 inputs[0] = self.timed_by(inputs[0], source.unwrap_or(column))?;
             }
-            _ => inputs[0] = self.timed_by(inputs[0], column)?,
+            _ => {
+                for input in &mut inputs {
+                    *input = self.timed_by(*input, column)?;
+                }
+            }
         }
-        self.instead_of(node, |plan| plan.add(op, inputs))
+        let timed = self.instead_of(node, |plan| plan.add(op, inputs))?;
+        if !self.facts(timed).times.contains_key(column) {
+            return Err(self.problem(format!("select no other time attribute than '{column}' in this union")));
+        }
+        Ok(timed)
     }
 }
