@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arrow_array::{Int8Array, RecordBatch};
 use arrow_schema::SchemaRef;
 use weir_core::planted::planted;
-use weir_core::{Batch, ChangeKind, EventTime};
+use weir_core::{Batch, ChangeKind, Changes, EventTime, Inserts};
 use weir_graph::descriptor;
 use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result};
 use weir_state::layout::RestoredTables;
@@ -19,7 +19,10 @@ use crate::planted::RETRACTION_LOST;
 
 /// Builds the operator of one subtask.
 pub fn create(kept: &descriptor::RowsByKey, context: &OperatorContext) -> Result<Box<dyn Operator>> {
+    let is_forgetful =
+        matches!(Changes::of(&context.inputs[0]), Changes::Upsert { inserts: Inserts::MayReplace, .. });
     Ok(Box::new(Changelog {
+        equal_rows: if is_forgetful { EqualRows::Repeated } else { EqualRows::Dropped },
         kept: KeptRows::new("rows", &kept.key, context)?,
         output: context.output.clone(),
     }))
@@ -27,12 +30,13 @@ pub fn create(kept: &descriptor::RowsByKey, context: &OperatorContext) -> Result
 
 struct Changelog {
     kept: KeptRows,
+    equal_rows: EqualRows,
     output: SchemaRef,
 }
 
 impl Operator for Changelog {
     fn process(&mut self, _input: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
-        emit_changes(&mut self.kept, &self.output, (&batch, Removals::OfKnownRows), out)?;
+        emit_changes(&mut self.kept, &self.output, (&batch, Removals::OfKnownRows, self.equal_rows), out)?;
         Ok(Progress::Done)
     }
 
@@ -67,20 +71,31 @@ pub(crate) enum Removals {
     All,
 }
 
+/// What is emitted when a row replaces an equal one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EqualRows {
+    /// Nothing.
+    Dropped,
+    /// An update. Where the sender has a time to live the receivers have one too, and would forget the row,
+    /// or never get it back.
+    Repeated,
+}
+
 /// Applies a batch to the rows that are kept, and emits what has changed.
 ///
 /// **Errors**: the store cannot read.
 pub(crate) fn emit_changes(
     kept: &mut KeptRows,
     output: &SchemaRef,
-    (batch, removals): (&Batch, Removals),
+    (batch, removals, equal_rows): (&Batch, Removals, EqualRows),
     out: &mut dyn Output,
 ) -> Result<()> {
     let (mut kinds, mut rows) = (Vec::with_capacity(batch.num_rows()), ByteSlices::default());
     let loses_deletions = planted(RETRACTION_LOST);
     kept.apply(batch, DiskLookup::Rows, |before, now, came| {
         let cause = Some(came).filter(|_| now.is_none() && removals == Removals::All);
-        if before == now && cause.is_none() || loses_deletions && now.is_none() {
+        let is_same = before == now && cause.is_none() && equal_rows == EqualRows::Dropped;
+        if is_same || loses_deletions && now.is_none() {
             return;
         }
         let is_update = before.is_some() && now.is_some();

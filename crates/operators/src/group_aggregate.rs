@@ -6,7 +6,8 @@
 //! groups     per key the state of each call, in columns
 //! ```
 //! When a group becomes dirty, its result is computed before its rows are applied. A flush computes it again
-//! and emits it if it differs. So what was emitted is no part of the state.
+//! and emits it if it differs. So what was emitted is no part of the state. With a time to live it is emitted
+//! also if it is the same: the operators behind this one forget rows of which they do not hear.
 
 mod aggregate;
 mod calls;
@@ -64,6 +65,7 @@ pub fn create(group: &updating::GroupAggregate, context: &OperatorContext) -> Re
         flushed: 0,
         deletes: is_changing(input) && !group.emit_empty,
         emit_empty: group.emit_empty,
+        repeats: ttl_us.is_some() && is_changing(&context.output),
         output: context.output.clone(),
         batch_rows: context.batch_rows.max(1),
     };
@@ -84,6 +86,8 @@ struct GroupAggregate {
     /// Whether a group goes with its last row.
     deletes: bool,
     emit_empty: bool,
+    /// Whether a group that got rows is emitted also if its result is the same.
+    repeats: bool,
     output: SchemaRef,
     batch_rows: usize,
 }
@@ -194,7 +198,9 @@ impl GroupAggregate {
             let (kind, source) = match (old.existed[row], exists) {
                 (false, true) => (ChangeKind::Insert, NEW),
                 (true, false) => (ChangeKind::Delete, OLD),
-                (true, true) if comparators.iter().any(|compare| compare(row, row).is_ne()) => {
+                (true, true)
+                    if self.repeats || comparators.iter().any(|compare| compare(row, row).is_ne()) =>
+                {
                     (ChangeKind::UpdateAfter, NEW)
                 }
                 _ => continue,

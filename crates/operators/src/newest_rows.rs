@@ -25,7 +25,7 @@ use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result};
 use weir_state::layout::RestoredTables;
 use weir_state::{FrozenTable, StateTable};
 
-use crate::changelog::{Removals, emit_changes};
+use crate::changelog::{EqualRows, Removals, emit_changes};
 use crate::kept_rows::{AllRows, DiskLookup, KeptRows};
 
 /// Builds the operator of one subtask.
@@ -66,7 +66,7 @@ impl Operator for NewestRows {
     fn process(&mut self, _input: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
         self.origin_us = batch.origin_us;
         if self.is_changing {
-            emit_changes(&mut self.kept, &self.output, (&batch, Removals::All), out)?;
+            emit_changes(&mut self.kept, &self.output, (&batch, Removals::All, EqualRows::Dropped), out)?;
             return Ok(Progress::Done);
         }
         match batch.event_times() {

@@ -3,7 +3,8 @@
 //!
 //! When a partition becomes dirty, the rows that it shows are copied. A flush compares them with those that
 //! it shows then, and emits the difference. So a row that comes and is pushed out between two flushes is
-//! never emitted, and neither is a row that is replaced by an equal one.
+//! never emitted, and neither is a row that is replaced by an equal one. Only the last row of a key with a
+//! time to live is repeated: the operators behind this one forget rows of which they do not hear.
 
 mod partitions;
 
@@ -70,6 +71,7 @@ fn build(top: &updating::TopN, keeping: Keeping, context: &OperatorContext) -> R
         flushed: 0,
         ready: VecDeque::new(),
         is_upsert: top.is_upsert(),
+        repeats: ttl_us.is_some() && top.limit == 1 && ties == TieOrder::LastInFront,
         has_rank: top.rank_column.is_some(),
         is_finished: false,
         output: context.output.clone(),
@@ -90,6 +92,8 @@ struct RunningTopN {
     ready: VecDeque<RecordBatch>,
     /// Whether a row replaces the one in its place, or is taken back before.
     is_upsert: bool,
+    /// Whether a row also replaces an equal one.
+    repeats: bool,
     has_rank: bool,
     is_finished: bool,
     output: SchemaRef,
@@ -130,10 +134,15 @@ impl ShownRows {
 }
 
 /// The upserts that make one list of another, place by place.
-fn upserts<'a>(old: &[Ranked<'a>], new: &[Ranked<'a>], changes: &mut Vec<(ChangeKind, Ranked<'a>)>) {
+fn upserts<'a>(
+    old: &[Ranked<'a>],
+    new: &[Ranked<'a>],
+    repeats: bool,
+    changes: &mut Vec<(ChangeKind, Ranked<'a>)>,
+) {
     changes.extend((0..old.len().max(new.len())).filter_map(|place| {
         match (old.get(place), new.get(place)) {
-            (old, new) if old == new => None,
+            (old, new) if old == new && !repeats => None,
             (Some(_), Some(new)) => Some((ChangeKind::UpdateAfter, *new)),
             (None, Some(new)) => Some((ChangeKind::Insert, *new)),
             (old, None) => old.map(|old| (ChangeKind::Delete, *old)),
@@ -227,7 +236,7 @@ impl RunningTopN {
             new.clear();
             new.extend(partitions.shown(*id).map(|(rank, row)| (seen(rank), row)));
             if self.is_upsert {
-                upserts(&old, &new, &mut changes);
+                upserts(&old, &new, self.repeats, &mut changes);
             } else {
                 differences(&mut old, &mut new, &mut changes);
             }

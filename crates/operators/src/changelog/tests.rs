@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use arrow_array::RecordBatch;
 use expect_test::expect;
 use proptest::prelude::*;
-use weir_core::{Batch, OutputTag};
+use weir_core::{Batch, Changes, Inserts, OutputTag, RowKeys};
 use weir_graph::descriptor::RowsByKey;
 use weir_testkit::{Runner, context, read_rows, schema};
 
@@ -41,6 +41,19 @@ fn rows_are_retracted_as_they_were() {
         > end
     "#]]
     .assert_eq(&runner().run(script));
+}
+
+#[test]
+fn equal_row_is_passed_on_if_the_sender_forgets_keys() {
+    for (inserts, repeated) in
+        [(Inserts::MayReplace, "  main -U a 1 1\n  main +U a 1 1\n"), (Inserts::New, "")]
+    {
+        let input = Changes::Upsert { keys: RowKeys::one(&by_k().key), inserts }.annotate(&schema(INPUT));
+        let (context, clock) = context(vec![input], schema(INPUT));
+        let operator = super::create(&by_k(), &context).expect("the columns exist");
+        let found = Runner::new(operator, &context, clock).run("rows a 1 1 0\nrows a 1 1 2 | b 1 1 3");
+        assert!(found.ends_with(&format!("> rows a 1 1 2 | b 1 1 3\n{repeated}")), "{found}");
+    }
 }
 
 #[test]

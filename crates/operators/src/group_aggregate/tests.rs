@@ -240,3 +240,17 @@ fn values_of_one_hot_group_are_copied_in_steps_and_go_to_disk() {
     assert!(running.operator().state_bytes() < before / 2);
     assert!(running.run(&format!("rows {}\nend", rows(400..600))).contains("main +U 600\n"));
 }
+
+/// The operators behind it forget rows of which they do not hear.
+#[test]
+fn result_that_stays_the_same_is_repeated_if_there_is_a_time_to_live() {
+    let found = |settings: &str| {
+        let settings = format!("kind: group_aggregate, key: [k], flush_interval: 0 s{settings}");
+        let found = transcript(APPENDING, &settings, "rows a 5 1 | b 5 1\nrows a 4 2\nend");
+        found.split_once("> rows a 4 2\n").expect("it is in the script").1.to_owned()
+    };
+    assert_eq!(found(", aggregates: ['max(v) AS m'], state_ttl: 5 s"), "  main +U a 5\n> end\n");
+    assert_eq!(found(", aggregates: ['max(v) AS m']"), "> end\n");
+    // New rows cannot be repeated.
+    assert_eq!(found(", state_ttl: 5 s"), "> end\n");
+}

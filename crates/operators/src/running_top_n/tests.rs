@@ -244,3 +244,16 @@ fn elements_of_arrays_are_taken_back_with_their_row() {
     let found = transcript(columns, "kind: flat_map, array: list", "rows a [1,2] 1 | a [2] 2");
     assert!(found.ends_with("main -U a 1\n  main -U a 2\n  main +U a 2\n"), "{found}");
 }
+
+/// The operators behind it forget rows of which they do not hear.
+#[test]
+fn last_row_of_a_key_is_repeated_if_there_is_a_time_to_live() {
+    let found = |settings: &str| {
+        let settings = format!("kind: top_n, partition: [k], flush_interval: 0 s, {settings}");
+        let found = transcript("k STRING, v BIGINT", &settings, "rows a 5\nrows a 5 | a 5\nend");
+        found.split_once("> rows a 5 | a 5\n").expect("it is in the script").1.to_owned()
+    };
+    assert_eq!(found("ties: last, state_ttl: 5 s"), "  main +U a 5\n> end\n");
+    assert_eq!(found("ties: first, state_ttl: 5 s"), "> end\n");
+    assert_eq!(found("ties: last"), "> end\n");
+}
