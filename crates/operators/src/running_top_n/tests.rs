@@ -104,7 +104,8 @@ proptest! {
         ttl in prop::sample::select(vec!["", ", state_ttl: 9 us"]),
     ) {
         let settings = format!("{}, flush_interval: 0 s{ttl}", ranking.settings());
-        check_cut(ranking.columns, &settings, if ranking.columns == UPDATING { &updating } else { &appending });
+        let run = if ranking.columns == UPDATING { &updating } else { &appending };
+        check_cut(ranking.columns, &settings, run);
     }
 }
 
