@@ -7,7 +7,7 @@ use sqlparser::tokenizer::TokenWithSpan;
 
 use crate::problem::Position;
 use crate::scalar::Scalar;
-use crate::types::Column;
+use crate::sql_type::Column;
 
 /// What has been declared, by name.
 #[derive(Clone, Debug, Default)]

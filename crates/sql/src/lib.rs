@@ -9,12 +9,12 @@ pub mod query;
 pub mod scalar;
 pub mod session;
 pub mod settings;
+pub mod sql_type;
 pub mod submission;
 pub mod syntax;
 pub mod tables;
-pub mod types;
 
 pub use problem::{Position, Result, SqlProblem};
 pub use session::{PreparedJob, ResultStream, Session, Step};
 pub use settings::SessionSettings;
-pub use types::{Column, SqlType};
+pub use sql_type::{Column, SqlType};

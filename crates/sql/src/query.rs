@@ -19,7 +19,7 @@ use crate::catalog::SqlCatalog;
 use crate::job::JobBuilder;
 use crate::problem::{Position, Result, SqlProblem};
 use crate::settings::SessionSettings;
-use crate::types::Column;
+use crate::sql_type::Column;
 
 /// The stack of the planner. The limits on nesting keep it far below this; pages that it does not touch cost
 /// nothing.

@@ -36,7 +36,7 @@ pub use literal::interval_us;
 pub(crate) use spelling::{parse_special, parse_test};
 
 use crate::problem::Result;
-use crate::types::{Column, SqlType};
+use crate::sql_type::{Column, SqlType};
 
 /// A typed expression in the language of job graphs. Equal expressions are equal values of this type.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

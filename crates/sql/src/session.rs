@@ -15,10 +15,10 @@ use weir_graph::{Catalog, SubmittedJob};
 use crate::catalog::SqlCatalog;
 use crate::problem::{Position, SqlProblem};
 use crate::settings::{DEAD_LETTERS, SessionSettings};
+use crate::sql_type::Column;
 use crate::syntax::statement::{self, Statement};
 use crate::syntax::table::TableDeclaration;
 use crate::syntax::{Name, script, tokenize};
-use crate::types::Column;
 
 /// A result, or all problems that there are.
 type Checked<T> = Result<T, Vec<SqlProblem>>;

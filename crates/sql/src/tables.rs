@@ -19,7 +19,7 @@ pub use source::{CLOCK, LookupTable, lookup, source};
 
 use crate::catalog::{Origin, Table};
 use crate::problem::{Position, Result, SqlProblem};
-use crate::types::Column;
+use crate::sql_type::Column;
 
 /// Whether the table updates its rows when it is read.
 pub fn source_changes(table: &Table) -> bool {

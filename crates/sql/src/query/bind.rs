@@ -27,7 +27,7 @@ use crate::catalog::SqlCatalog;
 use crate::problem::{Position, Result, SqlProblem};
 use crate::scalar::{self, Scalar};
 use crate::settings::SessionSettings;
-use crate::types::Column;
+use crate::sql_type::Column;
 
 /// Most queries within each other, those of views included.
 const DEPTH_MAX: usize = 200;

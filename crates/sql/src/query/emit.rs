@@ -20,8 +20,8 @@ use crate::job::{JobBuilder, text};
 use crate::problem::{Result, SqlProblem};
 use crate::scalar::Scalar;
 use crate::settings::SessionSettings;
+use crate::sql_type::Column;
 use crate::tables;
-use crate::types::Column;
 
 struct Emitter<'a> {
     plan: &'a Plan<'a>,

@@ -5,8 +5,8 @@ use sqlparser::ast::Expr;
 
 use crate::problem::Result;
 use crate::scalar::{self, Scalar, Scope};
+use crate::sql_type::{Column, SqlType};
 use crate::syntax;
-use crate::types::{Column, SqlType};
 
 /// An expression in which `_0`, `_1` and so on stand for the operands.
 pub(super) fn formula(sql: &str, operands: &[&Scalar], zone: &str) -> Result<Scalar> {

@@ -26,7 +26,7 @@ pub(super) use lookup::Lookup;
 use crate::catalog::SqlCatalog;
 use crate::problem::{Position, Result, SqlProblem};
 use crate::scalar::Scalar;
-use crate::types::Column;
+use crate::sql_type::Column;
 
 /// Most nodes of a plan, those that rewrites have left behind included.
 const NODES_MAX: usize = 20_000;

@@ -4,7 +4,7 @@
 use super::write::{self, fill, long, refuse};
 use super::{Scalar, arithmetic, cast, collection, compare};
 use crate::problem::Result;
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 /// The aggregates that can be computed.
 pub(super) const NAMES: &str =

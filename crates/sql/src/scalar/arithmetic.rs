@@ -6,7 +6,7 @@ use super::cast::{self, native};
 use super::write::{self, call, fill, long, refuse};
 use super::{Scalar, literal};
 use crate::problem::Result;
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 /// `left operator right`, where the operator is one of `+ - * / %`.
 pub(super) fn binary(left: Scalar, operator: char, right: Scalar) -> Result<Scalar> {

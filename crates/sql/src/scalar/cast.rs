@@ -6,7 +6,7 @@
 use super::write::{self, call, constant, fill, long, refuse, string, type_name};
 use super::{Scalar, literal};
 use crate::problem::Result;
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 /// Digits of the second that a column holds.
 const COLUMN_DIGITS: u8 = 6;

@@ -9,7 +9,7 @@ use super::function::{Call, Form, expand};
 use super::write::{self, long, refuse, string, type_name};
 use super::{Scalar, cast};
 use crate::problem::{Result, SqlProblem};
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 pub(super) const FORMS: &[Form] = &[
     Form("ROW", &[Any, More], Rule(|call| row(call.arguments))),

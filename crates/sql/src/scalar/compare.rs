@@ -4,7 +4,7 @@ use super::cast::{self, common_type};
 use super::write::{self, fill, list, refuse, string};
 use super::{Scalar, literal};
 use crate::problem::Result;
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 /// Brings values into forms that can be compared with each other without a loss.
 pub(super) fn alike(values: Vec<Scalar>, zone: &str) -> Result<Vec<Scalar>> {

@@ -9,7 +9,7 @@ use sqlparser::ast::{
 use super::write::{self, fill, refuse};
 use super::{Scalar, Scope, arithmetic, cast, collection, compare, function, literal, spelling};
 use crate::problem::{Result, SqlProblem};
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 /// Types an expression and writes it in the language of job graphs.
 pub fn lower(expr: &Expr, scope: &mut dyn Scope) -> Result<Scalar> {

@@ -6,7 +6,7 @@ use sqlparser::ast::{Function, FunctionArg, FunctionArgExpr, FunctionArguments};
 use super::write::{self, refuse};
 use super::{Scalar, Scope, aggregate, cast, collection, compare, construct, json, math, text, time};
 use crate::problem::{Position, Result, SqlProblem};
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 /// A form of a function: its names with blanks between them, its parameters, and what it becomes.
 pub(super) struct Form(pub(super) &'static str, pub(super) &'static [Takes], pub(super) Becomes);

@@ -6,7 +6,7 @@ use super::function::{Call, Form, expand};
 use super::write::{self, fill, refuse, string};
 use super::{Scalar, cast, compare, spelling};
 use crate::problem::Result;
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 /// What the text of a scalar begins with if its value is JSON already, and is not quoted again within JSON.
 const MAKERS: [&str; 3] = ["sql_json_object(", "sql_json_array(", "sql_json_parse("];

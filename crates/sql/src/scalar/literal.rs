@@ -5,7 +5,7 @@ use sqlparser::ast::{Expr, Interval, Spanned, UnaryOperator, Value};
 use super::Scalar;
 use super::write::{self, constant, refuse};
 use crate::problem::{Result, SqlProblem};
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 /// The units of intervals with their lengths in months or in microseconds, and how a literal separates each
 /// from the one before.

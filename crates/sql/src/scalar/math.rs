@@ -6,7 +6,7 @@ use super::function::{Call, Form, expand};
 use super::write::{self, long, refuse, string};
 use super::{Scalar, arithmetic, cast};
 use crate::problem::Result;
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 pub(super) const FORMS: &[Form] = &[
     Form(

@@ -15,8 +15,8 @@ use sqlparser::tokenizer::Token;
 
 use super::Scalar;
 use super::write::{call, long, string};
+use crate::sql_type::SqlType;
 use crate::syntax;
-use crate::types::SqlType;
 
 type Parsed<T> = Result<T, ParserError>;
 /// Reads what stands between the parentheses of a call.

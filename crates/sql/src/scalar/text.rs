@@ -6,7 +6,7 @@ use super::function::{Call, Form, expand};
 use super::write::{self, fill, long, refuse, string};
 use super::{Scalar, cast, compare};
 use crate::problem::Result;
-use crate::types::SqlType::{self, BigInt, Boolean, Int};
+use crate::sql_type::SqlType::{self, BigInt, Boolean, Int};
 
 const STRING: SqlType = SqlType::String;
 

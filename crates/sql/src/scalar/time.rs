@@ -8,7 +8,7 @@ use super::function::{Call, Form, expand};
 use super::write::{self, fill, long, refuse, string};
 use super::{Scalar, arithmetic, literal};
 use crate::problem::{Position, Result, SqlProblem};
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 const TIMESTAMP: SqlType = SqlType::Timestamp(3);
 const DEFAULT_PATTERN: &str = "yyyy-MM-dd HH:mm:ss";

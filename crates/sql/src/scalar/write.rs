@@ -8,7 +8,7 @@ use weir_expr::{Expression, ExpressionError};
 
 use super::{Piece, Scalar};
 use crate::problem::{Position, Result, SqlProblem};
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 /// A problem that gets its place from the expression around it.
 pub(super) fn refuse<T>(reason: impl Into<String>) -> Result<T> {

@@ -9,10 +9,10 @@ use super::{Checked, Preparation, Session, Step, done, like};
 use crate::catalog::{Origin, Table, TableColumn, View, Watermark};
 use crate::problem::{Result, SqlProblem};
 use crate::scalar::{self, Scalar, Scope};
+use crate::sql_type::{Column, SqlType};
 use crate::syntax::statement::{Insert, ViewDeclaration, Work};
 use crate::syntax::table::{ColumnDeclaration, Definition, TableDeclaration};
 use crate::syntax::{self, Name};
-use crate::types::{Column, SqlType};
 use crate::{query, tables};
 
 impl Preparation<'_> {

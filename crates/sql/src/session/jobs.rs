@@ -17,10 +17,10 @@ use crate::problem::{Position, Result, SqlProblem};
 use crate::query::{self, QueryInput, QueryOutput, QueryPlan};
 use crate::scalar::{self, Scalar, quoted};
 use crate::settings::{DEAD_LETTERS, JOB_NAME};
+use crate::sql_type::{Column, SqlType};
 use crate::syntax::Name;
 use crate::syntax::statement::{Insert, Work, beginning};
 use crate::tables::{self, SinkRows};
-use crate::types::{Column, SqlType};
 
 /// The sink that stands for the caller while the job of a query is checked.
 pub(super) const CALLER: &str = "caller";

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use super::{Session, Step};
 use crate::catalog::{Origin, Table, TableColumn};
 use crate::problem::Result;
+use crate::sql_type::Column;
 use crate::syntax::Name;
 use crate::syntax::script::spelled;
 use crate::syntax::statement::{NamePattern, Shown};
 use crate::syntax::table::{ColumnDeclaration, Definition, TableDeclaration};
-use crate::types::Column;
 use crate::{scalar, tables};
 
 /// What stands in the place of a secret.

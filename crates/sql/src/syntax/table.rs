@@ -7,7 +7,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use super::reader::{Name, Reader};
 use super::script::is_significant;
 use crate::problem::{Result, SqlProblem};
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 /// The parts of a table that `LIKE` can name.
 const PARTS: [&str; 8] =

@@ -11,7 +11,7 @@ use crate::catalog::Table;
 use crate::job::{JobBuilder, text, texts};
 use crate::problem::Result;
 use crate::settings::with_unit;
-use crate::types::Column;
+use crate::sql_type::Column;
 
 /// The operators of a table that `weir.<role>.<setting>` can name.
 const ROLES: [&str; 3] = ["source", "sink", "watermark"];

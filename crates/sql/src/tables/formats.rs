@@ -10,7 +10,7 @@ use super::{connector, option, physical, primary_key, wrong};
 use crate::catalog::Table;
 use crate::job::{text, texts};
 use crate::problem::Result;
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 /// The formats of files and of Kafka: Flink's name and Weir's.
 const OF_FILES: [(&str, &str); 6] = [

@@ -8,7 +8,7 @@ use crate::catalog::Table;
 use crate::job::text;
 use crate::problem::Result;
 use crate::settings::with_unit;
-use crate::types::{Column, SqlType};
+use crate::sql_type::{Column, SqlType};
 
 /// The columns of a source, and its watermark, as a user would declare them.
 pub struct OwnTable {

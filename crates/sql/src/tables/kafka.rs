@@ -11,7 +11,7 @@ use crate::catalog::{Origin, Table};
 use crate::job::{text, texts};
 use crate::problem::Result;
 use crate::settings::with_unit;
-use crate::types::{Column, SqlType};
+use crate::sql_type::{Column, SqlType};
 
 /// Properties that have a setting of their own, or none at all.
 const NO_PROPERTIES: [&str; 5] =

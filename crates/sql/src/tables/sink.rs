@@ -10,7 +10,7 @@ use crate::catalog::{Origin, Table};
 use crate::job::{JobBuilder, text, texts};
 use crate::problem::{Position, Result, SqlProblem};
 use crate::settings::with_unit;
-use crate::types::Column;
+use crate::sql_type::Column;
 
 /// The rows that go into a table. They have its [`written_columns`].
 #[derive(Clone, Debug)]

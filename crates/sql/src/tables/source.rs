@@ -14,7 +14,7 @@ use crate::job::{JobBuilder, duration, text, texts};
 use crate::problem::{Position, Result, SqlProblem};
 use crate::scalar::{self, Scalar, quoted};
 use crate::settings::SessionSettings;
-use crate::types::{Column, SqlType};
+use crate::sql_type::{Column, SqlType};
 
 /// The column under which computed columns read the wall clock.
 pub const CLOCK: &str = "$clock";

@@ -12,7 +12,7 @@ use crate::query::ast::{self, Alias, Constraint, Factor, From, Hint, Source};
 use crate::query::formula::{free_name, renamed, sequence};
 use crate::query::plan::{Condition, Items, Join, JoinKind, NodeId, Op, Test, Time};
 use crate::scalar::{self, Scalar};
-use crate::types::{Column, SqlType};
+use crate::sql_type::{Column, SqlType};
 
 /// What the name of a table ends with to mean its late rows.
 const LATE: &str = "$late";

@@ -12,7 +12,7 @@ use crate::query::formula::{free_name, named, number};
 use crate::query::parse::GROUPING_SETS_MAX;
 use crate::query::plan::{Call, Condition, Items, NodeId};
 use crate::scalar::{self, AggregatePart, Scalar};
-use crate::types::Column;
+use crate::sql_type::Column;
 
 /// What the columns begin with that say whether a key is left out of a row's grouping set.
 const LEFT_OUT: &str = "$grouping.";

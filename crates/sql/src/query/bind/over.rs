@@ -13,7 +13,7 @@ use crate::query::ast::Select;
 use crate::query::formula::{column_of, free_name, named, number};
 use crate::query::plan::{Call, Frame, NodeId, Op, Ordering, Over, Rank};
 use crate::scalar::{self, Scalar};
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 const RANKS: [&str; 3] = ["row_number", "rank", "dense_rank"];
 

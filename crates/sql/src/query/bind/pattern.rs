@@ -19,7 +19,7 @@ use crate::query::formula::{column_of, free_name, named};
 use crate::query::parse::pattern::{Clause, clause};
 use crate::query::plan::{Items, Op, Ready, Time};
 use crate::scalar::{self, Scalar, quoted};
-use crate::types::{Column, SqlType};
+use crate::sql_type::{Column, SqlType};
 
 /// The keys of `SET` that are settings of the operator.
 const SESSION_KEYS: [(&str, &str); 3] = [

@@ -13,7 +13,7 @@ use crate::problem::{Result, SqlProblem};
 use crate::query::formula::{detached, renamed};
 use crate::query::plan::{Comparison, Condition, Items, NodeId, Term, Test};
 use crate::scalar::{self, Scalar, Scope};
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 /// What the columns of the outer query begin with in a subquery, until the two are joined.
 pub(super) const OUTER: &str = "$outer.";

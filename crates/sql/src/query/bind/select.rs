@@ -12,7 +12,7 @@ use crate::query::ast::{Item, Select};
 use crate::query::formula::{column_of, free_name};
 use crate::query::plan::{Condition, Items, NodeId, Op, Ordering};
 use crate::scalar::{self, Scalar};
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 /// For how long the state that comes from each relation is kept, by its alias or name. **Units**:
 /// microseconds.

@@ -10,7 +10,7 @@ use crate::query::ast::{Body, SetOperator, SetStep};
 use crate::query::formula::{column_of, free_name, named, number, sequence};
 use crate::query::plan::{Condition, Items, Join, JoinKind, NodeId, Op, Test};
 use crate::scalar::{self, Scalar};
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 /// Most inputs of one operator.
 const INPUTS_MAX: usize = 100;

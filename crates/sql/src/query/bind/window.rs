@@ -14,7 +14,7 @@ use crate::query::ast::WindowCall;
 use crate::query::formula::free_name;
 use crate::query::plan::{NodeId, Op, Window, Windowing};
 use crate::scalar::{self, Scalar};
-use crate::types::{Column, SqlType};
+use crate::sql_type::{Column, SqlType};
 
 /// Each function, its kind in a job graph, and its lengths in the order of its arguments.
 const FUNCTIONS: [(&str, &str, &[&str]); 4] = [

@@ -12,7 +12,7 @@ use crate::problem::{Result, SqlProblem};
 use crate::query::formula::all_of;
 use crate::query::plan::{Join, JoinKind, Method};
 use crate::scalar::{self, Scalar};
-use crate::types::{Column, SqlType};
+use crate::sql_type::{Column, SqlType};
 
 impl Emitter<'_> {
     pub(super) fn join(&mut self, step: Step<'_>, join: &Join, mut inputs: [Stream; 2]) -> Result<Stream> {

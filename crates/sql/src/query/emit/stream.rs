@@ -11,7 +11,7 @@ use crate::job::{duration, text, texts};
 use crate::query::formula::{all_of, free_name, named, truth};
 use crate::query::plan::{Facts, Items, Time};
 use crate::scalar::{Scalar, quoted};
-use crate::types::{Column, SqlType};
+use crate::sql_type::{Column, SqlType};
 
 /// The name of a column for the event time that the query does not see.
 pub(super) const CLOCK: &str = "$time";

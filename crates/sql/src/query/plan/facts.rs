@@ -11,8 +11,8 @@ use crate::catalog::{Origin, Table};
 use crate::problem::Result;
 use crate::query::formula::{column_of, formula};
 use crate::scalar::Scalar;
+use crate::sql_type::{Column, SqlType};
 use crate::tables;
-use crate::types::{Column, SqlType};
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::query) struct Facts {

@@ -5,7 +5,7 @@ use super::{Bound, Condition, Facts, NodeId, Op, Plan, Ranking, Test, Time};
 use crate::problem::Result;
 use crate::query::formula::{all_of, free_name, named, number};
 use crate::scalar::{self, Scalar};
-use crate::types::SqlType;
+use crate::sql_type::SqlType;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::query) enum JoinKind {

@@ -9,8 +9,8 @@ use crate::catalog::{Origin, Table};
 use crate::problem::Result;
 use crate::query::formula::{formula, free_name, named};
 use crate::scalar::Scalar;
+use crate::sql_type::Column;
 use crate::tables;
-use crate::types::Column;
 
 #[derive(Clone, PartialEq, Debug)]
 pub(in crate::query) struct Lookup {

@@ -10,7 +10,7 @@ use weir_graph::pattern::navigation::OFFSET_MAX;
 use crate::problem::{Result, SqlProblem};
 use crate::query::parse::pattern::FINAL;
 use crate::scalar::{self, AggregatePart, Scalar, Scope, quoted};
-use crate::types::{Column, SqlType};
+use crate::sql_type::{Column, SqlType};
 
 /// The call that gives the event time of a match.
 pub(super) const MATCH_TIME: &str = "match_rowtime()";
