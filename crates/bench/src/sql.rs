@@ -60,7 +60,7 @@ pub struct SqlBench {
 struct SqlResult {
     name: String,
     events: u64,
-    /// Medians, of the whole process with its start and planning: without checkpoints, and with one every 10 s.
+    /// Medians, of the whole process, planning too: without checkpoints, and with one every 10 s.
     events_per_cpu_s: [f64; 2],
     /// **Units**: 10^6 bytes.
     peak_mb: f64,

@@ -1,5 +1,5 @@
 //! `weir rules`: shows and changes the rules of a job. The topic or directory that the job reads them from is
-//! their only store, and it only grows: every change, also a rollback, is a new version that is written there.
+//! their only store, and it only grows: every change, also a rollback, is a new version written there.
 //!
 //! ```text
 //! job       a job file or a running job -> its rules operator, and whether rules fit it

@@ -212,7 +212,7 @@ fn argument(
     }
 }
 
-/// Compiles one ordering: `column`, `column ASC`, `column DESC`, each also with `NULLS FIRST` or `NULLS LAST`.
+/// Compiles one ordering: `column`, `column ASC`, `column DESC`, also with `NULLS FIRST` or `NULLS LAST`.
 pub fn order_item(sql: &str, schema: &SchemaRef) -> Result<OrderItem, ExpressionError> {
     with_room(sql, || compile_order(sql, schema))
 }

@@ -1,5 +1,5 @@
-//! The settings of `rules`, and the schemas of its streams (pure). The planner, the operators and `weir rules`
-//! read them with this file.
+//! The settings of `rules`, and the schemas of its streams (pure). The planner, the operators and
+//! `weir rules` read them with this file.
 //!
 //! ```text
 //! events --+-------------------------------+

@@ -7,8 +7,8 @@
 //! decisions  what fired -> the columns of decisions and of the shadow output
 //! ```
 //! Accepted rules come to every subtask, and wait there for the next barrier. So the output of one checkpoint
-//! is decided by one set of rules. Before the first barrier of a job they do not wait: it reads the rules that
-//! were there before it, and should not decide without them for a whole interval.
+//! is decided by one set of rules. Before the first barrier of a job they do not wait: it reads the rules
+//! that were there before it, and should not decide without them for a whole interval.
 //!
 //! Each subtask writes all rules to a shared table, and is restored with those of all subtasks.
 

@@ -84,19 +84,21 @@ impl KafkaBroker {
         KafkaBroker::start_advertising(|own| own, RIGHTS)
     }
 
-    /// A broker that also listens with TLS and SASL/PLAIN, at the address that comes with it. Its only user is
-    /// `weir`, with this password. `identity` is a file with its key and its certificate, as PEM.
+    /// A broker that also listens with TLS and SASL/PLAIN, at the address that comes with it. Its only user
+    /// is `weir`, with this password. `identity` is a file with its key and its certificate, as PEM.
     pub fn start_secured(identity: &Path, password: &str) -> (KafkaBroker, SocketAddr) {
         for _ in 0..STARTS_MAX {
             let [address, internal, controller, secure] = free_addresses();
             // Later lines take the place of earlier ones.
             let more = format!(
-                "listeners=CLIENT://{address},INTERNAL://{internal},CONTROLLER://{controller},SECURE://{secure}\n\
+                "listeners=CLIENT://{address},INTERNAL://{internal},CONTROLLER://{controller},\
+                 SECURE://{secure}\n\
                  advertised.listeners=CLIENT://{address},INTERNAL://{internal},SECURE://{secure}\n\
                  listener.security.protocol.map=CLIENT:PLAINTEXT,INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT,\
                  SECURE:SASL_SSL\nssl.keystore.type=PEM\nssl.keystore.location={}\n\
                  sasl.enabled.mechanisms=PLAIN\nlistener.name.secure.plain.sasl.jaas.config=\
-                 org.apache.kafka.common.security.plain.PlainLoginModule required user_weir=\"{password}\";\n",
+                 org.apache.kafka.common.security.plain.PlainLoginModule required \
+                 user_weir=\"{password}\";\n",
                 identity.display()
             );
             let place = Place { node: 1, address, internal, controller, copies: 1, more: &more };

@@ -53,7 +53,7 @@ impl TopicLimits {
         }
     }
 
-    /// Why a record of so many bytes is refused, if it is: a code and a message. `own_max` is the sink's limit.
+    /// Why a record of so many bytes is refused, if it is: a code and a message. `own_max` is the sink's.
     pub fn refusal_of_size(
         &self,
         topic: &str,

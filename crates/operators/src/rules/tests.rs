@@ -206,8 +206,9 @@ proptest! {
     ) {
         let modes = ["active", "active", "shadow", "off"];
         let text = |((mode, from, limit), version): &((usize, Option<i64>, i64), i64)| {
-            let from = from.map_or(String::new(), |from| format!(", valid_from: '1970-01-01T00:00:0{from}Z'"));
-            format!("{{id: a, version: {version}, mode: {}, when: v > {limit}, action: block{from}}}", modes[*mode])
+            let from = from.map(|from| format!(", valid_from: '1970-01-01T00:00:0{from}Z'"));
+            let (from, mode) = (from.unwrap_or_default(), modes[*mode]);
+            format!("{{id: a, version: {version}, mode: {mode}, when: v > {limit}, action: block{from}}}")
         };
         let (mut check, mut subtask) = (check_with("{}", |_| {}), subtask("{}"));
         offer(&mut check, &versions.iter().map(text).collect::<Vec<_>>(), &mut [&mut subtask]);
@@ -216,13 +217,15 @@ proptest! {
         let decisions = subtask.recorder.rows(OutputTag::Main);
         prop_assert_eq!(decisions.len(), 7);
         for (time, decision) in (0i64..).zip(decisions) {
-            let valid = versions.iter().filter(|((mode, from, _), _)| *mode != 2 && from.unwrap_or(0) <= time);
+            let valid = versions.iter();
+            let valid = valid.filter(|((mode, from, _), _)| *mode != 2 && from.unwrap_or(0) <= time);
             let expected = match valid.max_by_key(|(_, version)| *version) {
                 None | Some(((3, ..), _)) => "- 0.0 - -".to_owned(),
                 Some(((.., limit), version)) if 2 > *limit => format!("block 0.0 a {version}"),
                 Some(_) => "allow 0.0 - -".to_owned(),
             };
-            prop_assert!(decision.starts_with(&format!("a 2 {time} {expected} ")), "{decision}, not {expected}");
+            let expected = format!("a 2 {time} {expected} ");
+            prop_assert!(decision.starts_with(&expected), "{decision}, not {expected}");
         }
     }
 }

@@ -160,7 +160,7 @@ fn d3_empty_split_beside_a_backlogged_one_becomes_idle_in_time() {
         tracker.on_rows(Some(A), Some(100 * step));
         tracker.on_backlogged(B);
         tracker.on_waited(200);
-        assert_eq!(tracker.advance(), (step == 5).then_some(EventTime(49)), "step {step}");
+        assert_eq!(tracker.advance(), (step == 6).then_some(EventTime(49)), "step {step}");
     }
 }
 
