@@ -232,6 +232,15 @@ mod tests {
         let texts = ["", "A (B", "A**", "A{3,2}", "A{}", "^A", "A{99999}", "PERMUTE(A,B,C,D,E,F,G)"];
         let error = |text: &str| Term::parse(text).expect_err("it is no pattern");
         let lines = texts.map(error).map(|error| format!("{}: {}\n", error.offset, error.reason));
-        expect_test::expect![[r#""#]].assert_eq(&lines.concat());
+        expect_test::expect![[r#"
+            0: expected a variable, found the end of the pattern
+            4: expected ')', found the end of the pattern
+            2: expected a variable, found '*'
+            5: at least 3 and at most 2 times is never
+            2: expected a number, found '}'
+            0: a stream has no anchors; say in a condition that PREV(x) or NEXT(x) IS NULL
+            2: a quantifier counts up to 10000; use count() in a condition
+            20: PERMUTE takes at most 6 parts
+        "#]].assert_eq(&lines.concat());
     }
 }
