@@ -241,6 +241,7 @@ mod tests {
             0: a stream has no anchors; say in a condition that PREV(x) or NEXT(x) IS NULL
             2: a quantifier counts up to 10000; use count() in a condition
             20: PERMUTE takes at most 6 parts
-        "#]].assert_eq(&lines.concat());
+        "#]]
+        .assert_eq(&lines.concat());
     }
 }
