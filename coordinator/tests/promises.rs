@@ -464,7 +464,7 @@ async fn successor_keeps_checkpoints_that_the_master_has_not_given_up() {
         std::fs::write(path, bytes).expect("write");
     }
     let mut served = Served::start_mortal(dir.path()).await;
-    served.until(&id, |_| !files[0].exists(), nothing).await;
+    served.until(&id, |_| !files[0].exists(), |clock| clock.advance(Duration::from_secs(1))).await;
     assert_eq!((served.state(&id).await, files[1].exists()), (JobState::Canceled, true));
     served.ended().await;
 }
@@ -492,7 +492,7 @@ async fn objects_of_an_ended_job_are_deleted_by_the_successor() {
         std::fs::write(path, bytes).expect("write");
     }
     let mut served = Served::start_mortal(dir.path()).await;
-    served.until(&id, |_| !files[0].exists(), nothing).await;
+    served.until(&id, |_| !files[0].exists(), |clock| clock.advance(Duration::from_secs(1))).await;
     assert_eq!((served.state(&id).await, files[1].exists()), (JobState::Finished, false));
     served.ended().await;
 }
