@@ -48,6 +48,9 @@ struct Arguments {
     /// several texts, with commas between them.
     #[arg(long)]
     sql: bool,
+    /// With --sql: runs Flink after each script, by the harness in this directory.
+    #[arg(long, value_name = "DIR", requires = "sql")]
+    flink: Option<PathBuf>,
     /// Divides the size of every scenario, for a quick test.
     #[arg(long, default_value_t = 1)]
     shrink: u64,
@@ -98,8 +101,8 @@ fn main() -> anyhow::Result<()> {
     std::fs::create_dir_all(&arguments.out).with_context(|| format!("create {}", arguments.out.display()))?;
     let peer = arguments.peer.as_deref().map(report::read_peer).transpose()?.unwrap_or_default();
     if arguments.sql {
-        let Arguments { weir, out, only, runs, shrink, .. } = arguments;
-        return sql::SqlBench { weir, out, runs: runs.unwrap_or(3), shrink, peer }.measure(&only);
+        let Arguments { weir, out, only, runs, shrink, flink, .. } = arguments;
+        return sql::SqlBench { weir, out, runs: runs.unwrap_or(3), shrink, peer, flink }.measure(&only);
     }
     if arguments.recovery {
         let Arguments { weir, out, only, runs, state_mb, .. } = arguments;

@@ -10,7 +10,10 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, ensure};
 use serde::Serialize;
 
+use self::flink::{Backend, Flink};
 use crate::measure::{children_cpu_seconds, median, watch};
+
+mod flink;
 
 /// The queries, each with as many million events as Flink got.
 const QUERIES: [(&str, u64); 14] = [
@@ -41,6 +44,11 @@ const SCRIPTS: [&str; 5] = [
 const TRANSACTIONS: u64 = 119_173;
 /// Copies of them: 100,000 cards.
 const COPIES: u64 = 50;
+/// Copies for Flink, which would take minutes for each script otherwise.
+const FLINK_COPIES: u64 = 20;
+/// Memory of the process, and time between checkpoints. Runs take seconds: with the 10 s that Flink has, they
+/// would have no checkpoint. In the last, state that does not fit goes to RocksDB.
+const MODES: [(&str, &str); 3] = [("8GiB", "0 s"), ("8GiB", "1 s"), ("256MiB", "1 s")];
 
 /// What is measured, and how.
 pub struct SqlBench {
@@ -54,39 +62,72 @@ pub struct SqlBench {
     pub shrink: u64,
     /// Events per CPU-second of another engine, by name.
     pub peer: BTreeMap<String, f64>,
+    /// The directory of a harness that runs Flink, right after each script.
+    pub flink: Option<PathBuf>,
 }
 
 #[derive(Serialize)]
 struct SqlResult {
     name: String,
     events: u64,
-    /// Medians, of the whole process, planning too: without checkpoints, and with one every 10 s.
-    events_per_cpu_s: [f64; 2],
-    /// **Units**: 10^6 bytes.
+    /// Medians, of the whole process, planning too, in each of the [`MODES`].
+    events_per_cpu_s: [f64; 3],
+    /// The same of the peer: with state on its heap, and in RocksDB with checkpoints.
+    peer: [Option<f64>; 2],
+    /// In the first mode. **Units**: 10^6 bytes.
     peak_mb: f64,
 }
 
+impl SqlResult {
+    fn print(&self) -> anyhow::Result<()> {
+        let ([plain, kept, small], [heap, rocks]) = (self.events_per_cpu_s, self.peer);
+        let millions = |rate: Option<f64>| rate.map(|rate| format!("{:.2}", rate / 1e6)).unwrap_or_default();
+        let ratio = |own: f64, peer: Option<f64>| peer.map(|peer| format!("{:.1}", own / peer));
+        let rates = [Some(plain), Some(kept), Some(small), heap, rocks].map(millions);
+        let ratios = [ratio(plain, heap), ratio(kept, rocks), ratio(small, rocks)];
+        let cells = [self.events.to_string(), format!("{:.0}", self.peak_mb)].into_iter().chain(rates);
+        print_row(&self.name, cells.chain(ratios.map(Option::unwrap_or_default)))
+    }
+}
+
 impl SqlBench {
-    /// Measures the scripts whose names contain one of the texts in `only`, which commas separate.
+    /// Measures the scripts whose names begin with one of the texts in `only`, which commas separate.
     pub fn measure(&self, only: &str) -> anyhow::Result<()> {
-        let is_wanted = |name: &str| only.split(',').any(|part| name.contains(part));
-        let heads = ["script", "events", "M/CPU-s", "checkpoints", "peak MB", "to the peer"];
-        print_row(heads.map(str::to_owned))?;
+        let is_wanted = |name: &str| only.split(',').any(|part| name.starts_with(part));
+        let flink = self.flink.as_ref().map(|harness| Flink::install(harness, &self.out)).transpose()?;
+        let heads = "events,peak MB,a memory,b checkpts,c 256 MiB,d heap,e RocksDB,a/d,b/e,c/e";
+        print_row("M/CPU-s; d, e: the peer", heads.split(',').map(str::to_owned))?;
         let mut results = Vec::new();
         for (name, millions) in QUERIES.into_iter().filter(|(name, _)| is_wanted(name)) {
             let events = millions * 1_000_000 / self.shrink.max(1);
             let script = read(&format!("examples/nexmark/{name}.sql"))?;
             let script = replaced(&script, "'events' = '1000000'", &format!("'events' = '{events}'"))?;
             let script = replaced(&script, "'connector' = 'hash'", "'connector' = 'blackhole'")?;
-            results.push(self.script(name, &script, events)?);
+            let mut result = self.script(name, &script, events)?;
+            if let Some(flink) = &flink {
+                let on = |backend| flink.query(name, &script, events, backend);
+                // The goals for patterns are about the heap only.
+                let rocks = (!name.starts_with("cep")).then(|| on(Backend::RocksDb)).transpose()?;
+                result.peer = [Some(on(Backend::Heap)?), rocks];
+            }
+            result.print()?;
+            results.push(result);
         }
         let copies = (COPIES / self.shrink.max(1)).max(1);
         for name in SCRIPTS.into_iter().filter(|name| is_wanted(name)) {
-            let script = read(&format!("testdata/sql/{name}.sql"))?;
+            let path = format!("testdata/sql/{name}.sql");
+            let script = read(&path)?;
             let sink = "'connector' = 'filesystem', 'path' = '${output}', 'format' = 'csv'";
             let script = replaced(&script, sink, "'connector' = 'blackhole'")?;
             let script = replaced(&script, "${data}", &self.widened(copies)?.display().to_string())?;
-            results.push(self.script(name, &script, copies * TRANSACTIONS)?);
+            let mut result = self.script(name, &script, copies * TRANSACTIONS)?;
+            if let Some(flink) = &flink {
+                let copies = copies.min(FLINK_COPIES);
+                let data = self.widened(copies)?;
+                result.peer[0] = Some(flink.script(Path::new(&path), &data, copies * TRANSACTIONS)?);
+            }
+            result.print()?;
+            results.push(result);
         }
         crate::report::write(&results, &self.out.join("sql.json"))
     }
@@ -107,25 +148,22 @@ impl SqlBench {
     fn script(&self, name: &str, script: &str, events: u64) -> anyhow::Result<SqlResult> {
         let path = self.out.join(format!("{name}.sql"));
         std::fs::write(&path, script).with_context(|| format!("write {}", path.display()))?;
-        let (mut events_per_cpu_s, mut peak_mb) = ([0.0; 2], 0.0f64);
-        for (rate, interval) in events_per_cpu_s.iter_mut().zip(["0 s", "10 s"]) {
-            let runs = (0..self.runs.max(1)).map(|_| self.run(&path, interval));
-            let runs = runs.collect::<anyhow::Result<Vec<_>>>()?;
-            peak_mb = runs.iter().fold(peak_mb, |most, (_, peak)| most.max(*peak));
-            *rate = events as f64 / median(runs.iter().map(|(seconds, _)| *seconds).collect());
+        let (mut events_per_cpu_s, mut peak_mb) = ([0.0; 3], None);
+        for (rate, mode) in events_per_cpu_s.iter_mut().zip(MODES) {
+            let runs = (0..self.runs.max(1)).map(|_| self.run(&path, mode));
+            let (seconds, peaks): (Vec<f64>, Vec<f64>) = runs.collect::<anyhow::Result<_>>()?;
+            peak_mb.get_or_insert(median(peaks));
+            *rate = events as f64 / median(seconds);
         }
-        let [plain, kept] = events_per_cpu_s.map(|rate| format!("{:.2}", rate / 1e6));
-        let ratio = self.peer.get(name).map(|peer| format!("{:.1}", events_per_cpu_s[0] / peer));
-        let (count, peak) = (events.to_string(), format!("{peak_mb:.0}"));
-        print_row([name.to_owned(), count, plain, kept, peak, ratio.unwrap_or_default()])?;
-        Ok(SqlResult { name: name.to_owned(), events, events_per_cpu_s, peak_mb })
+        let (peer, peak_mb) = ([self.peer.get(name).copied(), None], peak_mb.unwrap_or_default());
+        Ok(SqlResult { name: name.to_owned(), events, events_per_cpu_s, peer, peak_mb })
     }
 
     /// CPU-seconds and peak memory of one run.
-    fn run(&self, script: &Path, interval: &str) -> anyhow::Result<(f64, f64)> {
+    fn run(&self, script: &Path, (memory, interval): (&str, &str)) -> anyhow::Result<(f64, f64)> {
         let log = script.with_extension("log");
         let mut command = Command::new(&self.weir);
-        command.args(["sql", "-p", "1", "--memory", "8GiB", "-f"]).arg(script);
+        command.args(["sql", "-p", "1", "--memory", memory, "-f"]).arg(script);
         command.arg("-D").arg(format!("execution.checkpointing.interval={interval}"));
         command.stdout(Stdio::null()).stderr(std::fs::File::create(&log)?);
         let before = children_cpu_seconds()?;
@@ -145,7 +183,7 @@ fn replaced(script: &str, old: &str, new: &str) -> anyhow::Result<String> {
     Ok(script.replace(old, new))
 }
 
-fn print_row([name, others @ ..]: [String; 6]) -> anyhow::Result<()> {
-    let others: String = others.iter().map(|cell| format!("{cell:>13}")).collect();
+fn print_row(name: &str, others: impl Iterator<Item = String>) -> anyhow::Result<()> {
+    let others: String = others.map(|cell| format!("{cell:>11}")).collect();
     Ok(writeln!(std::io::stdout(), "{name:<24}{others}")?)
 }

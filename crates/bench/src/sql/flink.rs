@@ -1,0 +1,104 @@
+//! Runs Flink on the same scripts, for `--sql --flink DIR`. Called by `sql`. The directory has the scripts of
+//! a harness (docs/performance.md says what they must do); nothing of Flink is in this repository.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, ensure};
+use serde_json::Value;
+
+/// With these settings Flink is faster for some queries, which [`Flink::query`] knows.
+const MINI_BATCH: [&str; 3] = [
+    "set:table.exec.mini-batch.enabled=true",
+    "set:table.exec.mini-batch.allow-latency=2 s",
+    "set:table.exec.mini-batch.size=50000",
+];
+
+/// Where Flink keeps its state.
+#[derive(Clone, Copy)]
+pub enum Backend {
+    /// On the heap, without checkpoints.
+    Heap,
+    /// In RocksDB, with incremental checkpoints every 10 s.
+    RocksDb,
+}
+
+pub struct Flink {
+    harness: PathBuf,
+    /// For its jars, logs and results.
+    work: PathBuf,
+}
+
+impl Flink {
+    /// Installs Flink below `out`, or in `$PEERS_WORK`.
+    pub fn install(harness: &Path, out: &Path) -> anyhow::Result<Flink> {
+        let work = std::env::var_os("PEERS_WORK").map_or_else(|| out.join("flink"), PathBuf::from);
+        std::fs::create_dir_all(&work).with_context(|| format!("create {}", work.display()))?;
+        let harness = harness.canonicalize().with_context(|| format!("find {}", harness.display()))?;
+        let flink = Flink { harness, work: work.canonicalize()? };
+        flink.run(&mut flink.command("setup.sh"))?;
+        Ok(flink)
+    }
+
+    /// Events per CPU-second of the TaskManager in a query of `examples/nexmark`, after a run to warm up.
+    pub fn query(&self, name: &str, script: &str, events: u64, backend: Backend) -> anyhow::Result<f64> {
+        let parts = script.split_once("CREATE TABLE `result` (").and_then(|(_, rest)| {
+            Some((rest.split_once(") WITH")?.0, rest.split_once("INSERT INTO `result`")?.1))
+        });
+        let (columns, select) = parts.with_context(|| format!("{name} does not insert into `result`"))?;
+        let (columns, select) = (columns.replace('\n', " "), select.trim().trim_end_matches(';'));
+        let (queries, results) = (self.work.join("query.txt"), self.fresh("query.jsonl")?);
+        std::fs::write(&queries, format!("== {name} | {events} | {columns}\n{select}\n"))?;
+        let (configuration, with_mini_batch) = match backend {
+            Backend::Heap => ("hashmap", name == "q15"),
+            Backend::RocksDb => ("rocksdb", ["q15", "q16", "q17", "q18"].contains(&name)),
+        };
+        let mut command = self.command("bench-all.sh");
+        command.args([configuration, configuration, name, "1"]).arg(format!("warm={}", events / 3));
+        command.arg(format!("queries={}", queries.display())).arg(format!("out={}", results.display()));
+        self.run(command.args(MINI_BATCH.iter().filter(|_| with_mini_batch)))?;
+        let run = last_run(&results)?;
+        ensure!(run["err"].is_null(), "Flink failed in {name}: {}", run["err"]);
+        run["evPerCpuS"].as_f64().context("a result of Flink without evPerCpuS")
+    }
+
+    /// Lines per CPU-second of the process in the second run of a script of `testdata/sql`.
+    pub fn script(&self, script: &Path, data: &Path, lines: u64) -> anyhow::Result<f64> {
+        let results = self.fresh("script.jsonl")?;
+        let mut command = self.command("sql.sh");
+        command.env("SQL_JVM", "-Xmx8g -XX:+UseG1GC").args(["--", "-r", "2", "-sink", "hash", "-s"]);
+        command.arg(&results).args(["-set", "pipeline.object-reuse=true"]);
+        command.args(["-set", "pipeline.auto-watermark-interval=200", "-D"]);
+        self.run(command.arg(format!("data={}", data.canonicalize()?.display())).arg(script))?;
+        let run = last_run(&results)?;
+        ensure!(run["problem"] == "", "Flink failed in {}: {}", script.display(), run["problem"]);
+        Ok(lines as f64 / run["cpu_s"].as_f64().context("a result of Flink without cpu_s")?)
+    }
+
+    fn command(&self, script: &str) -> Command {
+        let mut command = Command::new(self.harness.join(script));
+        command.env("PEERS_WORK", &self.work);
+        command
+    }
+
+    fn run(&self, command: &mut Command) -> anyhow::Result<()> {
+        let path = self.work.join("harness.log");
+        let log = std::fs::File::create(&path)?;
+        let status = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).status();
+        let status = status.with_context(|| format!("start {}", command.get_program().display()))?;
+        ensure!(status.success(), "Flink's harness ended with {status}; see {}", path.display());
+        Ok(())
+    }
+
+    /// An empty file for results.
+    fn fresh(&self, name: &str) -> anyhow::Result<PathBuf> {
+        let path = self.work.join(name);
+        std::fs::write(&path, "").with_context(|| format!("write {}", path.display()))?;
+        Ok(path)
+    }
+}
+
+fn last_run(results: &Path) -> anyhow::Result<Value> {
+    let text = std::fs::read_to_string(results)?;
+    serde_json::from_str(text.lines().last().context("Flink has left no result")?).context("read its result")
+}
