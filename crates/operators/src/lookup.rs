@@ -134,7 +134,9 @@ impl Lookup {
     ) -> Result<ArrayRef> {
         Ok(match self.passed.get(index) {
             Some(column) => gather(batch.records.column(*column), rows)?,
-            None => self.codec.column(index - self.passed.len(), partners)?,
+            None => {
+                self.codec.column(index - self.passed.len(), partners, &self.codec.never_null(partners))?
+            }
         })
     }
 

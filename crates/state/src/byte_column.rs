@@ -58,7 +58,17 @@ impl ByteColumn {
     /// Sets the bytes of an id.
     ///
     /// **Panics**: at 4 GiB.
+    #[inline]
     pub fn set(&mut self, id: u32, bytes: &[u8]) {
+        if id as usize == self.ranges.len() {
+            let range = self.append(id, bytes);
+            self.ranges.push(range);
+        } else {
+            self.replace(id, bytes);
+        }
+    }
+
+    fn replace(&mut self, id: u32, bytes: &[u8]) {
         let slot = id as usize;
         if slot >= self.ranges.len() {
             self.ranges.resize(slot + 1, NOWHERE);
@@ -75,6 +85,7 @@ impl ByteColumn {
     }
 
     /// Removes the bytes of an id.
+    #[inline]
     pub fn remove(&mut self, id: u32) {
         if let Some(range) = self.ranges.get_mut(id as usize) {
             let old = std::mem::replace(range, NOWHERE);
@@ -82,6 +93,7 @@ impl ByteColumn {
         }
     }
 
+    #[inline]
     fn append(&mut self, id: u32, bytes: &[u8]) -> ByteRange {
         let size = HEADER_BYTES + bytes.len();
         let len = |page: u32| self.pages[page as usize].bytes.len();
@@ -92,8 +104,7 @@ impl ByteColumn {
         };
         let page = &mut self.pages[open as usize];
         let before = page.bytes.capacity();
-        page.bytes.extend_from_slice(&id.to_le_bytes());
-        page.bytes.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
+        page.bytes.extend_from_slice(&(u64::from(id) | (bytes.len() as u64) << 32).to_le_bytes());
         let start = u32::try_from(page.bytes.len()).expect("a page is far smaller than 4 GiB");
         page.bytes.extend_from_slice(bytes);
         page.live += size;
@@ -106,6 +117,7 @@ impl ByteColumn {
     }
 
     /// Closes the open page and opens another.
+    #[cold]
     fn open_page(&mut self) -> u32 {
         let next = self.free.pop().unwrap_or_else(|| {
             self.pages.push(Page::default());
@@ -124,10 +136,14 @@ impl ByteColumn {
     }
 
     /// Marks these bytes as a hole.
+    #[inline]
     fn release(&mut self, old: ByteRange) {
         if old != NOWHERE {
-            self.pages[old.page as usize].live -= HEADER_BYTES + old.len as usize;
-            self.empty_if_sparse(old.page);
+            let page = &mut self.pages[old.page as usize];
+            page.live -= HEADER_BYTES + old.len as usize;
+            if page.live * 2 < page.bytes.len() {
+                self.empty_if_sparse(old.page);
+            }
         }
     }
 

@@ -129,6 +129,11 @@ impl KeyIds {
         self.table.bytes_of(id)
     }
 
+    /// These keys are about to be forgotten.
+    pub(crate) fn prefetch(&self, ids: &[u32]) {
+        self.table.prefetch(ids);
+    }
+
     /// Forgets a key. Its number will be given to another one.
     pub fn remove(&mut self, id: u32) {
         self.table.remove(id);

@@ -449,6 +449,14 @@ impl KeyTable {
         }
     }
 
+    /// Reads the places of some keys in the index, so that the cache misses of their removal overlap.
+    pub fn prefetch(&self, ids: &[u32]) {
+        if self.entries.index.is_large() {
+            let guesses = ids.iter().map(|id| self.entries.index.guess(self.hash_of(*id)));
+            std::hint::black_box(guesses.fold(0, |all, guess| all ^ guess));
+        }
+    }
+
     /// Forgets one key. Its id will be given to another one.
     pub fn remove(&mut self, id: u32) {
         let hash = self.hash_of(id);

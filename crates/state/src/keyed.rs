@@ -367,6 +367,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     /// **Errors**: as [`KeyedAccess::before_change`]; a row on disk that the table cannot delete.
     pub fn remove(&mut self, ids: &[u32]) -> Result<()> {
         self.before_change(ids)?;
+        self.keys.prefetch(ids);
         let KeyedState { memory, disk, has_deletions, .. } = &mut *self.state;
         for id in ids {
             let KeyedMemory { keys, columns, on_disk, .. } = &mut **memory;

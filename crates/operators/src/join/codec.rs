@@ -25,6 +25,14 @@ type Result<T> = std::result::Result<T, ArrowError>;
 /// Bytes of a length or an end.
 const WORD: usize = size_of::<u32>();
 
+/// Rows that are packed column by column. Their bytes stay in the fastest cache meanwhile.
+const ROWS_AT_ONCE: usize = if cfg!(test) { 2 } else { 128 };
+
+/// Rows of a batch, each with the start of its bytes.
+trait Rows: Iterator<Item = (usize, usize)> {}
+
+impl<I: Iterator<Item = (usize, usize)>> Rows for I {}
+
 /// Converts rows with some columns.
 pub(crate) struct Codec {
     fields: Fields,
@@ -130,35 +138,64 @@ impl Codec {
         let long: Vec<Option<BinaryArray>> = long.collect::<Result<_>>()?;
         let mut starts = vec![self.nulls.len(); count + 1];
         for values in long.iter().flatten() {
-            starts[1..].iter_mut().zip(values).for_each(|(len, value)| *len += value.map_or(0, <[u8]>::len));
+            if values.null_count() == 0 {
+                let lengths = values.offsets().lengths();
+                starts[1..].iter_mut().zip(lengths).for_each(|(len, value)| *len += value);
+            } else {
+                let lengths = values.iter().map(|value| value.map_or(0, <[u8]>::len));
+                starts[1..].iter_mut().zip(lengths).for_each(|(len, value)| *len += value);
+            }
         }
         starts[0] = 0;
         (1..=count).for_each(|row| starts[row] += starts[row - 1]);
-        let mut rows = PackedRows { bytes: vec![0; starts[count]], starts };
-        for (index, ((slot, column), long)) in self.slots.iter().zip(columns).zip(&long).enumerate() {
-            let nulls = column.logical_nulls();
-            let valid = || (0..count).filter(|row| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(*row)));
-            valid().for_each(|row| rows.bytes[rows.starts[row] + index / 8] |= 1 << (index % 8));
-            match (&slot.shape, long) {
-                (_, Some(values)) => self.write_long(&mut rows, slot, values),
-                (Shape::Boolean, _) => {
-                    let values = column.as_boolean();
-                    valid().for_each(|row| rows.bytes[rows.starts[row] + slot.at] = values.value(row).into());
+        let nulls =
+            columns.iter().map(|column| column.logical_nulls().filter(|nulls| nulls.null_count() > 0));
+        let (nulls, data): (Vec<_>, Vec<_>) = (nulls.collect(), columns.iter().map(Array::to_data).collect());
+        let mut never_null = vec![0u8; self.slots.len().div_ceil(8)];
+        for (index, _) in nulls.iter().enumerate().filter(|(_, nulls)| nulls.is_none()) {
+            never_null[index / 8] |= 1 << (index % 8);
+        }
+        let mut bytes = Vec::with_capacity(starts[count]);
+        for first in (0..count).step_by(ROWS_AT_ONCE) {
+            let end = count.min(first + ROWS_AT_ONCE);
+            bytes.resize(starts[end], 0);
+            let rows = || (first..end).zip(starts[first..end].iter().copied());
+            for (at, bits) in never_null.iter().enumerate() {
+                rows().for_each(|(_, start)| bytes[start + at] = *bits);
+            }
+            for (index, slot) in self.slots.iter().enumerate() {
+                let nulls = nulls[index].as_ref();
+                let valid = || rows().filter(|(row, _)| nulls.is_none_or(|nulls| nulls.is_valid(*row)));
+                if nulls.is_some() {
+                    valid().for_each(|(_, start)| bytes[start + index / 8] |= 1 << (index % 8));
                 }
-                (Shape::Fixed(width), _) => {
-                    let data = column.to_data();
-                    let values = &data.buffers()[0][data.offset() * width..];
-                    with_width!(width, write_fixed(&mut rows, slot.at, values, valid()));
+                match (&slot.shape, &long[index]) {
+                    (_, Some(values)) => self.write_long(&mut bytes, slot, values, rows()),
+                    (Shape::Boolean, _) => {
+                        let values = columns[index].as_boolean();
+                        valid().for_each(|(row, start)| bytes[start + slot.at] = values.value(row).into());
+                    }
+                    (Shape::Fixed(width), _) => {
+                        let values = &data[index].buffers()[0][data[index].offset() * width..];
+                        let slots = &mut bytes[slot.at..];
+                        match nulls {
+                            None => with_width!(width, write_fixed(slots, values, rows())),
+                            Some(_) => with_width!(width, write_fixed(slots, values, valid())),
+                        }
+                    }
+                    _ => {}
                 }
-                _ => {}
             }
         }
-        Ok(rows)
+        Ok(PackedRows { bytes, starts })
     }
 
-    fn write_long(&self, rows: &mut PackedRows, slot: &Slot, values: &BinaryArray) {
-        for (start, value) in rows.starts.iter().zip(values) {
-            let (row, value) = (&mut rows.bytes[*start..], value.unwrap_or_default());
+    fn write_long(&self, bytes: &mut [u8], slot: &Slot, values: &BinaryArray, rows: impl Rows) {
+        let (offsets, data, nulls) = (values.value_offsets(), values.value_data(), values.nulls());
+        for (at, start) in rows {
+            let is_null = nulls.is_some_and(|nulls| nulls.is_null(at));
+            let value = if is_null { &[] } else { &data[offsets[at] as usize..offsets[at + 1] as usize] };
+            let row = &mut bytes[start..];
             let from = slot.previous.map_or(0, |previous| word(row, previous));
             row[self.nulls.len() + from..][..value.len()].copy_from_slice(value);
             row[slot.at..][..WORD].copy_from_slice(&((from + value.len()) as u32).to_le_bytes());
@@ -173,14 +210,22 @@ impl Codec {
 
     /// All columns of some rows.
     pub(crate) fn columns(&self, rows: &[&[u8]]) -> Result<Vec<ArrayRef>> {
-        (0..self.slots.len()).map(|index| self.column(index, rows)).collect()
+        let never_null = self.never_null(rows);
+        (0..self.slots.len()).map(|index| self.column(index, rows, &never_null)).collect()
     }
 
-    /// One column of some rows.
-    pub(crate) fn column(&self, index: usize, rows: &[&[u8]]) -> Result<ArrayRef> {
+    /// A bit per column, set if it is null in none of these rows.
+    pub(crate) fn never_null(&self, rows: &[&[u8]]) -> Vec<u8> {
+        let bits = |at: usize| rows.iter().fold(u8::MAX, |all, row| all & row[at]);
+        (0..self.slots.len().div_ceil(8)).map(bits).collect()
+    }
+
+    /// One column of some rows, which have given `never_null`.
+    pub(crate) fn column(&self, index: usize, rows: &[&[u8]], never_null: &[u8]) -> Result<ArrayRef> {
         let (slot, count) = (&self.slots[index], rows.len());
-        let is_valid = BooleanBuffer::collect_bool(count, |row| rows[row][index / 8] >> (index % 8) & 1 == 1);
-        let nulls = Some(NullBuffer::new(is_valid)).filter(|nulls| nulls.null_count() > 0);
+        let is_set = |bits: &[u8]| bits[index / 8] >> (index % 8) & 1 == 1;
+        let is_valid = || NullBuffer::new(BooleanBuffer::collect_bool(count, |row| is_set(rows[row])));
+        let nulls = (!is_set(never_null)).then(is_valid);
         let long = rows.iter().map(|row| self.long_value(slot, row));
         Ok(match &slot.shape {
             Shape::Null => Arc::new(NullArray::new(count)),
@@ -203,7 +248,8 @@ impl Codec {
             }
             Shape::List(item, codec) => {
                 let (offsets, elements) = elements(long);
-                Arc::new(ListArray::try_new(item.clone(), offsets, codec.column(0, &elements)?, nulls)?)
+                let values = codec.column(0, &elements, &codec.never_null(&elements))?;
+                Arc::new(ListArray::try_new(item.clone(), offsets, values, nulls)?)
             }
         })
     }
@@ -214,15 +260,10 @@ fn word(bytes: &[u8], at: usize) -> usize {
     bytes[at..].first_chunk().map_or(0, |word| u32::from_le_bytes(*word) as usize)
 }
 
-fn write_fixed<const WIDTH: usize>(
-    rows: &mut PackedRows,
-    at: usize,
-    values: &[u8],
-    valid: impl Iterator<Item = usize>,
-) {
-    for row in valid {
-        rows.bytes[rows.starts[row] + at..][..WIDTH].copy_from_slice(&values[row * WIDTH..][..WIDTH]);
-    }
+/// `slots` begins at the slot of the first row.
+fn write_fixed<const WIDTH: usize>(slots: &mut [u8], values: &[u8], rows: impl Rows) {
+    let (values, _) = values.as_chunks::<WIDTH>();
+    rows.for_each(|(row, start)| slots[start..][..WIDTH].copy_from_slice(&values[row]));
 }
 
 fn read_fixed<const WIDTH: usize>(rows: &[&[u8]], at: usize) -> MutableBuffer {

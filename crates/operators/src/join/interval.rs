@@ -41,9 +41,9 @@ struct PartnerRange {
 
 impl Candidates for PartnerRange {
     #[inline]
-    fn first(&self, stored: &Side, key: u32, row: &ProbingRow) -> Option<u32> {
+    fn first(&self, stored: &mut Side, key: u32, row: &ProbingRow) -> Option<u32> {
         let from = row.own.time.saturating_add(self.from);
-        stored.entries.seek(key, |_, entry| entry.time < from)
+        stored.entries.seek_mut(key, |_, entry| entry.time < from)
     }
 
     #[inline]
@@ -80,8 +80,12 @@ impl IntervalJoin {
         let (side, join_type) = (probe.side, self.pairing.join_type);
         let mut state = self.store.open();
         let stored = &mut state.columns;
-        let mut results = Pairs::default();
-        for found in probe.next_piece(stored, &self.ranges[side], &self.pairing, out)? {
+        let range = &self.ranges[side];
+        let (mut results, found) = match join_type {
+            JoinType::Inner => (probe.next_pairs(stored, range, &self.pairing, out)?, Vec::new()),
+            _ => (Pairs::default(), probe.next_piece(stored, range, &self.pairing, out)?),
+        };
+        for found in found {
             match found {
                 Found::Partner(at, entry) => {
                     let row = &mut probe.rows[at as usize];
@@ -121,6 +125,7 @@ impl IntervalJoin {
     /// Removes rows of some keys for which no partner can come, and emits those that never had one.
     fn expire(&mut self, keys: &[u32], out: &mut dyn Output) -> Result<()> {
         let (now, join_type) = (self.watermark.0, self.pairing.join_type);
+        let keeps_unmatched = [LEFT, RIGHT].map(|side| join_type.keeps_unmatched(side));
         let mut state = self.store.open();
         let stored = &mut state.columns;
         let (mut results, mut bytes, mut expired) = (Pairs::default(), 0, Vec::with_capacity(keys.len()));
@@ -134,7 +139,7 @@ impl IntervalJoin {
                     break;
                 }
                 expired.push((key, side));
-                if entry.count == 0 && join_type.keeps_unmatched(side) {
+                if keeps_unmatched[side] && entry.count == 0 {
                     results.push(side, id, NO_ROW, ChangeKind::Insert);
                     bytes += stored.sides[side].row(id).len();
                 }

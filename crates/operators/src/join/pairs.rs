@@ -43,6 +43,22 @@ pub(super) struct Pairs {
 }
 
 impl Pairs {
+    pub(super) fn with_capacity(count: usize) -> Self {
+        Pairs { rows: [LEFT, RIGHT].map(|_| Vec::with_capacity(count)), kinds: Vec::with_capacity(count) }
+    }
+
+    /// Keeps the pairs whose bits are set.
+    pub(super) fn retain(&mut self, is_kept: &BooleanBuffer) {
+        let (Pairs { rows: [left, right], kinds }, mut count) = (self, 0);
+        for at in is_kept.set_indices() {
+            (left[count], right[count], kinds[count]) = (left[at], right[at], kinds[at]);
+            count += 1;
+        }
+        left.truncate(count);
+        right.truncate(count);
+        kinds.truncate(count);
+    }
+
     /// Adds the pair of a row of one side and a row of the other.
     #[inline]
     pub(super) fn push(&mut self, side: usize, own: u32, other: u32, kind: ChangeKind) {
@@ -59,7 +75,8 @@ impl Pairs {
 /// Some rows of one side, ready to give their columns.
 enum Gathered<'a> {
     Batch(&'a RecordBatch, UInt32Array),
-    Packed(&'a Codec, Vec<&'a [u8]>),
+    /// With the bits of the columns that are null in none of them.
+    Packed(&'a Codec, Vec<&'a [u8]>, Vec<u8>),
 }
 
 impl<'a> Gathered<'a> {
@@ -75,7 +92,9 @@ impl<'a> Gathered<'a> {
             }
             Source::Stored(side) => {
                 let bytes = |entry: &u32| if *entry == NO_ROW { codec.null_row() } else { side.row(*entry) };
-                Gathered::Packed(codec, rows.iter().map(bytes).collect())
+                let rows: Vec<&[u8]> = rows.iter().map(bytes).collect();
+                let never_null = codec.never_null(&rows);
+                Gathered::Packed(codec, rows, never_null)
             }
         }
     }
@@ -83,7 +102,7 @@ impl<'a> Gathered<'a> {
     fn column(&self, index: usize) -> Result<ArrayRef> {
         Ok(match self {
             Gathered::Batch(records, rows) => take(records.column(index), rows, None)?,
-            Gathered::Packed(codec, rows) => codec.column(index, rows)?,
+            Gathered::Packed(codec, rows, never_null) => codec.column(index, rows, never_null)?,
         })
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct ProbingRow {
 /// Which stored rows of its key are candidates for a row.
 pub(super) trait Candidates {
     /// The first one to look at.
-    fn first(&self, stored: &Side, key: u32, row: &ProbingRow) -> Option<u32>;
+    fn first(&self, stored: &mut Side, key: u32, row: &ProbingRow) -> Option<u32>;
     /// Whether this one is a candidate; `None` if no later one is either.
     fn judge(&self, entry: &Entry, row: &ProbingRow) -> Option<bool>;
 }
@@ -79,12 +79,14 @@ impl Probe {
     /// What the next piece of candidates gives, in the order of the rows.
     pub(super) fn next_piece(
         &mut self,
-        stored: &JoinRows,
+        stored: &mut JoinRows,
         candidates: &impl Candidates,
         pairing: &Pairing,
         out: &mut dyn Output,
     ) -> Result<Vec<Found>> {
-        let mut found = self.next_candidates(&stored.sides[1 - self.side], candidates, pairing.batch_rows);
+        let mut found = Vec::with_capacity(self.rows.len() - self.next);
+        let other = &mut stored.sides[1 - self.side];
+        self.next_candidates(other, candidates, pairing.batch_rows, |next, _| found.push(next));
         if pairing.has_condition() {
             let mut pairs = Pairs::default();
             for found in &found {
@@ -100,8 +102,35 @@ impl Probe {
         Ok(found)
     }
 
-    fn next_candidates(&mut self, stored: &Side, candidates: &impl Candidates, limit: usize) -> Vec<Found> {
-        let (mut found, mut pairs, mut bytes) = (Vec::with_capacity(self.rows.len() - self.next), 0, 0);
+    /// The pairs of the next piece that match. An inner join needs no more: it does not count partners.
+    pub(super) fn next_pairs(
+        &mut self,
+        stored: &mut JoinRows,
+        candidates: &impl Candidates,
+        pairing: &Pairing,
+        out: &mut dyn Output,
+    ) -> Result<Pairs> {
+        let (side, mut pairs) = (self.side, Pairs::with_capacity(self.rows.len() - self.next));
+        self.next_candidates(&mut stored.sides[1 - side], candidates, pairing.batch_rows, |found, row| {
+            if let Found::Partner(_, entry) = found {
+                pairs.push(side, row.row, entry, row.kind);
+            }
+        });
+        if pairing.has_condition() {
+            pairs.retain(&pairing.matches(&pairs, self.sources(stored), out)?);
+        }
+        Ok(pairs)
+    }
+
+    #[inline]
+    fn next_candidates(
+        &mut self,
+        stored: &mut Side,
+        candidates: &impl Candidates,
+        limit: usize,
+        mut add: impl FnMut(Found, &ProbingRow),
+    ) {
+        let (mut pairs, mut bytes) = (0, 0);
         while let Some(row) = self.rows.get(self.next) {
             let mut next = self.entry.take().or_else(|| candidates.first(stored, row.key?, row));
             while let Some(entry) = next {
@@ -109,17 +138,16 @@ impl Probe {
                 if is_candidate {
                     if pairs >= limit || bytes >= BATCH_BYTES {
                         self.entry = Some(entry);
-                        return found;
+                        return;
                     }
-                    found.push(Found::Partner(self.next as u32, entry));
+                    add(Found::Partner(self.next as u32, entry), row);
                     pairs += 1;
                     bytes += self.widest + stored.row(entry).len();
                 }
                 next = stored.entries.next(entry);
             }
-            found.push(Found::End(self.next as u32));
+            add(Found::End(self.next as u32), row);
             self.next += 1;
         }
-        found
     }
 }

@@ -1,8 +1,8 @@
 //! `join`: all rows of a key meet, whenever they come, and either input may take rows back.
 //!
 //! A batch is first applied to the rows of its own side. Then its rows look for their partners. Each stored
-//! row has the number of its partners: when that leaves or reaches zero, the row by itself is taken back or
-//! sent (outer, semi and anti joins).
+//! row of an outer, semi or anti join has the number of its partners: when that leaves or reaches zero, the
+//! row by itself is taken back or sent.
 //!
 //! A row whose time to live is over has no part in anything from that watermark on. Its memory is freed a
 //! little later, so that the rows of a hot key are not looked through at every watermark. Results stay as
@@ -78,7 +78,7 @@ impl Aging {
 
 impl Candidates for Aging {
     #[inline]
-    fn first(&self, stored: &Side, key: u32, _row: &ProbingRow) -> Option<u32> {
+    fn first(&self, stored: &mut Side, key: u32, _row: &ProbingRow) -> Option<u32> {
         stored.entries.first(key)
     }
 
@@ -95,6 +95,8 @@ struct Applier<'a> {
     aging: Aging,
     /// Equal rows are kept once, and their count says how many they are.
     is_set: bool,
+    /// The batch may take back its own rows.
+    is_changing: bool,
     /// The rows that have to look for partners; `None` for one that the same batch has taken back.
     probing: Vec<Option<ProbingRow>>,
 }
@@ -104,7 +106,7 @@ impl Applier<'_> {
     fn add(&mut self, mut row: ProbingRow, key: u32, bytes: &[u8]) {
         let time = row.own.time;
         if !self.is_set {
-            let count = UNCOUNTED | self.probing.len() as u32;
+            let count = if self.is_changing { UNCOUNTED | self.probing.len() as u32 } else { 0 };
             row.entry = Some(self.stored.insert(self.side, key, Entry { time, count }, bytes));
         } else if let Some(id) = self.aging.find(&self.stored.sides[self.side], key, bytes) {
             let known = self.stored.sides[self.side].entries.get_mut(id);
@@ -146,7 +148,11 @@ impl RegularJoin {
         }
         let sides = [LEFT, RIGHT].map(|side| {
             let is_searched = is_changing(&context.inputs[side]) || is_set(join.join_type, side);
-            let order = if is_searched { Order::Bytes } else { Order::Time };
+            let order = match ttls[side] {
+                _ if is_searched => Order::Bytes,
+                Some(_) => Order::Time,
+                None => Order::Arrival,
+            };
             Side::new(order, ttls[side].map_or(Due::Never, Due::After))
         });
         Ok(RegularJoin {
@@ -172,8 +178,9 @@ impl RegularJoin {
         let (aging, is_set) = (self.aging(side), is_set(self.pairing.join_type, side));
         let mut state = self.store.open();
         let probing = Vec::with_capacity(batch.num_rows());
-        let mut applier = Applier { stored: &mut state.columns, side, aging, is_set, probing };
         let (kinds, time_of, mut unknown) = (batch.changes(), known_times(batch), Vec::new());
+        let is_changing = kinds.is_some();
+        let mut applier = Applier { stored: &mut state.columns, side, aging, is_set, is_changing, probing };
         for at in 0..batch.num_rows() {
             let change = kinds.and_then(|kinds| ChangeKind::from_i8(kinds.value(at)));
             let is_addition = change.is_none_or(ChangeKind::is_addition);
@@ -190,7 +197,15 @@ impl RegularJoin {
                 Some(_) => unknown.push(row.row),
             }
         }
-        (applier.probing.into_iter().flatten().collect(), unknown)
+        let Applier { stored, probing, .. } = applier;
+        // In the memory of the same vector.
+        #[allow(clippy::filter_map_identity, reason = "`flatten` would allocate")]
+        let probing: Vec<ProbingRow> = probing.into_iter().filter_map(|row| row).collect();
+        if self.pairing.join_type == JoinType::Inner && kinds.is_some() {
+            let added = probing.iter().filter_map(|row| row.entry);
+            added.for_each(|entry| stored.sides[side].entries.get_mut(entry).count = 0);
+        }
+        (probing, unknown)
     }
 
     /// Emits the results of one piece of the batch.
@@ -198,8 +213,11 @@ impl RegularJoin {
         let (side, join_type, aging) = (probe.side, self.pairing.join_type, self.aging(1 - probe.side));
         let mut state = self.store.open();
         let stored = &mut state.columns;
-        let mut results = Pairs::default();
-        for found in probe.next_piece(stored, &aging, &self.pairing, out)? {
+        let (mut results, found) = match join_type {
+            JoinType::Inner => (probe.next_pairs(stored, &aging, &self.pairing, out)?, Vec::new()),
+            _ => (Pairs::default(), probe.next_piece(stored, &aging, &self.pairing, out)?),
+        };
+        for found in found {
             match found {
                 Found::Partner(at, entry) => {
                     let partners = &mut stored.sides[1 - side].entries.get_mut(entry).count;

@@ -22,6 +22,8 @@ use super::timers::TimerRuns;
 pub(super) const NEVER: i64 = i64::MAX;
 /// Bytes in front of each row in a table.
 const HEADER_BYTES: usize = 16;
+/// The ends of the lists of so many keys stay in the cache of a core.
+const CACHED_KEYS: usize = 8 * 1024;
 
 /// What is kept beside the bytes of a row.
 #[derive(Clone, Copy, Default, Debug)]
@@ -35,6 +37,8 @@ pub(super) struct Entry {
 /// How the rows of a key are ordered.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
+    /// As they came, for rows that never leave.
+    Arrival,
     /// By time, then by arrival.
     Time,
     /// By their bytes, then by time: a row can be found by its values.
@@ -143,6 +147,9 @@ impl JoinRows {
     pub(super) fn touch(&mut self, keys: &[u32]) {
         self.version += 1;
         keys.iter().for_each(|key| self.keys[*key as usize].version = self.version);
+        if self.keys.len() > CACHED_KEYS {
+            self.sides.iter().for_each(|side| side.entries.prefetch(keys));
+        }
     }
 
     pub(super) fn is_empty(&self, key: u32) -> bool {
@@ -159,7 +166,8 @@ impl JoinRows {
             Due::AsVersion | Due::Never => NEVER,
         };
         let id = match order {
-            Order::Time => entries.insert(key, entry, |_, other| other.time <= entry.time),
+            Order::Arrival => entries.append(key, entry, |_, _| true),
+            Order::Time => entries.append(key, entry, |_, other| other.time <= entry.time),
             Order::Bytes => entries.insert(key, entry, |id, other| {
                 (bytes.get(id).unwrap_or_default(), other.time) <= (row, entry.time)
             }),
@@ -182,6 +190,7 @@ impl JoinRows {
         let Side { entries, bytes, order, .. } = &mut self.sides[side];
         let time = entries.get(id).time;
         let removed = match order {
+            Order::Arrival => entries.remove(key, |_, _| false),
             Order::Time => entries.remove(key, |_, other| other.time < time),
             Order::Bytes => {
                 entries.remove(key, |at, other| (bytes.get(at), other.time) < (bytes.get(id), time))
@@ -266,7 +275,12 @@ impl KeyedColumns for JoinRows {
             selected.set_timer(new, facts.due);
             for (from, to) in self.sides.iter().zip(&mut selected.sides) {
                 for (id, entry) in from.entries.of(*id) {
-                    to.bytes.set(to.entries.push(new, *entry), from.row(id));
+                    // Rows in the order of their bytes are searched.
+                    let copied = match from.order {
+                        Order::Bytes => to.entries.push(new, *entry),
+                        Order::Arrival | Order::Time => to.entries.append(new, *entry, |_, _| true),
+                    };
+                    to.bytes.set(copied, from.row(id));
                 }
             }
         }
