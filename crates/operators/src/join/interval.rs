@@ -62,8 +62,10 @@ impl IntervalJoin {
         let inputs = Input::both(join, context)?;
         let ranges = [PartnerRange { from: lower, to: upper }, PartnerRange { from: -upper, to: -lower }];
         let sides = ranges.map(|range| Side::new(Order::Time, Due::After(range.to)));
+        let mut store = JoinStore::new(join, &inputs, sides, context)?;
+        store.open().columns.silent_expiry = (join.join_type == JoinType::Inner).then_some(i64::MIN);
         Ok(IntervalJoin {
-            store: JoinStore::new(join, &inputs, sides, context)?,
+            store,
             pairing: Pairing::new(join, &inputs, context)?,
             inputs,
             late: LateOutput::new(context),
@@ -194,6 +196,11 @@ impl Operator for IntervalJoin {
 
     fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
         (self.watermark, self.is_watermark_sent) = (self.watermark.max(watermark), false);
+        if let Some(now) = &mut self.store.open().columns.silent_expiry
+            && self.watermark < EventTime::MAX
+        {
+            *now = self.watermark.0;
+        }
         self.fire(out)
     }
 

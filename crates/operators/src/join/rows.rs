@@ -13,6 +13,7 @@ use arrow_array::{ArrayRef, BinaryArray, Int64Array};
 use arrow_buffer::OffsetBuffer;
 use weir_graph::join::{LEFT, RIGHT};
 use weir_operator_api::OperatorError;
+use weir_state::disk_rows::FOREVER;
 use weir_state::keyed::CopiedColumns;
 use weir_state::{ByteColumn, KeyedColumns, SortedLists, StateError};
 
@@ -24,6 +25,11 @@ pub(super) const NEVER: i64 = i64::MAX;
 const HEADER_BYTES: usize = 16;
 /// The ends of the lists of so many keys stay in the cache of a core.
 const CACHED_KEYS: usize = 8 * 1024;
+
+/// A key is large with so many times the bytes of the mean.
+const LARGE_TIMES_MEAN: usize = if cfg!(test) { 0 } else { 4 };
+/// When keys go to disk, those that stay have at most one part in this many of all bytes.
+const STAYING_PART: usize = 3;
 
 /// What is kept beside the bytes of a row.
 #[derive(Clone, Copy, Default, Debug)]
@@ -72,6 +78,14 @@ impl Side {
     #[inline]
     pub(super) fn row(&self, entry: u32) -> &[u8] {
         self.bytes.get(entry).unwrap_or_default()
+    }
+
+    /// When a row is of no use any more.
+    fn end_of(&self, entry: &Entry) -> i64 {
+        match self.due {
+            Due::After(lifetime) => entry.time.saturating_add(lifetime),
+            Due::Never | Due::AsVersion => FOREVER,
+        }
     }
 
     /// The rows of some keys as a column of the table.
@@ -136,11 +150,40 @@ pub(super) struct JoinRows {
     version: i64,
     /// Restored rows come from a checkpoint, and not from disk: they have no parked timers.
     pub(super) is_restoring: bool,
+    /// The watermark, if rows are ordered by time and nothing follows when they expire. Those on disk then
+    /// need no timers, and are never read again to be removed.
+    pub(super) silent_expiry: Option<i64>,
+    /// Keys that stay in memory while others go to disk, in order.
+    pub(super) staying: Vec<u32>,
 }
 
 impl JoinRows {
     pub(super) fn new(sides: [Side; 2]) -> Self {
-        JoinRows { sides, keys: Vec::new(), timers: TimerRuns::default(), version: 0, is_restoring: false }
+        JoinRows {
+            sides,
+            keys: Vec::new(),
+            timers: TimerRuns::default(),
+            version: 0,
+            is_restoring: false,
+            silent_expiry: None,
+            staying: Vec::new(),
+        }
+    }
+
+    /// Large keys that were used lately, in order. A key is read and written as a whole: one that comes back
+    /// with the next batch would cost all its rows each time, and free nothing.
+    pub(super) fn hot_keys(&self, key_count: usize) -> Vec<u32> {
+        let bytes: usize = self.keys.iter().map(|facts| facts.bytes).sum();
+        let least = (LARGE_TIMES_MEAN * bytes / key_count.max(1)).max(1);
+        let large = (0u32..).zip(&self.keys).filter(|(_, facts)| facts.bytes >= least);
+        let heat = |facts: &KeyFacts| facts.bytes / (self.version - facts.version + 1) as usize;
+        let mut large: Vec<(usize, u32)> = large.map(|(key, facts)| (heat(facts), key)).collect();
+        large.sort_unstable();
+        let mut room = bytes / STAYING_PART;
+        let fits = |key: &u32| room.checked_sub(self.bytes_of(*key)).inspect(|rest| room = *rest).is_some();
+        let mut hot: Vec<u32> = large.into_iter().rev().map(|(_, key)| key).filter(fits).collect();
+        hot.sort_unstable();
+        hot
     }
 
     /// These keys are about to change.
@@ -235,9 +278,13 @@ impl JoinRows {
         timers.filter_map(is_valid).collect()
     }
 
-    /// The timers that would be lost if all keys went to disk now.
+    /// The timers that would be missed if all keys went to disk now, except those that stay.
     pub(super) fn unparked_timers(&self) -> Vec<(i64, u32)> {
+        if self.silent_expiry.is_some() {
+            return Vec::new();
+        }
         let unparked = (0u32..).zip(&self.keys).filter(|(_, facts)| facts.due < facts.parked_due);
+        let unparked = unparked.filter(|(key, _)| self.can_spill(*key));
         unparked.map(|(key, facts)| (facts.due, key)).collect()
     }
 
@@ -268,7 +315,8 @@ impl KeyedColumns for JoinRows {
 
     fn select(&self, ids: &[u32]) -> Self {
         let sides = self.sides.each_ref().map(|side| Side::new(side.order, side.due));
-        let mut selected = JoinRows { version: self.version, ..JoinRows::new(sides) };
+        let mut selected =
+            JoinRows { version: self.version, silent_expiry: self.silent_expiry, ..JoinRows::new(sides) };
         for (new, id) in (0u32..).zip(ids) {
             let facts = self.keys[*id as usize];
             selected.keys.push(KeyFacts { due: NEVER, ..facts });
@@ -319,6 +367,32 @@ impl KeyedColumns for JoinRows {
 
     fn bytes_of(&self, id: u32) -> usize {
         self.keys[id as usize].bytes
+    }
+
+    fn can_spill(&self, id: u32) -> bool {
+        self.staying.binary_search(&id).is_err()
+    }
+
+    fn now(&self) -> i64 {
+        self.silent_expiry.unwrap_or(i64::MIN)
+    }
+
+    /// A row that is on disk and no longer in memory has expired already.
+    fn expiry_of(&self, ids: &[u32]) -> i64 {
+        if self.silent_expiry.is_none() {
+            return FOREVER;
+        }
+        let end =
+            |side: &Side, id: u32| side.entries.last(id).map(|last| side.end_of(side.entries.get(last)));
+        let ends = self.sides.iter().flat_map(|side| ids.iter().filter_map(move |id| end(side, *id)));
+        ends.max().unwrap_or(i64::MIN)
+    }
+
+    fn is_expired(&self, columns: &[ArrayRef], row: usize) -> bool {
+        let Some(now) = self.silent_expiry else { return false };
+        self.sides.iter().zip(&columns[1..]).all(|(side, rows)| {
+            read_entries(rows.as_binary::<i32>().value(row)).all(|(entry, _)| side.end_of(&entry) <= now)
+        })
     }
 
     /// Only keys without rows are removed, and their version is that of the deletion already.

@@ -2,7 +2,7 @@
 //! joins use it. It does not know which rows meet, nor what a timer means.
 //!
 //! Any key may go to disk, also one that has a timer. The timer is then *parked*: it stays in memory with
-//! the values of its key, and when it is due the key is read again.
+//! the values of its key, and when it is due the key is read again. Large keys in use go last.
 //!
 //! Tables of a checkpoint: `rows` has the keys ([`super::rows`]). `left-columns` and `right-columns` have one
 //! row of nulls: their schemas say with which columns the rows were packed. `time` has a time of the
@@ -165,13 +165,15 @@ impl JoinStore {
         }
     }
 
-    /// Writes all keys to disk if that frees enough memory.
+    /// Writes keys to disk if that frees enough memory.
     pub(super) fn spill(&mut self) -> Result<()> {
         let is_worth = self.state.disk().is_worth(self.state.size_bytes() - self.state.disk().size_bytes());
         let mut state = self.state.open();
         if !is_worth || state.keys.len() == 0 || self.key_schema.fields().is_empty() {
             return Ok(());
         }
+        let key_count = state.keys.len();
+        state.columns.staying = state.columns.hot_keys(key_count);
         let (mut timers, mut groups) = (state.columns.unparked_timers(), Vec::new());
         timers.sort_unstable();
         let step = (self.sizes.forgotten_at_once, self.sizes.bytes_at_once);
@@ -184,7 +186,8 @@ impl JoinStore {
         drop(timers);
         let written = state.spill_all();
         // The keys may be on disk in spite of an error: a merge can fail after they were written.
-        let are_on_disk = state.keys.len() == 0;
+        let are_on_disk = state.keys.len() < key_count;
+        state.columns.staying = Vec::new();
         drop(state);
         groups.into_iter().filter(|_| are_on_disk).for_each(|timers| self.park(timers));
         Ok(written?)

@@ -442,3 +442,21 @@ fn state_does_not_grow_with_time() {
         assert!(most(&sizes[30..]) <= most(&sizes[..30]) * 3 / 2, "{sizes:?}");
     }
 }
+
+/// When all keys went at once, the next batch read the large ones again: q7 took sixty times as long.
+#[test]
+fn large_key_in_use_goes_to_disk_last() {
+    let (mut runner, long) = (Case::new(Inner, FOREVER).runner(), "x".repeat(100_000));
+    for key in ["a", "b", "c", "d", "hot"] {
+        runner.run(&format!("rows {key}{long} 1 1"));
+    }
+    let mut sizes = Vec::new();
+    for _ in 0..2 {
+        runner.operator().spill().expect("the store is there");
+        sizes.push(runner.operator().state_bytes());
+        // Reading the key from disk would add its first row, its name, and this row.
+        runner.run(&format!("rows hot{long} 2 2"));
+        sizes.push(runner.operator().state_bytes());
+    }
+    assert!(sizes[1] - sizes[0] < 200_000 && sizes[3] - sizes[2] > 300_000, "{sizes:?}");
+}
