@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rdkafka::consumer::{BaseConsumer, Consumer};
-use rdkafka::error::KafkaError;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use weir_core::planted::{self, planted};
 use weir_core::{AttemptNumber, CheckpointId, FencingToken, Incarnation};
@@ -83,6 +83,7 @@ impl Marker {
 #[derive(Clone)]
 pub struct MarkerGroup {
     consumer: Arc<EndsElsewhere<BaseConsumer<Logged>>>,
+    name: String,
     topic: String,
     timeout: Duration,
 }
@@ -104,6 +105,7 @@ impl MarkerGroup {
         let consumer = consumer.map_err(|error| failed("make a Kafka consumer", error))?;
         Ok(MarkerGroup {
             consumer: Arc::new(EndsElsewhere::new(consumer)),
+            name: name.to_owned(),
             topic: settings.topic.clone(),
             timeout: settings.timeout,
         })
@@ -116,13 +118,13 @@ impl MarkerGroup {
         let mut wanted = TopicPartitionList::new();
         wanted.add_partition(&self.topic, 0);
         let found = self.consumer.committed_offsets(wanted, self.timeout);
-        let found = found.map_err(|error| explained(&self.consumer, "read a marker", error))?;
+        let found = found.map_err(|error| self.unreadable(error))?;
         let elements = found.elements();
         let Some(element) = elements.first() else {
             return Ok(None);
         };
         // Only a missing offset without an error means that there is no marker.
-        element.error().map_err(|error| explained(&self.consumer, "read a marker", error))?;
+        element.error().map_err(|error| self.unreadable(error))?;
         let Offset::Offset(checkpoint) = element.offset() else {
             return Ok(None);
         };
@@ -132,6 +134,21 @@ impl MarkerGroup {
             OperatorError::external("sink-marker-lost", message).permanent()
         });
         marker.map(Some)
+    }
+
+    /// A broker that holds the marker back says why only to librdkafka, which asks again until its time is
+    /// over. Ending that transaction from here would be a guess about whether it was committed.
+    fn unreadable(&self, error: KafkaError) -> OperatorError {
+        let is_held_back = error.rdkafka_error_code() == Some(RDKafkaErrorCode::OperationTimedOut);
+        let mut error = explained(&self.consumer, "read a marker", error);
+        if is_held_back {
+            error.message += &format!(
+                "; if the brokers answer otherwise, the one that coordinates the consumer group '{}' holds \
+                 it back: restart that broker (docs/operating/kafka.md, \"A marker cannot be read\")",
+                self.name
+            );
+        }
+        error
     }
 
     /// Waits before the brokers are asked again. Blocks its thread.
