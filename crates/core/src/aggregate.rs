@@ -37,11 +37,13 @@ pub enum AggregateFunction {
     First,
     /// Value of the row with the greatest event time; ties keep the row that came last.
     Last,
+    /// All values as an array, in the order of event time; null over no values.
+    Collect,
 }
 
 impl AggregateFunction {
     /// All functions by their SQL names.
-    pub const NAMES: [(&'static str, AggregateFunction); 7] = [
+    pub const NAMES: [(&'static str, AggregateFunction); 8] = [
         ("count", AggregateFunction::Count),
         ("sum", AggregateFunction::Sum),
         ("avg", AggregateFunction::Avg),
@@ -49,6 +51,7 @@ impl AggregateFunction {
         ("max", AggregateFunction::Max),
         ("first", AggregateFunction::First),
         ("last", AggregateFunction::Last),
+        ("collect", AggregateFunction::Collect),
     ];
 
     /// Type of the result over an argument of `argument` type (`None` for `count(*)`).
@@ -77,6 +80,7 @@ impl AggregateFunction {
                 Err(format!("{self} cannot compare values of type {argument}"))
             }
             Min | Max | First | Last => Ok(argument.clone()),
+            Collect => Ok(DataType::new_list(argument.clone(), true)),
         }
     }
 
@@ -105,6 +109,10 @@ impl AggregateFunction {
             }
             Min | Max => vec![field("", argument?.clone())],
             First | Last => vec![field("", argument?.clone()), field("#time", event_time_type())],
+            Collect => {
+                let times = DataType::new_list(DataType::Int64, true);
+                vec![field("", self.output_type(argument).ok()?), field("#times", times)]
+            }
         })
     }
 }
@@ -121,6 +129,7 @@ impl fmt::Display for AggregateFunction {
             AggregateFunction::Max => "max",
             AggregateFunction::First => "first",
             AggregateFunction::Last => "last",
+            AggregateFunction::Collect => "collect",
         })
     }
 }

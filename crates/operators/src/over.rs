@@ -26,6 +26,7 @@ use crate::bad_rows::isolate;
 use crate::time_order::TimeOrder;
 
 mod call;
+mod collected;
 mod distinct;
 mod keys;
 mod picks;

@@ -4,6 +4,7 @@
 //! ([`super::sums`]), and the other functions keep all values of a group in order, so that the next one is
 //! known when the best one goes.
 
+use std::iter::repeat_n;
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, UInt32Array};
@@ -16,6 +17,7 @@ use weir_state::keyed::CopiedColumns;
 use super::sums::{Counts, ExactSums, FloatSums};
 use crate::sorted_rows::{RowFormat, SortedRows, TieOrder};
 use crate::versioned::Contents;
+use crate::window::accumulator::collect::arrays;
 use crate::window::accumulator::{Accumulator, Call, Input};
 
 /// The state of one call, by the ids of groups.
@@ -63,7 +65,8 @@ pub(super) fn retracting(call: &Call) -> Result<Box<dyn Aggregate>> {
     let best =
         |argument: &DataType, order: &[(usize, SortOptions)], ties: TieOrder| -> Result<Box<dyn Aggregate>> {
             let values = Schema::new(vec![Field::new("value", argument.clone(), true)]);
-            Ok(Box::new(BestValues(SortedRows::new(Arc::new(RowFormat::new(&values, order, ties)?)))))
+            let rows = SortedRows::new(Arc::new(RowFormat::new(&values, order, ties)?));
+            Ok(Box::new(BestValues(rows, call.function)))
         };
     match (call.function, &call.argument) {
         (Count, _) => Ok(Box::new(Counts::default())),
@@ -74,7 +77,7 @@ pub(super) fn retracting(call: &Call) -> Result<Box<dyn Aggregate>> {
         (Sum | Avg, Some(_)) => Ok(Box::new(FloatSums::new(call.function))),
         (Min, Some(argument)) => best(argument, &[(0, SortOptions::default())], TieOrder::ByRow),
         (Max, Some(argument)) => best(argument, &[(0, SortOptions::default().desc())], TieOrder::ByRow),
-        (First, Some(argument)) => best(argument, &[], TieOrder::FirstInFront),
+        (First | Collect, Some(argument)) => best(argument, &[], TieOrder::FirstInFront),
         (Last, Some(argument)) => best(argument, &[], TieOrder::LastInFront),
         (other, _) => {
             Err(OperatorError::internal(format!("aggregate '{}': {other} was not planned so", call.name)))
@@ -137,7 +140,8 @@ impl Aggregate for Appending {
 
     /// All rows have the same time, so `first` and `last` go by arrival.
     fn update(&mut self, ids: &[u32], input: &Input, _signs: &[i8]) -> Result<()> {
-        let reads_times = matches!(self.call.function, AggregateFunction::First | AggregateFunction::Last);
+        use AggregateFunction::{Collect, First, Last};
+        let reads_times = matches!(self.call.function, First | Last | Collect);
         self.accumulator_mut()?.update(ids, input, &vec![0; if reads_times { ids.len() } else { 0 }])
     }
 
@@ -172,8 +176,8 @@ impl Aggregate for Appending {
     }
 }
 
-/// All values of each group, the result in front.
-struct BestValues(SortedRows);
+/// All values of each group. The result is the one in front; of `collect`, all of them.
+struct BestValues(SortedRows, AggregateFunction);
 
 impl Aggregate for BestValues {
     fn resize(&mut self, bound: usize) {
@@ -193,6 +197,11 @@ impl Aggregate for BestValues {
     }
 
     fn evaluate(&self, ids: &[u32]) -> Result<ArrayRef> {
+        if self.1 == AggregateFunction::Collect {
+            let all = |id: &u32| self.0.entries(*id).flat_map(|one| repeat_n(one.row, one.count as usize));
+            let lengths: Vec<usize> = ids.iter().map(|id| all(id).count()).collect();
+            return arrays(self.0.format().codec.decode(ids.iter().flat_map(all))?.remove(0), &lengths);
+        }
         let best = ids.iter().filter_map(|id| self.0.entries(*id).next().map(|entry| entry.row));
         let values = self.0.format().codec.decode(best)?;
         let mut next = 0..;
@@ -206,7 +215,7 @@ impl Aggregate for BestValues {
     }
 
     fn select(&self, ids: &[u32]) -> Box<dyn Aggregate> {
-        Box::new(BestValues(self.0.select(ids)))
+        Box::new(BestValues(self.0.select(ids), self.1))
     }
 
     fn copy(&self, ids: &[u32]) -> Result<CopiedColumns> {

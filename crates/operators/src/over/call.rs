@@ -10,6 +10,7 @@ use weir_expr::{AggregateCall, Expression, ExpressionError, Predicate, aggregate
 use weir_graph::over::{Frame, Over, OverCall, OverFunction, typed_default};
 use weir_operator_api::{OperatorError, Result};
 
+use super::collected::Collected;
 use super::distinct::Distinct;
 use super::keys::{KeyedRows, Queues};
 use super::picks::{Pick, Picks, ValueCodec};
@@ -75,6 +76,7 @@ enum Method {
     /// Values that are only counted have a codec. Those that are added are kept as the total has them.
     Distinct(Total, Option<ValueCodec>),
     Pick(Pick, ValueCodec),
+    Collect(ValueCodec),
     Rank,
     DenseRank,
 }
@@ -111,6 +113,7 @@ impl Call {
             (_, AggregateFunction::Max) => pick(Pick::Greatest)?,
             (_, AggregateFunction::First) => pick(Pick::First)?,
             (_, AggregateFunction::Last) => pick(Pick::Last)?,
+            (_, AggregateFunction::Collect) => Method::Collect(ValueCodec::new(argument_type)?),
         };
         let compile = |sql: &str| Expression::compile(sql, input).map_err(not_planned);
         let default = match &call.function {
@@ -134,7 +137,7 @@ impl Call {
     pub(super) fn word_count(&self) -> usize {
         match &self.method {
             Method::Total(total) | Method::Distinct(total, _) => total.word_count(),
-            Method::Pick(..) => 0,
+            Method::Pick(..) | Method::Collect(_) => 0,
             Method::Rank | Method::DenseRank => Ranks::WORD_COUNT,
         }
     }
@@ -163,9 +166,10 @@ impl Call {
             (Method::Distinct(..), Some(column)) if *column.data_type() == DataType::Utf8 => {
                 Some(column.as_string::<i32>().clone().into())
             }
-            (Method::Pick(_, codec) | Method::Distinct(_, Some(codec)), Some(column)) => {
-                Some(codec.encode(column)?)
-            }
+            (
+                Method::Pick(_, codec) | Method::Collect(codec) | Method::Distinct(_, Some(codec)),
+                Some(column),
+            ) => Some(codec.encode(column)?),
             (Method::Total(total) | Method::Distinct(total, None), Some(column)) => total.encode(&column)?,
             _ => None,
         };
@@ -201,6 +205,7 @@ impl Call {
             Method::Pick(pick, codec) => {
                 walk.through(Picks::new(*pick, codec, length, arguments.defaults.clone()))
             }
+            Method::Collect(codec) => walk.through(Collected::new(codec)),
             Method::Rank => walk.through(Ranks::with_gaps()),
             Method::DenseRank => walk.through(Ranks::dense()),
         }

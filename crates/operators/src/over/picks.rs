@@ -50,7 +50,7 @@ impl ValueCodec {
         Ok(self.converter.convert_columns(&[column])?.try_into_binary()?)
     }
 
-    fn decode(&self, values: &ByteSlices) -> Result<ArrayRef> {
+    pub(super) fn decode(&self, values: &ByteSlices) -> Result<ArrayRef> {
         let parser = self.converter.parser();
         let mut columns = self.converter.convert_rows(values.iter().map(|value| parser.parse(value)))?;
         columns.pop().ok_or_else(|| OperatorError::internal("values were decoded to no column"))

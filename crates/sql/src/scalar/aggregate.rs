@@ -7,15 +7,15 @@ use crate::problem::Result;
 use crate::sql_type::SqlType;
 
 /// The aggregates that can be computed.
-pub(super) const NAMES: &str =
-    "AVG COUNT FIRST_VALUE LAST_VALUE MAX MIN STDDEV STDDEV_POP STDDEV_SAMP SUM VARIANCE VAR_POP VAR_SAMP";
-/// Those of Flink that keep every value, which no operator does.
-const COLLECTING: &str = "ARRAY_AGG COLLECT JSON_ARRAYAGG JSON_OBJECTAGG LISTAGG PERCENTILE";
+pub(super) const NAMES: &str = "ARRAY_AGG AVG COUNT FIRST_VALUE LAST_VALUE LISTAGG MAX MIN STDDEV STDDEV_POP \
+                                STDDEV_SAMP SUM VARIANCE VAR_POP VAR_SAMP";
+/// Those of Flink that are absent. They keep every value.
+const COLLECTING: &str = "COLLECT JSON_ARRAYAGG JSON_OBJECTAGG PERCENTILE";
 
 /// An aggregate that an operator computes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AggregatePart {
-    /// `count`, `sum`, `min`, `max`, `first` or `last`.
+    /// `count`, `sum`, `min`, `max`, `first`, `last` or `collect`.
     pub function: &'static str,
     /// Whether each value counts once.
     pub is_distinct: bool,
@@ -42,13 +42,14 @@ pub fn aggregate(
 ) -> Result<Scalar> {
     let name = name.to_uppercase();
     if COLLECTING.split(' ').any(|other| other == name) {
-        return refuse(format!(
-            "Weir has no {name}, whose state has no bound; keep the rows by a Top-N instead"
-        ));
+        return refuse(format!("Weir has no {name}; ARRAY_AGG gives all values of a group"));
     }
     let mut parts = Parts { is_distinct, part };
     if name == "COUNT" {
         return Ok(parts.count(counted(arguments, is_distinct)?));
+    }
+    if name == "LISTAGG" {
+        return parts.joined(&arguments);
     }
     let [value] = arguments.as_slice() else { return refuse(format!("{name} takes one argument")) };
     let of = &value.sql_type;
@@ -61,6 +62,7 @@ pub fn aggregate(
         "MAX" => Ok(parts.one_of("max", value)),
         "FIRST_VALUE" => Ok(parts.one_of("first", value)),
         "LAST_VALUE" => Ok(parts.one_of("last", value)),
+        "ARRAY_AGG" => parts.with_nulls(value),
         _ if !of.is_numeric() => refuse(format!("{name} takes a number, not {of}")),
         "SUM" if matches!(of, SqlType::Decimal(..)) => Ok(parts.sum(value)),
         "SUM" => cast::cast(parts.sum(value), of, "UTC"),
@@ -114,6 +116,40 @@ impl Parts<'_> {
     fn one_of(&mut self, function: &'static str, value: &Scalar) -> Scalar {
         let (argument, sql_type) = (Some(value.clone()), value.sql_type.clone());
         (self.part)(AggregatePart { function, is_distinct: false, argument, sql_type, is_nullable: true })
+    }
+
+    /// The values that are not null, as an array.
+    fn all(&mut self, value: &Scalar) -> Scalar {
+        let (argument, of) = (Some(value.clone()), SqlType::Array(Box::new(value.sql_type.clone())));
+        let (function, sql_type) = ("collect", of.clone());
+        let all = (self.part)(AggregatePart {
+            function,
+            is_distinct: false,
+            argument,
+            sql_type,
+            is_nullable: true,
+        });
+        if self.is_distinct { write::call("sql_array_distinct", &[&all], of) } else { all }
+    }
+
+    /// All values as an array. Operators skip nulls, so each value goes there as the field of a row.
+    fn with_nulls(&mut self, value: &Scalar) -> Result<Scalar> {
+        let (rows, of) = (self.all(&collection::row(vec![value.clone()])?), value.sql_type.clone());
+        let of = SqlType::Array(Box::new(of));
+        Ok(write::call("sql_map_part", &[&rows, &long(0), &write::type_name(&of)], of))
+    }
+
+    fn joined(&mut self, arguments: &[Scalar]) -> Result<Scalar> {
+        let comma = write::string(",");
+        let (value, separator) = match arguments {
+            [value] => (value, &comma),
+            [value, separator] if separator.as_string().is_some() => (value, separator),
+            _ => return refuse("write LISTAGG(text), or LISTAGG(text, 'separator')"),
+        };
+        if value.sql_type != SqlType::String {
+            return refuse(format!("LISTAGG takes a STRING, not {}; write a CAST", value.sql_type));
+        }
+        Ok(fill("sql_array_join({}, {}, NULL)", &[&self.all(value), separator], SqlType::String))
     }
 
     /// The mean of integers is cut to their type.

@@ -16,6 +16,7 @@ use weir_operator_api::{OperatorError, Result};
 
 mod cast;
 mod cells;
+pub(crate) mod collect;
 mod count;
 mod distinct;
 mod edge;
@@ -174,6 +175,7 @@ impl Call {
             Max => extreme::greatest(argument),
             First => Some(edge::first(argument)),
             Last => Some(edge::last(argument)),
+            Collect => Some(Box::new(collect::Collected::new(argument)?) as Box<dyn Accumulator>),
         };
         made.ok_or_else(|| {
             OperatorError::internal(format!(

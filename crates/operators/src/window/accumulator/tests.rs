@@ -86,6 +86,11 @@ fn expected(function: AggregateFunction, kind: usize, rows: &[Row]) -> ArrayRef 
         Max => one(counted.iter().max_by_key(|row| rank(row))),
         First => one(counted.iter().min_by_key(|row| row.3)),
         Last => one(counted.iter().max_by_key(|row| row.3)),
+        Collect => {
+            let mut sorted = counted.clone();
+            sorted.sort_by_key(|row| row.3);
+            collect::arrays(column(kind, &sorted), &[sorted.len()]).expect("one array")
+        }
         Sum | Avg => {
             let total: i64 = counted.iter().filter_map(|row| row.1).sum();
             let total = (!counted.is_empty()).then_some(total);
@@ -117,7 +122,7 @@ fn applies(function: AggregateFunction, kind: usize) -> bool {
 
 fn function() -> impl Strategy<Value = AggregateFunction> {
     use AggregateFunction::*;
-    prop::sample::select(vec![Count, CountDistinct, Sum, SumDistinct, Avg, Min, Max, First, Last])
+    prop::sample::select(vec![Count, CountDistinct, Sum, SumDistinct, Avg, Min, Max, First, Last, Collect])
 }
 
 /// Compares all groups. Averages of decimals may differ in the last bit.

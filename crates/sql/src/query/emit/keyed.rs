@@ -122,7 +122,9 @@ impl Emitter<'_> {
             Span::Unbounded { ttl_us } => {
                 let flush_interval = lifetime(self.settings.mini_batch_us());
                 settings.extend([("state_ttl", lifetime(*ttl_us)), ("flush_interval", flush_interval)]);
-                if !aggregate.keys.is_empty() || aggregate.calls.iter().any(|call| call.is_distinct) {
+                if aggregate.calls.iter().any(|call| call.function == "collect") {
+                    self.warn_of_growth(step, *ttl_us, "this keeps every value of every group");
+                } else if !aggregate.keys.is_empty() || aggregate.calls.iter().any(|call| call.is_distinct) {
                     self.warn_of_growth(step, *ttl_us, "this keeps every group");
                 }
             }

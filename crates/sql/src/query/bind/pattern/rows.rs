@@ -182,6 +182,9 @@ impl MatchRows<'_> {
             ("FIRST_VALUE" | "LAST_VALUE", _) => {
                 refuse(format!("a pattern has no {name}; use FIRST or LAST"))
             }
+            ("LISTAGG" | "ARRAY_AGG", _) => refuse(format!(
+                "a pattern has no {name}; take ALL ROWS PER MATCH, and group them by MATCH_NUMBER()"
+            )),
             _ => self.aggregate(call),
         }
     }
