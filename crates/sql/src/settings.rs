@@ -41,6 +41,11 @@ impl SessionSettings {
         self.duration_us(keys::IDLE_TIMEOUT)
     }
 
+    /// For how long rows wait for versions whose watermark stands still. **Units**: microseconds.
+    pub fn temporal_wait_us(&self) -> Option<i64> {
+        self.duration_us(keys::TEMPORAL_WAIT)
+    }
+
     fn duration_us(&self, key: &str) -> Option<i64> {
         Some(parse_duration(self.get(key)?).ok()?.as_micros() as i64).filter(|us| *us > 0)
     }

@@ -71,8 +71,8 @@ pub(super) struct Select {
 
 #[derive(Debug)]
 pub(super) enum Item {
-    /// `*`, or `name.*`.
-    All(Position, Option<Ident>),
+    /// `*`, and the names before it.
+    All(Position, Vec<Ident>),
     One(Box<Expr>, Option<Ident>),
 }
 

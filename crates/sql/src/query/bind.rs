@@ -1,8 +1,12 @@
 //! Resolves the names of a query and builds its logical plan. This file has whole queries: `WITH`, set
 //! operations, `VALUES`, `ORDER BY` and `LIMIT`. It must not know the settings of operators.
 
+mod clock;
+mod conjuncts;
+mod correlation;
 mod from;
 mod group;
+mod join;
 mod over;
 mod pattern;
 mod rows;
@@ -17,10 +21,11 @@ use std::rc::Rc;
 use sqlparser::ast::{Expr, OrderByExpr, Spanned, Value};
 use sqlparser::tokenizer::TokenWithSpan;
 
-use self::rows::{Field, Rows};
+use self::correlation::Outer;
+use self::rows::Rows;
 use super::QueryInput;
 use super::ast::{Body, Queries, Query, QueryIndex};
-use super::formula::{column_of, formula, free_name, named};
+use super::formula::{column_of, detached, formula, free_name, named, number};
 use super::parse::parse;
 use super::plan::{Condition, Items, NodeId, Op, Ordering, Plan, Rank};
 use crate::catalog::SqlCatalog;
@@ -108,7 +113,7 @@ impl<'a> Binder<'a> {
     pub(super) fn tokens(&mut self, tokens: &[TokenWithSpan]) -> Result<Relation> {
         let queries = std::mem::replace(&mut self.queries, Rc::new(parse(tokens)?));
         let named = std::mem::take(&mut self.named);
-        let relation = self.query(self.queries.all.len() - 1, &[]);
+        let relation = self.query(self.queries.all.len() - 1, None);
         (self.queries, self.named) = (queries, named);
         relation
     }
@@ -126,7 +131,7 @@ impl<'a> Binder<'a> {
         formula(sql, operands, self.plan.zone)
     }
 
-    fn query(&mut self, index: QueryIndex, outer: &[Field]) -> Result<Relation> {
+    fn query(&mut self, index: QueryIndex, outer: Option<&Outer>) -> Result<Relation> {
         let queries = Rc::clone(&self.queries);
         let query = &queries.all[index];
         if self.depth == DEPTH_MAX {
@@ -139,7 +144,7 @@ impl<'a> Binder<'a> {
         self.depth += 1;
         let relation = self.at(query.position, |binder| {
             for (alias, index) in &query.with {
-                let relation = binder.query(*index, &[])?;
+                let relation = binder.query(*index, None)?;
                 let relation = binder.with_names(relation, alias)?;
                 binder.plan.share(relation.node);
                 binder.named.push((alias.name.value.clone(), relation));
@@ -151,7 +156,7 @@ impl<'a> Binder<'a> {
         relation
     }
 
-    fn ordered(&mut self, query: &Query, outer: &[Field]) -> Result<Relation> {
+    fn ordered(&mut self, query: &Query, outer: Option<&Outer>) -> Result<Relation> {
         // As in Flink, the order of an inner query means nothing without a limit.
         let is_cut = query.limit.is_some() || query.offset > 0;
         let (mut relation, order) = match &query.body {
@@ -167,28 +172,11 @@ impl<'a> Binder<'a> {
                 (relation, order)
             }
         };
-        if !relation.correlated.is_empty() {
-            let refusal =
-                "a subquery that reads columns of the outer query cannot have a LIMIT; use ROW_NUMBER()";
-            return if is_cut { Err(self.plan.problem(refusal)) } else { Ok(relation) };
-        }
-        if is_cut {
-            let limit = query.limit.ok_or_else(|| self.plan.problem("OFFSET needs a LIMIT"))?;
-            let column = free_name("rank", |name| self.plan.facts(relation.node).has(name));
-            let (offset, last) = (query.offset, Some(query.offset + limit.max(1)));
-            let rank = Rank {
-                function: "row_number",
-                partition: Vec::new(),
-                order: order.clone(),
-                column,
-                offset,
-                last,
-            };
-            relation.node = self.plan.add(Op::Rank(rank), vec![relation.node])?;
-            if limit == 0 {
-                relation.node =
-                    self.plan.filter(relation.node, vec![Condition::plain(self.formula("FALSE", &[])?)])?;
-            }
+        // A total has at most one row.
+        if is_cut && !(relation.is_total && query.offset == 0 && query.limit != Some(0)) {
+            let (node, conditions) = (&mut relation.node, &mut relation.correlated);
+            let partition = self.correlation_keys(node, outer.map(|outer| outer.node), conditions)?;
+            relation.node = self.cut(relation.node, query, partition, &order)?;
             relation.is_total = false;
         }
         if self.depth == 1 && !order.is_empty() && (!is_cut || self.plan.facts(relation.node).is_bounded) {
@@ -197,15 +185,55 @@ impl<'a> Binder<'a> {
             }
             relation.node = self.plan.add(Op::Sort(order), vec![relation.node])?;
         }
-        relation.node = self.plan.project(relation.node, relation.items())?;
+        let mut items = relation.items();
+        relation.correlated = self.carry(relation.node, &relation.correlated, &mut items);
+        relation.node = self.plan.project(relation.node, items)?;
         Ok(relation)
+    }
+
+    /// The rows of each partition that `LIMIT` and `OFFSET` leave.
+    fn cut(
+        &mut self,
+        mut node: NodeId,
+        query: &Query,
+        partition: Vec<Scalar>,
+        order: &[Ordering],
+    ) -> Result<NodeId> {
+        let limit = query.limit.ok_or_else(|| self.plan.problem("OFFSET needs a LIMIT"))?;
+        let (facts, offset) = (self.plan.facts(node), query.offset);
+        // Times are values like any other here: no row is late, and there are no windows.
+        let plain = |value: &Scalar| match value.as_column() {
+            Some(name) if facts.times.contains_key(name) => detached(value),
+            _ => value.clone(),
+        };
+        let mut rank = Rank {
+            function: "row_number",
+            partition: partition.iter().map(plain).collect(),
+            order: order.iter().map(|by| Ordering { value: plain(&by.value), ..*by }).collect(),
+            column: free_name("rank", |name| facts.has(name)),
+            offset,
+            last: Some(offset + limit.max(1)),
+        };
+        let mut test = (limit == 0).then(|| "FALSE".to_owned());
+        // The rows that come first stay the first, so the result only appends.
+        if order.is_empty() && !facts.is_updating {
+            let value = self.wall_clock(&mut node)?;
+            rank.order.push(Ordering { value, is_descending: false, has_nulls_first: true });
+            (rank.offset, rank.last) = (0, None);
+            test = Some(format!("_0 > {offset} AND _0 <= {}", offset + limit));
+        }
+        let test = test.map(|sql| self.formula(&sql, &[&named(&rank.column, &number(0))])).transpose()?;
+        let ranked = self.plan.add(Op::Rank(rank), vec![node])?;
+        self.plan.filter(ranked, test.into_iter().map(Condition::plain).collect())
     }
 
     fn body(&mut self, body: &Body) -> Result<Relation> {
         match body {
-            Body::Select(select) => Ok(self.at(select.position, |binder| binder.select(select, &[], &[]))?.0),
+            Body::Select(select) => {
+                Ok(self.at(select.position, |binder| binder.select(select, &[], None))?.0)
+            }
             Body::Values(rows) => self.values(rows),
-            Body::Nested(index) => self.query(*index, &[]),
+            Body::Nested(index) => self.query(*index, None),
             Body::Set(first, steps) => self.set_operations(first, steps),
             Body::Table(table) => {
                 let rows = self.factor(table)?;

@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 use sqlparser::ast::{self as sql, Expr, Ident, OrderByExpr, Visit, Visitor};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
-use sqlparser::tokenizer::{Token, TokenWithSpan, Whitespace};
+use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Whitespace};
 
 use super::ast::{Body, Hint, Item, Queries, Query, QueryIndex, Select, SetOperator, SetStep};
 use crate::problem::{Position, Result, SqlProblem};
@@ -49,7 +49,7 @@ pub(super) fn parse(tokens: &[TokenWithSpan]) -> Result<Queries> {
             }
             Token::LParen => opened.push(rest.len() + 1),
             Token::RParen => {
-                if let Some(start) = opened.pop().filter(|start| is_query(&rest[*start..])) {
+                if let Some(start) = opened.pop().filter(|start| is_query(rest.split_at(*start))) {
                     let span = rest[start - 1].span;
                     let mut inner = rest.split_off(start);
                     inner.push(token.clone());
@@ -88,13 +88,18 @@ fn is_blank(token: &TokenWithSpan) -> bool {
     matches!(token.token, Token::Whitespace(_))
 }
 
+fn hint_text(token: &Token) -> Option<&str> {
+    let Token::Whitespace(Whitespace::MultiLineComment(comment)) = token else { return None };
+    comment.strip_prefix('+')
+}
+
 fn is_one_of(token: &Token, words: &str) -> bool {
     let Token::Word(word) = token else { return false };
     word.quote_style.is_none() && words.split(' ').any(|one| one.eq_ignore_ascii_case(&word.value))
 }
 
-/// Whether what stands between two parentheses is a query.
-fn is_query(tokens: &[TokenWithSpan]) -> bool {
+/// Whether what stands between two parentheses is a query. `before` ends with the first of them.
+fn is_query((before, tokens): (&[TokenWithSpan], &[TokenWithSpan])) -> bool {
     let first: Vec<&Token> = tokens.iter().filter(|t| !is_blank(t)).map(|t| &t.token).take(20).collect();
     match first.iter().position(|token| **token != Token::LParen) {
         None => false,
@@ -102,7 +107,10 @@ fn is_query(tokens: &[TokenWithSpan]) -> bool {
         Some(depth) => {
             let continues =
                 |token: &&Token| is_one_of(token, "UNION INTERSECT EXCEPT MINUS ORDER LIMIT FETCH");
-            is_one_of(first[depth], "SELECT") && first.get(2 * depth + 2).is_some_and(continues)
+            // `IN ((SELECT ...))` is no list of one value, and `ABS((SELECT ...))` no query after a name.
+            let word = before.iter().rev().skip(1).find(|token| !is_blank(token));
+            let takes_query = word.is_some_and(|word| is_one_of(&word.token, "IN EXISTS ANY SOME ALL AS"));
+            is_one_of(first[depth], "SELECT") && first.get(2 * depth + 2).map_or(takes_query, continues)
         }
     }
 }
@@ -110,11 +118,15 @@ fn is_query(tokens: &[TokenWithSpan]) -> bool {
 /// Reads one query whose inner queries were read before.
 struct Reader {
     parser: Parser<'static>,
+    /// Where the hints are that no clause has taken yet.
+    hints_left: Vec<Span>,
 }
 
 impl Reader {
     fn new(tokens: Vec<TokenWithSpan>) -> Self {
-        Reader { parser: syntax::parser(tokens) }
+        let hints_left = tokens.iter().filter(|token| hint_text(&token.token).is_some());
+        let hints_left = hints_left.map(|token| token.span).collect();
+        Reader { parser: syntax::parser(tokens), hints_left }
     }
 
     fn position(&self) -> Position {
@@ -225,14 +237,13 @@ impl Reader {
     fn hints(&mut self) -> Result<Vec<Hint>> {
         let mut hints = Vec::new();
         for ahead in 0.. {
-            let TokenWithSpan { token: Token::Whitespace(blank), span } =
+            let TokenWithSpan { token: blank @ Token::Whitespace(_), span } =
                 self.parser.peek_nth_token_no_skip(ahead)
             else {
                 break;
             };
-            if let Whitespace::MultiLineComment(comment) = blank
-                && let Some(text) = comment.strip_prefix('+')
-            {
+            if let Some(text) = hint_text(&blank) {
+                self.hints_left.retain(|left| *left != span);
                 let read =
                     syntax::tokenize(text).and_then(|tokens| Reader::new(tokens).hint_list(span.into()));
                 hints.extend(
@@ -263,6 +274,12 @@ impl Reader {
         let query = self.query()?;
         if *end == Token::EOF {
             let _ = self.parser.consume_token(&Token::SemiColon);
+        }
+        if let Some(hint) = self.hints_left.first().filter(|_| self.peek(0) == end) {
+            return Err(SqlProblem::new(
+                *hint,
+                "a hint stands right after SELECT, or after the name of a table",
+            ));
         }
         if self.peek(0) == end { Ok(query) } else { Err(self.expected("the end of the query")) }
     }
@@ -368,12 +385,14 @@ impl Reader {
 
     fn item(&mut self) -> Result<Item> {
         let position = self.position();
-        let is_qualified = (self.peek(1), self.peek(2)) == (&Token::Period, &Token::Mul);
-        let qualifier = is_qualified.then(|| self.name()).transpose()?;
-        if is_qualified {
-            self.symbol(&Token::Period)?;
-        }
-        if self.parser.consume_token(&Token::Mul) {
+        let length = (0..).take_while(|name| *self.peek(2 * name + 1) == Token::Period).count();
+        if *self.peek(2 * length) == Token::Mul {
+            let mut qualifier = Vec::new();
+            for _ in 0..length {
+                qualifier.push(self.name()?);
+                self.symbol(&Token::Period)?;
+            }
+            self.symbol(&Token::Mul)?;
             return Ok(Item::All(position, qualifier));
         }
         Ok(Item::One(Box::new(self.expression()?), self.optional_name()?))

@@ -20,7 +20,7 @@ use weir_core::Value;
 pub(super) use condition::{Comparison, Condition, Term, Test};
 use facts::Bound;
 pub(super) use facts::{Facts, Time};
-pub(super) use join::{Join, JoinKind, Method};
+pub(super) use join::{Join, JoinKind, Method, Wait};
 pub(super) use lookup::Lookup;
 
 use crate::catalog::SqlCatalog;

@@ -11,6 +11,7 @@ pub const DEAD_LETTERS: &str = "dead-letters.table";
 pub(super) const TIME_ZONE: &str = "table.local-time-zone";
 pub(super) const STATE_TTL: &str = "table.exec.state.ttl";
 pub(super) const IDLE_TIMEOUT: &str = "table.exec.source.idle-timeout";
+pub(super) const TEMPORAL_WAIT: &str = "table.exec.temporal-join.max-wait";
 pub(super) const MINI_BATCH: &str = "table.exec.mini-batch.enabled";
 pub(super) const MINI_BATCH_LATENCY: &str = "table.exec.mini-batch.allow-latency";
 
@@ -34,12 +35,13 @@ pub(super) enum Takes {
 
 const BOOLEAN: Takes = Takes::OneOf(&["true", "false"]);
 
-const OWN: [(&str, Takes); 14] = [
+const OWN: [(&str, Takes); 15] = [
     (JOB_NAME, Takes::Text),
     (DEAD_LETTERS, Takes::Text),
     (TIME_ZONE, Takes::Zone),
     (STATE_TTL, Takes::Duration),
     (IDLE_TIMEOUT, Takes::Duration),
+    (TEMPORAL_WAIT, Takes::Duration),
     (MINI_BATCH, BOOLEAN),
     (MINI_BATCH_LATENCY, Takes::Duration),
     ("pattern.max-kept-rows", Takes::Count),

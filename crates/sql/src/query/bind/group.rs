@@ -1,9 +1,12 @@
 //! Binds `GROUP BY` and aggregates. Each grouping set is an aggregate of its own, and a union puts them
 //! together.
 
+use std::collections::BTreeSet;
+
 use sqlparser::ast::{DuplicateTreatment, Expr, Function, FunctionArguments, Spanned};
 
-use super::rows::{OUTER, Rows, arguments, called, is_aggregate, parts, reads_outer};
+use super::clock::is_clock;
+use super::rows::{Rows, arguments, called, is_aggregate, parts, reads_outer};
 use super::window::{is_window, property};
 use super::{Binder, carried};
 use crate::problem::{Result, SqlProblem};
@@ -42,7 +45,7 @@ impl Groups {
 }
 
 impl<'a> Binder<'a> {
-    /// Groups the rows, if the query does. Conditions on the outer query become keys.
+    /// Groups the rows. Conditions on the outer query, which are equalities, become keys.
     pub(super) fn group(
         &mut self,
         rows: &mut Rows<'a>,
@@ -52,25 +55,12 @@ impl<'a> Binder<'a> {
         ttl_us: Option<i64>,
     ) -> Result<()> {
         let aggregates = parts(after.iter().copied(), is_aggregate);
-        if aggregates.is_empty() && select.group_by.is_empty() && select.having.is_none() {
-            return Ok(());
-        }
-        rows.outer.clear();
         for aggregate in aggregates.iter().filter_map(called) {
             let filter = aggregate.1.filter.as_deref();
             self.subqueries(rows, &arguments(aggregate.1)?.into_iter().chain(filter).collect::<Vec<_>>())?;
         }
         let mut groups = self.groups(rows, select)?;
-        let is_inner = |name: &str| !name.starts_with(OUTER);
-        for condition in
-            correlated.iter_mut().filter(|condition| condition.holds.columns().into_iter().any(is_inner))
-        {
-            let refusal =
-                "a subquery with aggregates can compare its columns with the outer query's only by '='";
-            let (inner, test, outer) =
-                condition.equality(is_inner).ok_or_else(|| self.plan.problem(refusal))?;
-            *condition = Condition::equal(&groups.common_key(inner.clone()), test, outer, self.plan.zone)?;
-        }
+        self.rekey(correlated, |value| groups.common_key(value))?;
         let (mut calls, mut planned) = (Vec::new(), Vec::new());
         for expr in &aggregates {
             let Some((name, call)) = called(expr) else { continue };
@@ -80,6 +70,7 @@ impl<'a> Binder<'a> {
                 aggregate(rows, (&name, call), &mut |call| register(&mut calls, call, is_taken))?,
             ));
         }
+        planned.extend(self.times_of_change(&mut rows.node, &groups, &mut calls, after)?);
         rows.node = self.grouping_sets(rows.node, &groups, &calls, ttl_us)?;
         let facts = self.plan.facts(rows.node);
         let keys = groups
@@ -87,20 +78,41 @@ impl<'a> Binder<'a> {
             .iter()
             .filter_map(|(name, value)| Some((value.clone(), facts.value(name)?)))
             .collect();
-        let is_grouping =
-            |expr: &Expr| called(expr).is_some_and(|(name, _)| name == "GROUPING" || name == "GROUPING_ID");
+        let is_grouping = |expr: &Expr| {
+            called(expr).is_some_and(|(name, _)| matches!(&*name, "GROUPING" | "GROUPING_ID" | "GROUP_ID"))
+        };
         for expr in parts(after.iter().copied(), is_grouping) {
             let value = self.grouping(rows, &groups, &expr)?;
             planned.push((expr, value));
         }
+        let properties = parts(after.iter().copied(), |expr| property(expr).is_some());
+        let values: Vec<_> = properties.iter().map(|expr| window_property(rows, &groups, expr)).collect();
         rows.keys = Some(keys);
-        for expr in parts(after.iter().copied(), |expr| property(expr).is_some()) {
-            let value = window_property(&groups, &expr).and_then(|value| rows.grouped(value));
+        for (expr, value) in properties.iter().zip(values) {
+            let value = value.and_then(|value| rows.grouped(value));
             let reason = "this needs the same window, with the same arguments, in GROUP BY";
             planned.push((expr.clone(), value.ok_or_else(|| SqlProblem::new(expr.span(), reason))?));
         }
         rows.planned = planned;
         Ok(())
+    }
+
+    /// The calls of the wall clock, where results are updated. They give the time at which the newest row of
+    /// their group came, so that a result is taken back as it was.
+    fn times_of_change(
+        &mut self,
+        input: &mut NodeId,
+        groups: &Groups,
+        calls: &mut Vec<Call>,
+        after: &[&Expr],
+    ) -> Result<Vec<(Expr, Scalar)>> {
+        let (facts, clocks) = (self.plan.facts(*input), parts(after.iter().copied(), is_clock));
+        let has_windows = facts.window_among(groups.keys.iter().map(|(_, value)| value)).is_some();
+        if clocks.is_empty() || calls.is_empty() || has_windows || facts.is_updating {
+            return Ok(Vec::new());
+        }
+        let newest = call("max", Some(&self.wall_clock(input)?), None);
+        self.readings(clocks, &register(calls, newest, |name| groups.keys.iter().any(|key| key.0 == name)))
     }
 
     fn groups(&mut self, rows: &mut Rows<'a>, select: &Select) -> Result<Groups> {
@@ -170,6 +182,12 @@ impl<'a> Binder<'a> {
 
     /// `GROUPING(a, b, ...)`: one bit for each key, set if the row's grouping set leaves it out.
     fn grouping(&self, rows: &mut Rows<'a>, groups: &Groups, expr: &Expr) -> Result<Scalar> {
+        if called(expr).is_some_and(|(name, _)| name == "GROUP_ID") {
+            let sets: BTreeSet<BTreeSet<&String>> = groups.sets.iter().map(BTreeSet::from_iter).collect();
+            let reason = "GROUP_ID tells equal grouping sets apart, which is not supported; name each once";
+            let zero = (sets.len() == groups.sets.len()).then(|| number(0));
+            return zero.ok_or_else(|| SqlProblem::new(expr.span(), reason));
+        }
         let mut bits = None;
         for argument in called(expr).map(|(_, call)| arguments(call)).transpose()?.unwrap_or_default() {
             let value = rows.lower(argument)?;
@@ -194,10 +212,13 @@ impl<'a> Binder<'a> {
 }
 
 /// The value of `TUMBLE_START(...)` and its like, before the aggregate.
-fn window_property<'a>(groups: &'a Groups, expr: &Expr) -> Option<&'a Scalar> {
+fn window_property<'a>(rows: &mut Rows<'_>, groups: &'a Groups, expr: &Expr) -> Option<&'a Scalar> {
     let ((window, values), (function, index)) = (groups.window.as_ref()?, property(expr)?);
     let ((name, window), (_, call)) = (called(window)?, called(expr)?);
-    (name == function && window.args == call.args).then(|| &values[index])
+    let mut lowered = |call: &Function| -> Option<Vec<Scalar>> {
+        arguments(call).ok()?.into_iter().map(|argument| rows.lower(argument).ok()).collect()
+    };
+    (name == function && lowered(window)? == lowered(call)?).then(|| &values[index])
 }
 
 /// The value of an aggregate of SQL, as an expression over calls that `register` gives a column each.

@@ -17,22 +17,27 @@ use crate::sql_type::SqlType;
 
 const RANKS: [&str; 3] = ["row_number", "rank", "dense_rank"];
 
+pub(super) fn has_over(expr: &Expr) -> bool {
+    called(expr).is_some_and(|(_, call)| call.over.is_some())
+}
+
 impl<'a> Binder<'a> {
+    /// All partitions are cut further by `keys`.
     pub(super) fn window_functions(
         &mut self,
         rows: &mut Rows<'a>,
         select: &Select,
         exprs: &[&Expr],
+        keys: &[Scalar],
     ) -> Result<()> {
-        let found =
-            parts(exprs.iter().copied(), |expr| called(expr).is_some_and(|(_, call)| call.over.is_some()));
+        let found = parts(exprs.iter().copied(), has_over);
         let (mut overs, mut ranks, mut planned): (Vec<Over>, Vec<(_, Rank)>, _) =
             (Vec::new(), Vec::new(), Vec::new());
         for expr in &found {
             let Some((name, call)) = called(expr) else { continue };
             let (spec, at) = (spec_of(call, select)?, call.name.span());
-            let partition =
-                spec.partition_by.iter().map(|expr| rows.lower(expr)).collect::<Result<Vec<_>>>()?;
+            let partition = spec.partition_by.iter().map(|expr| rows.lower(expr));
+            let partition = keys.iter().cloned().map(Ok).chain(partition).collect::<Result<Vec<_>>>()?;
             let order = spec
                 .order_by
                 .iter()

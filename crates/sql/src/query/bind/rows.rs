@@ -5,15 +5,17 @@
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    AccessExpr, BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
-    Spanned, Value, Visit, Visitor,
+    AccessExpr, BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause,
+    FunctionArguments, Ident, NullTreatment, Spanned, Value, Visit, Visitor,
 };
 
+use super::correlation::Outer;
 use crate::problem::{Result, SqlProblem};
 use crate::query::formula::{detached, renamed};
 use crate::query::plan::{Comparison, Condition, Items, NodeId, Term, Test};
 use crate::scalar::{self, Scalar, Scope};
 use crate::sql_type::SqlType;
+use crate::syntax;
 
 /// What the columns of the outer query begin with in a subquery, until the two are joined.
 pub(super) const OUTER: &str = "$outer.";
@@ -24,7 +26,7 @@ pub(super) struct Field {
     pub(super) qualifier: Option<String>,
     pub(super) name: String,
     pub(super) value: Scalar,
-    /// Whether it is found only with its qualifier, because `USING` has merged it with another.
+    /// Whether it is found only with its qualifier: `USING` has merged it with another, or a join has added it.
     pub(super) is_hidden: bool,
 }
 
@@ -51,11 +53,11 @@ impl<'a> Rows<'a> {
         scalar::lower(expr, self).map_err(|problem| problem.or_at(expr.span()))
     }
 
-    /// The fields as a subquery sees them.
-    pub(super) fn as_outer(&self) -> Vec<Field> {
+    /// The rows as a subquery sees them.
+    pub(super) fn as_outer(&self) -> Outer {
         let visible =
             |field: &Field| Some(Field { value: outer(&self.grouped(&field.value)?), ..field.clone() });
-        self.fields.iter().filter_map(visible).collect()
+        Outer { node: self.node, fields: self.fields.iter().filter_map(visible).collect() }
     }
 
     /// A value of the fields as a value of the node; `None` if groups do not have it.
@@ -63,11 +65,6 @@ impl<'a> Rows<'a> {
         let Some(keys) = &self.keys else { return Some(value.clone()) };
         let (_, key) = keys.iter().find(|(key, _)| key.pieces == value.pieces)?;
         Some(Scalar { sql_type: value.sql_type.clone(), ..key.clone() })
-    }
-
-    /// The conditions that `AND` connects in an expression.
-    pub(super) fn conditions(&mut self, expr: &Expr) -> Result<Vec<Condition>> {
-        conjuncts(expr).iter().map(|part| self.condition(part)).collect()
     }
 
     pub(super) fn condition(&mut self, expr: &Expr) -> Result<Condition> {
@@ -94,14 +91,7 @@ impl<'a> Rows<'a> {
         {
             return Some(Term { base: None, shift, ..term });
         }
-        let interval = |expr: &Expr| scalar::interval_us(expr).ok().flatten();
-        while let Expr::BinaryOp { left, op, right } = base {
-            let (rest, shift) = match (op, interval(left), interval(right)) {
-                (BinaryOperator::Plus, _, Some(us)) => (left, us),
-                (BinaryOperator::Plus, Some(us), _) => (right, us),
-                (BinaryOperator::Minus, _, Some(us)) => (left, us.checked_neg()?),
-                _ => break,
-            };
+        while let Some((rest, shift)) = shifted(base) {
             (base, term.shift) = (bare(rest), term.shift.checked_add(shift)?);
             term.base = Some(scalar::lower(base, self).ok()?);
         }
@@ -241,6 +231,24 @@ impl Scope for Operand<'_> {
     }
 }
 
+/// A time and the microseconds that are added to it, if that is what an expression does.
+fn shifted(expr: &Expr) -> Option<(&Expr, i64)> {
+    let interval = |expr: &Expr| scalar::interval_us(expr).ok().flatten();
+    if let Expr::BinaryOp { left, op, right } = expr {
+        return match (op, interval(left), interval(right)) {
+            (BinaryOperator::Plus, _, Some(us)) => Some((left, us)),
+            (BinaryOperator::Plus, Some(us), _) => Some((right, us)),
+            (BinaryOperator::Minus, _, Some(us)) => Some((left, us.checked_neg()?)),
+            _ => None,
+        };
+    }
+    let (_, call) = called(expr).filter(|(name, _)| name == "TIMESTAMPADD")?;
+    let [Expr::Value(unit), count, time] = *arguments(call).ok()?.as_slice() else { return None };
+    let (unit, count) = (unit.clone().into_string()?, count.to_string().parse::<i64>().ok()?);
+    let one = syntax::parser(syntax::tokenize(&format!("INTERVAL '1' {unit}")).ok()?).parse_expr().ok()?;
+    Some((time, interval(&one)?.checked_mul(count)?))
+}
+
 /// The field that a name begins with, and the rest of the name.
 fn find<'a>(fields: &'a [Field], parts: &'a [Ident]) -> Result<Option<(&'a Field, &'a [Ident])>> {
     let is_qualified = |field: &&Field| {
@@ -288,37 +296,6 @@ pub(super) fn bare(mut expr: &Expr) -> &Expr {
     expr
 }
 
-/// The parts of an expression that `AND` connects. `BETWEEN` is two, and rows are compared by their parts.
-pub(super) fn conjuncts(expr: &Expr) -> Vec<Expr> {
-    let compare = |left: &Expr, op, right: &Expr| Expr::BinaryOp {
-        left: Box::new(left.clone()),
-        op,
-        right: Box::new(right.clone()),
-    };
-    let (mut parts, mut open) = (Vec::new(), vec![expr]);
-    while let Some(expr) = open.pop() {
-        match bare(expr) {
-            Expr::BinaryOp { left, op: BinaryOperator::And, right } => open.extend([&**right, &**left]),
-            Expr::Between { expr, negated: false, low, high } => {
-                parts.extend([
-                    compare(expr, BinaryOperator::GtEq, low),
-                    compare(expr, BinaryOperator::LtEq, high),
-                ]);
-            }
-            whole @ Expr::BinaryOp { left, op: BinaryOperator::Eq, right } => match (&**left, &**right) {
-                (Expr::Tuple(left), Expr::Tuple(right)) if left.len() == right.len() => {
-                    parts.extend(
-                        left.iter().zip(right).map(|(left, right)| compare(left, BinaryOperator::Eq, right)),
-                    );
-                }
-                _ => parts.push(whole.clone()),
-            },
-            other => parts.push(other.clone()),
-        }
-    }
-    parts
-}
-
 /// The name of the function that an expression calls, in capitals.
 pub(super) fn called(expr: &Expr) -> Option<(String, &Function)> {
     let Expr::Function(call) = expr else { return None };
@@ -330,7 +307,10 @@ pub(super) fn is_aggregate(expr: &Expr) -> bool {
 }
 
 pub(super) fn is_subquery(expr: &Expr) -> bool {
-    matches!(expr, Expr::Subquery(_) | Expr::InSubquery { .. } | Expr::Exists { .. })
+    match expr {
+        Expr::AnyOp { right, .. } | Expr::AllOp { right, .. } => matches!(**right, Expr::Subquery(_)),
+        _ => matches!(expr, Expr::Subquery(_) | Expr::InSubquery { .. } | Expr::Exists { .. }),
+    }
 }
 
 /// The arguments of a call; `*` is none. **Errors**: the call has a clause that none of ours takes.
@@ -338,10 +318,18 @@ pub(super) fn arguments(call: &Function) -> Result<Vec<&Expr>> {
     let refused =
         |what: &str| SqlProblem::new(call.name.span(), format!("{} does not take {what}", call.name));
     let FunctionArguments::List(list) = &call.args else { return Err(refused("these arguments")) };
-    if let Some(clause) = list.clauses.first() {
+    // A call may say what its function does anyway.
+    let usual = match call.name.to_string().to_uppercase().as_str() {
+        "FIRST_VALUE" | "LAST_VALUE" => Some(NullTreatment::IgnoreNulls),
+        "LAG" | "ARRAY_AGG" => Some(NullTreatment::RespectNulls),
+        _ => None,
+    };
+    let is_usual =
+        |clause: &&_| usual.map(FunctionArgumentClause::IgnoreOrRespectNulls).as_ref() == Some(*clause);
+    if let Some(clause) = list.clauses.iter().find(|clause| !is_usual(clause)) {
         return Err(refused(&clause.to_string()));
     }
-    if let Some(treatment) = call.null_treatment {
+    if let Some(treatment) = call.null_treatment.filter(|treatment| Some(*treatment) != usual) {
         return Err(refused(&treatment.to_string()));
     }
     if !call.within_group.is_empty() || call.parameters != FunctionArguments::None {

@@ -3,14 +3,17 @@
 
 use std::collections::BTreeMap;
 
-use sqlparser::ast::{AccessExpr, Expr, FunctionArguments, Ident, OrderByExpr};
+use sqlparser::ast::{AccessExpr, Expr, Ident, OrderByExpr};
 
-use super::rows::{Field, OUTER, Rows, bare, called, parts, reads_outer, ungrouped};
+use super::correlation::Outer;
+use super::join::UNCERTAIN;
+use super::over::has_over;
+use super::rows::{Field, Rows, bare, is_aggregate, parts, reads_outer, ungrouped};
 use super::{Binder, Relation, carried, orderings};
 use crate::problem::{Position, Result, SqlProblem};
 use crate::query::ast::{Item, Select};
 use crate::query::formula::{column_of, free_name};
-use crate::query::plan::{Condition, Items, NodeId, Op, Ordering};
+use crate::query::plan::{Condition, Items, Op, Ordering};
 use crate::scalar::{self, Scalar};
 use crate::sql_type::SqlType;
 
@@ -24,35 +27,20 @@ impl<'a> Binder<'a> {
         &mut self,
         select: &Select,
         order_by: &[OrderByExpr],
-        outer: &[Field],
+        outer: Option<&Outer>,
     ) -> Result<(Relation, Vec<Ordering>)> {
-        let lifetimes = self.lifetimes(select)?;
-        let mut rows = self.input(select, &lifetimes)?;
-        rows.outer = outer.to_vec();
-        let shown = shown(select, order_by);
-        let after_groups: Vec<&Expr> = shown.iter().copied().chain(&select.having).collect();
-        let before_groups = select.filter.iter().chain(select.group_by.iter().flatten().flatten());
-        self.processing_time(&mut rows, before_groups.chain(after_groups.iter().copied()))?;
-
-        let mut correlated = self.filter(&mut rows, select.filter.as_ref())?;
-        let ttl_us = self.lifetime(&rows, &lifetimes);
-        self.group(&mut rows, select, &after_groups, &mut correlated, ttl_us)?;
+        let (shown, around) = (shown(select, order_by), outer.map(|outer| outer.node));
+        let (mut rows, mut correlated, ttl_us) = self.rows_after_having(select, &shown, outer)?;
         let is_total = rows.keys.is_some() && select.group_by.is_empty();
-        if rows.keys.is_some() {
-            self.processing_time(&mut rows, after_groups.iter().copied())?;
-        }
-        rows.outer.clear();
-        self.filter(&mut rows, select.having.as_ref())?;
         self.subqueries(&mut rows, &shown)?;
-        let before_windows = rows.node;
-        self.window_functions(&mut rows, select, &shown)?;
-        if rows.node != before_windows && !correlated.is_empty() {
-            return Err(self
-                .plan
-                .problem("a subquery that reads columns of the outer query cannot have OVER"));
+        if !parts(shown.iter().copied(), has_over).is_empty() {
+            let keys = self.correlation_keys(&mut rows.node, around, &mut correlated)?;
+            rows.aliases = new_names(select, &mut rows);
+            self.window_functions(&mut rows, select, &shown, &keys)?;
+            rows.aliases.clear();
         }
         // So that an item that reads the outer query is refused as that, not as an unknown column.
-        rows.outer = outer.to_vec();
+        rows.outer.extend(outer.iter().flat_map(|outer| outer.fields.clone()));
         let mut items = items(select, &mut rows)?;
         rows.aliases = items.clone();
         rows.outer.clear();
@@ -60,25 +48,59 @@ impl<'a> Binder<'a> {
         let columns: Vec<_> = items.iter().map(|(name, value)| column_of(name, value)).collect();
         let order = orderings(order_by, &mut rows, &mut items)?;
         if items.iter().any(|(_, value)| reads_outer(value)) {
-            return Err(self
-                .plan
-                .problem("a subquery can read columns of the outer query only in its WHERE"));
+            let reason =
+                "a subquery can read columns of the outer query only in WHERE, or in HAVING after GROUP BY";
+            return Err(self.plan.problem(reason));
         }
         if select.is_distinct && items.len() > columns.len() {
             return Err(self.plan.problem("with DISTINCT, ORDER BY can only have what is selected"));
         }
-        let correlated = self.carry(rows.node, &correlated, &mut items);
-        let node = match select.is_distinct && !is_total {
-            true => self.distinct(rows.node, items, ttl_us)?,
-            false => self.plan.project(rows.node, items)?,
+        let node = if select.is_distinct && !is_total {
+            self.correlation_keys(&mut rows.node, around, &mut correlated)?;
+            self.rekey(&mut correlated, |value| carried(&mut items, "key", value))?;
+            self.distinct(rows.node, items, ttl_us)?
+        } else {
+            correlated = self.carry(rows.node, &correlated, &mut items);
+            self.plan.project(rows.node, items)?
         };
         Ok((Relation { node, columns, correlated, is_total }, order))
+    }
+
+    /// Also returns the conditions on the outer query, and for how long groups are kept.
+    fn rows_after_having(
+        &mut self,
+        select: &Select,
+        shown: &[&Expr],
+        outer: Option<&Outer>,
+    ) -> Result<(Rows<'a>, Vec<Condition>, Option<i64>)> {
+        let lifetimes = self.lifetimes(select)?;
+        let mut rows = self.input(select, &lifetimes)?;
+        let ttl_us = self.lifetime(&rows, &lifetimes);
+        let after: Vec<&Expr> = shown.iter().copied().chain(&select.having).collect();
+        let aggregates = parts(after.iter().copied(), is_aggregate);
+        let is_grouped = !aggregates.is_empty() || !select.group_by.is_empty() || select.having.is_some();
+        let before =
+            select.filter.iter().chain(select.group_by.iter().flatten().flatten()).chain(&aggregates);
+        self.processing_time(&mut rows, before.chain(after.iter().copied().filter(|_| !is_grouped)))?;
+        rows.outer.extend(outer.iter().flat_map(|outer| outer.fields.clone()));
+        let mut correlated = self.filter(&mut rows, select.filter.as_ref())?;
+        let outer_fields = std::mem::take(&mut rows.outer);
+        if is_grouped {
+            self.correlation_keys(&mut rows.node, outer.map(|outer| outer.node), &mut correlated)?;
+            self.group(&mut rows, select, &after, &mut correlated, ttl_us)?;
+            self.processing_time(&mut rows, after.iter().copied())?;
+            // The row of a total is there also without partners, so a join cannot apply its HAVING.
+            rows.outer = if select.group_by.is_empty() { Vec::new() } else { outer_fields };
+            correlated.extend(self.filter(&mut rows, select.having.as_ref())?);
+            rows.outer.clear();
+        }
+        Ok((rows, correlated, ttl_us))
     }
 
     /// The rows of `FROM`; one without columns if there is none.
     fn input(&mut self, select: &Select, lifetimes: &Lifetimes) -> Result<Rows<'a>> {
         let rows = match &select.from {
-            Some(from) => self.relations(from, lifetimes)?,
+            Some(from) => self.relations(from, lifetimes, select.filter.as_ref())?,
             None => Rows::new(self.plan.add(Op::OneRow, Vec::new())?, Vec::new(), self.plan.zone),
         };
         let qualifiers = || rows.fields.iter().filter_map(|field| field.qualifier.as_deref());
@@ -87,41 +109,6 @@ impl<'a> Binder<'a> {
             return Err(problem.near(name, qualifiers()));
         }
         Ok(rows)
-    }
-
-    /// Adds the columns that conditions read to a projection, and returns the conditions as they are after
-    /// it.
-    pub(super) fn carry(&self, node: NodeId, conditions: &[Condition], items: &mut Items) -> Vec<Condition> {
-        let read = conditions.iter().flat_map(|condition| condition.holds.columns());
-        let inner = read.filter(|name| !name.starts_with(OUTER));
-        let values = inner.filter_map(|name| Some((name, self.plan.facts(node).value(name)?)));
-        let columns: BTreeMap<&str, Scalar> =
-            values.map(|(name, value)| (name, carried(items, name, value))).collect();
-        conditions
-            .iter()
-            .map(|condition| condition.map(|scalar| scalar.substitute(|name| columns.get(name).cloned())))
-            .collect()
-    }
-
-    /// Gives the rows a column for the wall clock, if an expression asks for it.
-    fn processing_time<'e>(
-        &mut self,
-        rows: &mut Rows<'a>,
-        exprs: impl Iterator<Item = &'e Expr>,
-    ) -> Result<()> {
-        let calls = parts(exprs, |expr| clock(expr).is_some());
-        if calls.is_empty() || self.plan.facts(rows.node).is_updating {
-            return Ok(());
-        }
-        let name = free_name("proctime", |name| self.plan.facts(rows.node).has(name));
-        rows.node = self.plan.add(Op::ProcessingTime(name.clone()), vec![rows.node])?;
-        let value = self.plan.facts(rows.node).value(&name);
-        for call in calls {
-            if let Some((sql, now)) = clock(&call).zip(value.as_ref()) {
-                rows.planned.push((call, self.formula(sql, &[now])?));
-            }
-        }
-        Ok(())
     }
 
     fn lifetimes(&mut self, select: &Select) -> Result<Lifetimes> {
@@ -167,21 +154,15 @@ fn shown<'a>(select: &'a Select, order_by: &'a [OrderByExpr]) -> Vec<&'a Expr> {
         .collect()
 }
 
-/// What a function of the wall clock makes of its time, if the expression calls one.
-fn clock(expr: &Expr) -> Option<&'static str> {
-    let (name, call) = called(expr)?;
-    if matches!(&call.args, FunctionArguments::List(list) if !list.args.is_empty()) {
-        return None;
-    }
-    Some(match name.as_str() {
-        "PROCTIME" => "_0",
-        // They are plain values, no time attributes.
-        "NOW" | "CURRENT_TIMESTAMP" | "CURRENT_ROW_TIMESTAMP" => "_0 + INTERVAL '0' SECOND",
-        "LOCALTIMESTAMP" => "CAST(_0 + INTERVAL '0' SECOND AS TIMESTAMP(3))",
-        "CURRENT_DATE" => "CAST(_0 AS DATE)",
-        "CURRENT_TIME" | "LOCALTIME" => "CAST(_0 AS TIME)",
-        _ => return None,
-    })
+/// The items whose names mean nothing else. The window of a function in `QUALIFY` may use them.
+fn new_names(select: &Select, rows: &mut Rows<'_>) -> Items {
+    let new = |item: &Item| match item {
+        Item::One(expr, Some(name)) if rows.column(std::slice::from_ref(name)).is_err() => {
+            Some((name.value.clone(), rows.lower(expr).ok()?))
+        }
+        _ => None,
+    };
+    select.items.iter().filter_map(new).collect()
 }
 
 /// The columns that `SELECT` gives, with names that differ.
@@ -189,7 +170,7 @@ fn items(select: &Select, rows: &mut Rows<'_>) -> Result<Items> {
     let mut items = Items::new();
     for item in &select.items {
         let new = match item {
-            Item::All(position, qualifier) => all(rows, *position, qualifier.as_ref())?,
+            Item::All(position, qualifier) => all(rows, *position, qualifier)?,
             Item::One(expr, alias) => {
                 let name = alias.as_ref().or(own_name(expr)).map(|name| name.value.clone());
                 vec![(name.unwrap_or_else(|| format!("EXPR${}", items.len())), rows.lower(expr)?)]
@@ -214,11 +195,13 @@ fn own_name(expr: &Expr) -> Option<&Ident> {
     }
 }
 
-/// What `*`, `table.*` or `row.*` stands for.
-fn all(rows: &Rows<'_>, position: Position, qualifier: Option<&Ident>) -> Result<Items> {
-    let is_meant = |field: &&Field| match qualifier {
-        Some(qualifier) => field.qualifier.as_ref() == Some(&qualifier.value),
-        None => !field.is_hidden,
+/// What `*`, `table.*`, `row.*` or `table.row.*` stands for.
+fn all(rows: &Rows<'_>, position: Position, path: &[Ident]) -> Result<Items> {
+    let is_meant = |field: &&Field| match path {
+        [] => !field.is_hidden,
+        _ if field.is_hidden && field.name == UNCERTAIN => false,
+        [qualifier] => field.qualifier.as_ref() == Some(&qualifier.value),
+        _ => false,
     };
     let value =
         |field: &Field| rows.grouped(&field.value).ok_or_else(|| ungrouped(&field.name).or_at(position));
@@ -231,8 +214,8 @@ fn all(rows: &Rows<'_>, position: Position, qualifier: Option<&Ident>) -> Result
     if !items.is_empty() {
         return Ok(items);
     }
-    let qualifier = qualifier.ok_or_else(|| SqlProblem::new(position, "SELECT * needs FROM"))?;
-    let row = rows.column(std::slice::from_ref(qualifier)).ok();
+    let qualifier = path.last().ok_or_else(|| SqlProblem::new(position, "SELECT * needs FROM"))?;
+    let row = rows.column(path).ok();
     let Some(row @ Scalar { sql_type: SqlType::Row(fields), .. }) = &row else {
         let problem = SqlProblem::new(position, format!("there is no table '{}' here", qualifier.value));
         return Err(

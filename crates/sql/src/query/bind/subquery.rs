@@ -1,10 +1,11 @@
 //! Binds `WHERE` and subqueries, which all become joins. `IN` and `EXISTS` that a row must meet are semi and
 //! anti joins. Elsewhere a left join gives each row what the subquery says about it, in at most one partner.
 
-use sqlparser::ast::{Expr, Query, Spanned, UnaryOperator};
+use sqlparser::ast::{BinaryOperator, Expr, Query, Spanned, UnaryOperator};
 
+use super::conjuncts::conjuncts;
 use super::group::{call, register};
-use super::rows::{OUTER, Rows, bare, conjuncts, is_aggregate, is_subquery, outer, parts, reads_outer};
+use super::rows::{OUTER, Rows, bare, is_aggregate, is_subquery, outer, parts, reads_outer};
 use super::{Binder, Relation, carried};
 use crate::problem::{Result, SqlProblem};
 use crate::query::formula::{all_of, number, renamed};
@@ -20,6 +21,44 @@ struct Question {
     /// The equalities of further values, if rows are compared.
     others: Vec<Condition>,
     is_negated: bool,
+}
+
+/// `value test ANY (query)`. `ALL` is the negation of `ANY` with the opposite test.
+struct Any<'e> {
+    value: &'e Expr,
+    test: &'static str,
+    query: &'e Query,
+    is_negated: bool,
+}
+
+fn as_any(expr: &Expr) -> Option<Any<'_>> {
+    let (Expr::AnyOp { left, compare_op, right, .. } | Expr::AllOp { left, compare_op, right }) = expr else {
+        return None;
+    };
+    let (Expr::Subquery(query), is_negated) = (&**right, matches!(expr, Expr::AllOp { .. })) else {
+        return None;
+    };
+    let tests = match compare_op {
+        BinaryOperator::Eq => ["=", "<>"],
+        BinaryOperator::NotEq => ["<>", "="],
+        BinaryOperator::Lt => ["<", ">="],
+        BinaryOperator::LtEq => ["<=", ">"],
+        BinaryOperator::Gt => [">", "<="],
+        BinaryOperator::GtEq => [">=", "<"],
+        _ => return None,
+    };
+    Some(Any { value: left, test: tests[usize::from(is_negated)], query, is_negated })
+}
+
+/// The values of a row in parentheses, or the one value.
+fn row(expr: &Expr) -> Vec<&Expr> {
+    if let Expr::Tuple(values) = expr { values.iter().collect() } else { vec![expr] }
+}
+
+/// A value that is compared with those of a subquery.
+fn own_value(rows: &mut Rows<'_>, expr: &Expr) -> Result<Scalar> {
+    let value = Some(rows.lower(expr)?).filter(|value| !reads_outer(value));
+    value.ok_or_else(|| SqlProblem::new(expr.span(), "a subquery sees only the query right around it"))
 }
 
 impl<'a> Binder<'a> {
@@ -59,7 +98,7 @@ impl<'a> Binder<'a> {
             let value = self.at(expr.span(), |binder| match (binder.question(rows, &expr)?, &expr) {
                 (Some(question), _) => binder.answer(rows, question),
                 (None, Expr::Subquery(query)) => binder.single_value(rows, query),
-                (None, _) => Err(binder.plan.problem("expected a subquery")),
+                (None, _) => binder.quantified(rows, &expr),
             })?;
             rows.planned.push((expr, value));
         }
@@ -67,7 +106,7 @@ impl<'a> Binder<'a> {
     }
 
     fn subquery(&mut self, rows: &Rows<'a>, query: &Query, column_count: Option<usize>) -> Result<Relation> {
-        let relation = self.query(index_of(query)?, &rows.as_outer())?;
+        let relation = self.query(index_of(query)?, Some(&rows.as_outer()))?;
         match column_count.filter(|count| *count != relation.columns.len()) {
             Some(count) => {
                 let reason =
@@ -85,21 +124,18 @@ impl<'a> Binder<'a> {
                     .question(rows, expr)?
                     .map(|inner| Question { is_negated: !inner.is_negated, ..inner }));
             }
-            Expr::Exists { subquery, negated } => (Vec::new(), subquery, *negated),
-            Expr::InSubquery { expr, subquery, negated } => match &**expr {
-                Expr::Tuple(values) => (values.iter().collect(), subquery, *negated),
-                value => (vec![value], subquery, *negated),
+            Expr::Exists { subquery, negated } => (Vec::new(), &**subquery, *negated),
+            Expr::InSubquery { expr, subquery, negated } => (row(expr), &**subquery, *negated),
+            other => match as_any(other) {
+                Some(Any { value, test: "=", query, is_negated }) => (row(value), query, is_negated),
+                _ => return Ok(None),
             },
-            _ => return Ok(None),
         };
         self.subqueries(rows, &values)?;
         let relation = self.subquery(rows, query, Some(values.len()).filter(|count| *count > 0))?;
         let (mut compared, mut others) = (None, Vec::new());
         for (expr, column) in values.into_iter().zip(&relation.columns) {
-            let value = rows.lower(expr)?;
-            if reads_outer(&value) {
-                return Err(SqlProblem::new(expr.span(), "a subquery sees only the query right around it"));
-            }
+            let value = own_value(rows, expr)?;
             if let Some((own, other)) = compared.replace((outer(&value), Scalar::column(column))) {
                 others.push(Condition::equal(&own, Test::Equal, &other, self.plan.zone)?);
             }
@@ -174,55 +210,70 @@ impl<'a> Binder<'a> {
     fn answer(&mut self, rows: &mut Rows<'a>, question: Question) -> Result<Scalar> {
         let (relation, on) = (&question.relation, self.matches(&question)?);
         let equal = all_of(on[relation.correlated.len()..].iter().map(|equality| &equality.holds));
-        let yes = if let Some(total) = self.total(rows, relation, (&equal, "FALSE"))? {
-            total
-        } else {
-            let (node, marker) = (relation.node, [call("max", Some(&number(1)), None)]);
-            let found = self.summary(rows, node, &on, &marker)?;
-            match &question.compared {
-                Some(_) if equal.is_nullable && !question.others.is_empty() => {
-                    return Err(self
-                        .plan
-                        .problem("IN of several values that may be null can only be a condition of WHERE"));
-                }
-                Some((own, other)) if equal.is_nullable => {
-                    let counts = [call("count", None, None), call("count", Some(other), None)];
-                    let counts = self.summary(rows, node, &relation.correlated, &counts)?;
-                    let own = renamed(own, |name| name.strip_prefix(OUTER).map(str::to_owned));
-                    let sql = "CASE WHEN _0 IS NOT NULL THEN TRUE \
+        let yes =
+            if let Some(mut total) = self.total(rows, relation, (std::slice::from_ref(&equal), "FALSE"))? {
+                total.remove(0)
+            } else {
+                let (node, marker) = (relation.node, [call("max", Some(&number(1)), None)]);
+                let found = self.summary(rows, node, &on, &marker)?;
+                match &question.compared {
+                    Some(_) if equal.is_nullable && !question.others.is_empty() => {
+                        return Err(self.plan.problem(
+                            "IN of several values that may be null can only be a condition of WHERE",
+                        ));
+                    }
+                    Some((own, other)) if equal.is_nullable => {
+                        let counts = [call("count", None, None), call("count", Some(other), None)];
+                        let counts = self.summary(rows, node, &relation.correlated, &counts)?;
+                        let own = renamed(own, |name| name.strip_prefix(OUTER).map(str::to_owned));
+                        let sql = "CASE WHEN _0 IS NOT NULL THEN TRUE \
                                WHEN _1 > _2 OR _1 > 0 AND _3 IS NULL THEN NULL ELSE FALSE END";
-                    self.formula(sql, &[&found[0], &counts[0], &counts[1], &own])?
+                        self.formula(sql, &[&found[0], &counts[0], &counts[1], &own])?
+                    }
+                    _ => self.formula("_0 IS NOT NULL", &[&found[0]])?,
                 }
-                _ => self.formula("_0 IS NOT NULL", &[&found[0]])?,
-            }
-        };
+            };
         if question.is_negated { self.formula("NOT _0", &[&yes]) } else { Ok(yes) }
+    }
+
+    /// The value of a comparison with `ANY` or `ALL`. The least and the greatest value of the subquery decide.
+    fn quantified(&mut self, rows: &mut Rows<'a>, expr: &Expr) -> Result<Scalar> {
+        let any = as_any(expr).ok_or_else(|| self.plan.problem("ANY and ALL follow a comparison"))?;
+        self.subqueries(rows, &[any.value])?;
+        let (own, relation) = (own_value(rows, any.value)?, self.subquery(rows, any.query, Some(1))?);
+        let (other, test) = (Scalar::column(&relation.columns[0]), any.test);
+        let holds = self.formula(&format!("_0 {test} _1"), &[&outer(&own), &other])?;
+        let yes = if let Some(mut total) = self.total(rows, &relation, (&[holds], "FALSE"))? {
+            total.remove(0)
+        } else {
+            let [count, least, greatest] = ["count", "min", "max"].map(|name| call(name, Some(&other), None));
+            let calls = [call("count", None, None), count, least, greatest];
+            let found = self.summary(rows, relation.node, &relation.correlated, &calls)?;
+            let holds = match test {
+                "<" | "<=" => format!("_0 {test} _4"),
+                ">" | ">=" => format!("_0 {test} _3"),
+                _ => "_0 <> _3 OR _0 <> _4".to_owned(),
+            };
+            let sql = format!(
+                "CASE WHEN _1 IS NULL THEN FALSE WHEN {holds} THEN TRUE \
+                 WHEN _1 > _2 OR _0 IS NULL THEN NULL ELSE FALSE END"
+            );
+            self.formula(&sql, &[&own].into_iter().chain(&found).collect::<Vec<_>>())?
+        };
+        if any.is_negated { self.formula("NOT _0", &[&yes]) } else { Ok(yes) }
     }
 
     /// Gives each row aggregates over its partners; they are null if it has none.
     fn summary(
         &mut self,
         rows: &mut Rows<'a>,
-        node: NodeId,
+        mut node: NodeId,
         on: &[Condition],
         wanted: &[Call],
     ) -> Result<Vec<Scalar>> {
-        let (mut keys, mut conditions, mut calls) = (Items::new(), Vec::new(), Vec::new());
-        let is_inner = |name: &str| !name.starts_with(OUTER);
-        for condition in on {
-            conditions.push(match condition.between(is_inner) {
-                Some((inner, test @ (Test::Equal | Test::Same), other)) => {
-                    let key = carried(&mut keys, "key", inner.value.clone());
-                    Condition::equal(&key, test, &other.value, self.plan.zone)?
-                }
-                _ if !condition.holds.columns().into_iter().any(is_inner) => condition.clone(),
-                _ => {
-                    let reason = "this subquery can compare its columns with the outer query's \
-                                  only by '='; EXISTS and IN can do more as a whole condition of WHERE";
-                    return Err(self.plan.problem(reason));
-                }
-            });
-        }
+        let (mut keys, mut conditions, mut calls) = (Items::new(), on.to_vec(), Vec::new());
+        self.correlation_keys(&mut node, Some(rows.node), &mut conditions)?;
+        self.rekey(&mut conditions, |value| carried(&mut keys, "key", value))?;
         let is_taken = |name: &str| keys.iter().any(|key| key.0 == name);
         let values: Vec<Scalar> =
             wanted.iter().map(|call| register(&mut calls, call.clone(), is_taken)).collect();
@@ -230,14 +281,14 @@ impl<'a> Binder<'a> {
         self.attach(rows, (JoinKind::Left, groups), &conditions, &values)
     }
 
-    /// A value of a subquery that aggregates without `GROUP BY`, or the other value where `HAVING` drops its
+    /// Values of a subquery that aggregates without `GROUP BY`, or the other value where `HAVING` drops its
     /// row. Rows without a partner get what the aggregates give for no rows. `None` for other subqueries.
-    fn total(
+    pub(super) fn total(
         &mut self,
         rows: &mut Rows<'a>,
         relation: &Relation,
-        (value, otherwise): (&Scalar, &str),
-    ) -> Result<Option<Scalar>> {
+        (values, otherwise): (&[Scalar], &str),
+    ) -> Result<Option<Vec<Scalar>>> {
         let flat = self.plan.flatten(relation.node);
         let Op::Aggregate(aggregate) = self.plan.nodes[flat.base].op.clone() else { return Ok(None) };
         if !relation.is_total {
@@ -250,26 +301,29 @@ impl<'a> Binder<'a> {
                 if call.function == "count" { self.formula("COALESCE(_0, 0)", &[&result])? } else { result };
             results.insert(call.result.name.as_str(), result);
         }
-        let mut value = flat.lower(value);
-        if !flat.conditions.is_empty() {
-            let is_kept = all_of(flat.conditions.iter().map(|condition| &condition.holds));
-            value =
-                self.formula(&format!("CASE WHEN _0 THEN _1 ELSE {otherwise} END"), &[&is_kept, &value])?;
-        }
-        let value = value.substitute(|name| results.get(name).cloned());
+        let is_kept = all_of(flat.conditions.iter().map(|condition| &condition.holds));
+        let sql = format!("CASE WHEN _0 THEN _1 ELSE {otherwise} END");
+        let of_results = |value: &Scalar| {
+            let value = flat.lower(value);
+            let value =
+                if flat.conditions.is_empty() { value } else { self.formula(&sql, &[&is_kept, &value])? };
+            Ok(value.substitute(|name| results.get(name).cloned()))
+        };
+        let values = values.iter().map(of_results).collect::<Result<Vec<_>>>()?;
         let on: Vec<Condition> =
             relation.correlated.iter().map(|c| c.map(|scalar| flat.lower(scalar))).collect();
-        Ok(self.attach(rows, (JoinKind::Left, flat.base), &on, &[value])?.pop())
+        self.attach(rows, (JoinKind::Left, flat.base), &on, &values).map(Some)
     }
 
     /// The value of a subquery that is used as one. A row for which it has several is a bad record.
     fn single_value(&mut self, rows: &mut Rows<'a>, query: &Query) -> Result<Scalar> {
         let relation = self.subquery(rows, query, Some(1))?;
         let value = Scalar::column(&relation.columns[0]);
-        if let Some(total) = self.total(rows, &relation, (&value, "NULL"))? {
-            return Ok(total);
+        if let Some(mut total) = self.total(rows, &relation, (std::slice::from_ref(&value), "NULL"))? {
+            return Ok(total.remove(0));
         }
-        let calls = [call("count", None, None), call("max", Some(&value), None)];
+        let any = if value.sql_type.is_nested() { "first" } else { "max" };
+        let calls = [call("count", None, None), call(any, Some(&value), None)];
         let found = self.summary(rows, relation.node, &relation.correlated, &calls)?;
         let sql = "CASE WHEN CAST(CASE WHEN _0 > 1 THEN 'the subquery has more than one row' \
                    ELSE '1' END AS INT) = 1 THEN _1 END";

@@ -9,7 +9,7 @@ use super::stream::{Stream, Wanted};
 use super::{Emitter, Step};
 use crate::job::{duration, text, texts};
 use crate::problem::{Result, SqlProblem};
-use crate::query::formula::all_of;
+use crate::query::formula::{all_of, column_of, truth};
 use crate::query::plan::{Join, JoinKind, Method};
 use crate::scalar::{self, Scalar};
 use crate::sql_type::{Column, SqlType};
@@ -61,6 +61,10 @@ impl Emitter<'_> {
         if !matches!(join.kind, JoinKind::Semi | JoinKind::Anti) {
             output.columns.extend(right.columns.iter().cloned());
         }
+        if let Method::Temporal { wait: Some(wait), .. } = &join.method {
+            let flag = output.add_column(&column_of(&wait.flag, &truth()));
+            settings.extend([("max_wait", duration(wait.max_us)), ("flag_column", text(flag))]);
+        }
         settings.extend(condition.map(|condition| ("condition", text(output.lower(&condition).text()))));
         output.uid = self.add(kind, &[&left.uid, &right.uid], settings);
         output.forget_late();
@@ -85,11 +89,15 @@ impl Emitter<'_> {
                         "this join has no equality, so one subtask compares every row with every other";
                     self.warnings.push(SqlProblem::new(self.place.1, reason));
                 }
-                self.warn_of_growth(
-                    step,
-                    join.ttl_us[0].or(join.ttl_us[1]),
-                    "this join keeps the rows of both sides",
-                );
+                let grows =
+                    |side: usize| join.ttl_us[side].is_none() && !self.input_facts(step, side).is_bounded;
+                let ttl_us = join.ttl_us[0].or(join.ttl_us[1]).filter(|_| !grows(0) && !grows(1));
+                let what = match join.ttl_us {
+                    [None, Some(_)] if grows(0) => "this join keeps the rows of its left side",
+                    [Some(_), None] if grows(1) => "this join keeps the rows of its right side",
+                    _ => "this join keeps the rows of both sides",
+                };
+                self.warn_of_growth(step, ttl_us, what);
                 let [left, right] = join.ttl_us.map(lifetime);
                 ("join", vec![("left_state_ttl", left), ("right_state_ttl", right)], None)
             }

@@ -3,7 +3,7 @@
 
 use crate::problem::Result;
 use crate::query::formula::formula;
-use crate::scalar::Scalar;
+use crate::scalar::{Piece, Scalar};
 
 /// One of the conditions that `AND` connects.
 #[derive(Clone, PartialEq, Debug)]
@@ -84,6 +84,19 @@ impl Condition {
             Some((left, *test, right))
         } else {
             fits(right, left).then_some((right, turned, left))
+        }
+    }
+
+    /// Whether it cannot hold for a row in which all chosen columns are null.
+    pub(super) fn rejects_nulls(&self, is_chosen: impl Fn(&str) -> bool) -> bool {
+        if let Some(Comparison { left, test, right }) = &self.comparison {
+            return *test != Test::Same && [left, right].into_iter().filter_map(Term::column).any(is_chosen);
+        }
+        match self.holds.pieces.as_slice() {
+            [Piece::Text(open), Piece::Column(name), Piece::Text(test)] => {
+                open == "(" && test == " IS NOT NULL)" && is_chosen(name)
+            }
+            _ => false,
         }
     }
 

@@ -3,7 +3,7 @@
 
 use super::{Bound, Condition, Facts, NodeId, Op, Plan, Ranking, Test, Time};
 use crate::problem::Result;
-use crate::query::formula::{all_of, free_name, named, number};
+use crate::query::formula::{all_of, column_of, free_name, named, number, truth};
 use crate::scalar::{self, Scalar};
 use crate::sql_type::SqlType;
 
@@ -50,7 +50,16 @@ pub(in crate::query) enum Method {
     Temporal {
         times: [String; 2],
         key: Vec<String>,
+        wait: Option<Wait>,
     },
+}
+
+/// How long a temporal join waits for versions that do not come.
+#[derive(Clone, PartialEq, Debug)]
+pub(in crate::query) struct Wait {
+    pub(in crate::query) max_us: i64,
+    /// The column that says whether a row has stopped waiting.
+    pub(in crate::query) flag: String,
 }
 
 /// Two values of one type that must be equal.
@@ -79,6 +88,17 @@ impl JoinKind {
     /// Whether a row of this side without a partner gives a result.
     fn preserves(self, side: usize) -> bool {
         self.may_lack(1 - side) || (self, side) == (JoinKind::Anti, 0)
+    }
+
+    /// The kind that is left if the results that lack the left side, or the right one, are dropped.
+    fn without(self, is_dropped: [bool; 2]) -> JoinKind {
+        match [0, 1].map(|side| self.may_lack(side) && !is_dropped[side]) {
+            _ if !self.gives_right() => self,
+            [false, false] => JoinKind::Inner,
+            [false, true] => JoinKind::Left,
+            [true, false] => JoinKind::Right,
+            [true, true] => JoinKind::Full,
+        }
     }
 
     fn gives_right(self) -> bool {
@@ -150,6 +170,9 @@ impl Join {
             facts.columns.extend(own.columns);
             facts.times.extend(own.times);
             facts.bounds.extend(own.bounds);
+        }
+        if let Method::Temporal { wait: Some(wait), .. } = &self.method {
+            facts.columns.push(column_of(&wait.flag, &truth()));
         }
         let takes_back = !matches!(self.kind, JoinKind::Inner | JoinKind::Semi) || right.is_updating;
         if left.is_updating || (self.method == Method::Regular && takes_back) {
@@ -224,14 +247,25 @@ impl Plan<'_> {
     ) -> Result<Option<NodeId>> {
         let (mut inputs, mut join) = ([self.nodes[node].inputs[0], self.nodes[node].inputs[1]], join.clone());
         let side = [0, 1].into_iter().find(|side| self.reads_only(inputs[*side], condition));
-        let is_versioned = |side: usize| side == 1 && matches!(join.method, Method::Temporal { .. });
-        // The join of a view is copied only for a condition that may give it a key or a bound.
+        let is_versioned = side == Some(1) && matches!(join.method, Method::Temporal { .. });
+        let is_input = |name: &str| inputs.iter().any(|input| self.facts(*input).has(name));
+        let reads_inputs = condition.holds.columns().into_iter().all(is_input);
         let is_shared = self.shared.contains(&node);
-        let may_help = side.is_none() && join.method == Method::Regular && condition.comparison.is_some();
+        if !is_shared {
+            let is_dropped = inputs.map(|input| condition.rejects_nulls(|name| self.facts(input).has(name)));
+            join.kind = join.kind.without(is_dropped);
+        }
+        // The join of a view is copied only for a condition that may give it a key or a bound, or that limits
+        // a rank below it.
+        let may_help = join.method == Method::Regular && condition.comparison.is_some();
         match side {
-            _ if is_shared && !may_help => return Ok(None),
-            Some(side) if join.kind.may_lack(side) || is_versioned(side) => return Ok(None),
+            Some(side) if join.kind.may_lack(side) || is_versioned => return Ok(None),
+            Some(side) if is_shared => match self.absorb(inputs[side], condition)? {
+                Some(input) => inputs[side] = input,
+                None => return Ok(None),
+            },
             Some(side) => inputs[side] = self.filter(inputs[side], vec![condition.clone()])?,
+            None if (is_shared && !may_help) || !reads_inputs => return Ok(None),
             None if join.kind == JoinKind::Inner => join.conditions.push(condition.clone()),
             None => return Ok(None),
         }
@@ -300,6 +334,7 @@ impl Plan<'_> {
         [left, right]: [NodeId; 2],
         time: &str,
         mut join: Join,
+        wait: Option<Wait>,
     ) -> Result<NodeId> {
         let mut flat = self.flatten(right);
         let (versions, key, version_time) = self.versions(flat.base)?;
@@ -331,7 +366,7 @@ impl Plan<'_> {
             let is_visible = all_of(flat.conditions.iter().map(|condition| &condition.holds));
             join.conditions.push(Condition::plain(named(&name_of(&is_visible), &is_visible)));
         }
-        join.method = Method::Temporal { times: [time.to_owned(), version_time], key: key.clone() };
+        join.method = Method::Temporal { times: [time.to_owned(), version_time], key: key.clone(), wait };
         if join.split(self.facts(left), self.zone).0.len() < key.len() {
             let reason =
                 format!("ON must compare the whole key of the versions with '=': {}", declared.join(", "));

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 
 use super::{Aggregate, Call, Condition, Items, NodeId, Op, Plan, Rank, Span, Test, Time, Windowing};
 use crate::problem::Result;
-use crate::query::formula::{free_name, named};
+use crate::query::formula::{column_of, formula, free_name, named};
 use crate::scalar::{Piece, Scalar};
+use crate::sql_type::SqlType;
 
 /// Most bytes of an expression that is put together from several projections.
 const FLAT_BYTES_MAX: usize = 8_000;
@@ -71,7 +72,7 @@ impl Plan<'_> {
     }
 
     /// The node with a condition built into it, if that changes something.
-    fn absorb(&mut self, node: NodeId, condition: &Condition) -> Result<Option<NodeId>> {
+    pub(super) fn absorb(&mut self, node: NodeId, condition: &Condition) -> Result<Option<NodeId>> {
         let (op, inputs) = (self.nodes[node].op.clone(), self.nodes[node].inputs.clone());
         let read = condition.holds.columns();
         let below = match &op {
@@ -157,10 +158,18 @@ impl Plan<'_> {
     pub(in crate::query) fn aggregate(
         &mut self,
         input: NodeId,
-        keys: Items,
-        calls: Vec<Call>,
+        mut keys: Items,
+        mut calls: Vec<Call>,
         ttl_us: Option<i64>,
     ) -> Result<NodeId> {
+        // An array, a map or a row is no key of an operator. Its bytes are, and any row of the group has it.
+        for (name, value) in keys.iter_mut().filter(|(_, value)| value.sql_type.is_nested()) {
+            let row = formula("ROW(_0)", &[value], self.zone)?;
+            let (result, arguments) = (column_of(name.clone(), value), vec![value.clone()]);
+            calls.push(Call { function: "first", is_distinct: false, arguments, filter: None, result });
+            *name = format!("$bytes.{name}");
+            *value = Scalar::template("sql_row_key({})", &[&row], SqlType::Bytes, false);
+        }
         let span = match self.facts(input).window_among(keys.iter().map(|(_, value)| value)) {
             Some((_, end)) => match self.aggregate_in_windows(input, &keys, &calls)? {
                 Some(node) => return Ok(node),

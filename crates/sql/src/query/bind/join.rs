@@ -1,0 +1,259 @@
+//! Binds the joins of `FROM`: their conditions, `USING`, `LATERAL` and `FOR SYSTEM_TIME AS OF`. Which
+//! operator a join needs is the plan's matter.
+
+use std::collections::BTreeMap;
+
+use sqlparser::ast::{Expr, Ident, Value};
+
+use super::clock::is_clock;
+use super::conjuncts::conjuncts;
+use super::from::{field, give_alias};
+use super::rows::{Field, OUTER, Rows, bare, is_subquery, parts};
+use super::select::Lifetimes;
+use super::{Binder, Relation};
+use crate::problem::Result;
+use crate::query::ast::{self, Constraint, Source};
+use crate::query::formula::{free_name, renamed, truth};
+use crate::query::plan::{Condition, Items, Join, JoinKind, NodeId, Test, Time, Wait};
+use crate::scalar::Scalar;
+
+/// The column of the versions that says whether a row has stopped waiting for them.
+pub(super) const UNCERTAIN: &str = "is_version_uncertain";
+
+/// The new names of the columns of the right side of a join.
+pub(super) struct Renaming(BTreeMap<String, String>);
+
+impl Renaming {
+    /// A value of the right side as a value of the join. Columns of the outer query are those of the left
+    /// side.
+    pub(super) fn apply(&self, value: &Scalar) -> Scalar {
+        renamed(value, |name| {
+            name.strip_prefix(OUTER).map(str::to_owned).or_else(|| self.0.get(name).cloned())
+        })
+    }
+}
+
+impl<'a> Binder<'a> {
+    /// The right node with names that the left one does not have.
+    pub(super) fn beside(&mut self, left: NodeId, right: NodeId) -> Result<(NodeId, Renaming)> {
+        let (left, own) = (self.plan.facts(left), self.plan.facts(right));
+        let (mut items, mut names) = (Items::new(), BTreeMap::new());
+        for (old, value) in own.items() {
+            let is_taken = |name: &str| {
+                left.has(name) || (name != old && (own.has(name) || items.iter().any(|item| item.0 == name)))
+            };
+            let new = free_name(&old, is_taken);
+            items.push((new.clone(), value));
+            names.insert(old, new);
+        }
+        Ok((self.plan.project(right, items)?, Renaming(names)))
+    }
+
+    /// `filter` is a condition that all rows of the join have to meet later.
+    pub(super) fn join(
+        &mut self,
+        mut left: Rows<'a>,
+        join: &ast::Join,
+        lifetimes: &Lifetimes,
+        filter: Option<&Expr>,
+    ) -> Result<Rows<'a>> {
+        let is_dependent = matches!(join.kind, JoinKind::Inner | JoinKind::Left);
+        let (mut right, correlated) = match &join.right.source {
+            Source::Unnest { array, has_ordinality } if is_dependent && join.right.as_of.is_none() => {
+                let fields = self.unnest(&mut left, array, join.kind, *has_ordinality)?;
+                return self.join_fields(left, fields, join);
+            }
+            Source::Query { index, is_lateral: true } if is_dependent => {
+                let relation = self.query(*index, Some(&left.as_outer()))?;
+                if relation.is_total && !relation.correlated.is_empty() {
+                    let fields = self.lateral_total(&mut left, &relation, join.kind)?;
+                    return self.join_fields(left, fields, join);
+                }
+                let mut rows = self.rows_of(&relation, None);
+                give_alias(&mut rows.fields, join.right.alias.as_ref())?;
+                (rows, relation.correlated)
+            }
+            _ => (self.factor(&join.right)?, Vec::new()),
+        };
+        let ttl_us = [self.lifetime(&left, lifetimes), self.lifetime(&right, lifetimes)];
+        let (on, later) = self.parts_of_on([&mut left, &mut right], join)?;
+        let (right_node, renaming) = self.beside(left.node, right.node)?;
+        right.fields.iter_mut().for_each(|field| field.value = renaming.apply(&field.value));
+        right.planned.iter_mut().for_each(|(_, value)| *value = renaming.apply(value));
+        let mut conditions: Vec<Condition> =
+            correlated.iter().map(|c| c.map(|value| renaming.apply(value))).collect();
+        let shared = shared_columns(&left, &right, &join.constraint)?;
+        for (own, other) in &shared {
+            let (own, other) = (&left.fields[*own].value, &right.fields[*other].value);
+            conditions.push(Condition::equal(own, Test::Equal, other, self.plan.zone)?);
+        }
+        let (left_count, time) =
+            (left.fields.len(), join.right.as_of.as_ref().map(|time| left.lower(time)).transpose()?);
+        let mut rows = Rows::new(left.node, [left.fields, right.fields].concat(), self.plan.zone);
+        rows.planned = [left.planned, right.planned].concat();
+        conditions.extend(on.iter().map(|part| rows.condition(part)).collect::<Result<Vec<_>>>()?);
+        rows.planned.clear();
+        // After a comma the key of versions or of a lookup stands in WHERE.
+        if time.is_some() && matches!(join.constraint, Constraint::None) {
+            let known = filter.into_iter().flat_map(conjuncts).filter_map(|part| rows.condition(&part).ok());
+            let is_left = |name: &str| self.plan.facts(left.node).has(name);
+            conditions.extend(known.filter(|condition| condition.between(|name| !is_left(name)).is_some()));
+        }
+        let (inputs, planned) = ([left.node, right_node], Join::new(join.kind, conditions, ttl_us));
+        match time {
+            Some(time) => self.join_as_of(&mut rows, inputs, &time, planned)?,
+            None => rows.node = self.plan.join(inputs, planned)?,
+        }
+        for (index, field) in rows.fields.iter_mut().enumerate() {
+            field.value.is_nullable |= join.kind.may_lack(usize::from(index >= left_count));
+        }
+        self.merge_shared(
+            &mut rows,
+            join.kind,
+            shared.into_iter().map(|(own, other)| [own, left_count + other]),
+        )?;
+        self.filter_pairs(rows, &later)
+    }
+
+    /// The parts of `ON` that the join applies, and those that follow it. An outer join cannot leave any for
+    /// later, so each of its subqueries is planned on the side that it reads.
+    fn parts_of_on(
+        &mut self,
+        [left, right]: [&mut Rows<'a>; 2],
+        join: &ast::Join,
+    ) -> Result<(Vec<Expr>, Vec<Expr>)> {
+        let Constraint::On(condition) = &join.constraint else { return Ok(Default::default()) };
+        if join.kind == JoinKind::Inner {
+            let is_plain = |part: &Expr| parts([part], |expr| is_subquery(expr) || is_clock(expr)).is_empty();
+            return Ok(conjuncts(condition).into_iter().partition(is_plain));
+        }
+        for subquery in parts([&**condition], is_subquery) {
+            if self.subqueries(right, &[&subquery]).is_err() {
+                self.subqueries(left, &[&subquery])?;
+            }
+        }
+        Ok((conjuncts(condition), Vec::new()))
+    }
+
+    fn filter_pairs(&mut self, mut rows: Rows<'a>, conditions: &[Expr]) -> Result<Rows<'a>> {
+        self.processing_time(&mut rows, conditions)?;
+        for condition in conditions {
+            self.filter(&mut rows, Some(condition))?;
+        }
+        rows.planned.clear();
+        Ok(rows)
+    }
+
+    /// The columns of `USING` come once, and first.
+    fn merge_shared(
+        &self,
+        rows: &mut Rows<'a>,
+        kind: JoinKind,
+        shared: impl Iterator<Item = [usize; 2]>,
+    ) -> Result<()> {
+        let mut merged = Vec::new();
+        for [own, other] in shared {
+            let values = [&rows.fields[own].value, &rows.fields[other].value];
+            let value = match kind {
+                JoinKind::Full => self.formula("COALESCE(_0, _1)", &values)?,
+                kind => values[usize::from(kind == JoinKind::Right)].clone(),
+            };
+            merged.push(field(None, rows.fields[own].name.clone(), value));
+            (rows.fields[own].is_hidden, rows.fields[other].is_hidden) = (true, true);
+        }
+        rows.fields.splice(0..0, merged);
+        Ok(())
+    }
+
+    fn join_as_of(
+        &mut self,
+        rows: &mut Rows<'a>,
+        inputs: [NodeId; 2],
+        time: &Scalar,
+        join: Join,
+    ) -> Result<()> {
+        if !matches!(join.kind, JoinKind::Inner | JoinKind::Left) {
+            return Err(self.plan.problem("a join with FOR SYSTEM_TIME AS OF is an inner or a left join"));
+        }
+        let (value, time) = (time, self.time_attribute(inputs[0], time, "FOR SYSTEM_TIME AS OF")?);
+        if self.plan.facts(inputs[0]).times.get(&time) == Some(&Time::Processing) {
+            rows.node = self.plan.lookup(inputs, value, join)?;
+            return Ok(());
+        }
+        let flag = free_name(UNCERTAIN, |name| inputs.iter().any(|input| self.plan.facts(*input).has(name)));
+        let wait = self.settings.temporal_wait_us().map(|max_us| Wait { max_us, flag: flag.clone() });
+        rows.node = self.plan.temporal_join(inputs, &time, join, wait)?;
+        if let Some(value) = self.plan.facts(rows.node).value(&flag) {
+            let qualifier = rows.fields.last().and_then(|field| field.qualifier.clone());
+            rows.fields.push(Field { qualifier, name: UNCERTAIN.to_owned(), value, is_hidden: true });
+        }
+        Ok(())
+    }
+
+    /// Gives the rows the one row of aggregates over their partners. Returns the new fields.
+    fn lateral_total(&mut self, rows: &mut Rows<'a>, total: &Relation, kind: JoinKind) -> Result<Vec<Field>> {
+        let values: Vec<Scalar> =
+            [truth()].into_iter().chain(total.columns.iter().map(Scalar::column)).collect();
+        let found = self.total(rows, total, (&values, "NULL"))?;
+        let reason = "write these aggregates as subqueries in SELECT, or give them a GROUP BY";
+        let mut values = found.ok_or_else(|| self.plan.problem(reason))?;
+        let is_there = values.remove(0);
+        if kind == JoinKind::Inner && is_there.pieces != truth().pieces {
+            rows.node = self.plan.filter(rows.node, vec![Condition::plain(is_there)])?;
+        }
+        // As columns: a later outer join must make a count null, and not 0.
+        let as_field = |(column, value): (&crate::Column, Scalar)| {
+            Ok(field(None, column.name.clone(), self.plan.extend(&mut rows.node, &column.name, value)?))
+        };
+        total.columns.iter().zip(values).map(as_field).collect()
+    }
+
+    /// Ends a join whose right side has already become columns of the rows.
+    fn join_fields(
+        &mut self,
+        mut rows: Rows<'a>,
+        mut fields: Vec<Field>,
+        join: &ast::Join,
+    ) -> Result<Rows<'a>> {
+        give_alias(&mut fields, join.right.alias.as_ref())?;
+        rows.fields.extend(fields);
+        let is_true =
+            |expr: &Expr| matches!(bare(expr), Expr::Value(value) if value.value == Value::Boolean(true));
+        match &join.constraint {
+            Constraint::None => Ok(rows),
+            Constraint::On(condition) if is_true(condition) => Ok(rows),
+            Constraint::On(condition) if join.kind == JoinKind::Inner => {
+                self.filter_pairs(rows, std::slice::from_ref(condition))
+            }
+            _ => Err(self
+                .plan
+                .problem("join UNNEST and LATERAL aggregates by CROSS JOIN, or LEFT JOIN ... ON TRUE")),
+        }
+    }
+}
+
+/// The indexes of the fields of both sides that `USING` or `NATURAL` compares.
+fn shared_columns(left: &Rows<'_>, right: &Rows<'_>, constraint: &Constraint) -> Result<Vec<(usize, usize)>> {
+    let index = |rows: &Rows<'_>, name: &str| {
+        rows.fields.iter().position(|field| !field.is_hidden && field.name == name)
+    };
+    let names = match constraint {
+        Constraint::Using(names) => names.clone(),
+        Constraint::Natural => {
+            let visible = left.fields.iter().filter(|field| !field.is_hidden);
+            visible
+                .filter(|field| index(right, &field.name).is_some())
+                .map(|field| Ident::new(&field.name))
+                .collect()
+        }
+        Constraint::None | Constraint::On(_) => Vec::new(),
+    };
+    let mut pairs = Vec::new();
+    for name in &names {
+        // Each side must have it, and only once.
+        left.column(std::slice::from_ref(name))?;
+        right.column(std::slice::from_ref(name))?;
+        pairs.extend(index(left, &name.value).zip(index(right, &name.value)));
+    }
+    Ok(pairs)
+}
