@@ -19,16 +19,25 @@ pub struct Folding {
     pub flush_interval: i64,
     /// How long after its last row the state of a key is kept, in event time; for ever when absent.
     pub state_ttl: Option<i64>,
+    /// Whether a row is taken back before another replaces it, so that nobody behind has to remember it.
+    pub retracts: bool,
 }
 
 impl Folding {
     fn read(settings: &Settings<'_>) -> Self {
-        Folding { flush_interval: flush_interval(settings), state_ttl: state_ttl(settings) }
+        let retracts = settings.choice("changes", &["upserts", "full"]) == Some("full");
+        Folding { flush_interval: flush_interval(settings), state_ttl: state_ttl(settings), retracts }
     }
 
-    /// A key that was forgotten begins anew, while its last row is still downstream.
-    fn inserts(&self) -> Inserts {
-        if self.state_ttl.is_some() { Inserts::MayReplace } else { Inserts::New }
+    /// The changes of rows with these keys. A key that was forgotten begins anew, while its last row is still
+    /// downstream.
+    fn changes(&self, keys: RowKeys) -> Changes {
+        match (self.retracts, self.state_ttl) {
+            (false, None) => Changes::Upsert { keys, inserts: Inserts::New },
+            (false, Some(_)) => Changes::Upsert { keys, inserts: Inserts::MayReplace },
+            (true, None) => Changes::Full { keys },
+            (true, Some(_)) => Changes::Full { keys: RowKeys::default() },
+        }
     }
 }
 
@@ -74,7 +83,7 @@ impl GroupAggregate {
         if self.aggregates.is_empty() && *input == Changes::Append {
             return Changes::Append;
         }
-        Changes::Upsert { keys: RowKeys::one(&self.key), inserts: self.folding.inserts() }
+        self.folding.changes(RowKeys::one(&self.key))
     }
 }
 
@@ -168,7 +177,7 @@ impl TopN {
         if self.is_upsert() {
             let rank = self.rank_column.iter().filter(|_| self.limit != 1);
             let keys = RowKeys(vec![self.partition.iter().chain(rank).cloned().collect()]);
-            return Changes::Upsert { keys, inserts: self.folding.inserts() };
+            return self.folding.changes(keys);
         }
         // The rows of a forgotten partition are never taken back, so their keys may come twice.
         match crate::changes::of_key_by(input, &self.partition) {

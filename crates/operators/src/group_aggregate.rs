@@ -66,6 +66,7 @@ pub fn create(group: &updating::GroupAggregate, context: &OperatorContext) -> Re
         deletes: is_changing(input) && !group.emit_empty,
         emit_empty: group.emit_empty,
         repeats: ttl_us.is_some() && is_changing(&context.output),
+        retracts: group.folding.retracts,
         output: context.output.clone(),
         batch_rows: context.batch_rows.max(1),
     };
@@ -88,6 +89,8 @@ struct GroupAggregate {
     emit_empty: bool,
     /// Whether a group that got rows is emitted also if its result is the same.
     repeats: bool,
+    /// Whether a result is taken back before it is replaced.
+    retracts: bool,
     output: SchemaRef,
     batch_rows: usize,
 }
@@ -205,13 +208,18 @@ impl GroupAggregate {
                 }
                 _ => continue,
             };
+            if self.retracts && kind == ChangeKind::UpdateAfter {
+                changed.push(*id);
+                sources.push((OLD, row));
+                kinds.push(ChangeKind::UpdateBefore as i8);
+            }
             changed.push(*id);
             sources.push((source, row));
             kinds.push(kind as i8);
         }
         let mut columns = state.keys.columns_of(&changed)?;
         for (new, old) in pairs() {
-            let is_whole = changed.len() == ids.len() && gone.is_empty();
+            let is_whole = changed.len() == ids.len() && gone.is_empty() && !self.retracts;
             columns.push(if is_whole {
                 Arc::clone(new)
             } else {

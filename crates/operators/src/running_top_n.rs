@@ -72,6 +72,7 @@ fn build(top: &updating::TopN, keeping: Keeping, context: &OperatorContext) -> R
         ready: VecDeque::new(),
         is_upsert: top.is_upsert(),
         repeats: ttl_us.is_some() && top.limit == 1 && ties == TieOrder::LastInFront,
+        retracts: top.folding.retracts,
         has_rank: top.rank_column.is_some(),
         is_finished: false,
         output: context.output.clone(),
@@ -94,6 +95,8 @@ struct RunningTopN {
     is_upsert: bool,
     /// Whether a row also replaces an equal one.
     repeats: bool,
+    /// Whether the row in a place is taken back before it is replaced.
+    retracts: bool,
     has_rank: bool,
     is_finished: bool,
     output: SchemaRef,
@@ -137,17 +140,20 @@ impl ShownRows {
 fn upserts<'a>(
     old: &[Ranked<'a>],
     new: &[Ranked<'a>],
-    repeats: bool,
+    (repeats, retracts): (bool, bool),
     changes: &mut Vec<(ChangeKind, Ranked<'a>)>,
 ) {
-    changes.extend((0..old.len().max(new.len())).filter_map(|place| {
+    for place in 0..old.len().max(new.len()) {
         match (old.get(place), new.get(place)) {
-            (old, new) if old == new && !repeats => None,
-            (Some(_), Some(new)) => Some((ChangeKind::UpdateAfter, *new)),
-            (None, Some(new)) => Some((ChangeKind::Insert, *new)),
-            (old, None) => old.map(|old| (ChangeKind::Delete, *old)),
+            (old, new) if old == new && !repeats => {}
+            (Some(old), Some(new)) => {
+                changes.extend(retracts.then_some((ChangeKind::UpdateBefore, *old)));
+                changes.push((ChangeKind::UpdateAfter, *new));
+            }
+            (None, Some(new)) => changes.push((ChangeKind::Insert, *new)),
+            (old, None) => changes.extend(old.map(|old| (ChangeKind::Delete, *old))),
         }
-    }));
+    }
 }
 
 /// The changes that make one multiset of another. Retractions come first: a sink may keep both under one key.
@@ -236,7 +242,7 @@ impl RunningTopN {
             new.clear();
             new.extend(partitions.shown(*id).map(|(rank, row)| (seen(rank), row)));
             if self.is_upsert {
-                upserts(&old, &new, self.repeats, &mut changes);
+                upserts(&old, &new, (self.repeats, self.retracts), &mut changes);
             } else {
                 differences(&mut old, &mut new, &mut changes);
             }

@@ -179,6 +179,7 @@ impl Table {
                 let rows = self.0.entry(key).or_default();
                 match kind {
                     "+I" => assert!(!is_upsert || rows.is_empty(), "{line} is not new"),
+                    "+U" if !is_upsert => {}
                     "+U" => assert!(rows.pop().is_some_and(|old| old != row), "{line} changes nothing"),
                     _ => _ = rows.remove(rows.iter().position(|old| old == row).expect("it was emitted")),
                 }

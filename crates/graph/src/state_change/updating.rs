@@ -9,7 +9,7 @@ use weir_core::data_type;
 
 use super::{Changes, list, normalized};
 use crate::catalog::Catalog;
-use crate::updating::{FinalRows, GroupAggregate, TopN, UpsertByKey};
+use crate::updating::{FinalRows, Folding, GroupAggregate, TopN, UpsertByKey};
 
 impl Changes<'_> {
     pub(super) fn group_aggregate(
@@ -19,6 +19,7 @@ impl Changes<'_> {
         catalog: &dyn Catalog,
     ) {
         self.same_retractions((old, new));
+        self.still_retracts(&was.folding, &is.folding);
         self.same("emit_empty", &was.emit_empty, &is.emit_empty, bool::to_string);
         let keys = |key: &[String], schema: &Schema| -> Vec<String> {
             key.iter().filter_map(|name| schema.field_with_name(name).ok()).map(spelled).collect()
@@ -43,6 +44,7 @@ impl Changes<'_> {
         self.same("partition", &was.partition, &is.partition, |columns| list(columns));
         self.same_order((&was.order_by, &is.order_by));
         self.same("limit", &was.limit, &is.limit, i64::to_string);
+        self.still_retracts(&was.folding, &is.folding);
         self.same("offset", &was.offset, &is.offset, i64::to_string);
         self.same("rank", &was.rank, &is.rank, |rank| rank.name().to_owned());
         let or_none = |text: Option<String>| text.unwrap_or_else(|| "none".to_owned());
@@ -59,6 +61,7 @@ impl Changes<'_> {
         (was, is): (&UpsertByKey, &UpsertByKey),
         schemas: (&Schema, &Schema),
     ) {
+        self.still_retracts(&was.folding, &is.folding);
         self.same("key", &was.key, &is.key, |columns| list(columns));
         self.same("on_conflict", &was.on_conflict, &is.on_conflict, |rule| {
             format!("{rule:?}").to_lowercase()
@@ -75,6 +78,12 @@ impl Changes<'_> {
     fn same_order(&mut self, (was, is): (&[String], &[String])) {
         let [was, is] = [was, is].map(|items| items.iter().map(|item| normalized(item)).collect::<Vec<_>>());
         self.same("order_by", &was, &is, |items| list(items));
+    }
+
+    /// A `changelog` that took over would not know the rows that have left.
+    fn still_retracts(&mut self, was: &Folding, is: &Folding) {
+        let spell = |retracts: &bool| (if *retracts { "full changes" } else { "upserts" }).to_owned();
+        self.same("changes", &was.retracts, &(was.retracts && is.retracts), spell);
     }
 
     /// Less is kept of an input that takes no rows back.

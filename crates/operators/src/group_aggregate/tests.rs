@@ -55,6 +55,7 @@ proptest! {
         batches in batches(),
         columns in prop::sample::select(vec![APPENDING, UPDATING, UPDATING]),
         shape in 0..6,
+        changes in prop::sample::select(vec!["", ", changes: full"]),
     ) {
         let plan = |settings: &str| operator(columns, &format!("kind: group_aggregate, {settings}"));
         match shape {
@@ -62,7 +63,7 @@ proptest! {
             1 => check_model(&plan(&format!("aggregates: {CALLS}")), &batches, |rows| {
                 rows.first().map(|_| aggregates(&rows.iter().collect::<Vec<_>>())).into_iter().collect()
             }),
-            _ => check_model(&plan(&format!("key: [k], aggregates: {CALLS}")), &batches, |rows| {
+            _ => check_model(&plan(&format!("key: [k], aggregates: {CALLS}{changes}")), &batches, |rows| {
                 by_key(rows).iter().map(|(key, rows)| format!("{key} {}", aggregates(rows))).collect()
             }),
         }

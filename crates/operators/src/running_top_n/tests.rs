@@ -22,14 +22,15 @@ struct Ranking {
     limit: usize,
     /// Whether the order is longer than its prefix.
     is_long: bool,
+    retracts: bool,
 }
 
 fn rankings() -> impl Strategy<Value = Ranking> {
     let one_of = |words: &[&'static str]| prop::sample::select(words.to_vec());
     let rank = one_of(&["row_number", "row_number", "rank", "dense_rank"]);
     let words = (one_of(&[APPENDING, UPDATING]), rank, one_of(&["", "first", "last"]));
-    (words, any::<[bool; 3]>(), 0usize..2, 1usize..4).prop_map(
-        |((columns, rank, ties), [has_partition, has_rank, is_long], offset, limit)| Ranking {
+    (words, any::<[bool; 4]>(), 0usize..2, 1usize..4).prop_map(
+        |((columns, rank, ties), [has_partition, has_rank, is_long, retracts], offset, limit)| Ranking {
             columns,
             has_partition,
             rank,
@@ -38,6 +39,7 @@ fn rankings() -> impl Strategy<Value = Ranking> {
             offset,
             limit,
             is_long,
+            retracts,
         },
     )
 }
@@ -48,6 +50,7 @@ impl Ranking {
         let optional = [
             (self.has_partition, ", partition: [k]".to_owned()),
             (self.has_rank, ", rank_column: place".to_owned()),
+            (self.retracts, ", changes: full".to_owned()),
             (!ties.is_empty(), format!(", ties: {ties}")),
         ];
         let optional: String = optional.into_iter().filter_map(|(has, text)| has.then_some(text)).collect();

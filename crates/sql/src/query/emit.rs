@@ -41,6 +41,8 @@ struct Emitter<'a> {
 struct Step<'a> {
     node: &'a Node,
     needed: &'a BTreeSet<String>,
+    /// Whether its readers want rows taken back before they are replaced.
+    retracts: bool,
 }
 
 /// Adds the operators that give the rows of the roots.
@@ -52,6 +54,7 @@ pub(super) fn emit(
     warnings: &mut Vec<SqlProblem>,
 ) -> Result<Vec<QueryOutput>> {
     let (needs, reader_counts) = (plan.needs(roots), plan.reader_counts(roots));
+    let retracting = plan.retracting(roots);
     let (late_columns, late_outputs) = Default::default();
     let mut emitter =
         Emitter { plan, settings, job, warnings, place: &plan.place, late_columns, late_outputs };
@@ -64,7 +67,7 @@ pub(super) fn emit(
         if matches!(node.op, Op::Late { .. }) || node.inputs.iter().any(|input| reads_late.contains(input)) {
             reads_late.insert(id);
         }
-        steps.push((id, Step { node, needed }));
+        steps.push((id, Step { node, needed, retracts: retracting[id] }));
     }
     // Late rows come from the operators of all other nodes.
     steps.sort_by_key(|(id, _)| reads_late.contains(id));

@@ -277,6 +277,23 @@ impl<'a> Plan<'a> {
         }
         needs
     }
+
+    /// For each node, whether all who read it would have to remember its rows to take them back. Then it does
+    /// so itself. A sink may do with upserts, which also replace the rows of keys that were forgotten.
+    pub(super) fn retracting(&self, roots: &[NodeId]) -> Vec<bool> {
+        let (mut retracts, readers) = (vec![true; self.nodes.len()], self.reader_counts(roots));
+        roots.iter().for_each(|root| retracts[*root] = false);
+        for (id, node) in self.nodes.iter().enumerate().rev().filter(|(id, _)| readers[*id] > 0) {
+            let needs_retractions = match &node.op {
+                Op::Aggregate(_) | Op::Rank(Rank { last: Some(_), .. }) => true,
+                Op::Join(join) => join.method == Method::Regular,
+                Op::Sort(_) => false,
+                _ => retracts[id],
+            };
+            node.inputs.iter().for_each(|input| retracts[*input] &= needs_retractions);
+        }
+        retracts
+    }
 }
 
 impl Op {

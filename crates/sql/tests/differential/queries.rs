@@ -78,6 +78,7 @@ impl Query {
         let mut generator = Generator { dice, query, made: Vec::new() };
         match generator.dice.below(25) {
             0 => generator.with_session_ttl(),
+            9 => generator.group_with_ttl(),
             1..=8 => generator.timed_step(depth - 1),
             _ => generator.any_step(depth - 1),
         };
@@ -164,8 +165,7 @@ impl Generator<'_> {
     fn any_step(&mut self, depth: u32) -> Relation {
         match self.dice.below(26) {
             0 => return self.join_with_ttl(),
-            1 => return self.group_with_ttl(),
-            2 => return self.full_timed_join(depth),
+            1 | 2 => return self.full_timed_join(depth),
             3 | 4 => {
                 let input = self.timed(depth);
                 return self.keep_last(&input);

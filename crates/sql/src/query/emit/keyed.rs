@@ -33,6 +33,11 @@ pub(super) fn window(kind: &str, lengths: impl IntoIterator<Item = (&'static str
     Value::Map(lengths.chain([("type".to_owned(), text(kind))]).collect())
 }
 
+/// The setting by which an operator takes its rows back itself.
+fn changes(step: Step<'_>) -> Option<(&'static str, Value)> {
+    (step.retracts && step.node.facts.is_updating).then(|| ("changes", text("full")))
+}
+
 fn order_by(order: &[Ordering], columns: &[String]) -> Value {
     texts(order.iter().zip(columns).map(|(by, column)| by.text(&quoted(column))))
 }
@@ -122,6 +127,7 @@ impl Emitter<'_> {
             Span::Unbounded { ttl_us } => {
                 let flush_interval = lifetime(self.settings.mini_batch_us());
                 settings.extend([("state_ttl", lifetime(*ttl_us)), ("flush_interval", flush_interval)]);
+                settings.extend(changes(step));
                 if aggregate.calls.iter().any(|call| call.function == "collect") {
                     self.warn_of_growth(step, *ttl_us, "this keeps every value of every group");
                 } else if !aggregate.keys.is_empty() || aggregate.calls.iter().any(|call| call.is_distinct) {
@@ -256,7 +262,8 @@ impl Emitter<'_> {
                 return Err(SqlProblem::new(self.place.1, reason));
             }
             Ranking::First(time) => self.deduplicate(step, rank, time, stream),
-            Ranking::Last(time) if facts.times.get(time) != Some(&Time::Processing) => {
+            // `last_by_key` keeps no rows that it could take back.
+            Ranking::Last(time) if facts.times.get(time) != Some(&Time::Processing) && !step.retracts => {
                 self.deduplicate(step, rank, time, stream)
             }
             Ranking::Window(..) | Ranking::Last(_) | Ranking::Top => self.top(step, rank, stream),
@@ -299,12 +306,16 @@ impl Emitter<'_> {
         };
         let mut settings = vec![("limit", Value::Integer(limit)), ("rank", text(rank.function))];
         // The newest by processing time is the one that came last.
-        let order = if let Ranking::Last(_) = ranking { &[] } else { rank.order.as_slice() };
+        let order = match ranking {
+            Ranking::Last(time) if facts.times.get(time) == Some(&Time::Processing) => &[],
+            _ => rank.order.as_slice(),
+        };
         if let Ranking::Window(start, end) = ranking {
             wanted.keys.retain(|key| key.as_column().is_none_or(|name| name != start && name != end));
             (wanted.fixed, wanted.finds_late) = (self.own_windows(step, 0, &mut stream, [start, end]), true);
         } else {
             settings.extend((rank.offset > 0).then_some(("offset", Value::Integer(rank.offset))));
+            settings.extend(changes(step));
             settings.extend(matches!(ranking, Ranking::Last(_)).then(|| ("ties", text("last"))));
             settings.extend([
                 ("state_ttl", lifetime(ttl_us)),

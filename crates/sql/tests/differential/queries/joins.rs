@@ -20,7 +20,14 @@ pub(super) const TIMED_KINDS: [Kind; 6] =
 impl Generator<'_> {
     pub(super) fn regular_join(&mut self, left: &Relation, right: &Relation) -> Relation {
         let kind = self.dice.pick(&[Kind::Inner, Kind::Inner, Kind::Left, Kind::Right, Kind::Full]);
-        let text = self.join([&left.from, &right.from], kind, "", &["ts"]);
+        let (side, not) = (self.dice.pick(&["a", "b"]), self.dice.pick(&["", "NOT "]));
+        let more = match self.dice.one_in(6) {
+            true => {
+                format!(" AND {side}.v {not}IN (SELECT d.w FROM {} d WHERE d.k = {side}.k)", self.any(0).from)
+            }
+            false => String::new(),
+        };
+        let text = self.join([&left.from, &right.from], kind, &more, &["ts"]);
         self.add(text, Time::Plain)
     }
 
@@ -56,7 +63,7 @@ impl Generator<'_> {
 
     /// What two rows must have in common.
     pub(super) fn partners(&mut self) -> String {
-        let key = match self.dice.below(14) {
+        let key = match self.dice.below(16) {
             0 => "a.v < b.v",
             1 => "a.k IS NOT DISTINCT FROM b.k",
             2 => "a.k = b.v",
@@ -65,6 +72,8 @@ impl Generator<'_> {
             5 => "a.k + 1 = b.w",
             6 => "a.k = b.k AND a.w IS NOT DISTINCT FROM b.w",
             7 => "a.k = b.k AND a.k = b.w",
+            8 => "(a.k = b.k OR (b.k IS NULL AND a.k IS NULL))",
+            9 => "(a.k = b.k AND a.v > b.v OR a.s = b.s AND b.k = a.k)",
             _ => "a.k = b.k",
         };
         format!("{key}{}", self.dice.clause("AND", &["a", "b"], 3))
@@ -112,21 +121,28 @@ impl Generator<'_> {
 
     pub(super) fn subquery(&mut self, outer: &Relation, inner: &Relation) -> Relation {
         let (not, column) = (self.dice.pick(&["", "NOT "]), self.dice.pick(&["k", "v", "s"]));
-        // A subquery that is not a whole condition can compare with the outer query only by equalities.
         let is_whole = self.dice.one_in(2);
         let on = match self.dice.below(3) {
             0 => self.dice.clause("WHERE", &["b"], 2),
-            _ if is_whole => format!(" WHERE {}", self.partners()),
-            _ => format!(" WHERE b.w = a.w{}", self.dice.clause("AND", &["b"], 3)),
+            _ => format!(" WHERE {}", self.partners()),
         };
         let rest = format!("FROM {} b{on}", inner.from);
-        let question = match self.dice.below(5) {
+        let question = match self.dice.below(8) {
+            5 | 6 => self.quantified(column, &rest),
+            7 => format!("{not}EXISTS (SELECT b.s {rest} GROUP BY b.s HAVING COUNT(*) > a.v)"),
             0 | 1 => format!("{not}EXISTS (SELECT * {rest})"),
             2 if is_whole => format!("(a.k, a.s) {not}IN (SELECT b.k, b.s {rest})"),
             _ => format!("a.{column} {not}IN (SELECT b.{column} {rest})"),
         };
-        let value = format!("(SELECT {} {rest})", self.dice.aggregate("b"));
-        let (w, filter) = match self.dice.below(4) {
+        let value = match self.dice.below(6) {
+            0 => {
+                format!("(SELECT b.v {rest} ORDER BY b.v DESC LIMIT 1{})", self.dice.pick(&["", " OFFSET 1"]))
+            }
+            1 => format!("(SELECT DISTINCT 1 {rest})"),
+            _ => format!("(SELECT {} {rest})", self.dice.aggregate("b")),
+        };
+        let (w, filter) = match self.dice.below(5) {
+            4 => return self.lateral(outer, inner),
             _ if is_whole => ("a.w".to_owned(), format!(" WHERE {question}")),
             0 => ("a.w".to_owned(), format!(" WHERE a.v > 2 OR {question}")),
             1 => (format!("CASE WHEN {question} THEN 1 WHEN NOT ({question}) THEN 0 END"), String::new()),
@@ -134,5 +150,38 @@ impl Generator<'_> {
             _ => (value, String::new()),
         };
         self.add(format!("SELECT a.k, a.v, {w} AS w, a.s, a.ts FROM {} a{filter}", outer.from), Time::Plain)
+    }
+
+    /// SQLite has neither `ANY` nor `ALL`. One comparison that gives `decisive` decides, else one that is unknown.
+    fn quantified(&mut self, column: &str, rest: &str) -> String {
+        let (word, decisive) = self.dice.pick(&[("ANY", "TRUE"), ("SOME", "TRUE"), ("ALL", "FALSE")]);
+        let test = format!("a.{column} {}", self.dice.pick(&["=", "<>", "<", "<=", ">", ">="]));
+        let gives = |result| {
+            format!("EXISTS (SELECT 1 FROM (SELECT b.{column} AS x {rest}) WHERE ({test} x) IS {result})")
+        };
+        let (decides, is_unknown) = (gives(decisive), gives("NULL"));
+        both(
+            format!("({test} {word} (SELECT b.{column} {rest}))"),
+            format!(
+                "(CASE WHEN {decides} THEN {decisive} WHEN {is_unknown} THEN NULL ELSE NOT {decisive} END)"
+            ),
+        )
+    }
+
+    /// Each row with its best partners, or with aggregates over them. SQLite has no `LATERAL`.
+    fn lateral(&mut self, outer: &Relation, inner: &Relation) -> Relation {
+        let (on, [left, right]) = (self.partners(), [&outer.from, &inner.from]);
+        let (word, rest) = (self.dice.pick(&["JOIN", "LEFT JOIN"]), format!("FROM {right} b WHERE {on}"));
+        let (flink, sqlite) = if self.dice.one_in(2) {
+            let call = self.dice.aggregate("b");
+            (format!("{call} AS value {rest}"), format!("json_array((SELECT {call} {rest}))"))
+        } else {
+            let rows =
+                format!("{}b.v AS value {rest} ORDER BY b.v LIMIT 2", self.dice.pick(&["", "DISTINCT "]));
+            (rows.clone(), format!("(SELECT json_group_array(value) FROM (SELECT {rows}))"))
+        };
+        let rows = both(format!("LATERAL (SELECT {flink})"), format!("json_each({sqlite})"));
+        let text = format!("SELECT a.k, a.v, u.value AS w, a.s, a.ts FROM {left} a {word} {rows} u ON TRUE");
+        self.add(text, Time::Plain)
     }
 }

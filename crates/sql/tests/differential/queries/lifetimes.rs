@@ -47,7 +47,8 @@ impl Generator<'_> {
         )
     }
 
-    /// The result of a key is that of its rows since it was last forgotten.
+    /// The result of a key is that of its rows since it was last forgotten. Only a sink replaces the result
+    /// from before that, so no step follows.
     pub(super) fn group_with_ttl(&mut self) -> Relation {
         let input = self.arriving();
         let (tables, ttl, name) = (self.in_lockstep(&[&input]), self.dice.between(1, 3), &input.name);

@@ -61,6 +61,16 @@ impl Generator<'_> {
     pub(super) fn aggregates(&mut self, from: &str, grouping: &Grouping, window: Option<&str>) -> String {
         let dice = &mut *self.dice;
         let [k, v, w, tested] = [(); 4].map(|()| dice.aggregate("a"));
+        // The order of collected values depends on timing; their number and length do not.
+        let distinct = dice.pick(&["", "DISTINCT "]);
+        let v = match dice.below(10) {
+            0 => both(
+                format!("CHAR_LENGTH(LISTAGG({distinct}a.s))"),
+                format!("LENGTH(GROUP_CONCAT({distinct}a.s))"),
+            ),
+            1 => both("CARDINALITY(ARRAY_AGG(a.v))", "COUNT(*)"),
+            _ => v,
+        };
         let [s, ts] = ["s", "ts"].map(|column| format!("{}(a.{column})", dice.pick(&["MIN", "MAX"])));
         let ts = window.map_or(format!("{ts} AS ts"), str::to_owned);
         let filter = if grouping.has_filter { dice.clause("WHERE", &["a"], 1) } else { String::new() };

@@ -98,7 +98,12 @@ impl Generator<'_> {
         let rank = |name: &str, count: &str, frame: &str| {
             both(format!("{name}() OVER ({over}) + 0"), of_frame(count, frame))
         };
-        let w = match self.dice.below(8) {
+        let w = match self.dice.below(9) {
+            8 => {
+                let (flink, sqlite) = self.frame(has_order);
+                let length = of_frame("LENGTH(GROUP_CONCAT(a.s, '--'))", &sqlite);
+                both(format!("CHAR_LENGTH(LISTAGG(a.s, '--') OVER ({over}{flink}))"), length)
+            }
             0 => rank("RANK", "COUNT(*) + 1", "a.ts < o.ts"),
             1 => rank("DENSE_RANK", "COUNT(DISTINCT a.ts)", "a.ts <= o.ts"),
             2 if has_order => rank("ROW_NUMBER", "COUNT(*)", "a.n <= o.n"),
@@ -158,7 +163,11 @@ impl Generator<'_> {
         let lower = self.dice.between(-4, 1);
         let upper = lower + self.dice.between(0, 5);
         let (from, to) = (shifted("a.ts", lower), shifted("a.ts", upper));
-        let bounds = match self.dice.below(4) {
+        let bounds = match self.dice.below(5) {
+            4 => format!(
+                " AND b.ts BETWEEN {} AND {to}",
+                both(format!("TIMESTAMPADD(SECOND, {lower}, a.ts)"), &from)
+            ),
             0 => format!(" AND b.ts > {from} AND b.ts <= {to}"),
             1 => format!(" AND {} >= a.ts AND b.ts < {to}", shifted("b.ts", -lower)),
             _ => format!(" AND b.ts BETWEEN {from} AND {to}"),
