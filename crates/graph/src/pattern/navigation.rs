@@ -22,13 +22,14 @@ use super::{IS_FINAL, IS_TIMEOUT, MATCH_ID, Pattern, RowsPerMatch, Variables};
 pub const OFFSET_MAX: u32 = 1_000;
 
 /// The functions that read a match.
-const FUNCTIONS: [&str; 12] = [
+const FUNCTIONS: [&str; 13] = [
     "first",
     "last",
     "prev",
     "next",
     "count",
     "sum",
+    "collect",
     "avg",
     "min",
     "max",
@@ -140,6 +141,8 @@ pub enum Aggregate {
     Min,
     /// The greatest.
     Max,
+    /// All of them, as an array.
+    Collect,
 }
 
 impl Formulas {
@@ -501,6 +504,8 @@ impl Binder<'_> {
             "sum" => read(name, sum),
             "min" => read(name, Aggregate::Min),
             "max" => read(name, Aggregate::Max),
+            "collect" if is_distinct => Err(format!("'{name}' takes no DISTINCT")),
+            "collect" => read(name, Aggregate::Collect),
             _ => {
                 let (sum, count) =
                     (read(format!("sum of {name}"), sum)?, read(format!("count of {name}"), count)?);
@@ -513,7 +518,10 @@ impl Binder<'_> {
     fn read(&mut self, name: String, reading: Reading) -> Result<String, String> {
         use self::{Aggregate::*, ReadingKind::*};
         let needs_match = reading.is_final
-            || matches!(reading.kind, MatchNumber | MatchTime | Aggregate(CountDistinct | SumDistinct, _));
+            || matches!(
+                reading.kind,
+                MatchNumber | MatchTime | Aggregate(CountDistinct | SumDistinct | Collect, _)
+            );
         if needs_match && self.defined.is_some() {
             return Err(format!("'{name}' is only known of a whole match: it may stand in a measure only"));
         }
@@ -524,6 +532,7 @@ impl Binder<'_> {
             MatchNumber | Aggregate(Count | CountDistinct, _) => DataType::Int64,
             MatchTime => event_time_type(),
             Aggregate(Sum | SumDistinct, value) => AggregateFunction::Sum.output_type(value.map(type_of))?,
+            Aggregate(Collect, value) => AggregateFunction::Collect.output_type(value.map(type_of))?,
             Aggregate(Min, value) => AggregateFunction::Min.output_type(value.map(type_of))?,
             Aggregate(Max, value) => AggregateFunction::Max.output_type(value.map(type_of))?,
         };

@@ -12,6 +12,7 @@ use arrow_schema::{DataType, SchemaRef};
 use arrow_select::take::take;
 use weir_expr::Expression;
 use weir_graph::pattern::Variables;
+use weir_graph::pattern::automaton::Label;
 use weir_graph::pattern::navigation::{self, Aggregate, Reading, ReadingKind};
 use weir_operator_api::{BadRecord, Result};
 use weir_state::ByteColumn;
@@ -21,6 +22,7 @@ use super::program::{Program, compile};
 use super::registers::{Registers, Taken};
 use super::values::{Cell, CellType, NULL, Values};
 use crate::bad_rows::{BAD_EXPRESSION, bad_rows};
+use crate::window::accumulator::collect::arrays;
 
 /// A compiled condition or measure.
 pub(super) struct Formula {
@@ -51,6 +53,8 @@ pub(super) struct Progress<'a> {
 pub(super) struct Subject<'a> {
     pub(super) partition: &'a Partition,
     pub(super) start: Position,
+    /// The variables of its rows; none while it is under way.
+    pub(super) labels: &'a [Label],
     pub(super) running: Progress<'a>,
     pub(super) whole: Progress<'a>,
     pub(super) number: Cell,
@@ -61,7 +65,7 @@ impl<'a> Subject<'a> {
     /// A match that is under way.
     #[inline]
     pub(super) fn open(partition: &'a Partition, start: Position, running: Progress<'a>) -> Self {
-        Subject { partition, start, running, whole: running, number: NULL, time: NULL }
+        Subject { partition, start, labels: &[], running, whole: running, number: NULL, time: NULL }
     }
 }
 
@@ -69,6 +73,8 @@ impl<'a> Subject<'a> {
 #[derive(Default)]
 pub(super) struct Questions {
     columns: Vec<Vec<Cell>>,
+    /// The items of the columns that are arrays, by column. Their cells are the lengths.
+    items: BTreeMap<usize, Vec<Cell>>,
     pub(super) len: usize,
 }
 
@@ -160,7 +166,7 @@ impl Formula {
             questions.columns.resize(self.sources.len(), Vec::new());
         }
         questions.len += 1;
-        for (source, column) in self.sources.iter().zip(&mut questions.columns) {
+        for (index, (source, column)) in self.sources.iter().zip(&mut questions.columns).enumerate() {
             let progress = if source.reading.is_final { subject.whole } else { subject.running };
             let cell = source.cell.map_or(progress.current, |cell| progress.registers[cell]);
             column.push(match source.reading.kind {
@@ -169,6 +175,16 @@ impl Formula {
                         subject.partition.shifted(subject.start, position, shift, program)
                     })
                     .map_or(NULL, |row| values.cell(row.slot, value)),
+                ReadingKind::Aggregate(Aggregate::Collect, Some(value)) => {
+                    let rows = (subject.start..).zip(subject.labels);
+                    let rows =
+                        rows.filter(|(_, label)| (source.reading.variables >> label.variable) & 1 == 1);
+                    let items =
+                        rows.map(|(position, _)| values.cell(subject.partition.row(position).slot, value));
+                    let items = items.filter(|item| *item != NULL).take(cell as usize);
+                    questions.items.entry(index).or_default().extend(items);
+                    cell
+                }
                 ReadingKind::Classifier(_) | ReadingKind::Aggregate(..) => cell,
                 ReadingKind::MatchNumber => subject.number,
                 ReadingKind::MatchTime => subject.time,
@@ -193,7 +209,13 @@ impl Formula {
                     *sum = NULL;
                 }
             }
-            columns.push(self.column(index, cells, values, program)?);
+            columns.push(match self.sources[index].reading.kind {
+                ReadingKind::Aggregate(Aggregate::Collect, Some(value)) => {
+                    let items = values.array(value, &questions.items.remove(&index).unwrap_or_default())?;
+                    arrays(items, &cells.iter().map(|length| *length as usize).collect::<Vec<_>>())?
+                }
+                _ => self.column(index, cells, values, program)?,
+            });
             cells.clear();
         }
         let options = RecordBatchOptions::new().with_row_count(Some(std::mem::take(&mut questions.len)));

@@ -84,7 +84,9 @@ impl Registers {
         self.initial.extend(match kind {
             RegisterKind::Last(count) => vec![NULL; count],
             RegisterKind::First(offset) => vec![NULL, Cell::from(offset)],
-            RegisterKind::Aggregate(Aggregate::Count | Aggregate::CountDistinct, _) => vec![0],
+            RegisterKind::Aggregate(Aggregate::Count | Aggregate::CountDistinct | Aggregate::Collect, _) => {
+                vec![0]
+            }
             RegisterKind::Aggregate(..) => vec![NULL],
         });
         Some(at)
@@ -125,7 +127,8 @@ impl Registers {
 #[inline]
 fn accumulate(aggregate: Aggregate, (old, new): (Cell, Cell), value: usize, values: &Values) -> Cell {
     match aggregate {
-        Aggregate::Count | Aggregate::CountDistinct => old + 1,
+        // The values themselves are read from the rows of the match, as many as were counted.
+        Aggregate::Count | Aggregate::CountDistinct | Aggregate::Collect => old + 1,
         _ if old == NULL => new,
         Aggregate::Min if values.compare(value, new, old) == Ordering::Less => new,
         Aggregate::Max if values.compare(value, new, old) == Ordering::Greater => new,

@@ -121,7 +121,7 @@ impl Gathered<'_> {
         let number = if finding.ending == Ending::Match { Cell::from(finding.number) } else { NULL };
         let time = Cell::from(finding.time.max(self.time_min));
         let mut ask = |running: Progress<'_>, slot: u32| {
-            let subject = Subject { partition, start: finding.start, running, whole, number, time };
+            let subject = Subject { partition, start: finding.start, labels, running, whole, number, time };
             for (measure, questions) in program.measures.iter().zip(&mut self.questions) {
                 measure.ask(questions, &subject, values, program);
             }

@@ -169,6 +169,16 @@ fn absence_is_a_timeout_also_of_a_key_on_disk() {
 }
 
 #[test]
+fn collect_has_the_values_of_a_variable_so_far_or_in_the_end() {
+    let settings = "pattern: A B+ C
+        define.A: v = 0
+        define.C: v > 5
+        rows: all
+        measures: collect(B.v) AS so_far; FINAL collect(CAST(v AS STRING)) AS whole";
+    check(settings, "rows a 0 1 | a 2 2 | a - 3 | a 3 4 | a 9 5\nwm max", expect![[r#""#]]);
+}
+
+#[test]
 fn provisional_match_is_withdrawn_or_confirmed() {
     check(
         &format!("{CARD_TESTING}\nemit_early: true"),
