@@ -88,6 +88,10 @@ impl PhysicalGraph {
         let key = resolved.kind.partition_key();
         let partitioned_by = match &resolved.kind {
             OperatorKind::WindowJoin(_) | OperatorKind::WindowTopN(_) => None,
+            // Each result has a left row, and leaves the subtask of its key.
+            OperatorKind::Join(join) if !join.is_timed() && !join.join_type.keeps_unmatched(join::RIGHT) => {
+                resolved.kind.input_key(join::LEFT)
+            }
             _ if key.is_some() => key.clone(),
             OperatorKind::Filter(_) | OperatorKind::Quality(_) => {
                 let input = &resolved.inputs[0];

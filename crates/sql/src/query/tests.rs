@@ -100,6 +100,20 @@ fn sorted_rows_stay_in_one_subtask_up_to_their_sink() {
 }
 
 #[test]
+fn ranking_by_the_key_of_a_join_needs_no_exchange_if_no_result_lacks_it() {
+    let exchanges = |join: &str| {
+        let script = format!(
+            "SET 'parallelism.default' = '2'; INSERT INTO sink SELECT w, v FROM a {join} b ON a.k = b.k
+            QUALIFY ROW_NUMBER() OVER (PARTITION BY a.k ORDER BY v, b.k) = 1"
+        );
+        let steps = declared().prepare(&script, &BTreeMap::new(), &FakeConnectors).expect("a job");
+        let Some(Step::Insert(prepared)) = steps.last() else { panic!("an insert") };
+        weir_graph::plan::plan(&prepared.job, &FakeConnectors).expect("it was checked").edges.len()
+    };
+    assert_eq!(["JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"].map(exchanges), [2, 2, 3, 3]);
+}
+
+#[test]
 fn projections_that_double_a_value_do_not_double_its_text() {
     let query =
         (0..40).fold("SELECT v FROM a".to_owned(), |inner, _| format!("SELECT v + v AS v FROM ({inner})"));
