@@ -39,7 +39,8 @@ pub(super) fn parse(tokens: &[TokenWithSpan]) -> Result<Queries> {
     }
     let mut all = Vec::new();
     let (mut rest, mut opened): (Vec<TokenWithSpan>, Vec<usize>) = (Vec::new(), Vec::new());
-    for token in tokens {
+    // A hint before the query is that of the table of an INSERT.
+    for token in tokens.iter().skip_while(|token| is_blank(token)) {
         match token.token {
             Token::LParen if opened.len() == PARENTHESES_DEPTH_MAX => {
                 return Err(SqlProblem::new(
