@@ -72,9 +72,9 @@ fn build(top: &updating::TopN, keeping: Keeping, context: &OperatorContext) -> R
         ready: VecDeque::new(),
         is_upsert: top.is_upsert(),
         repeats: ttl_us.is_some() && top.limit == 1 && ties == TieOrder::LastInFront,
-        retracts: top.folding.retracts,
         has_rank: top.rank_column.is_some(),
         is_finished: false,
+        retracts: top.folding.retracts,
         output: context.output.clone(),
         batch_rows: context.batch_rows.max(1),
         clock: Arc::clone(&context.clock),
@@ -95,10 +95,10 @@ struct RunningTopN {
     is_upsert: bool,
     /// Whether a row also replaces an equal one.
     repeats: bool,
-    /// Whether the row in a place is taken back before it is replaced.
-    retracts: bool,
     has_rank: bool,
     is_finished: bool,
+    /// Whether the row in a place is taken back before it is replaced.
+    retracts: bool,
     output: SchemaRef,
     batch_rows: usize,
     clock: Arc<dyn Clock>,
