@@ -26,7 +26,7 @@ pub(super) struct Field {
     pub(super) qualifier: Option<String>,
     pub(super) name: String,
     pub(super) value: Scalar,
-    /// Whether it is found only with its qualifier: `USING` has merged it with another, or a join has added it.
+    /// Whether it is found only with its qualifier: `USING` has merged it, or a join has added it.
     pub(super) is_hidden: bool,
 }
 

@@ -236,7 +236,7 @@ impl<'a> Binder<'a> {
         if question.is_negated { self.formula("NOT _0", &[&yes]) } else { Ok(yes) }
     }
 
-    /// The value of a comparison with `ANY` or `ALL`. The least and the greatest value of the subquery decide.
+    /// The value of a comparison with `ANY` or `ALL`. The subquery's least and greatest value decide.
     fn quantified(&mut self, rows: &mut Rows<'a>, expr: &Expr) -> Result<Scalar> {
         let any = as_any(expr).ok_or_else(|| self.plan.problem("ANY and ALL follow a comparison"))?;
         self.subqueries(rows, &[any.value])?;

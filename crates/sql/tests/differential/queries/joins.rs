@@ -152,7 +152,7 @@ impl Generator<'_> {
         self.add(format!("SELECT a.k, a.v, {w} AS w, a.s, a.ts FROM {} a{filter}", outer.from), Time::Plain)
     }
 
-    /// SQLite has neither `ANY` nor `ALL`. One comparison that gives `decisive` decides, else one that is unknown.
+    /// SQLite has neither `ANY` nor `ALL`. A comparison that is `decisive` decides, else an unknown one.
     fn quantified(&mut self, column: &str, rest: &str) -> String {
         let (word, decisive) = self.dice.pick(&[("ANY", "TRUE"), ("SOME", "TRUE"), ("ALL", "FALSE")]);
         let test = format!("a.{column} {}", self.dice.pick(&["=", "<>", "<", "<=", ">", ">="]));
