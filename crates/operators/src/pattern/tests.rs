@@ -175,7 +175,21 @@ fn collect_has_the_values_of_a_variable_so_far_or_in_the_end() {
         define.C: v > 5
         rows: all
         measures: collect(B.v) AS so_far; FINAL collect(CAST(v AS STRING)) AS whole";
-    check(settings, "rows a 0 1 | a 2 2 | a - 3 | a 3 4 | a 9 5\nwm max", expect![[r#""#]]);
+    check(
+        settings,
+        "rows a 0 1 | a 2 2 | a - 3 | a 3 4 | a 9 5\nwm max",
+        expect![[r#"
+        > rows a 0 1 | a 2 2 | a - 3 | a 3 4 | a 9 5
+        > wm max
+          main (k v t so_far whole)
+          main a 0 1 - [0, 2, 3, 9]
+          main a 2 2 [2] [0, 2, 3, 9]
+          main a - 3 [2] [0, 2, 3, 9]
+          main a 3 4 [2, 3] [0, 2, 3, 9]
+          main a 9 5 [2, 3] [0, 2, 3, 9]
+          wm max
+    "#]],
+    );
 }
 
 #[test]
