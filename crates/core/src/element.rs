@@ -60,4 +60,6 @@ pub enum OutputTag {
     /// How many rows have broken the rules of a quality operator, counted per subtask. The planner leads them
     /// to the operator that adds them up.
     Counts,
+    /// Events for which the shadow of a rule, or its active version, has fired.
+    Shadow,
 }

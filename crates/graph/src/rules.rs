@@ -30,8 +30,6 @@ pub const RULES_SAMPLE: &str = "rules_sample";
 pub const RULES_CHECK: &str = "rules_check";
 /// The input of `rules` and of its check by which rules come.
 pub const RULE_INPUT: usize = 1;
-/// The output `shadow`. It has the tag of an operator's second stream of rows.
-pub const SHADOW: OutputTag = OutputTag::Raw;
 
 /// The values of `difference` on the shadow output: which versions of a rule fired for an event.
 pub const DIFFERENCES: [&str; 3] = ["both", "shadow_only", "active_only"];

@@ -213,7 +213,7 @@ fn read_input(
         "late" if kind.is_none_or(OperatorKind::has_late_output) => OutputTag::Late,
         // The counts of the subtasks; `resolve` puts the operator between that adds them up.
         "results" if kind.is_none_or(|kind| matches!(kind, OperatorKind::Quality(_))) => OutputTag::Counts,
-        "shadow" if kind.is_none_or(|kind| matches!(kind, OperatorKind::Rules(_))) => crate::rules::SHADOW,
+        "shadow" if kind.is_none_or(|kind| matches!(kind, OperatorKind::Rules(_))) => OutputTag::Shadow,
         "late" | "results" | "shadow" => {
             return Err((format!("'{uid}' ({}) has no {output} output", job.operators[from].kind), None));
         }

@@ -19,8 +19,8 @@ use std::time::Duration;
 use arrow_array::cast::AsArray;
 use arrow_array::{RecordBatch, StringArray};
 use arrow_schema::{DataType, SchemaRef};
-use weir_core::{Batch, Clock, EventTime};
-use weir_graph::rules::{RULE_INPUT, Rule, RuleBook, Rules, SHADOW, appended, shadow_fields};
+use weir_core::{Batch, Clock, EventTime, OutputTag};
+use weir_graph::rules::{RULE_INPUT, Rule, RuleBook, Rules, appended, shadow_fields};
 use weir_operator_api::{
     BadRecord, Gauges, Operator, OperatorContext, OperatorError, Output, Progress, Result,
 };
@@ -188,8 +188,8 @@ impl RulesOperator {
         let decisions = Decisions::new(&batch.records, &self.running, &outcomes, &self.settings.actions);
         let differences = decisions.differences();
         out.emit(batch.with_records(decisions.records(&self.outputs.0, self.book.revision())?));
-        if !differences.is_empty() && out.is_connected(SHADOW) {
-            out.emit_to(SHADOW, batch.with_records(decisions.shadow_records(&self.outputs.1, &differences)?));
+        if !differences.is_empty() && out.is_connected(OutputTag::Shadow) {
+            out.emit_to(OutputTag::Shadow, batch.with_records(decisions.shadow_records(&self.outputs.1, &differences)?));
         }
         differences.iter().for_each(|found| self.running[found.shadow].differences[found.kind] += 1);
         if !self.letters.is_empty() {

@@ -141,6 +141,7 @@ pub(crate) fn tag_name(tag: OutputTag) -> &'static str {
         OutputTag::DeadLetter => "dead",
         OutputTag::Raw => "raw",
         OutputTag::Counts => "counts",
+        OutputTag::Shadow => "shadow",
     }
 }
 

@@ -103,6 +103,7 @@ fn route_to_proto(route: &Route) -> v1::Route {
         OutputTag::DeadLetter => v1::OutputTag::DeadLetter,
         OutputTag::Raw => v1::OutputTag::Raw,
         OutputTag::Counts => v1::OutputTag::Counts,
+        OutputTag::Shadow => v1::OutputTag::Shadow,
     };
     let target = match route.target {
         Target::Operator { index, input } => {
@@ -220,6 +221,7 @@ fn route_from_proto(route: v1::Route) -> Result<Route, ConvertError> {
         v1::OutputTag::DeadLetter => OutputTag::DeadLetter,
         v1::OutputTag::Raw => OutputTag::Raw,
         v1::OutputTag::Counts => OutputTag::Counts,
+        v1::OutputTag::Shadow => OutputTag::Shadow,
     };
     let target = match route.target {
         None => return Err(ConvertError::new("target", "is missing")),

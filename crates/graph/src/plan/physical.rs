@@ -212,9 +212,7 @@ pub(crate) fn output_schema(operator: &ResolvedOperator, output: OutputTag) -> S
             (_, inputs) => inputs.first().map_or_else(dead_letter_schema, |input| Arc::clone(&input.schema)),
         },
         OutputTag::Counts => counts_schema(),
-        rules::SHADOW if matches!(operator.kind, OperatorKind::Rules(_)) => {
-            rules::appended(&operator.inputs[0].schema, rules::shadow_fields())
-        }
+        OutputTag::Shadow => rules::appended(&operator.inputs[0].schema, rules::shadow_fields()),
         OutputTag::Main | OutputTag::Raw => Arc::clone(&operator.output),
     }
 }

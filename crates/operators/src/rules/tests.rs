@@ -96,13 +96,13 @@ fn decisions_name_rules_and_values_and_shadows_their_differences() {
           main (k v t* action score rule rule_version fired skipped revision)
           main a 1 1 allow 0.0 - - [] - 3
           main a 9 2 allow 0.0 - - [] - 3
-          raw (k v t* rule rule_version active_version difference action shadow_action shadow_values)
-          raw a 9 2 big 2 1 shadow_only allow review "{\"v\":9}"
+          shadow (k v t* rule rule_version active_version difference action shadow_action shadow_values)
+          shadow a 9 2 big 2 1 shadow_only allow review "{\"v\":9}"
           (more)
           main b 11 3 block 3.0 big 1 [{rule: big, version: 1, action: block, score: 2.0, values: {"v":11}}, {rule: known, version: 1, action: review, score: 1.0, values: {"k":"b"}}] - 3
           main a 30 4 block 2.0 big 1 [{rule: big, version: 1, action: block, score: 2.0, values: {"v":30}}] - 3
-          raw b 11 3 big 2 1 both block review "{\"v\":11}"
-          raw a 30 4 big 2 1 active_only block allow "{\"v\":30}"
+          shadow b 11 3 big 2 1 both block review "{\"v\":11}"
+          shadow a 30 4 big 2 1 active_only block allow "{\"v\":30}"
           (more)
           main a - 5 allow 0.0 - - [] - 3
     "#]].assert_eq(&subtask.run("rows a 1 1 | a 9 2 | b 11 3 | a 30 4 | a - 5"));
