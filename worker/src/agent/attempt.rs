@@ -699,7 +699,7 @@ impl<'a> ChannelWiring<'a> {
         for edge in plan.inputs_of(task.vertex) {
             let name = &self.edge_names[edge.id.index()];
             if edge.partitioning == weir_graph::Partitioning::Broadcast {
-                gate.set_timeless(edge.input);
+                gate.set_broadcast(edge.input);
             }
             let (senders, receivers) = parallelism(plan, edge);
             for source in (0..senders)

@@ -60,6 +60,12 @@ impl Aligner {
         self.current.is_some() && self.channels[channel].has_arrived
     }
 
+    /// Whether the barrier of a checkpoint has yet to arrive on a channel.
+    pub fn awaits(&self, channel: usize, checkpoint: CheckpointId) -> bool {
+        let Channel { has_ended, has_arrived } = self.channels[channel];
+        !(self.is_past(checkpoint) || has_ended || has_arrived && self.current() == Some(checkpoint))
+    }
+
     /// A barrier arrived on a channel.
     pub fn on_barrier(&mut self, channel: usize, barrier: Barrier) -> AlignmentVerdict {
         let Barrier { checkpoint, passage } = barrier;

@@ -97,8 +97,8 @@ pub struct Gate {
     watermarks: Option<Vec<EventTime>>,
     /// The greatest time of channels that had ended before the restore.
     input_end: Option<EventTime>,
-    /// Inputs whose rows have no event time.
-    timeless_inputs: Vec<usize>,
+    /// Inputs whose rows go to all subtasks.
+    broadcast_inputs: Vec<usize>,
 }
 
 #[derive(Debug, Default)]
@@ -149,15 +149,16 @@ impl Gate {
         self.channels.len() - 1
     }
 
-    /// The channels of this input hold no watermark back.
-    pub fn set_timeless(&mut self, input: usize) {
-        self.timeless_inputs.push(input);
+    /// The rows of this input go to all subtasks. Its channels hold no watermark back, and no barrier
+    /// overtakes on them.
+    pub fn set_broadcast(&mut self, input: usize) {
+        self.broadcast_inputs.push(input);
     }
 
-    /// The channels that hold no watermark back.
-    pub fn timeless_channels(&self) -> Vec<usize> {
-        let is_timeless = |channel: &usize| self.timeless_inputs.contains(&self.input_of(*channel));
-        (0..self.channels.len()).filter(is_timeless).collect()
+    /// The channels of such inputs.
+    pub fn broadcast_channels(&self) -> Vec<usize> {
+        let is_broadcast = |channel: &usize| self.broadcast_inputs.contains(&self.input_of(*channel));
+        (0..self.channels.len()).filter(is_broadcast).collect()
     }
 
     /// How many channels there are.
@@ -182,7 +183,28 @@ impl Gate {
     ///
     /// **Errors**: a channel broke, or its data cannot be read.
     pub fn try_next(&mut self) -> Result<Option<ReceivedElement>, TaskError> {
-        let Some(QueuedElement { channel, payload, bytes }) = self.pop() else {
+        let item = self.pop();
+        self.read(item)
+    }
+
+    /// Waits for the next element of one channel, also if that is blocked. Those of all others stay where
+    /// they are. **Cancel safety**: loses nothing.
+    pub async fn next_of(&mut self, channel: usize) -> Result<ReceivedElement, TaskError> {
+        loop {
+            self.taken.append(&mut self.shared.queue.lock().items);
+            let item = self.blocked[channel].items.pop_front().or_else(|| {
+                let first = self.taken.iter().position(|item| item.channel == channel)?;
+                self.taken.remove(first)
+            });
+            if let Some(received) = self.read(item)? {
+                return Ok(received);
+            }
+            self.shared.readable.notified().await;
+        }
+    }
+
+    fn read(&self, item: Option<QueuedElement>) -> Result<Option<ReceivedElement>, TaskError> {
+        let Some(QueuedElement { channel, payload, bytes }) = item else {
             return match &*self.shared.failure.lock() {
                 Some(error) => Err(error.clone()),
                 None => Ok(None),

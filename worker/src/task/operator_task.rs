@@ -1,6 +1,7 @@
 //! The loop of a task that reads from exchanges: takes the next element from the gate and passes it through
 //! the chain. A barrier that has waited long enough comes first: between two elements it overtakes the
-//! elements in the gate.
+//! elements in the gate. Those of a broadcast it does not overtake: all subtasks have seen the same of them
+//! at a barrier.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,15 +65,19 @@ pub async fn run(
         };
         return task.apply(end).await;
     }
-    for channel in task.gate.timeless_channels() {
+    for channel in task.gate.broadcast_channels() {
         let change = task.valve.on_watermark(channel, EventTime::MAX);
         task.apply(change).await?;
     }
     loop {
-        if let Some(checkpoint) = task.runner.overtake_timer.overtaking() {
+        let overtaking = task.runner.overtake_timer.overtaking();
+        let broadcast = overtaking.and_then(|checkpoint| task.broadcast_before(checkpoint));
+        if let (Some(checkpoint), None) = (overtaking, broadcast) {
             task.overtake(checkpoint).await?;
         }
-        let woken = if task.runner.is_full() && !task.runner.awaits_last_barrier() {
+        let woken = if let Some(channel) = broadcast {
+            task.wait_for_broadcast(channel, orders).await?
+        } else if task.runner.is_full() && !task.runner.awaits_last_barrier() {
             task.wait_for_room(orders).await?
         } else {
             match task.gate.try_next()? {
@@ -137,6 +142,32 @@ impl OperatorLoop<'_> {
             }
         };
         counters.watch(TaskActivity::BackPressured, wait).await
+    }
+
+    /// A channel of a broadcast that has not been read up to the barrier of a checkpoint.
+    fn broadcast_before(&self, checkpoint: CheckpointId) -> Option<usize> {
+        self.gate.broadcast_channels().into_iter().find(|channel| self.aligner.awaits(*channel, checkpoint))
+    }
+
+    /// Waits for the next element of a broadcast, an order, or the next flush. The wait is short: the barrier
+    /// overtakes at the sender too.
+    async fn wait_for_broadcast(
+        &mut self,
+        channel: usize,
+        orders: &mut mpsc::Receiver<TaskOrder>,
+    ) -> Result<OperatorWakeup, TaskError> {
+        let runner = &*self.runner;
+        let (deadline, clock, counters) =
+            (runner.deadline(), Arc::clone(&runner.clock), Arc::clone(&runner.counters));
+        let wait = async {
+            tokio::select! {
+                biased;
+                received = self.gate.next_of(channel) => received.map(OperatorWakeup::Received),
+                order = orders.recv(), if !orders.is_closed() => Ok(OperatorWakeup::Order(order)),
+                () = TaskRunner::wait_for_deadline(deadline, clock.as_ref()) => Ok(OperatorWakeup::Timer),
+            }
+        };
+        counters.watch(TaskActivity::Idle, wait).await
     }
 
     /// Processes one element; `true` when it was the last.

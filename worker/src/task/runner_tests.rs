@@ -553,3 +553,53 @@ async fn savepoint_of_a_stop_waits_once_for_all_sinks_and_not_for_long() {
     }
     assert_eq!([alerts.said(), letters.said()], [["3 rows", "saves 3", "hands over"]; 2]);
 }
+
+/// Notes the inputs of its rows, and its barriers.
+struct Inputs(Arc<Mutex<Vec<String>>>);
+
+impl Operator for Inputs {
+    fn process(&mut self, input: usize, _: Batch, _: &mut dyn Output) -> Result<Progress> {
+        self.0.lock().push(format!("input {input}"));
+        Ok(Progress::Done)
+    }
+
+    fn on_barrier(&mut self, _: &mut dyn Output) -> Result<Progress> {
+        self.0.lock().push("barrier".to_owned());
+        Ok(Progress::Done)
+    }
+}
+
+/// A subtask under backpressure switched its rules one barrier after the others, or many.
+#[tokio::test]
+async fn barrier_overtakes_no_broadcast() {
+    let (TestTask { mut runner, .. }, seen) = (task(), Arc::new(Mutex::new(Vec::new())));
+    let body = NodeBody::Operator(Some(Box::new(Inputs(Arc::clone(&seen)))));
+    let (plan, parts) = ([planned("rules", Vec::new())], vec![(body, Arc::default())]);
+    (runner.chain, runner.sinks) = (Chain::new(&plan, parts, Arc::clone(&runner.clock), 0), Vec::new());
+    let mut gate = Gate::new(Arc::clone(&runner.overtake_timer));
+    gate.set_broadcast(1);
+    let [events, broadcast] = [0, 1].map(|input| {
+        let (schema, sender) = (rows(0).records.schema(), SubtaskIndex(0));
+        gate.open_local(ChannelInput { input, schema, edge: "e".into(), sender }, 1 << 20)
+    });
+    let (orders, mut ordered) = mpsc::channel(4);
+    let barrier = |id| StreamElement::Barrier(Barrier { passage: Passage::Overtakes, ..cut(id).barrier });
+    let (batch, taken) = (|| StreamElement::Batch(rows(1)), || std::mem::take(&mut *seen.lock()));
+    [batch(), barrier(1)].into_iter().for_each(|element| events.push(element, 1));
+    let mut running = pin!(operator_task::run(&mut runner, &mut gate, &mut ordered));
+    waits(&mut running).await;
+    [batch(), barrier(1), batch()].into_iter().for_each(|element| broadcast.push(element, 1));
+    waits(&mut running).await;
+    assert_eq!(taken(), ["input 1", "barrier", "input 0", "input 1"]);
+
+    [batch(), barrier(2)].into_iter().for_each(|element| events.push(element, 1));
+    waits(&mut running).await;
+    orders.try_send(TaskOrder::Aborted(CheckpointId(2))).expect("has room");
+    waits(&mut running).await;
+    assert_eq!(taken(), ["input 0"], "a barrier that never comes is not waited for");
+
+    [batch(), barrier(3)].into_iter().for_each(|element| events.push(element, 1));
+    broadcast.push(StreamElement::EndOfInput, 1);
+    waits(&mut running).await;
+    assert_eq!(taken(), ["barrier", "input 0"]);
+}
