@@ -79,6 +79,8 @@ pub(crate) enum EventKind {
     PublicationResumed,
     /// A record that kills its task goes to the dead letters.
     RecordSetAside,
+    /// A rule failed too often or was too slow.
+    RuleSwitchedOff,
     /// Too many records are bad.
     ErrorBudgetSpent,
     /// No more than are allowed.
@@ -121,6 +123,7 @@ impl EventKind {
             EventKind::PublicationDelayed => "publication-delayed",
             EventKind::PublicationResumed => "publication-resumed",
             EventKind::RecordSetAside => "record-set-aside",
+            EventKind::RuleSwitchedOff => "rule-switched-off",
             EventKind::ErrorBudgetSpent => "error-budget-spent",
             EventKind::ErrorBudgetKept => "error-budget-kept",
             EventKind::Finished => "finished",

@@ -19,7 +19,7 @@ use weir_proto::session::Outgoing;
 use weir_proto::v1::coordinator_message::Message;
 use weir_proto::v1::{
     AddSplits, Cancel, CancelTask, CheckpointAborted, CheckpointCompleted, CoordinatorMessage, Deploy,
-    FencingToken, HeartbeatAnswered, PinOutput, Publish, Start, Stop, TaskId, TriggerCheckpoint,
+    FencingToken, HeartbeatAnswered, Notify, PinOutput, Publish, Start, Stop, TaskId, TriggerCheckpoint,
 };
 
 /// How many orders a worker may leave untaken. It gets about three per job, and for each checkpoint two and
@@ -216,6 +216,11 @@ impl WorkerLink {
     /// Gives a source task new splits.
     pub(crate) fn add_splits(&self, order: AddSplits) {
         self.send(Message::AddSplits(order));
+    }
+
+    /// Tells an operator of one task something.
+    pub(crate) fn notify(&self, order: Notify) {
+        self.send(Message::Notify(order));
     }
 
     fn send(&self, message: Message) {

@@ -5,7 +5,9 @@ mod support;
 use std::time::Duration;
 
 use support::*;
+use weir_graph::rules;
 use weir_operator_api::metrics::BAD_BY_CODE;
+use weir_proto::v1::coordinator_message::Message as Order;
 use weir_proto::v1::worker_message::Message as Report;
 use weir_proto::v1::{self, JobState, TaskState};
 use weir_testkit::clock::FakeClock;
@@ -88,5 +90,35 @@ async fn alarm_ends_when_the_bad_records_are_old() {
     let details = served.until(&id, |details| !is_alarmed(details), nothing).await;
     let budget = details.error_budget.expect("a budget");
     assert_eq!((budget.records, budget.bad_records), (1000, 0));
+    served.kill();
+}
+
+/// Ten wrong rules ended a quiet job; and a rule that one subtask had switched off ran on in all others.
+#[tokio::test]
+async fn wrong_rules_spend_no_budget_and_one_that_is_off_is_told_to_all() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut served = Served::start_mortal(dir.path()).await;
+    let mut worker = FakeWorker::attach(&served, "a", 1).await;
+    let id = served.submit(budget("fail")).await;
+    let deploy = worker.run_alone().await;
+    served.until_state(&id, JobState::Running, nothing).await;
+    let with_gauge = |name: &str| {
+        let mut metrics = counted_bad(7, 50);
+        let operator = &mut metrics.operators[0];
+        operator.gauges[0].labels.insert("code".to_owned(), rules::REFUSED.to_owned());
+        let labels = [("rule", "r"), ("version", "2")].map(|(name, text)| (name.to_owned(), text.to_owned()));
+        operator.gauges.push(v1::Gauge { name: name.to_owned(), labels: labels.into(), value: 1.0 });
+        rules::RULES.clone_into(&mut operator.kind);
+        metrics
+    };
+    for (sequence, name) in (1..).zip([rules::IS_SWITCHED_OFF, rules::IS_SWITCHED_OFF, rules::IS_RUNNING]) {
+        heartbeat(&worker, &deploy, sequence, with_gauge(name)).await;
+    }
+    let Some(Order::Notify(order)) = worker.next().await else { panic!("it is not told") };
+    assert_eq!((order.token, order.text), (deploy.token, rules::switch_off_notice("r", "2")));
+    let details = served.details(&id).await;
+    assert_eq!(details.error_budget.expect("a budget").bad_records, 0);
+    let events = details.timeline.expect("a timeline").events;
+    assert_eq!(events.iter().filter(|event| event.kind == "rule-switched-off").count(), 1);
     served.kill();
 }

@@ -375,6 +375,7 @@ impl Master {
         }
         if let Some(metrics) = &change.metrics {
             self.count_bad(task, metrics);
+            self.watch_rules(task, metrics);
         }
         self.count_last(task, state, change.metrics, change.totals);
         self.judge_budget(Some(state));
@@ -465,6 +466,7 @@ impl Master {
             }
             if self.lifecycle.task_state(task).is_some_and(|state| !state.is_final()) {
                 self.count_bad(task, &metrics);
+                self.watch_rules(task, &metrics);
                 self.record.lock().set_metrics(task, metrics);
             }
         }

@@ -12,6 +12,7 @@ use weir_checkpoint::TaskState as KeptState;
 use weir_core::ErrorDomain;
 use weir_graph::config::BudgetAction;
 use weir_graph::plan::PlannedRole;
+use weir_graph::rules::{REFUSED, SWITCHED_OFF};
 use weir_operator_api::metrics::BAD_BY_CODE;
 use weir_proto::v1;
 
@@ -75,6 +76,10 @@ impl Master {
             let mut bad = 0;
             for gauge in operator.gauges.iter().filter(|gauge| gauge.name == BAD_BY_CODE) {
                 let code = gauge.labels.get("code").cloned().unwrap_or_default();
+                // A wrong rule costs no event, and must not end the job.
+                if [REFUSED, SWITCHED_OFF].contains(&code.as_str()) {
+                    continue;
+                }
                 *counts.bad.entry((operator.operator.clone(), code)).or_default() += gauge.value as u64;
                 bad += gauge.value as u64;
             }

@@ -296,6 +296,7 @@ pub(crate) struct Master {
     pub(super) watched: BTreeSet<u64>,
     deadline: Option<Duration>,
     pub(super) story: Story,
+    pub(super) switched_off: super::rule_alarms::SwitchedOff,
 }
 
 /// What the master of a job starts with.
@@ -333,6 +334,7 @@ impl Master {
             trigger: CheckpointTrigger::new(options.checkpoints.interval, options.checkpoints.min_pause),
             budget: options.budget.map(BudgetWatch::new),
             story: Story::after(&meta.timeline),
+            switched_off: BTreeSet::new(),
             ledger: Ledger::new(Arc::clone(&context.meta), meta),
             start_reason,
             search: None,

@@ -28,6 +28,7 @@ pub(crate) mod record;
 mod regions;
 pub(crate) mod request_key;
 mod retained;
+mod rule_alarms;
 mod rule_sources;
 pub(crate) mod submit;
 pub(crate) mod table;

@@ -166,7 +166,7 @@ impl Master {
     }
 
     /// The session in which the task has its slot; `None` if that is lost.
-    fn link_of(&self, task: TaskKey) -> Option<&WorkerLink> {
+    pub(super) fn link_of(&self, task: TaskKey) -> Option<&WorkerLink> {
         self.links.get(self.placement.get(&task)?)
     }
 

@@ -34,7 +34,11 @@ pub async fn run(command: RulesCommand) -> anyhow::Result<()> {
     match command {
         RulesCommand::List(choice) => {
             let job = RulesJob::find(&choice).await?;
-            line(&listing::rules(&job.history().await?.book(), job.figures.as_ref()));
+            let history = job.history().await?;
+            line(&listing::rules(&history.book(), job.figures.as_ref()));
+            for rule in history.refused_newest() {
+                line(&format!("The job has REFUSED {rule}; its log and a dead letter say why."));
+            }
         }
         RulesCommand::History { job, rule } => {
             let job = RulesJob::find(&job).await?;
@@ -69,7 +73,8 @@ async fn change(
     job.check(&rules)?;
     writer.append(&rules)?;
     for rule in &rules {
-        line(&format!("Wrote {rule} ({}) to '{}'.", rule.mode.name(), store.name));
+        let note = rule.note.as_ref().map(|note| format!(": {note}")).unwrap_or_default();
+        line(&format!("Wrote {rule} ({}{note}) to '{}'.", rule.mode.name(), store.name));
     }
     line("The job tries it on recent events first; `weir rules list` shows whether it runs.");
     Ok(())

@@ -471,6 +471,7 @@ impl OperatorKind {
                 Some(key)
             }
             OperatorKind::Over(over) => Some(over.partition.clone()),
+            OperatorKind::Rules(rules) => Some(rules.partition.clone()).filter(|key| !key.is_empty()),
             OperatorKind::Quality(quality) => quality.unique().map(|(key, _)| key.to_vec()),
             _ => None,
         }

@@ -17,9 +17,11 @@ use weir_core::{OutputTag, Settings, VertexId};
 use crate::plan::{JobPlan, PlannedOperator, PlannedRole};
 
 mod book;
+mod pattern;
 mod rule;
 
 pub use book::{Addition, RuleBook, Span};
+pub use pattern::{BoundPattern, RulePattern};
 pub use rule::{Mode, Rule};
 
 /// The kind that users write.
@@ -30,6 +32,15 @@ pub const RULES_SAMPLE: &str = "rules_sample";
 pub const RULES_CHECK: &str = "rules_check";
 /// The input of `rules` and of its check by which rules come.
 pub const RULE_INPUT: usize = 1;
+
+/// The code of a rule that was not accepted.
+pub const REFUSED: &str = "bad-record-rule-refused";
+/// The code of a rule that failed too often or was too slow.
+pub const SWITCHED_OFF: &str = "bad-record-rule-switched-off";
+/// The gauge that is 1 for a version that a subtask evaluates.
+pub const IS_RUNNING: &str = "ruleIsRunning";
+/// The gauge that is 1 for a version that counts, and that a subtask does not evaluate.
+pub const IS_SWITCHED_OFF: &str = "ruleIsSwitchedOff";
 
 /// The values of `difference` on the shadow output: which versions of a rule fired for an event.
 pub const DIFFERENCES: [&str; 3] = ["both", "shadow_only", "active_only"];
@@ -43,6 +54,8 @@ const TIME_PER_ROW_DEFAULT_US: i64 = 50;
 pub struct Rules {
     /// The rules that are there from the first event on.
     pub initial: Vec<Rule>,
+    /// The key of rules that are patterns. Without columns no rule can be one.
+    pub partition: Vec<String>,
     /// What a decision may say, from the mildest to the most severe. Never empty.
     pub actions: Vec<String>,
     /// Whether new rules wait for the next barrier.
@@ -59,6 +72,7 @@ impl Rules {
         let time_per_row = settings.duration("max_time_per_row").map(|time| time.as_micros() as i64);
         let mut rules = Rules {
             initial: Vec::new(),
+            partition: crate::descriptor::columns(settings, "partition", false),
             actions: actions.unwrap_or_else(|| ACTIONS_DEFAULT.map(str::to_owned).to_vec()),
             switches_at_barrier: settings.choice("switch", &["at_barrier", "on_arrival"])
                 != Some("on_arrival"),
@@ -96,6 +110,11 @@ impl Rules {
         let unknown = || format!("the action '{action}' is not one of {}", self.actions.join(", "));
         self.actions.iter().position(|known| known == action).ok_or_else(unknown)
     }
+}
+
+/// What the coordinator tells the subtasks in which a version still runs that another has switched off.
+pub fn switch_off_notice(rule: &str, version: &str) -> String {
+    format!("switch off {rule}@{version}")
 }
 
 /// What a decision says of each rule that fired.

@@ -137,6 +137,9 @@ impl Changes<'_> {
             }
             (Over(was), Over(is)) => self.over((was, is), first, catalog),
             (Pattern(was), Pattern(is)) => self.pattern((was, is), first, catalog),
+            (Rules(was), Rules(is)) if !was.partition.is_empty() => {
+                self.keys("partition", (&was.partition, &is.partition), first);
+            }
             (Quality(was), Quality(is)) => {
                 if let (Some((was, _)), Some((is, _))) = (was.unique(), is.unique()) {
                     self.keys("rules.unique.key", (was, is), first);

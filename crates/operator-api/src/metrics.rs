@@ -60,6 +60,14 @@ impl Gauges {
         self.values.lock().insert(GaugeName { metric, labels }, value);
     }
 
+    /// Removes all figures that have these labels: what they belong to is gone.
+    pub fn remove(&self, labels: &[(&'static str, &str)]) {
+        let has = |name: &GaugeName, label: &(&str, &str)| {
+            name.labels.iter().any(|(key, value)| (*key, value.as_str()) == *label)
+        };
+        self.values.lock().retain(|name, _| !labels.iter().all(|label| has(name, label)));
+    }
+
     /// All figures, by name.
     pub fn all(&self) -> Vec<(GaugeName, f64)> {
         self.values.lock().iter().map(|(name, value)| (name.clone(), *value)).collect()

@@ -149,6 +149,10 @@ pub trait Operator: Send {
     /// comes before the [`Operator::on_watermark`] that follows from it. An idle input stays where it was.
     fn on_input_watermarks(&mut self, _watermarks: &[EventTime]) {}
 
+    /// The coordinator tells what it has learnt from the gauges of other subtasks. The call comes between two
+    /// inputs, at no certain place in the stream, and perhaps more than once.
+    fn on_notice(&mut self, _text: &str) {}
+
     /// Whether [`Operator::resume`] can go on. An operator that waits for another system lets its requests
     /// run here, and the task gives its thread to others meanwhile. Barriers wait too, so the wait must end.
     fn poll_resumable(&mut self, _context: &mut Context<'_>) -> Poll<()> {

@@ -3,7 +3,10 @@
 //! ```text
 //! sample     passes a few events on to the check
 //! check      accepts or refuses each rule, once for the whole job
-//! running    one version that runs: its condition, its figures, and when it is switched off
+//! condition  what a rule asks of single events
+//! matcher    a pattern: the partial matches of a key and its next event -> the next ones, and a match
+//! partials   the partial matches of all keys, as state
+//! running    one version that runs: its figures, and when it is switched off
 //! decisions  what fired -> the columns of decisions and of the shadow output
 //! ```
 //! Accepted rules come to every subtask, and wait there for the next barrier. So the output of one checkpoint
@@ -20,25 +23,26 @@ use arrow_array::cast::AsArray;
 use arrow_array::{RecordBatch, StringArray};
 use arrow_schema::{DataType, SchemaRef};
 use weir_core::{Batch, Clock, EventTime, OutputTag};
-use weir_graph::rules::{RULE_INPUT, Rule, RuleBook, Rules, appended, shadow_fields};
+use weir_graph::rules::{
+    REFUSED, RULE_INPUT, Rule, RuleBook, Rules, appended, shadow_fields, switch_off_notice,
+};
 use weir_operator_api::{
     BadRecord, Gauges, Operator, OperatorContext, OperatorError, Output, Progress, Result,
 };
-use weir_state::StateTable;
 use weir_state::layout::{Column, Layout, RestoredTables};
+use weir_state::{FrozenTable, StateTable};
 
 pub mod check;
+mod condition;
 mod decisions;
+mod matcher;
+mod partials;
 mod running;
 pub mod sample;
 
 use decisions::Decisions;
-use running::Running;
-
-/// The code of a rule that was not accepted.
-const REFUSED: &str = "bad-record-rule-refused";
-/// The code of a rule that failed too often or was too slow.
-const SWITCHED_OFF: &str = "bad-record-rule-switched-off";
+use partials::Partials;
+use running::{Outcome, Running};
 
 /// Rows times rules of one step. All rules may fire for all rows.
 const EVALUATIONS_AT_ONCE: usize = if cfg!(test) { 8 } else { 256 * 1024 };
@@ -48,7 +52,10 @@ const GAUGE_DELAY: Duration = Duration::from_millis(200);
 /// Builds the operator of one subtask.
 pub fn create(rules: &Rules, context: &OperatorContext) -> Result<Box<dyn Operator>> {
     let events = Arc::clone(&context.inputs[0]);
+    let is_keyed = !rules.partition.is_empty();
     let mut operator = RulesOperator {
+        partials: is_keyed.then(|| Partials::new(&rules.partition, context)).transpose()?,
+        watermark: EventTime::MIN,
         book: rules.book(),
         running: Vec::new(),
         arrived: Vec::new(),
@@ -75,9 +82,12 @@ struct RulesOperator {
     /// Versions that were accepted and are not in the book yet.
     arrived: Vec<Rule>,
     waits_for_barriers: bool,
+    /// Absent without a `partition`.
+    partials: Option<Partials>,
+    watermark: EventTime,
     /// Events of the current batch that have no decision yet.
     rest: Option<Batch>,
-    /// Alarms that leave with the next decisions.
+    /// Alarms that leave with the next decisions, or before the next barrier.
     letters: Vec<BadRecord>,
     gauges_due: Option<Duration>,
     settings: Rules,
@@ -167,7 +177,7 @@ impl RulesOperator {
             running.show(&self.gauges);
             self.running.push(running);
         }
-        before.values().for_each(|replaced| replaced.show_replaced(&self.gauges));
+        before.values().for_each(|replaced| replaced.hide(&self.gauges));
         self.gauges.set("rulesRevision", &[], self.book.revision() as f64);
     }
 
@@ -179,24 +189,54 @@ impl RulesOperator {
             self.rest = Some(batch.with_records(batch.records.slice(count, batch.num_rows() - count)));
             batch.records = batch.records.slice(0, count);
         }
-        let mut outcomes = Vec::with_capacity(self.running.len());
-        for running in &mut self.running {
-            let was_off = running.off_reason().is_some();
-            outcomes.push(running.evaluate(&batch, &self.settings, self.clock.as_ref()));
-            self.letters.extend(if was_off { None } else { running.alarm() });
-        }
+        let outcomes = self.evaluate(&batch)?;
         let decisions = Decisions::new(&batch.records, &self.running, &outcomes, &self.settings.actions);
         let differences = decisions.differences();
         out.emit(batch.with_records(decisions.records(&self.outputs.0, self.book.revision())?));
         if !differences.is_empty() && out.is_connected(OutputTag::Shadow) {
-            out.emit_to(OutputTag::Shadow, batch.with_records(decisions.shadow_records(&self.outputs.1, &differences)?));
+            out.emit_to(
+                OutputTag::Shadow,
+                batch.with_records(decisions.shadow_records(&self.outputs.1, &differences)?),
+            );
         }
         differences.iter().for_each(|found| self.running[found.shadow].differences[found.kind] += 1);
+        self.send_letters(out);
+        self.gauges_due.get_or_insert_with(|| self.clock.monotonic() + GAUGE_DELAY);
+        Ok(if self.rest.is_some() { Progress::More } else { Progress::Done })
+    }
+
+    /// What each version does for a batch.
+    fn evaluate(&mut self, batch: &Batch) -> Result<Vec<Outcome>> {
+        let mut outcomes = Vec::with_capacity(self.running.len());
+        for running in &mut self.running {
+            let was_off = running.off_reason().is_some();
+            outcomes.push(running.evaluate(batch, &self.settings, self.clock.as_ref()));
+            self.letters.extend(if was_off { None } else { running.alarm() });
+        }
+        if let Some(partials) = &mut self.partials {
+            let versions = self.running.iter().zip(&mut outcomes);
+            partials
+                .search(batch, versions.filter_map(|(running, outcome)| running.search(outcome)).collect())?;
+        }
+        self.running.iter_mut().zip(&mut outcomes).for_each(|(running, outcome)| running.finish(outcome));
+        Ok(outcomes)
+    }
+
+    /// Forgets some keys. After the last it passes the watermark on.
+    fn forget(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        if let Some(partials) = &mut self.partials
+            && partials.forget(self.watermark)? == Progress::More
+        {
+            return Ok(Progress::More);
+        }
+        out.watermark(self.watermark);
+        Ok(Progress::Done)
+    }
+
+    fn send_letters(&mut self, out: &mut dyn Output) {
         if !self.letters.is_empty() {
             out.bad(std::mem::take(&mut self.letters));
         }
-        self.gauges_due.get_or_insert_with(|| self.clock.monotonic() + GAUGE_DELAY);
-        Ok(if self.rest.is_some() { Progress::More } else { Progress::Done })
     }
 
     fn show(&mut self) {
@@ -218,8 +258,23 @@ impl Operator for RulesOperator {
         self.step(out)
     }
 
+    fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
+        self.watermark = self.watermark.max(watermark);
+        self.forget(out)
+    }
+
     fn resume(&mut self, out: &mut dyn Output) -> Result<Progress> {
-        self.step(out)
+        if self.rest.is_some() { self.step(out) } else { self.forget(out) }
+    }
+
+    /// The subtask that has switched it off has raised the alarm.
+    fn on_notice(&mut self, text: &str) {
+        for running in self.running.iter_mut().filter(|running| running.off_reason().is_none()) {
+            if text == switch_off_notice(&running.rule.id, &running.rule.version.to_string()) {
+                running.trip("another subtask has switched it off");
+                running.show(&self.gauges);
+            }
+        }
     }
 
     fn wake_at(&self) -> Option<Duration> {
@@ -231,26 +286,34 @@ impl Operator for RulesOperator {
         Ok(Progress::Done)
     }
 
-    fn on_end(&mut self, _out: &mut dyn Output) -> Result<Progress> {
+    fn on_end(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        self.send_letters(out);
         self.show();
         Ok(Progress::Done)
     }
 
-    fn on_barrier(&mut self, _out: &mut dyn Output) -> Result<Progress> {
+    fn on_barrier(&mut self, out: &mut dyn Output) -> Result<Progress> {
         self.waits_for_barriers = self.settings.switches_at_barrier;
         self.admit_arrived()?;
+        self.send_letters(out);
         Ok(Progress::Done)
     }
 
-    fn snapshot(&mut self) -> Result<Vec<StateTable>> {
+    fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
         let off = |running: &Running| Some((running.rule.to_json(), running.tripped_reason()?.to_owned()));
         let (texts, reasons): (Vec<String>, Vec<String>) = self.running.iter().filter_map(off).unzip();
         let switched_off = switched_off_layout()
             .shared_table(vec![Arc::new(StringArray::from(texts)), Arc::new(StringArray::from(reasons))])?;
-        Ok(vec![book_table(&self.book, &self.settings)?, switched_off])
+        let shared = [book_table(&self.book, &self.settings)?, switched_off].map(FrozenTable::from);
+        let keyed = self.partials.as_mut().map(Partials::freeze).transpose()?;
+        Ok(shared.into_iter().chain(keyed).collect())
     }
 
-    fn restore(&mut self, tables: Vec<StateTable>, _watermark: EventTime) -> Result<()> {
+    fn spill(&mut self) -> Result<()> {
+        self.partials.as_mut().map_or(Ok(()), Partials::spill)
+    }
+
+    fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         let mut restored = RestoredTables::new(tables);
         self.waits_for_barriers = self.settings.switches_at_barrier;
         if self.has_rule_input {
@@ -268,12 +331,17 @@ impl Operator for RulesOperator {
                 off.get(running.rule.to_json().as_str()).into_iter().for_each(|reason| running.trip(reason));
             }
         }
+        if let Some(partials) = &mut self.partials {
+            partials.restore(&mut restored, watermark)?;
+        }
         self.show();
         Ok(restored.finish()?)
     }
 
     fn state_bytes(&self) -> usize {
-        self.book.versions().chain(&self.arrived).map(|rule| size_of::<Running>() + 2 * rule.when.len()).sum()
+        let rules = self.book.versions().chain(&self.arrived);
+        let rule_bytes: usize = rules.map(|rule| size_of::<Running>() + 2 * rule.when.len()).sum();
+        rule_bytes + self.partials.as_ref().map_or(0, Partials::size_bytes)
     }
 }
 

@@ -266,3 +266,17 @@ fn joins_keep_what_their_numbers_of_partners_and_their_watermarks_rest_on() {
         &[&expected],
     );
 }
+
+#[test]
+fn rules_may_get_a_partition_and_then_keep_it() {
+    let rule = "rules: [{id: r, pattern: A B, within: 1 min}]";
+    let by = |key: &str| format!("kind: rules, input: wm, partition: {key}, {rule}");
+    let columns = "k INT, v INT";
+    taken((columns, &by("k"), ROWS), ("k BIGINT, v INT, w STRING", &by("k")));
+    let reason = "operator 'op', field 'partition': the state was kept with [k], the job has [v]; give the \
+                  operator a new uid";
+    refused((columns, &by("k"), ROWS), (columns, &by("v")), &[reason]);
+    let without = plan(columns, "kind: rules, input: wm, rules: [{id: r, when: v > 1}]");
+    assert!(state_changes(&without, &plan(columns, &by("k")), &TestCatalog).is_empty());
+    assert_eq!(state_changes(&plan(columns, &by("k")), &without, &TestCatalog).len(), 1);
+}

@@ -448,6 +448,14 @@ impl Attempts {
         }
     }
 
+    /// Passes a notice to a task. The coordinator repeats one that found no room.
+    pub(crate) fn notify(&self, key: AttemptKey, order: v1::Notify) {
+        let attempt = self.live.get(&DeploymentKey::new(key, order.token.as_ref()));
+        if let Some(orders) = attempt.and_then(|attempt| attempt.orders.get(&task_key(order.task).ok()?)) {
+            let _ = orders.try_send(TaskOrder::Notice { operator: order.operator, text: order.text });
+        }
+    }
+
     fn cancel_attempt(&self, key: DeploymentKey) {
         if let Some(attempt) = self.live.get(&key) {
             attempt.signals.cancel.cancel();

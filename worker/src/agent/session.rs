@@ -508,6 +508,7 @@ impl<'a> Session<'a> {
             Order::Start(order) => &order.token,
             Order::Cancel(order) => &order.token,
             Order::CancelTask(order) => &order.token,
+            Order::Notify(order) => &order.token,
             Order::Stop(order) => &order.token,
             Order::Publish(order) => &order.token,
             Order::TriggerCheckpoint(order) => &order.token,
@@ -531,6 +532,7 @@ impl<'a> Session<'a> {
             Order::Start(_) => self.attempts.start(key),
             Order::Cancel(_) => self.attempts.cancel(key),
             Order::CancelTask(order) => self.attempts.cancel_task(key, &order),
+            Order::Notify(order) => self.attempts.notify(key, order),
             Order::Stop(order) => {
                 self.attempts.stop(key, if order.drain { StopMode::Drain } else { StopMode::NoDrain })
             }

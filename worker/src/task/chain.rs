@@ -229,6 +229,14 @@ impl Chain {
         }
     }
 
+    /// Passes a notice of the coordinator to an operator.
+    pub fn notice(&mut self, uid: &str, text: &str) {
+        let node = self.nodes.iter_mut().find(|node| node.uid.as_str() == uid);
+        if let Some(NodeBody::Operator(Some(operator))) = node.map(|node| &mut node.body) {
+            operator.on_notice(text);
+        }
+    }
+
     /// Tells the head operator that its inputs are idle, or active again.
     pub fn idle(&mut self, is_idle: bool) -> Result<(), TaskError> {
         self.call(0, Call::Idle(is_idle));

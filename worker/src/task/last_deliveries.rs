@@ -124,7 +124,7 @@ impl TaskRunner {
                 }
                 Some(TaskOrder::Completed(checkpoint)) => self.completed(checkpoint),
                 Some(TaskOrder::Aborted(checkpoint)) => self.overtake_timer.passed(checkpoint),
-                Some(TaskOrder::AddSplits(_)) | None => {}
+                Some(TaskOrder::AddSplits(_) | TaskOrder::Notice { .. }) | None => {}
             }
             for node in std::mem::take(&mut self.last_deliveries.ending) {
                 self.end_sink(node)?;

@@ -5,7 +5,7 @@ use weir_operator_api::Split;
 
 /// Orders that may wait for a task. An order is dropped when the queue is full. A trigger is then declined. A
 /// lost confirmation only delays cleanup. A lost abort is made up for by the barrier of the next checkpoint.
-/// New splits are sent again.
+/// New splits and notices are sent again.
 pub const ORDERS_MAX: usize = 64;
 
 /// An order to one task.
@@ -25,6 +25,13 @@ pub enum TaskOrder {
     /// A source reads these splits too. The order is repeated until a checkpoint includes them, so the source
     /// ignores splits that it has.
     AddSplits(Vec<Split>),
+    /// An operator hears what concerns all its subtasks.
+    Notice {
+        /// Its uid.
+        operator: String,
+        /// In its own format.
+        text: String,
+    },
 }
 
 /// What a source does after a barrier.

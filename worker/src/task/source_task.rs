@@ -217,6 +217,10 @@ async fn obey(runner: &mut TaskRunner, source: &mut TaskSource, order: TaskOrder
             source.unconfirmed.retain(|(of, _)| *of != checkpoint);
             return Ok(false);
         }
+        TaskOrder::Notice { operator, text } => {
+            runner.chain.notice(&operator, &text);
+            return Ok(false);
+        }
         TaskOrder::AddSplits(splits) => {
             add_splits(runner, source, splits)?;
             runner.send_output().await?;

@@ -27,6 +27,12 @@ impl History {
         self.versions.iter().filter(|(_, is_refused)| !is_refused).map(|(rule, _)| rule)
     }
 
+    /// The newest version of each rule, where that was refused.
+    pub fn refused_newest(&self) -> impl Iterator<Item = &Rule> {
+        let newest = self.versions.chunk_by(|a, b| a.0.id == b.0.id).filter_map(<[_]>::last);
+        newest.filter(|(_, is_refused)| *is_refused).map(|(rule, _)| rule)
+    }
+
     /// The versions that count.
     pub fn book(&self) -> RuleBook {
         let mut book = RuleBook::default();
@@ -109,7 +115,7 @@ impl History {
         let newest = self.newest(id)?;
         let off = self.again(newest, Mode::Off, format!("ends version {}", newest.version));
         // It must fit the job even if the rule no longer does.
-        Ok(vec![Rule { valid_from_us: None, action: None, ..off }])
+        Ok(vec![Rule { valid_from_us: None, action: None, pattern: None, ..off }])
     }
 }
 
@@ -139,6 +145,8 @@ mod tests {
         assert_eq!(short(shadowed.rollback("a", None)), "5 active v > 2");
         assert_eq!(short(shadowed.rollback("a", Some(1))), "5 active v > 1");
         assert!(short(shadowed.rollback("a", Some(4))).contains("no version 4"));
+        assert_eq!(shadowed.refused_newest().count(), 1);
+        assert_eq!(history(&["active"; 5]).refused_newest().count(), 0);
         let promoted = history(&["active", "shadow", "active"]);
         assert_eq!(short(promoted.rollback("a", None)), "4 active v > 1");
         assert!(short(promoted.promote("a")).contains("has no shadow"));

@@ -92,6 +92,10 @@ impl RulesJob {
     ///
     /// **Errors**: all problems.
     pub fn check(&self, rules: &[Rule]) -> anyhow::Result<()> {
+        for rule in rules {
+            rule.check_text()
+                .map_err(|reason| anyhow!("nothing was written, because of {rule}: {reason}"))?;
+        }
         let mut job = self.job.clone();
         job.operators[self.index] = self.operator_with(rules.iter());
         let Err(problems) = plan(&job, &ConnectorCatalog::new(weir_connectors::registry())) else {

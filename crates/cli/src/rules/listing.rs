@@ -1,7 +1,7 @@
 //! The output of `weir rules` (pure). A running job and a back-test are shown by the same gauges, so their
 //! numbers mean the same.
 
-use weir_graph::rules::{DIFFERENCES, Mode, Rule, RuleBook};
+use weir_graph::rules::{DIFFERENCES, IS_RUNNING, IS_SWITCHED_OFF, Mode, Rule, RuleBook, RulePattern};
 use weir_proto::v1;
 
 use super::history::History;
@@ -45,14 +45,13 @@ impl Figures {
 
     /// Whether the check has refused this version, and no other with its number.
     pub fn is_refused(&self, rule: &Rule) -> bool {
-        let has_run =
-            ["ruleIsRunning", "ruleIsSwitchedOff"].iter().any(|metric| self.sum(metric, rule, None) > 0);
+        let has_run = [IS_RUNNING, IS_SWITCHED_OFF].iter().any(|metric| self.sum(metric, rule, None) > 0);
         self.sum("ruleIsRefused", rule, None) > 0 && !has_run
     }
 
     fn state(&self, rule: &Rule) -> String {
         let all = self.subtask_count;
-        match (self.sum("ruleIsRunning", rule, None), self.sum("ruleIsSwitchedOff", rule, None)) {
+        match (self.sum(IS_RUNNING, rule, None), self.sum(IS_SWITCHED_OFF, rule, None)) {
             _ if rule.mode == Mode::Off => "-".to_owned(),
             (0, 0) => "not running".to_owned(),
             (running, 0) if running == all => "running".to_owned(),
@@ -63,7 +62,13 @@ impl Figures {
 }
 
 fn condition(rule: &Rule) -> String {
-    let condition = rule.condition().unwrap_or_else(|_| rule.when.clone());
+    let filled = |sql: &String| rule.filled(sql).unwrap_or_else(|_| sql.clone());
+    let mut condition = filled(&rule.when);
+    if let Some(RulePattern { text, define, within, .. }) = &rule.pattern {
+        let define: String = define.iter().map(|(name, sql)| format!("; {name}: {}", filled(sql))).collect();
+        let when = if condition.is_empty() { condition } else { format!("; when {condition}") };
+        condition = format!("pattern {text} within {within}{define}{when}");
+    }
     let condition = condition.split_whitespace().collect::<Vec<_>>().join(" ");
     match rule.valid_from_text() {
         Some(from) => format!("from {from}: {condition}"),

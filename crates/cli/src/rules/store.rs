@@ -1,9 +1,10 @@
 //! The topic or directory from which a job reads its rules: reads all of them, and appends new ones.
 //!
-//! Two commands must not write the same version. In a directory the name of the file says which version it
-//! holds, and is never replaced. In a topic the writer that comes later shuts the earlier one out.
+//! Two commands must not write the same version. In a directory the one that comes later waits for a lock,
+//! and no file is ever replaced. In a topic the writer that comes later shuts the earlier one out.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
@@ -13,6 +14,7 @@ use weir_core::Value;
 use weir_graph::rules::{RULE_INPUT, Rule, rule_column};
 use weir_graph::{SubmittedJob, SubmittedOperator};
 
+use crate::output::warning;
 use crate::source_rows::SourceRows;
 
 /// The kinds of sources that commands know.
@@ -31,7 +33,12 @@ pub struct Store {
 /// Appends versions to a store.
 pub enum Writer<'s> {
     /// Each change is a file.
-    Directory(&'s Path),
+    Directory {
+        /// Where it is.
+        path: &'s Path,
+        /// The directory itself, locked.
+        locked: File,
+    },
     /// Each change is a transaction.
     #[cfg(feature = "kafka")]
     Topic(&'s str, Box<weir_connectors::kafka::replay::Replay>),
@@ -98,7 +105,12 @@ impl Store {
         if !Path::new(&self.name).is_dir() {
             bail!("the job reads its rules from '{}', which is no directory on this machine", self.name);
         }
-        Ok(Writer::Directory(Path::new(&self.name)))
+        let locked = File::open(&self.name).with_context(|| format!("open '{}'", self.name))?;
+        // Some network file systems lock only files that are written.
+        if let Err(error) = locked.lock() {
+            warning(&format!("'{}' cannot be locked ({error}): run one command at a time.", self.name));
+        }
+        Ok(Writer::Directory { path: Path::new(&self.name), locked })
     }
 }
 
@@ -119,7 +131,7 @@ impl Writer<'_> {
     /// **Errors**: the store cannot be written, or another command was faster.
     pub fn append(&self, rules: &[Rule]) -> anyhow::Result<()> {
         match self {
-            Writer::Directory(directory) => write_file(directory, rules),
+            Writer::Directory { path, locked } => write_file(path, locked, rules),
             #[cfg(feature = "kafka")]
             Writer::Topic(topic, transactions) => {
                 let record = |rule: &Rule| weir_connectors::kafka::replay::Record {
@@ -137,7 +149,7 @@ impl Writer<'_> {
     }
 }
 
-fn write_file(directory: &Path, rules: &[Rule]) -> anyhow::Result<()> {
+fn write_file(directory: &Path, opened: &File, rules: &[Rule]) -> anyhow::Result<()> {
     let Some(first) = rules.first() else { return Ok(()) };
     // Sources leave out names that begin with `_` or `.`, and an id may.
     let path = directory.join(format!("rule-{}-{:06}.jsonl", first.id, first.version));
@@ -149,7 +161,7 @@ fn write_file(directory: &Path, rules: &[Rule]) -> anyhow::Result<()> {
         rules.iter().try_for_each(|rule| writeln!(hidden, "{}", rule.to_json()))?;
         hidden.as_file().sync_all()?;
         hidden.persist_noclobber(&path)?;
-        std::fs::File::open(directory)?.sync_all()
+        opened.sync_all()
     };
     write().with_context(|| format!("write '{}'", path.display()))
 }

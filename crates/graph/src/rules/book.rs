@@ -46,9 +46,7 @@ impl RuleBook {
     ///
     /// **Errors**: the book has another rule with this id and version, or is full. It stays as it was.
     pub fn add(&mut self, rule: Rule) -> Result<Addition, String> {
-        if self.rules.len() >= RULES_MAX && !self.rules.contains_key(&rule.id) {
-            return Err(format!("there are {RULES_MAX} rules already; use the id of one that is off"));
-        }
+        self.check_room(&rule)?;
         let (versions, version) = (self.rules.entry(rule.id.clone()).or_default(), rule.version);
         match versions.binary_search_by_key(&version, |known| known.version) {
             Ok(at) if versions[at] == rule => return Ok(Addition::Known),
@@ -62,6 +60,25 @@ impl RuleBook {
         versions.drain(..oldest.max(versions.len().saturating_sub(VERSIONS_MAX)));
         let is_kept = versions.iter().any(|known| known.version == version);
         Ok(if is_kept { Addition::New } else { Addition::Replaced })
+    }
+
+    /// What [`RuleBook::add`] would answer.
+    pub fn would_add(&self, rule: &Rule) -> Result<Addition, String> {
+        self.check_room(rule)?;
+        let own = self.rules.get(&rule.id).map(|versions| (rule.id.clone(), versions.clone()));
+        RuleBook { rules: own.into_iter().collect() }.add(rule.clone())
+    }
+
+    fn check_room(&self, rule: &Rule) -> Result<(), String> {
+        if self.rules.len() >= RULES_MAX && !self.rules.contains_key(&rule.id) {
+            return Err(format!("there are {RULES_MAX} rules already; use the id of one that is off"));
+        }
+        Ok(())
+    }
+
+    /// Whether it has a rule with the id and version of this one.
+    pub fn has_version_of(&self, rule: &Rule) -> bool {
+        self.rules.get(&rule.id).into_iter().flatten().any(|known| known.version == rule.version)
     }
 
     /// All versions, by id and version.

@@ -7,7 +7,9 @@ use chrono::{DateTime, SecondsFormat};
 use weir_core::settings::nearest;
 use weir_core::{Problem, Settings, Value};
 
+use super::RulePattern;
 use crate::document;
+use crate::limits::EXPRESSION_BYTES_MAX;
 
 /// The most bytes of an id, and of a rule as text.
 const ID_BYTES_MAX: usize = 100;
@@ -48,8 +50,11 @@ pub struct Rule {
     pub mode: Mode,
     /// The first event time for which it counts. **Units**: microseconds.
     pub valid_from_us: Option<i64>,
-    /// Its condition, in which `:name` stands for a parameter. A version that is off needs none.
+    /// Its condition, in which `:name` stands for a parameter. A pattern, and a version that is off, need
+    /// none.
     pub when: String,
+    /// With it the rule fires only for events at which a match ends.
+    pub pattern: Option<RulePattern>,
     /// Numbers, texts, booleans, and lists of them.
     pub parameters: BTreeMap<String, Value>,
     /// What it asks for when it fires; the mildest action when absent.
@@ -76,15 +81,17 @@ impl Rule {
         };
         let parameters =
             settings.nested("parameters").and(settings.get("parameters")).and_then(Value::as_map);
+        let pattern = RulePattern::read(settings);
         let rule = Rule {
             id: settings.required_text("id"),
             version: settings.integer("version", 1..=VERSION_MAX).unwrap_or(1),
             mode,
             valid_from_us: valid_from(settings),
-            when: match mode {
-                Mode::Off => settings.text("when").unwrap_or_default(),
+            when: match (mode, &pattern) {
+                (Mode::Off, _) | (_, Some(_)) => settings.text("when").unwrap_or_default(),
                 _ => settings.required_text("when"),
             },
+            pattern,
             parameters: parameters
                 .into_iter()
                 .flatten()
@@ -141,12 +148,25 @@ impl Rule {
             ("score", (self.score != 0.0).then(|| Value::from_f64(self.score))),
             ("note", self.note.clone().map(Value::Text)),
         ];
-        Value::Map(fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect())
+        let fields = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+        let pattern = self.pattern.iter().flat_map(|pattern| pattern.fields(pattern.define.clone()));
+        Value::Map(fields.chain(pattern).collect())
     }
 
     /// It as one line of JSON. Equal rules have equal texts.
     pub fn to_json(&self) -> String {
         json(&self.to_value()).to_string()
+    }
+
+    /// Checks that [`Rule::to_json`] reads as this rule again. Subtasks and checkpoints have only that text.
+    ///
+    /// **Errors**: a sentence for the author of the rule.
+    pub fn check_text(&self) -> Result<(), String> {
+        match Rule::parse(&self.to_json()) {
+            Ok(again) if again == *self => Ok(()),
+            Ok(_) => Err("as JSON it reads as another rule; leave unusual characters out of it".to_owned()),
+            Err(reason) => Err(format!("as JSON it cannot be read: {reason}")),
+        }
     }
 
     /// The first event time for which it counts, in RFC 3339.
@@ -157,10 +177,18 @@ impl Rule {
 
     /// Its condition as an expression, with constants in the place of parameters.
     ///
-    /// **Errors**: a parameter without a value.
+    /// **Errors**: as [`Rule::filled`].
     pub fn condition(&self) -> Result<String, String> {
-        let (mut sql, mut rest, mut quote) = (String::new(), self.when.as_str(), None);
-        while let Some(character) = rest.chars().next() {
+        self.filled(&self.when)
+    }
+
+    /// One of its conditions, with constants in the place of parameters.
+    ///
+    /// **Errors**: a parameter without a value; the result is too long.
+    pub fn filled(&self, condition: &str) -> Result<String, String> {
+        let (mut sql, mut rest, mut quote) = (String::new(), condition, None);
+        // A long list that is named a thousand times would fill the memory.
+        while let Some(character) = rest.chars().next().filter(|_| sql.len() <= EXPRESSION_BYTES_MAX) {
             rest = &rest[character.len_utf8()..];
             let is_parameter =
                 character == ':' && !sql.ends_with(':') && rest.starts_with(char::is_alphabetic);
@@ -177,6 +205,12 @@ impl Rule {
             };
             sql.push(character);
         }
+        if sql.len() > EXPRESSION_BYTES_MAX {
+            return Err(format!(
+                "with its parameters the condition has more than {EXPRESSION_BYTES_MAX} bytes; put long \
+                 lists into a table, and look them up before the rules"
+            ));
+        }
         Ok(sql)
     }
 
@@ -188,7 +222,7 @@ impl Rule {
     }
 }
 
-fn sentence(problems: &[Problem]) -> String {
+pub(super) fn sentence(problems: &[Problem]) -> String {
     problems.iter().map(Problem::to_string).collect::<Vec<_>>().join("; ")
 }
 

@@ -17,7 +17,7 @@ use weir_operator_api::{Gauges, Operator, OperatorContext, OperatorError, Output
 use weir_state::StateTable;
 use weir_state::layout::{Column, Layout, RestoredTables};
 
-use super::running::{Condition, is_failing, is_slow};
+use super::condition::{Condition, is_failing};
 use super::{book_table, restore_book};
 use crate::long_rows::BATCH_BYTES;
 
@@ -65,9 +65,18 @@ fn refused_layout() -> Layout {
 
 impl Check {
     fn note_refusal(&mut self, id: &str, version: &str) {
+        if self.was_refused(id, version) {
+            return;
+        }
         self.gauges.set("ruleIsRefused", &[("rule", id), ("version", version)], 1.0);
-        self.refused.drain(..self.refused.len().saturating_sub(REFUSED_MAX - 1));
         self.refused.push_back((id.to_owned(), version.to_owned()));
+        for (id, version) in self.refused.drain(..self.refused.len().saturating_sub(REFUSED_MAX)) {
+            self.gauges.remove(&[("rule", &id), ("version", &version)]);
+        }
+    }
+
+    fn was_refused(&self, id: &str, version: &str) -> bool {
+        self.refused.iter().any(|refused| refused.0 == id && refused.1 == version)
     }
 
     fn keep_sample(&mut self, batch: Batch) {
@@ -84,15 +93,13 @@ impl Check {
     /// **Errors**: why it is refused.
     fn judge(&mut self, text: &str, sample: &RecordBatch) -> Result<Option<String>, String> {
         let rule = Rule::parse(text).map_err(|reason| format!("a record is no rule: {reason}"))?;
-        let mut book = self.book.clone();
-        let accepted = book.add(rule.clone()).and_then(|addition| match addition {
-            Addition::New => self.try_out(&rule, sample).map(|()| addition),
+        let accepted = self.book.would_add(&rule).and_then(|addition| match addition {
+            Addition::New => self.try_out(&rule, sample).and_then(|()| self.add(&rule)),
             Addition::Known | Addition::Replaced => Ok(addition),
         });
         match accepted {
             Ok(Addition::New) => {
                 tracing::info!(mode = rule.mode.name(), "{rule} is accepted");
-                self.book = book;
                 Ok(Some(rule.to_json()))
             }
             Ok(addition) => {
@@ -100,30 +107,43 @@ impl Check {
                 Ok(None)
             }
             Err(reason) => {
-                self.note_refusal(&rule.id, &rule.version.to_string());
+                // Otherwise `weir rules` would take the version that was accepted for refused.
+                if !self.book.has_version_of(&rule) {
+                    self.note_refusal(&rule.id, &rule.version.to_string());
+                }
                 Err(format!("{rule} is refused: {reason}"))
             }
         }
     }
 
+    /// A number that was refused is used up: of two records with one number the history shows the first.
+    fn add(&mut self, rule: &Rule) -> Result<Addition, String> {
+        if self.was_refused(&rule.id, &rule.version.to_string()) {
+            return Err("one with this version was refused before; give it a greater version".to_owned());
+        }
+        self.book.add(rule.clone())
+    }
+
     fn try_out(&self, rule: &Rule, sample: &RecordBatch) -> Result<(), String> {
+        rule.check_text()?;
         self.settings.severity_of(rule, &self.events)?;
         if rule.mode == Mode::Off {
             return Ok(());
         }
-        let condition = Condition::compile(rule, &self.events)?;
+        let condition = Condition::compile(rule, &self.settings, &self.events)?;
         let count = sample.num_rows();
         for rows in [count.min(FIRST_ROWS), count].map(|count| sample.slice(0, count)) {
             let mut is_fast = false;
             for _ in 0..TRIES {
-                let (_, failures, time) = condition.evaluate(&rows, self.clock.as_ref());
+                let evaluation = condition.evaluate(&rows, self.clock.as_ref());
+                let failures = &evaluation.failures;
                 if let Some((_, message)) = failures.first()
                     && (failures.len() == count || is_failing(failures.len(), count, &self.settings))
                 {
                     let (failed, tried) = (failures.len(), rows.num_rows());
                     return Err(format!("it fails for {failed} of {tried} recent events: {message}"));
                 }
-                is_fast = !failures.is_empty() || !is_slow(time, rows.num_rows(), &self.settings);
+                is_fast = !evaluation.is_slow(&self.settings);
                 if is_fast {
                     break;
                 }

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use arrow_array::builder::StringBuilder;
 use arrow_array::{
-    ArrayRef, Float64Array, Int64Array, ListArray, RecordBatch, StringArray, StructArray, UInt32Array,
+    ArrayRef, Float64Array, Int64Array, ListArray, RecordBatch, RecordBatchOptions, StringArray, StructArray,
+    TimestampMicrosecondArray, UInt32Array,
 };
 use arrow_buffer::{BooleanBuffer, OffsetBuffer};
-use arrow_schema::{DataType, Field, SchemaRef};
-use arrow_select::take::{take_arrays, take_record_batch};
+use arrow_schema::{DataType, Field, Schema, SchemaRef};
+use arrow_select::take::take_arrays;
+use weir_core::batch::event_time_type;
 use weir_graph::rules::{DIFFERENCES, fired_fields};
 use weir_operator_api::{JsonRows, Result};
 
@@ -114,14 +116,10 @@ impl<'a> Decisions<'a> {
         order.sort_by_key(|pair| pairs[*pair].1);
         let (mut lines, mut places) = (Vec::new(), vec![0..0; pairs.len()]);
         for of_version in order.chunk_by(|a, b| pairs[*a].1 == pairs[*b].1) {
-            let read = self.events.project(self.running[pairs[of_version[0]].1].columns())?;
+            let rows = UInt32Array::from_iter_values(of_version.iter().map(|pair| pairs[*pair].0));
             let mut start = lines.len();
-            if read.num_columns() == 0 {
-                lines.extend(b"{}\n".repeat(of_version.len()));
-            } else {
-                let rows = UInt32Array::from_iter_values(of_version.iter().map(|pair| pairs[*pair].0));
-                JsonRows::new(read.schema_ref()).write(&take_record_batch(&read, &rows)?, &mut lines)?;
-            }
+            let read = self.read_by(pairs[of_version[0]].1, &rows)?;
+            JsonRows::new(read.schema_ref()).write(&read, &mut lines)?;
             // Line ends in texts are escaped.
             for (pair, line) in of_version.iter().zip(lines[start..].split(|byte| *byte == b'\n')) {
                 places[*pair] = start..start + line.len();
@@ -131,6 +129,27 @@ impl<'a> Decisions<'a> {
         Ok(StringArray::from_iter_values(
             places.into_iter().map(|place| String::from_utf8_lossy(&lines[place])),
         ))
+    }
+
+    /// What a version has read of some rows. A pattern adds where the match began that ends there.
+    fn read_by(&self, version: usize, rows: &UInt32Array) -> Result<RecordBatch> {
+        let (running, matches) = (&self.running[version], &self.outcomes[version].matches);
+        let read = self.events.project(running.columns())?;
+        let mut fields = read.schema_ref().fields().to_vec();
+        let mut columns = take_arrays(read.columns(), rows, None)?;
+        if running.rule.pattern.is_some() {
+            let at = |row: &u32| Some(matches[matches.binary_search_by_key(row, |(row, _)| *row).ok()?].1);
+            let found = || rows.values().iter().map(at);
+            let starts = TimestampMicrosecondArray::from_iter(found().map(|found| Some(found?.start)));
+            let counts = Int64Array::from_iter(found().map(|found| Some(i64::from(found?.event_count))));
+            let starts: ArrayRef = Arc::new(starts.with_data_type(event_time_type()));
+            for (name, column) in [("match.start", starts), ("match.events", Arc::new(counts) as ArrayRef)] {
+                fields.push(Arc::new(Field::new(name, column.data_type().clone(), true)));
+                columns.push(column);
+            }
+        }
+        let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
+        Ok(RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?)
     }
 
     /// For each row the ids of the active rules that should have run and did not.

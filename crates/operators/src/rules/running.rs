@@ -2,69 +2,24 @@
 //! switches it off. Rules are evaluated one by one, so the failure of one changes nothing for the others.
 
 use std::ops::Range;
-use std::time::Duration;
 
-use arrow_array::RecordBatch;
 use arrow_buffer::BooleanBuffer;
 use arrow_schema::SchemaRef;
-use weir_core::error::report;
 use weir_core::{Batch, Clock};
-use weir_expr::Predicate;
-use weir_graph::rules::{DIFFERENCES, Mode, Rule, Rules};
+use weir_graph::pattern::Variables;
+use weir_graph::rules::{DIFFERENCES, IS_RUNNING, IS_SWITCHED_OFF, Mode, Rule, Rules, SWITCHED_OFF};
 use weir_operator_api::{BadRecord, Gauges};
 
-use super::{SWITCHED_OFF, letter};
+use super::condition::{Condition, Evaluation, failed_rows, is_failing};
+use super::letter;
+use super::matcher::Partial;
+use super::partials::Search;
 
-/// Fewer failures than this switch no rule off, however few rows there were.
-const FAILURES_MIN: usize = 10;
-/// Failures are counted anew after so many rows, so that a long good past does not hide them.
+/// Rows and failures count half after so many rows, so that a long good past does not hide failures. If they
+/// were counted anew, a few would be too many that happen to come first.
 const COUNTED_ROWS: usize = 10_000;
-/// What an evaluation may take besides the time of its rows.
-const TIME_PER_BATCH: Duration = Duration::from_millis(1);
-/// A rule is too slow if it is so for this many batches in a row. Once may be the fault of the machine.
+/// A rule is too slow if it was so in this many more batches than not. Once may be the fault of the machine.
 const SLOW_BATCHES_MAX: usize = 5;
-
-/// Whether so many failures among so many rows are too many.
-pub(super) fn is_failing(failures: usize, rows: usize, settings: &Rules) -> bool {
-    failures >= FAILURES_MIN && failures as f64 > settings.failure_rate_max * rows as f64
-}
-
-/// Whether this time is too long for so many rows.
-pub(super) fn is_slow(time: Duration, rows: usize, settings: &Rules) -> bool {
-    let for_rows = (settings.time_per_row_max_us as u64).saturating_mul(rows as u64);
-    time > TIME_PER_BATCH + Duration::from_micros(for_rows)
-}
-
-/// The condition of a rule, compiled for the columns of the events.
-pub(super) struct Condition {
-    predicate: Predicate,
-    /// The columns that it reads.
-    columns: Vec<usize>,
-}
-
-impl Condition {
-    /// **Errors**: a sentence for the author of the rule.
-    pub(super) fn compile(rule: &Rule, events: &SchemaRef) -> Result<Condition, String> {
-        let predicate = Predicate::compile(&rule.condition()?, events).map_err(|error| report(&error))?;
-        let columns =
-            predicate.typed().columns.iter().filter_map(|name| events.index_of(name).ok()).collect();
-        Ok(Condition { predicate, columns })
-    }
-
-    /// For which rows it is true, for which it fails and why, and how long it took.
-    pub(super) fn evaluate(
-        &self,
-        records: &RecordBatch,
-        clock: &dyn Clock,
-    ) -> (BooleanBuffer, Vec<(u32, String)>, Duration) {
-        let began = clock.monotonic();
-        let (is_true, failures) = match self.predicate.evaluate(records) {
-            Ok(is_true) => (is_true, Vec::new()),
-            Err(_) => self.predicate.evaluate_rows(records),
-        };
-        (is_true.into_parts().0, failures, clock.monotonic().saturating_sub(began))
-    }
-}
 
 /// What a version did for each row of a batch.
 pub(super) struct Outcome {
@@ -73,6 +28,10 @@ pub(super) struct Outcome {
     pub(super) fired: BooleanBuffer,
     /// It applies, and the version failed or is switched off.
     pub(super) skipped: BooleanBuffer,
+    /// Of a pattern: the rows at which a match ends, in order.
+    pub(super) matches: Vec<(u32, Partial)>,
+    /// Of a pattern that was evaluated: for each row the variables that it fits.
+    fits: Vec<Variables>,
 }
 
 /// A version that runs.
@@ -104,7 +63,7 @@ impl Running {
             times: i64::MIN..i64::MAX,
             severity: severity.clone().unwrap_or(0),
             differences: Default::default(),
-            condition: severity.and_then(|_| Condition::compile(rule, events)),
+            condition: severity.and_then(|_| Condition::compile(rule, settings, events)),
             tripped: None,
             row_count: 0,
             fired_count: 0,
@@ -145,27 +104,44 @@ impl Running {
         Some(letter(SWITCHED_OFF, message, &self.rule.to_json()))
     }
 
+    /// Evaluates its conditions. [`Running::search`] and [`Running::finish`] follow.
     pub(super) fn evaluate(&mut self, batch: &Batch, settings: &Rules, clock: &dyn Clock) -> Outcome {
         let count = batch.num_rows();
         let applies = match batch.event_times().filter(|_| self.times != (i64::MIN..i64::MAX)) {
             Some(times) => BooleanBuffer::collect_bool(count, |row| self.times.contains(&times.value(row))),
             None => BooleanBuffer::new_set(count),
         };
-        let (rows, none) = (applies.count_set_bits(), BooleanBuffer::new_unset(count));
-        let (Ok(condition), None, 1..) = (&self.condition, &self.tripped, rows) else {
-            return Outcome { fired: none, skipped: applies.clone(), applies };
+        let (rows, matches) = (applies.count_set_bits(), Vec::new());
+        // A match may begin before the version counts.
+        let is_needed = rows > 0 || self.rule.pattern.is_some();
+        let (Ok(condition), None, true) = (&self.condition, &self.tripped, is_needed) else {
+            let (fired, skipped) = (BooleanBuffer::new_unset(count), applies.clone());
+            return Outcome { applies, fired, skipped, matches, fits: Vec::new() };
         };
-        let (is_true, mut failures, time) = condition.evaluate(&batch.records, clock);
-        // The search for the rows that fail is slow, whatever the rule is.
-        let was_slow = failures.is_empty() && is_slow(time, count, settings);
-        self.slow_batches = if was_slow { self.slow_batches + 1 } else { 0 };
+        let evaluation = condition.evaluate(&batch.records, clock);
+        let is_slow = evaluation.is_slow(settings);
+        self.slow_batches = if is_slow { self.slow_batches + 1 } else { self.slow_batches.saturating_sub(1) };
+        let Evaluation { is_true, fits, mut failures, .. } = evaluation;
         failures.retain(|(row, _)| applies.value(*row as usize));
-        let has_failed = |row: usize| failures.binary_search_by_key(&(row as u32), |(row, _)| *row).is_ok();
-        let skipped = if failures.is_empty() { none } else { BooleanBuffer::collect_bool(count, has_failed) };
-        let fired = &is_true & &applies;
-        self.fired_count += fired.count_set_bits() as u64;
         self.watch(rows, &failures, settings);
-        Outcome { applies, fired, skipped }
+        Outcome { fired: &is_true & &applies, applies, skipped: failed_rows(&failures, count), matches, fits }
+    }
+
+    /// What it looks for, if it is a pattern that was evaluated.
+    pub(super) fn search<'a>(&'a self, outcome: &'a mut Outcome) -> Option<Search<'a>> {
+        let matcher = self.condition.as_ref().ok()?.matcher.as_ref().filter(|_| !outcome.fits.is_empty())?;
+        Some(Search { matcher, fits: &outcome.fits, found: &mut outcome.matches })
+    }
+
+    /// Lets a pattern fire only where a match ends, and counts.
+    pub(super) fn finish(&mut self, outcome: &mut Outcome) {
+        if self.rule.pattern.is_some() {
+            let mut ends = outcome.matches.iter().map(|(row, _)| *row as usize).peekable();
+            let is_end =
+                BooleanBuffer::collect_bool(outcome.fired.len(), |row| ends.next_if_eq(&row).is_some());
+            outcome.fired = &outcome.fired & &is_end;
+        }
+        self.fired_count += outcome.fired.count_set_bits() as u64;
     }
 
     /// Counts rows and failures, and switches the version off if it has to be.
@@ -173,7 +149,7 @@ impl Running {
         self.row_count += rows as u64;
         self.failure_count += failures.len() as u64;
         if self.recent_rows >= COUNTED_ROWS {
-            (self.recent_rows, self.recent_failures) = (0, 0);
+            (self.recent_rows, self.recent_failures) = (self.recent_rows / 2, self.recent_failures / 2);
         }
         self.recent_rows += rows;
         self.recent_failures += failures.len();
@@ -182,9 +158,7 @@ impl Running {
             self.trip(&format!("it failed for {failed} of the last {rows} events: {message}"));
         } else if self.slow_batches >= SLOW_BATCHES_MAX {
             let limit = settings.time_per_row_max_us;
-            self.trip(&format!(
-                "it took more than {limit} us per row for {SLOW_BATCHES_MAX} batches in a row"
-            ));
+            self.trip(&format!("it took more than {limit} us per row in {SLOW_BATCHES_MAX} or more batches"));
         }
     }
 
@@ -194,8 +168,8 @@ impl Running {
         let version = self.rule.version.to_string();
         let [rule, version] = [("rule", self.rule.id.as_str()), ("version", &version)];
         let figures = [
-            ("ruleIsRunning", 1 - is_off),
-            ("ruleIsSwitchedOff", is_off),
+            (IS_RUNNING, 1 - is_off),
+            (IS_SWITCHED_OFF, is_off),
             ("ruleRecords", self.row_count),
             ("ruleFiredRecords", self.fired_count),
             ("ruleFailedRecords", self.failure_count),
@@ -207,12 +181,8 @@ impl Running {
         }
     }
 
-    /// Sets its gauges for the last time. An alarm about it ends.
-    pub(super) fn show_replaced(&self, gauges: &Gauges) {
-        self.show(gauges);
-        let version = self.rule.version.to_string();
-        for metric in ["ruleIsRunning", "ruleIsSwitchedOff"] {
-            gauges.set(metric, &[("rule", &self.rule.id), ("version", &version)], 0.0);
-        }
+    /// Removes its gauges. An alarm about it ends.
+    pub(super) fn hide(&self, gauges: &Gauges) {
+        gauges.remove(&[("rule", &self.rule.id), ("version", &self.rule.version.to_string())]);
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of `rules.rs` and of its check: scripts, and a model that decides each event by itself.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,9 +13,11 @@ use proptest::prelude::*;
 use weir_core::{Batch, Clock, EventTime, OutputTag};
 use weir_graph::OperatorKind;
 use weir_graph::document::read_value;
-use weir_graph::rules::{Rules, appended, decision_fields, verdict_schema};
-use weir_operator_api::OperatorContext;
+use weir_graph::rules::{Rules, appended, decision_fields, switch_off_notice, verdict_schema};
+use weir_operator_api::{Gauges, OperatorContext};
 use weir_testkit::{FakeClock, Runner, context, schema};
+
+mod patterns;
 
 const EVENTS: &str = "k STRING, v BIGINT, t TIMESTAMP*";
 
@@ -179,7 +182,86 @@ fn slow_rule_is_refused_or_switched_off() {
     assert!(subtask.recorder.transcript().contains("more than 50 us per row"));
 }
 
-/// A barrier that overtakes may cut one subtask before a rule and another after it.
+/// One event in a batch that failed excused any time.
+#[test]
+fn slow_rule_is_slow_also_where_it_fails() {
+    let slow = |context: &mut OperatorContext| context.clock = Arc::new(SlowMachine::default());
+    let mut subtask = subtask_with("rules: [{id: a, when: 10 / v > 0}]", slow);
+    assert!(subtask.run(&"rows a 0 1 | a 1 1\n".repeat(5)).contains("more than 50 us per row"));
+    let mut check = check_with("{}", slow);
+    check.run("rows a 0 1 | a 1 1");
+    offer(&mut check, &["{id: b, when: 10 / v > 0}"], &mut [&mut subtask]);
+    assert!(subtask.recorder.transcript().contains("more than 50 us per row"));
+}
+
+/// Counting began anew after 10,000 events, and ten failures right after that were all that it knew.
+#[test]
+fn few_failures_are_few_wherever_they_come() {
+    let rules = settings("rules: [{id: a, when: 10 / v > 0}]");
+    let mut running = super::Running::new(&rules.initial[0], &rules, &schema(EVENTS));
+    for (row, count) in [("a 1 1", 10_000), ("a 0 1", 10)] {
+        let records = weir_testkit::rows::read_rows(&schema(EVENTS), &vec![row; count].join(" | "));
+        running.evaluate(&Batch::new(records, 0), &rules, &FakeClock::default());
+    }
+    assert_eq!(running.off_reason(), None);
+}
+
+#[test]
+fn rule_that_another_subtask_has_switched_off_is_off_here_too() {
+    let initial = "rules: [{id: a, version: 2, when: v > 1, action: block}]";
+    let mut told = subtask(initial);
+    told.operator().on_notice(&switch_off_notice("a", "1"));
+    assert_eq!(action(&mut told, 5), "block", "that was another version");
+    told.operator().on_notice(&switch_off_notice("a", "2"));
+    assert!(told.run("rows a 5 1").ends_with("allow 0.0 - - [] a 2\n"), "skipped, and no second alarm");
+}
+
+/// The check accepted it, and every subtask failed on its text, again after each restart.
+#[test]
+fn rule_that_grows_too_long_is_refused() {
+    let (mut check, mut subtask) = (check_with("{}", |_| {}), subtask("{}"));
+    let as_json = format!("{{id: a, when: v > 1, note: '{}'}}", "\"".repeat(40_000));
+    let (when, list) = ("v IN (:l) OR ".repeat(1000), "1, ".repeat(1000));
+    let filled = format!("{{id: b, when: '{when} false', parameters: {{l: [{list}]}}}}");
+    offer(&mut check, &[as_json, filled], &mut [&mut subtask]);
+    let messages = subtask.recorder.bad_records().into_iter().map(|bad| bad.message + "\n");
+    expect![[r#""#]].assert_eq(&messages.collect::<String>());
+}
+
+/// The versions that have some gauge.
+fn shown(gauges: &Gauges) -> BTreeSet<String> {
+    let labels = gauges.all().into_iter().flat_map(|(name, _)| name.labels);
+    labels.filter(|(label, _)| *label == "version").map(|(_, version)| version).collect()
+}
+
+/// `weir rules rollback` passed over a version that had run, or wrote one again that never had.
+#[test]
+fn version_is_refused_or_accepted_and_never_both() {
+    let (gauges, mut subtask) = (Gauges::default(), subtask("{}"));
+    let mut check = check_with("{}", |context| context.gauges = gauges.clone());
+    let rules = [
+        "{id: a, when: v > 1, action: review}",
+        "{id: a, when: v > 2}",
+        "{id: a, version: 2, when: w > 1}",
+        "{id: a, version: 2, when: v > 1, action: block}",
+    ];
+    offer(&mut check, &rules, &mut [&mut subtask]);
+    assert_eq!(Vec::from_iter(shown(&gauges)), ["2"]);
+    assert_eq!(action(&mut subtask, 5), "review");
+}
+
+/// Each heartbeat carried the gauges of all versions that had ever run.
+#[test]
+fn replaced_versions_leave_no_gauges() {
+    let (gauges, mut check) = (Gauges::default(), check_with("{}", |_| {}));
+    let mut subtask = subtask_with("{}", |context| context.gauges = gauges.clone());
+    for version in 1..=3 {
+        offer(&mut check, &[format!("{{id: a, version: {version}, when: v > 1}}")], &mut [&mut subtask]);
+    }
+    assert_eq!(Vec::from_iter(shown(&gauges)), ["3"]);
+}
+
+/// Before the first barrier, and with `switch: on_arrival`, subtasks get a rule at different moments.
 #[test]
 fn restored_subtasks_have_the_rules_of_all() {
     let (mut check, mut early, mut late) = (check_with("{}", |_| {}), subtask("{}"), subtask("{}"));

@@ -56,6 +56,12 @@ groups:
         annotations:
           summary: "Too many records of the job {{ $labels.job_name }} are bad"
           runbook: docs/operating/dead-letters.md
+      - alert: WeirRuleSwitchedOff
+        expr: max by (namespace, job_name, operator, rule, version) (weir_task_operator_ruleIsSwitchedOff) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Version {{ $labels.version }} of the rule {{ $labels.rule }} of the job {{ $labels.job_name }} is switched off: events are decided without it"
+          runbook: docs/errors/bad-record-rule-switched-off.md
       - alert: WeirKafkaLag
         expr: max by (namespace, job_name, operator) (weir_task_operator_recordsLagMs) > 300000
         for: 5m

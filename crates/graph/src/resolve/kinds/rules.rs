@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use arrow_schema::{DataType, Field};
+use arrow_schema::{DataType, Field, Schema};
 
 use super::{Context, TypedOperator};
 use crate::rules::{Mode, Rules, appended, decision_fields, shadow_fields};
@@ -14,9 +14,15 @@ impl Context<'_> {
             self.settings
                 .problem("rules", "is empty, and there is no second input by which rules could come");
         }
+        self.keys("partition", &rules.partition, 0);
+        let type_of = |sql: &str, schema: &Schema| Ok(self.catalog.expression(sql, schema)?.data_type);
         for (index, rule) in rules.initial.iter().enumerate() {
             let place = format!("rules[{index}]");
             self.check(&place, "", rules.severity_of(rule, schema));
+            // A `within` that is missing was a problem of the settings.
+            if rule.mode != Mode::Off && rule.pattern.as_ref().is_some_and(|it| !it.within.is_empty()) {
+                self.check(&place, "", rules.pattern_of(rule, schema, &type_of));
+            }
             // What is missing was a problem of the settings.
             if rule.mode != Mode::Off
                 && !rule.when.is_empty()

@@ -1,0 +1,114 @@
+//! What a rule asks of single events, compiled for their columns: its `when`, and the conditions of its
+//! pattern. The check and the running versions evaluate it, and judge it by the same limits.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow_array::RecordBatch;
+use arrow_buffer::BooleanBuffer;
+use arrow_schema::{Schema, SchemaRef};
+use weir_core::Clock;
+use weir_core::error::report;
+use weir_expr::{Expression, Predicate};
+use weir_graph::pattern::Variables;
+use weir_graph::rules::{Rule, Rules};
+
+use super::matcher::Matcher;
+
+/// Fewer failures than this switch no rule off, however few rows there were.
+const FAILURES_MIN: usize = 10;
+/// What an evaluation may take besides the time of its rows, and again for the search of each row that fails.
+const TIME_PER_BATCH: Duration = Duration::from_millis(1);
+
+/// Whether so many failures among so many rows are too many.
+pub(super) fn is_failing(failures: usize, rows: usize, settings: &Rules) -> bool {
+    failures >= FAILURES_MIN && failures as f64 > settings.failure_rate_max * rows as f64
+}
+
+/// The conditions of a rule.
+pub(super) struct Condition {
+    /// Absent in a pattern without `when`.
+    when: Option<Predicate>,
+    /// The condition of each variable of its pattern.
+    variables: Vec<Option<Predicate>>,
+    pub(super) matcher: Option<Matcher>,
+    /// The columns that they read.
+    pub(super) columns: Vec<usize>,
+}
+
+/// What they say of a batch.
+pub(super) struct Evaluation {
+    /// `when` is true, and nothing has failed.
+    pub(super) is_true: BooleanBuffer,
+    /// With a pattern: for each row the variables that it fits.
+    pub(super) fits: Vec<Variables>,
+    /// The rows for which a condition fails, in order and each once, with the reason.
+    pub(super) failures: Vec<(u32, String)>,
+    time: Duration,
+}
+
+impl Evaluation {
+    /// Whether it took too long.
+    pub(super) fn is_slow(&self, settings: &Rules) -> bool {
+        let for_rows = (settings.time_per_row_max_us as u64).saturating_mul(self.is_true.len() as u64);
+        self.time > TIME_PER_BATCH * (1 + self.failures.len() as u32) + Duration::from_micros(for_rows)
+    }
+}
+
+impl Condition {
+    /// **Errors**: a sentence for the author of the rule.
+    pub(super) fn compile(rule: &Rule, settings: &Rules, events: &SchemaRef) -> Result<Condition, String> {
+        let compile = |sql: &str| Predicate::compile(sql, events).map_err(|error| report(&error));
+        let type_of = |sql: &str, schema: &Schema| match Expression::compile(sql, &Arc::new(schema.clone())) {
+            Ok(expression) => Ok(expression.data_type().clone()),
+            Err(error) => Err(report(&error)),
+        };
+        let pattern = settings.pattern_of(rule, events, &type_of)?;
+        let has_when = pattern.is_none() || !rule.when.is_empty();
+        let when = has_when.then(|| compile(&rule.condition()?)).transpose()?;
+        let variables = pattern.iter().flat_map(|pattern| &pattern.variables);
+        let variables = variables.map(|(_, sql)| sql.as_deref().map(compile).transpose());
+        let variables: Vec<Option<Predicate>> = variables.collect::<Result<_, _>>()?;
+        let names = when.iter().chain(variables.iter().flatten()).flat_map(|it| &it.typed().columns);
+        let mut seen = BTreeSet::new();
+        let columns = names.filter_map(|name| events.index_of(name).ok()).filter(|at| seen.insert(*at));
+        let columns = columns.collect();
+        let matcher = pattern.map(|pattern| Matcher::new(&rule.id, pattern));
+        Ok(Condition { when, variables, matcher, columns })
+    }
+
+    pub(super) fn evaluate(&self, records: &RecordBatch, clock: &dyn Clock) -> Evaluation {
+        let (began, count) = (clock.monotonic(), records.num_rows());
+        let mut failures = Vec::new();
+        let mut truths = |predicate: &Option<Predicate>| {
+            let Some(predicate) = predicate else { return BooleanBuffer::new_set(count) };
+            let truths = predicate.evaluate(records).unwrap_or_else(|_| {
+                let (truths, failed) = predicate.evaluate_rows(records);
+                failures.extend(failed);
+                truths
+            });
+            truths.into_parts().0
+        };
+        let mut is_true = truths(&self.when);
+        let mut fits = vec![0; if self.matcher.is_some() { count } else { 0 }];
+        for (variable, predicate) in self.variables.iter().enumerate() {
+            truths(predicate).set_indices().for_each(|row| fits[row] |= 1 << variable);
+        }
+        if !failures.is_empty() {
+            failures.sort_by_key(|(row, _)| *row);
+            failures.dedup_by_key(|(row, _)| *row);
+            is_true = &is_true & &!&failed_rows(&failures, count);
+        }
+        Evaluation { is_true, fits, failures, time: clock.monotonic().saturating_sub(began) }
+    }
+}
+
+/// Which of so many rows are among the failures.
+pub(super) fn failed_rows(failures: &[(u32, String)], count: usize) -> BooleanBuffer {
+    if failures.is_empty() {
+        return BooleanBuffer::new_unset(count);
+    }
+    let has_failed = |row: usize| failures.binary_search_by_key(&(row as u32), |(row, _)| *row).is_ok();
+    BooleanBuffer::collect_bool(count, has_failed)
+}
