@@ -592,14 +592,16 @@ async fn barrier_overtakes_no_broadcast() {
     waits(&mut running).await;
     assert_eq!(taken(), ["input 1", "barrier", "input 0", "input 1"]);
 
-    [batch(), barrier(2)].into_iter().for_each(|element| events.push(element, 1));
+    // A task that waits for input takes the first batch before it looks at the barrier.
+    [batch(), batch(), barrier(2)].into_iter().for_each(|element| events.push(element, 1));
     waits(&mut running).await;
+    assert_eq!(taken(), ["input 0"]);
     orders.try_send(TaskOrder::Aborted(CheckpointId(2))).expect("has room");
     waits(&mut running).await;
     assert_eq!(taken(), ["input 0"], "a barrier that never comes is not waited for");
 
-    [batch(), barrier(3)].into_iter().for_each(|element| events.push(element, 1));
+    [batch(), batch(), barrier(3)].into_iter().for_each(|element| events.push(element, 1));
     broadcast.push(StreamElement::EndOfInput, 1);
     waits(&mut running).await;
-    assert_eq!(taken(), ["barrier", "input 0"]);
+    assert_eq!(taken(), ["input 0", "barrier", "input 0"]);
 }

@@ -27,7 +27,17 @@ fn blocked(subtask: &mut Runner, script: &str) -> Vec<String> {
 #[test]
 fn pattern_fires_at_once_for_the_event_that_ends_a_match() {
     let mut subtask = subtask(&keyed(&[testing(1, 3, "")]));
-    expect![[r#""#]].assert_eq(&subtask.run("rows a 1 1 | b 1 2 | a 2 3\nrows b 99 4 | a 99 5 | a 99 6"));
+    expect![[r#"
+        > rows a 1 1 | b 1 2 | a 2 3
+          main (k v t* action score rule rule_version fired skipped revision)
+          main a 1 1 allow 0.0 - - [] - 1
+          main b 1 2 allow 0.0 - - [] - 1
+          main a 2 3 allow 0.0 - - [] - 1
+        > rows b 99 4 | a 99 5 | a 99 6
+          main b 99 4 allow 0.0 - - [] - 1
+          main a 99 5 block 0.0 testing 1 [{rule: testing, version: 1, action: block, score: 0.0, values: {"v":99,"match.start":"1970-01-01T00:00:01Z","match.events":3}}] - 1
+          main a 99 6 allow 0.0 - - [] - 1
+    "#]].assert_eq(&subtask.run("rows a 1 1 | b 1 2 | a 2 3\nrows b 99 4 | a 99 5 | a 99 6"));
     assert_eq!(blocked(&mut subtask, "rows c 1 10 | c 1 11 | c 99 20"), [""; 0], "within is exclusive");
     assert_eq!(blocked(&mut subtask, "rows d 1 10 | d 1 11 | d 1 12 | d 99 20"), ["20"], "by a later start");
     let late = "rows e 1 30 | e 1 31\nwm 40\nrows e 99 32";
@@ -92,7 +102,16 @@ fn patterns_that_cannot_run_are_refused_with_the_cure() {
     ];
     offer(&mut check, &rules, &mut [&mut subtask]);
     let messages = subtask.recorder.bad_records().into_iter().map(|bad| bad.message + "\n");
-    expect![[r#""#]].assert_eq(&messages.collect::<String>());
+    expect![[r#"
+        version 1 of the rule 'testing' is refused: a pattern needs a key: give the rules operator a 'partition'
+        a record is no rule: within: is missing: expected a duration with its unit, like '10 s'
+        a record is no rule: within: belongs to a 'pattern', and the rule has none
+        version 1 of the rule 'c' is refused: pattern: at character 5: expected ')', found the end of the pattern
+        version 1 of the rule 'd' is refused: define.C: the pattern has no variable 'C'; it has A, B; did you mean 'A'?
+        version 1 of the rule 'e' is refused: define.B: a condition of a rule reads only the event that is tried; let an `over` operator add what it needs of earlier ones, like lag(amount)
+        version 1 of the rule 'f' is refused: the pattern has more than 256 states or 2048 steps when it is written out; use smaller bounds, or a count of an `over` operator in a condition
+        version 1 of the rule 'g' is refused: it fails for 2 of 2 recent events: division by zero
+    "#]].assert_eq(&messages.collect::<String>());
 }
 
 #[test]
