@@ -273,8 +273,8 @@ fn rules_may_get_a_partition_and_then_keep_it() {
     let by = |key: &str| format!("kind: rules, input: wm, partition: {key}, {rule}");
     let columns = "k INT, v INT";
     taken((columns, &by("k"), ROWS), ("k BIGINT, v INT, w STRING", &by("k")));
-    let reason = "operator 'op', field 'partition': the state was kept with [k], the job has [v]; give the \
-                  operator a new uid";
+    let reason =
+        "operator 'op', partition: the state was kept with [k], the job has [v]; give the operator a new uid";
     refused((columns, &by("k"), ROWS), (columns, &by("v")), &[reason]);
     let without = plan(columns, "kind: rules, input: wm, rules: [{id: r, when: v > 1}]");
     assert!(state_changes(&without, &plan(columns, &by("k")), &TestCatalog).is_empty());
