@@ -61,6 +61,8 @@ pub enum JoinTiming {
         max_wait: Option<i64>,
         /// The column that says that a row was joined before the watermark of the versions had reached it.
         flag_column: Option<String>,
+        /// Whether a row leaves at once, with the versions that have arrived.
+        is_on_arrival: bool,
     },
 }
 
@@ -189,7 +191,11 @@ fn read_temporal(settings: &Settings<'_>, join_type: JoinType) -> JoinTiming {
     }
     let max_wait = positive(settings, "max_wait");
     let flag_column = settings.text("flag_column").or_else(|| max_wait.map(|_| FLAG_COLUMN.to_owned()));
-    JoinTiming::Temporal { max_wait, flag_column }
+    let is_on_arrival = settings.choice("emit", &["final", "on_arrival"]) == Some("on_arrival");
+    if is_on_arrival && max_wait.is_some() {
+        settings.problem("max_wait", "leave it out: with `emit: on_arrival` no row waits");
+    }
+    JoinTiming::Temporal { max_wait, flag_column, is_on_arrival }
 }
 
 fn positive(settings: &Settings<'_>, field: &str) -> Option<i64> {

@@ -4,7 +4,8 @@
 //! earlier version can come: the timer of its key walks along both lists, emits the row, and drops the
 //! versions before the one that is valid now.
 //!
-//! With `max_wait`, a right watermark that stands still for so long no longer holds the rows up.
+//! With `max_wait`, a right watermark that stands still for so long no longer holds the rows up. With
+//! `emit: on_arrival` no row waits at all: [`on_arrival`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,8 @@ use super::rows::{Due, Entry, JoinRows, NEVER, Order, Side};
 use super::store::JoinStore;
 use crate::long_rows::BATCH_BYTES;
 
+mod on_arrival;
+
 /// The count of a version that says that its key has no row from its time on.
 const DELETION: u32 = 1;
 
@@ -31,6 +34,7 @@ pub(super) struct TemporalJoin {
     pairing: Pairing,
     late: LateOutput,
     has_flag: bool,
+    is_on_arrival: bool,
     /// Rows up to this time are joined: the watermark of both inputs, or of the left after `max_wait`.
     reached: EventTime,
     is_watermark_sent: bool,
@@ -106,6 +110,7 @@ impl TemporalJoin {
             inputs,
             late: LateOutput::new(context),
             has_flag: flag_column.is_some(),
+            is_on_arrival: false,
             reached: EventTime::MIN,
             is_watermark_sent: true,
             input_watermarks: [EventTime::MIN; 2],
@@ -116,6 +121,9 @@ impl TemporalJoin {
     }
 
     fn add_rows(&mut self, batch: &Batch, out: &mut dyn Output) -> Result<()> {
+        if self.is_on_arrival {
+            return self.join_on_arrival(batch, out);
+        }
         let times = times_of(batch)?;
         let batch = self.late.split(LEFT, batch, |row| times[row] <= self.reached.0, out)?;
         let loaded = self.inputs[LEFT].load(&batch.records, &mut self.store)?;

@@ -18,7 +18,7 @@ use crate::cut_runs::{KEY_GROUP_COUNT, word};
 const COLUMNS: [&str; 2] = ["k STRING, a BIGINT, t TIMESTAMP*", "rk STRING, b BIGINT, rt TIMESTAMP*"];
 const TYPES: [JoinType; 6] = [Inner, Left, Right, Full, Semi, Anti];
 const FOREVER: JoinTiming = JoinTiming::Regular { state_ttls: [None, None] };
-const TEMPORAL: JoinTiming = JoinTiming::Temporal { max_wait: None, flag_column: None };
+const TEMPORAL: JoinTiming = JoinTiming::Temporal { max_wait: None, flag_column: None, is_on_arrival: false };
 
 /// A join with the columns of its inputs.
 #[derive(Clone, Debug)]
@@ -332,8 +332,11 @@ fn outer_rows_leave_when_no_partner_can_come_and_late_rows_by_their_side() {
 #[test]
 fn versions_that_stand_still_are_waited_for_only_so_long() {
     let flag_column = Some("unsure".to_owned());
-    let mut runner =
-        Case::new(Inner, JoinTiming::Temporal { max_wait: Some(5_000_000), flag_column }).runner();
+    let mut runner = Case::new(
+        Inner,
+        JoinTiming::Temporal { max_wait: Some(5_000_000), flag_column, is_on_arrival: false },
+    )
+    .runner();
     let mut transcript = runner.run("rows@1 x 1 1\nrows x 1 2 | x 2 6 | x 3 9");
     for (left, right, script) in
         [(7, 2, "wm 2\nclock 4"), (7, 3, "wm 3\nclock 4\nclock 1"), (9, 3, "clock 0")]
@@ -370,6 +373,38 @@ fn versions_that_stand_still_are_waited_for_only_so_long() {
         > wm max
           main x 5 10 x 2 4 false
           wm max
+    "#]]
+    .assert_eq(&transcript);
+}
+
+#[test]
+fn rows_on_arrival_meet_the_version_of_their_time_among_those_that_have_come() {
+    let flag_column = Some("unsure".to_owned());
+    let timing = JoinTiming::Temporal { max_wait: None, flag_column, is_on_arrival: true };
+    let mut case = Case::new(Left, timing).changing(RIGHT);
+    case.join.condition = Some("a <= b".to_owned());
+    let mut runner = case.runner();
+    let mut transcript = runner.run("rows@1 x 1 2 0 | x 2 5 2 | x 2 20 3");
+    runner.operator().on_input_watermarks(&[EventTime(0), EventTime(5_000_000)]);
+    transcript += &runner.run("rows x 1 5 | x 1 1 | x 1 4 | y 1 4 | - 1 4 | x 3 6 | x 1 20");
+    runner.operator().on_input_watermarks(&[EventTime(9_000_000), EventTime(5_000_000)]);
+    transcript += &runner.run("clock 0\nrows x 1 4 | x 1 8");
+    expect![[r#"
+        > rows@1 x 1 2 0 | x 2 5 2 | x 2 20 3
+        > rows x 1 5 | x 1 1 | x 1 4 | y 1 4 | - 1 4 | x 3 6 | x 1 20
+          main (k a t* rk b rt unsure)
+          main x 1 5 x 2 5 false
+          main x 1 1 - - - false
+          main x 1 4 x 1 2 false
+          main y 1 4 - - - false
+          main - 1 4 - - - false
+          main x 3 6 - - - true
+          main x 1 20 - - - true
+        > clock 0
+          wm 9
+        > rows x 1 4 | x 1 8
+          main x 1 4 - - - true
+          main x 1 8 x 2 5 true
     "#]]
     .assert_eq(&transcript);
 }

@@ -1,0 +1,55 @@
+//! `temporal_join` with `emit: on_arrival`: a left row is never kept. It leaves in the order in which it
+//! came, with the version of its time among those that have arrived.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow_array::{ArrayRef, BooleanArray};
+use weir_core::{Batch, ChangeKind};
+use weir_graph::join::{LEFT, RIGHT};
+use weir_operator_api::{Output, Result};
+
+use super::{DELETION, TemporalJoin};
+use crate::join::input::times_of;
+use crate::join::pairs::{NO_ROW, Pairs, Source};
+
+impl TemporalJoin {
+    /// The same join, in which neither rows nor the watermark wait for versions.
+    pub(in crate::join) fn on_arrival(self) -> Self {
+        TemporalJoin { is_on_arrival: true, max_wait: Some(Duration::ZERO), ..self }
+    }
+
+    pub(super) fn join_on_arrival(&mut self, batch: &Batch, out: &mut dyn Output) -> Result<()> {
+        let times = times_of(batch)?;
+        let loaded = self.inputs[LEFT].load(&batch.records, &mut self.store)?;
+        let state = self.store.open();
+        let versions = &state.columns.sides[RIGHT];
+        let mut candidates = Pairs::default();
+        for (at, time) in times.iter().enumerate() {
+            let Some(key) = loaded.key(at) else { continue };
+            let valid = versions.entries.of(key).take_while(|(_, version)| version.time <= *time).last();
+            if let Some((version, _)) = valid.filter(|(_, version)| version.count != DELETION) {
+                candidates.push(LEFT, at as u32, version, ChangeKind::Insert);
+            }
+        }
+        let sources = [Source::Batch(&loaded.records), Source::Stored(versions)];
+        let mut partners = vec![NO_ROW; times.len()];
+        for pair in self.pairing.matches(&candidates, sources, out)?.set_indices() {
+            partners[candidates.rows[LEFT][pair] as usize] = candidates.rows[RIGHT][pair];
+        }
+        let mut results = Pairs::default();
+        for (row, version) in (0..).zip(partners) {
+            if version != NO_ROW || self.pairing.join_type.keeps_unmatched(LEFT) {
+                results.push(LEFT, row, version, ChangeKind::Insert);
+            }
+        }
+        let flag = self.has_flag.then(|| {
+            let certain = self.reached.0..=self.input_watermarks[RIGHT].0;
+            let flags = results.rows[LEFT].iter().map(|row| Some(!certain.contains(&times[*row as usize])));
+            Arc::new(flags.collect::<BooleanArray>()) as ArrayRef
+        });
+        self.pairing.emit(results, sources, flag, out)?;
+        drop(state);
+        self.store.release(loaded.keys)
+    }
+}
