@@ -1,6 +1,6 @@
 # The commands of the project; each installs what it needs and says what it does. README.md explains them.
 SHELL := /bin/bash
-.PHONY: demo demo-kafka test bench crash sql sim sim-bugs chaos dist verify fmt
+.PHONY: demo demo-kafka fraud fraud-kafka test bench crash sql sim sim-bugs chaos dist verify fmt
 
 # The main job on the real position reports, in an embedded cluster, with something to look at at the end.
 demo:
@@ -11,6 +11,16 @@ demo:
 demo-kafka:
 	@scripts/setup
 	@scripts/demo-kafka $(ARGS)
+
+# Fraud detection in one process, on a bank whose frauds are known; a rule changes while it runs.
+fraud:
+	@scripts/setup
+	@scripts/fraud $(ARGS)
+
+# The same between Kafka, Redis and a webhook, on 50,000 transactions per second, with a killed worker and a verdict.
+fraud-kafka:
+	@scripts/setup
+	@scripts/fraud-kafka $(ARGS)
 
 # Everything that must hold.
 test:

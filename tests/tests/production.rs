@@ -1,5 +1,5 @@
 //! `make demo-kafka` in a small form: the truck-tracking job between Kafka, Redis, S3 and a webhook, with a
-//! worker that dies, gives exactly what the trucks sent. How soon is not judged here.
+//! worker that dies, gives exactly what the trucks sent. How soon is not judged here. And `make fraud`.
 
 use weir_testkit::s3_server::BUCKET;
 use weir_testkit::{KafkaBroker, RedisServer, S3Server};
@@ -28,4 +28,20 @@ fn truck_tracking_as_in_production_gives_everything_once() {
         [output.stderr, output.stdout].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
     assert!(output.status.success(), "{said}");
     assert!(said.contains("Everything is as it must be"), "{said}");
+}
+
+#[test]
+fn fraud_is_found_as_the_bank_knows_it_while_a_rule_changes() {
+    let out = tempfile::tempdir().expect("a directory");
+    let fraud = weir_tests::weir().with_file_name("weir-fraud");
+    assert!(fraud.exists(), "{} is missing: build it with `cargo build -p weir-bench`", fraud.display());
+    let mut command = std::process::Command::new(fraud);
+    command.current_dir(weir_tests::root()).arg("--out").arg(out.path());
+    command.args(["run", "--cards", "400", "--rate", "8000", "-Dexecution.checkpointing.interval=300ms"]);
+    let said = weir_tests::succeed(command);
+    for part in
+        ["impossible_travel, version 3, says block", "events  behind km", "Everything is as it must be"]
+    {
+        assert!(said.contains(part), "{said}");
+    }
 }

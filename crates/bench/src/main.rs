@@ -6,10 +6,9 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Parser;
+use weir_bench::{cluster, kafka, truck_records};
 
 mod beside;
-mod cluster;
-mod kafka;
 mod latency;
 mod live;
 mod measure;
@@ -19,7 +18,6 @@ mod recovery;
 mod report;
 mod scenario;
 mod sql;
-mod truck_records;
 
 /// Measures throughput per CPU-second, memory and latency of the release build.
 #[derive(Parser)]

@@ -13,6 +13,7 @@ use anyhow::{Context, ensure};
 use nix::sys::resource::{UsageWho, getrusage};
 use serde::Serialize;
 use serde_json::Value;
+use weir_bench::system::peak_mb;
 
 use crate::kafka::Topics;
 use crate::memory::ALLOWANCE_MIB;
@@ -274,14 +275,6 @@ pub fn watch(child: &mut Child) -> anyhow::Result<(std::process::ExitStatus, f64
         ensure!(started.elapsed().as_secs() < 600, "no end after 600 s");
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
-}
-
-/// The most memory that a running process has held.
-pub fn peak_mb(pid: u32) -> Option<f64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find(|line| line.starts_with("VmHWM:"))?;
-    let kib: f64 = line.split_whitespace().nth(1)?.parse().ok()?;
-    Some(kib * 1024.0 / 1e6)
 }
 
 /// CPU time of all child processes that have ended.

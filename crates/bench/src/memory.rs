@@ -10,8 +10,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use weir_bench::system::peak_mb;
 
-use crate::measure::{children_cpu_seconds, peak_mb};
+use crate::measure::children_cpu_seconds;
 
 /// What a process may take beyond its `--memory`.
 pub const ALLOWANCE_MIB: u64 = 64;

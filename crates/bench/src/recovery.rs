@@ -8,12 +8,13 @@ use std::io::Write;
 use std::path::Path;
 use std::process::Child;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Serialize;
+use weir_bench::system::unix_ms;
 
 use crate::cluster::{Cluster, ClusterOptions};
 
@@ -374,12 +375,6 @@ impl PrintedResults {
             ensure!(now < until, "no end after {PATIENCE:?}; the newest result is {:?}", self.newest_ms);
         }
     }
-}
-
-/// The wall clock.
-pub fn unix_ms() -> anyhow::Result<i64> {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).context("a clock before 1970")?;
-    Ok(i64::try_from(since.as_millis())?)
 }
 
 /// Bytes of all files below a directory.

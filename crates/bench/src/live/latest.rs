@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 use redis::{Connection, pipe};
+use weir_bench::system::unix_ms;
 
 use super::truth::Truth;
-use crate::recovery::unix_ms;
 
 /// Trucks that are looked at.
 const LOOKED_AT: u64 = 200;

@@ -13,21 +13,20 @@ mod archive;
 mod latest;
 mod truth;
 mod verdict;
-mod webhook;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use weir_bench::system::unix_ms;
+use weir_bench::webhook::Webhook;
 
 use crate::cluster::{Cluster, ClusterOptions};
 use crate::kafka::Topics;
-use crate::recovery::unix_ms;
 use latest::LatestPositions;
 use truth::Truth;
 use verdict::Verdict;
-use webhook::Webhook;
 
 /// The job and what feeds it.
 const JOB: &str = "examples/truck-tracking/production.yaml";
@@ -80,7 +79,7 @@ pub fn run(options: &LiveOptions) -> anyhow::Result<()> {
         topics.make(topic).with_context(|| format!("make the topic '{topic}' on {}", options.brokers))?;
     }
     let mut latest = LatestPositions::new(&options.redis, options.rate * REPORT_INTERVAL_S)?;
-    let webhook = Webhook::start(ROUTING_KEY)?;
+    let webhook = Webhook::start(ROUTING_KEY, "late-")?;
     let environment = [("WEIR_HTTP_SINK_NETWORKS", "127.0.0.1"), ("PAGERDUTY_ROUTING_KEY", ROUTING_KEY)];
     let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let layout = ClusterOptions { environment: environment.to_vec(), ..ClusterOptions::default() };

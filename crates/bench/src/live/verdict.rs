@@ -6,9 +6,9 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
+use weir_bench::webhook::Alerts;
 
 use super::truth::{self, Truth};
-use super::webhook::Alerts;
 use super::{DEAD_LETTERS, LATE_REPORTS, LATE_SHIPMENTS, TRAFFIC};
 use crate::kafka::Topics;
 

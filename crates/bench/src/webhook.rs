@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::routing::post;
 use serde_json::Value;
 
-use crate::recovery::unix_ms;
+use crate::system::unix_ms;
 
 /// What came with the idempotency key of each alert: the time of the first request, and how many there were.
 pub type Alerts = BTreeMap<String, (i64, usize)>;
@@ -21,10 +21,11 @@ pub struct Webhook {
 }
 
 impl Webhook {
-    /// Starts it. Requests without the routing key are refused.
+    /// Starts it. Requests without the routing key are refused, and so are those whose `dedup_key` does not
+    /// begin with `prefix`. The rest of it is the key of the alert.
     ///
     /// **Errors**: no port.
-    pub fn start(routing_key: &'static str) -> anyhow::Result<Webhook> {
+    pub fn start(routing_key: &'static str, prefix: &'static str) -> anyhow::Result<Webhook> {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").context("listen for alerts")?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
@@ -32,7 +33,7 @@ impl Webhook {
         let taken = Arc::clone(&alerts);
         let take = move |body: String| async move {
             let alert: Value = serde_json::from_str(&body).unwrap_or_default();
-            let Some(shipment) = alert["dedup_key"].as_str().and_then(|key| key.strip_prefix("late-")) else {
+            let Some(key) = alert["dedup_key"].as_str().and_then(|key| key.strip_prefix(prefix)) else {
                 return StatusCode::BAD_REQUEST;
             };
             if alert["routing_key"] != routing_key {
@@ -40,7 +41,7 @@ impl Webhook {
             }
             let now_ms = unix_ms().unwrap_or_default();
             let mut taken = taken.lock().unwrap_or_else(PoisonError::into_inner);
-            taken.entry(shipment.to_owned()).or_insert((now_ms, 0)).1 += 1;
+            taken.entry(key.to_owned()).or_insert((now_ms, 0)).1 += 1;
             StatusCode::ACCEPTED
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -1,0 +1,41 @@
+# Fraud detection between files, as `make fraud` runs it: the sources and sinks. The job is this file followed by detection.yaml.
+name: fraud
+parameters:
+  data: null             # a directory, by its absolute path
+  webhook: https://events.pagerduty.com/v2/enqueue
+config:
+  execution.checkpointing.interval: 1 s     # files grow and rules switch this often
+dead_letters: {kind: append_sink, path: "${data}/dead-letters.jsonl"}
+operators:
+  - uid: transactions
+    kind: file_source
+    path: ${data}/transactions
+    format: json
+    watch: 200 ms
+    time_ordered: true
+    parallelism: 1
+    schema: [txn_id BIGINT, card_id STRING, merchant_id STRING, "amount DECIMAL(12,2)", response STRING,
+             lat DOUBLE, lon DOUBLE, event_time TIMESTAMP NOT NULL]
+  - uid: card_versions
+    kind: file_source
+    path: ${data}/card-versions
+    format: json
+    watch: 200 ms
+    time_ordered: true
+    parallelism: 1
+    schema: [card STRING, status STRING, "limit_amount DECIMAL(12,2)", valid_from TIMESTAMP NOT NULL]
+  - {uid: rule_changes, kind: file_source, path: "${data}/rules", watch: 200 ms, format: raw, schema: [rule STRING], parallelism: 1}
+  - uid: with_risk
+    kind: lookup
+    input: timed
+    join: left
+    left_key: [merchant_id]
+    right_key: [id]
+    table: {kind: file, path: "${data}/merchants.jsonl", schema: [id STRING, risk STRING]}
+    columns: [risk AS merchant_risk]
+
+  - {uid: decisions_out, kind: append_sink, input: decisions, path: "${data}/decisions.jsonl"}
+  - {uid: shadow_out, kind: append_sink, input: decide.shadow, path: "${data}/shadow.jsonl"}
+  - {uid: late_out, kind: append_sink, input: once.late, path: "${data}/late.jsonl"}
+  - {uid: blocked_out, kind: append_sink, input: blocked, path: "${data}/blocked.jsonl"}
+

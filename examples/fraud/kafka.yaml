@@ -1,0 +1,54 @@
+# Fraud detection between Kafka and Redis, as `make fraud-kafka` runs it: the sources and sinks. The job is this file followed by
+# detection.yaml.
+name: fraud
+parameters:
+  brokers: null          # host:port of Kafka
+  redis: null            # redis://host:port/database
+  webhook: https://events.pagerduty.com/v2/enqueue
+  delivery: exactly_once # or at_least_once: a decision does not wait for its checkpoint, and may come again after a failure
+config:
+  execution.checkpointing.interval: 1 s     # decisions are published and rules switch this often
+  execution.buffer-timeout.interval: 2 ms   # a transaction may wait this long at each exchange
+dead_letters: {kind: kafka_sink, brokers: "${brokers}", topic: fraud-dead-letters, slots: 1}
+operators:
+  - uid: transactions
+    kind: kafka_source
+    brokers: ${brokers}
+    topic: fraud-transactions
+    schema: [txn_id BIGINT, card_id STRING, merchant_id STRING, "amount DECIMAL(12,2)", response STRING,
+             lat DOUBLE, lon DOUBLE, event_time TIMESTAMP NOT NULL]
+  - uid: card_versions
+    kind: kafka_source
+    brokers: ${brokers}
+    topic: fraud-card-versions
+    parallelism: 1
+    schema: [card STRING, status STRING, "limit_amount DECIMAL(12,2)", valid_from TIMESTAMP NOT NULL]
+  - {uid: rule_changes, kind: kafka_source, brokers: "${brokers}", topic: fraud-rules, format: raw, schema: [rule STRING], parallelism: 1}
+  - uid: with_risk
+    kind: lookup
+    input: timed
+    join: left
+    left_key: [merchant_id]
+    right_key: [id]
+    table: {kind: redis, url: "${redis}", key: "merchant:{id}", schema: [id STRING, risk STRING]}
+    columns: [risk AS merchant_risk]
+    cache: {rows: 100000, ttl: 10 min}
+
+  - uid: decisions_out
+    kind: kafka_sink
+    input: decisions
+    brokers: ${brokers}
+    topic: fraud-decisions
+    key: card_id
+    delivery: ${delivery}
+    slots: 4             # the most subtasks that it may ever have; each costs a transaction per checkpoint
+  - {uid: shadow_out, kind: kafka_sink, input: decide.shadow, brokers: "${brokers}", topic: fraud-shadow, parallelism: 1, slots: 1}
+  - {uid: late_out, kind: kafka_sink, input: once.late, brokers: "${brokers}", topic: fraud-late, parallelism: 1, slots: 1}
+  - uid: blocked_out
+    kind: redis_sink
+    input: blocked
+    url: ${redis}
+    parallelism: 1
+    commands:
+      - HSET blocked:{subject} rule {rule} txn_id {txn_id} since {event_time}
+
