@@ -1,10 +1,9 @@
   # How fraud is found: the part that both shapes of the job share. It continues the operators of files.yaml or kafka.yaml,
-  # which give it `transactions`, `card_versions` and `rule_changes`, and make `with_risk` of `timed`:
+  # which give it `with_risk` (transactions, those of a card in their order), `card_versions` and `rule_changes`:
   #
   #   cat kafka.yaml detection.yaml > job.yaml
   #
   # No decision waits for the watermark. Only the pattern and the alerts do, and state is forgotten by it.
-  - {uid: timed, kind: watermark, input: transactions, column: event_time, max_out_of_orderness: 30 s}
   - {uid: versions, kind: watermark, input: card_versions, column: valid_from, parallelism: 1}
 
   # Terminals send again what they think was lost. What is an hour behind may be a copy, and leaves by `once.late`.

@@ -25,8 +25,11 @@ operators:
     parallelism: 1
     schema: [card STRING, status STRING, "limit_amount DECIMAL(12,2)", valid_from TIMESTAMP NOT NULL]
   - {uid: rule_changes, kind: file_source, path: "${data}/rules", watch: 200 ms, format: raw, schema: [rule STRING], parallelism: 1}
+  # One subtask, like the source: batches that are dealt out to several would overtake each other.
+  - {uid: timed, kind: watermark, input: transactions, column: event_time, max_out_of_orderness: 30 s, parallelism: 1}
   - uid: with_risk
     kind: lookup
+    parallelism: 1
     input: timed
     join: left
     left_key: [merchant_id]

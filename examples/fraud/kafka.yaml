@@ -24,6 +24,8 @@ operators:
     parallelism: 1
     schema: [card STRING, status STRING, "limit_amount DECIMAL(12,2)", valid_from TIMESTAMP NOT NULL]
   - {uid: rule_changes, kind: kafka_source, brokers: "${brokers}", topic: fraud-rules, format: raw, schema: [rule STRING], parallelism: 1}
+  # A card has one partition. A quiet partition holds up the pattern and the alerts, and no decision.
+  - {uid: timed, kind: watermark, input: transactions, column: event_time, max_out_of_orderness: 30 s}
   - uid: with_risk
     kind: lookup
     input: timed
