@@ -16,6 +16,14 @@ operators:
     parallelism: 1
     schema: [txn_id BIGINT, card_id STRING, merchant_id STRING, "amount DECIMAL(12,2)", response STRING,
              lat DOUBLE, lon DOUBLE, event_time TIMESTAMP NOT NULL]
+  - uid: mended                 # dead letters that somebody has repaired
+    kind: file_source
+    path: ${data}/mended
+    format: json
+    watch: 10 s
+    parallelism: 1
+    schema: [txn_id BIGINT, card_id STRING, merchant_id STRING, "amount DECIMAL(12,2)", response STRING,
+             lat DOUBLE, lon DOUBLE, event_time TIMESTAMP NOT NULL]
   - uid: card_versions
     kind: file_source
     path: ${data}/card-versions
@@ -25,8 +33,10 @@ operators:
     parallelism: 1
     schema: [card STRING, status STRING, "limit_amount DECIMAL(12,2)", valid_from TIMESTAMP NOT NULL]
   - {uid: rule_changes, kind: file_source, path: "${data}/rules", watch: 200 ms, format: raw, schema: [rule STRING], parallelism: 1}
-  # One subtask, like the source: batches that are dealt out to several would overtake each other.
-  - {uid: timed, kind: watermark, input: transactions, column: event_time, max_out_of_orderness: 30 s, parallelism: 1}
+  # One subtask, like the source: batches that are dealt out to several would overtake each other. The watermark is behind the
+  # union: at a source it is idle between two files, and when it wakes, the faster branch of the job makes rows of the other late.
+  - {uid: arrived, kind: union, inputs: [transactions, mended], parallelism: 1}
+  - {uid: timed, kind: watermark, input: arrived, column: event_time, max_out_of_orderness: 30 s, parallelism: 1}
   - uid: with_risk
     kind: lookup
     parallelism: 1

@@ -36,7 +36,7 @@ fn read_lines(file: &mut BufReader<File>, line: &mut String, take: Take<'_>) -> 
 
 impl Surroundings for Files {
     fn prepare(&self, risks: &mut dyn Iterator<Item = (String, &str)>) -> anyhow::Result<()> {
-        for log in [TRANSACTIONS, CARD_VERSIONS, RULES] {
+        for log in [TRANSACTIONS, CARD_VERSIONS, RULES, "mended"] {
             std::fs::create_dir_all(self.0.join(log))?;
         }
         let lines = risks.map(|(id, risk)| format!("{{\"id\":\"{id}\",\"risk\":\"{risk}\"}}\n"));

@@ -82,6 +82,9 @@ struct RunOptions {
     /// Only measures: changes no rule, kills no worker, keeps no files of data, and judges memory too.
     #[arg(long)]
     steady: bool,
+    /// Without --kafka: the `--memory` of the process, such as 1350MiB. Without a bound it keeps freed pages.
+    #[arg(long, value_name = "SIZE", conflicts_with = "kafka")]
+    memory: Option<String>,
     /// Does not judge how soon decisions came, for slow machines.
     #[arg(long)]
     untimed: bool,

@@ -47,6 +47,7 @@ impl Processes {
             let log = std::fs::File::create(directory.join("weir.log")).context("create a log")?;
             let mut command = job.command(["local", "run"]);
             command.args(["-p", &parallelism]).envs(ENVIRONMENT).env("TMPDIR", directory);
+            command.args(options.memory.iter().flat_map(|memory| ["--memory", memory]));
             let process = command.stdout(Stdio::null()).stderr(log).spawn();
             return Ok(Processes::Embedded(process.with_context(|| format!("start {command:?}"))?));
         }

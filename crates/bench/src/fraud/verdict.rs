@@ -109,7 +109,8 @@ fn latencies(run: &Run<'_>) -> Vec<Line> {
     // Those just before the kill are published by the next attempt.
     let calm = run.killed_after.map_or(count, |decided| decided.saturating_sub(rate as usize).max(first));
     let (p99, text) = figures(first..calm);
-    let text = format!("Kafka to Kafka at {rate} per second, {delivery}: {text}; goal: p99 below {goal} ms");
+    let wanted = if run.options.untimed { "not judged".into() } else { format!("goal: p99 below {goal} ms") };
+    let text = format!("Kafka to Kafka at {rate} per second, {delivery}: {text}; {wanted}");
     let mut lines = vec![(p99 < goal || run.options.untimed, text)];
     lines.extend(run.killed_after.map(|_| (true, format!("from the kill on: {}", figures(calm..count).1))));
     lines

@@ -249,11 +249,14 @@ impl Operator for TemporalJoin {
     }
 
     fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
-        self.advance(watermark, out)
+        // While the left input is idle, `watermark` is that of the versions, which may be far ahead.
+        let is_early = self.is_on_arrival && watermark < EventTime::MAX;
+        self.advance(if is_early { self.left_time() } else { watermark }, out)
     }
 
     fn wake_at(&self) -> Option<Duration> {
-        Some(self.waiting_since? + self.max_wait?).filter(|_| self.left_time() > self.reached)
+        let due = if self.is_on_arrival { Duration::ZERO } else { self.waiting_since? + self.max_wait? };
+        Some(due).filter(|_| self.left_time() > self.reached)
     }
 
     fn on_wake(&mut self, out: &mut dyn Output) -> Result<Progress> {
@@ -276,6 +279,7 @@ impl Operator for TemporalJoin {
         // The end of an earlier input is no time: a job that goes on may have more rows.
         let reached = self.store.restore(tables)?.into_iter().min().map(EventTime);
         let reached = reached.filter(|reached| *reached < EventTime::SANE_MAX);
+        let watermark = if self.is_on_arrival { EventTime::MIN } else { watermark };
         self.reached = self.reached.max(watermark).max(reached.unwrap_or(EventTime::MIN));
         Ok(())
     }

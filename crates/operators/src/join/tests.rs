@@ -389,6 +389,11 @@ fn rows_on_arrival_meet_the_version_of_their_time_among_those_that_have_come() {
     transcript += &runner.run("rows x 1 5 | x 1 1 | x 1 4 | y 1 4 | - 1 4 | x 3 6 | x 1 20");
     runner.operator().on_input_watermarks(&[EventTime(9_000_000), EventTime(5_000_000)]);
     transcript += &runner.run("clock 0\nrows x 1 4 | x 1 8");
+    // The left input is idle, so the watermark of the task is that of the versions.
+    runner.operator().on_input_watermarks(&[EventTime(9_000_000), EventTime(30_000_000)]);
+    transcript += &runner.run("wm 30\nrows x 1 10");
+    runner.operator().on_input_watermarks(&[EventTime(12_000_000), EventTime(30_000_000)]);
+    transcript += &runner.run("clock 0");
     expect![[r#"
         > rows@1 x 1 2 0 | x 2 5 2 | x 2 20 3
         > rows x 1 5 | x 1 1 | x 1 4 | y 1 4 | - 1 4 | x 3 6 | x 1 20
@@ -405,6 +410,11 @@ fn rows_on_arrival_meet_the_version_of_their_time_among_those_that_have_come() {
         > rows x 1 4 | x 1 8
           main x 1 4 - - - true
           main x 1 8 x 2 5 true
+        > wm 30
+        > rows x 1 10
+          main x 1 10 x 2 5 false
+        > clock 0
+          wm 12
     "#]]
     .assert_eq(&transcript);
 }

@@ -2,7 +2,6 @@
 //! came, with the version of its time among those that have arrived.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use arrow_array::{ArrayRef, BooleanArray};
 use weir_core::{Batch, ChangeKind};
@@ -16,7 +15,7 @@ use crate::join::pairs::{NO_ROW, Pairs, Source};
 impl TemporalJoin {
     /// The same join, in which neither rows nor the watermark wait for versions.
     pub(in crate::join) fn on_arrival(self) -> Self {
-        TemporalJoin { is_on_arrival: true, max_wait: Some(Duration::ZERO), ..self }
+        TemporalJoin { is_on_arrival: true, ..self }
     }
 
     pub(super) fn join_on_arrival(&mut self, batch: &Batch, out: &mut dyn Output) -> Result<()> {
