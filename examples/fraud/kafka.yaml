@@ -43,7 +43,6 @@ operators:
     topic: fraud-decisions
     key: card_id
     delivery: ${delivery}
-    slots: 4             # the most subtasks that it may ever have; each costs a transaction per checkpoint
   - {uid: shadow_out, kind: kafka_sink, input: decide.shadow, brokers: "${brokers}", topic: fraud-shadow, parallelism: 1, slots: 1}
   - {uid: late_out, kind: kafka_sink, input: once.late, brokers: "${brokers}", topic: fraud-late, parallelism: 1, slots: 1}
   - uid: blocked_out

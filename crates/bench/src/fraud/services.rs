@@ -58,7 +58,7 @@ impl Surroundings for Services {
 
     fn writer(&self, log: &str) -> anyhow::Result<Box<dyn Writer>> {
         // Idempotence keeps the order when a request is made again.
-        let producer = self.topics.client(&[("linger.ms", "3"), ("enable.idempotence", "true")]).create()?;
+        let producer = self.topics.client(&[("linger.ms", "8"), ("enable.idempotence", "true")]).create()?;
         Ok(Box::new(TopicWriter { producer, topic: topic(log) }))
     }
 
