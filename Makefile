@@ -17,7 +17,7 @@ fraud:
 	@scripts/setup
 	@scripts/fraud $(ARGS)
 
-# The same between Kafka, Redis and a webhook, on 50,000 transactions per second, with a killed worker and a verdict.
+# The same between Kafka, Redis and a webhook, with a killed worker, latencies and a verdict.
 fraud-kafka:
 	@scripts/setup
 	@scripts/fraud-kafka $(ARGS)
