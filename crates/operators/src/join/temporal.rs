@@ -4,7 +4,8 @@
 //! earlier version can come: the timer of its key walks along both lists, emits the row, and drops the
 //! versions before the one that is valid now.
 //!
-//! With `max_wait`, a right watermark that stands still for so long no longer holds the rows up.
+//! With `max_wait`, a right watermark that stands still for so long no longer holds the rows up. With
+//! `emit: on_arrival` no row waits at all: [`on_arrival`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,8 @@ use super::rows::{Due, Entry, JoinRows, NEVER, Order, Side};
 use super::store::JoinStore;
 use crate::long_rows::BATCH_BYTES;
 
+mod on_arrival;
+
 /// The count of a version that says that its key has no row from its time on.
 const DELETION: u32 = 1;
 
@@ -31,6 +34,7 @@ pub(super) struct TemporalJoin {
     pairing: Pairing,
     late: LateOutput,
     has_flag: bool,
+    is_on_arrival: bool,
     /// Rows up to this time are joined: the watermark of both inputs, or of the left after `max_wait`.
     reached: EventTime,
     is_watermark_sent: bool,
@@ -106,6 +110,7 @@ impl TemporalJoin {
             inputs,
             late: LateOutput::new(context),
             has_flag: flag_column.is_some(),
+            is_on_arrival: false,
             reached: EventTime::MIN,
             is_watermark_sent: true,
             input_watermarks: [EventTime::MIN; 2],
@@ -116,6 +121,9 @@ impl TemporalJoin {
     }
 
     fn add_rows(&mut self, batch: &Batch, out: &mut dyn Output) -> Result<()> {
+        if self.is_on_arrival {
+            return self.join_on_arrival(batch, out);
+        }
         let times = times_of(batch)?;
         let batch = self.late.split(LEFT, batch, |row| times[row] <= self.reached.0, out)?;
         let loaded = self.inputs[LEFT].load(&batch.records, &mut self.store)?;
@@ -241,11 +249,14 @@ impl Operator for TemporalJoin {
     }
 
     fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
-        self.advance(watermark, out)
+        // While the left input is idle, `watermark` is that of the versions, which may be far ahead.
+        let is_early = self.is_on_arrival && watermark < EventTime::MAX;
+        self.advance(if is_early { self.left_time() } else { watermark }, out)
     }
 
     fn wake_at(&self) -> Option<Duration> {
-        Some(self.waiting_since? + self.max_wait?).filter(|_| self.left_time() > self.reached)
+        let due = if self.is_on_arrival { Duration::ZERO } else { self.waiting_since? + self.max_wait? };
+        Some(due).filter(|_| self.left_time() > self.reached)
     }
 
     fn on_wake(&mut self, out: &mut dyn Output) -> Result<Progress> {
@@ -268,6 +279,7 @@ impl Operator for TemporalJoin {
         // The end of an earlier input is no time: a job that goes on may have more rows.
         let reached = self.store.restore(tables)?.into_iter().min().map(EventTime);
         let reached = reached.filter(|reached| *reached < EventTime::SANE_MAX);
+        let watermark = if self.is_on_arrival { EventTime::MIN } else { watermark };
         self.reached = self.reached.max(watermark).max(reached.unwrap_or(EventTime::MIN));
         Ok(())
     }
