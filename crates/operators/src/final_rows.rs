@@ -158,7 +158,11 @@ impl Operator for FinalRows {
         Ok(Progress::Done)
     }
 
+    /// A stop without drain comes here without the last watermark. The rows so far are no result.
     fn on_end(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        if !self.has_last_watermark {
+            return Ok(Progress::Done);
+        }
         self.unread = Some(if self.state.keyed.disk().is_empty() {
             UnreadKeys::Memory(self.state.open().held_ids().collect(), 0)
         } else {
@@ -172,9 +176,7 @@ impl Operator for FinalRows {
     fn resume(&mut self, out: &mut dyn Output) -> Result<Progress> {
         if self.read.as_ref().is_none_or(|read| read.entry == read.counts.len()) {
             let Some(columns) = self.next_keys()? else {
-                if self.has_last_watermark {
-                    out.watermark(EventTime::MAX);
-                }
+                out.watermark(EventTime::MAX);
                 return Ok(Progress::Done);
             };
             let (rows, counts) = entries_of(&columns);

@@ -44,3 +44,9 @@ fn rows_of_any_type_are_counted_and_sorted() {
           wm max
     "#]].assert_eq(&transcript(columns, "kind: final_rows, order_by: [v DESC]", script));
 }
+
+#[test]
+fn stop_without_drain_emits_nothing() {
+    let columns = "v BIGINT, __weir_change TINYINT NOT NULL";
+    assert_eq!(transcript(columns, "kind: final_rows", "rows 1 0\nend"), "> rows 1 0\n> end\n");
+}
