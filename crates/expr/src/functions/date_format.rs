@@ -1,4 +1,5 @@
 //! `date_format(ts, 'yyyy-MM-dd')`: a timestamp as text, in UTC, by a constant pattern.
+//! `sql_date_format` also has the letters of weeks and quarters, which scripts of Flink use.
 
 use std::sync::Arc;
 
@@ -19,18 +20,29 @@ use super::{as_event_time, expect_arguments};
 /// The function.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct DateFormat {
+    name: &'static str,
+    /// The letters that it knows besides those of all patterns.
+    more_letters: &'static str,
     signature: Signature,
 }
 
 impl DateFormat {
-    pub(super) fn new() -> Self {
-        DateFormat { signature: Signature::user_defined(Volatility::Immutable) }
+    pub(super) fn new(name: &'static str, more_letters: &'static str) -> Self {
+        DateFormat { name, more_letters, signature: Signature::user_defined(Volatility::Immutable) }
+    }
+
+    fn read(&self, pattern: &ScalarValue) -> Result<DatePattern> {
+        match pattern.try_as_str() {
+            Some(Some(pattern)) => DatePattern::parse(pattern, self.more_letters)
+                .map_err(|error| plan_datafusion_err!("{error}")),
+            _ => plan_err!("date_format needs a pattern of type STRING: date_format(ts, 'yyyy-MM-dd')"),
+        }
     }
 }
 
 impl ScalarUDFImpl for DateFormat {
     fn name(&self) -> &str {
-        "date_format"
+        self.name
     }
 
     fn signature(&self) -> &Signature {
@@ -49,7 +61,7 @@ impl ScalarUDFImpl for DateFormat {
     /// Parses the pattern too, so that a wrong one is found at submission.
     fn return_field_from_args(&self, arguments: ReturnFieldArgs<'_>) -> Result<FieldRef> {
         match arguments.scalar_arguments.get(1).copied().flatten() {
-            Some(pattern) => read(pattern).map(drop)?,
+            Some(pattern) => self.read(pattern).map(drop)?,
             None => {
                 return plan_err!("date_format needs its pattern written out: date_format(ts, 'yyyy-MM-dd')");
             }
@@ -62,7 +74,7 @@ impl ScalarUDFImpl for DateFormat {
         let [times, ColumnarValue::Scalar(pattern)] = arguments.args.as_slice() else {
             return internal_err!("date_format runs with a constant pattern");
         };
-        let pattern = read(pattern)?;
+        let pattern = self.read(pattern)?;
         match times {
             ColumnarValue::Array(times) => Ok(ColumnarValue::Array(format(times, &pattern)?)),
             ColumnarValue::Scalar(time) => {
@@ -70,13 +82,6 @@ impl ScalarUDFImpl for DateFormat {
                 Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&text, 0)?))
             }
         }
-    }
-}
-
-fn read(pattern: &ScalarValue) -> Result<DatePattern> {
-    match pattern.try_as_str() {
-        Some(Some(pattern)) => DatePattern::parse(pattern).map_err(|error| plan_datafusion_err!("{error}")),
-        _ => plan_err!("date_format needs a pattern of type STRING: date_format(ts, 'yyyy-MM-dd')"),
     }
 }
 

@@ -11,12 +11,15 @@
 //! | `S` | fraction of a second | one to nine digits |
 //! | `'...'` | text as it is; `''` is a quote | |
 //!
+//! SQL also has `Q` (quarter), and `Y` `w` `e`: year of the week, week and weekday as in the United States,
+//! where weeks begin on Sunday and the first one has the 1st of January.
+//!
 //! Any other letter is refused. Other characters are copied. **Source**: the Java 17 documentation of
 //! `java.time.format.DateTimeFormatter`.
 
 use std::fmt::{self, Write};
 
-use chrono::{DateTime, Datelike, Timelike, Utc};
+use chrono::{DateTime, Datelike, Days, Timelike, Utc};
 
 use super::wall_clock::DAY;
 
@@ -36,14 +39,14 @@ pub(crate) enum PatternPart {
 }
 
 impl DatePattern {
-    /// Parses a pattern.
+    /// Parses a pattern. Of the letters of SQL it may have `more_letters`.
     ///
     /// **Errors**: a sentence.
-    pub(super) fn parse(pattern: &str) -> Result<DatePattern, String> {
+    pub(super) fn parse(pattern: &str, more_letters: &str) -> Result<DatePattern, String> {
         let parts = pattern_parts(pattern)?;
         for part in &parts {
             if let PatternPart::Letters(letter, count) = part {
-                check(*letter, *count, pattern)?;
+                check(*letter, *count, pattern, more_letters)?;
             }
         }
         Ok(DatePattern { parts })
@@ -112,13 +115,15 @@ fn quoted(chars: &mut std::iter::Peekable<std::str::Chars<'_>>, pattern: &str) -
     Err(format!("the date pattern \"{pattern}\" has a quote that does not end"))
 }
 
-fn check(letter: char, count: usize, pattern: &str) -> Result<(), String> {
+fn check(letter: char, count: usize, pattern: &str, more_letters: &str) -> Result<(), String> {
     let most = match letter {
         'y' | 'u' | 'M' | 'L' | 'E' => 4,
         'D' => 3,
         'd' | 'H' | 'h' | 'k' | 'K' | 'm' | 's' => 2,
         'S' => 9,
         'a' => 1,
+        'Y' if more_letters.contains(letter) => 4,
+        _ if more_letters.contains(letter) => 2,
         _ => {
             return Err(format!(
                 "'{letter}' in the date pattern \"{pattern}\" is not known; use y M d D E H h a m s S, and \
@@ -156,7 +161,7 @@ fn write_letters(letter: char, count: usize, time: &DateTime<Utc>, out: &mut imp
         if is_long { name } else { &name[..3] }
     };
     match (letter, count) {
-        ('y' | 'u', 2) => write!(out, "{:02}", time.year().rem_euclid(100)),
+        ('y' | 'u' | 'Y', 2) => write!(out, "{:02}", number(letter, time).rem_euclid(100)),
         ('M' | 'L', 3 | 4) => out.write_str(name(&MONTHS, time.month0(), count == 4)),
         ('E', _) => out.write_str(name(&WEEKDAYS, time.weekday().num_days_from_monday(), count == 4)),
         ('a', _) => out.write_str(if time.hour() < 12 { "AM" } else { "PM" }),
@@ -167,6 +172,9 @@ fn write_letters(letter: char, count: usize, time: &DateTime<Utc>, out: &mut imp
 
 fn number(letter: char, time: &DateTime<Utc>) -> i64 {
     let hour = time.hour();
+    let weekday = || time.weekday().number_from_sunday();
+    // A week belongs to the year of its Saturday.
+    let saturday = || time.checked_add_days(Days::new(u64::from(7 - weekday()))).unwrap_or(*time);
     i64::from(match letter {
         'M' | 'L' => time.month(),
         'd' => time.day(),
@@ -183,6 +191,10 @@ fn number(letter: char, time: &DateTime<Utc>) -> i64 {
         'K' => hour % 12,
         'm' => time.minute(),
         's' => time.second(),
+        'Q' => time.month0() / 3 + 1,
+        'e' => weekday(),
+        'w' => saturday().ordinal0() / 7 + 1,
+        'Y' => return i64::from(saturday().year()),
         _ => return i64::from(time.year()),
     })
 }
@@ -198,7 +210,7 @@ mod tests {
     fn format(pattern: &str, micros: i64) -> String {
         let time = DateTime::from_timestamp_micros(micros).expect("in range");
         let mut text = String::new();
-        DatePattern::parse(pattern)
+        DatePattern::parse(pattern, "")
             .expect("a good pattern")
             .write(&time, &mut text)
             .expect("strings take all");
@@ -229,7 +241,7 @@ mod tests {
     #[test]
     fn unknown_patterns_are_refused() {
         for pattern in ["YYYY", "yyy", "dddd", "'open", "z", "MMMMM", "S.SSSSSSSSSS"] {
-            assert!(DatePattern::parse(pattern).is_err(), "{pattern}");
+            assert!(DatePattern::parse(pattern, "").is_err(), "{pattern}");
         }
     }
 }

@@ -85,10 +85,15 @@ pub(super) struct Zone {
 }
 
 impl Zone {
-    /// Reads `Europe/Berlin`, `+08:00` or `GMT+08:00`.
+    /// Reads `Europe/Berlin`, `+08:00`, `GMT+08:00` or `GMT+8`.
     pub(super) fn named(name: &str) -> Result<Zone, String> {
         let offset = name.strip_prefix("GMT").or(name.strip_prefix("UTC"));
-        let zone = offset.filter(|offset| offset.starts_with(['+', '-'])).unwrap_or(name).parse();
+        let zone = match offset.filter(|offset| offset.starts_with(['+', '-'])) {
+            Some(offset) if offset.find(':').unwrap_or(offset.len()) == 2 => {
+                format!("{}0{}", &offset[..1], &offset[1..]).parse()
+            }
+            offset => offset.unwrap_or(name).parse(),
+        };
         let zone = zone.map_err(|_| format!("'{name}' is no time zone; write one like Europe/Berlin"))?;
         Ok(Zone { zone, known: None })
     }
@@ -116,5 +121,11 @@ impl Zone {
             Some(instant) => Some(instant.timestamp_micros()),
             None => Some(wall - self.look_up(wall - DAY)?),
         }
+    }
+
+    /// The same, but a time that comes twice is its second, as in Java's older calendar.
+    pub(super) fn later_instant(&self, wall: i64) -> Option<i64> {
+        let later = self.zone.from_local_datetime(&civil(wall)?).latest();
+        later.map(|instant| instant.timestamp_micros()).or_else(|| self.instant(wall))
     }
 }

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use arrow::row::{RowConverter, SortField};
+use arrow_array::builder::BinaryBuilder;
 use arrow_array::cast::AsArray;
+use arrow_array::types::Int32Type;
 use arrow_array::{ArrayRef, BinaryArray};
 use arrow_schema::DataType;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
-use datafusion_common::{Result, exec_err};
+use datafusion_common::{Result, exec_datafusion_err, exec_err};
 use md5::{Digest, Md5};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ring::digest;
@@ -37,6 +39,26 @@ pub(super) const KERNELS: &[Kernel] = &[
             out.push_str(&String::from_utf8_lossy(&bytes));
             Ok(Some(()))
         })
+    }),
+    Kernel("sql_base64_bytes", &[Text], BYTES, Nulls::Strict, |call| {
+        let (texts, mut all, mut bytes) = (call.text(0), BinaryBuilder::new(), Vec::new());
+        for text in (0..call.rows).map(|row| texts.get(row)) {
+            bytes.clear();
+            let read = STANDARD_NO_PAD.decode_vec(text.unwrap_or_default().trim_end_matches('='), &mut bytes);
+            read.map_err(|error| exec_datafusion_err!("the text is no Base64: {error}"))?;
+            all.append_option(text.map(|_| &bytes));
+        }
+        Ok(Arc::new(all.finish()))
+    }),
+    // Java's hash of a text, without its sign.
+    Kernel("sql_hash_code", &[Text], Gives::Int, Nulls::Strict, |call| {
+        let texts = call.text(0);
+        let add = |hash: i32, unit: u16| hash.wrapping_mul(31).wrapping_add(unit.into());
+        call.give::<Int32Type>(|row| Ok(Some(texts.at(row).encode_utf16().fold(0, add).wrapping_abs())))
+    }),
+    Kernel("sql_long_hash_code", &[Long], Gives::Int, Nulls::Strict, |call| {
+        let numbers = call.long(0);
+        call.give::<Int32Type>(|row| Ok(Some((numbers.at(row) ^ (numbers.at(row) >> 32)) as i32)))
     }),
     Kernel("sql_hex", &[Any], Gives::Text, Nulls::Strict, |call| {
         of_bytes(call, &|bytes, out| hex(bytes, b"0123456789ABCDEF", out))

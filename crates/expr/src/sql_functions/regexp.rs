@@ -11,7 +11,7 @@ use arrow_array::types::Int32Type;
 use arrow_array::{ArrayRef, StringArray};
 use arrow_schema::DataType;
 use datafusion_common::Result;
-use regex::{CaptureLocations, Regex};
+use regex::{CaptureLocations, Match, Regex};
 
 use super::Takes::{Long, Text};
 use super::call::{Call, Texts};
@@ -22,6 +22,12 @@ use super::{Gives, Kernel, Nulls};
 /// Most patterns that a thread keeps compiled.
 const CACHED_MAX: usize = 128;
 
+/// The classes of POSIX. In Java they have only characters of ASCII.
+const POSIX_CLASSES: [&str; 12] = [
+    "Alnum", "Alpha", "Blank", "Cntrl", "Digit", "Graph", "Lower", "Print", "Punct", "Space", "Upper",
+    "XDigit",
+];
+
 pub(super) const KERNELS: &[Kernel] = &[
     Kernel("sql_regexp", &[Text, Text], Gives::Boolean, Nulls::Strict, |call| {
         let (texts, mut patterns) = (call.text(0), Patterns::of(call, 1));
@@ -30,7 +36,7 @@ pub(super) const KERNELS: &[Kernel] = &[
     Kernel("sql_regexp_count", &[Text, Text], Gives::Int, Nulls::Strict, |call| {
         let (texts, mut patterns) = (call.text(0), Patterns::of(call, 1));
         call.give::<Int32Type>(|row| {
-            Ok(Some(patterns.at(row)?.regex.find_iter(texts.at(row)).count() as i32))
+            Ok(Some(matches(&patterns.at(row)?.regex, texts.at(row)).count() as i32))
         })
     }),
     Kernel("sql_regexp_instr", &[Text, Text], Gives::Int, Nulls::Strict, |call| {
@@ -43,7 +49,12 @@ pub(super) const KERNELS: &[Kernel] = &[
     Kernel("sql_regexp_replace", &[Text, Text, Text], Gives::Text, Nulls::Strict, |call| {
         let (texts, mut patterns, new) = (call.text(0), Patterns::of(call, 1), call.text(2));
         call.give_texts(|row, out| {
-            text::join(out, patterns.at(row)?.regex.split(texts.at(row)), new.at(row));
+            let (text, mut end) = (texts.at(row), 0);
+            for found in matches(&patterns.at(row)?.regex, text) {
+                out.extend([&text[end..found.start()], new.at(row)]);
+                end = found.end();
+            }
+            out.push_str(&text[end..]);
             Ok(Some(()))
         })
     }),
@@ -51,10 +62,14 @@ pub(super) const KERNELS: &[Kernel] = &[
     Kernel("sql_regexp_extract_all", &[Text, Text, Long], TEXTS, Nulls::Also, |call| {
         let (texts, mut patterns, groups) = (call.text(0), Patterns::of(call, 1), call.long(2));
         give_text_lists(call, |row, items| {
-            let regex = &patterns.at(row)?.regex;
+            let (text, Compiled { regex, groups: places }) = (texts.at(row), patterns.at(row)?);
             let group = usize::try_from(groups.at(row)).ok().filter(|group| *group < regex.captures_len());
-            let all = regex.captures_iter(texts.at(row));
-            Ok(group.map(|group| items.extend(all.map(|found| found.get(group).map(|part| part.as_str())))))
+            let Some(group) = group else { return Ok(None) };
+            for found in matches(regex, text) {
+                regex.captures_read_at(places, text, found.start());
+                items.push(places.get(group).map(|(start, end)| &text[start..end]));
+            }
+            Ok(Some(()))
         })
     }),
     Kernel(
@@ -65,6 +80,14 @@ pub(super) const KERNELS: &[Kernel] = &[
         text_to_map,
     ),
 ];
+
+/// All matches as Java finds them: an empty one counts right after another one too.
+fn matches<'a>(regex: &Regex, text: &'a str) -> impl Iterator<Item = Match<'a>> {
+    std::iter::successors(regex.find(text), move |last| {
+        let step = if last.is_empty() { text[last.end()..].chars().next()?.len_utf8() } else { 0 };
+        regex.find_at(text, last.end() + step)
+    })
+}
 
 /// An argument of patterns, which are mostly the same from row to row.
 struct Patterns<'a> {
@@ -128,6 +151,14 @@ fn from_java(pattern: &str) -> String {
             "W" => written.push_str("[^0-9A-Za-z_]"),
             "s" => written.push_str("[\\t-\\r ]"),
             "S" => written.push_str("[^\\t-\\r ]"),
+            "p" | "P" => match rest.strip_prefix('{').and_then(|rest| rest.split_once('}')) {
+                Some((class, after)) if POSIX_CLASSES.contains(&class) => {
+                    let not = if escaped == "P" { "^" } else { "" };
+                    written.push_str(&format!("[[:{not}{}:]]", class.to_lowercase()));
+                    rest = after;
+                }
+                _ => written.extend(["\\", escaped]),
+            },
             "<" | ">" => written.push_str(escaped),
             "Q" => {
                 let (quoted, after) = rest.split_once("\\E").unwrap_or((rest, ""));

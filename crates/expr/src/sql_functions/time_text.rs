@@ -11,17 +11,33 @@ use super::{Gives, Kernel, Nulls, decimal};
 use crate::functions::{MONTHS, PatternPart, WEEKDAYS, pattern_parts};
 
 pub(super) const KERNELS: &[Kernel] = &[
+    // As in Flink, a text that does not match is tried as a plain date or timestamp.
     Kernel("sql_parse_time", &[Text, Text, Text], Gives::Timestamp, Nulls::Also, |call| {
-        let (texts, pattern, zone) = (call.text(0), Pattern::new(call.constant(1)?)?, zone(call)?);
+        let (texts, zone) = (call.text(0), zone(call)?);
+        let patterns = Pattern::all_forms(call.constant(1)?)?;
         call.give_longs(|row| {
-            let read = pattern.read(texts.at(row)).filter(|(_, rest)| rest.is_empty());
-            Ok(read.and_then(|(fields, _)| zone.as_ref().map_or(fields.wall(), |zone| fields.instant(zone))))
+            let mut read = patterns.iter().filter_map(|pattern| pattern.read(texts.at(row)));
+            let read = read.find(|(_, rest)| rest.is_empty());
+            let plain = || Some((calendar::read_timestamp(texts.at(row).trim())?, None));
+            let time = read.and_then(|(fields, _)| Some((fields.wall()?, fields.offset))).or_else(plain);
+            Ok(time.and_then(|(wall, offset)| match (&zone, offset) {
+                (None, _) => Some(wall),
+                (Some(_), Some(offset)) => Some(wall - offset),
+                (Some(zone), None) => zone.instant(wall),
+            }))
         })
     }),
-    // As in Flink, what follows the pattern does not matter, and a text that does not match is the least
-    // number.
+    Kernel("sql_parse_leniently", &[Text, Text], Gives::Timestamp, Nulls::Also, |call| {
+        let (texts, pattern) = (call.text(0), Pattern::new(call.constant(1)?, Reading::Lenient)?);
+        call.give_longs(|row| {
+            let read = pattern.read(texts.at(row));
+            Ok(read.and_then(|(fields, _)| Some(fields.rolled_over()? - fields.offset.unwrap_or(0))))
+        })
+    }),
+    // As in Flink, a text that does not match is the least number.
     Kernel("sql_unix_timestamp", &[Text, Text, Text], Gives::Long, Nulls::Strict, |call| {
-        let (texts, pattern, zone) = (call.text(0), Pattern::new(call.constant(1)?)?, zone(call)?);
+        let (texts, zone) = (call.text(0), zone(call)?);
+        let pattern = Pattern::new(call.constant(1)?, Reading::Lenient)?;
         call.give_longs(|row| {
             let instant = pattern.read(texts.at(row)).and_then(|(fields, _)| fields.instant(zone.as_ref()?));
             Ok(Some(instant.map_or(i64::MIN, |instant| instant / SECOND)))
@@ -29,7 +45,7 @@ pub(super) const KERNELS: &[Kernel] = &[
     }),
     Kernel("sql_convert_zone", &[Text, Text, Text], Gives::Timestamp, Nulls::Also, |call| {
         let (texts, from, to) = (call.text(0), call.text(1), call.text(2));
-        let pattern = Pattern::new("yyyy-MM-dd HH:mm:ss")?;
+        let pattern = Pattern::new("yyyy-MM-dd HH:mm:ss", Reading::Lenient)?;
         call.give_longs(|row| {
             let (from, mut to) = (Zone::named(from.at(row))?, Zone::named(to.at(row))?);
             Ok(pattern.read(texts.at(row)).and_then(|(fields, _)| to.wall(fields.instant(&from)?)))
@@ -37,6 +53,11 @@ pub(super) const KERNELS: &[Kernel] = &[
     }),
     Kernel("sql_from_epoch", &[Exact, Long], Gives::Timestamp, Nulls::Also, from_epoch),
 ];
+
+/// Most forms that the parts in brackets may give a pattern.
+const FORMS_MAX: usize = 64;
+/// Most digits of a field that is read leniently. More could overflow the time.
+const LENIENT_DIGITS_MAX: usize = 6;
 
 /// The zone that the third argument names, unless that is empty.
 fn zone(call: &Call) -> Result<Option<Zone>> {
@@ -59,7 +80,17 @@ fn from_epoch(call: &Call) -> Result<ArrayRef> {
     })
 }
 
-struct Pattern(Vec<PatternPart>);
+struct Pattern(Vec<PatternPart>, Reading);
+
+/// Flink's functions use two parsers of Java.
+#[derive(Clone, Copy, PartialEq)]
+enum Reading {
+    /// `DateTimeFormatter`: each field must be in its range.
+    Strict,
+    /// `SimpleDateFormat`: a field beyond its range rolls over, `S` counts milliseconds, and what follows the
+    /// pattern does not matter.
+    Lenient,
+}
 
 /// What a text has said about a time.
 struct Fields {
@@ -74,18 +105,29 @@ struct Fields {
 }
 
 impl Fields {
+    /// What a strict reading has found. A day that its month lacks is the last one.
     fn wall(&self) -> Option<i64> {
-        Some(calendar::midnight(self.year, self.month, self.day)? + (self.day_of_year - 1) * DAY + self.time)
+        let mut days = (self.day.min(28)..=self.day).rev();
+        let day = days.find_map(|day| calendar::midnight(self.year, self.month, day))?;
+        Some(day + (self.day_of_year - 1) * DAY + self.time)
     }
 
+    /// What a lenient reading has found.
+    fn rolled_over(&self) -> Option<i64> {
+        let month = self.year * 12 + self.month - 1;
+        let first = calendar::midnight(month.div_euclid(12), month.rem_euclid(12) + 1, 1)?;
+        Some(first + (self.day + self.day_of_year - 2) * DAY + self.time)
+    }
+
+    /// The same as an instant.
     fn instant(&self, zone: &Zone) -> Option<i64> {
-        let wall = self.wall()?;
-        self.offset.map_or_else(|| zone.instant(wall), |offset| Some(wall - offset))
+        let wall = self.rolled_over()?;
+        self.offset.map_or_else(|| zone.later_instant(wall), |offset| Some(wall - offset))
     }
 }
 
 impl Pattern {
-    fn new(pattern: &str) -> Result<Pattern> {
+    fn new(pattern: &str, reading: Reading) -> Result<Pattern> {
         let parts = pattern_parts(pattern).map_err(DataFusionError::Execution)?;
         for part in &parts {
             if let PatternPart::Letters(letter, _) = part
@@ -97,13 +139,32 @@ impl Pattern {
                 );
             }
         }
-        Ok(Pattern(parts))
+        Ok(Pattern(parts, reading))
+    }
+
+    /// A strict pattern with and without each of its parts in brackets, which may be missing.
+    fn all_forms(pattern: &str) -> Result<Vec<Pattern>> {
+        // The forms so far, and those from before each bracket that is open.
+        let (mut forms, mut before, mut is_quoted) = (vec![String::new()], Vec::new(), false);
+        for letter in pattern.chars() {
+            is_quoted ^= letter == '\'';
+            match letter {
+                '[' if !is_quoted => before.push(forms.clone()),
+                ']' if !is_quoted => forms.extend(before.pop().unwrap_or_default()),
+                _ => forms.iter_mut().for_each(|form| form.push(letter)),
+            }
+            if forms.len() > FORMS_MAX {
+                return exec_err!("the date pattern \"{pattern}\" has too many parts in brackets");
+            }
+        }
+        forms.iter().map(|form| Pattern::new(form, Reading::Strict)).collect()
     }
 
     /// The fields at the beginning of a text, and the rest of the text.
     fn read<'a>(&self, mut text: &'a str) -> Option<(Fields, &'a str)> {
         let mut fields = Fields { year: 1970, month: 1, day: 1, day_of_year: 1, time: 0, offset: None };
-        for part in &self.0 {
+        let is_lenient = self.1 == Reading::Lenient;
+        for (index, part) in self.0.iter().enumerate() {
             let (letter, count) = match part {
                 PatternPart::Text(expected) => {
                     text = text.strip_prefix(expected.as_str())?;
@@ -112,6 +173,17 @@ impl Pattern {
                 PatternPart::Letters(letter, count) => (*letter, *count),
             };
             let text = &mut text;
+            let number = |text: &mut &str, most, range| match (self.1, self.0.get(index + 1)) {
+                (Reading::Strict, _) => number(text, most, range),
+                // Only its width tells a field from the next one.
+                (_, Some(PatternPart::Letters(..))) => {
+                    digits(text, count.min(LENIENT_DIGITS_MAX)).parse().ok()
+                }
+                _ => {
+                    *text = text.trim_start_matches(' ');
+                    digits(text, LENIENT_DIGITS_MAX).parse().ok()
+                }
+            };
             match (letter, count) {
                 ('y' | 'u', 2) => fields.year = 2000 + number(text, 2, 0..=99)?,
                 ('y' | 'u', _) => fields.year = number(text, 4, 0..=9999)?,
@@ -123,10 +195,14 @@ impl Pattern {
                 ('a', _) => fields.time += name(text, &["AM", "PM"], 4)? * 12 * HOUR,
                 ('H', _) => fields.time += number(text, 2, 0..=23)? * HOUR,
                 ('k', _) => fields.time += number(text, 2, 1..=24)? % 24 * HOUR,
-                ('h', _) => fields.time += number(text, 2, 1..=12)? % 12 * HOUR,
+                ('h', _) => match number(text, 2, 1..=12)? {
+                    12 => {}
+                    hour => fields.time += hour * HOUR,
+                },
                 ('K', _) => fields.time += number(text, 2, 0..=11)? * HOUR,
                 ('m', _) => fields.time += number(text, 2, 0..=59)? * MINUTE,
                 ('s', _) => fields.time += number(text, 2, 0..=59)? * SECOND,
+                ('S', _) if is_lenient => fields.time += number(text, 3, 0..=999)? * 1_000,
                 ('S', _) => fields.time += calendar::fraction(digits(text, count))?,
                 _ => fields.offset = Some(offset(text)?),
             }

@@ -85,7 +85,7 @@ const CONDITIONAL: &[Form] = &[
 const NOT_REPEATABLE: [(&str, &str); 2] = [
     (
         "NOW CURRENT_TIMESTAMP CURRENT_ROW_TIMESTAMP CURRENT_DATE CURRENT_TIME LOCALTIME LOCALTIMESTAMP \
-         CURRENT_WATERMARK UNIX_TIMESTAMP",
+         CURRENT_WATERMARK",
         "use the event time of the row, or a column defined AS PROCTIME()",
     ),
     (

@@ -34,6 +34,11 @@ pub(crate) fn parse_special(parser: &mut Parser<'_>) -> Option<Parsed<Expr>> {
         ("TIMESTAMP", Token::Word(_)) if take(parser, "TIMESTAMP WITH LOCAL TIME ZONE") => {
             return Some(instant(parser));
         }
+        ("UNIX_TIMESTAMP", Token::LParen) if parser.peek_nth_token(2).token == Token::RParen => {
+            let named = |text| Ident::with_span(name.span, text);
+            let now = enclosed(parser, named("NOW"), |_| Ok(Vec::new()), Token::RParen);
+            return Some(now.map(|now| function(named("EXTRACT"), vec![text("EPOCH"), now])));
+        }
         ("MAP", Token::LBracket) => {
             return Some(enclosed(parser, name, |parser| listed(parser, Vec::new()), Token::RBracket));
         }

@@ -1,7 +1,7 @@
 //! Flink's functions of texts and bytes. `function` looks them up.
 
 use super::function::Becomes::{Nullable, Rule, Strict};
-use super::function::Takes::{AsText, Bytes, Integer, Literal, More, Text};
+use super::function::Takes::{Any, AsText, Bytes, Integer, Literal, More, Text};
 use super::function::{Call, Form, expand};
 use super::write::{self, fill, long, refuse, string};
 use super::{Scalar, cast, compare};
@@ -67,6 +67,12 @@ pub(super) const FORMS: &[Form] = &[
     Form("SHA2", &[Text, Integer], Rule(|call| match call.arguments[1].as_integer() {
         Some(bits @ (256 | 384 | 512)) => Ok(hash(&call, &format!("SHA{bits}"))),
         _ => refuse("the length of SHA2 must be written out as 256, 384 or 512"),
+    })),
+    Form("HASH_CODE", &[Text], Strict("sql_hash_code({0})", Int)),
+    Form("HASH_CODE", &[Any], Rule(|call| match &call.arguments[0].sql_type {
+        BigInt => Ok(expand("sql_long_hash_code({0})", &call.arguments, Int)),
+        of if of.is_integer() => cast::cast(call.arguments[0].clone(), &Int, call.zone),
+        of => refuse(format!("HASH_CODE takes a text or an integer, not {of}")),
     })),
     Form("TO_BASE64", &[Text], Strict("sql_to_base64({0})", STRING)),
     Form("TO_BASE64", &[Bytes], Strict("sql_to_base64({0})", STRING)),

@@ -35,11 +35,8 @@ pub(super) const FORMS: &[Form] = &[
         "DATE_FORMAT",
         &[Text, Literal],
         Rule(|call| {
-            format(
-                &cast::try_cast(call.arguments[0].clone(), &SqlType::Timestamp(6), call.zone)?,
-                &call.arguments[1],
-                call.zone,
-            )
+            let time = parse_leniently(&call.arguments[0], &string(DEFAULT_PATTERN))?;
+            format_as_date(&time, &call.arguments[1], call.zone)
         }),
     ),
     Form("FROM_UNIXTIME", &[Number], Rule(from_unix_time)),
@@ -51,7 +48,7 @@ pub(super) const FORMS: &[Form] = &[
         "TO_DATE",
         &[Text, Literal],
         Rule(|call| {
-            cast::cast(parse(&call.arguments[0], &call.arguments[1], "UTC")?, &SqlType::Date, call.zone)
+            cast::cast(parse_leniently(&call.arguments[0], &call.arguments[1])?, &SqlType::Date, call.zone)
         }),
     ),
     Form(
@@ -170,9 +167,35 @@ fn difference(mut call: Call<'_>) -> Result<Scalar> {
 }
 
 fn format(time: &Scalar, pattern: &Scalar, zone: &str) -> Result<Scalar> {
-    write::probe(&fill("date_format(from_epoch_millis(0), {})", &[pattern], SqlType::String))?;
+    // Brackets mark what may be missing when a text is read. All of it is written.
+    let written = pattern.as_string().unwrap_or_default();
+    let part =
+        |(index, part): (usize, &str)| part.replace(if index % 2 == 0 { &['[', ']'][..] } else { &[] }, "");
+    let pattern = &string(&written.split('\'').enumerate().map(part).collect::<Vec<_>>().join("'"));
+    let function = if has_letter(pattern, &['Y', 'w', 'Q', 'e']) { "sql_date_format" } else { "date_format" };
+    write::probe(&fill(&format!("{function}(from_epoch_millis(0), {{}})"), &[pattern], SqlType::String))?;
     let time = cast::cast(time.clone(), &SqlType::Timestamp(6), zone)?;
-    Ok(write::call("date_format", &[&time, pattern], SqlType::String))
+    Ok(write::call(function, &[&time, pattern], SqlType::String))
+}
+
+/// The same for the functions that Flink gives to Java's older `SimpleDateFormat`.
+fn format_as_date(time: &Scalar, pattern: &Scalar, zone: &str) -> Result<Scalar> {
+    if has_letter(pattern, &['u']) {
+        return refuse("in this pattern 'u' is the number of the weekday: write EXTRACT(ISODOW FROM time)");
+    }
+    format(time, pattern, zone)
+}
+
+/// Whether a pattern has one of these letters outside of quotes.
+fn has_letter(pattern: &Scalar, letters: &[char]) -> bool {
+    pattern.as_string().unwrap_or_default().split('\'').step_by(2).any(|part| part.contains(letters))
+}
+
+/// Reads the beginning of a text by a pattern, as a time in UTC; null if it does not match.
+fn parse_leniently(text: &Scalar, pattern: &Scalar) -> Result<Scalar> {
+    let parse = |text: &Scalar| write::call("sql_parse_leniently", &[text, pattern], SqlType::Timestamp(6));
+    write::probe(&parse(&string("")))?;
+    Ok(parse(text).or_null())
 }
 
 /// Reads a text by a pattern; null if it does not match. With an empty `zone` the result is the time as
@@ -206,7 +229,7 @@ fn from_epoch(count: &Scalar, digits: i64) -> Result<Scalar> {
 
 fn from_unix_time(call: Call<'_>) -> Result<Scalar> {
     let seconds = cast::cast(call.arguments[0].clone(), &SqlType::BigInt, call.zone)?;
-    format(&from_epoch(&seconds, 0)?, &pattern(&call), call.zone)
+    format_as_date(&from_epoch(&seconds, 0)?, &pattern(&call), call.zone)
 }
 
 fn unix_timestamp(call: Call<'_>) -> Result<Scalar> {
