@@ -15,9 +15,9 @@ use weir_core::settings::nearest;
 use weir_operator_api::{OperatorError, Result};
 
 use crate::kafka::client::{Logged, TIMEOUT, TOPIC, explained, failed};
-use crate::kafka::native::{self, TopicRight};
+use crate::kafka::native::{self, TopicRight, Unstable};
 use crate::kafka::preflight::check_rights;
-use crate::kafka::source_settings::{Bound, SourceSettings};
+use crate::kafka::source_settings::{Bound, OffsetReset, SourceSettings};
 
 /// How often a partition without a leader is asked again, and the pause between.
 const LEADER_TRIES: u32 = 20;
@@ -84,7 +84,10 @@ pub fn list(settings: &SourceSettings) -> Result<Vec<PartitionSplit>> {
     let mut topics: Vec<&str> = found.iter().map(|(topic, _)| topic.as_str()).collect();
     topics.dedup();
     check_rights(&client, &topics, &[TopicRight::Read])?;
-    let starts = offsets(&client, &found, &settings.start)?;
+    let mut starts = offsets(&client, &found, &settings.start)?;
+    if let Bound::Group(reset) = settings.start {
+        start_as_committed(settings, reset, found.iter().zip(&mut starts))?;
+    }
     let ends = settings.end.as_ref().map(|end| offsets(&client, &found, end)).transpose()?;
     let ids = topic_ids(&client, &found)?;
     let split = |(at, (topic, partition)): (usize, &(String, i32))| PartitionSplit {
@@ -199,6 +202,38 @@ impl PartitionOffsets {
     }
 }
 
+/// Lets partitions begin at the offsets that the consumer group has committed.
+fn start_as_committed<'a>(
+    settings: &SourceSettings,
+    reset: OffsetReset,
+    starts: impl Iterator<Item = (&'a (String, i32), &'a mut PartitionOffsets)>,
+) -> Result<()> {
+    let group = settings.group.as_deref().unwrap_or_default();
+    let config = settings.connection.config(&[], &[("group.id", group), ("enable.auto.commit", "false")])?;
+    let client: BaseConsumer<Logged> = config
+        .create_with_context(Logged::default())
+        .map_err(|error| failed("make a Kafka client", error))?;
+    let committed = native::group_offsets(client.client(), group, (Unstable::AsBefore, TIMEOUT));
+    let what = format!("ask for the offsets of the group '{group}'");
+    let committed = committed.map_err(|error| failed(&what, KafkaError::AdminOp(error)))?;
+    let committed: BTreeMap<(&str, i32), i64> =
+        committed.iter().map(|found| ((found.topic.as_str(), found.partition), found.offset)).collect();
+    for ((topic, partition), start) in starts {
+        match committed.get(&(topic.as_str(), *partition)).filter(|offset| **offset >= start.low) {
+            Some(offset) => start.wanted = Some(*offset),
+            None if reset == OffsetReset::Fail => {
+                let message = format!(
+                    "the group '{group}' has no offset of a record in partition {partition} of '{topic}': \
+                     reset it to earliest or latest, or start elsewhere"
+                );
+                return Err(OperatorError::user("kafka-offsets-lost", message));
+            }
+            None => tracing::info!("the group '{group}' has no offset in partition {partition} of '{topic}'"),
+        }
+    }
+    Ok(())
+}
+
 /// Whether a partition that is there gets its leader soon: it was just created, or a broker has gone.
 fn has_no_leader(error: &KafkaError) -> bool {
     let codes = [
@@ -229,8 +264,8 @@ fn offsets(
         let what = || format!("ask for the offsets of partition {partition} of '{topic}'");
         let (low, high) = bounds.map_err(|error| explained(client, &what(), error))?;
         let wanted = match bound {
-            Bound::Earliest => Some(low),
-            Bound::Latest => Some(high),
+            Bound::Earliest | Bound::Group(OffsetReset::Earliest | OffsetReset::Fail) => Some(low),
+            Bound::Latest | Bound::Group(OffsetReset::Latest) => Some(high),
             Bound::Offsets(offsets) => offsets.get(partition).copied(),
             // Asked for together, below.
             Bound::Time(_) => Some(high),

@@ -83,6 +83,19 @@ pub enum Bound {
     Time(i64),
     /// An offset for each partition. As a beginning, others are read from their first record.
     Offsets(BTreeMap<i32, i64>),
+    /// What the consumer group has committed, when the job is submitted. Only a beginning.
+    Group(OffsetReset),
+}
+
+/// Where a partition begins for which the consumer group has no offset, or one whose record is gone.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OffsetReset {
+    /// At its first record.
+    Earliest,
+    /// After its last record.
+    Latest,
+    /// Nowhere: the job is refused.
+    Fail,
 }
 
 /// Everything a user sets on `kafka_source`.
@@ -125,7 +138,7 @@ impl SourceSettings {
         let format = values
             .as_ref()
             .and_then(|columns| ReadFormat::read(settings, columns, (&topics, RECORD_BYTES_MAX)));
-        let start = read_bound(settings, "start").unwrap_or(Bound::Earliest);
+        let start = read_start(settings);
         let end = read_bound(settings, "end");
         if end == Some(Bound::Earliest) {
             settings.problem("end", "'earliest' is the beginning: expected latest, a time, or offsets");
@@ -188,6 +201,25 @@ impl SourceSettings {
     pub fn decoder(&self, context: &ReaderContext) -> Result<Box<dyn Decode>> {
         self.format.decoder(&self.values, context, RECORD_BYTES_MAX)
     }
+}
+
+/// Reads `start`, which may also be `group`, and `offset_reset`.
+fn read_start(settings: &Settings<'_>) -> Bound {
+    let reset = settings.choice("offset_reset", &["earliest", "latest", "fail"]);
+    if settings.get("start").and_then(Value::as_text) != Some("group") {
+        if reset.is_some() {
+            settings.problem("offset_reset", "only 'start: group' has this field");
+        }
+        return read_bound(settings, "start").unwrap_or(Bound::Earliest);
+    }
+    if !settings.has("group") {
+        settings.problem("start", "name the consumer group in 'group'");
+    }
+    Bound::Group(match reset {
+        Some("latest") => OffsetReset::Latest,
+        Some("fail") => OffsetReset::Fail,
+        _ => OffsetReset::Earliest,
+    })
 }
 
 /// Reads `earliest`, `latest`, a time, or a map of offsets.
@@ -274,6 +306,8 @@ mod tests {
         let offsets = Value::from([("0", Value::Integer(7)), ("3", "12345678901234567".into())]);
         assert_eq!(bound(offsets), Bound::Offsets(BTreeMap::from([(0, 7), (3, 12_345_678_901_234_567)])));
         assert_eq!(read(&[]).0.expect("it is right").start, Bound::Earliest);
+        assert_eq!(bound("group".into()), Bound::Group(OffsetReset::Earliest));
+        assert!(read(&[("start", "group".into())]).1.contains("name the consumer group"));
     }
 
     #[test]
