@@ -32,7 +32,7 @@ use crate::files::bucket::{Bucket, BucketAccess};
 use crate::files::commit::{FileCommit, JoinedFile};
 use crate::files::join::{PartJoiner, part_lost};
 use crate::files::names::{HiddenFileKind, PartNames, mark_of, read_hidden, whole_name};
-use crate::files::part::{PartPaths, create_directory, sink_io};
+use crate::files::part::{PartPaths, create_directory, sink_io, sync_directory};
 use crate::files::pins::{self, Pins};
 use crate::files::private;
 use crate::files::sink_settings::SinkSettings;
@@ -237,12 +237,20 @@ fn split(path: &Path) -> Option<(&Path, &str)> {
 
 fn rename_part(part: &PartPaths) -> Result<()> {
     private::check(&part.in_progress).map_err(|error| sink_io("move", &part.in_progress, error))?;
-    match fs::rename(&part.in_progress, &part.target) {
-        Ok(()) => Ok(()),
-        Err(error) if error.kind() == ErrorKind::NotFound && part.target.is_file() => Ok(()),
-        Err(error) if error.kind() == ErrorKind::NotFound => Err(part_lost(&part.in_progress, error)),
-        Err(error) => Err(sink_io("publish", &part.target, error)),
+    // The part of a partition is hidden in the directory of the sink, where it is pinned and swept.
+    let partition = part.target.parent().filter(|directory| Some(*directory) != part.in_progress.parent());
+    if let Some(directory) = partition.filter(|_| part.in_progress.exists()) {
+        create_directory(directory)?;
     }
+    match fs::rename(&part.in_progress, &part.target) {
+        Ok(()) => {}
+        Err(error) if error.kind() == ErrorKind::NotFound && part.target.is_file() => {}
+        Err(error) if error.kind() == ErrorKind::NotFound && !part.in_progress.exists() => {
+            return Err(part_lost(&part.in_progress, error));
+        }
+        Err(error) => return Err(sink_io("publish", &part.target, error)),
+    }
+    partition.map_or(Ok(()), sync_directory)
 }
 
 /// Publishes a single file. Several publishers may do so at the same time, because one of them was given up:

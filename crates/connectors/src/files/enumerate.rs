@@ -126,7 +126,7 @@ pub fn discover(settings: &SourceSettings, known: &[Value]) -> Result<Vec<Value>
 fn listed(settings: &SourceSettings) -> Result<BTreeSet<PathBuf>> {
     let mut paths = BTreeSet::new();
     for path in &settings.paths {
-        match expand(path) {
+        match expand(path, settings.is_recursive) {
             Ok(found) => paths.extend(found),
             // New files may still come.
             Err(error) if settings.watch.is_some() && error.code == NOT_FOUND => {}
@@ -148,6 +148,9 @@ fn look_at(settings: &SourceSettings, path: PathBuf) -> Result<FileToRead> {
             format!("the name of '{}' is not UTF-8: rename the file", path.display()),
         )
     })?;
+    if let Some(partitions) = &settings.partitions {
+        partitions.values_of(name)?;
+    }
     Ok(FileToRead {
         path: name.to_owned(),
         size_bytes: metadata.len(),
@@ -217,18 +220,19 @@ fn not_found(path: &str, what: &str) -> OperatorError {
 }
 
 /// The files that a path, directory or pattern names.
-fn expand(path: &str) -> Result<Vec<PathBuf>> {
+fn expand(path: &str, is_recursive: bool) -> Result<Vec<PathBuf>> {
     let (directory, pattern) = split_pattern(path);
     if let Some(pattern) = pattern {
         let with_hidden = pattern.starts_with(HIDDEN);
-        let found = list(&directory, |name| {
+        let (found, _) = list(&directory, |name| {
             matches(pattern, name) && !is_unfinished(name) && (with_hidden || !name.starts_with(HIDDEN))
         })?;
         return if found.is_empty() { Err(not_found(path, "matches no file")) } else { Ok(found) };
     }
     match fs::metadata(path) {
         Ok(metadata) if metadata.is_dir() => {
-            let found = list(Path::new(path), |name| !name.starts_with(HIDDEN) && !is_unfinished(name))?;
+            let found =
+                if is_recursive { below(Path::new(path))? } else { list(Path::new(path), is_data)?.0 };
             if found.is_empty() {
                 Err(not_found(path, "is a directory without files to read"))
             } else {
@@ -255,12 +259,38 @@ fn is_unfinished(name: &str) -> bool {
     name.ends_with(IN_PROGRESS) || name.ends_with(COPYING)
 }
 
-fn list(directory: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>> {
+fn is_data(name: &str) -> bool {
+    !name.starts_with(HIDDEN) && !is_unfinished(name)
+}
+
+/// The files of a directory, and of all within it.
+fn below(top: &Path) -> Result<Vec<PathBuf>> {
+    let (mut found, mut waiting, mut seen) = (Vec::new(), vec![top.to_path_buf()], BTreeSet::new());
+    while let Some(directory) = waiting.pop() {
+        // Links may lead in a circle.
+        if !seen.insert(fs::canonicalize(&directory).unwrap_or_else(|_| directory.clone())) {
+            continue;
+        }
+        match list(&directory, is_data) {
+            Ok((files, directories)) => {
+                found.extend(files);
+                waiting.extend(directories);
+            }
+            // It was removed meanwhile.
+            Err(error) if error.code == NOT_FOUND => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(found)
+}
+
+/// The files and the directories in a directory.
+fn list(directory: &Path, wanted: impl Fn(&str) -> bool) -> Result<(Vec<PathBuf>, Vec<PathBuf>)> {
     let entries = fs::read_dir(directory).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => not_found(&directory.display().to_string(), "does not exist"),
         _ => refused("list", directory, error),
     })?;
-    let mut found = Vec::new();
+    let (mut found, mut directories) = (Vec::new(), Vec::new());
     for entry in entries {
         let entry = entry.map_err(|error| refused("list", directory, error))?;
         let name = entry.file_name();
@@ -268,6 +298,7 @@ fn list(directory: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>>
             let path = if directory == Path::new(".") { PathBuf::from(&name) } else { entry.path() };
             match fs::metadata(&path) {
                 Ok(metadata) if metadata.is_file() => found.push(path),
+                Ok(metadata) if metadata.is_dir() => directories.push(path),
                 Ok(_) => {}
                 Err(error) if is_broken_link(&path, &error) => {
                     tracing::warn!("'{}' is a broken link and is skipped", path.display());
@@ -280,7 +311,8 @@ fn list(directory: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>>
         }
     }
     found.sort();
-    Ok(found)
+    directories.sort();
+    Ok((found, directories))
 }
 
 /// Whether a listed file has no metadata because it is a link to a missing file, or to itself.

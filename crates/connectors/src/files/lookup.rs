@@ -41,7 +41,7 @@ impl LookupFactory for FileLookup {
         for field in ["watch", "rate", "pace"].into_iter().filter(|field| settings.has(field)) {
             settings.problem(field, "a lookup table is read as a whole; 'reload' says how often");
         }
-        let schema = SourceSettings::read(settings)?.schema;
+        let schema = SourceSettings::read(settings)?.output();
         if is_changing(&schema) {
             settings.problem("format", "a lookup table has rows, not changes: use a temporal_join for these");
         }
@@ -50,7 +50,7 @@ impl LookupFactory for FileLookup {
 
     fn open(&self, context: LookupContext) -> Result<Arc<dyn LookupTable>> {
         Ok(Arc::new(FileTable {
-            schema: SourceSettings::of_checked(&context.uid, &context.settings)?.schema,
+            schema: SourceSettings::of_checked(&context.uid, &context.settings)?.output(),
             reload: Settings::new("", &context.settings).duration("reload"),
             context,
             loaded: Mutex::new(None),

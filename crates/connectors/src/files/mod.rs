@@ -10,7 +10,7 @@
 //! their names, and `sink_state.rs` the state that checkpoints save. `commit.rs` describes what to publish,
 //! `committer.rs` publishes it, and `join.rs` joins parts. Files are on disk or in a bucket (`storage.rs`,
 //! `bucket.rs`). `pins.rs` protects hidden files that savepoints need. `append_sink.rs` writes ahead instead,
-//! and `append_log.rs` appends to growing files.
+//! and `append_log.rs` appends to growing files. `partitions.rs` names directories after values, for both.
 
 pub mod append_log;
 pub mod append_sink;
@@ -25,6 +25,7 @@ pub mod lookup;
 pub mod names;
 pub mod parquet;
 pub mod part;
+pub mod partitions;
 pub mod pins;
 pub mod position;
 pub mod private;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use arrow_array::types::{Int64Type, TimestampMicrosecondType};
-use arrow_array::{Array, RecordBatch, cast::AsArray};
+use arrow_array::{Array, ArrayRef, RecordBatch, cast::AsArray};
 use arrow_schema::DataType;
 use async_trait::async_trait;
 use weir_core::{Batch, SplitIndex};
@@ -26,6 +26,8 @@ pub struct FileReader {
     waiting: VecDeque<(SplitIndex, FilePiece)>,
     first_split: Option<SplitIndex>,
     current: Option<OpenSplit>,
+    /// The values that the directories of the current split have in their names.
+    partition: Vec<ArrayRef>,
     paced: Option<PendingRows>,
     ready: VecDeque<PendingEvent>,
     pacer: Pacer,
@@ -116,13 +118,17 @@ impl FileReader {
             settings,
             context,
             current: None,
+            partition: Vec::new(),
             paced: None,
             ready: VecDeque::new(),
             given,
         })
     }
 
-    fn open(&self, index: SplitIndex, piece: FilePiece) -> Result<OpenSplit> {
+    fn open(&mut self, index: SplitIndex, piece: FilePiece) -> Result<OpenSplit> {
+        if let Some(partitions) = &self.settings.partitions {
+            self.partition = partitions.values_of(&piece.path)?;
+        }
         let position = self.given.get(&index).map(|given| given.position.clone()).unwrap_or_default();
         if self.settings.format == Format::Parquet {
             let (columns, rows_max) = (self.settings.schema.clone(), self.context.batch_rows.max(1));
@@ -147,7 +153,10 @@ impl FileReader {
             let resume_point = if rows.is_some() { begin.clone() } else { end.clone() };
             self.ready.push_back(PendingEvent::Bad { index, bad, starts: bad_starts, resume_point });
         }
-        if let Some((rows, ends)) = rows {
+        if let Some((mut rows, ends)) = rows {
+            if let Some(partitions) = &self.settings.partitions {
+                rows = partitions.join(&rows, &self.partition)?;
+            }
             self.paced = Some(PendingRows { index, rows, ends, start: 0, begin, end });
         }
         if is_finished {

@@ -10,6 +10,7 @@ use weir_core::{OperatorUid, Settings, Value, data_type};
 use weir_operator_api::{OperatorError, Result};
 
 use crate::files::compression::Compression;
+use crate::files::partitions::{PARTITION_BY, Partitions};
 #[cfg(feature = "schemas")]
 use crate::format::avro;
 use crate::format::convert::Conversion;
@@ -89,8 +90,12 @@ pub struct SourceSettings {
     pub paths: Vec<String>,
     /// Format of the records.
     pub format: Format,
-    /// The declared columns.
+    /// The declared columns that files have.
     pub schema: SchemaRef,
+    /// Which columns are in the names of directories, if any.
+    pub partitions: Option<Partitions>,
+    /// Whether directories are read with those within them.
+    pub is_recursive: bool,
     /// `auto`, `none`, `gzip` or `zstd`.
     pub compression: &'static str,
     /// How fast to read.
@@ -136,7 +141,13 @@ impl SourceSettings {
         if watch.is_some_and(|watch| watch < WATCH_MIN) {
             settings.problem("watch", format!("expected at least {WATCH_MIN:?}"));
         }
+        let is_recursive = settings.boolean("recursive").unwrap_or(false) | settings.has(PARTITION_BY);
         let (schema, format) = (schema?, format?);
+        let partitions = Partitions::read(settings, &schema);
+        if partitions.is_some() && matches!(format, Format::DebeziumJson(_)) {
+            settings.problem(PARTITION_BY, "changes of a database are not read from partitions");
+        }
+        let schema = partitions.as_ref().map_or(schema, |partitions| Arc::clone(&partitions.of_files));
         check_format(settings, &schema, &format);
         check_pace(settings, &schema, &pace);
         let schema = match format {
@@ -147,6 +158,8 @@ impl SourceSettings {
             paths,
             format,
             schema,
+            partitions,
+            is_recursive,
             compression,
             pace,
             split_bytes,
@@ -171,6 +184,11 @@ impl SourceSettings {
             }
             (None, None) => Err(OperatorError::internal(format!("the settings of '{uid}' cannot be read"))),
         }
+    }
+
+    /// The columns of the rows that the source gives.
+    pub fn output(&self) -> SchemaRef {
+        Arc::clone(self.partitions.as_ref().map_or(&self.schema, |partitions| &partitions.whole))
     }
 
     /// How a file is compressed.

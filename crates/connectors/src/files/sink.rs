@@ -8,6 +8,7 @@
 //! | `header` | whether CSV starts with the column names | true |
 //! | `compression` | `none`, `gzip` or `zstd`, for text; Parquet uses zstd inside | by the file's name, `none` |
 //! | `upsert_key` | columns; only the last row per key is written, at the end, in key order | all rows |
+//! | `partition_by` | columns after whose values directories are named | none |
 //! | `roll_bytes`, `roll_interval` | size and age at which a part of a directory is finished | never |
 //! | `s3.endpoint`, `s3.region`, ... | how a bucket is reached, for `s3://bucket/...` | those of the job |
 //!

@@ -31,8 +31,11 @@ fn settings(path: &Path, more: &[(&str, Value)]) -> SettingsMap {
 const AVRO: &str = if cfg!(feature = "schemas") { "avro" } else { "json" };
 const AVRO_FILE: &str = if cfg!(feature = "schemas") { "out.avro" } else { "out.json" };
 
-/// The numbers of the rows in a file, in its order.
+/// The numbers of the rows in a file, in its order; or of those in a partition.
 pub(super) fn rows_of(path: &Path) -> Vec<i64> {
+    if path.is_dir() {
+        return visible_rows(path);
+    }
     let name = path.to_str().expect("UTF-8");
     let file = File::open(path).expect("opens");
     if name.ends_with(".parquet") {
@@ -113,6 +116,7 @@ proptest! {
             prop_oneof![
                 Just(("csv", "none")),
                 Just(("json", "gzip")),
+                Just(("json", "none")),
                 Just(("parquet", "zstd")),
                 Just((AVRO, "zstd"))
             ],
@@ -126,8 +130,11 @@ proptest! {
     ) {
         let directory = tempfile::tempdir().expect("a directory");
         let target = directory.path().join("out");
-        let more =
+        let mut more =
             [&[("format", format.into()), ("compression", compression.into())], roll.as_slice()].concat();
+        if (format, compression) == ("json", "none") {
+            more.push(("partition_by", "k".into()));
+        }
         run(async {
             let mut harness = SinkHarness::open(&SINK, settings(&target, &more), parallelism).await;
             harness

@@ -17,6 +17,7 @@ use weir_s3::options::{S3_ALLOW_HTTP, S3_ENDPOINT, S3_PATH_STYLE, S3_REGION};
 use crate::files::bucket::unusable;
 use crate::files::compression::Compression;
 use crate::files::part::PartKind;
+use crate::files::partitions::{PARTITION_BY, Partitions};
 use crate::files::settings::format_of_name;
 use crate::files::sink_state::FileSinkState;
 #[cfg(feature = "schemas")]
@@ -55,6 +56,8 @@ pub struct SinkSettings {
     pub compression: Compression,
     /// Key columns, if the input is only the last row per key, at the end.
     pub upsert_key: Option<Vec<String>>,
+    /// The columns after whose values directories are named.
+    pub partition_by: Option<Vec<String>>,
     /// Size at which a part is finished.
     pub roll_bytes: Option<u64>,
     /// Age at which a part is finished.
@@ -95,7 +98,8 @@ impl SinkSettings {
         let roll_bytes = settings.integer("roll_bytes", 1..=i64::MAX).map(|bytes| bytes as u64);
         let roll_interval =
             if settings.has("roll_interval") { settings.duration("roll_interval") } else { None };
-        for field in ["roll_bytes", "roll_interval"] {
+        let partition_by = settings.texts(PARTITION_BY);
+        for field in ["roll_bytes", "roll_interval", PARTITION_BY] {
             if settings.has(field) && is_single_file {
                 settings.problem(
                     field,
@@ -118,6 +122,7 @@ impl SinkSettings {
             spelling: Spelling::read(settings, format),
             compression,
             upsert_key,
+            partition_by,
             roll_bytes,
             roll_interval,
             s3,
@@ -131,11 +136,15 @@ impl SinkSettings {
 
     /// Checks them against the input.
     pub fn check_input(&self, settings: &Settings<'_>, input: &Schema) {
-        let visible = visible_schema(input);
-        self.spelling.check(settings, &visible);
-        let names = || visible.fields().iter().map(|field| field.name().as_str());
+        let whole = visible_schema(input);
+        self.spelling.check(settings, &whole);
+        if self.partition_by.is_some() && self.is_in_bucket() {
+            settings.problem(PARTITION_BY, "only a directory on a file system can have partitions");
+        }
+        let visible = Partitions::read(settings, &whole).map_or(Arc::clone(&whole), |parted| parted.of_files);
+        let names = || whole.fields().iter().map(|field| field.name().as_str());
         for name in self.upsert_key.iter().flatten() {
-            match visible.field_with_name(name) {
+            match whole.field_with_name(name) {
                 Ok(field) if is_key_type(field.data_type()) => {}
                 Ok(field) => {
                     let reason =

@@ -11,11 +11,12 @@
 //! | `rate`, `pace` | records per second of the whole source; speed of event time | unlimited |
 //! | `split_bytes` | size of splits of plain JSON, and of CSV without quoted line ends | 64 MiB or less |
 //! | `time_ordered` | whether the files are in order of event time | false |
+//! | `recursive` | whether a directory is read with those within it | false |
+//! | `partition_by` | columns whose values are in the names of directories | none |
 //! | `watch` | how often to look for new files; the source never ends then | never |
 //! | `max_line_bytes` | longest record; longer ones are bad records | 1 MiB |
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -40,7 +41,7 @@ impl SourceFactory for FileSource {
     fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
         let read = SourceSettings::read(settings)?;
         Some(SourceProperties {
-            schema: Arc::clone(&read.schema),
+            schema: read.output(),
             is_bounded: read.watch.is_none(),
             // A wrong value makes a bad record even in a column that nobody reads.
             can_project: false,

@@ -1,7 +1,7 @@
 //! Writes the output of one subtask of `file_sink` into hidden parts. At each cut it returns what to publish
 //! and what to save. The task drives it; file operations run on threads that may block.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,7 @@ use crate::files::commit::{FileCommit, JoinedFile};
 use crate::files::join::{PartJoiner, require};
 use crate::files::names::{HiddenFileKind, PartId, PartNames};
 use crate::files::part::{PartChunk, PartPaths, PartWriter};
+use crate::files::partitions::Partitions;
 use crate::files::pins::{pin_for_job, sweep};
 use crate::files::sink_settings::{SinkSettings, visible_schema};
 use crate::files::sink_state::{FilePart, FileSinkState, MERGED_BYTES_MAX, part_path, parts_to_merge};
@@ -35,6 +36,10 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// into memory.
 const BUCKET_PART_BYTES: u64 = 64 * 1024 * 1024;
 
+/// Most parts of other partitions that stay open, and most bytes that they may buffer. Then all are ended.
+const PARKED_MAX: usize = 128;
+const PARKED_BYTES_MAX: usize = 64 * 1024 * 1024;
+
 /// What a blocking step returns.
 type WriteStep = (Option<PartWriter>, Result<()>);
 
@@ -45,8 +50,14 @@ pub struct FileSinkWriter {
     names: PartNames,
     storage: OutputStorage,
     storages: OutputStorages,
+    /// The columns of the files.
     schema: SchemaRef,
     visible: Vec<usize>,
+    partitions: Option<Partitions>,
+    /// The directory of the open part, within that of the sink.
+    partition: String,
+    /// The open parts of other partitions.
+    parked: BTreeMap<String, (OpenPart, PartWriter)>,
     encoder: Option<Box<dyn Encode>>,
     /// Encoded text that is not written to the part yet.
     buffer: Vec<u8>,
@@ -98,7 +109,7 @@ impl FileSinkWriter {
             if saved.is_finished { Ok(()) } else { secure_parts(&names, &saved.parts, &mut storages) }
         })
         .await?;
-        if !writer.saved.is_finished {
+        if !writer.saved.is_finished && writer.partitions.is_none() {
             writer.open_part().await?;
         }
         Ok(writer)
@@ -119,7 +130,10 @@ impl FileSinkWriter {
     }
 
     fn new(settings: SinkSettings, access: &BucketAccess, context: SinkContext) -> Result<Self> {
-        let schema = visible_schema(&context.input);
+        let whole = visible_schema(&context.input);
+        let partitions = settings.partition_by.as_ref().map(|names| Partitions::new(&whole, names));
+        let partitions = partitions.transpose().map_err(OperatorError::internal)?;
+        let schema = partitions.as_ref().map_or(whole, |partitions| Arc::clone(&partitions.of_files));
         let fields = context.input.fields().iter().enumerate();
         let visible =
             fields.filter(|(_, field)| field.name() != CHANGE_COLUMN).map(|(index, _)| index).collect();
@@ -142,6 +156,9 @@ impl FileSinkWriter {
             context,
             schema,
             visible,
+            partitions,
+            partition: String::new(),
+            parked: BTreeMap::new(),
             buffer: Vec::new(),
             part: None,
             step: None,
@@ -189,14 +206,49 @@ impl FileSinkWriter {
     }
 
     fn report_memory(&mut self) {
-        self.memory.set(self.buffer.capacity() + self.part.as_ref().map_or(0, PartWriter::buffered_bytes));
+        let open = self.buffer.capacity() + self.part.as_ref().map_or(0, PartWriter::buffered_bytes);
+        self.memory.set(open + self.parked_bytes());
+    }
+
+    fn parked_bytes(&self) -> usize {
+        self.parked.values().map(|(_, part)| part.buffered_bytes()).sum()
+    }
+
+    /// Lets the next rows go to the part of this partition.
+    async fn turn_to(&mut self, partition: String) -> Result<()> {
+        if partition == self.partition {
+            return Ok(());
+        }
+        if !self.buffer.is_empty() {
+            self.write_buffer().await?;
+        }
+        self.finish_step().await?;
+        if self.parked.len() >= PARKED_MAX || self.parked_bytes() >= PARKED_BYTES_MAX {
+            self.end_parked_parts().await?;
+        }
+        let left = std::mem::replace(&mut self.partition, partition);
+        self.parked.extend(self.open.take().zip(self.part.take()).map(|open| (left, open)));
+        (self.open, self.part) = self.parked.remove(&self.partition).unzip();
+        Ok(())
+    }
+
+    async fn end_parked_parts(&mut self) -> Result<()> {
+        while let Some((_, (_, part))) = self.parked.pop_first() {
+            let ended = blocking(move || part.finish()).await?;
+            self.ended.push(ended);
+        }
+        self.report_memory();
+        Ok(())
     }
 
     /// The paths of a new part. This writer removes it when it is aborted before a cut covers it.
     fn next_paths(&mut self) -> (u32, PartPaths) {
         let number = self.next_number;
         let part = PartId { token: self.context.token, subtask: self.context.subtask, number };
-        let paths = self.names.paths(part);
+        let mut paths = self.names.paths(part);
+        if let Some(name) = paths.target.file_name().filter(|_| self.partitions.is_some()) {
+            paths.target = self.names.directory().join(&self.partition).join(name);
+        }
         self.unprepared.push(paths.in_progress.clone());
         self.next_number += 1;
         (number, paths)
@@ -432,10 +484,18 @@ impl SinkWriter for FileSinkWriter {
             self.continue_after_end().await?;
         }
         let rows = batch.records.project(&self.visible)?;
-        // Drops the metadata of the stream, which the schema of the files does not have.
-        let rows = RecordBatch::try_new(Arc::clone(&self.schema), rows.columns().to_vec())?;
-        self.add(rows).await?;
-        Ok(self.encoder.as_mut().map(|encoder| encoder.take_refused()).unwrap_or_default())
+        let mut bad = Vec::new();
+        if let Some(partitions) = &self.partitions {
+            for (partition, rows) in partitions.split(&rows, &mut bad)? {
+                self.turn_to(partition).await?;
+                self.add(rows).await?;
+            }
+        } else {
+            // Drops the metadata of the stream, which the schema of the files does not have.
+            self.add(RecordBatch::try_new(Arc::clone(&self.schema), rows.columns().to_vec())?).await?;
+        }
+        bad.extend(self.encoder.iter_mut().flat_map(|encoder| encoder.take_refused()));
+        Ok(bad)
     }
 
     async fn prepare(&mut self, cut: SinkCut) -> Result<PreparedOutput> {
@@ -443,6 +503,7 @@ impl SinkWriter for FileSinkWriter {
             // Everything was prepared before; a restored job publishes it from its checkpoint.
             return Ok(PreparedOutput { values: vec![self.saved.to_value()], ..PreparedOutput::default() });
         }
+        self.end_parked_parts().await?;
         self.end_part_at(cut).await?;
         let has_news = !self.ended.is_empty();
         let commits = self.commits(cut)?;
@@ -480,6 +541,7 @@ impl SinkWriter for FileSinkWriter {
             tracing::debug!(sink = %self.context.uid, "the last write of an aborted sink failed");
         }
         self.part = None;
+        self.parked.clear();
         let (paths, storage) = (std::mem::take(&mut self.unprepared), self.storage.clone());
         let removing = weir_blocking::spawn(move || {
             for path in paths {
