@@ -1,4 +1,4 @@
--- Each bid with a value that is looked up in a file. Run it in the root of the checkout.
+-- Each bid with a value that is looked up in a file of 100 keys (NEXMark has 10,000). Run it in the root of the checkout.
 SET 'pipeline.name' = 'q13';
 CREATE TABLE bid (
   auction BIGINT, bidder BIGINT, price BIGINT, channel STRING, url STRING, `dateTime` TIMESTAMP(3), extra STRING,

@@ -13,5 +13,5 @@ INSERT INTO `result`
 SELECT auction, bidder, 0.908 * price,
   CASE WHEN HOUR(`dateTime`) BETWEEN 8 AND 18 THEN 'dayTime'
     WHEN HOUR(`dateTime`) <= 6 OR HOUR(`dateTime`) >= 20 THEN 'nightTime' ELSE 'otherTime' END,
-  `dateTime`, extra, CHAR_LENGTH(extra) - CHAR_LENGTH(REPLACE(extra, 'c', ''))
+  `dateTime`, extra, COUNT_CHAR(extra, 'c')
 FROM bid WHERE 0.908 * price > 1000000 AND 0.908 * price < 50000000;

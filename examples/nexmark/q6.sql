@@ -1,4 +1,4 @@
--- The average winning price of each seller's last ten auctions.
+-- The average winning price of each seller's last ten auctions. NEXMark's own text has an OVER on rows that update, which Flink refuses too.
 SET 'pipeline.name' = 'q6';
 CREATE TABLE auction (
   id BIGINT, itemName STRING, description STRING, initialBid BIGINT, reserve BIGINT,
