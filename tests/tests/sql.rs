@@ -7,6 +7,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 
+#[path = "sql/tables.rs"]
+mod tables;
+
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::Stdio;
@@ -91,7 +94,7 @@ fn scripts_give_the_results_of_flink() {
         script.paces = paces.iter().filter(|pace| script.text.contains(&pace.beside)).cloned().collect();
         script.records = script.paces.iter().map(|pace| pace.total).max().unwrap_or(0);
         script.definitions.push(("data", data.display().to_string()));
-        if has_late_rows {
+        if has_late_rows && mode != Mode::straight(1) {
             script.definitions.push(("pipeline.auto-watermark-interval", "0".to_owned()));
         }
         // A script that reads no file has ended before anything can happen to it.

@@ -8,7 +8,7 @@ use tonic::Status;
 use weir_core::Problem;
 use weir_proto::{convert, v1};
 use weir_sql::submission::RESULT_UID;
-use weir_sql::{Position, PreparedJob, Session, SqlProblem, Step};
+use weir_sql::{Position, PreparedJob, Session, SessionSettings, SqlProblem, Step};
 
 use crate::catalog::ConnectorCatalog;
 use crate::job::master::CoordinatorContext;
@@ -19,6 +19,9 @@ use crate::service::submission::{CheckedJob, check, start};
 const SCRIPT_BYTES_MAX: usize = 1 << 20;
 /// Most bytes that parameters may add to it.
 const FILLED_BYTES_MAX: usize = 16 << 20;
+/// Most parameters, and most bytes of the name of one.
+const PARAMETERS_MAX: usize = 1000;
+const NAME_BYTES_MAX: usize = 256;
 /// Most jobs that one script starts.
 const JOBS_MAX: usize = 20;
 
@@ -82,13 +85,27 @@ async fn prepare(
     if bytes > SCRIPT_BYTES_MAX {
         return Err(whole(format!("the script has {bytes} bytes; at most {SCRIPT_BYTES_MAX}")));
     }
+    if request.parameters.len() > PARAMETERS_MAX
+        || request.parameters.keys().any(|name| name.len() > NAME_BYTES_MAX)
+    {
+        return Err(whole(format!(
+            "at most {PARAMETERS_MAX} parameters, with names of {NAME_BYTES_MAX} bytes"
+        )));
+    }
     let longest = request.parameters.values().map(String::len).max().unwrap_or(0);
     if script.matches("${").count().saturating_mul(longest) > FILLED_BYTES_MAX {
         return Err(whole(format!("parameters may add at most {FILLED_BYTES_MAX} bytes to a script")));
     }
     let parameters: BTreeMap<String, String> = request.parameters.clone().into_iter().collect();
     let catalog = ConnectorCatalog::new(context.registry.clone());
-    let planning = weir_blocking::spawn(move || Session::new().prepare(&script, &parameters, &catalog));
+    let planning = weir_blocking::spawn(move || {
+        let mut unused =
+            parameters.keys().filter_map(|name| SessionSettings::unused_parameter(name, &[&script]));
+        match unused.find(|problem| problem.nearest.is_some()) {
+            Some(misspelled) => Err(vec![misspelled]),
+            None => Session::new().prepare(&script, &parameters, &catalog),
+        }
+    });
     planning.await.unwrap_or_else(|error| Err(whole(format!("planning the script broke: {error}"))))
 }
 

@@ -17,7 +17,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use weir_coordinator::ConnectorCatalog;
-use weir_sql::{Position, PreparedJob, Session, SessionSettings, SqlProblem, Step};
+use weir_sql::{PreparedJob, Session, SessionSettings, Step};
 
 use self::arguments::SqlOptions;
 use self::cluster::SqlCluster;
@@ -42,9 +42,7 @@ pub async fn run(options: SqlOptions) -> anyhow::Result<()> {
         bail!("a savepoint belongs to the job of a script: name that with -f");
     }
     let init = options.init.as_deref().map(read).transpose()?;
-    if let Some(script) = &script {
-        warn_of_unused(&options.definitions, init.iter().chain([script]).map(|(_, text)| text.as_str()));
-    }
+    check_definitions(&options.definitions, init.as_ref(), script.as_ref())?;
     let mut runner = Runner {
         session: Session::new(),
         parameters: job_file::definitions(&options.definitions, options.parallelism)?,
@@ -71,16 +69,23 @@ fn read(file: &Path) -> anyhow::Result<(String, String)> {
     Ok((name, text))
 }
 
-/// A key that is misspelled would be taken for a parameter. It is not refused, since the same parameters may
-/// serve many scripts.
-fn warn_of_unused<'a>(definitions: &[(String, String)], scripts: impl Iterator<Item = &'a str> + Clone) {
-    for (name, _) in definitions.iter().filter(|(name, _)| !SessionSettings::is_key(name)) {
-        if !scripts.clone().any(|text| text.contains(&format!("${{{name}}}"))) {
-            let reason = format!("-D {name} is neither a parameter of the script nor a configuration key");
-            let keys: Vec<&str> = SessionSettings::keys().collect();
-            warning(&format!("warning: {}", SqlProblem::new(Position::default(), reason).near(name, keys)));
+/// Refuses a key that is misspelled. Other names that no script has bring only a warning, since the same
+/// parameters may serve many scripts; and none in a shell, whose statements are still to come.
+fn check_definitions(
+    definitions: &[(String, String)],
+    init: Option<&(String, String)>,
+    script: Option<&(String, String)>,
+) -> anyhow::Result<()> {
+    let texts: Vec<&str> = init.into_iter().chain(script).map(|(_, text)| text.as_str()).collect();
+    for problem in definitions.iter().filter_map(|(name, _)| SessionSettings::unused_parameter(name, &texts))
+    {
+        if problem.nearest.is_some() {
+            bail!("-D {problem}");
+        } else if script.is_some() {
+            warning(&format!("warning: -D {problem}"));
         }
     }
+    Ok(())
 }
 
 /// One session, and the cluster that runs its jobs.

@@ -29,6 +29,8 @@ pub struct Table {
     pub columns: Vec<TableColumn>,
     /// The columns of its primary key; none if it has none.
     pub primary_key: Vec<String>,
+    /// The columns after `PARTITIONED BY`.
+    pub partitioned_by: Vec<String>,
     /// Its event time.
     pub watermark: Option<Watermark>,
     /// The options after `WITH`, each with its place.

@@ -76,6 +76,8 @@ pub struct Session {
     /// The tables as they were written, for `LIKE` and `SHOW CREATE TABLE`.
     declarations: BTreeMap<String, TableDeclaration>,
     settings: SessionSettings,
+    /// The time zone in which the computed columns of the tables were written.
+    zone_of_tables: String,
 }
 
 /// The work on one script. It changes a copy of the session.
@@ -116,6 +118,7 @@ impl Session {
             steps: Vec::new(),
         };
         let mut problems = preparation.set_parameters();
+        problems.extend(preparation.session.follow_time_zone().err().into_iter().flatten());
         for tokens in script::statements(&tokens) {
             for problem in preparation.statement(tokens).err().into_iter().flatten() {
                 let problem = problem.or_at(statement::beginning(tokens));
@@ -202,6 +205,9 @@ impl Preparation<'_> {
                 self.plan(&work)?.step()
             }
             Statement::CreateView(view) => self.session.create_view(view).map_err(one)?,
+            Statement::CreateFunction(name) => declare::create_function(&name).map_err(one)?,
+            Statement::AlterOptions(name, options) => self.session.alter_options(&name, options)?,
+            Statement::Needless(warning) => done("there is nothing to do".to_owned(), warning),
             Statement::Drop { what, name, may_be_missing } => match self.session.remove(what, &name) {
                 Err(_) if may_be_missing && self.session.relations().all(|known| known != name.text) => {
                     Step::Done(format!("there was no '{}'", name.text))
@@ -230,8 +236,26 @@ impl Preparation<'_> {
                 )
             }
         };
+        self.check_files_are_kept(&step).map_err(one)?;
         self.steps.push(step);
-        Ok(())
+        self.session.follow_time_zone()
+    }
+
+    /// Refuses a job that would replace the file that an earlier one of the script has written.
+    fn check_files_are_kept(&self, step: &Step) -> crate::Result<()> {
+        fn files(step: &Step) -> impl Iterator<Item = &str> {
+            let operators = if let Step::Insert(prepared) = step { &prepared.job.operators[..] } else { &[] };
+            operators.iter().filter_map(crate::tables::single_file)
+        }
+        let Some(path) = files(step).find(|path| self.steps.iter().flat_map(files).any(|old| old == *path))
+        else {
+            return Ok(());
+        };
+        let reason = format!(
+            "this would replace the file '{path}' of an earlier INSERT: put both into a STATEMENT SET, or \
+             end the path with / for a directory"
+        );
+        Err(SqlProblem::new(Position::default(), reason))
     }
 }
 

@@ -41,6 +41,16 @@ impl SessionSettings {
         self.duration_us(keys::IDLE_TIMEOUT)
     }
 
+    /// Whether inputs that end are read as a whole: none of their rows is late, and sinks get final rows.
+    pub fn is_batch(&self) -> bool {
+        self.get(keys::RUNTIME_MODE) == Some("batch")
+    }
+
+    /// Whether a row with a null for a column that is `NOT NULL` is left out without being a bad record.
+    pub fn drops_null_rows(&self) -> bool {
+        self.get(keys::NOT_NULL_ENFORCER) == Some("drop")
+    }
+
     fn duration_us(&self, key: &str) -> Option<i64> {
         Some(parse_duration(self.get(key)?).ok()?.as_micros() as i64).filter(|us| *us > 0)
     }
@@ -66,14 +76,18 @@ impl SessionSettings {
         of_jobs.map(|(key, value)| (key.to_owned(), Value::from(value))).collect()
     }
 
-    /// The keys that have an effect.
-    pub fn keys() -> impl Iterator<Item = &'static str> {
-        keys::names()
-    }
-
     /// Whether a name is that of a key, with or without an effect.
     pub fn is_key(name: &str) -> bool {
         keys::takes(keys::newest_name(name)).is_some()
+    }
+
+    /// What is wrong with a parameter that is no key, and that none of the scripts has. The problem has a
+    /// nearest name if the parameter is a key that is misspelled.
+    pub fn unused_parameter(name: &str, scripts: &[&str]) -> Option<SqlProblem> {
+        let mark = format!("${{{name}}}");
+        let reason = format!("'{name}' is neither a parameter of the script nor a configuration key");
+        let problem = SqlProblem::new(Position::default(), reason).near(name, keys::names());
+        (!Self::is_key(name) && !scripts.iter().any(|script| script.contains(&mark))).then_some(problem)
     }
 
     /// Sets a key. Returns a warning if it has no effect.
@@ -114,8 +128,15 @@ impl SessionSettings {
     }
 }
 
-/// A duration of Flink, where a bare number is milliseconds.
+/// A duration of Flink, where a bare number is milliseconds, and `P1DT2H` is one too.
 pub fn with_unit(duration: &str) -> String {
+    if let Some(period) = duration.strip_prefix('P') {
+        let (days, time) = period.split_once('T').unwrap_or((period, ""));
+        // Before the `T`, an `M` would be months.
+        if !days.contains('M') {
+            return format!("{days}{time}").to_lowercase();
+        }
+    }
     let is_bare = !duration.is_empty() && duration.bytes().all(|byte| byte.is_ascii_digit());
     if is_bare { format!("{duration} ms") } else { duration.to_owned() }
 }

@@ -13,8 +13,8 @@ mod source;
 use std::collections::BTreeMap;
 
 pub use generators::{OwnTable, own_table};
-pub use known::{check, is_secret};
-pub use sink::{SinkRows, sink, written_columns};
+pub use known::{check, in_usual_spelling, is_secret};
+pub use sink::{SinkRows, single_file, sink, written_columns};
 pub use source::{CLOCK, LookupTable, lookup, source};
 
 use crate::catalog::{Origin, Table};
@@ -63,6 +63,7 @@ pub fn with_options(
 ) -> Result<Table> {
     let mut table = table.clone();
     table.options.extend(options);
+    let table = in_usual_spelling(table);
     match check(&table).0.into_iter().next() {
         Some(problem) => Err(problem),
         None => Ok(table),
@@ -106,6 +107,12 @@ fn physical(table: &Table) -> impl Iterator<Item = &Column> {
         .iter()
         .filter(|column| matches!(column.origin, Origin::Physical))
         .map(|column| &column.column)
+}
+
+/// The columns after whose values directories are named. In a bucket there are none.
+fn directory_columns(table: &Table) -> &[String] {
+    let has_directories = connector(table) == "filesystem" && !sink::path(table).contains("://");
+    if has_directories { &table.partitioned_by } else { &[] }
 }
 
 fn primary_key<'a>(table: &'a Table, why: &str) -> Result<&'a [String]> {

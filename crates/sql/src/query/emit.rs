@@ -200,6 +200,7 @@ impl<'a> Emitter<'a> {
             position: self.place.1,
             columns: vec![TableColumn { column, origin: Origin::Physical }],
             primary_key: Vec::new(),
+            partitioned_by: Vec::new(),
             watermark: None,
             options: options.map(|(key, value)| (key.to_owned(), (value.to_owned(), self.place.1))).into(),
         };

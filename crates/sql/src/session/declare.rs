@@ -27,15 +27,12 @@ impl Preparation<'_> {
         let (mut table, mut problems) = (without_columns(&declaration), Vec::new());
         add_columns(&declaration, session.settings.time_zone(), &mut table, &mut problems);
         let has_columns = problems.is_empty();
-        let (wrong_options, mut warnings) = tables::check(&table);
-        problems.extend(wrong_options);
+        let (wrong_options, warnings) = tables::check(&table);
+        // A table without options is a template for LIKE, and is refused only where it is read or written.
+        problems.extend(wrong_options.into_iter().filter(|_| !table.options.is_empty()));
         let mut keys = BTreeSet::new();
         for (key, _) in declaration.options.iter().filter(|(key, _)| !keys.insert(&key.text)) {
             problems.push(SqlProblem::new(key.position, format!("the option '{}' is given twice", key.text)));
-        }
-        if let Some(first) = declaration.partitioned_by.first() {
-            let reason = "PARTITIONED BY makes no directories: all files are in one, and have all columns";
-            warnings.push(SqlProblem::new(first.position, reason));
         }
         if has_columns {
             session.catalog.tables.insert(name.text.clone(), table);
@@ -51,7 +48,59 @@ impl Preparation<'_> {
     }
 }
 
+/// `CREATE FUNCTION`. Code cannot be loaded, so it is right only for a function that is there anyway.
+pub(super) fn create_function(name: &Name) -> Result<Step> {
+    let text = &name.text;
+    if !scalar::function_names().contains(&text.to_uppercase().as_str()) {
+        let reason =
+            format!("functions cannot be loaded, and '{text}' is not built in; see docs/sql-functions.md");
+        return Err(SqlProblem::new(name.position, reason));
+    }
+    let warning = format!("'{text}' is the function that is built in: no code is loaded");
+    Ok(done(format!("function '{text}' is there"), [SqlProblem::new(name.position, warning)]))
+}
+
 impl Session {
+    /// Writes the computed columns anew if the time zone has changed: as in Flink, that of a query counts.
+    ///
+    /// **Errors**: one of them cannot be computed in this zone.
+    pub(super) fn follow_time_zone(&mut self) -> Checked<()> {
+        let (zone, mut problems) = (self.settings.time_zone(), Vec::new());
+        if zone == self.zone_of_tables {
+            return Ok(());
+        }
+        for (name, declaration) in &self.declarations {
+            let mut table = without_columns(declaration);
+            add_columns(declaration, zone, &mut table, &mut problems);
+            self.catalog.tables.insert(name.clone(), table);
+        }
+        self.zone_of_tables = zone.to_owned();
+        if problems.is_empty() { Ok(()) } else { Err(problems) }
+    }
+
+    /// Gives options of a table new values, or removes them.
+    pub(super) fn alter_options(
+        &mut self,
+        name: &Name,
+        options: Vec<(Name, Option<String>)>,
+    ) -> Checked<Step> {
+        let both = self.declarations.get(&name.text).zip(self.catalog.tables.get(&name.text));
+        let (declaration, table) = both.ok_or_else(|| vec![self.missing("table", name)])?;
+        let mut declaration = declaration.clone();
+        for (key, value) in options {
+            declaration.options.retain(|(known, _)| known.text != key.text);
+            declaration.options.extend(value.map(|value| (key, value)));
+        }
+        let table = Table { options: without_columns(&declaration).options, ..table.clone() };
+        let (problems, warnings) = tables::check(&table);
+        if !problems.is_empty() {
+            return Err(problems);
+        }
+        self.catalog.tables.insert(name.text.clone(), table);
+        self.declarations.insert(name.text.clone(), declaration);
+        Ok(done(format!("table '{}' is changed", name.text), warnings))
+    }
+
     /// The answer to a `CREATE` of a name that is taken; `None` if it is free.
     fn existing(&self, name: &Name, may_exist: bool) -> Result<Option<Step>> {
         let text = format!("'{}' exists already", name.text);
@@ -77,7 +126,8 @@ impl Session {
         if let Some(query) = declaration.query.take() {
             more = query::describe(&query, &self.catalog, &self.settings)?;
             let columns = more.iter().map(|column| named(&column.name)).collect();
-            insert = Some(Insert { table: declaration.name.clone(), options: Vec::new(), columns, query });
+            let table = declaration.name.clone();
+            insert = Some(Insert { table, options: Vec::new(), fixed: Vec::new(), columns, query });
         } else if !declaration.columns.iter().any(is_physical)
             && let Some(own) = tables::own_table(&without_columns(&declaration))?
         {
@@ -153,14 +203,15 @@ fn is_physical(column: &ColumnDeclaration) -> bool {
 
 fn without_columns(declaration: &TableDeclaration) -> Table {
     let options = declaration.options.iter();
-    Table {
+    tables::in_usual_spelling(Table {
         name: declaration.name.text.clone(),
         position: declaration.name.position,
         columns: Vec::new(),
         primary_key: declaration.primary_key.iter().map(|name| name.text.clone()).collect(),
+        partitioned_by: declaration.partitioned_by.iter().map(|name| name.text.clone()).collect(),
         watermark: None,
         options: options.map(|(key, value)| (key.text.clone(), (value.clone(), key.position))).collect(),
-    }
+    })
 }
 
 /// Gives a table its columns and its watermark, and checks what names them.
@@ -262,6 +313,11 @@ fn delay_us(column: &str, expr: &Expr) -> Result<Option<i64>> {
     })
 }
 
+/// An expression that names no column.
+pub(super) fn constant(expr: &Expr, zone: &str) -> Result<Scalar> {
+    scalar::lower(expr, &mut Row { columns: &[], zone })
+}
+
 /// What the expression of a computed column can name: columns that are not computed, and the wall clock.
 struct Row<'a> {
     columns: &'a [Column],
@@ -282,6 +338,10 @@ impl Scope for Row<'_> {
                         Ok(Some(clock))
                     }
                     "LOCALTIMESTAMP" => scalar::cast(clock, &SqlType::Timestamp(3), self.zone).map(Some),
+                    "CURRENT_DATE" => scalar::cast(clock, &SqlType::Date, self.zone).map(Some),
+                    "CURRENT_TIME" | "LOCALTIME" => {
+                        scalar::cast(clock, &SqlType::Time(0), self.zone).map(Some)
+                    }
                     _ => Ok(None),
                 };
             }

@@ -2,14 +2,14 @@
 //! the sinks, and `weir-graph` checks the whole as it checks any job. The session calls it. It must not know
 //! what the queries do.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weir_core::batch::dead_letter_schema;
 use weir_core::{Problem, data_type};
 use weir_graph::topology::ALL_DEAD_LETTERS;
 use weir_graph::{JobPlan, SubmittedJob, SubmittedOperator};
 
-use super::declare::{find, once_each};
+use super::declare::{constant, find, once_each};
 use super::{Checked, Preparation, PreparedJob, ResultStream, Step};
 use crate::catalog::Table;
 use crate::job::{JobBuilder, texts};
@@ -121,7 +121,8 @@ impl Preparation<'_> {
             table.options.iter().map(|(key, (value, _))| (key.clone(), value.clone())).collect()
         };
         for ((insert, table), output) in inserts.iter().zip(&tables).zip(&plan.outputs) {
-            let rows = with_all_columns(table, output, insert.table.position, builder);
+            let fixed = self.fixed_values(insert, table).map_err(|problem| vec![problem])?;
+            let rows = with_all_columns(table, output, (&fixed, insert.table.position), builder);
             match sinks
                 .iter_mut()
                 .find(|(known, _)| known.name == table.name && values(known) == values(table))
@@ -130,10 +131,24 @@ impl Preparation<'_> {
                 None => sinks.push((table, vec![rows])),
             }
         }
+        let settings = &self.session.settings;
         all(sinks
             .into_iter()
-            .map(|(table, rows)| tables::sink(table, &together(table, &rows, builder), builder)))?;
+            .map(|(table, rows)| tables::sink(table, together(table, &rows, builder), settings, builder)))?;
         Ok(plan)
+    }
+
+    /// The values that `PARTITION` gives to columns.
+    fn fixed_values(&self, insert: &Insert, table: &Table) -> Result<BTreeMap<String, Scalar>> {
+        let (mut columns, zone) = (tables::written_columns(table), self.session.settings.time_zone());
+        columns.retain(|column| table.partitioned_by.contains(&column.name));
+        let mut values = BTreeMap::new();
+        for (name, expr) in &insert.fixed {
+            let column = find(&columns, name, "column of partitions")?;
+            let value = constant(expr, zone).and_then(|value| scalar::cast(value, &column.sql_type, zone));
+            values.insert(name.text.clone(), value.map_err(|problem| problem.or_at(name.position))?);
+        }
+        Ok(values)
     }
 
     fn table(&self, name: &Name) -> Result<&Table> {
@@ -145,9 +160,10 @@ impl Preparation<'_> {
         let hints =
             insert.options.iter().map(|(key, value)| (key.text.clone(), (value.clone(), key.position)));
         let table = tables::with_options(self.table(&insert.table)?, hints)?;
-        let mut columns = tables::written_columns(&table);
+        once_each(insert.fixed.iter().map(|(name, _)| name).chain(&insert.columns))?;
+        let (mut columns, fixed) = (tables::written_columns(&table), self.fixed_values(insert, &table)?);
+        columns.retain(|column| !fixed.contains_key(&column.name));
         if !insert.columns.is_empty() {
-            once_each(&insert.columns)?;
             let is_left_out = |column: &&Column| insert.columns.iter().all(|name| name.text != column.name);
             let named = insert.columns.iter().map(|name| find(&columns, name, "writable column").cloned());
             let named = named.collect::<Result<Vec<_>>>()?;
@@ -187,11 +203,10 @@ impl Preparation<'_> {
         }
         let first = builder.operators.len();
         let uid = builder.add((name, position), "project", &[ALL_DEAD_LETTERS], [("columns", texts(items))]);
-        tables::sink(
-            table,
-            &SinkRows { uid, position, is_updating: false, keys: Vec::new(), is_bounded },
-            builder,
-        )?;
+        // A letter that its own sink refused would come again as a letter, so nulls are not looked for.
+        let (keys, nullable) = (Vec::new(), BTreeSet::new());
+        let rows = SinkRows { uid, position, is_updating: false, keys, nullable, is_bounded };
+        tables::sink(table, rows, settings, builder)?;
         // Letters are few, and each subtask costs files or a transaction per checkpoint.
         builder.operators[first..].iter_mut().for_each(|operator| _ = operator.parallelism.get_or_insert(1));
         Ok(())
@@ -238,19 +253,21 @@ fn all<T>(results: impl Iterator<Item = Result<T>>) -> Checked<Vec<T>> {
     if problems.is_empty() { Ok(values) } else { Err(problems) }
 }
 
-/// The result of a query with the columns of its table in their order, null where the insert names none.
+/// The result of a query with the columns of its table in their order. The others have their fixed
+/// values, or are null.
 fn with_all_columns(
     table: &Table,
     output: &QueryOutput,
-    position: Position,
+    (fixed, position): (&BTreeMap<String, Scalar>, Position),
     builder: &mut JobBuilder,
 ) -> SinkRows {
     let (columns, mut uid) = (tables::written_columns(table), output.uid.clone());
+    let value = |column: &Column| match output.columns.iter().find(|given| given.name == column.name) {
+        Some(given) => Scalar::column(given),
+        None => fixed.get(&column.name).cloned().unwrap_or_else(|| scalar::null(&column.sql_type)),
+    };
     if !columns.iter().map(|column| &column.name).eq(output.columns.iter().map(|column| &column.name)) {
-        let item = |column: &Column| match output.columns.iter().any(|given| given.name == column.name) {
-            true => quoted(&column.name),
-            false => format!("{} AS {}", scalar::null(&column.sql_type).text(), quoted(&column.name)),
-        };
+        let item = |column: &Column| format!("{} AS {}", value(column).text(), quoted(&column.name));
         uid = builder.add(
             (&table.name, position),
             "project",
@@ -263,6 +280,7 @@ fn with_all_columns(
         position,
         is_updating: output.is_updating,
         keys: output.keys.clone(),
+        nullable: columns.iter().filter(|of| value(of).is_nullable).map(|of| of.name.clone()).collect(),
         is_bounded: output.is_bounded,
     }
 }
@@ -280,6 +298,7 @@ fn together(table: &Table, parts: &[SinkRows], builder: &mut JobBuilder) -> Sink
         position,
         is_updating: parts.iter().any(|rows| rows.is_updating),
         keys: Vec::new(),
+        nullable: parts.iter().flat_map(|rows| rows.nullable.clone()).collect(),
         is_bounded: parts.iter().all(|rows| rows.is_bounded),
     }
 }

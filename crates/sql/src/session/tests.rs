@@ -20,7 +20,8 @@ use super::*;
 const SETTINGS: &str = "\
     brokers commands convert delimiter delivery end fields fold_updates format group header \
     headers idempotency_key item_delimiter key key_format key_in_value label metadata not_in_value null path \
-    properties roll_bytes rows schema_registry start timestamp timestamps topic upsert url watch";
+    offset_reset partition_by properties recursive roll_bytes rows schema_registry start timestamp \
+    timestamps topic upsert url watch";
 
 pub(crate) struct FakeConnectors;
 
@@ -176,7 +177,7 @@ CREATE TABLE g (x INT",
             line 13, column 22: there is no table 'click' (did you mean 'clicks'?)
             line 13, column 39: 'clicks' is not a view
             line 13, column 60: 'clicks' exists already: DROP it first, or write IF NOT EXISTS
-            line 13, column 76: ALTER is not supported: DROP the table or view and CREATE it again
+            line 13, column 76: ALTER TABLE can only SET and RESET options: DROP the table and CREATE it again
             line 15, column 13: there is no table 'count' (did you mean 'counts'?)
             line 16, column 27: there is no writable column 'm' (did you mean 'n'?)
             line 17, column 27: there is no column 'pag' (did you mean 'page'?)
@@ -270,7 +271,7 @@ fn keys_of_flink_become_the_configuration_of_jobs() {
     check(
         "SET 'execution.checkpointing.interval' = '5000'; SET state.checkpoints.dir = file:///c;
          SET 'table.local-time-zone' = 'GMT+08:00'; SET 'state.backend.type' = 'rocksdb';
-         SET 'pipeline.name' = 'pages'; SET 'table.exec.source.idle-timeout' = '1 min';
+         SET 'pipeline.name' = 'pages'; SET 'table.exec.source.idle-timeout' = 'PT1M';
          SET 'pipeline.max-parallelism' = '2'; SET 'parallelism.default' = '3';
          RESET 'parallelism.default'; SET;
          TABLE clicks",
@@ -282,18 +283,20 @@ fn keys_of_flink_become_the_configuration_of_jobs() {
             pipeline.max-parallelism | 64
             pipeline.name | pages
             state.backend.type | rocksdb
-            table.exec.source.idle-timeout | 1 min
+            table.exec.source.idle-timeout | 1m
             table.local-time-zone | Etc/GMT-8
             job 'pages' {"execution.checkpointing.dir": "file:///c", "execution.checkpointing.interval": "5000 ms", "pipeline.max-parallelism": "64"}
               file_source
                 convert: flink
                 format: json
                 path: in.json
+                recursive: true
                 schema: [{name: id, type: INT}, {name: page, type: STRING}, {name: t, type: TIMESTAMP}]
               watermark
                 column: t
                 idle_timeout: 1 min
                 max_out_of_orderness: 5 s
+                per_row: true
               project
         "#]],
     );
@@ -316,10 +319,12 @@ fn files_get_the_final_rows_of_a_query_that_updates() {
                 convert: flink
                 format: json
                 path: in.json
+                recursive: true
                 schema: [{name: page, type: STRING}, {name: t, type: TIMESTAMP}]
               watermark
                 column: t
                 max_out_of_orderness: 5 s
+                per_row: true
               project
               group_aggregate
               project
@@ -335,7 +340,7 @@ fn files_get_the_final_rows_of_a_query_that_updates() {
               project
               file_sink
                 format: json
-                path: /data/bad
+                path: /data/bad/
                 roll_bytes: 2097152
                 timestamps: {failed_at: yyyy-MM-ddTHH:mm:ss.SSSZ}
         "#]],
@@ -447,10 +452,61 @@ INSERT INTO counts /*+ OPTIONS('pat' = 'x') */ SELECT page, 1 FROM clicks;",
             line 2, column 13: the query updates its rows, but its input has no end, and files can only get the final rows: write 'counts' with 'upsert-kafka' or 'redis' and a PRIMARY KEY, or group by a window, whose results are final
             line 3, column 13: 'endless' is a table of 'datagen', which can only be read
             line 5, column 3: table 'fast', 'rows-per-second': expected a whole number from 0 to 1000, found text: "all"
-            line 5, column 30: table 'fast', 'weir.rowz': unknown field; known here: brokers, commands, convert, delimiter, delivery, end, fields, fold_updates, format, group, header, headers, idempotency_key, item_delimiter, key, key_format, key_in_value, label, metadata, not_in_value, null, path, properties, rate, roll_bytes, rows, schema, schema_registry, start, timestamp, timestamps, topic, upsert, url, watch (did you mean 'rows'?)
+            line 5, column 30: table 'fast', 'weir.rowz': unknown field; known here: brokers, commands, convert, delimiter, delivery, end, fields, fold_updates, format, group, header, headers, idempotency_key, item_delimiter, key, key_format, key_in_value, label, metadata, not_in_value, null, offset_reset, partition_by, path, properties, rate, recursive, roll_bytes, rows, schema, schema_registry, start, timestamp, timestamps, topic, upsert, url, watch (did you mean 'rows'?)
             line 8, column 13: the query updates its rows, but a table of 'http' takes only new rows: write 'hook' with 'upsert-kafka' or 'redis' and a PRIMARY KEY, or group by a window, whose results are final
             line 9, column 15: 'hook' is a table of 'http', which can only be written
             line 10, column 20: table 'counts', 'pat': the connector 'filesystem' has no such option; docs/sql-tables.md lists them (did you mean 'path'?)
+        "#]],
+    );
+}
+
+#[test]
+fn what_scripts_of_flink_begin_with_is_accepted_or_has_its_cure() {
+    check(
+        "USE CATALOG default_catalog; USE default_database; ADD JAR '/lib/kafka.jar';
+         CREATE TEMPORARY FUNCTION count_char AS 'com.acme.CountChar' LANGUAGE JAVA;
+         SET 'pipeline.jars' = 'a.jar'; CREATE TABLE template (n INT);
+         CREATE TABLE old WITH ('connector.type' = 'filesystem', 'connector.path' = 'a',
+           'format.type' = 'csv', 'csv.field-delimiter' = U&'\\003B', 'csv.ignore-parse-errors' = 'TRUE')
+         LIKE template;
+         ALTER TABLE old SET ('connector.path' = 'b', 'csv.null-literal' = '-');
+         ALTER TABLE old RESET ('csv.null-literal'); TABLE old",
+        expect![[r#"
+            warning: line 1, column 52: jars have no effect: connectors and functions are built in
+            warning: line 2, column 36: 'count_char' is the function that is built in: no code is loaded
+            warning: line 3, column 14: 'pipeline.jars' has no effect: connectors and functions are built in
+            job 'query' {"pipeline.max-parallelism": "64"}
+              file_source
+                convert: flink_or_null
+                delimiter: ;
+                format: csv
+                header: false
+                path: b
+                recursive: true
+                schema: [{name: n, type: INT}]
+              project
+        "#]],
+    );
+    check(
+        "USE CATALOG hive; CREATE FUNCTION mine AS 'Mine'; ALTER TABLE clicks SET ('pth' = 'b');
+SET 'table.exec.legacy-cast-behaviour' = 'enabled'; SET 'table.exec.emit.early-fire.enabled' = 'true';
+CREATE TABLE template (n INT); TABLE template;
+CREATE TABLE one (n INT) WITH ('connector' = 'filesystem', 'path' = 'one.csv', 'format' = 'csv');
+INSERT INTO one VALUES (1); INSERT INTO one VALUES (2); INSERT INTO one PARTITION (n = 1) VALUES (2);
+CREATE TABLE keyed (n INT) WITH ('connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'b:1',
+  'format' = 'json', 'key.format' = 'raw', 'key.fields' = 'n', 'scan.startup.mode' = 'GROUP-OFFSETS');
+INSERT INTO keyed VALUES (1); TABLE keyed;",
+        expect![[r#"
+            line 1, column 13: there is no catalog or database 'hive': leave the statement out
+            line 1, column 35: functions cannot be loaded, and 'mine' is not built in; see docs/sql-functions.md
+            line 1, column 75: table 'clicks', 'pth': the connector 'filesystem' has no such option; docs/sql-tables.md lists them (did you mean 'path'?)
+            line 2, column 5: 'table.exec.legacy-cast-behaviour': expected disabled
+            line 2, column 57: 'table.exec.emit.early-fire.enabled': it is not supported: a window gives its result once; for earlier ones use CUMULATE
+            line 3, column 14: table 'template', 'connector': expected one of blackhole, datagen, filesystem, fleet, hash, http, kafka, nexmark, print, redis, upsert-kafka
+            line 5, column 29: this would replace the file 'one.csv' of an earlier INSERT: put both into a STATEMENT SET, or end the path with / for a directory
+            line 5, column 84: there is no column of partitions 'n'
+            line 7, column 22: table 'keyed', 'key.format': a raw key is STRING or BYTES: take 'json', or CAST the key to a text
+            line 7, column 64: table 'keyed', 'scan.startup.mode': name the group in 'properties.group.id'
         "#]],
     );
 }

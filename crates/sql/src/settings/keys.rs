@@ -8,6 +8,8 @@ use weir_graph::config;
 pub const JOB_NAME: &str = "pipeline.name";
 /// The table that gets the dead letters of jobs.
 pub const DEAD_LETTERS: &str = "dead-letters.table";
+pub(super) const RUNTIME_MODE: &str = "execution.runtime-mode";
+pub(super) const NOT_NULL_ENFORCER: &str = "table.exec.sink.not-null-enforcer";
 pub(super) const TIME_ZONE: &str = "table.local-time-zone";
 pub(super) const STATE_TTL: &str = "table.exec.state.ttl";
 pub(super) const IDLE_TIMEOUT: &str = "table.exec.source.idle-timeout";
@@ -34,7 +36,7 @@ pub(super) enum Takes {
 
 const BOOLEAN: Takes = Takes::OneOf(&["true", "false"]);
 
-const OWN: [(&str, Takes); 14] = [
+const OWN: [(&str, Takes); 19] = [
     (JOB_NAME, Takes::Text),
     (DEAD_LETTERS, Takes::Text),
     (TIME_ZONE, Takes::Zone),
@@ -42,6 +44,12 @@ const OWN: [(&str, Takes); 14] = [
     (IDLE_TIMEOUT, Takes::Duration),
     (MINI_BATCH, BOOLEAN),
     (MINI_BATCH_LATENCY, Takes::Duration),
+    (RUNTIME_MODE, Takes::OneOf(&["streaming", "batch"])),
+    (NOT_NULL_ENFORCER, Takes::OneOf(&["error", "drop"])),
+    // Other values than Flink's defaults would give other rows.
+    ("table.exec.legacy-cast-behaviour", Takes::OneOf(&["disabled"])),
+    ("table.exec.sink.type-length-enforcer", Takes::OneOf(&["ignore"])),
+    ("table.sql-dialect", Takes::OneOf(&["default"])),
     ("pattern.max-kept-rows", Takes::Count),
     ("pattern.max-open-matches", Takes::Count),
     ("pattern.preference", Takes::OneOf(&["standard", "flink"])),
@@ -53,8 +61,9 @@ const OWN: [(&str, Takes); 14] = [
 ];
 
 /// Older names of Flink, and the names that they stand for.
-const OLDER: [(&str, &str); 7] = [
+const OLDER: [(&str, &str); 8] = [
     ("execution.buffer-timeout", "execution.buffer-timeout.interval"),
+    ("execution.type", RUNTIME_MODE),
     ("restart-strategy", "restart-strategy.type"),
     ("s3.path.style.access", "s3.path-style-access"),
     ("state.checkpoints.dir", "execution.checkpointing.dir"),
@@ -64,17 +73,17 @@ const OLDER: [(&str, &str); 7] = [
 ];
 
 /// Other keys of Flink, by what they begin with.
-const OF_FLINK: [(&[&str], Takes); 10] = [
+const OF_FLINK: [(&[&str], Takes); 9] = [
     (
         &["execution.savepoint.path", "execution.state-recovery.path"],
         Takes::Refused("name the savepoint where the job is submitted"),
     ),
     (&["s3.access", "s3.secret"], Takes::Refused("credentials come from the environment of the workers")),
+    (&["table.exec.emit."], Takes::Refused("a window gives its result once; for earlier ones use CUMULATE")),
     (
-        &["table.sql-dialect", "table.exec.legacy-cast-behaviour"],
-        Takes::Ignored("Flink's default always holds"),
+        &["pipeline.jars", "pipeline.classpaths", "classloader.", "python.", "table.resources."],
+        Takes::Ignored("connectors and functions are built in"),
     ),
-    (&["execution.runtime-mode"], Takes::Ignored("jobs are streams, which end when their inputs do")),
     (
         &[
             "execution.checkpointing.mode",
@@ -82,6 +91,8 @@ const OF_FLINK: [(&[&str], Takes); 10] = [
             "execution.checkpointing.incremental",
             "execution.checkpointing.max-concurrent-checkpoints",
             "execution.checkpointing.storage",
+            "execution.checkpointing.file-merging.",
+            "execution.checkpointing.interval-during-backlog",
             "execution.checkpointing.checkpoints-after-tasks-finish",
             "execution.checkpointing.snapshot-compression",
         ],
@@ -91,34 +102,64 @@ const OF_FLINK: [(&[&str], Takes); 10] = [
         &["state.backend", "state.changelog.", "state.checkpoint-storage"],
         Takes::Ignored("state is kept in memory and goes to disk by itself"),
     ),
-    (
-        &["table.exec.sink.not-null-enforcer", "table.exec.sink.type-length-enforcer"],
-        Takes::Ignored("sinks check neither nulls nor lengths"),
-    ),
     (&["sql-client.", "table.display."], Takes::Ignored("it is for Flink's client")),
     (
-        &["taskmanager.", "jobmanager.memory.", "env.", "rest.", "metrics.", "yarn.", "kubernetes."],
+        &[
+            "akka.",
+            "blob.",
+            "cluster.",
+            "env.",
+            "execution.attached",
+            "execution.target",
+            "heartbeat.",
+            "high-availability",
+            "jobmanager.adaptive-",
+            "jobmanager.memory.",
+            "jobmanager.rpc.",
+            "jobmanager.scheduler",
+            "kubernetes.",
+            "metrics.",
+            "pekko.",
+            "rest.",
+            "slotmanager.",
+            "taskmanager.",
+            "web.",
+            "yarn.",
+        ],
         Takes::Ignored("it is for the processes of Flink"),
     ),
     (
         &[
+            "execution.batch.adaptive.",
+            "execution.batch-shuffle-mode",
+            "pipeline.generic-types",
             "pipeline.object-reuse",
+            "pipeline.time-characteristic",
+            "pipeline.watermark-alignment.",
             "pipeline.operator-chaining",
             "table.dynamic-table-options.enabled",
             "table.exec.async-",
             "table.exec.deduplicate.",
             "table.exec.disabled-operators",
+            "table.exec.hive.",
+            "table.exec.interval-join.",
             "table.exec.local-hash-agg.",
             "table.exec.mini-batch.size",
             "table.exec.rank.",
+            "table.exec.resource.",
             "table.exec.simplify-operator-name-enabled",
             "table.exec.sink.keyed-shuffle",
+            "table.exec.sink.require-on-conflict",
+            "table.exec.sink.rowtime-inserter",
             "table.exec.sink.upsert-materialize",
+            "table.exec.sort.",
             "table.exec.source.cdc-events-duplicate",
+            "table.exec.spill-compression.",
             "table.exec.uid.",
             "table.exec.window-agg.",
             "table.generated-code.",
             "table.optimizer.",
+            "table.plan.",
         ],
         Takes::Ignored("it tunes a part of Flink that Weir does not have"),
     ),

@@ -115,8 +115,15 @@ impl<'a> Reader<'a> {
         Ok(name)
     }
 
+    /// What `USE` names, which can only be the default catalog or database.
+    pub(super) fn default_path(&mut self) -> Result<()> {
+        let name = self.table_name()?;
+        let reason = format!("there is no catalog or database '{}': leave the statement out", name.text);
+        DEFAULT_PATH.contains(&name.text.as_str()).then_some(()).ok_or(SqlProblem::new(name.position, reason))
+    }
+
     pub(super) fn text(&mut self, what: &str) -> Result<Name> {
-        let Token::SingleQuotedString(text) = self.peek(0) else {
+        let (Token::SingleQuotedString(text) | Token::UnicodeStringLiteral(text)) = self.peek(0) else {
             return Err(self.expected(&format!("{what} in single quotes")));
         };
         let text = Name { text: text.clone(), position: self.position() };
@@ -143,6 +150,9 @@ impl<'a> Reader<'a> {
 
     /// `('key' = 'value', ...)`.
     pub(super) fn options(&mut self) -> Result<Vec<(Name, String)>> {
+        if self.parser.consume_tokens(&[Token::LParen, Token::RParen]) {
+            return Ok(Vec::new());
+        }
         self.list(|reader| {
             let key = reader.text("the name of an option")?;
             reader.mark(&Token::Eq)?;

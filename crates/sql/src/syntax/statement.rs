@@ -1,6 +1,7 @@
 //! Reads one statement of Flink's SQL. The session calls it. Queries stay tokens, which the planner reads; it
 //! must not know what a name means.
 
+use sqlparser::ast::Expr;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::reader::{Name, Reader};
@@ -15,14 +16,10 @@ const FIRST_WORDS: [&str; 14] = [
     "DESCRIBE", "SHOW", "SET", "RESET",
 ];
 /// Statements of Flink that there are not, and what to do without them.
-const ABSENT: [(&[&str], &str); 5] = [
+const ABSENT: [(&[&str], &str); 4] = [
     (&["ALTER", "REPLACE"], "DROP the table or view and CREATE it again"),
     (&["UPDATE", "DELETE", "TRUNCATE"], "tables are written by INSERT INTO only"),
-    (&["USE"], "there is one catalog with one database, so leave the statement out"),
-    (
-        &["ADD", "REMOVE", "LOAD", "UNLOAD"],
-        "connectors and functions are built in, so leave the statement out",
-    ),
+    (&["LOAD", "UNLOAD"], "connectors and functions are built in, so leave the statement out"),
     (&["STOP"], "stop jobs with `weir stop`"),
 ];
 /// What Flink's EXPLAIN can be asked for. Ours always shows all that it has.
@@ -35,6 +32,12 @@ pub enum Statement {
     CreateTable(Box<TableDeclaration>),
     /// `CREATE VIEW`.
     CreateView(ViewDeclaration),
+    /// `CREATE FUNCTION`, with its name. Only one that is built in can be declared.
+    CreateFunction(Name),
+    /// `ALTER TABLE ... SET` or `RESET`: options with their new values, or without any.
+    AlterOptions(Name, Vec<(Name, Option<String>)>),
+    /// A statement that is about what Weir has no need for, with a warning if that is worth one.
+    Needless(Option<SqlProblem>),
     /// `DROP TABLE` or `DROP VIEW`.
     Drop {
         /// `TABLE` or `VIEW`.
@@ -74,7 +77,9 @@ pub struct Insert {
     pub table: Name,
     /// The options of a hint after its name, and what `ON CONFLICT` says.
     pub options: Vec<(Name, String)>,
-    /// The columns that the query fills; all when there are none.
+    /// The columns that get a fixed value by `PARTITION`.
+    pub fixed: Vec<(Name, Expr)>,
+    /// The columns that the query fills; all others when there are none.
     pub columns: Vec<Name>,
     /// The query.
     pub query: Vec<TokenWithSpan>,
@@ -196,13 +201,18 @@ fn insert(tokens: &[TokenWithSpan]) -> Result<Insert> {
         hint.end().map_err(placed)?;
         options.extend(given.into_iter().map(|(key, value)| (Name { position: span.into(), ..key }, value)));
     }
-    if reader.sees("PARTITION") {
-        let reason = "PARTITION with fixed values is not supported: select the values as columns";
-        return Err(SqlProblem::new(reader.position(), reason));
-    }
+    let fixed = if reader.eat("PARTITION") { reader.list(fixed_value)? } else { Vec::new() };
+    let fixed = fixed.into_iter().flatten().collect();
     let has_columns = *reader.peek(0) == Token::LParen && !reader.sees_query();
     let columns = if has_columns { reader.column_names()? } else { Vec::new() };
-    Ok(Insert { table, options, columns, query: reader.query()? })
+    Ok(Insert { table, options, fixed, columns, query: reader.query()? })
+}
+
+/// `column = value`. A column without a value gets that of the query.
+fn fixed_value(reader: &mut Reader<'_>) -> Result<Option<(Name, Expr)>> {
+    let name = reader.name("the name of a column")?;
+    let value = reader.parser.consume_token(&Token::Eq).then(|| table::expression(reader)).transpose()?;
+    Ok(value.map(|value| (name, value)))
 }
 
 /// Cuts `ON CONFLICT DO ...` off the end of an insert, and gives it as an option of the table.
@@ -226,6 +236,12 @@ fn without_on_conflict(tokens: &[TokenWithSpan]) -> Result<(&[TokenWithSpan], Op
 
 fn other(reader: &mut Reader<'_>) -> Result<Statement> {
     let position = reader.position();
+    if let Some(statement) = preamble(reader)? {
+        return reader.end().map(|()| statement);
+    }
+    if reader.eat("ALTER TABLE") {
+        return alter(reader, position);
+    }
     for (words, cure) in ABSENT {
         if let Some(word) = words.iter().find(|word| reader.sees(word)) {
             return Err(SqlProblem::new(position, format!("{word} is not supported: {cure}")));
@@ -251,6 +267,44 @@ fn other(reader: &mut Reader<'_>) -> Result<Statement> {
         _ => Statement::Describe(reader.table_name()?),
     };
     reader.end().map(|()| statement)
+}
+
+/// What scripts of Flink begin with: catalogs, jars and functions.
+fn preamble(reader: &mut Reader<'_>) -> Result<Option<Statement>> {
+    let position = reader.position();
+    if reader.eat("USE CATALOG") || reader.eat("USE") {
+        return reader.default_path().map(|()| Some(Statement::Needless(None)));
+    }
+    if reader.eat("ADD JAR") || reader.eat("REMOVE JAR") {
+        reader.text("a path")?;
+        let warning = SqlProblem::new(position, "jars have no effect: connectors and functions are built in");
+        return Ok(Some(Statement::Needless(Some(warning))));
+    }
+    let creations = ["CREATE FUNCTION", "CREATE TEMPORARY FUNCTION", "CREATE TEMPORARY SYSTEM FUNCTION"];
+    if !creations.iter().any(|words| reader.eat(words)) {
+        return Ok(None);
+    }
+    reader.eat("IF NOT EXISTS");
+    let name = reader.table_name()?;
+    // Its class, its language and its jars.
+    while !reader.is_at_end() {
+        reader.parser.advance_token();
+    }
+    Ok(Some(Statement::CreateFunction(name)))
+}
+
+/// What follows `ALTER TABLE`.
+fn alter(reader: &mut Reader<'_>, position: Position) -> Result<Statement> {
+    let name = reader.table_name()?;
+    let options = if reader.eat("SET") {
+        reader.options()?.into_iter().map(|(key, value)| (key, Some(value))).collect()
+    } else if reader.eat("RESET") {
+        reader.list(|reader| Ok((reader.text("the name of an option")?, None)))?
+    } else {
+        let reason = "ALTER TABLE can only SET and RESET options: DROP the table and CREATE it again";
+        return Err(SqlProblem::new(position, reason));
+    };
+    reader.end().map(|()| Statement::AlterOptions(name, options))
 }
 
 /// A key or a value of `SET`. Older scripts have them without quotes.
@@ -283,8 +337,7 @@ fn show(reader: &mut Reader<'_>) -> Result<Statement> {
 /// What follows `CREATE`: `TABLE` or `VIEW`, whether it may exist, and its name.
 fn created(reader: &mut Reader<'_>) -> Result<(&'static str, bool, Name)> {
     reader.eat("TEMPORARY");
-    if let Some(what) = ["FUNCTION", "SYSTEM FUNCTION", "CATALOG", "DATABASE"].iter().find(|w| reader.sees(w))
-    {
+    if let Some(what) = ["CATALOG", "DATABASE"].iter().find(|what| reader.sees(what)) {
         let reason = format!("CREATE {what} is not supported: only tables and views can be declared");
         return Err(SqlProblem::new(reader.position(), reason));
     }

@@ -159,7 +159,7 @@ fn element(reader: &mut Reader<'_>, table: &mut TableDeclaration) -> Result<()> 
     Ok(())
 }
 
-fn expression(reader: &mut Reader<'_>) -> Result<Expr> {
+pub(super) fn expression(reader: &mut Reader<'_>) -> Result<Expr> {
     let mut depth = 0;
     let is_within = |token: &&TokenWithSpan| {
         match token.token {

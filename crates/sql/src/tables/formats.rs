@@ -10,7 +10,7 @@ use super::{connector, option, physical, primary_key, wrong};
 use crate::catalog::Table;
 use crate::job::{text, texts};
 use crate::problem::Result;
-use crate::sql_type::SqlType;
+use crate::sql_type::{Column, SqlType};
 
 /// The formats of files and of Kafka: Flink's name and Weir's.
 const OF_FILES: [(&str, &str); 6] = [
@@ -72,6 +72,16 @@ pub(super) fn needs_all_columns(table: &Table) -> bool {
     matches!(name(table), "csv" | "raw")
 }
 
+/// Whether records have the bytes of a column as a text of Base64. A raw key has them as they are.
+pub(super) fn is_base64(table: &Table, column: &Column) -> bool {
+    let name = column.name.as_str();
+    let is_key =
+        super::items(table, "key.fields").contains(&name) || table.primary_key.contains(&column.name);
+    column.sql_type == SqlType::Bytes
+        && matches!(self::name(table), "json" | "csv" | "debezium-json")
+        && !(is_key && option(table, "key.format") == Some("raw"))
+}
+
 /// Sets what reading and writing have in common.
 fn set_format(draft: &mut Draft<'_>) -> Result<()> {
     let table = draft.table;
@@ -120,8 +130,7 @@ pub(super) fn set_for_reading(draft: &mut Draft<'_>) -> Result<()> {
     set_format(draft)?;
     let table = draft.table;
     if matches!(name(table), "json" | "csv" | "debezium-json") {
-        let is_lenient =
-            own(table, "ignore-parse-errors").is_some_and(|(_, is)| is.eq_ignore_ascii_case("true"));
+        let is_lenient = own(table, "ignore-parse-errors").is_some_and(|(_, is)| is == "true");
         draft.set("convert", text(if is_lenient { "flink_or_null" } else { "flink" }));
     }
     if name(table).starts_with("debezium-") {

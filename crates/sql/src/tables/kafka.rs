@@ -6,16 +6,16 @@ use weir_core::Value;
 use weir_core::settings::parse_duration;
 
 use super::draft::Draft;
-use super::{connector, formats, items, option, physical, primary_key, refused, wrong};
+use super::{connector, formats, items, known, option, physical, primary_key, refused, wrong};
 use crate::catalog::{Origin, Table};
 use crate::job::{text, texts};
 use crate::problem::Result;
+use crate::scalar::{self, Scalar};
 use crate::settings::with_unit;
 use crate::sql_type::{Column, SqlType};
 
-/// Properties that have a setting of their own, or none at all.
-const NO_PROPERTIES: [&str; 5] =
-    ["bootstrap.servers", "group.id", "auto.offset.reset", "enable.auto.commit", "isolation.level"];
+/// Properties that have a setting of their own.
+const NO_PROPERTIES: [&str; 4] = ["bootstrap.servers", "group.id", "auto.offset.reset", "isolation.level"];
 const METADATA: [&str; 6] = ["topic", "partition", "offset", "timestamp", "key", "headers"];
 
 /// The type that `kafka_source` gives a column of metadata.
@@ -28,9 +28,10 @@ pub(super) fn metadata_type(table: &Table, column: &Column, key: &str) -> Result
         "headers" => {
             let header = ["key", "value"].map(|name| (name.to_owned(), SqlType::String));
             let headers = SqlType::Array(Box::new(SqlType::Row(header.into())));
-            if column.sql_type != headers {
+            if column.sql_type != headers && !is_map_of_headers(column) {
                 let cure = "or take one by STRING METADATA FROM 'headers.NAME'";
-                return Err(refused(table, format!("declare '{}' as {headers}, {cure}", column.name)));
+                let reason = format!("declare '{}' as MAP<STRING, BYTES> or {headers}, {cure}", column.name);
+                return Err(refused(table, reason));
             }
             headers
         }
@@ -42,11 +43,28 @@ pub(super) fn metadata_type(table: &Table, column: &Column, key: &str) -> Result
     })
 }
 
+fn is_map_of_headers(column: &Column) -> bool {
+    matches!(&column.sql_type, SqlType::Map(value) if matches!(**value, SqlType::String | SqlType::Bytes))
+}
+
+/// A column of metadata as another type: one is the declared, the other that of the connector.
+pub(super) fn metadata_as(value: Scalar, to: &SqlType, zone: &str) -> Result<Scalar> {
+    // The column of a map is an array of its entries.
+    if matches!(
+        (&value.sql_type, to),
+        (SqlType::Array(_), SqlType::Map(_)) | (SqlType::Map(_), SqlType::Array(_))
+    ) {
+        let template = format!("sql_cast({{}}, '{}')", to.graph_name());
+        return Ok(Scalar::template(&template, &[&value], to.clone(), true));
+    }
+    scalar::cast(value, to, zone)
+}
+
 fn connection<'a>(table: &'a Table, kind: &'static str) -> Draft<'a> {
     let mut draft = Draft::new(table, kind);
     draft.copy_list("properties.bootstrap.servers", "brokers");
     for (key, name, value) in draft.under("properties.") {
-        if !NO_PROPERTIES.contains(&name) {
+        if !NO_PROPERTIES.contains(&name) && !known::is_ignored(table, key) {
             draft.put(key, &["properties", name], text(value));
         }
     }
@@ -73,10 +91,17 @@ fn key_columns(table: &Table) -> Result<Vec<&str>> {
 }
 
 fn key_format(table: &Table, key: &[&str]) -> Result<Value> {
+    let is_raw = |column: &Column| matches!(column.sql_type, SqlType::String | SqlType::Bytes);
     match option(table, "key.format") {
         Some("raw") if key.len() > 1 => {
             Err(wrong(table, "key.format", "a raw key has one column: take 'json'"))
         }
+        // Flink has the bytes of a number there, and not its digits.
+        Some("raw") if physical(table).any(|column| key == [&column.name] && !is_raw(column)) => Err(wrong(
+            table,
+            "key.format",
+            "a raw key is STRING or BYTES: take 'json', or CAST the key to a text",
+        )),
         Some("raw") => Ok(text("text")),
         _ => Ok(text("json")),
     }
@@ -123,9 +148,7 @@ pub(super) fn source<'a>(
         }
     }
     draft.set_schema(columns);
-    if option(table, "properties.auto.offset.reset") == Some("latest") && !is_upsert {
-        draft.set("start", text("latest"));
-    }
+    set_start_by_group(&mut draft)?;
     set_bound(&mut draft, "scan.startup", "start")?;
     set_bound(&mut draft, "scan.bounded", "end")?;
     let discovery = "scan.topic-partition-discovery.interval";
@@ -134,6 +157,30 @@ pub(super) fn source<'a>(
         draft.put(discovery, &["discovery_interval"], text(if is_never { "36500 d" } else { &interval }));
     }
     Ok(draft)
+}
+
+/// `group-offsets`, which is the default of a table of `kafka` that has a group.
+fn set_start_by_group(draft: &mut Draft<'_>) -> Result<()> {
+    const MODE: &str = "scan.startup.mode";
+    const RESET: &str = "properties.auto.offset.reset";
+    let table = draft.table;
+    if option(table, MODE).map_or(connector(table) != "kafka", |mode| mode != "group-offsets") {
+        return Ok(());
+    }
+    match (option(table, "properties.group.id"), option(table, RESET)) {
+        (Some(_), reset) => {
+            draft.put(MODE, &["start"], text("group"));
+            if let Some(reset) = reset {
+                draft.put(RESET, &["offset_reset"], text(if reset == "none" { "fail" } else { reset }));
+            }
+        }
+        (None, _) if option(table, MODE).is_some() => {
+            return Err(wrong(table, MODE, "name the group in 'properties.group.id'"));
+        }
+        (None, Some("latest")) => draft.set("start", text("latest")),
+        (None, _) => {}
+    }
+    Ok(())
 }
 
 fn set_topics(draft: &mut Draft<'_>) -> Result<()> {

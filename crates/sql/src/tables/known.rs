@@ -3,7 +3,7 @@
 
 use Takes::{Any, Ignored, OneOf, Refused, Required};
 
-use super::{connector, formats, option, wrong};
+use super::{connector, directory_columns, formats, option, refused, wrong};
 use crate::catalog::Table;
 use crate::problem::SqlProblem;
 
@@ -94,8 +94,23 @@ const KAFKA: Options = &[
         "properties.sasl.jaas.config",
         Refused("write 'properties.sasl.username', and 'properties.sasl.password' = '${env:NAME}'"),
     ),
+    ("properties.ssl.truststore.*", Refused("write 'properties.ssl.ca.location', with a file in PEM")),
+    // Only the client for Java has these, or Weir sets them as its guarantees need.
+    ("properties.acks", Ignored),
+    ("properties.buffer.memory", Ignored),
+    ("properties.enable.idempotence", Ignored),
+    ("properties.fetch.max.wait.ms", Ignored),
+    ("properties.flink.*", Ignored),
+    ("properties.max.block.ms", Ignored),
+    ("properties.max.poll.records", Ignored),
+    ("properties.max.request.size", Ignored),
+    ("properties.partition.discovery.interval.ms", Ignored),
+    ("properties.*serializer", Ignored),
     ("properties.*", Any),
-    ("scan.startup.mode", OneOf(&["earliest-offset", "latest-offset", "timestamp", "specific-offsets"])),
+    (
+        "scan.startup.mode",
+        OneOf(&["group-offsets", "earliest-offset", "latest-offset", "timestamp", "specific-offsets"]),
+    ),
     ("scan.startup.specific-offsets", Any),
     ("scan.startup.timestamp-millis", Any),
     ("scan.bounded.mode", OneOf(&["unbounded", "latest-offset", "timestamp", "specific-offsets"])),
@@ -105,6 +120,7 @@ const KAFKA: Options = &[
     ("sink.delivery-guarantee", OneOf(&["at-least-once", "exactly-once", "none"])),
     ("sink.partitioner", Ignored),
     ("sink.transactional-id-prefix", Ignored),
+    ("sink.transaction-naming-strategy", Ignored),
     ("sink.buffer-flush.*", Ignored),
 ];
 const DATAGEN: Options = &[
@@ -207,6 +223,35 @@ const REGISTRY: Options = &[
     ("bearer-auth.token", Any),
 ];
 
+/// The names that older versions of Flink had for options.
+const OLDER: [(&str, &str); 4] = [
+    ("connector.type", "connector"),
+    ("connector.path", "path"),
+    ("format.type", "format"),
+    ("sink.semantic", "sink.delivery-guarantee"),
+];
+
+/// The table with the newest names of its options, and with choices in the case in which they are listed.
+pub fn in_usual_spelling(mut table: Table) -> Table {
+    for (older, newest) in OLDER {
+        if !table.options.contains_key(newest)
+            && let Some(value) = table.options.remove(older)
+        {
+            table.options.insert(newest.to_owned(), value);
+        }
+    }
+    // What is wrong with the connector or the format is reported by `check`.
+    let Ok(known) = known(&table) else { return table };
+    for (key, (value, _)) in &mut table.options {
+        if let Some((_, OneOf(words))) = known.iter().find(|(name, _)| matches(name, key))
+            && let Some(word) = words.iter().find(|word| word.eq_ignore_ascii_case(value))
+        {
+            *value = (*word).to_owned();
+        }
+    }
+    table
+}
+
 /// The options of a format, without its name before them.
 fn of_format(format: &str) -> &'static [Options] {
     match format {
@@ -230,7 +275,7 @@ pub fn check(table: &Table) -> (Vec<SqlProblem>, Vec<SqlProblem>) {
     for (key, (value, _)) in &table.options {
         match known.iter().find(|(name, _)| matches(name, key)).map(|(_, takes)| *takes) {
             None => problems.push(unknown(table, key, &known)),
-            Some(OneOf(words)) if !words.iter().any(|word| is_spelling_of(value, word)) => {
+            Some(OneOf(words)) if !words.contains(&value.as_str()) => {
                 let reason = format!("'{value}' is not supported; expected '{}'", words.join("' or '"));
                 problems.push(wrong(table, key, reason).near(value, words.iter().copied()));
             }
@@ -245,12 +290,18 @@ pub fn check(table: &Table) -> (Vec<SqlProblem>, Vec<SqlProblem>) {
             problems.push(wrong(table, name, "the option is missing"));
         }
     }
+    if directory_columns(table).len() < table.partitioned_by.len() {
+        let reason = "PARTITIONED BY has no effect: only files on a file system are put into directories";
+        warnings.push(refused(table, reason));
+    }
     problems.sort_by_key(|problem| problem.position);
     (problems, warnings)
 }
 
-fn is_spelling_of(value: &str, word: &str) -> bool {
-    value == word || matches!(word, "true" | "false") && value.eq_ignore_ascii_case(word)
+/// Whether an option has no effect.
+pub(super) fn is_ignored(table: &Table, key: &str) -> bool {
+    let takes = |known: Vec<(String, Takes)>| known.into_iter().find(|(name, _)| matches(name, key));
+    matches!(known(table).map(takes), Ok(Some((_, Ignored))))
 }
 
 /// All options that this table can have.

@@ -1,16 +1,20 @@
 //! Writing a table: its sink, and before it what turns the changes of a query into those that the sink takes.
 //! The session calls it. It must not know the query, only what [`SinkRows`] says of its result.
 
+use std::collections::BTreeSet;
+
 use weir_core::Value;
 use weir_core::settings::parse_duration;
+use weir_graph::SubmittedOperator;
 
 use super::draft::{Draft, set_parallelism, structured};
-use super::{connector, formats, kafka, option, physical, primary_key, refused, wrong};
-use crate::catalog::{Origin, Table};
+use super::{connector, directory_columns, formats, kafka, option, physical, primary_key, refused, wrong};
+use crate::catalog::{Origin, Table, TableColumn};
 use crate::job::{JobBuilder, text, texts};
 use crate::problem::{Position, Result, SqlProblem};
-use crate::settings::with_unit;
-use crate::sql_type::Column;
+use crate::scalar::{Scalar, quoted};
+use crate::settings::{SessionSettings, with_unit};
+use crate::sql_type::{Column, SqlType};
 
 /// The rows that go into a table. They have its [`written_columns`].
 #[derive(Clone, Debug)]
@@ -23,6 +27,8 @@ pub struct SinkRows {
     pub is_updating: bool,
     /// Sets of columns that identify a row.
     pub keys: Vec<Vec<String>>,
+    /// The columns in which they may have nulls.
+    pub nullable: BTreeSet<String>,
     /// Whether they come to an end.
     pub is_bounded: bool,
 }
@@ -40,9 +46,14 @@ pub fn written_columns(table: &Table) -> Vec<Column> {
 }
 
 /// Adds the operators that write rows into a table.
-pub fn sink(table: &Table, rows: &SinkRows, job: &mut JobBuilder) -> Result<()> {
+pub fn sink(
+    table: &Table,
+    mut rows: SinkRows,
+    settings: &SessionSettings,
+    job: &mut JobBuilder,
+) -> Result<()> {
     let draft = match connector(table) {
-        "filesystem" => files(table, rows)?,
+        "filesystem" => files(table, &rows)?,
         "kafka" | "upsert-kafka" => kafka::sink(table)?,
         "redis" => redis(table)?,
         "http" => http(table)?,
@@ -61,9 +72,68 @@ pub fn sink(table: &Table, rows: &SinkRows, job: &mut JobBuilder) -> Result<()> 
     if draft.kind != "kafka_sink" && written_columns(table).len() > physical(table).count() {
         return Err(refused(table, "it has METADATA, which only tables of Kafka have"));
     }
-    let input = with_fitting_changes(table, rows, job)?;
+    if settings.is_batch() && rows.is_updating && rows.is_bounded {
+        rows.uid = job.add((&table.name, rows.position), "final_rows", &[&rows.uid], []);
+        rows.is_updating = false;
+    }
+    convert(table, &mut rows, settings.time_zone(), job)?;
+    rows.uid = with_fitting_changes(table, &rows, job)?;
+    let input = without_null_rows(table, &rows, settings, job);
     draft.add("sink", &[&input], job)?;
     set_parallelism(table, "sink.parallelism", job, job.operators.len() - 1)
+}
+
+/// Gives columns the types in which the connector takes them.
+fn convert(table: &Table, rows: &mut SinkRows, zone: &str, job: &mut JobBuilder) -> Result<()> {
+    let (mut items, mut is_needed) = (Vec::new(), false);
+    for TableColumn { column, origin } in &table.columns {
+        let value = Scalar::column(column);
+        let value = match origin {
+            Origin::Physical if formats::is_base64(table, column) => {
+                Scalar::template("sql_to_base64({})", &[&value], SqlType::String, column.is_nullable)
+            }
+            Origin::Physical => value,
+            Origin::Metadata { key, is_virtual: false } => {
+                kafka::metadata_as(value, &kafka::metadata_type(table, column, key)?, zone).map_err(
+                    |problem| refused(table, format!("column '{}': {}", column.name, problem.reason)),
+                )?
+            }
+            _ => continue,
+        };
+        if value.as_column().is_none() {
+            rows.keys.retain(|key| !key.contains(&column.name));
+            is_needed = true;
+        }
+        items.push(format!("{} AS {}", value.text(), quoted(&column.name)));
+    }
+    if is_needed {
+        rows.uid =
+            job.add((&table.name, rows.position), "project", &[&rows.uid], [("columns", texts(items))]);
+    }
+    Ok(())
+}
+
+/// The uid of the rows without those that have a null in a column that is `NOT NULL`.
+fn without_null_rows(
+    table: &Table,
+    rows: &SinkRows,
+    settings: &SessionSettings,
+    job: &mut JobBuilder,
+) -> String {
+    let mut columns = written_columns(table);
+    columns.retain(|column| !column.is_nullable && rows.nullable.contains(&column.name));
+    if columns.is_empty() {
+        return rows.uid.clone();
+    }
+    let branch = |column: &Column| {
+        let reason =
+            format!("the column `{}` of `{}` is NOT NULL, and the row has a null", column.name, table.name);
+        let fails = format!("sql_fail('{}') = ''", reason.replace('\'', "''"));
+        let then = if settings.drops_null_rows() { "FALSE" } else { &fails };
+        format!("WHEN {} IS NULL THEN {then} ", quoted(&column.name))
+    };
+    let predicate = format!("CASE {}ELSE TRUE END", columns.iter().map(branch).collect::<String>());
+    job.add((&table.name, rows.position), "filter", &[&rows.uid], [("predicate", text(predicate))])
 }
 
 /// The uid of the rows with the changes that the sink takes.
@@ -106,6 +176,13 @@ pub(super) fn path(table: &Table) -> &str {
     path.strip_prefix("file://").or(path.strip_prefix("file:")).unwrap_or(path)
 }
 
+/// The file that an operator replaces, if it is a sink whose path names one.
+pub fn single_file(operator: &SubmittedOperator) -> Option<&str> {
+    const ENDINGS: [&str; 9] = ["avro", "csv", "gz", "json", "jsonl", "ndjson", "parquet", "txt", "zst"];
+    let path = operator.settings.get("path")?.as_text()?;
+    (operator.kind == "file_sink" && ENDINGS.contains(&path.rsplit_once('.')?.1)).then_some(path)
+}
+
 fn files<'a>(table: &'a Table, rows: &SinkRows) -> Result<Draft<'a>> {
     let mut draft = Draft::new(table, "file_sink");
     let path = path(table).replacen("s3a://", "s3://", 1);
@@ -113,8 +190,13 @@ fn files<'a>(table: &'a Table, rows: &SinkRows) -> Result<Draft<'a>> {
         return Err(wrong(table, "path", "expected a path on the file systems of the workers, or s3://"));
     }
     // A single file is shown at the end of its job, so a job without one writes a directory.
-    let end = if rows.is_bounded || path.ends_with('/') { "" } else { "/" };
+    let rolls = table.options.keys().any(|key| key.starts_with("sink.rolling-policy."));
+    let is_single = rows.is_bounded && directory_columns(table).is_empty() && !rolls;
+    let end = if is_single || path.ends_with('/') { "" } else { "/" };
     draft.put("path", &["path"], text(path + end));
+    if !directory_columns(table).is_empty() {
+        draft.set("partition_by", texts(directory_columns(table)));
+    }
     formats::set_for_writing(&mut draft)?;
     draft.copy_duration("sink.rolling-policy.rollover-interval", "roll_interval");
     let key = "sink.rolling-policy.file-size";

@@ -7,17 +7,21 @@ use weir_core::Value;
 
 use super::draft::{Draft, set_parallelism};
 use super::{
-    connector, formats, generators, items, kafka, option, physical, refused, sink, with_hints, wrong,
+    connector, directory_columns, formats, generators, items, kafka, option, physical, refused, sink,
+    with_hints, wrong,
 };
 use crate::catalog::{Origin, Table, TableColumn, Watermark};
 use crate::job::{JobBuilder, duration, text, texts};
 use crate::problem::{Position, Result, SqlProblem};
-use crate::scalar::{self, Scalar, quoted};
+use crate::scalar::{Scalar, quoted};
 use crate::settings::SessionSettings;
 use crate::sql_type::{Column, SqlType};
 
 /// The column under which computed columns read the wall clock.
 pub const CLOCK: &str = "$clock";
+
+/// How far the watermark of a batch stays behind: so far that no row is late. **Units**: microseconds.
+const BATCH_DELAY_US: i64 = 36_500 * 86_400_000_000;
 
 /// Adds the operators that read a table, and returns the uid of the last one. Its rows have at least the
 /// `needed` columns, but for those of processing time, and the column of the watermark as their event time.
@@ -82,8 +86,16 @@ fn reader<'a>(table: &'a Table, read: &BTreeSet<&str>) -> Result<Draft<'a>> {
     let key = items(table, "key.fields");
     let is_read =
         |name: &str| formats::needs_all_columns(table) || read.contains(name) || key.contains(&name);
+    let is_in_record = |column: &&Column| !directory_columns(table).contains(&column.name);
     let mut columns: Vec<&Column> = physical(table).filter(|column| is_read(&column.name)).collect();
-    columns.extend(physical(table).take(usize::from(columns.is_empty())));
+    let has_any = columns.iter().any(is_in_record);
+    columns.extend(physical(table).filter(is_in_record).take(usize::from(!has_any)));
+    let as_written = |column: &Column| match formats::is_base64(table, column) {
+        true => Column { sql_type: SqlType::String, ..column.clone() },
+        false => column.clone(),
+    };
+    let columns: Vec<Column> = columns.into_iter().map(as_written).collect();
+    let columns: Vec<&Column> = columns.iter().collect();
     let metadata = table.columns.iter().filter_map(|column| match &column.origin {
         Origin::Metadata { key, .. } => Some((column.column.name.as_str(), key.as_str())),
         _ => None,
@@ -114,6 +126,12 @@ fn files<'a>(table: &'a Table, columns: &[&Column]) -> Result<Draft<'a>> {
         return Err(wrong(table, "path", "only files on the file systems of the workers can be read"));
     }
     draft.put("path", &["path"], text(path));
+    draft.set("recursive", Value::Bool(true));
+    let is_read = |name: &&String| columns.iter().any(|column| column.name == **name);
+    let partitions: Vec<&String> = directory_columns(table).iter().filter(is_read).collect();
+    if !partitions.is_empty() {
+        draft.set("partition_by", texts(partitions));
+    }
     draft.copy_duration("source.monitor-interval", "watch");
     formats::set_for_reading(&mut draft)?;
     draft.set_schema(columns.iter().copied());
@@ -146,10 +164,17 @@ fn converted_columns(table: &Table, zone: &str) -> Result<BTreeMap<String, Scala
                 let of = if is_time(&found.sql_type) && is_time(&column.sql_type) { column } else { found };
                 (&found.name, of.sql_type.clone())
             }
+            (Origin::Physical, None) if formats::is_base64(table, column) => {
+                let read = [&Scalar::column(column)];
+                let bytes =
+                    Scalar::template("sql_base64_bytes({})", &read, SqlType::Bytes, column.is_nullable);
+                converted.insert(column.name.clone(), bytes);
+                continue;
+            }
             _ => continue,
         };
         let read = Scalar::column(&Column { name: name.clone(), sql_type, is_nullable: true });
-        let cast = scalar::cast(read, &column.sql_type, zone)
+        let cast = kafka::metadata_as(read, &column.sql_type, zone)
             .map_err(|problem| refused(table, format!("column '{}': {}", column.name, problem.reason)))?;
         converted.insert(column.name.clone(), cast);
     }
@@ -159,6 +184,10 @@ fn converted_columns(table: &Table, zone: &str) -> Result<BTreeMap<String, Scala
 fn watermarks<'a>(table: &'a Table, watermark: &Watermark, settings: &SessionSettings) -> Draft<'a> {
     let mut draft = Draft::new(table, "watermark");
     draft.set("column", text(&watermark.column));
+    if settings.is_batch() && super::is_bounded(table) {
+        draft.set("max_out_of_orderness", duration(BATCH_DELAY_US));
+        return draft;
+    }
     draft.set("max_out_of_orderness", duration(watermark.delay_us));
     if let Some(us) = settings.idle_timeout_us() {
         draft.set("idle_timeout", duration(us));
@@ -166,7 +195,10 @@ fn watermarks<'a>(table: &'a Table, watermark: &Watermark, settings: &SessionSet
     draft.copy_duration("scan.watermark.idle-timeout", "idle_timeout");
     draft.copy("scan.watermark.alignment.group", "alignment_group");
     draft.copy_duration("scan.watermark.alignment.max-drift", "max_drift");
-    if option(table, "scan.watermark.emit.strategy") == Some("on-event") {
+    // Which rows of a file are late should not depend on the size of batches. That costs nothing if none is.
+    let is_by_default =
+        connector(table) == "filesystem" && settings.get("pipeline.auto-watermark-interval").is_none();
+    if option(table, "scan.watermark.emit.strategy").map_or(is_by_default, |when| when == "on-event") {
         draft.set("per_row", Value::Bool(true));
     }
     draft

@@ -1,0 +1,148 @@
+//! The tables of SQL with the systems behind them: files, Kafka, Redis and a webhook.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
+use std::process::Command;
+
+use weir_testkit::{KafkaBroker, RedisServer};
+use weir_tests::{command, defining, fail, files_below, run, succeed};
+
+fn sql(script: &str, definitions: &[(&str, &str)]) -> Command {
+    defining(command(&["sql", "-e", script]), definitions)
+}
+
+/// The rows of all tables that a script shows, without their headings, sorted.
+fn rows(script: Command) -> Vec<String> {
+    let shown = succeed(script);
+    // The first border of a table is above its heading.
+    let mut borders = 0;
+    let bodies = shown.lines().filter(|line| {
+        borders =
+            if line.starts_with('+') { borders + 1 } else { borders * usize::from(line.starts_with('|')) };
+        borders == 2 && line.starts_with('|')
+    });
+    let words =
+        |line: &str| line.split_whitespace().filter(|word| *word != "|").collect::<Vec<_>>().join(" ");
+    let mut rows: Vec<String> = bodies.map(words).collect();
+    rows.sort();
+    rows
+}
+
+#[test]
+fn partitions_are_directories_and_bytes_are_base64() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().display().to_string();
+    let script = "
+        CREATE TABLE t (`day` DATE, n INT NOT NULL, b BYTES, shop STRING) PARTITIONED BY (`day`, shop)
+        WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = 'csv');
+        INSERT INTO t PARTITION (`day` = '2025-03-24')
+        VALUES (1, x'ff00', 'a/b'), (2, NULL, NULL), (NULL, NULL, 'a/b');
+        CREATE TABLE whole (n INT, b STRING)
+        WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = 'csv');
+        SELECT * FROM t; SELECT shop FROM t WHERE shop <> ''; SELECT * FROM whole WHERE n = 1;";
+    let expected = ["1 /wA=", "2025-03-24 1 x'ff00' a/b", "2025-03-24 2 x'' <NULL>", "a/b"];
+    assert_eq!(rows(sql(script, &[("path", &path)])), expected);
+    assert_eq!(files_below(&directory.path().join("day=2025-03-24/shop=a%2Fb")).len(), 1);
+}
+
+#[test]
+fn null_for_a_column_that_is_not_null_is_a_bad_record() {
+    let script = "
+        CREATE TABLE t (n INT NOT NULL) WITH ('connector' = 'print');
+        INSERT INTO t VALUES (1), (NULL);";
+    for (enforcer, bad) in [("ERROR", " 1 bad"), ("DROP", " 0 bad")] {
+        let output = run(sql(script, &[("table.exec.sink.not-null-enforcer", enforcer)]));
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.stdout == b"+I[1]\n" && said.contains(bad), "{output:?}");
+    }
+}
+
+#[test]
+fn settings_count_when_a_query_runs_and_a_misspelled_one_is_refused() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("in.csv").display().to_string();
+    std::fs::write(&path, "0\n7200\n1\n").expect("write the input");
+    let script = "
+        CREATE TABLE t (s BIGINT, t AS TO_TIMESTAMP(FROM_UNIXTIME(s)), WATERMARK FOR t AS t)
+        WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = 'csv');
+        SET 'table.local-time-zone' = 'Asia/Tokyo';
+        SELECT HOUR(window_start), COUNT(*) FROM TUMBLE(TABLE t, DESCRIPTOR(t), INTERVAL '1' HOUR)
+        GROUP BY window_start, window_end;";
+    let with = |key, value| sql(script, &[("path", &path), (key, value)]);
+    assert_eq!(rows(with("execution.runtime-mode", "streaming")), ["11 1", "9 1"], "the last row is late");
+    assert_eq!(rows(with("execution.runtime-mode", "BATCH")), ["11 1", "9 2"]);
+    assert!(fail(with("execution.runtime-mod", "batch")).contains("did you mean 'execution.runtime-mode'"));
+}
+
+#[tokio::test]
+async fn topics_are_read_from_the_offsets_of_a_group_and_hold_upserts() {
+    let broker = KafkaBroker::start();
+    for topic in ["in", "copy", "totals"] {
+        broker.create_topic(topic, 1).await;
+    }
+    let values = [r#"{"k":"a","n":100}"#, r#"{"k":"a","n":1}"#, r#"{"k":"b","n":2}"#, r#"{"k":"a","n":3}"#];
+    broker.produce("in", &values.map(|value| (0, "key", Some(value))));
+    broker.set_group_offset("g", "in", (1, ""));
+    let kafka = format!(
+        "'properties.bootstrap.servers' = '{}', 'value.format' = 'json',
+         'scan.bounded.mode' = 'latest-offset'",
+        broker.address()
+    );
+    let tables = format!(
+        "SET 'table.local-time-zone' = 'Asia/Tokyo';
+         CREATE TABLE source (k STRING, n INT) WITH ('connector' = 'kafka', 'topic' = 'in', {kafka},
+           'properties.group.id' = 'g', 'properties.max.poll.records' = '10');
+         CREATE TABLE copy (k STRING, t TIMESTAMP(0) METADATA FROM 'timestamp',
+           headers MAP<STRING, BYTES> METADATA)
+         WITH ('connector' = 'kafka', 'topic' = 'copy', {kafka});
+         CREATE TABLE totals (k STRING PRIMARY KEY NOT ENFORCED, n INT)
+         WITH ('connector' = 'upsert-kafka', 'topic' = 'totals', {kafka}, 'key.format' = 'json');"
+    );
+    let script = "
+        EXECUTE STATEMENT SET BEGIN
+          INSERT INTO copy SELECT k, TIMESTAMP '2025-03-24 09:00:00', MAP['h', x'41'] FROM source WHERE n = 2;
+          INSERT INTO totals SELECT k, SUM(n) FROM source GROUP BY k;
+        END;
+        SELECT k, t, headers['h'] FROM copy; SELECT * FROM totals;";
+    assert_eq!(rows(sql(&(tables.clone() + script), &[])), ["a 4", "b 2", "b 2025-03-24 09:00:00 x'41'"]);
+    let script = "SELECT * FROM source
+        /*+ OPTIONS('properties.group.id' = 'new', 'properties.auto.offset.reset' = 'none') */";
+    assert!(fail(sql(&(tables + script), &[])).contains("the group 'new' has no offset"));
+}
+
+#[test]
+fn redis_is_written_and_looked_up() {
+    let server = RedisServer::start();
+    let script = "
+        CREATE TABLE totals (k STRING PRIMARY KEY NOT ENFORCED, n INT, note STRING)
+        WITH ('connector' = 'redis', 'url' = '${url}');
+        INSERT INTO totals (k, n) SELECT k, SUM(n) FROM (VALUES ('a', 1), ('a', 2)) AS v (k, n) GROUP BY k;
+        SELECT v.k, n, note FROM (SELECT k, PROCTIME() AS p FROM (VALUES ('a'), ('b')) AS v (k)) AS v
+        LEFT JOIN totals FOR SYSTEM_TIME AS OF v.p ON v.k = totals.k;";
+    assert_eq!(rows(sql(script, &[("url", &server.url())])), ["a 3 <NULL>", "b <NULL> <NULL>"]);
+    assert_eq!(server.command(&["HGET", "totals:a", "n"]), ["3"]);
+}
+
+#[test]
+fn webhook_gets_a_row_with_its_key() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let url = format!("http://{}/", listener.local_addr().expect("it has an address"));
+    let webhook = std::thread::spawn(move || {
+        let (mut request, mut reader) = (String::new(), BufReader::new(listener.accept()?.0));
+        while reader.read_line(&mut request)? > "\r\n".len() {}
+        let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        reader.by_ref().take(length.unwrap_or(0)).read_to_string(&mut request)?;
+        reader.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").map(|()| request)
+    });
+    let script = "
+        CREATE TABLE hook (id INT PRIMARY KEY NOT ENFORCED, s STRING)
+        WITH ('connector' = 'http', 'url' = '${url}', 'headers.x-team' = 'risk');
+        INSERT INTO hook VALUES (7, 'seven');";
+    let mut script = sql(script, &[("url", &url)]);
+    script.env("WEIR_HTTP_SINK_NETWORKS", "127.0.0.1");
+    succeed(script);
+    let request = webhook.join().expect("it does not panic").expect("a request");
+    for part in ["x-team: risk", "idempotency-key: ", r#"{"id":7,"s":"seven"}"#] {
+        assert!(request.contains(part), "{request}");
+    }
+}
