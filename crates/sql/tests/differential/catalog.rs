@@ -43,7 +43,7 @@ impl Catalog for FakeConnectors {
     }
 
     fn source(&self, _kind: &str, settings: &Settings<'_>) -> Option<SourceDescription> {
-        ["path", "format", "convert"].into_iter().for_each(|name| settings.allow(name));
+        ["path", "format", "convert", "recursive"].into_iter().for_each(|name| settings.allow(name));
         let field = |column: &Settings<'_>| {
             let declared = column.required_text("type");
             let of = data_type::parse(declared.trim_end_matches(" NOT NULL")).expect("it is a type");
