@@ -9,6 +9,7 @@ pub mod coordinators;
 pub mod dlq;
 pub mod embedded;
 pub mod events;
+mod exit;
 pub mod job_file;
 pub mod lag;
 pub mod logging;
@@ -32,7 +33,6 @@ mod trim;
 pub mod worker_dir;
 pub mod workers;
 
-use std::process::ExitCode;
 
 use clap::Parser;
 use weir_coordinator::CoordinatorError;
@@ -42,10 +42,10 @@ use crate::arguments::TransactionCommand;
 use crate::arguments::{Arguments, Command, LocalCommand};
 
 /// Exit status of a coordinator that was removed from its cluster. systemd does not start it again.
-const EXIT_REMOVED: u8 = 3;
+const EXIT_REMOVED: i32 = 3;
 
 /// Reads the arguments, runs the command, and prints errors on standard error.
-pub fn main() -> ExitCode {
+pub fn main() -> ! {
     let arguments = Arguments::parse();
     let result = logging::install(&arguments).and_then(|()| {
         let runtime = tokio::runtime::Runtime::new()?;
@@ -57,16 +57,18 @@ pub fn main() -> ExitCode {
         runtime.shutdown_background();
         result
     });
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
+    // A reader that has gone needs no message.
+    let _ = std::io::Write::flush(&mut std::io::stdout());
+    exit::now(match result {
+        Ok(()) => libc::EXIT_SUCCESS,
         Err(error) => {
             eprintln!("{}", output::error_text(&error));
             match error.downcast_ref::<CoordinatorError>() {
-                Some(error) if error.is_removed() => ExitCode::from(EXIT_REMOVED),
-                _ => ExitCode::FAILURE,
+                Some(error) if error.is_removed() => EXIT_REMOVED,
+                _ => libc::EXIT_FAILURE,
             }
         }
-    }
+    })
 }
 
 async fn execute(command: Command) -> anyhow::Result<()> {

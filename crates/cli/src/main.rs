@@ -6,6 +6,6 @@ mod allocator;
 #[global_allocator]
 static ALLOCATOR: allocator::LargeBlocks<mimalloc::MiMalloc> = allocator::LargeBlocks(mimalloc::MiMalloc);
 
-fn main() -> std::process::ExitCode {
+fn main() {
     weir_cli::main()
 }

@@ -4,7 +4,7 @@ use anyhow::Context;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::service_manager;
+use crate::{exit, service_manager};
 
 /// Exit code after a signal, as shells use it for SIGINT.
 const EXIT_BY_SIGNAL: i32 = 130;
@@ -37,7 +37,7 @@ impl Signals {
     pub fn end_at_next(mut self) {
         tokio::spawn(async move {
             self.next().await;
-            std::process::exit(EXIT_BY_SIGNAL);
+            exit::now(EXIT_BY_SIGNAL);
         });
     }
 }
