@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arrow_array::{Int64Array, RecordBatch, StringArray};
 use proptest::prelude::*;
-use weir_core::Value;
+use weir_core::{Settings, Value};
 use weir_operator_api::SourceFactory;
 
 use super::FileSource;
@@ -151,4 +151,52 @@ fn a_file_without_a_column_that_must_be_there_is_all_bad() {
     assert_eq!(output.rows.len(), 0);
     let bad: Vec<_> = output.bad.iter().map(|bad| (bad.code, bad.position)).collect();
     assert_eq!(bad[4], ("bad-record-schema", Some(5)), "{:?}", output.bad);
+}
+
+/// A file with this schema and these blocks of records, all of them short.
+fn container(schema: &str, blocks: &[&[&[u8]]]) -> Vec<u8> {
+    let sized = |bytes: &[u8]| {
+        let len = 2 * bytes.len();
+        [&[len as u8 | 0x80, (len >> 7) as u8], bytes].concat()
+    };
+    let mark = [7; 16];
+    let mut file = [b"Obj\x01\x02", &*sized(b"avro.schema"), &sized(schema.as_bytes()), &[0], &mark].concat();
+    for records in blocks {
+        file.extend([&[2 * records.len() as u8], &*sized(&records.concat()), &mark].concat());
+    }
+    file
+}
+
+/// They were taken for the end of the file, and the job finished without the rest.
+#[test]
+fn blocks_without_records_end_nothing() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("a.avro");
+    let schema = r#"{"type":"record","name":"R","fields":[{"name":"n","type":"long"}]}"#;
+    std::fs::write(&path, container(schema, &[&[&[2]], &[], &[], &[&[4]]])).expect("writes");
+    let rows = read_file(&path, &[]).expect("it is whole").rows;
+    assert_eq!(rows.into_values().flatten().count(), 2);
+}
+
+#[test]
+fn events_of_debezium_are_read_in_order_by_one_subtask() {
+    const EVENTS: &str = r#"{"type":"record","name":"Envelope","fields":[
+        {"name":"before","type":["null",{"type":"record","name":"Value","fields":[
+            {"name":"n","type":"long"},{"name":"s","type":["null","string"]}]}]},
+        {"name":"after","type":["null","Value"]},{"name":"op","type":"string"}]}"#;
+    let (created, updated) = (b"\0\x02\x02\x02\x02a\x02c", b"\0\x02\x02\x02\x02b\x02u");
+    let (emptied, deleted) = (b"\0\0\x02t", b"\x02\x02\0\0\x02d");
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = container(EVENTS, &[&[created, updated], &[emptied, deleted]]);
+    std::fs::write(directory.path().join("a.avro"), file).expect("writes");
+    let settings = settings(directory.path(), &[("format", "debezium-avro".into()), ("key", "n".into())]);
+    let described = FileSource.describe(&Settings::new("in", &settings)).expect("is right");
+    assert_eq!(described.parallelism_max, Some(1));
+    let attempts = [1, 2].map(|events| ReadAttempt { parallelism: 1, batch_rows: 1, events });
+    let output = runtime().block_on(async {
+        check(&FileSource, &settings, splits(&settings, 1).await.expect("lists"), None, &attempts).await
+    });
+    assert_eq!(Vec::from_iter(output.rows.into_values().flatten()), ["1,a,0", "1,b,2", "1,,3"]);
+    let bad: Vec<_> = output.bad.iter().map(|bad| (bad.code, bad.position)).collect();
+    assert_eq!(bad, [("bad-record-avro", Some(3))]);
 }

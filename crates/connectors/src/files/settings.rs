@@ -39,6 +39,9 @@ pub enum Format {
     /// Container files of Avro.
     #[cfg(feature = "schemas")]
     Avro,
+    /// Container files of Avro with changes of rows, as Debezium describes them.
+    #[cfg(feature = "schemas")]
+    DebeziumAvro,
     /// Protobuf messages of one type, each after its length.
     #[cfg(feature = "schemas")]
     Protobuf(MessageType),
@@ -57,7 +60,7 @@ impl Format {
         match self {
             Format::Json { .. } | Format::DebeziumJson(_) | Format::Raw => true,
             #[cfg(feature = "schemas")]
-            Format::Avro | Format::Protobuf(_) => false,
+            Format::Avro | Format::DebeziumAvro | Format::Protobuf(_) => false,
             Format::Parquet => false,
             Format::Csv { options, .. } => !options.quoted_newlines,
         }
@@ -67,7 +70,7 @@ impl Format {
     pub fn has_header(&self) -> bool {
         match self {
             #[cfg(feature = "schemas")]
-            Format::Avro => true,
+            Format::Avro | Format::DebeziumAvro => true,
             _ => matches!(self, Format::Csv { has_header: true, .. }),
         }
     }
@@ -75,7 +78,7 @@ impl Format {
     /// Whether records are no text.
     pub fn has_frames(&self) -> bool {
         #[cfg(feature = "schemas")]
-        let has_frames = matches!(self, Format::Avro | Format::Protobuf(_));
+        let has_frames = matches!(self, Format::Avro | Format::DebeziumAvro | Format::Protobuf(_));
         #[cfg(not(feature = "schemas"))]
         let has_frames = false;
         has_frames
@@ -107,7 +110,8 @@ pub struct SourceSettings {
 
 /// The formats that are read.
 #[cfg(feature = "schemas")]
-const FORMATS: &[&str] = &["json", "csv", "raw", "debezium-json", "parquet", "avro", "protobuf"];
+const FORMATS: &[&str] =
+    &["json", "csv", "raw", "debezium-json", "parquet", "avro", "debezium-avro", "protobuf"];
 /// The formats that are read.
 #[cfg(not(feature = "schemas"))]
 const FORMATS: &[&str] = &["json", "csv", "raw", "debezium-json", "parquet"];
@@ -141,6 +145,8 @@ impl SourceSettings {
         check_pace(settings, &schema, &pace);
         let schema = match format {
             Format::DebeziumJson(_) => json::changelog(&schema, &read_key(settings, &schema)),
+            #[cfg(feature = "schemas")]
+            Format::DebeziumAvro => json::changelog(&schema, &read_key(settings, &schema)),
             _ => schema,
         };
         Some(SourceSettings {
@@ -176,7 +182,7 @@ impl SourceSettings {
     /// How a file is compressed.
     pub fn compression_of(&self, path: &Path) -> Compression {
         #[cfg(feature = "schemas")]
-        if self.format == Format::Avro {
+        if matches!(self.format, Format::Avro | Format::DebeziumAvro) {
             return Compression::Container;
         }
         Compression::of_setting(self.compression, path)
@@ -201,6 +207,8 @@ impl SourceSettings {
             Format::Parquet => return Err(OperatorError::internal("Parquet is no text to decode")),
             #[cfg(feature = "schemas")]
             Format::Avro => SplitDecoder::Avro(Box::new(avro::ContainerDecoder::new(schema)?)),
+            #[cfg(feature = "schemas")]
+            Format::DebeziumAvro => SplitDecoder::Avro(Box::new(avro::ContainerDecoder::of_changes(schema)?)),
             #[cfg(feature = "schemas")]
             Format::Protobuf(of_type) => {
                 SplitDecoder::Protobuf(Box::new(DelimitedDecoder::new(of_type, schema)?))
@@ -285,6 +293,8 @@ fn read_format(settings: &Settings<'_>, paths: &[String], line_bytes_max: usize)
             Some(match word {
                 #[cfg(feature = "schemas")]
                 "avro" => Format::Avro,
+                #[cfg(feature = "schemas")]
+                "debezium-avro" => Format::DebeziumAvro,
                 #[cfg(feature = "schemas")]
                 "protobuf" => Format::Protobuf(MessageType::read(settings)?),
                 "debezium-json" => Format::DebeziumJson(Conversion::read(settings)),

@@ -1,10 +1,10 @@
-//! The source `file_source`: JSON lines and CSV from files, plain or compressed.
+//! The source `file_source`: records from files, plain or compressed.
 //!
 //! | setting | meaning | default |
 //! |---|---|---|
 //! | `path` | file, directory, or pattern with `*` in its last segment; or a list of these | required |
 //! | `schema` | columns as `name TYPE` (optionally `NOT NULL`) | required |
-//! | `format` | `json` or `csv` | by the first path's name |
+//! | `format` | `json`, `csv`, or another of `settings.rs` | by the first path's name |
 //! | `compression` | `auto` (by name), `none`, `gzip`, `zstd` | `auto` |
 //! | `header`, `delimiter` | CSV: whether there is a header line; the separator | true, `,` |
 //! | `null`, `quoted_newlines` | CSV: the text of null; whether quotes may contain line ends | empty, true |
@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use weir_core::batch::is_changing;
 use weir_core::{OperatorUid, Settings, Value};
 use weir_operator_api::connector::SourceProperties;
 use weir_operator_api::{OperatorError, ReaderContext, Result, SourceFactory, SourceReader, Split};
@@ -44,7 +45,8 @@ impl SourceFactory for FileSource {
             is_bounded: read.watch.is_none(),
             // A wrong value makes a bad record even in a column that nobody reads.
             can_project: false,
-            parallelism_max: None,
+            // The changes of a row may be in any file, and must stay in order.
+            parallelism_max: is_changing(&read.schema).then_some(1),
         })
     }
 

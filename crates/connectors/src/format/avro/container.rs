@@ -21,11 +21,12 @@ use flate2::write::DeflateEncoder;
 use weir_operator_api::{OperatorError, Result};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::AvroRecords;
+use super::debezium::EventPlan;
 use super::decode::Input;
 use super::encode::schema_of;
 use super::resolve::RecordPlan;
 use super::schema::AvroSchema;
+use super::{AvroRecords, DebeziumRecords};
 use crate::format::messages::{LENGTH_BYTES, next_frame};
 use crate::format::registry::WriterFormat;
 use crate::format::rows::RowsBuilder;
@@ -129,16 +130,16 @@ impl<R: Read> ContainerFrames<R> {
         ContainerFrames { file, beginning: None, frames: Vec::new(), at: 0 }
     }
 
-    /// Fills `frames` with the next records; with none at the end of the file.
-    fn fill(&mut self) -> io::Result<()> {
+    /// Fills `frames` with the records of the next block. Returns `false` at the end of the file.
+    fn fill(&mut self) -> io::Result<bool> {
         (self.frames, self.at) = (Vec::new(), 0);
         let Some(Beginning { schema, codec, mark }) = &self.beginning else {
             let (beginning, text) = read_beginning(&mut self.file)?;
             push_frame(&mut self.frames, &text)?;
             self.beginning = Some(beginning);
-            return Ok(());
+            return Ok(true);
         };
-        let Some(count) = read_number(&mut self.file, true)? else { return Ok(()) };
+        let Some(count) = read_number(&mut self.file, true)? else { return Ok(false) };
         let block = read_sized(&mut self.file)?;
         let mut end = [0; MARK_BYTES];
         self.file.read_exact(&mut end)?;
@@ -156,7 +157,7 @@ impl<R: Read> ContainerFrames<R> {
             input.skip_record(schema).map_err(damaged)?;
             push_frame(&mut self.frames, &records[start..records.len() - input.len()])?;
         }
-        if input.len() > 0 { Err(damaged("a block has bytes after its last record")) } else { Ok(()) }
+        if input.len() > 0 { Err(damaged("a block has bytes after its last record")) } else { Ok(true) }
     }
 }
 
@@ -164,9 +165,7 @@ impl<R: Read> Read for ContainerFrames<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         // A block may have no records.
         while self.at == self.frames.len() {
-            let is_begun = self.beginning.is_some();
-            self.fill()?;
-            if is_begun && self.frames.is_empty() {
+            if !self.fill()? {
                 return Ok(0);
             }
         }
@@ -246,10 +245,21 @@ fn read_sized(file: &mut impl Read) -> io::Result<Vec<u8>> {
 
 /// Decodes the frames of a container file.
 pub struct ContainerDecoder {
-    records: AvroRecords,
+    content: FileContent,
     /// How to read the records, or why they cannot be read.
-    plan: Result<RecordPlan, String>,
+    plan: Result<FilePlan, String>,
     rows: RowsBuilder,
+}
+
+/// What the records of a file are.
+enum FileContent {
+    Rows(AvroRecords),
+    Changes(DebeziumRecords),
+}
+
+enum FilePlan {
+    Rows(RecordPlan),
+    Changes(Box<EventPlan>),
 }
 
 impl ContainerDecoder {
@@ -257,16 +267,32 @@ impl ContainerDecoder {
     ///
     /// **Errors**: internal only.
     pub fn new(columns: SchemaRef) -> Result<Self> {
-        let rows = RowsBuilder::new(columns.clone())?;
+        Self::of(FileContent::Rows(AvroRecords::new(columns.clone())), columns)
+    }
+
+    /// The same for the events of Debezium. The last column is the kind of change.
+    ///
+    /// **Errors**: internal only.
+    pub fn of_changes(changelog: SchemaRef) -> Result<Self> {
+        Self::of(FileContent::Changes(DebeziumRecords::new(&changelog)), changelog)
+    }
+
+    fn of(content: FileContent, columns: SchemaRef) -> Result<Self> {
         let plan = Err("the file has no schema".to_owned());
-        Ok(ContainerDecoder { records: AvroRecords::new(columns), plan, rows })
+        Ok(ContainerDecoder { content, plan, rows: RowsBuilder::new(columns)? })
     }
 
     /// Takes the schema from the first frame of the file. Returns the length of that frame; `None` if it is
     /// not whole.
     pub fn set_schema(&mut self, frames: &[u8]) -> Option<usize> {
         let text = next_frame(frames)?;
-        self.plan = super::plan(&String::from_utf8_lossy(text), &[], self.records.columns());
+        let schema = String::from_utf8_lossy(text);
+        self.plan = match &self.content {
+            FileContent::Rows(records) => super::plan(&schema, &[], records.columns()).map(FilePlan::Rows),
+            FileContent::Changes(events) => AvroSchema::parse(&schema, &[])
+                .and_then(|schema| events.plan_of(schema))
+                .map(|plan| FilePlan::Changes(Box::new(plan))),
+        };
         Some(LENGTH_BYTES + text.len())
     }
 }
@@ -285,7 +311,10 @@ impl Decode for ContainerDecoder {
             let refused = match &self.plan {
                 Ok(plan) => self
                     .rows
-                    .add(record.len(), |columns| AvroRecords::read(plan, record, columns))
+                    .add(record.len(), |columns| match plan {
+                        FilePlan::Rows(plan) => AvroRecords::read(plan, record, columns),
+                        FilePlan::Changes(plan) => DebeziumRecords::read(plan, record, columns),
+                    })
                     .map_err(|reason| (AvroRecords::DAMAGED, reason)),
                 Err(reason) => Err(("bad-record-schema", format!("the schema of the file: {reason}"))),
             };

@@ -16,7 +16,7 @@ use crate::format::column::ColumnBuilder;
 use crate::format::registry::{ColumnPath, ID_BYTES, RegisteredSchema, SchemaKind, WriterFormat};
 use crate::format::rows::ValueFault;
 
-/// Reads events whose schemas are in a registry.
+/// Reads events whose schemas are in a registry, or in their file.
 #[derive(Clone, Debug)]
 pub struct DebeziumRecords {
     /// Without the kind of change.
@@ -38,6 +38,18 @@ impl DebeziumRecords {
     pub fn new(changelog: &Schema) -> DebeziumRecords {
         let columns = &changelog.fields()[..changelog.fields().len() - 1];
         DebeziumRecords { columns: Arc::new(Schema::new(columns.to_vec())) }
+    }
+
+    /// How to read the events of a writer's schema, or why they cannot be read.
+    pub(super) fn plan_of(&self, schema: AvroSchema) -> Result<EventPlan, String> {
+        let schema = Arc::new(schema);
+        let plan = |name: &str| {
+            let row = row_type(&schema, name).ok_or_else(|| {
+                format!("it has no row in '{name}': expected the events of Debezium with their envelope")
+            })?;
+            RecordPlan::new(Arc::clone(&schema), row, &self.columns)
+        };
+        Ok(EventPlan { rows: [plan("after")?, plan("before")?], schema })
     }
 }
 
@@ -64,14 +76,7 @@ impl WriterFormat for DebeziumRecords {
         if schema.kind != SchemaKind::Avro {
             return Err("it is no Avro schema: see 'format'".to_owned());
         }
-        let schema = Arc::new(AvroSchema::parse(&schema.text, &schema.references)?);
-        let plan = |name: &str| {
-            let row = row_type(&schema, name).ok_or_else(|| {
-                format!("it has no row in '{name}': expected the events of Debezium with their envelope")
-            })?;
-            RecordPlan::new(Arc::clone(&schema), row, &self.columns)
-        };
-        Ok(EventPlan { rows: [plan("after")?, plan("before")?], schema })
+        self.plan_of(AvroSchema::parse(&schema.text, &schema.references)?)
     }
 
     fn missing(plan: &EventPlan) -> &[ColumnPath] {
