@@ -108,7 +108,14 @@ pub enum SplitStart {
 #[derive(Clone, Debug, Default)]
 pub struct Stall {
     is_on: Arc<AtomicBool>,
-    backlogged: Arc<Mutex<Vec<SplitIndex>>>,
+    backlog: Arc<Mutex<Backlog>>,
+}
+
+#[derive(Debug, Default)]
+struct Backlog {
+    splits: Vec<SplitIndex>,
+    /// Splits of which records were read since the last look.
+    heard: BTreeSet<SplitIndex>,
 }
 
 impl Stall {
@@ -124,14 +131,22 @@ impl Stall {
 
     /// Names the single splits whose records wait for their turn. The others may become idle meanwhile.
     pub fn set_backlogged(&self, splits: impl IntoIterator<Item = SplitIndex>) {
-        let mut backlogged = self.backlogged.lock();
-        backlogged.clear();
-        backlogged.extend(splits);
+        let mut backlog = self.backlog.lock();
+        backlog.splits.clear();
+        backlog.splits.extend(splits);
     }
 
-    /// The splits that were named last.
-    pub fn backlogged(&self) -> Vec<SplitIndex> {
-        self.backlogged.lock().clone()
+    /// A split has had its turn. If its records are all bad, or are filtered out before they get a time, it
+    /// has to become idle, however many more there are.
+    pub fn heard(&self, split: SplitIndex) {
+        self.backlog.lock().heard.insert(split);
+    }
+
+    /// The splits that were named last, and have had no turn since the last call.
+    pub fn passed_over(&self) -> Vec<SplitIndex> {
+        let mut backlog = self.backlog.lock();
+        let heard = std::mem::take(&mut backlog.heard);
+        backlog.splits.iter().filter(|split| !heard.contains(split)).copied().collect()
     }
 }
 
@@ -189,4 +204,20 @@ pub trait SourceReader: Send {
     /// checkpoint may be skipped when another one follows, and so may the last one of a job. Must be quick:
     /// it only starts what takes time, and `next` reports errors that matter.
     fn checkpoint_completed(&mut self, _checkpoint: CheckpointId, _positions: &[SplitPosition]) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A busy partition whose rows were all filtered out held the watermark for ever.
+    #[test]
+    fn split_that_has_had_its_turn_is_not_passed_over() {
+        let (stall, splits) = (Stall::default(), [SplitIndex(0), SplitIndex(1)]);
+        stall.set_backlogged(splits);
+        stall.heard(splits[0]);
+        stall.set_backlogged(splits);
+        assert_eq!(stall.passed_over(), splits[1..]);
+        assert_eq!(stall.passed_over(), splits);
+    }
 }

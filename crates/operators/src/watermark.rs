@@ -352,7 +352,8 @@ impl Operator for Watermark {
         if idleness == Idleness::BecameActive {
             out.idle(false);
         }
-        if !is_new {
+        // Nor does one that wakes up for its backlog: others may follow it.
+        if !is_new && !matches!(event, SplitEvent::Backlogged(_)) {
             self.advance(out);
         }
         if idleness == Idleness::BecameIdle {

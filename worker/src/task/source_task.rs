@@ -91,6 +91,8 @@ pub async fn run(
     orders: &mut mpsc::Receiver<TaskOrder>,
 ) -> Result<Vec<SplitState>, TaskError> {
     tell_starts(runner, source, 0)?;
+    // Before any rows: a split that was idle at the checkpoint may have got records since.
+    tell_backlog(runner, &source.stall)?;
     runner.send_output().await?;
     if let Some(group) = runner.chain.alignment_group() {
         runner.counters.alignment.join(group);
@@ -131,7 +133,10 @@ pub async fn run(
             NextStep::Stop | NextStep::Alignment | NextStep::Room => continue,
         };
         match event {
-            SourceEvent::Batch(batch) => runner.chain.emit_source(batch)?,
+            SourceEvent::Batch(batch) => {
+                batch.split.into_iter().for_each(|split| source.stall.heard(split));
+                runner.chain.emit_source(batch)?
+            }
             SourceEvent::Bad(bad) => runner.chain.bad(0, bad)?,
             SourceEvent::SplitFinished(split) => finished(runner, source, split)?,
             SourceEvent::EndOfInput => break SourceEnd::OfInput,
@@ -171,6 +176,11 @@ fn tell_starts(runner: &mut TaskRunner, source: &TaskSource, first: usize) -> Re
     Ok(())
 }
 
+/// Tells the chain which splits have records that wait for their turn.
+fn tell_backlog(runner: &mut TaskRunner, stall: &Stall) -> Result<(), TaskError> {
+    stall.passed_over().into_iter().try_for_each(|split| runner.chain.split(SplitEvent::Backlogged(split)))
+}
+
 fn finished(runner: &mut TaskRunner, source: &mut TaskSource, split: SplitIndex) -> Result<(), TaskError> {
     source.open_splits = source.open_splits.saturating_sub(1);
     runner.chain.split(SplitEvent::Finished(split))
@@ -191,9 +201,7 @@ async fn listen(
     let listened = listening.look(now, back_pressured);
     let Some(listened) = listened else { return Ok(()) };
     let waited_us = listened.as_micros() as i64;
-    for split in stall.backlogged() {
-        runner.chain.split(SplitEvent::Backlogged(split))?;
-    }
+    tell_backlog(runner, stall)?;
     runner.chain.split(if open_splits == 0 {
         SplitEvent::Unassigned
     } else {

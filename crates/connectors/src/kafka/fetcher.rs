@@ -194,9 +194,9 @@ impl Fetcher {
         Ok(runs)
     }
 
-    /// Partitions whose records wait for their turn, so that their silence says nothing.
+    /// Partitions whose records wait for their turn or for the brokers, so that their silence says nothing.
     pub fn backlogged(&self) -> impl Iterator<Item = SplitIndex> {
-        self.turns.backlogged()
+        self.turns.backlogged().chain(self.waiting.iter().map(|start| start.split))
     }
 
     fn take_turns(&mut self, runs: &[FetchedRun]) -> Result<()> {
@@ -330,14 +330,14 @@ impl Fetcher {
         Ok(())
     }
 
-    /// Errors of connections. librdkafka tries again by itself, but a wrong password stays wrong: a job once
-    /// ran on without rows and without an error.
+    /// Errors of connections. librdkafka tries again by itself, but a wrong password or certificate stays
+    /// wrong: a job once ran on without rows and without an error.
     fn check_connections(&mut self) -> Result<()> {
         for (code, text) in self.queue.errors() {
-            if [Code::Authentication, Code::SaslAuthenticationFailed]
-                .iter()
-                .any(|known| *known as i32 == code)
-            {
+            let is_one_of = |codes: &[Code]| codes.iter().any(|known| *known as i32 == code);
+            // Other errors of TLS come from brokers that end in the middle of a handshake.
+            let is_untrusted = is_one_of(&[Code::SSL]) && text.contains("certificate verify failed");
+            if is_untrusted || is_one_of(&[Code::Authentication, Code::SaslAuthenticationFailed]) {
                 return Err(OperatorError::external(
                     REFUSED,
                     format!("the brokers refuse to be read: {text}"),

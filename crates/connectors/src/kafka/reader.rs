@@ -130,6 +130,8 @@ impl KafkaReader {
         };
         let splits = std::mem::take(&mut reader.context.splits);
         splits.iter().try_for_each(|split| reader.add(split))?;
+        // Until a broker says that a partition has no records.
+        reader.stall.set_backlogged(reader.partitions.keys().copied());
         Ok(reader)
     }
 
@@ -194,7 +196,7 @@ impl KafkaReader {
             return Err(OperatorError::internal(format!("split {split} was fetched and is not ours")));
         };
         let mut at = DecodePosition::default();
-        let mut first = 0;
+        let (mut first, mut has_rows) = (0, false);
         while first < run.messages.len() {
             let mut bad = Vec::new();
             self.decoder.decode(&run.lines, &mut at, self.context.batch_rows.max(1), &mut bad)?;
@@ -212,9 +214,14 @@ impl KafkaReader {
             if let Some(rows) = rows {
                 let rows = part.with_metadata(rows, (&self.settings, &lines))?;
                 self.ready.push_back(PendingEvent::Rows { split, rows });
+                has_rows = true;
             }
             self.ready.push_back(PendingEvent::Advanced { split, next, epoch: run.epoch });
             first = end;
+        }
+        if !has_rows && !run.messages.is_empty() {
+            // Of rows the task knows by itself.
+            self.stall.heard(split);
         }
         self.ready.push_back(PendingEvent::Advanced { split, next: run.next, epoch: run.epoch });
         self.ready.push_back(PendingEvent::Read { split, seen: run.seen, time_ms: run.time_ms });

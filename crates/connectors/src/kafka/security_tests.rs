@@ -1,14 +1,16 @@
 //! Both ends of Kafka against a real broker that demands TLS and a password.
 
 use std::path::Path;
+use std::time::Duration;
 
 use weir_core::Value;
 use weir_operator_api::{SinkFactory, SourceFactory};
 use weir_testkit::KafkaBroker;
 
-use crate::kafka::tests::{read_all, settings, source, tokio_run};
+use crate::kafka::tests::{read_all, settings, source, splits, tokio_run};
 use crate::kafka::{KafkaSink, KafkaSource};
 use crate::sink_contract::{SinkHarness, SinkStep};
+use crate::source_contract::context;
 
 const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../testdata/tls");
 
@@ -44,6 +46,16 @@ fn rows_pass_by_tls_and_sasl_and_a_wrong_password_is_named() {
         let mut map = source(&broker, "rows", &secured("open-sesame"));
         map.insert("end".to_owned(), "latest".into());
         assert_eq!(read_all(&map).await.rows.into_values().flatten().count(), 5);
+
+        // The coordinator trusts the broker, and a worker does not.
+        let found = splits(&map).await;
+        let properties = map.get_mut("properties");
+        let Some(Value::Map(properties)) = properties else { panic!("there are properties") };
+        properties.remove("ssl.ca.location");
+        let mut reader = KafkaSource.reader(context(&map, found, 1, 10)).await.expect("opens");
+        let read = tokio::time::timeout(Duration::from_secs(30), reader.next()).await.expect("is said");
+        assert_eq!(read.expect_err("is refused").code, "kafka-refused");
+        assert_eq!(reader.stall().passed_over().len(), 1, "a partition that nobody has seen is not idle");
 
         let map = source(&broker, "rows", &secured("open-barley"));
         let refused = KafkaSource.enumerate(&"in".into(), &map, 1).await.expect_err("is refused");

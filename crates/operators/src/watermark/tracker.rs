@@ -89,6 +89,8 @@ struct Split {
     is_idle: bool,
     /// Whether its turn has not come yet, so that it is never idle.
     is_queued: bool,
+    /// It was idle at the checkpoint, and nothing was heard of it since.
+    was_idle: bool,
 }
 
 impl WatermarkTracker {
@@ -194,12 +196,18 @@ impl WatermarkTracker {
     }
 
     /// A split has records that have not come yet, so it is not silent. One that is idle stays so until they
-    /// come.
+    /// come, unless it is only idle by its checkpoint: its records are as old as those of the others then. If
+    /// it has none after all, it is idle again with the next silence.
     pub fn on_backlogged(&mut self, index: SplitIndex) -> Idleness {
-        if let Some(split) = self.splits.iter_mut().find(|split| split.index == Some(index)) {
-            split.gave_rows = true;
+        let Some(split) = self.splits.iter_mut().find(|split| split.index == Some(index)) else {
+            return Idleness::Unchanged;
+        };
+        split.gave_rows = true;
+        if !std::mem::take(&mut split.was_idle) {
+            return Idleness::Unchanged;
         }
-        Idleness::Unchanged
+        split.is_idle = false;
+        self.update_idleness()
     }
 
     /// The subtask has no split to read. Its silence must never hold back others.
@@ -232,6 +240,7 @@ impl WatermarkTracker {
         split.gave_rows = true;
         split.is_idle = false;
         split.is_queued = false;
+        split.was_idle = false;
         if let Some(time_max) = time_max {
             // Saturates, so that not even a record at the end of time makes the last watermark.
             let watermark = EventTime(time_max.saturating_sub(disorder_us).saturating_sub(1));
@@ -297,13 +306,14 @@ impl WatermarkTracker {
                 gave_rows: true,
                 is_idle: false,
                 is_queued: false,
+                was_idle: false,
             };
         };
         let SplitState { watermark, said, waited_us, gave_rows, is_idle, .. } =
             self.unclaimed.swap_remove(at);
         self.greatest = self.greatest.max(watermark);
         self.settling = self.settling.map(|least| least.min(said));
-        Split { index, watermark, waited_us, gave_rows, is_idle, is_queued: false }
+        Split { index, watermark, waited_us, gave_rows, is_idle, is_queued: false, was_idle: is_idle }
     }
 
     /// The splits that others wait for. One without any rows so far says nothing about time, and an idle one

@@ -149,7 +149,6 @@ fn d3_time_under_backpressure_makes_nothing_idle() {
     }
 }
 
-/// Carries d4: arithmetic at the ends of time neither overflows nor makes the last watermark.
 #[test]
 fn d3_empty_split_beside_a_backlogged_one_becomes_idle_in_time() {
     let mut tracker = WatermarkTracker::new(0, Some(1_000));
@@ -164,6 +163,33 @@ fn d3_empty_split_beside_a_backlogged_one_becomes_idle_in_time() {
     }
 }
 
+/// The job stood still for a day. The others were read first, and made the rows of the idle one late.
+#[test]
+fn d3_split_that_was_idle_at_the_checkpoint_holds_the_watermark_for_its_backlog() {
+    let mut old = WatermarkTracker::new(0, Some(1_000));
+    old.on_rows(Some(B), Some(50));
+    for _ in 0..2 {
+        old.on_rows(Some(A), Some(100));
+        old.on_waited(1_000);
+    }
+    assert_eq!(old.advance(), Some(EventTime(99)));
+    let (splits, ended) = old.snapshot();
+    let mut tracker = WatermarkTracker::new(0, Some(1_000));
+    tracker.restore(splits, ended);
+    tracker.on_added(A);
+    tracker.on_added(B);
+    tracker.finish_restore();
+    for (is_backlogged, expected) in [(true, None), (true, None), (false, Some(EventTime(8_999)))] {
+        if is_backlogged {
+            tracker.on_backlogged(B);
+        }
+        tracker.on_rows(Some(A), Some(9_000));
+        tracker.on_waited(200);
+        assert_eq!(tracker.advance(), expected);
+    }
+}
+
+/// Carries d4: arithmetic at the ends of time neither overflows nor makes the last watermark.
 #[test]
 fn d4_extreme_times_saturate() {
     for time in [i64::MIN, i64::MIN + 1, -1, 0, i64::MAX - 1, i64::MAX] {
