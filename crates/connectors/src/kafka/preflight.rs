@@ -170,7 +170,12 @@ async fn topic_config(settings: &SinkSettings) -> Result<ConfigResource, String>
     let options = AdminOptions::new().request_timeout(Some(CONFIG_TIMEOUT));
     let asked = client.describe_configs(&[ResourceSpecifier::Topic(&settings.topic)], &options).await;
     let found = asked.map_err(|error| error.to_string())?.pop();
-    found.ok_or("no answer")?.map_err(|error| error.to_string())
+    let config = found.ok_or("no answer")?.map_err(|error| error.to_string())?;
+    // The crate drops the error of a single topic, and gives no settings instead.
+    match config.entries.is_empty() {
+        true => Err("the brokers tell none; is the right DESCRIBE_CONFIGS missing?".to_owned()),
+        false => Ok(config),
+    }
 }
 
 /// What a topic demands of its records now. One that does not tell was checked when the job was submitted.

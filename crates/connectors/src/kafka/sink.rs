@@ -237,7 +237,7 @@ impl KafkaWriter {
             let refused = encoded.refused.get(&row).filter(|_| !is_gone);
             let refusal = match refused {
                 Some(reason) => Some((NO_RECORD, (*reason).to_owned())),
-                None => self.refusal(record, value, now_ms),
+                None => self.refusal(record, now_ms),
             };
             match refusal {
                 Some((code, message)) => bad.push(BadRecord {
@@ -256,10 +256,11 @@ impl KafkaWriter {
         Ok(bad)
     }
 
-    /// Why the brokers would not take a record, and with it its whole checkpoint. `value` is that of the row,
-    /// also if the record only says that it is gone.
-    fn refusal(&self, record: OutputRecord<'_>, value: &[u8], now_ms: i64) -> Option<(&'static str, String)> {
-        let bytes = record.key.map_or(0, <[u8]>::len) + value.len() + record.headers.len();
+    /// Why the brokers would not take a record, and with it its whole checkpoint. The deletion of a row that
+    /// was too long passes: the topic may still have a shorter version of it.
+    fn refusal(&self, record: OutputRecord<'_>, now_ms: i64) -> Option<(&'static str, String)> {
+        let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+        let bytes = length(record.key) + length(record.value) + record.headers.len();
         let topic = &self.settings.topic;
         if let Some(refusal) = self.limits.refusal_of_size(topic, bytes, self.settings.record_bytes_max) {
             return Some(refusal);

@@ -5,8 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow_array::{ArrayRef, Int32Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
-use weir_core::{Batch, Clock, Value};
+use arrow_array::{
+    ArrayRef, Int8Array, Int32Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray,
+};
+use weir_core::batch::CHANGE_COLUMN;
+use weir_core::{Batch, ChangeKind, Clock, Value};
 use weir_operator_api::{
     MemoryBudget, Result, SinkContext, SinkCut, SinkFactory, SourceFactory, SystemClock,
 };
@@ -84,7 +87,33 @@ fn records_that_a_topic_would_refuse_are_bad_records() {
         assert!(bad[0].message.contains("the key (trace) is null"), "{bad:?}");
         writer.prepare(SinkCut::End).await.expect("the topic takes the others");
         other_limits_of_a_topic_make_bad_records(&broker).await;
+        deletion_of_a_row_that_has_grown_too_long_passes(&broker).await;
     });
+}
+
+/// It was a bad record too, and the short version stayed in the topic for ever.
+async fn deletion_of_a_row_that_has_grown_too_long_passes(broker: &KafkaBroker) {
+    broker.create_topic("grown", 1).await;
+    let long = "x".repeat(200);
+    let kinds = [ChangeKind::Insert, ChangeKind::UpdateAfter, ChangeKind::Delete].map(|kind| kind as i8);
+    let columns: [(&str, ArrayRef); 3] = [
+        ("id", Arc::new(Int64Array::from(vec![1; 3]))),
+        ("text", Arc::new(StringArray::from(vec!["x", &long, &long]))),
+        (CHANGE_COLUMN, Arc::new(Int8Array::from(kinds.to_vec()))),
+    ];
+    let rows = RecordBatch::try_from_iter(columns).expect("as many of each");
+    let more = [
+        ("delivery", "at_least_once".into()),
+        ("key", "id".into()),
+        ("upsert", Value::Bool(true)),
+        ("fold_updates", Value::Bool(true)),
+        ("max_record_bytes", Value::Integer(100)),
+    ];
+    let context = SinkContext { input: rows.schema(), ..context(&settings(broker, "grown", &more), 1) };
+    let mut writer = KafkaSink.writer(context).await.expect("opens");
+    assert_eq!(writer.write(Batch::new(rows, 0)).await.expect("writes").len(), 1);
+    writer.prepare(SinkCut::End).await.expect("delivers");
+    assert_eq!(broker.committed("grown", 1)[&0].last(), Some(&("1".to_owned(), "-".to_owned())));
 }
 
 /// Each of these once failed the job, since only the brokers knew the limit.
@@ -178,7 +207,9 @@ fn h8_missing_rights_are_named_at_submission() {
         broker.allow_only("TOPIC", "unwritten", &["DESCRIBE", "READ"]);
         let plain = ("delivery", "at_least_once".into());
         preflight(&broker, "open", &[]).await.expect("it may do everything");
-        preflight(&broker, "unread", std::slice::from_ref(&plain)).await.expect("it need not read");
+        let risks = preflight(&broker, "unread", std::slice::from_ref(&plain)).await;
+        let risks = risks.expect("it need not read").concat();
+        assert!(risks.contains("DESCRIBE_CONFIGS"), "settings that nobody could check are said: {risks}");
         for (topic, more, missing) in [
             ("unread", vec![], "the right READ on the topic 'unread' is missing"),
             ("unwritten", vec![plain], "the right WRITE on the topic 'unwritten' is missing"),
