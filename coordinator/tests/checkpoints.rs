@@ -233,19 +233,27 @@ async fn left_over_objects_of_an_earlier_attempt_are_deleted_when_they_are_old()
     let id = served.submit(job(1, 1)).await;
     let deploy = worker.run_alone().await;
     served.until_state(&id, JobState::Running, nothing).await;
+    let (token, setup) =
+        (deploy.token.clone().expect("a token"), deploy.checkpoints.clone().expect("a store"));
+    let (term, attempt) = (token.term, token.attempt);
+    let directory = dir.path().join(format!("checkpoints/{id}/{}/data/{term}-{attempt}", setup.incarnation));
+    let orphan = |last: u32| directory.join(format!("00000000-0000-4000-8000-00000000000{last}"));
+    let leave_old = |last: u32| {
+        std::fs::create_dir_all(&directory).expect("a directory");
+        let file = std::fs::File::create(orphan(last)).expect("written");
+        file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(86_400)).expect("made old");
+    };
+    let has_swept = |count| {
+        move |job: &v1::JobDetails| job.checkpoints.as_ref().is_some_and(|all| all.swept_count >= count)
+    };
+    // The first checkpoint sweeps too, in the background, and takes what is so much older than itself. It
+    // must be over before the objects of the test are there.
+    leave_old(0);
     interval(&served);
     worker.checkpoint(&deploy).await;
-    let found = manifests(dir.path());
-    let token = deploy.token.clone().expect("a token");
-    let data = found[0].parent().and_then(Path::parent).expect("<incarnation>/chk-1/manifest").join("data");
-    let directory = data.join(format!("{}-{}", token.term, token.attempt));
-    std::fs::create_dir_all(&directory).expect("a directory");
-    let orphan = |last: u32| directory.join(format!("00000000-0000-4000-8000-00000000000{last}"));
-    for last in 1..=2 {
-        std::fs::write(orphan(last), "left over").expect("written");
-    }
-    let file = std::fs::File::options().write(true).open(orphan(1)).expect("it is there");
-    file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(86_400)).expect("made old");
+    served.until(&id, has_swept(1), nothing).await;
+    leave_old(1);
+    std::fs::write(orphan(2), "left over").expect("written");
     drop(worker);
     served.until_state(&id, JobState::Restarting, a_little).await;
     let mut next = FakeWorker::attach(&served, "b", 1).await;
@@ -256,10 +264,8 @@ async fn left_over_objects_of_an_earlier_attempt_are_deleted_when_they_are_old()
     next.checkpoint(&again).await;
     until_on_disk(&mut served, || !orphan(1).exists()).await;
     assert!(orphan(2).exists(), "it is young");
-    let details = served
-        .until(&id, |details| details.checkpoints.as_ref().is_some_and(|all| all.swept_count > 0), nothing)
-        .await;
-    assert_eq!(details.checkpoints.expect("checkpoints").swept_count, 1);
+    let details = served.until(&id, has_swept(2), nothing).await;
+    assert_eq!(details.checkpoints.expect("checkpoints").swept_count, 2);
     served.ended().await;
 }
 
@@ -372,8 +378,10 @@ async fn what_a_deposed_leader_writes_after_the_end_is_deleted_too() {
     worker.answer(&again, None).await;
     served.until_state(&id, JobState::Finished, nothing).await;
     until_on_disk(&mut served, || !late.exists()).await;
-    std::fs::create_dir_all(late.parent().expect("has one")).expect("is ours");
-    std::fs::write(&late, "late").expect("is ours");
+    // The first sweep may still be removing the empty directories.
+    let directory = late.parent().expect("has one");
+    let write = || std::fs::create_dir_all(directory).and_then(|()| std::fs::write(&late, "late")).is_ok();
+    until_on_disk(&mut served, write).await;
     until_swept(&mut served, &job_file(dir.path(), &id)).await;
     assert!(!late.exists());
     served.ended().await;

@@ -28,6 +28,7 @@ use super::submit::plan;
 use crate::checkpoint::retention::{ManifestRef, delete_unneeded};
 use crate::meta::command::metadata_after_end;
 use crate::meta::{JobMeta, NotDurable};
+use crate::timeline::EventKind;
 
 /// Longest time the deletion may hold up the end of a job. Then it goes on in the background.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,15 +64,17 @@ impl Remains {
             return remove_metadata(self.owner.job, context).await;
         }
         context.table.keep_archived(self.owner.job);
-        tokio::spawn(self.clear_patiently(context.clone()));
+        tokio::spawn(self.clear_patiently(is_deleted, context.clone()));
     }
 
-    async fn clear_patiently(self, context: CoordinatorContext) {
+    async fn clear_patiently(self, is_deleted: bool, context: CoordinatorContext) {
         let job = self.owner.job;
         // Checkpoints that stay may soon be those of another job, so only a job without any is swept again.
         if self.retained.is_empty() && !context.table.is_closed() {
-            // What fails here is tried again below.
-            let _ = self.delete().await;
+            if !is_deleted {
+                // What fails here is tried again below.
+                let _ = self.delete().await;
+            }
             context.clock.sleep(LATE_WRITES).await;
         }
         for tries in 1..=DELETE_TRIES_MAX {
@@ -98,7 +101,10 @@ impl Master {
         self.until_no_write_is_in_progress().await;
         let has_durable_end = self.ledger.durable().end.is_some();
         let remains = self.remains(state).filter(|_| state == JobState::Finished || !has_durable_end);
-        let was_disturbed = self.start_reason != StartReason::New || self.ledger.durable().attempt > 1;
+        // It may have been canceled, or have given up, before another attempt began.
+        let has_lost_worker = self.record.lock().timeline.newest(EventKind::WorkerLost).is_some();
+        let was_disturbed =
+            self.start_reason != StartReason::New || self.ledger.durable().attempt > 1 || has_lost_worker;
         let Master { id, context, stopping, ledger, .. } = self;
         let (mut meta, continuations) = ledger.into_parts();
         // The next leader cannot work this out: it knows neither the outbox nor what could be read.
@@ -181,7 +187,7 @@ pub(super) fn clear_inherited(meta: JobMeta, state: v1::JobState, context: &Coor
     context.table.keep_archived(meta.job);
     tokio::spawn(async move {
         match inherited_remains(&meta, state, &context).await {
-            Ok(remains) => remains.clear_patiently(context).await,
+            Ok(remains) => remains.clear_patiently(false, context).await,
             Err(cause) => {
                 tracing::warn!(job = %meta.job, cause, "checkpoints of the ended job may be left behind");
                 remove_metadata(meta.job, &context).await;
