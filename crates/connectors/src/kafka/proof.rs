@@ -6,12 +6,15 @@
 //! while its publisher may still be at work, sometimes by a new attempt, which fences the slot first.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::watch;
+use tokio::time::timeout;
 use weir_core::random::SplitMix64;
 use weir_core::{
     AttemptNumber, CheckpointId, Clock, FencingToken, Incarnation, JobId, Random, RetryHint, SubtaskIndex,
@@ -34,6 +37,8 @@ const KEYS: u64 = 6;
 const PATIENCE: Duration = Duration::from_millis(800);
 /// Times as long as the last order has taken: a busy machine is not a broken one.
 const PATIENCE_FACTOR: u32 = 5;
+/// Longest wait for a publisher that nothing hinders.
+const UNHINDERED_MAX: Duration = Duration::from_secs(15);
 /// Pause between two looks at the topic.
 const PAUSE: Duration = Duration::from_millis(200);
 /// How often an order is given at least, and for how long: a broker that was killed must come back.
@@ -55,6 +60,17 @@ enum Savepoint {
     Last,
     /// An older one, so that the new job gives checkpoint ids that the old one has given.
     Older,
+}
+
+/// What a frozen publisher finds when it wakes up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Waking {
+    /// A network that loses nothing, and all the time that it needs: only the fence is in its way.
+    Unhindered,
+    /// The same, and a successor that has frozen in its turn, after its first step.
+    BesideSuccessor,
+    /// The faults of the proxy, and the publishers of the next cut.
+    AmongOthers,
 }
 
 /// One job after the other, each from a savepoint of the one before, with one sink slot.
@@ -118,6 +134,16 @@ impl OutputPiece for Freezing {
     }
 }
 
+/// Lets a publisher make its first call to the brokers, and no other. Returns whether it has ended.
+async fn first_step(publisher: &mut (impl Future + Unpin)) -> bool {
+    let mut is_begun = false;
+    poll_fn(|context| match std::mem::replace(&mut is_begun, true) {
+        true => Poll::Ready(false),
+        false => std::pin::pin!(&mut *publisher).poll(context).map(|_| true),
+    })
+    .await
+}
+
 impl<'b> Publishing<'b> {
     /// A job whose clients have the topic's name, and give up after `timeout`.
     pub(super) async fn start(broker: &'b KafkaBroker, topic: &str, seed: u64, timeout: Duration) -> Self {
@@ -167,9 +193,13 @@ impl<'b> Publishing<'b> {
     /// Publishes this many cuts. **Errors**: what a reader sees instead, or why a job cannot go on.
     pub(super) async fn play(&mut self, cuts: usize) -> Result<(), String> {
         for cut in 1..=cuts {
-            // Left to chance alone, these two did not come for forty cuts.
+            // Left to chance alone, these did not come for forty cuts.
             match (cut % 6, self.random.below(8)) {
-                (2 | 3, _) => self.publish_beside_frozen().await?,
+                (1, _) => {
+                    self.publish_beside_frozen(Waking::Unhindered).await?;
+                    self.publish_beside_frozen(Waking::BesideSuccessor).await?;
+                }
+                (3, _) => self.publish_beside_frozen(Waking::AmongOthers).await?,
                 (4, _) => self.start_from_savepoint(Savepoint::Older).await?,
                 (_, 0 | 1) => self.start_from_savepoint(Savepoint::Last).await?,
                 _ => self.publish_cut().await?,
@@ -211,8 +241,10 @@ impl<'b> Publishing<'b> {
 
     /// A publisher freezes after it has read the marker, and wakes up when another has published its cut. A
     /// request that the proxy holds does that too, but only if its client has not given up by then.
-    async fn publish_beside_frozen(&mut self) -> Result<(), String> {
-        self.prepare().await;
+    async fn publish_beside_frozen(&mut self, waking: Waking) -> Result<(), String> {
+        while self.waiting.is_empty() {
+            self.prepare().await;
+        }
         let (cut, output) = self.complete();
         let (is_frozen, mut sleeper) = watch::channel(false);
         let mut freezing = output.clone();
@@ -220,12 +252,34 @@ impl<'b> Publishing<'b> {
             *piece = Arc::new(Freezing { piece: Arc::clone(piece), is_frozen: is_frozen.clone() });
         }
         drop(is_frozen);
-        tokio::spawn(self.publisher(Some((cut, freezing))));
-        // It may fail before, or have no output.
-        let _ = tokio::time::timeout(self.patience(), sleeper.wait_for(|is_frozen| *is_frozen)).await;
-        self.order(Some((cut, output.clone()))).await?;
+        let mut settings = self.settings.clone();
+        let mut patience = self.patience();
+        if waking != Waking::AmongOthers {
+            // The proxy leaves clients without a name alone.
+            settings.connection.properties.remove("client.id");
+            patience = UNHINDERED_MAX;
+        }
+        let frozen = tokio::spawn(self.publisher_with(settings.clone(), Some((cut, freezing))));
+        // It may fail before.
+        let _ = timeout(patience, sleeper.wait_for(|is_frozen| *is_frozen)).await;
+        // Whatever these publishers say, the topic tells what they have done.
+        if waking == Waking::BesideSuccessor {
+            let mut successor = Box::pin(self.publisher_with(settings, Some((cut, output.clone()))));
+            let has_ended = first_step(&mut successor).await;
+            drop(sleeper);
+            let _ = timeout(patience, frozen).await;
+            if !has_ended {
+                let _ = timeout(patience, successor).await;
+            }
+            self.order(Some((cut, output.clone()))).await?;
+        } else {
+            self.order(Some((cut, output.clone()))).await?;
+            drop(sleeper);
+            if waking == Waking::Unhindered {
+                let _ = timeout(patience, frozen).await;
+            }
+        }
         (self.published, self.before) = (cut.checkpoint, Some((cut, output)));
-        drop(sleeper);
         Ok(())
     }
 
@@ -323,6 +377,14 @@ impl<'b> Publishing<'b> {
         &self,
         cut: Option<Cut>,
     ) -> impl Future<Output = Result<(), OperatorError>> + Send + 'static {
+        self.publisher_with(self.settings.clone(), cut)
+    }
+
+    fn publisher_with(
+        &self,
+        settings: SinkSettings,
+        cut: Option<Cut>,
+    ) -> impl Future<Output = Result<(), OperatorError>> + Send + 'static {
         let context = CommitContext {
             job: JobId(u128::from(self.job)),
             sink: "out".into(),
@@ -335,8 +397,7 @@ impl<'b> Publishing<'b> {
             memory: MemoryBudget::unlimited(),
             clock: Arc::new(SystemClock::default()),
         };
-        let mut committer =
-            KafkaCommitter { context, settings: self.settings.clone(), slot: SubtaskIndex(0) };
+        let mut committer = KafkaCommitter { context, settings, slot: SubtaskIndex(0) };
         async move {
             match cut {
                 Some((cut, output)) => committer.publish(&cut, output).await,
@@ -356,7 +417,7 @@ impl<'b> Publishing<'b> {
         while tries < TRIES_MIN || begun.monotonic() < OUTAGE_MAX {
             tries += 1;
             let (clock, publisher) = (SystemClock::default(), tokio::spawn(self.publisher(cut.clone())));
-            match tokio::time::timeout(patience, publisher).await {
+            match timeout(patience, publisher).await {
                 // The worker is lost, and its publisher goes on.
                 Err(_) => patience *= 2,
                 // Now and then nobody hears of the success.

@@ -81,9 +81,9 @@ fn a1_a2_a3_a4_a5_a7_a12_each_number_is_seen_once_whatever_the_network_does() {
 #[test]
 #[allow(clippy::disallowed_methods, reason = "a real broker lives on the real clock")]
 fn each_planted_mistake_is_found() {
-    let proxy = KafkaProxy::start(1);
-    let broker = KafkaBroker::start_behind(&proxy);
     let seed = number("WEIR_KAFKA_SEED").unwrap_or(1);
+    let proxy = KafkaProxy::start(seed);
+    let broker = KafkaBroker::start_behind(&proxy);
     std::thread::scope(|scope| {
         for mistake in planted::KAFKA {
             let broker = &broker;
