@@ -2,13 +2,15 @@
 //! memory.
 //!
 //! First it computes the random words of all rows. Then one tight loop per requested column converts them
-//! into values. Text is copied from a pool directly into the string buffers.
+//! into values. Text is copied from a pool directly into the string buffers. Loops have no branch that
+//! depends on a random word: half of them would be foreseen wrongly.
 
-use std::fmt::Write;
+use std::hint::select_unpredictable;
 use std::sync::Arc;
 
 use arrow_array::builder::StringBuilder;
-use arrow_array::{ArrayRef, Int64Array, RecordBatch, TimestampMicrosecondArray};
+use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
+use arrow_buffer::OffsetBuffer;
 use arrow_schema::SchemaRef;
 
 use super::rules::{
@@ -88,7 +90,7 @@ impl Generator {
             NexmarkColumn::Id => integers(blocks.numbers().map(|epoch| FIRST_ID + epoch)),
             NexmarkColumn::Name => named(&TEXTS.names),
             NexmarkColumn::EmailAddress => named(&TEXTS.email_addresses),
-            NexmarkColumn::CreditCard => texts(r0, 19, |r| (r, 19)),
+            NexmarkColumn::CreditCard => texts::<19, _>(r0, |r| (r, 19)),
             NexmarkColumn::City => {
                 strings(r1, 10, |r, out| out.append_value(rules::CITIES[bounded(r, 10) as usize]))
             }
@@ -97,7 +99,7 @@ impl Generator {
             }
             _ => {
                 let both: Vec<WordPair> = r0.iter().copied().zip(r1.iter().copied()).collect();
-                texts(&both, 132, |(r0, r1)| (r1, 100 + (r0 & 31)))
+                texts::<132, _>(&both, |(r0, r1)| (r1, 100 + (r0 & 31)))
             }
         }
     }
@@ -109,8 +111,8 @@ impl Generator {
             NexmarkColumn::Id => {
                 integers(blocks.numbers().flat_map(|epoch| (0..3).map(move |i| FIRST_ID + epoch * 3 + i)))
             }
-            NexmarkColumn::ItemName => texts(r2, 17, |r| (r, 2 + (r & 15))),
-            NexmarkColumn::Description => texts(r2, 83, |r| (r >> 20, 20 + (r & 63))),
+            NexmarkColumn::ItemName => texts::<17, _>(r2, |r| (r, 2 + (r & 15))),
+            NexmarkColumn::Description => texts::<83, _>(r2, |r| (r >> 20, 20 + (r & 63))),
             NexmarkColumn::InitialBid => integers(r0.iter().map(|r| prices.of(*r))),
             NexmarkColumn::Reserve => integers(r0.iter().zip(r2).map(|(a, b)| prices.of(*a) + prices.of(*b))),
             NexmarkColumn::Expires => {
@@ -123,7 +125,7 @@ impl Generator {
             }
             NexmarkColumn::Seller => self.persons(r1, blocks, 0),
             NexmarkColumn::Category => integers(r0.iter().map(|r| FIRST_CATEGORY + bounded(*r, 5))),
-            _ => texts(r1, 403, |r| (r, 340 + (r >> 58))),
+            _ => texts::<403, _>(r1, |r| (r, 340 + (r >> 58))),
         }
     }
 
@@ -134,9 +136,9 @@ impl Generator {
             NexmarkColumn::Auction => self.bid_auctions(blocks),
             NexmarkColumn::Bidder => self.persons(r1, blocks, 1),
             NexmarkColumn::Price => integers(r0.iter().map(|r| prices.of(*r >> 1))),
-            NexmarkColumn::Channel => self.channels(&rules::HOT_CHANNELS, "channel-"),
-            NexmarkColumn::Url => self.channels(&rules::HOT_URLS, rules::COLD_URL_PREFIX),
-            _ => texts(r1, 81, |r| (r >> 8, 54 + ((r >> 4) & 27))),
+            NexmarkColumn::Channel => self.channels::<8>(&rules::HOT_CHANNELS, "channel-"),
+            NexmarkColumn::Url => self.channels::<64>(&rules::HOT_URLS, rules::COLD_URL_PREFIX),
+            _ => texts::<81, _>(r1, |r| (r >> 8, 54 + ((r >> 4) & 27))),
         }
     }
 
@@ -157,7 +159,9 @@ impl Generator {
         for (epoch, words) in blocks.numbers().zip(words.chunks_exact(per_block)) {
             let hot = (FIRST_ID + epoch / HOT_EVERY * HOT_EVERY + hot) as i64;
             ids.extend(
-                words.iter().map(|r| if r & 3 != 0 { hot } else { (FIRST_ID + recent(epoch, *r)) as i64 }),
+                words
+                    .iter()
+                    .map(|r| select_unpredictable(r & 3 != 0, hot, (FIRST_ID + recent(epoch, *r)) as i64)),
             );
         }
         Arc::new(Int64Array::from(ids))
@@ -172,24 +176,58 @@ impl Generator {
             let hot = FIRST_ID + last / HOT_EVERY * HOT_EVERY;
             let least = last.saturating_sub(100);
             let (first, span) = (FIRST_ID + least, last - least + 11);
-            ids.extend(words.iter().map(|r| if r & 1 != 0 { hot } else { first + bounded(*r, span) } as i64));
+            ids.extend(
+                words.iter().map(|r| select_unpredictable(r & 1 != 0, hot, first + bounded(*r, span)) as i64),
+            );
         }
         Arc::new(Int64Array::from(ids))
     }
 
-    fn channels(&self, hot: &[&str; 4], cold_prefix: &str) -> ArrayRef {
+    /// No text but the number of a cold channel is longer than `WIDTH`.
+    fn channels<const WIDTH: usize>(&self, hot: &[&str; 4], cold_prefix: &str) -> ArrayRef {
         let [r0, r1, _] = &self.words;
-        let numbers = &TEXTS.numbers;
-        let mut out = StringBuilder::with_capacity(r0.len(), r0.len() * (cold_prefix.len() + 4));
+        let prefixes = [hot[0], hot[1], hot[2], hot[3], cold_prefix].map(rules::padded::<WIDTH>);
+        let (numbers, mut out) = (&TEXTS.numbers, TextColumn::new(r0.len(), WIDTH + 4));
         for (r0, r1) in r0.iter().zip(r1) {
-            if r0 & 0x8000_0000 != 0 {
-                out.append_value(hot[(r1 >> 2) as usize & 3]);
-            } else {
-                out.write_str(cold_prefix).expect("writing to memory cannot fail");
-                out.append_value(&numbers[bounded(r1 << 24, rules::COLD_CHANNELS as u64) as usize]);
-            }
+            let is_hot = r0 & 0x8000_0000 != 0;
+            let (prefix, prefix_len) = &prefixes[select_unpredictable(is_hot, (r1 >> 2) as usize & 3, 4)];
+            let (number, number_len) = &numbers[bounded(r1 << 24, rules::COLD_CHANNELS as u64) as usize];
+            out.append(prefix, usize::from(*prefix_len));
+            out.append(number, select_unpredictable(is_hot, 0, usize::from(*number_len)));
+            out.end_row();
         }
-        Arc::new(out.finish())
+        out.finish()
+    }
+}
+
+/// Builds a column of texts from pieces. A piece is copied with the greatest length that it may have and then
+/// cut: that takes a few instructions, where a copy of any length is a call with branches.
+struct TextColumn {
+    bytes: Vec<u8>,
+    ends: Vec<i32>,
+}
+
+impl TextColumn {
+    fn new(row_count: usize, bytes_max: usize) -> Self {
+        let mut ends = Vec::with_capacity(row_count + 1);
+        ends.push(0);
+        TextColumn { bytes: Vec::with_capacity(row_count * bytes_max), ends }
+    }
+
+    #[inline]
+    fn append(&mut self, piece: &[u8], len: usize) {
+        let end = self.bytes.len() + len;
+        self.bytes.extend_from_slice(piece);
+        self.bytes.truncate(end);
+    }
+
+    #[inline]
+    fn end_row(&mut self) {
+        self.ends.push(self.bytes.len() as i32);
+    }
+
+    fn finish(self) -> ArrayRef {
+        Arc::new(StringArray::new(OffsetBuffer::new(self.ends.into()), self.bytes.into(), None))
     }
 }
 
@@ -233,13 +271,14 @@ fn strings<R: Copy>(
 
 /// Text from the pool. `cut` returns the random word that determines where it begins, and its length.
 #[inline]
-fn texts<R: Copy>(rows: &[R], bytes_max: usize, cut: impl Fn(R) -> (u64, u64)) -> ArrayRef {
-    let pool = TEXTS.pool.as_str();
-    strings(rows, bytes_max, |row, out| {
-        let (word, length) = cut(row);
-        let start = rules::text_offset(word);
-        out.append_value(&pool[start..start + length as usize]);
-    })
+fn texts<const BYTES_MAX: usize, R: Copy>(rows: &[R], cut: impl Fn(R) -> (u64, u64)) -> ArrayRef {
+    let (pool, mut out) = (TEXTS.pool.as_bytes(), TextColumn::new(rows.len(), BYTES_MAX));
+    for row in rows {
+        let (word, length) = cut(*row);
+        out.append(&pool[rules::text_offset(word)..][..BYTES_MAX], length as usize);
+        out.end_row();
+    }
+    out.finish()
 }
 
 #[cfg(test)]

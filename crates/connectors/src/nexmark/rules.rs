@@ -83,6 +83,13 @@ pub(super) fn text_offset(word: u64) -> usize {
     word as usize & (POOL_OFFSETS - 1)
 }
 
+/// A text of at most `WIDTH` bytes, filled up with zeros, and its length.
+pub(super) fn padded<const WIDTH: usize>(text: &str) -> ([u8; WIDTH], u8) {
+    let mut bytes = [0; WIDTH];
+    bytes[..text.len()].copy_from_slice(text.as_bytes());
+    (bytes, text.len() as u8)
+}
+
 /// Prices from 100 to 10^8, uniform in their logarithm: 1024 steps with the rise to the next one.
 pub(super) struct PriceTable([(u64, u64); 1_024]);
 
@@ -109,7 +116,7 @@ pub(super) struct TextPool {
     /// The email addresses of the names.
     pub(super) email_addresses: Vec<String>,
     /// The numbers of cold channels as text.
-    pub(super) numbers: Vec<String>,
+    pub(super) numbers: Vec<([u8; 4], u8)>,
 }
 
 impl TextPool {
@@ -126,7 +133,7 @@ impl TextPool {
             email_addresses: both()
                 .map(|(first, last)| format!("{}@{}.example", first.to_lowercase(), last.to_lowercase()))
                 .collect(),
-            numbers: (0..COLD_CHANNELS).map(|number| number.to_string()).collect(),
+            numbers: (0..COLD_CHANNELS).map(|number| padded(&number.to_string())).collect(),
         }
     }
 }
