@@ -88,6 +88,7 @@ fn format(times: &ArrayRef, pattern: &DatePattern) -> Result<ArrayRef> {
     let (mut text, mut same_text) = (String::new(), 0..0);
     let (mut bytes, mut ends) = (Vec::new(), Vec::with_capacity(times.len() + 1));
     ends.push(0);
+    let mut end = 0;
     for (row, &micros) in times.values().iter().enumerate() {
         if times.is_valid(row) {
             if micros < same_text.start || micros >= same_text.end {
@@ -96,6 +97,7 @@ fn format(times: &ArrayRef, pattern: &DatePattern) -> Result<ArrayRef> {
                         "date_format: {micros} microseconds since 1970 are beyond the calendar"
                     );
                 };
+                repeat_up_to(&mut bytes, &text, end);
                 text.clear();
                 if pattern.write(&time, &mut text).is_err() {
                     return internal_err!("a string refused text");
@@ -104,13 +106,23 @@ fn format(times: &ArrayRef, pattern: &DatePattern) -> Result<ArrayRef> {
                 same_text = start..start + resolution;
                 bytes.reserve(text.len() * (times.len() - row));
             }
-            bytes.extend_from_slice(text.as_bytes());
+            end += text.len();
         }
-        ends.push(bytes.len() as i32);
+        ends.push(end as i32);
     }
+    repeat_up_to(&mut bytes, &text, end);
     if i32::try_from(bytes.len()).is_err() {
         return exec_err!("date_format: the texts have more than 2 GiB");
     }
     let ends = OffsetBuffer::new(ends.into());
     Ok(Arc::new(StringArray::try_new(ends, bytes.into(), times.nulls().cloned())?))
+}
+
+/// Appends a text again and again, with twice as many in each copy.
+fn repeat_up_to(bytes: &mut Vec<u8>, text: &str, end: usize) {
+    let start = bytes.len();
+    bytes.extend_from_slice(text.as_bytes());
+    while bytes.len() < end {
+        bytes.extend_from_within(start..bytes.len().min(start + end - bytes.len()));
+    }
 }
