@@ -138,19 +138,10 @@ impl GroupAggregate {
         for (call, input) in inputs.iter().enumerate().filter(|(call, _)| !self.calls.is_distinct(*call)) {
             groups.aggregates[call].update(keys.ids(), input, &signs)?;
         }
-        let (ids, version) = (keys.ids(), self.version);
-        let rows = GroupedRows {
-            batch,
-            key_columns: keys.columns(),
-            ids,
-            signs: &signs,
-            born: &groups.born,
-            version,
-        };
+        let (ids, times, version) = (keys.ids(), batch.event_times(), self.version);
+        let rows = GroupedRows { keys, ids, signs: &signs, times, born: &groups.born, version };
         for set in &mut self.sets {
-            for passed in set.apply(&rows, inputs)? {
-                groups.aggregates[passed.call].update(&passed.ids, &passed.input, &passed.signs)?;
-            }
+            set.apply(&rows, inputs, &mut groups.aggregates)?;
         }
         Ok(unmatched)
     }

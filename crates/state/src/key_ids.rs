@@ -3,44 +3,27 @@
 use std::cmp::Ordering;
 
 use arrow_array::{ArrayRef, RecordBatch};
-use arrow_schema::{DataType, Field, Schema};
-use weir_core::key_hash::{hash_columns, mix};
+use arrow_schema::{ArrowError, DataType, Field, Schema};
+use weir_core::key_hash::hash_columns;
 
 use crate::layout::{Column, group_of};
-use crate::{KeyTable, Result};
+use crate::nested_keys::NestedKeys;
+use crate::{KeyTable, Result, StateError};
 
 /// Numbers the keys of one stream from 0 in the order in which they first came.
 pub struct KeyIds {
     columns: Vec<usize>,
-    table: KeyTable,
+    table: Table,
     hashes: Vec<u64>,
     ids: Vec<u32>,
-    outer: Option<OuterKey>,
+    /// Grows whenever a number may come to mean another key.
+    generation: u64,
 }
 
-/// The first columns of a key, if they alone decide its key group.
-#[derive(Clone, Copy)]
-struct OuterKey {
-    column_count: usize,
-    key_group_count: u32,
-}
-
-impl OuterKey {
-    /// Hashes that lie in the key groups of the outer keys, and are spread evenly within these.
-    fn hash(self, keys: &[ArrayRef], row_count: usize, hashes: &mut Vec<u64>) -> Result<()> {
-        let ((outer, inner), mut inner_hashes) = (keys.split_at(self.column_count), Vec::new());
-        hash_columns(outer, hashes)?;
-        hashes.resize(row_count, 0);
-        hash_columns(inner, &mut inner_hashes)?;
-        // Group g begins at g * 2^64 / count, which is at most `count` above g * width.
-        let count = u64::from(self.key_group_count);
-        let width = u64::MAX / count;
-        for (hash, inner) in hashes.iter_mut().zip(inner_hashes) {
-            let within = (u128::from(mix(hash.rotate_left(23) ^ inner)) * u128::from(width - count)) >> 64;
-            *hash = u64::from(group_of(*hash, self.key_group_count)) * width + count + within as u64;
-        }
-        Ok(())
-    }
+enum Table {
+    Keys(Box<KeyTable>),
+    /// Entries within keys.
+    Nested(Box<NestedKeys>),
 }
 
 impl KeyIds {
@@ -50,22 +33,28 @@ impl KeyIds {
             names.iter().map(|name| Ok(schema.index_of(name)?)).collect::<Result<_>>()?;
         let types: Vec<DataType> =
             columns.iter().map(|column| schema.field(*column).data_type().clone()).collect();
-        let table = KeyTable::new(&types)?;
-        Ok(KeyIds { columns, table, hashes: Vec::new(), ids: Vec::new(), outer: None })
+        Ok(KeyIds::of(columns, Table::Keys(Box::new(KeyTable::new(&types)?))))
     }
 
-    /// Numbers entries within the keys of a stream: by all columns of `schema`, of which the first
-    /// `outer_count` are that key. An entry is in the key group of its key, and else a key like any other. So
-    /// the millions of entries of a hot key are copied, written to disk and found one by one.
-    pub fn within(outer_count: usize, schema: &Schema, key_group_count: u32) -> Result<Self> {
+    /// Numbers entries within the keys of a stream: by all columns of `schema`, of which all but the last are
+    /// that key. An entry is in the key group of its key, and else a key like any other. So the millions of
+    /// entries of a hot key are copied, written to disk and found one by one.
+    pub fn within(schema: &Schema, key_group_count: u32) -> Result<Self> {
         let types: Vec<DataType> = schema.fields().iter().map(|field| field.data_type().clone()).collect();
-        Ok(KeyIds {
-            columns: (0..types.len()).collect(),
-            table: KeyTable::keeping_hashes(&types)?,
-            hashes: Vec::new(),
-            ids: Vec::new(),
-            outer: Some(OuterKey { column_count: outer_count, key_group_count }),
-        })
+        let table = Table::Nested(Box::new(NestedKeys::new(&types, key_group_count)?));
+        Ok(KeyIds::of((0..types.len()).collect(), table))
+    }
+
+    fn of(columns: Vec<usize>, table: Table) -> Self {
+        KeyIds { columns, table, hashes: Vec::new(), ids: Vec::new(), generation: 0 }
+    }
+
+    /// The table that gives the numbers.
+    fn numbers(&self) -> &KeyTable {
+        match &self.table {
+            Table::Keys(keys) => keys,
+            Table::Nested(nested) => nested.entries(),
+        }
     }
 
     /// The number of each row's key. Null is a key like any other.
@@ -76,14 +65,27 @@ impl KeyIds {
 
     /// The number of each key, given as columns.
     pub fn intern_keys(&mut self, keys: &[ArrayRef], row_count: usize) -> Result<&[u32]> {
-        match self.outer {
-            Some(outer) => outer.hash(keys, row_count, &mut self.hashes)?,
-            None => hash_columns(keys, &mut self.hashes)?,
+        match &mut self.table {
+            Table::Keys(table) => {
+                hash_columns(keys, &mut self.hashes)?;
+                // Without key columns there is one key, and its hash is that of its key group.
+                self.hashes.resize(row_count, 0);
+                table.intern(keys, &self.hashes, &mut self.ids)?;
+            }
+            Table::Nested(nested) => nested.intern(keys, row_count, &mut self.ids)?,
         }
-        // Without key columns there is one key, and its hash is that of its key group.
-        self.hashes.resize(row_count, 0);
-        self.table.intern(keys, &self.hashes, &mut self.ids)?;
         Ok(&self.ids)
+    }
+
+    /// The number of each entry, given as the number that its key has in `keys`, and its last column.
+    ///
+    /// **Errors**: this is not made by [`KeyIds::within`], or `keys` is.
+    pub(crate) fn intern_within(&mut self, (keys, ids): (&KeyIds, &[u32]), values: &ArrayRef) -> Result<()> {
+        let (Table::Nested(nested), Table::Keys(table)) = (&mut self.table, &keys.table) else {
+            let message = "only entries lie within keys".to_owned();
+            return Err(StateError::from(ArrowError::InvalidArgumentError(message)));
+        };
+        nested.intern_within((table, keys.generation), ids, values, &mut self.ids)
     }
 
     /// The numbers of the last batch.
@@ -94,12 +96,18 @@ impl KeyIds {
     /// The hash of a key.
     #[inline]
     pub fn hash_of(&self, id: u32) -> u64 {
-        self.table.hash_of(id)
+        match &self.table {
+            Table::Keys(keys) => keys.hash_of(id),
+            Table::Nested(nested) => nested.hash_of(id),
+        }
     }
 
     /// Some keys as columns.
     pub fn columns_of(&self, ids: &[u32]) -> Result<Vec<ArrayRef>> {
-        Ok(self.table.columns(ids)?)
+        match &self.table {
+            Table::Keys(keys) => Ok(keys.columns(ids)?),
+            Table::Nested(nested) => nested.columns(ids),
+        }
     }
 
     /// The indexes of the key columns in a row.
@@ -109,7 +117,7 @@ impl KeyIds {
 
     /// All numbers are below this.
     pub fn id_bound(&self) -> usize {
-        self.table.id_bound()
+        self.numbers().id_bound()
     }
 
     /// The key columns in a table of a checkpoint.
@@ -120,23 +128,30 @@ impl KeyIds {
 
     /// Some keys as columns, and their key groups.
     pub fn keys(&self, ids: &[u32], key_group_count: u32) -> Result<(Vec<u32>, Vec<ArrayRef>)> {
-        let groups = ids.iter().map(|id| group_of(self.table.hash_of(*id), key_group_count)).collect();
-        Ok((groups, self.table.columns(ids)?))
+        let groups = ids.iter().map(|id| group_of(self.hash_of(*id), key_group_count)).collect();
+        Ok((groups, self.columns_of(ids)?))
     }
 
     /// Bytes of a key whose columns have no fixed width.
     pub fn bytes_of(&self, id: u32) -> usize {
-        self.table.bytes_of(id)
+        match &self.table {
+            Table::Keys(keys) => keys.bytes_of(id),
+            Table::Nested(nested) => nested.bytes_of(id),
+        }
     }
 
     /// Forgets a key. Its number will be given to another one.
     pub fn remove(&mut self, id: u32) {
-        self.table.remove(id);
+        self.generation += 1;
+        match &mut self.table {
+            Table::Keys(keys) => keys.remove(id),
+            Table::Nested(nested) => nested.remove(id),
+        }
     }
 
     /// Number of keys held.
     pub fn len(&self) -> usize {
-        self.table.len()
+        self.numbers().len()
     }
 
     /// Whether most keys were forgotten, so that a new table would need far less memory. With fewer ids than
@@ -147,31 +162,36 @@ impl KeyIds {
 
     /// Some of the keys, numbered anew in this order.
     pub fn select(&self, ids: &[u32]) -> Self {
-        let mut selected = self.new_like();
-        selected.table.intern_table(&self.table, ids, &mut selected.ids);
-        selected.ids.clear();
-        selected
+        let table = match &self.table {
+            Table::Keys(keys) => {
+                let mut selected = keys.new_like();
+                selected.intern_table(keys, ids, &mut Vec::new());
+                Table::Keys(Box::new(selected))
+            }
+            Table::Nested(nested) => Table::Nested(Box::new(nested.select(ids))),
+        };
+        KeyIds { generation: self.generation + 1, ..KeyIds::of(self.columns.clone(), table) }
     }
 
     /// Compares two keys in the order of Arrow's rows: null comes first.
     #[inline]
     pub fn compare(&self, a: u32, b: u32) -> Ordering {
-        self.table.compare(a, b)
+        match &self.table {
+            Table::Keys(keys) => keys.compare(a, b),
+            Table::Nested(nested) => nested.compare(a, b),
+        }
     }
 
     /// An empty numbering by the same columns.
     pub fn new_like(&self) -> Self {
-        KeyIds {
-            columns: self.columns.clone(),
-            table: self.table.new_like(),
-            outer: self.outer,
-            hashes: Vec::new(),
-            ids: Vec::new(),
-        }
+        self.select(&[])
     }
 
     /// Bytes held, roughly.
     pub fn size_bytes(&self) -> usize {
-        self.table.size_bytes()
+        match &self.table {
+            Table::Keys(keys) => keys.size_bytes(),
+            Table::Nested(nested) => nested.size_bytes(),
+        }
     }
 }

@@ -248,10 +248,30 @@ impl ByteKeys {
     }
 }
 
+/// Compares keys of the usual lengths as words that may overlap. A call of `memcmp` takes longer than finding
+/// them.
+#[inline(always)]
+fn are_equal(one: &[u8], other: &[u8]) -> bool {
+    #[inline(always)]
+    fn agree<const N: usize>(one: &[u8], other: &[u8], at: usize) -> bool {
+        one[at..].first_chunk::<N>() == other[at..].first_chunk::<N>()
+    }
+    match one.len() {
+        len if len != other.len() => false,
+        len @ 8..16 => agree::<8>(one, other, 0) & agree::<8>(one, other, len - 8),
+        len @ 16..=48 => {
+            agree::<16>(one, other, 0)
+                & agree::<16>(one, other, (len - 16) / 2)
+                & agree::<16>(one, other, len - 16)
+        }
+        _ => one == other,
+    }
+}
+
 impl<B: ByteRows> KeyStore<B> for ByteKeys {
     #[inline]
     fn is_equal(&self, id: u32, batch: &B, row: usize) -> bool {
-        self.get(id) == batch.bytes(row)
+        are_equal(self.get(id), batch.bytes(row))
     }
 
     #[inline]
@@ -306,5 +326,23 @@ fn one_pattern_per_number(column: &ArrayRef) -> ArrayRef {
                 .unary::<_, Float64Type>(|value| if value.is_nan() { f64::NAN } else { value + 0.0 }),
         ),
         _ => column.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::are_equal;
+
+    #[test]
+    fn every_byte_of_a_key_counts() {
+        for len in 0..70 {
+            let key = vec![7; len];
+            assert!(are_equal(&key, &key) && !are_equal(&key, &vec![7; len + 1]));
+            for at in 0..len {
+                let mut other = key.clone();
+                other[at] = 8;
+                assert!(!are_equal(&key, &other), "{at} of {len}");
+            }
+        }
     }
 }

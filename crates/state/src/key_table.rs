@@ -87,25 +87,24 @@ impl KeyEntries {
         ids: &mut Vec<u32>,
         mut kept_hashes: Option<&mut Vec<u64>>,
     ) {
-        ids.reserve(hashes.len());
-        for (chunk, hashes) in hashes.chunks(CHUNK).enumerate() {
+        let start = ids.len();
+        ids.resize(start + hashes.len(), NO_ID);
+        for (chunk, (hashes, ids)) in hashes.chunks(CHUNK).zip(ids[start..].chunks_mut(CHUNK)).enumerate() {
             let first = chunk * CHUNK;
             self.index.reserve(CHUNK);
-            let mut guesses = [0u64; CHUNK];
-            if self.index.is_large() {
-                for (guess, hash) in guesses.iter_mut().zip(hashes) {
-                    *guess = self.index.guess(*hash);
-                }
+            // Most keys are found at their homes. Which ones cannot be foreseen, so there is no branch on it:
+            // without a guess the first entry is compared.
+            let (mut guesses, mut missed, mut count) = ([0u64; CHUNK], [0u8; CHUNK], 0);
+            guesses.iter_mut().zip(hashes).for_each(|(guess, hash)| *guess = self.index.guess(*hash));
+            for (offset, ((hash, guess), id)) in hashes.iter().zip(&guesses).zip(&mut *ids).enumerate() {
+                let is_guessed;
+                (is_guessed, *id) = SlotIndex::guessed_or_first(*guess, *hash);
+                let is_equal = !self.index.is_empty() && store.is_equal(*id, batch, first + offset);
+                missed[count % CHUNK] = offset as u8;
+                count += usize::from(!(is_guessed & is_equal));
             }
-            for (offset, (hash, guess)) in hashes.iter().zip(guesses).enumerate() {
-                let row = first + offset;
-                if let Some(id) =
-                    SlotIndex::guessed_id(guess, *hash).filter(|id| store.is_equal(*id, batch, row))
-                {
-                    ids.push(id);
-                    continue;
-                }
-                ids.push(self.intern_row(store, batch, row, *hash, &mut kept_hashes));
+            for offset in missed[..count].iter().map(|offset| usize::from(*offset)) {
+                ids[offset] = self.intern_row(store, batch, first + offset, hashes[offset], &mut kept_hashes);
             }
         }
     }
@@ -142,7 +141,7 @@ impl KeyEntries {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn intern_row<B: ?Sized, S: KeyStore<B>>(
         &mut self,
         store: &mut S,
@@ -230,19 +229,9 @@ impl KeyTable {
         Ok(KeyTable { types: types.to_vec(), keys, entries: KeyEntries::default() })
     }
 
-    /// As [`KeyTable::new`], for an owner with hashes of its own: the table never computes one again.
-    pub(crate) fn keeping_hashes(types: &[DataType]) -> Result<KeyTable, NotAKey> {
-        let table = KeyTable::new(types)?;
-        let [one] = types else { return Ok(table) };
-        let encoded = EncodedKeys::new(types).map_err(|_| NotAKey(one.clone()))?;
-        Ok(KeyTable { keys: Keys::Encoded(Box::new(encoded), Vec::new()), ..table })
-    }
-
     /// Makes an empty table for the same key columns.
     pub fn new_like(&self) -> KeyTable {
-        let new =
-            if matches!(self.keys, Keys::Encoded(..)) { KeyTable::keeping_hashes } else { KeyTable::new };
-        new(&self.types).expect("the types were keys before")
+        KeyTable::new(&self.types).expect("the types were keys before")
     }
 
     /// Number of keys held.
@@ -296,6 +285,21 @@ impl KeyTable {
             }
         }
         Ok(())
+    }
+
+    /// As [`KeyTable::intern`], for a table of one column of whole numbers without nulls.
+    pub(crate) fn intern_words(&mut self, words: &[i64], ids: &mut Vec<u32>) {
+        let Keys::Words(store) = &mut self.keys else { panic!("the keys are no words") };
+        let hashes: Vec<u64> = words.iter().map(|word| mix(*word as u64)).collect();
+        ids.clear();
+        self.entries.intern(store, words, &hashes, ids, None);
+    }
+
+    /// A key of [`KeyTable::intern_words`].
+    #[inline]
+    pub(crate) fn word_of(&self, id: u32) -> i64 {
+        let Keys::Words(store) = &self.keys else { panic!("the keys are no words") };
+        store.values[id as usize]
     }
 
     /// Whether [`KeyTable::find`] works for these keys. Keys of several columns must be encoded first.

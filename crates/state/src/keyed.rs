@@ -241,16 +241,11 @@ impl<C: KeyedColumns> KeyedMemory<C> {
     pub fn last_rows(&mut self) -> Vec<(u32, u32)> {
         let KeyedMemory { keys, row_of_key, .. } = self;
         row_of_key.resize(keys.id_bound(), NO_ROW);
-        let mut touched: Vec<u32> = Vec::new();
-        for (row, id) in (0u32..).zip(keys.ids()) {
-            if std::mem::replace(&mut row_of_key[*id as usize], row) == NO_ROW {
-                touched.push(*id);
-            }
-        }
-        let row_of = |id: u32| (std::mem::replace(&mut row_of_key[id as usize], NO_ROW), id);
-        let mut rows: Vec<(u32, u32)> = touched.into_iter().map(row_of).collect();
-        rows.sort_unstable();
-        rows
+        let rows = || (0u32..).zip(keys.ids().iter().copied());
+        rows().for_each(|(row, id)| row_of_key[id as usize] = row);
+        let last: Vec<(u32, u32)> = rows().filter(|(row, id)| row_of_key[*id as usize] == *row).collect();
+        last.iter().for_each(|(_, id)| row_of_key[*id as usize] = NO_ROW);
+        last
     }
 
     /// The keys of which something is kept.
@@ -291,6 +286,19 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     /// **Errors**: the store cannot read.
     pub fn load(&mut self, records: &RecordBatch) -> Result<()> {
         self.load_blind(records)?;
+        self.load_from_disk()
+    }
+
+    /// As [`KeyedAccess::load`], for entries [within](KeyIds::within) keys. Each is given by the id that its
+    /// key has in another table, always the same one, and by its value.
+    ///
+    /// **Errors**: the store cannot read.
+    pub fn load_within(&mut self, keys: (&KeyIds, &[u32]), values: &ArrayRef) -> Result<()> {
+        if self.state.is_restoring {
+            self.end_restore()?;
+        }
+        self.keys.intern_within(keys, values)?;
+        self.admit()?;
         self.load_from_disk()
     }
 
@@ -438,8 +446,11 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         drop(written);
         let (leaving, staying): (Vec<u32>, Vec<u32>) = memory.held_ids().partition(can_leave);
         // A new table for the keys that stay is a copy of them. Memory that is used up has no room for that
-        // when most keys stay.
-        if staying.len() > leaving.len() {
+        // when most keys stay. Nor may a hot key with long lists be copied whenever some small ones leave.
+        let bytes_of = |ids: &[u32]| ids.iter().map(|id| memory.bytes_of(*id)).sum::<usize>();
+        let staying_bytes = bytes_of(&staying);
+        if staying.len() > leaving.len() || (staying_bytes > LONG_BYTES && staying_bytes > bytes_of(&leaving))
+        {
             self.before_change(&leaving)?;
             leaving.into_iter().for_each(|id| self.forget(id));
         } else {
@@ -510,6 +521,8 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
 
 /// Writing keys to disk is worth it when they are at least one part in this many of all keys in memory.
 const WORTH_PART: usize = 16;
+/// Keys with more bytes take longer to copy than a batch takes.
+pub const LONG_BYTES: usize = 1 << 20;
 
 #[cfg(test)]
 mod tests;

@@ -37,6 +37,7 @@ mod byte_slices;
 mod error;
 mod id_set;
 mod key_store;
+mod nested_keys;
 mod sizes;
 
 pub use budget::{

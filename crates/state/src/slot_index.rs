@@ -119,6 +119,13 @@ impl SlotIndex {
         (guess != 0 && (guess >> 32) as u32 == hash as u32).then(|| id_of(guess))
     }
 
+    /// As [`SlotIndex::guessed_id`] without a branch: whether there is an id, and that id or 0.
+    #[inline]
+    pub(crate) fn guessed_or_first(guess: u64, hash: u64) -> (bool, u32) {
+        let agrees = (guess != 0) & ((guess >> 32) as u32 == hash as u32);
+        (agrees, std::hint::select_unpredictable(agrees, id_of(guess), 0))
+    }
+
     /// Finds the entry of `hash` for which `is_equal` holds.
     #[inline]
     pub fn find(&self, hash: u64, mut is_equal: impl FnMut(u32) -> bool) -> Option<u32> {
