@@ -129,11 +129,13 @@ impl LastByKey {
         let KeyedMemory { keys, columns: Newest { forgetting, order }, row_of_key, .. } = &mut *state;
         let ids = keys.ids();
         row_of_key.resize(keys.id_bound(), NO_ROW);
-        let mut newest: Vec<(u32, bool)> = Vec::new();
+        // For each row whether it is the newest of its key so far, and whether that key is new.
+        let mut taken = vec![(false, false); ids.len()];
         let take = |row: usize, id: u32, is_new: bool| {
-            if std::mem::replace(&mut row_of_key[id as usize], row as u32) == NO_ROW {
-                newest.push((id, is_new));
-            }
+            let before = std::mem::replace(&mut row_of_key[id as usize], row as u32);
+            let is_new =
+                if before == NO_ROW { is_new } else { std::mem::take(&mut taken[before as usize]).1 };
+            taken[row] = (true, is_new);
         };
         let columns = order.columns_of(records);
         let late = match forgetting {
@@ -147,10 +149,14 @@ impl LastByKey {
                 Vec::new()
             }
         };
-        for (id, _) in &mut newest {
-            *id = std::mem::replace(&mut row_of_key[*id as usize], NO_ROW);
+        let (mut newest, mut count) = (vec![(0, false); ids.len()], 0);
+        for ((row, id), (is_newest, is_new)) in (0u32..).zip(ids).zip(taken) {
+            row_of_key[*id as usize] = NO_ROW;
+            // No branch: which rows are the newest cannot be foreseen.
+            newest[count] = (row, is_new);
+            count += usize::from(is_newest);
         }
-        newest.sort_unstable();
+        newest.truncate(count);
         if !late.is_empty() {
             state.drop_unused_keys();
         }
@@ -183,7 +189,7 @@ impl Operator for LastByKey {
             return Ok(Progress::Done);
         }
         let kind = |is_new: bool| if is_new { ChangeKind::Insert } else { ChangeKind::UpdateAfter };
-        let kinds: Int8Array = newest.iter().map(|(_, is_new)| Some(kind(*is_new) as i8)).collect();
+        let kinds = Int8Array::from_iter_values(newest.iter().map(|(_, is_new)| kind(*is_new) as i8));
         let mut columns = if newest.len() == batch.num_rows() {
             batch.records.columns().to_vec()
         } else {
