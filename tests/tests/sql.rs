@@ -138,9 +138,11 @@ fn nexmark_gives_the_hashes_of_flink() {
         let script = nexmark(query, EVENTS, rate);
         let (found, expected) = (rows_and_hash(&script, mode)?, (inserts - retracts, hash));
         let straight = |parallelism| rows_and_hash(&script, Mode::straight(parallelism));
-        // Which of the rows that tie are kept depends on their order of arrival.
+        // Which of the rows that tie are kept depends on their order of arrival. At the slow rate no two bids
+        // have the same time.
+        let has_tied_times = query == "q18" && rate > 1000;
         let is_right = found == expected
-            || found.0 == expected.0 && (query == "q18" || query == "q19" && straight(1)? != straight(3)?);
+            || found.0 == expected.0 && (has_tied_times || query == "q19" && straight(1)? != straight(3)?);
         let (rows, hash) = found;
         let difference = format!("{rows} lines, expected {}; hash {hash:016x}", expected.0);
         if is_right { Ok(()) } else { Err(difference) }
