@@ -128,7 +128,7 @@ impl Operator for FinalRows {
         let (orders, encoded) = (self.format.orders(&rows)?, self.format.codec.encode_columns(&rows)?);
         let (signs, mut unmatched, mut shorter) = (signs(&batch), Vec::new(), Vec::new());
         for (row, id) in keys.ids().iter().enumerate() {
-            let (order, bytes) = (orders.get(row), encoded.row(row).data());
+            let (order, bytes) = (orders.get(row), encoded.row(row));
             if signs.get(row) != Some(&-1) {
                 columns.contents.add(*id, order, bytes);
                 continue;

@@ -42,6 +42,7 @@ pub mod newest_rows;
 mod bad_rows;
 #[cfg(test)]
 mod cut_runs;
+mod drained;
 mod kept_rows;
 mod long_rows;
 mod mini_batch;

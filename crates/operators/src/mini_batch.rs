@@ -5,7 +5,7 @@
 //! between the results of then and now. A flush comes
 //!
 //! ```text
-//! by the clock       flush_interval after the first row since the last one
+//! by the clock       flush_interval after the first row since the last one; later if it would take long
 //! by size            when too many keys are dirty
 //! at a barrier       so that what was emitted always follows from the state of a checkpoint
 //! at a watermark     at which a dirty key may expire, and at the last one
@@ -24,6 +24,7 @@ use weir_state::layout::RestoredTables;
 use weir_state::{FrozenTable, StateTable};
 
 use crate::bad_rows::bad_rows;
+use crate::drained::Drained;
 
 /// A retraction has found no row to take back.
 const BAD_RETRACTION: &str = "bad-record-retraction";
@@ -35,6 +36,11 @@ pub(crate) trait Folded: Send + 'static {
 
     /// Whether so much is dirty that a flush must not wait.
     fn is_full(&mut self) -> bool;
+
+    /// How long the next flush has to wait, whatever the interval is, so that flushes leave time for rows.
+    fn least_interval(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// One step of a flush: some changes, perhaps none. `None` when the flush is over.
     fn next_changes(&mut self) -> Result<Option<RecordBatch>>;
@@ -64,6 +70,7 @@ pub(crate) fn create(folded: impl Folded, folding: &Folding, context: &OperatorC
         is_flushing: false,
         watermark: EventTime::MIN,
         is_watermark_held: false,
+        drained: Drained::new(),
         origin_us: context.clock.wall_unix_us(),
         expired_count: 0,
         clock: Arc::clone(&context.clock),
@@ -98,6 +105,7 @@ struct MiniBatch<F> {
     watermark: EventTime,
     /// The watermark has not been passed on yet.
     is_watermark_held: bool,
+    drained: Drained,
     /// When the oldest folded row entered the job.
     origin_us: i64,
     expired_count: usize,
@@ -108,7 +116,8 @@ struct MiniBatch<F> {
 /// When the next flush has to come.
 #[derive(Clone, Copy)]
 struct FlushDue {
-    by_clock: Duration,
+    /// When the first row came.
+    since: Duration,
     /// No dirty key expires before this watermark.
     by_watermark: i64,
 }
@@ -154,16 +163,20 @@ impl<F: Folded> Operator for MiniBatch<F> {
         if self.due.is_none() {
             self.origin_us = batch.origin_us;
         }
-        let due = *self.due.get_or_insert(FlushDue {
-            by_clock: now + self.interval,
+        self.due.get_or_insert(FlushDue {
+            since: now,
             by_watermark: self.ttl_us.map_or(i64::MAX, |ttl_us| self.watermark.0.saturating_add(ttl_us)),
         });
         self.folded.apply(batch, out)?;
-        if due.by_clock <= now || self.folded.is_full() { self.flush(out) } else { Ok(Progress::Done) }
+        let is_due = self.wake_at().is_some_and(|due| due <= now);
+        if is_due || self.folded.is_full() { self.flush(out) } else { Ok(Progress::Done) }
     }
 
     fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
         (self.watermark, self.is_watermark_held) = (self.watermark.max(watermark), true);
+        if self.ttl_us.is_some() {
+            self.drained.pass(watermark);
+        }
         if watermark == EventTime::MAX {
             self.folded.finish()?;
             return self.flush(out);
@@ -180,7 +193,7 @@ impl<F: Folded> Operator for MiniBatch<F> {
     }
 
     fn wake_at(&self) -> Option<Duration> {
-        self.due.map(|due| due.by_clock)
+        self.due.map(|due| due.since + self.interval.max(self.folded.least_interval()))
     }
 
     fn on_wake(&mut self, out: &mut dyn Output) -> Result<Progress> {
@@ -196,7 +209,7 @@ impl<F: Folded> Operator for MiniBatch<F> {
     }
 
     fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
-        self.folded.freeze()
+        Ok(self.folded.freeze()?.into_iter().chain(self.drained.freeze()?).collect())
     }
 
     fn spill(&mut self) -> Result<()> {
@@ -206,7 +219,8 @@ impl<F: Folded> Operator for MiniBatch<F> {
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         self.watermark = watermark;
         let mut tables = RestoredTables::new(tables);
-        self.folded.restore(&mut tables, watermark)?;
+        let reached = self.drained.restore(&mut tables, watermark)?;
+        self.folded.restore(&mut tables, reached)?;
         Ok(tables.finish()?)
     }
 

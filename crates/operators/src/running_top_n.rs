@@ -5,21 +5,24 @@
 //! it shows then, and emits the difference. So a row that comes and is pushed out between two flushes is
 //! never emitted, and neither is a row that is replaced by an equal one. Only the last row of a key with a
 //! time to live is repeated: the operators behind this one forget rows of which they do not hear.
+//!
+//! So a flush takes as long as its partitions show rows, however few of them have changed. The longer a
+//! partition is, the rarer are its flushes: they take a bounded share of the time, and no more as it grows.
 
 mod partitions;
+mod short_lists;
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow_array::{Int8Array, Int64Array, RecordBatch, UInt32Array};
+use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch};
 use arrow_cast::display::array_value_to_string;
 use arrow_schema::SchemaRef;
-use arrow_select::take::take_arrays;
 use weir_core::batch::is_changing;
 use weir_core::{Batch, ChangeKind, Clock, EventTime};
-use weir_graph::updating::{self, OnConflict, Ties};
+use weir_graph::updating::{self, OnConflict, Rank, Ties};
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Result};
 use weir_state::layout::RestoredTables;
 use weir_state::{FrozenTable, KeyIds, KeyedMemory, steps};
@@ -27,13 +30,23 @@ use weir_state::{FrozenTable, KeyIds, KeyedMemory, steps};
 use crate::long_rows::BATCH_BYTES;
 use crate::mini_batch::{self, Folded, report_unmatched, signs};
 use crate::sorted_rows::{RowFormat, TieOrder};
-use crate::versioned::{TableKeys, VersionedState};
+use crate::versioned::{Contents, TableKeys, Versioned, VersionedState};
 
 use partitions::{Keeping, Partitions};
+use short_lists::ShortLists;
 
+/// Up to so many ranks, writing a list anew costs less than changing a tree.
+const SHORT_RANKS_MAX: i64 = if cfg!(test) { 2 } else { 16 };
+/// The threshold of a partition that is not known to be full.
+const OPEN: u128 = u128::MAX;
 /// A flush comes when this many partitions are dirty, or when the copies of their rows have this many bytes.
 const DIRTY_MAX: usize = if cfg!(test) { 6 } else { 16 * 1024 };
-const SHOWN_BYTES_MAX: usize = 32 << 20;
+const SHOWN_BYTES_MAX: usize = if cfg!(test) { 4096 } else { 32 << 20 };
+/// So many partitions may be hot. Their copies are no reason for a flush: they would be made again at once.
+const HOT_MAX: usize = 16;
+/// From so many shown rows on, a flush waits [`WAIT_PER_ROW`] for each: some times what it costs.
+const LONG_ROWS: usize = if cfg!(test) { 256 } else { 4096 };
+const WAIT_PER_ROW: Duration = Duration::from_micros(2);
 /// How long two rows may have the same key under `on_conflict: error`. A row and the retraction of the one
 /// that it replaces may come by different channels, so for a while both are there.
 const CONFLICT_PATIENCE: Duration = Duration::from_secs(60);
@@ -61,17 +74,29 @@ fn build(top: &updating::TopN, keeping: Keeping, context: &OperatorContext) -> R
     };
     let format = RowFormat::ordered_by(input, &top.order_by, ties)?;
     let format = Arc::new(if keeping == Keeping::Best { format.without_retractions() } else { format });
+    if keeping == Keeping::Best && top.rank == Rank::RowNumber && (1..=SHORT_RANKS_MAX).contains(&top.end()) {
+        return build_over(ShortLists::new(Arc::clone(&format), top), format, top, context);
+    }
+    build_over(Partitions::new(Arc::clone(&format), top, keeping), format, top, context)
+}
+
+fn build_over(
+    lists: impl Lists,
+    format: Arc<RowFormat>,
+    top: &updating::TopN,
+    context: &OperatorContext,
+) -> Result<Box<dyn Operator>> {
+    let input = &context.inputs[0];
     let (ids, ttl_us) = (KeyIds::new(&top.partition, input)?, top.folding.state_ttl);
     let keys = TableKeys { name: "partitions".to_owned(), ids, schema: input, ttl_us };
     let folded = RunningTopN {
-        state: VersionedState::new(keys, Partitions::new(Arc::clone(&format), top, keeping), context)?,
+        state: VersionedState::new(keys, lists, context)?,
+        repeats: repeats(top),
         format,
-        keeping,
         shown: ShownRows::default(),
         flushed: 0,
         ready: VecDeque::new(),
         is_upsert: top.is_upsert(),
-        repeats: ttl_us.is_some() && top.limit == 1 && ties == TieOrder::LastInFront,
         has_rank: top.rank_column.is_some(),
         is_finished: false,
         output: context.output.clone(),
@@ -81,10 +106,39 @@ fn build(top: &updating::TopN, keeping: Keeping, context: &OperatorContext) -> R
     Ok(mini_batch::create(folded, &top.folding, context))
 }
 
-struct RunningTopN {
-    state: VersionedState<Partitions>,
+/// Whether a row also replaces an equal one.
+fn repeats(top: &updating::TopN) -> bool {
+    top.folding.state_ttl.is_some() && top.limit == 1 && top.ties == Some(Ties::Last)
+}
+
+/// The rows of all partitions, in order.
+trait Lists: Contents {
+    /// Applies the rows of the batch that was loaded last. Before it changes what a clean partition shows, it
+    /// makes it dirty and adds that to `shown`. Returns the retractions that found nothing.
+    fn apply(
+        memory: &mut KeyedMemory<Versioned<Self>>,
+        rows: &[ArrayRef],
+        signs: &[i8],
+        shown: &mut ShownRows,
+    ) -> weir_state::Result<Vec<u32>>;
+
+    /// The rows of a partition that are in the result.
+    fn shown(&self, id: u32) -> impl Iterator<Item = Ranked<'_>>;
+
+    fn is_empty(&self, id: u32) -> bool;
+
+    /// A partition has changed and is clean again.
+    fn settle(&mut self, _id: u32) {}
+
+    /// A partition whose rows must not differ, and have done so for this long.
+    fn lasting_conflict(&mut self, _now: Duration, _patience: Duration) -> Option<u32> {
+        None
+    }
+}
+
+struct RunningTopN<L: Lists> {
+    state: VersionedState<L>,
     format: Arc<RowFormat>,
-    keeping: Keeping,
     shown: ShownRows,
     /// Dirty partitions that the current flush is done with.
     flushed: usize,
@@ -92,7 +146,6 @@ struct RunningTopN {
     ready: VecDeque<RecordBatch>,
     /// Whether a row replaces the one in its place, or is taken back before.
     is_upsert: bool,
-    /// Whether a row also replaces an equal one.
     repeats: bool,
     has_rank: bool,
     is_finished: bool,
@@ -111,16 +164,21 @@ struct ShownRows {
     rows: Vec<(i64, Range<usize>)>,
     /// The rows of each partition.
     partitions: Vec<Range<usize>>,
+    /// The most rows, and the most bytes, of one partition.
+    rows_max: usize,
+    bytes_max: usize,
 }
 
 impl ShownRows {
     fn push<'a>(&mut self, rows: impl Iterator<Item = Ranked<'a>>) {
-        let first = self.rows.len();
+        let (first, start) = (self.rows.len(), self.bytes.len());
         for (rank, row) in rows {
             self.rows.push((rank, self.bytes.len()..self.bytes.len() + row.len()));
             self.bytes.extend_from_slice(row);
         }
         self.partitions.push(first..self.rows.len());
+        self.rows_max = self.rows_max.max(self.rows.len() - first);
+        self.bytes_max = self.bytes_max.max(self.bytes.len() - start);
     }
 
     fn get(&self, place: usize) -> impl Iterator<Item = Ranked<'_>> {
@@ -156,6 +214,12 @@ fn differences<'a>(
     new: &mut [Ranked<'a>],
     changes: &mut Vec<(ChangeKind, Ranked<'a>)>,
 ) {
+    // Mostly the beginning or the end has stayed as it was.
+    let front = old.iter().zip(&*new).take_while(|(old, new)| old == new).count();
+    let (old, new) = (&mut old[front..], &mut new[front..]);
+    let back = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
+    let (old_end, new_end) = (old.len() - back, new.len() - back);
+    let (old, new) = (&mut old[..old_end], &mut new[..new_end]);
     if !old.is_empty() {
         old.sort_unstable();
         new.sort_unstable();
@@ -171,56 +235,7 @@ fn differences<'a>(
     }
 }
 
-impl RunningTopN {
-    /// Applies rows that are never taken back. Only those that are among the best at the end of the batch
-    /// are encoded.
-    fn offer(&mut self, batch: &Batch) -> Result<()> {
-        let mut state = self.state.open();
-        state.load(&batch.records)?;
-        let KeyedMemory { keys, columns, .. } = &mut *state;
-        columns.touch(keys.ids(), columns.newest() + 1, batch.event_times());
-        let rows = self.format.rows_of(batch.records.columns());
-        let (orders, mut placed) = (self.format.orders(&rows)?, Vec::new());
-        for (row, id) in (0u32..).zip(keys.ids()) {
-            let order = orders.get(row as usize);
-            if columns.contents.may_take(*id, order) {
-                if columns.mark_dirty(*id) {
-                    self.shown.push(columns.contents.shown(*id));
-                }
-                placed.push((row, columns.contents.place(*id, order)));
-            }
-        }
-        let kept = &mut columns.contents.rows;
-        placed.retain(|(_, placed)| kept.is_placed(*placed));
-        let indexes = UInt32Array::from_iter_values(placed.iter().map(|(row, _)| *row));
-        let encoded = self.format.codec.encode_columns(&take_arrays(&rows, &indexes, None)?)?;
-        placed.iter().zip(&encoded).for_each(|((_, placed), row)| kept.fill(*placed, row.data()));
-        Ok(())
-    }
-
-    /// Adds and takes back rows. Returns the retractions that found nothing.
-    fn change(&mut self, batch: &Batch) -> Result<Vec<u32>> {
-        let mut state = self.state.open();
-        state.load(&batch.records)?;
-        let KeyedMemory { keys, columns, .. } = &mut *state;
-        columns.touch(keys.ids(), columns.newest() + 1, batch.event_times());
-        let rows = self.format.rows_of(batch.records.columns());
-        let (orders, encoded) = (self.format.orders(&rows)?, self.format.codec.encode_columns(&rows)?);
-        let (signs, mut unmatched) = (signs(batch), Vec::new());
-        for (row, id) in keys.ids().iter().enumerate() {
-            if columns.mark_dirty(*id) {
-                self.shown.push(columns.contents.shown(*id));
-            }
-            let (order, bytes) = (orders.get(row), encoded.row(row).data());
-            if signs.get(row) != Some(&-1) {
-                columns.contents.rows.add(*id, order, bytes);
-            } else if !columns.contents.rows.take(*id, order, bytes) {
-                unmatched.push(row as u32);
-            }
-        }
-        Ok(unmatched)
-    }
-
+impl<L: Lists> RunningTopN<L> {
     /// Makes the changes of the next dirty partitions ready. Returns whether there were any.
     fn gather(&mut self) -> Result<bool> {
         let mut state = self.state.open();
@@ -258,8 +273,7 @@ impl RunningTopN {
         let ids = &ids[..self.flushed - first];
         state.before_change(ids)?;
         ids.iter().for_each(|id| state.columns.contents.settle(*id));
-        let empty: Vec<u32> =
-            ids.iter().copied().filter(|id| state.columns.contents.rows.len(*id) == 0).collect();
+        let empty: Vec<u32> = ids.iter().copied().filter(|id| state.columns.contents.is_empty(*id)).collect();
         state.remove(&empty)?;
         Ok(!ids.is_empty())
     }
@@ -276,19 +290,27 @@ impl RunningTopN {
     }
 }
 
-impl Folded for RunningTopN {
+impl<L: Lists> Folded for RunningTopN<L> {
     fn apply(&mut self, batch: Batch, out: &mut dyn Output) -> Result<()> {
-        if self.keeping == Keeping::Best {
-            return self.offer(&batch);
-        }
-        let unmatched = self.change(&batch)?;
+        let mut state = self.state.open();
+        state.load(&batch.records)?;
+        let KeyedMemory { keys, columns, .. } = &mut *state;
+        columns.touch(keys.ids(), columns.newest() + 1, batch.event_times());
+        let rows = self.format.rows_of(batch.records.columns());
+        let unmatched = L::apply(&mut state, &rows, &signs(&batch), &mut self.shown)?;
+        drop(state);
         report_unmatched(&batch, unmatched, out)
     }
 
-    /// A few long lists are no reason for a flush: they would be copied again with each batch.
     fn is_full(&mut self) -> bool {
-        let dirty = self.shown.partitions.len();
-        dirty >= DIRTY_MAX || (self.shown.bytes.len() >= SHOWN_BYTES_MAX && dirty > 16)
+        let ShownRows { bytes, partitions, rows_max, bytes_max, .. } = &self.shown;
+        partitions.len() >= DIRTY_MAX.max(*rows_max) || bytes.len() > SHOWN_BYTES_MAX.max(HOT_MAX * bytes_max)
+    }
+
+    fn least_interval(&self) -> Duration {
+        let ShownRows { rows, rows_max, .. } = &self.shown;
+        let hot_rows = if *rows_max < LONG_ROWS { 0 } else { rows.len().min(HOT_MAX * rows_max) };
+        WAIT_PER_ROW * u32::try_from(hot_rows).unwrap_or(u32::MAX)
     }
 
     fn next_changes(&mut self) -> Result<Option<RecordBatch>> {

@@ -1,11 +1,13 @@
 //! A multiset of rows per key, in an order (pure). `top_n` and `final_rows` keep whole rows in it, and
 //! `group_aggregate` the values of `min`, `max`, `first` and `last` that may be taken back.
 //!
-//! Rows and what they are ordered by are bytes in Arrow's row format, in which no row begins with another.
+//! Rows are bytes ([`codec`]). So are their orders, in Arrow's row format: none begins with another.
 //! The first 16 bytes of an order are a number in the tree, so most comparisons read nothing else.
 //!
 //! A retraction names a row. Where ties are sorted by their rows, it finds the row in the same tree. Where
 //! they are sorted by arrival, a second tree has the same entries by their rows.
+
+mod codec;
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -21,10 +23,11 @@ use weir_expr::order_item;
 use weir_operator_api::OperatorError;
 use weir_state::keyed::CopiedColumns;
 use weir_state::layout::Column;
-use weir_state::row_codec::RowCodec;
 use weir_state::{ByteColumn, ByteSlices, Result, SortedLists};
 
 use crate::versioned::Contents;
+
+use codec::EntryCodec;
 
 /// How rows with equal orders are sorted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,7 +45,7 @@ pub(crate) struct RowFormat {
     /// The indexes of the row's columns in the input.
     visible: Vec<usize>,
     fields: Fields,
-    pub(crate) codec: RowCodec,
+    pub(crate) codec: EntryCodec,
     order_columns: Vec<usize>,
     order: RowConverter,
     ties: TieOrder,
@@ -61,7 +64,7 @@ impl RowFormat {
             SortField::new_with_options(fields[*column].data_type().clone(), *options)
         };
         Ok(RowFormat {
-            codec: RowCodec::new(&Schema::new(fields.clone()))?,
+            codec: EntryCodec::new(&fields, ties)?,
             order_columns: order.iter().map(|(column, _)| *column).collect(),
             order: RowConverter::new(order.iter().map(sorted).collect())?,
             ties,
@@ -102,6 +105,31 @@ impl RowFormat {
     /// The columns of rows, of those of the input.
     pub(crate) fn rows_of(&self, input: &[ArrayRef]) -> Vec<ArrayRef> {
         self.visible.iter().map(|column| Arc::clone(&input[*column])).collect()
+    }
+
+    /// The columns of keys in a table.
+    pub(crate) fn table_columns(&self) -> Vec<Column> {
+        let rows = DataType::new_list(DataType::Struct(self.fields.clone()), true);
+        vec![Column::new("rows", rows), Column::new("counts", DataType::new_list(DataType::Int64, true))]
+    }
+
+    /// Those columns for keys with so many entries each.
+    pub(crate) fn copied(
+        self: &Arc<Self>,
+        lens: Vec<usize>,
+        rows: ByteSlices,
+        counts: Vec<i64>,
+    ) -> CopiedColumns {
+        let offsets = OffsetBuffer::<i32>::from_lengths(lens);
+        let format = Arc::clone(self);
+        Box::new(move || {
+            let rows = StructArray::try_new(format.fields.clone(), format.codec.decode(rows.iter())?, None)?;
+            let list = |values: ArrayRef| -> Result<ArrayRef> {
+                let item = Arc::new(Field::new_list_field(values.data_type().clone(), true));
+                Ok(Arc::new(ListArray::try_new(item, offsets.clone(), values, None)?))
+            };
+            Ok(vec![list(Arc::new(rows))?, list(Arc::new(Int64Array::from(counts)))?])
+        })
     }
 
     /// What some rows are ordered by.
@@ -158,7 +186,7 @@ impl Orders {
 pub(crate) struct Order<'a> {
     /// The first 16 bytes, filled up with zeros.
     pub(crate) prefix: u128,
-    rest: &'a [u8],
+    pub(crate) rest: &'a [u8],
 }
 
 /// An entry whose row is still to be set.
@@ -378,8 +406,7 @@ impl SortedRows {
 /// In a table a key has two lists: its entries in order, and their counts.
 impl Contents for SortedRows {
     fn columns(&self) -> Result<Vec<Column>> {
-        let rows = DataType::new_list(DataType::Struct(self.format.fields.clone()), true);
-        Ok(vec![Column::new("rows", rows), Column::new("counts", DataType::new_list(DataType::Int64, true))])
+        Ok(self.format.table_columns())
     }
 
     fn resize(&mut self, bound: usize) {
@@ -410,16 +437,7 @@ impl Contents for SortedRows {
             rows.push(entry.row);
             counts.push(entry.count);
         }
-        let offsets = OffsetBuffer::<i32>::from_lengths(ids.iter().map(|id| self.len(*id)));
-        let format = Arc::clone(&self.format);
-        Ok(Box::new(move || {
-            let rows = StructArray::try_new(format.fields.clone(), format.codec.decode(rows.iter())?, None)?;
-            let list = |values: ArrayRef| -> Result<ArrayRef> {
-                let item = Arc::new(Field::new_list_field(values.data_type().clone(), true));
-                Ok(Arc::new(ListArray::try_new(item, offsets.clone(), values, None)?))
-            };
-            Ok(vec![list(Arc::new(rows))?, list(Arc::new(Int64Array::from(counts)))?])
-        }))
+        Ok(self.format.copied(ids.iter().map(|id| self.len(*id)).collect(), rows, counts))
     }
 
     fn restore(&mut self, ids: &[u32], columns: &[ArrayRef]) -> Result<()> {
@@ -430,7 +448,7 @@ impl Contents for SortedRows {
             for at in 0..len {
                 // Ties come again in the order in which they came.
                 let row = start + if self.format.ties == TieOrder::LastInFront { len - 1 - at } else { at };
-                self.add_counted(*id, orders.get(row), encoded.row(row).data(), counts.value(row));
+                self.add_counted(*id, orders.get(row), encoded.row(row), counts.value(row));
             }
             start += len;
         }

@@ -31,6 +31,8 @@ use crate::kept_rows::aging::Aging;
 const UNDATED: i64 = i64::MAX;
 /// The place of a key that is not in the list of dirty keys.
 const CLEAN: u32 = u32::MAX;
+/// A key that one of the last so many batches had would soon have to be read from disk again.
+const HOT_BATCHES: i64 = 8;
 
 /// What an operator keeps of keys, by their ids.
 pub(crate) trait Contents: Send + Sized + 'static {
@@ -60,6 +62,11 @@ pub(crate) trait Contents: Send + Sized + 'static {
 
     /// Whether a key has to stay in memory.
     fn is_pinned(&self, _id: u32) -> bool {
+        false
+    }
+
+    /// Whether a key takes so long to write and read that it stays in memory while it gets rows.
+    fn is_long(&self, _id: u32) -> bool {
         false
     }
 
@@ -224,7 +231,8 @@ impl<C: Contents> KeyedColumns for Versioned<C> {
     }
 
     fn can_spill(&self, id: u32) -> bool {
-        self.place_of(id) == CLEAN && !self.contents.is_pinned(id)
+        let is_hot = self.version(id) > self.newest - HOT_BATCHES && self.contents.is_long(id);
+        self.place_of(id) == CLEAN && !self.contents.is_pinned(id) && !is_hot
     }
 
     fn unspillable_max(&self) -> usize {

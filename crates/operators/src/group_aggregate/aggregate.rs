@@ -184,9 +184,9 @@ impl Aggregate for BestValues {
         let (values, format) = (std::slice::from_ref(argument_of(input)?), self.0.format());
         let (orders, encoded) = (format.orders(values)?, format.codec.encode_columns(values)?);
         for_each_counted(ids.len(), input, |row| match signs[row] {
-            1 => self.0.add(ids[row], orders.get(row), encoded.row(row).data()),
+            1 => self.0.add(ids[row], orders.get(row), encoded.row(row)),
             // A value that is not there leaves the others as they are.
-            -1 => _ = self.0.take(ids[row], orders.get(row), encoded.row(row).data()),
+            -1 => _ = self.0.take(ids[row], orders.get(row), encoded.row(row)),
             _ => {}
         });
         Ok(())

@@ -10,7 +10,7 @@ use arrow_schema::{DataType, Schema};
 use weir_core::batch::is_changing;
 use weir_operator_api::Result;
 use weir_state::StateError;
-use weir_state::keyed::CopiedColumns;
+use weir_state::keyed::{CopiedColumns, LONG_BYTES};
 use weir_state::layout::Column;
 
 use super::aggregate::{self, Aggregate};
@@ -129,5 +129,9 @@ impl Contents for Groups {
 
     fn bytes_of(&self, id: u32) -> usize {
         self.aggregates.iter().map(|aggregate| size_of::<i64>() + aggregate.bytes_of(id)).sum()
+    }
+
+    fn is_long(&self, id: u32) -> bool {
+        self.bytes_of(id) > LONG_BYTES
     }
 }

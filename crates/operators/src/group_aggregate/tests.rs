@@ -254,3 +254,33 @@ fn result_that_stays_the_same_is_repeated_if_there_is_a_time_to_live() {
     // New rows cannot be repeated.
     assert_eq!(found(", state_ttl: 5 s"), "> end\n");
 }
+
+#[test]
+fn forgotten_group_on_disk_does_not_come_back_after_a_drain() {
+    let planned = operator(APPENDING, &format!("{SUMS}, state_ttl: 5 s, flush_interval: 0 s"));
+    let mut running = runner(&planned, 100);
+    // Young keys keep the files of the old one alive.
+    let young: String = (0..20).map(|key| format!(" | k{key} 1 14")).collect();
+    running.run(&format!("rows a 1 1{young}"));
+    running.operator().spill().expect("the store is there");
+    running.run("rows a 2 2\nwm 10\nwm max");
+    let tables = running.snapshot();
+    let going_on = |planned, tables: &[_]| {
+        let mut running = runner(planned, 100);
+        running.restore(tables.to_vec(), weir_core::EventTime::MIN).expect("it is the same operator");
+        running.run("rows a 4 15 | k0 4 15\nend")
+    };
+    let found = going_on(&planned, &tables);
+    assert!(found.contains("main +I a 4 1\n  main +U k0 5 2\n"), "{found}");
+    // The rows on disk have it still.
+    assert!(going_on(&planned, &tables[..2]).contains("main +U a 5 2\n"));
+    assert!(going_on(&operator(APPENDING, SUMS), &tables).contains("main +U k0 5 2\n"));
+}
+
+#[test]
+fn distinct_value_that_is_not_there_cannot_go_whichever_batch_follows() {
+    for rows in ["a 2 1 3 | a 2 1 0", "a 2 1 3\nrows a 2 1 0"] {
+        let found = transcript(UPDATING, SUMS, &format!("rows a 1 1 0 | a 1 1 0\nrows {rows}\nend"));
+        assert!(found.ends_with("main +I a 2 2\n"), "{found}");
+    }
+}

@@ -3,23 +3,23 @@
 //!
 //! Where no row is taken back, a row behind the last rank never comes forward again, and is dropped. A full
 //! partition has a threshold, the beginning of the order of its last row: one comparison of numbers rejects
-//! most rows.
+//! most rows. Where all rows are kept, the threshold is that of the first row behind the last rank: rows
+//! behind it come and go unseen.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow_array::ArrayRef;
+use arrow_array::{ArrayRef, UInt32Array};
+use arrow_select::take::take_arrays;
 use weir_graph::updating::{Rank, TopN};
-use weir_state::Result;
-use weir_state::keyed::CopiedColumns;
+use weir_state::keyed::{CopiedColumns, LONG_BYTES};
 use weir_state::layout::Column;
+use weir_state::{KeyedMemory, Result};
 
+use super::{Lists, OPEN, Ranked, ShownRows, repeats};
 use crate::sorted_rows::{Order, Placed, RowFormat, SortedRows, TieOrder};
-use crate::versioned::Contents;
-
-/// The threshold of a partition that is not known to be full.
-const OPEN: u128 = u128::MAX;
+use crate::versioned::{Contents, Versioned};
 
 /// Which rows are kept.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,12 +33,14 @@ pub(super) enum Keeping {
 }
 
 pub(super) struct Partitions {
-    pub(super) rows: SortedRows,
+    rows: SortedRows,
     thresholds: Vec<u128>,
     /// Partitions with rows that differ, and when that was first noticed.
     conflicts: BTreeMap<u32, Option<Duration>>,
     keeping: Keeping,
     rank: Rank,
+    /// Whether a partition is emitted whenever it got rows.
+    repeats: bool,
     /// The ranks after `offset` and up to `end` are shown.
     offset: i64,
     end: i64,
@@ -52,36 +54,36 @@ impl Partitions {
             conflicts: BTreeMap::new(),
             keeping,
             rank: top.rank,
+            repeats: repeats(top),
             offset: top.offset,
             end: top.end(),
         }
     }
 
-    /// The rows of a partition up to the last rank, with their ranks.
-    fn ranked(&self, id: u32) -> impl Iterator<Item = (i64, &[u8])> {
+    /// All rows of a partition, with their ranks.
+    fn all_ranked(&self, id: u32) -> impl Iterator<Item = (i64, Order<'_>, &[u8])> {
         let rows =
             self.rows.entries(id).flat_map(|entry| (0..entry.count).map(move |_| (entry.order, entry.row)));
         let (mut before, mut rank) = (None, 0);
-        let ranked = (1i64..).zip(rows).map(move |(number, (order, row))| {
+        (1i64..).zip(rows).map(move |(number, (order, row))| {
             let is_tie = before.replace(order) == Some(order);
             rank = match self.rank {
                 Rank::Rank | Rank::DenseRank if is_tie => rank,
                 Rank::RowNumber | Rank::Rank => number,
                 Rank::DenseRank => rank + 1,
             };
-            (rank, row)
-        });
-        ranked.take_while(|(rank, _)| *rank <= self.end)
+            (rank, order, row)
+        })
     }
 
-    /// The rows of a partition that are in the result.
-    pub(super) fn shown(&self, id: u32) -> impl Iterator<Item = (i64, &[u8])> {
-        self.ranked(id).skip_while(|(rank, _)| *rank <= self.offset)
+    /// The rows of a partition up to the last rank, with their ranks.
+    fn ranked(&self, id: u32) -> impl Iterator<Item = (i64, &[u8])> {
+        self.all_ranked(id).map_while(|(rank, _, row)| (rank <= self.end).then_some((rank, row)))
     }
 
     /// Whether a row with this order may be among the best.
     #[inline]
-    pub(super) fn may_take(&self, id: u32, order: Order<'_>) -> bool {
+    fn may_take(&self, id: u32, order: Order<'_>) -> bool {
         let threshold = self.thresholds[id as usize];
         if order.prefix != threshold || threshold == OPEN {
             return order.prefix <= threshold;
@@ -90,9 +92,16 @@ impl Partitions {
         self.rows.last_order(id).is_none_or(|last| order < last || (takes_ties && order == last))
     }
 
+    /// Whether a row with this order may come or go and change no rank that is shown. Only where all rows are
+    /// kept, and for a partition that is clean.
+    #[inline]
+    fn is_hidden(&self, id: u32, order: Order<'_>) -> bool {
+        order.prefix > self.thresholds[id as usize] && !self.repeats
+    }
+
     /// Gives a row its place, and drops rows that it has pushed out.
     #[inline]
-    pub(super) fn place(&mut self, id: u32, order: Order<'_>) -> Placed {
+    fn place(&mut self, id: u32, order: Order<'_>) -> Placed {
         let placed = self.rows.place(id, order);
         let len = self.rows.len(id) as i64;
         // To find the last rank among ties takes a walk, so it is done when a list has doubled.
@@ -122,12 +131,78 @@ impl Partitions {
         let last = self.rows.last_order(id).filter(|_| reached >= self.end);
         self.thresholds[id as usize] = last.map_or(OPEN, |last| last.prefix);
     }
+}
 
-    /// A partition has changed and is clean again.
-    pub(super) fn settle(&mut self, id: u32) {
+/// Applies rows that are never taken back. Only those that are among the best at the end of the batch are
+/// encoded.
+fn offer(
+    columns: &mut Versioned<Partitions>,
+    ids: &[u32],
+    rows: &[ArrayRef],
+    shown: &mut ShownRows,
+) -> Result<()> {
+    let (orders, mut placed) = (columns.contents.rows.format().orders(rows)?, Vec::new());
+    for (row, id) in (0u32..).zip(ids) {
+        let order = orders.get(row as usize);
+        if columns.contents.may_take(*id, order) {
+            if columns.mark_dirty(*id) {
+                shown.push(columns.contents.shown(*id));
+            }
+            placed.push((row, columns.contents.place(*id, order)));
+        }
+    }
+    let kept = &mut columns.contents.rows;
+    placed.retain(|(_, placed)| kept.is_placed(*placed));
+    let indexes = UInt32Array::from_iter_values(placed.iter().map(|(row, _)| *row));
+    let encoded = kept.format().codec.encode_columns(&take_arrays(rows, &indexes, None)?)?;
+    placed.iter().enumerate().for_each(|(at, (_, placed))| kept.fill(*placed, encoded.row(at)));
+    Ok(())
+}
+
+impl Lists for Partitions {
+    fn apply(
+        memory: &mut KeyedMemory<Versioned<Self>>,
+        rows: &[ArrayRef],
+        signs: &[i8],
+        shown: &mut ShownRows,
+    ) -> Result<Vec<u32>> {
+        let KeyedMemory { keys, columns, .. } = memory;
+        if columns.contents.keeping == Keeping::Best {
+            return offer(columns, keys.ids(), rows, shown).map(|()| Vec::new());
+        }
+        let (format, mut unmatched) = (columns.contents.rows.format(), Vec::new());
+        let (orders, encoded) = (format.orders(rows)?, format.codec.encode_columns(rows)?);
+        for (row, id) in keys.ids().iter().enumerate() {
+            let (order, bytes) = (orders.get(row), encoded.row(row));
+            if !columns.contents.is_hidden(*id, order) && columns.mark_dirty(*id) {
+                shown.push(columns.contents.shown(*id));
+            }
+            if signs.get(row) != Some(&-1) {
+                columns.contents.rows.add(*id, order, bytes);
+            } else if !columns.contents.rows.take(*id, order, bytes) {
+                unmatched.push(row as u32);
+            }
+        }
+        Ok(unmatched)
+    }
+
+    fn shown(&self, id: u32) -> impl Iterator<Item = Ranked<'_>> {
+        self.ranked(id).skip_while(|(rank, _)| *rank <= self.offset)
+    }
+
+    fn is_empty(&self, id: u32) -> bool {
+        self.rows.len(id) == 0
+    }
+
+    fn settle(&mut self, id: u32) {
         match self.keeping {
             Keeping::Best if self.rank != Rank::RowNumber => self.prune(id),
-            Keeping::Best | Keeping::All => {}
+            Keeping::Best => {}
+            Keeping::All => {
+                let has_more = self.rows.len(id) as i64 > self.end;
+                let hidden = has_more.then(|| self.all_ranked(id).find(|(rank, ..)| *rank > self.end));
+                self.thresholds[id as usize] = hidden.flatten().map_or(OPEN, |(_, order, _)| order.prefix);
+            }
             Keeping::AllAndConflicts if self.rows.has_different_rows(id) => {
                 _ = self.conflicts.entry(id).or_default()
             }
@@ -135,8 +210,7 @@ impl Partitions {
         }
     }
 
-    /// A partition whose rows have differed for this long.
-    pub(super) fn lasting_conflict(&mut self, now: Duration, patience: Duration) -> Option<u32> {
+    fn lasting_conflict(&mut self, now: Duration, patience: Duration) -> Option<u32> {
         self.conflicts
             .iter_mut()
             .find_map(|(id, since)| (*since.get_or_insert(now) + patience <= now).then_some(*id))
@@ -192,6 +266,10 @@ impl Contents for Partitions {
 
     fn is_pinned(&self, id: u32) -> bool {
         self.conflicts.contains_key(&id)
+    }
+
+    fn is_long(&self, id: u32) -> bool {
+        self.bytes_of(id) > LONG_BYTES
     }
 
     fn pinned_count(&self) -> usize {

@@ -258,3 +258,49 @@ fn last_row_of_a_key_is_repeated_if_there_is_a_time_to_live() {
     assert_eq!(found("ties: first, state_ttl: 5 s"), "> end\n");
     assert_eq!(found("ties: last"), "> end\n");
 }
+
+/// A line of a script with a row for each value.
+fn rows_of(key: &str, values: std::ops::Range<i32>, rest: &str) -> String {
+    let rows: Vec<String> = values.map(|value| format!("{key} {value} {rest}")).collect();
+    format!("rows {}", rows.join(" | "))
+}
+
+/// Each flush copies and compares the whole partition. With one for each batch that took quadratic time.
+#[test]
+fn long_partition_is_not_flushed_with_each_batch() {
+    let settings = "kind: top_n, partition: [k], order_by: [v], limit: 1000, flush_interval: 0 s";
+    let mut runner = runner(&operator(APPENDING, settings), 1000);
+    assert_eq!(runner.run(&rows_of("hot", 0..500, "1")).matches("+I").count(), 500);
+    for round in 0..10 {
+        let found = runner.run(&format!("rows hot {round} 2 | cold{round} 1 2"));
+        assert!(!found.contains("main"), "{found}");
+    }
+    assert_eq!(runner.run("clock 0.002").matches("+I").count(), 20);
+    assert!(runner.run("rows cold 1 3").contains("+I"));
+}
+
+#[test]
+fn rows_behind_the_last_rank_come_and_go_without_a_copy() {
+    let mut runner = runner(&operator(UPDATING, "kind: top_n, order_by: [v], limit: 20"), 100);
+    runner.run(&format!("{}\nclock 1\nrows a 29 1 3", rows_of("a", 0..30, "1 0")));
+    let before = runner.operator().state_bytes();
+    runner.run("rows a 29 1 0\nclock 1");
+    assert_eq!(runner.operator().state_bytes(), before);
+    let found = runner.run("rows a 20 1 3 | a 21 1 3 | a 0 1 3\nclock 1");
+    assert!(found.contains("main -D a 0 1\n  main +I a 22 1\n"), "{found}");
+}
+
+/// It would be written and read as a whole after each flush.
+#[test]
+fn long_partition_goes_to_disk_only_when_it_gets_no_rows() {
+    let settings = "kind: top_n, partition: [k], order_by: [v], flush_interval: 0 s";
+    let mut runner =
+        runner(&operator("k STRING, v BIGINT, text STRING, __weir_change TINYINT NOT NULL", settings), 100);
+    runner.run(&rows_of("hot", 0..11, &format!("{} 0", "x".repeat(100_000))));
+    let sizes = [0, 8].map(|batches| {
+        runner.run(&"rows cold 1 x 0\n".repeat(batches));
+        runner.operator().spill().expect("the store is there");
+        runner.operator().state_bytes()
+    });
+    assert!(sizes[0] > 1_000_000 && sizes[1] < 100_000, "{sizes:?}");
+}
