@@ -97,6 +97,16 @@ fn on_arrival_an_old_row_counts_as_of_the_newest_time() {
 }
 
 #[test]
+fn filter_guards_its_argument() {
+    let calls = ["sum(100 / v) FILTER (WHERE v <> 0) AS s; rows 5"];
+    let transcript = runner(INPUT, &calls, &[], 9).run("rows a 1 1 | a 0 2 | a 2 3\nwm max");
+    assert!(
+        transcript.contains("main a 0 2 100\n  main a 2 3 150") && !transcript.contains("bad"),
+        "{transcript}"
+    );
+}
+
+#[test]
 fn sums_of_floats_keep_nothing_of_rows_that_have_left() {
     let calls = ["sum(f) AS s; rows 1", "sum(DISTINCT f) AS u; rows 1", "sum(d) AS e; rows 1"];
     let script = "rows a 1e30 -0.01 1 | a 1e15 -1.28 2 | a 0.5 1.28 3 | a 0.25 - 4 | a 0.25 - 5\nwm max";

@@ -339,3 +339,74 @@ fn open_starts_take_rows_together() {
     let transcript = run(&mut case.runner(8192), &format!("rows {}\nwm max", rows.join("|")));
     assert!(transcript.ends_with("main a 9999\n  wm max\n"));
 }
+
+#[test]
+fn bounded_loop_of_flink_keeps_rows_from_what_follows_also_when_it_is_full() {
+    let firsts = |preference: &str| {
+        let settings = format!(
+            "pattern: A{{1,2}} B\npreference: {preference}\ndefine.A: v < 5\nmeasures: FIRST(v) AS v"
+        );
+        let script = "rows a 1 1 | a 2 2 | a 3 3 | a 9 4\nwm max";
+        let transcript = run(&mut Case::new(INPUT, &settings).runner(100), script);
+        transcript.lines().filter_map(|line| line.strip_prefix("  main a ")).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!([firsts("standard"), firsts("flink")], ["1", "2"]);
+}
+
+/// Open matches are searched again after a restore, and when their key comes back from disk.
+#[test]
+fn failing_condition_of_an_open_match_is_reported_once() {
+    let settings = "pattern: A (B | D)* C\nwithin: 5 s\ndefine.A: v = 1\ndefine.B: 10 / (v - 1 - A.v) > 0
+        define.D: v < 9\ndefine.C: v = 9\nmeasures: count(*) AS n";
+    let script = "rows a 1 1 | a 2 2 | b 1 1 | b 2 2\nwm 2\nrows a 3 3\nwm 3\nrows a 9 4\nwm 4\nwm 9\nwm max";
+    let case = Case::new(INPUT, settings);
+    assert_eq!(run(&mut case.runner(100), script).matches("by zero").count(), 2);
+    case.with_cuts(|cuts| cuts.check_everywhere(script));
+}
+
+#[test]
+fn start_that_is_skipped_reports_nothing() {
+    let settings = "pattern: A B C\ndefine.B: 10 / (v - A.v) > 0\nmeasures: count(*) AS n";
+    let transcript = run(&mut Case::new(INPUT, settings).runner(100), "rows a 1 1 | a 2 2 | a 2 3\nwm max");
+    assert!(transcript.contains("main a 3") && !transcript.contains("bad"), "{transcript}");
+}
+
+#[test]
+fn argument_fails_only_for_rows_that_its_variable_may_take() {
+    let settings =
+        "pattern: A B\ndefine.A: v <> 0\ndefine.B: v = 0\nmeasures: sum(10 / (A.v * (A.v - 7))) AS s";
+    let script = "rows a 2 1 | a 0 2 | b 0 2 | b 7 3\nwm max";
+    let transcript = run(&mut Case::new(INPUT, settings).runner(100), script);
+    assert!(transcript.contains("main a -1"), "{transcript}");
+    assert!(transcript.matches("by zero").count() == 1 && transcript.contains("\"v\":7"), "{transcript}");
+}
+
+#[test]
+fn unmatched_row_has_no_measure_that_could_fail() {
+    let settings = "pattern: A\nrows: all_with_unmatched\ndefine.A: v = 1\nmeasures: 10 / count(*) AS q";
+    let transcript = run(&mut Case::new(INPUT, settings).runner(100), "rows a 1 1 | a 2 2\nwm max");
+    assert!(transcript.contains("main a 2 2 -") && !transcript.contains("bad"), "{transcript}");
+}
+
+/// The timer of such a key goes to and fro between `within` and the time to live.
+#[test]
+fn key_that_remembers_rows_leaves_no_timers_behind() {
+    let settings = "pattern: A B\nwithin: 1 s\ndefine.A: v > PREV(v)\ndefine.B: v < 0\nmeasures: B.v";
+    let (mut runner, mut sizes) = (Case::new(INPUT, settings).runner(100), Vec::new());
+    for round in 0..600 {
+        runner.run(&format!("rows a {round} {0}\nwm {0}\nwm {1}", round * 2, round * 2 + 1));
+        sizes.push(runner.operator().state_bytes());
+    }
+    assert_eq!(sizes[599], sizes[100]);
+}
+
+/// A task hears of a cancel only between two steps.
+#[test]
+fn long_search_without_results_is_done_in_steps() {
+    let settings =
+        "pattern: A B* C D\ndefine.C: v < 0\ndefine.D: v > A.v\nmeasures: count(*) AS n\nwithin: 1 h";
+    let rows: Vec<String> = (0..100).map(|time| format!("a 1 {time}")).collect();
+    let transcript =
+        Case::new(INPUT, settings).runner(1000).run(&format!("rows {}\nwm 9999", rows.join("|")));
+    assert!(transcript.matches("(more)").count() > 10, "{transcript}");
+}
