@@ -14,6 +14,8 @@ pub const TOUCHED: &str = "touched";
 
 /// Later than all times.
 const NO_TIMER: i64 = i64::MAX;
+/// Fewer outdated timers are not worth a new heap.
+const OUTDATED_MIN: usize = if cfg!(test) { 0 } else { 16 };
 
 /// Timers, any number for each id. Outdated ones fire too: their owner compares the time with its state.
 #[derive(Debug, Default)]
@@ -83,7 +85,16 @@ impl Expiry {
         if time < self.timers[slot] {
             self.timers[slot] = time;
             self.heap.set(id, time);
+            if self.heap.len() > 2 * self.timers.len() + OUTDATED_MIN {
+                self.drop_outdated();
+            }
         }
+    }
+
+    /// A key whose timer goes to and fro between a near and a far time leaves a far one behind each time.
+    #[cold]
+    fn drop_outdated(&mut self) {
+        self.heap = self.timers.iter().copied().zip(0..).filter(|(time, _)| *time != NO_TIMER).collect();
     }
 
     /// The next key whose timer is due at `now`. It has no timer afterwards.
