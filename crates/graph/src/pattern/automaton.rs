@@ -88,6 +88,8 @@ enum Node {
     Row(Label, usize),
     /// The first way is preferred. The second is closed to rows that fit the variables.
     Choice(usize, usize, Variables),
+    /// The way is closed to rows that fit the variables.
+    Unless(Variables, usize),
     /// A repetition beyond the least number begins.
     Begin(usize),
     /// It ends. It leaves by `exit` if it has taken no row.
@@ -154,6 +156,10 @@ impl Builder {
         let Quantifier { min, max, is_greedy } = quantifier;
         let kept = if self.is_flink && max != Some(1) { first_variables(term).0 } else { 0 };
         let mut next = exit;
+        // In Flink a greedy loop closes what follows to its rows also when it has no room for them.
+        if is_greedy && kept != 0 && max.is_some_and(|max| max > min) {
+            next = self.push(Node::Unless(kept, exit));
+        }
         for _ in 0..max.map_or(1, |max| max - min) {
             let choice = self.push(Node::Accept);
             let end = self.push(Node::End { again: if max.is_some() { next } else { choice }, exit });
@@ -200,6 +206,7 @@ impl Builder {
                 Node::Choice(first, second, kept) => {
                     ways.extend([(second, begun, unless | kept), (first, begun, unless)]);
                 }
+                Node::Unless(kept, next) => ways.push((next, begun, unless | kept)),
                 Node::Begin(body) => ways.push((body, begun + 1, unless)),
                 Node::End { again, .. } if begun == 0 => ways.push((again, 0, unless)),
                 Node::End { exit, .. } => ways.push((exit, begun - 1, unless)),
