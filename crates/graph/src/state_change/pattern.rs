@@ -5,8 +5,8 @@ use arrow_schema::Schema;
 
 use super::{Changes, list};
 use crate::Catalog;
-use crate::pattern::Pattern;
 use crate::pattern::navigation::{Condition, Formulas};
+use crate::pattern::{Pattern, RowsPerMatch};
 
 impl Changes<'_> {
     pub(super) fn pattern(
@@ -18,6 +18,11 @@ impl Changes<'_> {
         self.keys("partition", (&was.partition, &is.partition), (old, new));
         self.same("emit_early", &was.emits_early, &is.emits_early, bool::to_string);
         self.same("pattern", &was.variables, &is.variables, |names| format!("the variables {}", list(names)));
+        if was.rows == RowsPerMatch::One && is.rows != RowsPerMatch::One {
+            let reason = "state has only some columns of the rows of open matches, so it cannot give all \
+                          rows per match; give the operator a new uid";
+            self.add("rows", reason.to_owned());
+        }
         // Rows wait for the watermark with all their columns. Rows of matches have only some of them.
         self.rows((old, new));
         if !self.problems.is_empty() {

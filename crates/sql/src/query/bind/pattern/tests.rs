@@ -163,4 +163,8 @@ fn constants_may_change_with_a_savepoint_and_variables_may_not() {
         [("< 2", "< 2.5"), ("100", "50"), ("{3,}", "{4,9}"), ("'10'", "'20'"), ("B.v AS", "COUNT(*) AS")];
     assert_eq!(allowed.map(|(from, to)| refused(from, to)).concat(), "");
     assert_eq!([refused("S{3,} B", "B S{3,}"), refused("SUM(S.v) *", "")], ["pattern", "define.B"]);
+    let named = query.replace("SELECT *", "SELECT k, n");
+    let all_rows = named.replace("AS n", "AS n ALL ROWS PER MATCH");
+    let problems = state_changes(&plan(&named), &plan(&all_rows), &FakeConnectors);
+    assert!(problems.iter().any(|problem| problem.field == "rows"), "{problems:?}");
 }
