@@ -222,10 +222,13 @@ fn settings(clause: &Clause, sequences: &Sequences, expressions: &Expressions) -
         ("emit_timeout", Value::Bool(clause.emits_timeouts)),
         ("emit_early", Value::Bool(clause.emits_early)),
     ];
-    settings.extend(clause.skip.iter().map(|(words, target)| match target {
-        Some(target) => ("after_match_skip", text(format!("{words} {}", quoted(&target.value)))),
-        None => ("after_match_skip", text(*words)),
-    }));
+    let skip = match &clause.skip {
+        Some((words, Some(target))) => text(format!("{words} {}", quoted(&target.value))),
+        Some((words, None)) => text(*words),
+        // Flink's default. That of the standard, and of the operator, is past the last row.
+        None => text("to next row"),
+    };
+    settings.push(("after_match_skip", skip));
     let nothing = [Value::List(Vec::new()), Value::Map(BTreeMap::new()), Value::Bool(false)];
     settings.retain(|(_, value)| !nothing.contains(value));
     settings

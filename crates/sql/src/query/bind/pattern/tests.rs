@@ -77,6 +77,7 @@ fn time_of_a_match_is_a_time_attribute() {
     expect![[r#"
         n BIGINT
         file_source watermark processing_time project pattern filter project window project
+        after_match_skip: to next row
         define: {B: (v > 0)}
         emit_timeout: true
         measures: [match_rowtime() AS found]
@@ -95,6 +96,7 @@ fn provisional_matches_are_upserts() {
     expect![[r#"
         k INT, found TIMESTAMP_LTZ(3), match_id STRING, is_final BOOLEAN
         file_source watermark project pattern project
+        after_match_skip: to next row
         emit_early: true
         measures: [match_rowtime() AS found]
         partition: [k]
