@@ -119,6 +119,14 @@ impl Call {
             }
             _ => None,
         };
+        // An argument must not fail for a row that the filter leaves out: the row would be lost.
+        let argument =
+            match (argument, &filter) {
+                (Some(argument), Some(filter)) if argument.column_index().is_none() => Some(compile(
+                    &format!("CASE WHEN {} THEN {} END", filter.expression().sql(), argument.sql()),
+                )?),
+                (argument, _) => argument,
+            };
         let has_peers = matches!(call.frame, Frame::Range(_)) && !over.is_on_arrival;
         let is_average = function == AggregateFunction::Avg;
         let frame = call.frame;
