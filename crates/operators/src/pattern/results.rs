@@ -75,7 +75,8 @@ impl Results {
             (program.pattern.rows == RowsPerMatch::AllWithUnmatched).then(|| ended(Ending::Failure));
         let mut is_good = vec![true; findings.len()];
         for (measure, questions) in program.measures.iter().zip(&mut questions) {
-            let answers = measure.answer(questions, values, program)?;
+            let mut answers = measure.answer(questions, values, program)?;
+            answers.failed.retain(|row, _| found.findings[findings[*row as usize]].ending != Ending::Failure);
             answers.failed.keys().for_each(|row| is_good[*row as usize] = false);
             let answers = answers.reported(bad);
             columns.push(match is_unmatched.as_ref().filter(|_| !measure.is_match_time) {
