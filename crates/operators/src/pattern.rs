@@ -239,7 +239,7 @@ impl PatternOperator {
         }
         let rows = UInt32Array::from(rows);
         let kept = program.kept_columns.iter().map(|(column, _)| take(records.column(*column), &rows, None));
-        values.write(&slots, &program.values_of(kept.collect::<Result<_, _>>()?, rows.len(), bad)?)?;
+        values.write(&slots, &program.values_of(kept.collect::<Result<_, _>>()?, rows.len())?)?;
         let context = Context { program, values, clock: self.clock, is_provisional: false };
         self.matcher.judge(partitions, &added, &context, bad)?;
         if rows.len() < records.num_rows() {

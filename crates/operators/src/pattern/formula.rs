@@ -138,6 +138,17 @@ impl Formula {
         self.sources.iter().map(|source| source.reading.kind)
     }
 
+    /// The variables of the rows whose `value` it reads; `None` if it reads rows outside of a match too.
+    pub(super) fn readers_of(&self, value: usize) -> Option<Variables> {
+        self.sources.iter().try_fold(0, |readers, Source { reading, .. }| match reading.kind {
+            ReadingKind::Value(read, _, shift) if read == value => {
+                (shift == 0).then_some(readers | reading.variables)
+            }
+            ReadingKind::Aggregate(_, Some(read)) if read == value => Some(readers | reading.variables),
+            _ => Some(readers),
+        })
+    }
+
     /// How many rows it may read before and after those of a match.
     pub(super) fn reach(&self) -> (u32, u32) {
         let shifts =

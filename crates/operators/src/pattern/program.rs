@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow_schema::{Field, Schema, SchemaRef};
+use arrow_select::filter::filter_record_batch;
 use weir_expr::Expression;
 use weir_graph::pattern::automaton::Automaton;
 use weir_graph::pattern::navigation::{Condition, Formulas, ReadingKind};
@@ -33,6 +34,8 @@ pub(super) struct Program {
     pub(super) kept_schema: SchemaRef,
     /// The values that are kept of rows, over the kept columns.
     values: Vec<Expression>,
+    /// Those that are computed, over the input, and the variables of the rows of which they may be read.
+    arguments: Vec<(Expression, Option<Variables>)>,
     pub(super) value_types: Arc<[CellType]>,
     /// Most rows that are read before the first of a match, and by measures after its last.
     pub(super) lookback: u32,
@@ -73,6 +76,7 @@ impl Program {
                 .iter()
                 .map(|value| compile(&value.sql, &kept_schema))
                 .collect::<Result<_>>()?,
+            arguments: Vec::new(),
             value_types: types.collect::<weir_state::Result<_>>()?,
             kept_columns,
             kept_schema,
@@ -114,6 +118,13 @@ impl Program {
             self.numbers_matches |= formula.readings().any(|kind| kind == ReadingKind::MatchNumber);
             self.measures.push(formula);
         }
+        for (index, value) in formulas.values.iter().enumerate().filter(|(_, value)| value.column.is_none()) {
+            let neighbours = self.neighbour_conditions.iter().map(|(_, formula)| formula);
+            let running = self.running_conditions.iter().flatten().map(|(formula, _)| formula);
+            let mut formulas = neighbours.chain(running).chain(&self.measures);
+            let readers = formulas.try_fold(0, |readers, formula| Some(readers | formula.readers_of(index)?));
+            self.arguments.push((compile(&value.sql, input)?, readers));
+        }
         Ok(())
     }
 
@@ -136,25 +147,27 @@ impl Program {
     }
 
     /// For each row of the input all variables but those whose condition it fails by itself.
+    ///
+    /// Arguments that fail are reported here too: which rows are kept depends on where batches end.
     pub(super) fn fits(&self, records: &RecordBatch, bad: &mut Vec<BadRecord>) -> Result<Vec<Variables>> {
         let mut fits = vec![self.unjudged_variables(); records.num_rows()];
         for (variable, condition) in &self.row_conditions {
             let truths = Answers::of(condition, records)?.reported(bad).truths();
             truths.set_indices().for_each(|row| fits[row] |= 1 << variable);
         }
+        for (argument, readers) in self.arguments.iter().filter(|(is, _)| is.evaluate(records).is_err()) {
+            let may_be_read = fits.iter().map(|fits| readers.is_none_or(|readers| fits & readers != 0));
+            let read = filter_record_batch(records, &may_be_read.collect::<Vec<bool>>().into())?;
+            Answers::of(argument, &read)?.reported(bad);
+        }
         Ok(fits)
     }
 
-    /// The values of rows that are given by their kept columns.
-    pub(super) fn values_of(
-        &self,
-        kept: Vec<ArrayRef>,
-        row_count: usize,
-        bad: &mut Vec<BadRecord>,
-    ) -> Result<Vec<ArrayRef>> {
+    /// The values of rows that are given by their kept columns. Those that fail are null.
+    pub(super) fn values_of(&self, kept: Vec<ArrayRef>, row_count: usize) -> Result<Vec<ArrayRef>> {
         let options = RecordBatchOptions::new().with_row_count(Some(row_count));
         let records = RecordBatch::try_new_with_options(self.kept_schema.clone(), kept, &options)?;
-        self.values.iter().map(|value| Ok(Answers::of(value, &records)?.reported(bad).values)).collect()
+        self.values.iter().map(|value| Ok(Answers::of(value, &records)?.values)).collect()
     }
 }
 

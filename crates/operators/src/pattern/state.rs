@@ -262,7 +262,7 @@ impl KeyedColumns for Partitions {
             kept.push(take(lists.values(), &places.iter().map(place).collect::<UInt32Array>(), None)?);
         }
         // Values that cannot be computed were reported when their rows came.
-        let values = self.program.values_of(kept, slots.len(), &mut Vec::new()).map_err(StateError::other)?;
+        let values = self.program.values_of(kept, slots.len()).map_err(StateError::other)?;
         self.values.write(&slots, &values)
     }
 
