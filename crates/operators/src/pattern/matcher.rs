@@ -99,6 +99,9 @@ pub(super) trait Search {
 
     /// Adds the labels of the rows of that outcome.
     fn label(&mut self, partition: &Partition, outcome: &Outcome, program: &Program, labels: &mut Vec<Label>);
+
+    /// Reports what conditions have failed on in the search from the front.
+    fn report(&mut self, _partition: &mut Partition, _bad: &mut Vec<BadRecord>) {}
 }
 
 /// The searches, with the memory that they use again and again.
@@ -181,6 +184,7 @@ pub(super) fn settle(
             let Some(seen_at) = seen_at else { break };
             outcome.time = outcome.time.max(seen_at);
         }
+        search.report(partition, &mut found.bad);
         let row = *partition.row(start);
         let before = if row.follows_pause { 0 } else { partition.match_count };
         partition.match_count = before + i64::from(outcome.ending == Ending::Match);

@@ -268,7 +268,7 @@ impl Partition {
     /// Whether time alone may make it emit something.
     pub(super) fn may_emit(&self, program: &Program) -> bool {
         let open = || self.rows.range((self.front - self.first) as usize..);
-        let has_match = self.runs.iter().any(Run::has_match) || open().any(|row| row.start.end > 0);
+        let has_match = self.runs.iter().any(Run::may_emit) || open().any(|row| row.start.end > 0);
         let is_unsure = program.emits_without_match || self.begun < self.end() || !self.decided.is_empty();
         !self.waiting.is_empty() || (self.front < self.end() && (has_match || is_unsure))
     }

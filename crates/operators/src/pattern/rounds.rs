@@ -39,6 +39,8 @@ const ASKED_MAX: u32 = 256;
 const DISTINCT_MIN: usize = if cfg!(test) { 2 } else { 6 };
 /// Most runs whose memory waits for another start.
 const SPARE_MAX: usize = 4096;
+/// About what a report of a failure takes, with its texts.
+const BAD_RECORD_BYTES: usize = 256;
 /// The stretch before the first.
 const NO_STRETCH: u32 = u32::MAX;
 
@@ -61,6 +63,9 @@ pub(super) struct Run {
     streak: u32,
     /// How many rows it asks about in this round.
     asked: u32,
+    /// What its conditions have failed on. That is reported when it is settled: before, it may be skipped, or
+    /// searched once more.
+    bad: Vec<BadRecord>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,14 +84,16 @@ struct Stretch {
 }
 
 impl Run {
-    pub(super) fn has_match(&self) -> bool {
-        self.best.is_some()
+    /// Whether it has a match, or something to report.
+    pub(super) fn may_emit(&self) -> bool {
+        self.best.is_some() || !self.bad.is_empty()
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
         self.threads.capacity() * size_of::<Thread>()
             + self.registers.capacity() * size_of::<Cell>()
             + self.stretches.capacity() * size_of::<Stretch>()
+            + self.bad.capacity() * BAD_RECORD_BYTES
     }
 
     /// The position after the rows of a run that has ended, and their last stretch.
@@ -109,7 +116,6 @@ pub(super) struct Rounds {
     /// The questions of this round and their answers, by variable.
     questions: Vec<Questions>,
     verdicts: Vec<Verdicts>,
-    bad: Vec<BadRecord>,
     /// The registers of a run if its guess is right.
     guessed: Vec<Cell>,
     spare: Vec<Run>,
@@ -164,7 +170,6 @@ impl Rounds {
                 partition.runs = runs;
                 busy.push(id);
             }
-            found.bad.append(&mut self.bad);
         }
         Ok(())
     }
@@ -219,6 +224,7 @@ impl Rounds {
             let mut run = Run { start, next: start, time: row.time, best, streak: 0, asked: 0, ..spare };
             run.threads.clear();
             run.stretches.clear();
+            run.bad.clear();
             run.registers.clone_from(&program.condition_registers.initial);
             if !(accepts && program.automaton.takes_shortest) {
                 run.threads.push(Thread { state: 0, stretch: NO_STRETCH });
@@ -273,7 +279,7 @@ impl Rounds {
         }
         partition.row_mut(run.start).start.decided_at = run.time;
         let counts_timeout = program.pattern.emits_timeouts || program.pattern.within.is_none();
-        if run.best.is_some() || (counts_timeout && !run.threads.is_empty()) {
+        if run.may_emit() || (counts_timeout && !run.threads.is_empty()) {
             let index = partition.decided.partition_point(|other| other.start < run.start);
             partition.decided.insert(index, run);
         } else {
@@ -379,7 +385,7 @@ impl Rounds {
                 let Verdicts { truths, failed, next } = &mut self.verdicts[variable];
                 fits |= Variables::from(truths.value(*next)) << variable;
                 if !failed.is_empty() {
-                    self.bad.extend(failed.remove(&(*next as u32)));
+                    run.bad.extend(failed.remove(&(*next as u32)));
                 }
                 *next += 1;
             }
@@ -444,7 +450,7 @@ impl Search for Rounds {
         let time = Some(partition.row(front).start.decided_at).filter(|time| *time != OPEN)?;
         self.drop_settled(partition);
         let run = partition.decided.front().filter(|run| run.start == front);
-        Some(match run.and_then(|run| Some((run.has_match(), run.result()?.0))) {
+        Some(match run.and_then(|run| Some((run.best.is_some(), run.result()?.0))) {
             Some((true, end)) => Outcome { ending: Ending::Match, end, time },
             Some((false, end)) => Outcome { ending: Ending::Timeout, end, time },
             None => Outcome { ending: Ending::Failure, end: front, time },
@@ -466,6 +472,13 @@ impl Search for Rounds {
             (end, next) = (stretch.from, stretch.before);
         }
         labels[first..].reverse();
+    }
+
+    #[inline]
+    fn report(&mut self, partition: &mut Partition, bad: &mut Vec<BadRecord>) {
+        if let Some(run) = partition.decided.front_mut().filter(|run| run.start == partition.front) {
+            bad.append(&mut run.bad);
+        }
     }
 }
 
