@@ -137,7 +137,8 @@ impl Matcher {
         Ok(())
     }
 
-    /// Searches the partitions in `busy` until `found` is full. Those with which it is done leave `busy`.
+    /// Searches the partitions in `busy` until `found` is full, or for some time. Those with which it is done
+    /// leave `busy`.
     ///
     /// **Errors**: `pattern-skip`, `pattern-budget`.
     pub(super) fn search(

@@ -35,6 +35,8 @@ use super::values::Cell;
 const RUNS_MAX: usize = if cfg!(test) { 3 } else { 64 };
 /// Most rows that a run asks about at once.
 const ASKED_MAX: u32 = 256;
+/// A search pauses when threads have taken this many rows, with or without results: some 50 ms.
+const STEPS_MAX: usize = if cfg!(test) { 50 } else { 1 << 20 };
 /// With fewer threads, equal ones are cheaper to keep than to find.
 const DISTINCT_MIN: usize = if cfg!(test) { 2 } else { 6 };
 /// Most runs whose memory waits for another start.
@@ -126,10 +128,12 @@ pub(super) struct Rounds {
     hasher: DefaultHashBuilder,
     /// Conditions have no aggregates with `DISTINCT`, so it stays empty.
     seen: Seen,
+    /// Rows that threads have taken in this search.
+    step_count: usize,
 }
 
 impl Rounds {
-    /// Searches the partitions in `busy` until `found` is full. Those with which it is done leave `busy`.
+    /// Searches the partitions in `busy` until it pauses. Those with which it is done leave `busy`.
     pub(super) fn search(
         &mut self,
         partitions: &mut [Partition],
@@ -143,14 +147,15 @@ impl Rounds {
             || Verdicts { truths: BooleanBuffer::new_unset(0), failed: BTreeMap::new(), next: 0 };
         self.verdicts.resize_with(program.running_conditions.len(), no_verdicts);
         let mut asking = Vec::new();
-        while !busy.is_empty() && !found.is_full() {
+        self.step_count = 0;
+        while !busy.is_empty() && !self.pauses(found) {
             while let Some(id) = busy.pop() {
                 let partition = &mut partitions[id as usize];
                 self.drive((id, partition), context, found)?;
-                if self.ask(partition, context) || found.is_full() {
+                if self.ask(partition, context) || self.pauses(found) {
                     asking.push(id);
                 }
-                if found.is_full() {
+                if self.pauses(found) {
                     break;
                 }
             }
@@ -172,6 +177,11 @@ impl Rounds {
             }
         }
         Ok(())
+    }
+
+    #[inline]
+    fn pauses(&self, found: &Found) -> bool {
+        found.is_full() || self.step_count >= STEPS_MAX
     }
 
     /// Does all that needs no answer: begins starts, moves runs, and settles.
@@ -203,7 +213,7 @@ impl Rounds {
             self.drop_settled(partition);
             let may_begin = has_room && partition.begun < partition.end();
             let is_overtaken = partition.runs.first().is_some_and(|run| run.start < partition.front);
-            if !is_overtaken && (found.is_full() || !may_begin) {
+            if !is_overtaken && (self.pauses(found) || !may_begin) {
                 return Ok(());
             }
         }
@@ -377,6 +387,7 @@ impl Rounds {
         let (position, row) = (run.next, partition.row(run.next));
         self.threads.clear();
         self.registers.clear();
+        self.step_count += run.threads.len();
         let mut has_accepted = false;
         for (index, thread) in run.threads.iter().enumerate() {
             let state = &automaton.states[thread.state as usize];
