@@ -168,6 +168,7 @@ impl PatternOperator {
         let mut added = Vec::new();
         for id in &ids {
             let partition = &mut partitions[*id as usize];
+            partition.pass_if_quiet(self.clock, &self.program);
             while let Some(row) = partition.waiting.front().copied().filter(|row| row.time <= self.clock) {
                 partition.waiting.pop_front();
                 added.push((*id, partition.push(row, &self.program)));
@@ -354,6 +355,9 @@ impl Operator for PatternOperator {
 
     fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
         self.watermark = self.watermark.max(watermark);
+        if watermark == EventTime::MAX {
+            self.state.open().columns.drop_silent_timers();
+        }
         self.step(out)
     }
 

@@ -175,10 +175,11 @@ impl Formula {
             let progress = if source.reading.is_final { subject.whole } else { subject.running };
             let cell = source.cell.map_or(progress.current, |cell| progress.registers[cell]);
             column.push(match source.reading.kind {
+                ReadingKind::Value(value, _, 0) => {
+                    Taken::of_cell(cell).map_or(NULL, |row| values.cell(row.slot, value))
+                }
                 ReadingKind::Value(value, _, shift) => Taken::of_cell(cell)
-                    .and_then(|(position, _)| {
-                        subject.partition.shifted(subject.start, position, shift, program)
-                    })
+                    .and_then(|row| subject.partition.shifted(subject.start, row.position, shift, program))
                     .map_or(NULL, |row| values.cell(row.slot, value)),
                 ReadingKind::Classifier(_) | ReadingKind::Aggregate(..) => cell,
                 ReadingKind::MatchNumber => subject.number,
@@ -223,8 +224,7 @@ impl Formula {
                 Ok(values.array(value, cells)?)
             }
             ReadingKind::Classifier(_) => {
-                let name =
-                    |(_, variable): (Position, u8)| program.pattern.variables[variable as usize].as_str();
+                let name = |row: Taken| program.pattern.variables[row.variable as usize].as_str();
                 Ok(Arc::new(
                     cells.iter().map(|cell| Taken::of_cell(*cell).map(name)).collect::<StringArray>(),
                 ))

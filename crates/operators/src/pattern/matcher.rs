@@ -124,9 +124,10 @@ impl Matcher {
         let Context { program, values, .. } = *context;
         for (variable, condition) in program.neighbour_conditions.iter().filter(|_| !rows.is_empty()) {
             for &(id, position) in rows {
-                let current = Taken { position, variable: *variable as u8, slot: 0 }.cell();
-                let subject =
-                    Subject::open(&partitions[id as usize], position, Progress { registers: &[], current });
+                let partition = &partitions[id as usize];
+                let (variable, slot) = (*variable as u8, partition.row(position).slot);
+                let current = Taken { position, variable, slot }.cell();
+                let subject = Subject::open(partition, position, Progress { registers: &[], current });
                 condition.ask(&mut self.questions, &subject, values, program);
             }
             let truths = condition.answer(&mut self.questions, values, program)?.reported(bad).truths();

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use weir_graph::pattern::Variables;
 
 use super::program::Program;
-use super::rounds::Run;
+use super::rounds::{Run, Runs};
 use super::values::Values;
 
 /// Where a row stands among those of its key. Positions count from 1.
@@ -90,8 +90,10 @@ pub(super) struct Partition {
     /// Where no condition reads the match: the states of each group of starts, with its leader.
     pub(super) groups: Vec<(Position, u32)>,
     /// Otherwise: the starts that are open, and those that have a result and are not at the front yet.
-    pub(super) runs: Vec<Run>,
-    pub(super) decided: VecDeque<Run>,
+    pub(super) runs: Runs,
+    pub(super) decided: VecDeque<Box<Run>>,
+    /// The search was to its end and then forgotten. It had shown that time alone gives no result.
+    pub(super) is_quiet: bool,
     /// Rows ahead of the watermark, in order.
     pub(super) waiting: VecDeque<Row>,
     /// Provisional matches that were emitted, with the hash of their row.
@@ -112,6 +114,7 @@ impl Default for Partition {
             groups: Vec::new(),
             runs: Vec::new(),
             decided: VecDeque::new(),
+            is_quiet: false,
             waiting: VecDeque::new(),
             announced: BTreeMap::new(),
         }
@@ -139,8 +142,12 @@ impl Partition {
     #[inline]
     pub(super) fn push(&mut self, row: Row, program: &Program) -> Position {
         let follows_pause = row.time >= self.newest.saturating_add(program.pattern.state_ttl);
+        // Where there are many keys, most of them never get a second row.
+        if self.rows.capacity() == 0 {
+            self.rows = VecDeque::with_capacity(1);
+        }
         self.rows.push_back(Row { follows_pause, ..row });
-        self.newest = row.time;
+        (self.newest, self.is_quiet) = (row.time, false);
         self.open_bound += 1;
         self.end() - 1
     }
@@ -164,6 +171,22 @@ impl Partition {
             waiting: self.waiting.clone(),
             announced: self.announced.clone(),
             ..*self
+        }
+    }
+
+    /// Forgets what the search knows of the open starts. It has no runs any more.
+    #[inline]
+    pub(super) fn rewind(&mut self) {
+        (self.front..self.begun).for_each(|position| self.row_mut(position).start = Start::NEW);
+        self.begun = self.front;
+    }
+
+    /// Settles all starts without a search, if it is known that their time has run out without a result.
+    #[inline]
+    pub(super) fn pass_if_quiet(&mut self, clock: i64, program: &Program) {
+        let is_over = program.pattern.within.is_some_and(|within| self.newest + (within - 1) <= clock);
+        if self.is_quiet && is_over && !program.numbers_matches {
+            (self.front, self.begun) = (self.end(), self.end());
         }
     }
 
@@ -267,20 +290,23 @@ impl Partition {
 
     /// Whether time alone may make it emit something.
     pub(super) fn may_emit(&self, program: &Program) -> bool {
+        if self.is_quiet || self.front == self.end() {
+            return !self.waiting.is_empty();
+        }
         let open = || self.rows.range((self.front - self.first) as usize..);
-        let has_match = self.runs.iter().any(Run::may_emit) || open().any(|row| row.start.end > 0);
+        let has_match = self.runs.iter().any(|run| run.may_emit()) || open().any(|row| row.start.end > 0);
         let is_unsure = program.emits_without_match || self.begun < self.end() || !self.decided.is_empty();
-        !self.waiting.is_empty() || (self.front < self.end() && (has_match || is_unsure))
+        !self.waiting.is_empty() || has_match || is_unsure
     }
 
     /// Bytes that it holds besides itself and the values of its rows.
     pub(super) fn heap_bytes(&self) -> usize {
         const ANNOUNCED_BYTES: usize = 64;
-        let open: usize = self.runs.iter().map(Run::heap_bytes).sum();
-        let decided = self.decided.front().map_or(0, |run| run.heap_bytes() * self.decided.len());
+        let open: usize = self.runs.iter().map(|run| run.size_bytes()).sum();
+        let decided = self.decided.front().map_or(0, |run| run.size_bytes() * self.decided.len());
         (self.rows.capacity() + self.waiting.capacity()) * size_of::<Row>()
             + self.groups.capacity() * size_of::<(Position, u32)>()
-            + (self.runs.capacity() + self.decided.capacity()) * size_of::<Run>()
+            + (self.runs.capacity() + self.decided.capacity()) * size_of::<Box<Run>>()
             + self.announced.len() * ANNOUNCED_BYTES
             + open
             + decided

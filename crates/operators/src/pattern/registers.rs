@@ -26,13 +26,14 @@ impl Taken {
     /// The cell by which registers know the row.
     #[inline]
     pub(super) fn cell(self) -> Cell {
-        (Cell::from(self.position) << 8) | Cell::from(self.variable)
+        (Cell::from(self.slot) << 72) | (Cell::from(self.position) << 8) | Cell::from(self.variable)
     }
 
-    /// The position and the variable in such a cell.
+    /// The row in such a cell.
     #[inline]
-    pub(super) fn of_cell(cell: Cell) -> Option<(Position, u8)> {
-        (cell != NULL).then_some(((cell >> 8) as Position, cell as u8))
+    pub(super) fn of_cell(cell: Cell) -> Option<Taken> {
+        let (position, variable, slot) = ((cell >> 8) as Position, cell as u8, (cell >> 72) as u32);
+        (cell != NULL).then_some(Taken { position, variable, slot })
     }
 }
 
@@ -45,6 +46,8 @@ pub(super) struct Registers {
     registers: Vec<Register>,
     /// The cells of a match without rows.
     pub(super) initial: Vec<Cell>,
+    /// The variables whose rows change any of them.
+    pub(super) variables: Variables,
 }
 
 struct Register {
@@ -80,6 +83,7 @@ impl Registers {
             return Some(known.at);
         }
         let at = self.initial.len();
+        self.variables |= variables;
         self.registers.push(Register { kind, variables, at });
         self.initial.extend(match kind {
             RegisterKind::Last(count) => vec![NULL; count],

@@ -30,9 +30,14 @@ use super::program::Program;
 use super::registers::{Seen, Taken};
 use super::values::Cell;
 
-/// Most open runs of one key. Later starts wait: their results could not leave before those of earlier ones,
-/// and many of them will be skipped. This many threads cost about as much as one call of an expression.
-const RUNS_MAX: usize = if cfg!(test) { 3 } else { 64 };
+/// Most runs of one key that are not settled. Later starts wait: their results could not leave before those
+/// of earlier ones, and many of them will be skipped.
+const RUNS_MAX: usize = if cfg!(test) { 3 } else { 32 };
+/// A round takes no more keys than this, so that its runs stay in the processor's cache.
+const ASKING_MAX: usize = if cfg!(test) { 2 } else { 128 };
+/// A key with no more open rows than this keeps no runs while it waits. Finding them again costs less than
+/// fetching them from memory, and they are larger than the rows.
+const REWOUND_MAX: u64 = if cfg!(test) { 1 } else { 3 };
 /// Most rows that a run asks about at once.
 const ASKED_MAX: u32 = 256;
 /// A search pauses when threads have taken this many rows, with or without results: some 50 ms.
@@ -45,6 +50,10 @@ const SPARE_MAX: usize = 4096;
 const BAD_RECORD_BYTES: usize = 256;
 /// The stretch before the first.
 const NO_STRETCH: u32 = u32::MAX;
+
+/// The open runs of a key, by their starts.
+#[allow(clippy::vec_box, reason = "runs move from list to list")]
+pub(super) type Runs = Vec<Box<Run>>;
 
 /// The search from one start.
 #[derive(Default)]
@@ -91,8 +100,9 @@ impl Run {
         self.best.is_some() || !self.bad.is_empty()
     }
 
-    pub(super) fn heap_bytes(&self) -> usize {
-        self.threads.capacity() * size_of::<Thread>()
+    pub(super) fn size_bytes(&self) -> usize {
+        size_of::<Run>()
+            + self.threads.capacity() * size_of::<Thread>()
             + self.registers.capacity() * size_of::<Cell>()
             + self.stretches.capacity() * size_of::<Stretch>()
             + self.bad.capacity() * BAD_RECORD_BYTES
@@ -120,7 +130,7 @@ pub(super) struct Rounds {
     verdicts: Vec<Verdicts>,
     /// The registers of a run if its guess is right.
     guessed: Vec<Cell>,
-    spare: Vec<Run>,
+    spare: Runs,
     /// The threads and the registers of a run after its next row.
     threads: Vec<Thread>,
     registers: Vec<Cell>,
@@ -154,8 +164,10 @@ impl Rounds {
                 self.drive((id, partition), context, found)?;
                 if self.ask(partition, context) || self.pauses(found) {
                     asking.push(id);
+                } else if partition.end() - partition.front <= REWOUND_MAX {
+                    self.rewind(partition, program);
                 }
-                if self.pauses(found) {
+                if asking.len() == ASKING_MAX || self.pauses(found) {
                     break;
                 }
             }
@@ -194,33 +206,38 @@ impl Rounds {
         let most = context.program.pattern.open_matches_max;
         loop {
             self.begin(partition, context.program);
-            let (mut runs, front) = (std::mem::take(&mut partition.runs), partition.front);
-            let count = runs.len();
-            runs.retain_mut(|run| {
-                let has_ended = run.start < front || self.proceed(run, partition, context);
-                if has_ended {
-                    self.retire(std::mem::take(run), partition, context.program);
+            let (mut runs, mut kept, mut thread_count) = (std::mem::take(&mut partition.runs), 0, 0);
+            while let Some(run) = runs.get_mut(kept) {
+                if run.start < partition.front || self.proceed(run, partition, context) {
+                    self.retire(runs.remove(kept), partition, context.program);
+                } else {
+                    (kept, thread_count) = (kept + 1, thread_count + run.threads.len());
                 }
-                !has_ended
-            });
-            let (has_room, thread_count) =
-                (runs.len() < count, runs.iter().map(|run| run.threads.len()).sum::<usize>());
+            }
             partition.runs = runs;
             if thread_count > most {
                 return Err(over_budget("open matches", "max_open_matches", most));
             }
             settle(self, (id, partition), context, found)?;
             self.drop_settled(partition);
-            let may_begin = has_room && partition.begun < partition.end();
             let is_overtaken = partition.runs.first().is_some_and(|run| run.start < partition.front);
-            if !is_overtaken && (self.pauses(found) || !may_begin) {
+            if !is_overtaken && (self.pauses(found) || !may_begin(partition, context.program)) {
                 return Ok(());
             }
         }
     }
 
+    /// Frees the runs of a key that waits for rows.
+    fn rewind(&mut self, partition: &mut Partition, program: &Program) {
+        partition.is_quiet = !partition.may_emit(program);
+        let runs =
+            std::mem::take(&mut partition.runs).into_iter().chain(std::mem::take(&mut partition.decided));
+        runs.for_each(|run| self.recycle(run));
+        partition.rewind();
+    }
+
     fn begin(&mut self, partition: &mut Partition, program: &Program) {
-        while partition.runs.len() < RUNS_MAX && partition.begun < partition.end() {
+        while may_begin(partition, program) {
             let start = partition.begun;
             partition.begun += 1;
             let row = partition.row_mut(start);
@@ -230,8 +247,9 @@ impl Rounds {
             }
             let accepts = program.automaton.states[0].accepts;
             let best = accepts.then_some((start, NO_STRETCH));
-            let spare = self.spare.pop().unwrap_or_default();
-            let mut run = Run { start, next: start, time: row.time, best, streak: 0, asked: 0, ..spare };
+            let mut run = self.spare.pop().unwrap_or_default();
+            (run.start, run.next, run.time, run.best) = (start, start, row.time, best);
+            (run.streak, run.asked) = (0, 0);
             run.threads.clear();
             run.stretches.clear();
             run.bad.clear();
@@ -283,7 +301,7 @@ impl Rounds {
     }
 
     /// Notes that a run has ended, or was skipped. It is kept if its labels may be needed.
-    fn retire(&mut self, run: Run, partition: &mut Partition, program: &Program) {
+    fn retire(&mut self, run: Box<Run>, partition: &mut Partition, program: &Program) {
         if run.start < partition.front {
             return self.recycle(run);
         }
@@ -304,9 +322,9 @@ impl Rounds {
         }
     }
 
-    fn recycle(&mut self, run: Run) {
+    fn recycle(&mut self, run: Box<Run>) {
         const SPARE_BYTES_MAX: usize = 1024;
-        if self.spare.len() < SPARE_MAX && run.heap_bytes() <= SPARE_BYTES_MAX {
+        if self.spare.len() < SPARE_MAX && run.size_bytes() <= SPARE_BYTES_MAX {
             self.spare.push(run);
         }
     }
@@ -352,10 +370,13 @@ impl Rounds {
             let Some((formula, _)) = &program.running_conditions[variable] else { continue };
             // A condition sees the match as if the row were in it already.
             let row = Taken { position, variable: variable as u8, slot: partition.row(position).slot };
-            self.registers.clear();
-            self.registers.extend_from_slice(registers);
-            program.condition_registers.update(&mut self.registers, row, values, &mut self.seen);
-            let progress = Progress { registers: &self.registers, current: row.cell() };
+            let mut progress = Progress { registers, current: row.cell() };
+            if (program.condition_registers.variables >> variable) & 1 == 1 {
+                self.registers.clear();
+                self.registers.extend_from_slice(registers);
+                program.condition_registers.update(&mut self.registers, row, values, &mut self.seen);
+                progress.registers = &self.registers;
+            }
             formula.ask(
                 &mut self.questions[variable],
                 &Subject::open(partition, start, progress),
@@ -434,12 +455,12 @@ impl Rounds {
     /// Gives a run its new threads. One with the state and the registers of an earlier one could never win.
     #[inline]
     fn keep_distinct(&mut self, run: &mut Run, width: usize) {
+        if self.threads.len() < DISTINCT_MIN {
+            std::mem::swap(&mut run.threads, &mut self.threads);
+            return std::mem::swap(&mut run.registers, &mut self.registers);
+        }
         run.threads.clear();
         run.registers.clear();
-        if self.threads.len() < DISTINCT_MIN {
-            run.threads.extend_from_slice(&self.threads);
-            return run.registers.extend_from_slice(&self.registers[..self.threads.len() * width]);
-        }
         let identity = |index: usize| (self.threads[index].state, &self.registers[index * width..][..width]);
         let hash = |index: &usize| self.hasher.hash_one(identity(*index));
         for index in 0..self.threads.len() {
@@ -491,6 +512,15 @@ impl Search for Rounds {
             bad.append(&mut run.bad);
         }
     }
+}
+
+/// Whether the next start of a key may get a run. Starts that wait count as open, so at its budget a key lets
+/// none wait for runs that have ended.
+#[inline]
+fn may_begin(partition: &Partition, program: &Program) -> bool {
+    let is_at_budget = partition.open_bound > program.pattern.open_matches_max;
+    let decided = if is_at_budget { 0 } else { partition.decided.len() };
+    partition.runs.len() + decided < RUNS_MAX && partition.begun < partition.end()
 }
 
 /// The indexes of some variables.

@@ -93,6 +93,15 @@ impl Partitions {
         self.index(id);
     }
 
+    /// Keeps the timers of keys that may emit something. After the last watermark no row follows, so there is
+    /// no use in forgetting the others one by one.
+    pub(super) fn drop_silent_timers(&mut self) {
+        self.timers = Expiry::default();
+        for (id, partition) in (0u32..).zip(&self.partitions).filter(|(_, is)| is.may_emit(&self.program)) {
+            partition.due(&self.program).into_iter().for_each(|due| self.timers.set(id, due));
+        }
+    }
+
     /// Counts the memory of a key and sets its timer.
     fn index(&mut self, id: u32) {
         let (partition, entry) = (&self.partitions[id as usize], &mut self.entries[id as usize]);
