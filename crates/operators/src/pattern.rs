@@ -168,6 +168,7 @@ impl PatternOperator {
         let mut added = Vec::new();
         for id in &ids {
             let partition = &mut partitions[*id as usize];
+            partition.pass_if_quiet(self.clock, &self.program);
             while let Some(row) = partition.waiting.front().copied().filter(|row| row.time <= self.clock) {
                 partition.waiting.pop_front();
                 added.push((*id, partition.push(row, &self.program)));
@@ -239,7 +240,7 @@ impl PatternOperator {
         }
         let rows = UInt32Array::from(rows);
         let kept = program.kept_columns.iter().map(|(column, _)| take(records.column(*column), &rows, None));
-        values.write(&slots, &program.values_of(kept.collect::<Result<_, _>>()?, rows.len(), bad)?)?;
+        values.write(&slots, &program.values_of(kept.collect::<Result<_, _>>()?, rows.len())?)?;
         let context = Context { program, values, clock: self.clock, is_provisional: false };
         self.matcher.judge(partitions, &added, &context, bad)?;
         if rows.len() < records.num_rows() {
@@ -354,6 +355,9 @@ impl Operator for PatternOperator {
 
     fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
         self.watermark = self.watermark.max(watermark);
+        if watermark == EventTime::MAX {
+            self.state.open().columns.drop_silent_timers();
+        }
         self.step(out)
     }
 

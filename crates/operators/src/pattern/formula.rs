@@ -144,6 +144,17 @@ impl Formula {
         self.sources.iter().map(|source| source.reading.kind)
     }
 
+    /// The variables of the rows whose `value` it reads; `None` if it reads rows outside of a match too.
+    pub(super) fn readers_of(&self, value: usize) -> Option<Variables> {
+        self.sources.iter().try_fold(0, |readers, Source { reading, .. }| match reading.kind {
+            ReadingKind::Value(read, _, shift) if read == value => {
+                (shift == 0).then_some(readers | reading.variables)
+            }
+            ReadingKind::Aggregate(_, Some(read)) if read == value => Some(readers | reading.variables),
+            _ => Some(readers),
+        })
+    }
+
     /// How many rows it may read before and after those of a match.
     pub(super) fn reach(&self) -> (u32, u32) {
         let shifts =
@@ -170,10 +181,11 @@ impl Formula {
             let progress = if source.reading.is_final { subject.whole } else { subject.running };
             let cell = source.cell.map_or(progress.current, |cell| progress.registers[cell]);
             column.push(match source.reading.kind {
+                ReadingKind::Value(value, _, 0) => {
+                    Taken::of_cell(cell).map_or(NULL, |row| values.cell(row.slot, value))
+                }
                 ReadingKind::Value(value, _, shift) => Taken::of_cell(cell)
-                    .and_then(|(position, _)| {
-                        subject.partition.shifted(subject.start, position, shift, program)
-                    })
+                    .and_then(|row| subject.partition.shifted(subject.start, row.position, shift, program))
                     .map_or(NULL, |row| values.cell(row.slot, value)),
                 ReadingKind::Aggregate(Aggregate::Collect, Some(value)) => {
                     let rows = (subject.start..).zip(subject.labels);
@@ -234,8 +246,7 @@ impl Formula {
                 Ok(values.array(value, cells)?)
             }
             ReadingKind::Classifier(_) => {
-                let name =
-                    |(_, variable): (Position, u8)| program.pattern.variables[variable as usize].as_str();
+                let name = |row: Taken| program.pattern.variables[row.variable as usize].as_str();
                 Ok(Arc::new(
                     cells.iter().map(|cell| Taken::of_cell(*cell).map(name)).collect::<StringArray>(),
                 ))

@@ -99,6 +99,9 @@ pub(super) trait Search {
 
     /// Adds the labels of the rows of that outcome.
     fn label(&mut self, partition: &Partition, outcome: &Outcome, program: &Program, labels: &mut Vec<Label>);
+
+    /// Reports what conditions have failed on in the search from the front.
+    fn report(&mut self, _partition: &mut Partition, _bad: &mut Vec<BadRecord>) {}
 }
 
 /// The searches, with the memory that they use again and again.
@@ -121,9 +124,10 @@ impl Matcher {
         let Context { program, values, .. } = *context;
         for (variable, condition) in program.neighbour_conditions.iter().filter(|_| !rows.is_empty()) {
             for &(id, position) in rows {
-                let current = Taken { position, variable: *variable as u8, slot: 0 }.cell();
-                let subject =
-                    Subject::open(&partitions[id as usize], position, Progress { registers: &[], current });
+                let partition = &partitions[id as usize];
+                let (variable, slot) = (*variable as u8, partition.row(position).slot);
+                let current = Taken { position, variable, slot }.cell();
+                let subject = Subject::open(partition, position, Progress { registers: &[], current });
                 condition.ask(&mut self.questions, &subject, values, program);
             }
             let truths = condition.answer(&mut self.questions, values, program)?.reported(bad).truths();
@@ -134,7 +138,8 @@ impl Matcher {
         Ok(())
     }
 
-    /// Searches the partitions in `busy` until `found` is full. Those with which it is done leave `busy`.
+    /// Searches the partitions in `busy` until `found` is full, or for some time. Those with which it is done
+    /// leave `busy`.
     ///
     /// **Errors**: `pattern-skip`, `pattern-budget`.
     pub(super) fn search(
@@ -181,6 +186,7 @@ pub(super) fn settle(
             let Some(seen_at) = seen_at else { break };
             outcome.time = outcome.time.max(seen_at);
         }
+        search.report(partition, &mut found.bad);
         let row = *partition.row(start);
         let before = if row.follows_pause { 0 } else { partition.match_count };
         partition.match_count = before + i64::from(outcome.ending == Ending::Match);

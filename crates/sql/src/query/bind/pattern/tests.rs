@@ -77,6 +77,7 @@ fn time_of_a_match_is_a_time_attribute() {
     expect![[r#"
         n BIGINT
         file_source watermark processing_time project pattern filter project window project
+        after_match_skip: to next row
         define: {B: (v > 0)}
         emit_timeout: true
         measures: [match_rowtime() AS found]
@@ -95,6 +96,7 @@ fn provisional_matches_are_upserts() {
     expect![[r#"
         k INT, found TIMESTAMP_LTZ(3), match_id STRING, is_final BOOLEAN
         file_source watermark project pattern project
+        after_match_skip: to next row
         emit_early: true
         measures: [match_rowtime() AS found]
         partition: [k]
@@ -163,4 +165,8 @@ fn constants_may_change_with_a_savepoint_and_variables_may_not() {
         [("< 2", "< 2.5"), ("100", "50"), ("{3,}", "{4,9}"), ("'10'", "'20'"), ("B.v AS", "COUNT(*) AS")];
     assert_eq!(allowed.map(|(from, to)| refused(from, to)).concat(), "");
     assert_eq!([refused("S{3,} B", "B S{3,}"), refused("SUM(S.v) *", "")], ["pattern", "define.B"]);
+    let named = query.replace("SELECT *", "SELECT k, n");
+    let all_rows = named.replace("AS n", "AS n ALL ROWS PER MATCH");
+    let problems = state_changes(&plan(&named), &plan(&all_rows), &FakeConnectors);
+    assert!(problems.iter().any(|problem| problem.field == "rows"), "{problems:?}");
 }
