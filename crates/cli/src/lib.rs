@@ -33,7 +33,6 @@ mod trim;
 pub mod worker_dir;
 pub mod workers;
 
-
 use clap::Parser;
 use weir_coordinator::CoordinatorError;
 

@@ -142,7 +142,9 @@ impl KeyIds {
 
     /// These keys are about to be forgotten.
     pub(crate) fn prefetch(&self, ids: &[u32]) {
-        self.table.prefetch(ids);
+        if let Table::Keys(table) = &self.table {
+            table.prefetch(ids);
+        }
     }
 
     /// Forgets a key. Its number will be given to another one.
