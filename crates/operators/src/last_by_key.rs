@@ -23,6 +23,7 @@ use weir_state::{FrozenTable, KeyIds, KeyedColumns, KeyedMemory, KeyedState, Sta
 pub(crate) mod forgetting;
 mod order;
 
+use crate::drained::Drained;
 use forgetting::{Forgetting, Verdict};
 use order::Order;
 
@@ -42,6 +43,7 @@ pub fn create(last: &descriptor::LastByKey, context: &OperatorContext) -> Result
     // The table of a job with a time to live also has the last time of each key.
     let layout = if forgetting.is_some() { layout } else { layout.ignoring(TOUCHED) };
     Ok(Box::new(LastByKey {
+        drained: Drained::new(),
         state: KeyedState::new(context.keyed(), layout, keys, Newest { forgetting, order })?,
         forgotten_at_once: context.stores.sizes().forgotten_at_once,
         output: context.output.clone(),
@@ -53,6 +55,7 @@ struct LastByKey {
     /// Keys that are forgotten in one step.
     forgotten_at_once: usize,
     output: SchemaRef,
+    drained: Drained,
 }
 
 /// What is kept of the newest row of each key.
@@ -202,6 +205,9 @@ impl Operator for LastByKey {
     }
 
     fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
+        if self.state.open().columns.forgetting.is_some() {
+            self.drained.pass(watermark);
+        }
         // After the last watermark no row follows, so there is no use in forgetting keys.
         if watermark < EventTime::MAX
             && let Some(forgetting) = &mut self.state.open().columns.forgetting
@@ -219,7 +225,7 @@ impl Operator for LastByKey {
     }
 
     fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
-        Ok(vec![self.state.open().freeze()?])
+        Ok([self.state.open().freeze()?].into_iter().chain(self.drained.freeze()?).collect())
     }
 
     fn spill(&mut self) -> Result<()> {
@@ -229,13 +235,15 @@ impl Operator for LastByKey {
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         let mut restored = RestoredTables::new(tables);
         let tables = restored.take(self.state.layout())?;
+        let expired_by = self.drained.restore(&mut restored, watermark)?;
         let mut state = self.state.open();
-        if let Some(forgetting) = state.columns.forgetting.as_mut().filter(|_| watermark < EventTime::MAX) {
-            forgetting.watermark = watermark.0;
-        }
+        state.columns.forgetting.iter_mut().for_each(|forgetting| forgetting.watermark = expired_by.0);
         for rows in tables {
             state.restore(&rows)?;
         }
+        // A job that goes on after a drain begins without a watermark.
+        let now = if watermark < EventTime::MAX { watermark } else { EventTime::MIN };
+        state.columns.forgetting.iter_mut().for_each(|forgetting| forgetting.watermark = now.0);
         Ok(restored.finish()?)
     }
 

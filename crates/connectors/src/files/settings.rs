@@ -148,7 +148,10 @@ impl SourceSettings {
         let is_recursive = settings.boolean("recursive").unwrap_or(false) | settings.has(PARTITION_BY);
         let (schema, format) = (schema?, format?);
         let partitions = Partitions::read(settings, &schema);
-        if partitions.is_some() && matches!(format, Format::DebeziumJson(_)) {
+        let has_changes = matches!(format, Format::DebeziumJson(_));
+        #[cfg(feature = "schemas")]
+        let has_changes = has_changes || matches!(format, Format::DebeziumAvro);
+        if partitions.is_some() && has_changes {
             settings.problem(PARTITION_BY, "changes of a database are not read from partitions");
         }
         let schema = partitions.as_ref().map_or(schema, |partitions| Arc::clone(&partitions.of_files));

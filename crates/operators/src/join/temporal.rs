@@ -222,7 +222,11 @@ impl TemporalJoin {
 
     /// How far the left input has come. Its end is not that of the operator.
     fn left_time(&self) -> EventTime {
-        self.input_watermarks[LEFT].min(EventTime::SANE_MAX)
+        match self.input_watermarks[LEFT] {
+            // No row waits. A time near the last would let all keys after the join expire before a savepoint.
+            EventTime::MAX if self.is_on_arrival => self.reached,
+            left => left.min(EventTime::SANE_MAX),
+        }
     }
 }
 
@@ -250,7 +254,7 @@ impl Operator for TemporalJoin {
 
     fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
         // While the left input is idle, `watermark` is that of the versions, which may be far ahead.
-        let is_early = self.is_on_arrival && watermark < EventTime::MAX;
+        let is_early = self.is_on_arrival && self.input_watermarks[LEFT].max(watermark) < EventTime::MAX;
         self.advance(if is_early { self.left_time() } else { watermark }, out)
     }
 

@@ -394,6 +394,9 @@ fn rows_on_arrival_meet_the_version_of_their_time_among_those_that_have_come() {
     transcript += &runner.run("wm 30\nrows x 1 10");
     runner.operator().on_input_watermarks(&[EventTime(12_000_000), EventTime(30_000_000)]);
     transcript += &runner.run("clock 0");
+    // A drain ends the left input first.
+    runner.operator().on_input_watermarks(&[EventTime::MAX, EventTime(30_000_000)]);
+    transcript += &runner.run("clock 0");
     expect![[r#"
         > rows@1 x 1 2 0 | x 2 5 2 | x 2 20 3
         > rows x 1 5 | x 1 1 | x 1 4 | y 1 4 | - 1 4 | x 3 6 | x 1 20
@@ -415,6 +418,7 @@ fn rows_on_arrival_meet_the_version_of_their_time_among_those_that_have_come() {
           main x 1 10 x 2 5 false
         > clock 0
           wm 12
+        > clock 0
     "#]]
     .assert_eq(&transcript);
 }

@@ -11,6 +11,7 @@ use weir_operator_api::{Output, Result};
 use super::{DELETION, TemporalJoin};
 use crate::join::input::times_of;
 use crate::join::pairs::{NO_ROW, Pairs, Source};
+use crate::long_rows::BATCH_BYTES;
 
 impl TemporalJoin {
     /// The same join, in which neither rows nor the watermark wait for versions.
@@ -36,18 +37,26 @@ impl TemporalJoin {
         for pair in self.pairing.matches(&candidates, sources, out)?.set_indices() {
             partners[candidates.rows[LEFT][pair] as usize] = candidates.rows[RIGHT][pair];
         }
-        let mut results = Pairs::default();
+        let certain = self.reached.0..=self.input_watermarks[RIGHT].0;
+        let (has_flag, pairing) = (self.has_flag, &self.pairing);
+        let emit = |results: Pairs, out: &mut dyn Output| {
+            let flags = results.rows[LEFT].iter().map(|row| Some(!certain.contains(&times[*row as usize])));
+            let flag = has_flag.then(|| Arc::new(flags.collect::<BooleanArray>()) as ArrayRef);
+            pairing.emit(results, sources, flag, out)
+        };
+        let (mut results, mut bytes) = (Pairs::default(), 0);
         for (row, version) in (0..).zip(partners) {
+            // A long version is repeated for each of its rows.
+            if bytes >= BATCH_BYTES {
+                emit(std::mem::take(&mut results), out)?;
+                bytes = 0;
+            }
+            bytes += if version == NO_ROW { 0 } else { versions.row(version).len() };
             if version != NO_ROW || self.pairing.join_type.keeps_unmatched(LEFT) {
                 results.push(LEFT, row, version, ChangeKind::Insert);
             }
         }
-        let flag = self.has_flag.then(|| {
-            let certain = self.reached.0..=self.input_watermarks[RIGHT].0;
-            let flags = results.rows[LEFT].iter().map(|row| Some(!certain.contains(&times[*row as usize])));
-            Arc::new(flags.collect::<BooleanArray>()) as ArrayRef
-        });
-        self.pairing.emit(results, sources, flag, out)?;
+        emit(results, out)?;
         drop(state);
         self.store.release(loaded.keys)
     }

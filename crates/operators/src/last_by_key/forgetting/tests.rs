@@ -261,3 +261,19 @@ fn forgotten_keys_leave_the_disk() {
         );
     }
 }
+
+#[test]
+fn key_that_expired_on_disk_stays_forgotten_after_a_drain() {
+    let mut old = runner(&["v"], TEN);
+    old.run("rows a 9 10 | b 9 14");
+    old.operator().spill().expect("the store is there");
+    old.run("wm 21\nwm max");
+    let mut new = runner(&["v"], TEN);
+    new.restore(old.snapshot(), EventTime::MAX).expect("it is the same operator");
+    expect![[r#"
+        > rows a 1 15 | b 1 15
+          main (k v t*)
+          main +I a 1 15
+    "#]]
+    .assert_eq(&new.run("rows a 1 15 | b 1 15"));
+}
