@@ -1,5 +1,7 @@
 //! Tests of the generator: rows from an independent program, and the golden hash of NEXMark q0.
 
+use std::fmt::Write;
+
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int64Type, TimestampMicrosecondType};
 use arrow_array::{Array, RecordBatch};
