@@ -459,7 +459,10 @@ mod tests {
         /// Like sorted vectors, whenever a list gets its tree or loses it.
         #[test]
         fn appended_entries_are_in_order(
-            steps in prop::collection::vec((0u32..2, 0u8..10, prop_oneof![4 => 0i64..3, 1 => 0i64..60]), 1..300),
+            steps in prop::collection::vec(
+                (0u32..2, 0u8..10, prop_oneof![4 => 0i64..3, 1 => 0i64..60]),
+                1..300,
+            ),
         ) {
             let (mut lists, mut models) = (SortedLists::default(), [Vec::new(), Vec::new()]);
             for (now, (key, verb, behind)) in (0i64..).zip(steps) {
