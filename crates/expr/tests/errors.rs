@@ -554,11 +554,11 @@ fn aggregates() {
             count(*) n
                 syntax error: before 'n' an operator is missing, or AS if it is the name of the result
             cuont(*) AS n
-                no aggregate function 'cuont'; did you mean 'count'?; there are: count, sum, avg, min, max, first, last
+                no aggregate function 'cuont'; did you mean 'count'?; there are: count, sum, avg, min, max, first, last, collect
             median(price) AS m
-                no aggregate function 'median'; there are: count, sum, avg, min, max, first, last
+                no aggregate function 'median'; there are: count, sum, avg, min, max, first, last, collect
             first_value(price) AS f
-                no aggregate function 'first_value'; there are: count, sum, avg, min, max, first, last
+                no aggregate function 'first_value'; there are: count, sum, avg, min, max, first, last, collect
             sum(name) AS s
                 sum needs a number, not Utf8
             sum(*) AS s
