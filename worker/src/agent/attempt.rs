@@ -704,6 +704,10 @@ impl<'a> ChannelWiring<'a> {
         let overtake_timer = Arc::new(OvertakeTimer::new(Arc::clone(&self.clock), timeout));
         self.overtake_timers.insert(task, Arc::clone(&overtake_timer));
         let (mut gate, credit_bytes) = (Gate::new(overtake_timer), plan.options.credit_bytes);
+        // Without an interval, each watermark keeps its place among the rows.
+        if !plan.options.flush_interval.is_zero() {
+            gate.merge_up_to(plan.options.batch_rows);
+        }
         for edge in plan.inputs_of(task.vertex) {
             let name = &self.edge_names[edge.id.index()];
             if edge.partitioning == weir_graph::Partitioning::Broadcast {

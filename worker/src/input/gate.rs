@@ -7,6 +7,8 @@
 //! The gate tells the overtake timer of a barrier when it arrives, however many elements are queued before
 //! it.
 
+mod merge;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -99,6 +101,8 @@ pub struct Gate {
     input_end: Option<EventTime>,
     /// Inputs whose rows go to all subtasks.
     broadcast_inputs: Vec<usize>,
+    /// Small batches are merged until they have so many rows.
+    merged_rows: usize,
 }
 
 #[derive(Debug, Default)]
@@ -184,7 +188,14 @@ impl Gate {
     /// **Errors**: a channel broke, or its data cannot be read.
     pub fn try_next(&mut self) -> Result<Option<ReceivedElement>, TaskError> {
         let item = self.pop();
-        self.read(item)
+        let bytes = item.as_ref().map_or(0, |item| item.bytes);
+        Ok(match self.read(item)? {
+            Some(ReceivedElement { channel, element: StreamElement::Batch(first) }) => {
+                let element = StreamElement::Batch(self.merged(channel, first, bytes)?);
+                Some(ReceivedElement { channel, element })
+            }
+            other => other,
+        })
     }
 
     /// Waits for the next element of one channel, also if that is blocked. Those of all others stay where
@@ -204,16 +215,21 @@ impl Gate {
     }
 
     fn read(&self, item: Option<QueuedElement>) -> Result<Option<ReceivedElement>, TaskError> {
-        let Some(QueuedElement { channel, payload, bytes }) = item else {
+        let Some(item) = item else {
             return match &*self.shared.failure.lock() {
                 Some(error) => Err(error.clone()),
                 None => Ok(None),
             };
         };
-        let (input, returns) = &self.channels[channel];
-        let element = payload.read(&input.schema)?;
-        returns.give_back(bytes);
-        Ok(Some(ReceivedElement { channel, element }))
+        Ok(Some(ReceivedElement { channel: item.channel, element: self.consume(item)? }))
+    }
+
+    /// Decodes an element, and returns its credit.
+    fn consume(&self, item: QueuedElement) -> Result<StreamElement, TaskError> {
+        let (input, returns) = &self.channels[item.channel];
+        let element = item.payload.read(&input.schema)?;
+        returns.give_back(item.bytes);
+        Ok(element)
     }
 
     fn pop(&mut self) -> Option<QueuedElement> {

@@ -60,15 +60,27 @@ impl ChannelPayload {
         }
     }
 
-    fn is_kept(&self) -> bool {
+    /// The watermark, if it is one.
+    pub fn watermark(&self) -> Option<EventTime> {
         match self {
-            ChannelPayload::Element(element) => {
-                matches!(element, StreamElement::Batch(_) | StreamElement::Watermark(_))
+            ChannelPayload::Element(StreamElement::Watermark(watermark)) => Some(*watermark),
+            ChannelPayload::Encoded(frame) if frame.kind == FrameKind::Watermark as i32 => {
+                Some(EventTime(frame.time_unix_us))
             }
-            ChannelPayload::Encoded(frame) => {
-                frame.kind == FrameKind::Batch as i32 || frame.kind == FrameKind::Watermark as i32
-            }
+            _ => None,
         }
+    }
+
+    /// Whether it has rows.
+    pub fn is_batch(&self) -> bool {
+        match self {
+            ChannelPayload::Element(element) => matches!(element, StreamElement::Batch(_)),
+            ChannelPayload::Encoded(frame) => frame.kind == FrameKind::Batch as i32,
+        }
+    }
+
+    fn is_kept(&self) -> bool {
+        self.is_batch() || self.watermark().is_some()
     }
 }
 

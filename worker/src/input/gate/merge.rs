@@ -1,0 +1,182 @@
+//! Merges small batches that wait in the gate. The gate calls it for each batch that it gives out.
+//!
+//! A batch costs each operator as much as some dozens of rows. Writers gather rows for a fixed time, which is
+//! short in a job that must answer soon. Such a job, once behind, stayed as slow as its small batches made it
+//! until all its channels were full of them. Now it gets cheaper the further it is behind, and no row waits
+//! for that: only what has already arrived is merged.
+//!
+//! Rows keep their order, also between channels. They pass watermarks, as in a writer, which only delays
+//! those. They pass nothing else: no barrier, no end, no change of idleness, no row of another edge.
+
+use arrow_select::concat::concat_batches;
+use weir_core::{Batch, EventTime, StreamElement};
+
+use super::{Gate, QueuedElement};
+use crate::error::TaskError;
+
+/// Elements are merged up to this much of credit, and are small if they take a quarter of it at most.
+const MERGED_BYTES: usize = 256 * 1024;
+
+impl Gate {
+    /// From now on merges batches that have far fewer rows than these.
+    pub fn merge_up_to(&mut self, batch_rows: usize) {
+        self.merged_rows = batch_rows / 2;
+    }
+
+    /// A batch of a channel that took `bytes` of credit, with the rows that wait right behind it.
+    pub(super) fn merged(&mut self, channel: usize, first: Batch, bytes: usize) -> Result<Batch, TaskError> {
+        // Restored elements have taken no credit, so their size is not known.
+        let is_small = |bytes: usize| (1..=MERGED_BYTES / 4).contains(&bytes);
+        if first.num_rows() * 4 >= self.merged_rows || !is_small(bytes) {
+            return Ok(first);
+        }
+        let (mut rows, mut bytes, mut origin_us) = (first.num_rows(), bytes, first.origin_us);
+        let (mut pieces, mut watermarks) = (Vec::new(), Vec::<QueuedElement>::new());
+        while rows < self.merged_rows && bytes < MERGED_BYTES {
+            let Some(next) = self.pop() else { break };
+            let is_same_edge = {
+                let [own, other] = [channel, next.channel].map(|channel| &self.channels[channel].0);
+                own.input == other.input && own.edge == other.edge
+            };
+            if next.payload.watermark().is_some_and(|watermark| watermark < EventTime::MAX) {
+                // Only the newest of each channel is left. Its credit is returned with it.
+                let older = watermarks.iter().position(|older| older.channel == next.channel);
+                let older_bytes = older.map_or(0, |older| watermarks.remove(older).bytes);
+                bytes += next.bytes;
+                watermarks.push(QueuedElement { bytes: next.bytes + older_bytes, ..next });
+            } else if next.payload.is_batch() && is_same_edge && is_small(next.bytes) {
+                bytes += next.bytes;
+                if let StreamElement::Batch(batch) = self.consume(next)? {
+                    (rows, origin_us) = (rows + batch.num_rows(), origin_us.min(batch.origin_us));
+                    pieces.push(batch.records);
+                }
+            } else {
+                self.taken.push_front(next);
+                break;
+            }
+        }
+        watermarks.into_iter().rev().for_each(|watermark| self.taken.push_front(watermark));
+        if pieces.is_empty() {
+            return Ok(first);
+        }
+        let records = concat_batches(first.records.schema_ref(), [&first.records].into_iter().chain(&pieces));
+        let failed =
+            |error| TaskError::internal(crate::error::EXCHANGE_FRAME, format!("merge rows: {error}"));
+        Ok(Batch::new(records.map_err(failed)?, origin_us))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use arrow_array::cast::AsArray;
+    use arrow_array::types::Int64Type;
+    use arrow_array::{ArrayRef, Int64Array, RecordBatch};
+    use proptest::prelude::*;
+    use weir_core::{Barrier, CheckpointId, EdgeId, Passage, SubtaskIndex};
+
+    use super::*;
+    use crate::channel::{ChannelKey, frame};
+    use crate::input::gate::{ChannelInput, ReturnCredit};
+
+    #[derive(Debug, Default)]
+    struct Returned(AtomicUsize);
+
+    impl ReturnCredit for Returned {
+        fn give_back(&self, bytes: usize) {
+            self.0.fetch_add(bytes, Relaxed);
+        }
+    }
+
+    fn row(number: i64) -> Batch {
+        let column = Arc::new(Int64Array::from(vec![number])) as ArrayRef;
+        Batch::new(RecordBatch::try_from_iter([("n", column)]).expect("a row"), number)
+    }
+
+    /// What a gate gives of these elements, each with its channel and its place in the list: 0 to 2 are
+    /// rows, 3 and 4 watermarks, 5 barriers, 6 idleness. Channels 0 and 1 are of one edge, 2 is of another.
+    /// A barrier blocks its channel until the gate has nothing else.
+    fn given(elements: &[(usize, u8)], batch_rows: usize) -> Vec<(usize, StreamElement)> {
+        let (mut gate, returned) = (Gate::default(), Arc::new(Returned::default()));
+        gate.merge_up_to(batch_rows);
+        let senders = [0, 0, 1].map(|input| {
+            let (schema, edge) = (row(0).records.schema(), input.to_string().into());
+            let input = ChannelInput { input, schema, edge, sender: SubtaskIndex(0) };
+            gate.open_remote(input, Arc::clone(&returned) as Arc<dyn ReturnCredit>, 1 << 20)
+        });
+        let mut taken = 0;
+        for (place, (channel, kind)) in (0..).zip(elements) {
+            let checkpoint = CheckpointId(place as u64);
+            let element = match kind {
+                0..3 => StreamElement::Batch(row(place)),
+                3..5 => StreamElement::Watermark(EventTime(place)),
+                5 => StreamElement::Barrier(Barrier { checkpoint, passage: Passage::Waits }),
+                _ => StreamElement::Idle,
+            };
+            let key = ChannelKey { edge: EdgeId(0), source: SubtaskIndex(0), target: SubtaskIndex(0) };
+            let frame = frame::encode(key, 0, &element).expect("encodes");
+            taken += frame::cost(&frame);
+            senders[*channel].push(frame);
+        }
+        let mut given = Vec::new();
+        for _ in 0..=elements.len() {
+            while let Some(received) = gate.try_next().expect("never breaks") {
+                if matches!(received.element, StreamElement::Barrier(_)) {
+                    gate.block(received.channel);
+                }
+                given.push((received.channel, received.element));
+            }
+            gate.unblock_all();
+        }
+        assert_eq!(returned.0.load(Relaxed), taken, "all credit comes back");
+        given
+    }
+
+    /// Each row with its input, and each other element, with the watermarks that were given before it.
+    fn seen(given: &[(usize, StreamElement)]) -> Vec<(String, [i64; 3])> {
+        let (mut seen, mut watermarks) = (Vec::new(), [-1; 3]);
+        for (channel, element) in given {
+            match element {
+                StreamElement::Watermark(watermark) => watermarks[*channel] = watermark.0,
+                StreamElement::Batch(batch) => {
+                    let numbers = batch.records.column(0).as_primitive::<Int64Type>().values();
+                    assert_eq!(numbers.iter().min(), Some(&batch.origin_us));
+                    seen.extend(numbers.iter().map(|n| (format!("row {n} of {}", channel / 2), watermarks)));
+                }
+                other => seen.push((format!("{other:?} of {channel}"), watermarks)),
+            }
+        }
+        seen.push(("the end".to_owned(), watermarks));
+        seen
+    }
+
+    #[test]
+    fn task_that_is_behind_gets_one_batch_and_the_newest_watermarks() {
+        let elements = [(0, 0), (0, 3), (1, 0), (1, 3), (0, 0), (0, 3), (2, 0), (0, 0)];
+        let text = |(channel, element): &(usize, StreamElement)| match element {
+            StreamElement::Batch(batch) => format!("{} rows", batch.num_rows()),
+            StreamElement::Watermark(watermark) => format!("{} of {channel}", watermark.0),
+            other => format!("{other:?}"),
+        };
+        let given: Vec<String> = given(&elements, 100).iter().map(text).collect();
+        assert_eq!(given, ["3 rows", "3 of 1", "5 of 0", "1 rows", "1 rows"]);
+    }
+
+    proptest! {
+        #[test]
+        fn merging_changes_nothing_but_that_rows_pass_watermarks(
+            elements in prop::collection::vec((0..3usize, 0..7u8), 0..40),
+            batch_rows in 10..30usize,
+        ) {
+            let (plain, merged) = (seen(&given(&elements, 0)), seen(&given(&elements, batch_rows)));
+            prop_assert_eq!(plain.len(), merged.len());
+            for ((what, exact), (found, watermarks)) in plain.iter().zip(&merged) {
+                prop_assert_eq!(what, found);
+                let is_delayed = watermarks.iter().zip(exact).all(|(given, exact)| given <= exact);
+                prop_assert!(watermarks == exact || what.starts_with("row") && is_delayed, "{}", what);
+            }
+        }
+    }
+}
