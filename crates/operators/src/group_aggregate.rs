@@ -14,6 +14,7 @@ mod calls;
 mod distinct;
 mod exact_float;
 mod groups;
+mod repeats;
 mod sums;
 
 use std::collections::VecDeque;
@@ -112,7 +113,12 @@ impl GroupAggregate {
         let mut state = self.state.open();
         state.load(&keys.records)?;
         let KeyedMemory { keys: ids, columns, .. } = &mut *state;
-        let fresh: Vec<u32> = ids.ids().iter().copied().filter(|id| columns.mark_dirty(*id)).collect();
+        let mut fresh = Vec::new();
+        for id in ids.ids() {
+            if columns.mark_dirty(*id) {
+                fresh.push(*id);
+            }
+        }
         let size_of = |id: &u32| ids.bytes_of(*id) + columns.bytes_of(*id);
         for fresh in steps(&fresh, (self.batch_rows, BATCH_BYTES), size_of) {
             let results = columns.contents.evaluate(fresh)?;

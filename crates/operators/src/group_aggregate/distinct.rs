@@ -23,6 +23,7 @@ use weir_state::{KeyIds, KeyedMemory};
 
 use super::aggregate::{Aggregate, argument_of, for_each_counted, selected};
 use super::calls::Calls;
+use super::repeats::Repeats;
 use crate::versioned::{Contents, TableKeys, VersionedState};
 use crate::window::accumulator::Input;
 
@@ -44,6 +45,8 @@ pub(super) struct DistinctSet {
     calls: Vec<usize>,
     pub(super) state: VersionedState<Marks>,
     is_counted: bool,
+    /// A row that repeats a pair changes nothing: none is taken back, and no pair has an age.
+    ignores_repeats: bool,
 }
 
 impl DistinctSet {
@@ -66,7 +69,9 @@ impl DistinctSet {
         let is_counted = is_changing(&context.inputs[0]);
         let marks = Marks { words: Vec::new(), width: if is_counted { calls.len() } else { 1 } };
         let keys = TableKeys { name: format!("distinct-{number}"), ids, schema: &schema, ttl_us };
-        Ok(DistinctSet { calls, state: VersionedState::new(keys, marks, context)?, is_counted })
+        let (state, ignores_repeats) =
+            (VersionedState::new(keys, marks, context)?, !is_counted && ttl_us.is_none());
+        Ok(DistinctSet { calls, state, is_counted, ignores_repeats })
     }
 
     /// Applies the rows of a batch. `inputs` and `aggregates` are those of all calls of the operator.
@@ -79,7 +84,7 @@ impl DistinctSet {
         let inputs: Vec<Input> = self.calls.iter().map(|call| inputs[*call].clone()).collect();
         let counted = inputs.iter().map(|input| input.valid.as_ref().map(|valid| valid.inner().clone()));
         let Some(counted) = counted.reduce(|any, next| Some(&any? | &next?)).flatten() else {
-            return self.apply_counted(rows, &inputs, aggregates);
+            return self.apply_once(rows, &inputs, aggregates);
         };
         // Nulls, and rows that pass no filter, leave nothing behind.
         let counted = UInt32Array::from_iter_values(counted.set_indices().map(|row| row as u32));
@@ -91,7 +96,27 @@ impl DistinctSet {
             times: times.as_ref().map(|times| times.as_primitive()),
             ..*rows
         };
-        self.apply_counted(&rows, &inputs, aggregates)
+        self.apply_once(&rows, &inputs, aggregates)
+    }
+
+    /// As [`DistinctSet::apply_counted`], with one row for those that repeat a pair, where that is the same.
+    fn apply_once(
+        &mut self,
+        rows: &GroupedRows<'_>,
+        inputs: &[Input],
+        aggregates: &mut [Box<dyn Aggregate>],
+    ) -> Result<()> {
+        let values = argument_of(&inputs[0])?;
+        let Some(repeats) = self.ignores_repeats.then(|| Repeats::of(rows.ids, values)).flatten() else {
+            return self.apply_counted(rows, inputs, aggregates);
+        };
+        let values = Some(take(values, &repeats.firsts, None)?);
+        let input = |input: &Input| Input {
+            values: values.clone(),
+            valid: input.valid.as_ref().map(|valid| repeats.any_of(valid)),
+        };
+        let rows = GroupedRows { ids: &selected(rows.ids, repeats.firsts.values()), times: None, ..*rows };
+        self.apply_counted(&rows, &inputs.iter().map(input).collect::<Vec<_>>(), aggregates)
     }
 
     /// Applies rows that each count for some call. `inputs` are those of the calls of this set.
