@@ -49,6 +49,10 @@ struct Arguments {
     /// With --sql: runs Flink after each script, by the harness in this directory.
     #[arg(long, value_name = "DIR", requires = "sql")]
     flink: Option<PathBuf>,
+    /// With --sql: the columns to measure. Weir: a in memory, b with checkpoints, c in 256 MiB. Flink: d on
+    /// its heap, e on RocksDB.
+    #[arg(long, default_value = "abcde")]
+    columns: String,
     /// Divides the size of every scenario, for a quick test.
     #[arg(long, default_value_t = 1)]
     shrink: u64,
@@ -97,10 +101,12 @@ const PAIRS: usize = 7;
 fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
     std::fs::create_dir_all(&arguments.out).with_context(|| format!("create {}", arguments.out.display()))?;
+    eprintln!("==> {}", weir_bench::system::processors());
     let peer = arguments.peer.as_deref().map(report::read_peer).transpose()?.unwrap_or_default();
     if arguments.sql {
-        let Arguments { weir, out, only, runs, shrink, flink, .. } = arguments;
-        return sql::SqlBench { weir, out, runs: runs.unwrap_or(3), shrink, peer, flink }.measure(&only);
+        let Arguments { weir, out, only, runs, shrink, flink, columns, .. } = arguments;
+        let runs = runs.unwrap_or(3);
+        return sql::SqlBench { weir, out, runs, shrink, peer, flink, columns }.measure(&only);
     }
     if arguments.recovery {
         let Arguments { weir, out, only, runs, state_mb, .. } = arguments;

@@ -64,6 +64,8 @@ pub struct SqlBench {
     pub peer: BTreeMap<String, f64>,
     /// The directory of a harness that runs Flink, right after each script.
     pub flink: Option<PathBuf>,
+    /// The letters of the columns to measure: `a` to `c` for the [`MODES`], `d` and `e` for Flink.
+    pub columns: String,
 }
 
 #[derive(Serialize)]
@@ -71,7 +73,7 @@ struct SqlResult {
     name: String,
     events: u64,
     /// Medians, of the whole process, planning too, in each of the [`MODES`].
-    events_per_cpu_s: [f64; 3],
+    events_per_cpu_s: [Option<f64>; 3],
     /// The same of the peer: with state on its heap, and in RocksDB with checkpoints.
     peer: [Option<f64>; 2],
     /// In the first mode. **Units**: 10^6 bytes.
@@ -82,8 +84,8 @@ impl SqlResult {
     fn print(&self) -> anyhow::Result<()> {
         let ([plain, kept, small], [heap, rocks]) = (self.events_per_cpu_s, self.peer);
         let millions = |rate: Option<f64>| rate.map(|rate| format!("{:.2}", rate / 1e6)).unwrap_or_default();
-        let ratio = |own: f64, peer: Option<f64>| peer.map(|peer| format!("{:.1}", own / peer));
-        let rates = [Some(plain), Some(kept), Some(small), heap, rocks].map(millions);
+        let ratio = |own: Option<f64>, peer: Option<f64>| Some(format!("{:.1}", own? / peer?));
+        let rates = [plain, kept, small, heap, rocks].map(millions);
         let ratios = [ratio(plain, heap), ratio(kept, rocks), ratio(small, rocks)];
         let cells = [self.events.to_string(), format!("{:.0}", self.peak_mb)].into_iter().chain(rates);
         print_row(&self.name, cells.chain(ratios.map(Option::unwrap_or_default)))
@@ -107,8 +109,9 @@ impl SqlBench {
             if let Some(flink) = &flink {
                 let on = |backend| flink.query(name, &script, events, backend);
                 // The goals for patterns are about the heap only.
-                let rocks = (!name.starts_with("cep")).then(|| on(Backend::RocksDb)).transpose()?;
-                result.peer = [Some(on(Backend::Heap)?), rocks];
+                let rocks = self.columns.contains('e') && !name.starts_with("cep");
+                let rocks = rocks.then(|| on(Backend::RocksDb)).transpose()?;
+                result.peer = [self.columns.contains('d').then(|| on(Backend::Heap)).transpose()?, rocks];
             }
             result.print()?;
             results.push(result);
@@ -121,7 +124,7 @@ impl SqlBench {
             let script = replaced(&script, sink, "'connector' = 'blackhole'")?;
             let script = replaced(&script, "${data}", &self.widened(copies)?.display().to_string())?;
             let mut result = self.script(name, &script, copies * TRANSACTIONS)?;
-            if let Some(flink) = &flink {
+            if let Some(flink) = flink.as_ref().filter(|_| self.columns.contains('d')) {
                 let copies = copies.min(FLINK_COPIES);
                 let data = self.widened(copies)?;
                 result.peer[0] = Some(flink.script(Path::new(&path), &data, copies * TRANSACTIONS)?);
@@ -148,12 +151,13 @@ impl SqlBench {
     fn script(&self, name: &str, script: &str, events: u64) -> anyhow::Result<SqlResult> {
         let path = self.out.join(format!("{name}.sql"));
         std::fs::write(&path, script).with_context(|| format!("write {}", path.display()))?;
-        let (mut events_per_cpu_s, mut peak_mb) = ([0.0; 3], None);
-        for (rate, mode) in events_per_cpu_s.iter_mut().zip(MODES) {
+        let (mut events_per_cpu_s, mut peak_mb) = ([None; 3], None);
+        let modes = events_per_cpu_s.iter_mut().zip(MODES).zip('a'..);
+        for ((rate, mode), _) in modes.filter(|(_, column)| self.columns.contains(*column)) {
             let runs = (0..self.runs.max(1)).map(|_| self.run(&path, mode));
             let (seconds, peaks): (Vec<f64>, Vec<f64>) = runs.collect::<anyhow::Result<_>>()?;
             peak_mb.get_or_insert(median(peaks));
-            *rate = events as f64 / median(seconds);
+            *rate = Some(events as f64 / median(seconds));
         }
         let (peer, peak_mb) = ([self.peer.get(name).copied(), None], peak_mb.unwrap_or_default());
         Ok(SqlResult { name: name.to_owned(), events, events_per_cpu_s, peer, peak_mb })
