@@ -274,6 +274,23 @@ impl KafkaBroker {
         admin.delete_records(&list, &options).await.expect("the broker is there");
     }
 
+    /// The broker loses power, and with it the end of a topic of one partition: the first batch of records
+    /// that begins at this offset or later, and all behind it. It comes back with a new leader epoch.
+    pub async fn lose_records(&self, topic: &str, from: i64) {
+        self.kill();
+        let path = self.directory.path().join(format!("data/{topic}-0/{:020}.log", 0));
+        let (log, mut kept) = (std::fs::read(&path).expect("the partition has a file"), 0);
+        // A batch begins with its first offset and the length of the rest.
+        while let Some((offset, rest)) = log[kept..].split_first_chunk()
+            && i64::from_be_bytes(*offset) < from
+        {
+            kept += 8 + 4 + u32::from_be_bytes(*rest.first_chunk().expect("a length")) as usize;
+        }
+        std::fs::write(&path, &log[..kept]).expect("the directory is ours");
+        self.start_again();
+        self.until_led(topic, 1).await;
+    }
+
     /// Gives a topic more partitions.
     pub async fn add_partitions(&self, topic: &str, count: usize) {
         let (admin, options) = self.admin();

@@ -326,6 +326,11 @@ impl Fetcher {
         native::set_leader_epochs(&list, &epochs);
         let assigned = self.queue.consumer().incremental_assign(&list);
         assigned.map_err(|error| failed("read the partitions", error))?;
+        // Of an assigned position librdkafka checks the epoch only if it has not heard of the leader yet.
+        if epochs.iter().any(|epoch| *epoch >= 0) {
+            let sought = self.queue.consumer().seek_partitions(list, TIMEOUT);
+            sought.map_err(|error| failed("check the positions in the partitions", error))?;
+        }
         self.pause(&self.paused.intersection(splits).copied().collect());
         Ok(())
     }
@@ -386,9 +391,10 @@ impl Fetcher {
             self.partitions.iter_mut().find(|known| (&*known.topic, known.partition) == (topic, partition));
         let Some(known) = known else { return Ok(()) };
         let next = known.next;
+        let cut = cut_at(text).unwrap_or(high).min(high);
         let what = match () {
             () if next < low => format!("records {next} to {} were deleted before they were read", low - 1),
-            () if next > high => format!("it ends at {high}, and was read up to {next}: its end was cut off"),
+            () if next > cut => format!("records {cut} to {} were read, and cut off since", next - 1),
             () => format!("the records before {next} are others than those that were read ({text})"),
         };
         let message = format!("partition {partition} of '{topic}': {what}");
@@ -396,7 +402,7 @@ impl Fetcher {
             let cure = "set 'lost_records: skip' to go on without them";
             return Err(OperatorError::external(LOST, format!("{message}; {cure}")).permanent());
         }
-        let goes_on = if next < low { low } else { next.min(high) };
+        let goes_on = next.min(cut).max(low);
         tracing::error!("{message}; the job goes on at {goes_on}");
         (known.next, known.epoch) = (goes_on, -1);
         let splits = BTreeSet::from([known.split]);
@@ -461,6 +467,12 @@ impl Fetcher {
         }
         Ok(ended)
     }
+}
+
+/// Where a partition was cut off, if it was. librdkafka tells it only in the text of its error.
+fn cut_at(text: &str) -> Option<i64> {
+    let (_, rest) = text.split_once("broker end offset is ")?;
+    rest.split(' ').next()?.parse().ok().filter(|offset| *offset >= 0)
 }
 
 /// What is lost with a topic. Nobody can ask any more where its partitions ended.

@@ -179,6 +179,38 @@ fn d7_d8_what_is_lost_stops_the_job_with_its_place() {
     });
 }
 
+/// The partition is longer again than what was read of it, so only the leader epoch tells. A restored reader
+/// once went on in the new records without a word.
+#[test]
+fn d7_end_that_was_cut_off_and_written_anew_is_noticed() {
+    let broker = KafkaBroker::start();
+    tokio_run(async {
+        broker.create_topic("in", 1).await;
+        let rows = numbered(30);
+        broker.produce("in", &records(&rows[..4]));
+        broker.produce("in", &records(&rows[4..10]));
+        let map = source(&broker, "in", &[]);
+        let mut restored = splits(&map).await;
+        let (mut running, mut count) = (open(&map, restored.clone()).await, 0);
+        while count < 10 {
+            if let SourceEvent::Batch(batch) = running.next().await.expect("reads") {
+                count += batch.num_rows();
+            }
+        }
+        restored[0].position = running.positions().expect("it has them").remove(0).position;
+        broker.lose_records("in", 4).await;
+        broker.produce("in", &records(&rows[10..]));
+        for mut reader in [running, open(&map, restored.clone()).await] {
+            let error = reader.next().await.expect_err("no row of the new records");
+            assert_eq!(error.code, "kafka-offsets-lost", "{error}");
+            assert!(error.message.contains("records 4 to 9 were read, and cut off since"), "{error}");
+        }
+        let mut reader = open(&source(&broker, "in", &[("lost_records", "skip".into())]), restored).await;
+        let SourceEvent::Batch(batch) = reader.next().await.expect("it goes on") else { panic!("rows") };
+        assert_eq!(lines(&batch.records)[0], "10,", "with the first of the new records");
+    });
+}
+
 #[test]
 fn partitions_found_while_running_are_read_from_their_beginning() {
     let broker = KafkaBroker::start();
