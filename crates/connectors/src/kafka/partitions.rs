@@ -22,6 +22,9 @@ use crate::kafka::source_settings::{Bound, OffsetReset, SourceSettings};
 /// How often a partition without a leader is asked again, and the pause between.
 const LEADER_TRIES: u32 = 20;
 const LEADER_PAUSE: Duration = Duration::from_millis(250);
+/// How often the end of open transactions is looked for, and the pause between.
+const OPEN_TRIES: u32 = 100;
+const OPEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// What a split describes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,6 +91,9 @@ pub fn list(settings: &SourceSettings) -> Result<Vec<PartitionSplit>> {
     if let Bound::Group(reset) = settings.start {
         start_as_committed(settings, reset, found.iter().zip(&mut starts))?;
     }
+    if matches!(settings.end, Some(Bound::Latest | Bound::Time(_))) && !settings.is_uncommitted_read {
+        wait_for_open_transactions(&client, settings, &found)?;
+    }
     let ends = settings.end.as_ref().map(|end| offsets(&client, &found, end)).transpose()?;
     let ids = topic_ids(&client, &found)?;
     let split = |(at, (topic, partition)): (usize, &(String, i32))| PartitionSplit {
@@ -132,6 +138,37 @@ fn connect(settings: &SourceSettings) -> Result<BaseConsumer<Logged>> {
     // With committed reads, the latest offset is that before the first open transaction.
     let config = settings.connection.config(&[], &[("isolation.level", isolation)])?;
     config.create_with_context(Logged::default()).map_err(|error| failed("make a Kafka client", error))
+}
+
+/// Brokers confirm a commit before they show its records, so a range could end before the output of a job
+/// that has just finished. Waits for some seconds; transactions that stay open are no part of the range.
+fn wait_for_open_transactions(
+    client: &BaseConsumer<Logged>,
+    settings: &SourceSettings,
+    of: &[(String, i32)],
+) -> Result<()> {
+    let ends = |client: &BaseConsumer<Logged>| {
+        let mut wanted = TopicPartitionList::new();
+        for (topic, partition) in of {
+            wanted.add_partition_offset(topic, *partition, Offset::End).ok()?;
+        }
+        let found = client.offsets_for_times(wanted, TIMEOUT).ok()?;
+        Some(found.elements().iter().map(|end| end.offset().to_raw()).collect::<Vec<_>>())
+    };
+    // Brokers that do not answer are reported when the range is asked for.
+    let Some(written) = ends(&connect(&SourceSettings { is_uncommitted_read: true, ..settings.clone() })?)
+    else {
+        return Ok(());
+    };
+    for _ in 0..OPEN_TRIES {
+        if ends(client)
+            .is_none_or(|shown| shown.iter().zip(&written).all(|(shown, written)| shown >= written))
+        {
+            break;
+        }
+        let _ = client.poll(OPEN_PAUSE);
+    }
+    Ok(())
 }
 
 /// The partitions of all topics that the settings name.

@@ -117,6 +117,16 @@ fn d9_ranges_end_also_where_transactions_end() {
             assert_eq!(output.rows.values().map(Vec::len).sum::<usize>(), count, "up to {end}");
             assert_eq!(output.finished.len(), 1);
         }
+        // A query once missed the output of the job before it, whose commit the partition did not show yet.
+        producer.begin_transaction().expect("begins");
+        send(&producer, "in", &records(&rows));
+        producer.flush(WAIT).expect("the broker is there");
+        let map = source(&broker, "in", &[("end", "latest".into())]);
+        let (output, ()) = tokio::join!(read_all(&map), async {
+            SystemClock::default().sleep(Duration::from_secs(1)).await;
+            producer.commit_transaction(WAIT).expect("the broker is there");
+        });
+        assert_eq!(output.rows.values().map(Vec::len).sum::<usize>(), 6);
     });
 }
 
