@@ -9,12 +9,15 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use weir_core::Clock;
+use weir_core::{Clock, RetryHint};
 use weir_operator_api::{
     BackgroundDelivery, BadRecord, MemoryBudget, OperatorError, Reservation, Result, SystemClock,
 };
 
+use crate::kafka::client::REFUSED;
+use crate::kafka::limits::TopicLimits;
 use crate::kafka::memory::{PRODUCER_BYTES, QueueLimits};
+use crate::kafka::preflight;
 use crate::kafka::sender::Sender;
 use crate::kafka::sink_settings::SinkSettings;
 
@@ -25,6 +28,8 @@ const PAUSE: Duration = Duration::from_millis(2);
 pub struct AtOnce {
     sender: Sender,
     limits: QueueLimits,
+    /// What the topic took when the producer was made.
+    topic: (SinkSettings, TopicLimits),
     waiting: Arc<Mutex<WaitingRecords>>,
     _memory: Reservation,
 }
@@ -43,20 +48,22 @@ impl AtOnce {
     /// Connects.
     ///
     /// **Errors**: those of [`Sender::new`].
-    pub fn new(settings: &SinkSettings, memory: &Arc<MemoryBudget>) -> Result<AtOnce> {
+    pub fn new(settings: &SinkSettings, taken: TopicLimits, memory: &Arc<MemoryBudget>) -> Result<AtOnce> {
+        let mut settings = settings.clone();
+        settings.shrink_to(&taken);
         let memory = memory.reserve(PRODUCER_BYTES);
-        let (sender, limits) = (Sender::new(settings, None)?, QueueLimits::of_producer(memory.bytes()));
-        Ok(AtOnce { sender, limits, waiting: Arc::default(), _memory: memory })
+        let (sender, limits) = (Sender::new(&settings, None)?, QueueLimits::of_producer(memory.bytes()));
+        Ok(AtOnce { sender, limits, topic: (settings, taken), waiting: Arc::default(), _memory: memory })
     }
 
     /// Sends records in the form of `records`. Waits while the next group is full.
     ///
     /// **Errors**: a record could not be delivered.
     pub async fn send(&self, records: Vec<u8>) -> Result<()> {
-        self.check()?;
+        self.check().await?;
         while self.waiting.lock().bytes >= self.limits.bytes {
             pause().await;
-            self.check()?;
+            self.check().await?;
         }
         let mut waiting = self.waiting.lock();
         waiting.bytes += records.capacity();
@@ -87,7 +94,19 @@ impl AtOnce {
     /// Looks at what the producer has reported.
     ///
     /// **Errors**: a record could not be delivered.
-    pub fn check(&self) -> Result<()> {
+    pub async fn check(&self) -> Result<()> {
+        let Err(mut error) = self.reported() else { return Ok(()) };
+        // The next writer knows what the topic takes now.
+        if error.retry == RetryHint::GiveUp
+            && error.code == REFUSED
+            && preflight::limits(&self.topic.0).await != self.topic.1
+        {
+            error.retry = RetryHint::RestartFromCheckpoint;
+        }
+        Err(error)
+    }
+
+    fn reported(&self) -> Result<()> {
         let failure = self.waiting.lock().failure.take();
         if let Some(error) = failure {
             // Later calls fail too.
@@ -137,7 +156,7 @@ impl BackgroundDelivery for AtOnce {
 
     async fn settled(&mut self) -> Result<()> {
         loop {
-            self.check()?;
+            self.check().await?;
             if !self.is_under_way() {
                 return Ok(());
             }
@@ -174,7 +193,8 @@ mod tests {
         tokio_run(async {
             broker.create_topic("out", 1).await;
             let settings = SinkSettings::of_checked(&settings(&broker, "out", &[])).expect("they are right");
-            let mut at_once = AtOnce::new(&settings, &MemoryBudget::unlimited()).expect("a producer");
+            let mut at_once = AtOnce::new(&settings, TopicLimits::default(), &MemoryBudget::unlimited())
+                .expect("a producer");
             at_once.send(numbered(0..10)).await.expect("sends");
             at_once.settled().await.expect("the broker is there");
             broker.freeze();

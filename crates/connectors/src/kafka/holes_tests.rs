@@ -251,11 +251,16 @@ async fn record_is_refused(broker: &KafkaBroker) {
     let mut job = job(broker, "h13").await;
     broker.configure_topic("h13", "max.message.bytes", "1000").await;
     let long = "long ".repeat(1000);
-    let cut = cut_of(&mut job, &long).await;
+    // Those that wait behind it are dropped, which once was taken for the reason.
+    let rows = [vec![(KEY, long.as_str())], vec![(KEY, "short"); 5_000]].concat();
+    job.settings.record_bytes_max = 10_000;
+    job.prepare_rows(&rows).await;
+    let cut = job.complete();
     assert_eq!(code(job.publisher(Some(cut.clone())).await), (REFUSED, RetryHint::GiveUp));
-    broker.configure_topic("h13", "max.message.bytes", "100000").await;
+    // Enough for each record, and too little for the batches that the sink was set to make.
+    broker.configure_topic("h13", "max.message.bytes", "7000").await;
     job.publisher(Some(cut)).await.expect("publishes");
-    assert_eq!(values(broker, "h13"), [long]);
+    assert!(values(broker, "h13").iter().eq(rows.iter().map(|(_, value)| value)));
 }
 
 /// h16: the commit succeeds, and what it committed is gone.

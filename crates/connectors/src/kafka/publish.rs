@@ -22,8 +22,9 @@ use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, Incarnation, RetryHint, SubtaskIndex, Value};
 use weir_operator_api::{CommitContext, Committable, CommittedCut, OperatorError, Result, SinkCommitter};
 
-use crate::kafka::client::TOPIC;
+use crate::kafka::client::{REFUSED, TOPIC};
 use crate::kafka::marker::{Marker, MarkerGroup};
+use crate::kafka::preflight;
 use crate::kafka::sender::{Sender, blocking};
 use crate::kafka::sink_settings::{LostMarker, SinkSettings};
 
@@ -55,6 +56,8 @@ impl SinkCommitter for PlainCommitter {
         if committables.is_empty() {
             return Ok(());
         }
+        let limits = preflight::limits(&self.settings).await;
+        self.settings.shrink_to(&limits);
         Sender::new(&self.settings, None)?.send_all(&committables, &self.context).await
     }
 }
@@ -213,7 +216,7 @@ impl KafkaCommitter {
         markers: Vec<(&MarkerGroup, Marker)>,
     ) -> Result<()> {
         sender.begin()?;
-        sender.send_all(output, &self.context).await?;
+        sender.send_all(output, &self.context).await.map_err(|error| sender.cause_of(error))?;
         for (group, marker) in markers {
             let (group, sender) = (group.clone(), sender.clone());
             blocking(move || group.write(&sender, &marker)).await?;
@@ -222,19 +225,11 @@ impl KafkaCommitter {
         let sender = sender.clone();
         blocking(move || sender.commit()).await
     }
-}
-
-#[async_trait]
-impl SinkCommitter for KafkaCommitter {
-    async fn fence(&mut self) -> Result<()> {
-        let (slot, new) = self.begin().await?;
-        self.transaction(&[], &slot.sender, vec![(&slot.group, new)]).await
-    }
 
     /// One transaction for each checkpoint: after an outage there can be many, and each must end in time. And
     /// a new producer for each transaction. Brokers take a request for that of the running transaction when
     /// it is of the same producer: an old order to commit, which the network has kept, would publish half.
-    async fn publish(&mut self, cut: &CommittedCut, committables: Vec<Committable>) -> Result<()> {
+    async fn publish_each(&self, cut: &CommittedCut, committables: Vec<Committable>) -> Result<()> {
         let mut left = committables;
         // A marker says that everything up to a checkpoint is published.
         left.sort_by_key(|committable| committable.checkpoint);
@@ -282,5 +277,31 @@ impl SinkCommitter for KafkaCommitter {
             }
             used = Some((own, new));
         }
+    }
+}
+
+#[async_trait]
+impl SinkCommitter for KafkaCommitter {
+    async fn fence(&mut self) -> Result<()> {
+        let (slot, new) = self.begin().await?;
+        self.transaction(&[], &slot.sender, vec![(&slot.group, new)]).await
+    }
+
+    /// The settings of the topic are asked for only after a refusal: that takes a client of its own.
+    async fn publish(&mut self, cut: &CommittedCut, committables: Vec<Committable>) -> Result<()> {
+        let refusal = match self.publish_each(cut, committables.clone()).await {
+            Err(error) if error.code == REFUSED && error.retry == RetryHint::GiveUp => error,
+            published => return published,
+        };
+        let limits = preflight::limits(&self.settings).await;
+        if !self.settings.shrink_to(&limits) {
+            return Err(refusal);
+        }
+        let (topic, fits) = (&self.settings.topic, limits.record_bytes_max);
+        tracing::warn!(
+            "'{topic}' takes less than it did (max.message.bytes), so output is sent again in smaller \
+             batches; set max_record_bytes to {fits}"
+        );
+        self.publish_each(cut, committables).await
     }
 }

@@ -118,6 +118,17 @@ impl Sender {
         self.producer.begin_transaction().map_err(|error| self.failed("begin a transaction", error))
     }
 
+    /// Why records of the open transaction were not delivered. librdkafka drops what waits behind a refused
+    /// request, and reports that first. It tells the refusal to whoever wants to begin another transaction.
+    pub fn cause_of(&self, error: OperatorError) -> OperatorError {
+        match self.producer.begin_transaction() {
+            Err(KafkaError::Transaction(cause)) if cause.txn_requires_abort() => {
+                failed(&format!("write to '{}'", self.topic), KafkaError::Transaction(cause))
+            }
+            _ => error,
+        }
+    }
+
     /// Adds offsets of a group to the transaction. Blocks its thread.
     ///
     /// **Errors**: the brokers do not answer; the producer was shut out.

@@ -81,11 +81,11 @@ impl SinkFactory for KafkaSink {
         let settings = SinkSettings::of_checked(&context.settings)?;
         let asked = settings.clone();
         let partition_count = blocking(move || partition_count(&asked)).await?;
+        let limits = preflight::limits(&settings).await;
         let at_once = match settings.delivery {
             Delivery::ExactlyOnce => None,
-            Delivery::AtLeastOnce => Some(AtOnce::new(&settings, &context.memory)?),
+            Delivery::AtLeastOnce => Some(AtOnce::new(&settings, limits, &context.memory)?),
         };
-        let limits = preflight::limits(&settings).await;
         Ok(Box::new(KafkaWriter {
             needs_key: settings.is_upsert || limits.is_compacted && !settings.key.is_empty(),
             limits,
@@ -299,7 +299,10 @@ impl SinkWriter for KafkaWriter {
     }
 
     async fn flush(&mut self) -> Result<()> {
-        self.at_once.as_ref().map_or(Ok(()), AtOnce::check)
+        match &self.at_once {
+            Some(at_once) => at_once.check().await,
+            None => Ok(()),
+        }
     }
 
     fn background(&mut self) -> Option<&mut dyn BackgroundDelivery> {

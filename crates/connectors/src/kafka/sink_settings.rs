@@ -12,6 +12,7 @@ use weir_operator_api::{OperatorError, Result};
 use crate::format::messages::WriteFormat;
 use crate::kafka::client::{Connection, TIMEOUT};
 use crate::kafka::envelope::EnvelopeSettings;
+use crate::kafka::limits::TopicLimits;
 
 /// Sink slots, and the limit of the parallelism, unless the user sets them. Each checkpoint costs each of
 /// them a transaction of some milliseconds.
@@ -130,6 +131,17 @@ impl SinkSettings {
     pub fn of_checked(settings: &BTreeMap<String, Value>) -> Result<SinkSettings> {
         let read = SinkSettings::read(&Settings::new("", settings));
         read.ok_or_else(|| OperatorError::internal("the settings of a Kafka sink were not checked"))
+    }
+
+    /// Makes records, and with them the batches of producers, as small as the topic demands now. Returns
+    /// whether they were larger.
+    pub fn shrink_to(&mut self, limits: &TopicLimits) -> bool {
+        let was_larger = limits.record_bytes_max < self.record_bytes_max;
+        if was_larger {
+            self.record_bytes_max = limits.record_bytes_max;
+            self.connection.properties.remove("batch.size");
+        }
+        was_larger
     }
 
     /// The columns of the values, by their numbers in the input. What only says where a record goes, or what

@@ -9,7 +9,7 @@ use arrow_array::{
     ArrayRef, Int8Array, Int32Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray,
 };
 use weir_core::batch::CHANGE_COLUMN;
-use weir_core::{Batch, ChangeKind, Clock, Value};
+use weir_core::{Batch, ChangeKind, Clock, RetryHint, Value};
 use weir_operator_api::{
     MemoryBudget, Result, SinkContext, SinkCut, SinkFactory, SourceFactory, SystemClock,
 };
@@ -88,7 +88,26 @@ fn records_that_a_topic_would_refuse_are_bad_records() {
         writer.prepare(SinkCut::End).await.expect("the topic takes the others");
         other_limits_of_a_topic_make_bad_records(&broker).await;
         deletion_of_a_row_that_has_grown_too_long_passes(&broker).await;
+        topic_takes_less_than_it_did(&broker).await;
     });
+}
+
+/// Each record fitted, their batch did not, and the job failed for good.
+async fn topic_takes_less_than_it_did(broker: &KafkaBroker) {
+    broker.create_topic("less", 1).await;
+    let ids: ArrayRef = Arc::new(Int64Array::from_iter_values(0..1_000));
+    let rows = RecordBatch::try_from_iter([("id", ids)]).expect("one column");
+    let map = settings(broker, "less", &[("delivery", "at_least_once".into())]);
+    let open = || KafkaSink.writer(SinkContext { input: rows.schema(), ..context(&map, 1) });
+    let mut outcomes = Vec::new();
+    let before = open().await.expect("opens");
+    broker.configure_topic("less", "max.message.bytes", "2000").await;
+    for mut writer in [before, open().await.expect("opens")] {
+        writer.write(Batch::new(rows.clone(), 0)).await.expect("writes");
+        outcomes.push(writer.prepare(SinkCut::End).await.err().map(|error| error.retry));
+    }
+    assert_eq!(outcomes, [Some(RetryHint::RestartFromCheckpoint), None]);
+    assert!(broker.end_of("less", 0) >= 1_000);
 }
 
 /// It was a bad record too, and the short version stayed in the topic for ever.
