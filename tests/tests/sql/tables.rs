@@ -46,6 +46,26 @@ fn partitions_are_directories_and_bytes_are_base64() {
 }
 
 #[test]
+fn changes_are_read_from_files_of_avro() {
+    const ENVELOPE: &str = r#"{"type":"record","name":"Envelope","fields":[
+        {"name":"before","type":["null",{"type":"record","name":"Value","fields":[
+            {"name":"n","type":"long"},{"name":"s","type":["null","string"]}]}]},
+        {"name":"after","type":["null","Value"]},{"name":"op","type":"string"}]}"#;
+    // Rows 1 and 2 are created, then the first is updated and the second deleted.
+    let events = b"\0\x02\x02\x02\x02a\x02c\0\x02\x04\x02\x02a\x02c\0\x02\x02\x02\x02b\x02u\x02\x04\0\0\x02d";
+    let sized = |bytes: &[u8]| [&[(2 * bytes.len()) as u8 | 0x80, (bytes.len() >> 6) as u8], bytes].concat();
+    let head = [b"Obj\x01\x02", &*sized(b"avro.schema"), &sized(ENVELOPE.as_bytes()), &[0]].concat();
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = [&*head, &[7; 16], &[2 * 4], &sized(events), &[7; 16]].concat();
+    std::fs::write(directory.path().join("a.avro"), file).expect("write the input");
+    let script = "
+        CREATE TABLE t (n BIGINT PRIMARY KEY NOT ENFORCED, s STRING)
+        WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = 'debezium-avro');
+        SELECT s, COUNT(*) FROM t GROUP BY s;";
+    assert_eq!(rows(sql(script, &[("path", &directory.path().display().to_string())])), ["b 1"]);
+}
+
+#[test]
 fn null_for_a_column_that_is_not_null_is_a_bad_record() {
     let script = "
         CREATE TABLE t (n INT NOT NULL) WITH ('connector' = 'print');

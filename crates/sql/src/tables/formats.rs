@@ -13,13 +13,14 @@ use crate::problem::Result;
 use crate::sql_type::{Column, SqlType};
 
 /// The formats of files and of Kafka: Flink's name and Weir's.
-const OF_FILES: [(&str, &str); 6] = [
+const OF_FILES: [(&str, &str); 7] = [
     ("json", "json"),
     ("csv", "csv"),
     ("raw", "raw"),
     ("avro", "avro"),
     ("parquet", "parquet"),
     ("debezium-json", "debezium-json"),
+    ("debezium-avro", "debezium-avro"),
 ];
 const OF_KAFKA: [(&str, &str); 7] = [
     ("json", "json"),

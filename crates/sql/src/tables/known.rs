@@ -257,6 +257,7 @@ fn of_format(format: &str) -> &'static [Options] {
     match format {
         "json" => &[JSON],
         "debezium-json" => &[JSON, &[("schema-include", BOOLEAN)]],
+        "debezium-avro" => &[],
         "csv" => &[CSV],
         "raw" => &[&[("charset", OneOf(&["UTF-8"]))]],
         "avro" => &[&[("codec", OneOf(&["null", "deflate", "zstandard"]))]],
