@@ -120,6 +120,9 @@ pub trait SinkFactory: Send + Sync {
     /// The kind in a job graph, like `file_sink`.
     fn kind(&self) -> &'static str;
 
+    /// Adds the defaults that differ in a job without checkpoints. The settings are not checked yet. Pure.
+    fn add_defaults_without_checkpoints(&self, _settings: &mut BTreeMap<String, Value>) {}
+
     /// Checks the settings against the input and describes the sink; `None` after recording problems. Pure.
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties>;
 

@@ -9,7 +9,7 @@
 //! | `key` | columns of the key: one as its text, several as a JSON object | no key |
 //! | `timestamp`, `partition` | columns with the time and the partition of the record | when its row came; by the key |
 //! | `headers` | a column for each header, as `name: column`, or a column with all of them | none |
-//! | `delivery` | `exactly_once` or `at_least_once` | `exactly_once` |
+//! | `delivery` | `exactly_once` or `at_least_once` | the first, if the job takes checkpoints |
 //! | `upsert` | whether rows are updated: a row that is gone becomes a record without value | false |
 //! | `key_format`, `not_in_value`, `fold_updates` | see `docs/connectors.md` | |
 //! | `slots` | most subtasks of an exactly-once sink; each costs a transaction per checkpoint | 8 |
@@ -52,6 +52,13 @@ pub struct KafkaSink;
 impl SinkFactory for KafkaSink {
     fn kind(&self) -> &'static str {
         "kafka_sink"
+    }
+
+    /// Exactly once, nothing would be seen before the job ends. Who names `slots` has asked for that.
+    fn add_defaults_without_checkpoints(&self, settings: &mut BTreeMap<String, Value>) {
+        if !settings.contains_key("slots") {
+            settings.entry("delivery".to_owned()).or_insert_with(|| "at_least_once".into());
+        }
     }
 
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
