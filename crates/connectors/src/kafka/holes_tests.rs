@@ -18,7 +18,7 @@ use super::client::{REFUSED, TIMEOUT, TOPIC};
 use super::proof::{Cut, PARTITIONS, Publishing};
 use super::records::partition_of;
 use super::sink_settings::LostMarker;
-use super::tests::{settings, tokio_run};
+use super::tests::{read_all, settings, tokio_run};
 use crate::sink_contract::{SinkHarness, SinkStep};
 
 /// A key of the first partition.
@@ -103,7 +103,7 @@ fn h2_two_jobs_from_one_savepoint_do_not_disturb_each_other() {
 }
 
 #[test]
-fn h6_h7_h9_h11_h12_h13_h16_what_happens_around_a_transaction() {
+fn h6_h7_h9_h11_h12_h13_h15_h16_what_happens_around_a_transaction() {
     let broker = Arc::new(KafkaBroker::start());
     tokio_run(async {
         marker_is_deleted(&broker).await;
@@ -112,6 +112,7 @@ fn h6_h7_h9_h11_h12_h13_h16_what_happens_around_a_transaction() {
         partitions_are_added(&broker).await;
         checkpoint_store_is_away(&broker).await;
         publisher_dies(&broker).await;
+        readers_of_uncommitted_records_see_the_aborted_one_too(&broker).await;
         record_is_refused(&broker).await;
         topic_is_deleted(&broker).await;
     });
@@ -244,6 +245,18 @@ async fn publisher_dies(broker: &Arc<KafkaBroker>) {
     cut.1[0].pieces.truncate(1);
     job.publisher(Some(cut)).await.expect("publishes");
     assert_eq!(values(broker, "h12"), ["of another program", "0"]);
+}
+
+/// h15: no writer can close this one. The topic is that in which a publisher has died.
+async fn readers_of_uncommitted_records_see_the_aborted_one_too(broker: &KafkaBroker) {
+    let read = async |more: &[(&str, Value)]| {
+        let schema = Value::List(vec!["value STRING".into()]);
+        let all = [("format", "raw".into()), ("schema", schema), ("end", "latest".into())];
+        let output = read_all(&settings(broker, "h12", &[&all, more].concat())).await;
+        output.rows.into_values().flatten().collect::<Vec<_>>()
+    };
+    assert_eq!(read(&[("isolation", "read_uncommitted".into())]).await, ["0", "of another program", "0"]);
+    assert_eq!(read(&[]).await, ["of another program", "0"], "Weir's own source does not, unless it is told");
 }
 
 /// h13: what a topic does not take fails the job at once, and is published when the topic takes it.

@@ -25,7 +25,7 @@
 //! native      what the crate `rdkafka` does not offer of librdkafka: the only unsafe code
 //! ```
 //! The engine deals partitions out and keeps their offsets. Consumer groups are never balanced, and committed
-//! offsets are never read: a group's offsets once moved under a restored job.
+//! offsets are read only where a new job is told to start at them: they once moved under a restored job.
 
 mod at_once;
 mod client;

@@ -27,6 +27,8 @@ const NAME: &str = "weir-preflight";
 const CONFIG_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many transactions this process has tried.
 static TRIED: AtomicU32 = AtomicU32::new(0);
+/// The topics in which Kafka keeps transactions and offsets, and with these the markers.
+const INTERNAL: [&str; 2] = ["__transaction_state", "__consumer_offsets"];
 /// Names of topics by which MirrorMaker can be known.
 const MIRRORED: [&str; 2] = ["mm2-offset-syncs.", ".checkpoints.internal"];
 
@@ -46,13 +48,24 @@ pub async fn sink(settings: &SinkSettings) -> Result<Vec<String>> {
     })
     .await?;
     let mut risks = replicas.risks(settings);
-    match topic_config(settings).await {
-        Ok(config) => risks.extend(check_config(settings, &config, replicas.least)?),
+    match topic_config(settings, &settings.topic).await {
+        Ok(config) => {
+            risks.extend(check_config(settings, &config)?);
+            risks.extend(risks_of_loss(&settings.topic, &config, replicas.least));
+        }
         Err(reason) => risks.push(format!(
             "the settings of '{}' cannot be read ({reason}): nobody has checked min.insync.replicas, \
              max.message.bytes and unclean elections",
             settings.topic
         )),
+    }
+    if let Some(least) = replicas.least_internal.filter(|_| settings.delivery == Delivery::ExactlyOnce) {
+        for topic in INTERNAL {
+            // Few clients may read these settings, so it is no risk of its own that this one may not.
+            if let Ok(config) = topic_config(settings, topic).await {
+                risks.extend(risks_of_loss(topic, &config, least));
+            }
+        }
     }
     Ok(risks)
 }
@@ -107,11 +120,10 @@ fn topic(settings: &SinkSettings) -> Result<Replicas> {
         Delivery::AtLeastOnce => &[TopicRight::Write],
     };
     check_rights(&client, &[name], needed)?;
-    let internal = ["__transaction_state", "__consumer_offsets"];
     let is_mirrored = |topic: &str| MIRRORED.iter().any(|part| topic.contains(part));
     Ok(Replicas {
         least: found,
-        least_internal: internal.iter().filter_map(|name| least(&metadata, name)).min(),
+        least_internal: INTERNAL.iter().filter_map(|name| least(&metadata, name)).min(),
         is_mirrored: metadata.topics().iter().any(|topic| is_mirrored(topic.name())),
     })
 }
@@ -159,16 +171,16 @@ fn try_transaction(settings: &SinkSettings) -> Result<()> {
     Sender::new(settings, Some(&name))?.take_over()
 }
 
-/// The settings of the topic.
+/// The settings of a topic.
 ///
 /// **Errors**: why they cannot be read, in words.
-async fn topic_config(settings: &SinkSettings) -> Result<ConfigResource, String> {
+async fn topic_config(settings: &SinkSettings, topic: &str) -> Result<ConfigResource, String> {
     let config = settings.connection.config(&[], &[]).map_err(|error| error.to_string())?;
     let client: AdminClient<Logged> =
         config.create_with_context(Logged::default()).map_err(|error| error.to_string())?;
     let client = EndsElsewhere::new(client);
     let options = AdminOptions::new().request_timeout(Some(CONFIG_TIMEOUT));
-    let asked = client.describe_configs(&[ResourceSpecifier::Topic(&settings.topic)], &options).await;
+    let asked = client.describe_configs(&[ResourceSpecifier::Topic(topic)], &options).await;
     let found = asked.map_err(|error| error.to_string())?.pop();
     let config = found.ok_or("no answer")?.map_err(|error| error.to_string())?;
     // The crate drops the error of a single topic, and gives no settings instead.
@@ -180,7 +192,7 @@ async fn topic_config(settings: &SinkSettings) -> Result<ConfigResource, String>
 
 /// What a topic demands of its records now. One that does not tell was checked when the job was submitted.
 pub async fn limits(settings: &SinkSettings) -> TopicLimits {
-    match topic_config(settings).await {
+    match topic_config(settings, &settings.topic).await {
         Ok(config) => TopicLimits::of_config(&config),
         Err(reason) => {
             tracing::warn!("'{}' does not tell which records it takes: {reason}", settings.topic);
@@ -190,7 +202,7 @@ pub async fn limits(settings: &SinkSettings) -> TopicLimits {
 }
 
 /// **Errors**: records that the topic would refuse, and with them every checkpoint.
-fn check_config(settings: &SinkSettings, config: &ConfigResource, replicas: usize) -> Result<Vec<String>> {
+fn check_config(settings: &SinkSettings, config: &ConfigResource) -> Result<Option<String>> {
     let topic = &settings.topic;
     let value = |name: &str| config.get(name).and_then(|entry| entry.value.as_deref());
     let number = |name: &str| value(name).and_then(|value| value.parse::<usize>().ok());
@@ -210,14 +222,20 @@ fn check_config(settings: &SinkSettings, config: &ConfigResource, replicas: usiz
             "'{topic}' is compacted and takes no record without a key: name its columns (key)"
         ));
     }
-    let mut risks = Vec::new();
-    if settings.is_upsert && !is_compacted {
-        risks.push(format!(
+    Ok((settings.is_upsert && !is_compacted).then(|| {
+        format!(
             "'{topic}' is not compacted (cleanup.policy), so the newest records of its keys expire like \
              all others"
-        ));
-    }
-    if let Some(in_sync) = number("min.insync.replicas").filter(|in_sync| *in_sync < 2 && replicas > 1) {
+        )
+    }))
+}
+
+/// How a topic with so many replicas can lose what its brokers have acknowledged.
+fn risks_of_loss(topic: &str, config: &ConfigResource, replicas: usize) -> Vec<String> {
+    let value = |name: &str| config.get(name).and_then(|entry| entry.value.as_deref());
+    let in_sync = value("min.insync.replicas").and_then(|value| value.parse::<usize>().ok());
+    let mut risks = Vec::new();
+    if let Some(in_sync) = in_sync.filter(|in_sync| *in_sync < 2 && replicas > 1) {
         risks.push(format!(
             "'{topic}' has min.insync.replicas={in_sync}: a record that one broker has alone counts as \
              written; 2 is safe"
@@ -229,5 +247,5 @@ fn check_config(settings: &SinkSettings, config: &ConfigResource, replicas: usiz
              can disappear"
         ));
     }
-    Ok(risks)
+    risks
 }

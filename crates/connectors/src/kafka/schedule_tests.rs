@@ -53,7 +53,7 @@ fn play(broker: &KafkaBroker, seed: u64, cuts: usize, mistake: Option<&'static s
 
 #[test]
 #[allow(clippy::disallowed_methods, reason = "a real broker lives on the real clock")]
-fn a1_a2_a3_a4_a5_a7_a12_each_number_is_seen_once_whatever_the_network_does() {
+fn a1_a2_a3_a4_a5_a7_a12_h1_h3_h4_h5_h10_each_number_is_seen_once_whatever_the_network_does() {
     let first = number("WEIR_KAFKA_SEED").unwrap_or(1);
     let cuts = number("WEIR_KAFKA_CUTS").map_or(CUTS, |cuts| cuts as usize);
     let proxy = KafkaProxy::start(first);

@@ -179,7 +179,7 @@ async fn preflight(broker: &KafkaBroker, topic: &str, more: &[(&str, Value)]) ->
 }
 
 #[test]
-fn h8_h14_what_does_not_suit_is_refused_and_what_is_risky_is_said() {
+fn h8_what_does_not_suit_is_refused_and_what_is_risky_is_said() {
     let broker = KafkaBroker::start();
     tokio_run(async {
         broker.create_topic("results", 1).await;
@@ -212,6 +212,25 @@ fn h8_h14_what_does_not_suit_is_refused_and_what_is_risky_is_said() {
         harness.run(&[SinkStep::Write { subtask: 0, rows: 5_000 }], |_| {}).await;
         harness.end(false).await;
         assert_eq!(broker.committed("small", 1)[&0].len(), 5_000);
+    });
+}
+
+#[test]
+fn h14_topics_that_can_lose_what_was_acknowledged_are_named_at_submission() {
+    let [broker, _second] = KafkaBroker::start_pair();
+    tokio_run(async {
+        let (in_sync, unclean) = ("min.insync.replicas", "unclean.leader.election.enable");
+        broker.create_topic_with("safe", 1, &[(in_sync, "2")]).await;
+        broker.create_topic_with("risky", 1, &[(unclean, "true")]).await;
+        let risks = preflight(&broker, "risky", &[]).await.expect("it suits");
+        expect_test::expect![[r#"
+            'risky' has min.insync.replicas=1: a record that one broker has alone counts as written; 2 is safe
+            'risky' allows unclean elections (unclean.leader.election.enable): records that were written can disappear
+            '__transaction_state' has min.insync.replicas=1: a record that one broker has alone counts as written; 2 is safe
+            '__consumer_offsets' has min.insync.replicas=1: a record that one broker has alone counts as written; 2 is safe"#]]
+        .assert_eq(&risks.join("\n"));
+        let risks = preflight(&broker, "safe", &[("delivery", "at_least_once".into())]).await;
+        assert_eq!(risks.expect("it suits"), [""; 0], "it has neither transactions nor markers");
     });
 }
 

@@ -131,7 +131,7 @@ fn d9_ranges_end_also_where_transactions_end() {
 }
 
 #[test]
-fn d7_d8_what_is_lost_stops_the_job_with_its_place() {
+fn d7_d8_h17_what_is_lost_stops_the_job_with_its_place() {
     let broker = KafkaBroker::start();
     tokio_run(async {
         let rows = numbered(10);
