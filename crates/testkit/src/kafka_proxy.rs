@@ -5,8 +5,8 @@
 //!
 //! Tests of `kafka_sink` start a broker behind it (`KafkaBroker::start_behind`). What happens follows from a
 //! seed, the `client.id` of the client, and how many requests of a kind it has sent. Clients that have not
-//! set
-//! `client.id` are left alone. Only the heads of requests are read.
+//! set `client.id` are left alone, and [`REPEATED`] leaves nothing to chance. Only the heads of requests are
+//! read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -26,6 +26,9 @@ use weir_operator_api::SystemClock;
 const FRAME_BYTES_MAX: usize = 64 << 20;
 /// The `client.id` of clients that have not set it.
 const UNNAMED: &str = "rdkafka";
+/// With this at the end of its `client.id`, each request of a client to end a transaction arrives once more
+/// in its next transaction, and nothing else happens to it.
+pub const REPEATED: &str = "-repeated";
 /// Longest time that a request is held.
 const HELD_MAX: Duration = Duration::from_secs(3);
 
@@ -189,7 +192,10 @@ impl Schedule {
             }
             _ => {}
         }
+        let is_repeated = head.client.ends_with(REPEATED);
         let fate = match (head.kind, draw) {
+            (END_TXN, _) if is_repeated => Fate::Repeat,
+            _ if is_repeated => Fate::Pass,
             // Without that, the end of the transaction would hide what the late request did.
             (END_TXN, 0..50) | (ADD_OFFSETS, 0..10) if late.is_some() => Fate::LoseRequest,
             (END_TXN, 0..3) | (TXN_OFFSET_COMMIT, 0..1) => Fate::LoseRequest,

@@ -24,6 +24,7 @@ use weir_operator_api::{
     CommitContext, CommitControl, Committable, CommittedCut, MemoryBudget, OperatorError, OutputPiece,
     SinkCommitter, SystemClock, WriteAheadLog,
 };
+use weir_testkit::kafka_proxy::REPEATED;
 use weir_testkit::{KafkaBroker, MemoryLog};
 
 use crate::kafka::publish::{KafkaCommitter, description};
@@ -198,6 +199,7 @@ impl<'b> Publishing<'b> {
                 (1, _) => {
                     self.publish_beside_frozen(Waking::Unhindered).await?;
                     self.publish_beside_frozen(Waking::BesideSuccessor).await?;
+                    self.publish_with_late_commit().await?;
                 }
                 (3, _) => self.publish_beside_frozen(Waking::AmongOthers).await?,
                 (4, _) => self.start_from_savepoint(Savepoint::Older).await?,
@@ -280,6 +282,22 @@ impl<'b> Publishing<'b> {
             }
         }
         (self.published, self.before) = (cut.checkpoint, Some((cut, output)));
+        Ok(())
+    }
+
+    /// Two checkpoints are published in one go, and the request to commit the first arrives once more when
+    /// the records of the second are there, and their marker is not.
+    async fn publish_with_late_commit(&mut self) -> Result<(), String> {
+        while self.waiting.len() < 2 {
+            self.prepare().await;
+        }
+        let cut = self.complete();
+        let mut settings = self.settings.clone();
+        settings.connection.properties.insert("client.id".to_owned(), format!("{}{REPEATED}", self.topic));
+        // Whatever it says, the topic tells what it has done.
+        let _ = timeout(UNHINDERED_MAX, tokio::spawn(self.publisher_with(settings, Some(cut.clone())))).await;
+        self.order(Some(cut.clone())).await?;
+        (self.published, self.before) = (cut.0.checkpoint, Some(cut));
         Ok(())
     }
 
