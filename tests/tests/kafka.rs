@@ -3,11 +3,13 @@
 //! Weir.
 //!
 //! `WEIR_KAFKA_KILLS` sets how many processes are killed (`make crash` kills many), and `WEIR_KAFKA_SEED` the
-//! seed of the moments. `WEIR_OUTAGE_SECONDS` makes the outage of the checkpoint store longer.
+//! seed of the moments. `WEIR_OUTAGE_SECONDS` makes the outage of the checkpoint store longer, and
+//! `WEIR_KAFKA_OUTAGES` says how often a broker is frozen and another hands its partitions over.
 
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
@@ -22,7 +24,7 @@ use weir_tests::{Cluster, succeed};
 
 const JOB: &str = r#"
 name: copy
-parameters: {brokers: null, checkpoints: null}
+parameters: {brokers: null, checkpoints: null, transaction_ms: 60000}
 config:
   execution.checkpointing.interval: 500 ms
   restart-strategy.exponential-delay.initial-backoff: 100 ms
@@ -31,7 +33,14 @@ config:
 operators:
   - {uid: in, kind: kafka_source, brokers: "${brokers}", topic: in, schema: [truck STRING, n INT]}
   - {uid: some, kind: filter, input: in, predicate: "n >= 0"}
-  - {uid: out, kind: kafka_sink, input: some, brokers: "${brokers}", topic: out, key: truck, slots: 2}
+  - uid: out
+    kind: kafka_sink
+    input: some
+    brokers: "${brokers}"
+    topic: out
+    key: truck
+    slots: 2
+    properties: {transaction.timeout.ms: "${transaction_ms}"}
 "#;
 const PARTITIONS: i32 = 3;
 const TRUCKS: usize = 40;
@@ -89,48 +98,68 @@ fn found(broker: &KafkaBroker) -> BTreeMap<String, Vec<usize>> {
     by_truck
 }
 
-/// A broker with both topics, and a runtime for the servers of a test.
-fn start_broker() -> (KafkaBroker, tokio::runtime::Runtime) {
-    let broker = KafkaBroker::start();
+/// Creates both topics. Returns a runtime for the servers of a test.
+fn create_topics(broker: &KafkaBroker) -> tokio::runtime::Runtime {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.expect("a runtime");
     runtime.block_on(async {
         broker.create_topic("in", PARTITIONS).await;
         broker.create_topic("out", PARTITIONS).await;
     });
-    (broker, runtime)
+    runtime
 }
 
 /// Submits the job. Its checkpoints are in `checkpoints`.
 fn submit(cluster: &Cluster, broker: &KafkaBroker, checkpoints: &str, more: &[(&str, &str)]) -> String {
+    submit_with(cluster, broker, checkpoints, more, &[])
+}
+
+fn submit_with(
+    cluster: &Cluster,
+    broker: &KafkaBroker,
+    checkpoints: &str,
+    more: &[(&str, &str)],
+    arguments: &[&str],
+) -> String {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("job.yaml").display().to_string();
     std::fs::write(&file, JOB).expect("write the job");
     let brokers = broker.address().to_string();
     let definitions = [&[("brokers", brokers.as_str()), ("checkpoints", checkpoints)], more].concat();
-    let id = cluster.submit(&[&file, "-p", "2"], &definitions);
+    let id = cluster.submit(&[&[&file, "-p", "2"], arguments].concat(), &definitions);
     cluster.wait_for(&id, "State      RUNNING");
     id
 }
 
-/// Waits until a reader sees the records of all rounds, and checks that it sees each once, in order.
-fn all_are_seen(cluster: &Cluster, id: &str, broker: &KafkaBroker, rounds: usize, what: &str) {
-    let (begun, all) = (Instant::now(), TRUCKS * ROUND * rounds);
-    while found(broker).values().map(Vec::len).sum::<usize>() < all {
+/// Waits until a reader sees so many numbers of each truck.
+fn until_seen(cluster: &Cluster, id: &str, broker: &KafkaBroker, count: usize, what: &str) {
+    let begun = Instant::now();
+    while found(broker).values().map(Vec::len).sum::<usize>() < TRUCKS * count {
         let info = succeed(cluster.client(&["info", id]));
         assert!(begun.elapsed() < Duration::from_secs(90), "{what}: records are missing:\n{info}");
         std::thread::sleep(Duration::from_millis(500));
     }
+}
+
+/// Waits until a reader sees these numbers of each truck, stops the job, and checks that it sees no others.
+fn all_are_seen(cluster: &Cluster, id: &str, broker: &KafkaBroker, numbers: Vec<usize>, what: &str) {
+    until_seen(cluster, id, broker, numbers.len(), what);
     let savepoints = tempfile::tempdir().expect("a directory");
     succeed(cluster.client(&["stop", "--savepointPath", &savepoints.path().display().to_string(), id]));
-    for (truck, numbers) in found(broker) {
-        assert_eq!(numbers, (0..ROUND * rounds).collect::<Vec<_>>(), "{what}, {truck}");
+    for (truck, seen) in found(broker) {
+        assert_eq!(seen, numbers, "{what}, {truck}");
     }
+}
+
+/// The numbers of some rounds.
+fn of_rounds(rounds: Range<usize>) -> Vec<usize> {
+    (rounds.start * ROUND..rounds.end * ROUND).collect()
 }
 
 #[test]
 fn a1_a2_a7_a12_each_record_is_seen_once_whatever_dies() {
-    let (broker, _runtime) = start_broker();
+    let broker = KafkaBroker::start();
+    create_topics(&broker);
     let directory = tempfile::tempdir().expect("a directory");
     let mut cluster = Cluster::start(2, 2);
     let checkpoints = directory.path().join("checkpoints").display().to_string();
@@ -150,14 +179,15 @@ fn a1_a2_a7_a12_each_record_is_seen_once_whatever_dies() {
         }
     }
     produce(&producer, rounds);
-    all_are_seen(&cluster, &id, &broker, rounds + 1, &format!("seed {seed}"));
+    all_are_seen(&cluster, &id, &broker, of_rounds(0..rounds + 1), &format!("seed {seed}"));
 }
 
 /// Output waits in checkpoints for its commit. Without a store there is neither, so readers see nothing new
 /// until it is back, and then each record once. A worker dies meanwhile, so that the job also restores.
 #[test]
 fn a7_each_record_is_seen_once_after_the_checkpoint_store_was_gone() {
-    let (broker, runtime) = start_broker();
+    let broker = KafkaBroker::start();
+    let runtime = create_topics(&broker);
     let (_server, proxy) = runtime.block_on(async {
         let server = S3Server::start().await;
         let proxy = FaultProxy::start(server.address()).await;
@@ -184,5 +214,67 @@ fn a7_each_record_is_seen_once_after_the_checkpoint_store_was_gone() {
     kill(&mut cluster, &broker, 0);
     methods.iter().for_each(|method| proxy.always(method, Fault::None));
     produce(&producer, rounds);
-    all_are_seen(&cluster, &id, &broker, rounds + 1, "after the outage");
+    all_are_seen(&cluster, &id, &broker, of_rounds(0..rounds + 1), "after the outage");
+}
+
+/// Records come all the time, so that the faults meet fetches and transactions.
+#[test]
+fn a1_a6_each_record_is_seen_once_when_brokers_freeze_and_partitions_change_their_leader() {
+    const FROZEN: Duration = Duration::from_secs(4);
+    let [stays, dies] = KafkaBroker::start_pair();
+    create_topics(&stays);
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::start(2, 2);
+    let checkpoints = directory.path().display().to_string();
+    let id = submit(&cluster, &stays, &checkpoints, &[("transaction_ms", "3000")]);
+    let producer = stays.producer(&[("enable.idempotence", "true")]);
+    let (mut random, mut rounds) = (SplitMix64::new(number("WEIR_KAFKA_SEED").unwrap_or(1)), 0);
+    let mut go_on = || {
+        for _ in 0..1 + random.below(ROUNDS_BETWEEN) {
+            produce(&producer, rounds);
+            rounds += 1;
+            std::thread::sleep(Duration::from_millis(random.below(PAUSE_MS)));
+        }
+        rounds
+    };
+    for _ in 0..number("WEIR_KAFKA_OUTAGES").unwrap_or(1) {
+        go_on();
+        stays.freeze();
+        std::thread::sleep(FROZEN);
+        stays.unfreeze();
+        until_seen(&cluster, &id, &stays, go_on() * ROUND, "after the freeze");
+        go_on();
+        dies.kill();
+        // It has led some partitions of both topics.
+        until_seen(&cluster, &id, &stays, go_on() * ROUND, "without the second broker");
+        dies.start_again();
+    }
+    all_are_seen(&cluster, &id, &stays, of_rounds(0..go_on()), "with both brokers");
+}
+
+/// The new job gives checkpoint ids that the old one has published. What came after the savepoint is
+/// published again, as its user has asked for: once, and all of it.
+#[test]
+fn h1_job_from_an_older_savepoint_publishes_everything_after_it_once() {
+    let broker = KafkaBroker::start();
+    create_topics(&broker);
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    let mut cluster = Cluster::start(2, 2);
+    let old = submit(&cluster, &broker, &path("checkpoints"), &[]);
+    let producer = broker.producer(&[("enable.idempotence", "true")]);
+    produce(&producer, 0);
+    until_seen(&cluster, &old, &broker, ROUND, "before the savepoint");
+    let taken = succeed(cluster.client(&["savepoint", &old, &path("savepoints")]));
+    let savepoint = taken.lines().find_map(|line| line.strip_prefix("Savepoint completed. Path: "));
+    for round in 1..5 {
+        cluster.wait_for_checkpoint(&old);
+        produce(&producer, round);
+    }
+    all_are_seen(&cluster, &old, &broker, of_rounds(0..5), "the old job");
+    let new = submit_with(&cluster, &broker, &path("checkpoints"), &[], &["-s", savepoint.expect("a path")]);
+    cluster.wait_for_checkpoint(&new);
+    kill(&mut cluster, &broker, 0);
+    produce(&producer, 5);
+    all_are_seen(&cluster, &new, &broker, [of_rounds(0..5), of_rounds(1..6)].concat(), "the new job");
 }

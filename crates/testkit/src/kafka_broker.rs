@@ -378,6 +378,8 @@ impl KafkaBroker {
             });
             match next {
                 Err(KafkaError::PartitionEOF(_)) => open -= 1,
+                // The other of two brokers is away.
+                Err(KafkaError::MessageConsumption(RDKafkaErrorCode::BrokerTransportFailure)) => {}
                 Err(error) => panic!("{error}"),
                 Ok(message) => {
                     let text =
