@@ -9,7 +9,8 @@ pub mod crash;
 pub mod sql;
 
 use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -111,8 +112,12 @@ pub struct Process {
 
 impl Process {
     /// Starts a server and waits for its first line on standard output.
-    pub fn start(mut command: Command) -> Process {
-        let mut child = command.stdout(Stdio::piped()).stderr(log_of_next()).spawn().expect("weir starts");
+    pub fn start(command: Command) -> Process {
+        Process::logging(command, log_of_next())
+    }
+
+    fn logging(mut command: Command, log: Stdio) -> Process {
+        let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().expect("weir starts");
         let stdout = child.stdout.take().expect("output is piped");
         let (tx, rx) = mpsc::channel();
         std::thread::spawn(move || {
@@ -145,6 +150,15 @@ impl Process {
     /// The last word of the first line: the address it listens on.
     pub fn address(&self) -> String {
         self.first_line.rsplit(' ').next().expect("a line has words").to_owned()
+    }
+
+    /// The greatest value of the metrics that have this in their name; 0 if there is none.
+    pub fn metric(&self, name: &str) -> f64 {
+        let (_, url) = self.first_line.split_once("http://").expect("it says where its metrics are");
+        let mut stream = TcpStream::connect(url.split('/').next().unwrap_or(url)).expect("it listens");
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("it takes requests");
+        let lines = BufReader::new(stream).lines().map_while(Result::ok).filter(|line| line.contains(name));
+        lines.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).fold(0.0, f64::max)
     }
 
     /// Its process id.
@@ -246,27 +260,34 @@ impl Cluster {
 
     /// Starts one more worker; it is registered when this returns.
     pub fn add_worker(&mut self, slots: u32) {
-        let worker = self.start_worker(self.workers.len(), slots);
-        self.workers.push(worker);
+        self.workers.push(Process::start(self.worker(self.workers.len(), slots)));
+    }
+
+    /// As [`Cluster::add_worker`]. Returns the file with its log.
+    pub fn add_logging_worker(&mut self, slots: u32) -> PathBuf {
+        let path = self.directory.path().join(format!("worker-{}.log", self.workers.len()));
+        let log = File::create(&path).expect("the directory is ours");
+        self.workers.push(Process::logging(self.worker(self.workers.len(), slots), log.into()));
+        path
     }
 
     /// Starts workers that have ended again, each on its directory, as the system does that looks after them.
     pub fn revive_workers(&mut self, slots: u32) {
         for index in 0..self.workers.len() {
             if self.workers[index].has_ended() {
-                self.workers[index] = self.start_worker(index, slots);
+                self.workers[index] = Process::start(self.worker(index, slots));
             }
         }
     }
 
-    fn start_worker(&self, index: usize, slots: u32) -> Process {
+    fn worker(&self, index: usize, slots: u32) -> Command {
         let data = self.directory.path().join(format!("worker-{index}")).display().to_string();
         let (address, slots) = (self.coordinator.address(), slots.to_string());
         let mut worker =
             vec!["worker", "--coordinator", &address, "--slots", &slots, "--http", "127.0.0.1:0"];
         worker.extend(self.options.memory.iter().flat_map(|memory| ["--memory", memory]));
         worker.extend(["--data-dir", &data]);
-        Process::start(self.options.server(&worker))
+        self.options.server(&worker)
     }
 
     /// A user of this cluster, who stays when its coordinator is started again.
@@ -361,6 +382,20 @@ pub fn golden_totals(query: &str) -> [String; 3] {
     };
     let hash = u64::from_str_radix(hash, 16).expect("a hash");
     [format!("hash_inserts {inserts}"), format!("hash_retracts {retracts}"), format!("hash_value {hash}")]
+}
+
+/// Waits until something is so.
+pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !is_so() {
+        assert!(started.elapsed() < TIMEOUT, "it does not happen: {what}");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+/// Waits until a log has this text so often.
+pub fn until_logged(log: &Path, text: &str, times: usize) {
+    eventually(text, || std::fs::read_to_string(log).is_ok_and(|log| log.matches(text).count() >= times));
 }
 
 /// All files below a directory.

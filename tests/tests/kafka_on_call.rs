@@ -5,10 +5,11 @@
 
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::Signal;
 use rdkafka::producer::Producer;
-use weir_testkit::KafkaBroker;
 use weir_testkit::kafka_broker::{Record, WAIT, send};
-use weir_tests::{Cluster, fail, succeed};
+use weir_testkit::{KafkaBroker, SchemaRegistry};
+use weir_tests::{Cluster, eventually, fail, succeed, until_logged};
 
 const ALIGNED: &str = r#"
 name: together
@@ -143,4 +144,156 @@ fn a4_transactions_are_seen_and_ended() {
     let never = [definitions.as_slice(), &[("execution.checkpointing.interval", "0 s")]].concat();
     let info = succeed(cluster.client(&["info", &cluster.submit(&[&file], &never)]));
     assert!(info.contains("operator 'out': the job takes no checkpoints"), "{info}");
+}
+
+const PLAIN: &str = r#"
+name: plain
+parameters: {brokers: null, lost: fail}
+config: {execution.checkpointing.interval: 300 ms}
+operators:
+  - uid: in
+    kind: kafka_source
+    brokers: "${brokers}"
+    topic: in
+    schema: [n INT]
+    group: shown
+    lost_records: "${lost}"
+  - {uid: out, kind: kafka_sink, input: in, brokers: "${brokers}", topic: out}
+"#;
+
+/// A broker with the topics `in` and `out`, a worker with its log, and the file of a job.
+struct Scene {
+    broker: KafkaBroker,
+    cluster: Cluster,
+    log: std::path::PathBuf,
+    directory: tempfile::TempDir,
+}
+
+impl Scene {
+    fn new(job: &str) -> Scene {
+        let broker = KafkaBroker::start();
+        create(&broker, &["in", "out"]);
+        let directory = tempfile::tempdir().expect("a directory");
+        std::fs::write(directory.path().join("job.yaml"), job).expect("write the job");
+        let mut cluster = Cluster::start(0, 1);
+        let log = cluster.add_logging_worker(1);
+        Scene { broker, cluster, log, directory }
+    }
+
+    fn submit(&self, arguments: &[&str], more: &[(&str, &str)]) -> String {
+        let file = self.directory.path().join("job.yaml").display().to_string();
+        let brokers = self.broker.address().to_string();
+        let definitions = [&[("brokers", brokers.as_str())], more].concat();
+        self.cluster.submit(&[arguments, &[&file]].concat(), &definitions)
+    }
+
+    fn produce(&self, n: u32) {
+        self.broker.produce("in", &[(0, "k", Some(&format!("{{\"n\":{n}}}")))]);
+    }
+
+    /// Waits until a reader sees the last of these numbers, and checks that it sees them all, and no others.
+    fn is_seen(&self, numbers: &[u32]) {
+        let wanted: Vec<String> = numbers.iter().map(|n| format!("{{\"n\":{n}}}")).collect();
+        let mut seen = Vec::new();
+        eventually("the job publishes", || {
+            seen = self.broker.committed("out", 1).into_values().flatten().map(|(_, value)| value).collect();
+            seen.last() == wanted.last()
+        });
+        assert_eq!(seen, wanted);
+    }
+
+    fn kill_worker(&mut self) {
+        let mut worker = self.cluster.workers.pop().expect("there is one");
+        worker.signal(Signal::SIGKILL);
+        worker.wait();
+    }
+}
+
+/// The newest path under *Checkpoints*.
+fn newest_checkpoint(info: &str) -> &str {
+    let path = info.lines().find_map(|line| line.strip_prefix("Checkpoints")?.split_once("the newest at "));
+    path.unwrap_or_else(|| panic!("no checkpoint is named:\n{info}")).1
+}
+
+#[test]
+fn run_book_a_broker_is_down() {
+    let mut scene = Scene::new(PLAIN);
+    let id = scene.submit(&[], &[("restart-strategy.type", "none")]);
+    scene.produce(1);
+    scene.is_seen(&[1]);
+    scene.broker.kill();
+    scene.cluster.wait_for(&id, "publication-delayed");
+    let behind_ms = || scene.cluster.workers[0].metric("recordsLagMs");
+    let before_ms = behind_ms();
+    eventually("the time behind grows", || behind_ms() > before_ms);
+    scene.broker.start_again();
+    assert!(scene.cluster.wait_for(&id, "publication-resumed").contains("State      RUNNING"));
+    scene.produce(2);
+    scene.is_seen(&[1, 2]);
+    // This time the job fails meanwhile.
+    scene.produce(3);
+    scene.broker.kill();
+    scene.cluster.wait_for_checkpoint(&id);
+    scene.kill_worker();
+    scene.cluster.add_worker(1);
+    scene.broker.start_again();
+    let info = scene.cluster.wait_for(&id, "State      FAILED");
+    scene.submit(&["-s", newest_checkpoint(&info)], &[]);
+    scene.produce(4);
+    scene.is_seen(&[1, 2, 3, 4]);
+}
+
+#[test]
+fn run_book_offsets_are_lost() {
+    let mut scene = Scene::new(PLAIN);
+    let id = scene.submit(&[], &[]);
+    scene.produce(0);
+    scene.is_seen(&[0]);
+    eventually("the group shows the progress", || scene.broker.group_offset("shown", "in").0 == 1);
+    scene.kill_worker();
+    // It is only shown: a restored job does not believe it.
+    scene.broker.set_group_offset("shown", "in", (4, ""));
+    (1..4).for_each(|n| scene.produce(n));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(scene.broker.delete_records("in", 0, 3));
+    scene.log = scene.cluster.add_logging_worker(1);
+    let info = scene.cluster.wait_for(&id, "State      FAILED");
+    let lost = "records 1 to 2 were deleted before they were read";
+    assert!(info.contains("kafka-offsets-lost") && info.contains(lost), "{info}");
+    scene.submit(&["-s", newest_checkpoint(&info)], &[("lost", "skip")]);
+    scene.is_seen(&[0, 3]);
+    until_logged(&scene.log, &format!("{lost}; the job goes on at 3"), 1);
+}
+
+/// The job takes no checkpoints, and so its sink does not wait for one.
+#[test]
+fn output_of_a_job_without_checkpoints_is_seen() {
+    let scene = Scene::new(PLAIN);
+    let id = scene.submit(&[], &[("execution.checkpointing.interval", "0 s")]);
+    let info = scene.cluster.wait_for(&id, "State      RUNNING");
+    assert!(!info.contains("takes no checkpoints"), "{info}");
+    scene.produce(1);
+    scene.is_seen(&[1]);
+}
+
+#[test]
+fn run_book_the_schema_registry_does_not_answer() {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = runtime.expect("a runtime");
+    let registry = runtime.block_on(SchemaRegistry::start());
+    let avro = format!("format: avro\n    schema_registry: '{}'\n    schema:", registry.url());
+    let scene = Scene::new(&PLAIN.replace("schema:", &avro));
+    let schema = r#"{"type":"record","name":"R","fields":[{"name":"n","type":"int"}]}"#;
+    assert_eq!(registry.register("in-value", &serde_json::json!({"schema": schema})), 1);
+    registry.set_down(true);
+    let id = scene.submit(&[], &[]);
+    scene.broker.produce("in", &[(0, "k", Some("\0\0\0\0\x01\x0e"))]);
+    until_logged(&scene.log, &format!("the schema registry {} does not answer", registry.url()), 1);
+    let waiting_ms = || scene.cluster.workers[0].metric("schemaRegistryWaitMs");
+    eventually("the source waits", || waiting_ms() > 0.0);
+    scene.cluster.wait_for_checkpoint(&id);
+    registry.set_down(false);
+    scene.is_seen(&[7]);
+    eventually("it waits no more", || waiting_ms() == 0.0);
+    assert!(!succeed(scene.cluster.client(&["info", &id])).contains("Restarts"));
 }

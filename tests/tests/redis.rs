@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use weir_testkit::RedisServer;
-use weir_tests::{Cluster, succeed};
+use weir_tests::{Cluster, eventually, succeed, until_logged};
 
 const JOB: &str = r#"
 name: tracking
@@ -101,4 +101,56 @@ fn redis_has_what_an_undisturbed_run_leaves() {
         assert_eq!(found.get(key), Some(value), "{key}");
     }
     assert_eq!(found.len(), expected.len());
+}
+
+/// Its input mostly rests, so that only checkpoints can notice what happens to Redis.
+const RESTING: &str = r#"
+name: resting
+parameters: {redis: null, input: null}
+config: {execution.checkpointing.interval: 300 ms}
+operators:
+  - {uid: in, kind: file_source, path: "${input}", format: json, watch: 1 s, schema: [id INT, at TIMESTAMP]}
+  - {uid: timed, kind: watermark, input: in, column: at}
+  - {uid: latest, kind: redis_sink, input: timed, url: "${redis}", commands: ["HSET truck:{id} updated {at}"]}
+  - {uid: totals, kind: redis_sink, input: timed, url: "${redis}", commands: ["INCRBY reports 1"]}
+"#;
+
+/// The steps of `docs/operating/redis.md`.
+#[test]
+fn run_book_redis_is_down_or_empty() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    std::fs::write(path("job.yaml"), RESTING).expect("write the job");
+    std::fs::create_dir(path("in")).expect("a directory");
+    let report = |id: u32| {
+        std::fs::write(path("new"), format!("{{\"id\":{id},\"at\":\"2026-01-01T00:00:00Z\"}}\n"))
+            .and_then(|()| std::fs::rename(path("new"), path(&format!("in/{id}.json"))))
+            .expect("write a report");
+    };
+    let has = |server: &RedisServer, count: usize| {
+        eventually("Redis has everything", || {
+            server.command(&["KEYS", "truck:*"]).len() == count
+                && server.command(&["GET", "reports"]) == [count.to_string()]
+        });
+    };
+    let (mut server, mut cluster) = (RedisServer::start(), Cluster::start(0, 1));
+    let log = cluster.add_logging_worker(1);
+    report(1);
+    let id = cluster.submit(&[&path("job.yaml")], &[("redis", &server.url()), ("input", &path("in"))]);
+    has(&server, 1);
+    server.kill();
+    report(2);
+    until_logged(&log, "the job waits for Redis at", 1);
+    eventually("the sink waits", || cluster.workers[0].metric("redisWaitingMs") > 0.0);
+    server.start_again();
+    has(&server, 2);
+    server.start_empty();
+    until_logged(&log, "Redis has lost rows", 1);
+    has(&server, 2);
+    // To have everything written again.
+    server.command(&["DEL", "truck:1"]);
+    assert_eq!(server.command(&["DEL", &format!("weir:{id}:latest")]), ["1"]);
+    report(3);
+    has(&server, 3);
+    assert!(!succeed(cluster.client(&["info", &id])).contains("Restarts"));
 }
