@@ -252,6 +252,25 @@ async fn request_that_fails_comes_again_with_its_key() {
 }
 
 #[tokio::test]
+async fn request_without_an_answer_comes_again_after_its_timeout() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("binds");
+    let url = Value::Text(format!("http://{}/hook", listener.local_addr().expect("has one")));
+    let settings = SettingsMap::from([("url".to_owned(), url), ("timeout".to_owned(), "5 s".into())]);
+    let mut sink = open(&settings, |_| {}).await;
+    sink.write(&[1]).await;
+    sink.writer.flush().await.expect("goes on");
+    // Connections stay open, and silent.
+    let (mut connections, clock) = (Vec::new(), sink.clock.clone());
+    sink.until(|_| {
+        connections.extend(listener.accept().now_or_never().and_then(Result::ok));
+        assert!(clock.monotonic() < Duration::from_secs(1800), "it waits for ever");
+        connections.len() == 2
+    })
+    .await;
+    assert!(clock.monotonic() >= Duration::from_secs(5), "{:?}", clock.monotonic());
+}
+
+#[tokio::test]
 async fn dead_webhook_holds_up_no_checkpoint_and_gets_everything_after_a_restore() {
     let webhook = Webhook::start().await;
     webhook.answers(|_| StatusCode::SERVICE_UNAVAILABLE);
