@@ -62,6 +62,12 @@ groups:
         annotations:
           summary: "Version {{ $labels.version }} of the rule {{ $labels.rule }} of the job {{ $labels.job_name }} is switched off: events are decided without it"
           runbook: docs/errors/bad-record-rule-switched-off.md
+      - alert: WeirSchemaRefused
+        expr: max by (namespace, job_name, operator) (weir_task_operator_refusedSchemas) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.operator }} of the job {{ $labels.job_name }} cannot read a schema of its writers: their records go to the dead letters"
+          runbook: docs/errors/bad-record-schema.md
       - alert: WeirKafkaLag
         expr: max by (namespace, job_name, operator) (weir_task_operator_recordsLagMs) > 300000
         for: 5m
