@@ -46,6 +46,26 @@ fn partitions_are_directories_and_bytes_are_base64() {
 }
 
 #[test]
+fn changes_are_read_from_files_of_avro() {
+    const ENVELOPE: &str = r#"{"type":"record","name":"Envelope","fields":[
+        {"name":"before","type":["null",{"type":"record","name":"Value","fields":[
+            {"name":"n","type":"long"},{"name":"s","type":["null","string"]}]}]},
+        {"name":"after","type":["null","Value"]},{"name":"op","type":"string"}]}"#;
+    // Rows 1 and 2 are created, then the first is updated and the second deleted.
+    let events = b"\0\x02\x02\x02\x02a\x02c\0\x02\x04\x02\x02a\x02c\0\x02\x02\x02\x02b\x02u\x02\x04\0\0\x02d";
+    let sized = |bytes: &[u8]| [&[(2 * bytes.len()) as u8 | 0x80, (bytes.len() >> 6) as u8], bytes].concat();
+    let head = [b"Obj\x01\x02", &*sized(b"avro.schema"), &sized(ENVELOPE.as_bytes()), &[0]].concat();
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = [&*head, &[7; 16], &[2 * 4], &sized(events), &[7; 16]].concat();
+    std::fs::write(directory.path().join("a.avro"), file).expect("write the input");
+    let script = "
+        CREATE TABLE t (n BIGINT PRIMARY KEY NOT ENFORCED, s STRING)
+        WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = 'debezium-avro');
+        SELECT s, COUNT(*) FROM t GROUP BY s;";
+    assert_eq!(rows(sql(script, &[("path", &directory.path().display().to_string())])), ["b 1"]);
+}
+
+#[test]
 fn null_for_a_column_that_is_not_null_is_a_bad_record() {
     let script = "
         CREATE TABLE t (n INT NOT NULL) WITH ('connector' = 'print');
@@ -105,6 +125,11 @@ async fn topics_are_read_from_the_offsets_of_a_group_and_hold_upserts() {
         END;
         SELECT k, t, headers['h'] FROM copy; SELECT * FROM totals;";
     assert_eq!(rows(sql(&(tables.clone() + script), &[])), ["a 4", "b 2", "b 2025-03-24 09:00:00 x'41'"]);
+    assert_eq!(broker.end_of("copy", 0), 2, "the record, and the end of its transaction");
+    let script = "SET 'execution.checkpointing.interval' = '0';
+        INSERT INTO copy (k) SELECT k FROM source /*+ OPTIONS('scan.startup.mode' = 'earliest-offset') */;";
+    succeed(sql(&(tables.clone() + script), &[]));
+    assert_eq!(broker.end_of("copy", 0), 2 + 4, "no transaction without checkpoints");
     let script = "SELECT * FROM source
         /*+ OPTIONS('properties.group.id' = 'new', 'properties.auto.offset.reset' = 'none') */";
     assert!(fail(sql(&(tables + script), &[])).contains("the group 'new' has no offset"));

@@ -9,7 +9,7 @@
 //! | `key` | columns of the key: one as its text, several as a JSON object | no key |
 //! | `timestamp`, `partition` | columns with the time and the partition of the record | when its row came; by the key |
 //! | `headers` | a column for each header, as `name: column`, or a column with all of them | none |
-//! | `delivery` | `exactly_once` or `at_least_once` | `exactly_once` |
+//! | `delivery` | `exactly_once` or `at_least_once` | the first, if the job takes checkpoints |
 //! | `upsert` | whether rows are updated: a row that is gone becomes a record without value | false |
 //! | `key_format`, `not_in_value`, `fold_updates` | see `docs/connectors.md` | |
 //! | `slots` | most subtasks of an exactly-once sink; each costs a transaction per checkpoint | 8 |
@@ -54,6 +54,13 @@ impl SinkFactory for KafkaSink {
         "kafka_sink"
     }
 
+    /// Exactly once, nothing would be seen before the job ends. Who names `slots` has asked for that.
+    fn add_defaults_without_checkpoints(&self, settings: &mut BTreeMap<String, Value>) {
+        if !settings.contains_key("slots") {
+            settings.entry("delivery".to_owned()).or_insert_with(|| "at_least_once".into());
+        }
+    }
+
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         let read = SinkSettings::read(settings)?;
         read.check_columns(settings, input);
@@ -81,11 +88,11 @@ impl SinkFactory for KafkaSink {
         let settings = SinkSettings::of_checked(&context.settings)?;
         let asked = settings.clone();
         let partition_count = blocking(move || partition_count(&asked)).await?;
+        let limits = preflight::limits(&settings).await;
         let at_once = match settings.delivery {
             Delivery::ExactlyOnce => None,
-            Delivery::AtLeastOnce => Some(AtOnce::new(&settings, &context.memory)?),
+            Delivery::AtLeastOnce => Some(AtOnce::new(&settings, limits, &context.memory)?),
         };
-        let limits = preflight::limits(&settings).await;
         Ok(Box::new(KafkaWriter {
             needs_key: settings.is_upsert || limits.is_compacted && !settings.key.is_empty(),
             limits,
@@ -299,7 +306,10 @@ impl SinkWriter for KafkaWriter {
     }
 
     async fn flush(&mut self) -> Result<()> {
-        self.at_once.as_ref().map_or(Ok(()), AtOnce::check)
+        match &self.at_once {
+            Some(at_once) => at_once.check().await,
+            None => Ok(()),
+        }
     }
 
     fn background(&mut self) -> Option<&mut dyn BackgroundDelivery> {
