@@ -125,11 +125,7 @@ async fn topics_are_read_from_the_offsets_of_a_group_and_hold_upserts() {
         END;
         SELECT k, t, headers['h'] FROM copy; SELECT * FROM totals;";
     assert_eq!(rows(sql(&(tables.clone() + script), &[])), ["a 4", "b 2", "b 2025-03-24 09:00:00 x'41'"]);
-    assert_eq!(broker.end_of("copy", 0), 2, "the record, and the end of its transaction");
-    let script = "SET 'execution.checkpointing.interval' = '0';
-        INSERT INTO copy (k) SELECT k FROM source /*+ OPTIONS('scan.startup.mode' = 'earliest-offset') */;";
-    succeed(sql(&(tables.clone() + script), &[]));
-    assert_eq!(broker.end_of("copy", 0), 2 + 4, "no transaction without checkpoints");
+    assert_eq!(broker.end_of("copy", 0), 1, "no transaction by default, as in Flink");
     let script = "SELECT * FROM source
         /*+ OPTIONS('properties.group.id' = 'new', 'properties.auto.offset.reset' = 'none') */";
     assert!(fail(sql(&(tables + script), &[])).contains("the group 'new' has no offset"));

@@ -237,9 +237,8 @@ pub(super) fn sink(table: &Table) -> Result<Draft<'_>> {
         return Err(wrong(table, "topic", "a table that is written needs exactly one topic"));
     }
     draft.copy("topic", "topic");
-    if let Some(asked) = option(table, "sink.delivery-guarantee") {
-        draft.set("delivery", text(if asked == "exactly-once" { "exactly_once" } else { "at_least_once" }));
-    }
+    let is_exact = option(table, "sink.delivery-guarantee") == Some("exactly-once");
+    draft.set("delivery", text(if is_exact { "exactly_once" } else { "at_least_once" }));
     let (key, mut not_in_value) = (key_columns(table)?, Vec::new());
     if !key.is_empty() {
         draft.set("key_format", key_format(table, &key)?);
