@@ -6,15 +6,19 @@ parameters:
   redis: null            # redis://host:port/database
   webhook: https://events.pagerduty.com/v2/enqueue
   delivery: exactly_once # or at_least_once: a decision does not wait for its checkpoint, and may come again after a failure
+  # Decisions that wait for a checkpoint anyway can be made in large batches, for less work. With at_least_once: 2 ms, and 1.
+  buffer_timeout: 10 ms  # a transaction may wait this long at each exchange
+  fetch_bytes: 262144    # the broker waits for this much, 40 ms at most
 config:
   execution.checkpointing.interval: 1 s     # decisions are published and rules switch this often
-  execution.buffer-timeout.interval: 2 ms   # a transaction may wait this long at each exchange
+  execution.buffer-timeout.interval: ${buffer_timeout}
 dead_letters: {kind: kafka_sink, brokers: "${brokers}", topic: fraud-dead-letters, slots: 1}
 operators:
   - uid: transactions
     kind: kafka_source
     brokers: ${brokers}
     topic: fraud-transactions
+    properties: {fetch.min.bytes: "${fetch_bytes}", fetch.wait.max.ms: 40}
     schema: [txn_id BIGINT, card_id STRING, merchant_id STRING, "amount DECIMAL(12,2)", response STRING,
              lat DOUBLE, lon DOUBLE, event_time TIMESTAMP NOT NULL]
   - uid: card_versions
@@ -43,6 +47,7 @@ operators:
     topic: fraud-decisions
     key: card_id
     delivery: ${delivery}
+    slots: 4             # the most subtasks that it may ever have; each costs a transaction per checkpoint
   - {uid: shadow_out, kind: kafka_sink, input: decide.shadow, brokers: "${brokers}", topic: fraud-shadow, parallelism: 1, slots: 1}
   - {uid: late_out, kind: kafka_sink, input: once.late, brokers: "${brokers}", topic: fraud-late, parallelism: 1, slots: 1}
   - uid: blocked_out

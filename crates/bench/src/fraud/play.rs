@@ -147,7 +147,12 @@ fn shape(
 ) -> (&'static str, BTreeMap<String, String>) {
     let (shape, own) = match options.kafka.clone().zip(options.redis.clone()) {
         Some((brokers, redis)) => {
-            ("kafka", vec![("brokers", brokers), ("redis", redis), ("delivery", options.delivery.clone())])
+            let mut own =
+                vec![("brokers", brokers), ("redis", redis), ("delivery", options.delivery.clone())];
+            if options.delivery == "at_least_once" {
+                own.extend([("buffer_timeout", "2 ms".to_owned()), ("fetch_bytes", "1".to_owned())]);
+            }
+            ("kafka", own)
         }
         None => ("files", vec![("data", directory.join("data").display().to_string())]),
     };

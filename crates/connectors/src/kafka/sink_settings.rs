@@ -97,10 +97,8 @@ impl SinkSettings {
             settings
                 .problem("partition", "the records of an updated row must stay in the partition of its key");
         }
+        // Also where they are not needed, so that a parameter of a job can choose the delivery.
         let slots = settings.integer("slots", 1..=SLOTS_MAX);
-        if slots.is_some() && delivery == Delivery::AtLeastOnce {
-            settings.problem("slots", "only 'delivery: exactly_once' has them");
-        }
         let bytes = settings.integer("max_record_bytes", 100..=RECORD_BYTES_MAX);
         let lost_marker = match settings.choice("lost_marker", &["fail", "publish", "skip"]) {
             Some("publish") => LostMarker::Publish,
