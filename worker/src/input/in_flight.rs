@@ -71,16 +71,19 @@ impl ChannelPayload {
         }
     }
 
-    /// Whether it has rows.
-    pub fn is_batch(&self) -> bool {
+    /// [`weir_core::Batch::origin_us`], if it has rows.
+    pub fn origin_us(&self) -> Option<i64> {
         match self {
-            ChannelPayload::Element(element) => matches!(element, StreamElement::Batch(_)),
-            ChannelPayload::Encoded(frame) => frame.kind == FrameKind::Batch as i32,
+            ChannelPayload::Element(StreamElement::Batch(batch)) => Some(batch.origin_us),
+            ChannelPayload::Encoded(frame) if frame.kind == FrameKind::Batch as i32 => {
+                Some(frame.time_unix_us)
+            }
+            _ => None,
         }
     }
 
     fn is_kept(&self) -> bool {
-        self.is_batch() || self.watermark().is_some()
+        self.origin_us().is_some() || self.watermark().is_some()
     }
 }
 

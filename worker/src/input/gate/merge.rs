@@ -16,6 +16,9 @@ use crate::error::TaskError;
 
 /// Elements are merged up to this much of credit, and are small if they take a quarter of it at most.
 const MERGED_BYTES: usize = 256 * 1024;
+/// Batches are merged if they entered the job so close to the first. A batch has one such time, which sinks
+/// give to records; and no barrier overtakes within a batch, so minutes of a slow stream must not become one.
+const ORIGIN_SPAN_US: u64 = 100_000;
 
 impl Gate {
     /// From now on merges batches that have far fewer rows than these.
@@ -38,13 +41,14 @@ impl Gate {
                 let [own, other] = [channel, next.channel].map(|channel| &self.channels[channel].0);
                 own.input == other.input && own.edge == other.edge
             };
+            let is_close = |origin_us: i64| origin_us.abs_diff(first.origin_us) <= ORIGIN_SPAN_US;
             if next.payload.watermark().is_some_and(|watermark| watermark < EventTime::MAX) {
                 // Only the newest of each channel is left. Its credit is returned with it.
                 let older = watermarks.iter().position(|older| older.channel == next.channel);
                 let older_bytes = older.map_or(0, |older| watermarks.remove(older).bytes);
                 bytes += next.bytes;
                 watermarks.push(QueuedElement { bytes: next.bytes + older_bytes, ..next });
-            } else if next.payload.is_batch() && is_same_edge && is_small(next.bytes) {
+            } else if next.payload.origin_us().is_some_and(is_close) && is_same_edge && is_small(next.bytes) {
                 bytes += next.bytes;
                 if let StreamElement::Batch(batch) = self.consume(next)? {
                     (rows, origin_us) = (rows + batch.num_rows(), origin_us.min(batch.origin_us));
@@ -90,9 +94,12 @@ mod tests {
         }
     }
 
+    /// Time between two elements.
+    const STEP_US: i64 = 10_000;
+
     fn row(number: i64) -> Batch {
         let column = Arc::new(Int64Array::from(vec![number])) as ArrayRef;
-        Batch::new(RecordBatch::try_from_iter([("n", column)]).expect("a row"), number)
+        Batch::new(RecordBatch::try_from_iter([("n", column)]).expect("a row"), number * STEP_US)
     }
 
     /// What a gate gives of these elements, each with its channel and its place in the list: 0 to 2 are
@@ -142,7 +149,8 @@ mod tests {
                 StreamElement::Watermark(watermark) => watermarks[*channel] = watermark.0,
                 StreamElement::Batch(batch) => {
                     let numbers = batch.records.column(0).as_primitive::<Int64Type>().values();
-                    assert_eq!(numbers.iter().min(), Some(&batch.origin_us));
+                    let ages = numbers.iter().map(|number| number * STEP_US - batch.origin_us);
+                    assert!(ages.clone().min() == Some(0) && ages.max() <= Some(2 * ORIGIN_SPAN_US as i64));
                     seen.extend(numbers.iter().map(|n| (format!("row {n} of {}", channel / 2), watermarks)));
                 }
                 other => seen.push((format!("{other:?} of {channel}"), watermarks)),
@@ -162,6 +170,11 @@ mod tests {
         };
         let given: Vec<String> = given(&elements, 100).iter().map(text).collect();
         assert_eq!(given, ["3 rows", "3 of 1", "5 of 0", "1 rows", "1 rows"]);
+    }
+
+    #[test]
+    fn slow_stream_that_has_waited_long_is_not_one_batch() {
+        assert_eq!(given(&[(0, 0); 33], 1000).len(), 3);
     }
 
     proptest! {
