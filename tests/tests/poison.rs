@@ -101,13 +101,18 @@ fn d10_over_two_workers_each_kill_is_a_restart() {
     let work = Workspace::new(&poison);
     let mut definitions = work.definitions();
     definitions.push(("rate", "20000".to_owned()));
+    // The way to the record must take fewer than three checkpoints, after which suspects are forgotten.
+    definitions.retain(|(name, _)| *name != "execution.checkpointing.interval");
+    definitions.push(("execution.checkpointing.interval", "2 s".to_owned()));
     let environment = vec![(planted::VARIABLE.to_owned(), planted::RECORD_PANICS.to_owned())];
-    let cluster = Cluster::with(2, 2, ClusterOptions { environment, ..ClusterOptions::default() });
+    // A worker that gets no processor for a while must not cost a restart.
+    let options = ClusterOptions { environment, lease: Some("20 s"), ..ClusterOptions::default() };
+    let cluster = Cluster::with(2, 2, options);
     let id = cluster.submit(&[&work.path("job.yaml"), "-p", "3"], &borrowed(&definitions));
     let info = cluster.wait_for(&id, "State      FINISHED");
     work.check(&poison);
-    // Three kills show which record it is. On a busy machine a fourth has been seen.
-    assert!(info.contains("Restarts   3") || info.contains("Restarts   4"), "{info}");
+    let told = succeed(cluster.client(&["events", &id]));
+    assert!(info.contains("Restarts   3") && told.contains("operator 'sessions' fails"), "{info}\n{told}");
 }
 
 #[test]

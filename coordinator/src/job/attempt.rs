@@ -379,17 +379,24 @@ impl Master {
         }
         self.count_last(task, state, change.metrics, change.totals);
         self.judge_budget(Some(state));
-        let operator = cause.operator.clone();
         let failed = matches!(state, TaskState::Failed | TaskState::Canceled).then_some(task);
         let changed = Event::TaskChanged { task, worker, state, failure: cause.clone() };
         self.fail_over(failed.into_iter().collect(), cause, changed);
-        if self.poison.set_aside_count() > aside_before {
-            let text = format!("the record at which operator '{operator}' fails goes to the dead letters");
-            self.tell(event(EventKind::RecordSetAside, text));
+        if let Some(suspects) = change.suspects.filter(|_| self.poison.set_aside_count() > aside_before) {
+            self.tell_set_aside(task, suspects.operator_index);
         }
         if state == TaskState::Finished {
             self.task_finished(task);
         }
+    }
+
+    /// The operator is looked up in the plan, because the failure of a panic names none.
+    fn tell_set_aside(&mut self, task: TaskKey, operator_index: u32) {
+        let vertex = self.job.plan.vertices.get(task.vertex.index());
+        let operator = vertex.and_then(|vertex| vertex.operators.get(operator_index as usize));
+        let operator = operator.map_or("", |operator| operator.uid.as_str());
+        let text = format!("the record at which operator '{operator}' fails goes to the dead letters");
+        self.tell(event(EventKind::RecordSetAside, text));
     }
 
     /// Keeps the final state of a finished task, and the output in its report.

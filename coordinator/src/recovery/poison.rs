@@ -18,7 +18,8 @@ use weir_core::{CheckpointId, SubtaskIndex};
 const KILLS_MAX: u32 = 3;
 /// After this many failures of one subtask at one operator without a result, the cause is not a record.
 const IN_VAIN_MAX: u32 = 6;
-/// After this many committed checkpoints in one attempt there are no suspects any more.
+/// After this many committed checkpoints without a failure there are no suspects any more. A slow attempt may
+/// not have come to them yet: then the count of kills begins anew, from a checkpoint that is nearer.
 const CLEAN_CHECKPOINTS: u32 = 3;
 
 /// An operator: its vertex, and its place in the chain.
@@ -77,6 +78,8 @@ impl PoisonRecords {
         rows: &[RowHash],
         cause: String,
     ) -> bool {
+        // A checkpoint that all tasks had answered may still be committed. It says nothing of these rows.
+        self.clean_checkpoints = 0;
         let suspicion = self.operators.entry(place).or_default();
         suspicion.cause = cause;
         *suspicion.deaths_in_vain.entry(subtask).or_default() += 1;
@@ -233,6 +236,16 @@ mod tests {
         assert!(poison.killed(HERE, FIRST, &[1], "it".to_owned()));
         poison.attempt_begins(true);
         assert_eq!(poison.suspect_rows(), [], "another plan");
+    }
+
+    /// The kill was forgotten, and cost one more restart.
+    #[test]
+    fn commit_that_was_under_way_at_the_kill_clears_nobody() {
+        let mut poison = PoisonRecords::default();
+        (1..=5).for_each(|checkpoint| poison.committed(CheckpointId(checkpoint)));
+        assert!(poison.killed(HERE, FIRST, &[4, 5], "it".to_owned()));
+        poison.committed(CheckpointId(6));
+        assert_eq!(poison.suspect_rows().len(), 1);
     }
 
     #[test]

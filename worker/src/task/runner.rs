@@ -33,8 +33,8 @@ const DISK_WAIT_MAX: Duration = Duration::from_secs(300);
 /// How often a sink that delivers in the background is asked for refused records when no rows come.
 const REFUSED_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Checkpoints after which no row is suspect any more. The rows that killed the last attempt come before the
-/// first of them.
+/// Checkpoints after which no row is suspect any more. The rows that killed the last attempt come before
+/// them, unless this attempt is slow; the coordinator forgets its suspects after as many.
 const CLEAN_CHECKPOINTS: u32 = 3;
 
 /// One open sink of a task.
