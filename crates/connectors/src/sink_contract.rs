@@ -617,7 +617,12 @@ impl<'a> SinkHarness<'a> {
 
     /// Publishes output.
     pub(crate) async fn publish_all(&self, output: &[Committable]) -> Result<()> {
-        self.committer().await.publish(&self.cut(), output.to_vec()).await
+        self.publish_under(&CommitControl::default(), output).await
+    }
+
+    /// The same, for a test that steers the publisher.
+    pub(crate) async fn publish_under(&self, control: &CommitControl, output: &[Committable]) -> Result<()> {
+        self.committer_of(self.attempt, None, control).await.publish(&self.cut(), output.to_vec()).await
     }
 
     /// Ends the input, publishes everything and returns the totals of all subtasks. With `again`, the job

@@ -106,16 +106,31 @@ pub struct CommitControl {
 struct ControlState {
     steps: AtomicU64,
     is_cancelled: AtomicBool,
+    lease: Option<Box<dyn CommitLease>>,
+}
+
+/// The time for which nobody else is ordered to publish the same.
+pub trait CommitLease: std::fmt::Debug + Send + Sync {
+    /// Whether it has lasted until now, by the clock. A process that wakes from a freeze runs its threads in
+    /// any order: the committer's may come before the one that cancels it.
+    fn lasts(&self) -> bool;
 }
 
 impl CommitControl {
+    /// For an order that also ends with a lease.
+    pub fn within(lease: impl CommitLease + 'static) -> CommitControl {
+        let state = ControlState { lease: Some(Box::new(lease)), ..ControlState::default() };
+        CommitControl { inner: Arc::new(state) }
+    }
+
     /// Reports progress; the committer calls it before each piece of work. Time limits start anew.
     ///
-    /// **Errors**: `sink-io` once the order is cancelled. Another publisher may be at work by then, so the
-    /// caller starts nothing new.
+    /// **Errors**: `sink-io` once the order is cancelled, or its lease has ended. Another publisher may be at
+    /// work by then, so the caller starts nothing new.
     pub fn advance(&self) -> Result<()> {
         self.inner.steps.fetch_add(1, Ordering::Relaxed);
-        match self.inner.is_cancelled.load(Ordering::Acquire) {
+        let is_over = self.inner.lease.as_ref().is_some_and(|lease| !lease.lasts());
+        match is_over || self.inner.is_cancelled.load(Ordering::Acquire) {
             true => Err(OperatorError::external("sink-io", "publishing was cancelled")),
             false => Ok(()),
         }

@@ -19,7 +19,7 @@ pub mod text;
 
 pub use bad_record::BadRecord;
 pub use clock::SystemClock;
-pub use commit::{CommitContext, CommitControl, CommittedCut};
+pub use commit::{CommitContext, CommitControl, CommitLease, CommittedCut};
 pub use connector::{Registry, SinkFactory, SourceFactory};
 pub use error::OperatorError;
 pub use json_rows::JsonRows;

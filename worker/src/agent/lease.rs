@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use weir_core::Clock;
 use weir_core::planted::{self, planted};
+use weir_operator_api::CommitLease;
 
 /// How long the parts of a lease last. The coordinator sets them at the registration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -154,8 +155,24 @@ impl Lease {
     }
 }
 
+/// The lease as the committer of one publication sees it.
+#[derive(Debug)]
+pub(crate) struct PublicationLease {
+    pub(crate) lease: Arc<Lease>,
+    /// From [`Lease::publishing`].
+    pub(crate) stopped: CancellationToken,
+}
+
+impl CommitLease for PublicationLease {
+    fn lasts(&self) -> bool {
+        self.lease.expire();
+        !self.stopped.is_cancelled()
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use weir_operator_api::CommitControl;
     use weir_testkit::FakeClock;
 
     use super::*;
@@ -188,6 +205,20 @@ mod tests {
         lease.renew(clock.monotonic(), TERMS);
         assert!(lease.is_held() && !lease.publishing().is_cancelled());
         assert!(publishing.is_cancelled() && tasks.is_cancelled(), "a token that was cancelled stays so");
+    }
+
+    #[test]
+    fn committer_that_wakes_before_the_watcher_of_the_lease_starts_nothing() {
+        let clock = FakeClock::default();
+        let lease = Arc::new(Lease::new(Arc::new(clock.clone())));
+        lease.renew(clock.monotonic(), TERMS);
+        let stopped = lease.publishing();
+        let control = CommitControl::within(PublicationLease { lease: Arc::clone(&lease), stopped });
+        control.advance().expect("the lease lasts");
+        clock.advance(TERMS.publishing);
+        control.advance().expect_err("it has ended, though nobody has looked");
+        lease.renew(clock.monotonic(), TERMS);
+        control.advance().expect_err("a new lease is for new orders");
     }
 
     /// After a freeze, a process finds old answers in its sockets.

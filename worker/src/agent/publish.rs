@@ -21,6 +21,7 @@ use weir_proto::v1;
 use weir_proto::v1::worker_message::Message;
 
 use super::Worker;
+use super::lease::PublicationLease;
 use super::pin::pin;
 use super::reports::{FailureLocation, Reporter, failure};
 use crate::error::{DEPLOY_INVALID, TaskError, WORKER_LOST};
@@ -108,18 +109,19 @@ async fn publish_with_progress(
     order: v1::Publish,
 ) -> Result<(), TaskError> {
     let (clock, stopped) = (worker.environment.clock.clone(), worker.lease.publishing());
-    let control = CancelOnDrop(CommitControl::default());
+    let lease = PublicationLease { lease: Arc::clone(&worker.lease), stopped: stopped.clone() };
+    let control = CancelOnDrop(CommitControl::within(lease));
     let (mut steps, mut since) = (0, clock.monotonic());
     let mut carrying_out = std::pin::pin!(carry_out(worker, order, &control.0));
     loop {
         tokio::select! {
             biased;
             // Another worker may publish this by now. If not, the coordinator sends the order again.
-            () = stopped.cancelled() => {
-                let why = "the worker stopped publishing, because its lease of the coordinator ended";
-                return Err(TaskError::external(WORKER_LOST, why));
+            () = stopped.cancelled() => return Err(lease_ended()),
+            // The committer may be the first to notice. That is no failure of its sink.
+            published = &mut carrying_out => {
+                return published.map_err(|error| if stopped.is_cancelled() { lease_ended() } else { error });
             }
-            published = &mut carrying_out => return published,
             () = clock.sleep(PROGRESS_INTERVAL) => {
                 if control.0.steps() > steps {
                     (steps, since) = (control.0.steps(), clock.monotonic());
@@ -132,6 +134,11 @@ async fn publish_with_progress(
             }
         }
     }
+}
+
+fn lease_ended() -> TaskError {
+    let why = "the worker stopped publishing, because its lease of the coordinator ended";
+    TaskError::external(WORKER_LOST, why)
 }
 
 /// Cancels what a committer does on threads of its own when the order is dropped.

@@ -15,6 +15,7 @@ use weir_testkit::{Fault, FaultProxy, S3Server};
 
 use super::FileSink;
 use super::bucket::{Bucket, BucketAccess, LIMITS};
+use super::fence_tests::{Parts, freezes_in_vain};
 use super::sink_contract_tests::{
     cancelled, names, published_cut, rows_of, small_cuts, sorted, take_away, visible_rows,
 };
@@ -146,6 +147,18 @@ fn a5_a7_a8_a11_a12_single_file_in_a_bucket_is_shown_once_and_whole() {
         Ok(())
     });
     ran.expect("every script keeps the contract");
+}
+
+#[test]
+fn publisher_that_freezes_at_any_step_leaves_the_object_of_a_newer_job_alone() {
+    let server = run(S3Server::start());
+    for step in 0.. {
+        let path = format!("f{step}/out.parquet");
+        let place = (settings(server.address(), &path, &[]), server.file(&path));
+        if !run(freezes_in_vain(&sink(&server), place, step, Parts::Pinned)) {
+            break;
+        }
+    }
 }
 
 #[test]

@@ -13,6 +13,11 @@
 //! A single file of several parts is first joined: on disk under a hidden name, in a bucket as an upload.
 //! After it is visible its parts are removed in order. So a missing first part means that the file was
 //! published. Parts that a savepoint needs stay (`pins.rs`); once the file is published they are orphans.
+//!
+//! No rename compares first, so a publisher that was given up is fenced by what it renames. It makes its
+//! hidden file or upload, *then* looks whether it is still wanted ([`last_look`]), and then shows it. Its
+//! successor records that it is done, and *then* removes all such files and uploads. So the old one either
+//! sees the record, or has nothing left to show, wherever it freezes.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -259,9 +264,8 @@ fn publish_file(whole: &JoinedFile, mark: &str, storages: &mut OutputStorages) -
     let (directory, storage) = (&whole.directory, storages.of(&whole.directory)?);
     let target = directory.join(&whole.file);
     let pins = Pins::read(&storage, directory)?;
-    let is_own = |name: &str| !name.contains('/') && read_hidden(&whole.mark, name).is_some();
     let (own, foreign): (Vec<&FilePart>, Vec<&FilePart>) =
-        whole.parts.iter().partition(|part| is_own(&part.name));
+        whole.parts.iter().partition(|part| is_part_of(whole, &part.name));
     let (pinned, removed): (Vec<&FilePart>, Vec<&FilePart>) =
         own.into_iter().partition(|part| pins.is_pinned(&part.name));
     let pinned: BTreeSet<String> = pinned.into_iter().map(|part| part.name.clone()).collect();
@@ -275,14 +279,7 @@ fn publish_file(whole: &JoinedFile, mark: &str, storages: &mut OutputStorages) -
         }
         _ => pins.has_begun(mark, &version_of(whole)),
     };
-    // Where a savepoint keeps all parts, none goes missing, and the orphans tell what was published. A frozen
-    // worker once woke up and replaced the file of a newer job by its own, older one.
-    let is_done = whole.mark == mark
-        && !pinned.is_empty()
-        && removed.is_empty()
-        && pins.are_orphans(mark, &pinned)
-        && storage.size(&target)?.is_some();
-    if !was_shown && !is_done {
+    if !was_shown && !is_done(whole, mark, (&pins, &storage))? {
         show_file(whole, mark, (&target, &removed), storages)?;
     }
     pins.record_orphans(&storage, directory, (&whole.mark, pinned))?;
@@ -295,6 +292,38 @@ fn publish_file(whole: &JoinedFile, mark: &str, storages: &mut OutputStorages) -
     let directories = foreign.iter().map(|part| part_path(directory, &part.name));
     let directories = directories.filter_map(|path| path.parent().map(Path::to_path_buf)).collect();
     pins::release_for_job(&whole.mark, directories, storages)
+}
+
+/// Whether the job of `mark` has published a single file of which a savepoint keeps all parts. None goes
+/// missing then, and the orphans tell it.
+fn is_done(whole: &JoinedFile, mark: &str, (pins, storage): (&Pins, &OutputStorage)) -> Result<bool> {
+    let names = whole.parts.iter().map(|part| &part.name);
+    let own: BTreeSet<String> = names.filter(|name| is_part_of(whole, name)).cloned().collect();
+    Ok(whole.mark == mark
+        && !own.is_empty()
+        && own.iter().all(|name| pins.is_pinned(name))
+        && pins.are_orphans(mark, &own)
+        && storage.size(&whole.directory.join(&whole.file))?.is_some())
+}
+
+/// Whether the job that has finished a single file wrote this part itself.
+fn is_part_of(whole: &JoinedFile, name: &str) -> bool {
+    !name.contains('/') && read_hidden(&whole.mark, name).is_some()
+}
+
+/// Fails if a single file that is joined must not be shown any more. `first` is the part that is removed
+/// first. A frozen worker once woke up and replaced the file of a newer job by its own, older one.
+fn last_look(whole: &JoinedFile, mark: &str, first: &Path, storages: &mut OutputStorages) -> Result<()> {
+    storages.control.advance()?;
+    if storages.of(first)?.size(first)?.is_none() {
+        return Err(part_lost(first, "it is not there"));
+    }
+    let storage = storages.of(&whole.directory)?;
+    if is_done(whole, mark, (&Pins::read(&storage, &whole.directory)?, &storage))? {
+        let target = whole.directory.join(&whole.file);
+        return Err(sink_io("publish", &target, "another publisher has shown it meanwhile"));
+    }
+    Ok(())
 }
 
 /// Names a single file with its content, in the record of what was shown. A job from a savepoint may publish
@@ -324,6 +353,7 @@ fn show_file(
     };
     let first_storage = storages.of(&first)?;
     let record = |name: String| pins::replace_begun(&storage, &whole.directory, (mark, &[name].into()));
+    let look = || last_look(whole, mark, &first, &mut storages.clone());
     let shown = match (&storage, whole.parts.as_slice()) {
         _ if first_storage.size(&first)?.is_none() => Err(part_lost(&first, "it is not there")),
         // A single part is renamed, unless a savepoint needs it. That leaves nothing to join again, so it is
@@ -331,8 +361,8 @@ fn show_file(
         (OutputStorage::Disk, [only]) if !removed.is_empty() => {
             record(only.name.clone()).and_then(|()| rename_only_part(&first, target))
         }
-        (OutputStorage::Disk, _) => show_on_disk(whole, &parts, target),
-        (OutputStorage::Bucket(bucket), _) => show_in_bucket(bucket, &parts, target),
+        (OutputStorage::Disk, _) => show_on_disk(whole, &parts, target, look),
+        (OutputStorage::Bucket(bucket), _) => show_in_bucket(bucket, &parts, target, look),
     };
     let Err(error) = shown else {
         storage.sync(&whole.directory)?;
@@ -356,28 +386,36 @@ fn rename_only_part(part: &Path, target: &Path) -> Result<()> {
     })
 }
 
-/// Joins a single file on disk, and makes it visible.
-fn show_on_disk(whole: &JoinedFile, parts: &PartJoiner, target: &Path) -> Result<()> {
+/// Joins a single file on disk, and makes it visible after a last `look`.
+fn show_on_disk(
+    whole: &JoinedFile,
+    parts: &PartJoiner,
+    target: &Path,
+    look: impl Fn() -> Result<()>,
+) -> Result<()> {
     let hidden = whole.directory.join(whole_name(&whole.file, &whole.mark, &unique()));
     parts.join(&hidden)?;
-    parts.storages.control.advance()?;
-    fs::rename(&hidden, target).map_err(|error| {
-        let error = sink_io("publish", target, error);
-        // The first error is the one to report. A sweep removes what is left.
-        let _ = fs::remove_file(&hidden);
-        error
-    })
+    let rename = |()| fs::rename(&hidden, target).map_err(|error| sink_io("publish", target, error));
+    // The first error is the one to report. A sweep removes what is left.
+    look().and_then(rename).inspect_err(|_| drop(fs::remove_file(&hidden)))
 }
 
 /// Makes a single file visible in a bucket. An older object of the same name makes it impossible to find out
 /// whether an unclear answer meant success. So the file is joined again, with the same result.
-fn show_in_bucket(bucket: &Bucket, parts: &PartJoiner, target: &Path) -> Result<()> {
+fn show_in_bucket(
+    bucket: &Bucket,
+    parts: &PartJoiner,
+    target: &Path,
+    look: impl Fn() -> Result<()>,
+) -> Result<()> {
     let mut round = 1;
     loop {
         let ended = parts.join(target)?;
         let Some(upload) = ended.upload else {
             return Err(OperatorError::internal(format!("'{}' was not uploaded", target.display())));
         };
+        // The first error is the one to report.
+        look().inspect_err(|_| drop(bucket.abort(target, &upload.id)))?;
         match bucket.complete_new(target, &upload) {
             Err(error) if round == JOINS_MAX => return Err(error),
             Err(_) => round += 1,

@@ -52,6 +52,8 @@ mod avro_tests;
 #[cfg(test)]
 mod bucket_tests;
 #[cfg(test)]
+mod fence_tests;
+#[cfg(test)]
 mod parquet_tests;
 #[cfg(all(test, feature = "schemas"))]
 mod protobuf_tests;

@@ -21,7 +21,7 @@ use crate::source_contract::SettingsMap;
 /// The sink under test.
 static SINK: FileSink = FileSink::new();
 
-fn settings(path: &Path, more: &[(&str, Value)]) -> SettingsMap {
+pub(super) fn settings(path: &Path, more: &[(&str, Value)]) -> SettingsMap {
     let mut map = SettingsMap::from([("path".to_owned(), Value::from(path.to_str().expect("UTF-8")))]);
     map.extend(more.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
     map
