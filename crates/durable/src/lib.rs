@@ -7,12 +7,39 @@
 //!
 //! Why not a crate: they replace files, but do not sync new parent directories.
 
+use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 /// Suffix of the temporary file, which a crash may leave.
 pub const UNFINISHED: &str = ".tmp";
+
+thread_local! {
+    static WATCHER: Cell<Option<fn(&Path)>> = const { Cell::new(None) };
+}
+
+/// From now on `watcher` hears of each file and directory that this thread has synced here: a simulation
+/// loses everything else in a power cut. A release build has no such switch.
+#[cfg(debug_assertions)]
+pub fn watch_syncs_here(watcher: fn(&Path)) {
+    WATCHER.set(Some(watcher));
+}
+
+fn synced(path: &Path) {
+    if cfg!(debug_assertions)
+        && let Some(watcher) = WATCHER.get()
+    {
+        watcher(path);
+    }
+}
+
+/// Makes content and length of the open file at `path` durable, but not its name.
+///
+/// **Errors**: it is unknown what is on disk. Another try could succeed although the kernel has dropped it.
+pub fn sync_file(file: &File, path: &Path) -> io::Result<()> {
+    file.sync_data().inspect(|()| synced(path))
+}
 
 /// Replaces or creates a file. Readers see the complete old or new file, also after a crash. Two writers of
 /// the same path must take turns, because they use the same temporary file.
@@ -34,7 +61,7 @@ pub fn replace_with(
     let written = File::create(unfinished).and_then(|mut file| {
         write(&mut file)?;
         // A failed sync is not repeated, because the kernel may have dropped the pages.
-        file.sync_all()
+        file.sync_all().inspect(|()| synced(unfinished))
     });
     if let Err(error) = written.and_then(|()| fs::rename(unfinished, path)) {
         // The first error is the one to report. The file may not even exist.
@@ -74,7 +101,7 @@ pub fn create_directory(directory: &Path) -> io::Result<()> {
 ///
 /// **Errors**: a directory that cannot be opened or synced.
 pub fn sync_directory(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
+    File::open(directory)?.sync_all().inspect(|()| synced(directory))
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {

@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use raft::eraftpb::{Entry, HardState, Snapshot};
+use weir_core::planted::{self, planted};
 use weir_durable::UNFINISHED;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -218,7 +219,7 @@ impl Disk for LogFiles {
         let log = OpenOptions::new().append(true).open(self.path("log"))?;
         if log.metadata()?.len() > length as u64 {
             log.set_len(length as u64)?;
-            log.sync_all()?;
+            weir_durable::sync_file(&log, &self.path("log"))?;
         }
         self.log = Some(log);
         Ok(kept)
@@ -228,7 +229,9 @@ impl Disk for LogFiles {
         let mut log = self.take_log()?;
         let record = Record { hard_state: hard_state.cloned(), entries: entries.to_vec() };
         log.write_all(&frame(&record.encode_to_vec()))?;
-        log.sync_data()?;
+        if !planted(planted::ACKNOWLEDGED_BEFORE_SYNC) {
+            weir_durable::sync_file(&log, &self.path("log"))?;
+        }
         self.log = Some(log);
         Ok(())
     }

@@ -22,7 +22,8 @@ const PART_LOST: Symptom = (Invariant::EndsAsOrdered, "[sink-part-lost]");
 const NEVER_ENDS: Symptom = (Invariant::Liveness, "the job is Finished");
 
 /// The area of each bug, and the kind of scenario in which it is looked for.
-pub const BUGS: [(&str, &str, Kind, Symptom); 28] = [
+pub const BUGS: [(&str, &str, Kind, Symptom); 29] = [
+    ("replicated log", ACKNOWLEDGED_BEFORE_SYNC, Kind::Blackouts, (Invariant::OneLeaderPerTerm, "")),
     ("fencing", LEASE_NEVER_ENDS, Kind::Isolation, TWO_WRITERS),
     ("fencing", LOST_WITHIN_LEASE, Kind::Isolation, TWO_WRITERS),
     ("fencing", ORPHANS_RUN_ON, Kind::MasterPanics, TWO_WRITERS),

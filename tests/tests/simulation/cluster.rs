@@ -20,6 +20,7 @@ use weir_operator_api::Registry;
 use weir_worker::{Simulated, WorkerConfig};
 
 use crate::broker::TopicSink;
+use crate::disk::Disks;
 use crate::faults::Faults;
 use crate::file_sink::{FileSink, Loader};
 use crate::invariants::{Invariant, Violation};
@@ -85,6 +86,8 @@ fn play_here(scenario: &Scenario, directory: &Path) {
         .tcp_capacity(4096)
         .build();
     world(|world| world.log(format!("{scenario:?}")));
+    world(|world| world.disks = Disks::new(directory, scenario.hosts()));
+    weir_durable::watch_syncs_here(|path| world(|world| world.disks.synced(path)));
     if let Some(publishers_to_kill) = scenario.loader {
         let loader = Loader { directory: directory.join("job"), publishers_to_kill };
         world(|world| world.file_sinks.loader = Some(loader));
@@ -106,7 +109,7 @@ fn play_here(scenario: &Scenario, directory: &Path) {
         world(|world| reached(world, &watched, place, &mut counts.borrow_mut()))
     })));
     // Turmoil passes on the panic of any task that the product does not catch.
-    if catch_unwind(AssertUnwindSafe(|| run(&mut sim, Faults::new(scenario, directory)))).is_err() {
+    if catch_unwind(AssertUnwindSafe(|| run(&mut sim, Faults::new(scenario)))).is_err() {
         world(|world| world.violate(Invariant::NoProcessFails, "a task panicked".to_owned()));
     }
     world(|world| world.up.clear());

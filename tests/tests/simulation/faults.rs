@@ -3,7 +3,6 @@
 //! another has broken.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use turmoil::Sim;
@@ -24,7 +23,6 @@ enum Damage {
 /// The faults of a run.
 pub struct Faults {
     hosts: Vec<Host>,
-    directory: PathBuf,
     to_come: VecDeque<(Duration, Fault)>,
     to_come_at_end: VecDeque<(Duration, Fault)>,
     /// With the time of their ends.
@@ -37,11 +35,10 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// The faults of a scenario whose hosts have their directories below this one.
-    pub fn new(scenario: &Scenario, directory: &Path) -> Self {
+    /// The faults of a scenario.
+    pub fn new(scenario: &Scenario) -> Self {
         Faults {
             hosts: scenario.hosts(),
-            directory: directory.to_owned(),
             to_come: scenario.faults.iter().copied().collect(),
             to_come_at_end: scenario.last_faults.iter().copied().collect(),
             lasting: Vec::new(),
@@ -179,13 +176,15 @@ impl Faults {
         for host in self.hosts.iter().copied() {
             let is_up = world(|world| world.wanted.contains(host)) && !lasts(Damage::Down(host));
             if world(|world| if is_up { world.up.insert(host) } else { world.up.remove(host) }) {
-                let directory = self.directory.join(host);
-                if is_up && self.lost_disks.remove(host) && directory.exists() {
-                    std::fs::remove_dir_all(directory).expect("remove the directory of a host");
+                if is_up && self.lost_disks.remove(host) {
+                    world(|world| world.disks.lose(host));
                 }
                 world(|world| world.log(format!("{host} is {}", if is_up { "started" } else { "killed" })));
                 // Not `crash`: a host that turmoil has stopped does not refuse connections.
                 sim.bounce(host);
+                if !is_up {
+                    world(|world| world.cut_power(host));
+                }
             }
         }
         let mut waiting = world(|world| {

@@ -1,5 +1,4 @@
-//! The machine under a simulated process: its clock and its network. Files are those of a directory on disk;
-//! they outlive the process, as they do after a SIGKILL.
+//! The machine under a simulated process: its clock and its network. Its files are in `disk.rs`.
 //!
 //! Turmoil cannot pause a host. But a process acts only when its clock, a socket or an outside system wakes
 //! it, and none of these does while it is paused.

@@ -10,6 +10,7 @@ mod bugs;
 mod campaign;
 mod client;
 mod cluster;
+mod disk;
 mod events;
 mod external;
 mod faults;

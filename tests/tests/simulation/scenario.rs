@@ -35,7 +35,8 @@ pub fn host_at(address: &str) -> Host {
     all.find(|host| address.starts_with(host)).unwrap_or_else(|| panic!("there is no host {address}"))
 }
 
-/// What happens in a run. All but the first have one coordinator and two workers, and aim at one protocol.
+/// What happens in a run. All but the first have two workers and, unless they say otherwise, one coordinator.
+/// They aim at one protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// Three to five coordinators and three to eight workers, with faults and orders of all kinds.
@@ -44,6 +45,8 @@ pub enum Kind {
     Crashes,
     /// All processes crash together at a durable step.
     PowerCuts,
+    /// Three coordinators crash together, and have only what their logs had synced.
+    Blackouts,
     /// The coordinator crashes at durable steps, and is back within the lease.
     Adoptions,
     /// The network fails for a while.
@@ -79,12 +82,13 @@ pub enum Kind {
 
 impl Kind {
     /// All of them.
-    pub const ALL: [Kind; 18] = {
+    pub const ALL: [Kind; 19] = {
         use Kind::*;
         [
             Mixed,
             Crashes,
             PowerCuts,
+            Blackouts,
             Adoptions,
             Partitions,
             Isolation,
@@ -244,6 +248,11 @@ impl Scenario {
         match kind {
             Kind::Mixed => Scenario::mixed(calm),
             Kind::Crashes | Kind::PowerCuts => Scenario { failures: at_places(&fail_point::ALL, 3), ..calm },
+            Kind::Blackouts => Scenario {
+                coordinators: &COORDINATORS[..3],
+                faults: at_times(&[Fault::CoordinatorsCrash], 3),
+                ..calm
+            },
             Kind::Adoptions => Scenario { failures: at_places(&of_master, 3), ..calm },
             Kind::MasterPanics => {
                 // Without state to restore, the next tasks follow the old ones most closely.

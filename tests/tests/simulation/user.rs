@@ -76,6 +76,7 @@ impl User {
             Kind::Mixed
             | Kind::Crashes
             | Kind::PowerCuts
+            | Kind::Blackouts
             | Kind::Adoptions
             | Kind::Partitions
             | Kind::Isolation

@@ -10,6 +10,7 @@ use tokio::runtime::{Handle, Id};
 use weir_core::random::{Random, SplitMix64};
 
 use crate::broker::Broker;
+use crate::disk::Disks;
 use crate::external::System;
 use crate::file_sink::FileSinks;
 use crate::invariants::{Invariant, Seen, Violation};
@@ -52,6 +53,7 @@ pub struct World {
     pub troubled_until: BTreeMap<System, Duration>,
     /// Requests on their way to outside systems, and when they arrive.
     pub effects: Vec<(Duration, Effect)>,
+    pub disks: Disks,
     pub stores: Stores,
     pub broker: Broker,
     pub file_sinks: FileSinks,
