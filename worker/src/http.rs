@@ -110,9 +110,13 @@ pub fn record(scope: Scope<'_>, counters: &TaskMetrics) {
         ("subtask", subtask.clone()),
     ];
     metrics::gauge!("weir_task_attemptNumber", &labels).set(scope.attempt.0);
-    metrics::counter!("weir_task_busyTimeMs", &labels).absolute(counters.busy_ms);
-    metrics::counter!("weir_task_idleTimeMs", &labels).absolute(counters.idle_ms);
-    metrics::counter!("weir_task_backPressuredTimeMs", &labels).absolute(counters.back_pressured_ms);
+    // A counter never falls, and most of a new attempt begin at 0. Under the labels of the attempt before,
+    // they stood still for as long as that one had run.
+    let attempt = ("attempt", scope.attempt.0.to_string());
+    let counted: Vec<_> = labels.iter().cloned().chain([attempt.clone()]).collect();
+    metrics::counter!("weir_task_busyTimeMs", &counted).absolute(counters.busy_ms);
+    metrics::counter!("weir_task_idleTimeMs", &counted).absolute(counters.idle_ms);
+    metrics::counter!("weir_task_backPressuredTimeMs", &counted).absolute(counters.back_pressured_ms);
     metrics::gauge!("weir_task_stateBytes", &labels).set(counters.state_bytes as f64);
     for operator in &counters.operators {
         let labels = [
@@ -122,12 +126,13 @@ pub fn record(scope: Scope<'_>, counters: &TaskMetrics) {
             ("operator", operator.operator.clone()),
             ("subtask", subtask.clone()),
         ];
-        metrics::counter!("weir_task_operator_numRecordsIn", &labels).absolute(operator.records_in);
-        metrics::counter!("weir_task_operator_numRecordsOut", &labels).absolute(operator.records_out);
-        metrics::counter!("weir_task_operator_numBytesIn", &labels).absolute(operator.bytes_in);
-        metrics::counter!("weir_task_operator_numBytesOut", &labels).absolute(operator.bytes_out);
-        metrics::counter!("weir_task_operator_numLateRecords", &labels).absolute(operator.late_records);
-        metrics::counter!("weir_task_operator_numBadRecords", &labels).absolute(operator.bad_records);
+        let counted: Vec<_> = labels.iter().cloned().chain([attempt.clone()]).collect();
+        metrics::counter!("weir_task_operator_numRecordsIn", &counted).absolute(operator.records_in);
+        metrics::counter!("weir_task_operator_numRecordsOut", &counted).absolute(operator.records_out);
+        metrics::counter!("weir_task_operator_numBytesIn", &counted).absolute(operator.bytes_in);
+        metrics::counter!("weir_task_operator_numBytesOut", &counted).absolute(operator.bytes_out);
+        metrics::counter!("weir_task_operator_numLateRecords", &counted).absolute(operator.late_records);
+        metrics::counter!("weir_task_operator_numBadRecords", &counted).absolute(operator.bad_records);
         let watermarks = [
             ("weir_task_operator_currentInputWatermark", operator.watermark_in_unix_us),
             ("weir_task_operator_currentOutputWatermark", operator.watermark_out_unix_us),
