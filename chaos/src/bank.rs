@@ -206,6 +206,7 @@ impl Workload for Bank {
         while !site.is_quiet() {
             writer.write(written..written + self.step)?;
             written += self.step;
+            site.watch.seen().lag.written = Some(written * ACCOUNTS);
             std::thread::sleep(BEAT);
         }
         let quiet = Instant::now();

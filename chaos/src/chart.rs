@@ -1,5 +1,6 @@
-//! A run as a picture: how much the job read and how old its visible output was, over time, with the faults
-//! behind both (pure). Inline SVG without scripts; `html.rs` puts it into the page.
+//! A run as a picture: how much the job read, how far it was behind its input, and how old its visible
+//! output was, over time, with the faults behind all (pure). Inline SVG without scripts; `html.rs` puts it
+//! into the page.
 
 use std::fmt::Write;
 
@@ -8,7 +9,7 @@ use crate::verdict::Happened;
 use crate::watch::Sample;
 
 const WIDTH: f64 = 1000.0;
-const HEIGHT: f64 = 330.0;
+const HEIGHT: f64 = 466.0;
 /// Where the time axis begins and ends.
 const LEFT: f64 = 64.0;
 const RIGHT: f64 = 990.0;
@@ -28,10 +29,17 @@ struct Panel {
 
 const READ: Panel =
     Panel { top: 60.0, bottom: 170.0, title: "Records read per second", unit: "", class: "read" };
-const AGE: Panel = Panel {
+const LAG: Panel = Panel {
     top: 206.0,
     bottom: 306.0,
-    title: "Lag of readers: age of the newest checkpoint",
+    title: "Lag: records in the input that are not read yet",
+    unit: "",
+    class: "lag",
+};
+const AGE: Panel = Panel {
+    top: 342.0,
+    bottom: 442.0,
+    title: "Age of the newest checkpoint: readers see output up to there",
     unit: " s",
     class: "age",
 };
@@ -53,7 +61,7 @@ pub fn draw(samples: &[Sample], faults: &[Happened], took_ms: u64) -> String {
     let x = |at_ms: u64| LEFT + (RIGHT - LEFT) * at_ms as f64 / end;
     let mut svg = format!(
         "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" \
-         aria-label=\"Records read and age of the newest checkpoint over time, with faults\">"
+         aria-label=\"Records read, lag, and age of the newest checkpoint over time, with faults\">"
     );
     for (number, fault) in faults.iter().enumerate() {
         draw_fault(&mut svg, number + 1, fault, &x);
@@ -69,12 +77,25 @@ pub fn draw(samples: &[Sample], faults: &[Happened], took_ms: u64) -> String {
         (at, records * 1000.0 / took as f64)
     });
     draw_line(&mut svg, &READ, &per_second.collect::<Vec<_>>(), &x);
+    draw_lag(&mut svg, samples, &x);
     let age = buckets(samples, |bucket| {
         bucket.iter().map(|sample| sample.output_age_ms).max().unwrap_or(0) as f64 / 1000.0
     });
     draw_line(&mut svg, &AGE, &age, &x);
     draw_time(&mut svg, took_ms, &x);
     svg + "</svg>"
+}
+
+fn draw_lag(svg: &mut String, samples: &[Sample], x: &dyn Fn(u64) -> f64) {
+    if samples.iter().all(|sample| sample.lag_records.is_none()) {
+        let (y, why) =
+            ((LAG.top + LAG.bottom) / 2.0, "its input is neither written by this run nor in Kafka");
+        let _ = write!(svg, "<text x=\"{LEFT}\" y=\"{y}\">The lag of this job is not known: {why}.</text>");
+        return;
+    }
+    let most =
+        |bucket: &[Sample]| bucket.iter().filter_map(|sample| sample.lag_records).max().unwrap_or(0) as f64;
+    draw_line(svg, &LAG, &buckets(samples, most), x);
 }
 
 /// At most so many values as there is room for, each with the time of its last sample.
@@ -84,7 +105,7 @@ fn buckets(samples: &[Sample], value: impl Fn(&[Sample]) -> f64) -> Vec<(u64, f6
     samples.chunks(size).filter_map(of_bucket).collect()
 }
 
-/// A band from the beginning of the fault to its end, through both panels.
+/// A band from the beginning of the fault to its end, through all panels.
 fn draw_fault(svg: &mut String, number: usize, fault: &Happened, x: &dyn Fn(u64) -> f64) {
     let (from, family) = (x(fault.began_ms), family(fault.kind));
     let width = (x(fault.ended_ms) - from).max(1.5);
@@ -164,7 +185,12 @@ mod tests {
 
     #[test]
     fn long_runs_are_drawn_with_few_points() {
-        let sample = |at: u64| Sample { at_ms: at * 250, records: 500, output_age_ms: at % 7 * 100 };
+        let sample = |at: u64| Sample {
+            at_ms: at * 250,
+            records: 500,
+            lag_records: Some(at % 900),
+            output_age_ms: at % 7 * 100,
+        };
         let samples: Vec<Sample> = (0..14_400).map(sample).collect();
         let fault = Happened {
             kind: "kill-worker",
@@ -177,5 +203,6 @@ mod tests {
         let svg = draw(&samples, &[fault], 3_600_000);
         assert!(svg.len() < 30_000, "{}", svg.len());
         assert!(svg.contains("1. kill-worker: a &lt; b") && svg.contains("60 min"));
+        assert!(svg.contains("<polyline class=\"lag\""));
     }
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use nix::sys::signal::Signal;
 use weir_tests::{Client, Process, outliving_full_disk};
 
@@ -49,6 +49,8 @@ pub struct Layout {
     pub environment: Vec<(String, String)>,
     /// Whether clocks of nodes can be set.
     pub has_own_clocks: bool,
+    /// The program that nodes run until they are upgraded, if it is not the one under test.
+    pub old_program: Option<PathBuf>,
 }
 
 /// A node.
@@ -65,6 +67,8 @@ pub struct Node {
     pub process: Option<Process>,
     /// It is to stay down until somebody wants it back.
     pub is_held: bool,
+    /// What it is started with, if that is not the program under test.
+    pub old_program: Option<PathBuf>,
     /// The file with the deviation of its clock.
     pub clock: PathBuf,
     arguments: Vec<String>,
@@ -151,7 +155,7 @@ impl Cluster {
             let more = ["FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"];
             words.extend(["env", &preload, &file].into_iter().chain(more).map(OsString::from));
         }
-        words.push(weir.get_program().to_owned());
+        words.push(node.old_program.as_deref().map_or(weir.get_program(), Path::as_os_str).to_owned());
         words.extend(weir.get_args().map(OsStr::to_owned));
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]);
@@ -200,6 +204,39 @@ impl Cluster {
         node.is_held = true;
         // Dropping it kills the process and waits for its end.
         node.process = None;
+    }
+
+    /// The node that is upgraded next: workers first, as the run book says.
+    pub fn next_to_upgrade(&self) -> Option<usize> {
+        let mut in_turn = [Role::Worker, Role::Coordinator].into_iter().flat_map(|role| self.with_role(role));
+        in_turn.find(|index| self.nodes[*index].old_program.is_some())
+    }
+
+    /// Replaces the program of a node as `systemctl restart` does: asks it to end, starts the program under
+    /// test on its directory, and waits until that is ready.
+    ///
+    /// **Errors**: the old one does not end in order, or the new one does not get ready.
+    pub fn upgrade(&mut self, index: usize) -> anyhow::Result<()> {
+        let begun = Instant::now();
+        self.nodes[index].old_program = None;
+        // A fault may have ended it already.
+        if let Some(mut old) = self.nodes[index].process.take()
+            && !old.has_ended()
+        {
+            old.signal(Signal::SIGTERM);
+            while !old.has_ended() {
+                ensure!(begun.elapsed() < WAIT, "the old program does not end");
+                std::thread::sleep(Duration::from_millis(20));
+            }
+            let status = old.exit_status();
+            ensure!(status.success(), "the old program ended with {status}");
+        }
+        while watch::get(self.nodes[index].address, "/readyz").is_none() {
+            ensure!(begun.elapsed() < WAIT, "the new program does not get ready: see its log");
+            self.tend()?;
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        Ok(())
     }
 
     /// Ends all nodes as an administrator does; the names of those that had to be killed.
@@ -255,8 +292,8 @@ fn nodes(layout: &Layout, directory: &Path, address: impl Fn(u8) -> Ipv4Addr) ->
         // The last argument: the log lies beside it.
         arguments.extend(["--data-dir".to_owned(), data.display().to_string()]);
         let (clock, address) = (directory.join(format!("{name}.clock")), address(place));
-        let (process, started) = (None, None);
-        Node { name, role, place, address, process, is_held: false, clock, arguments, started }
+        let (process, started, old_program) = (None, None, layout.old_program.clone());
+        Node { name, role, place, address, process, is_held: false, old_program, clock, arguments, started }
     };
     let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
     let mut nodes = Vec::new();

@@ -24,6 +24,7 @@ pub mod watch;
 pub mod watermarks;
 
 pub mod bank;
+pub mod lag;
 pub mod ledger;
 pub mod matrix;
 pub mod own;

@@ -70,6 +70,9 @@ struct RunOptions {
     /// Where the report goes, and the logs of runs that went wrong.
     #[arg(long, value_name = "DIR", default_value = "target/chaos")]
     out: PathBuf,
+    /// Begin with this `weir` on all nodes, and replace it on one after another while the job runs.
+    #[arg(long, value_name = "PROGRAM", value_parser = program)]
+    upgrade_from: Option<PathBuf>,
     /// Plant a mistake in all processes, to see the verdict red: a name from `weir_core::planted`.
     #[arg(long, value_name = "BUG")]
     plant: Option<String>,
@@ -78,6 +81,15 @@ struct RunOptions {
 fn definition(text: &str) -> Result<(String, String), String> {
     let pair = text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
     pair.ok_or_else(|| "expected NAME=VALUE".to_owned())
+}
+
+fn program(path: &str) -> Result<PathBuf, String> {
+    let path = Path::new(path).canonicalize().map_err(|error| error.to_string())?;
+    match std::process::Command::new(&path).arg("--version").output() {
+        Ok(output) if output.stdout.starts_with(b"weir ") => Ok(path),
+        Ok(_) => Err("expected a `weir`, and its --version says something else".to_owned()),
+        Err(error) => Err(format!("it cannot be started: {error}")),
+    }
 }
 
 fn main() -> ExitCode {
@@ -140,8 +152,8 @@ fn play_one(
         std::fs::remove_dir_all(&directory).with_context(|| format!("remove {}", directory.display()))?;
     }
     let replay = replay(options, scenario);
-    let plan =
-        Plan { scenario, seed: options.seed, directory: &directory, bug: options.plant.clone(), replay };
+    let (bug, old_program) = (options.plant.clone(), options.upgrade_from.as_deref());
+    let plan = Plan { scenario, seed: options.seed, directory: &directory, bug, old_program, replay };
     let mut workload = workload(options, scenario)?;
     // One that cannot be played does not keep the others from being played.
     let report = play(&plan, workload.as_mut(), &machine);
@@ -210,6 +222,7 @@ fn replay(options: &RunOptions, scenario: &Scenario) -> String {
     words.extend(options.coordinators.iter().map(|count| format!("--coordinators {count}")));
     words.extend(options.workers.iter().map(|count| format!("--workers {count}")));
     words.extend(options.lease.iter().map(|lease| format!("--lease '{lease}'")));
+    words.extend(options.upgrade_from.iter().map(|old| format!("--upgrade-from '{}'", old.display())));
     words.extend(options.plant.iter().map(|bug| format!("--plant {bug}")));
     words.push(format!("--seed {}", options.seed));
     words.join(" ")

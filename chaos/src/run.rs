@@ -51,6 +51,8 @@ pub struct Plan<'a> {
     pub directory: &'a Path,
     /// A mistake that is planted in all processes, to see the verdict red.
     pub bug: Option<String>,
+    /// The program that all nodes begin with, until each is upgraded.
+    pub old_program: Option<&'a Path>,
     /// The command that plays it again.
     pub replay: String,
 }
@@ -154,6 +156,7 @@ fn start(plan: &Plan<'_>, machine: &Machine, data: &Path) -> anyhow::Result<Worl
         lease: scenario.lease()?,
         memory: scenario.memory.clone(),
         environment: bug.chain(credentials).collect(),
+        old_program: plan.old_program.map(Path::to_owned),
         has_own_clocks: scenario.kinds()?.contains(&Kind::ClockJump),
     };
     say(&format!("{}: {} coordinators, {} workers", scenario.name, layout.coordinators, layout.workers));
@@ -215,7 +218,8 @@ impl Director<'_> {
         true
     }
 
-    /// Injects all faults; each with whether the job failed to recover from it.
+    /// Injects all faults; each with whether the job failed to recover from it. In an upgrade one node is
+    /// replaced before each fault, so that faults meet both versions, and the rest after the last.
     fn inject_all(
         &mut self,
         plan: &Plan<'_>,
@@ -238,7 +242,14 @@ impl Director<'_> {
             if is_over || playing.is_finished() {
                 break;
             }
+            faults.extend(self.upgrade_next(playing)?);
             faults.extend(self.inject(&planned, is_last, playing));
+        }
+        while let Some(upgraded) = self.upgrade_next(playing)? {
+            faults.push(upgraded);
+        }
+        if self.world.cluster.next_to_upgrade().is_some() {
+            self.ended.push("the job was over before all nodes were upgraded".to_owned());
         }
         // The last one may have been left without time to recover.
         self.recovers(playing);
@@ -272,9 +283,27 @@ impl Director<'_> {
         if let Err(why) = self.world.end(&fault) {
             self.ended.push(format!("{kind} was not taken back: {why}"));
         }
-        let ended_ms = self.watch.now_ms();
         let waits = planned.then_recovers || is_last;
-        let recovered = waits.then(|| self.recovers(playing));
+        Some(self.conclude((kind, fault.target, began_ms), waits.then_some(playing)))
+    }
+
+    /// Upgrades one node under the running job, if one is left.
+    fn upgrade_next(&mut self, playing: &Playing<'_>) -> anyhow::Result<Option<(Happened, bool)>> {
+        let next = self.world.cluster.next_to_upgrade();
+        let Some(index) = next.filter(|_| !playing.is_finished()) else { return Ok(None) };
+        let (name, began_ms) = (self.world.cluster.nodes[index].name.clone(), self.watch.now_ms());
+        self.world.cluster.upgrade(index).with_context(|| format!("upgrade {name}"))?;
+        Ok(Some(self.conclude(("upgrade", name, began_ms), Some(playing))))
+    }
+
+    /// Something is over: waits until the job recovers, if one is given, and tells of both.
+    fn conclude(
+        &mut self,
+        (kind, target, began_ms): (&'static str, String, u64),
+        playing: Option<&Playing<'_>>,
+    ) -> (Happened, bool) {
+        let ended_ms = self.watch.now_ms();
+        let recovered = playing.map(|playing| self.recovers(playing));
         let recovered_ms = recovered.filter(|has| *has).map(|_| self.watch.now_ms() - ended_ms);
         let is_stuck = recovered == Some(false);
         let outcome = match (recovered_ms, is_stuck) {
@@ -283,14 +312,12 @@ impl Director<'_> {
             (None, false) => "the next fault follows at once".to_owned(),
         };
         say(&format!(
-            "  {:<10}{:7.1} s  {kind:<22} {:<30} {:4.1} s  {outcome}",
+            "  {:<10}{:7.1} s  {kind:<22} {target:<30} {:4.1} s  {outcome}",
             self.name,
             began_ms as f64 / 1000.0,
-            fault.target,
             (ended_ms - began_ms) as f64 / 1000.0
         ));
-        let target = fault.target;
-        Some((Happened { kind, target, began_ms, ended_ms, gap_ms: 0, recovered_ms }, is_stuck))
+        (Happened { kind, target, began_ms, ended_ms, gap_ms: 0, recovered_ms }, is_stuck)
     }
 
     /// Waits for new checkpoints; whether they came in time.

@@ -1,5 +1,6 @@
-//! Looks at all nodes a few times a second, as Prometheus would: how many records the sources have read, how
-//! old the newest checkpoint is, who says that it leads. A node that does not answer is left out of a look.
+//! Looks at all nodes a few times a second, as Prometheus would: how many records the sources have read and
+//! have left to read, how old the newest checkpoint is, who says that it leads. A node that does not answer
+//! is left out of a look.
 //!
 //! `run.rs` starts it beside the faults; `verdict.rs` judges what it has seen.
 
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use crate::lag::Lag;
 use crate::network::PORTS;
 use crate::watermarks::Watermarks;
 
@@ -27,6 +29,8 @@ pub struct Sample {
     pub at_ms: u64,
     /// Records that the sources have read since the last look; those that are read again count again.
     pub records: u64,
+    /// Records that are in the input and not read yet; `None` where nobody knows what is in the input.
+    pub lag_records: Option<u64>,
     /// How old the newest completed checkpoint is: readers see output up to there.
     pub output_age_ms: u64,
 }
@@ -55,6 +59,8 @@ pub struct Seen {
     pub restarts: BTreeMap<String, u64>,
     /// Of all operators.
     pub watermarks: Watermarks,
+    /// Of all sources.
+    pub lag: Lag,
     counters: BTreeMap<String, u64>,
 }
 
@@ -104,28 +110,34 @@ impl Seen {
         let mut records = 0;
         for (node, text) in texts.iter().enumerate() {
             let Some(text) = text else { continue };
+            let attempts: BTreeMap<_, _> = series(text, "weir_task_attemptNumber")
+                .map(|(labels, attempt)| (task(labels), attempt as u64))
+                .collect();
+            let attempt = |labels: &str| attempts.get(&task(labels)).copied();
             for (name, read) in sources(text) {
-                // A task that was restored goes on with the count of its checkpoint, maybe on another node.
-                let before = self.counters.insert(format!("{node} {name}"), read).unwrap_or(read);
-                records += read.saturating_sub(before);
+                let of_attempt = label(&name, "attempt").parse().ok().or_else(|| attempt(&name));
+                self.lag.has_read(
+                    of_attempt.unwrap_or(0),
+                    label(&name, "subtask").parse().unwrap_or(0),
+                    read,
+                );
+                // A task that was restored goes from 0 to the count of its checkpoint, maybe on another node.
+                let before = self.counters.insert(format!("{node} {name}"), read);
+                records += read.saturating_sub(before.filter(|before| *before > 0).unwrap_or(read));
+            }
+            for (labels, behind) in series(text, "weir_task_operator_recordsLag") {
+                self.lag.is_behind(labels, attempt(labels).unwrap_or(0), behind as u64);
+            }
+            for (labels, watermark) in series(text, "weir_task_operator_currentOutputWatermark") {
+                if let Some(attempt) = attempt(labels) {
+                    self.watermarks.add(&format!("{labels} on node {node}"), attempt, watermark as i64);
+                }
             }
             self.add_checkpoints(at_ms, text);
-            self.add_watermarks(node, text);
         }
         let newest = self.completed.iter().map(|completed| completed.at_ms).max().unwrap_or(0);
-        self.samples.push(Sample { at_ms, records, output_age_ms: at_ms - newest });
-    }
-
-    fn add_watermarks(&mut self, node: usize, text: &str) {
-        let task = |labels| ["job", "vertex", "subtask"].map(|name| label(labels, name));
-        let attempts: BTreeMap<_, _> = series(text, "weir_task_attemptNumber")
-            .map(|(labels, attempt)| (task(labels), attempt))
-            .collect();
-        for (labels, watermark) in series(text, "weir_task_operator_currentOutputWatermark") {
-            if let Some(attempt) = attempts.get(&task(labels)) {
-                self.watermarks.add(&format!("{labels} on node {node}"), *attempt as u64, watermark as i64);
-            }
-        }
+        let lag_records = self.lag.records();
+        self.samples.push(Sample { at_ms, records, lag_records, output_age_ms: at_ms - newest });
     }
 
     fn add_checkpoints(&mut self, at_ms: u64, text: &str) {
@@ -165,10 +177,16 @@ fn sources(text: &str) -> impl Iterator<Item = (String, u64)> {
 
 /// The metrics of a node; `None` if it does not answer soon.
 pub fn fetch(node: Ipv4Addr) -> Option<String> {
+    get(node, "/metrics")
+}
+
+/// A page of a node; `None` if it does not answer soon, or not with success.
+pub fn get(node: Ipv4Addr, path: &str) -> Option<String> {
     let address = SocketAddr::from((node, PORTS[1]));
     let mut stream = TcpStream::connect_timeout(&address, ANSWER_MAX).ok()?;
     stream.set_read_timeout(Some(ANSWER_MAX)).ok()?;
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: weir\r\nConnection: close\r\n\r\n").ok()?;
+    let request = format!("GET {path} HTTP/1.1\r\nHost: weir\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
     answer.starts_with("HTTP/1.1 200").then_some(answer)
@@ -187,6 +205,11 @@ fn series<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = (&'a str, f6
 /// The value of a metric without labels.
 pub fn value(text: &str, name: &str) -> Option<f64> {
     series(text, name).next().map(|(_, value)| value)
+}
+
+/// The labels that name a task.
+fn task(labels: &str) -> [&str; 3] {
+    ["job", "vertex", "subtask"].map(|name| label(labels, name))
 }
 
 fn label<'a>(labels: &'a str, name: &str) -> &'a str {
@@ -212,6 +235,32 @@ mod tests {
              weir_task_operator_numRecordsIn{{operator=\"out\"}} {read}\n\
              weir_task_operator_numRecordsOut{{operator=\"out\"}} {read}\n"
         ))
+    }
+
+    #[test]
+    fn lag_follows_the_newest_attempt() {
+        let in_attempt =
+            |attempt: u64, read| Some(format!("{}weir_task_attemptNumber {attempt}\n", worker(read)?));
+        let mut seen = Seen::default();
+        seen.lag.written = Some(100);
+        seen.add(100, &[None, in_attempt(1, 90)]);
+        seen.add(200, &[None, None]);
+        // It is restored elsewhere, and the worker that was frozen still shows its count.
+        seen.add(300, &[in_attempt(2, 0), in_attempt(1, 90)]);
+        seen.add(400, &[in_attempt(2, 60), in_attempt(1, 90)]);
+        assert!(seen.samples.iter().all(|sample| sample.records == 0), "what is restored is not read");
+        let lags: Vec<_> = seen.samples.iter().map(|sample| sample.lag_records).collect();
+        assert_eq!(lags, [Some(10), Some(10), Some(10), Some(40)]);
+    }
+
+    #[test]
+    fn kafka_tells_the_lag_of_a_job_whose_input_others_write() {
+        let mut seen = Seen::default();
+        seen.add(100, &[worker(5)]);
+        let behind = |partition| format!("weir_task_operator_recordsLag{{partition=\"{partition}\"}} 7\n");
+        seen.add(200, &[Some(behind(0)), Some(behind(1))]);
+        let lags: Vec<_> = seen.samples.iter().map(|sample| sample.lag_records).collect();
+        assert_eq!(lags, [None, Some(14)]);
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! The chaos suite itself, as its user runs it: the short form must be right, and must be wrong when a
 //! mistake is planted in the product.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 
 use weir_chaos::fault::Kind;
@@ -49,4 +51,29 @@ fn planted_mistake_is_a_wrong_verdict() {
     let broken = said.lines().find(|line| line.contains("BROKEN")).unwrap_or_default();
     assert!(broken.contains("every expected record"), "{said}");
     assert_eq!(report["is_right"], false);
+}
+
+/// There is one version here, so the old program is a script that writes down for whom it was started.
+#[test]
+fn upgrade_replaces_the_program_of_each_node_once() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (old, starts) = (directory.path().join("old-weir"), directory.path().join("starts"));
+    let script = format!(
+        "#!/bin/sh\n[ $1 = --version ] || echo $1 >> '{}'\nexec '{}' \"$@\"\n",
+        starts.display(),
+        weir_tests::weir().display()
+    );
+    std::fs::write(&old, script).expect("write the script");
+    std::fs::set_permissions(&old, Permissions::from_mode(0o755)).expect("make it a program");
+    let old = old.display().to_string();
+    let (output, report) = run(&["scenarios/upgrade", "--upgrade-from", &old, "--lease", "10 s"]);
+    assert!(output.status.success(), "the verdict is wrong");
+    assert_eq!(report["recovery"]["upgrade"]["faults"], 6);
+    assert_eq!(std::fs::read_to_string(starts).expect("it was started").lines().count(), 6);
+    let samples = report["scenarios"][0]["samples"].as_array().expect("samples");
+    let lags: Vec<u64> = samples.iter().filter_map(|sample| sample["lag_records"].as_u64()).collect();
+    // After all moves the job is neither ahead of its input, nor has it read nothing.
+    let (later, written) = (&lags[lags.len() / 2..], report["scenarios"][0]["records"]["found"].as_u64());
+    let is_near = |lag: &u64| *lag > 0 && Some(lag * 4) < written;
+    assert!(later.iter().any(is_near), "{lags:?} of {written:?}");
 }
