@@ -183,3 +183,38 @@ fn is_known(message: &Message) -> bool {
     });
     is_of_others && message.entries.iter().all(|entry| EntryType::try_from(entry.entry_type).is_ok())
 }
+
+#[cfg(test)]
+mod tests {
+    use raft::eraftpb::{ConfState, Entry, Snapshot, SnapshotMetadata};
+
+    use super::*;
+
+    /// What members of two releases send each other: these bytes never change.
+    #[test]
+    fn golden_bytes() {
+        let entry = Entry { entry_type: 1, term: 2, index: 3, data: b"d".into(), ..Entry::default() };
+        let conf_state = Some(ConfState { voters: vec![1, 2], learners: vec![3], ..ConfState::default() });
+        let metadata = Some(SnapshotMetadata { conf_state, index: 4, term: 5 });
+        let message = Message {
+            msg_type: MessageType::MsgAppend as i32,
+            to: 1,
+            from: 2,
+            term: 3,
+            log_term: 4,
+            index: 5,
+            entries: vec![entry],
+            commit: 6,
+            snapshot: Some(Snapshot { data: b"s".into(), metadata }),
+            reject: true,
+            reject_hint: 7,
+            context: b"c".into(),
+            ..Message::default()
+        };
+        let bytes = prost::Message::encode_to_vec(&message);
+        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let golden = "0803100118022003280430053a090801100218032201644006\
+                      4a120a0173120d0a070a0201021201031004180550015807620163";
+        assert_eq!(hex, golden);
+    }
+}

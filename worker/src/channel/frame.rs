@@ -186,6 +186,9 @@ fn read_rows(header: &[u8], body: Bytes, schema: &SchemaRef) -> Result<RecordBat
 }
 
 #[cfg(test)]
+mod release_tests;
+
+#[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
