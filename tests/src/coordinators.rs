@@ -69,6 +69,18 @@ impl Coordinators {
         self.workers[index] = self.start_worker(index, &self.addresses.join(","), slots);
     }
 
+    /// Starts one more coordinator, whose `--peers` names itself and the first ones.
+    pub fn add_coordinator(&mut self) {
+        let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
+        self.addresses.push(free.expect("a free port").to_string());
+        self.coordinators.push(Some(self.start_one(self.addresses.len() - 1)));
+    }
+
+    /// The `--checkpoint-dir` of all.
+    pub fn checkpoint_dir(&self) -> PathBuf {
+        self.data_dir("checkpoints")
+    }
+
     /// Starts a worker that knows only one of the coordinators.
     pub fn add_worker_of(&mut self, index: usize, slots: u32) {
         self.add_worker(&self.addresses[index].clone(), slots);
@@ -83,7 +95,7 @@ impl Coordinators {
         let peers: Vec<String> = peers.map(|(peer, address)| format!("{}={address}", peer + 1)).collect();
         let (id, peers) = ((index + 1).to_string(), peers.join(","));
         let data = self.data_dir(&format!("coordinator-{id}")).display().to_string();
-        let checkpoints = self.data_dir("checkpoints").display().to_string();
+        let checkpoints = self.checkpoint_dir().display().to_string();
         let mut arguments = vec!["coordinator", "--id", &id, "--peers", &peers, "--data-dir", &data];
         arguments.extend(["--listen", &self.addresses[index], "--http", "127.0.0.1:0"]);
         arguments.extend(["--checkpoint-dir", &checkpoints]);
