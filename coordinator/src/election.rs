@@ -18,7 +18,8 @@ use crate::error::CoordinatorError;
 use crate::inherited;
 use crate::job::archive::Archive;
 use crate::leading::{Doors, Equipment, lead};
-use crate::members::{Replication, begin, check_versions, hand_over, is_removed, peers};
+use crate::members::peers::Peers;
+use crate::members::{Replication, begin, check_versions, hand_over, is_removed};
 use crate::meta::replicated::ReplicatedMeta;
 use crate::service::coordinators::Coordinators;
 
@@ -99,7 +100,8 @@ impl Member {
             seed: self.seed,
             snapshot_after_bytes: SNAPSHOT_AFTER_BYTES,
         };
-        let send = peers::sender(self.replication.own_address().to_owned(), network, Arc::clone(&clock));
+        let peers = Peers::new(self.replication.own_address().to_owned(), network, Arc::clone(&clock));
+        let send = peers.sender();
         let opened = LogFiles::open(directory).and_then(|files| Node::open(options, files, clock, send));
         let (node, log) =
             opened.map_err(|source| CoordinatorError::DataDir { path: directory.to_owned(), source })?;
@@ -111,6 +113,7 @@ impl Member {
                 NodeError::Unreadable(format!("its node panicked: {panic}"))
             }))),
             never = show(log.status(), self.equipment.clock.as_ref()) => match never {},
+            never = peers.follow_members(&log) => match never {},
             () = self.until_removed(&log) => Err(CoordinatorError::Member(NodeError::Removed)),
             led = self.lead_when_elected(&log, shutdown) => led,
         };

@@ -2,6 +2,7 @@
 //! What does not fit is lost, as on a bad network; the log repeats it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use weir_core::error::report;
 use weir_proto::net::{self, Network};
 use weir_proto::v1::PeerMessage;
 use weir_proto::v1::peer_service_client::PeerServiceClient;
-use weir_raft::SendMessage;
+use weir_raft::{Handle, SendMessage};
 
 /// Messages that may wait for a coordinator.
 const QUEUE_MAX: usize = 256;
@@ -33,30 +34,61 @@ const TOLD_MAX: usize = 8;
 const KEEP_ALIVE: Duration = Duration::from_millis(500);
 
 /// Streams to the other coordinators, by address.
-struct Peers {
+pub(crate) struct Peers {
     own_address: String,
     network: Arc<dyn Network>,
     clock: Arc<dyn Clock>,
     queues: Mutex<BTreeMap<String, mpsc::Sender<Bytes>>>,
 }
 
-/// Sends messages from `own_address`. Must be called within a tokio runtime.
-pub(crate) fn sender(own_address: String, network: Arc<dyn Network>, clock: Arc<dyn Clock>) -> SendMessage {
-    let peers = Arc::new(Peers { own_address, network, clock, queues: Mutex::default() });
-    Arc::new(move |to, address, message| {
-        let mut queues = peers.queues.lock();
+impl Peers {
+    /// Connected to nobody yet. Everything here must be called within a tokio runtime.
+    pub(crate) fn new(own_address: String, network: Arc<dyn Network>, clock: Arc<dyn Clock>) -> Arc<Peers> {
+        Arc::new(Peers { own_address, network, clock, queues: Mutex::default() })
+    }
+
+    /// How the log sends its messages.
+    pub(crate) fn sender(self: &Arc<Self>) -> SendMessage {
+        let peers = Arc::clone(self);
+        Arc::new(move |to, address, message| {
+            if peers.queue(address).try_send(message.into()).is_err() {
+                tracing::debug!(to, "a message to another coordinator is dropped");
+            }
+        })
+    }
+
+    /// Keeps streams open to all members, for as long as it is polled. Followers say nothing to each other
+    /// until an election. One once took 26 s, because the name server hung over the name of the dead leader.
+    pub(crate) async fn follow_members(self: &Arc<Self>, log: &Handle) -> Infallible {
+        let mut status = log.status();
+        loop {
+            let known = status.borrow_and_update().members.clone();
+            self.keep_only(&log.read(weir_raft::members).into_values().collect());
+            if status.wait_for(|status| status.members != known).await.is_err() {
+                // The node has ended, and this coordinator with it.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    fn keep_only(self: &Arc<Self>, addresses: &BTreeSet<String>) {
+        self.queues.lock().retain(|address, _| addresses.contains(address));
+        for address in addresses.iter().filter(|address| **address != self.own_address) {
+            self.queue(address);
+        }
+    }
+
+    /// The queue to a coordinator; with the first call its stream is opened.
+    fn queue(self: &Arc<Self>, address: &str) -> mpsc::Sender<Bytes> {
+        let mut queues = self.queues.lock();
         let queue = queues.entry(address.to_owned()).or_insert_with(|| {
             let (queue, messages) = mpsc::channel(QUEUE_MAX);
-            tokio::spawn(Arc::clone(&peers).deliver(address.to_owned(), messages));
+            tokio::spawn(Arc::clone(self).deliver(address.to_owned(), messages));
             queue
         });
-        if queue.try_send(message.into()).is_err() {
-            tracing::debug!(to, "a message to another coordinator is dropped");
-        }
-    })
-}
+        queue.clone()
+    }
 
-impl Peers {
     /// Sends what comes, for as long as anybody may send.
     async fn deliver(self: Arc<Self>, address: String, messages: mpsc::Receiver<Bytes>) {
         let messages = Arc::new(tokio::sync::Mutex::new(messages));
@@ -105,5 +137,24 @@ impl Peers {
         });
         let delivered = PeerServiceClient::new(channel).deliver(parts).await;
         delivered.map(drop).map_err(|status| net::reason(&status))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_operator_api::SystemClock;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn members_are_connected_before_there_is_a_message_and_until_they_leave() {
+        let other = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = other.local_addr().expect("it is bound").to_string();
+        let peers = Peers::new("own:1".to_owned(), Arc::new(net::Tcp), Arc::new(SystemClock::default()));
+        peers.keep_only(&["own:1".to_owned(), address.clone()].into());
+        assert_eq!(Vec::from_iter(peers.queues.lock().keys()), [&address]);
+        other.accept().await.expect("it connects");
+        peers.keep_only(&["own:1".to_owned()].into());
+        assert!(peers.queues.lock().is_empty());
     }
 }
