@@ -30,9 +30,7 @@ x-health: &health
   timeout: 3s
   retries: 24
   test:
-    - CMD
-    - sh
-    - -c
+    - CMD-SHELL
     - "printf 'GET /readyz HTTP/1.0\\r\\n\\r\\n' | openssl s_client -quiet -connect localhost:8081 2>/dev/null | grep -q '200 OK'"
 
 x-coordinator: &coordinator

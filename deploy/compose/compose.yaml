@@ -59,11 +59,10 @@ services:
       s3: {condition: service_healthy}
     healthcheck:
       <<: *health
+      # Not CMD: Podman 4 splits its arguments at spaces.
       test: &is-healthy
-        - CMD
-        - bash
-        - -c
-        - exec 3<>"/dev/tcp/127.0.0.1/$${WEIR_HTTP_PORT:-8081}" && printf 'GET /healthz HTTP/1.0\r\n\r\n' >&3 && grep -q '200 OK' <&3
+        - CMD-SHELL
+        - bash -c 'exec 3<>"/dev/tcp/127.0.0.1/$${WEIR_HTTP_PORT:-8081}" && printf "GET /healthz HTTP/1.0\r\n\r\n" >&3 && grep -q "200 OK" <&3'
 
   # A worker takes half of its memory limit for state and the rest for everything else; what is more goes to its disk.
   worker-1: &worker
