@@ -168,6 +168,9 @@ services:
   redis:
     extends: {file: compose.yaml, service: redis}
 
+  registry:
+    extends: {file: compose.yaml, service: registry}
+
   s3:
     extends: {file: compose.yaml, service: s3}
 

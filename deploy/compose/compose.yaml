@@ -235,6 +235,14 @@ services:
       <<: *health
       test: [CMD, redis-cli, ping]
 
+  # A schema registry, if it is named. Its URL for jobs is http://registry:8080/apis/ccompat/v6. It forgets its schemas when it ends.
+  registry:
+    image: apicurio/apicurio-registry-mem:2.3.1.Final
+    profiles: [registry]
+    environment:
+      REGISTRY_RULES_GLOBAL_COMPATIBILITY: BACKWARD
+    mem_limit: 1g
+
   s3:
     image: versity/versitygw:v1.8.0
     environment:
