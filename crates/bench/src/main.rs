@@ -2,13 +2,15 @@
 //! time, memory and latency of the whole process, prints a table and writes JSON. `make bench` calls it. It
 //! must not know Weir's internals.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::Parser;
 use weir_bench::{cluster, kafka, truck_records};
 
 mod beside;
+mod flink;
 mod latency;
 mod live;
 mod measure;
@@ -46,8 +48,8 @@ struct Arguments {
     /// several texts, with commas between them.
     #[arg(long)]
     sql: bool,
-    /// With --sql: runs Flink after each script, by the harness in this directory.
-    #[arg(long, value_name = "DIR", requires = "sql")]
+    /// With --sql or --kafka: runs Flink after each job, by the harness in this directory.
+    #[arg(long, value_name = "DIR")]
     flink: Option<PathBuf>,
     /// With --sql: the columns to measure. Weir: a in memory, b with checkpoints, c in 256 MiB. Flink: d on
     /// its heap, e on RocksDB.
@@ -130,7 +132,13 @@ fn main() -> anyhow::Result<()> {
             is_timed: !arguments.untimed,
         });
     }
+    measure_scenarios(arguments, peer)
+}
+
+fn measure_scenarios(arguments: Arguments, mut peer: BTreeMap<String, f64>) -> anyhow::Result<()> {
     let topics = arguments.kafka.as_deref().map(kafka::Topics::new);
+    ensure!(arguments.flink.is_none() || topics.is_some(), "--flink needs --sql or --kafka");
+    let flink = arguments.flink.map(|harness| flink::Flink::install(&harness, &arguments.out)).transpose()?;
     let bench = measure::Bench { weir: arguments.weir.clone(), out: arguments.out.clone(), topics };
     let other = arguments.beside.map(|weir| measure::Bench { weir, out: bench.out.clone(), topics: None });
     let (mut results, mut comparisons) = (Vec::new(), Vec::new());
@@ -155,6 +163,10 @@ fn main() -> anyhow::Result<()> {
             continue;
         }
         results.push(bench.measure(&scenario, input.as_deref(), arguments.runs.unwrap_or(3))?);
+        if let Some((flink, topics)) = flink.as_ref().zip(bench.topics.as_ref()) {
+            let rate = flink.topic(&scenario.name, topics, scenario.events)?;
+            peer.extend(rate.map(|rate| (scenario.name.to_string(), rate)));
+        }
     }
     if other.is_some() {
         return report::write(&comparisons, &arguments.out.join("beside.json"));

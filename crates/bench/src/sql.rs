@@ -10,10 +10,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, ensure};
 use serde::Serialize;
 
-use self::flink::{Backend, Flink};
+use crate::flink::{Backend, Flink};
 use crate::measure::{children_cpu_seconds, median, watch};
-
-mod flink;
 
 /// The queries, each with as many million events as Flink got.
 const QUERIES: [(&str, u64); 14] = [

@@ -1,5 +1,5 @@
-//! Runs Flink on the same scripts, for `--sql --flink DIR`. Called by `sql`. The directory has the scripts of
-//! a harness (docs/performance.md says what they must do); nothing of Flink is in this repository.
+//! Runs Flink on the same scripts and topics, for `--flink DIR`. Called by `sql` and `main`. The directory has
+//! the scripts of a harness (docs/performance.md names them); nothing of Flink is in this repository.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -7,11 +7,20 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
+use crate::kafka::Topics;
+
 /// With these settings Flink is faster for some queries, which [`Flink::query`] knows.
 const MINI_BATCH: [&str; 3] = [
     "set:table.exec.mini-batch.enabled=true",
     "set:table.exec.mini-batch.allow-latency=2 s",
     "set:table.exec.mini-batch.size=50000",
+];
+
+/// With these settings Flink reads Kafka fastest.
+const FETCH: [&str; 3] = [
+    "src:properties.max.poll.records=2000",
+    "src:properties.fetch.min.bytes=262144",
+    "src:properties.check.crcs=false",
 ];
 
 /// Where Flink keeps its state.
@@ -73,6 +82,28 @@ impl Flink {
         let run = last_run(&results)?;
         ensure!(run["problem"] == "", "Flink failed in {}: {}", script.display(), run["problem"]);
         Ok(lines as f64 / run["cpu_s"].as_f64().context("a result of Flink without cpu_s")?)
+    }
+
+    /// Records per CPU-second of the TaskManager in the job that a scenario has for Kafka, after half as
+    /// many to warm up. `None` if Flink has no such job.
+    pub fn topic(&self, scenario: &str, topics: &Topics, records: u64) -> anyhow::Result<Option<f64>> {
+        let (configuration, job) = match scenario {
+            "kafka-read" => ("hashmap", "a"),
+            "kafka-window" => ("hashmap", "b"),
+            "kafka-rocksdb" => ("rocksdb", "b"),
+            "kafka-to-kafka" => ("hashmap", "c"),
+            _ => return Ok(None),
+        };
+        self.run(&mut self.command("kafka/setup.sh"))?;
+        let (mut command, results) = (self.command("kafka/bench.sh"), self.fresh("topic.jsonl")?);
+        command.args([configuration, scenario, &topics.trucks(records)?, job, "1"]).args(FETCH);
+        command.args([format!("servers={}", topics.brokers()), format!("out={}", results.display())]);
+        // The harness wants a process whose time it notes as that of the broker. Nobody reads that here.
+        command.args([format!("warm={}", records / 2), format!("brokerid={}", std::process::id())]);
+        self.run(&mut command)?;
+        let run = last_run(&results)?;
+        ensure!(run["err"].is_null(), "Flink failed in {scenario}: {}", run["err"]);
+        run["recPerCpuS"].as_f64().context("a result of Flink without recPerCpuS").map(Some)
     }
 
     fn command(&self, script: &str) -> Command {
