@@ -3,7 +3,8 @@
 //!
 //! Rows on disk stay there when their keys are forgotten, and so get into checkpoints. A restore drops them
 //! by the watermark. But the last watermark is no time, and a job that goes on after it begins without any.
-//! So forgotten keys once came back, as they were when they last went to disk.
+//! `forgotten` keeps those keys away, except in savepoints of earlier releases. This time also gives an age to
+//! rows that come before the first watermark of the next job.
 
 use std::sync::Arc;
 

@@ -17,13 +17,14 @@ use weir_graph::descriptor;
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Progress, Result};
 use weir_state::expiry::TOUCHED;
 use weir_state::keyed::{CopiedColumns, NO_ROW};
-use weir_state::layout::{Column, Layout, RestoredTables};
+use weir_state::layout::{Column, Layout};
 use weir_state::{FrozenTable, KeyIds, KeyedColumns, KeyedMemory, KeyedState, StateTable};
 
 pub(crate) mod forgetting;
 mod order;
 
 use crate::drained::Drained;
+use crate::forgotten::Forgotten;
 use forgetting::{Forgetting, Verdict};
 use order::Order;
 
@@ -44,6 +45,8 @@ pub fn create(last: &descriptor::LastByKey, context: &OperatorContext) -> Result
     let layout = if forgetting.is_some() { layout } else { layout.ignoring(TOUCHED) };
     Ok(Box::new(LastByKey {
         drained: Drained::new(),
+        forgotten: Forgotten::new(TOUCHED, context),
+        ttl_us: last.state_ttl,
         state: KeyedState::new(context.keyed(), layout, keys, Newest { forgetting, order })?,
         forgotten_at_once: context.stores.sizes().forgotten_at_once,
         output: context.output.clone(),
@@ -56,6 +59,8 @@ struct LastByKey {
     forgotten_at_once: usize,
     output: SchemaRef,
     drained: Drained,
+    forgotten: Forgotten,
+    ttl_us: Option<i64>,
 }
 
 /// What is kept of the newest row of each key.
@@ -205,9 +210,10 @@ impl Operator for LastByKey {
     }
 
     fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
-        if self.state.open().columns.forgetting.is_some() {
+        if self.ttl_us.is_some() {
             self.drained.pass(watermark);
         }
+        self.forgotten.pass(watermark, self.ttl_us);
         // After the last watermark no row follows, so there is no use in forgetting keys.
         if watermark < EventTime::MAX
             && let Some(forgetting) = &mut self.state.open().columns.forgetting
@@ -225,7 +231,8 @@ impl Operator for LastByKey {
     }
 
     fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
-        Ok([self.state.open().freeze()?].into_iter().chain(self.drained.freeze()?).collect())
+        let tables = [Some(self.state.open().freeze()?), self.drained.freeze()?, self.forgotten.freeze()?];
+        Ok(tables.into_iter().flatten().collect())
     }
 
     fn spill(&mut self) -> Result<()> {
@@ -233,7 +240,7 @@ impl Operator for LastByKey {
     }
 
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
-        let mut restored = RestoredTables::new(tables);
+        let mut restored = self.forgotten.sift(tables)?;
         let tables = restored.take(self.state.layout())?;
         let expired_by = self.drained.restore(&mut restored, watermark)?;
         let mut state = self.state.open();

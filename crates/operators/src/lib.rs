@@ -43,6 +43,7 @@ mod bad_rows;
 #[cfg(test)]
 mod cut_runs;
 mod drained;
+mod forgotten;
 mod kept_rows;
 mod long_rows;
 mod mini_batch;

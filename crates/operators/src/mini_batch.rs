@@ -20,11 +20,13 @@ use arrow_array::RecordBatch;
 use weir_core::{Batch, ChangeKind, Clock, EventTime};
 use weir_graph::updating::Folding;
 use weir_operator_api::{Gauges, Operator, OperatorContext, Output, Progress, Result};
+use weir_state::expiry::TOUCHED;
 use weir_state::layout::RestoredTables;
 use weir_state::{FrozenTable, StateTable};
 
 use crate::bad_rows::bad_rows;
 use crate::drained::Drained;
+use crate::forgotten::Forgotten;
 
 /// A retraction has found no row to take back.
 const BAD_RETRACTION: &str = "bad-record-retraction";
@@ -71,6 +73,7 @@ pub(crate) fn create(folded: impl Folded, folding: &Folding, context: &OperatorC
         watermark: EventTime::MIN,
         is_watermark_held: false,
         drained: Drained::new(),
+        forgotten: Forgotten::new(TOUCHED, context),
         origin_us: context.clock.wall_unix_us(),
         expired_count: 0,
         clock: Arc::clone(&context.clock),
@@ -106,6 +109,7 @@ struct MiniBatch<F> {
     /// The watermark has not been passed on yet.
     is_watermark_held: bool,
     drained: Drained,
+    forgotten: Forgotten,
     /// When the oldest folded row entered the job.
     origin_us: i64,
     expired_count: usize,
@@ -177,6 +181,7 @@ impl<F: Folded> Operator for MiniBatch<F> {
         if self.ttl_us.is_some() {
             self.drained.pass(watermark);
         }
+        self.forgotten.pass(watermark, self.ttl_us);
         if watermark == EventTime::MAX {
             self.folded.finish()?;
             return self.flush(out);
@@ -209,7 +214,13 @@ impl<F: Folded> Operator for MiniBatch<F> {
     }
 
     fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
-        Ok(self.folded.freeze()?.into_iter().chain(self.drained.freeze()?).collect())
+        Ok(self
+            .folded
+            .freeze()?
+            .into_iter()
+            .chain(self.drained.freeze()?)
+            .chain(self.forgotten.freeze()?)
+            .collect())
     }
 
     fn spill(&mut self) -> Result<()> {
@@ -218,7 +229,7 @@ impl<F: Folded> Operator for MiniBatch<F> {
 
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         self.watermark = watermark;
-        let mut tables = RestoredTables::new(tables);
+        let mut tables = self.forgotten.sift(tables)?;
         let reached = self.drained.restore(&mut tables, watermark)?;
         self.folded.restore(&mut tables, reached)?;
         Ok(tables.finish()?)

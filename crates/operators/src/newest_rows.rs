@@ -22,10 +22,11 @@ use weir_core::batch::{AGAIN_KEY, is_changing};
 use weir_core::{Batch, ChangeKind, EventTime};
 use weir_graph::descriptor;
 use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result};
-use weir_state::layout::RestoredTables;
+use weir_state::expiry::TOUCHED;
 use weir_state::{FrozenTable, StateTable};
 
 use crate::changelog::{EqualRows, Removals, emit_changes};
+use crate::forgotten::Forgotten;
 use crate::kept_rows::{AllRows, DiskLookup, KeptRows};
 
 /// Builds the operator of one subtask.
@@ -35,6 +36,8 @@ pub fn create(kept: &descriptor::NewestRows, context: &OperatorContext) -> Resul
     Ok(Box::new(NewestRows {
         kept: KeptRows::forgetting("rows", &kept.key, kept.state_ttl, context)?,
         forgotten_at_once: context.stores.sizes().forgotten_at_once,
+        forgotten: Forgotten::new(TOUCHED, context),
+        ttl_us: kept.state_ttl,
         passing: None,
         is_changing: is_changing(&context.inputs[0]),
         output: context.output.clone(),
@@ -47,6 +50,8 @@ pub fn create(kept: &descriptor::NewestRows, context: &OperatorContext) -> Resul
 
 struct NewestRows {
     kept: KeptRows,
+    forgotten: Forgotten,
+    ttl_us: Option<i64>,
     /// Rows that are forgotten in one step.
     forgotten_at_once: usize,
     /// The watermark that follows when all rows are forgotten whose time is over.
@@ -93,6 +98,7 @@ impl Operator for NewestRows {
             return Ok(Progress::Done);
         }
         self.passing = Some(watermark);
+        self.forgotten.pass(watermark, self.ttl_us);
         self.resume(out)
     }
 
@@ -123,7 +129,7 @@ impl Operator for NewestRows {
     }
 
     fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
-        Ok(vec![self.kept.freeze()?])
+        Ok([self.kept.freeze()?].into_iter().chain(self.forgotten.freeze()?).collect())
     }
 
     fn spill(&mut self) -> Result<()> {
@@ -134,7 +140,7 @@ impl Operator for NewestRows {
         if watermark < EventTime::MAX {
             self.kept.pass(watermark.0);
         }
-        let mut restored = RestoredTables::new(tables);
+        let mut restored = self.forgotten.sift(tables)?;
         for rows in restored.take(self.kept.state().layout())? {
             self.kept.restore(&rows)?;
         }

@@ -19,10 +19,12 @@ use arrow_schema::{DataType, SchemaRef};
 use weir_core::{Batch, EventTime};
 use weir_graph::over::Over;
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Progress, Result};
-use weir_state::layout::{Column, Layout, RestoredTables};
+use weir_state::expiry::TOUCHED;
+use weir_state::layout::{Column, Layout};
 use weir_state::{FrozenTable, KeyIds, KeyedMemory, KeyedState, StateTable};
 
 use crate::bad_rows::isolate;
+use crate::forgotten::Forgotten;
 use crate::time_order::TimeOrder;
 
 mod call;
@@ -48,6 +50,7 @@ pub fn create(over: &Over, context: &OperatorContext) -> Result<Box<dyn Operator
     let frames = Frames::new(calls.iter().map(Call::word_count), over.horizon_us());
     Ok(Box::new(OverOperator {
         state: KeyedState::new(context.keyed(), Layout::keyed("frames", columns), keys, frames)?,
+        forgotten: Forgotten::new(TOUCHED, context),
         calls,
         waiting,
         peers: VecDeque::new(),
@@ -61,6 +64,7 @@ pub fn create(over: &Over, context: &OperatorContext) -> Result<Box<dyn Operator
 
 struct OverOperator {
     state: KeyedState<Frames>,
+    forgotten: Forgotten,
     calls: Vec<Call>,
     /// Absent when rows leave on arrival.
     waiting: Option<TimeOrder>,
@@ -164,6 +168,7 @@ impl OverOperator {
         // After the last watermark no row follows, so there is no use in forgetting keys.
         if self.has_times && self.watermark < EventTime::MAX {
             let mut state = self.state.open();
+            self.forgotten.pass(self.watermark, state.columns.horizon_us);
             let (gone, has_more) = state.columns.expire(self.watermark.0, self.forgotten_at_once);
             state.remove(&gone)?;
             if has_more {
@@ -196,7 +201,8 @@ impl Operator for OverOperator {
 
     fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
         let frames = self.state.open().freeze()?;
-        Ok(std::iter::once(frames).chain(self.waiting.iter().map(TimeOrder::freeze)).collect())
+        let waiting = self.waiting.iter().map(TimeOrder::freeze);
+        Ok(std::iter::once(frames).chain(waiting).chain(self.forgotten.freeze()?).collect())
     }
 
     fn spill(&mut self) -> Result<()> {
@@ -205,7 +211,7 @@ impl Operator for OverOperator {
     }
 
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
-        let mut restored = RestoredTables::new(tables);
+        let mut restored = self.forgotten.sift(tables)?;
         self.watermark = watermark;
         if self.has_times && watermark < EventTime::MAX {
             self.state.open().columns.now = watermark.0;

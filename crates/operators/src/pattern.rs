@@ -36,9 +36,9 @@ use weir_core::key_hash::hash_columns;
 use weir_core::{Batch, EventTime, OutputTag};
 use weir_graph::pattern::{Pattern, RowsPerMatch, Variables};
 use weir_operator_api::{Gauges, Operator, OperatorContext, Output, Progress, Result};
-use weir_state::layout::RestoredTables;
 use weir_state::{FrozenTable, KeyIds, KeyedColumns, KeyedMemory, KeyedState, StateTable};
 
+use crate::forgotten::Forgotten;
 use crate::long_rows::rows_at_once;
 use crate::time_order::TimeOrder;
 use crate::window_rows::split_late;
@@ -66,6 +66,7 @@ fn operator_of(program: &Arc<Program>, context: &OperatorContext) -> Result<Box<
     Ok(Box::new(PatternOperator {
         feed: Feed::new(TimeOrder::new(&key_columns, context)?, &pattern.order_by, input)?,
         sleepers: Sleepers::new(&keys),
+        forgotten: Forgotten::new(state::EXPIRES_COLUMN, context),
         state: KeyedState::new(context.keyed(), layout, keys, Partitions::new(program.clone()))?,
         early: pattern.emits_early.then(|| Early::new(program.clone(), &context.output)).transpose()?,
         program: program.clone(),
@@ -92,6 +93,7 @@ struct PatternOperator {
     feed: Feed,
     state: KeyedState<Partitions>,
     sleepers: Sleepers,
+    forgotten: Forgotten,
     early: Option<Early>,
     key_columns: Vec<usize>,
     key_schema: SchemaRef,
@@ -119,6 +121,8 @@ impl PatternOperator {
         if self.touched.is_empty() && !self.find_work()? {
             let mut state = self.state.open();
             state.columns.watermark = self.watermark.0;
+            // The last watermark has ended all matches, also those that were not visited for it.
+            self.forgotten.up_to(self.watermark.0);
             state.shrink();
             out.watermark(self.watermark);
             return Ok(Progress::Done);
@@ -366,7 +370,8 @@ impl Operator for PatternOperator {
     }
 
     fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
-        Ok(vec![self.state.open().freeze()?, self.feed.buffer.freeze()])
+        let tables = [self.state.open().freeze()?, self.feed.buffer.freeze()];
+        Ok(tables.into_iter().chain(self.forgotten.freeze()?).collect())
     }
 
     fn spill(&mut self) -> Result<()> {
@@ -388,7 +393,7 @@ impl Operator for PatternOperator {
     }
 
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
-        let mut restored = RestoredTables::new(tables);
+        let mut restored = self.forgotten.sift(tables)?;
         self.key_filter.invalidate();
         (self.watermark, self.clock) = (watermark, watermark.0);
         self.state.open().columns.watermark = watermark.0;

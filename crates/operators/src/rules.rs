@@ -40,6 +40,7 @@ mod partials;
 mod running;
 pub mod sample;
 
+use crate::forgotten::Forgotten;
 use decisions::Decisions;
 use partials::Partials;
 use running::{Outcome, Running};
@@ -55,6 +56,7 @@ pub fn create(rules: &Rules, context: &OperatorContext) -> Result<Box<dyn Operat
     let is_keyed = !rules.partition.is_empty();
     let mut operator = RulesOperator {
         partials: is_keyed.then(|| Partials::new(&rules.partition, context)).transpose()?,
+        forgotten: Forgotten::new(partials::EXPIRES_COLUMN, context),
         watermark: EventTime::MIN,
         book: rules.book(),
         running: Vec::new(),
@@ -84,6 +86,7 @@ struct RulesOperator {
     waits_for_barriers: bool,
     /// Absent without a `partition`.
     partials: Option<Partials>,
+    forgotten: Forgotten,
     watermark: EventTime,
     /// Events of the current batch that have no decision yet.
     rest: Option<Batch>,
@@ -224,10 +227,11 @@ impl RulesOperator {
 
     /// Forgets some keys. After the last it passes the watermark on.
     fn forget(&mut self, out: &mut dyn Output) -> Result<Progress> {
-        if let Some(partials) = &mut self.partials
-            && partials.forget(self.watermark)? == Progress::More
-        {
-            return Ok(Progress::More);
+        if let Some(partials) = &mut self.partials {
+            self.forgotten.up_to(self.watermark.0);
+            if partials.forget(self.watermark)? == Progress::More {
+                return Ok(Progress::More);
+            }
         }
         out.watermark(self.watermark);
         Ok(Progress::Done)
@@ -306,7 +310,7 @@ impl Operator for RulesOperator {
             .shared_table(vec![Arc::new(StringArray::from(texts)), Arc::new(StringArray::from(reasons))])?;
         let shared = [book_table(&self.book, &self.settings)?, switched_off].map(FrozenTable::from);
         let keyed = self.partials.as_mut().map(Partials::freeze).transpose()?;
-        Ok(shared.into_iter().chain(keyed).collect())
+        Ok(shared.into_iter().chain(keyed).chain(self.forgotten.freeze()?).collect())
     }
 
     fn spill(&mut self) -> Result<()> {
@@ -314,7 +318,7 @@ impl Operator for RulesOperator {
     }
 
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
-        let mut restored = RestoredTables::new(tables);
+        let mut restored = self.forgotten.sift(tables)?;
         self.waits_for_barriers = self.settings.switches_at_barrier;
         if self.has_rule_input {
             restore_book(&mut self.book, &mut restored)?;

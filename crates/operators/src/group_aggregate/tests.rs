@@ -275,7 +275,11 @@ fn forgotten_group_on_disk_does_not_come_back_after_a_drain() {
     assert!(found.contains("main +I a 4 1\n  main +U k0 5 2\n"), "{found}");
     // The rows on disk have it still.
     assert!(going_on(&planned, &tables[..2]).contains("main +U a 5 2\n"));
-    assert!(going_on(&operator(APPENDING, SUMS), &tables).contains("main +U k0 5 2\n"));
+    let for_ever = operator(APPENDING, SUMS);
+    assert!(going_on(&for_ever, &tables).contains("main +U k0 5 2\n"));
+    // Nor without a drain, in a job that forgets nothing.
+    let not_drained: Vec<_> = tables.iter().filter(|table| table.name != "drained-at").cloned().collect();
+    assert!(going_on(&for_ever, &not_drained).contains("main +I a 4 1\n  main +U k0 5 2\n"));
 }
 
 #[test]

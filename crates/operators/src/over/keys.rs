@@ -25,7 +25,7 @@ pub(super) struct Frames {
     newest: Vec<(i64, i64)>,
     pub(super) calls: Vec<Queues>,
     expiry: Expiry,
-    horizon_us: Option<i64>,
+    pub(super) horizon_us: Option<i64>,
     /// The watermark up to which all rows have been processed.
     pub(super) now: i64,
 }

@@ -351,3 +351,20 @@ proptest! {
         KeyedCase { inputs: vec![schema(INPUT)], output, keys: vec![vec![0]], make: &make }.check_at(&run);
     }
 }
+
+#[test]
+fn forgotten_key_does_not_come_back_after_a_drain_or_with_a_longer_life() {
+    let with_ttl = |ttl| runner(INPUT, &["sum(v) AS s; rows unbounded"], &[("state_ttl", ttl)], 100);
+    let mut before = with_ttl("5 s");
+    // Young keys keep the files of the old one alive.
+    let young: String = (0..20).map(|key| format!(" | k{key} 1 5")).collect();
+    before.run(&format!("rows a 1 1{young}\nwm 5"));
+    before.operator().spill().expect("the store is there");
+    before.run("wm 7\nwm max");
+    for (ttl, watermark) in [("5 s", EventTime::MIN), ("1 h", EventTime(5_000_000))] {
+        let mut after = with_ttl(ttl);
+        after.restore(before.snapshot(), watermark).expect("the state fits");
+        let found = after.run("rows a 4 6 | k0 4 6\nwm max");
+        assert!(found.contains("main a 4 6 4\n  main k0 4 6 5\n"), "{ttl}: {found}");
+    }
+}

@@ -28,9 +28,10 @@ const PARTITIONS: &str = "pattern-partitions";
 /// Its columns after the key: numbers, lists with a number for each row, and lists with one for each
 /// provisional match. The columns of the rows follow, as lists too.
 const NUMBERS: [&str; 6] =
-    ["version", "expires", "newest", "match_count", "rows_before_front", "rows_waiting"];
+    ["version", EXPIRES_COLUMN, "newest", "match_count", "rows_before_front", "rows_waiting"];
 const ROW_NUMBERS: [&str; 5] = ["time", "fits", "tie", "follows_pause", "is_matched"];
 const ANNOUNCED_NUMBERS: [&str; 3] = ["announced_time", "announced_tie", "announced_hash"];
+pub(super) const EXPIRES_COLUMN: &str = "expires";
 const VERSION: usize = 0;
 const EXPIRES: usize = 1;
 

@@ -284,6 +284,33 @@ fn rows_of_a_finished_match_do_not_come_back_from_disk() {
     assert!(!after.run("rows a 700 4\nwm max").contains("main"));
 }
 
+/// The row on disk is older than the match, and what said so was forgotten when both had expired.
+#[test]
+fn finished_match_does_not_come_back_with_the_watermark_of_a_slower_subtask() {
+    let case = Case::new(INPUT, CARD_TESTING);
+    let (mut before, mut after) = (case.runner(100), case.runner(100));
+    // Young keys keep the files of the old one alive.
+    let young: String = (0..20).map(|key| format!(" | k{key} 1 8 | k{key} 1 8")).collect();
+    before.run(&format!("rows a 1 1 | a 1 2{young}\nwm 8"));
+    before.operator().spill().expect("the store is there");
+    assert!(before.run("rows a 600 9\nwm 9\nwm 13\nwm 14").contains("main a 1 2 600 9"));
+    after.restore(before.snapshot(), EventTime(9_000_000)).expect("the state fits");
+    let found = after.run("rows a 700 10 | k0 700 15\nwm max");
+    assert!(!found.contains("main a") && found.contains("main k0"), "{found}");
+}
+
+#[test]
+fn drain_ends_all_partial_matches_in_memory_and_on_disk() {
+    let case = Case::new(INPUT, CARD_TESTING);
+    let (mut before, mut after) = (case.runner(100), case.runner(100));
+    before.run("rows a 1 1 | a 1 2\nwm 2");
+    before.operator().spill().expect("the store is there");
+    before.run("rows b 1 3 | b 1 4\nwm 4\nwm max");
+    after.restore(before.snapshot(), EventTime::MIN).expect("the state fits");
+    let found = after.run("rows a 700 5 | b 700 5\nwm max");
+    assert!(!found.contains("main"), "{found}");
+}
+
 #[test]
 fn changed_constants_and_measures_keep_partial_matches() {
     let mut before = Case::new(INPUT, CARD_TESTING).runner(100);

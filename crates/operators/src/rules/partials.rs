@@ -23,8 +23,9 @@ use super::matcher::{Matcher, NO_STATE, Partial, Successors};
 /// The table of a checkpoint.
 const PARTIAL_MATCHES: &str = "partial-matches";
 /// Its columns after the key: numbers, and lists with a number for each partial match.
-const NUMBERS: [&str; 2] = ["version", "expires"];
+const NUMBERS: [&str; 2] = ["version", EXPIRES_COLUMN];
 const LISTS: [&str; 6] = ["family", "definition", "state", "event_count", "start", "deadline"];
+pub(super) const EXPIRES_COLUMN: &str = "expires";
 const VERSION: usize = 0;
 const EXPIRES: usize = 1;
 

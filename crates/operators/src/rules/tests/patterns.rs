@@ -48,6 +48,16 @@ fn pattern_fires_at_once_for_the_event_that_ends_a_match() {
 }
 
 #[test]
+fn finished_match_does_not_come_back_from_disk_after_a_drain() {
+    let [mut before, mut after] = [(); 2].map(|()| subtask(&keyed(&[testing(1, 3, "")])));
+    before.run("rows a 1 1 | a 1 2");
+    before.operator().spill().expect("the store is there");
+    assert_eq!(blocked(&mut before, "rows a 99 3\nwm max"), ["3"]);
+    after.restore(before.snapshot(), EventTime::MIN).expect("it fits");
+    assert_eq!(blocked(&mut after, "rows a 99 4"), [""; 0]);
+}
+
+#[test]
 fn changed_constant_keeps_partial_matches_and_a_shadow_goes_its_own_way() {
     let initial = keyed(&[testing(1, 3, "")]);
     let (mut check, mut subtask) = (check_with(&initial, |_| {}), subtask(&initial));
