@@ -12,6 +12,12 @@ pub trait Clock: Send + Sync + std::fmt::Debug {
     /// Time since some fixed moment of this process. It never goes back.
     fn monotonic(&self) -> Duration;
 
+    /// How long the calling thread has been on a processor: it stands still while the thread waits for one.
+    /// A clock that does not know that gives the monotonic time.
+    fn thread_time(&self) -> Duration {
+        self.monotonic()
+    }
+
     /// Completes after `duration`. Cancel safe: dropping the future forgets it.
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }

@@ -135,7 +135,7 @@ impl Check {
         for rows in [count.min(FIRST_ROWS), count].map(|count| sample.slice(0, count)) {
             let mut is_fast = false;
             for _ in 0..TRIES {
-                let evaluation = condition.evaluate(&rows, self.clock.as_ref());
+                let evaluation = condition.evaluate(&rows, || self.clock.thread_time());
                 let failures = &evaluation.failures;
                 if let Some((_, message)) = failures.first()
                     && (failures.len() == count || is_failing(failures.len(), count, &self.settings))

@@ -8,7 +8,6 @@ use std::time::Duration;
 use arrow_array::RecordBatch;
 use arrow_buffer::BooleanBuffer;
 use arrow_schema::{Schema, SchemaRef};
-use weir_core::Clock;
 use weir_core::error::report;
 use weir_expr::{Expression, Predicate};
 use weir_graph::pattern::Variables;
@@ -78,8 +77,9 @@ impl Condition {
         Ok(Condition { when, variables, matcher, columns })
     }
 
-    pub(super) fn evaluate(&self, records: &RecordBatch, clock: &dyn Clock) -> Evaluation {
-        let (began, count) = (clock.monotonic(), records.num_rows());
+    /// `now` is the clock by which its time is measured.
+    pub(super) fn evaluate(&self, records: &RecordBatch, now: impl Fn() -> Duration) -> Evaluation {
+        let (began, count) = (now(), records.num_rows());
         let mut failures = Vec::new();
         let mut truths = |predicate: &Option<Predicate>| {
             let Some(predicate) = predicate else { return BooleanBuffer::new_set(count) };
@@ -100,7 +100,7 @@ impl Condition {
             failures.dedup_by_key(|(row, _)| *row);
             is_true = &is_true & &!&failed_rows(&failures, count);
         }
-        Evaluation { is_true, fits, failures, time: clock.monotonic().saturating_sub(began) }
+        Evaluation { is_true, fits, failures, time: now().saturating_sub(began) }
     }
 }
 

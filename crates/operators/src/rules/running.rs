@@ -118,7 +118,10 @@ impl Running {
             let (fired, skipped) = (BooleanBuffer::new_unset(count), applies.clone());
             return Outcome { applies, fired, skipped, matches, fits: Vec::new() };
         };
-        let evaluation = condition.evaluate(&batch.records, clock);
+        // Waiting for a processor is not the fault of a rule. Only the time of the thread leaves that out, but
+        // it costs a call of the system, so the first suspicion comes from the other clock.
+        let now = || if self.slow_batches > 0 { clock.thread_time() } else { clock.monotonic() };
+        let evaluation = condition.evaluate(&batch.records, now);
         let is_slow = evaluation.is_slow(settings);
         self.slow_batches = if is_slow { self.slow_batches + 1 } else { self.slow_batches.saturating_sub(1) };
         let Evaluation { is_true, fits, mut failures, .. } = evaluation;

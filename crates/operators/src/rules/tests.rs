@@ -31,7 +31,11 @@ fn settings(text: &str) -> Rules {
 
 /// A clock on which everything takes a second.
 #[derive(Debug, Default)]
-struct SlowMachine(FakeClock);
+struct SlowMachine {
+    clock: FakeClock,
+    /// The thread waits for a processor all that time.
+    is_starved: bool,
+}
 
 impl Clock for SlowMachine {
     fn wall_unix_us(&self) -> i64 {
@@ -39,12 +43,16 @@ impl Clock for SlowMachine {
     }
 
     fn monotonic(&self) -> Duration {
-        self.0.advance(Duration::from_secs(1));
-        self.0.monotonic()
+        self.clock.advance(Duration::from_secs(1));
+        self.clock.monotonic()
+    }
+
+    fn thread_time(&self) -> Duration {
+        if self.is_starved { Duration::ZERO } else { self.monotonic() }
     }
 
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        self.0.sleep(duration)
+        self.clock.sleep(duration)
     }
 }
 
@@ -180,6 +188,28 @@ fn slow_rule_is_refused_or_switched_off() {
     assert_eq!(actions, ["block", "block", "block", "block", "block", "allow"]);
     offer(&mut check_with("{}", slow), &["{id: b, when: v > 1}"], &mut [&mut subtask]);
     assert!(subtask.recorder.transcript().contains("more than 50 us per row"));
+}
+
+#[test]
+fn rule_is_not_slow_because_its_thread_waits_for_a_processor() {
+    let starved = |context: &mut OperatorContext| {
+        context.clock = Arc::new(SlowMachine { is_starved: true, ..SlowMachine::default() });
+    };
+    let mut subtask = subtask_with("rules: [{id: a, when: v > 1, action: review}]", starved);
+    assert!((0..20).all(|_| action(&mut subtask, 5) == "review"));
+    offer(&mut check_with("{}", starved), &["{id: b, when: v > 1, action: block}"], &mut [&mut subtask]);
+    assert_eq!(action(&mut subtask, 5), "block");
+}
+
+#[test]
+fn thread_time_of_the_system_counts_work_and_no_waiting() {
+    let clock = weir_operator_api::SystemClock::default();
+    let began = clock.thread_time();
+    std::thread::park_timeout(Duration::from_millis(50));
+    let (spent, passed) = (clock.thread_time() - began, clock.monotonic());
+    let is_known = cfg!(all(target_os = "linux", target_pointer_width = "64"));
+    assert!(!is_known || spent < passed / 2, "{spent:?} of {passed:?}");
+    assert!((0..10_000_000).any(|_| clock.thread_time() > began + spent));
 }
 
 /// One event in a batch that failed excused any time.
