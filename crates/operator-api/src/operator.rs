@@ -232,6 +232,12 @@ pub trait Operator: Send {
         Ok(Progress::Done)
     }
 
+    /// A barrier has come by a broadcast, and will not pass: its checkpoint was aborted. Other subtasks may
+    /// have had [`Operator::on_barrier`] for it. Nothing of the broadcast that follows it has come yet.
+    fn on_lost_barrier(&mut self) -> Result<()> {
+        Ok(())
+    }
+
     /// The state at a barrier. It runs on the task's thread, so it only copies; encoding and uploading happen
     /// in the background. Operators with little state implement this method, others [`Operator::freeze`]; the
     /// engine calls only `freeze`.

@@ -13,6 +13,8 @@
 //! is decided by one set of rules. Before the first barrier of a job they do not wait: it reads the rules
 //! that were there before it, and should not decide without them for a whole interval.
 //!
+//! The barrier of an aborted checkpoint may have passed some subtasks. So the others switch for it too.
+//!
 //! Each subtask writes all rules to a shared table, and is restored with those of all subtasks.
 
 use std::collections::BTreeMap;
@@ -164,6 +166,11 @@ impl RulesOperator {
         Ok(())
     }
 
+    fn switch_at_barrier(&mut self) -> Result<()> {
+        self.waits_for_barriers = self.settings.switches_at_barrier;
+        self.admit_arrived()
+    }
+
     /// Lets the versions of the book run. Those that ran before keep their figures, and stay off if they are.
     fn switch(&mut self) {
         let by_name = |running: Running| ((running.rule.id.clone(), running.rule.version), running);
@@ -297,10 +304,13 @@ impl Operator for RulesOperator {
     }
 
     fn on_barrier(&mut self, out: &mut dyn Output) -> Result<Progress> {
-        self.waits_for_barriers = self.settings.switches_at_barrier;
-        self.admit_arrived()?;
+        self.switch_at_barrier()?;
         self.send_letters(out);
         Ok(Progress::Done)
+    }
+
+    fn on_lost_barrier(&mut self) -> Result<()> {
+        self.switch_at_barrier()
     }
 
     fn freeze(&mut self) -> Result<Vec<FrozenTable>> {

@@ -229,6 +229,14 @@ impl Chain {
         }
     }
 
+    /// Tells the head operator that a barrier of its broadcast will not pass.
+    pub fn lost_barrier(&mut self) -> Result<(), TaskError> {
+        let ChainNode { uid, body: NodeBody::Operator(Some(operator)), .. } = &mut self.nodes[0] else {
+            return Ok(());
+        };
+        operator.on_lost_barrier().map_err(|error| TaskError::of_operator(uid, &error))
+    }
+
     /// Passes a notice of the coordinator to an operator.
     pub fn notice(&mut self, uid: &str, text: &str) {
         let node = self.nodes.iter_mut().find(|node| node.uid.as_str() == uid);

@@ -1,7 +1,7 @@
 //! The loop of a task that reads from exchanges: takes the next element from the gate and passes it through
 //! the chain. A barrier that has waited long enough comes first: between two elements it overtakes the
 //! elements in the gate. Those of a broadcast it does not overtake: all subtasks have seen the same of them
-//! at a barrier.
+//! at a barrier. Where the barrier of a broadcast does not pass, the chain hears of that in its place.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +27,8 @@ struct OperatorLoop<'a> {
     has_two_inputs: bool,
     /// When the first barrier of the current checkpoint was read, monotonic.
     began_at: Duration,
+    /// The barrier that has come by a broadcast and has not passed the chain.
+    broadcast_barrier: Option<CheckpointId>,
     /// A snapshot that a planted mistake takes one batch too late.
     late_cut: Option<Barrier>,
 }
@@ -54,8 +56,9 @@ pub async fn run(
     let valve = valve.with_input_end(gate.restored_input_end());
     let aligner = Aligner::new(channels);
     let has_two_inputs = (0..channels).map(|channel| gate.input_of(channel)).max() == Some(1);
-    let began_at = Duration::ZERO;
-    let mut task = OperatorLoop { runner, gate, valve, aligner, has_two_inputs, began_at, late_cut: None };
+    let (began_at, broadcast_barrier, late_cut) = (Duration::ZERO, None, None);
+    let mut task =
+        OperatorLoop { runner, gate, valve, aligner, has_two_inputs, began_at, broadcast_barrier, late_cut };
     if channels == 0 {
         // There are fewer senders than receivers, and each sender has one receiver: this task gets no input.
         let end = WatermarkChange {
@@ -97,6 +100,9 @@ pub async fn run(
         }
         while let Ok(order) = orders.try_recv() {
             task.obey(&order);
+        }
+        if task.broadcast_barrier.take_if(|barrier| task.aligner.current() != Some(*barrier)).is_some() {
+            task.runner.chain.lost_barrier()?;
         }
         task.runner.flush_due().await?;
     }
@@ -196,6 +202,9 @@ impl OperatorLoop<'_> {
                 self.valve.on_end(channel)
             }
             StreamElement::Barrier(barrier) => {
+                if self.gate.broadcast_channels().contains(&channel) {
+                    self.broadcast_barrier = Some(barrier.checkpoint);
+                }
                 let is_known = self.aligner.current() == Some(barrier.checkpoint);
                 let verdict = self.aligner.on_barrier(channel, barrier);
                 if !is_known && verdict != AlignmentVerdict::Nothing {
@@ -272,6 +281,7 @@ impl OperatorLoop<'_> {
     async fn cut(&mut self, barrier: Barrier, in_flight: Option<InFlightElements>) -> Result<(), TaskError> {
         let began_at = self.runner.overtake_timer.arrived_at(barrier.checkpoint).unwrap_or(self.began_at);
         let (splits, input_end) = (Vec::new(), self.valve.input_end());
+        self.broadcast_barrier = None;
         self.runner.cut(CheckpointCut { barrier, began_at, splits, input_end, in_flight }).await
     }
 

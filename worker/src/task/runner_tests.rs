@@ -567,6 +567,11 @@ impl Operator for Inputs {
         self.0.lock().push("barrier".to_owned());
         Ok(Progress::Done)
     }
+
+    fn on_lost_barrier(&mut self) -> Result<()> {
+        self.0.lock().push("lost barrier".to_owned());
+        Ok(())
+    }
 }
 
 /// A subtask under backpressure switched its rules one barrier after the others, or many.
@@ -600,7 +605,17 @@ async fn barrier_overtakes_no_broadcast() {
     waits(&mut running).await;
     assert_eq!(taken(), ["input 0"], "a barrier that never comes is not waited for");
 
-    [batch(), batch(), barrier(3)].into_iter().for_each(|element| events.push(element, 1));
+    // Other subtasks may have passed a barrier that comes after its abort, or waits for others until then.
+    [batch(), barrier(2), batch(), StreamElement::Barrier(cut(3).barrier), batch()]
+        .into_iter()
+        .for_each(|element| broadcast.push(element, 1));
+    waits(&mut running).await;
+    assert_eq!(taken(), ["input 1", "lost barrier", "input 1"]);
+    orders.try_send(TaskOrder::Aborted(CheckpointId(3))).expect("has room");
+    waits(&mut running).await;
+    assert_eq!(taken(), ["lost barrier", "input 1"]);
+
+    [batch(), batch(), barrier(4)].into_iter().for_each(|element| events.push(element, 1));
     broadcast.push(StreamElement::EndOfInput, 1);
     waits(&mut running).await;
     assert_eq!(taken(), ["input 0", "barrier", "input 0"]);

@@ -133,6 +133,19 @@ fn rules_wait_for_the_barrier_except_before_the_first() {
 }
 
 #[test]
+fn subtask_that_a_barrier_does_not_pass_switches_like_the_others() {
+    let (mut check, mut passed, mut aborted) = (check_with("{}", |_| {}), subtask("{}"), subtask("{}"));
+    for (version, wanted, before) in [(1, "review", "review"), (2, "block", "review")] {
+        let rule = format!("{{id: a, version: {version}, when: v > 1, action: {wanted}}}");
+        offer(&mut check, &[rule], &mut [&mut passed, &mut aborted]);
+        assert_eq!([action(&mut passed, 5), action(&mut aborted, 5)], [before; 2]);
+        passed.snapshot();
+        aborted.operator().on_lost_barrier().expect("the rule was accepted");
+        assert_eq!([action(&mut passed, 5), action(&mut aborted, 5)], [wanted; 2]);
+    }
+}
+
+#[test]
 fn refused_rules_leave_the_old_version_running() {
     let initial = "rules: [{id: a, when: v > 1, action: review}]";
     let (mut check, mut subtask) = (check_with(initial, |_| {}), subtask(initial));
