@@ -82,11 +82,9 @@ fn tidy(stored: &mut JoinRows, key: u32, now: i64) {
     let next_row = stored.sides[LEFT].entries.of(key).next().map_or(NEVER, |(_, row)| row.time);
     loop {
         let mut versions = stored.sides[RIGHT].entries.of(key).map(|(_, version)| *version);
-        // When the first version stops being of use. Before the first there is no row, as after a deletion.
-        let end = match (versions.next(), versions.next()) {
-            (Some(first), _) if first.count == DELETION => first.time,
-            (_, second) => second.map_or(NEVER, |second| second.time),
-        };
+        // When the first version stops being of use. A deletion stays too, or a late version from before it
+        // would bring its key back.
+        let end = versions.nth(1).map_or(NEVER, |second| second.time);
         drop(versions);
         if end == NEVER || end > now.min(next_row) {
             return stored.set_timer(key, end.min(next_row));

@@ -378,6 +378,14 @@ fn versions_that_stand_still_are_waited_for_only_so_long() {
 }
 
 #[test]
+fn late_version_does_not_bring_a_deleted_key_back() {
+    let script = "rows@1 x 1 1 0 | x 1 5 3 | y 1 1 0 | y 1 5 3\nwm 9\nrows@1 x 2 3 2 | y 2 7 0\n\
+                  rows x 1 10 | y 1 10\nwm max";
+    let found = Case::new(Left, TEMPORAL).changing(RIGHT).runner().run(script);
+    assert!(found.contains("main x 1 10 - - -\n") && found.contains("main y 1 10 y 2 7\n"), "{found}");
+}
+
+#[test]
 fn rows_on_arrival_meet_the_version_of_their_time_among_those_that_have_come() {
     let flag_column = Some("unsure".to_owned());
     let timing = JoinTiming::Temporal { max_wait: None, flag_column, is_on_arrival: true };
