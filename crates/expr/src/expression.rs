@@ -19,6 +19,7 @@ use arrow_schema::{DataType, SchemaRef};
 use arrow_select::concat::concat;
 use datafusion_common::DataFusionError;
 use datafusion_physical_expr::PhysicalExpr;
+use datafusion_physical_expr::expressions::{Column, case};
 use datafusion_sql::sqlparser::ast::Expr as SqlExpr;
 use weir_core::TypedExpression;
 
@@ -107,6 +108,28 @@ impl Expression {
         match self.inner.compiled.program {
             Program::Pick(index) => Some(index),
             Program::Compute { .. } => None,
+        }
+    }
+
+    /// The same expression for a reader that looks only at rows for which one of some conditions is true. It
+    /// fails for no other row; there its value is arbitrary. The conditions are over the same columns.
+    pub fn only_where(&self, conditions: &[&Expression]) -> Result<Expression, ExpressionError> {
+        let Compiled { program: Program::Compute { plain, .. }, typed, reads } = &self.inner.compiled else {
+            return Ok(self.clone());
+        };
+        let branches = conditions.iter().map(|condition| (condition.guarded_form(), self.guarded_form()));
+        let guarded = Some(case(None, branches.collect(), None)?);
+        let others = conditions.iter().flat_map(|condition| &condition.inner.compiled.reads);
+        let (typed, reads) = (typed.clone(), reads.iter().chain(others).cloned().collect());
+        let program = Program::Compute { plain: Arc::clone(plain), guarded };
+        Ok(Self::new(Compiled { program, typed, reads }, self.sql()))
+    }
+
+    /// The form that fails for the fewest rows.
+    fn guarded_form(&self) -> Arc<dyn PhysicalExpr> {
+        match &self.inner.compiled.program {
+            Program::Pick(index) => Arc::new(Column::new(self.field_name().unwrap_or_default(), *index)),
+            Program::Compute { plain, guarded } => Arc::clone(guarded.as_ref().unwrap_or(plain)),
         }
     }
 

@@ -47,6 +47,14 @@ pub struct AggregateCall {
 }
 
 impl AggregateCall {
+    /// The same call with an argument that fails for no row that its filter leaves out.
+    pub fn guarded(mut self) -> Result<Self, ExpressionError> {
+        if let (Some(argument), Some(filter)) = (&mut self.argument, &self.filter) {
+            *argument = argument.only_where(&[filter.expression()])?;
+        }
+        Ok(self)
+    }
+
     /// The types, for the planner.
     pub fn typed(&self) -> TypedAggregate {
         TypedAggregate {

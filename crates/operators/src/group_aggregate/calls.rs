@@ -55,7 +55,21 @@ impl Calls {
                 filter: compiled.filter.as_ref().map(|filter| number(filter.expression())),
             });
         }
-        Ok(Calls { expressions, calls })
+        let mut compiled = Calls { expressions, calls };
+        (0..compiled.expressions.len()).try_for_each(|number| compiled.guard(number))?;
+        Ok(compiled)
+    }
+
+    /// Keeps an argument from failing for rows that the filters of all its calls leave out.
+    fn guard(&mut self, number: usize) -> Result<()> {
+        let is_filter = self.calls.iter().any(|call| call.filter == Some(number));
+        let readers = self.calls.iter().filter(|call| call.argument == Some(number));
+        let filters: Option<Vec<_>> = readers.map(|call| Some(&self.expressions[call.filter?])).collect();
+        let Some(filters) = filters.filter(|_| !is_filter) else { return Ok(()) };
+        self.expressions[number] = self.expressions[number].only_where(&filters).map_err(|error| {
+            OperatorError::internal("a planned aggregate does not compile with its filter").because(error)
+        })?;
+        Ok(())
     }
 
     /// What each call computes of the values that it gets.

@@ -282,6 +282,17 @@ fn forgotten_group_on_disk_does_not_come_back_after_a_drain() {
     assert!(going_on(&for_ever, &not_drained).contains("main +I a 4 1\n  main +U k0 5 2\n"));
 }
 
+/// The distinct calls share their argument and one set of its values.
+#[test]
+fn filters_guard_their_arguments() {
+    let settings = "kind: group_aggregate, key: [k], aggregates: ['sum(8 / v) FILTER (WHERE v <> 0) AS s', \
+        'count(DISTINCT 6 / v) FILTER (WHERE v > 0) AS p', 'sum(DISTINCT 6 / v) FILTER (WHERE v < 0) AS n']";
+    let found = transcript(APPENDING, settings, "rows a 1 1 | a 0 1 | a -2 1 | a 2 1 | b 0 1\nend");
+    assert!(found.ends_with("main +I a 8 2 -3\n  main +I b - 0 -\n") && !found.contains("bad"), "{found}");
+    let unguarded = settings.replace("8 / v) FILTER (WHERE v <> 0)", "6 / v)");
+    assert!(transcript(APPENDING, &unguarded, "rows a 0 1\nend").contains("division by zero"));
+}
+
 #[test]
 fn distinct_value_that_is_not_there_cannot_go_whichever_batch_follows() {
     for rows in ["a 2 1 3 | a 2 1 0", "a 2 1 3\nrows a 2 1 0"] {

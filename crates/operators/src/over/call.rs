@@ -96,7 +96,7 @@ fn not_planned(error: ExpressionError) -> OperatorError {
 impl Call {
     pub(super) fn compile(call: &OverCall, over: &Over, input: &SchemaRef) -> Result<Call> {
         let AggregateCall { name, function, argument, filter, data_type } =
-            aggregate_call(&call.aggregate, input).map_err(not_planned)?;
+            aggregate_call(&call.aggregate, input).and_then(AggregateCall::guarded).map_err(not_planned)?;
         let argument_type = argument.as_ref().map_or(&DataType::Null, Expression::data_type);
         let pick = |pick: Pick| ValueCodec::new(argument_type).map(|codec| Method::Pick(pick, codec));
         let method = match (&call.function, function) {
@@ -122,14 +122,6 @@ impl Call {
             }
             _ => None,
         };
-        // An argument must not fail for a row that the filter leaves out: the row would be lost.
-        let argument =
-            match (argument, &filter) {
-                (Some(argument), Some(filter)) if argument.column_index().is_none() => Some(compile(
-                    &format!("CASE WHEN {} THEN {} END", filter.expression().sql(), argument.sql()),
-                )?),
-                (argument, _) => argument,
-            };
         let has_peers = matches!(call.frame, Frame::Range(_)) && !over.is_on_arrival;
         let is_average = function == AggregateFunction::Avg;
         let frame = call.frame;

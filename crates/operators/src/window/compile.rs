@@ -1,7 +1,7 @@
 //! Compiles the aggregate calls of a descriptor. No other file of the windows knows SQL expressions.
 
 use arrow_schema::{Schema, SchemaRef};
-use weir_expr::aggregate_call;
+use weir_expr::{AggregateCall, aggregate_call};
 use weir_graph::descriptor::WindowAggregate;
 use weir_operator_api::{OperatorError, Result};
 
@@ -28,6 +28,7 @@ fn key_columns(descriptor: &WindowAggregate, input: &Schema) -> Result<Vec<usize
 
 fn compile_call(sql: &str, input: &SchemaRef) -> Result<CompiledCall> {
     let compiled = aggregate_call(sql, input)
+        .and_then(AggregateCall::guarded)
         .map_err(|error| OperatorError::internal("a planned aggregate does not compile").because(error))?;
     let argument_type = compiled.argument.as_ref().map(|argument| argument.data_type().clone());
     let call = Call { name: compiled.name, function: compiled.function, argument: argument_type };

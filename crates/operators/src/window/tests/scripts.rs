@@ -164,3 +164,14 @@ fn windows_without_aggregates_give_the_distinct_keys() {
     "#]],
     );
 }
+
+#[test]
+fn filter_guards_its_argument() {
+    let calls = ["sum(100 / v) FILTER (WHERE is_good) AS s", "min(9 / (v - 7)) FILTER (WHERE v > 0) AS m"];
+    let descriptor = window(WindowSpec::Tumble { size: 10 * S, offset: 0 }, &calls, 0);
+    let input = schema("truck STRING, v BIGINT, is_good BOOLEAN, t TIMESTAMP*");
+    let script = "rows a 4 true 1 | a 0 false 2 | a 0 - 3 | a 7 true 4\nwm max";
+    let found = operator_of(&descriptor, input, Phase::Whole, 8192).run(script);
+    assert!(found.contains("main a 0 10 9.999999 25 -3\n"), "{found}");
+    assert!(found.matches("by zero").count() == 1 && found.contains("\"v\":7"), "{found}");
+}
