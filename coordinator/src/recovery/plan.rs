@@ -21,8 +21,8 @@ use weir_checkpoint::{
     TableState, TaskState,
 };
 use weir_core::planted::{self, planted};
-use weir_core::{CheckpointId, EventTime, KeyGroupRange, OperatorUid, Problem, SubtaskIndex};
-use weir_graph::descriptor::LAST_ROWS;
+use weir_core::{Changes, CheckpointId, EventTime, KeyGroupRange, OperatorUid, Problem, SubtaskIndex};
+use weir_graph::descriptor::{CHANGELOG, LAST_ROWS};
 use weir_graph::plan::PlannedRole;
 use weir_graph::{JobPlan, Phase, PlannedOperator};
 use weir_operator_api::Split;
@@ -205,6 +205,7 @@ fn problems(
         }
         claimed.insert(uid);
     }
+    claimed.extend(needless_changelogs(plan, states));
     let is_lost =
         |state: &&OperatorState| !claimed.contains(&state.uid) && !is_local(&state.uid) && has_state(state);
     if unclaimed == UnclaimedState::Refused {
@@ -215,6 +216,18 @@ fn problems(
         }
     }
     problems
+}
+
+/// The uids that a `changelog` had behind operators which now take their rows back without it. That loses
+/// nothing, unless a new `changelog` before them does it: that one does not know the rows that have left.
+fn needless_changelogs(plan: &JobPlan, states: &BTreeMap<&OperatorUid, &OperatorState>) -> Vec<OperatorUid> {
+    let operators = || plan.vertices.iter().flat_map(|vertex| &vertex.operators);
+    if operators().any(|operator| operator.kind == CHANGELOG && !states.contains_key(&operator.uid)) {
+        return Vec::new();
+    }
+    let retracting =
+        operators().filter(|operator| matches!(Changes::of(&operator.output), Changes::Full { .. }));
+    retracting.map(|operator| OperatorUid(format!("{}~{CHANGELOG}", operator.uid))).collect()
 }
 
 /// Whether the tasks of `plan` can restore the in-flight data of the manifest.

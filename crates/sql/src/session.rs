@@ -4,6 +4,7 @@
 mod declare;
 mod explain;
 mod jobs;
+mod lifetimes;
 mod like;
 mod show;
 

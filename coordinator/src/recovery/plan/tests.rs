@@ -254,6 +254,22 @@ fn everything_that_does_not_fit_is_named_at_once() {
     assert_eq!(of(&restored, 1, 0, "other"), Vec::<&SubtaskState>::new(), "a new sink begins afresh");
 }
 
+#[test]
+fn changelog_may_go_when_its_sender_takes_rows_back_without_another_one() {
+    let with_changelog = |mut plan: JobPlan, uid: &str| {
+        plan.vertices[1].operators.push(operator(uid, CHANGELOG, PlannedRole::Operator, Phase::Whole));
+        plan
+    };
+    let manifest = manifest(&with_changelog(plan(1, 1), "count~changelog"), &[]);
+    let is_taken = |plan: &JobPlan| restore(&manifest, plan, UnclaimedState::Refused).is_ok();
+    let mut retracting = plan(1, 1);
+    assert!(!is_taken(&retracting));
+    let changes = arrow_schema::Schema::new(vec![weir_core::batch::change_field()]);
+    retracting.vertices[1].operators[0].output = std::sync::Arc::new(changes);
+    assert!(is_taken(&retracting));
+    assert!(!is_taken(&with_changelog(retracting, "in~changelog")));
+}
+
 /// An edge from the first vertex to the second.
 fn with_edge(mut plan: JobPlan) -> JobPlan {
     plan.edges = vec![Edge {

@@ -188,6 +188,9 @@ fn state(operator: &PlannedOperator) -> Option<String> {
         "newest_rows" if get("state_ttl").is_some() => {
             format!("the newest row of each key {}, {}", said("key"), ttl("state_ttl"))
         }
+        "upsert_by_key" if get("state_ttl").is_some() => {
+            format!("the rows of each key {}, {}", said("key"), ttl("state_ttl"))
+        }
         "changelog" | "newest_rows" | "upsert_by_key" => {
             format!("the rows of each key {}, {live}", said("key"))
         }

@@ -10,6 +10,7 @@ use weir_graph::topology::ALL_DEAD_LETTERS;
 use weir_graph::{JobPlan, SubmittedJob, SubmittedOperator};
 
 use super::declare::{constant, find, once_each};
+use super::lifetimes::bound_upserts;
 use super::{Checked, Preparation, PreparedJob, ResultStream, Step};
 use crate::catalog::Table;
 use crate::job::{JobBuilder, texts};
@@ -135,6 +136,7 @@ impl Preparation<'_> {
         all(sinks
             .into_iter()
             .map(|(table, rows)| tables::sink(table, together(table, &rows, builder), settings, builder)))?;
+        bound_upserts(&mut builder.operators);
         Ok(plan)
     }
 

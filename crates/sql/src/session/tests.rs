@@ -348,6 +348,32 @@ fn files_get_the_final_rows_of_a_query_that_updates() {
 }
 
 #[test]
+fn time_to_live_bounds_what_is_kept_before_a_sink_with_another_key() {
+    let unbounded = |inserts: &str| {
+        let script = format!(
+            "{TABLES} SET 'table.exec.state.ttl' = '1 d';
+             CREATE TABLE by_n (page STRING, n BIGINT PRIMARY KEY NOT ENFORCED)
+             WITH ('connector' = 'upsert-kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'a:1',
+               'key.format' = 'json', 'value.format' = 'json');
+             CREATE VIEW counted AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page;
+             EXPLAIN STATEMENT SET BEGIN {inserts}; END;"
+        );
+        let steps = prepare(&mut Session::new(), &script).expect("the script is right");
+        let Some(Step::Text(text)) = steps.last() else { panic!("no plan") };
+        assert!(text.contains("upsert_by_key"), "{text}");
+        text.matches("no TTL bounds them").count()
+    };
+    let counts = "INSERT INTO by_n SELECT * FROM counted WHERE n > 1";
+    assert_eq!(unbounded(counts), 0);
+    assert_eq!(
+        unbounded("INSERT INTO by_n SELECT a.page, b.id FROM clicks a LEFT JOIN clicks b USING (id)"),
+        0
+    );
+    // With another reader each branch keeps its changelog, which takes rows back after any time.
+    assert_eq!(unbounded(&format!("{counts}; INSERT INTO counts SELECT * FROM counted")), 3);
+}
+
+#[test]
 fn topics_are_read_and_written_by_their_keys() {
     let kafka = "'properties.bootstrap.servers' = 'a:1,b:2', 'key.format' = 'json', 'value.format' = 'json'";
     check(
