@@ -147,6 +147,8 @@ impl<'a> Binder<'a> {
                  ('table.exec.state.ttl'), and a key that keeps too many rows fails the job",
                 ttl.as_text().unwrap_or_default()
             )));
+            // With this the coordinator does not warn again.
+            settings.extend(ttl_us.is_none().then_some(("state_ttl", ttl)));
         }
         Ok(settings)
     }
