@@ -34,7 +34,7 @@ operators:
     schema: [card STRING, status STRING, "limit_amount DECIMAL(12,2)", valid_from TIMESTAMP NOT NULL]
   - {uid: rule_changes, kind: file_source, path: "${data}/rules", watch: 200 ms, format: raw, schema: [rule STRING], parallelism: 1}
   # One subtask, like the source: batches that are dealt out to several would overtake each other. The watermark is behind the
-  # union: at a source it is idle between two files, and when it wakes, the faster branch of the job makes rows of the other late.
+  # union: one of its own would let `mended` hold event time back between its rare files.
   - {uid: arrived, kind: union, inputs: [transactions, mended], parallelism: 1}
   - {uid: timed, kind: watermark, input: arrived, column: event_time, max_out_of_orderness: 30 s, parallelism: 1}
   - uid: with_risk

@@ -76,9 +76,11 @@ pub enum SplitEvent {
         /// **Units**: microseconds since the last such event.
         waited_us: i64,
     },
-    /// The subtask has no splits and waits for new ones, so it holds no watermark back. Sent as often as
-    /// `Waited`.
-    Unassigned,
+    /// The subtask has no splits and waits for new ones. Sent as often as `Waited`.
+    Unassigned {
+        /// **Units**: microseconds since the last such event.
+        waited_us: i64,
+    },
 }
 
 /// How far a source subtask has come within its alignment group.

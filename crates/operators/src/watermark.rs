@@ -345,7 +345,7 @@ impl Operator for Watermark {
             SplitEvent::Added(split) => self.tracker.on_added(split),
             SplitEvent::Queued(split) => self.tracker.on_queued(split),
             SplitEvent::Backlogged(split) => self.tracker.on_backlogged(split),
-            SplitEvent::Unassigned => self.tracker.on_unassigned(),
+            SplitEvent::Unassigned { waited_us } => self.tracker.on_unassigned(waited_us),
             SplitEvent::Finished(split) => self.tracker.on_finished(split),
             SplitEvent::Waited { waited_us } => self.tracker.on_waited(waited_us),
         };

@@ -225,7 +225,7 @@ fn split_event(text: &str) -> SplitEvent {
         Some(("queue", index)) => SplitEvent::Queued(split(index)),
         Some(("finish", index)) => SplitEvent::Finished(split(index)),
         Some(("wait", time)) => SplitEvent::Waited { waited_us: micros(time) },
-        None if text == "none" => SplitEvent::Unassigned,
+        Some(("none", time)) => SplitEvent::Unassigned { waited_us: micros(time) },
         _ => panic!("unknown split event '{text}'"),
     }
 }

@@ -203,7 +203,7 @@ async fn listen(
     let waited_us = listened.as_micros() as i64;
     tell_backlog(runner, stall)?;
     runner.chain.split(if open_splits == 0 {
-        SplitEvent::Unassigned
+        SplitEvent::Unassigned { waited_us }
     } else {
         SplitEvent::Waited { waited_us }
     })?;

@@ -79,7 +79,7 @@ impl Operator for AlignedSplits {
         match event {
             SplitEvent::Added(split) | SplitEvent::Queued(split) => drop(self.rows.insert(split, 0)),
             SplitEvent::Finished(split) => drop(self.rows.remove(&split)),
-            SplitEvent::Waited { .. } | SplitEvent::Backlogged(_) | SplitEvent::Unassigned => {}
+            SplitEvent::Waited { .. } | SplitEvent::Backlogged(_) | SplitEvent::Unassigned { .. } => {}
         }
         self.align();
         out.split(event);

@@ -70,6 +70,8 @@ pub struct WatermarkTracker {
     greatest: EventTime,
     /// The greatest watermark of a finished split.
     ended: EventTime,
+    /// How long the source has waited for a split since the last one ended; `None` before it first says so.
+    unassigned_us: Option<i64>,
     is_idle: bool,
     /// Splits of a checkpoint that were not mentioned since. Another subtask may read them now. They are not
     /// part of the next checkpoint, so that copies do not multiply.
@@ -109,6 +111,7 @@ impl WatermarkTracker {
             last: EventTime::MIN,
             greatest: EventTime::MIN,
             ended: EventTime::MIN,
+            unassigned_us: None,
             is_idle: false,
             unclaimed: Vec::new(),
             settling: None,
@@ -210,9 +213,15 @@ impl WatermarkTracker {
         self.update_idleness()
     }
 
-    /// The subtask has no split to read. Its silence must never hold back others.
-    pub fn on_unassigned(&mut self) -> Idleness {
-        if self.splits.is_empty() && !std::mem::replace(&mut self.is_idle, true) {
+    /// The subtask has had no split to read for `waited_us`. One that may never get any must not hold back
+    /// others. Between two files it is like a silent split: if it were idle, the next would be late.
+    pub fn on_unassigned(&mut self, waited_us: i64) -> Idleness {
+        // The first report also covers time in which the last split was read.
+        let waited_us = self.unassigned_us.map_or(0, |before| before.saturating_add(waited_us));
+        self.unassigned_us = Some(waited_us);
+        let has_timed_out = self.idle_timeout_us.is_some_and(|timeout_us| waited_us >= timeout_us);
+        let is_silent = self.ended == EventTime::MIN || has_timed_out;
+        if self.splits.is_empty() && is_silent && !std::mem::replace(&mut self.is_idle, true) {
             return Idleness::BecameIdle;
         }
         Idleness::Unchanged
@@ -225,6 +234,7 @@ impl WatermarkTracker {
         let split = self.splits.swap_remove(at);
         self.ended = self.ended.max(split.watermark);
         self.finished.insert(index);
+        self.unassigned_us = None;
         self.update_idleness()
     }
 

@@ -209,13 +209,25 @@ fn d4_extreme_times_saturate() {
 #[test]
 fn d2_subtask_without_splits_is_idle_until_it_gets_one() {
     let mut tracker = WatermarkTracker::new(0, None);
-    assert_eq!(tracker.on_unassigned(), Idleness::BecameIdle, "whatever the timeout");
-    assert_eq!(tracker.on_unassigned(), Idleness::Unchanged);
+    assert_eq!(tracker.on_unassigned(1), Idleness::BecameIdle, "whatever the timeout");
+    assert_eq!(tracker.on_unassigned(1), Idleness::Unchanged);
     assert_eq!(tracker.on_added(A), Idleness::BecameActive);
-    assert_eq!(tracker.on_unassigned(), Idleness::Unchanged, "it has one");
+    assert_eq!(tracker.on_unassigned(1), Idleness::Unchanged, "it has one");
     tracker.on_rows(Some(A), Some(10));
     tracker.on_finished(A);
-    assert_eq!(tracker.on_unassigned(), Idleness::BecameIdle);
+    assert!((0..3).all(|_| tracker.on_unassigned(i64::MAX) == Idleness::Unchanged), "it waits for the next");
+}
+
+#[test]
+fn subtask_between_two_files_is_idle_only_after_the_timeout() {
+    let mut tracker = WatermarkTracker::new(0, Some(1000));
+    for file in [A, B] {
+        tracker.on_queued(file);
+        tracker.on_rows(Some(file), Some(10));
+        tracker.on_finished(file);
+        let said = [5000, 600, 400].map(|waited_us| tracker.on_unassigned(waited_us));
+        assert_eq!(said, [Idleness::Unchanged, Idleness::Unchanged, Idleness::BecameIdle]);
+    }
 }
 
 #[test]
