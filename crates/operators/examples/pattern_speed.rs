@@ -6,7 +6,8 @@
 //! features   memory of a million cards with count, sum and mean over seven days
 //! ```
 //! Run with `cargo run --release -p weir-operators --example pattern_speed`, followed by names of cases to
-//! run only those. Times are those in which the thread was on a processor, so other programs disturb little.
+//! run only those, and by a number for fewer cards in `features`. Times are those in which the thread was on
+//! a processor, so other programs disturb little.
 #![allow(clippy::print_stdout, reason = "this is a tool that prints its figures")]
 
 #[path = "../../cli/src/allocator.rs"]
@@ -170,8 +171,9 @@ fn idle() {
 
 /// Nine days, so that rows leave their frames too. Times are whole milliseconds, amounts below 500.00.
 fn features() {
-    let (mut measured, per_day) = (Measured::features(), CARDS * PER_DAY);
-    let transaction = |row: u64| (mix(row) % CARDS, mix(!row) % 50_000, row * DAY_US / per_day / 1000 * 1000);
+    let cards = std::env::args().find_map(|word| word.parse().ok()).unwrap_or(CARDS);
+    let (mut measured, per_day) = (Measured::features(), cards * PER_DAY);
+    let transaction = |row: u64| (mix(row) % cards, mix(!row) % 50_000, row * DAY_US / per_day / 1000 * 1000);
     let nanos = measured.feed(0..9 * per_day, transaction);
     let (held, peak) = (measured.operator.state_bytes() / 1_000_000, peak_mb());
     println!("features  {nanos:8.0} ns per row; {held} MB of state, at most {peak} MB in the process");

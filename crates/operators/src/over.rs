@@ -5,6 +5,7 @@
 //! keys        gives the rows of a batch their keys and their numbers within the key; forgets keys
 //! call        one call over the whole batch: its arguments as bytes, then one loop over the rows
 //!   queue       what is kept of one key for one call
+//!   blocks      where the queues of all keys are in memory
 //!   totals, distinct, picks   what a row that enters or leaves a frame does to it
 //! ```
 //! A row costs each call a constant time on average, however long the frame is.
@@ -27,6 +28,7 @@ use crate::bad_rows::isolate;
 use crate::forgotten::Forgotten;
 use crate::time_order::TimeOrder;
 
+mod blocks;
 mod call;
 mod collected;
 mod distinct;

@@ -10,6 +10,7 @@ use weir_expr::{AggregateCall, Expression, ExpressionError, Predicate, aggregate
 use weir_graph::over::{Frame, Over, OverCall, OverFunction, typed_default};
 use weir_operator_api::{OperatorError, Result};
 
+use super::blocks::Blocks;
 use super::collected::Collected;
 use super::distinct::Distinct;
 use super::keys::{KeyedRows, Queues};
@@ -36,8 +37,14 @@ pub(super) trait Fold {
     /// The rows before this position leave the frame of a key.
     fn evict(&mut self, queue: &mut Queue, id: u32, before: i64);
 
-    /// A row enters the frame.
-    fn add(&mut self, queue: &mut Queue, row: Row<'_>) -> Result<()>;
+    /// The length of the value in the entry that an argument of this length may get; `None` if it gets none.
+    fn kept_length(&self, length: usize) -> Option<usize>;
+
+    /// The entries of a key have moved this far towards the front of its queue.
+    fn shift(&mut self, _id: u32, _distance: usize) {}
+
+    /// A row enters the frame. The queue has room for it.
+    fn add(&mut self, queue: &mut Queue, row: Row<'_>);
 
     /// Notes the result for the row at this position.
     fn result(&mut self, queue: &Queue, position: i64);
@@ -195,9 +202,8 @@ impl Call {
             Frame::Rows(length) => (&rows.numbers[..], length),
             Frame::Range(length) => (&rows.times[..], length),
         };
-        let Queues { queues, bytes, indexes, .. } = queues;
-        let walk =
-            Walk { queues, bytes, rows, arguments, positions, length, has_peers: self.has_peers, pass };
+        let Queues { blocks, indexes } = queues;
+        let walk = Walk { blocks, rows, arguments, positions, length, has_peers: self.has_peers, pass };
         let totals = |total: &Total| Totals::new(*total, self, length);
         match &self.method {
             Method::Total(total) => walk.through(totals(total)),
@@ -214,8 +220,7 @@ impl Call {
 
 /// One batch on its way through the queues of one call.
 struct Walk<'a> {
-    queues: &'a mut [Queue],
-    bytes: &'a mut usize,
+    blocks: &'a mut Blocks,
     rows: &'a KeyedRows,
     arguments: &'a Arguments,
     positions: &'a [i64],
@@ -235,7 +240,7 @@ impl Walk<'_> {
                 rows.clone().try_for_each(|row| self.enter(&mut fold, row))?;
             }
             if self.pass != Pass::PeersEnter {
-                rows.for_each(|row| fold.result(&self.queues[self.rows.ids[row] as usize], positions[row]));
+                rows.for_each(|row| fold.result(&self.blocks.open(self.rows.ids[row]), positions[row]));
             }
         }
         fold.finish()
@@ -244,19 +249,20 @@ impl Walk<'_> {
     #[inline]
     fn enter(&mut self, fold: &mut impl Fold, row: usize) -> Result<()> {
         let (id, position) = (self.rows.ids[row], self.positions[row]);
-        let queue = &mut self.queues[id as usize];
-        let held = queue.size_bytes();
         if self.rows.numbers[row] == 1 {
-            *queue = Queue::default();
+            self.blocks.clear(id);
             fold.forget(id);
         } else if let Some(length) = self.length {
-            fold.evict(queue, id, position.saturating_sub(length));
+            fold.evict(&mut self.blocks.open(id), id, position.saturating_sub(length));
         }
         if self.arguments.entering.as_ref().is_none_or(|entering| entering.is_valid(row)) {
             let value = self.arguments.values.as_ref().map_or(&[][..], |values| values.value(row));
-            fold.add(queue, Row { id, position, value })?;
+            let distance = self.blocks.reserve(id, fold.kept_length(value.len()))?;
+            if distance > 0 {
+                fold.shift(id, distance);
+            }
+            fold.add(&mut self.blocks.open(id), Row { id, position, value });
         }
-        *self.bytes = *self.bytes + queue.size_bytes() - held;
         Ok(())
     }
 }

@@ -30,10 +30,12 @@ impl Fold for Collected<'_> {
         while queue.pop_before(before).is_some() {}
     }
 
-    fn add(&mut self, queue: &mut Queue, row: Row<'_>) -> Result<()> {
-        queue.reserve(0, Some(row.value.len()))?;
+    fn kept_length(&self, length: usize) -> Option<usize> {
+        Some(length)
+    }
+
+    fn add(&mut self, queue: &mut Queue, row: Row<'_>) {
         queue.push(row.position, row.value, &[]);
-        Ok(())
     }
 
     fn result(&mut self, queue: &Queue, _position: i64) {

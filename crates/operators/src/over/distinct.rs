@@ -82,21 +82,16 @@ impl<'a> Distinct<'a> {
         Distinct { totals, indexes }
     }
 
-    /// Makes room for a row, and finds the newest entry of its value.
+    /// Finds the newest entry of the value of a row.
     #[inline]
-    fn find(&mut self, queue: &mut Queue, row: Row<'_>) -> Result<Option<Entry>> {
+    fn find(&mut self, queue: &Queue, row: Row<'_>) -> Option<Entry> {
         if queue.entry_bytes() > SEARCHED_MAX && self.indexes.of(queue, row.id).is_none() {
             self.indexes.extend(queue, row.id, queue.entries().filter(|entry| is_newest(queue, entry)));
         }
-        let head = queue.head();
-        queue.reserve(self.totals.total.word_count(), Some(row.value.len() + 1))?;
         let is_same = |entry: &Entry| is_newest(queue, entry) && value_of(queue, entry) == row.value;
-        let Some(index) = self.indexes.of(queue, row.id) else { return Ok(queue.entries().find(is_same)) };
-        if head != queue.head() {
-            index.iter_mut().for_each(|start| *start -= (head - queue.head()) as u32);
-        }
+        let Some(index) = self.indexes.of(queue, row.id) else { return queue.entries().find(is_same) };
         let found = index.find(hash(row.value), |start| is_same(&queue.entry(*start as usize)));
-        Ok(found.map(|start| queue.entry(*start as usize)))
+        found.map(|start| queue.entry(*start as usize))
     }
 
     /// Takes an entry from the index of its key, if there is one.
@@ -133,11 +128,21 @@ impl Fold for Distinct<'_> {
     }
 
     #[inline]
-    fn add(&mut self, queue: &mut Queue, row: Row<'_>) -> Result<()> {
-        let found = self.find(queue, row)?;
+    fn kept_length(&self, length: usize) -> Option<usize> {
+        Some(length + 1)
+    }
+
+    fn shift(&mut self, id: u32, distance: usize) {
+        let starts = self.indexes.by_key.get_mut(&id).into_iter().flatten();
+        starts.for_each(|start| *start -= distance as u32);
+    }
+
+    #[inline]
+    fn add(&mut self, queue: &mut Queue, row: Row<'_>) {
+        let found = self.find(queue, row);
         let mut index = self.indexes.of(queue, row.id);
         match found {
-            Some(_) if !self.totals.is_bounded => return Ok(()),
+            Some(_) if !self.totals.is_bounded => return,
             Some(entry) => {
                 Distinct::unlist(index.as_deref_mut(), queue, &entry);
                 queue.bytes_mut(entry.value.end - 1..entry.value.end).fill(REPEATED);
@@ -149,7 +154,6 @@ impl Fold for Distinct<'_> {
         if has_index {
             self.indexes.extend(queue, row.id, std::iter::once(queue.entry(start)));
         }
-        Ok(())
     }
 
     #[inline]

@@ -15,8 +15,8 @@ use weir_state::keyed::CopiedColumns;
 use weir_state::layout::Column;
 use weir_state::{Expiry, KeyedColumns, StateError};
 
+use super::blocks::Blocks;
 use super::distinct::Indexes;
-use super::queue::Queue;
 
 /// The frames of all keys.
 pub(super) struct Frames {
@@ -31,13 +31,8 @@ pub(super) struct Frames {
 }
 
 /// The queues of one call, by key.
-#[derive(Default)]
 pub(super) struct Queues {
-    pub(super) queues: Vec<Queue>,
-    /// Bytes that the queues hold.
-    pub(super) bytes: usize,
-    /// How many words each queue begins with.
-    pub(super) word_count: usize,
+    pub(super) blocks: Blocks,
     pub(super) indexes: Indexes,
 }
 
@@ -51,16 +46,16 @@ pub(super) struct KeyedRows {
 }
 
 impl Queues {
-    fn set(&mut self, id: u32, queue: Queue) {
-        self.bytes += queue.size_bytes();
-        self.bytes -= std::mem::replace(&mut self.queues[id as usize], queue).size_bytes();
+    /// Gives a key the queue that has this form in a checkpoint.
+    fn set(&mut self, id: u32, written: &[u8]) {
+        self.blocks.read(id, written);
         self.indexes.remove(id);
     }
 
     fn column(&self, ids: &[u32]) -> weir_state::Result<ArrayRef> {
         let (mut bytes, mut offsets) = (Vec::new(), vec![0]);
         for id in ids {
-            self.queues[*id as usize].write(self.word_count, &mut bytes);
+            self.blocks.write(*id, &mut bytes);
             offsets.push(i32::try_from(bytes.len()).map_err(StateError::other)?);
         }
         Ok(Arc::new(BinaryArray::try_new(OffsetBuffer::new(offsets.into()), bytes.into(), None)?))
@@ -70,7 +65,8 @@ impl Queues {
 impl Frames {
     /// No keys yet. `word_counts` has one number per call.
     pub(super) fn new(word_counts: impl Iterator<Item = usize>, horizon_us: Option<i64>) -> Self {
-        let calls = word_counts.map(|word_count| Queues { word_count, ..Queues::default() }).collect();
+        let queues = |word_count| Queues { blocks: Blocks::new(word_count), indexes: Indexes::default() };
+        let calls = word_counts.map(queues).collect();
         Frames { newest: Vec::new(), calls, expiry: Expiry::default(), horizon_us, now: i64::MIN }
     }
 
@@ -131,7 +127,7 @@ impl Frames {
 impl KeyedColumns for Frames {
     fn resize(&mut self, bound: usize) {
         self.newest.resize(bound, (0, 0));
-        self.calls.iter_mut().for_each(|call| call.queues.resize_with(bound, Queue::default));
+        self.calls.iter_mut().for_each(|call| call.blocks.resize(bound));
     }
 
     fn holds(&self, id: u32) -> bool {
@@ -140,19 +136,22 @@ impl KeyedColumns for Frames {
 
     fn remove(&mut self, id: u32) {
         self.newest[id as usize] = (0, 0);
-        self.calls.iter_mut().for_each(|call| call.set(id, Queue::default()));
+        self.calls.iter_mut().for_each(|call| call.set(id, &[]));
     }
 
     fn select(&self, ids: &[u32]) -> Self {
-        let mut selected = Frames::new(self.calls.iter().map(|call| call.word_count), self.horizon_us);
+        let mut selected = Frames::new(self.calls.iter().map(|call| call.blocks.word_count), self.horizon_us);
         selected.now = self.now;
         selected.resize(ids.len());
+        let mut written = Vec::new();
         for (new, old) in (0u32..).zip(ids) {
             let newest = self.newest[*old as usize];
             selected.newest[new as usize] = newest;
             selected.set_timer(new, newest.0);
             for (to, from) in selected.calls.iter_mut().zip(&self.calls) {
-                to.set(new, from.queues[*old as usize].clone());
+                written.clear();
+                from.blocks.write(*old, &mut written);
+                to.set(new, &written);
             }
         }
         selected
@@ -184,22 +183,20 @@ impl KeyedColumns for Frames {
             self.set_timer(*id, newest.0);
             for (call, column) in self.calls.iter_mut().zip(&queues) {
                 // A call that was added since the checkpoint begins empty.
-                call.set(*id, Queue::read(if column.is_null(row) { &[] } else { column.value(row) }));
+                call.set(*id, if column.is_null(row) { &[] } else { column.value(row) });
             }
         }
         Ok(())
     }
 
     fn size_bytes(&self) -> usize {
-        let of_call = |call: &Queues| {
-            call.queues.capacity() * size_of::<Queue>() + call.bytes + call.indexes.size_bytes()
-        };
+        let of_call = |call: &Queues| call.blocks.size_bytes() + call.indexes.size_bytes();
         let own = self.newest.capacity() * size_of::<(i64, i64)>() + self.expiry.size_bytes();
         own + self.calls.iter().map(of_call).sum::<usize>()
     }
 
     fn bytes_of(&self, id: u32) -> usize {
-        self.calls.iter().map(|call| call.queues[id as usize].size_bytes()).sum()
+        self.calls.iter().map(|call| call.blocks.bytes_of(id)).sum()
     }
 
     fn now(&self) -> i64 {

@@ -99,7 +99,12 @@ impl Fold for Picks<'_> {
     }
 
     #[inline]
-    fn add(&mut self, queue: &mut Queue, row: Row<'_>) -> Result<()> {
+    fn kept_length(&self, length: usize) -> Option<usize> {
+        Some(length + LENGTH_BYTES)
+    }
+
+    #[inline]
+    fn add(&mut self, queue: &mut Queue, row: Row<'_>) {
         let is_beaten = |kept: &[u8]| match self.pick {
             Pick::Least => row.value <= kept,
             Pick::Greatest => row.value >= kept,
@@ -111,14 +116,12 @@ impl Fold for Picks<'_> {
         }
         // Where no row leaves, only the oldest entry is ever the result.
         if self.length.is_none() && queue.entry_bytes() > 0 {
-            return Ok(());
+            return;
         }
-        queue.reserve(0, Some(row.value.len() + LENGTH_BYTES))?;
         let start = queue.tail();
         queue.push(row.position, row.value, &[0; LENGTH_BYTES]);
         let end = queue.tail();
         queue.bytes_mut(end - LENGTH_BYTES..end).copy_from_slice(&((end - start) as u32).to_le_bytes());
-        Ok(())
     }
 
     #[inline]

@@ -1,5 +1,5 @@
 //! What is kept of one key for one call: some words of totals, and the entries of the frame from the oldest
-//! to the newest, all in one allocation (pure). It does not know what words and values mean.
+//! to the newest, all in one block (pure). It does not know what words and values mean.
 //!
 //! ```text
 //! | two positions | words | free | entry | entry | entry | free |       entry: tag, step, length, value
@@ -15,14 +15,12 @@
 
 use std::ops::Range;
 
-use weir_operator_api::{OperatorError, Result};
-
-const WORD: usize = size_of::<i64>();
+pub(super) const WORD: usize = size_of::<i64>();
 /// Before the words of the owner: the position that the step of the oldest entry counts from, and the
 /// position of the newest entry.
 const BASE: usize = 0;
 const NEWEST: usize = 1;
-const OWN_WORDS: usize = 2;
+pub(super) const OWN_WORDS: usize = 2;
 /// The parts of a tag.
 const STEP_BYTES: u8 = 0b111;
 const IN_THOUSANDS: u8 = 0b1000;
@@ -32,16 +30,19 @@ const LONG: usize = 15;
 /// No bounded frame is longer than this, and in others positions do not matter.
 const STEP_MAX: i64 = (1 << 56) - 1;
 /// The most bytes of an entry besides its value.
-const OVERHEAD_MAX: usize = 12;
-/// A column of a checkpoint holds no more than 2 GiB. **Units**: bytes.
-const BYTES_MAX: usize = 1 << 30;
+pub(super) const OVERHEAD_MAX: usize = 12;
 
 /// The words and entries of one key. A new queue has no memory, and all its words are zero.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Queue {
-    bytes: Box<[u8]>,
-    head: u32,
-    tail: u32,
+pub(super) struct Queue<'b> {
+    bytes: &'b mut [u8],
+    ends: &'b mut Ends,
+}
+
+/// Where the entries of a queue begin and end.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Ends {
+    pub(super) head: u32,
+    pub(super) tail: u32,
 }
 
 /// One entry of a queue.
@@ -59,27 +60,33 @@ pub(super) fn first<const N: usize>(bytes: &[u8]) -> [u8; N] {
     bytes.first_chunk().copied().unwrap_or([0; N])
 }
 
-impl Queue {
-    /// Bytes of memory held, with what the allocator adds on average.
+impl Ends {
     #[inline]
-    pub(super) fn size_bytes(&self) -> usize {
-        self.bytes.len() + self.bytes.len() / 16
+    pub(super) fn range(self) -> Range<usize> {
+        self.head as usize..self.tail as usize
+    }
+}
+
+impl<'b> Queue<'b> {
+    #[inline]
+    pub(super) fn new(bytes: &'b mut [u8], ends: &'b mut Ends) -> Self {
+        Queue { bytes, ends }
     }
 
     /// Bytes of the entries.
     #[inline]
     pub(super) fn entry_bytes(&self) -> usize {
-        (self.tail - self.head) as usize
+        (self.ends.tail - self.ends.head) as usize
     }
 
     #[inline]
     pub(super) fn head(&self) -> usize {
-        self.head as usize
+        self.ends.head as usize
     }
 
     #[inline]
     pub(super) fn tail(&self) -> usize {
-        self.tail as usize
+        self.ends.tail as usize
     }
 
     #[inline]
@@ -87,7 +94,7 @@ impl Queue {
         self.own_word(OWN_WORDS + index)
     }
 
-    /// Sets a word. [`Queue::reserve`] has made room for it.
+    /// Sets a word. Room was made for it.
     #[inline]
     pub(super) fn set_word(&mut self, index: usize, word: i64) {
         self.set_own_word(OWN_WORDS + index, word);
@@ -137,12 +144,12 @@ impl Queue {
     /// The position of the oldest entry: the event time of its row, or the number of the row within its key.
     #[inline]
     pub(super) fn oldest_position(&self) -> Option<i64> {
-        (self.head < self.tail).then(|| self.own_word(BASE) + self.step(self.head()))
+        (self.ends.head < self.ends.tail).then(|| self.own_word(BASE) + self.step(self.head()))
     }
 
     #[inline]
     pub(super) fn oldest(&self) -> Option<Entry> {
-        (self.head < self.tail).then(|| self.entry(self.head()))
+        (self.ends.head < self.ends.tail).then(|| self.entry(self.head()))
     }
 
     /// All entries, from the oldest on.
@@ -152,13 +159,13 @@ impl Queue {
         std::iter::successors(self.oldest(), next)
     }
 
-    /// Removes the oldest entry if its position is before this one. Its value can be read until the next
-    /// [`Queue::reserve`].
+    /// Removes the oldest entry if its position is before this one. Its value can be read until room is
+    /// made for another.
     #[inline]
     pub(super) fn pop_before(&mut self, position: i64) -> Option<Entry> {
         self.set_own_word(BASE, self.oldest_position().filter(|oldest| *oldest < position)?);
         let oldest = self.entry(self.head());
-        self.head = oldest.value.end as u32;
+        self.ends.head = oldest.value.end as u32;
         Some(oldest)
     }
 
@@ -166,50 +173,13 @@ impl Queue {
     #[inline]
     pub(super) fn pop_newest(&mut self, start: usize) {
         self.set_own_word(NEWEST, self.own_word(NEWEST) - self.step(start));
-        self.tail = start as u32;
+        self.ends.tail = start as u32;
     }
 
-    /// Makes room for the words, and for an entry with a value of this length if there is one. Entries may
-    /// move, all by the same distance.
-    ///
-    /// **Errors**: `frame-too-large`.
-    #[inline]
-    pub(super) fn reserve(&mut self, word_count: usize, value: Option<usize>) -> Result<()> {
-        let added = value.map_or(0, |length| OVERHEAD_MAX + length);
-        if !self.bytes.is_empty() && self.tail() + added <= self.bytes.len() {
-            return Ok(());
-        }
-        self.move_entries((OWN_WORDS + word_count) * WORD, added)
-    }
-
-    /// Moves the entries to the front, or to new memory. At least a sixteenth is free afterwards, so that
-    /// each byte is moved a bounded number of times.
-    fn move_entries(&mut self, word_bytes: usize, added: usize) -> Result<()> {
-        let (entries, end) = (self.head()..self.tail(), word_bytes + self.entry_bytes());
-        let needed = end + added;
-        if needed > BYTES_MAX {
-            let message = "the rows of one key in the frame of one call take more than 1 GiB";
-            return Err(OperatorError::user("frame-too-large", message));
-        }
-        if (needed + entries.len() / 16..2 * needed + 64).contains(&self.bytes.len()) {
-            self.bytes.copy_within(entries, word_bytes);
-        } else {
-            let mut bytes = vec![0; (needed + entries.len() / 8).next_multiple_of(16)].into_boxed_slice();
-            if !self.bytes.is_empty() {
-                bytes[..word_bytes].copy_from_slice(&self.bytes[..word_bytes]);
-                bytes[word_bytes..end].copy_from_slice(&self.bytes[entries]);
-            }
-            self.bytes = bytes;
-        }
-        (self.head, self.tail) = (word_bytes as u32, end as u32);
-        Ok(())
-    }
-
-    /// Adds an entry whose value has two parts. [`Queue::reserve`] has made room for it. Positions never go
-    /// back.
+    /// Adds an entry whose value has two parts. Room was made for it. Positions never go back.
     #[inline]
     pub(super) fn push(&mut self, position: i64, value: &[u8], suffix: &[u8]) {
-        if self.head == self.tail {
+        if self.ends.head == self.ends.tail {
             [BASE, NEWEST].into_iter().for_each(|index| self.set_own_word(index, position));
         }
         let step = position.saturating_sub(self.own_word(NEWEST)).min(STEP_MAX);
@@ -227,23 +197,7 @@ impl Queue {
 
     #[inline]
     fn append(&mut self, bytes: &[u8]) {
-        self.bytes[self.tail as usize..][..bytes.len()].copy_from_slice(bytes);
-        self.tail += bytes.len() as u32;
-    }
-
-    /// Appends its form in a checkpoint.
-    pub(super) fn write(&self, word_count: usize, out: &mut Vec<u8>) {
-        if !self.bytes.is_empty() {
-            out.push(word_count as u8);
-            out.extend_from_slice(&self.bytes[..(OWN_WORDS + word_count) * WORD]);
-            out.extend_from_slice(&self.bytes[self.head()..self.tail()]);
-        }
-    }
-
-    /// Reads what [`Queue::write`] wrote.
-    pub(super) fn read(written: &[u8]) -> Queue {
-        let Some((word_count, bytes)) = written.split_first() else { return Queue::default() };
-        let head = (OWN_WORDS + usize::from(*word_count)) * WORD;
-        Queue { bytes: bytes.into(), head: head as u32, tail: bytes.len() as u32 }
+        self.bytes[self.ends.tail as usize..][..bytes.len()].copy_from_slice(bytes);
+        self.ends.tail += bytes.len() as u32;
     }
 }

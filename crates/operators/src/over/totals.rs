@@ -243,13 +243,16 @@ impl Fold for Totals<'_> {
     }
 
     #[inline]
-    fn add(&mut self, queue: &mut Queue, row: Row<'_>) -> Result<()> {
-        queue.reserve(self.total.word_count(), self.is_bounded.then_some(row.value.len()))?;
+    fn kept_length(&self, length: usize) -> Option<usize> {
+        self.is_bounded.then_some(length)
+    }
+
+    #[inline]
+    fn add(&mut self, queue: &mut Queue, row: Row<'_>) {
         if self.is_bounded {
             queue.push(row.position, row.value, &[]);
         }
         self.include(queue, row.value);
-        Ok(())
     }
 
     #[inline]
@@ -312,8 +315,11 @@ impl Ranks {
 impl Fold for Ranks {
     fn evict(&mut self, _queue: &mut Queue, _id: u32, _before: i64) {}
 
-    fn add(&mut self, queue: &mut Queue, row: Row<'_>) -> Result<()> {
-        queue.reserve(Ranks::WORD_COUNT, None)?;
+    fn kept_length(&self, _length: usize) -> Option<usize> {
+        None
+    }
+
+    fn add(&mut self, queue: &mut Queue, row: Row<'_>) {
         let count = queue.word(COUNT) + 1;
         queue.set_word(COUNT, count);
         if count == 1 || queue.word(Ranks::NEWEST) != row.position {
@@ -321,7 +327,6 @@ impl Fold for Ranks {
             queue.set_word(Ranks::RANK, count);
             queue.set_word(Ranks::DENSE_RANK, queue.word(Ranks::DENSE_RANK) + 1);
         }
-        Ok(())
     }
 
     fn result(&mut self, queue: &Queue, _position: i64) {
