@@ -3,7 +3,7 @@
 //!
 //! Rows on disk stay there when their keys are forgotten, and so get into checkpoints. A restore drops them
 //! by the watermark. But the last watermark is no time, and a job that goes on after it begins without any.
-//! `forgotten` keeps those keys away, except in savepoints of earlier releases. This time also gives an age to
+//! `forgotten` keeps those keys away, except in savepoints of earlier releases. This time also dates
 //! rows that come before the first watermark of the next job.
 
 use std::sync::Arc;

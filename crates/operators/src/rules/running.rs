@@ -118,7 +118,7 @@ impl Running {
             let (fired, skipped) = (BooleanBuffer::new_unset(count), applies.clone());
             return Outcome { applies, fired, skipped, matches, fits: Vec::new() };
         };
-        // Waiting for a processor is not the fault of a rule. Only the time of the thread leaves that out, but
+        // Waiting for a processor is no fault of a rule. Only the time of the thread leaves that out, but
         // it costs a call of the system, so the first suspicion comes from the other clock.
         let now = || if self.slow_batches > 0 { clock.thread_time() } else { clock.monotonic() };
         let evaluation = condition.evaluate(&batch.records, now);
