@@ -76,9 +76,11 @@ pub enum SplitEvent {
         /// **Units**: microseconds since the last such event.
         waited_us: i64,
     },
-    /// The subtask has no splits and waits for new ones, so it holds no watermark back. Sent as often as
-    /// `Waited`.
-    Unassigned,
+    /// The subtask has no splits and waits for new ones. Sent as often as `Waited`.
+    Unassigned {
+        /// **Units**: microseconds since the last such event.
+        waited_us: i64,
+    },
 }
 
 /// How far a source subtask has come within its alignment group.
@@ -230,6 +232,12 @@ pub trait Operator: Send {
     /// the last `resume`.
     fn on_barrier(&mut self, _out: &mut dyn Output) -> Result<Progress> {
         Ok(Progress::Done)
+    }
+
+    /// A barrier has come by a broadcast, and will not pass: its checkpoint was aborted. Other subtasks may
+    /// have had [`Operator::on_barrier`] for it. Nothing of the broadcast that follows it has come yet.
+    fn on_lost_barrier(&mut self) -> Result<()> {
+        Ok(())
     }
 
     /// The state at a barrier. It runs on the task's thread, so it only copies; encoding and uploading happen
