@@ -20,7 +20,7 @@ use crate::files::compression::Compression;
 use crate::files::enumerate::FilePiece;
 use crate::files::position::{ResumePoint, file_changed};
 use crate::files::private;
-use crate::format::csv::last_record_end;
+use crate::format::csv::CsvSyntax;
 use crate::format::messages::last_frame_end;
 
 /// Bytes read at once, after decompression. Tests use few, so that small files have many blocks.
@@ -32,10 +32,7 @@ pub enum Framing {
     /// At every newline.
     Lines,
     /// At newlines outside quotes.
-    QuotedCsv {
-        /// Separator of fields.
-        delimiter: u8,
-    },
+    QuotedCsv(CsvSyntax),
     /// Each has its length before it.
     Frames,
     /// Each has its length before it as a varint, and the lengths are as the file has them.
@@ -246,7 +243,7 @@ impl BlockReader {
             Framing::Frames => last_frame_end(bytes),
             #[cfg(feature = "schemas")]
             Framing::Delimited => crate::format::protobuf::delimited::last_message_end(bytes),
-            Framing::QuotedCsv { delimiter } => last_record_end(bytes, delimiter).or_else(|| {
+            Framing::QuotedCsv(syntax) => syntax.last_record_end(bytes).or_else(|| {
                 // A quote that is not closed for so long is an error of its line: returns that line alone.
                 let is_long = bytes.len() > self.options.line_bytes_max;
                 if is_long { memchr::memchr(b'\n', bytes).map(|at| at + 1) } else { None }

@@ -290,23 +290,26 @@ fn read_format(settings: &Settings<'_>, paths: &[String], line_bytes_max: usize)
     let by_name = paths.first().and_then(|path| format_of_name(path));
     let word =
         settings.choice("format", FORMATS).or_else(|| if settings.has("format") { None } else { by_name });
-    let delimiter = csv::read_delimiter(settings, "delimiter");
+    let syntax = csv::read_syntax(settings);
     let has_header = settings.boolean("header");
     let null = settings.text("null");
     let quoted_newlines = settings.boolean("quoted_newlines");
     match word {
         Some("csv") => {
             let options = csv::CsvOptions {
-                delimiter: delimiter.unwrap_or(b','),
+                syntax,
                 null,
                 conversion: Conversion::read(settings),
                 quoted_newlines: quoted_newlines.unwrap_or(true),
                 line_bytes_max,
             };
+            if syntax.has_comments && has_header != Some(false) {
+                settings.problem("comments", "needs 'header: false': a header cannot follow comments");
+            }
             Some(Format::Csv { has_header: has_header.unwrap_or(true), options })
         }
         Some(word) => {
-            for field in ["delimiter", "header", "null", "quoted_newlines"] {
+            for field in csv::SYNTAX_FIELDS.into_iter().chain(["header", "null", "quoted_newlines"]) {
                 if settings.has(field) {
                     settings.problem(field, "only the format csv has this field");
                 }

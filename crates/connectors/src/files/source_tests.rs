@@ -344,10 +344,10 @@ fn all_wrong_settings_are_reported_at_once() {
         operator 'in', schema[2]: the column 'a' is declared twice
         operator 'in', schema[3]: expected a column as 'name TYPE' or {name: .., type: ..}, found "alone"
         operator 'in', format: 'jsn' is not one of json, csv, raw, debezium-json, parquet, avro, debezium-avro, protobuf; did you mean 'json'?
-        operator 'in', delimiter: expected one ASCII character (\t for a tab) that is no quote or line end
+        operator 'in', delimiter: expected one ASCII character (\t for a tab) that is no line end
         operator 'in', split_bytes: expected a whole number from 1024 to 9223372036854775807, found a whole number: 1
         operator 'in', pace.speed: unknown field; known here: event_time, speedup; did you mean 'speedup'?
-        operator 'in', compresion: unknown field; known here: compression, delimiter, format, header, max_line_bytes, null, pace, partition_by, path, quoted_newlines, rate, recursive, schema, split_bytes, time_ordered, watch; did you mean 'compression'?
+        operator 'in', compresion: unknown field; known here: comments, compression, delimiter, escape, format, header, item_delimiter, max_line_bytes, null, pace, partition_by, path, quote, quoted_newlines, rate, recursive, schema, split_bytes, time_ordered, watch; did you mean 'compression'?
     "#]]
     .assert_eq(&(problems.join("\n") + "\n"));
 }

@@ -63,9 +63,7 @@ impl TextSplit {
         has_row_ends: bool,
     ) -> Result<TextSplit> {
         let framing = match &settings.format {
-            Format::Csv { options, .. } if options.quoted_newlines => {
-                Framing::QuotedCsv { delimiter: options.delimiter }
-            }
+            Format::Csv { options, .. } if options.quoted_newlines => Framing::QuotedCsv(options.syntax),
             #[cfg(feature = "schemas")]
             Format::Protobuf(_) => Framing::Delimited,
             format if format.has_frames() => Framing::Frames,

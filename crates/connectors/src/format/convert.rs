@@ -175,7 +175,7 @@ mod tests {
         let schema = columns(&["s STRING", "n INT", "a ARRAY<INT>"]);
         let with = |conversion, null: Option<&str>| {
             let options = csv::CsvOptions {
-                delimiter: b',',
+                syntax: csv::CsvSyntax::default(),
                 null: null.map(str::to_owned),
                 conversion,
                 quoted_newlines: true,

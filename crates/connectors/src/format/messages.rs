@@ -114,7 +114,7 @@ impl ReadFormat {
         let word = settings.choice("format", READ);
         let format = match word {
             Some("csv") => ReadFormat::Csv(csv::CsvOptions {
-                delimiter: csv::read_delimiter(settings, "delimiter").unwrap_or(b','),
+                syntax: csv::read_syntax(settings),
                 null: settings.text("null"),
                 conversion: Conversion::read(settings),
                 quoted_newlines: false,

@@ -1,5 +1,5 @@
 //! How a sink spells values in JSON and CSV where its readers want another text than the usual one: the
-//! settings `timestamps`, `delimiter`, `null` and `item_delimiter`. Sinks get their text encoders here. It
+//! settings `timestamps`, `null` and those of the syntax of CSV. Sinks get their text encoders here. It
 //! must not know where the bytes go.
 
 use std::collections::BTreeMap;
@@ -74,10 +74,8 @@ impl Spelling {
     pub fn read(settings: &Settings<'_>, format: &str) -> Spelling {
         let mut spelling = Spelling::default();
         if format == "csv" {
-            let delimiter = csv::read_delimiter(settings, "delimiter").unwrap_or(b',');
-            let item_delimiter = csv::read_delimiter(settings, "item_delimiter");
             let null = settings.text("null").unwrap_or_default();
-            spelling.marks = CsvMarks { delimiter, item_delimiter, null };
+            spelling.marks = CsvMarks { syntax: csv::read_syntax(settings), null };
         }
         if !matches!(format, "csv" | "json") || settings.nested("timestamps").is_none() {
             return spelling;

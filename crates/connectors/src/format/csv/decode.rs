@@ -9,7 +9,8 @@
 //!   RFC 3339 texts and whole numbers (epoch milliseconds). ARRAY and ROW cannot be read from CSV.
 //! - Every record must have as many fields as the header, or as the schema if there is no header.
 //! - With a [`Conversion`] the rules are Flink's: an empty field in a `STRING` is a text unless null is
-//!   named, a null text that is named counts in quotes too, and items of ARRAY and ROW are separated by `;`.
+//!   named, a null text that is named counts in quotes too, and items of ARRAY and ROW are separated, by
+//!   default by `;`.
 //! - A quote that is never closed makes only its own line a bad record.
 //! - Blank lines are skipped. But in a file with one column an empty line is a null, as PostgreSQL and
 //!   `encode.rs` write it: otherwise nulls would get lost on their way through a file. (If the column is NOT
@@ -22,7 +23,7 @@ use arrow_schema::{DataType, Schema, SchemaRef};
 use weir_core::Settings;
 use weir_operator_api::{OperatorError, Result};
 
-use super::record::{quoted_end, record_end};
+use super::CsvSyntax;
 use crate::format::column::ColumnBuilder;
 use crate::format::convert::{Conversion, read_time};
 use crate::format::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, Decode, DecodePosition, text, too_long};
@@ -35,8 +36,8 @@ const CODE_TOO_LONG: &str = "bad-record-too-long";
 /// How to read the text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CsvOptions {
-    /// Separator of fields.
-    pub delimiter: u8,
+    /// Which characters mean something.
+    pub syntax: CsvSyntax,
     /// The unquoted text that means null; the empty one when absent.
     pub null: Option<String>,
     /// What becomes of values that do not have the type of their column.
@@ -87,7 +88,7 @@ impl CsvOptions {
             }
             false => self.push(column, raw, self.conversion),
         };
-        let items = || raw.split(|byte| *byte == b';');
+        let items = || raw.split(|byte| *byte == self.syntax.item_delimiter.unwrap_or(b';'));
         match column {
             ColumnBuilder::List(lists) => {
                 items().try_for_each(|raw| item(&mut lists.items, raw))?;
@@ -163,7 +164,7 @@ impl Decoder {
         let mut names = Vec::new();
         for index in 0..self.fields.len() {
             let (range, is_quoted) = self.fields[index].clone();
-            let raw = unquote(&header[range], is_quoted, &mut self.unquoted);
+            let raw = self.options.syntax.text(&header[range], is_quoted, &mut self.unquoted);
             names.push(String::from_utf8_lossy(raw).trim().to_owned());
         }
         for (index, field) in self.schema.fields().iter().enumerate() {
@@ -205,6 +206,9 @@ impl Decoder {
 
     /// Whether a line contains no record.
     fn is_blank(&self, record: &[u8]) -> bool {
+        if self.options.syntax.is_comment(record) {
+            return true;
+        }
         if self.field_count == 1 {
             let is_null = self.options.null().is_empty()
                 && self.schema.fields().iter().all(|field| field.is_nullable());
@@ -212,12 +216,12 @@ impl Decoder {
         }
         // Most records begin with something else.
         record.first().is_none_or(u8::is_ascii_whitespace)
-            && record.iter().all(|byte| byte.is_ascii_whitespace() && *byte != self.options.delimiter)
+            && record.iter().all(|byte| byte.is_ascii_whitespace() && *byte != self.options.syntax.delimiter)
     }
 
     fn record_end(&self, bytes: &[u8]) -> Option<usize> {
         if self.options.quoted_newlines {
-            record_end(bytes, self.options.delimiter)
+            self.options.syntax.record_end(bytes)
         } else {
             memchr::memchr(b'\n', bytes).map(|at| at + 1)
         }
@@ -226,11 +230,11 @@ impl Decoder {
     /// Splits a record into its fields.
     fn split_fields(&mut self, record: &[u8]) -> std::result::Result<(), &'static str> {
         self.fields.clear();
-        let delimiter = self.options.delimiter;
+        let (syntax, delimiter) = (self.options.syntax, self.options.syntax.delimiter);
         let mut at = 0;
         loop {
-            if record.get(at) == Some(&b'"') {
-                let end = quoted_end(record, at).ok_or("a quoted field is not closed")?;
+            if syntax.is_quoted(record, at) {
+                let end = syntax.quoted_end(record, at).ok_or("a quoted field is not closed")?;
                 self.fields.push((at + 1..end - 1, true));
                 match record.get(end) {
                     None => return Ok(()),
@@ -238,7 +242,7 @@ impl Decoder {
                     Some(_) => return Err("text follows the closing quote of a field"),
                 }
             } else {
-                let end = memchr::memchr(delimiter, &record[at..]).map_or(record.len(), |len| at + len);
+                let end = syntax.find([delimiter; 2], record, at).unwrap_or(record.len());
                 self.fields.push((at..end, false));
                 if end == record.len() {
                     return Ok(());
@@ -258,7 +262,7 @@ impl Decoder {
         for (index, column) in self.columns.iter_mut().enumerate() {
             let found = self.fields.get(self.field_numbers[index]);
             let (range, is_quoted) = found.cloned().unwrap_or_default();
-            let raw = unquote(&record[range], is_quoted, &mut self.unquoted);
+            let raw = self.options.syntax.text(&record[range], is_quoted, &mut self.unquoted);
             let field = self.schema.field(index);
             let conversion = self.options.conversion;
             let conversion = if field.is_nullable() { conversion } else { conversion.never_null() };
@@ -356,21 +360,6 @@ fn content(record: &[u8]) -> &[u8] {
     record.strip_suffix(b"\r").unwrap_or(record)
 }
 
-/// The text of a field. Uses `scratch` to replace double quotes by single ones.
-fn unquote<'a>(raw: &'a [u8], is_quoted: bool, scratch: &'a mut Vec<u8>) -> &'a [u8] {
-    if !is_quoted || memchr::memchr(b'"', raw).is_none() {
-        return raw;
-    }
-    scratch.clear();
-    let mut at = 0;
-    while let Some(found) = memchr::memchr(b'"', &raw[at..]) {
-        scratch.extend_from_slice(&raw[at..=at + found]);
-        at += found + 2;
-    }
-    scratch.extend_from_slice(&raw[at.min(raw.len())..]);
-    scratch
-}
-
 fn parse<T: std::str::FromStr>(raw: &[u8], expected: &'static str) -> std::result::Result<T, &'static str> {
     let text = std::str::from_utf8(raw.trim_ascii()).map_err(|_| expected)?;
     text.parse().map_err(|_| expected)
@@ -436,7 +425,7 @@ mod tests {
 
     use super::*;
     use crate::format::Encode;
-    use crate::format::csv::{Encoder, last_record_end};
+    use crate::format::csv::{CsvHeader, CsvMarks, Encoder};
 
     fn schema(columns: &[(&str, &str)]) -> SchemaRef {
         let fields = columns.iter().map(|(name, type_name)| {
@@ -447,7 +436,7 @@ mod tests {
 
     fn options() -> CsvOptions {
         CsvOptions {
-            delimiter: b',',
+            syntax: CsvSyntax::default(),
             null: None,
             conversion: Conversion::None,
             quoted_newlines: true,
@@ -510,13 +499,40 @@ mod tests {
         assert_eq!(decoder.set_header(b"x,x\n"), Err("the header has the column 'x' twice".to_owned()));
     }
 
+    #[test]
+    fn quotes_escapes_and_comments_are_those_of_the_settings() {
+        let read = |syntax: CsvSyntax, text: &str| {
+            let options = CsvOptions { syntax, conversion: Conversion::Flink, ..options() };
+            let columns = schema(&[("s", "STRING"), ("n", "ARRAY<INT>")]);
+            let (rows, bad) = decode(columns, format!("s,n\n{text}").as_bytes(), options);
+            let mut out = Vec::new();
+            Encoder::new(rows.schema_ref(), CsvHeader::None).rows(&rows, &mut out).expect("encodes");
+            (String::from_utf8(out).expect("text"), bad.len())
+        };
+        let (quote, escape, item_delimiter) = (Some(b'\''), Some(b'\\'), Some(b'|'));
+        let own = CsvSyntax { delimiter: b',', quote, escape, item_delimiter, has_comments: true };
+        let text = "# a,'open\n'it''s\\'',1|2\na\\,b\\tc\\\\,3\n";
+        assert_eq!(read(own, text), ("it's',\"[1, 2]\"\n\"a,b\tc\\\",[3]\n".to_owned(), 0));
+        let unquoted = CsvSyntax { quote: None, ..CsvSyntax::default() };
+        assert_eq!(read(unquoted, "\"a,1\n#,2\n"), ("\"\"\"a\",[1]\n#,[2]\n".to_owned(), 0));
+    }
+
+    fn syntax() -> impl Strategy<Value = CsvSyntax> {
+        (any::<bool>(), any::<bool>()).prop_map(|(has_escape, has_comments)| CsvSyntax {
+            escape: has_escape.then_some(b'a'),
+            has_comments,
+            ..CsvSyntax::default()
+        })
+    }
+
     proptest! {
         #[test]
         fn texts_survive_the_round_trip(
             rows in proptest::collection::vec(
-                (proptest::option::of("\\PC{0,4}|[,\"\r\na ]{0,6}"), any::<Option<f64>>()),
+                (proptest::option::of("\\PC{0,4}|[,\"\r\na n#]{0,6}"), any::<Option<f64>>()),
                 1..20,
             ),
+            syntax in syntax(),
         ) {
             let schema = schema(&[("s", "STRING"), ("f", "DOUBLE")]);
             let texts: arrow_array::StringArray = rows.iter().map(|row| row.0.clone()).collect();
@@ -524,10 +540,10 @@ mod tests {
             let batch =
                 RecordBatch::try_new(schema.clone(), vec![Arc::new(texts), Arc::new(floats)]).expect("fits");
             let mut out = Vec::new();
-            let mut encoder = Encoder::new(&schema, Default::default());
+            let mut encoder = Encoder::new(&schema, CsvHeader::Names).with(CsvMarks { syntax, null: String::new() });
             encoder.header(&mut out);
             encoder.rows(&batch, &mut out).expect("encodes");
-            let (decoded, bad) = decode(schema, &out, options());
+            let (decoded, bad) = decode(schema, &out, CsvOptions { syntax, ..options() });
             prop_assert_eq!(bad, Vec::<String>::new());
             prop_assert_eq!(decoded.column(0).as_string::<i32>(), batch.column(0).as_string::<i32>());
             let bits = |rows: &RecordBatch| -> Vec<Option<u64>> {
@@ -538,13 +554,18 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_decoded_or_refused(text in "[a,\"\r\n1.]{0,60}", at in 0usize..60, byte: u8) {
+        fn any_bytes_are_decoded_or_refused(
+            text in "[a,\"\r\n1.#]{0,60}",
+            at in 0usize..60,
+            byte: u8,
+            syntax in syntax(),
+        ) {
             let mut text = text.into_bytes();
             if let Some(changed) = text.get_mut(at) {
                 *changed = byte;
             }
-            let mut decoder =
-                Decoder::new(schema(&[("a", "STRING"), ("b", "DOUBLE")]), options()).expect("types fit");
+            let (schema, options) = (schema(&[("a", "STRING"), ("b", "DOUBLE")]), CsvOptions { syntax, ..options() });
+            let mut decoder = Decoder::new(schema, options).expect("types fit");
             let (mut position, mut bad) = (DecodePosition::default(), Vec::new());
             decoder.decode(&text, &mut position, usize::MAX, &mut bad).expect("decodes");
             prop_assert_eq!(position.at, text.len());
@@ -552,7 +573,7 @@ mod tests {
             prop_assert!(
                 batch.column(0).len() + bad.len() <= 1 + text.iter().filter(|byte| **byte == b'\n').count()
             );
-            if let Some(end) = last_record_end(&text, b',') {
+            if let Some(end) = syntax.last_record_end(&text) {
                 prop_assert_eq!(text[end - 1], b'\n');
             }
         }

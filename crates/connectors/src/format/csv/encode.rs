@@ -9,6 +9,7 @@ use arrow_array::RecordBatch;
 use arrow_schema::Schema;
 use weir_operator_api::Result;
 
+use super::CsvSyntax;
 use crate::format::Encode;
 use crate::format::messages::{EncodeMessages, Messages};
 use crate::format::text::{TextColumn, TimeStyle, list_range};
@@ -24,20 +25,12 @@ pub enum CsvHeader {
 }
 
 /// What separates values, and what stands for null.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CsvMarks {
-    /// Separates fields.
-    pub delimiter: u8,
-    /// Separates the items of an ARRAY or a ROW. Without it they are `[a, b]` and `(a, b)`.
-    pub item_delimiter: Option<u8>,
+    /// Without a delimiter of items, an ARRAY is `[a, b]` and a ROW `(a, b)`.
+    pub syntax: CsvSyntax,
     /// The text of null.
     pub null: String,
-}
-
-impl Default for CsvMarks {
-    fn default() -> Self {
-        CsvMarks { delimiter: b',', item_delimiter: None, null: String::new() }
-    }
 }
 
 /// Encodes rows of one schema as CSV.
@@ -64,12 +57,12 @@ impl Encoder {
     fn write(&mut self, rows: &RecordBatch, out: &mut Vec<u8>, mut ended: impl FnMut(usize)) -> Result<()> {
         let columns =
             rows.columns().iter().map(TextColumn::new).collect::<std::result::Result<Vec<_>, _>>()?;
-        // Another delimiter may be part of a number or a date.
-        let is_plain = self.marks.delimiter == b',';
+        // Another delimiter, or an escape, may be part of a number or a date.
+        let is_plain = self.marks.syntax.delimiter == b',' && self.marks.syntax.escape.is_none();
         for row in 0..rows.num_rows() {
             for (index, column) in columns.iter().enumerate() {
                 if index > 0 {
-                    out.push(self.marks.delimiter);
+                    out.push(self.marks.syntax.delimiter);
                 }
                 let is_nested = matches!(column, TextColumn::List(..) | TextColumn::Row(..));
                 match column {
@@ -97,7 +90,7 @@ impl Encode for Encoder {
         }
         for (index, name) in self.names.iter().enumerate() {
             if index > 0 {
-                out.push(self.marks.delimiter);
+                out.push(self.marks.syntax.delimiter);
             }
             self.marks.write_field(name.as_bytes(), out);
         }
@@ -120,36 +113,41 @@ impl EncodeMessages for Encoder {
 impl CsvMarks {
     fn write_items(&self, column: &TextColumn, row: usize, out: &mut Vec<u8>) {
         let mut item = |index: usize, column: &TextColumn, row: usize| {
-            out.extend(self.item_delimiter.filter(|_| index > 0));
+            out.extend(self.syntax.item_delimiter.filter(|_| index > 0));
             match column.is_null(row) {
                 true => out.extend_from_slice(self.null.as_bytes()),
                 false => column.write(row, TimeStyle::Rfc3339, out),
             }
         };
         match column {
-            TextColumn::List(array, items) if self.item_delimiter.is_some() => {
+            TextColumn::List(array, items) if self.syntax.item_delimiter.is_some() => {
                 list_range(array, row).enumerate().for_each(|(index, at)| item(index, items, at));
             }
-            TextColumn::Row(_, fields) if self.item_delimiter.is_some() => {
+            TextColumn::Row(_, fields) if self.syntax.item_delimiter.is_some() => {
                 fields.iter().enumerate().for_each(|(index, (_, field))| item(index, field, row));
             }
             _ => item(0, column, row),
         }
     }
 
+    /// Without quotes and without an escape a field is written as it is, whatever it holds.
     fn write_field(&self, field: &[u8], out: &mut Vec<u8>) {
-        let is_mark = |byte: &u8| *byte == self.delimiter || matches!(byte, b'"' | b'\n' | b'\r');
-        if !field.is_empty() && field != self.null.as_bytes() && !field.iter().any(is_mark) {
+        let CsvSyntax { delimiter, quote, escape, .. } = self.syntax;
+        let is_own = |byte: u8| Some(byte) == quote || Some(byte) == escape;
+        let is_mark = |byte: u8| byte == delimiter || matches!(byte, b'\n' | b'\r') || is_own(byte);
+        let is_text = !field.is_empty() && field != self.null.as_bytes() && !self.syntax.is_comment(field);
+        if is_text && !field.iter().copied().any(is_mark) {
             out.extend_from_slice(field);
             return;
         }
-        out.push(b'"');
-        for byte in field {
-            if *byte == b'"' {
-                out.push(b'"');
+        out.extend(quote);
+        for byte in field.iter().copied() {
+            match quote {
+                Some(_) => out.extend(is_own(byte).then_some(byte)),
+                None => out.extend(escape.filter(|_| is_mark(byte))),
             }
-            out.push(*byte);
+            out.push(byte);
         }
-        out.push(b'"');
+        out.extend(quote);
     }
 }

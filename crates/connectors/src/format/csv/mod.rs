@@ -9,16 +9,35 @@ use weir_core::Settings;
 
 pub use decode::{CsvOptions, Decoder};
 pub use encode::{CsvHeader, CsvMarks, Encoder};
-pub use record::{blank_lines, last_record_end};
+pub use record::{CsvSyntax, blank_lines};
 
-/// Reads a setting that separates fields; `None` if it is not given, or after recording a problem.
-pub fn read_delimiter(settings: &Settings<'_>, field: &str) -> Option<u8> {
+/// The settings that make a [`CsvSyntax`].
+pub const SYNTAX_FIELDS: [&str; 5] = ["delimiter", "quote", "escape", "item_delimiter", "comments"];
+
+/// Reads which characters mean something. After recording a problem a setting has its default.
+pub fn read_syntax(settings: &Settings<'_>) -> CsvSyntax {
+    let has_no_quote = settings.text("quote").is_some_and(|quote| quote == "none");
+    let syntax = CsvSyntax {
+        delimiter: read_character(settings, "delimiter").unwrap_or(b','),
+        quote: (!has_no_quote).then(|| read_character(settings, "quote").unwrap_or(b'"')),
+        escape: read_character(settings, "escape"),
+        item_delimiter: read_character(settings, "item_delimiter"),
+        has_comments: settings.boolean("comments").unwrap_or(false),
+    };
+    if [syntax.quote, syntax.escape].contains(&Some(syntax.delimiter)) {
+        settings.problem("delimiter", "expected another character than that of quotes and of escapes");
+        return CsvSyntax::default();
+    }
+    // Within quotes a quote is its own escape anyway.
+    CsvSyntax { escape: syntax.escape.filter(|_| syntax.escape != syntax.quote), ..syntax }
+}
+
+fn read_character(settings: &Settings<'_>, field: &str) -> Option<u8> {
     match settings.text(field)?.as_bytes() {
         b"\\t" => Some(b'\t'),
-        [byte] if byte.is_ascii() && !matches!(byte, b'"' | b'\n' | b'\r') => Some(*byte),
+        [byte] if byte.is_ascii() && !matches!(byte, b'\n' | b'\r') => Some(*byte),
         _ => {
-            settings
-                .problem(field, "expected one ASCII character (\\t for a tab) that is no quote or line end");
+            settings.problem(field, "expected one ASCII character (\\t for a tab) that is no line end");
             None
         }
     }

@@ -1,45 +1,128 @@
-//! Finds the ends of CSV records (pure). The decoder uses it, and readers that cut files into blocks.
+//! Finds the ends of CSV records and fields (pure). The decoder uses it, and readers that cut files into
+//! blocks.
 //!
 //! A quote opens a quoted field only at the start of a field. Within it, two quotes mean one, and line ends
 //! belong to the field. Anywhere else a quote is an ordinary character.
 
-/// The offset after the first record of `bytes`, with its line end.
-///
-/// **Shapes**: `None` when the bytes end inside the record: without a line end, or inside quotes.
-pub(super) fn record_end(bytes: &[u8], delimiter: u8) -> Option<usize> {
-    let mut at = 0;
-    loop {
-        // At the start of a field.
-        if bytes.get(at) == Some(&b'"') {
-            at = quoted_end(bytes, at)?;
-        }
-        at += memchr::memchr2(delimiter, b'\n', &bytes[at..])?;
-        at += 1;
-        if bytes[at - 1] == b'\n' {
-            return Some(at);
+/// The characters that mean something in CSV.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CsvSyntax {
+    /// Separates fields.
+    pub delimiter: u8,
+    /// Encloses a field.
+    pub quote: Option<u8>,
+    /// Makes the next character an ordinary one, within quotes and without.
+    pub escape: Option<u8>,
+    /// Separates the items of an ARRAY or a ROW.
+    pub item_delimiter: Option<u8>,
+    /// Whether a line that begins with `#` is no record.
+    pub has_comments: bool,
+}
+
+impl Default for CsvSyntax {
+    fn default() -> Self {
+        CsvSyntax {
+            delimiter: b',',
+            quote: Some(b'"'),
+            escape: None,
+            item_delimiter: None,
+            has_comments: false,
         }
     }
 }
 
-/// The offset after the closing quote of the field whose opening quote is at `at`.
-pub(super) fn quoted_end(bytes: &[u8], at: usize) -> Option<usize> {
-    let mut at = at + 1;
-    loop {
-        at += memchr::memchr(b'"', &bytes[at..])? + 1;
-        if bytes.get(at) != Some(&b'"') {
-            return Some(at);
+impl CsvSyntax {
+    /// The offset of the first of two characters, from `at` on, that is not escaped.
+    pub(super) fn find(self, [one, other]: [u8; 2], bytes: &[u8], mut at: usize) -> Option<usize> {
+        let Some(escape) = self.escape else {
+            return memchr::memchr2(one, other, &bytes[at..]).map(|len| at + len);
+        };
+        loop {
+            at += memchr::memchr3(one, other, escape, bytes.get(at..)?)?;
+            if bytes[at] != escape {
+                return Some(at);
+            }
+            at += 2;
         }
-        at += 1;
     }
-}
 
-/// The offset after the last whole record of `bytes`; `None` if there is none. `bytes` begin with a record.
-pub fn last_record_end(bytes: &[u8], delimiter: u8) -> Option<usize> {
-    let mut end = 0;
-    while let Some(len) = record_end(&bytes[end..], delimiter) {
-        end += len;
+    /// Whether the field that begins at `at` is quoted.
+    pub(super) fn is_quoted(self, bytes: &[u8], at: usize) -> bool {
+        self.quote.is_some() && bytes.get(at) == self.quote.as_ref()
     }
-    (end > 0).then_some(end)
+
+    /// Whether `bytes` begin with a comment.
+    pub(super) fn is_comment(self, bytes: &[u8]) -> bool {
+        self.has_comments && bytes.iter().find(|byte| **byte != b' ') == Some(&b'#')
+    }
+
+    /// The offset after the first record of `bytes`, with its line end.
+    ///
+    /// **Shapes**: `None` when the bytes end inside the record: without a line end, or inside quotes.
+    pub(super) fn record_end(self, bytes: &[u8]) -> Option<usize> {
+        if self.is_comment(bytes) {
+            return memchr::memchr(b'\n', bytes).map(|at| at + 1);
+        }
+        let mut at = 0;
+        loop {
+            // At the start of a field.
+            if self.is_quoted(bytes, at) {
+                at = self.quoted_end(bytes, at)?;
+            }
+            at = self.find([self.delimiter, b'\n'], bytes, at)? + 1;
+            if bytes[at - 1] == b'\n' {
+                return Some(at);
+            }
+        }
+    }
+
+    /// The offset after the closing quote of the field whose opening quote is at `at`.
+    pub(super) fn quoted_end(self, bytes: &[u8], at: usize) -> Option<usize> {
+        let (quote, mut at) = (bytes[at], at + 1);
+        loop {
+            at = self.find([quote; 2], bytes, at)? + 1;
+            if bytes.get(at) != Some(&quote) {
+                return Some(at);
+            }
+            at += 1;
+        }
+    }
+
+    /// The offset after the last whole record of `bytes`; `None` if there is none. `bytes` begin with a
+    /// record.
+    pub fn last_record_end(self, bytes: &[u8]) -> Option<usize> {
+        let mut end = 0;
+        while let Some(len) = self.record_end(&bytes[end..]) {
+            end += len;
+        }
+        (end > 0).then_some(end)
+    }
+
+    /// The text of a field. Uses `scratch` to replace double quotes by single ones, and escapes by what they
+    /// stand for.
+    pub(super) fn text<'a>(self, raw: &'a [u8], is_quoted: bool, scratch: &'a mut Vec<u8>) -> &'a [u8] {
+        let quote = self.quote.filter(|_| is_quoted);
+        let Some((one, other)) = quote.or(self.escape).zip(self.escape.or(quote)) else { return raw };
+        scratch.clear();
+        let mut at = 0;
+        while let Some(len) = memchr::memchr2(one, other, &raw[at..]).filter(|len| at + len + 1 < raw.len()) {
+            scratch.extend_from_slice(&raw[at..at + len]);
+            at += len + 2;
+            scratch.push(match raw[at - 1] {
+                same if same == raw[at - 2] => same,
+                b'n' => b'\n',
+                b'r' => b'\r',
+                b't' => b'\t',
+                b'0' => 0,
+                other => other,
+            });
+        }
+        if at == 0 {
+            return raw;
+        }
+        scratch.extend_from_slice(&raw[at..]);
+        scratch
+    }
 }
 
 /// Bytes and number of the blank lines at the beginning of `bytes`. White space without a line end does not
