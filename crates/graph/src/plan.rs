@@ -43,6 +43,16 @@ pub struct Vertex {
     pub operators: Vec<PlannedOperator>,
 }
 
+impl Vertex {
+    /// Whether its rows are to be late as if a watermark followed each of them.
+    pub fn has_watermark_per_row(&self) -> bool {
+        self.operators.iter().filter(|operator| operator.kind == "watermark").any(|operator| {
+            let per_row = operator.settings.get("per_row");
+            per_row == Some(&Value::Bool(true)) || per_row.and_then(Value::as_text) == Some("true")
+        })
+    }
+}
+
 /// Which part of an operator a planned operator is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Phase {

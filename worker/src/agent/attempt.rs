@@ -746,7 +746,9 @@ impl<'a> ChannelWiring<'a> {
             let first = task.subtask.index();
             let partitioner =
                 Partitioner::new(&edge.partitioning, channels.len(), plan.options.key_group_count, first);
-            writers.insert(edge.id, EdgeWriter::new(partitioner, channels, options));
+            let writer = EdgeWriter::new(partitioner, channels, options);
+            let is_exact = plan.vertices[task.vertex.index()].has_watermark_per_row();
+            writers.insert(edge.id, if is_exact { writer.keeping_rows_late() } else { writer });
         }
         Ok(writers)
     }

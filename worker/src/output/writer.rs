@@ -3,7 +3,8 @@
 //!
 //! A watermark never overtakes rows. It may be sent after rows that came later: that only delays it, which is
 //! always correct. Rows and watermark are sent when the batch is full, when the oldest of them has waited
-//! `flush_interval`, and before any other element (idle, barrier, end).
+//! `flush_interval`, and before any other element (idle, barrier, end). Behind watermarks `per_row` they are
+//! also sent before a row that the watermark makes late.
 
 use std::time::Duration;
 
@@ -50,6 +51,7 @@ struct PendingBatch {
 pub struct EdgeWriter {
     partitioner: Partitioner,
     options: WriterOptions,
+    keeps_rows_late: bool,
     channels: Vec<ChannelSender>,
     pending: Vec<PendingBatch>,
     /// Elements to send, in order, with their channels. Empty between calls.
@@ -61,7 +63,13 @@ impl EdgeWriter {
     /// Sends to `channels`, one per target of the partitioner.
     pub fn new(partitioner: Partitioner, channels: Vec<ChannelSender>, options: WriterOptions) -> Self {
         let pending = channels.iter().map(|_| PendingBatch::default()).collect();
-        EdgeWriter { partitioner, options, channels, pending, ready: Vec::new(), deadline: None }
+        let (ready, deadline) = (Vec::new(), None);
+        EdgeWriter { partitioner, options, keeps_rows_late: false, channels, pending, ready, deadline }
+    }
+
+    /// The same, where no row may overtake a watermark that makes it late.
+    pub fn keeping_rows_late(self) -> Self {
+        EdgeWriter { keeps_rows_late: true, ..self }
     }
 
     /// Takes an element at `now` (monotonic) and sends what is due. Waits for credit, until `overtake_timer`
@@ -134,13 +142,20 @@ impl EdgeWriter {
     }
 
     fn add_rows(&mut self, batch: Batch, now: Duration) -> Result<(), OperatorError> {
-        let EdgeWriter { partitioner, options, pending, ready, .. } = self;
+        let EdgeWriter { partitioner, options, keeps_rows_late, pending, ready, .. } = self;
         let mut failed = None;
         let origin_us = batch.origin_us;
         partitioner.split(batch.records, |target, records| {
             let pending = &mut pending[target];
             let part = Batch::new(records, origin_us);
             let bytes = part.size_bytes();
+            if *keeps_rows_late
+                && pending.makes_late(&part)
+                && let Err(error) = pending.take(target, ready)
+            {
+                failed = Some(error);
+                return;
+            }
             if bytes > SENT_BYTES_MAX {
                 failed = pending.take(target, ready).err();
                 return send_parts(part, bytes, &mut |part| ready.push((target, StreamElement::Batch(part))));
@@ -206,6 +221,12 @@ fn send_parts(batch: Batch, bytes: usize, send: &mut impl FnMut(Batch)) {
 }
 
 impl PendingBatch {
+    /// Whether the watermark that waits has passed one of these rows.
+    fn makes_late(&self, part: &Batch) -> bool {
+        let Some(EventTime(watermark)) = self.watermark else { return false };
+        part.event_times().is_some_and(|times| times.values().iter().any(|time| *time <= watermark))
+    }
+
     fn add(&mut self, part: Batch, bytes: usize, now: Duration) {
         self.since.get_or_insert(now);
         self.origin_us =

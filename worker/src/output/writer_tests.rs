@@ -7,6 +7,7 @@ use arrow_array::types::Int64Type;
 use arrow_array::{ArrayRef, Int64Array};
 use futures::FutureExt;
 use proptest::prelude::*;
+use weir_core::batch::{EventTimeArray, event_time_type, with_event_time};
 use weir_core::{EdgeId, SubtaskIndex};
 use weir_graph::Partitioning;
 
@@ -170,4 +171,30 @@ fn last_time_before_the_end_is_not_swallowed_by_the_end() {
         }
         assert_eq!(watermarks, [EventTime(7), EventTime::MAX]);
     }
+}
+
+#[test]
+fn late_row_stays_behind_its_watermark_and_other_rows_are_still_gathered() {
+    let timed = |time: i64| {
+        let times = EventTimeArray::from(vec![time]).with_data_type(event_time_type());
+        let records = RecordBatch::try_from_iter([("t", Arc::new(times) as ArrayRef)]).expect("one column");
+        let schema = with_event_time(&records.schema(), Some("t"));
+        StreamElement::Batch(Batch::new(records.with_schema(schema).expect("the same column"), 0))
+    };
+    let options = WriterOptions { batch_rows: 100, flush_interval: Duration::from_millis(5) };
+    let (writer, mut gates) = writer(1, options);
+    let mut writer = writer.keeping_rows_late();
+    let watermark = |time| StreamElement::Watermark(EventTime(time));
+    for element in [timed(9), watermark(4), timed(5), watermark(6), timed(6), watermark(i64::MAX)] {
+        now_or_never(writer.write(element, Duration::ZERO, None));
+    }
+    let mut found = Vec::new();
+    while let Some(received) = gates[0].try_next().expect("no channel breaks") {
+        found.push(match received.element {
+            StreamElement::Batch(batch) => format!("{} rows", batch.num_rows()),
+            StreamElement::Watermark(EventTime(time)) => format!("watermark {}", time.min(99)),
+            other => format!("{other:?}"),
+        });
+    }
+    assert_eq!(found, ["2 rows", "watermark 6", "1 rows", "watermark 99"]);
 }
