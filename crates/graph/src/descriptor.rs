@@ -272,6 +272,8 @@ pub const KINDS: &[&str] = &[
     "watermark",
     "shift_time",
     "processing_time",
+    "current_watermark",
+    "random",
     "window_assign",
     "window",
     "window_join",
@@ -331,7 +333,7 @@ fn window_top_n(settings: &Settings<'_>) -> WindowTopN {
     WindowTopN {
         partition: columns(settings, "partition", false),
         order_by: columns(settings, "order_by", true),
-        limit: settings.integer("limit", 1..=1_000_000).unwrap_or(1),
+        limit: settings.integer("limit", 1..=1 << 40).unwrap_or(1),
         rank: window_rank(settings),
         rank_column: settings.text("rank_column"),
     }

@@ -1,7 +1,8 @@
 //! Settings and schemas of the operators that give rows another event time: `window_assign`, `shift_time` and
-//! `processing_time` (pure). The planner and the operators both use them.
+//! `processing_time`; and of `current_watermark` and `random`, which also add what no expression can compute
+//! from a row (pure). The planner and the operators both use them.
 
-use arrow_schema::{Field, Schema, SchemaRef};
+use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use weir_core::Settings;
 use weir_core::batch::{EVENT_TIME_KEY, event_time_type, with_event_time};
 use weir_core::settings::nearest;
@@ -19,6 +20,10 @@ pub enum TimeOperator {
     Shift(ShiftTime),
     /// `processing_time`: adds the wall clock.
     Processing(ProcessingTime),
+    /// `current_watermark`: adds, under this name, the time before which rows are late.
+    Watermark(String),
+    /// `random`: adds 16 random bytes under this name.
+    Random(String),
 }
 
 /// Settings of `shift_time`.
@@ -51,7 +56,7 @@ pub struct ProcessingTime {
 }
 
 impl TimeOperator {
-    /// Reads the settings of one of the three kinds; `None` when `kind` is another one.
+    /// Reads the settings of one of these kinds; `None` when `kind` is another one.
     pub(crate) fn read(kind: &str, settings: &Settings<'_>) -> Option<TimeOperator> {
         Some(match kind {
             "window_assign" => {
@@ -62,13 +67,15 @@ impl TimeOperator {
                 column: settings.required_text("column"),
                 is_event_time: settings.boolean("event_time").unwrap_or(true),
             }),
+            "current_watermark" => TimeOperator::Watermark(settings.required_text("column")),
+            "random" => TimeOperator::Random(settings.required_text("column")),
             _ => return None,
         })
     }
 
     /// Whether it reads the event time of its input.
     pub fn needs_event_time(&self) -> bool {
-        !matches!(self, TimeOperator::Processing(_))
+        !matches!(self, TimeOperator::Processing(_) | TimeOperator::Random(_))
     }
 
     /// The columns that it computes. The last one is the new event time, if there is a new one.
@@ -76,7 +83,9 @@ impl TimeOperator {
         match self {
             TimeOperator::WindowAssign(_) => vec![WINDOW_START, WINDOW_END, WINDOW_TIME],
             TimeOperator::Shift(ShiftTime { column, .. })
-            | TimeOperator::Processing(ProcessingTime { column, .. }) => vec![column],
+            | TimeOperator::Processing(ProcessingTime { column, .. })
+            | TimeOperator::Watermark(column)
+            | TimeOperator::Random(column) => vec![column],
         }
     }
 
@@ -88,7 +97,10 @@ impl TimeOperator {
         let mut fields: Vec<Field> = input.fields().iter().map(|field| field.as_ref().clone()).collect();
         let computed = self.columns();
         for name in &computed {
-            let field = Field::new(*name, event_time_type(), false);
+            let field = match self {
+                TimeOperator::Random(_) => Field::new(*name, DataType::Binary, false),
+                _ => Field::new(*name, event_time_type(), matches!(self, TimeOperator::Watermark(_))),
+            };
             match input.index_of(name) {
                 Ok(index) => fields[index] = field,
                 Err(_) => fields.push(field),
@@ -96,7 +108,9 @@ impl TimeOperator {
         }
         let old = input.metadata().get(EVENT_TIME_KEY).map(String::as_str);
         let event_time = match self {
-            TimeOperator::Processing(ProcessingTime { column, is_event_time: false }) => {
+            TimeOperator::Processing(ProcessingTime { column, is_event_time: false })
+            | TimeOperator::Watermark(column)
+            | TimeOperator::Random(column) => {
                 if old == Some(column.as_str()) {
                     return Err(format!("'{column}' is the event time of the input; choose another name"));
                 }

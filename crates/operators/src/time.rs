@@ -1,5 +1,5 @@
-//! The operators that add columns of time to rows: `window_assign`, `shift_time` and `processing_time`. Built
-//! by `create`. None of them keeps rows.
+//! The operators that add columns of time to rows: `window_assign`, `shift_time`, `processing_time` and
+//! `current_watermark`; and `random`. Built by `create`. None of them keeps rows.
 
 use std::sync::Arc;
 
@@ -10,7 +10,9 @@ use weir_core::batch::{EventTimeArray, event_time_type};
 use weir_graph::time::TimeOperator;
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Result};
 
+mod current_watermark;
 mod processing;
+mod random;
 mod shift;
 mod window_assign;
 
@@ -26,6 +28,8 @@ pub fn create(time: &TimeOperator, context: &OperatorContext) -> Result<Box<dyn 
         TimeOperator::Processing(processing) => {
             Box::new(processing::ProcessingClock::new(processing, columns, context))
         }
+        TimeOperator::Watermark(_) => Box::new(current_watermark::CurrentWatermark::new(columns)),
+        TimeOperator::Random(_) => Box::new(random::RandomBytes::new(columns, context)),
     })
 }
 
@@ -38,12 +42,16 @@ struct TimeColumns {
 
 impl TimeColumns {
     fn add<const N: usize>(&self, rows: &RecordBatch, times: [Vec<i64>; N]) -> Result<RecordBatch> {
+        let column = |times| Arc::new(EventTimeArray::from(times).with_data_type(event_time_type())) as _;
+        self.put(rows, times.map(column))
+    }
+
+    fn put<const N: usize>(&self, rows: &RecordBatch, computed: [ArrayRef; N]) -> Result<RecordBatch> {
         let mut columns = rows.columns().to_vec();
-        for (place, times) in self.places.iter().zip(times) {
-            let times: ArrayRef = Arc::new(EventTimeArray::from(times).with_data_type(event_time_type()));
+        for (place, values) in self.places.iter().zip(computed) {
             match columns.get_mut(*place) {
-                Some(replaced) => *replaced = times,
-                None => columns.push(times),
+                Some(replaced) => *replaced = values,
+                None => columns.push(values),
             }
         }
         Ok(RecordBatch::try_new(self.output.clone(), columns)?)

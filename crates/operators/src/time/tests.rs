@@ -151,6 +151,47 @@ fn processing_time_as_a_value_leaves_event_time_alone() {
     .assert_eq(&runner.run("rows 1\nwm 5\nclock 1\nidle"));
 }
 
+#[test]
+fn current_watermark_is_null_at_first_and_goes_on_after_a_restore() {
+    let time = TimeOperator::Watermark("mark".to_owned());
+    let mut transcript = runner_with_clock(&time, 100).0.run("rows 7\nwm 4.999999\nrows 3");
+    let (mut restored, _) = runner_with_clock(&time, 100);
+    restored.restore(Vec::new(), EventTime(6 * SECOND - 1)).expect("it has no tables");
+    transcript += &restored.run("rows 2");
+    expect![[r#"
+        > rows 7
+          main (t* mark)
+          main 7 -
+        > wm 4.999999
+          wm 4.999999
+        > rows 3
+          main 3 5
+        > rows 2
+          main (t* mark)
+          main 2 6
+    "#]]
+    .assert_eq(&transcript);
+}
+
+#[test]
+fn random_bytes_differ_between_rows_and_between_subtasks_that_start_together() {
+    let (time, input) = (TimeOperator::Random("bytes".to_owned()), schema(INPUT));
+    let mut seen = std::collections::BTreeSet::new();
+    for subtask in 0..3 {
+        let output = time.output_schema(&input).expect("the name is free");
+        let (mut context, clock) = context(vec![input.clone()], output);
+        context.subtask = weir_core::SubtaskIndex(subtask);
+        let mut runner = Runner::new(super::create(&time, &context).expect("planned"), &context, clock);
+        let times = EventTimeArray::from(vec![0; 50]).with_data_type(event_time_type());
+        let records = RecordBatch::try_new(input.clone(), vec![Arc::new(times)]).expect("one column");
+        runner.batch(0, Batch::new(records, 0));
+        for batch in runner.recorder.batches(OutputTag::Main) {
+            seen.extend(batch.column(1).as_binary::<i32>().iter().flatten().map(<[u8]>::to_vec));
+        }
+    }
+    assert_eq!(seen.len(), 150);
+}
+
 fn window() -> impl Strategy<Value = WindowSpec> {
     (1i64..12, 1i64..12, 0i64..30, 0..3).prop_map(|(a, b, offset, kind)| match kind {
         0 => WindowSpec::Tumble { size: a, offset },
