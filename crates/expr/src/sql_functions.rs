@@ -14,6 +14,7 @@ mod encoding;
 mod json;
 mod json_path;
 mod math;
+mod random;
 mod regexp;
 mod text;
 mod text_of;
@@ -46,6 +47,7 @@ pub(crate) fn all() -> impl Iterator<Item = Arc<ScalarUDF>> {
         encoding::KERNELS,
         json::KERNELS,
         math::KERNELS,
+        random::KERNELS,
         regexp::KERNELS,
         text::KERNELS,
         text_of::KERNELS,

@@ -11,13 +11,13 @@ use arrow::array::{DynComparator, make_comparator};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
-use arrow_array::{Array, ArrayRef, Int64Array, ListArray, StructArray, UInt32Array};
-use arrow_schema::{DataType, Field, SortOptions};
+use arrow_array::{Array, ArrayRef, Int32Array, Int64Array, ListArray, StructArray, UInt32Array};
+use arrow_schema::{DataType, Field, Fields, SortOptions};
 use arrow_select::interleave::interleave;
 use arrow_select::take::take;
 use datafusion_common::{Result, exec_err};
 use datafusion_expr::ReturnFieldArgs;
-use weir_core::data_type::{map_of, map_value};
+use weir_core::data_type::map_of;
 
 use super::Takes::{Any, List, Long, More, Text};
 use super::call::Call;
@@ -36,13 +36,27 @@ pub(super) const KERNELS: &[Kernel] = &[
     Kernel(
         "sql_map",
         &[List, List],
-        Gives::Derived(|call| Some(map_of(item_at(call, 1)?))),
+        Gives::Derived(|call| Some(map_type(item_at(call, 0)?, item_at(call, 1)?))),
         Nulls::Also,
         map,
     ),
+    Kernel(
+        "sql_multiset",
+        &[List],
+        Gives::Derived(|call| Some(map_type(item_at(call, 0)?, DataType::Int32))),
+        Nulls::Own,
+        multiset,
+    ),
+    Kernel(
+        "sql_multiset_items",
+        &[List],
+        Gives::Derived(|call| entry_at(call, 0).map(list_of)),
+        Nulls::Strict,
+        multiset_items,
+    ),
     Kernel("sql_item", &[List, Long], Gives::Derived(|call| item_at(call, 0)), Nulls::Also, item),
     Kernel("sql_only_item", &[List], Gives::Derived(|call| item_at(call, 0)), Nulls::Also, only_item),
-    Kernel("sql_map_get", &[List, Text], Gives::Derived(value_type), Nulls::Also, map_get),
+    Kernel("sql_map_get", &[List, Any], Gives::Derived(|call| entry_at(call, 1)), Nulls::Also, map_get),
     Kernel("sql_map_part", &[List, Long, Text], Gives::Named, Nulls::Strict, map_part),
     Kernel("sql_cardinality", &[List], Gives::Int, Nulls::Strict, |call| {
         let lists = Lists::of(call, 0);
@@ -107,8 +121,21 @@ fn item_at(call: &ReturnFieldArgs<'_>, index: usize) -> Option<DataType> {
     }
 }
 
-fn value_type(call: &ReturnFieldArgs<'_>) -> Option<DataType> {
-    map_value(&type_at(call, 0)?).cloned()
+/// The type of the keys (0) or of the values (1) of the first argument.
+fn entry_at(call: &ReturnFieldArgs<'_>, part: usize) -> Option<DataType> {
+    match item_at(call, 0)? {
+        DataType::Struct(parts) if parts.len() == 2 => Some(parts[part].data_type().clone()),
+        _ => None,
+    }
+}
+
+/// Formats know only maps whose keys are texts. To them any other is an array of rows.
+fn map_type(key: DataType, value: DataType) -> DataType {
+    if key == DataType::Utf8 { map_of(value) } else { list_of(DataType::Struct(entry_fields(key, value))) }
+}
+
+fn entry_fields(key: DataType, value: DataType) -> Fields {
+    [Field::new("key", key, true), Field::new("value", value, true)].into_iter().collect()
 }
 
 fn field_type(call: &ReturnFieldArgs<'_>) -> Option<DataType> {
@@ -244,9 +271,49 @@ fn map(call: &Call) -> Result<ArrayRef> {
 
 /// The items of maps.
 pub(super) fn entries(keys: ArrayRef, values: ArrayRef) -> Result<ArrayRef> {
-    let fields =
-        [Field::new("key", DataType::Utf8, true), Field::new("value", values.data_type().clone(), true)];
-    Ok(Arc::new(StructArray::try_new(fields.into_iter().collect(), vec![keys, values], None)?))
+    let fields = entry_fields(keys.data_type().clone(), values.data_type().clone());
+    Ok(Arc::new(StructArray::try_new(fields, vec![keys, values], None)?))
+}
+
+/// The distinct items of an array in ascending order, each with how often it is there. Null has none.
+fn multiset(call: &Call) -> Result<ArrayRef> {
+    let lists = Lists::of(call, 0);
+    let order = lists.order(SortOptions::default())?;
+    let (mut sorted, mut keys, mut counts) = (Vec::new(), Vec::new(), Vec::new());
+    let mut lengths = vec![0; call.rows];
+    for row in (0..call.rows).filter(|row| !lists.is_null(*row)) {
+        sorted.clear();
+        sorted.extend(lists.at(row));
+        sorted.sort_unstable_by(|a, b| order(*a, *b));
+        for equal in sorted.chunk_by(|a, b| order(*a, *b).is_eq()) {
+            keys.push(equal[0] as u32);
+            counts.push(equal.len() as i32);
+            lengths[row] += 1;
+        }
+    }
+    let keys = take(lists.items(), &UInt32Array::from(keys), None)?;
+    give_lists(call, lengths, entries(keys, Arc::new(Int32Array::from(counts)))?, None)
+}
+
+/// An array with each item of a multiset as often as it is there.
+fn multiset_items(call: &Call) -> Result<ArrayRef> {
+    let sets = Lists::of(call, 0);
+    let entries = sets.items().as_struct();
+    let Some(counts) = entries.column(1).as_primitive_opt::<Int32Type>() else {
+        return exec_err!("the counts of a multiset must be INT");
+    };
+    let (mut items, mut lengths) = (Vec::new(), vec![0; call.rows]);
+    for row in (0..call.rows).filter(|row| !call.is_null(*row)) {
+        for entry in sets.at(row) {
+            let count = if counts.is_valid(entry) { counts.value(entry).max(0) as usize } else { 0 };
+            if items.len() + count > SEQUENCE_ITEMS_MAX {
+                return exec_err!("a multiset cannot give more than {SEQUENCE_ITEMS_MAX} items");
+            }
+            items.extend(std::iter::repeat_n(entry as u32, count));
+            lengths[row] += count;
+        }
+    }
+    give_lists(call, lengths, take(entries.column(0), &UInt32Array::from(items), None)?, call.nulls.clone())
 }
 
 fn item(call: &Call) -> Result<ArrayRef> {
@@ -263,12 +330,11 @@ fn only_item(call: &Call) -> Result<ArrayRef> {
 }
 
 fn map_get(call: &Call) -> Result<ArrayRef> {
-    let (maps, sought) = (Lists::of(call, 0), call.text(1));
+    let (maps, (sought, step)) = (Lists::of(call, 0), call.argument(1));
     let entries = maps.items().as_struct();
-    let keys = entries.column(0).as_string::<i32>();
-    pick(call, entries.column(1), |row| {
-        maps.at(row).rfind(|entry| keys.is_valid(*entry) && keys.value(*entry) == sought.at(row))
-    })
+    let sought = arrow_cast::cast(sought, entries.column(0).data_type())?;
+    let order = make_comparator(entries.column(0), &sought, SortOptions::default())?;
+    pick(call, entries.column(1), |row| maps.at(row).rfind(|entry| order(*entry, row * step).is_eq()))
 }
 
 /// The keys (0), the values (1) or the entries (2) of maps, as arrays.

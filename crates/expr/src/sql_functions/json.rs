@@ -1,14 +1,18 @@
 //! Flink's functions that read and write JSON. The table of `sql_functions` lists them. What a query wants
 //! `ON EMPTY` and `ON ERROR` is the business of the caller, which asks `sql_json_outcome`.
 
+use std::sync::Arc;
+
+use arrow_array::builder::StringBuilder;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
 use arrow_schema::DataType;
 use base64::Engine;
 use datafusion_common::{DataFusionError, Result, exec_err};
 
-use super::Takes::{Any, More, Text};
+use super::Takes::{Any, List, More, Text};
 use super::call::Call;
+use super::collection::{Lists, give_lists, list_of};
 use super::json_path::{self, Path};
 use super::text::{give_parts, join, rewrite};
 use super::{Gives, Kernel, Nulls, collection, text_of};
@@ -76,7 +80,56 @@ pub(super) const KERNELS: &[Kernel] = &[
             Ok(Some(()))
         })
     }),
+    Kernel("sql_json_split", &[Text], Gives::Derived(|_| Some(list_of(DataType::Utf8))), Nulls::Also, split),
+    Kernel("sql_json_items", &[List], Gives::Text, Nulls::Own, of_items),
+    Kernel("sql_json_members", &[List], Gives::Text, Nulls::Own, of_members),
 ];
+
+/// The items of an array of JSON: strings without their quotes, others as JSON. Null if it is no array.
+fn split(call: &Call) -> Result<ArrayRef> {
+    let (texts, each) = (call.text(0), Path::parse("$[*]").map_err(DataFusionError::Execution)?);
+    let (mut items, mut found) = (StringBuilder::new(), Vec::new());
+    let (mut lengths, mut is_valid) = (Vec::new(), Vec::new());
+    for row in 0..call.rows {
+        let array = texts.get(row).and_then(json_path::whole).filter(|value| value.starts_with('['));
+        array.into_iter().for_each(|array| each.find(array, &mut found));
+        lengths.push(found.len());
+        is_valid.push(array.is_some());
+        for item in found.drain(..) {
+            items.append_option((item != "null").then(|| json_path::unquoted(item).unwrap_or(item.into())));
+        }
+    }
+    give_lists(call, lengths, Arc::new(items.finish()), Some(is_valid.into()))
+}
+
+/// The array of JSON with the texts of JSON that an array has. Null has none.
+fn of_items(call: &Call) -> Result<ArrayRef> {
+    let lists = Lists::of(call, 0);
+    let Some(items) = lists.items().as_string_opt::<i32>() else { return exec_err!("expected texts") };
+    call.give_texts(|row, out| {
+        array(lists.at(row).filter(|_| !lists.is_null(row)).map(|item| items.value(item)), out);
+        Ok(Some(()))
+    })
+}
+
+/// The object of the rows of an array, each a key and a text of JSON. One whose text is null is left out.
+fn of_members(call: &Call) -> Result<ArrayRef> {
+    let (lists, mut members) = (Lists::of(call, 0), Vec::new());
+    let part = |index: usize| lists.items().as_struct_opt()?.columns().get(index)?.as_string_opt::<i32>();
+    let (Some(keys), Some(values)) = (part(0), part(1)) else { return exec_err!("expected pairs of texts") };
+    call.give_texts(|row, out| {
+        for at in lists.at(row).filter(|at| !lists.is_null(row) && values.is_valid(*at)) {
+            let key = keys.is_valid(at).then(|| keys.value(at)).ok_or("a key of an object is null")?;
+            members.push((key, values.value(at)));
+        }
+        members.sort_unstable();
+        if let Some(pair) = members.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+            return Err(format!("an object cannot have the key '{}' twice", pair[0].0));
+        }
+        object(&mut members, out);
+        Ok(Some(()))
+    })
+}
 
 const FOUND: &str = "FOUND";
 const EMPTY: &str = "EMPTY";

@@ -1,15 +1,19 @@
-//! Functions of `DOUBLE`s as Java has them, where nothing fails, and the extremes of any values. The table of
-//! `sql_functions` lists them.
+//! Functions of `DOUBLE`s as Java has them, where nothing fails; percentiles; and the extremes of any values.
+//! The table of `sql_functions` lists them.
+
+use std::sync::Arc;
 
 use arrow::compute::kernels::cmp;
+use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
-use arrow_array::{ArrayRef, BooleanArray, Datum};
+use arrow_array::{ArrayRef, BooleanArray, Datum, Float64Array};
 use arrow_schema::ArrowError;
 use arrow_select::{nullif::nullif, zip::zip};
-use datafusion_common::{Result, exec_err};
+use datafusion_common::{DataFusionError, Result, exec_err};
 
-use super::Takes::{Any, Double, More, Text};
-use super::call::Call;
+use super::Takes::{Any, Double, List, More, Text};
+use super::call::{Call, Outcome};
+use super::collection::{Lists, give_lists};
 use super::{Gives, Kernel, Nulls};
 
 pub(super) const KERNELS: &[Kernel] = &[
@@ -21,6 +25,15 @@ pub(super) const KERNELS: &[Kernel] = &[
             Ok(Some(if exponent == 2.0 { base * base } else { base.powf(exponent) }))
         })
     }),
+    Kernel("sql_percentile", &[List, Double], Gives::Double, Nulls::Also, |call| {
+        let (lists, shares, mut own) = (Lists::of(call, 0), call.double(1), Vec::new());
+        let numbers = doubles(&lists)?;
+        call.give::<Float64Type>(|row| {
+            numbers[lists.at(row)].clone_into(&mut own);
+            percentile(&mut own, shares.at(row))
+        })
+    }),
+    Kernel("sql_percentiles", &[List, List], Gives::First, Nulls::Strict, percentiles),
     Kernel("sql_greatest", &[Any, More], Gives::First, Nulls::Strict, |call| extreme(call, cmp::gt)),
     Kernel("sql_least", &[Any, More], Gives::First, Nulls::Strict, |call| extreme(call, cmp::lt)),
 ];
@@ -53,6 +66,45 @@ fn math(call: &Call) -> Result<ArrayRef> {
     };
     let numbers = call.double(0);
     call.give::<Float64Type>(|row| Ok(Some(function(numbers.at(row)))))
+}
+
+/// The value below which this share of the numbers lies. Between two of them it is on the line that joins
+/// them. The numbers get another order.
+fn percentile(numbers: &mut [f64], share: f64) -> Outcome<f64> {
+    if !(0.0..=1.0).contains(&share) {
+        return Err(format!("the share of a percentile is from 0 to 1, not {share}"));
+    }
+    let Some(last) = numbers.len().checked_sub(1) else { return Ok(None) };
+    let place = share * last as f64 + 1.0;
+    let (_, lower, above) = numbers.select_nth_unstable_by(place as usize - 1, f64::total_cmp);
+    Ok(Some(match above.iter().copied().min_by(f64::total_cmp) {
+        Some(upper) if upper != *lower && place.fract() > 0.0 => {
+            (place.ceil() - place) * *lower + place.fract() * upper
+        }
+        _ => *lower,
+    }))
+}
+
+fn doubles<'a>(lists: &Lists<'a>) -> Result<&'a [f64]> {
+    match lists.items().as_primitive_opt::<Float64Type>() {
+        Some(numbers) => Ok(numbers.values()),
+        None => exec_err!("expected an array of DOUBLE"),
+    }
+}
+
+/// `sql_percentiles(numbers, shares)`.
+fn percentiles(call: &Call) -> Result<ArrayRef> {
+    let (lists, wanted) = (Lists::of(call, 0), Lists::of(call, 1));
+    let (numbers, shares) = (doubles(&lists)?, doubles(&wanted)?);
+    let (mut own, mut found, mut lengths) = (Vec::new(), Vec::new(), vec![0; call.rows]);
+    for row in (0..call.rows).filter(|row| !call.is_null(*row)) {
+        numbers[lists.at(row)].clone_into(&mut own);
+        for share in &shares[wanted.at(row)] {
+            found.push(percentile(&mut own, *share).map_err(DataFusionError::Execution)?);
+        }
+        lengths[row] = wanted.at(row).len();
+    }
+    give_lists(call, lengths, Arc::new(Float64Array::from(found)), call.nulls.clone())
 }
 
 type Comparison = fn(&dyn Datum, &dyn Datum) -> Result<BooleanArray, ArrowError>;
