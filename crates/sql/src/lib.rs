@@ -4,6 +4,7 @@
 
 pub mod catalog;
 pub mod job;
+pub mod lateness;
 pub mod problem;
 pub mod query;
 pub mod scalar;

@@ -18,6 +18,8 @@ mod function;
 mod json;
 mod literal;
 mod math;
+mod printf;
+mod random;
 mod spelling;
 mod text;
 mod time;
@@ -33,6 +35,7 @@ pub use collection::field;
 pub use construct::{condition, lower};
 pub use function::function_names;
 pub use literal::interval_us;
+pub use random::is_random;
 pub(crate) use spelling::{parse_special, parse_test};
 
 use crate::problem::Result;
@@ -68,6 +71,11 @@ pub trait Scope {
 
     /// The time zone of the session, by its IANA name.
     fn time_zone(&self) -> &str;
+
+    /// The column that the operator `random` has added to the rows, where they can have one.
+    fn random_bytes(&self) -> Option<Scalar> {
+        None
+    }
 }
 
 impl Scalar {

@@ -16,9 +16,12 @@ use crate::catalog::SqlCatalog;
 use crate::problem::{Position, SqlProblem};
 use crate::settings::{DEAD_LETTERS, SessionSettings};
 use crate::sql_type::Column;
-use crate::syntax::statement::{self, Statement};
+use crate::syntax::statement::{self, Statement, Work};
 use crate::syntax::table::TableDeclaration;
 use crate::syntax::{Name, script, tokenize};
+
+/// How often a statement is read again to find more of its wrong names.
+const READINGS_MAX: usize = 10;
 
 /// A result, or all problems that there are.
 type Checked<T> = Result<T, Vec<SqlProblem>>;
@@ -179,7 +182,7 @@ impl Preparation<'_> {
             Err(problem) => Err(vec![problem.clone()]),
             Ok(_) => statement::parse(tokens).and_then(|statement| match names_any(tokens, &self.failed) {
                 true => Err(Vec::new()),
-                false => self.take(statement, tokens),
+                false => self.take(statement, tokens).map_err(|found| self.with_further_names(found, tokens)),
             }),
         };
         if let Some(name) = statement::created_name(tokens) {
@@ -190,6 +193,39 @@ impl Preparation<'_> {
             }
         }
         done
+    }
+
+    /// The planner stops at the first name that it does not know. This finds the others in a statement, by
+    /// reading it again with the nearest right name in the place of each wrong one.
+    fn with_further_names(&self, mut problems: Vec<SqlProblem>, tokens: &[TokenWithSpan]) -> Vec<SqlProblem> {
+        let (mut tokens, mut mended) = (tokens.to_vec(), 0);
+        for _ in 0..READINGS_MAX {
+            let mut has_changed = false;
+            for SqlProblem { position, nearest, .. } in &problems[mended..] {
+                let token = tokens.iter_mut().find(|token| Position::from(token.span) == *position);
+                if let (Some(Token::Word(word)), Some(nearest)) = (token.map(|of| &mut of.token), nearest) {
+                    word.value.clone_from(nearest);
+                    has_changed = true;
+                }
+            }
+            let found = match statement::parse(&tokens) {
+                Ok(Statement::Run(work) | Statement::Explain(work)) if has_changed => self.check(&work),
+                Ok(Statement::CreateView(view)) if has_changed => self.check(&Work::Query(view.query)),
+                _ => break,
+            };
+            mended = problems.len();
+            // What else is wrong may be so only with the name that was guessed.
+            let is_of_name = |reason: &str| reason.starts_with("there is no") || reason.contains("' has no ");
+            for problem in found.err().into_iter().flatten().filter(|problem| is_of_name(&problem.reason)) {
+                if problems.iter().all(|known| known.position != problem.position) {
+                    problems.push(problem);
+                }
+            }
+        }
+        if mended > 0 {
+            problems.sort_by_key(|problem| problem.position);
+        }
+        problems
     }
 
     fn take(&mut self, statement: Statement, tokens: &[TokenWithSpan]) -> Checked<()> {

@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, TimeUnit};
+use weir_core::data_type::map_of;
 
 /// The type of a column or an expression. Whether it may be null is kept beside it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -47,8 +48,10 @@ pub enum SqlType {
     IntervalYearMonth,
     /// `ARRAY<t>`.
     Array(Box<SqlType>),
-    /// `MAP<STRING, t>`, with the type of its values.
-    Map(Box<SqlType>),
+    /// `MAP<k, v>`. Its column is an array of its entries.
+    Map(Box<SqlType>, Box<SqlType>),
+    /// `MULTISET<t>`. Its column is that of a map from its items to how often they are there.
+    Multiset(Box<SqlType>),
     /// `ROW<name t, ...>`.
     Row(Vec<(String, SqlType)>),
 }
@@ -65,6 +68,49 @@ pub struct Column {
 }
 
 impl SqlType {
+    /// `MAP<key, value>`.
+    pub fn map(key: &SqlType, value: &SqlType) -> SqlType {
+        SqlType::Map(Box::new(key.clone()), Box::new(value.clone()))
+    }
+
+    /// The array of the entries of a map.
+    pub fn entries(key: &SqlType, value: &SqlType) -> SqlType {
+        let parts = vec![("key".to_owned(), key.clone()), ("value".to_owned(), value.clone())];
+        SqlType::Array(Box::new(SqlType::Row(parts)))
+    }
+
+    /// The types of the keys and of the values of a map, or of the items and the counts of a multiset.
+    pub fn entry(&self) -> Option<(&SqlType, &SqlType)> {
+        match self {
+            SqlType::Map(key, value) => Some((key, value)),
+            SqlType::Multiset(item) => Some((item, &SqlType::Int)),
+            _ => None,
+        }
+    }
+
+    /// The types that it is made of; none unless it is nested.
+    pub fn parts(&self) -> Vec<&SqlType> {
+        match self {
+            SqlType::Array(item) | SqlType::Multiset(item) => vec![item],
+            SqlType::Map(key, value) => vec![key, value],
+            SqlType::Row(fields) => fields.iter().map(|(_, of)| of).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// The same with texts as the keys of all maps and as the items of all multisets, as formats have them.
+    pub fn with_text_keys(&self) -> SqlType {
+        match self {
+            SqlType::Array(item) => SqlType::Array(Box::new(item.with_text_keys())),
+            SqlType::Map(_, value) => SqlType::map(&SqlType::String, &value.with_text_keys()),
+            SqlType::Multiset(_) => SqlType::Multiset(Box::new(SqlType::String)),
+            SqlType::Row(fields) => {
+                SqlType::Row(fields.iter().map(|(name, of)| (name.clone(), of.with_text_keys())).collect())
+            }
+            plain => plain.clone(),
+        }
+    }
+
     /// The type of its column.
     pub fn arrow(&self) -> DataType {
         match self {
@@ -83,7 +129,9 @@ impl SqlType {
             SqlType::Time(_) => DataType::Time64(TimeUnit::Microsecond),
             SqlType::Timestamp(_) | SqlType::TimestampLtz(_) => weir_core::batch::event_time_type(),
             SqlType::Array(item) => DataType::List(Arc::new(Field::new("item", item.arrow(), true))),
-            SqlType::Map(value) => weir_core::data_type::map_of(value.arrow()),
+            SqlType::Map(key, value) if **key == SqlType::String => map_of(value.arrow()),
+            SqlType::Map(key, value) => SqlType::entries(key, value).arrow(),
+            SqlType::Multiset(item) => SqlType::map(item, &SqlType::Int).arrow(),
             SqlType::Row(fields) => {
                 DataType::Struct(fields.iter().map(|(name, of)| Field::new(name, of.arrow(), true)).collect())
             }
@@ -96,7 +144,11 @@ impl SqlType {
             SqlType::Null => "NULL".to_owned(),
             SqlType::Timestamp(_) | SqlType::TimestampLtz(_) => "TIMESTAMP".to_owned(),
             SqlType::Array(item) => format!("ARRAY<{}>", item.graph_name()),
-            SqlType::Map(value) => format!("MAP<STRING, {}>", value.graph_name()),
+            SqlType::Map(key, value) if **key == SqlType::String => {
+                format!("MAP<STRING, {}>", value.graph_name())
+            }
+            SqlType::Map(key, value) => SqlType::entries(key, value).graph_name(),
+            SqlType::Multiset(item) => SqlType::map(item, &SqlType::Int).graph_name(),
             SqlType::Row(fields) => row_name(fields, SqlType::graph_name),
             plain => weir_core::data_type::name(&plain.arrow()),
         }
@@ -132,9 +184,9 @@ impl SqlType {
         matches!(self, SqlType::IntervalDayTime | SqlType::IntervalYearMonth)
     }
 
-    /// Whether it is an array, a map or a row.
+    /// Whether it is an array, a map, a multiset or a row.
     pub fn is_nested(&self) -> bool {
-        matches!(self, SqlType::Array(_) | SqlType::Map(_) | SqlType::Row(_))
+        matches!(self, SqlType::Array(_) | SqlType::Map(..) | SqlType::Multiset(_) | SqlType::Row(_))
     }
 
     /// The precision and the scale of a decimal, or of the decimal that stands for a type of integers.
@@ -191,7 +243,8 @@ impl fmt::Display for SqlType {
             SqlType::Timestamp(precision) => return write!(f, "TIMESTAMP({precision})"),
             SqlType::TimestampLtz(precision) => return write!(f, "TIMESTAMP_LTZ({precision})"),
             SqlType::Array(item) => return write!(f, "ARRAY<{item}>"),
-            SqlType::Map(value) => return write!(f, "MAP<STRING, {value}>"),
+            SqlType::Map(key, value) => return write!(f, "MAP<{key}, {value}>"),
+            SqlType::Multiset(item) => return write!(f, "MULTISET<{item}>"),
             SqlType::Row(fields) => {
                 return f.write_str(&row_name(fields, SqlType::to_string));
             }

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 
 pub use generators::{OwnTable, own_table};
 pub use known::{check, in_usual_spelling, is_secret};
-pub use sink::{SinkRows, single_file, sink, written_columns};
-pub use source::{CLOCK, LookupTable, lookup, source};
+pub use sink::{SinkRows, names_one_file, single_file, sink, written_columns};
+pub use source::{CLOCK, LookupTable, RANDOM, lookup, source};
 
 use crate::catalog::{Origin, Table};
 use crate::problem::{Position, Result, SqlProblem};

@@ -46,6 +46,23 @@ fn partitions_are_directories_and_bytes_are_base64() {
 }
 
 #[test]
+fn values_are_drawn_for_each_row_and_late_rows_see_their_watermark() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("in.csv").display().to_string();
+    std::fs::write(&path, "# seconds\n'10';1|1\n70;2\n20;3|1\n").expect("write the input");
+    let script = "
+        CREATE TABLE t (s INT, a ARRAY<INT>, id AS UUID(), t AS TO_TIMESTAMP_LTZ(s, 0),
+          WATERMARK FOR t AS t - INTERVAL '5' SECOND)
+        WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = 'csv', 'csv.field-delimiter' = ';',
+          'csv.quote-character' = '''', 'csv.allow-comments' = 'true', 'csv.array-element-delimiter' = '|');
+        SELECT s, EXTRACT(EPOCH FROM CURRENT_WATERMARK(t)) FROM t WHERE t <= CURRENT_WATERMARK(t);
+        SELECT 'ids', COUNT(DISTINCT id), MIN(CHAR_LENGTH(id)) FROM t WHERE RAND() <> RAND();
+        SELECT 'item', e FROM (SELECT COLLECT(n) AS c FROM t, UNNEST(a) AS u (n)), UNNEST(c) AS u (e);";
+    let expected = ["20 65", "ids 3 36", "item 1", "item 1", "item 1", "item 2", "item 3"];
+    assert_eq!(rows(sql(script, &[("path", &path), ("parallelism.default", "2")])), expected);
+}
+
+#[test]
 fn null_for_a_column_that_is_not_null_is_a_bad_record() {
     let script = "
         CREATE TABLE t (n INT NOT NULL) WITH ('connector' = 'print');

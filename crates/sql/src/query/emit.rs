@@ -121,6 +121,16 @@ impl<'a> Emitter<'a> {
             Op::Late { table } => self.late(table, step),
             Op::OneRow => self.one_row(),
             Op::ProcessingTime(_) => Ok(input),
+            Op::Stamp { kind, time, column } => {
+                if let Some(time) = time {
+                    self.set_clock(&mut input, self.input_facts(step, 0), time, 0);
+                }
+                if step.needed.contains(&column.name) {
+                    let name = self.add_time(&mut input, kind, Vec::new());
+                    input.values.insert(column.name.clone(), named(&name, &Scalar::column(column)));
+                }
+                Ok(input)
+            }
             Op::Project(items) => {
                 // Processing time is read where its value is needed.
                 let is_later =
@@ -153,7 +163,7 @@ impl<'a> Emitter<'a> {
             Op::Assign(windowing) => Ok(self.assign(step, windowing, input)),
             Op::Aggregate(aggregate) => Ok(self.aggregate(step, aggregate, input)),
             Op::Over(over) => Ok(self.over(step, over, input)),
-            Op::Rank(rank) => self.rank(step, rank, input),
+            Op::Rank(rank) => Ok(self.rank(step, rank, input)),
             Op::Sort(order) => {
                 let sorted = self.sort(step, order, input)?;
                 self.job.sorted.insert(sorted.uid.clone());

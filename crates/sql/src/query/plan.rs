@@ -73,6 +73,12 @@ pub(super) enum Op {
     OneRow,
     /// Adds `PROCTIME()` as a column of this name.
     ProcessingTime(String),
+    /// Adds the column of the operator `random`, or that of `current_watermark` for this time attribute.
+    Stamp {
+        kind: &'static str,
+        time: Option<String>,
+        column: Column,
+    },
     Project(Items),
     Filter(Vec<Condition>),
     /// One row for each element, which is added as a column.
@@ -180,7 +186,7 @@ pub(super) struct Rank {
 pub(super) enum Ranking<'a> {
     /// Without a limit, in the order of this time attribute.
     Running(&'a str),
-    /// Without a limit and in another order, which no operator does.
+    /// Without a limit and in another order: a row may move all others.
     Unlimited,
     /// Within the windows whose start and end are in these columns.
     Window(&'a str, &'a str),
@@ -285,7 +291,7 @@ impl<'a> Plan<'a> {
         roots.iter().for_each(|root| retracts[*root] = false);
         for (id, node) in self.nodes.iter().enumerate().rev().filter(|(id, _)| readers[*id] > 0) {
             let needs_retractions = match &node.op {
-                Op::Aggregate(_) | Op::Rank(Rank { last: Some(_), .. }) => true,
+                Op::Aggregate(_) | Op::Rank(_) => true,
                 Op::Join(join) => join.method == Method::Regular,
                 Op::Sort(_) => false,
                 _ => retracts[id],
@@ -303,6 +309,7 @@ impl Op {
         let (mut scalars, mut names): (Vec<&Scalar>, Vec<&String>) = (Vec::new(), Vec::new());
         match self {
             Op::Scan { .. } | Op::Late { .. } | Op::OneRow | Op::ProcessingTime(_) | Op::Union => {}
+            Op::Stamp { time, .. } => names.extend(time),
             Op::Project(items) => {
                 scalars
                     .extend(items.iter().filter(|(name, _)| needed.contains(name)).map(|(_, value)| value));

@@ -2,15 +2,14 @@
 //! windows, `OVER` and patterns. It must not know which of them it serves.
 
 use super::write::{self, fill, long, refuse};
-use super::{Scalar, arithmetic, cast, collection, compare};
+use super::{Scalar, arithmetic, cast, collection, compare, json};
 use crate::problem::Result;
 use crate::sql_type::SqlType;
 
 /// The aggregates that can be computed.
-pub(super) const NAMES: &str = "ARRAY_AGG AVG COUNT FIRST_VALUE LAST_VALUE LISTAGG MAX MIN STDDEV STDDEV_POP \
-                                STDDEV_SAMP SUM VARIANCE VAR_POP VAR_SAMP";
-/// Those of Flink that are absent. They keep every value.
-const COLLECTING: &str = "COLLECT JSON_ARRAYAGG JSON_OBJECTAGG PERCENTILE";
+pub(super) const NAMES: &str = "ARRAY_AGG AVG COLLECT COUNT FIRST_VALUE JSON_ARRAYAGG JSON_OBJECTAGG \
+                                LAST_VALUE LISTAGG MAX MIN PERCENTILE STDDEV STDDEV_POP STDDEV_SAMP SUM \
+                                VARIANCE VAR_POP VAR_SAMP";
 
 /// An aggregate that an operator computes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,7 +28,7 @@ pub struct AggregatePart {
 
 /// Whether a name, in any case, is that of an aggregate.
 pub fn is_aggregate(name: &str) -> bool {
-    NAMES.split(' ').chain(COLLECTING.split(' ')).any(|other| other.eq_ignore_ascii_case(name))
+    NAMES.split(' ').any(|other| other.eq_ignore_ascii_case(name))
 }
 
 /// The result of an aggregate. `part` is asked for each aggregate of an operator that it needs, and answers
@@ -41,15 +40,13 @@ pub fn aggregate(
     part: &mut dyn FnMut(AggregatePart) -> Scalar,
 ) -> Result<Scalar> {
     let name = name.to_uppercase();
-    if COLLECTING.split(' ').any(|other| other == name) {
-        return refuse(format!("Weir has no {name}; ARRAY_AGG gives all values of a group"));
-    }
     let mut parts = Parts { is_distinct, part };
-    if name == "COUNT" {
-        return Ok(parts.count(counted(arguments, is_distinct)?));
-    }
-    if name == "LISTAGG" {
-        return parts.joined(&arguments);
+    match name.as_str() {
+        "COUNT" => return Ok(parts.count(counted(arguments, is_distinct)?)),
+        "LISTAGG" => return parts.joined(&arguments),
+        "PERCENTILE" => return parts.percentile(&arguments),
+        "JSON_ARRAYAGG" | "JSON_OBJECTAGG" => return parts.json(&name, &arguments),
+        _ => {}
     }
     let [value] = arguments.as_slice() else { return refuse(format!("{name} takes one argument")) };
     let of = &value.sql_type;
@@ -63,6 +60,10 @@ pub fn aggregate(
         "FIRST_VALUE" => Ok(parts.one_of("first", value)),
         "LAST_VALUE" => Ok(parts.one_of("last", value)),
         "ARRAY_AGG" => parts.with_nulls(value),
+        "COLLECT" => {
+            let multiset = SqlType::Multiset(Box::new(of.clone()));
+            Ok(write::call("sql_multiset", &[&parts.all(value)], multiset).never_null())
+        }
         _ if !of.is_numeric() => refuse(format!("{name} takes a number, not {of}")),
         "SUM" if matches!(of, SqlType::Decimal(..)) => Ok(parts.sum(value)),
         "SUM" => cast::cast(parts.sum(value), of, "UTC"),
@@ -150,6 +151,39 @@ impl Parts<'_> {
             return refuse(format!("LISTAGG takes a STRING, not {}; write a CAST", value.sql_type));
         }
         Ok(fill("sql_array_join({}, {}, NULL)", &[&self.all(value), separator], SqlType::String))
+    }
+
+    /// One percentile, or an array of them.
+    fn percentile(&mut self, arguments: &[Scalar]) -> Result<Scalar> {
+        let usage = "write PERCENTILE(number, share), with a constant from 0 to 1 or an ARRAY of such";
+        let [value, shares] = arguments else { return refuse(usage) };
+        let is_array = matches!(shares.sql_type, SqlType::Array(_));
+        let of = if is_array { shares.sql_type.parts()[0] } else { &shares.sql_type };
+        if !value.sql_type.is_numeric() || !of.is_numeric() || !shares.columns().is_empty() {
+            return refuse(usage);
+        }
+        let all = self.all(&cast::cast(value.clone(), &SqlType::Double, "UTC")?);
+        let of = if is_array { all.sql_type.clone() } else { SqlType::Double };
+        let shares = cast::cast(shares.clone(), &of, "UTC")?;
+        let function = if is_array { "sql_percentiles" } else { "sql_percentile" };
+        write::probe(&fill(&format!("{function}(sql_array(pi()), {{}})"), &[&shares], of.clone()))?;
+        Ok(write::call(function, &[&all, &shares], of))
+    }
+
+    /// The first argument says what becomes of nulls. The members of an object are sorted by their keys.
+    fn json(&mut self, name: &str, arguments: &[Scalar]) -> Result<Scalar> {
+        let item = |on_null: &Scalar, value: &Scalar| match on_null.as_string().as_deref() {
+            Some("NULL") => fill("coalesce({}, 'null')", &[&json::as_part(value)], SqlType::String),
+            _ => json::as_part(value),
+        };
+        let (function, all) = match (name, arguments) {
+            ("JSON_ARRAYAGG", [on_null, value]) => ("sql_json_items", self.all(&item(on_null, value))),
+            ("JSON_OBJECTAGG", [on_null, key, value]) if key.sql_type == SqlType::String => {
+                ("sql_json_members", self.all(&collection::row(vec![key.clone(), item(on_null, value)])?))
+            }
+            _ => return refuse("write JSON_ARRAYAGG(value), or JSON_OBJECTAGG(KEY text VALUE value)"),
+        };
+        Ok(write::call(function, &[&all], SqlType::String).never_null())
     }
 
     /// The mean of integers is cut to their type.

@@ -15,7 +15,7 @@ const COLUMN_DIGITS: u8 = 6;
 pub fn null(sql_type: &SqlType) -> Scalar {
     let text = match sql_type {
         SqlType::Null => "NULL".to_owned(),
-        SqlType::Time(_) | SqlType::Array(_) | SqlType::Map(_) | SqlType::Row(_) => {
+        of if of.is_nested() || matches!(of, SqlType::Time(_)) => {
             format!("sql_cast(NULL, {})", type_name(sql_type).text())
         }
         _ => format!("CAST(NULL AS {})", sql_type.graph_name()),
@@ -48,7 +48,7 @@ pub fn assign(value: Scalar, to: &SqlType, zone: &str) -> Result<Scalar> {
 
 /// The type that values of two types have together, as in `CASE` and `UNION`.
 pub fn common_type(left: &SqlType, right: &SqlType) -> Option<SqlType> {
-    use SqlType::{Array, Date, Decimal, Double, Map, Null, Row, Time, Timestamp, TimestampLtz};
+    use SqlType::{Array, Date, Decimal, Double, Map, Multiset, Null, Row, Time, Timestamp, TimestampLtz};
     let digits = left.second_digits().max(right.second_digits()).unwrap_or(0);
     Some(match (left, right) {
         _ if left == right => left.clone(),
@@ -73,7 +73,10 @@ pub fn common_type(left: &SqlType, right: &SqlType) -> Option<SqlType> {
             TimestampLtz(digits)
         }
         (Array(left), Array(right)) => Array(Box::new(common_type(left, right)?)),
-        (Map(left), Map(right)) => Map(Box::new(common_type(left, right)?)),
+        (Multiset(left), Multiset(right)) => Multiset(Box::new(common_type(left, right)?)),
+        (Map(key, value), Map(other_key, other_value)) => {
+            SqlType::map(&common_type(key, other_key)?, &common_type(value, other_value)?)
+        }
         (Row(left), Row(right)) if left.len() == right.len() => {
             let field = |(a, b): (&(String, SqlType), &(String, SqlType))| {
                 Some((a.0.clone(), common_type(&a.1, &b.1)?))
@@ -112,13 +115,9 @@ fn width(sql_type: &SqlType) -> u8 {
 
 /// Whether `rule` holds between all parts of two arrays, maps or rows.
 fn parts_follow(from: &SqlType, to: &SqlType, rule: &dyn Fn(&SqlType, &SqlType) -> bool) -> bool {
-    match (from, to) {
-        (SqlType::Array(from), SqlType::Array(to)) | (SqlType::Map(from), SqlType::Map(to)) => rule(from, to),
-        (SqlType::Row(from), SqlType::Row(to)) => {
-            from.len() == to.len() && from.iter().zip(to).all(|(from, to)| rule(&from.1, &to.1))
-        }
-        _ => false,
-    }
+    let is_same_kind = from.is_nested() && std::mem::discriminant(from) == std::mem::discriminant(to);
+    let (from, to) = (from.parts(), to.parts());
+    is_same_kind && from.len() == to.len() && from.into_iter().zip(to).all(|(from, to)| rule(from, to))
 }
 
 fn is_implicit(from: &SqlType, to: &SqlType) -> bool {
@@ -153,8 +152,9 @@ fn is_plain(from: &SqlType, to: &SqlType, zone: &str) -> bool {
     let is_instant = |of: &SqlType| matches!(of, SqlType::TimestampLtz(_)) && !is_utc(zone);
     match from {
         _ if from == to => true,
-        SqlType::Array(part) | SqlType::Map(part) if *to == SqlType::String => is_plain(part, to, zone),
-        SqlType::Row(fields) if *to == SqlType::String => fields.iter().all(|(_, of)| is_plain(of, to, zone)),
+        _ if from.is_nested() && *to == SqlType::String => {
+            from.parts().into_iter().all(|part| is_plain(part, to, zone))
+        }
         _ if from.is_nested() => parts_follow(from, to, &|from, to| is_plain(from, to, zone)),
         _ => is_instant(from) == is_instant(to) && !from.is_interval(),
     }
@@ -248,18 +248,25 @@ fn text(value: Scalar) -> Scalar {
     /// The digits of the second of the first time within a type.
     fn digits(of: &SqlType) -> Option<u8> {
         match of {
-            SqlType::Array(part) | SqlType::Map(part) => digits(part),
-            SqlType::Row(fields) => fields.iter().find_map(|(_, of)| digits(of)),
             SqlType::Date => None,
-            _ => of.second_digits(),
+            _ => of.second_digits().or_else(|| of.parts().into_iter().find_map(digits)),
         }
     }
     match &value.sql_type {
         SqlType::IntervalDayTime => call("sql_day_time_text", &[&value], SqlType::String),
         SqlType::IntervalYearMonth => call("sql_year_month_text", &[&value], SqlType::String),
         of if of.exact_digits().is_some() || *of == SqlType::Date => native(&value.bare(), &SqlType::String),
-        of => call("sql_text", &[&value, &long(digits(of).unwrap_or(0).into())], SqlType::String),
+        of => {
+            let digits = long(digits(of).unwrap_or(0).into());
+            call("sql_text", &[&with_text_keys(&value), &digits], SqlType::String)
+        }
     }
+}
+
+/// Only a map whose keys are texts is known as a map to what writes it.
+pub(super) fn with_text_keys(value: &Scalar) -> Scalar {
+    let to = value.sql_type.with_text_keys();
+    if to == value.sql_type { value.clone() } else { call("sql_cast", &[value, &type_name(&to)], to.clone()) }
 }
 
 fn time(value: Scalar, to: &SqlType, zone: &str, function: &str) -> Scalar {

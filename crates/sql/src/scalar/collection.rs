@@ -4,7 +4,7 @@
 use sqlparser::ast::Ident;
 
 use super::function::Becomes::{Nullable, Rule, Strict};
-use super::function::Takes::{Any, Array, Integer, Map, More, Text, Truth};
+use super::function::Takes::{Any, Array, Integer, Map, More, Multiset, Text, Truth};
 use super::function::{Call, Form, expand};
 use super::write::{self, long, refuse, string, type_name};
 use super::{Scalar, cast};
@@ -19,6 +19,7 @@ pub(super) const FORMS: &[Form] = &[
     Form("MAP_UNION", &[Map, More], Rule(map_union)),
     Form("CARDINALITY", &[Array], Strict("sql_cardinality({0})", SqlType::Int)),
     Form("CARDINALITY", &[Map], Strict("sql_cardinality({0})", SqlType::Int)),
+    Form("CARDINALITY", &[Multiset], Strict("sql_cardinality({0})", SqlType::Int)),
     Form("ELEMENT", &[Array], Rule(|call| Ok(an_item("sql_only_item({0})", &call)))),
     Form("ARRAY_MAX", &[Array], Rule(|call| Ok(an_item("sql_array_extreme({0}, 1)", &call)))),
     Form("ARRAY_MIN", &[Array], Rule(|call| Ok(an_item("sql_array_extreme({0}, 0)", &call)))),
@@ -40,8 +41,16 @@ pub(super) const FORMS: &[Form] = &[
         &[Array, Array],
         Rule(|call| combine("sql_array_distinct(sql_array_concat({*}))", call)),
     ),
-    Form("ARRAY_EXCEPT", &[Array, Array], Rule(|call| combine("sql_array_match({*}, 0)", call))),
-    Form("ARRAY_INTERSECT", &[Array, Array], Rule(|call| combine("sql_array_match({*}, 1)", call))),
+    Form(
+        "ARRAY_EXCEPT",
+        &[Array, Array],
+        Rule(|call| combine("sql_array_match(sql_array_distinct({0}), {1}, 0)", call)),
+    ),
+    Form(
+        "ARRAY_INTERSECT",
+        &[Array, Array],
+        Rule(|call| combine("sql_array_match(sql_array_distinct({0}), {1}, 1)", call)),
+    ),
     Form("ARRAY_JOIN", &[Array, Text], Nullable("sql_array_join({*}, NULL)", SqlType::String)),
     Form("ARRAY_JOIN", &[Array, Text, Text], Nullable("sql_array_join({*})", SqlType::String)),
 ];
@@ -61,7 +70,7 @@ pub fn field(row: Scalar, name: &Ident) -> Result<Scalar> {
 }
 
 /// `container[index]`.
-pub(super) fn item(container: Scalar, index: Scalar) -> Result<Scalar> {
+pub(super) fn item(container: Scalar, index: Scalar, zone: &str) -> Result<Scalar> {
     match (&container.sql_type, &index.sql_type, index.as_string()) {
         (SqlType::Array(_), ..) if index.as_integer().is_some_and(|index| index < 1) => {
             refuse("the items of an array are counted from 1")
@@ -69,12 +78,15 @@ pub(super) fn item(container: Scalar, index: Scalar) -> Result<Scalar> {
         (SqlType::Array(item), of, _) if of.is_integer() => {
             Ok(write::call("sql_item", &[&container, &index.bare()], (**item).clone()).or_null())
         }
-        (SqlType::Map(value), SqlType::String, _) => {
-            Ok(write::call("sql_map_get", &[&container, &index], (**value).clone()).or_null())
+        (SqlType::Map(key, value), of, _) if cast::common_type(key, of).is_some() => {
+            let key = cast::common_type(key, of).unwrap_or(SqlType::Null);
+            let map = cast::cast(container.clone(), &SqlType::map(&key, value), zone)?;
+            let key = cast::cast(index.clone(), &key, zone)?;
+            Ok(write::call("sql_map_get", &[&map, &key], (**value).clone()).or_null())
         }
         (SqlType::Row(_), _, Some(name)) => field(container, &Ident::new(name)),
         (of, by, _) => {
-            refuse(format!("[...] takes an integer for an ARRAY and a text for a MAP, not {by} for {of}"))
+            refuse(format!("[...] takes an integer for an ARRAY and a key for a MAP, not {by} for {of}"))
         }
     }
 }
@@ -102,7 +114,7 @@ pub(super) fn array(values: Vec<Scalar>, zone: &str) -> Result<Scalar> {
 
 fn part_type(container: &Scalar) -> SqlType {
     match &container.sql_type {
-        SqlType::Array(part) | SqlType::Map(part) => (**part).clone(),
+        SqlType::Array(part) => (**part).clone(),
         other => other.clone(),
     }
 }
@@ -131,22 +143,16 @@ fn map(call: Call<'_>) -> Result<Scalar> {
 }
 
 fn map_of(keys: &Scalar, values: &Scalar) -> Result<Scalar> {
-    match part_type(keys) {
-        SqlType::String => {
-            Ok(write::call("sql_map", &[keys, values], SqlType::Map(Box::new(part_type(values)))))
-        }
-        other => refuse(format!("the keys of a MAP must be STRING, not {other}; write a CAST")),
-    }
+    Ok(write::call("sql_map", &[keys, values], SqlType::map(&part_type(keys), &part_type(values))))
 }
 
 fn map_part(call: Call<'_>) -> Result<Scalar> {
-    let value = part_type(&call.arguments[0]);
-    let (part, item) = match call.name {
-        "MAP_KEYS" => (0, SqlType::String),
-        "MAP_VALUES" => (1, value),
-        _ => (2, SqlType::Row(vec![("key".to_owned(), SqlType::String), ("value".to_owned(), value)])),
+    let Some((key, value)) = call.arguments[0].sql_type.entry() else { return refuse("expected a MAP") };
+    let (part, sql_type) = match call.name {
+        "MAP_KEYS" => (0, SqlType::Array(Box::new(key.clone()))),
+        "MAP_VALUES" => (1, SqlType::Array(Box::new(value.clone()))),
+        _ => (2, SqlType::entries(key, value)),
     };
-    let sql_type = SqlType::Array(Box::new(item));
     Ok(write::call(
         "sql_map_part",
         &[&call.arguments[0], &long(part), &type_name(&sql_type)],

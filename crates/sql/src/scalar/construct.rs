@@ -42,7 +42,7 @@ fn construct(expr: &Expr, scope: &mut dyn Scope) -> Result<Scalar> {
         Expr::Interval(interval) => literal::interval(interval),
         Expr::TypedString(typed) => {
             let text = typed.value.value.clone().into_string().unwrap_or_default();
-            literal::typed(&typed.data_type.to_string(), &text, &zone)
+            literal::typed(&typed.data_type.to_string(), &text)
         }
         Expr::Identifier(_) | Expr::CompoundIdentifier(_) => refuse(format!("there is no column '{expr}'")),
         Expr::CompoundFieldAccess { root, access_chain } => access(root, access_chain, scope),
@@ -280,7 +280,7 @@ fn access(root: &Expr, mut steps: &[AccessExpr], scope: &mut dyn Scope) -> Resul
                 names.iter().try_fold(value, collection::field)?
             }
             AccessExpr::Subscript(Subscript::Index { index }) => {
-                collection::item(value, lower(index, scope)?)?
+                collection::item(value, lower(index, scope)?, scope.time_zone())?
             }
             other => {
                 return refuse(format!("'{other}' names no field and no item; for a slice use ARRAY_SLICE"));

@@ -4,7 +4,7 @@
 use sqlparser::ast::{Function, FunctionArg, FunctionArgExpr, FunctionArguments};
 
 use super::write::{self, refuse};
-use super::{Scalar, Scope, aggregate, cast, collection, compare, construct, json, math, text, time};
+use super::{Scalar, Scope, aggregate, cast, collection, compare, construct, json, math, random, text, time};
 use crate::problem::{Position, Result, SqlProblem};
 use crate::sql_type::SqlType;
 
@@ -31,6 +31,7 @@ pub(super) enum Takes {
     Temporal,
     Array,
     Map,
+    Multiset,
     Any,
     /// Any number of further arguments like the one before.
     More,
@@ -84,13 +85,12 @@ const CONDITIONAL: &[Form] = &[
 /// Functions that give another result each time, and what to use in their place.
 const NOT_REPEATABLE: [(&str, &str); 2] = [
     (
-        "NOW CURRENT_TIMESTAMP CURRENT_ROW_TIMESTAMP CURRENT_DATE CURRENT_TIME LOCALTIME LOCALTIMESTAMP \
-         CURRENT_WATERMARK",
+        "NOW CURRENT_TIMESTAMP CURRENT_ROW_TIMESTAMP CURRENT_DATE CURRENT_TIME LOCALTIME LOCALTIMESTAMP",
         "use the event time of the row, or a column defined AS PROCTIME()",
     ),
     (
-        "RAND RAND_INTEGER RANDOM UUID",
-        "derive the value from the row, such as MD5 of its key or MOD of its id",
+        "RAND RAND_INTEGER UUID CURRENT_WATERMARK",
+        "compute it in the SELECT of a subquery whose rows only append",
     ),
 ];
 
@@ -102,7 +102,8 @@ fn forms() -> impl Iterator<Item = &'static Form> {
 pub fn function_names() -> Vec<&'static str> {
     // `IS_JSON` is only what `IS JSON` is parsed as.
     let scalars = forms().flat_map(|form| form.0.split(' ')).filter(|name| *name != "IS_JSON");
-    let mut names: Vec<_> = scalars.chain(aggregate::NAMES.split(' ')).chain(["CAST", "TRY_CAST"]).collect();
+    let mut names: Vec<_> = scalars.chain(aggregate::NAMES.split(' ')).chain(random::NAMES).collect();
+    names.extend(["CAST", "TRY_CAST", "CURRENT_WATERMARK"]);
     names.sort_unstable();
     names.dedup();
     names
@@ -135,12 +136,20 @@ pub(super) fn lower(function: &Function, scope: &mut dyn Scope) -> Result<Scalar
     let Some(arguments) = plain.collect::<Option<Vec<_>>>().filter(|_| is_plain && !has_extras) else {
         return refuse(format!("{name} is no aggregate, and takes only values with commas between them"));
     };
-    apply(&name, construct::lower_all(arguments, scope)?, scope.time_zone())
+    if !forms().any(|form| form.has_name(&name)) && !random::is_random(&name) {
+        // It may be meant as an aggregate, and then its arguments have problems that are none.
+        return Err(misfit(&name, &[], &[]));
+    }
+    let arguments = construct::lower_all(arguments, scope)?;
+    match scope.random_bytes().filter(|_| random::is_random(&name)) {
+        Some(bytes) => random::draw(&name, function, &arguments, &bytes),
+        None => apply(&name, arguments, scope.time_zone()),
+    }
 }
 
 /// Calls a function, by its name in capitals.
 pub(super) fn apply(name: &str, arguments: Vec<Scalar>, zone: &str) -> Result<Scalar> {
-    let named: Vec<&Form> = forms().filter(|form| form.0.split(' ').any(|other| other == name)).collect();
+    let named: Vec<&Form> = forms().filter(|form| form.has_name(name)).collect();
     let Some(Form(_, takes, becomes)) = named.iter().find(|form| fits(form.1, &arguments)) else {
         return Err(misfit(name, &named, &arguments));
     };
@@ -186,13 +195,20 @@ fn fits(takes: &[Takes], arguments: &[Scalar]) -> bool {
     count_fits && arguments.iter().enumerate().all(|(index, value)| parameter(takes, index).admits(value))
 }
 
+impl Form {
+    fn has_name(&self, name: &str) -> bool {
+        self.0.split(' ').any(|own| own == name)
+    }
+}
+
 impl Takes {
     fn admits(self, value: &Scalar) -> bool {
         let of = &value.sql_type;
         match self {
             Takes::Literal => value.as_string().is_some(),
             Takes::Array => matches!(of, SqlType::Array(_)),
-            Takes::Map => matches!(of, SqlType::Map(_)),
+            Takes::Map => matches!(of, SqlType::Map(..)),
+            Takes::Multiset => matches!(of, SqlType::Multiset(_)),
             _ if *of == SqlType::Null => true,
             Takes::Text => *of == SqlType::String,
             Takes::AsText => !of.is_nested(),
@@ -232,6 +248,7 @@ impl Takes {
             Takes::Temporal => "a date or time",
             Takes::Array => "ARRAY",
             Takes::Map => "MAP",
+            Takes::Multiset => "MULTISET",
             Takes::Any => "a value",
             Takes::More => "...",
         }

@@ -13,8 +13,8 @@ const MAKERS: [&str; 3] = ["sql_json_object(", "sql_json_array(", "sql_json_pars
 
 #[rustfmt::skip]
 pub(super) const FORMS: &[Form] = &[
-    Form("JSON_VALUE JSON_QUERY JSON_EXISTS", &[Text, Literal, Literal, Literal, Any, Literal, Any],
-        Rule(search)),
+    Form("JSON_VALUE JSON_EXISTS", &[Text, Literal, Literal, Literal, Any, Literal, Any], Rule(search)),
+    Form("JSON_QUERY", &[Text, Literal, Literal, Literal, Any, Literal, Any, Literal], Rule(query)),
     Form("JSON_OBJECT JSON_ARRAY", &[Any, More], Rule(build)),
     Form("JSON_STRING", &[Any], Rule(|call| Ok(written(&call.arguments[0])))),
     Form("JSON", &[Text], Nullable("sql_json_parse({0})", SqlType::String)),
@@ -24,6 +24,17 @@ pub(super) const FORMS: &[Form] = &[
         Ok(expand("(sql_is_json({*}) IS TRUE)", &call.arguments, SqlType::Boolean).never_null())
     })),
 ];
+
+/// The arguments are those of [`search`], and the type that is returned.
+fn query(mut call: Call<'_>) -> Result<Scalar> {
+    let returned = call.arguments.pop().and_then(|name| name.as_string()).unwrap_or_default();
+    let (found, texts) = (search(call)?, SqlType::Array(Box::new(SqlType::String)));
+    match spelling::named_type(&returned)? {
+        SqlType::String => Ok(found),
+        of if of == texts => Ok(write::call("sql_json_split", &[&found], texts).or_null()),
+        other => refuse(format!("JSON_QUERY returns STRING or ARRAY<STRING>, not {other}")),
+    }
+}
 
 /// The arguments are the text, the path, the type or the wrapper, and for `ON EMPTY` and `ON ERROR` each a
 /// word and a value.
@@ -75,22 +86,23 @@ fn build(call: Call<'_>) -> Result<Scalar> {
         if is_plain && value.sql_type != SqlType::String {
             return refuse(format!("the keys of JSON_OBJECT must be STRING, not {}", value.sql_type));
         }
-        let is_json = MAKERS.iter().any(|maker| value.text().starts_with(maker));
-        arguments.push(if is_plain || is_json { value } else { written(&value) });
+        arguments.push(if is_plain { value } else { as_part(&value) });
     }
     let template = if is_object { "sql_json_object({*})" } else { "sql_json_array({*})" };
     Ok(expand(template, &arguments, SqlType::String).never_null())
 }
 
+/// A value as an item of an array of JSON, or as the value of a member of an object.
+pub(super) fn as_part(value: &Scalar) -> Scalar {
+    let is_json = MAKERS.iter().any(|maker| value.text().starts_with(maker));
+    if is_json { value.clone() } else { written(value) }
+}
+
 /// A value as a text of JSON.
 fn written(value: &Scalar) -> Scalar {
     fn has_instant(of: &SqlType) -> bool {
-        match of {
-            SqlType::Array(part) | SqlType::Map(part) => has_instant(part),
-            SqlType::Row(fields) => fields.iter().any(|(_, of)| has_instant(of)),
-            _ => matches!(of, SqlType::TimestampLtz(_)),
-        }
+        matches!(of, SqlType::TimestampLtz(_)) || of.parts().into_iter().any(has_instant)
     }
     let zone = string(if has_instant(&value.sql_type) { "Z" } else { "" });
-    write::call("sql_json_text", &[value, &zone], SqlType::String)
+    write::call("sql_json_text", &[&cast::with_text_keys(value), &zone], SqlType::String)
 }

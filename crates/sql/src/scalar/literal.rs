@@ -90,7 +90,7 @@ pub(super) fn exact_as(text: &str, to: &SqlType) -> Option<Scalar> {
 }
 
 /// `DATE '2025-03-30'` and its like. A time has as many digits of the second as are written.
-pub(super) fn typed(type_name: &str, text: &str, zone: &str) -> Result<Scalar> {
+pub(super) fn typed(type_name: &str, text: &str) -> Result<Scalar> {
     let digits = text.split_once('.').map_or(0, |(_, fraction)| fraction.len().min(9) as u8);
     let (sql_type, example) = match type_name.split(['(', ' ']).next() {
         Some("DATE") => (SqlType::Date, "2025-03-30"),
@@ -107,7 +107,8 @@ pub(super) fn typed(type_name: &str, text: &str, zone: &str) -> Result<Scalar> {
         return refuse(format!("'{text}' is no {type_name}; write one like '{example}'"));
     }
     if type_name.contains("LOCAL") {
-        super::cast(time, &SqlType::TimestampLtz(digits), zone)
+        // As in Flink, it is written in UTC whatever the zone of the session is.
+        super::cast(time, &SqlType::TimestampLtz(digits), "UTC")
     } else {
         Ok(time)
     }

@@ -37,7 +37,7 @@ pub(crate) fn parse_special(parser: &mut Parser<'_>) -> Option<Parsed<Expr>> {
         ("UNIX_TIMESTAMP", Token::LParen) if parser.peek_nth_token(2).token == Token::RParen => {
             let named = |text| Ident::with_span(name.span, text);
             let now = enclosed(parser, named("NOW"), |_| Ok(Vec::new()), Token::RParen);
-            return Some(now.map(|now| function(named("EXTRACT"), vec![text("EPOCH"), now])));
+            return Some(now.map(|now| function(named("EXTRACT"), vec![text("UTC EPOCH"), now])));
         }
         ("MAP", Token::LBracket) => {
             return Some(enclosed(parser, name, |parser| listed(parser, Vec::new()), Token::RBracket));
@@ -66,8 +66,8 @@ pub(crate) fn parse_special(parser: &mut Parser<'_>) -> Option<Parsed<Expr>> {
         ("JSON_VALUE", Token::LParen) => json::value,
         ("JSON_QUERY", Token::LParen) => json::query,
         ("JSON_EXISTS", Token::LParen) => json::exists,
-        ("JSON_OBJECT", Token::LParen) => json::object,
-        ("JSON_ARRAY", Token::LParen) => json::array,
+        ("JSON_OBJECT" | "JSON_OBJECTAGG", Token::LParen) => json::object,
+        ("JSON_ARRAY" | "JSON_ARRAYAGG", Token::LParen) => json::array,
         _ => return None,
     };
     Some(enclosed(parser, name, arguments, Token::RParen))

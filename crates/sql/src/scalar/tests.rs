@@ -203,6 +203,28 @@ fn aggregates_are_expressions_over_their_parts() {
 }
 
 #[test]
+fn aggregates_that_keep_all_values_are_functions_of_their_array() {
+    let members = "ARRAY[ROW('b', '1'), ROW('a', NULL), ROW('a b', '[]')]";
+    for (name, arguments, values, expected) in [
+        ("COLLECT", "i", "ARRAY[3, 1, 3]", "MULTISET<INT> => [{key: 1, value: 1}, {key: 3, value: 2}]"),
+        ("COLLECT", "s", "NULL", "MULTISET<STRING> => []"),
+        ("PERCENTILE", "i 0.5", "ARRAY[4, 1, 2, 9]", "DOUBLE => 3.0"),
+        ("PERCENTILE", "d ARRAY[1,0,0.25]", "ARRAY[4, 1, 2]", "ARRAY<DOUBLE> => [4.0, 1.0, 1.5]"),
+        ("PERCENTILE", "i 0.5", "NULL", "DOUBLE => NULL"),
+        ("PERCENTILE", "i 1.5", "NULL", "is from 0 to 1, not 1.5"),
+        ("JSON_ARRAYAGG", "'ABSENT' i", "ARRAY['2', '1']", "STRING => [2,1]"),
+        ("JSON_ARRAYAGG", "'ABSENT' i", "NULL", "STRING => []"),
+        ("JSON_OBJECTAGG", "'ABSENT' s i", members, r#"STRING => {"a b":[],"b":1}"#),
+        ("JSON_OBJECTAGG", "'NULL' s i", "ARRAY[ROW('b', '1'), ROW('b', '2')]", "the key 'b' twice"),
+    ] {
+        let arguments = arguments.split(' ').map(|argument| lowered(argument).unwrap()).collect();
+        let mut part = |part: AggregatePart| cast(lowered(values).unwrap(), &part.sql_type, "UTC").unwrap();
+        let found = outcome(aggregate(name, false, arguments, &mut part), &rows(1));
+        assert!(found.contains(expected), "{name} of {values}: {found}");
+    }
+}
+
+#[test]
 fn several_values_are_counted_as_one() {
     let mut counted = None;
     let arguments = vec![lowered("i").unwrap(), lowered("s").unwrap()];

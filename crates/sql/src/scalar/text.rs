@@ -4,7 +4,7 @@ use super::function::Becomes::{Nullable, Rule, Strict};
 use super::function::Takes::{Any, AsText, Bytes, Integer, Literal, More, Text};
 use super::function::{Call, Form, expand};
 use super::write::{self, fill, long, refuse, string};
-use super::{Scalar, cast, compare};
+use super::{Scalar, cast, compare, printf};
 use crate::problem::Result;
 use crate::sql_type::SqlType::{self, BigInt, Boolean, Int};
 
@@ -51,6 +51,9 @@ pub(super) const FORMS: &[Form] = &[
     )),
     Form("SPLIT", &[Text, Text], Rule(|call| Ok(expand("sql_split({*})", &call.arguments, texts())))),
     Form("ELT", &[Integer, Text, More], Rule(choose)),
+    Form("PRINTF", &[Literal, Any, More], Rule(printf::format)),
+    Form("PRINTF", &[Literal], Rule(printf::format)),
+    Form("CURRENT_DATABASE", &[], Strict("'default_database'", STRING)),
     Form("ASCII", &[Text], Strict("sql_ascii({0})", Int)),
     Form("CHR", &[Integer], Strict("sql_chr({0})", STRING)),
     Form("IS_ALPHA IS_DIGIT IS_DECIMAL", &[AsText], Rule(is_of_kind)),
@@ -126,8 +129,8 @@ fn regexp(call: Call<'_>) -> Result<Scalar> {
         ("REGEXP_REPLACE", _) => ("sql_regexp_replace({*})", STRING),
         ("REGEXP_EXTRACT_ALL", 2) => ("sql_regexp_extract_all({*}, 1)", texts()),
         ("REGEXP_EXTRACT_ALL", _) => ("sql_regexp_extract_all({*})", texts()),
-        ("STR_TO_MAP", 1) => ("sql_text_to_map({0}, ',', '=')", SqlType::Map(Box::new(STRING))),
-        ("STR_TO_MAP", _) => ("sql_text_to_map({*})", SqlType::Map(Box::new(STRING))),
+        ("STR_TO_MAP", 1) => ("sql_text_to_map({0}, ',', '=')", SqlType::map(&STRING, &STRING)),
+        ("STR_TO_MAP", _) => ("sql_text_to_map({*})", SqlType::map(&STRING, &STRING)),
         (_, 2) => ("sql_regexp_extract({*}, 0)", STRING),
         _ => ("sql_regexp_extract({*})", STRING),
     };

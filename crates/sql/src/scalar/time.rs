@@ -116,8 +116,9 @@ fn extract(field: &str, value: &Scalar, zone: &str) -> Result<Scalar> {
         (SqlType::IntervalDayTime, "MINUTE") => "({} / 60000000 % 60)",
         (SqlType::IntervalDayTime, "SECOND") => "({} / 1000000 % 60)",
         _ if of.is_temporal() => {
-            let time = if field == "EPOCH" { value.clone() } else { wall(value.clone(), zone) };
-            let field = string(unit_of(field, of, OTHER_FIELDS)?);
+            // As in Flink, even `EPOCH` counts the wall time. `UNIX_TIMESTAMP()` asks for that of UTC.
+            let (field, zone) = if field == "UTC EPOCH" { ("EPOCH", "UTC") } else { (field, zone) };
+            let (time, field) = (wall(value.clone(), zone), string(unit_of(field, of, OTHER_FIELDS)?));
             return Ok(write::call("sql_extract", &[&time, &field], SqlType::BigInt));
         }
         _ => return refuse(format!("{field} can be taken from a date or a time, not from {of}")),
@@ -131,7 +132,12 @@ fn round(call: Call<'_>) -> Result<Scalar> {
     let function = if call.name == "FLOOR" { "sql_floor" } else { "sql_ceil" };
     let time = wall(call.arguments[0].clone(), call.zone);
     let rounded = if *of == SqlType::Date { SqlType::Timestamp(0) } else { time.sql_type.clone() };
-    cast::cast(write::call(function, &[&time, &unit], rounded), of, call.zone)
+    let rounded = write::call(function, &[&time, &unit], rounded);
+    if time.pieces == call.arguments[0].pieces {
+        return cast::cast(rounded, of, call.zone);
+    }
+    // As in Flink, an instant keeps its offset, also if the clocks were changed on the way.
+    Ok(fill("sql_shift({}, sql_micros_between({}, {}))", &[&rounded, &time, &call.arguments[0]], of.clone()))
 }
 
 /// A date becomes a timestamp if the unit is shorter than a day.
@@ -145,7 +151,7 @@ fn add(call: Call<'_>) -> Result<Scalar> {
         _ => None,
     };
     let to = match (&time.sql_type, digits) {
-        (SqlType::Date, Some(digits)) => SqlType::Timestamp(digits),
+        (SqlType::Date, Some(_)) => SqlType::Timestamp(6),
         (SqlType::Timestamp(had), Some(digits)) => SqlType::Timestamp(digits.max(*had)),
         (SqlType::TimestampLtz(had), Some(digits)) => SqlType::TimestampLtz(digits.max(*had)),
         (other, _) => other.clone(),
@@ -220,9 +226,15 @@ fn pattern(call: &Call<'_>) -> Scalar {
 /// The instant of a number of seconds (0 digits), milliseconds (3) and so on since 1970.
 fn from_epoch(count: &Scalar, digits: i64) -> Result<Scalar> {
     let sql_type = SqlType::TimestampLtz(digits.max(3) as u8);
-    let count = match count.sql_type.is_approximate() {
-        true => cast::cast(count.clone(), &SqlType::Decimal(38, 9), "UTC")?,
-        false => count.bare(),
+    let count = match count.sql_type {
+        SqlType::Float | SqlType::Double => cast::cast(count.clone(), &SqlType::Decimal(38, 9), "UTC")?,
+        // As in Flink, its fraction is cut off.
+        SqlType::Decimal(..) => write::call(
+            "sql_round",
+            &[count, &long(0), &string("TRUNCATE"), &write::type_name(&SqlType::Decimal(38, 0))],
+            SqlType::Decimal(38, 0),
+        ),
+        _ => count.bare(),
     };
     Ok(write::call("sql_from_epoch", &[&count, &long(digits)], sql_type).or_null())
 }

@@ -318,7 +318,8 @@ pub(super) fn constant(expr: &Expr, zone: &str) -> Result<Scalar> {
     scalar::lower(expr, &mut Row { columns: &[], zone })
 }
 
-/// What the expression of a computed column can name: columns that are not computed, and the wall clock.
+/// What the expression of a computed column can name: columns that are not computed, the wall clock, and
+/// random values.
 struct Row<'a> {
     columns: &'a [Column],
     zone: &'a str,
@@ -355,5 +356,10 @@ impl Scope for Row<'_> {
 
     fn time_zone(&self) -> &str {
         self.zone
+    }
+
+    fn random_bytes(&self) -> Option<Scalar> {
+        let name = tables::RANDOM.to_owned();
+        Some(Scalar::column(&Column { name, sql_type: SqlType::Bytes, is_nullable: false }))
     }
 }

@@ -13,6 +13,7 @@ use super::declare::{constant, find, once_each};
 use super::{Checked, Preparation, PreparedJob, ResultStream, Step};
 use crate::catalog::Table;
 use crate::job::{JobBuilder, texts};
+use crate::lateness;
 use crate::problem::{Position, Result, SqlProblem};
 use crate::query::{self, QueryInput, QueryOutput, QueryPlan};
 use crate::scalar::{self, Scalar, quoted};
@@ -75,6 +76,7 @@ impl Preparation<'_> {
         };
         let is_bounded = plan.outputs.iter().all(|output| output.is_bounded);
         self.add_dead_letters(is_bounded, &mut builder).map_err(|problem| vec![problem])?;
+        lateness::follow_order_of_files(&mut builder.operators);
         let settings = &self.session.settings;
         let name = settings.get(JOB_NAME).map_or(name, str::to_owned);
         let job = SubmittedJob { name, config: settings.job_config(), operators: builder.operators.clone() };

@@ -20,7 +20,7 @@ use super::*;
 const SETTINGS: &str = "\
     brokers commands convert delimiter delivery end fields fold_updates format group header \
     headers idempotency_key item_delimiter key key_format key_in_value label metadata not_in_value null path \
-    offset_reset partition_by properties recursive roll_bytes rows schema_registry start timestamp \
+    offset_reset partition_by properties recursive roll_bytes rows schema_registry split_bytes start timestamp \
     timestamps topic upsert url watch";
 
 pub(crate) struct FakeConnectors;
@@ -184,6 +184,45 @@ CREATE TABLE g (x INT",
             line 19, column 22: expected ',' or ')', found the end of the statement
         "#]],
     );
+}
+
+#[test]
+fn all_misspelled_names_of_one_query_come_at_once() {
+    check(
+        "SELECT UPER(pag), c.idd + 'x' FROM click c WHERE tt IS NULL",
+        expect![[r#"
+        line 1, column 8: there is no function UPER (did you mean 'UPPER'?)
+        line 1, column 13: there is no column 'pag' (did you mean 'page'?)
+        line 1, column 21: 'c' has no column 'idd' (did you mean 'id'?)
+        line 1, column 36: there is no table or view 'click' (did you mean 'clicks'?)
+        line 1, column 50: there is no column 'tt' (did you mean 't'?)
+    "#]],
+    );
+}
+
+#[test]
+fn one_file_reaches_a_window_through_one_subtask_unless_its_table_says_otherwise() {
+    let shape = |options: &str| {
+        let script = format!(
+            "{TABLES} SELECT COUNT(*) FROM (SELECT * FROM clicks /*+ OPTIONS({options}) */ WHERE id > 0)
+            GROUP BY TUMBLE(t, INTERVAL '1' HOUR)"
+        );
+        let steps = prepare(&mut Session::new(), &script).expect("a job");
+        let Some(Step::Select(prepared, _)) = steps.last() else { panic!("a query") };
+        let operators = &prepared.job.operators;
+        let single = operators.iter().take_while(|operator| operator.parallelism == Some(1));
+        let window = operators.iter().position(|operator| operator.kind == "window").expect("a window");
+        (single.count() == window, operators[window].settings.contains_key("two_phase"))
+    };
+    assert_eq!(shape("'path' = 'in.json.gz'"), (true, true));
+    for options in [
+        "'path' = 'in'",
+        "'path' = '*.json'",
+        "'scan.parallelism' = '2'",
+        "'scan.watermark.emit.strategy' = 'on-periodic'",
+    ] {
+        assert_eq!(shape(options), (false, false), "{options}");
+    }
 }
 
 #[test]
@@ -452,7 +491,7 @@ INSERT INTO counts /*+ OPTIONS('pat' = 'x') */ SELECT page, 1 FROM clicks;",
             line 2, column 13: the query updates its rows, but its input has no end, and files can only get the final rows: write 'counts' with 'upsert-kafka' or 'redis' and a PRIMARY KEY, or group by a window, whose results are final
             line 3, column 13: 'endless' is a table of 'datagen', which can only be read
             line 5, column 3: table 'fast', 'rows-per-second': expected a whole number from 0 to 1000, found text: "all"
-            line 5, column 30: table 'fast', 'weir.rowz': unknown field; known here: brokers, commands, convert, delimiter, delivery, end, fields, fold_updates, format, group, header, headers, idempotency_key, item_delimiter, key, key_format, key_in_value, label, metadata, not_in_value, null, offset_reset, partition_by, path, properties, rate, recursive, roll_bytes, rows, schema, schema_registry, start, timestamp, timestamps, topic, upsert, url, watch (did you mean 'rows'?)
+            line 5, column 30: table 'fast', 'weir.rowz': unknown field; known here: brokers, commands, convert, delimiter, delivery, end, fields, fold_updates, format, group, header, headers, idempotency_key, item_delimiter, key, key_format, key_in_value, label, metadata, not_in_value, null, offset_reset, partition_by, path, properties, rate, recursive, roll_bytes, rows, schema, schema_registry, split_bytes, start, timestamp, timestamps, topic, upsert, url, watch (did you mean 'rows'?)
             line 8, column 13: the query updates its rows, but a table of 'http' takes only new rows: write 'hook' with 'upsert-kafka' or 'redis' and a PRIMARY KEY, or group by a window, whose results are final
             line 9, column 15: 'hook' is a table of 'http', which can only be written
             line 10, column 20: table 'counts', 'pat': the connector 'filesystem' has no such option; docs/sql-tables.md lists them (did you mean 'path'?)

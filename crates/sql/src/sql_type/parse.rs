@@ -8,8 +8,8 @@ use super::SqlType;
 use crate::problem::{Result, SqlProblem};
 
 const NAMES: &str = "ARRAY BIGINT BINARY BOOLEAN BYTES CHAR DATE DECIMAL DOUBLE FLOAT INT INTEGER \
-                     INTERVAL MAP NUMERIC ROW SMALLINT STRING TIME TIMESTAMP TIMESTAMP_LTZ TINYINT \
-                     VARBINARY VARCHAR";
+                     INTERVAL MAP MULTISET NUMERIC ROW SMALLINT STRING TIME TIMESTAMP TIMESTAMP_LTZ \
+                     TINYINT VARBINARY VARCHAR";
 
 impl SqlType {
     /// Reads a type, and stops before a `NOT NULL` after it.
@@ -52,10 +52,13 @@ impl TypeReader<'_, '_> {
             if depth > TYPE_DEPTH_MAX {
                 return Err(too_deep(self.parser.get_current_token().span));
             }
-            if !self.words("ARRAY") && !self.words("NOT NULL ARRAY") {
+            sql_type = if self.words("ARRAY") || self.words("NOT NULL ARRAY") {
+                SqlType::Array(Box::new(sql_type))
+            } else if self.words("MULTISET") || self.words("NOT NULL MULTISET") {
+                SqlType::Multiset(Box::new(sql_type))
+            } else {
                 break;
-            }
-            sql_type = SqlType::Array(Box::new(sql_type));
+            };
         }
         Ok(sql_type)
     }
@@ -95,8 +98,8 @@ impl TypeReader<'_, '_> {
             "DATE" => SqlType::Date,
             "TIME" | "TIMESTAMP" | "TIMESTAMP_LTZ" => self.time(&name, at)?,
             "INTERVAL" => self.interval(at)?,
-            "ARRAY" | "MAP" | "ROW" => self.nested(&name, at, depth)?,
-            "MULTISET" | "RAW" | "VARIANT" | "STRUCTURED" => {
+            "ARRAY" | "MAP" | "MULTISET" | "ROW" => self.nested(&name, depth)?,
+            "RAW" | "VARIANT" | "STRUCTURED" => {
                 return Err(SqlProblem::new(
                     at,
                     format!("Weir has no type {name}; use ARRAY, MAP, ROW or BYTES"),
@@ -151,21 +154,18 @@ impl TypeReader<'_, '_> {
         Ok(kind.unwrap_or(SqlType::IntervalDayTime))
     }
 
-    fn nested(&mut self, name: &str, at: Span, depth: usize) -> Result<SqlType> {
+    fn nested(&mut self, name: &str, depth: usize) -> Result<SqlType> {
         let has_parentheses = name == "ROW" && self.parser.consume_token(&Token::LParen);
         if !has_parentheses {
             self.parser.expect_token(&Token::Lt)?;
         }
         let sql_type = match name {
             "ARRAY" => SqlType::Array(Box::new(self.part(depth)?)),
+            "MULTISET" => SqlType::Multiset(Box::new(self.part(depth)?)),
             "MAP" => {
-                if self.part(depth)? != SqlType::String {
-                    let reason =
-                        "the keys of a MAP must be STRING; for other keys use ARRAY<ROW<k ..., v ...>>";
-                    return Err(SqlProblem::new(at, reason));
-                }
+                let key = self.part(depth)?;
                 self.parser.expect_token(&Token::Comma)?;
-                SqlType::Map(Box::new(self.part(depth)?))
+                SqlType::map(&key, &self.part(depth)?)
             }
             _ => SqlType::Row(self.fields(depth)?),
         };

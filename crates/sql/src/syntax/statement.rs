@@ -107,6 +107,8 @@ pub enum Shown {
     Views,
     /// Functions.
     Functions,
+    /// A heading, and the name of the one catalog or database.
+    Default(&'static str, &'static str),
     /// The columns of a table or a view.
     Columns(Name),
     /// The statement that creates a table or a view.
@@ -319,7 +321,13 @@ fn setting(reader: &mut Reader<'_>, what: &str) -> Result<Name> {
 }
 
 fn show(reader: &mut Reader<'_>) -> Result<Statement> {
-    let shown = match reader.one_of(&["TABLES", "VIEWS", "FUNCTIONS", "COLUMNS", "CREATE"])? {
+    let of_catalog = ["CATALOGS", "DATABASES", "CURRENT CATALOG", "CURRENT DATABASE"];
+    let words = [&["TABLES", "VIEWS", "FUNCTIONS", "COLUMNS", "CREATE"][..], &of_catalog].concat();
+    let shown = match reader.one_of(&words)? {
+        "CATALOGS" => Shown::Default("catalog name", "default_catalog"),
+        "DATABASES" => Shown::Default("database name", "default_database"),
+        "CURRENT CATALOG" => Shown::Default("current catalog name", "default_catalog"),
+        "CURRENT DATABASE" => Shown::Default("current database name", "default_database"),
         "TABLES" => Shown::Tables,
         "VIEWS" => Shown::Views,
         "FUNCTIONS" => Shown::Functions,

@@ -31,6 +31,14 @@ const OF_KAFKA: [(&str, &str); 7] = [
     ("debezium-avro-confluent", "debezium-avro"),
 ];
 
+/// The options of CSV that are a setting as they are.
+const CSV_SYNTAX: [(&str, &str); 4] = [
+    ("quote-character", "quote"),
+    ("escape-character", "escape"),
+    ("array-element-delimiter", "item_delimiter"),
+    ("allow-comments", "comments"),
+];
+
 fn key(table: &Table) -> &'static str {
     if option(table, "value.format").is_some() { "value.format" } else { "format" }
 }
@@ -87,6 +95,11 @@ fn set_format(draft: &mut Draft<'_>) -> Result<()> {
     let table = draft.table;
     let Some((format, of_weir)) = both_names(table)? else { return Ok(()) };
     draft.put(key(table), &["format"], text(of_weir));
+    if let Some(column) = physical(table).find(|column| column.sql_type != column.sql_type.with_text_keys()) {
+        let reason =
+            format!("in '{}' keys of maps and items of multisets must be STRING; write a CAST", column.name);
+        return Err(wrong(table, key(table), reason));
+    }
     if let Some((key, delimiter)) = own(table, "field-delimiter") {
         // Flink reads the escapes of Java in it.
         let code = delimiter.strip_prefix("\\u").and_then(|digits| u32::from_str_radix(digits, 16).ok());
@@ -95,6 +108,17 @@ fn set_format(draft: &mut Draft<'_>) -> Result<()> {
     }
     if let Some((key, null)) = own(table, "null-literal") {
         draft.put(&key, &["null"], text(null));
+    }
+    for (short, setting) in CSV_SYNTAX {
+        if let Some((key, value)) = own(table, short) {
+            draft.put(&key, &[setting], text(value));
+        }
+    }
+    if let Some((key, "true")) = own(table, "disable-quote-character") {
+        if draft.settings.contains_key("quote") {
+            return Err(wrong(table, &key, "the table also names a quote character: leave one of them out"));
+        }
+        draft.put(&key, &["quote"], text("none"));
     }
     if format == "csv" && connector(table) == "filesystem" {
         draft.set("header", Value::Bool(false));
@@ -153,7 +177,7 @@ pub(super) fn set_for_writing(draft: &mut Draft<'_>) -> Result<()> {
         draft.put(&key, &["compression"], text(compression.map_or("none", |(_, compression)| compression)));
     }
     if name(table) == "csv" {
-        draft.set("item_delimiter", text(";"));
+        draft.settings.entry("item_delimiter".to_owned()).or_insert(text(";"));
     }
     let is_iso = own(table, "timestamp-format.standard").is_some_and(|(_, standard)| standard == "ISO-8601");
     let mut patterns = BTreeMap::new();
@@ -177,7 +201,7 @@ fn add_patterns(path: &str, of: &SqlType, between: char, patterns: &mut BTreeMap
             patterns.insert(path.to_owned(), text(pattern));
         }
         SqlType::Array(item) => add_patterns(path, item, between, patterns),
-        SqlType::Map(value) => add_patterns(&format!("{path}.value"), value, between, patterns),
+        SqlType::Map(_, value) => add_patterns(&format!("{path}.value"), value, between, patterns),
         SqlType::Row(fields) => {
             fields
                 .iter()

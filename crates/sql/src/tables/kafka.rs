@@ -44,7 +44,7 @@ pub(super) fn metadata_type(table: &Table, column: &Column, key: &str) -> Result
 }
 
 fn is_map_of_headers(column: &Column) -> bool {
-    matches!(&column.sql_type, SqlType::Map(value) if matches!(**value, SqlType::String | SqlType::Bytes))
+    matches!(column.sql_type.entry(), Some((SqlType::String, SqlType::String | SqlType::Bytes)))
 }
 
 /// A column of metadata as another type: one is the declared, the other that of the connector.
@@ -52,7 +52,7 @@ pub(super) fn metadata_as(value: Scalar, to: &SqlType, zone: &str) -> Result<Sca
     // The column of a map is an array of its entries.
     if matches!(
         (&value.sql_type, to),
-        (SqlType::Array(_), SqlType::Map(_)) | (SqlType::Map(_), SqlType::Array(_))
+        (SqlType::Array(_), SqlType::Map(..)) | (SqlType::Map(..), SqlType::Array(_))
     ) {
         let template = format!("sql_cast({{}}, '{}')", to.graph_name());
         return Ok(Scalar::template(&template, &[&value], to.clone(), true));

@@ -206,11 +206,11 @@ const CSV: Options = &[
     ("field-delimiter", Any),
     ("null-literal", Any),
     ("ignore-parse-errors", BOOLEAN),
-    ("array-element-delimiter", OneOf(&[";"])),
-    ("quote-character", OneOf(&["\""])),
-    ("disable-quote-character", FALSE),
-    ("allow-comments", FALSE),
-    ("escape-character", Refused("only quotes that are doubled are understood")),
+    ("array-element-delimiter", Any),
+    ("quote-character", Any),
+    ("disable-quote-character", BOOLEAN),
+    ("allow-comments", BOOLEAN),
+    ("escape-character", Any),
     ("write-bigdecimal-in-scientific-notation", Ignored),
 ];
 const REGISTRY: Options = &[

@@ -178,9 +178,14 @@ pub(super) fn path(table: &Table) -> &str {
 
 /// The file that an operator replaces, if it is a sink whose path names one.
 pub fn single_file(operator: &SubmittedOperator) -> Option<&str> {
-    const ENDINGS: [&str; 9] = ["avro", "csv", "gz", "json", "jsonl", "ndjson", "parquet", "txt", "zst"];
     let path = operator.settings.get("path")?.as_text()?;
-    (operator.kind == "file_sink" && ENDINGS.contains(&path.rsplit_once('.')?.1)).then_some(path)
+    (operator.kind == "file_sink" && names_one_file(path)).then_some(path)
+}
+
+/// Whether a path is that of a file, and neither a directory nor a pattern.
+pub fn names_one_file(path: &str) -> bool {
+    const ENDINGS: [&str; 9] = ["avro", "csv", "gz", "json", "jsonl", "ndjson", "parquet", "txt", "zst"];
+    !path.contains('*') && path.rsplit_once('.').is_some_and(|(_, ending)| ENDINGS.contains(&ending))
 }
 
 fn files<'a>(table: &'a Table, rows: &SinkRows) -> Result<Draft<'a>> {

@@ -19,6 +19,8 @@ use crate::sql_type::{Column, SqlType};
 
 /// The column under which computed columns read the wall clock.
 pub const CLOCK: &str = "$clock";
+/// The column under which they read random bytes.
+pub const RANDOM: &str = "$random";
 
 /// How far the watermark of a batch stays behind: so far that no row is late. **Units**: microseconds.
 const BATCH_DELAY_US: i64 = 36_500 * 86_400_000_000;
@@ -47,6 +49,9 @@ pub fn source(
     if read.contains(CLOCK) {
         let clock = [("column", text(CLOCK)), ("event_time", Value::Bool(false))];
         uid = job.add(owner, "processing_time", &[&uid], clock);
+    }
+    if read.contains(RANDOM) {
+        uid = job.add(owner, "random", &[&uid], [("column", text(RANDOM))]);
     }
     let converted = converted_columns(table, settings.time_zone())?;
     let mut items = Vec::new();

@@ -173,7 +173,8 @@ impl Generator<'_> {
             _ => {}
         }
         let input = self.any(depth);
-        match self.dice.below(24) {
+        match self.dice.below(25) {
+            24 => self.over_values(&input),
             0 => self.project(&input),
             1 => self.unnest(&input),
             2..=6 => self.group(&input),

@@ -1,29 +1,71 @@
-//! Binds the functions that read the wall clock. Their value becomes a column of rows that only append: a row
-//! that is taken back must have the value that it had.
+//! Binds the functions that read the wall clock or the watermark, or draw a value. What they read becomes a
+//! column of rows that only append: a row that is taken back must have the value that it had.
 
-use sqlparser::ast::{Expr, FunctionArguments};
+use sqlparser::ast::{Expr, FunctionArguments, Spanned};
 
 use super::Binder;
-use super::rows::{Rows, called, parts};
+use super::rows::{Rows, arguments, called, parts};
 use crate::problem::Result;
 use crate::query::formula::{free_name, named};
-use crate::query::plan::{NodeId, Op};
-use crate::scalar::Scalar;
-use crate::sql_type::SqlType;
+use crate::query::plan::{NodeId, Op, Time};
+use crate::scalar::{self, Scalar};
+use crate::sql_type::{Column, SqlType};
 
 impl<'a> Binder<'a> {
-    /// Gives the rows a column for the wall clock, if an expression asks for it.
-    pub(super) fn processing_time<'e>(
+    /// Gives the rows a column for the wall clock, for the watermark and for random values, if an expression
+    /// asks for it.
+    pub(super) fn outside_values<'e>(
         &mut self,
         rows: &mut Rows<'a>,
         exprs: impl IntoIterator<Item = &'e Expr>,
     ) -> Result<()> {
+        if self.plan.facts(rows.node).is_updating {
+            return Ok(());
+        }
+        let exprs: Vec<&Expr> = exprs.into_iter().collect();
+        for call in parts(exprs.iter().copied(), is_watermark) {
+            let value = self.at(call.span(), |binder| binder.watermark(rows, &call))?;
+            rows.planned.push((call, value));
+        }
+        if !parts(exprs.iter().copied(), is_random).is_empty() {
+            rows.random_bytes = Some(self.stamp(&mut rows.node, "random", None, SqlType::Bytes)?);
+        }
         let calls = parts(exprs, is_clock);
-        if !calls.is_empty() && !self.plan.facts(rows.node).is_updating {
+        if !calls.is_empty() {
             let now = self.wall_clock(&mut rows.node)?;
             rows.planned.extend(self.readings(calls, &now)?);
         }
         Ok(())
+    }
+
+    /// The value of `CURRENT_WATERMARK(time)`.
+    fn watermark(&mut self, rows: &mut Rows<'a>, expr: &Expr) -> Result<Scalar> {
+        let given = called(expr).map(|(_, call)| arguments(call)).transpose()?.unwrap_or_default();
+        let [time] = given.as_slice() else {
+            return Err(self.plan.problem("write CURRENT_WATERMARK(event_time)"));
+        };
+        let time = rows.lower(time)?;
+        let name = self.time_attribute(rows.node, &time, "CURRENT_WATERMARK")?;
+        if self.plan.facts(rows.node).times.get(&name) == Some(&Time::Processing) {
+            return Err(self.plan.problem("a processing time has no watermark: name the event time"));
+        }
+        rows.node = self.plan.timed_by(rows.node, &name)?;
+        self.stamp(&mut rows.node, "current_watermark", Some(name), time.sql_type)
+    }
+
+    /// Adds the column that an operator of this kind gives, and returns its value.
+    fn stamp(
+        &mut self,
+        node: &mut NodeId,
+        kind: &'static str,
+        time: Option<String>,
+        sql_type: SqlType,
+    ) -> Result<Scalar> {
+        let name = free_name(kind, |name| self.plan.facts(*node).has(name));
+        let column = Column { name, sql_type, is_nullable: time.is_some() };
+        let value = Scalar::column(&column);
+        *node = self.plan.add(Op::Stamp { kind, time, column }, vec![*node])?;
+        Ok(value)
     }
 
     /// Adds a column with the wall clock, and returns its value.
@@ -38,6 +80,19 @@ impl<'a> Binder<'a> {
         let known = calls.into_iter().filter_map(|call| Some((reading(&call)?, call)));
         known.map(|(sql, call)| Ok((call, self.formula(sql, &[now])?))).collect()
     }
+}
+
+/// Whether the value of a call does not follow from its row.
+pub(super) fn reads_outside(expr: &Expr) -> bool {
+    is_clock(expr) || is_watermark(expr) || is_random(expr)
+}
+
+fn is_watermark(expr: &Expr) -> bool {
+    called(expr).is_some_and(|(name, _)| name == "CURRENT_WATERMARK")
+}
+
+fn is_random(expr: &Expr) -> bool {
+    called(expr).is_some_and(|(name, _)| scalar::is_random(&name))
 }
 
 pub(super) fn is_clock(expr: &Expr) -> bool {

@@ -146,18 +146,21 @@ impl<'a> Binder<'a> {
         has_ordinality: bool,
     ) -> Result<Vec<Field>> {
         let (at, array) = (array.span(), rows.lower(array)?);
-        let item_type = match &array.sql_type {
-            SqlType::Array(item) => (**item).clone(),
-            SqlType::Map(value) => SqlType::Row(vec![
-                ("key".to_owned(), SqlType::String),
-                ("value".to_owned(), (**value).clone()),
-            ]),
-            other => return Err(SqlProblem::new(at, format!("UNNEST takes an ARRAY or a MAP, not {other}"))),
+        let array = match &array.sql_type {
+            SqlType::Map(key, value) => Scalar { sql_type: SqlType::entries(key, value), ..array.clone() },
+            SqlType::Multiset(item) => {
+                let items = SqlType::Array(item.clone());
+                Scalar::template("sql_multiset_items({})", &[&array], items, array.is_nullable)
+            }
+            _ => array,
         };
-        let array = Scalar { sql_type: SqlType::Array(Box::new(item_type.clone())), ..array };
+        let SqlType::Array(item_type) = array.sql_type.clone() else {
+            let reason = format!("UNNEST takes an ARRAY, a MAP or a MULTISET, not {}", array.sql_type);
+            return Err(SqlProblem::new(at, reason));
+        };
         let (items, sql_type) = match has_ordinality {
             true => (sequence(&self.formula("CAST(CARDINALITY(_0) AS BIGINT)", &[&array])?), SqlType::BigInt),
-            false => (array.clone(), item_type),
+            false => (array.clone(), *item_type),
         };
         let name = free_name("element", |name| self.plan.facts(rows.node).has(name));
         let element = Column { name, sql_type, is_nullable: true };

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use sqlparser::ast::{DuplicateTreatment, Expr, Function, FunctionArguments, Spanned};
 
 use super::clock::is_clock;
-use super::rows::{Rows, arguments, called, is_aggregate, parts, reads_outer};
+use super::rows::{Rows, arguments, called, ignores_nulls, is_aggregate, parts, reads_outer};
 use super::window::{is_window, property};
 use super::{Binder, carried};
 use crate::problem::{Result, SqlProblem};
 use crate::query::ast::Select;
-use crate::query::formula::{free_name, named, number};
+use crate::query::formula::{all_of, free_name, named, number};
 use crate::query::parse::GROUPING_SETS_MAX;
 use crate::query::plan::{Call, Condition, Items, NodeId};
 use crate::scalar::{self, AggregatePart, Scalar};
@@ -93,7 +93,7 @@ impl<'a> Binder<'a> {
             let reason = "this needs the same window, with the same arguments, in GROUP BY";
             planned.push((expr.clone(), value.ok_or_else(|| SqlProblem::new(expr.span(), reason))?));
         }
-        rows.planned = planned;
+        (rows.planned, rows.random_bytes) = (planned, None);
         Ok(())
     }
 
@@ -228,8 +228,12 @@ pub(super) fn aggregate(
     register: &mut dyn FnMut(Call) -> Scalar,
 ) -> Result<Scalar> {
     let values = arguments(call)?.into_iter().map(|expr| rows.lower(expr)).collect::<Result<Vec<_>>>()?;
-    let filter =
+    let mut filter =
         call.filter.as_ref().map(|filter| rows.condition(filter)).transpose()?.map(|filter| filter.holds);
+    if let ("ARRAY_AGG", [value], true) = (name, values.as_slice(), ignores_nulls(call)) {
+        let is_there = Scalar::template("({} IS NOT NULL)", &[value], crate::SqlType::Boolean, false);
+        filter = Some(all_of(filter.iter().chain([&is_there])));
+    }
     if values.iter().chain(&filter).any(reads_outer) {
         return Err(SqlProblem::new(call.name.span(), "an aggregate cannot read columns of the outer query"));
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use sqlparser::ast::{Expr, Ident, Value};
 
-use super::clock::is_clock;
+use super::clock::reads_outside;
 use super::conjuncts::conjuncts;
 use super::from::{field, give_alias};
 use super::rows::{Field, OUTER, Rows, bare, is_subquery, parts};
@@ -124,7 +124,8 @@ impl<'a> Binder<'a> {
     ) -> Result<(Vec<Expr>, Vec<Expr>)> {
         let Constraint::On(condition) = &join.constraint else { return Ok(Default::default()) };
         if join.kind == JoinKind::Inner {
-            let is_plain = |part: &Expr| parts([part], |expr| is_subquery(expr) || is_clock(expr)).is_empty();
+            let is_plain =
+                |part: &Expr| parts([part], |expr| is_subquery(expr) || reads_outside(expr)).is_empty();
             return Ok(conjuncts(condition).into_iter().partition(is_plain));
         }
         for subquery in parts([&**condition], is_subquery) {
@@ -136,7 +137,7 @@ impl<'a> Binder<'a> {
     }
 
     fn filter_pairs(&mut self, mut rows: Rows<'a>, conditions: &[Expr]) -> Result<Rows<'a>> {
-        self.processing_time(&mut rows, conditions)?;
+        self.outside_values(&mut rows, conditions)?;
         for condition in conditions {
             self.filter(&mut rows, Some(condition))?;
         }

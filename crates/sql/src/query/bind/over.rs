@@ -1,14 +1,18 @@
-//! Binds functions with `OVER`. Aggregates and `LAG` follow a time attribute, and those of one partition
-//! share an operator. A rank may have any order; a filter on it later makes it a Top-N or a deduplication.
+//! Binds functions with `OVER`. Aggregates and `LAG` that follow a time attribute, within one partition,
+//! share an operator; other orders are [`by_value`]. A rank may have any order; a filter on it later makes it
+//! a Top-N or a deduplication.
+
+mod by_value;
 
 use sqlparser::ast::{
     Expr, Function, Ident, Spanned, WindowFrame, WindowFrameBound, WindowFrameUnits, WindowSpec, WindowType,
 };
 
-use super::group::{aggregate, result_name};
+use self::by_value::{ByValue, Reach};
+use super::group::{self, aggregate, result_name};
 use super::rows::{Rows, arguments, called, parts};
 use super::{Binder, ordering};
-use crate::problem::{Result, SqlProblem};
+use crate::problem::{Position, Result, SqlProblem};
 use crate::query::ast::Select;
 use crate::query::formula::{column_of, free_name, named, number};
 use crate::query::plan::{Call, Frame, NodeId, Op, Ordering, Over, Rank};
@@ -16,6 +20,21 @@ use crate::scalar::{self, Scalar};
 use crate::sql_type::SqlType;
 
 const RANKS: [&str; 3] = ["row_number", "rank", "dense_rank"];
+
+/// What follows `OVER`.
+struct Window {
+    partition: Vec<Scalar>,
+    order: Vec<Ordering>,
+    frame: Option<WindowFrame>,
+}
+
+/// The functions of one `SELECT`, by the nodes that they become.
+#[derive(Default)]
+struct Found {
+    overs: Vec<Over>,
+    ranks: Vec<(Position, Rank)>,
+    by_values: Vec<ByValue>,
+}
 
 pub(super) fn has_over(expr: &Expr) -> bool {
     called(expr).is_some_and(|(_, call)| call.over.is_some())
@@ -30,66 +49,97 @@ impl<'a> Binder<'a> {
         exprs: &[&Expr],
         keys: &[Scalar],
     ) -> Result<()> {
-        let found = parts(exprs.iter().copied(), has_over);
-        let (mut overs, mut ranks, mut planned): (Vec<Over>, Vec<(_, Rank)>, _) =
-            (Vec::new(), Vec::new(), Vec::new());
-        for expr in &found {
-            let Some((name, call)) = called(expr) else { continue };
-            let (spec, at) = (spec_of(call, select)?, call.name.span());
+        let (mut found, mut planned) = (Found::default(), Vec::new());
+        for expr in parts(exprs.iter().copied(), has_over) {
+            let Some((name, call)) = called(&expr) else { continue };
+            let spec = spec_of(call, select)?;
             let partition = spec.partition_by.iter().map(|expr| rows.lower(expr));
             let partition = keys.iter().cloned().map(Ok).chain(partition).collect::<Result<Vec<_>>>()?;
-            let order = spec
-                .order_by
-                .iter()
-                .map(|by| ordering(by, rows.lower(&by.expr)?))
-                .collect::<Result<Vec<_>>>()?;
-            if let Some(function) = RANKS.into_iter().find(|function| function.eq_ignore_ascii_case(&name)) {
-                let has_more = spec.window_frame.is_some() || call.filter.is_some();
-                if order.is_empty() || has_more || !arguments(call)?.is_empty() {
-                    let reason = format!("write {name}() OVER ([PARTITION BY ...] ORDER BY ...)");
-                    return Err(SqlProblem::new(at, reason));
-                }
-                let is_taken = |name: &str| {
-                    self.plan.facts(rows.node).has(name) || ranks.iter().any(|own| own.1.column == name)
-                };
-                let column = free_name(function, is_taken);
-                planned.push((expr.clone(), named(&column, &number(0))));
-                ranks.push((at, Rank { function, partition, order, column, offset: 0, last: None }));
-                continue;
-            }
-            let time = self.at(at, |binder| binder.time_order(rows.node, &name, &order))?;
-            let index = overs
-                .iter()
-                .position(|over| (&over.partition, &over.time) == (&partition, &time))
-                .unwrap_or(overs.len());
-            if index == overs.len() {
-                overs.push(Over { partition, time, calls: Vec::new() });
-            }
-            let frame = frame(spec.window_frame.as_ref()).map_err(|problem| problem.or_at(at))?;
-            let node = rows.node;
-            let mut register =
-                |call: Call| add(&mut overs, index, (call, frame), |name| self.plan.facts(node).has(name));
-            let value = match name.as_str() {
-                "LAG" => register(self.lag(rows, call)?),
-                _ if scalar::is_aggregate(&name) => aggregate(rows, (&name, call), &mut register)?,
-                "LEAD" => return Err(SqlProblem::new(at, "LEAD is not supported; use LAG in the later row")),
-                _ => return Err(SqlProblem::new(at, format!("{name} cannot be used with OVER"))),
-            };
-            planned.push((expr.clone(), value));
+            let order = spec.order_by.iter().map(|by| ordering(by, rows.lower(&by.expr)?));
+            let window = Window { partition, order: order.collect::<Result<_>>()?, frame: spec.window_frame };
+            let value = self.at(call.name.span(), |binder| match RANKS.contains(&&*name.to_lowercase()) {
+                true => binder.rank(rows.node, (&name, call), window, &mut found),
+                false => binder.over(rows, (&name, call), window, &mut found),
+            })?;
+            planned.push((expr, value));
         }
         // A range of processing time replaces the event time, so it comes last.
-        overs.sort_by_key(Over::has_range);
-        for over in overs {
+        found.overs.sort_by_key(Over::has_range);
+        for over in found.overs {
             let input = self.plan.timed_by(rows.node, &over.time)?;
             self.time_attribute(input, &named(&over.time, &number(0)), "ORDER BY in OVER")?;
             rows.node = self.plan.add(Op::Over(over), vec![input])?;
         }
-        for (at, rank) in ranks {
+        for (at, rank) in found.ranks {
             let input = self.plan.timed_by(rows.node, rank.order[0].value.as_column().unwrap_or_default())?;
             rows.node = self.at(at, |binder| binder.plan.add(Op::Rank(rank), vec![input]))?;
         }
+        rows.node = self.over_values(rows.node, found.by_values)?;
         rows.planned.extend(planned);
         Ok(())
+    }
+
+    fn rank(
+        &self,
+        node: NodeId,
+        (name, call): (&str, &Function),
+        Window { partition, order, frame }: Window,
+        found: &mut Found,
+    ) -> Result<Scalar> {
+        let function = RANKS.into_iter().find(|function| function.eq_ignore_ascii_case(name));
+        let is_plain = frame.is_none() && call.filter.is_none() && arguments(call)?.is_empty();
+        let Some(function) = function.filter(|_| is_plain && !order.is_empty()) else {
+            return Err(self.plan.problem(format!("write {name}() OVER ([PARTITION BY ...] ORDER BY ...)")));
+        };
+        let column = free_name(function, |name| self.plan.facts(node).has(name) || found.has(name));
+        let value = named(&column, &number(0));
+        let rank = Rank { function, partition, order, column, offset: 0, last: None };
+        found.ranks.push((self.plan.place.1, rank));
+        Ok(value)
+    }
+
+    /// The value of an aggregate, or of `LAG`.
+    fn over(
+        &self,
+        rows: &mut Rows<'a>,
+        (name, call): (&str, &Function),
+        Window { partition, order, frame: written }: Window,
+        found: &mut Found,
+    ) -> Result<Scalar> {
+        if name == "LEAD" {
+            return Err(self.plan.problem("a stream has no LEAD, as in Flink; use LAG in the later row"));
+        }
+        if name != "LAG" && !scalar::is_aggregate(name) {
+            return Err(self.plan.problem(format!("{name} cannot be used with OVER")));
+        }
+        let (frame, facts) = (frame(written.as_ref())?, self.plan.facts(rows.node));
+        let time = match self.time_order(rows.node, name, &order) {
+            Ok(time) => time,
+            Err(_) if name == "LAG" && !order.is_empty() => {
+                let (lag, at) = (self.lag(rows, call)?, self.plan.place.1);
+                let reach = Reach::RowBefore(lag.arguments[1].as_integer().unwrap_or(1));
+                let window = ByValue { at, partition, order, reach, calls: Vec::new() };
+                let mut register = |call: Call| found.add_by_value(&window, call, |name| facts.has(name));
+                let value = register(group::call("first", lag.arguments.first(), None));
+                let Some(default) = lag.arguments.get(2) else { return Ok(value) };
+                let rows = Scalar { is_nullable: true, ..register(group::call("count", None, None)) };
+                return self.formula("CASE WHEN _0 IS NULL THEN _1 ELSE _2 END", &[&rows, default, &value]);
+            }
+            Err(_) if by_value::can_compute(name, &order, frame) => {
+                let (at, reach) = (self.plan.place.1, Reach::Frame(frame));
+                let window = ByValue { at, partition, order, reach, calls: Vec::new() };
+                let mut register = |call: Call| found.add_by_value(&window, call, |name| facts.has(name));
+                return aggregate(rows, (name, call), &mut register);
+            }
+            Err(problem) => return Err(problem),
+        };
+        let over = Over { partition, time, calls: Vec::new() };
+        let mut register = |call: Call| found.add(&over, (call, frame), |name| facts.has(name));
+        if name == "LAG" {
+            Ok(register(self.lag(rows, call)?))
+        } else {
+            aggregate(rows, (name, call), &mut register)
+        }
     }
 
     /// The time attribute that a function follows.
@@ -126,25 +176,53 @@ impl<'a> Binder<'a> {
     }
 }
 
-/// The column of a call of one of the operators, which gets it unless it has an equal one.
-fn add(
-    overs: &mut [Over],
-    index: usize,
-    (mut call, frame): (Call, Frame),
-    is_taken: impl Fn(&str) -> bool,
-) -> Scalar {
-    if let Some((equal, _)) =
-        overs[index].calls.iter().find(|(own, its)| own.text() == call.text() && *its == frame)
-    {
-        call.result.name.clone_from(&equal.result.name);
-        return Scalar::column(&call.result);
+impl Found {
+    /// Whether one of the functions gives a column of this name.
+    fn has(&self, name: &str) -> bool {
+        let of_overs = self.overs.iter().flat_map(|over| &over.calls).map(|(call, _)| call);
+        let mut calls = of_overs.chain(self.by_values.iter().flat_map(|window| &window.calls));
+        calls.any(|call| call.result.name == name) || self.ranks.iter().any(|(_, rank)| rank.column == name)
     }
-    let is_used =
-        |name: &str| overs.iter().flat_map(|over| &over.calls).any(|(own, _)| own.result.name == name);
-    call.result.name = result_name(&call, |name| is_taken(name) || is_used(name));
-    let value = Scalar::column(&call.result);
-    overs[index].calls.push((call, frame));
-    value
+
+    /// The column of a call. The operator with the partition and the time of `over` gets the call, unless it
+    /// has an equal one.
+    fn add(
+        &mut self,
+        over: &Over,
+        (mut call, frame): (Call, Frame),
+        is_taken: impl Fn(&str) -> bool,
+    ) -> Scalar {
+        call.result.name = result_name(&call, |name| is_taken(name) || self.has(name));
+        let is_same = |own: &Over| (&own.partition, &own.time) == (&over.partition, &over.time);
+        let calls = &mut found_or_added(&mut self.overs, is_same, over).calls;
+        match calls.iter().find(|(own, its)| own.text() == call.text() && *its == frame) {
+            Some((equal, _)) => call.result.name.clone_from(&equal.result.name),
+            None => calls.push((call.clone(), frame)),
+        }
+        Scalar::column(&call.result)
+    }
+
+    /// The same for a window in the order of a value.
+    fn add_by_value(&mut self, window: &ByValue, mut call: Call, is_taken: impl Fn(&str) -> bool) -> Scalar {
+        call.result.name = result_name(&call, |name| is_taken(name) || self.has(name));
+        let is_same = |own: &ByValue| {
+            (&own.partition, &own.order, own.reach) == (&window.partition, &window.order, window.reach)
+        };
+        let calls = &mut found_or_added(&mut self.by_values, is_same, window).calls;
+        match calls.iter().find(|own| own.text() == call.text()) {
+            Some(equal) => call.result.name.clone_from(&equal.result.name),
+            None => calls.push(call.clone()),
+        }
+        Scalar::column(&call.result)
+    }
+}
+
+fn found_or_added<'v, T: Clone>(all: &'v mut Vec<T>, is_same: impl Fn(&T) -> bool, new: &T) -> &'v mut T {
+    let index = all.iter().position(is_same).unwrap_or_else(|| {
+        all.push(new.clone());
+        all.len() - 1
+    });
+    &mut all[index]
 }
 
 /// The window of a call, with what it takes from the named windows that it builds on.
@@ -202,7 +280,7 @@ fn frame(frame: Option<&WindowFrame>) -> Result<Frame> {
     };
     let reason = "a frame begins a number of ROWS, an interval of RANGE, or UNBOUNDED PRECEDING, \
                   and ends with the CURRENT ROW";
-    found.ok_or_else(|| SqlProblem::new(crate::Position::default(), reason))
+    found.ok_or_else(|| SqlProblem::new(Position::default(), reason))
 }
 
 fn whole_number(expr: &Expr) -> Option<i64> {

@@ -41,12 +41,15 @@ pub(super) struct Rows<'a> {
     pub(super) planned: Vec<(Expr, Scalar)>,
     /// After `GROUP BY`: each key as a value of the fields, and as a value of the node.
     pub(super) keys: Option<Vec<(Scalar, Scalar)>>,
+    /// The column with random bytes, once an expression has asked for it.
+    pub(super) random_bytes: Option<Scalar>,
     zone: &'a str,
 }
 
 impl<'a> Rows<'a> {
     pub(super) fn new(node: NodeId, fields: Vec<Field>, zone: &'a str) -> Self {
-        Rows { node, fields, outer: Vec::new(), aliases: Vec::new(), planned: Vec::new(), keys: None, zone }
+        let (outer, aliases, planned) = Default::default();
+        Rows { node, fields, outer, aliases, planned, keys: None, random_bytes: None, zone }
     }
 
     pub(super) fn lower(&mut self, expr: &Expr) -> Result<Scalar> {
@@ -213,6 +216,10 @@ impl Scope for Rows<'_> {
     fn time_zone(&self) -> &str {
         self.zone
     }
+
+    fn random_bytes(&self) -> Option<Scalar> {
+        self.random_bytes.clone()
+    }
 }
 
 /// The scope of an expression with a single column.
@@ -318,9 +325,10 @@ pub(super) fn arguments(call: &Function) -> Result<Vec<&Expr>> {
     let refused =
         |what: &str| SqlProblem::new(call.name.span(), format!("{} does not take {what}", call.name));
     let FunctionArguments::List(list) = &call.args else { return Err(refused("these arguments")) };
-    // A call may say what its function does anyway.
+    // A call may say what its function does anyway. `ARRAY_AGG` has the choice.
     let usual = match call.name.to_string().to_uppercase().as_str() {
         "FIRST_VALUE" | "LAST_VALUE" => Some(NullTreatment::IgnoreNulls),
+        "ARRAY_AGG" if ignores_nulls(call) => Some(NullTreatment::IgnoreNulls),
         "LAG" | "ARRAY_AGG" => Some(NullTreatment::RespectNulls),
         _ => None,
     };
@@ -343,6 +351,13 @@ pub(super) fn arguments(call: &Function) -> Result<Vec<&Expr>> {
         other => Err(refused(&other.to_string())),
     });
     plain.collect()
+}
+
+/// Whether a call says `IGNORE NULLS`, within its parentheses or after them.
+pub(super) fn ignores_nulls(call: &Function) -> bool {
+    let clause = FunctionArgumentClause::IgnoreOrRespectNulls(NullTreatment::IgnoreNulls);
+    call.null_treatment == Some(NullTreatment::IgnoreNulls)
+        || matches!(&call.args, FunctionArguments::List(list) if list.clauses.contains(&clause))
 }
 
 /// The outermost parts of expressions that are wanted, each once.

@@ -81,14 +81,14 @@ impl<'a> Binder<'a> {
         let is_grouped = !aggregates.is_empty() || !select.group_by.is_empty() || select.having.is_some();
         let before =
             select.filter.iter().chain(select.group_by.iter().flatten().flatten()).chain(&aggregates);
-        self.processing_time(&mut rows, before.chain(after.iter().copied().filter(|_| !is_grouped)))?;
+        self.outside_values(&mut rows, before.chain(after.iter().copied().filter(|_| !is_grouped)))?;
         rows.outer.extend(outer.iter().flat_map(|outer| outer.fields.clone()));
         let mut correlated = self.filter(&mut rows, select.filter.as_ref())?;
         let outer_fields = std::mem::take(&mut rows.outer);
         if is_grouped {
             self.correlation_keys(&mut rows.node, outer.map(|outer| outer.node), &mut correlated)?;
             self.group(&mut rows, select, &after, &mut correlated, ttl_us)?;
-            self.processing_time(&mut rows, after.iter().copied())?;
+            self.outside_values(&mut rows, after.iter().copied())?;
             // The row of a total is there also without partners, so a join cannot apply its HAVING.
             rows.outer = if select.group_by.is_empty() { Vec::new() } else { outer_fields };
             correlated.extend(self.filter(&mut rows, select.having.as_ref())?);

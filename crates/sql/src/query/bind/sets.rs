@@ -142,7 +142,7 @@ impl Binder<'_> {
         let one = self.plan.add(Op::OneRow, Vec::new())?;
         let (mut scope, mut types) =
             (Rows::new(one, Vec::new(), self.plan.zone), vec![SqlType::Null; rows[0].len()]);
-        self.processing_time(&mut scope, rows.iter().flatten())?;
+        self.outside_values(&mut scope, rows.iter().flatten())?;
         let (one, mut lowered) = (scope.node, Vec::new());
         for row in rows {
             if row.len() != types.len() {

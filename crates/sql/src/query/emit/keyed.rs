@@ -20,6 +20,9 @@ const WINDOW_COLUMNS: [&str; 3] = ["window_start", "window_end", "window_time"];
 /// The longest duration of a job graph: a hundred years.
 const FOR_EVER_US: i64 = 36_500 * 86_400_000_000;
 
+/// The limit of a rank that has none: more rows than a partition can have.
+const RANK_MAX: i64 = 1 << 40;
+
 pub(super) fn window_columns() -> BTreeSet<String> {
     WINDOW_COLUMNS.map(str::to_owned).into()
 }
@@ -239,7 +242,7 @@ impl Emitter<'_> {
         stream
     }
 
-    pub(super) fn rank(&mut self, step: Step<'_>, rank: &Rank, stream: Stream) -> Result<Stream> {
+    pub(super) fn rank(&mut self, step: Step<'_>, rank: &Rank, stream: Stream) -> Stream {
         let (facts, ttl_us) = (self.input_facts(step, 0), self.settings.state_ttl_us());
         let ranking = rank.ranking(facts);
         if !rank.partition.is_empty()
@@ -257,9 +260,12 @@ impl Emitter<'_> {
             }
             Ranking::Unlimited if !step.needed.contains(&rank.column) => stream,
             Ranking::Unlimited => {
-                let reason = "a rank in this order needs a limit: select from this query WHERE its column \
-                              is <= a number. Without a limit, order by one time attribute, ascending";
-                return Err(SqlProblem::new(self.place.1, reason));
+                if step.node.facts.is_updating && !facts.is_bounded {
+                    let reason = "this rank has no limit, so it keeps every row, and a new row updates all \
+                                  behind it; select from this query WHERE its column is <= a number";
+                    self.warnings.push(SqlProblem::new(self.place.1, reason));
+                }
+                self.top(step, &Rank { last: Some(RANK_MAX), ..rank.clone() }, stream)
             }
             Ranking::First(time) => self.deduplicate(step, rank, time, stream),
             // `last_by_key` keeps no rows that it could take back.
@@ -271,7 +277,7 @@ impl Emitter<'_> {
         if rank.last == Some(1) {
             stream.values.insert(rank.column.clone(), number(1));
         }
-        Ok(stream)
+        stream
     }
 
     fn deduplicate(&mut self, step: Step<'_>, rank: &Rank, time: &str, mut stream: Stream) -> Stream {

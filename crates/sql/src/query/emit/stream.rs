@@ -229,8 +229,13 @@ impl Emitter<'_> {
         }
     }
 
-    /// Adds an operator that adds a column of times, and returns its name.
-    fn add_time(&mut self, stream: &mut Stream, kind: &str, mut settings: Vec<(&str, Value)>) -> String {
+    /// Adds an operator that adds a column, mostly of times, and returns its name.
+    pub(super) fn add_time(
+        &mut self,
+        stream: &mut Stream,
+        kind: &str,
+        mut settings: Vec<(&str, Value)>,
+    ) -> String {
         self.settle(stream);
         let column = stream.free_time();
         settings.push(("column", text(&column)));

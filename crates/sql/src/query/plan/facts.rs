@@ -158,6 +158,8 @@ impl Plan<'_> {
                 facts.times.insert(name.clone(), Time::Processing);
                 facts
             }
+            Op::Stamp { time: None, column, .. } => input.clone().with([column.clone()]),
+            Op::Stamp { time: Some(time), column, .. } => input.clocked_by(time, 0).with([column.clone()]),
             Op::Project(items) => self.of_project(input, items)?,
             Op::Unnest { element, .. } => input.clone().with([element.clone()]),
             Op::Union => self.of_union(inputs),
@@ -291,7 +293,7 @@ fn of_rank(input: &Facts, rank: &Rank) -> Facts {
     let facts = match rank.ranking(input) {
         Ranking::Running(time) | Ranking::First(time) => in_order_of(input, time),
         Ranking::Window(_, end) => input.clocked_by(end, 1),
-        // A filter will make it one of the others. Until then it promises nothing that they would not keep.
+        // A filter may make it one of the others. Until then it promises nothing that they would not keep.
         Ranking::Unlimited => match input.window_among(&rank.partition) {
             Some((_, end)) => input.clocked_by(end, 1),
             None => input.clone().updating(),

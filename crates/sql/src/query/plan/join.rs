@@ -197,7 +197,7 @@ pub(super) fn key_values(
     zone: &str,
 ) -> Option<[Scalar; 2]> {
     let common = scalar::common_type(&left.sql_type, &right.sql_type)?;
-    if matches!(common, SqlType::Null | SqlType::Array(_) | SqlType::Map(_) | SqlType::Row(_)) {
+    if common == SqlType::Null || common.is_nested() {
         return None;
     }
     let cast = |value: &Scalar| scalar::cast(value.clone(), &common, zone).ok();

@@ -89,7 +89,11 @@ impl Plan<'_> {
                 let input = self.filter(inputs[0], vec![condition.clone()])?;
                 return self.instead_of(node, |plan| plan.add(op, vec![input])).map(Some);
             }
-            Op::Unnest { element, .. } if !read.contains(element.name.as_str()) => condition.clone(),
+            Op::Unnest { element: column, .. } | Op::Stamp { column, .. }
+                if !read.contains(column.name.as_str()) =>
+            {
+                condition.clone()
+            }
             Op::Project(items) => {
                 let plain = |name: &str| {
                     let item = items.iter().find(|(own, value)| own == name && value.as_column().is_some());

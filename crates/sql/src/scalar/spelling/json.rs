@@ -27,7 +27,7 @@ pub(super) fn value(parser: &mut Parser<'_>) -> Parsed<Vec<Expr>> {
 
 pub(super) fn query(parser: &mut Parser<'_>) -> Parsed<Vec<Expr>> {
     let mut arguments = text_and_path(parser)?;
-    take(parser, "RETURNING STRING");
+    let returned = take(parser, "RETURNING").then(|| type_text(parser)).transpose()?;
     let wrapper = take_any(parser, &["WITHOUT", "WITH CONDITIONAL", "WITH UNCONDITIONAL", "WITH"]);
     if wrapper.is_some() && take_any(parser, &["ARRAY WRAPPER", "WRAPPER"]).is_none() {
         return parser.expected("ARRAY WRAPPER", parser.peek_token());
@@ -37,7 +37,9 @@ pub(super) fn query(parser: &mut Parser<'_>) -> Parsed<Vec<Expr>> {
         Some("WITH CONDITIONAL") => "CONDITIONAL",
         Some(_) => "UNCONDITIONAL",
     }));
-    behaviours(parser, arguments, Value::Null)
+    let mut arguments = behaviours(parser, arguments, Value::Null)?;
+    arguments.push(text(returned.as_deref().unwrap_or("STRING")));
+    Ok(arguments)
 }
 
 pub(super) fn exists(parser: &mut Parser<'_>) -> Parsed<Vec<Expr>> {

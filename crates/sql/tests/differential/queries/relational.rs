@@ -69,6 +69,7 @@ impl Generator<'_> {
                 format!("LENGTH(GROUP_CONCAT({distinct}a.s))"),
             ),
             1 => both("CARDINALITY(ARRAY_AGG(a.v))", "COUNT(*)"),
+            2 => both("CARDINALITY(COLLECT(a.v))", "COUNT(DISTINCT a.v)"),
             _ => v,
         };
         let [s, ts] = ["s", "ts"].map(|column| format!("{}(a.{column})", dice.pick(&["MIN", "MAX"])));
@@ -135,6 +136,36 @@ impl Generator<'_> {
             "SELECT a.k, a.v, {w} AS w, a.s, a.ts{more} FROM (SELECT a.*, {function}() OVER \
              ({partition}ORDER BY {order}) AS place FROM {from} a) a WHERE a.place {bound}{filter}"
         )
+    }
+
+    /// Functions with `OVER` in an order that is not that of time. Where ties count, only equal rows tie.
+    pub(super) fn over_values(&mut self, input: &Relation) -> Relation {
+        let dice = &mut *self.dice;
+        let partition = partition_by(dice.pick(&["", "a.k", "a.k", "a.s", "a.k, a.w"]));
+        let frame = dice.pick(&["", "", " ROWS UNBOUNDED PRECEDING", " ROWS 2 PRECEDING"]);
+        let order = match (frame, 1 + dice.below(2)) {
+            ("", count) => dice.order(&COLUMNS[..4], count),
+            _ => dice.order(&COLUMNS, COLUMNS.len()),
+        };
+        let calls = ["SUM(a.v)", "COUNT(*)", "COUNT(a.s)", "MIN(a.w)", "MAX(a.v) FILTER (WHERE a.w > 0)"];
+        let [v, w] =
+            [(); 2].map(|()| format!("{} OVER ({partition}ORDER BY {order}{frame})", dice.pick(&calls)));
+        let w = match dice.below(4) {
+            0 => format!("{}() OVER ({partition}ORDER BY {order})", dice.pick(&["RANK", "DENSE_RANK"])),
+            1 => format!("SUM(a.w) OVER ({partition})"),
+            2 if !frame.is_empty() => {
+                let lag = dice.pick(&["LAG(a.v)", "LAG(a.w, 2, 7)"]);
+                return self.add(
+                    format!(
+                        "SELECT a.k, a.v, {lag} OVER ({partition}ORDER BY {order}) AS w, a.s, a.ts FROM {} a",
+                        input.from
+                    ),
+                    Time::Plain,
+                );
+            }
+            _ => w,
+        };
+        self.add(format!("SELECT a.k, {v} AS v, {w} AS w, a.s, a.ts FROM {} a", input.from), Time::Plain)
     }
 
     pub(super) fn limit(&mut self, input: &Relation) -> Relation {

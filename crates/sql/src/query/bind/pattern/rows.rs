@@ -182,7 +182,9 @@ impl MatchRows<'_> {
             ("FIRST_VALUE" | "LAST_VALUE", _) => {
                 refuse(format!("a pattern has no {name}; use FIRST or LAST"))
             }
-            ("LISTAGG" | "ARRAY_AGG", _) if self.is_in_condition => {
+            ("LISTAGG" | "ARRAY_AGG" | "COLLECT" | "PERCENTILE" | "JSON_ARRAYAGG" | "JSON_OBJECTAGG", _)
+                if self.is_in_condition =>
+            {
                 refuse(format!("{name} may stand in MEASURES, not in DEFINE"))
             }
             _ => self.aggregate(call),

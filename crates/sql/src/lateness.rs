@@ -1,0 +1,60 @@
+//! Makes the late rows of one file depend on nothing but its order, at any parallelism (pure). The session
+//! calls it for each job. It must not know queries, only the operators that they have become.
+//!
+//! A row is late by the watermark that an operator has when the row arrives. That is the watermark of the
+//! row before it only if the file is one split, and if no other channel holds the watermark back.
+
+use weir_core::Value;
+use weir_graph::SubmittedOperator;
+
+use crate::tables::names_one_file;
+
+/// The operators with one input whose result depends on which rows are behind the watermark.
+const JUDGES: [&str; 6] = ["window", "window_assign", "first_by_key", "over", "pattern", "current_watermark"];
+/// The operators that pass rows and watermarks on at once and in order.
+const PASSES: [&str; 8] = [
+    "watermark",
+    "project",
+    "filter",
+    "flat_map",
+    "shift_time",
+    "processing_time",
+    "current_watermark",
+    "random",
+];
+
+/// Gives one subtask to the way from a file to each operator that can find its rows late.
+pub fn follow_order_of_files(operators: &mut [SubmittedOperator]) {
+    let judges = (0..operators.len()).filter(|index| JUDGES.contains(&operators[*index].kind.as_str()));
+    let ways: Vec<_> = judges.filter_map(|judge| Some((judge, way_from_file(operators, judge)?))).collect();
+    for (judge, way) in ways {
+        for operator in way {
+            let operator = &mut operators[operator];
+            operator.parallelism = Some(1);
+            if operator.kind == "file_source" {
+                operator.settings.entry("split_bytes".to_owned()).or_insert(Value::Integer(i64::MAX));
+            }
+        }
+        if operators[judge].kind == "window" {
+            // A final phase hears each watermark on two inputs, and a late row can come between the two.
+            operators[judge].settings.insert("two_phase".to_owned(), Value::Bool(false));
+        }
+    }
+}
+
+/// The operators before one, if they only pass on the rows of one file with a watermark after each, and the
+/// table does not say how many subtasks read it.
+fn way_from_file(operators: &[SubmittedOperator], mut at: usize) -> Option<Vec<usize>> {
+    let (mut way, mut is_per_row) = (Vec::new(), false);
+    loop {
+        let [input] = operators[at].inputs.as_slice() else { return None };
+        at = operators.iter().position(|operator| operator.uid == *input)?;
+        way.push(at);
+        let SubmittedOperator { kind, settings, parallelism, .. } = &operators[at];
+        is_per_row |= settings.get("per_row") == Some(&Value::Bool(true));
+        if !PASSES.contains(&kind.as_str()) {
+            let is_one_file = kind == "file_source" && names_one_file(settings.get("path")?.as_text()?);
+            return (is_one_file && is_per_row && parallelism.is_none()).then_some(way);
+        }
+    }
+}
