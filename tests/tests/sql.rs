@@ -89,14 +89,11 @@ fn scripts_give_the_results_of_flink() {
     let names: Vec<String> = index[1..].iter().filter_map(|record| record[0].clone()).collect();
     check_all(&names, |name, mode| {
         let entry = index.iter().find(|record| record[0].as_deref() == Some(name)).expect("it is listed");
-        let (has_late_rows, types) = (entry[3].is_some(), entry[4].as_deref().unwrap_or_default());
+        let types = entry[4].as_deref().unwrap_or_default();
         let mut script = Script { text: read(format!("testdata/sql/{name}.sql")), ..Script::default() };
         script.paces = paces.iter().filter(|pace| script.text.contains(&pace.beside)).cloned().collect();
         script.records = script.paces.iter().map(|pace| pace.total).max().unwrap_or(0);
         script.definitions.push(("data", data.display().to_string()));
-        if has_late_rows && mode != Mode::straight(1) {
-            script.definitions.push(("pipeline.auto-watermark-interval", "0".to_owned()));
-        }
         // A script that reads no file has ended before anything can happen to it.
         let mode = if script.paces.is_empty() { Mode::straight(mode.parallelism) } else { mode };
         let found = script.run(mode)?.output.ok_or("there is no output")?;
@@ -122,6 +119,20 @@ fn rows_and_hash(script: &Script, mode: Mode) -> Result<(u64, u64), String> {
     Ok((inserts.wrapping_sub(retracts), hash))
 }
 
+/// The columns of a result that are the same whichever of the rows that tie are kept, and their hash. It was
+/// computed apart from both engines, by sorting the bids that `testdata/nexmark/README.md` defines.
+const WITHOUT_TIES: [(&str, &str, u64); 2] = [
+    ("q18", "auction, bidder, `dateTime`", 0x833d_ba93_c46a_312a),
+    ("q19", "auction, price, rn", 0x2580_52e9_9acf_55e1),
+];
+
+/// The same query with only some columns of its result.
+fn narrowed(script: &Script, columns: &str) -> Script {
+    let text = script.text.replace("INSERT INTO `result`", "CREATE VIEW whole AS")
+        + &format!("CREATE TABLE part WITH ('connector' = 'hash') AS SELECT {columns} FROM whole;");
+    Script { text, ..script.clone() }
+}
+
 fn golden_queries() -> Vec<String> {
     let golden = read("testdata/nexmark/golden-1M.txt");
     golden.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
@@ -140,12 +151,15 @@ fn nexmark_gives_the_hashes_of_flink() {
         let [inserts, retracts, hash] = golden.and_then(totals_of_line).expect("a golden line");
         let script = nexmark(query, EVENTS, rate);
         let (found, expected) = (rows_and_hash(&script, mode)?, (inserts - retracts, hash));
-        let straight = |parallelism| rows_and_hash(&script, Mode::straight(parallelism));
         // Which of the rows that tie are kept depends on their order of arrival. At the slow rate no two bids
         // have the same time.
-        let has_tied_times = query == "q18" && rate > 1000;
-        let is_right = found == expected
-            || found.0 == expected.0 && (has_tied_times || query == "q19" && straight(1)? != straight(3)?);
+        let may_tie = query == "q19" || rate > 1000;
+        let is_right = match WITHOUT_TIES.iter().find(|(name, ..)| *name == query && may_tie) {
+            Some((_, columns, hash)) if found != expected && found.0 == expected.0 => {
+                rows_and_hash(&narrowed(&script, columns), mode)? == (expected.0, *hash)
+            }
+            _ => found == expected,
+        };
         let (rows, hash) = found;
         let difference = format!("{rows} lines, expected {}; hash {hash:016x}", expected.0);
         if is_right { Ok(()) } else { Err(difference) }
