@@ -51,7 +51,7 @@ pub(super) const KERNELS: &[Kernel] = &[
         let texts = call.text(0);
         call.give_texts(|row, out| match json_path::whole(texts.at(row)) {
             None if !texts.at(row).trim().is_empty() => Err("the text is no JSON".to_owned()),
-            value => Ok(value.map(|value| json_path::compact(value, out))),
+            value => Ok(value.map(|value| compact(value, out))),
         })
     }),
     // The second argument is what follows a timestamp: Z or nothing.
@@ -168,9 +168,9 @@ impl<'a> Search<'a> {
             "VALUE" if is_scalar => out.push_str(json_path::unquoted(value).as_deref().unwrap_or(value)),
             "VALUE" => return missed,
             "QUERY" if is_scalar => return missed,
-            "QUERY" => json_path::compact(value, out),
-            "CONDITIONAL" if value.starts_with('[') => json_path::compact(value, out),
-            _ => json_path::compact(&format!("[{value}]"), out),
+            "QUERY" => compact(value, out),
+            "CONDITIONAL" if value.starts_with('[') => compact(value, out),
+            _ => compact(&format!("[{value}]"), out),
         }
         FOUND
     }
@@ -194,6 +194,39 @@ fn object(members: &mut Vec<(&str, &str)>, out: &mut String) {
         out.extend([":", value]);
     }
     out.push('}');
+}
+
+/// Appends a checked value as Flink writes it: without blanks, with the members of objects in the order of
+/// their keys, and with no more escapes than are needed.
+fn compact(value: &str, out: &mut String) {
+    let mut parts = Vec::new();
+    json_path::parts(value, 0, &mut |key, part| parts.push((key.and_then(json_path::unquoted), part)));
+    let marks = match value.as_bytes().first() {
+        Some(b'[') => ['[', ']'],
+        Some(b'{') => {
+            // Of equal keys the last one counts.
+            parts.reverse();
+            parts.sort_by(|one, other| one.0.cmp(&other.0));
+            parts.dedup_by(|one, other| one.0 == other.0);
+            ['{', '}']
+        }
+        _ => {
+            return match json_path::unquoted(value) {
+                Some(text) => quote(&text, out),
+                None => out.push_str(value),
+            };
+        }
+    };
+    out.push(marks[0]);
+    for (index, (key, part)) in parts.into_iter().enumerate() {
+        out.push_str(if index == 0 { "" } else { "," });
+        if marks[0] == '{' {
+            quote(&key.unwrap_or_default(), out);
+            out.push(':');
+        }
+        compact(part, out);
+    }
+    out.push(marks[1]);
 }
 
 fn quote(text: &str, out: &mut String) {

@@ -142,7 +142,7 @@ fn string_length(text: &[u8]) -> Option<usize> {
 }
 
 /// Visits the members of the object or the items of the array that a text begins with. Gives what follows.
-fn parts<'a>(
+pub(super) fn parts<'a>(
     text: &'a str,
     depth: usize,
     visit: &mut dyn FnMut(Option<&'a str>, &'a str),
@@ -164,16 +164,5 @@ fn parts<'a>(
             Some(more) => rest = more,
             None => return after.trim_ascii_start().strip_prefix(close),
         }
-    }
-}
-
-/// Appends a value without the blanks between its parts.
-pub(super) fn compact(mut value: &str, out: &mut String) {
-    while !value.is_empty() {
-        let (plain, rest) = value.split_at(value.find('"').unwrap_or(value.len()));
-        out.extend(plain.split_ascii_whitespace());
-        let (string, rest) = rest.split_at(string_length(rest.as_bytes()).unwrap_or(rest.len()));
-        out.push_str(string);
-        value = rest;
     }
 }

@@ -179,6 +179,7 @@ fn like_pattern(pattern: &str, escape: Option<char>) -> Result<String> {
     Ok(written)
 }
 
+/// As in Flink, a point stands for any character.
 fn similar_regex(pattern: &str, escape: Option<char>) -> Result<String> {
     let (mut regex, mut open_sets) = (String::new(), 0_u32);
     for (letter, is_escaped) in unescaped(pattern, escape)? {
@@ -193,7 +194,6 @@ fn similar_regex(pattern: &str, escape: Option<char>) -> Result<String> {
             }
             '%' if open_sets == 0 => regex.push_str(".*"),
             '_' if open_sets == 0 => regex.push('.'),
-            '.' => regex.push_str("\\."),
             _ => regex.push(letter),
         }
     }

@@ -168,7 +168,12 @@ fn difference(mut call: Call<'_>) -> Result<Scalar> {
         _ if matches!(of, SqlType::Time(_)) => return refuse("there are no months between times of day"),
         _ => "sql_months_between",
     };
-    let count = expand(&format!("({function}({{*}}) / {length})"), &times, SqlType::BigInt);
+    // As in Flink, shorter units count whole seconds.
+    let scale = match (kind, length) {
+        (SqlType::IntervalDayTime, ..1_000_000) => format!("1000000 * {}", 1_000_000 / length),
+        _ => length.to_string(),
+    };
+    let count = expand(&format!("({function}({{*}}) / {scale})"), &times, SqlType::BigInt);
     cast::cast(count, &SqlType::Int, call.zone)
 }
 
