@@ -215,21 +215,16 @@ impl Gate {
     }
 
     fn read(&self, item: Option<QueuedElement>) -> Result<Option<ReceivedElement>, TaskError> {
-        let Some(item) = item else {
+        let Some(QueuedElement { channel, payload, bytes }) = item else {
             return match &*self.shared.failure.lock() {
                 Some(error) => Err(error.clone()),
                 None => Ok(None),
             };
         };
-        Ok(Some(ReceivedElement { channel: item.channel, element: self.consume(item)? }))
-    }
-
-    /// Decodes an element, and returns its credit.
-    fn consume(&self, item: QueuedElement) -> Result<StreamElement, TaskError> {
-        let (input, returns) = &self.channels[item.channel];
-        let element = item.payload.read(&input.schema)?;
-        returns.give_back(item.bytes);
-        Ok(element)
+        let (input, returns) = &self.channels[channel];
+        let element = payload.read(&input.schema)?;
+        returns.give_back(bytes);
+        Ok(Some(ReceivedElement { channel, element }))
     }
 
     fn pop(&mut self) -> Option<QueuedElement> {

@@ -5,14 +5,16 @@
 //! until all its channels were full of them. Now it gets cheaper the further it is behind, and no row waits
 //! for that: only what has already arrived is merged.
 //!
-//! Rows keep their order, also between channels. They pass watermarks, as in a writer, which only delays
-//! those. They pass nothing else: no barrier, no end, no change of idleness, no row of another edge.
+//! Rows keep their order, also between channels. They pass watermarks, which only delays those; but not
+//! one of their channel that makes them late. They pass nothing else: no barrier, no end, no change of
+//! idleness, no row of another edge.
 
 use arrow_select::concat::concat_batches;
 use weir_core::{Batch, EventTime, StreamElement};
 
 use super::{Gate, QueuedElement};
-use crate::error::TaskError;
+use crate::error::{EXCHANGE_FRAME, TaskError};
+use crate::input::ChannelPayload;
 
 /// Elements are merged up to this much of credit, and are small if they take a quarter of it at most.
 const MERGED_BYTES: usize = 256 * 1024;
@@ -35,39 +37,46 @@ impl Gate {
         }
         let (mut rows, mut bytes, mut origin_us) = (first.num_rows(), bytes, first.origin_us);
         let (mut pieces, mut watermarks) = (Vec::new(), Vec::<QueuedElement>::new());
+        let is_close = |origin_us: i64| origin_us.abs_diff(first.origin_us) <= ORIGIN_SPAN_US;
         while rows < self.merged_rows && bytes < MERGED_BYTES {
-            let Some(next) = self.pop() else { break };
-            let is_same_edge = {
-                let [own, other] = [channel, next.channel].map(|channel| &self.channels[channel].0);
-                own.input == other.input && own.edge == other.edge
-            };
-            let is_close = |origin_us: i64| origin_us.abs_diff(first.origin_us) <= ORIGIN_SPAN_US;
+            let Some(mut next) = self.pop() else { break };
+            bytes += next.bytes;
+            let older = watermarks.iter().position(|older| older.channel == next.channel);
             if next.payload.watermark().is_some_and(|watermark| watermark < EventTime::MAX) {
                 // Only the newest of each channel is left. Its credit is returned with it.
-                let older = watermarks.iter().position(|older| older.channel == next.channel);
-                let older_bytes = older.map_or(0, |older| watermarks.remove(older).bytes);
-                bytes += next.bytes;
-                watermarks.push(QueuedElement { bytes: next.bytes + older_bytes, ..next });
-            } else if next.payload.origin_us().is_some_and(is_close) && is_same_edge && is_small(next.bytes) {
-                bytes += next.bytes;
-                if let StreamElement::Batch(batch) = self.consume(next)? {
-                    (rows, origin_us) = (rows + batch.num_rows(), origin_us.min(batch.origin_us));
-                    pieces.push(batch.records);
-                }
-            } else {
-                self.taken.push_front(next);
-                break;
+                next.bytes += older.map_or(0, |older| watermarks.remove(older).bytes);
+                watermarks.push(next);
+                continue;
             }
+            let ((own, _), (other, returns)) = (&self.channels[channel], &self.channels[next.channel]);
+            let is_same_edge = own.input == other.input && own.edge == other.edge;
+            if is_same_edge && is_small(next.bytes) && next.payload.origin_us().is_some_and(is_close) {
+                let passed = older.and_then(|older| watermarks[older].payload.watermark());
+                match next.payload.read(&other.schema)? {
+                    StreamElement::Batch(batch) if !passed.is_some_and(|passed| is_late(&batch, passed)) => {
+                        returns.give_back(next.bytes);
+                        (rows, origin_us) = (rows + batch.num_rows(), origin_us.min(batch.origin_us));
+                        pieces.push(batch.records);
+                        continue;
+                    }
+                    late => next.payload = ChannelPayload::Element(late),
+                }
+            }
+            self.taken.push_front(next);
+            break;
         }
         watermarks.into_iter().rev().for_each(|watermark| self.taken.push_front(watermark));
         if pieces.is_empty() {
             return Ok(first);
         }
         let records = concat_batches(first.records.schema_ref(), [&first.records].into_iter().chain(&pieces));
-        let failed =
-            |error| TaskError::internal(crate::error::EXCHANGE_FRAME, format!("merge rows: {error}"));
+        let failed = |error| TaskError::internal(EXCHANGE_FRAME, format!("merge rows: {error}"));
         Ok(Batch::new(records.map_err(failed)?, origin_us))
     }
+}
+
+fn is_late(batch: &Batch, watermark: EventTime) -> bool {
+    batch.event_times().is_some_and(|times| times.values().iter().any(|time| *time <= watermark.0))
 }
 
 #[cfg(test)]
@@ -79,6 +88,7 @@ mod tests {
     use arrow_array::types::Int64Type;
     use arrow_array::{ArrayRef, Int64Array, RecordBatch};
     use proptest::prelude::*;
+    use weir_core::batch::{EventTimeArray, event_time_type, with_event_time};
     use weir_core::{Barrier, CheckpointId, EdgeId, Passage, SubtaskIndex};
 
     use super::*;
@@ -97,19 +107,23 @@ mod tests {
     /// Time between two elements.
     const STEP_US: i64 = 10_000;
 
-    fn row(number: i64) -> Batch {
-        let column = Arc::new(Int64Array::from(vec![number])) as ArrayRef;
-        Batch::new(RecordBatch::try_from_iter([("n", column)]).expect("a row"), number * STEP_US)
+    /// A row that has its number and an event time.
+    fn row(number: i64, time: i64) -> Batch {
+        let times = EventTimeArray::from(vec![time]).with_data_type(event_time_type());
+        let columns = [("n", Arc::new(Int64Array::from(vec![number])) as ArrayRef), ("t", Arc::new(times))];
+        let records = RecordBatch::try_from_iter(columns).expect("a row");
+        let schema = with_event_time(&records.schema(), Some("t"));
+        Batch::new(records.with_schema(schema).expect("the same columns"), number * STEP_US)
     }
 
-    /// What a gate gives of these elements, each with its channel and its place in the list: 0 to 2 are
-    /// rows, 3 and 4 watermarks, 5 barriers, 6 idleness. Channels 0 and 1 are of one edge, 2 is of another.
-    /// A barrier blocks its channel until the gate has nothing else.
+    /// What a gate gives of these elements, each with its channel and its place in the list: 0 and 1 are
+    /// rows, 2 late ones, 3 and 4 watermarks, 5 barriers, 6 idleness. Channels 0 and 1 are of one edge, 2 is
+    /// of another. A barrier blocks its channel until the gate has nothing else.
     fn given(elements: &[(usize, u8)], batch_rows: usize) -> Vec<(usize, StreamElement)> {
         let (mut gate, returned) = (Gate::default(), Arc::new(Returned::default()));
         gate.merge_up_to(batch_rows);
         let senders = [0, 0, 1].map(|input| {
-            let (schema, edge) = (row(0).records.schema(), input.to_string().into());
+            let (schema, edge) = (row(0, 0).records.schema(), input.to_string().into());
             let input = ChannelInput { input, schema, edge, sender: SubtaskIndex(0) };
             gate.open_remote(input, Arc::clone(&returned) as Arc<dyn ReturnCredit>, 1 << 20)
         });
@@ -117,7 +131,8 @@ mod tests {
         for (place, (channel, kind)) in (0..).zip(elements) {
             let checkpoint = CheckpointId(place as u64);
             let element = match kind {
-                0..3 => StreamElement::Batch(row(place)),
+                0..2 => StreamElement::Batch(row(place, place)),
+                2 => StreamElement::Batch(row(place, 0)),
                 3..5 => StreamElement::Watermark(EventTime(place)),
                 5 => StreamElement::Barrier(Barrier { checkpoint, passage: Passage::Waits }),
                 _ => StreamElement::Idle,
@@ -170,6 +185,12 @@ mod tests {
         };
         let given: Vec<String> = given(&elements, 100).iter().map(text).collect();
         assert_eq!(given, ["3 rows", "3 of 1", "5 of 0", "1 rows", "1 rows"]);
+    }
+
+    #[test]
+    fn late_row_stays_behind_the_watermark_of_its_channel() {
+        assert_eq!(given(&[(0, 0), (1, 3), (0, 2)], 100).len(), 2, "between channels there is no order");
+        assert_eq!(given(&[(0, 0), (0, 3), (0, 2)], 100).len(), 3);
     }
 
     #[test]
