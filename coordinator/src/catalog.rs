@@ -2,12 +2,11 @@
 //! sources and sinks exist and what they say about themselves). Part of the wiring: it knows both and decides
 //! nothing.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow_schema::Schema;
 use weir_core::error::report;
-use weir_core::{OrderItem, Settings, TypedAggregate, TypedExpression, TypedItem, Value};
+use weir_core::{OrderItem, Settings, TypedAggregate, TypedExpression, TypedItem};
 use weir_expr::Expression;
 use weir_graph::catalog::Role;
 use weir_graph::lookup::LookupDescription;
@@ -72,12 +71,6 @@ impl Catalog for ConnectorCatalog {
         };
         let properties = factory.describe(settings, key)?;
         Some(LookupDescription { schema: properties.schema, is_constant: properties.is_constant })
-    }
-
-    fn add_defaults_without_checkpoints(&self, kind: &str, settings: &mut BTreeMap<String, Value>) {
-        if let Some(sink) = self.registry.sink(kind) {
-            sink.add_defaults_without_checkpoints(settings);
-        }
     }
 
     fn sink(&self, kind: &str, settings: &Settings<'_>, input: &Schema) -> Option<SinkDescription> {

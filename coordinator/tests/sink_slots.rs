@@ -79,6 +79,28 @@ async fn every_slot_is_fenced_before_tasks_of_an_attempt_run() {
     served.kill();
 }
 
+/// The default is in the stored graph, so the next coordinator need not come to the same one.
+#[tokio::test]
+async fn default_of_a_job_without_checkpoints_is_chosen_at_submission_and_kept() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut served = Served::start_mortal(dir.path()).await;
+    let mut graph = job_with(1, 1, &[("execution.checkpointing.interval", "0 s")]);
+    let settings = [("slots_without_checkpoints".to_owned(), Value::Integer(3))].into_iter().collect();
+    graph.operators[1].settings = Some(weir_proto::convert::map_to_struct(&settings));
+    let id = served.submit(graph).await;
+    served.kill();
+    let mut served = Served::start_mortal(dir.path()).await;
+    let mut worker = FakeWorker::attach(&served, "a", 1).await;
+    let order = tokio::select! {
+        order = worker.publish() => order,
+        _ = served.until(&id, |_| false, |clock| clock.advance(Duration::from_millis(10))) => {
+            panic!("not fenced")
+        }
+    };
+    assert_eq!((order.fence, order.slot_count), (true, 3));
+    served.kill();
+}
+
 /// A publication of many gigabytes was given up after ten minutes, although it got on, and began from the
 /// start.
 #[tokio::test]

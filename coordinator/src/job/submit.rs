@@ -12,9 +12,9 @@ use weir_core::{OperatorUid, Problem};
 use weir_graph::limits::GRAPH_BYTES_MAX;
 use weir_graph::plan::PlannedRole;
 use weir_graph::state_change::state_changes;
-use weir_graph::{JobPlan, SubmittedJob};
+use weir_graph::{JobOptions, JobPlan, SubmittedJob};
 use weir_operator_api::{SinkState, Split};
-use weir_proto::v1;
+use weir_proto::{convert, v1};
 
 use super::claims::OutputClaims;
 use super::failure;
@@ -30,7 +30,7 @@ use crate::wire;
 /// A job that is checked and planned.
 #[derive(Clone, Debug)]
 pub(crate) struct PreparedJob {
-    /// The graph as submitted, with its configuration.
+    /// The graph as submitted, with its configuration and the defaults that depend on it.
     pub(crate) graph: v1::JobGraph,
     /// The plan.
     pub(crate) plan: JobPlan,
@@ -83,7 +83,7 @@ pub(crate) async fn prepare(
     wish: Option<RestoreRequest>,
     context: &CoordinatorContext,
 ) -> Result<(PreparedJob, Option<(Origin, RestorePoint)>), Vec<Problem>> {
-    let mut job = plan(graph, context).await?;
+    let mut job = plan(with_defaults(graph, context), context).await?;
     let collisions = job.claims.problems();
     if !collisions.is_empty() {
         return Err(collisions);
@@ -99,6 +99,28 @@ pub(crate) async fn prepare(
     job.splits = enumerate(&job.plan, &known, &context.listing()).await?;
     job.risks = preflight(&job.plan, &context.listing()).await?;
     Ok((job, found))
+}
+
+/// Writes the defaults of sinks in a job without checkpoints into its graph. Only at submission: a stored
+/// graph is planned again, maybe by a newer coordinator, and its sinks must go on as they began.
+fn with_defaults(mut graph: v1::JobGraph, context: &CoordinatorContext) -> v1::JobGraph {
+    // Planning reports what cannot be read here.
+    let config = graph.config.iter().map(|(name, text)| (name.clone(), text.as_str().into())).collect();
+    if JobOptions::read(&config, &mut Vec::new()).checkpoints.interval.is_some() {
+        return graph;
+    }
+    for operator in &mut graph.operators {
+        if let Some(sink) = context.registry.sink(&operator.kind)
+            && let Ok(given) = convert::struct_to_map(operator.settings.clone())
+        {
+            let mut settings = given.clone();
+            sink.add_defaults_without_checkpoints(&mut settings);
+            if settings != given {
+                operator.settings = Some(convert::map_to_struct(&settings));
+            }
+        }
+    }
+    graph
 }
 
 /// Checks that the operators of the job can restore the state in the manifest. Returns the sources in the

@@ -99,6 +99,12 @@ impl SinkFactory for FakeSink {
         "fake_sink"
     }
 
+    fn add_defaults_without_checkpoints(&self, settings: &mut BTreeMap<String, Value>) {
+        if let Some(slots) = settings.remove("slots_without_checkpoints") {
+            settings.insert("slots".to_owned(), slots);
+        }
+    }
+
     fn describe(&self, settings: &Settings<'_>, _: &Schema) -> Option<SinkProperties> {
         settings.allow("slots");
         settings.allow("path");

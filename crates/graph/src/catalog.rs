@@ -1,10 +1,8 @@
 //! What the planner has to know from outside: types of expressions, and which connectors exist. The
 //! coordinator implements it with `weir-expr` and the connector registry, tests with small fakes.
 
-use std::collections::BTreeMap;
-
 use arrow_schema::{Schema, SchemaRef};
-use weir_core::{OrderItem, Settings, SinkInput, TypedAggregate, TypedExpression, TypedItem, Value};
+use weir_core::{OrderItem, Settings, SinkInput, TypedAggregate, TypedExpression, TypedItem};
 
 use crate::lookup::LookupDescription;
 
@@ -62,9 +60,6 @@ pub trait Catalog {
 
     /// Describes a source; `None` after recording problems in `settings`. The caller finishes `settings`.
     fn source(&self, kind: &str, settings: &Settings<'_>) -> Option<SourceDescription>;
-
-    /// Adds the defaults of a sink that differ in a job without checkpoints.
-    fn add_defaults_without_checkpoints(&self, _kind: &str, _settings: &mut BTreeMap<String, Value>) {}
 
     /// Describes a sink; `None` after recording problems in `settings`. The caller finishes `settings`.
     fn sink(&self, kind: &str, settings: &Settings<'_>, input: &Schema) -> Option<SinkDescription>;

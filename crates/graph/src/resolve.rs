@@ -229,11 +229,7 @@ impl Resolver<'_> {
         (kind, inputs, upstream): (&OperatorKind, Vec<ResolvedInput>, &[ResolvedOperator]),
         problems: &mut Vec<Problem>,
     ) -> Option<(ResolvedOperator, Vec<OperatorKind>)> {
-        let mut given = submitted.settings.clone();
-        if matches!(kind, OperatorKind::Sink) && self.options.checkpoints.interval.is_none() {
-            self.catalog.add_defaults_without_checkpoints(&submitted.kind, &mut given);
-        }
-        let settings = Settings::new(&submitted.uid, &given);
+        let settings = Settings::new(&submitted.uid, &submitted.settings);
         let context = kinds::Context { catalog: self.catalog, settings: &settings, inputs: &inputs };
         check_stream(kind, &context, upstream);
         let projection = self.projections.get(&position);
@@ -260,7 +256,7 @@ impl Resolver<'_> {
             Some(columns) => project(&typed.output, columns),
             None => typed.output,
         };
-        let (mut kind, mut settings) = (kind.clone(), given);
+        let (mut kind, mut settings) = (kind.clone(), submitted.settings.clone());
         if typed.takes_store_keys {
             for (key, value) in &self.options.checkpoints.store {
                 settings.entry(key.clone()).or_insert_with(|| Value::Text(value.clone()));
