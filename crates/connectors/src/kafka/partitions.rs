@@ -10,9 +10,9 @@ use std::time::Duration;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
-use weir_core::Value;
 use weir_core::settings::nearest;
-use weir_operator_api::{OperatorError, Result};
+use weir_core::{Clock, Value};
+use weir_operator_api::{OperatorError, Result, SystemClock};
 
 use crate::kafka::client::{Logged, TIMEOUT, TOPIC, explained, failed};
 use crate::kafka::native::{self, TopicRight, Unstable};
@@ -22,8 +22,8 @@ use crate::kafka::source_settings::{Bound, OffsetReset, SourceSettings};
 /// How often a partition without a leader is asked again, and the pause between.
 const LEADER_TRIES: u32 = 20;
 const LEADER_PAUSE: Duration = Duration::from_millis(250);
-/// How often the end of open transactions is looked for, and the pause between.
-const OPEN_TRIES: u32 = 100;
+/// Longest wait for the end of open transactions, and the pause between two looks.
+const OPEN_WAIT: Duration = Duration::from_secs(5);
 const OPEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// What a split describes.
@@ -147,27 +147,38 @@ fn wait_for_open_transactions(
     settings: &SourceSettings,
     of: &[(String, i32)],
 ) -> Result<()> {
-    let ends = |client: &BaseConsumer<Logged>| {
+    let ends = |client: &BaseConsumer<Logged>, timeout: Duration| {
         let mut wanted = TopicPartitionList::new();
         for (topic, partition) in of {
             wanted.add_partition_offset(topic, *partition, Offset::End).ok()?;
         }
-        let found = client.offsets_for_times(wanted, TIMEOUT).ok()?;
-        Some(found.elements().iter().map(|end| end.offset().to_raw()).collect::<Vec<_>>())
+        let found = client.offsets_for_times(wanted, timeout).ok()?;
+        found
+            .elements()
+            .iter()
+            .map(|end| end.error().ok().and(end.offset().to_raw()))
+            .collect::<Option<Vec<_>>>()
     };
-    // Brokers that do not answer are reported when the range is asked for.
-    let Some(written) = ends(&connect(&SourceSettings { is_uncommitted_read: true, ..settings.clone() })?)
-    else {
-        return Ok(());
-    };
-    for _ in 0..OPEN_TRIES {
-        if ends(client)
-            .is_none_or(|shown| shown.iter().zip(&written).all(|(shown, written)| shown >= written))
+    let uncommitted = connect(&SourceSettings { is_uncommitted_read: true, ..settings.clone() })?;
+    let clock = SystemClock::default();
+    let until = clock.monotonic() + OPEN_WAIT;
+    let left = || until.saturating_sub(clock.monotonic());
+    let mut written = None;
+    while !left().is_zero() {
+        written = written.or_else(|| ends(&uncommitted, left()));
+        if let Some(written) = &written
+            && let Some(shown) = ends(client, left())
+            && shown.iter().zip(written).all(|(shown, written)| shown >= written)
         {
-            break;
+            return Ok(());
         }
         let _ = client.poll(OPEN_PAUSE);
     }
+    tracing::warn!(
+        "transactions in '{}' are still open after {OPEN_WAIT:?}, or the brokers do not tell: the source \
+         ends before the first open one of each partition",
+        settings.topics.join("', '")
+    );
     Ok(())
 }
 
