@@ -86,34 +86,30 @@ impl AtOnce {
         tokio::spawn(async move {
             let panicked = |error| Err(OperatorError::internal("a call to Kafka panicked").because(error));
             if let Err(error) = sending.await.unwrap_or_else(panicked) {
-                waiting.lock().failure = Some(error);
+                waiting.lock().failure.get_or_insert(error);
             }
         });
     }
 
-    /// Looks at what the producer has reported.
+    /// Looks at what the producer has reported. Cancel safe: a failure stays in its place during the wait.
     ///
     /// **Errors**: a record could not be delivered.
     pub async fn check(&self) -> Result<()> {
-        let Err(mut error) = self.reported() else { return Ok(()) };
+        if self.waiting.lock().failure.is_none() {
+            let Err(error) = self.sender.check() else { return Ok(()) };
+            self.waiting.lock().failure.get_or_insert(error);
+        }
+        let is_refusal = |error: &OperatorError| error.retry == RetryHint::GiveUp && error.code == REFUSED;
+        let is_refused = self.waiting.lock().failure.as_ref().is_some_and(is_refusal);
         // The next writer knows what the topic takes now.
-        if error.retry == RetryHint::GiveUp
-            && error.code == REFUSED
-            && preflight::limits(&self.topic.0).await != self.topic.1
-        {
+        let may_heal = is_refused && preflight::answered_limits(&self.topic.0).await != Some(self.topic.1);
+        // Later calls fail too.
+        self.sender.give_up();
+        let Some(mut error) = self.waiting.lock().failure.take() else { return self.sender.check() };
+        if may_heal {
             error.retry = RetryHint::RestartFromCheckpoint;
         }
         Err(error)
-    }
-
-    fn reported(&self) -> Result<()> {
-        let failure = self.waiting.lock().failure.take();
-        if let Some(error) = failure {
-            // Later calls fail too.
-            self.sender.give_up();
-            return Err(error);
-        }
-        self.sender.check()
     }
 }
 
@@ -185,6 +181,22 @@ mod tests {
             );
         }
         list
+    }
+
+    /// The brokers are asked whether a refusal is for good. The task may turn to something else meanwhile.
+    #[test]
+    fn refusal_outlasts_a_check_that_is_given_up_and_is_not_for_good_without_an_answer() {
+        tokio_run(async {
+            let map = [("brokers", "127.0.0.1:1"), ("topic", "out")];
+            let map = map.into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
+            let settings = SinkSettings::of_checked(&map).expect("they are right");
+            let at_once = AtOnce::new(&settings, TopicLimits::default(), &MemoryBudget::unlimited())
+                .expect("a producer");
+            at_once.waiting.lock().failure = Some(OperatorError::external(REFUSED, "too long").permanent());
+            assert!(futures::FutureExt::now_or_never(at_once.check()).is_none());
+            let error = at_once.check().await.expect_err("it was refused");
+            assert_eq!((error.code, error.retry), (REFUSED, RetryHint::RestartFromCheckpoint));
+        });
     }
 
     #[test]

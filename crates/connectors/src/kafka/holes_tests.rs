@@ -10,12 +10,13 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::sync::Mutex;
 use weir_core::{Clock, RetryHint, Value};
-use weir_operator_api::{OperatorError, OutputPiece, Result, SystemClock};
+use weir_operator_api::{CommitContext, OperatorError, OutputPiece, Result, SinkCommitter, SystemClock};
 use weir_testkit::KafkaBroker;
 
 use super::KafkaSink;
 use super::client::{REFUSED, TIMEOUT, TOPIC};
 use super::proof::{Cut, PARTITIONS, Publishing};
+use super::publish::PlainCommitter;
 use super::records::partition_of;
 use super::sink_settings::LostMarker;
 use super::tests::{read_all, settings, tokio_run};
@@ -108,6 +109,7 @@ fn h6_h7_h9_h11_h12_h13_h15_h16_what_happens_around_a_transaction() {
     tokio_run(async {
         marker_is_deleted(&broker).await;
         marker_of_a_savepoint_has_expired(&broker).await;
+        next_job_sends_at_once(&broker).await;
         marker_comes_from_other_brokers(&broker).await;
         partitions_are_added(&broker).await;
         checkpoint_store_is_away(&broker).await;
@@ -166,6 +168,25 @@ async fn marker_of_a_savepoint_has_expired(broker: &KafkaBroker) {
             }
         };
         assert_eq!(values(broker, &topic), seen, "{lost_marker:?}");
+    }
+}
+
+/// h2: the next job takes no checkpoints, and once sent again what the savepoint's job had published.
+async fn next_job_sends_at_once(broker: &KafkaBroker) {
+    for is_published in [true, false] {
+        let topic = format!("h2-{is_published}");
+        let mut job = job(broker, &topic).await;
+        let savepoint = cut_of(&mut job, "0").await;
+        if is_published {
+            job.publisher(Some(savepoint.clone())).await.expect("publishes");
+        }
+        job.next_job();
+        for _ in 0..2 {
+            let context = CommitContext { slot: None, ..job.context() };
+            let mut committer = PlainCommitter { context, settings: job.settings.clone() };
+            committer.publish(&savepoint.0, savepoint.1.clone()).await.expect("publishes, and again");
+        }
+        assert_eq!(values(broker, &topic), ["0"], "published before: {is_published}");
     }
 }
 
@@ -274,6 +295,13 @@ async fn record_is_refused(broker: &KafkaBroker) {
     broker.configure_topic("h13", "max.message.bytes", "7000").await;
     job.publisher(Some(cut)).await.expect("publishes");
     assert!(values(broker, "h13").iter().eq(rows.iter().map(|(_, value)| value)));
+    // Only the batches are too long.
+    job.settings.record_bytes_max = 1_000;
+    job.settings.connection.properties.insert("batch.size".to_owned(), "500000".to_owned());
+    job.prepare_rows(&rows[1..]).await;
+    let cut = job.complete();
+    job.publisher(Some(cut)).await.expect("publishes");
+    assert_eq!(values(broker, "h13").len(), 2 * rows.len() - 1);
 }
 
 /// h16: the commit succeeds, and what it committed is gone.

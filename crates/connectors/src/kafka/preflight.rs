@@ -48,7 +48,7 @@ pub async fn sink(settings: &SinkSettings) -> Result<Vec<String>> {
     })
     .await?;
     let mut risks = replicas.risks(settings);
-    match topic_config(settings, &settings.topic).await {
+    match topic_config(settings, &settings.topic).await.and_then(told) {
         Ok(config) => {
             risks.extend(check_config(settings, &config)?);
             risks.extend(risks_of_loss(&settings.topic, &config, replicas.least));
@@ -62,7 +62,7 @@ pub async fn sink(settings: &SinkSettings) -> Result<Vec<String>> {
     if let Some(least) = replicas.least_internal.filter(|_| settings.delivery == Delivery::ExactlyOnce) {
         for topic in INTERNAL {
             // Few clients may read these settings, so it is no risk of its own that this one may not.
-            if let Ok(config) = topic_config(settings, topic).await {
+            if let Ok(Some(config)) = topic_config(settings, topic).await {
                 risks.extend(risks_of_loss(topic, &config, least));
             }
         }
@@ -171,10 +171,10 @@ fn try_transaction(settings: &SinkSettings) -> Result<()> {
     Sender::new(settings, Some(&name))?.take_over()
 }
 
-/// The settings of a topic.
+/// The settings of a topic; `None` if the brokers answer, and tell none.
 ///
-/// **Errors**: why they cannot be read, in words.
-async fn topic_config(settings: &SinkSettings, topic: &str) -> Result<ConfigResource, String> {
+/// **Errors**: why there is no answer, in words.
+async fn topic_config(settings: &SinkSettings, topic: &str) -> Result<Option<ConfigResource>, String> {
     let config = settings.connection.config(&[], &[]).map_err(|error| error.to_string())?;
     let client: AdminClient<Logged> =
         config.create_with_context(Logged::default()).map_err(|error| error.to_string())?;
@@ -184,19 +184,27 @@ async fn topic_config(settings: &SinkSettings, topic: &str) -> Result<ConfigReso
     let found = asked.map_err(|error| error.to_string())?.pop();
     let config = found.ok_or("no answer")?.map_err(|error| error.to_string())?;
     // The crate drops the error of a single topic, and gives no settings instead.
-    match config.entries.is_empty() {
-        true => Err("the brokers tell none; is the right DESCRIBE_CONFIGS missing?".to_owned()),
-        false => Ok(config),
-    }
+    Ok((!config.entries.is_empty()).then_some(config))
+}
+
+fn told(config: Option<ConfigResource>) -> Result<ConfigResource, String> {
+    config.ok_or_else(|| "the brokers tell none; is the right DESCRIBE_CONFIGS missing?".to_owned())
 }
 
 /// What a topic demands of its records now. One that does not tell was checked when the job was submitted.
 pub async fn limits(settings: &SinkSettings) -> TopicLimits {
-    match topic_config(settings, &settings.topic).await {
-        Ok(config) => TopicLimits::of_config(&config),
+    answered_limits(settings).await.unwrap_or_default()
+}
+
+/// As [`limits`], but `None` if the brokers do not answer. Then nobody knows whether a refusal is for good.
+pub async fn answered_limits(settings: &SinkSettings) -> Option<TopicLimits> {
+    let answer = topic_config(settings, &settings.topic).await;
+    let is_answered = answer.is_ok();
+    match answer.and_then(told) {
+        Ok(config) => Some(TopicLimits::of_config(&config)),
         Err(reason) => {
             tracing::warn!("'{}' does not tell which records it takes: {reason}", settings.topic);
-            TopicLimits::default()
+            is_answered.then(TopicLimits::default)
         }
     }
 }

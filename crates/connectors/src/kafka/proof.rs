@@ -398,12 +398,9 @@ impl<'b> Publishing<'b> {
         self.publisher_with(self.settings.clone(), cut)
     }
 
-    fn publisher_with(
-        &self,
-        settings: SinkSettings,
-        cut: Option<Cut>,
-    ) -> impl Future<Output = Result<(), OperatorError>> + Send + 'static {
-        let context = CommitContext {
+    /// What a committer of this attempt gets.
+    pub(super) fn context(&self) -> CommitContext {
+        CommitContext {
             job: JobId(u128::from(self.job)),
             sink: "out".into(),
             settings: BTreeMap::new(),
@@ -414,8 +411,15 @@ impl<'b> Publishing<'b> {
             control: CommitControl::default(),
             memory: MemoryBudget::unlimited(),
             clock: Arc::new(SystemClock::default()),
-        };
-        let mut committer = KafkaCommitter { context, settings, slot: SubtaskIndex(0) };
+        }
+    }
+
+    fn publisher_with(
+        &self,
+        settings: SinkSettings,
+        cut: Option<Cut>,
+    ) -> impl Future<Output = Result<(), OperatorError>> + Send + 'static {
+        let mut committer = KafkaCommitter { context: self.context(), settings, slot: SubtaskIndex(0) };
         async move {
             match cut {
                 Some((cut, output)) => committer.publish(&cut, output).await,

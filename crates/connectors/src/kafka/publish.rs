@@ -15,6 +15,7 @@
 //! A marker lives as long as Kafka keeps the offsets of groups without members (7 days), counted from the
 //! last checkpoint. So each checkpoint writes it again, also without output.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -43,6 +44,7 @@ pub struct KafkaCommitter {
 }
 
 /// The committer of a sink that sends at once. It only gets output from the time when the sink wrote ahead.
+/// That goes through the slots that wrote it: only their markers say what is published already.
 pub struct PlainCommitter {
     /// The job and sink that publish.
     pub context: CommitContext,
@@ -52,13 +54,19 @@ pub struct PlainCommitter {
 
 #[async_trait]
 impl SinkCommitter for PlainCommitter {
-    async fn publish(&mut self, _: &CommittedCut, committables: Vec<Committable>) -> Result<()> {
-        if committables.is_empty() {
-            return Ok(());
+    async fn publish(&mut self, cut: &CommittedCut, committables: Vec<Committable>) -> Result<()> {
+        let mut by_slot: BTreeMap<SubtaskIndex, Vec<Committable>> = BTreeMap::new();
+        for committable in committables {
+            by_slot.entry(committable.subtask).or_default().push(committable);
         }
-        let limits = preflight::limits(&self.settings).await;
-        self.settings.shrink_to(&limits);
-        Sender::new(&self.settings, None)?.send_all(&committables, &self.context).await
+        for (slot, output) in by_slot {
+            let context = CommitContext { slot: Some(slot), ..self.context.clone() };
+            let mut committer = KafkaCommitter { context, settings: self.settings.clone(), slot };
+            // Nobody else fences for a sink without slots.
+            committer.fence().await?;
+            committer.publish(cut, output).await?;
+        }
+        Ok(())
     }
 }
 
@@ -289,18 +297,21 @@ impl SinkCommitter for KafkaCommitter {
 
     /// The settings of the topic are asked for only after a refusal: that takes a client of its own.
     async fn publish(&mut self, cut: &CommittedCut, committables: Vec<Committable>) -> Result<()> {
-        let refusal = match self.publish_each(cut, committables.clone()).await {
+        let mut refusal = match self.publish_each(cut, committables.clone()).await {
             Err(error) if error.code == REFUSED && error.retry == RetryHint::GiveUp => error,
             published => return published,
         };
-        let limits = preflight::limits(&self.settings).await;
+        let Some(limits) = preflight::answered_limits(&self.settings).await else {
+            refusal.retry = RetryHint::RestartFromCheckpoint;
+            return Err(refusal);
+        };
         if !self.settings.shrink_to(&limits) {
             return Err(refusal);
         }
         let (topic, fits) = (&self.settings.topic, limits.record_bytes_max);
         tracing::warn!(
             "'{topic}' takes less than it did (max.message.bytes), so output is sent again in smaller \
-             batches; set max_record_bytes to {fits}"
+             batches; keep max_record_bytes, and batch.size if it is set, at {fits} or less"
         );
         self.publish_each(cut, committables).await
     }

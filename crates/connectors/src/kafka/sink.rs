@@ -9,7 +9,7 @@
 //! | `key` | columns of the key: one as its text, several as a JSON object | no key |
 //! | `timestamp`, `partition` | columns with the time and the partition of the record | when its row came; by the key |
 //! | `headers` | a column for each header, as `name: column`, or a column with all of them | none |
-//! | `delivery` | `exactly_once` or `at_least_once` | the first, if the job takes checkpoints |
+//! | `delivery` | `exactly_once` or `at_least_once` | the first, with checkpoints or `slots` |
 //! | `upsert` | whether rows are updated: a row that is gone becomes a record without value | false |
 //! | `key_format`, `not_in_value`, `fold_updates` | see `docs/connectors.md` | |
 //! | `slots` | most subtasks of an exactly-once sink; each costs a transaction per checkpoint | 8 |
@@ -28,7 +28,7 @@ use weir_core::{Batch, Settings, Value};
 use weir_operator_api::connector::SinkProperties;
 use weir_operator_api::{
     BackgroundDelivery, BadRecord, BufferShare, CommitContext, OperatorError, OutputPiece, PreparedItem,
-    PreparedOutput, Result, SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkWriter,
+    PreparedOutput, Result, SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkState, SinkWriter,
 };
 
 use crate::format::messages::{EncodeMessages, Messages};
@@ -106,6 +106,22 @@ impl SinkFactory for KafkaSink {
             pieces: Vec::new(),
             at_once,
         }))
+    }
+
+    /// As the default, with the cures of this sink: one that sent at once can have had any parallelism.
+    fn check_restore(
+        &self,
+        settings: &BTreeMap<String, Value>,
+        _: &Schema,
+        restored: &[SinkState],
+    ) -> Result<()> {
+        let subtasks = restored.iter().map(|state| state.subtask.0 + 1).max().unwrap_or(0);
+        let Some(slots) = self.slots(settings).filter(|slots| subtasks > *slots) else { return Ok(()) };
+        let message = format!(
+            "the sink had {subtasks} subtasks, and has {slots} slots to write exactly once, which is the \
+             default with checkpoints: set 'slots: {subtasks}', or 'delivery: at_least_once'"
+        );
+        Err(OperatorError::user("sink-state", message))
     }
 
     fn slots(&self, settings: &BTreeMap<String, Value>) -> Option<u32> {

@@ -13,6 +13,7 @@ use crate::format::messages::WriteFormat;
 use crate::kafka::client::{Connection, TIMEOUT};
 use crate::kafka::envelope::EnvelopeSettings;
 use crate::kafka::limits::TopicLimits;
+use crate::kafka::sender::OVERHEAD_BYTES;
 
 /// Sink slots, and the limit of the parallelism, unless the user sets them. Each checkpoint costs each of
 /// them a transaction of some milliseconds.
@@ -131,12 +132,15 @@ impl SinkSettings {
         read.ok_or_else(|| OperatorError::internal("the settings of a Kafka sink were not checked"))
     }
 
-    /// Makes records, and with them the batches of producers, as small as the topic demands now. Returns
-    /// whether they were larger.
+    /// Makes records and the batches of producers as small as the topic demands now. Returns whether either
+    /// was larger.
     pub fn shrink_to(&mut self, limits: &TopicLimits) -> bool {
-        let was_larger = limits.record_bytes_max < self.record_bytes_max;
+        let batch = self.connection.properties.get("batch.size").and_then(|bytes| bytes.parse().ok());
+        let in_batch = batch.map_or(0, |bytes: usize| bytes.saturating_sub(OVERHEAD_BYTES));
+        let was_larger = limits.record_bytes_max < self.record_bytes_max.max(in_batch);
         if was_larger {
-            self.record_bytes_max = limits.record_bytes_max;
+            self.record_bytes_max = self.record_bytes_max.min(limits.record_bytes_max);
+            // Batches are then as long as the longest record.
             self.connection.properties.remove("batch.size");
         }
         was_larger

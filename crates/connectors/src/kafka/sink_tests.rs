@@ -11,7 +11,7 @@ use arrow_array::{
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, ChangeKind, Clock, RetryHint, Value};
 use weir_operator_api::{
-    MemoryBudget, Result, SinkContext, SinkCut, SinkFactory, SourceFactory, SystemClock,
+    MemoryBudget, Result, SinkContext, SinkCut, SinkFactory, SinkState, SourceFactory, SystemClock,
 };
 use weir_testkit::KafkaBroker;
 
@@ -172,6 +172,21 @@ fn refusal_of_the_brokers_is_heard_without_another_row() {
         }
         assert_eq!(outcome.expect_err("the topic takes no record").code, "kafka-refused");
     });
+}
+
+#[test]
+fn sink_that_had_more_subtasks_than_it_has_slots_is_told_its_cures() {
+    let restored =
+        [SinkState { subtask: weir_core::SubtaskIndex(15), values: Vec::new(), tables: Vec::new() }];
+    let check = |(name, value): (&str, Value)| {
+        let all = [("brokers", "b:1".into()), ("topic", "out".into()), (name, value)];
+        let map = all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        KafkaSink.check_restore(&map, &rows().schema(), &restored)
+    };
+    let message = check(("slots", Value::Integer(15))).expect_err("one is missing").message;
+    assert!(message.contains("set 'slots: 16', or 'delivery: at_least_once'"), "{message}");
+    check(("slots", Value::Integer(16))).expect("each has one");
+    check(("delivery", "at_least_once".into())).expect("none needs one");
 }
 
 async fn preflight(broker: &KafkaBroker, topic: &str, more: &[(&str, Value)]) -> Result<Vec<String>> {
