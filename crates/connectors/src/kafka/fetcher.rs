@@ -3,9 +3,6 @@
 //!
 //! librdkafka is silent when a topic is deleted, and when it was created again with more records it reads on
 //! in the new data. So the ids of topics are compared again and again.
-//!
-//! It tells only once that the position in a partition is lost, and then stops fetching it. A pause can throw
-//! that report away. So a partition that says nothing after a pause is looked after (`restart_stopped`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,8 +42,6 @@ const FETCH_BYTES: usize = 1 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A topic must be missing so often before it counts as deleted.
 const MISSING_MAX: u32 = 3;
-/// A partition that goes on after a pause gives records or its end, usually much sooner than this.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// Changes that the reader wants before the next fetch.
 #[derive(Debug, Default)]
@@ -80,12 +75,8 @@ pub struct Fetcher {
     places: BTreeMap<(usize, i32), usize>,
     held: BTreeSet<SplitIndex>,
     turns: Turns,
-    /// Those that are held, rest or restart.
+    /// Those that are held, or rest.
     paused: BTreeSet<SplitIndex>,
-    /// Those that have given nothing since a pause, and when it ended.
-    unheard: BTreeMap<SplitIndex, Duration>,
-    /// Those that were assigned again, until their position can be checked.
-    restarting: BTreeSet<SplitIndex>,
     finished: BTreeSet<SplitIndex>,
     metadata: Vec<MetadataField>,
     framing: Framing,
@@ -154,8 +145,6 @@ impl Fetcher {
             held: BTreeSet::new(),
             turns: Turns::default(),
             paused: BTreeSet::new(),
-            unheard: BTreeMap::new(),
-            restarting: BTreeSet::new(),
             finished: BTreeSet::new(),
             metadata: settings.metadata.clone(),
             framing: settings.format.framing(),
@@ -190,10 +179,8 @@ impl Fetcher {
         collected.runs.extend(self.check_topics()?);
         let count = self.collect(&mut collected);
         self.density.on_fetched(count, self.clock.monotonic());
-        let is_queue_empty = count < self.batch_rows && collected.bytes() < FETCH_BYTES;
         let Collected { runs, errors, .. } = collected;
         for run in &runs {
-            self.unheard.remove(&run.split);
             if let Some(partition) = self.partitions.iter_mut().find(|known| known.split == run.split) {
                 (partition.next, partition.epoch) = (run.next, run.epoch);
             }
@@ -203,11 +190,6 @@ impl Fetcher {
         self.pause(&finished);
         self.finished.extend(finished);
         errors.into_iter().try_for_each(|error| self.handle(error))?;
-        // Otherwise what a silent partition has to say may still wait behind the others.
-        if is_queue_empty {
-            self.restart_stopped()?;
-        }
-        self.restarting = self.seek(&self.restarting)?;
         self.take_turns(&runs)?;
         Ok(runs)
     }
@@ -228,28 +210,9 @@ impl Fetcher {
         self.pause_and_resume()
     }
 
-    /// Assigns the partitions again that librdkafka has stopped without a word, so that it tells why. It
-    /// starts them unchecked, and only when their stop and all commits have ended: so they pause until a seek
-    /// succeeds.
-    fn restart_stopped(&mut self) -> Result<()> {
-        let now = self.clock.monotonic();
-        let is_silent = |split: &SplitIndex, since: &mut Duration| {
-            now.saturating_sub(*since) >= SILENCE_MAX && !self.paused.contains(split)
-        };
-        let silent = self.unheard.extract_if(.., is_silent).map(|(split, _)| split).collect();
-        let stopped = self.seek(&silent)?;
-        if stopped.is_empty() {
-            return Ok(());
-        }
-        self.restarting.extend(&stopped);
-        self.pause_and_resume()?;
-        self.assign_again(&stopped)
-    }
-
-    /// Pauses the partitions that are held, rest or restart, and lets the others go on.
+    /// Pauses the partitions that are held or rest, and lets the others go on.
     fn pause_and_resume(&mut self) -> Result<()> {
-        let paused = self.held.iter().chain(self.turns.resting()).chain(&self.restarting);
-        let paused: BTreeSet<SplitIndex> = paused.copied().collect();
+        let paused: BTreeSet<SplitIndex> = self.held.union(self.turns.resting()).copied().collect();
         // A finished partition would meet its end again.
         let released = self.paused.difference(&paused).filter(|split| !self.finished.contains(split));
         let released: BTreeSet<SplitIndex> = released.copied().collect();
@@ -257,8 +220,6 @@ impl Fetcher {
         if !released.is_empty() {
             let resumed = self.queue.consumer().resume(&self.listed(&released));
             resumed.map_err(|error| failed("go on reading partitions", error))?;
-            let now = self.clock.monotonic();
-            released.into_iter().for_each(|split| _ = self.unheard.entry(split).or_insert(now));
         }
         self.paused = paused;
         Ok(())
@@ -317,14 +278,8 @@ impl Fetcher {
         }
         let added = std::mem::take(&mut self.waiting);
         let splits: BTreeSet<SplitIndex> = added.iter().map(|start| start.split).collect();
-        let restored = added.iter().filter(|start| start.epoch >= 0).map(|start| start.split).collect();
         self.partitions.extend(added);
-        self.assign(&splits)?;
-        self.pause(&self.paused.intersection(&splits).copied().collect());
-        // Of an assigned position librdkafka checks the epoch only if it has not heard of the leader yet.
-        // Restored ones come first, so no commit or stop delays them: one that is not fetched has failed
-        // already, and its report is on its way.
-        self.seek(&restored).map(drop)
+        self.assign(&splits)
     }
 
     /// Shows the progress in the consumer group.
@@ -359,8 +314,8 @@ impl Fetcher {
         list
     }
 
-    /// Some partitions, each with its next offset and the epoch before it.
-    fn positions(&self, splits: &BTreeSet<SplitIndex>) -> Result<TopicPartitionList> {
+    /// Begins to read some partitions, each from its next offset. The others go on.
+    fn assign(&mut self, splits: &BTreeSet<SplitIndex>) -> Result<()> {
         let (mut list, mut epochs) = (TopicPartitionList::new(), Vec::new());
         for known in self.partitions.iter().filter(|known| splits.contains(&known.split)) {
             let offset = Offset::Offset(known.next);
@@ -369,40 +324,21 @@ impl Fetcher {
             epochs.push(known.epoch);
         }
         native::set_leader_epochs(&list, &epochs);
-        Ok(list)
-    }
-
-    /// Begins to read some partitions, each from its next offset. The others go on.
-    fn assign(&self, splits: &BTreeSet<SplitIndex>) -> Result<()> {
-        let assigned = self.queue.consumer().incremental_assign(&self.positions(splits)?);
-        assigned.map_err(|error| failed("read the partitions", error))
-    }
-
-    /// The same for partitions that librdkafka has stopped. Those that are paused stay so.
-    fn assign_again(&self, splits: &BTreeSet<SplitIndex>) -> Result<()> {
-        let removed = self.queue.consumer().incremental_unassign(&self.listed(splits));
-        removed.map_err(|error| failed("read a partition again", error))?;
-        self.assign(splits)
-    }
-
-    /// Lets librdkafka check the positions in some partitions against their epochs, and go on there. Returns
-    /// those that it does not fetch, not yet or no more.
-    fn seek(&self, splits: &BTreeSet<SplitIndex>) -> Result<BTreeSet<SplitIndex>> {
-        let mut stopped = BTreeSet::new();
-        if splits.is_empty() {
-            return Ok(stopped);
+        let assigned = self.queue.consumer().incremental_assign(&list);
+        assigned.map_err(|error| failed("read the partitions", error))?;
+        // Of an assigned position librdkafka checks the epoch only if it has not heard of the leader yet.
+        if epochs.iter().any(|epoch| *epoch >= 0) {
+            let unchecked = |error| failed("check the positions in the partitions", error);
+            let sought = self.queue.consumer().seek_partitions(list, TIMEOUT).map_err(unchecked)?;
+            // Only restored positions have epochs. They are assigned first, so no commit or stop delays their
+            // start: one that is not being fetched has failed already, and its report is in the queue.
+            let mut errors = sought.elements().into_iter().filter_map(|answer| answer.error().err());
+            if let Some(error) = errors.find(|error| error.rdkafka_error_code() != Some(Code::State)) {
+                return Err(unchecked(error));
+            }
         }
-        let unchecked = |error| failed("check the positions in the partitions", error);
-        let sought = self.queue.consumer().seek_partitions(self.positions(splits)?, TIMEOUT);
-        let asked = self.partitions.iter().filter(|known| splits.contains(&known.split));
-        for (known, answer) in asked.zip(sought.map_err(unchecked)?.elements()) {
-            let Err(error) = answer.error() else { continue };
-            match error.rdkafka_error_code() {
-                Some(Code::State | Code::PreviousInProgress) => stopped.insert(known.split),
-                _ => return Err(unchecked(error)),
-            };
-        }
-        Ok(stopped)
+        self.pause(&self.paused.intersection(splits).copied().collect());
+        Ok(())
     }
 
     /// Errors of connections. librdkafka tries again by itself, but a wrong password or certificate stays
@@ -475,9 +411,10 @@ impl Fetcher {
         let goes_on = next.min(cut).max(low);
         tracing::error!("{message}; the job goes on at {goes_on}");
         (known.next, known.epoch) = (goes_on, -1);
-        let split = known.split;
-        self.restarting.remove(&split);
-        self.assign_again(&BTreeSet::from([split]))
+        let splits = BTreeSet::from([known.split]);
+        let removed = self.queue.consumer().incremental_unassign(&self.listed(&splits));
+        removed.map_err(|error| failed("read a partition from another offset", error))?;
+        self.assign(&splits)
     }
 
     fn topic_ids<'p>(
@@ -568,54 +505,34 @@ mod tests {
     use super::*;
     use crate::kafka::memory::READER_BYTES;
     use crate::kafka::tests::{source, tokio_run};
-    use crate::source_contract::SleepClock;
 
-    /// The partition once was silent for good.
+    /// librdkafka reports a lost position once, and fetches the partition no more. A pause purges its queue,
+    /// but only up to a mark that it has put at the head. Otherwise the loss would never be told.
     #[test]
-    fn d7_loss_is_told_although_a_pause_has_thrown_its_report_away() {
+    fn d7_report_of_lost_records_outlasts_a_pause() {
         let broker = KafkaBroker::start();
         tokio_run(async {
             broker.create_topic("in", 1).await;
             broker.produce("in", &[(0, "k", Some("{}")); 10]);
             broker.delete_records("in", 0, 5).await;
-            for (next, is_lost) in [(2, true), (7, false)] {
-                let settings = SourceSettings::of_checked(&"in".into(), &source(&broker, "in", &[]));
-                let (clock, split) = (Arc::new(SleepClock::default()), SplitIndex(0));
-                let options = FetchOptions {
-                    batch_rows: 100,
-                    flush_interval: Duration::ZERO,
-                    memory: MemoryBudget::unlimited().reserve(READER_BYTES),
-                    clock: clock.clone(),
-                };
-                let mut fetcher =
-                    Fetcher::new(&settings.expect("they are right"), options).expect("a client");
-                let topic = "in".to_owned();
-                let start =
-                    PartitionStart { split, topic, topic_id: None, partition: 0, next, epoch: 0, end: None };
-                fetcher
-                    .apply(FetchChanges { added: vec![start], ..FetchChanges::default() })
-                    .expect("assigns");
-                while is_lost && fetcher.seek(&[split].into()).expect("answers").is_empty() {
-                    SystemClock::default().sleep(Duration::from_millis(200)).await;
-                }
-                for held in [[split].into(), BTreeSet::new()] {
-                    fetcher
-                        .apply(FetchChanges { held: Some(held), ..FetchChanges::default() })
-                        .expect("obeys");
-                }
-                clock.sleep(SILENCE_MAX).await;
-                if !is_lost {
-                    // A partition that is only slow loses nothing by the question.
-                    fetcher.restart_stopped().expect("answers");
-                }
-                let said = (0..200).find_map(|_| match fetcher.fetch(FetchChanges::default()) {
-                    Ok(runs) => {
-                        runs.iter().find_map(|run| run.messages.first()).map(|first| Ok(first.offset))
-                    }
-                    Err(error) => Some(Err(error.code)),
-                });
-                assert_eq!(said, Some(if is_lost { Err(LOST) } else { Ok(next) }));
+            let settings = SourceSettings::of_checked(&"in".into(), &source(&broker, "in", &[]));
+            let (clock, split) = (Arc::new(SystemClock::default()), SplitIndex(0));
+            let memory = MemoryBudget::unlimited().reserve(READER_BYTES);
+            let options = FetchOptions { batch_rows: 100, flush_interval: Duration::ZERO, memory, clock };
+            let mut fetcher = Fetcher::new(&settings.expect("they are right"), options).expect("a client");
+            let topic = "in".to_owned();
+            let start =
+                PartitionStart { split, topic, topic_id: None, partition: 0, next: 2, epoch: 0, end: None };
+            fetcher.apply(FetchChanges { added: vec![start], ..FetchChanges::default() }).expect("assigns");
+            // A partition that has been stopped refuses a seek.
+            while fetcher.consumer().seek("in", 0, Offset::Offset(2), TIMEOUT).is_ok() {
+                fetcher.clock.sleep(Duration::from_millis(200)).await;
             }
+            for held in [[split].into(), BTreeSet::new()] {
+                fetcher.apply(FetchChanges { held: Some(held), ..FetchChanges::default() }).expect("obeys");
+            }
+            let error = (0..50).find_map(|_| fetcher.fetch(FetchChanges::default()).err());
+            assert_eq!(error.map(|error| error.code), Some(LOST));
         });
     }
 }
