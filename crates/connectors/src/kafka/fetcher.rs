@@ -328,8 +328,14 @@ impl Fetcher {
         assigned.map_err(|error| failed("read the partitions", error))?;
         // Of an assigned position librdkafka checks the epoch only if it has not heard of the leader yet.
         if epochs.iter().any(|epoch| *epoch >= 0) {
-            let sought = self.queue.consumer().seek_partitions(list, TIMEOUT);
-            sought.map_err(|error| failed("check the positions in the partitions", error))?;
+            let unchecked = |error| failed("check the positions in the partitions", error);
+            let sought = self.queue.consumer().seek_partitions(list, TIMEOUT).map_err(unchecked)?;
+            // Only restored positions have epochs. They are assigned first, so no commit or stop delays their
+            // start: one that is not being fetched has failed already, and its report is in the queue.
+            let mut errors = sought.elements().into_iter().filter_map(|answer| answer.error().err());
+            if let Some(error) = errors.find(|error| error.rdkafka_error_code() != Some(Code::State)) {
+                return Err(unchecked(error));
+            }
         }
         self.pause(&self.paused.intersection(splits).copied().collect());
         Ok(())
@@ -489,4 +495,44 @@ fn created_again(topic: &str, partitions: &[PartitionStart]) -> OperatorError {
         unread(topic, partitions)
     );
     OperatorError::external(TOPIC, message).permanent()
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_operator_api::{MemoryBudget, SystemClock};
+    use weir_testkit::KafkaBroker;
+
+    use super::*;
+    use crate::kafka::memory::READER_BYTES;
+    use crate::kafka::tests::{source, tokio_run};
+
+    /// librdkafka reports a lost position once, and fetches the partition no more. A pause purges its queue,
+    /// but only up to a mark that it has put at the head. Otherwise the loss would never be told.
+    #[test]
+    fn d7_report_of_lost_records_outlasts_a_pause() {
+        let broker = KafkaBroker::start();
+        tokio_run(async {
+            broker.create_topic("in", 1).await;
+            broker.produce("in", &[(0, "k", Some("{}")); 10]);
+            broker.delete_records("in", 0, 5).await;
+            let settings = SourceSettings::of_checked(&"in".into(), &source(&broker, "in", &[]));
+            let (clock, split) = (Arc::new(SystemClock::default()), SplitIndex(0));
+            let memory = MemoryBudget::unlimited().reserve(READER_BYTES);
+            let options = FetchOptions { batch_rows: 100, flush_interval: Duration::ZERO, memory, clock };
+            let mut fetcher = Fetcher::new(&settings.expect("they are right"), options).expect("a client");
+            let topic = "in".to_owned();
+            let start =
+                PartitionStart { split, topic, topic_id: None, partition: 0, next: 2, epoch: 0, end: None };
+            fetcher.apply(FetchChanges { added: vec![start], ..FetchChanges::default() }).expect("assigns");
+            // A partition that has been stopped refuses a seek.
+            while fetcher.consumer().seek("in", 0, Offset::Offset(2), TIMEOUT).is_ok() {
+                fetcher.clock.sleep(Duration::from_millis(200)).await;
+            }
+            for held in [[split].into(), BTreeSet::new()] {
+                fetcher.apply(FetchChanges { held: Some(held), ..FetchChanges::default() }).expect("obeys");
+            }
+            let error = (0..50).find_map(|_| fetcher.fetch(FetchChanges::default()).err());
+            assert_eq!(error.map(|error| error.code), Some(LOST));
+        });
+    }
 }
