@@ -121,7 +121,7 @@ impl Seen {
                     label(&name, "subtask").parse().unwrap_or(0),
                     read,
                 );
-                // A task that was restored goes from 0 to the count of its checkpoint, maybe on another node.
+                // A restored task goes on with the count of its checkpoint; an older program shows 0 first.
                 let before = self.counters.insert(format!("{node} {name}"), read);
                 records += read.saturating_sub(before.filter(|before| *before > 0).unwrap_or(read));
             }

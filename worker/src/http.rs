@@ -10,26 +10,24 @@ use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::get;
 use metrics::Label;
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 use metrics_util::MetricKindMask;
 use weir_core::JobId;
 use weir_proto::net::Listener;
-use weir_proto::v1::TaskMetrics;
+use weir_proto::v1::{OperatorMetrics, TaskMetrics};
 
 use crate::task_key::TaskKey;
 
 static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
 
-/// Metrics without updates for this time are removed: their job has ended.
+/// Metrics without updates for this time are removed: their job or attempt has ended.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
 
 /// Makes this process record metrics. Later calls return the same recorder.
 pub fn install_recorder() -> PrometheusHandle {
     HANDLE
         .get_or_init(|| {
-            let recorder = PrometheusBuilder::new()
-                .idle_timeout(MetricKindMask::ALL, Some(FORGOTTEN_AFTER))
-                .build_recorder();
+            let recorder = forgetting_recorder(FORGOTTEN_AFTER);
             let handle = recorder.handle();
             if metrics::set_global_recorder(recorder).is_err() {
                 tracing::warn!("another metrics recorder is installed already: /metrics will be empty");
@@ -37,6 +35,24 @@ pub fn install_recorder() -> PrometheusHandle {
             handle
         })
         .clone()
+}
+
+/// A recorder removes old series only while it renders. Where nobody asks for `/metrics`, a job that restarts
+/// again and again would fill the memory with those of its attempts. So a thread asks.
+#[allow(clippy::disallowed_methods, reason = "the recorder lives on the real clock")]
+fn forgetting_recorder(after: Duration) -> PrometheusRecorder {
+    let recorder = PrometheusBuilder::new().idle_timeout(MetricKindMask::ALL, Some(after)).build_recorder();
+    let handle = recorder.handle();
+    let forget = move || {
+        loop {
+            std::thread::sleep(after);
+            drop(handle.render());
+        }
+    };
+    if let Err(error) = std::thread::Builder::new().name("weir-metrics".to_owned()).spawn(forget) {
+        tracing::warn!(%error, "old metrics stay in memory until somebody asks for /metrics");
+    }
+    recorder
 }
 
 /// Serves `/metrics`, `/healthz` and `/readyz` until `shutdown`.
@@ -72,6 +88,8 @@ pub struct Scope<'a> {
     pub task: TaskKey,
     /// The attempt that it belongs to.
     pub attempt: weir_core::AttemptNumber,
+    /// Whether it is restored, and has started to run.
+    pub has_begun: bool,
 }
 
 /// Records the size of the state of all tasks. **Units**: bytes.
@@ -101,6 +119,9 @@ pub fn count_restored(from: RestoredFrom, bytes: usize) {
 
 /// Records the counters of one task under Flink's names.
 pub fn record(scope: Scope<'_>, counters: &TaskMetrics) {
+    // A counter never falls, and whatever it rises is taken for work. So each attempt has series of its own,
+    // which begin when it is restored: the count of its checkpoint is no burst of records.
+    let of_attempt = |labels: &[_]| [labels, &[("attempt", scope.attempt.0.to_string())]].concat();
     let (job, name) = (scope.job.to_string(), scope.job_name.to_owned());
     let subtask = scope.task.subtask.to_string();
     let labels = [
@@ -110,13 +131,12 @@ pub fn record(scope: Scope<'_>, counters: &TaskMetrics) {
         ("subtask", subtask.clone()),
     ];
     metrics::gauge!("weir_task_attemptNumber", &labels).set(scope.attempt.0);
-    // A counter never falls, and most of a new attempt begin at 0. Under the labels of the attempt before,
-    // they stood still for as long as that one had run.
-    let attempt = ("attempt", scope.attempt.0.to_string());
-    let counted: Vec<_> = labels.iter().cloned().chain([attempt.clone()]).collect();
-    metrics::counter!("weir_task_busyTimeMs", &counted).absolute(counters.busy_ms);
-    metrics::counter!("weir_task_idleTimeMs", &counted).absolute(counters.idle_ms);
-    metrics::counter!("weir_task_backPressuredTimeMs", &counted).absolute(counters.back_pressured_ms);
+    if scope.has_begun {
+        let counted = of_attempt(&labels);
+        metrics::counter!("weir_task_busyTimeMs", &counted).absolute(counters.busy_ms);
+        metrics::counter!("weir_task_idleTimeMs", &counted).absolute(counters.idle_ms);
+        metrics::counter!("weir_task_backPressuredTimeMs", &counted).absolute(counters.back_pressured_ms);
+    }
     metrics::gauge!("weir_task_stateBytes", &labels).set(counters.state_bytes as f64);
     for operator in &counters.operators {
         let labels = [
@@ -126,13 +146,9 @@ pub fn record(scope: Scope<'_>, counters: &TaskMetrics) {
             ("operator", operator.operator.clone()),
             ("subtask", subtask.clone()),
         ];
-        let counted: Vec<_> = labels.iter().cloned().chain([attempt.clone()]).collect();
-        metrics::counter!("weir_task_operator_numRecordsIn", &counted).absolute(operator.records_in);
-        metrics::counter!("weir_task_operator_numRecordsOut", &counted).absolute(operator.records_out);
-        metrics::counter!("weir_task_operator_numBytesIn", &counted).absolute(operator.bytes_in);
-        metrics::counter!("weir_task_operator_numBytesOut", &counted).absolute(operator.bytes_out);
-        metrics::counter!("weir_task_operator_numLateRecords", &counted).absolute(operator.late_records);
-        metrics::counter!("weir_task_operator_numBadRecords", &counted).absolute(operator.bad_records);
+        if scope.has_begun {
+            record_counts(operator, &of_attempt(&labels));
+        }
         let watermarks = [
             ("weir_task_operator_currentInputWatermark", operator.watermark_in_unix_us),
             ("weir_task_operator_currentOutputWatermark", operator.watermark_out_unix_us),
@@ -146,5 +162,56 @@ pub fn record(scope: Scope<'_>, counters: &TaskMetrics) {
             let labels: Vec<Label> = labels.iter().map(Label::from).chain(own).collect();
             metrics::gauge!(format!("weir_task_operator_{}", gauge.name), labels).set(gauge.value);
         }
+    }
+}
+
+fn record_counts(operator: &OperatorMetrics, labels: &[(&'static str, String)]) {
+    metrics::counter!("weir_task_operator_numRecordsIn", labels).absolute(operator.records_in);
+    metrics::counter!("weir_task_operator_numRecordsOut", labels).absolute(operator.records_out);
+    metrics::counter!("weir_task_operator_numBytesIn", labels).absolute(operator.bytes_in);
+    metrics::counter!("weir_task_operator_numBytesOut", labels).absolute(operator.bytes_out);
+    metrics::counter!("weir_task_operator_numLateRecords", labels).absolute(operator.late_records);
+    metrics::counter!("weir_task_operator_numBadRecords", labels).absolute(operator.bad_records);
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_core::{AttemptNumber, SubtaskIndex, VertexId};
+
+    use super::*;
+
+    #[test]
+    fn each_attempt_counts_from_where_it_begins_to_run() {
+        let recorder = PrometheusBuilder::new().build_recorder();
+        let task = TaskKey { vertex: VertexId(0), subtask: SubtaskIndex(0) };
+        for attempt in [1, 2].map(AttemptNumber) {
+            let shown = |has_begun, busy_ms, records_in| {
+                let scope = Scope { job: JobId(1), job_name: "", vertex: "", task, attempt, has_begun };
+                let operators = vec![OperatorMetrics { records_in, ..OperatorMetrics::default() }];
+                let counters = TaskMetrics { busy_ms, operators, ..TaskMetrics::default() };
+                metrics::with_local_recorder(&recorder, || record(scope, &counters));
+                let (text, label) = (recorder.handle().render(), format!("attempt=\"{}\"", attempt.0));
+                ["busyTimeMs", "numRecordsIn"].map(|name| {
+                    let line = text.lines().find(|line| line.contains(name) && line.contains(&label))?;
+                    line.rsplit(' ').next()?.parse::<u64>().ok()
+                })
+            };
+            assert_eq!(shown(false, 60_000, 0), [None, None], "while it is restored");
+            assert_eq!(shown(true, 5, 1_000_000), [Some(5), Some(1_000_000)]);
+        }
+    }
+
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "the recorder lives on the real clock")]
+    fn old_series_are_forgotten_though_nobody_asks_for_metrics() {
+        let recorder = forgetting_recorder(Duration::from_millis(20));
+        // Asking makes it forget too. So each try has a series of its own, and asks once.
+        let is_forgotten_within = |ms: u64| {
+            let name = format!("within_{ms}_ms");
+            metrics::with_local_recorder(&recorder, || metrics::counter!(name.clone()).increment(1));
+            std::thread::sleep(Duration::from_millis(ms));
+            !recorder.handle().render().contains(&name)
+        };
+        assert!([200, 2000, 10_000].into_iter().any(is_forgotten_within));
     }
 }

@@ -537,10 +537,11 @@ impl Attempts {
                     continue;
                 }
                 let reported = ReportedTask { attempt: *key, task: *task };
-                let metrics = counters.snapshot();
+                let (has_begun, metrics) = (counters.has_begun(), counters.snapshot());
                 let vertex = &attempt.plan.vertices[task.vertex.index()].name;
                 let (job_name, attempt) = (&attempt.plan.name, key.own_token().attempt);
-                http::record(http::Scope { job: key.job, job_name, vertex, task: *task, attempt }, &metrics);
+                let scope = http::Scope { job: key.job, job_name, vertex, task: *task, attempt, has_begun };
+                http::record(scope, &metrics);
                 reports.push(v1::TaskReport {
                     token: Some(reported.token()),
                     task: Some(reported.task()),

@@ -3,7 +3,8 @@
 
 use std::future::Future;
 use std::pin::pin;
-use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -91,6 +92,7 @@ pub struct TaskCounters {
     spent_us: [AtomicU64; 3],
     activity: AtomicU8,
     since_us: AtomicU64,
+    has_begun: AtomicBool,
     /// Bytes of operator state, roughly.
     pub state_bytes: AtomicU64,
     /// Per operator, in chain order.
@@ -106,6 +108,7 @@ impl TaskCounters {
             spent_us: Default::default(),
             activity: AtomicU8::new(TaskActivity::Busy as u8),
             since_us: AtomicU64::new(0),
+            has_begun: AtomicBool::new(false),
             state_bytes: AtomicU64::new(0),
             operators,
             alignment: SharedAlignment::default(),
@@ -155,6 +158,13 @@ impl TaskCounters {
         self.enter(TaskActivity::Busy);
         self.spent_us.iter().for_each(|spent| spent.store(0, Relaxed));
         self.since_us.store(self.now_us(), Relaxed);
+        self.has_begun.store(true, Release);
+    }
+
+    /// Whether the task has started to run. Before that its counts jump to those of its checkpoint, and its
+    /// times fall back to 0.
+    pub fn has_begun(&self) -> bool {
+        self.has_begun.load(Acquire)
     }
 
     /// The counters as protobuf.
