@@ -213,16 +213,15 @@ impl Cluster {
     }
 
     /// Replaces the program of a node as `systemctl restart` does: asks it to end, starts the program under
-    /// test on its directory, and waits until that is ready.
+    /// test on its directory, and waits until that is ready. Returns the nodes that ended by themselves meanwhile.
     ///
     /// **Errors**: the old one does not end in order, or the new one does not get ready.
-    pub fn upgrade(&mut self, index: usize) -> anyhow::Result<()> {
+    pub fn upgrade(&mut self, index: usize) -> anyhow::Result<Vec<String>> {
+        // After a fault it may be down, or so young that the signal would kill it.
+        let mut ended = self.wait_for_page(index, "/healthz").context("the old program does not run")?;
         let begun = Instant::now();
         self.nodes[index].old_program = None;
-        // A fault may have ended it already.
-        if let Some(mut old) = self.nodes[index].process.take()
-            && !old.has_ended()
-        {
+        if let Some(mut old) = self.nodes[index].process.take() {
             old.signal(Signal::SIGTERM);
             while !old.has_ended() {
                 ensure!(begun.elapsed() < WAIT, "the old program does not end");
@@ -231,12 +230,19 @@ impl Cluster {
             let status = old.exit_status();
             ensure!(status.success(), "the old program ended with {status}");
         }
-        while watch::get(self.nodes[index].address, "/readyz").is_none() {
-            ensure!(begun.elapsed() < WAIT, "the new program does not get ready: see its log");
-            self.tend()?;
+        ended.extend(self.wait_for_page(index, "/readyz").context("the new program does not get ready")?);
+        Ok(ended)
+    }
+
+    /// Keeps all nodes running until this one answers; those that ended by themselves.
+    fn wait_for_page(&mut self, index: usize, path: &str) -> anyhow::Result<Vec<String>> {
+        let (begun, mut ended) = (Instant::now(), Vec::new());
+        while watch::get(self.nodes[index].address, path).is_none() {
+            ensure!(begun.elapsed() < WAIT, "{path} fails for {WAIT:?}: see its log");
+            ended.extend(self.tend()?);
             std::thread::sleep(Duration::from_millis(50));
         }
-        Ok(())
+        Ok(ended)
     }
 
     /// Ends all nodes as an administrator does; the names of those that had to be killed.

@@ -292,7 +292,9 @@ impl Director<'_> {
         let next = self.world.cluster.next_to_upgrade();
         let Some(index) = next.filter(|_| !playing.is_finished()) else { return Ok(None) };
         let (name, began_ms) = (self.world.cluster.nodes[index].name.clone(), self.watch.now_ms());
-        self.world.cluster.upgrade(index).with_context(|| format!("upgrade {name}"))?;
+        let ended = self.world.cluster.upgrade(index).with_context(|| format!("upgrade {name}"))?;
+        self.ended
+            .extend(ended.iter().map(|node| format!("{node} ended by itself in the upgrade of {name}")));
         Ok(Some(self.conclude(("upgrade", name, began_ms), Some(playing))))
     }
 
