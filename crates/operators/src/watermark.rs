@@ -64,7 +64,8 @@ pub fn create(strategy: &WatermarkStrategy, context: &OperatorContext) -> Result
         per_row_disorder_us: strategy.per_row.then_some(strategy.max_out_of_orderness),
         clock: context.clock.clone(),
         tracker: WatermarkTracker::new(strategy.max_out_of_orderness, strategy.idle_timeout)
-            .with_max_drift(strategy.max_drift),
+            .with_max_drift(strategy.max_drift)
+            .with_parallelism(context.parallelism),
         group: strategy.max_drift.map(|_| match &strategy.alignment_group {
             Some(group) => format!("group {group}"),
             None => format!("operator {}", context.uid),

@@ -51,6 +51,25 @@ fn watermark_follows_the_newest_row_and_the_end_passes_through() {
     );
 }
 
+/// Files go to the subtasks in turn, so the windows of the last files would stay open for good.
+#[test]
+fn one_of_several_subtasks_waits_for_its_next_file_only_with_a_timeout() {
+    let is_idle = |(parallelism, idle_timeout, is_restored): (u32, Option<i64>, bool)| {
+        let (context, clock) = context(vec![schema(PLAIN.0)], schema(PLAIN.1));
+        let context = OperatorContext { parallelism, ..context };
+        let [mut subtask, mut other] = [(); 2].map(|()| {
+            let operator = super::create(&WatermarkStrategy { idle_timeout, ..strategy() }, &context);
+            Runner::new(operator.expect("the strategy was planned"), &context, clock.clone())
+        });
+        subtask.run("split add 0\nrows#0 a 10\nsplit finish 0");
+        other.restore(subtask.snapshot(), weir_core::EventTime::MIN).expect("the state fits");
+        let mut asked = if is_restored { other } else { subtask };
+        asked.run("split none 1\nsplit none 1").contains("idle")
+    };
+    let cases = [(4, None, false), (4, None, true), (4, Some(10_000_000), false), (1, None, false)];
+    assert_eq!(cases.map(is_idle), [true, true, false, false]);
+}
+
 #[test]
 fn row_without_a_usable_time_is_a_bad_record() {
     let script = "rows a 10 | b - | c 253402300800 | d -62135596801 | e 11\nrows f -";

@@ -58,6 +58,8 @@ pub struct WatermarkTracker {
     disorder_us: i64,
     idle_timeout_us: Option<i64>,
     max_drift_us: Option<i64>,
+    /// The source has no other subtask, so its next split comes here.
+    is_alone: bool,
     /// Splits that are more than this ahead of the last one have to wait.
     ahead: BTreeSet<SplitIndex>,
     /// How far the other subtasks and sources have come that have to be waited for.
@@ -104,6 +106,7 @@ impl WatermarkTracker {
             disorder_us: disorder_us.max(0),
             idle_timeout_us,
             max_drift_us: None,
+            is_alone: true,
             ahead: BTreeSet::new(),
             others: None,
             splits: Vec::new(),
@@ -123,6 +126,11 @@ impl WatermarkTracker {
     /// **Units**: microseconds.
     pub fn with_max_drift(self, max_drift_us: Option<i64>) -> Self {
         WatermarkTracker { max_drift_us, ..self }
+    }
+
+    /// Makes it the tracker of one of so many subtasks.
+    pub fn with_parallelism(self, parallelism: u32) -> Self {
+        WatermarkTracker { is_alone: parallelism == 1, ..self }
     }
 
     /// The splits that have to wait for others. `None` if splits never have to.
@@ -214,12 +222,13 @@ impl WatermarkTracker {
     }
 
     /// The subtask has had no split to read for `waited_us`. One that may never get any must not hold back
-    /// others. Between two files it is like a silent split: if it were idle, the next would be late.
+    /// others. Between two files it is like a silent split: if it were idle, the next would be late. But
+    /// without a timeout only a sole subtask waits: the next file may go to another, and time would stand.
     pub fn on_unassigned(&mut self, waited_us: i64) -> Idleness {
         // The first report also covers time in which the last split was read.
         let waited_us = self.unassigned_us.map_or(0, |before| before.saturating_add(waited_us));
         self.unassigned_us = Some(waited_us);
-        let has_timed_out = self.idle_timeout_us.is_some_and(|timeout_us| waited_us >= timeout_us);
+        let has_timed_out = self.idle_timeout_us.map_or(!self.is_alone, |timeout_us| waited_us >= timeout_us);
         let is_silent = self.ended == EventTime::MIN || has_timed_out;
         if self.splits.is_empty() && is_silent && !std::mem::replace(&mut self.is_idle, true) {
             return Idleness::BecameIdle;
