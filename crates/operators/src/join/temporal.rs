@@ -27,6 +27,9 @@ mod on_arrival;
 
 /// The count of a version that says that its key has no row from its time on.
 const DELETION: u32 = 1;
+/// A deletion stays so long, or a late version from before it would bring its key back. It does not stay for
+/// ever, since keys may come and go. **Source**: Kafka's default of `delete.retention.ms`.
+const DELETION_KEPT_US: i64 = 86_400_000_000;
 
 pub(super) struct TemporalJoin {
     inputs: [Input; 2],
@@ -82,9 +85,11 @@ fn tidy(stored: &mut JoinRows, key: u32, now: i64) {
     let next_row = stored.sides[LEFT].entries.of(key).next().map_or(NEVER, |(_, row)| row.time);
     loop {
         let mut versions = stored.sides[RIGHT].entries.of(key).map(|(_, version)| *version);
-        // When the first version stops being of use. A deletion stays too, or a late version from before it
-        // would bring its key back.
-        let end = versions.nth(1).map_or(NEVER, |second| second.time);
+        // When the first version stops being of use. Before the first there is no row, as after a deletion.
+        let end = match (versions.next(), versions.next()) {
+            (Some(only), None) if only.count == DELETION => only.time.saturating_add(DELETION_KEPT_US),
+            (_, second) => second.map_or(NEVER, |second| second.time),
+        };
         drop(versions);
         if end == NEVER || end > now.min(next_row) {
             return stored.set_timer(key, end.min(next_row));

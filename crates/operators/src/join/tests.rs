@@ -385,6 +385,19 @@ fn late_version_does_not_bring_a_deleted_key_back() {
     assert!(found.contains("main x 1 10 - - -\n") && found.contains("main y 1 10 y 2 7\n"), "{found}");
 }
 
+/// Or a table whose keys come and go, like open orders, would grow for ever.
+#[test]
+fn deletion_is_forgotten_after_a_day() {
+    let mut runner = Case::new(Left, TEMPORAL).changing(RIGHT).runner();
+    let mut key_count_after = |script: &str| {
+        runner.run(script);
+        let tables = runner.snapshot().into_iter().filter(|table| table.name == "rows");
+        tables.map(|table| table.num_rows()).sum::<usize>()
+    };
+    assert_eq!(key_count_after("rows@1 x 1 1 0 | x 1 5 3 | y 1 1 0\nwm 9\nwm 86404"), 2);
+    assert_eq!(key_count_after("wm 86405"), 1);
+}
+
 #[test]
 fn rows_on_arrival_meet_the_version_of_their_time_among_those_that_have_come() {
     let flag_column = Some("unsure".to_owned());
