@@ -1,8 +1,11 @@
 //! Lets a time to live bound what is kept before a sink that does not go by the key of its rows (pure). It
 //! looks at a whole job: a query is planned before its sinks, and may have several.
 //!
-//! Behind an operator that forgets keys, `upsert_by_key` forgets them too. A group or ranking that has no
-//! other readers takes its rows back itself, as it does before a join, so that no `changelog` keeps them.
+//! Behind an operator that forgets keys, `upsert_by_key` forgets them too. A group that has no other readers
+//! takes its rows back itself, as it does before a join, so that no `changelog` keeps them.
+//!
+//! A ranking is left alone. It does not repeat a row that stays in front while its partition gets others, so
+//! `upsert_by_key` would forget that row first, and the sink would keep it when it is taken back.
 
 use weir_core::Value;
 use weir_graph::SubmittedOperator;
@@ -35,7 +38,7 @@ fn forgetful_sender(operators: &[SubmittedOperator], upsert: &SubmittedOperator)
     let (sender, get) = (&operators[at], |name: &str| operators[at].settings.get(name));
     let ttl = match sender.kind.as_str() {
         "join" => get("left_state_ttl").filter(|left| get("right_state_ttl") == Some(left)),
-        "group_aggregate" | "top_n" => get("state_ttl").filter(|_| feeds_only_upserts(operators, sender)),
+        "group_aggregate" => get("state_ttl").filter(|_| feeds_only_upserts(operators, sender)),
         _ => None,
     };
     Some((at, ttl?.clone()))

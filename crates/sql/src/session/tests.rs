@@ -369,6 +369,10 @@ fn time_to_live_bounds_what_is_kept_before_a_sink_with_another_key() {
         unbounded("INSERT INTO by_n SELECT a.page, b.id FROM clicks a LEFT JOIN clicks b USING (id)"),
         0
     );
+    // A row may lead a busy partition for longer than the time to live, and must be taken back then.
+    let leaders = "INSERT INTO by_n SELECT page, id FROM (SELECT page, id, ROW_NUMBER() OVER \
+                   (PARTITION BY page ORDER BY id DESC) AS place FROM clicks) WHERE place = 1";
+    assert_eq!(unbounded(leaders), 2);
     // With another reader each branch keeps its changelog, which takes rows back after any time.
     assert_eq!(unbounded(&format!("{counts}; INSERT INTO counts SELECT * FROM counted")), 3);
 }
