@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! regular, interval, temporal   the three operators: which rows meet, and when they are forgotten
+//!   unindexed   in front of inner joins: rows that few look for stay in their batches
 //!   probe       the candidate pairs of a batch, piece by piece
 //!   pairs       columns of candidate pairs and of results; `condition` judges a piece at once
 //!   store       the rows of both sides by key: in memory (`rows`), on disk, in checkpoints
@@ -10,7 +11,8 @@
 //!     timers    when a key has to be looked at
 //! ```
 
-use weir_graph::join::{Join, JoinTiming};
+use weir_graph::descriptor::JoinType;
+use weir_graph::join::{Join, JoinTiming, LEFT};
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Result};
 
 pub(crate) mod codec;
@@ -25,6 +27,7 @@ mod rows;
 mod store;
 mod temporal;
 mod timers;
+mod unindexed;
 
 /// Builds the operator of one subtask.
 pub fn create(join: &Join, context: &OperatorContext) -> Result<Box<dyn Operator>> {
@@ -33,16 +36,28 @@ pub fn create(join: &Join, context: &OperatorContext) -> Result<Box<dyn Operator
     }
     Ok(match &join.timing {
         JoinTiming::Regular { state_ttls } => {
-            Box::new(regular::RegularJoin::new(join, *state_ttls, context)?)
+            boxed(regular::RegularJoin::new(join, *state_ttls, context)?, join, context)?
         }
         JoinTiming::Interval { lower, upper, event_time } => {
-            Box::new(interval::IntervalJoin::new(join, (*lower, *upper), *event_time, context)?)
+            boxed(interval::IntervalJoin::new(join, (*lower, *upper), *event_time, context)?, join, context)?
         }
         JoinTiming::Temporal { max_wait, flag_column, is_on_arrival } => {
             let temporal = temporal::TemporalJoin::new(join, *max_wait, flag_column.as_deref(), context)?;
             Box::new(if *is_on_arrival { temporal.on_arrival() } else { temporal })
         }
     })
+}
+
+/// Other joins than inner ones count partners in their rows. Without a key every row looks for all others.
+fn boxed(
+    indexed: impl unindexed::IndexedJoin + 'static,
+    join: &Join,
+    context: &OperatorContext,
+) -> Result<Box<dyn Operator>> {
+    if join.join_type != JoinType::Inner || join.keys[LEFT].is_empty() {
+        return Ok(Box::new(indexed));
+    }
+    Ok(Box::new(unindexed::UnindexedJoin::new(indexed, join, context)?))
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ mod page;
 mod run;
 
 use filter::FilterBits;
+pub(crate) use page::checksum;
 use page::{Page, PageRow};
 use run::{FileWriter, KeyRun, Merge, Pages, RunBuilder, read_steps};
 

@@ -102,6 +102,15 @@ impl KeyIds {
         }
     }
 
+    /// Whether a key with this hash may have a number; `false` is certain.
+    #[inline]
+    pub(crate) fn may_hold(&self, hash: u64) -> bool {
+        match &self.table {
+            Table::Keys(keys) => keys.may_hold(hash as u32),
+            Table::Nested(_) => true,
+        }
+    }
+
     /// Some keys as columns.
     pub fn columns_of(&self, ids: &[u32]) -> Result<Vec<ArrayRef>> {
         match &self.table {

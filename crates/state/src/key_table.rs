@@ -302,6 +302,15 @@ impl KeyTable {
         store.values[id as usize]
     }
 
+    /// Whether a key may be here whose hash has this low half; `false` is certain.
+    #[inline]
+    pub fn may_hold(&self, low_half: u32) -> bool {
+        let KeyEntries { index, null_id, null_hash, .. } = &self.entries;
+        index.find(low_half.into(), |_| true).is_some()
+            || (null_id.is_some() && *null_hash as u32 == low_half)
+            || matches!(self.keys, Keys::Unit)
+    }
+
     /// Whether [`KeyTable::find`] works for these keys. Keys of several columns must be encoded first.
     pub fn can_find(&self) -> bool {
         !matches!(self.keys, Keys::Encoded(..))

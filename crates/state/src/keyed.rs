@@ -313,6 +313,14 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         self.admit()
     }
 
+    /// The rows of which something may be kept, in memory or on disk, by the hashes of their keys. Of the
+    /// others nothing is. No key gets an id by it.
+    pub fn known_rows(&self, hashes: &[u64]) -> Vec<u32> {
+        let (keys, disk) = (&self.keys, Some(&self.state.disk).filter(|disk| !disk.is_empty()));
+        let is_known = |hash: u64| keys.may_hold(hash) || disk.is_some_and(|disk| disk.may_hold(hash));
+        (0u32..).zip(hashes).filter(|(_, hash)| is_known(**hash)).map(|(row, _)| row).collect()
+    }
+
     /// Makes room for the keys that were interned last, and copies what a checkpoint needs of them.
     fn admit(&mut self) -> Result<()> {
         let KeyedMemory { keys, columns, .. } = &mut *self.state.memory;

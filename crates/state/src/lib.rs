@@ -8,6 +8,7 @@
 //!   SharedMemory  a checkpoint reads the memory while the stream goes on
 //!   DiskRows      what memory does not hold, found by key
 //! RowRun          what memory does not hold of windows, read by key group
+//! TaggedRows      what memory does not hold of rows without an index, read by their numbers
 //! Layout          the tables of checkpoints, and which changes of a job they allow
 //! MemoryBudget    what all tasks of a worker may hold, and which of them writes state to disk
 //! ```
@@ -32,6 +33,7 @@ pub mod slot_index;
 pub mod sorted_lists;
 pub mod state_table;
 pub mod store;
+pub mod tagged_rows;
 
 mod byte_slices;
 mod error;

@@ -69,11 +69,16 @@ impl Input {
         Ok(Input { codec, kept, key, strict })
     }
 
+    /// Null for the rows of a batch whose keys equal nothing.
+    pub(super) fn comparable(&self, records: &RecordBatch) -> Option<NullBuffer> {
+        let nulls = self.strict.iter().map(|column| records.column(*column).logical_nulls());
+        nulls.fold(None, |all, nulls| NullBuffer::union(all.as_ref(), nulls.as_ref()))
+    }
+
     /// Packs the rows of a batch and loads their keys.
     pub(super) fn load(&self, records: &RecordBatch, store: &mut JoinStore) -> Result<LoadedRows> {
         let key: Vec<ArrayRef> = self.key.iter().map(|column| Arc::clone(records.column(*column))).collect();
-        let nulls = self.strict.iter().map(|column| records.column(*column).logical_nulls());
-        let comparable = nulls.fold(None, |all, nulls| NullBuffer::union(all.as_ref(), nulls.as_ref()));
+        let comparable = self.comparable(records);
         let (count, records) = (records.num_rows(), records.project(&self.kept)?);
         let packed = self.codec.pack(records.columns(), count)?;
         Ok(LoadedRows { records, packed, keys: store.load(key, count)?, comparable })

@@ -4,6 +4,7 @@
 //! row is kept until the watermark has passed the time of its last possible partner. Then the timer of its
 //! key removes it, and emits it if it never had a partner and the join keeps such rows.
 
+use arrow_array::Int64Array;
 use weir_core::{Batch, ChangeKind, EventTime};
 use weir_graph::descriptor::JoinType;
 use weir_graph::join::{Join, LEFT, RIGHT};
@@ -14,8 +15,9 @@ use super::input::{Input, times_of};
 use super::late::LateOutput;
 use super::pairs::{NO_ROW, Pairing, Pairs, Source};
 use super::probe::{Candidates, Found, Probe, ProbingRow};
-use super::rows::{Due, Entry, Order, Side};
+use super::rows::{Aging, Due, Entry, Order, Side};
 use super::store::JoinStore;
+use super::unindexed::IndexedJoin;
 use crate::long_rows::BATCH_BYTES;
 
 pub(super) struct IntervalJoin {
@@ -34,9 +36,9 @@ pub(super) struct IntervalJoin {
 
 /// The least and the greatest distance from the time of a row to those of its partners.
 #[derive(Clone, Copy)]
-struct PartnerRange {
-    from: i64,
-    to: i64,
+pub(super) struct PartnerRange {
+    pub(super) from: i64,
+    pub(super) to: i64,
 }
 
 impl Candidates for PartnerRange {
@@ -75,53 +77,6 @@ impl IntervalJoin {
             watermark: EventTime::MIN,
             is_watermark_sent: true,
         })
-    }
-
-    /// Emits the results of one piece of the batch. The count of a row is 1 once it has had a partner.
-    fn probe(&mut self, mut probe: Probe, out: &mut dyn Output) -> Result<Progress> {
-        let (side, join_type) = (probe.side, self.pairing.join_type);
-        let mut state = self.store.open();
-        let stored = &mut state.columns;
-        let range = &self.ranges[side];
-        let (mut results, found) = match join_type {
-            JoinType::Inner => (probe.next_pairs(stored, range, &self.pairing, out)?, Vec::new()),
-            _ => (Pairs::default(), probe.next_piece(stored, range, &self.pairing, out)?),
-        };
-        for found in found {
-            match found {
-                Found::Partner(at, entry) => {
-                    let row = &mut probe.rows[at as usize];
-                    row.own.count = 1;
-                    let before =
-                        std::mem::replace(&mut stored.sides[1 - side].entries.get_mut(entry).count, 1);
-                    if join_type.gives_pairs() {
-                        results.push(side, row.row, entry, ChangeKind::Insert);
-                    } else if join_type == JoinType::Semi && side == RIGHT && before == 0 {
-                        results.push(LEFT, entry, NO_ROW, ChangeKind::Insert);
-                    }
-                }
-                Found::End(at) => {
-                    let row = &probe.rows[at as usize];
-                    if let Some(entry) = row.entry.filter(|_| row.own.count > 0) {
-                        stored.sides[side].entries.get_mut(entry).count = 1;
-                    }
-                    // A stored row without a partner may still get one.
-                    let is_decided = row.own.count > 0 || row.entry.is_none();
-                    if is_decided && join_type.shows_alone(side, row.own.count) {
-                        results.push(side, row.row, NO_ROW, ChangeKind::Insert);
-                    }
-                }
-            }
-        }
-        self.pairing.emit(results, probe.sources(stored), None, out)?;
-        drop(state);
-        if !probe.is_done() {
-            self.probe = Some(probe);
-            return Ok(Progress::More);
-        }
-        self.store.release(probe.keys)?;
-        // With bounds on one side of zero, all partners of a new row may have come before it.
-        Ok(if self.store.is_due(self.watermark.0) { Progress::More } else { Progress::Done })
     }
 
     /// Removes rows of some keys for which no partner can come, and emits those that never had one.
@@ -174,14 +129,81 @@ impl IntervalJoin {
     }
 }
 
+impl IndexedJoin for IntervalJoin {
+    fn parts(&mut self) -> (&mut JoinStore, &mut Pairing) {
+        (&mut self.store, &mut self.pairing)
+    }
+
+    fn admit(&mut self, side: usize, batch: Batch, out: &mut dyn Output) -> Result<(Batch, Int64Array)> {
+        let times = times_of(&batch)?;
+        let batch = self.late.split(side, &batch, |row| times[row] <= self.watermark.0, out)?;
+        let times = Int64Array::from(times_of(&batch)?.to_vec());
+        Ok((batch, times))
+    }
+
+    /// The count of a row is 1 once it has had a partner.
+    fn probe(&mut self, mut probe: Probe, out: &mut dyn Output) -> Result<Progress> {
+        let (side, join_type) = (probe.side, self.pairing.join_type);
+        let mut state = self.store.open();
+        let stored = &mut state.columns;
+        let range = &self.ranges[side];
+        let (mut results, found) = match join_type {
+            JoinType::Inner => (probe.next_pairs(stored, range, &self.pairing, out)?, Vec::new()),
+            _ => (Pairs::default(), probe.next_piece(stored, range, &self.pairing, out)?),
+        };
+        for found in found {
+            match found {
+                Found::Partner(at, entry) => {
+                    let row = &mut probe.rows[at as usize];
+                    row.own.count = 1;
+                    let before =
+                        std::mem::replace(&mut stored.sides[1 - side].entries.get_mut(entry).count, 1);
+                    if join_type.gives_pairs() {
+                        results.push(side, row.row, entry, ChangeKind::Insert);
+                    } else if join_type == JoinType::Semi && side == RIGHT && before == 0 {
+                        results.push(LEFT, entry, NO_ROW, ChangeKind::Insert);
+                    }
+                }
+                Found::End(at) => {
+                    let row = &probe.rows[at as usize];
+                    if let Some(entry) = row.entry.filter(|_| row.own.count > 0) {
+                        stored.sides[side].entries.get_mut(entry).count = 1;
+                    }
+                    // A stored row without a partner may still get one.
+                    let is_decided = row.own.count > 0 || row.entry.is_none();
+                    if is_decided && join_type.shows_alone(side, row.own.count) {
+                        results.push(side, row.row, NO_ROW, ChangeKind::Insert);
+                    }
+                }
+            }
+        }
+        self.pairing.emit(results, probe.sources(stored), None, out)?;
+        drop(state);
+        if !probe.is_done() {
+            self.probe = Some(probe);
+            return Ok(Progress::More);
+        }
+        self.store.release(probe.keys)?;
+        // With bounds on one side of zero, all partners of a new row may have come before it.
+        Ok(if self.store.is_due(self.watermark.0) { Progress::More } else { Progress::Done })
+    }
+
+    fn aging(&self, side: usize) -> Aging {
+        Aging { ttl: Some(self.ranges[side].to), watermark: self.watermark.0, first_watermark: i64::MIN }
+    }
+
+    fn range(&self, side: usize) -> Option<PartnerRange> {
+        Some(self.ranges[side])
+    }
+}
+
 /// Rows that are removed in one step. This bounds how long a hot key holds up a barrier.
 const EXPIRED_AT_ONCE: usize = 64 * 1024;
 
 impl Operator for IntervalJoin {
     fn process(&mut self, side: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
         self.pairing.origin_us = batch.origin_us;
-        let times = times_of(&batch)?;
-        let batch = self.late.split(side, &batch, |row| times[row] <= self.watermark.0, out)?;
+        let (batch, times) = self.admit(side, batch, out)?;
         let loaded = self.inputs[side].load(&batch.records, &mut self.store)?;
         let mut state = self.store.open();
         let store_row = |(at, time): (usize, &i64)| {
@@ -189,7 +211,7 @@ impl Operator for IntervalJoin {
             let entry = key.map(|key| state.columns.insert(side, key, own, loaded.packed.row(at)));
             ProbingRow { row: at as u32, key, kind: ChangeKind::Insert, entry, own }
         };
-        let probing = times_of(&batch)?.iter().enumerate().map(store_row).collect();
+        let probing = times.values().iter().enumerate().map(store_row).collect();
         drop(state);
         self.probe(Probe::new(side, loaded, probing), out)
     }

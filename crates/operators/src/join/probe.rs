@@ -61,7 +61,15 @@ pub(super) struct Probe {
 
 impl Probe {
     pub(super) fn new(side: usize, loaded: LoadedRows, rows: Vec<ProbingRow>) -> Self {
-        let LoadedRows { records, keys, .. } = loaded;
+        Probe::of_records(side, loaded.records, loaded.keys, rows)
+    }
+
+    pub(super) fn of_records(
+        side: usize,
+        records: RecordBatch,
+        keys: Vec<u32>,
+        rows: Vec<ProbingRow>,
+    ) -> Self {
         Probe { side, rows, keys, widest: widest_row(&records), records, next: 0, entry: None }
     }
 

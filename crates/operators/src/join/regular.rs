@@ -8,6 +8,7 @@
 //! little later, so that the rows of a hot key are not looked through at every watermark. Results stay as
 //! they are when a row expires.
 
+use arrow_array::Int64Array;
 use weir_core::batch::is_changing;
 use weir_core::planted::planted;
 use weir_core::{Batch, ChangeKind, EventTime};
@@ -19,8 +20,9 @@ use weir_state::{FrozenTable, StateTable};
 use super::input::{Input, LoadedRows, known_times};
 use super::pairs::{NO_ROW, Pairing, Pairs, compile_condition};
 use super::probe::{Candidates, Found, Probe, ProbingRow};
-use super::rows::{Due, Entry, JoinRows, NEVER, Order, Side};
+use super::rows::{Aging, Due, Entry, JoinRows, NEVER, Order, Side};
 use super::store::JoinStore;
+use super::unindexed::IndexedJoin;
 use crate::bad_rows::bad_rows;
 use crate::planted::TTL_ONE_STEP_EARLY;
 
@@ -40,37 +42,22 @@ pub(super) struct RegularJoin {
     watermark: EventTime,
     first_watermark: EventTime,
     /// Rows of each side that have expired since the task began.
-    expired: [u64; 2],
+    expired: [usize; 2],
     gauges: Gauges,
 }
 
-/// Says which rows of one side have expired.
-#[derive(Clone, Copy)]
-struct Aging {
-    ttl: Option<i64>,
-    watermark: i64,
-    first_watermark: i64,
-}
-
 impl Aging {
-    /// The watermark at which a row expires. One without event time that came before all watermarks is as
-    /// old as the first of them.
+    /// The time with which a new row is kept. One behind the watermark has its whole time to live.
     #[inline]
-    fn end_of(&self, entry: &Entry) -> i64 {
-        let time = if entry.time == i64::MIN { self.first_watermark } else { entry.time };
-        self.ttl.map_or(NEVER, |ttl| time.saturating_add(ttl))
-    }
-
-    #[inline]
-    fn is_expired(&self, entry: &Entry) -> bool {
-        self.end_of(entry) <= self.watermark
+    fn time_of_new(&self, time: Option<EventTime>) -> i64 {
+        time.map_or(self.watermark, |time| time.0.max(self.watermark))
     }
 
     /// The oldest row with these bytes that has not expired.
     fn find(&self, stored: &Side, key: u32, row: &[u8]) -> Option<u32> {
         let first = stored.entries.seek(key, |id, entry| {
             let order = stored.row(id).cmp(row);
-            order.is_lt() || order.is_eq() && self.is_expired(entry)
+            order.is_lt() || order.is_eq() && self.is_expired(entry.time)
         });
         first.filter(|id| stored.row(*id) == row)
     }
@@ -84,7 +71,7 @@ impl Candidates for Aging {
 
     #[inline]
     fn judge(&self, entry: &Entry, _row: &ProbingRow) -> Option<bool> {
-        Some(!self.is_expired(entry))
+        Some(!self.is_expired(entry.time))
     }
 }
 
@@ -168,10 +155,6 @@ impl RegularJoin {
         })
     }
 
-    fn aging(&self, side: usize) -> Aging {
-        Aging { ttl: self.ttls[side], watermark: self.watermark.0, first_watermark: self.first_watermark.0 }
-    }
-
     /// Adds and removes the rows of a batch. Returns those that have to look for partners, and the
     /// retractions that found nothing.
     fn apply(&mut self, side: usize, batch: &Batch, loaded: &LoadedRows) -> (Vec<ProbingRow>, Vec<u32>) {
@@ -186,9 +169,7 @@ impl RegularJoin {
             let is_addition = change.is_none_or(ChangeKind::is_addition);
             // The rows of an update may have other keys and other partners, so none is sure to follow.
             let kind = if is_addition { ChangeKind::Insert } else { ChangeKind::Delete };
-            // A row behind the watermark has its whole time to live.
-            let time = time_of(at).map_or(aging.watermark, |time| time.0.max(aging.watermark));
-            let own = Entry { time, count: 0 };
+            let own = Entry { time: aging.time_of_new(time_of(at)), count: 0 };
             let row = ProbingRow { row: at as u32, key: loaded.key(at), kind, entry: None, own };
             match row.key {
                 None => applier.probing.push(Some(row)),
@@ -208,7 +189,43 @@ impl RegularJoin {
         (probing, unknown)
     }
 
-    /// Emits the results of one piece of the batch.
+    /// Frees the expired rows of some keys. After the last it passes the watermark on.
+    fn sweep(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        let now = self.watermark.0;
+        if let Some(keys) = self.store.due_keys(now, usize::MAX)? {
+            for side in [LEFT, RIGHT] {
+                let (aging, Some(ttl)) = (self.aging(side), self.ttls[side]) else { continue };
+                let (mut state, mut expired) = (self.store.open(), 0);
+                for key in &keys {
+                    let (count, next) = sweep_key(&mut state.columns, side, *key, aging);
+                    state.columns.set_timer(*key, next.max(now.saturating_add(ttl / SWEEPS_PER_TTL)));
+                    expired += count;
+                }
+                drop(state);
+                self.count_expired(side, expired);
+            }
+            self.store.release(keys)?;
+        }
+        if self.store.is_due(now) {
+            return Ok(Progress::More);
+        }
+        out.watermark(self.watermark);
+        Ok(Progress::Done)
+    }
+}
+
+impl IndexedJoin for RegularJoin {
+    fn parts(&mut self) -> (&mut JoinStore, &mut Pairing) {
+        (&mut self.store, &mut self.pairing)
+    }
+
+    fn admit(&mut self, side: usize, batch: Batch, _out: &mut dyn Output) -> Result<(Batch, Int64Array)> {
+        let (aging, time_of) = (self.aging(side), known_times(&batch));
+        let times = (0..batch.num_rows()).map(move |row| aging.time_of_new(time_of(row)));
+        let times = Int64Array::from_iter_values(times);
+        Ok((batch, times))
+    }
+
     fn probe(&mut self, mut probe: Probe, out: &mut dyn Output) -> Result<Progress> {
         let (side, join_type, aging) = (probe.side, self.pairing.join_type, self.aging(1 - probe.side));
         let mut state = self.store.open();
@@ -244,28 +261,15 @@ impl RegularJoin {
         Ok(Progress::More)
     }
 
-    /// Frees the expired rows of some keys. After the last it passes the watermark on.
-    fn sweep(&mut self, out: &mut dyn Output) -> Result<Progress> {
-        let now = self.watermark.0;
-        if let Some(keys) = self.store.due_keys(now, usize::MAX)? {
-            for side in [LEFT, RIGHT] {
-                let (aging, Some(ttl)) = (self.aging(side), self.ttls[side]) else { continue };
-                let (mut state, mut expired) = (self.store.open(), 0);
-                for key in &keys {
-                    let (count, next) = sweep_key(&mut state.columns, side, *key, aging);
-                    state.columns.set_timer(*key, next.max(now.saturating_add(ttl / SWEEPS_PER_TTL)));
-                    expired += count;
-                }
-                self.expired[side] += expired;
-                self.gauges.set("numExpiredRows", &[("side", SIDES[side])], self.expired[side] as f64);
-            }
-            self.store.release(keys)?;
+    fn aging(&self, side: usize) -> Aging {
+        Aging { ttl: self.ttls[side], watermark: self.watermark.0, first_watermark: self.first_watermark.0 }
+    }
+
+    fn count_expired(&mut self, side: usize, count: usize) {
+        if count > 0 {
+            self.expired[side] += count;
+            self.gauges.set("numExpiredRows", &[("side", SIDES[side])], self.expired[side] as f64);
         }
-        if self.store.is_due(now) {
-            return Ok(Progress::More);
-        }
-        out.watermark(self.watermark);
-        Ok(Progress::Done)
     }
 }
 
@@ -304,12 +308,12 @@ fn meet(
 }
 
 /// Removes the expired rows of one side of a key. Returns how many they were, and when the next one expires.
-fn sweep_key(stored: &mut JoinRows, side: usize, key: u32, aging: Aging) -> (u64, i64) {
+fn sweep_key(stored: &mut JoinRows, side: usize, key: u32, aging: Aging) -> (usize, i64) {
     let (mut count, mut earliest) = (0, NEVER);
     let mut next = stored.sides[side].entries.first(key);
     while let Some(id) = next {
         next = stored.sides[side].entries.next(id);
-        match aging.end_of(stored.sides[side].entries.get(id)) {
+        match aging.end_of(stored.sides[side].entries.get(id).time) {
             end if end > aging.watermark => earliest = earliest.min(end),
             _ => {
                 stored.remove_entry(side, key, id);

@@ -61,6 +61,29 @@ pub(super) enum Due {
     AsVersion,
 }
 
+/// Says which rows of one side have expired, by their times.
+#[derive(Clone, Copy)]
+pub(super) struct Aging {
+    pub(super) ttl: Option<i64>,
+    pub(super) watermark: i64,
+    pub(super) first_watermark: i64,
+}
+
+impl Aging {
+    /// The watermark at which a row expires. One without event time that came before all watermarks is as
+    /// old as the first of them.
+    #[inline]
+    pub(super) fn end_of(&self, time: i64) -> i64 {
+        let time = if time == i64::MIN { self.first_watermark } else { time };
+        self.ttl.map_or(NEVER, |ttl| time.saturating_add(ttl))
+    }
+
+    #[inline]
+    pub(super) fn is_expired(&self, time: i64) -> bool {
+        self.end_of(time) <= self.watermark
+    }
+}
+
 /// The rows of one side.
 pub(super) struct Side {
     pub(super) entries: SortedLists<Entry>,

@@ -109,6 +109,16 @@ impl JoinStore {
         Ok(ids)
     }
 
+    /// The rows whose keys, given by their hashes, may have rows of a side here.
+    pub(super) fn rows_that_may_meet(&mut self, side: usize, hashes: &[u64]) -> Vec<u32> {
+        let is_all_in_memory = self.state.disk().is_empty();
+        let state = self.state.open();
+        if is_all_in_memory && state.columns.sides[side].entries.len() == 0 {
+            return Vec::new();
+        }
+        state.known_rows(hashes)
+    }
+
     /// Forgets those of the keys that have no rows. All keys may have other numbers afterwards.
     pub(super) fn release(&mut self, mut keys: Vec<u32>) -> Result<()> {
         let mut state = self.state.open();

@@ -17,43 +17,43 @@ use crate::cut_runs::{KEY_GROUP_COUNT, word};
 
 const COLUMNS: [&str; 2] = ["k STRING, a BIGINT, t TIMESTAMP*", "rk STRING, b BIGINT, rt TIMESTAMP*"];
 const TYPES: [JoinType; 6] = [Inner, Left, Right, Full, Semi, Anti];
-const FOREVER: JoinTiming = JoinTiming::Regular { state_ttls: [None, None] };
+pub(super) const FOREVER: JoinTiming = JoinTiming::Regular { state_ttls: [None, None] };
 const TEMPORAL: JoinTiming = JoinTiming::Temporal { max_wait: None, flag_column: None, is_on_arrival: false };
 
 /// A join with the columns of its inputs.
 #[derive(Clone, Debug)]
-struct Case {
-    join: Join,
-    columns: [String; 2],
-    batch_rows: usize,
+pub(super) struct Case {
+    pub(super) join: Join,
+    pub(super) columns: [String; 2],
+    pub(super) batch_rows: usize,
 }
 
 impl Case {
-    fn new(join_type: JoinType, timing: JoinTiming) -> Case {
+    pub(super) fn new(join_type: JoinType, timing: JoinTiming) -> Case {
         let keys = [vec!["k".to_owned()], vec!["rk".to_owned()]];
         let join = Join { keys, null_equal: Vec::new(), condition: None, join_type, timing };
         Case { join, columns: COLUMNS.map(str::to_owned), batch_rows: 100 }
     }
 
-    fn changing(mut self, side: usize) -> Case {
+    pub(super) fn changing(mut self, side: usize) -> Case {
         self.columns[side].push_str(", __weir_change TINYINT NOT NULL");
         self
     }
 
-    fn context(&self) -> (OperatorContext, std::sync::Arc<weir_testkit::FakeClock>) {
+    pub(super) fn context(&self) -> (OperatorContext, std::sync::Arc<weir_testkit::FakeClock>) {
         let inputs = self.columns.each_ref().map(|columns| schema(columns));
         let output = self.join.output_schema([&inputs[LEFT], &inputs[RIGHT]]).expect("the names differ");
         let (context, clock) = context(inputs.to_vec(), output);
         (OperatorContext { batch_rows: self.batch_rows, key_group_count: KEY_GROUP_COUNT, ..context }, clock)
     }
 
-    fn runner(&self) -> Runner {
+    pub(super) fn runner(&self) -> Runner {
         let (context, clock) = self.context();
         Runner::new(super::create(&self.join, &context).expect("it was planned"), &context, clock)
     }
 
     /// Runs a script, and again with spills, slow checkpoints and a restore. Returns what the first run gave.
-    fn run(&self, script: &[String], (place, before, after): Cut) -> weir_testkit::Recorder {
+    pub(super) fn run(&self, script: &[String], (place, before, after): Cut) -> weir_testkit::Recorder {
         let (context, _) = self.context();
         let events = events(&script.join("\n"), &context.inputs);
         let key: Vec<usize> = (0..self.join.keys[LEFT].len()).collect();
@@ -118,7 +118,7 @@ type Cut = (Index, u32, u32);
 /// Rows of a side, each with a choice of what to do instead, and then how far the watermark advances.
 type Step = (usize, Vec<(Row, Option<Index>)>, i64);
 
-fn cuts() -> impl Strategy<Value = Cut> {
+pub(super) fn cuts() -> impl Strategy<Value = Cut> {
     (any::<Index>(), 1u32..4, 1u32..4)
 }
 
@@ -425,7 +425,7 @@ fn rows_on_arrival_meet_the_version_of_their_time_among_those_that_have_come() {
 
 #[test]
 fn rows_without_time_age_from_the_first_watermark_and_expire_on_disk_too() {
-    let mut case = Case::new(Inner, JoinTiming::Regular { state_ttls: [Some(10_000_000), None] });
+    let mut case = Case::new(Right, JoinTiming::Regular { state_ttls: [Some(10_000_000), None] });
     case.columns[LEFT] = "k STRING".to_owned();
     let (context, clock) = case.context();
     let mut runner =
@@ -437,11 +437,12 @@ fn rows_without_time_age_from_the_first_watermark_and_expire_on_disk_too() {
           wm 109
         > rows@1 x 1 1
           main (k rk b rt)
-          main x x 1 1
+          main +I x x 1 1
         > wm 110
           (more)
           wm 110
         > rows@1 x 2 2
+          main +I - x 2 2
     "#]]
     .assert_eq(&runner.run("wm 109\nrows@1 x 1 1\nwm 110\nrows@1 x 2 2"));
     assert_eq!(context.gauges.all().iter().map(|(_, count)| *count).collect::<Vec<_>>(), [2.0]);
@@ -485,7 +486,7 @@ fn state_does_not_grow_with_time() {
             let tables = runner.snapshot();
             let size =
                 |batch: &arrow_array::RecordBatch| weir_core::Batch::new(batch.clone(), 0).size_bytes();
-            sizes.push(tables[0].batches.iter().map(size).sum::<usize>());
+            sizes.push(tables.iter().flat_map(|table| &table.batches).map(size).sum::<usize>());
         }
         let most = |sizes: &[usize]| sizes.iter().max().copied().unwrap_or(0);
         assert!(most(&sizes[30..]) <= most(&sizes[..30]) * 3 / 2, "{sizes:?}");
@@ -495,7 +496,7 @@ fn state_does_not_grow_with_time() {
 /// When all keys went at once, the next batch read the large ones again: q7 took sixty times as long.
 #[test]
 fn large_key_in_use_goes_to_disk_last() {
-    let (mut runner, long) = (Case::new(Inner, FOREVER).runner(), "x".repeat(100_000));
+    let (mut runner, long) = (Case::new(Left, FOREVER).runner(), "x".repeat(100_000));
     for key in ["a", "b", "c", "d", "hot"] {
         runner.run(&format!("rows {key}{long} 1 1"));
     }

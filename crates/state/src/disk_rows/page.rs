@@ -37,7 +37,7 @@ fn add(sum: u64, word: &[u8]) -> u64 {
 }
 
 /// Finds out when a disk gives back other bytes than were written.
-fn checksum(bytes: &[u8]) -> u64 {
+pub(crate) fn checksum(bytes: &[u8]) -> u64 {
     let steps = bytes.chunks_exact(4 * size_of::<u64>());
     let last = steps.remainder();
     // Four sums, so that the processor need not wait for one of them.

@@ -9,7 +9,7 @@ use super::{Result, StateStoreError};
 
 /// A file of a store; it is deleted when it is dropped.
 pub trait StateFile: Send + Sync {
-    /// Appends bytes. After an error the file must not be used any more.
+    /// Appends bytes. After an error nothing more may be appended.
     fn append(&mut self, bytes: &[u8]) -> Result<()>;
 
     /// Fills `into` with the bytes from `at` on. **Errors**: also when there are fewer.

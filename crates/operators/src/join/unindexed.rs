@@ -1,0 +1,221 @@
+//! Inner joins of inputs that only append keep a row without an index, as long as few rows look for it.
+//! `create` puts this in front of `join` and `interval_join`. Why: `docs/decisions/0037-unindexed-rows.md`.
+//!
+//! A row of such a join never changes, so it can stay in the batch in which it came ([`blocks`]). A new
+//! batch meets the indexed rows of the other side, and then looks through its blocks ([`scan`]). A row is in
+//! one of the two places and moves only between batches, so each pair is found once, when its later row
+//! comes.
+//!
+//! Looking through a row costs a hundredth of indexing it. A block that was looked through so often that an
+//! index would have been cheaper is indexed. So two busy sides cost a bounded part more than with the index
+//! alone.
+
+mod blocks;
+mod scan;
+
+use arrow_array::{Int64Array, RecordBatch, UInt32Array};
+use arrow_select::take::take_arrays;
+use weir_core::batch::is_changing;
+use weir_core::{Batch, ChangeKind, EventTime};
+use weir_graph::join::{Join, LEFT, RIGHT};
+use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result};
+use weir_state::layout::RestoredTables;
+use weir_state::{FrozenTable, StateTable};
+
+use super::input::Input;
+use super::interval::PartnerRange;
+use super::pairs::Pairing;
+use super::probe::{Probe, ProbingRow};
+use super::rows::{Aging, Entry};
+use super::store::JoinStore;
+use blocks::{Blocks, Rows};
+use scan::Scan;
+
+/// Blocks go to disk only if they have one part in this many of the bytes of the indexed rows.
+const SPILLED_PART_MIN: usize = 8;
+
+/// A join that indexes all rows it gets.
+pub(super) trait IndexedJoin: Operator {
+    fn parts(&mut self) -> (&mut JoinStore, &mut Pairing);
+
+    /// Emits the late rows of a batch. Returns the others, and the times with which they are kept.
+    fn admit(&mut self, side: usize, batch: Batch, out: &mut dyn Output) -> Result<(Batch, Int64Array)>;
+
+    /// Emits the results of one piece of a batch. [`Operator::resume`] goes on with it.
+    fn probe(&mut self, probe: Probe, out: &mut dyn Output) -> Result<Progress>;
+
+    /// Which rows of a side have expired.
+    fn aging(&self, side: usize) -> Aging;
+
+    /// Where in time the partners of the rows of a side are; `None` if anywhere.
+    fn range(&self, _side: usize) -> Option<PartnerRange> {
+        None
+    }
+
+    /// So many more rows of a side have expired and are gone.
+    fn count_expired(&mut self, _side: usize, _count: usize) {}
+}
+
+pub(super) struct UnindexedJoin<J> {
+    indexed: J,
+    inputs: [Input; 2],
+    blocks: [Blocks; 2],
+    /// Otherwise there are only blocks from the checkpoint of a job whose inputs did.
+    only_appends: bool,
+    is_indexed_busy: bool,
+    scan: Option<Scan>,
+}
+
+impl<J: IndexedJoin> UnindexedJoin<J> {
+    pub(super) fn new(indexed: J, join: &Join, context: &OperatorContext) -> Result<Self> {
+        let inputs = Input::both(join, context)?;
+        let blocks = |side: usize| Blocks::new(side, inputs[side].codec.fields(), &join.keys[side], context);
+        Ok(UnindexedJoin {
+            indexed,
+            blocks: [blocks(LEFT)?, blocks(RIGHT)?],
+            inputs,
+            only_appends: !context.inputs.iter().any(|input| is_changing(input)),
+            is_indexed_busy: false,
+            scan: None,
+        })
+    }
+
+    /// Moves some of the blocks that were looked through too often to the index. Returns whether there were
+    /// any.
+    fn index_some(&mut self, side: usize) -> Result<bool> {
+        let (due, aging) = (self.blocks[side].take_due(), self.indexed.aging(side));
+        for block in &due {
+            let rows = self.blocks[side].live_rows(block, aging)?;
+            self.indexed.count_expired(side, block.len() - rows.len());
+            let packed = self.inputs[side].codec.pack(rows.records()?.columns(), rows.len())?;
+            let (store, _) = self.indexed.parts();
+            let keys = store.load(self.blocks[side].keys_of(&rows), rows.len())?;
+            let mut state = store.open();
+            for (at, (key, time)) in keys.iter().zip(rows.times()).enumerate() {
+                state.columns.insert(side, *key, Entry { time: *time, count: 0 }, packed.row(at));
+            }
+            drop(state);
+            store.release(keys)?;
+        }
+        Ok(!due.is_empty())
+    }
+
+    /// Indexes all blocks, because a retraction must find its row. What was on disk goes there again.
+    fn index_all(&mut self) -> Result<()> {
+        for side in [LEFT, RIGHT] {
+            let was_on_disk = self.blocks[side].make_all_due();
+            while self.index_some(side)? {
+                if was_on_disk {
+                    self.indexed.spill()?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets rows meet the indexed ones of the other side. Only keys that may have some are loaded.
+    fn probe(&mut self, side: usize, rows: &Rows, hashes: &[u64], out: &mut dyn Output) -> Result<Progress> {
+        let (store, _) = self.indexed.parts();
+        let known = UInt32Array::from(store.rows_that_may_meet(1 - side, hashes));
+        if known.is_empty() {
+            return Ok(Progress::Done);
+        }
+        let keys = store.load(take_arrays(&self.blocks[side].keys_of(rows), &known, None)?, known.len())?;
+        let times = rows.times();
+        let probing = known.values().iter().zip(&keys).map(|(row, key)| {
+            let own = Entry { time: times[*row as usize], count: 0 };
+            ProbingRow { row: *row, key: Some(*key), kind: ChangeKind::Insert, entry: None, own }
+        });
+        let probing = probing.collect();
+        self.indexed.probe(Probe::of_records(side, rows.records()?, keys, probing), out)
+    }
+
+    /// The rows of a batch that can have partners, and the hashes of their keys.
+    fn rows_of(&self, side: usize, records: &RecordBatch, times: Int64Array) -> Result<(Rows, Vec<u64>)> {
+        self.blocks[side].rows_of(records.columns(), times, self.inputs[side].comparable(records))
+    }
+
+    /// Goes on with the scan when the indexed join is done.
+    fn go_on(&mut self, indexed: Progress, out: &mut dyn Output) -> Result<Progress> {
+        self.is_indexed_busy = indexed == Progress::More;
+        let Some(scan) = self.scan.as_mut().filter(|_| !self.is_indexed_busy) else { return Ok(indexed) };
+        let progress = scan.step(&mut self.blocks[1 - scan.side], self.indexed.parts().1, out)?;
+        self.scan.take_if(|_| progress == Progress::Done);
+        Ok(progress)
+    }
+}
+
+impl<J: IndexedJoin> Operator for UnindexedJoin<J> {
+    fn process(&mut self, side: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
+        if !self.only_appends {
+            self.index_all()?;
+        }
+        let other = 1 - side;
+        self.index_some(other)?;
+        let stays_unindexed = self.only_appends && self.blocks[side].admits(batch.num_rows());
+        if !stays_unindexed && self.blocks[other].is_empty() {
+            let progress = self.indexed.process(side, batch, out)?;
+            return self.go_on(progress, out);
+        }
+        self.indexed.parts().1.origin_us = batch.origin_us;
+        let (batch, times) = self.indexed.admit(side, batch, out)?;
+        let (rows, hashes) = self.rows_of(side, &batch.records, times)?;
+        let reach = (self.indexed.range(side), self.indexed.aging(other));
+        self.scan = Scan::begin(side, (&rows, &hashes), &self.blocks, reach)?;
+        let progress = if stays_unindexed {
+            self.blocks[side].push(rows.clone())?;
+            self.probe(side, &rows, &hashes, out)?
+        } else {
+            self.indexed.process(side, batch, out)?
+        };
+        self.go_on(progress, out)
+    }
+
+    fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
+        let progress = self.indexed.on_watermark(watermark, out)?;
+        // The end of the input is no time: nothing expires by it.
+        for side in [LEFT, RIGHT].into_iter().filter(|_| watermark < EventTime::MAX) {
+            let count = self.blocks[side].expire(self.indexed.aging(side))?;
+            self.indexed.count_expired(side, count);
+        }
+        self.go_on(progress, out)
+    }
+
+    fn resume(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        let progress = if self.is_indexed_busy { self.indexed.resume(out)? } else { Progress::Done };
+        self.go_on(progress, out)
+    }
+
+    fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
+        let mut tables = self.indexed.freeze()?;
+        tables.extend(self.blocks.iter().filter(|blocks| !blocks.is_empty()).map(Blocks::freeze));
+        Ok(tables)
+    }
+
+    /// Blocks go first: they are written once, and seldom read.
+    fn spill(&mut self) -> Result<()> {
+        let indexed = self.indexed.state_bytes();
+        let unindexed: usize = self.blocks.iter().map(Blocks::spillable_bytes).sum();
+        if unindexed >= indexed / SPILLED_PART_MIN {
+            self.blocks.iter_mut().try_for_each(Blocks::spill)?;
+        }
+        if indexed >= unindexed { self.indexed.spill() } else { Ok(()) }
+    }
+
+    fn restore(&mut self, mut tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
+        for blocks in &mut self.blocks {
+            let own = tables.extract_if(.., |table| table.name == blocks.layout().name()).collect();
+            for rows in RestoredTables::new(own).take(blocks.layout())? {
+                blocks.restore(&rows)?;
+            }
+        }
+        self.indexed.restore(tables, watermark)
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.indexed.state_bytes() + self.blocks.iter().map(Blocks::size_bytes).sum::<usize>()
+    }
+}
+
+#[cfg(test)]
+mod tests;
