@@ -121,6 +121,8 @@ pub(crate) struct ByteKeys {
     data: Vec<u8>,
     spans: Vec<Span>,
     hole_bytes: usize,
+    /// The length of all keys, if they have the same. Then a key lies where its id says, and has no span.
+    width: Option<usize>,
 }
 
 /// Access to the bytes of each row of a batch.
@@ -166,12 +168,21 @@ impl ByteRows for ByteKeys {
 impl ByteKeys {
     #[inline]
     pub(crate) fn get(&self, id: u32) -> &[u8] {
+        if let Some(width) = self.width {
+            return &self.data[id as usize * width..][..width];
+        }
         let span = self.spans[id as usize];
         &self.data[span.start..span.start + span.len as usize]
     }
 
     #[inline]
     pub(crate) fn put_bytes(&mut self, id: u32, bytes: &[u8]) {
+        if let Some(width) = self.width {
+            return match self.data.get_mut(id as usize * width..(id as usize + 1) * width) {
+                Some(removed) => removed.copy_from_slice(bytes),
+                None => self.data.extend_from_slice(bytes),
+            };
+        }
         let len = u32::try_from(bytes.len()).expect("a batch is far smaller than 4 GiB");
         let span = Span { start: self.data.len(), len };
         self.data.extend_from_slice(bytes);
@@ -183,8 +194,9 @@ impl ByteKeys {
     }
 
     pub(crate) fn remove(&mut self, id: u32) {
-        let span = std::mem::take(&mut self.spans[id as usize]);
-        self.hole_bytes += span.len as usize;
+        if self.width.is_none() {
+            self.hole_bytes += std::mem::take(&mut self.spans[id as usize]).len as usize;
+        }
     }
 
     /// Whether the buffer is large and more than half of it is holes.
@@ -269,7 +281,7 @@ fn are_equal(one: &[u8], other: &[u8]) -> bool {
 }
 
 impl<B: ByteRows> KeyStore<B> for ByteKeys {
-    #[inline]
+    #[inline(always)]
     fn is_equal(&self, id: u32, batch: &B, row: usize) -> bool {
         are_equal(self.get(id), batch.bytes(row))
     }
@@ -291,7 +303,9 @@ impl EncodedKeys {
     pub(crate) fn new(types: &[DataType]) -> Result<Self, ArrowError> {
         let converter = RowConverter::new(types.iter().cloned().map(SortField::new).collect())?;
         let rows = converter.empty_rows(0, 0);
-        Ok(EncodedKeys { converter, rows, bytes: ByteKeys::default() })
+        // A value of fixed width takes one byte more, which says whether it is null.
+        let width = types.iter().map(|data_type| Some(1 + data_type.primitive_width()?)).sum();
+        Ok(EncodedKeys { converter, rows, bytes: ByteKeys { width, ..ByteKeys::default() } })
     }
 
     /// Encodes the columns of a batch into `rows`.

@@ -25,6 +25,8 @@ enum Shape {
     View,
     Both,
     Flag,
+    /// Several columns of fixed width.
+    Numbers,
 }
 
 fn columns(shape: Shape, keys: &[Key]) -> Vec<ArrayRef> {
@@ -36,6 +38,11 @@ fn columns(shape: Shape, keys: &[Key]) -> Vec<ArrayRef> {
         Shape::Text => vec![text],
         Shape::View => vec![Arc::new(keys.iter().map(|key| key.1.clone()).collect::<StringViewArray>())],
         Shape::Both => vec![long, text],
+        Shape::Numbers => {
+            let decimals =
+                keys.iter().map(|key| key.0.map(i128::from)).collect::<arrow_array::Decimal128Array>();
+            [vec![long, Arc::new(decimals)], columns(Shape::Int, keys)].concat()
+        }
         Shape::Flag => {
             vec![Arc::new(keys.iter().map(|key| key.0.map(|n| n % 2 == 0)).collect::<BooleanArray>())]
         }
@@ -45,7 +52,7 @@ fn columns(shape: Shape, keys: &[Key]) -> Vec<ArrayRef> {
 /// What is left of a key in columns of this shape.
 fn seen(shape: Shape, key: &Key) -> Key {
     match shape {
-        Shape::Long | Shape::Int => (key.0, None),
+        Shape::Long | Shape::Int | Shape::Numbers => (key.0, None),
         Shape::Text | Shape::View => (None, key.1.clone()),
         Shape::Both => key.clone(),
         Shape::Flag => (key.0.map(|n| i64::from(n % 2 == 0)), None),
@@ -59,7 +66,8 @@ fn shape() -> impl Strategy<Value = Shape> {
         Just(Shape::Text),
         Just(Shape::View),
         Just(Shape::Both),
-        Just(Shape::Flag)
+        Just(Shape::Flag),
+        Just(Shape::Numbers)
     ]
 }
 
@@ -112,6 +120,7 @@ proptest! {
             let mut hashes = Vec::new();
             hash_columns(&read, &mut hashes).expect("columns are keys");
             let ids: Vec<u32> = model.values().copied().collect();
+            prop_assert!(hashes.iter().all(|hash| table.may_hold(*hash as u32)));
             prop_assert_eq!(&table.map_hashes(&ids, |hash| hash), &hashes);
             prop_assert_eq!(ids.iter().map(|id| table.hash_of(*id)).collect::<Vec<_>>(), hashes);
         }
