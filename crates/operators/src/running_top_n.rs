@@ -42,6 +42,8 @@ const OPEN: u128 = u128::MAX;
 /// A flush comes when this many partitions are dirty, or when the copies of their rows have this many bytes.
 const DIRTY_MAX: usize = if cfg!(test) { 6 } else { 16 * 1024 };
 const SHOWN_BYTES_MAX: usize = if cfg!(test) { 4096 } else { 32 << 20 };
+/// A step of a flush ends at so many bytes of rows: they are still in the cache when they are decoded.
+const CACHED_BYTES: usize = 384 << 10;
 /// So many partitions may be hot. Their copies are no reason for a flush: they would be made again at once.
 const HOT_MAX: usize = 16;
 /// From so many shown rows on, a flush waits [`WAIT_PER_ROW`] for each: some times what it costs.
@@ -248,7 +250,7 @@ impl<L: Lists> RunningTopN<L> {
         let (first, dirty) = (self.flushed, state.columns.dirty());
         let ids = dirty[first..dirty.len().min(first + self.batch_rows)].to_vec();
         let (mut changes, mut old, mut new) = (Vec::new(), Vec::new(), Vec::new());
-        let (partitions, mut compared) = (&state.columns.contents, 0);
+        let (partitions, mut compared, mut bytes) = (&state.columns.contents, 0, 0);
         // Ranks that nobody sees make no difference.
         let seen = |rank: i64| if self.has_rank { rank } else { 0 };
         for id in &ids {
@@ -263,7 +265,8 @@ impl<L: Lists> RunningTopN<L> {
             }
             self.flushed += 1;
             compared += old.len() + new.len();
-            if compared >= self.batch_rows {
+            bytes += new.iter().map(|(_, row)| row.len()).sum::<usize>();
+            if compared >= self.batch_rows || bytes >= CACHED_BYTES {
                 break;
             }
         }

@@ -9,6 +9,19 @@ pub struct ByteSlices {
 }
 
 impl ByteSlices {
+    /// Room for slices with so many bytes together. A buffer that grows to some megabytes is copied again and
+    /// again, and ends in pages that the kernel has to clear.
+    pub fn with_capacity(bytes: usize) -> Self {
+        ByteSlices { bytes: Vec::with_capacity(bytes), ends: Vec::new() }
+    }
+
+    /// Adds a slice after the others: what `append` adds to the bytes that it gets.
+    #[inline]
+    pub fn push_with(&mut self, append: impl FnOnce(&mut Vec<u8>)) {
+        append(&mut self.bytes);
+        self.ends.push(self.bytes.len());
+    }
+
     /// Adds a slice after the others.
     #[inline]
     pub fn push(&mut self, slice: &[u8]) {

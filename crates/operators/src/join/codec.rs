@@ -14,18 +14,19 @@ use std::sync::Arc;
 use arrow_array::builder::BinaryBuilder;
 use arrow_array::cast::AsArray;
 use arrow_array::{
-    Array, ArrayRef, BinaryArray, BooleanArray, ListArray, NullArray, StringArray, StructArray, make_array,
-    new_empty_array,
+    Array, ArrayRef, BinaryArray, BooleanArray, ListArray, NullArray, StringArray, StructArray, UInt32Array,
+    make_array, new_empty_array,
 };
 use arrow_buffer::{BooleanBuffer, MutableBuffer, NullBuffer, OffsetBuffer};
 use arrow_schema::{ArrowError, DataType, FieldRef, Fields};
+use arrow_select::take::take_arrays;
 
 type Result<T> = std::result::Result<T, ArrowError>;
 
 /// Bytes of a length or an end.
 const WORD: usize = size_of::<u32>();
 
-/// Rows that are packed column by column. Their bytes stay in the fastest cache meanwhile.
+/// Rows that are packed or read column by column. Their bytes stay in the fastest cache meanwhile.
 const ROWS_AT_ONCE: usize = if cfg!(test) { 2 } else { 128 };
 
 /// Rows of a batch, each with the start of its bytes.
@@ -70,6 +71,22 @@ impl PackedRows {
     #[inline]
     pub(crate) fn row(&self, row: usize) -> &[u8] {
         &self.bytes[self.starts[row]..self.starts[row + 1]]
+    }
+}
+
+/// The values of a column that is being read.
+#[derive(Default)]
+struct FlatValues {
+    fixed: MutableBuffer,
+    /// Long values, where each ends after a first 0, and how many bytes they will have.
+    long: Vec<u8>,
+    ends: Vec<i32>,
+    size: usize,
+}
+
+impl FlatValues {
+    fn into_binary(self, nulls: Option<NullBuffer>) -> Result<BinaryArray> {
+        BinaryArray::try_new(OffsetBuffer::new(self.ends.into()), self.long.into(), nulls)
     }
 }
 
@@ -134,17 +151,33 @@ impl Codec {
 
     /// Packs `count` rows.
     pub(crate) fn pack(&self, columns: &[ArrayRef], count: usize) -> Result<PackedRows> {
+        self.pack_rows(columns, count, |at| at)
+    }
+
+    /// Packs some rows, in this order.
+    pub(crate) fn pack_some(&self, columns: &[ArrayRef], rows: &UInt32Array) -> Result<PackedRows> {
+        // Nested values are packed a whole column at a time.
+        if self.slots.iter().any(|slot| matches!(slot.shape, Shape::Struct(_) | Shape::List(..))) {
+            return self.pack(&take_arrays(columns, rows, None)?, rows.len());
+        }
+        let rows: &[u32] = rows.values();
+        self.pack_rows(columns, rows.len(), |at| rows[at] as usize)
+    }
+
+    fn pack_rows(
+        &self,
+        columns: &[ArrayRef],
+        count: usize,
+        row_of: impl Fn(usize) -> usize + Copy,
+    ) -> Result<PackedRows> {
         let long = self.slots.iter().zip(columns).map(|(slot, column)| long_values(&slot.shape, column));
         let long: Vec<Option<BinaryArray>> = long.collect::<Result<_>>()?;
         let mut starts = vec![self.nulls.len(); count + 1];
         for values in long.iter().flatten() {
-            if values.null_count() == 0 {
-                let lengths = values.offsets().lengths();
-                starts[1..].iter_mut().zip(lengths).for_each(|(len, value)| *len += value);
-            } else {
-                let lengths = values.iter().map(|value| value.map_or(0, <[u8]>::len));
-                starts[1..].iter_mut().zip(lengths).for_each(|(len, value)| *len += value);
-            }
+            let (offsets, nulls) = (values.value_offsets(), values.nulls());
+            let rows = starts[1..].iter_mut().zip((0..count).map(row_of));
+            let valid = rows.filter(|(_, row)| nulls.is_none_or(|nulls| nulls.is_valid(*row)));
+            valid.for_each(|(len, row)| *len += (offsets[row + 1] - offsets[row]) as usize);
         }
         starts[0] = 0;
         (1..=count).for_each(|row| starts[row] += starts[row - 1]);
@@ -159,7 +192,7 @@ impl Codec {
         for first in (0..count).step_by(ROWS_AT_ONCE) {
             let end = count.min(first + ROWS_AT_ONCE);
             bytes.resize(starts[end], 0);
-            let rows = || (first..end).zip(starts[first..end].iter().copied());
+            let rows = || (first..end).map(row_of).zip(starts[first..end].iter().copied());
             for (at, bits) in never_null.iter().enumerate() {
                 rows().for_each(|(_, start)| bytes[start + at] = *bits);
             }
@@ -211,7 +244,8 @@ impl Codec {
     /// All columns of some rows.
     pub(crate) fn columns(&self, rows: &[&[u8]]) -> Result<Vec<ArrayRef>> {
         let never_null = self.never_null(rows);
-        (0..self.slots.len()).map(|index| self.column(index, rows, &never_null)).collect()
+        let values = self.flat_values(&self.slots, rows)?.into_iter().enumerate();
+        values.map(|(index, values)| self.array(index, rows, &never_null, values)).collect()
     }
 
     /// A bit per column, set if it is null in none of these rows.
@@ -222,6 +256,46 @@ impl Codec {
 
     /// One column of some rows, which have given `never_null`.
     pub(crate) fn column(&self, index: usize, rows: &[&[u8]], never_null: &[u8]) -> Result<ArrayRef> {
+        let values = self.flat_values(&self.slots[index..=index], rows)?.pop().unwrap_or_default();
+        self.array(index, rows, never_null, values)
+    }
+
+    /// The values in some slots, where they are numbers, texts or bytes. All slots of a few rows are read
+    /// together: column by column, each row would come from memory again and again.
+    fn flat_values(&self, slots: &[Slot], rows: &[&[u8]]) -> Result<Vec<FlatValues>> {
+        let empty = |slot: &Slot| match slot.shape {
+            Shape::Fixed(width) => {
+                FlatValues { fixed: MutableBuffer::from_len_zeroed(rows.len() * width), ..Default::default() }
+            }
+            Shape::Text | Shape::Binary => FlatValues { ends: vec![0; rows.len() + 1], ..Default::default() },
+            _ => FlatValues::default(),
+        };
+        let mut all: Vec<FlatValues> = slots.iter().map(empty).collect();
+        for (first, rows) in (0..).step_by(ROWS_AT_ONCE).zip(rows.chunks(ROWS_AT_ONCE)) {
+            for (slot, values) in slots.iter().zip(&mut all) {
+                if let Shape::Fixed(width) = slot.shape {
+                    with_width!(width, read_fixed(&mut values.fixed[first * width..], rows, slot.at));
+                } else if !values.ends.is_empty() {
+                    let mut size = values.size;
+                    for (end, row) in values.ends[first + 1..].iter_mut().zip(rows) {
+                        size += self.long_value(slot, row).len();
+                        *end = size as i32;
+                    }
+                    i32::try_from(size).map_err(|_| ArrowError::OffsetOverflowError(size))?;
+                    values.size = size;
+                }
+            }
+        }
+        all.iter_mut().for_each(|values| values.long.reserve_exact(values.size));
+        for rows in rows.chunks(ROWS_AT_ONCE) {
+            for (slot, values) in slots.iter().zip(&mut all).filter(|(_, values)| values.size > 0) {
+                rows.iter().for_each(|row| values.long.extend_from_slice(self.long_value(slot, row)));
+            }
+        }
+        Ok(all)
+    }
+
+    fn array(&self, index: usize, rows: &[&[u8]], never_null: &[u8], flat: FlatValues) -> Result<ArrayRef> {
         let (slot, count) = (&self.slots[index], rows.len());
         let is_set = |bits: &[u8]| bits[index / 8] >> (index % 8) & 1 == 1;
         let is_valid = || NullBuffer::new(BooleanBuffer::collect_bool(count, |row| is_set(rows[row])));
@@ -233,13 +307,12 @@ impl Codec {
                 let values = BooleanBuffer::collect_bool(count, |row| rows[row][slot.at] == 1);
                 Arc::new(BooleanArray::new(values, nulls))
             }
-            Shape::Fixed(width) => {
-                let values = with_width!(width, read_fixed(rows, slot.at));
+            Shape::Fixed(_) => {
                 let empty = new_empty_array(self.fields[index].data_type()).to_data().into_builder();
-                make_array(empty.len(count).buffers(vec![values.into()]).nulls(nulls).build()?)
+                make_array(empty.len(count).buffers(vec![flat.fixed.into()]).nulls(nulls).build()?)
             }
-            Shape::Text => Arc::new(StringArray::try_from_binary(binary_array(long, nulls)?)?),
-            Shape::Binary => Arc::new(binary_array(long, nulls)?),
+            Shape::Text => Arc::new(StringArray::try_from_binary(flat.into_binary(nulls)?)?),
+            Shape::Binary => Arc::new(flat.into_binary(nulls)?),
             Shape::Struct(codec) => {
                 let inner: Vec<&[u8]> =
                     long.map(|row| if row.is_empty() { codec.null_row() } else { row }).collect();
@@ -266,12 +339,10 @@ fn write_fixed<const WIDTH: usize>(slots: &mut [u8], values: &[u8], rows: impl R
     rows.for_each(|(row, start)| slots[start..][..WIDTH].copy_from_slice(&values[row]));
 }
 
-fn read_fixed<const WIDTH: usize>(rows: &[&[u8]], at: usize) -> MutableBuffer {
-    let mut values = MutableBuffer::from_len_zeroed(rows.len() * WIDTH);
-    for (value, row) in values.as_slice_mut().chunks_exact_mut(WIDTH).zip(rows) {
+fn read_fixed<const WIDTH: usize>(values: &mut [u8], rows: &[&[u8]], at: usize) {
+    for (value, row) in values.chunks_exact_mut(WIDTH).zip(rows) {
         value.copy_from_slice(&row[at..][..WIDTH]);
     }
-    values
 }
 
 /// The bytes of each value of a column without a fixed width.
@@ -357,6 +428,13 @@ mod tests {
         let rows: Vec<&[u8]> = (0..3).map(|row| packed.row(row)).collect();
         assert_eq!(codec.columns(&rows).expect("the rows were packed"), records.columns());
         assert_eq!(rows[1], codec.null_row());
+        let flat = records.project(&[0, 1, 2, 3, 5, 7]).expect("the columns are there");
+        for records in [records, flat] {
+            let codec = Codec::new(records.schema().fields().clone()).expect("the types are those of jobs");
+            let all = codec.pack(records.columns(), 3).expect("the columns fit");
+            let some = codec.pack_some(records.columns(), &vec![2, 1, 0, 2].into()).expect("they fit");
+            assert_eq!([0, 1, 2, 3].map(|at| some.row(at)), [2, 1, 0, 2].map(|row| all.row(row)));
+        }
     }
 
     /// Checkpoints have these bytes. A retraction finds its row by them, whatever lies under a null.

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow_array::{ArrayRef, UInt32Array};
-use arrow_select::take::take_arrays;
 use weir_graph::updating::{Rank, TopN};
 use weir_state::keyed::{CopiedColumns, LONG_BYTES};
 use weir_state::layout::Column;
@@ -154,7 +153,7 @@ fn offer(
     let kept = &mut columns.contents.rows;
     placed.retain(|(_, placed)| kept.is_placed(*placed));
     let indexes = UInt32Array::from_iter_values(placed.iter().map(|(row, _)| *row));
-    let encoded = kept.format().codec.encode_columns(&take_arrays(rows, &indexes, None)?)?;
+    let encoded = kept.format().codec.encode_some(rows, &indexes)?;
     placed.iter().enumerate().for_each(|(at, (_, placed))| kept.fill(*placed, encoded.row(at)));
     Ok(())
 }

@@ -11,9 +11,8 @@
 
 use std::sync::Arc;
 
+use arrow_array::ArrayRef;
 use arrow_array::cast::AsArray;
-use arrow_array::{ArrayRef, UInt32Array};
-use arrow_select::take::take_arrays;
 use weir_graph::updating::TopN;
 use weir_state::keyed::{CopiedColumns, NO_ROW};
 use weir_state::layout::Column;
@@ -22,6 +21,10 @@ use weir_state::{ByteColumn, ByteSlices, KeyedMemory, Result};
 use super::{Lists, OPEN, Ranked, ShownRows};
 use crate::sorted_rows::{Order, Orders, RowFormat, TieOrder, entries_of};
 use crate::versioned::{Contents, Versioned};
+
+/// Bytes of an entry in front of the rest of its order.
+const HEADER_BYTES: usize = 24;
+const CACHE_LINE_BYTES: usize = 64;
 
 pub(super) struct ShortLists {
     format: Arc<RowFormat>,
@@ -85,7 +88,10 @@ impl ShortLists {
     }
 
     fn entries(&self, id: u32) -> impl Iterator<Item = (Order<'_>, &[u8])> {
-        entries(self.lists.get(id).unwrap_or_default())
+        let list = self.lists.get(id).unwrap_or_default();
+        // Each entry says where the next begins. Its cache misses overlap only if the list is read before.
+        std::hint::black_box(list.iter().step_by(CACHE_LINE_BYTES).fold(0, |all, byte| all ^ byte));
+        entries(list)
     }
 
     /// Sets a list that is not empty.
@@ -112,7 +118,7 @@ impl ShortLists {
     /// The lists that some rows change.
     fn merged<'a>(&'a self, candidates: &Candidates, orders: &'a Orders) -> NewLists<'a> {
         let wins_ties = self.format.ties() == TieOrder::LastInFront;
-        let (mut entries, mut lens) = (Vec::new(), Vec::new());
+        let (mut entries, mut lens) = (Vec::with_capacity(candidates.next.len()), Vec::new());
         for (id, mut row) in candidates.firsts.iter().copied() {
             let (start, mut is_changed) = (entries.len(), false);
             entries.extend(self.entries(id).map(|(order, row)| (order, Source::Kept(row))));
@@ -153,22 +159,22 @@ impl ShortLists {
             Source::Kept(_) => None,
             Source::New(row) => Some(*row),
         });
-        let winners = take_arrays(rows, &UInt32Array::from(winners.collect::<Vec<_>>()), None)?;
-        let (encoded, mut next_winner) = (self.format.codec.encode_columns(&winners)?, 0);
-        let (mut entries, mut lists, mut list) = (entries.into_iter(), ByteSlices::default(), Vec::new());
-        for (_, len) in &lens {
-            list.clear();
-            for (order, source) in entries.by_ref().take(*len) {
-                let row = match source {
-                    Source::Kept(row) => row,
-                    Source::New(_) => {
-                        next_winner += 1;
-                        encoded.row(next_winner - 1)
-                    }
-                };
-                write_entry(&mut list, order, row);
+        let (encoded, mut next_winner) =
+            (self.format.codec.encode_some(rows, &winners.collect::<Vec<_>>().into())?, 0);
+        let rows = entries.iter().map(|(_, source)| match *source {
+            Source::Kept(row) => row,
+            Source::New(_) => {
+                next_winner += 1;
+                encoded.row(next_winner - 1)
             }
-            lists.push(&list);
+        });
+        let rows: Vec<&[u8]> = rows.collect();
+        let mut entries = entries.iter().map(|(order, _)| *order).zip(rows);
+        let sizes = entries.clone().map(|(order, row)| HEADER_BYTES + order.rest.len() + row.len());
+        let mut lists = ByteSlices::with_capacity(sizes.sum());
+        for (_, len) in &lens {
+            let own = entries.by_ref().take(*len);
+            lists.push_with(|list| own.for_each(|(order, row)| write_entry(list, order, row)));
         }
         Ok((lens.into_iter().map(|(id, _)| id).collect(), lists))
     }
@@ -224,7 +230,7 @@ impl Contents for ShortLists {
     }
 
     fn copy(&self, ids: &[u32]) -> Result<CopiedColumns> {
-        let mut rows = ByteSlices::default();
+        let mut rows = ByteSlices::with_capacity(ids.iter().map(|id| self.bytes_of(*id)).sum());
         let copy = |id: &u32| {
             let before = rows.len();
             self.entries(*id).for_each(|(_, row)| rows.push(row));

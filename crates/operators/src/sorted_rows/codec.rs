@@ -1,8 +1,9 @@
 //! The rows of entries as bytes and back (pure). Equal rows have equal bytes. These are only in memory.
 
-use arrow_array::ArrayRef;
+use arrow_array::{ArrayRef, UInt32Array};
 use arrow_row::Rows;
 use arrow_schema::{Fields, Schema};
+use arrow_select::take::take_arrays;
 use weir_state::Result;
 use weir_state::row_codec::RowCodec;
 
@@ -38,6 +39,14 @@ impl EntryCodec {
             EntryCodec::Comparable(codec) => EncodedRows::Comparable(codec.encode_columns(columns)?),
             EntryCodec::Packed(codec) => EncodedRows::Packed(codec.pack(columns, count)?),
         })
+    }
+
+    /// Encodes some rows, in this order.
+    pub(crate) fn encode_some(&self, columns: &[ArrayRef], rows: &UInt32Array) -> Result<EncodedRows> {
+        match self {
+            EntryCodec::Comparable(_) => self.encode_columns(&take_arrays(columns, rows, None)?),
+            EntryCodec::Packed(codec) => Ok(EncodedRows::Packed(codec.pack_some(columns, rows)?)),
+        }
     }
 
     pub(crate) fn decode<'a>(&self, rows: impl Iterator<Item = &'a [u8]>) -> Result<Vec<ArrayRef>> {
