@@ -71,6 +71,11 @@ impl CsvOptions {
         self.null.as_deref().unwrap_or_default().as_bytes()
     }
 
+    /// Such a null is found before escapes are read: `\N` is null, and `\\N` a text.
+    fn has_escape_in_null(&self) -> bool {
+        self.syntax.escape.is_some_and(|escape| self.null().contains(&escape))
+    }
+
     fn is_null(&self, column: &ColumnBuilder, raw: &[u8], is_quoted: bool) -> bool {
         raw == self.null()
             && match self.conversion {
@@ -262,11 +267,13 @@ impl Decoder {
         for (index, column) in self.columns.iter_mut().enumerate() {
             let found = self.fields.get(self.field_numbers[index]);
             let (range, is_quoted) = found.cloned().unwrap_or_default();
-            let raw = self.options.syntax.text(&record[range], is_quoted, &mut self.unquoted);
+            let written = &record[range];
+            let raw = self.options.syntax.text(written, is_quoted, &mut self.unquoted);
             let field = self.schema.field(index);
             let conversion = self.options.conversion;
             let conversion = if field.is_nullable() { conversion } else { conversion.never_null() };
-            if found.is_none() || self.options.is_null(column, raw, is_quoted) {
+            let compared = if self.options.has_escape_in_null() { written } else { raw };
+            if found.is_none() || self.options.is_null(column, compared, is_quoted) {
                 if !field.is_nullable() {
                     return Err(format!("column '{}': null in a column that is NOT NULL", field.name()));
                 }
@@ -515,6 +522,27 @@ mod tests {
         assert_eq!(read(own, text), ("it's',\"[1, 2]\"\n\"a,b\tc\\\",[3]\n".to_owned(), 0));
         let unquoted = CsvSyntax { quote: None, ..CsvSyntax::default() };
         assert_eq!(read(unquoted, "\"a,1\n#,2\n"), ("\"\"\"a\",[1]\n#,[2]\n".to_owned(), 0));
+    }
+
+    #[test]
+    fn escapes_without_quotes_keep_comments_line_ends_and_nulls_apart_from_texts() {
+        let syntax =
+            CsvSyntax { quote: None, escape: Some(b'\\'), has_comments: true, ..CsvSyntax::default() };
+        let (schema, null) = (schema(&[("s", "STRING")]), "\\N".to_owned());
+        let texts = [Some("#1"), Some(" #2"), Some("a\r"), Some("a\nb"), None, Some("\\N"), Some("N")];
+        let texts = arrow_array::StringArray::from(texts.to_vec());
+        let batch = RecordBatch::try_new(schema.clone(), vec![Arc::new(texts)]).expect("fits");
+        let mut out = b"s\n".to_vec();
+        let mut encoder =
+            Encoder::new(&schema, CsvHeader::None).with(CsvMarks { syntax, null: null.clone() });
+        encoder.rows(&batch, &mut out).expect("encodes");
+        // Without `quoted_newlines` a file is cut at any line end.
+        for (conversion, quoted_newlines) in [(Conversion::Flink, true), (Conversion::None, false)] {
+            let null = Some(null.clone());
+            let options = CsvOptions { syntax, null, conversion, quoted_newlines, ..options() };
+            let (decoded, bad) = decode(schema.clone(), &out, options);
+            assert_eq!((decoded.column(0), bad.len()), (batch.column(0), 0));
+        }
     }
 
     fn syntax() -> impl Strategy<Value = CsvSyntax> {

@@ -141,12 +141,16 @@ impl CsvMarks {
             return;
         }
         out.extend(quote);
+        let begins_comment = |byte: u8| byte == b'#' && self.syntax.has_comments;
         for byte in field.iter().copied() {
-            match quote {
-                Some(_) => out.extend(is_own(byte).then_some(byte)),
-                None => out.extend(escape.filter(|_| is_mark(byte))),
+            match (quote, escape) {
+                (Some(_), _) if is_own(byte) => out.extend([byte, byte]),
+                // As letters, since files are cut at line ends, and a return before one is dropped.
+                (None, Some(escape)) if byte == b'\n' => out.extend([escape, b'n']),
+                (None, Some(escape)) if byte == b'\r' => out.extend([escape, b'r']),
+                (None, Some(escape)) if is_mark(byte) || begins_comment(byte) => out.extend([escape, byte]),
+                _ => out.push(byte),
             }
-            out.push(byte);
         }
         out.extend(quote);
     }
