@@ -10,14 +10,15 @@ use weir_graph::SubmittedOperator;
 use crate::tables::names_one_file;
 
 /// The operators with one input whose result depends on which rows are behind the watermark.
-const JUDGES: [&str; 6] = ["window", "window_assign", "first_by_key", "over", "pattern", "current_watermark"];
+const JUDGES: [&str; 6] = ["window", "window_top_n", "first_by_key", "over", "pattern", "current_watermark"];
 /// The operators that pass rows and watermarks on at once and in order.
-const PASSES: [&str; 8] = [
+const PASSES: [&str; 9] = [
     "watermark",
     "project",
     "filter",
     "flat_map",
     "shift_time",
+    "window_assign",
     "processing_time",
     "current_watermark",
     "random",
@@ -52,6 +53,10 @@ fn way_from_file(operators: &[SubmittedOperator], mut at: usize) -> Option<Vec<u
         way.push(at);
         let SubmittedOperator { kind, settings, parallelism, .. } = &operators[at];
         is_per_row |= settings.get("per_row") == Some(&Value::Bool(true));
+        if kind == "processing_time" && settings.get("event_time") != Some(&Value::Bool(false)) {
+            // From here on the wall clock makes the watermarks, and the order of the file decides nothing.
+            return None;
+        }
         if !PASSES.contains(&kind.as_str()) {
             let is_one_file = kind == "file_source" && names_one_file(settings.get("path")?.as_text()?);
             return (is_one_file && is_per_row && parallelism.is_none()).then_some(way);

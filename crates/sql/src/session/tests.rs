@@ -226,6 +226,26 @@ fn one_file_reaches_a_window_through_one_subtask_unless_its_table_says_otherwise
 }
 
 #[test]
+fn one_subtask_goes_as_far_as_the_operator_that_finds_rows_late_and_only_by_the_time_of_the_file() {
+    let single = |query: &str| {
+        let script = format!(
+            "CREATE TABLE f (id INT, t TIMESTAMP(3), p AS PROCTIME(), WATERMARK FOR t AS t)
+            WITH ('connector' = 'filesystem', 'path' = 'f.json', 'format' = 'json'); {query}"
+        );
+        let steps = prepare(&mut Session::new(), &script).expect("a job");
+        let Some(Step::Select(prepared, _)) = steps.last() else { panic!("a query") };
+        let single = prepared.job.operators.iter().filter(|operator| operator.parallelism == Some(1));
+        single.map(|operator| operator.kind.clone()).filter(|kind| kind != "project").collect::<Vec<_>>()
+    };
+    let assigned = "SELECT id FROM TUMBLE(TABLE f, DESCRIPTOR(t), INTERVAL '1' HOUR)";
+    let ranked =
+        format!("{assigned} QUALIFY RANK() OVER (PARTITION BY window_start, window_end ORDER BY id) < 3");
+    let by_clock = "SELECT COUNT(*) FROM f GROUP BY id, TUMBLE(p, INTERVAL '1' HOUR)";
+    let found = [ranked.as_str(), assigned, by_clock].map(|query| single(query).join(" "));
+    assert_eq!(found, ["file_source watermark window_assign", "", ""]);
+}
+
+#[test]
 fn a_script_with_a_problem_changes_nothing() {
     let mut session = Session::new();
     assert!(prepare(&mut session, &format!("{TABLES} SET 'pipeline.name' = 'x'; DROP VIEW v")).is_err());
