@@ -20,11 +20,13 @@ mod tables;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use weir_core::ChangeKind;
+
 use crate::dialects::Dialect;
 use crate::dice::Dice;
 use crate::queries::{COLUMNS, Query};
 use crate::reference::Reference;
-use crate::tables::Tables;
+use crate::tables::{Arrival, Needs, Row, Tables};
 
 const SEEDS_DEFAULT: u64 = 500;
 /// So many failures are printed in full. Of all others one line is.
@@ -122,6 +124,29 @@ fn random_queries_give_the_rows_of_a_batch_engine() {
     println!("{} of {count} queries pass; {with_rows} of them have rows", count - failed.len() as u64);
     assert!(failed.is_empty(), "these seeds fail: {failed:?}");
     assert!(count < 100 || with_rows > count / 2, "most results are empty, and so they prove little");
+}
+
+/// Random queries seldom show where a frame has its nulls.
+#[test]
+fn frames_in_the_order_of_a_value_have_nulls_and_ties_at_their_place() {
+    let mut tables = Tables::draw(&mut Dice::new(0), Needs { is_unsplit: true, ..Needs::default() });
+    let row = |v| Row { kind: ChangeKind::Insert, numbers: [None, v, None], s: None, ts: 0 };
+    let rows = [Some(2), None, Some(1), Some(2)].map(|v| (0, Some(row(v))));
+    let arrival = |(table, row)| Arrival { table, split: 0, row, is_alone: false, marks: [0; 3] };
+    tables.arrivals = rows.into_iter().chain((0..3).map(|table| (table, None))).map(arrival).collect();
+    // The first digit is the value, with 9 for null; the second is the number of rows in its frame.
+    for (order, expected) in [
+        ("v", "12 24 24 91"),
+        ("v NULLS LAST", "11 23 23 94"),
+        ("v DESC", "13 22 22 94"),
+        ("v DESC NULLS FIRST", "14 23 23 91"),
+        ("k, v NULLS LAST", "11 23 23 94"),
+        ("v DESC NULLS FIRST ROWS UNBOUNDED PRECEDING", "14 22 23 91"),
+    ] {
+        let query = format!("SELECT COALESCE(v, 9) * 10 + COUNT(*) OVER (ORDER BY {order}) AS v FROM t0");
+        let found = job::run(&(tables.declarations() + &query), &tables, Dice::new(0));
+        assert_eq!(found.map(|rows| rows.join(" ")).as_deref(), Ok(expected), "{order}");
+    }
 }
 
 /// A bug counts as found when a seed fails with it and passes without it.
