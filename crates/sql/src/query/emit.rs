@@ -121,7 +121,7 @@ impl<'a> Emitter<'a> {
             Op::Late { table } => self.late(table, step),
             Op::OneRow => self.one_row(),
             Op::ProcessingTime(_) => Ok(input),
-            Op::Stamp { kind, time, column } => {
+            Op::Stamp { kind, time, column, .. } => {
                 if let Some(time) = time {
                     self.set_clock(&mut input, self.input_facts(step, 0), time, 0);
                 }

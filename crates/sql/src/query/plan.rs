@@ -78,6 +78,8 @@ pub(super) enum Op {
         kind: &'static str,
         time: Option<String>,
         column: Column,
+        /// The view or query that asks for it. Calls differ by their places, which two scripts can share.
+        owner: String,
     },
     Project(Items),
     Filter(Vec<Condition>),

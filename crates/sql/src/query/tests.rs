@@ -91,6 +91,33 @@ fn views_that_are_read_twice_at_each_level_are_planned_once() {
 }
 
 #[test]
+fn views_at_the_same_place_of_two_scripts_draw_their_own_values() {
+    let mut session = declared();
+    for name in ["v", "w"] {
+        let view = format!("CREATE VIEW {name} AS SELECT UUID() AS id FROM a");
+        session.prepare(&view, &BTreeMap::new(), &FakeConnectors).expect("a view");
+    }
+    let lines = outcome(&session, "TABLE v UNION ALL TABLE w");
+    assert_eq!(lines.last().expect("a plan").matches("random").count(), 2, "{lines:?}");
+}
+
+#[test]
+fn drawn_values_are_refused_only_where_rows_update_or_are_looked_up() {
+    let last = |script: &str| outcome(&declared(), script).pop().expect("a line");
+    let found = [
+        "SELECT UUID() FROM (SELECT ROW_NUMBER() OVER (ORDER BY t) AS n FROM a) WHERE n <= 2",
+        "SELECT UUID() FROM a JOIN b ON a.k = b.k AND RAND() < 0.5, UNNEST(tags),
+            LATERAL (SELECT COUNT(*) FROM z WHERE z.k = a.k)",
+        "CREATE TABLE l (k INT, id AS UUID())
+            WITH ('connector' = 'filesystem', 'path' = 'l', 'format' = 'json');
+            SELECT id FROM a JOIN l FOR SYSTEM_TIME AS OF a.p ON a.k = l.k",
+    ]
+    .map(last);
+    let expected = ["over random filter", "UUID gives another result each time", "leave 'id' out"];
+    assert!(found.iter().zip(expected).all(|(found, part)| found.contains(part)), "{found:#?}");
+}
+
+#[test]
 fn sorted_rows_stay_in_one_subtask_up_to_their_sink() {
     let script = "INSERT INTO sink SELECT k, v + 1 FROM a ORDER BY v";
     let steps = declared().prepare(script, &BTreeMap::new(), &FakeConnectors).expect("a job");

@@ -64,7 +64,8 @@ impl<'a> Binder<'a> {
         let name = free_name(kind, |name| self.plan.facts(*node).has(name));
         let column = Column { name, sql_type, is_nullable: time.is_some() };
         let value = Scalar::column(&column);
-        *node = self.plan.add(Op::Stamp { kind, time, column }, vec![*node])?;
+        let owner = self.plan.place.0.clone();
+        *node = self.plan.add(Op::Stamp { kind, time, column, owner }, vec![*node])?;
         Ok(value)
     }
 

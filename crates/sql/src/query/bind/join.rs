@@ -141,7 +141,8 @@ impl<'a> Binder<'a> {
         for condition in conditions {
             self.filter(&mut rows, Some(condition))?;
         }
-        rows.planned.clear();
+        // What follows may repeat a row, and each copy draws its own values.
+        (rows.planned, rows.random_bytes) = (Vec::new(), None);
         Ok(rows)
     }
 

@@ -134,6 +134,12 @@ impl Plan<'_> {
         for column in &table.columns {
             let value = match &column.origin {
                 Origin::Physical => continue,
+                Origin::Computed(value) if value.columns().contains(crate::tables::RANDOM) => {
+                    let name = &column.column.name;
+                    return Err(
+                        self.problem(format!("rows that are looked up draw no values: leave '{name}' out"))
+                    );
+                }
                 Origin::Computed(value) => value.substitute(|name| values.get(name).cloned()),
                 Origin::ProcessingTime => now.clone(),
                 Origin::Metadata { .. } => {

@@ -107,6 +107,10 @@ impl Plan<'_> {
             _ => return Ok(None),
         };
         let Some(input) = self.absorb(inputs[0], &below)? else { return Ok(None) };
+        // A limit can make a rank update its rows, and a row that is taken back would get another value.
+        if matches!(op, Op::Stamp { .. }) && self.facts(input).is_updating {
+            return Ok(None);
+        }
         self.instead_of(node, |plan| plan.add(op, vec![input])).map(Some)
     }
 
