@@ -6,7 +6,7 @@
 //! one of the two places and moves only between batches, so each pair is found once, when its later row
 //! comes.
 //!
-//! Looking through a row costs a hundredth of indexing it. A block that was looked through so often that an
+//! Looking through a row costs far less than indexing it. A block that was looked through so often that an
 //! index would have been cheaper is indexed. So two busy sides cost a bounded part more than with the index
 //! alone.
 

@@ -32,7 +32,7 @@ const TABLES: [&str; 2] = ["left-unindexed", "right-unindexed"];
 /// The columns in front of those of the input: tag and time.
 const OWN_COLUMNS: usize = 2;
 
-/// Further rows are indexed. This bounds what one batch has to look through to some ten milliseconds.
+/// Further rows are indexed. This bounds what one batch has to look through.
 const ROWS_MAX: usize = if cfg!(test) { 24 } else { 16 << 20 };
 const BLOCKS_MAX: usize = 4096;
 /// A block with fewer rows and fewer bytes is small. So many small ones in a row become one.

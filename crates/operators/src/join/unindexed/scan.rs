@@ -55,7 +55,7 @@ struct Gathered {
 
 #[inline]
 fn bit_of(tag: u32, words: usize) -> (usize, u64) {
-    (tag as usize / 64 & (words - 1), 1 << (tag % 64))
+    ((tag as usize / 64) & (words - 1), 1 << (tag % 64))
 }
 
 impl Scan {
