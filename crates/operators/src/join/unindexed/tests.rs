@@ -1,12 +1,16 @@
 //! Tests of unindexed rows: the results are those of the join that indexes every row.
 
+use std::sync::Arc;
+
+use arrow_array::{Int64Array, RecordBatch};
+use arrow_buffer::NullBuffer;
 use expect_test::expect;
 use proptest::prelude::*;
-use weir_core::{EventTime, OutputTag};
+use weir_core::{Batch, EventTime, OutputTag};
 use weir_graph::descriptor::JoinType::Inner;
 use weir_graph::join::{JoinTiming, LEFT};
 use weir_operator_api::Operator;
-use weir_testkit::{Runner, events, seconds};
+use weir_testkit::{Runner, events, read_rows, seconds};
 
 use crate::cut_runs::word;
 use crate::join::interval::IntervalJoin;
@@ -91,7 +95,7 @@ fn scripts() -> impl Strategy<Value = Vec<String>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(60))]
+    #![proptest_config(ProptestConfig::with_cases(100))]
 
     /// Also with spills, slow checkpoints and another parallelism, and from the state of that join.
     #[test]
@@ -178,4 +182,19 @@ fn rows_come_back_with_other_columns_and_can_be_taken_back_then() {
           main +I - 1 256 1 7 7
     "#]]
     .assert_eq(&new.run("rows - 1 1 3\nrows@1 1 7 7"));
+}
+
+#[test]
+fn nulls_meet_whatever_lies_under_them() {
+    let mut case = case(FOREVER);
+    case.join.null_equal = vec!["k".to_owned()];
+    case.columns = case.columns.map(|columns| columns.replace("k INT", "k BIGINT"));
+    let (mut runner, inputs) = (case.runner(), case.context().0.inputs);
+    for (side, hidden) in [1, 2].into_iter().enumerate() {
+        let mut columns = read_rows(&inputs[side], "- 0 0").columns().to_vec();
+        columns[0] = Arc::new(Int64Array::new(vec![hidden].into(), Some(NullBuffer::new_null(1))));
+        let records = RecordBatch::try_new(Arc::clone(&inputs[side]), columns).expect("the columns fit");
+        runner.batch(side, Batch::new(records, 0));
+    }
+    assert_eq!(results(&mut runner)[0], ["- 0 0 - 0 0"]);
 }
