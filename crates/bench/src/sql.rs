@@ -44,9 +44,9 @@ const TRANSACTIONS: u64 = 119_173;
 const COPIES: u64 = 50;
 /// Copies for Flink, which would take minutes for each script otherwise.
 const FLINK_COPIES: u64 = 20;
-/// Memory of the process, and time between checkpoints. Runs take seconds: with the 10 s that Flink has, they
-/// would have no checkpoint. In the last, state that does not fit goes to RocksDB.
-const MODES: [(&str, &str); 3] = [("8GiB", "0 s"), ("8GiB", "1 s"), ("256MiB", "1 s")];
+/// Memory of the process, and time between checkpoints. Runs take about a second: with the 10 s that Flink
+/// has, they would have no checkpoint. In the last, state that does not fit goes to RocksDB.
+const MODES: [(&str, &str); 3] = [("8GiB", "0 s"), ("8GiB", "250 ms"), ("256MiB", "250 ms")];
 
 /// What is measured, and how.
 pub struct SqlBench {
