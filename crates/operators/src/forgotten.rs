@@ -6,6 +6,7 @@
 //! after a drain, and the time to live may have become longer. So each subtask writes up to which time it has
 //! forgotten the keys of its key groups.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
@@ -21,6 +22,9 @@ use weir_state::{FrozenTable, StateScope, StateTable};
 
 /// Up to which time keys are forgotten.
 pub(crate) struct Forgotten {
+    table: &'static str,
+    /// It says nothing about keys with other times.
+    times: RangeInclusive<i64>,
     /// The column of keyed tables that has the time of a key.
     column: &'static str,
     key_groups: KeyGroupRange,
@@ -29,15 +33,21 @@ pub(crate) struct Forgotten {
     restored: Vec<i64>,
 }
 
-fn layout() -> Layout {
+fn layout(table: &'static str) -> Layout {
     let key_groups = ["first_key_group", "end_key_group"].map(|name| Column::new(name, DataType::UInt32));
     let columns = key_groups.into_iter().chain([Column::new("until_unix_us", DataType::Int64)]);
-    Layout::shared("forgotten", columns.collect())
+    Layout::shared(table, columns.collect())
 }
 
 impl Forgotten {
     pub(crate) fn new(column: &'static str, context: &OperatorContext) -> Self {
-        Forgotten { column, key_groups: context.key_groups, until: None, restored: Vec::new() }
+        let (table, times) = ("forgotten", i64::MIN..=i64::MAX);
+        Forgotten { table, times, column, key_groups: context.key_groups, until: None, restored: Vec::new() }
+    }
+
+    /// One of several in an operator: with its own table, and for keys with some times only.
+    pub(crate) fn named(self, table: &'static str, times: RangeInclusive<i64>) -> Self {
+        Forgotten { table, times, ..self }
     }
 
     /// Keys with this time or an earlier one are gone by the next barrier.
@@ -58,12 +68,17 @@ impl Forgotten {
         let group = |group: u32| Arc::new(UInt32Array::from(vec![group])) as ArrayRef;
         let KeyGroupRange { start, end } = self.key_groups;
         let columns = vec![group(start), group(end), Arc::new(Int64Array::from(vec![until]))];
-        Ok(Some(layout().shared_table(columns)?.into()))
+        Ok(Some(layout(self.table).shared_table(columns)?.into()))
     }
 
     /// The tables of a checkpoint without the rows of forgotten keys. Its own comes with the first call.
     pub(crate) fn sift(&mut self, tables: Vec<StateTable>) -> Result<RestoredTables> {
-        let layout = layout();
+        self.sift_tables(tables).map(RestoredTables::new)
+    }
+
+    /// The same, for tables that are sifted further.
+    pub(crate) fn sift_tables(&mut self, tables: Vec<StateTable>) -> Result<Vec<StateTable>> {
+        let layout = layout(self.table);
         let (own, mut others): (Vec<_>, Vec<_>) =
             tables.into_iter().partition(|table| table.name == layout.name());
         for rows in RestoredTables::new(own).take(&layout)? {
@@ -78,7 +93,7 @@ impl Forgotten {
         for batch in keyed.flat_map(|table| &mut table.batches) {
             self.sift_rows(batch)?;
         }
-        Ok(RestoredTables::new(others))
+        Ok(others)
     }
 
     fn sift_rows(&self, batch: &mut RecordBatch) -> Result<()> {
@@ -87,7 +102,7 @@ impl Forgotten {
         let (groups, times) = (batch.column(0).as_primitive::<UInt32Type>(), cast(times, &DataType::Int64)?);
         let is_known = |(group, time): (&u32, Option<i64>)| {
             let until = self.restored.get(*group as usize).filter(|until| **until > i64::MIN);
-            Some(time.zip(until).is_none_or(|(time, until)| time > *until))
+            Some(time.zip(until).is_none_or(|(time, until)| time > *until || !self.times.contains(&time)))
         };
         let known: BooleanArray =
             groups.values().iter().zip(times.as_primitive::<Int64Type>()).map(is_known).collect();

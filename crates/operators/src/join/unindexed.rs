@@ -7,8 +7,8 @@
 //! comes.
 //!
 //! Looking through a row costs far less than indexing it. A block that was looked through so often that an
-//! index would have been cheaper is indexed. So two busy sides cost a bounded part more than with the index
-//! alone.
+//! index would have been cheaper is due. Each batch of the other side waits until a fixed part of the due
+//! rows is indexed. So two busy sides cost a bounded part more than with the index alone.
 
 mod blocks;
 mod scan;
@@ -19,7 +19,6 @@ use weir_core::batch::is_changing;
 use weir_core::{Batch, ChangeKind, EventTime};
 use weir_graph::join::{Join, LEFT, RIGHT};
 use weir_operator_api::{Operator, OperatorContext, Output, Progress, Result};
-use weir_state::layout::RestoredTables;
 use weir_state::{FrozenTable, StateTable};
 
 use super::input::Input;
@@ -28,11 +27,14 @@ use super::pairs::Pairing;
 use super::probe::{Probe, ProbingRow};
 use super::rows::{Aging, Entry};
 use super::store::JoinStore;
-use blocks::{Blocks, Rows};
+use blocks::{Block, Blocks, Rows};
 use scan::Scan;
 
 /// Blocks go to disk only if they have one part in this many of the bytes of the indexed rows.
 const SPILLED_PART_MIN: usize = 8;
+/// A batch indexes at least one in so many due rows, so a due row is looked at so many more times in the
+/// mean. Not all of them: barriers and the memory budget have their turn only between batches.
+const DUE_PART: usize = if cfg!(test) { 2 } else { 16 };
 
 /// A join that indexes all rows it gets.
 pub(super) trait IndexedJoin: Operator {
@@ -56,12 +58,21 @@ pub(super) trait IndexedJoin: Operator {
     fn count_expired(&mut self, _side: usize, _count: usize) {}
 }
 
+/// A batch before which blocks are indexed.
+struct Waiting {
+    side: usize,
+    batch: Batch,
+    /// So many rows of each side are still to be.
+    to_index: [usize; 2],
+}
+
 pub(super) struct UnindexedJoin<J> {
     indexed: J,
     inputs: [Input; 2],
     blocks: [Blocks; 2],
     /// Otherwise there are only blocks from the checkpoint of a job whose inputs did.
     only_appends: bool,
+    waiting: Option<Waiting>,
     is_indexed_busy: bool,
     scan: Option<Scan>,
 }
@@ -75,16 +86,16 @@ impl<J: IndexedJoin> UnindexedJoin<J> {
             blocks: [blocks(LEFT)?, blocks(RIGHT)?],
             inputs,
             only_appends: !context.inputs.iter().any(|input| is_changing(input)),
+            waiting: None,
             is_indexed_busy: false,
             scan: None,
         })
     }
 
-    /// Moves some of the blocks that were looked through too often to the index. Returns whether there were
-    /// any.
-    fn index_some(&mut self, side: usize) -> Result<bool> {
-        let (due, aging) = (self.blocks[side].take_due(), self.indexed.aging(side));
-        for block in &due {
+    /// Moves the rows of some blocks to the index.
+    fn index(&mut self, side: usize, blocks: &[Block]) -> Result<()> {
+        let aging = self.indexed.aging(side);
+        for block in blocks {
             let rows = self.blocks[side].live_rows(block, aging)?;
             self.indexed.count_expired(side, block.len() - rows.len());
             let packed = self.inputs[side].codec.pack(rows.records()?.columns(), rows.len())?;
@@ -97,20 +108,52 @@ impl<J: IndexedJoin> UnindexedJoin<J> {
             drop(state);
             store.release(keys)?;
         }
-        Ok(!due.is_empty())
+        Ok(())
     }
 
-    /// Indexes all blocks, because a retraction must find its row. What was on disk goes there again.
-    fn index_all(&mut self) -> Result<()> {
-        for side in [LEFT, RIGHT] {
-            let was_on_disk = self.blocks[side].make_all_due();
-            while self.index_some(side)? {
-                if was_on_disk {
-                    self.indexed.spill()?;
-                }
+    /// Indexes as many due blocks as one call may. After the last the batch has its turn.
+    fn index_before(&mut self, mut waiting: Waiting, out: &mut dyn Output) -> Result<Progress> {
+        let Some(side) = waiting.to_index.iter().position(|count| *count > 0) else {
+            return self.meet(waiting.side, waiting.batch, out);
+        };
+        let due = self.blocks[side].take_due();
+        self.index(side, &due)?;
+        waiting.to_index[side] = waiting.to_index[side].saturating_sub(due.iter().map(Block::len).sum());
+        if waiting.to_index == [0, 0] {
+            return self.meet(waiting.side, waiting.batch, out);
+        }
+        // The task cannot spill before the batch is done, so what was on disk goes there again.
+        if due.iter().any(Block::is_on_disk) {
+            match self.indexed.spill() {
+                // The other blocks can wait. The task reports a full disk when it has to spill itself.
+                Err(_) if self.only_appends => waiting.to_index = [0, 0],
+                spilled => spilled?,
             }
         }
-        Ok(())
+        self.waiting = Some(waiting);
+        Ok(Progress::More)
+    }
+
+    /// Keeps the rows of a batch, and begins to emit their results.
+    fn meet(&mut self, side: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
+        let other = 1 - side;
+        let stays_unindexed = self.only_appends && self.blocks[side].admits(batch.num_rows());
+        if !stays_unindexed && self.blocks[other].is_empty() {
+            let progress = self.indexed.process(side, batch, out)?;
+            return self.go_on(progress, out);
+        }
+        self.indexed.parts().1.origin_us = batch.origin_us;
+        let (batch, times) = self.indexed.admit(side, batch, out)?;
+        let (rows, hashes) = self.rows_of(side, &batch.records, times)?;
+        let reach = (self.indexed.range(side), self.indexed.aging(other));
+        self.scan = Scan::begin(side, (&rows, &hashes), &self.blocks, reach)?;
+        let progress = if stays_unindexed {
+            self.blocks[side].push(rows.clone())?;
+            self.probe(side, &rows, &hashes, out)?
+        } else {
+            self.indexed.process(side, batch, out)?
+        };
+        self.go_on(progress, out)
     }
 
     /// Lets rows meet the indexed ones of the other side. Only keys that may have some are loaded.
@@ -147,28 +190,14 @@ impl<J: IndexedJoin> UnindexedJoin<J> {
 
 impl<J: IndexedJoin> Operator for UnindexedJoin<J> {
     fn process(&mut self, side: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
-        if !self.only_appends {
-            self.index_all()?;
-        }
-        let other = 1 - side;
-        self.index_some(other)?;
-        let stays_unindexed = self.only_appends && self.blocks[side].admits(batch.num_rows());
-        if !stays_unindexed && self.blocks[other].is_empty() {
-            let progress = self.indexed.process(side, batch, out)?;
-            return self.go_on(progress, out);
-        }
-        self.indexed.parts().1.origin_us = batch.origin_us;
-        let (batch, times) = self.indexed.admit(side, batch, out)?;
-        let (rows, hashes) = self.rows_of(side, &batch.records, times)?;
-        let reach = (self.indexed.range(side), self.indexed.aging(other));
-        self.scan = Scan::begin(side, (&rows, &hashes), &self.blocks, reach)?;
-        let progress = if stays_unindexed {
-            self.blocks[side].push(rows.clone())?;
-            self.probe(side, &rows, &hashes, out)?
+        let mut to_index = [0, 0];
+        if self.only_appends {
+            to_index[1 - side] = self.blocks[1 - side].count_due().div_ceil(DUE_PART);
         } else {
-            self.indexed.process(side, batch, out)?
-        };
-        self.go_on(progress, out)
+            // A retraction must find its row.
+            to_index = self.blocks.each_mut().map(Blocks::make_all_due);
+        }
+        self.index_before(Waiting { side, batch, to_index }, out)
     }
 
     fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
@@ -182,17 +211,22 @@ impl<J: IndexedJoin> Operator for UnindexedJoin<J> {
     }
 
     fn resume(&mut self, out: &mut dyn Output) -> Result<Progress> {
+        if let Some(waiting) = self.waiting.take() {
+            return self.index_before(waiting, out);
+        }
         let progress = if self.is_indexed_busy { self.indexed.resume(out)? } else { Progress::Done };
         self.go_on(progress, out)
     }
 
     fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
         let mut tables = self.indexed.freeze()?;
-        tables.extend(self.blocks.iter().filter(|blocks| !blocks.is_empty()).map(Blocks::freeze));
+        for blocks in &self.blocks {
+            tables.extend(blocks.freeze()?);
+        }
         Ok(tables)
     }
 
-    /// Blocks go first: they are written once, and seldom read.
+    /// Blocks go first: they are written as they are, and seldom read.
     fn spill(&mut self) -> Result<()> {
         let indexed = self.indexed.state_bytes();
         let unindexed: usize = self.blocks.iter().map(Blocks::spillable_bytes).sum();
@@ -204,10 +238,7 @@ impl<J: IndexedJoin> Operator for UnindexedJoin<J> {
 
     fn restore(&mut self, mut tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         for blocks in &mut self.blocks {
-            let own = tables.extract_if(.., |table| table.name == blocks.layout().name()).collect();
-            for rows in RestoredTables::new(own).take(blocks.layout())? {
-                blocks.restore(&rows)?;
-            }
+            blocks.restore(&mut tables)?;
         }
         self.indexed.restore(tables, watermark)
     }

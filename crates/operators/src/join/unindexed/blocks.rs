@@ -2,33 +2,44 @@
 //! do not know which rows meet.
 //!
 //! A block is a batch as it came, or some small ones together. It never changes, so it is written once to
-//! disk and once to a checkpoint: as rows of `left-unindexed` or `right-unindexed`, with their times. Each
-//! row has a tag, the low half of the hash of its key. Each block has the bounds of its times and of its
-//! keys: keys that count up, as most ids do, are looked for in few blocks.
+//! disk and once to a checkpoint: as rows of `left-unindexed` or `right-unindexed`, with their times. But its
+//! rows are written again when they get into a new block: small ones are merged, and one of which half has
+//! expired is made anew. Each row has a tag, the low half of the hash of its key. Each block has the bounds
+//! of its times and of its keys: keys that count up, as most ids do, are looked for in few blocks.
+//!
+//! Shared tables, whose names begin alike, say what holds for these rows: `-key` by which columns they got
+//! their key groups, `-forgotten` up to which time they have expired, and `-timeless` that those without a
+//! time have.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int64Type, UInt32Type};
-use arrow_array::{Array, ArrayRef, BooleanArray, Int64Array, RecordBatch, UInt32Array};
+use arrow_array::{Array, ArrayRef, BooleanArray, Int64Array, RecordBatch, StringArray, UInt32Array};
 use arrow_buffer::{BooleanBuffer, NullBuffer};
 use arrow_cast::cast;
 use arrow_schema::{DataType, Fields, Schema};
 use arrow_select::concat::concat_batches;
 use arrow_select::filter::filter_record_batch;
 use arrow_select::take::take_record_batch;
-use weir_core::Batch;
 use weir_core::key_hash::hash_columns;
+use weir_core::{Batch, EventTime};
 use weir_operator_api::{OperatorContext, Result};
-use weir_state::layout::{Column, Layout, StateRows, key_groups};
+use weir_state::layout::{Column, Layout, RestoredTables, key_groups};
 use weir_state::tagged_rows::{TaggedRowWriter, TaggedRows};
-use weir_state::{FrozenPiece, FrozenTable, StateError};
+use weir_state::{FrozenPiece, FrozenTable, StateError, StateTable};
 
+use crate::forgotten::Forgotten;
 use crate::join::codec::Codec;
 use crate::join::rows::Aging;
 
 const TABLES: [&str; 2] = ["left-unindexed", "right-unindexed"];
+const KEY_TABLES: [&str; 2] = ["left-unindexed-key", "right-unindexed-key"];
+const FORGOTTEN_TABLES: [&str; 2] = ["left-unindexed-forgotten", "right-unindexed-forgotten"];
+const TIMELESS_TABLES: [&str; 2] = ["left-unindexed-timeless", "right-unindexed-timeless"];
+/// The time of a row that has none and came before all watermarks.
+const NO_TIME: i64 = i64::MIN;
 /// The columns in front of those of the input: tag and time.
 const OWN_COLUMNS: usize = 2;
 
@@ -76,11 +87,20 @@ impl Rows {
     /// The same rows, in memory of their own if they hold on to much more than they need.
     fn compact(self) -> Result<Rows> {
         let needed = Batch::new(self.0.clone(), 0).size_bytes();
-        if self.size_bytes() <= needed + needed / 8 + 1024 * self.0.num_columns() {
+        // Of a slice of lists Arrow counts the items of all lists as needed.
+        let is_known = !self.0.columns().iter().any(|column| has_list(column.data_type()));
+        if is_known && self.size_bytes() <= needed + needed / 8 + 1024 * self.0.num_columns() {
             return Ok(self);
         }
         // Of a single batch Arrow would make no copy.
         Ok(Rows(concat_batches(self.0.schema_ref(), [&self.0, &self.0.slice(0, 0)])?))
+    }
+}
+
+fn has_list(data_type: &DataType) -> bool {
+    match data_type {
+        DataType::Struct(fields) => fields.iter().any(|field| has_list(field.data_type())),
+        other => other.is_nested(),
     }
 }
 
@@ -130,6 +150,10 @@ impl Block {
         self.len
     }
 
+    pub(super) fn is_on_disk(&self) -> bool {
+        matches!(self.place, Place::Disk(_))
+    }
+
     fn bytes_in_memory(&self) -> usize {
         if matches!(self.place, Place::Memory(_)) { self.bytes } else { 0 }
     }
@@ -140,6 +164,10 @@ impl Block {
 
     fn is_due(&self) -> bool {
         self.cost > INDEX_COST * self.len
+    }
+
+    fn make_due(&mut self) {
+        self.cost = INDEX_COST * self.len + 1;
     }
 }
 
@@ -199,6 +227,11 @@ pub(super) struct Blocks {
     format: Arc<Format>,
     blocks: Vec<Block>,
     writer: TaggedRowWriter,
+    key_table: Layout,
+    /// The names of the columns of the key, as that table has them.
+    key_names: String,
+    /// Which rows have expired, though their blocks are still there: of those with a time, and of the others.
+    forgotten: [Forgotten; 2],
     next_number: u64,
     /// Of all blocks together.
     row_count: usize,
@@ -231,6 +264,12 @@ impl Blocks {
             format: Arc::new(format),
             blocks: Vec::new(),
             writer: TaggedRowWriter::new(context.stores.clone()),
+            key_table: Layout::shared(KEY_TABLES[side], vec![Column::new("columns", DataType::Utf8)]),
+            key_names: key.join(", "),
+            forgotten: [
+                Forgotten::new("time", context).named(FORGOTTEN_TABLES[side], NO_TIME + 1..=i64::MAX),
+                Forgotten::new("time", context).named(TIMELESS_TABLES[side], NO_TIME..=NO_TIME),
+            ],
             next_number: 0,
             row_count: 0,
             bytes_in_memory: 0,
@@ -238,10 +277,6 @@ impl Blocks {
             to_index: 0,
             bytes_at_once: context.stores.sizes().bytes_at_once,
         })
-    }
-
-    pub(super) fn layout(&self) -> &Layout {
-        &self.format.layout
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -347,6 +382,10 @@ impl Blocks {
         (from..self.blocks.len()).find(|at| self.blocks[*at].bounds.overlaps(bounds))
     }
 
+    pub(super) fn len_of(&self, at: usize) -> usize {
+        self.blocks[at].len
+    }
+
     /// The rows of a block that have some tags, if there are any.
     pub(super) fn find(&mut self, at: usize, is_wanted: impl Fn(u32) -> bool) -> Result<Option<Rows>> {
         let block = &mut self.blocks[at];
@@ -356,20 +395,27 @@ impl Blocks {
         Ok(found.map(|(rows, _)| rows))
     }
 
-    /// Removes some of the blocks for which an index would have been cheaper.
+    /// How many rows are in blocks for which an index would have been cheaper.
+    pub(super) fn count_due(&mut self) -> usize {
+        let blocks = if self.has_due { self.blocks.as_slice() } else { &[] };
+        let count = blocks.iter().filter(|block| block.is_due()).map(Block::len).sum();
+        self.has_due = count > 0;
+        count
+    }
+
+    /// Removes some of these blocks.
     pub(super) fn take_due(&mut self) -> Vec<Block> {
-        let due = if self.has_due { self.take_some(Block::is_due) } else { Vec::new() };
-        self.has_due = !due.is_empty();
+        let due = self.take_some(Block::is_due);
         let count: usize = due.iter().map(Block::len).sum();
         self.to_index = ROWS_MAX.min(self.to_index + INDEXED_AT_ONCE * count);
         due
     }
 
-    /// Returns whether any block is on disk.
-    pub(super) fn make_all_due(&mut self) -> bool {
+    /// Returns how many rows there are.
+    pub(super) fn make_all_due(&mut self) -> usize {
         self.has_due = true;
-        self.blocks.iter_mut().for_each(|block| block.cost = INDEX_COST * block.len + 1);
-        self.blocks.iter().any(|block| matches!(block.place, Place::Disk(_)))
+        self.blocks.iter_mut().for_each(Block::make_due);
+        self.row_count
     }
 
     /// The rows of a block that have not expired.
@@ -383,7 +429,9 @@ impl Blocks {
     /// Frees rows that have expired, and returns how many. A block of which half has expired is made anew, so
     /// that one row from the far future does not hold thousands.
     pub(super) fn expire(&mut self, aging: Aging) -> Result<usize> {
-        let before = self.row_count;
+        let (before, [timed, timeless]) = (self.row_count, &mut self.forgotten);
+        timed.pass(EventTime(aging.watermark), aging.ttl);
+        timeless.pass(EventTime(aging.watermark), aging.ttl.filter(|_| aging.is_expired(NO_TIME)));
         // The least time may be that of a row without one, which is as old as the first watermark.
         let is_over =
             |times: &RangeInclusive<i64>| aging.is_expired(*times.end()) && aging.is_expired(*times.start());
@@ -407,19 +455,57 @@ impl Blocks {
         Ok(())
     }
 
-    pub(super) fn freeze(&self) -> FrozenTable {
+    pub(super) fn freeze(&self) -> Result<Vec<FrozenTable>> {
+        if self.is_empty() {
+            return Ok(Vec::new());
+        }
+        let key = Arc::new(StringArray::from(vec![self.key_names.as_str()]));
+        let mut tables = vec![self.key_table.shared_table(vec![key])?.into()];
+        for forgotten in &self.forgotten {
+            tables.extend(forgotten.freeze()?);
+        }
         let piece = |block: &Block| {
             let (format, place) = (Arc::clone(&self.format), block.place.clone());
             FrozenPiece::Numbered(block.number, Arc::new(move || Ok(vec![format.table_rows(&place)?])))
         };
         let pieces = self.blocks.iter().map(piece).collect();
-        FrozenTable { pieces, ..self.format.layout.table(Vec::new()).into() }
+        tables.push(FrozenTable { pieces, ..self.format.layout.table(Vec::new()).into() });
+        Ok(tables)
     }
 
-    /// Adds rows of a checkpoint. None is indexed now: a newer row of its key may still come there.
-    pub(super) fn restore(&mut self, rows: &StateRows) -> Result<()> {
-        let times = rows.columns[0].as_primitive::<Int64Type>().clone();
-        self.push(self.rows_of(&rows.columns[1..], times, None)?.0)
+    /// Takes its tables out of those of a checkpoint. No row is indexed now: a newer row of its key may still
+    /// come there. So what is beyond the limits, after a restore with fewer subtasks, only becomes due.
+    pub(super) fn restore(&mut self, tables: &mut Vec<StateTable>) -> Result<()> {
+        let name = self.format.layout.name();
+        let mut own = tables.extract_if(.., |table| table.name.starts_with(name)).collect();
+        for forgotten in &mut self.forgotten {
+            own = forgotten.sift_tables(own)?;
+        }
+        let mut own = RestoredTables::new(own);
+        self.check_key(&mut own)?;
+        for rows in own.take(&self.format.layout)? {
+            let times = rows.columns[0].as_primitive::<Int64Type>().clone();
+            self.push(self.rows_of(&rows.columns[1..], times, None)?.0)?;
+            let is_beyond = self.row_count > ROWS_MAX || self.blocks.len() > BLOCKS_MAX;
+            self.blocks.last_mut().into_iter().filter(|_| is_beyond).for_each(Block::make_due);
+            self.has_due |= is_beyond;
+        }
+        Ok(own.finish()?)
+    }
+
+    /// With another key the rows would be in other subtasks than their partners.
+    fn check_key(&self, tables: &mut RestoredTables) -> Result<()> {
+        let (name, now) = (self.format.layout.name(), &self.key_names);
+        for rows in tables.take(&self.key_table)? {
+            if let Some(old) = rows.columns[0].as_string::<i32>().iter().flatten().find(|old| old != now) {
+                let message = format!(
+                    "table '{name}' of the checkpoint cannot be restored: its key is ({old}) in the \
+                     checkpoint and ({now}) in the job"
+                );
+                return Err(StateError::incompatible(message).into());
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn spillable_bytes(&self) -> usize {

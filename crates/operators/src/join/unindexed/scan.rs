@@ -21,6 +21,8 @@ use crate::long_rows::{BATCH_BYTES, rows_at_once, widest_row};
 /// Bits for each key of the batch, and at least: one tag in so many passes by chance.
 const BITS_PER_KEY: usize = 32;
 const BITS_MIN: usize = 4096;
+/// One call looks at about so many tags, whatever it finds.
+const TAGS_AT_ONCE: usize = if cfg!(test) { 12 } else { 1 << 20 };
 
 pub(super) struct Scan {
     /// That of the batch.
@@ -86,15 +88,18 @@ impl Scan {
         Ok(Some(Scan { side, rows, keys, ids, bits, range, aging, bounds, next_block, gathered: None }))
     }
 
-    /// Looks through blocks until about a batch of rows is found.
+    /// Looks through blocks until about a batch of rows is found, or one call has looked long enough.
     fn gather(&mut self, blocks: &mut Blocks, batch_rows: usize) -> Result<Option<Gathered>> {
-        let (mut parts, mut count, mut bytes) = (Vec::new(), 0, 0);
+        let (mut parts, mut count, mut bytes, mut tags) = (Vec::new(), 0, 0, 0);
         let (bits, keys) = (self.bits.as_slice(), &self.keys);
         let is_wanted = |tag: u32| {
             let (word, bit) = bit_of(tag, bits.len());
             bits[word] & bit != 0 && keys.may_hold(tag)
         };
-        while let Some(at) = self.next_block.filter(|_| count < batch_rows && bytes < BATCH_BYTES) {
+        while let Some(at) =
+            self.next_block.filter(|_| count < batch_rows && bytes < BATCH_BYTES && tags < TAGS_AT_ONCE)
+        {
+            tags += blocks.len_of(at);
             if let Some(found) = blocks.find(at, is_wanted)? {
                 (count, bytes) = (count + found.len(), bytes + found.size_bytes());
                 parts.push(found);
@@ -152,7 +157,7 @@ impl Scan {
         if self.gathered.is_none() {
             self.gathered = self.gather(blocks, pairing.batch_rows)?;
         }
-        let Some(mut gathered) = self.gathered.take() else { return Ok(Progress::Done) };
+        let Some(mut gathered) = self.gathered.take() else { return Ok(self.progress()) };
         let (mut pairs, own) = (self.next_pairs(&mut gathered), self.rows.records()?);
         let sources =
             [LEFT, RIGHT].map(|side| Source::Batch(if side == self.side { &own } else { &gathered.records }));
@@ -163,6 +168,10 @@ impl Scan {
         if gathered.next_row < self.ids.len() || !gathered.partners.is_empty() {
             self.gathered = Some(gathered);
         }
-        Ok(if self.gathered.is_some() || self.next_block.is_some() { Progress::More } else { Progress::Done })
+        Ok(self.progress())
+    }
+
+    fn progress(&self) -> Progress {
+        if self.gathered.is_some() || self.next_block.is_some() { Progress::More } else { Progress::Done }
     }
 }

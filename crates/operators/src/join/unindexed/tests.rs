@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use arrow_array::{Int64Array, RecordBatch};
-use arrow_buffer::NullBuffer;
+use arrow_array::{Int32Array, Int64Array, ListArray, RecordBatch};
+use arrow_buffer::{NullBuffer, OffsetBuffer};
+use arrow_schema::DataType;
 use expect_test::expect;
 use proptest::prelude::*;
 use weir_core::{Batch, EventTime, OutputTag};
 use weir_graph::descriptor::JoinType::Inner;
 use weir_graph::join::{JoinTiming, LEFT};
-use weir_operator_api::Operator;
-use weir_testkit::{Runner, events, read_rows, seconds};
+use weir_operator_api::{Operator, Progress};
+use weir_testkit::{Recorder, Runner, events, read_rows, seconds};
 
 use crate::cut_runs::word;
 use crate::join::interval::IntervalJoin;
@@ -197,4 +198,102 @@ fn nulls_meet_whatever_lies_under_them() {
         runner.batch(side, Batch::new(records, 0));
     }
     assert_eq!(results(&mut runner)[0], ["- 0 0 - 0 0"]);
+}
+
+#[test]
+fn blocks_refuse_another_key() {
+    let mut case = case(FOREVER);
+    case.columns = case.columns.map(|columns| columns.replace("k INT", "k BIGINT"));
+    for (side, other) in ["a", "b"].into_iter().enumerate() {
+        let (mut old, mut changed) = (case.runner(), case.clone());
+        old.run(&format!("rows@{side} 1 2 0"));
+        changed.join.keys[side] = vec![other.to_owned()];
+        let error = changed.runner().restore(old.snapshot(), EventTime::MIN).expect_err("the key differs");
+        assert!(error.to_string().contains(&format!("and ({other}) in the job")), "{error}");
+    }
+}
+
+#[test]
+fn expired_rows_of_a_block_do_not_come_back() {
+    let met_after = |watermarks: &str| {
+        let mut old = case(JoinTiming::Regular { state_ttls: [Some(10_000_000), None] }).runner();
+        old.run(&format!("rows 1 1 - | 1 2 5 | 1 3 90 | 1 4 90 | 1 5 90\n{watermarks}"));
+        assert_eq!(unindexed_rows(&mut old), 5);
+        let mut new = case(FOREVER).runner();
+        new.restore(old.snapshot(), EventTime::MIN).expect("the tables are known");
+        let met = new.run("rows@1 1 0 0");
+        (1..=5).filter(|value| met.contains(&format!("main 1 {value} "))).collect::<Vec<_>>()
+    };
+    // The row without a time is as old as the first watermark.
+    assert_eq!(met_after("wm 14"), [1, 2, 3, 4, 5]);
+    assert_eq!(met_after("wm 14\nwm 15"), [1, 3, 4, 5]);
+    assert_eq!(met_after("wm 14\nwm 24"), [3, 4, 5]);
+    assert_eq!(met_after("wm 1\nwm 11"), [2, 3, 4, 5]);
+}
+
+/// A join with so many left blocks of four rows.
+fn with_blocks(count: usize) -> Runner {
+    let mut runner = case(FOREVER).runner();
+    (0..count).for_each(|_| _ = runner.run("rows 1 0 0 | 3 0 0 | 5 0 0 | 7 0 0"));
+    runner
+}
+
+/// How many calls one right row takes.
+fn calls_for_a_row(runner: &mut Runner, case: &Case, row: &str) -> usize {
+    let (batch, mut out) = (Batch::new(read_rows(&case.context().0.inputs[1], row), 0), Recorder::default());
+    let (mut progress, mut calls) = (runner.operator().process(1, batch, &mut out), 1);
+    while progress.expect("the store is there") == Progress::More {
+        (progress, calls) = (runner.operator().resume(&mut out), calls + 1);
+    }
+    calls
+}
+
+#[test]
+fn look_that_finds_nothing_comes_in_steps() {
+    assert_eq!(calls_for_a_row(&mut with_blocks(6), &case(FOREVER), "2 0 0"), 2);
+}
+
+#[test]
+fn the_more_blocks_are_due_the_more_a_batch_indexes() {
+    let mut runner = with_blocks(6);
+    (0..9).for_each(|_| _ = runner.run("rows@1 2 0 0"));
+    assert_eq!(unindexed_rows(&mut runner), 24 + 9);
+    runner.operator().spill().expect("the store is there");
+    runner.run("rows@1 2 0 0");
+    assert_eq!(unindexed_rows(&mut runner), 12 + 10);
+    assert_eq!(runner.run("rows@1 3 0 0").matches("main 3 0 0 3 0 0").count(), 6);
+}
+
+#[test]
+fn rows_that_a_restore_has_too_many_are_indexed() {
+    let mut runner = case(FOREVER).runner();
+    for _ in 0..2 {
+        runner.restore(with_blocks(6).snapshot(), EventTime::MIN).expect("the tables are known");
+    }
+    (0..4).for_each(|_| _ = runner.run("rows@1 9 0 0"));
+    assert_eq!(unindexed_rows(&mut runner), 24 + 4);
+    assert_eq!(runner.run("rows@1 3 0 0").matches("main 3 0 0 3 0 0").count(), 12);
+}
+
+#[test]
+fn blocks_are_indexed_in_steps_when_an_input_has_begun_to_change() {
+    let case = case(FOREVER).changing(LEFT);
+    let mut runner = case.runner();
+    runner.restore(with_blocks(6).snapshot(), EventTime::MIN).expect("the tables are known");
+    assert_eq!(calls_for_a_row(&mut runner, &case, "2 0 0"), 6);
+    assert_eq!(unindexed_rows(&mut runner), 0);
+}
+
+#[test]
+fn slice_does_not_hold_the_lists_of_its_whole_batch() {
+    let mut case = case(FOREVER);
+    case.columns[LEFT] = "k INT, a ARRAY<BIGINT>".to_owned();
+    let schema = Arc::clone(&case.context().0.inputs[LEFT]);
+    let DataType::List(item) = schema.field(1).data_type().clone() else { panic!("it is a list") };
+    let items = Arc::new(Int64Array::from(vec![0; 100_001]));
+    let lists = ListArray::new(item, OffsetBuffer::from_lengths([1, 100_000]), items, None);
+    let records = RecordBatch::try_new(schema, vec![Arc::new(Int32Array::from(vec![1, 2])), Arc::new(lists)]);
+    let mut runner = case.runner();
+    runner.batch(LEFT, Batch::new(records.expect("the columns fit").slice(0, 1), 0));
+    assert!(runner.operator().state_bytes() < 100_000);
 }
