@@ -213,7 +213,8 @@ impl Cluster {
     }
 
     /// Replaces the program of a node as `systemctl restart` does: asks it to end, starts the program under
-    /// test on its directory, and waits until that is ready. Returns the nodes that ended by themselves meanwhile.
+    /// test on its directory, and waits until that is ready. Returns the nodes that ended by
+    /// themselves meanwhile.
     ///
     /// **Errors**: the old one does not end in order, or the new one does not get ready.
     pub fn upgrade(&mut self, index: usize) -> anyhow::Result<Vec<String>> {

@@ -1,5 +1,5 @@
-//! Runs Flink on the same scripts and topics, for `--flink DIR`. Called by `sql` and `main`. The directory has
-//! the scripts of a harness (docs/performance.md names them); nothing of Flink is in this repository.
+//! Runs Flink on the same scripts and topics, for `--flink DIR`. Called by `sql` and `main`. The directory
+//! has the scripts of a harness (docs/performance.md names them); nothing of Flink is in this repository.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

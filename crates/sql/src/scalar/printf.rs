@@ -7,8 +7,8 @@ use super::{Scalar, cast};
 use crate::problem::Result;
 use crate::sql_type::SqlType;
 
-const USAGE: &str = "PRINTF knows %s of texts and exact numbers, %d of integers, %f and %.2f of DOUBLE, and %%; \
-                     each may have a width, as in %8s, %-8s or %08d";
+const USAGE: &str = "PRINTF knows %s of texts and exact numbers, %d of integers, %f and %.2f of DOUBLE, \
+                     and %%; each may have a width, as in %8s, %-8s or %08d";
 
 pub(super) fn format(call: Call<'_>) -> Result<Scalar> {
     let format = call.arguments[0].as_string().unwrap_or_default();

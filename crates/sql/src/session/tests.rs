@@ -20,8 +20,8 @@ use super::*;
 const SETTINGS: &str = "\
     brokers commands convert delimiter delivery end fields fold_updates format group header \
     headers idempotency_key item_delimiter key key_format key_in_value label metadata not_in_value null path \
-    offset_reset partition_by properties recursive roll_bytes rows schema_registry split_bytes start timestamp \
-    timestamps topic upsert url watch";
+    offset_reset partition_by properties recursive roll_bytes rows schema_registry split_bytes start \
+    timestamp timestamps topic upsert url watch";
 
 pub(crate) struct FakeConnectors;
 

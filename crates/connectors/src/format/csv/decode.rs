@@ -568,7 +568,8 @@ mod tests {
             let batch =
                 RecordBatch::try_new(schema.clone(), vec![Arc::new(texts), Arc::new(floats)]).expect("fits");
             let mut out = Vec::new();
-            let mut encoder = Encoder::new(&schema, CsvHeader::Names).with(CsvMarks { syntax, null: String::new() });
+            let mut encoder =
+                Encoder::new(&schema, CsvHeader::Names).with(CsvMarks { syntax, null: String::new() });
             encoder.header(&mut out);
             encoder.rows(&batch, &mut out).expect("encodes");
             let (decoded, bad) = decode(schema, &out, CsvOptions { syntax, ..options() });
@@ -592,7 +593,8 @@ mod tests {
             if let Some(changed) = text.get_mut(at) {
                 *changed = byte;
             }
-            let (schema, options) = (schema(&[("a", "STRING"), ("b", "DOUBLE")]), CsvOptions { syntax, ..options() });
+            let (schema, options) =
+                (schema(&[("a", "STRING"), ("b", "DOUBLE")]), CsvOptions { syntax, ..options() });
             let mut decoder = Decoder::new(schema, options).expect("types fit");
             let (mut position, mut bad) = (DecodePosition::default(), Vec::new());
             decoder.decode(&text, &mut position, usize::MAX, &mut bad).expect("decodes");

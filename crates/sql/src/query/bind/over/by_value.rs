@@ -9,8 +9,8 @@ use crate::query::plan::{Call, Condition, Frame, Items, Join, JoinKind, NodeId, 
 use crate::scalar::Scalar;
 
 /// The aggregates whose results do not depend on the order of their rows.
-const ORDERLESS: &str = "AVG COLLECT COUNT JSON_OBJECTAGG MAX MIN PERCENTILE STDDEV STDDEV_POP STDDEV_SAMP SUM \
-                         VARIANCE VAR_POP VAR_SAMP";
+const ORDERLESS: &str = "AVG COLLECT COUNT JSON_OBJECTAGG MAX MIN PERCENTILE STDDEV STDDEV_POP STDDEV_SAMP \
+                         SUM VARIANCE VAR_POP VAR_SAMP";
 
 /// The calls over one frame.
 #[derive(Clone)]
