@@ -51,6 +51,10 @@ fn tracked_files(root: &Path) -> anyhow::Result<Vec<PathBuf>> {
         .current_dir(root)
         .output()
         .context("run git ls-files")?;
+    // Without files, every rule would hold.
+    if !output.status.success() {
+        bail!("git cannot list the files of the checkout: {}", String::from_utf8_lossy(&output.stderr));
+    }
     let list = String::from_utf8(output.stdout).context("read file names")?;
     let files = list.lines().map(PathBuf::from).filter(|path| root.join(path).is_file());
     // What others have written keeps their form.
