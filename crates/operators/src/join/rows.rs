@@ -52,13 +52,17 @@ pub(super) enum Order {
 }
 
 /// When a row makes the timer of its key fire.
+///
+/// Timers are not stored: a key that comes from disk gets the one that its rows give, and takes it that its
+/// parked timer is no later. So an operator whose results wait for a timer must never set a later one.
 #[derive(Clone, Copy)]
 pub(super) enum Due {
     Never,
     /// So long after its time.
     After(i64),
-    /// At its time, when it replaces a row or has a count: the only version of a key stays for ever.
-    AsVersion,
+    /// At its time, when it replaces a row. The first version of a key stays for ever, unless it has a
+    /// count: then it is a deletion, and stays for so long.
+    AsVersion(i64),
 }
 
 /// Says which rows of one side have expired, by their times.
@@ -107,7 +111,7 @@ impl Side {
     fn end_of(&self, entry: &Entry) -> i64 {
         match self.due {
             Due::After(lifetime) => entry.time.saturating_add(lifetime),
-            Due::Never | Due::AsVersion => FOREVER,
+            Due::Never | Due::AsVersion(_) => FOREVER,
         }
     }
 
@@ -228,8 +232,9 @@ impl JoinRows {
         let Side { entries, bytes, order, due } = &mut self.sides[side];
         let due = match *due {
             Due::After(lifetime) => entry.time.saturating_add(lifetime),
-            Due::AsVersion if entry.count > 0 || !entries.is_empty(key) => entry.time,
-            Due::AsVersion | Due::Never => NEVER,
+            Due::AsVersion(_) if !entries.is_empty(key) => entry.time,
+            Due::AsVersion(lifetime) if entry.count > 0 => entry.time.saturating_add(lifetime),
+            Due::AsVersion(_) | Due::Never => NEVER,
         };
         let id = match order {
             Order::Arrival => entries.append(key, entry, |_, _| true),

@@ -86,10 +86,9 @@ fn tidy(stored: &mut JoinRows, key: u32, now: i64) {
     loop {
         let mut versions = stored.sides[RIGHT].entries.of(key).map(|(_, version)| *version);
         // When the first version stops being of use. Before the first there is no row, as after a deletion.
-        let end = match (versions.next(), versions.next()) {
-            (Some(only), None) if only.count == DELETION => only.time.saturating_add(DELETION_KEPT_US),
-            (_, second) => second.map_or(NEVER, |second| second.time),
-        };
+        let deletion = versions.next().filter(|first| first.count == DELETION);
+        let forgotten = deletion.map_or(NEVER, |first| first.time.saturating_add(DELETION_KEPT_US));
+        let end = versions.next().map_or(NEVER, |second| second.time).min(forgotten);
         drop(versions);
         if end == NEVER || end > now.min(next_row) {
             return stored.set_timer(key, end.min(next_row));
@@ -106,7 +105,7 @@ impl TemporalJoin {
         context: &OperatorContext,
     ) -> Result<Self> {
         let inputs = Input::both(join, context)?;
-        let sides = [Due::After(0), Due::AsVersion].map(|due| Side::new(Order::Time, due));
+        let sides = [Due::After(0), Due::AsVersion(DELETION_KEPT_US)].map(|due| Side::new(Order::Time, due));
         Ok(TemporalJoin {
             store: JoinStore::new(join, &inputs, sides, context)?,
             pairing: Pairing::new(join, &inputs, context)?,

@@ -11,7 +11,7 @@ use weir_core::{EventTime, OutputTag};
 use weir_graph::descriptor::JoinType::{self, *};
 use weir_graph::join::{Join, JoinTiming, LEFT, RIGHT};
 use weir_operator_api::OperatorContext;
-use weir_testkit::{RestoreCheck, RowDistribution, Runner, context, events, schema, seconds};
+use weir_testkit::{Event, RestoreCheck, RowDistribution, Runner, context, events, schema, seconds};
 
 use crate::cut_runs::{KEY_GROUP_COUNT, word};
 
@@ -54,12 +54,18 @@ impl Case {
 
     /// Runs a script, and again with spills, slow checkpoints and a restore. Returns what the first run gave.
     pub(super) fn run(&self, script: &[String], (place, before, after): Cut) -> weir_testkit::Recorder {
+        self.check(&script.join("\n"), |check, events| {
+            check.check_at(events, place.index(events.len() + 1), (before, after));
+        })
+    }
+
+    fn check(&self, script: &str, disturb: impl Fn(&RestoreCheck<'_>, &[Event])) -> weir_testkit::Recorder {
         let (context, _) = self.context();
-        let events = events(&script.join("\n"), &context.inputs);
+        let events = events(script, &context.inputs);
         let key: Vec<usize> = (0..self.join.keys[LEFT].len()).collect();
         let make = |context: &OperatorContext| super::create(&self.join, context).expect("it was planned");
         let check = RestoreCheck { context, distribution: RowDistribution::ByKey(vec![key; 2]), make: &make };
-        check.check_at(&events, place.index(events.len() + 1), (before, after));
+        disturb(&check, &events);
         let mut runner = self.runner();
         events.iter().for_each(|event| runner.apply(event));
         runner.recorder
@@ -383,6 +389,17 @@ fn late_version_does_not_bring_a_deleted_key_back() {
                   rows x 1 10 | y 1 10\nwm max";
     let found = Case::new(Left, TEMPORAL).changing(RIGHT).runner().run(script);
     assert!(found.contains("main x 1 10 - - -\n") && found.contains("main y 1 10 y 2 7\n"), "{found}");
+}
+
+/// The first row sets the timer of its key anew while the deletion is still to come.
+#[test]
+fn row_after_a_deletion_leaves_in_time_when_its_key_was_on_disk() {
+    for versions in ["x 1 4 3", "x 1 4 3 | x 2 7 0", "x 1 4 3 | x 2 90000 0"] {
+        let script =
+            format!("rows@1 {versions}\nrows x 1 2\nwm 3\nrows x 2 5\nwm 5\nrows x 3 86405\nwm 86405");
+        let case = Case::new(Left, TEMPORAL).changing(RIGHT);
+        case.check(&script, |check, events| check.check_everywhere(events, &[1], &[1]));
+    }
 }
 
 /// Or a table whose keys come and go, like open orders, would grow for ever.
