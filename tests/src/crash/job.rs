@@ -295,15 +295,36 @@ fn fleet_rows(scratch: &Path, name: &str) -> Result<Vec<String>, String> {
     Ok(rows)
 }
 
-/// What the fleet's job leaves when nothing disturbs it; played once.
+/// The results of the fleet's job that the generator knows by itself: the file of its truth, and how many
+/// columns the two have in common.
+const FLEET_TRUTHS: [(&str, &str, usize); 2] =
+    [("alerts", "truth.csv", 4), ("silent", "truth.csv.silent.csv", 2)];
+
+/// Compares the alerts and silences of a run with what has really happened to the fleet.
+fn compare_with_truth(scratch: &Path) -> Result<(), String> {
+    FLEET_TRUTHS.iter().try_for_each(|(name, truth, columns)| {
+        let common = |rows: Vec<String>| -> Vec<String> {
+            rows.iter().map(|row| row.split(',').take(*columns).collect::<Vec<_>>().join(",")).collect()
+        };
+        let (found, truth) = (common(fleet_rows(scratch, name)?), common(rows_of(&[scratch.join(truth)])?));
+        if truth.len() < 2 {
+            return Err(format!("{name}: nothing has happened to this fleet, so nothing is checked"));
+        }
+        difference(&found, &truth).map_err(|reason| format!("{name}: {reason}"))
+    })
+}
+
+/// What the fleet's job leaves when nothing disturbs it; played once, and held against the fleet's truth.
 fn undisturbed_fleet() -> &'static BTreeMap<&'static str, Vec<String>> {
     static RESULTS: OnceLock<BTreeMap<&'static str, Vec<String>>> = OnceLock::new();
     RESULTS.get_or_init(|| {
         let directory = tempfile::tempdir().expect("a directory for the undisturbed run");
-        let output = directory.path().join("out").display().to_string();
-        let definitions = [&FLEET[..], &[("output", &output)]].concat();
+        let [output, truth] =
+            ["out", "truth.csv"].map(|name| directory.path().join(name).display().to_string());
+        let definitions = [&FLEET[..], &[("output", &output), ("truth", &truth)]].concat();
         let job = Job::Trucks.file(directory.path()).expect("an example of the repository");
         succeed(defining(command(&["local", "run", &job, "-p", "2"]), &definitions));
+        assert_eq!(compare_with_truth(directory.path()), Ok(()), "the undisturbed run finds the truth");
         let rows = |name: &str| {
             let rows = fleet_rows(directory.path(), name);
             rows.unwrap_or_else(|reason| panic!("the undisturbed run leaves all results: {reason}"))
