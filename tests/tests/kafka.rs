@@ -20,7 +20,8 @@ use weir_testkit::fault_proxy::Fault;
 use weir_testkit::kafka_broker::{Record, WAIT, send};
 use weir_testkit::s3_server::BUCKET;
 use weir_testkit::{FaultProxy, KafkaBroker, S3Server};
-use weir_tests::{Cluster, succeed};
+use weir_tests::client::output_of;
+use weir_tests::{Cluster, defining, succeed};
 
 const JOB: &str = r#"
 name: copy
@@ -126,7 +127,15 @@ fn submit_with(
     std::fs::write(&file, JOB).expect("write the job");
     let brokers = broker.address().to_string();
     let definitions = [&[("brokers", brokers.as_str()), ("checkpoints", checkpoints)], more].concat();
-    let id = cluster.submit(&[&[&file, "-p", "2"], arguments].concat(), &definitions);
+    let command = [&["run", "-d", &file, "-p", "2"], arguments].concat();
+    let begun = Instant::now();
+    let id = loop {
+        match output_of(defining(cluster.client(&command), &definitions)) {
+            Ok(said) => break said.trim().rsplit(' ').next().expect("the job's id").to_owned(),
+            // The first transaction of a new broker on a busy machine can outlast a short timeout.
+            Err(why) => assert!(why.contains("[kafka-unreachable]") && begun.elapsed() < WAIT, "{why}"),
+        }
+    };
     cluster.wait_for(&id, "State      RUNNING");
     id
 }
