@@ -15,7 +15,8 @@ use nix::sys::signal::Signal;
 use weir_tests::{Client, Process, outliving_full_disk};
 
 use crate::ground::{Ground, Machine};
-use crate::network::{self, Network, PORTS};
+use crate::network::{self, Links, Network, PORTS};
+use crate::proxy::{self, Proxies};
 use crate::watch;
 
 /// Longest wait for a process to come up or to end.
@@ -79,8 +80,8 @@ pub struct Node {
 pub struct Cluster {
     /// Coordinators first.
     pub nodes: Vec<Node>,
-    /// What carries packets between them, where links can be broken.
-    pub network: Option<Network>,
+    /// What carries the traffic between them.
+    pub network: Box<dyn Links>,
     layout: Layout,
     faketime: Option<PathBuf>,
     /// Processes that keep the namespaces.
@@ -97,19 +98,18 @@ impl Cluster {
         (directory, seed): (&Path, u64),
     ) -> anyhow::Result<Cluster> {
         let count = layout.coordinators + layout.workers;
-        let (mut keepers, mut network) = (Vec::new(), None);
-        if machine.ground == Ground::Namespaces {
+        let mut keepers = Vec::new();
+        let (nodes, network): (_, Box<dyn Links>) = if machine.ground == Ground::Namespaces {
             keepers = (0..count).map(|_| keeper()).collect::<anyhow::Result<_>>()?;
             let ids: Vec<u32> = keepers.iter().map(Process::id).collect();
-            network = Some(Network::start(&ids, seed)?);
-        }
-        // Two runs on one machine's loopback must not meet.
-        let own = std::process::id();
-        let address = |place: u8| match network {
-            Some(_) => network::address(place),
-            None => Ipv4Addr::new(127, 1 + (own >> 8) as u8 % 250, own as u8, place),
+            (nodes(&layout, directory, network::address, PORTS[0]), Box::new(Network::start(&ids, seed)?))
+        } else {
+            // Two runs on one machine's loopback must not meet.
+            let own = std::process::id();
+            let address = |place: u8| Ipv4Addr::new(127, 1 + (own >> 8) as u8 % 250, own as u8, place);
+            let addresses: Vec<Ipv4Addr> = (1..=count as u8).map(address).collect();
+            (nodes(&layout, directory, address, proxy::PORT), Box::new(Proxies::start(&addresses, seed)?))
         };
-        let nodes = nodes(&layout, directory, address);
         let faketime = machine.faketime.clone().filter(|_| layout.has_own_clocks);
         let mut cluster = Cluster { nodes, network, layout, faketime, keepers };
         cluster.tend()?;
@@ -131,6 +131,7 @@ impl Cluster {
             let is_early = node.started.is_some_and(|started| started.elapsed() < START_AGAIN_AFTER);
             if node.process.is_none() && !node.is_held && !is_early {
                 let process = self.start_node(index)?;
+                self.network.started(self.nodes[index].place, process.id());
                 self.nodes[index].process = Some(process);
                 self.nodes[index].started = Some(Instant::now());
             }
@@ -286,12 +287,13 @@ fn keeper() -> anyhow::Result<Process> {
     Ok(process)
 }
 
-/// All nodes, not yet started.
-fn nodes(layout: &Layout, directory: &Path, address: impl Fn(u8) -> Ipv4Addr) -> Vec<Node> {
+/// All nodes, not yet started. They call each other at `port`.
+fn nodes(layout: &Layout, directory: &Path, address: impl Fn(u8) -> Ipv4Addr, port: u16) -> Vec<Node> {
+    let called = |place: u8| format!("{}:{port}", address(place));
     let listen = |place: u8| format!("{}:{}", address(place), PORTS[0]);
     let coordinators: Vec<u8> = (1..=layout.coordinators as u8).collect();
-    let addresses: Vec<String> = coordinators.iter().map(|place| listen(*place)).collect();
-    let peers: Vec<String> = coordinators.iter().map(|id| format!("{id}={}", listen(*id))).collect();
+    let addresses: Vec<String> = coordinators.iter().map(|place| called(*place)).collect();
+    let peers: Vec<String> = coordinators.iter().map(|id| format!("{id}={}", called(*id))).collect();
     let node = |role, place: u8, name: String, mut arguments: Vec<String>| {
         let data = directory.join(&name);
         let more = ["--listen", &listen(place), "--http", &format!("{}:{}", address(place), PORTS[1])];
@@ -316,6 +318,7 @@ fn nodes(layout: &Layout, directory: &Path, address: impl Fn(u8) -> Ipv4Addr) ->
         let place = (layout.coordinators + number) as u8;
         let slots = layout.slots.to_string();
         let mut arguments = owned(&["worker", "--coordinator", &addresses.join(","), "--slots", &slots]);
+        arguments.extend(owned(&["--advertise", &called(place)]));
         arguments.extend(layout.memory.iter().flat_map(|memory| owned(&["--memory", memory])));
         nodes.push(node(Role::Worker, place, format!("worker-{number}"), arguments));
     }

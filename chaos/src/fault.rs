@@ -34,8 +34,6 @@ pub enum Kind {
 /// What a fault needs besides the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Need {
-    /// A network that carries packets through this process.
-    Network,
     /// Several coordinators.
     Coordinators,
     /// Checkpoints in an S3 store.
@@ -118,8 +116,6 @@ impl Kind {
     /// What it needs.
     pub fn need(self) -> Option<Need> {
         match self {
-            PartitionWorker | PartitionLeader | OneWayWorker | OneWayLeader | Delay | Loss | SlowLink
-            | Reset => Some(Need::Network),
             KillFollower => Some(Need::Coordinators),
             StoreErrors | StoreSlow | StoreGone => Some(Need::Store),
             KillBroker => Some(Need::Broker),

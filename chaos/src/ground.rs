@@ -2,8 +2,8 @@
 //!
 //! With the rights for it (root, or a user who may make namespaces), a run has its own network and its own
 //! table of processes: this program starts itself again inside them. Whatever happens, no process and no
-//! network outlives the run. Without them the nodes are ordinary processes on loopback addresses, and faults
-//! of the network are skipped.
+//! network outlives the run. Without them the nodes are ordinary processes on loopback addresses, which call
+//! each other through proxies.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,8 +11,6 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::SystemTime;
 
 use anyhow::Context;
-
-use crate::device;
 
 /// Tells the inner process where it is.
 const VARIABLE: &str = "WEIR_CHAOS_GROUND";
@@ -85,17 +83,6 @@ impl Machine {
         let libraries = directories.map(|directory| Path::new(directory).join("faketime/libfaketime.so.1"));
         let faketime = libraries.into_iter().find(|library| library.exists());
         Machine { ground, faketime, memory_group: MemoryGroup::find() }
-    }
-
-    /// Why links cannot be broken here, if so.
-    pub fn without_network(&self) -> Option<String> {
-        match &self.ground {
-            Ground::Namespaces => None,
-            Ground::Loopback(why) => Some(format!(
-                "needs network namespaces and {}: run as root, or let users make namespaces ({why})",
-                device::PATH
-            )),
-        }
     }
 }
 

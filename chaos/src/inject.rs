@@ -15,7 +15,7 @@ use weir_tests::crash::{BrokenStore, limit_files};
 use crate::cluster::{Cluster, Role};
 use crate::fault::{Kind, Need};
 use crate::ground::Machine;
-use crate::network::{Link, Network};
+use crate::network::{Link, Links};
 use crate::schedule::Planned;
 use crate::watch;
 
@@ -60,7 +60,6 @@ impl World {
     pub fn lacks(&self, kind: Kind) -> Option<String> {
         let coordinators = self.cluster.with_role(Role::Coordinator).len();
         match kind.need()? {
-            Need::Network => self.machine.without_network(),
             Need::Coordinators => (coordinators < 2).then(|| "needs several coordinators".to_owned()),
             Need::Store => self
                 .store
@@ -111,12 +110,14 @@ impl World {
             Kind::PauseWorker => self.pause(worker),
             Kind::PauseLeader => self.pause(self.leader()),
             Kind::PartitionWorker | Kind::OneWayWorker | Kind::Delay | Kind::Loss => {
-                self.link(planned.kind, worker, &mut random)
+                Ok(self.link(planned.kind, worker, &mut random))
             }
-            Kind::PartitionLeader | Kind::OneWayLeader => self.link(planned.kind, self.leader(), &mut random),
+            Kind::PartitionLeader | Kind::OneWayLeader => {
+                Ok(self.link(planned.kind, self.leader(), &mut random))
+            }
             Kind::SlowLink | Kind::Reset => {
                 let victim = random.below(self.cluster.nodes.len() as u64) as usize;
-                self.link(planned.kind, victim, &mut random)
+                Ok(self.link(planned.kind, victim, &mut random))
             }
             Kind::FullDisk => {
                 let node = &self.cluster.nodes[worker];
@@ -154,8 +155,7 @@ impl World {
         Ok(Active { target: node.name.clone(), undo: Undo::Wake(victim) })
     }
 
-    fn link(&self, kind: Kind, victim: usize, random: &mut SplitMix64) -> Result<Active, String> {
-        let network = self.cluster.network.as_ref().ok_or("links cannot be broken here")?;
+    fn link(&self, kind: Kind, victim: usize, random: &mut SplitMix64) -> Active {
         let node = &self.cluster.nodes[victim];
         let (both, mut how) = ((true, true), String::new());
         let ((out, back), link) = match kind {
@@ -182,8 +182,8 @@ impl World {
             Kind::Reset => (both, Link { resets: true, ..Link::default() }),
             _ => (both, Link::CUT),
         };
-        set_links(network, node.place, (out, back), link);
-        Ok(Active { target: format!("{}{how}", node.name), undo: Undo::Links })
+        set_links(&*self.cluster.network, node.place, (out, back), link);
+        Active { target: format!("{}{how}", node.name), undo: Undo::Links }
     }
 
     fn break_store(&self, fault: &Fault, how: &str) -> Result<Active, String> {
@@ -226,7 +226,7 @@ impl World {
                 // It may have been killed meanwhile.
                 self.running(*index).into_iter().for_each(|process| process.signal(Signal::SIGCONT));
             }
-            Undo::Links => self.cluster.network.iter().for_each(Network::heal),
+            Undo::Links => self.cluster.network.heal(),
             Undo::Disk(index) => {
                 // A worker that has ended for want of a disk is started again without the limit.
                 let process = self.running(*index);
@@ -254,7 +254,7 @@ impl World {
 }
 
 /// Sets the links between a place and all others.
-fn set_links(network: &Network, place: u8, (out, back): (bool, bool), link: Link) {
+fn set_links(network: &dyn Links, place: u8, (out, back): (bool, bool), link: Link) {
     for other in network.places().filter(|other| *other != place) {
         if out {
             network.set(place, other, link);

@@ -16,6 +16,7 @@ pub mod ground;
 pub mod device;
 pub mod network;
 pub mod packet;
+pub mod proxy;
 
 pub mod cluster;
 pub mod inject;

@@ -48,6 +48,21 @@ impl Link {
     pub const CUT: Link = Link { loss: 1.0, delay: Duration::ZERO, speed: 0, resets: false };
 }
 
+/// What carries the traffic between nodes: a [`Network`], or proxies where there can be none.
+pub trait Links: Send {
+    /// Sets what happens on the way from one place to another.
+    fn set(&self, from: u8, to: u8, link: Link);
+
+    /// All links are as they were in the beginning.
+    fn heal(&self);
+
+    /// The places whose links can be broken.
+    fn places(&self) -> std::ops::Range<u8>;
+
+    /// The node of a place is this process from now on.
+    fn started(&self, _place: u8, _process: u32) {}
+}
+
 struct Rules {
     links: BTreeMap<(u8, u8), Link>,
     /// When a slow link has sent all it was given.
@@ -104,7 +119,7 @@ pub fn address(place: u8) -> Ipv4Addr {
     Ipv4Addr::new(127, 0, 1, place)
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
@@ -176,21 +191,21 @@ impl Network {
         std::thread::spawn(move || late.deliver_late());
         Ok(Network { shared })
     }
+}
 
-    /// Sets what happens to packets from one place to another.
-    pub fn set(&self, from: u8, to: u8, link: Link) {
+impl Links for Network {
+    fn set(&self, from: u8, to: u8, link: Link) {
         lock(&self.shared.rules).links.insert((from, to), link);
     }
 
-    /// All links are as they were in the beginning.
-    pub fn heal(&self) {
+    fn heal(&self) {
         let mut rules = lock(&self.shared.rules);
         rules.links.clear();
         rules.free_at.clear();
     }
 
-    /// All places: this process and the nodes.
-    pub fn places(&self) -> std::ops::Range<u8> {
+    /// This process and the nodes.
+    fn places(&self) -> std::ops::Range<u8> {
         0..self.shared.devices.len() as u8
     }
 }

@@ -65,9 +65,9 @@ impl Report {
         evidence: Evidence,
     ) -> Report {
         let scenario = plan.scenario;
-        let ground = match machine.ground {
-            Ground::Namespaces => "each in a network of its own",
-            Ground::Loopback(_) => "on loopback",
+        let ground = match &machine.ground {
+            Ground::Namespaces => "each in a network of its own".to_owned(),
+            Ground::Loopback(why) => format!("on loopback through proxies, for want of namespaces ({why})"),
         };
         Report {
             scenario: scenario.name.clone(),

@@ -8,10 +8,14 @@ use std::process::{Command, Output};
 use weir_chaos::fault::Kind;
 
 fn run(arguments: &[&str]) -> (Output, serde_json::Value) {
+    run_with(&[], arguments)
+}
+
+fn run_with(environment: &[(&str, &str)], arguments: &[&str]) -> (Output, serde_json::Value) {
     let out = tempfile::tempdir().expect("a directory");
     let place = out.path().display().to_string();
     let mut command = Command::new(env!("CARGO_BIN_EXE_weir-chaos"));
-    command.arg("run").args(arguments).args(["--out", &place]);
+    command.arg("run").args(arguments).args(["--out", &place]).envs(environment.iter().copied());
     let output = command.output().expect("weir-chaos starts");
     eprintln!("{}\n{}", text(&output.stdout), text(&output.stderr));
     let report = std::fs::read_to_string(out.path().join("report.json")).expect("a report");
@@ -38,6 +42,18 @@ fn e12_e13_results_survive_every_kind_of_fault() {
     for scenario in scenarios {
         assert!(scenario["records"]["found"].as_u64() > Some(0), "{}", scenario["records"]);
     }
+}
+
+/// The smoke scenarios have namespaces where the machine allows them. This has none, as for most users.
+#[test]
+fn network_is_broken_through_proxies_where_there_are_no_namespaces() {
+    // With this seed the leader is cut off for more than six seconds.
+    let faults = ["--faults", "partition-leader,reset", "--seed", "26"];
+    let arguments = [&["scenarios/smoke/network", "--lease", "6 s"][..], &faults].concat();
+    let (output, report) = run_with(&[("WEIR_CHAOS_GROUND", "loopback")], &arguments);
+    assert!(output.status.success(), "the verdict is wrong");
+    assert_eq!(report["scenarios"][0]["faults"].as_array().map(Vec::len), Some(2));
+    assert!(!text(&output.stdout).contains("each term: 1 terms"), "the leader was not cut off");
 }
 
 #[test]
