@@ -126,12 +126,13 @@ impl Cluster {
             let node = &mut self.nodes[index];
             if node.process.as_mut().is_some_and(Process::has_ended) {
                 node.process = None;
+                self.network.ended(node.place);
                 ended.push(node.name.clone());
             }
             let is_early = node.started.is_some_and(|started| started.elapsed() < START_AGAIN_AFTER);
             if node.process.is_none() && !node.is_held && !is_early {
                 let process = self.start_node(index)?;
-                self.network.started(self.nodes[index].place, process.id());
+                self.network.started(self.nodes[index].place, process.id())?;
                 self.nodes[index].process = Some(process);
                 self.nodes[index].started = Some(Instant::now());
             }
@@ -203,6 +204,7 @@ impl Cluster {
     pub fn kill(&mut self, index: usize) {
         let node = &mut self.nodes[index];
         node.is_held = true;
+        self.network.ended(node.place);
         // Dropping it kills the process and waits for its end.
         node.process = None;
     }
@@ -229,6 +231,7 @@ impl Cluster {
                 ensure!(begun.elapsed() < WAIT, "the old program does not end");
                 std::thread::sleep(Duration::from_millis(20));
             }
+            self.network.ended(self.nodes[index].place);
             let status = old.exit_status();
             ensure!(status.success(), "the old program ended with {status}");
         }

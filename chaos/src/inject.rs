@@ -21,6 +21,8 @@ use crate::watch;
 
 /// What a squeezed worker may take in addition to what it has.
 const SQUEEZED_BYTES: u64 = 16 << 20;
+/// How often to ask who leads: on a busy machine an answer may be late.
+const LEADER_QUESTIONS: usize = 5;
 /// How often to try to start a broker; each takes a minute at most.
 const BROKER_STARTS: usize = 3;
 
@@ -85,8 +87,8 @@ impl World {
             let leads = watch::value(&text, "weir_coordinator_isLeader")? > 0.0;
             leads.then(|| watch::value(&text, "weir_coordinator_leaderTerm").unwrap_or(0.0) as u64)
         };
-        let leaders = coordinators.iter().filter_map(|index| Some((term(index)?, *index)));
-        leaders.max().map_or(coordinators[0], |(_, index)| index)
+        let newest = |_| coordinators.iter().filter_map(|index| Some((term(index)?, *index))).max();
+        (0..LEADER_QUESTIONS).find_map(newest).map_or(coordinators[0], |(_, index)| index)
     }
 
     /// Begins a fault.

@@ -60,7 +60,14 @@ pub trait Links: Send {
     fn places(&self) -> std::ops::Range<u8>;
 
     /// The node of a place is this process from now on.
-    fn started(&self, _place: u8, _process: u32) {}
+    ///
+    /// **Errors**: a port is taken.
+    fn started(&mut self, _place: u8, _process: u32) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    /// The node of a place has no process any more.
+    fn ended(&mut self, _place: u8) {}
 }
 
 struct Rules {

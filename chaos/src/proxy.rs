@@ -30,6 +30,8 @@ const PREFACE_BYTES: usize = 24;
 const HEADER_BYTES: usize = 9;
 /// Frames under way in one direction at most; then the sender waits.
 const FRAMES_MAX: usize = 256;
+/// A slow link sends so much at a time, so that a long frame does not make it outlast its fault.
+const PIECE_BYTES: usize = 16 * 1024;
 /// After so long a lost frame is sent again. **Source**: the least timeout of Linux's TCP.
 const RESENT_AFTER: Duration = Duration::from_millis(200);
 
@@ -38,50 +40,41 @@ struct Shared {
     /// The process of each place.
     processes: Mutex<BTreeMap<u8, u32>>,
     random: Mutex<SplitMix64>,
-    is_closed: AtomicBool,
 }
 
 /// The running proxies. Connections end with the nodes.
 pub struct Proxies {
     shared: Arc<Shared>,
-    listeners: Vec<(SocketAddr, JoinHandle<()>)>,
+    /// Where each node is called, and where it listens; the first has place 1.
+    routes: Vec<[SocketAddr; 2]>,
+    /// Only nodes that run have one: others tell a dead process from a silent one by the refused call.
+    listeners: BTreeMap<u8, Listener>,
+}
+
+/// Takes calls for a node until it is dropped.
+struct Listener {
+    address: SocketAddr,
+    is_closed: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
 }
 
 impl Proxies {
-    /// Listens in front of the nodes with these addresses; the first has place 1.
+    /// Proxies for the nodes with these addresses; the first has place 1.
     ///
-    /// **Errors**: a port is taken, or the kernel does not say whose a socket is.
+    /// **Errors**: the kernel does not say whose a socket is.
     pub fn start(addresses: &[Ipv4Addr], seed: u64) -> anyhow::Result<Proxies> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let probe = TcpStream::connect(listener.local_addr()?)?;
         socket_name(probe.local_addr()?, probe.peer_addr()?)
             .context("the kernel does not say whose a socket is: load its module tcp_diag, or run as root")?;
         let ports = |address: &Ipv4Addr| [PORT, PORTS[0]].map(|port| SocketAddr::from((*address, port)));
-        Proxies::between(addresses.iter().map(ports), seed)
+        Ok(Proxies::between(addresses.iter().map(ports).collect(), seed))
     }
 
-    fn between(routes: impl Iterator<Item = [SocketAddr; 2]>, seed: u64) -> anyhow::Result<Proxies> {
-        let shared = Arc::new(Shared {
-            links: Mutex::default(),
-            processes: Mutex::default(),
-            random: Mutex::new(SplitMix64::new(seed)),
-            is_closed: AtomicBool::new(false),
-        });
-        let mut proxies = Proxies { shared, listeners: Vec::new() };
-        for (place, [front, node]) in (1u8..).zip(routes) {
-            let listener = TcpListener::bind(front).with_context(|| format!("listen on {front}"))?;
-            let (front, shared) = (listener.local_addr()?, Arc::clone(&proxies.shared));
-            let serve = move || {
-                let callers = listener.incoming().take_while(|_| !shared.is_closed.load(Relaxed));
-                for caller in callers.flatten() {
-                    let shared = Arc::clone(&shared);
-                    // A node that is down ends the connection, and that is all there is to tell.
-                    std::thread::spawn(move || shared.connect(&caller, place, node).is_ok());
-                }
-            };
-            proxies.listeners.push((front, std::thread::spawn(serve)));
-        }
-        Ok(proxies)
+    fn between(routes: Vec<[SocketAddr; 2]>, seed: u64) -> Proxies {
+        let random = Mutex::new(SplitMix64::new(seed));
+        let shared = Arc::new(Shared { links: Mutex::default(), processes: Mutex::default(), random });
+        Proxies { shared, routes, listeners: BTreeMap::new() }
     }
 }
 
@@ -96,23 +89,49 @@ impl Links for Proxies {
 
     /// Stores and brokers are not behind proxies.
     fn places(&self) -> Range<u8> {
-        1..self.listeners.len() as u8 + 1
+        1..self.routes.len() as u8 + 1
     }
 
-    fn started(&self, place: u8, process: u32) {
+    fn started(&mut self, place: u8, process: u32) -> anyhow::Result<()> {
+        self.ended(place);
         lock(&self.shared.processes).insert(place, process);
+        let [front, node] = self.routes[usize::from(place) - 1];
+        let listener = TcpListener::bind(front).with_context(|| format!("listen on {front}"))?;
+        let (address, is_closed) = (listener.local_addr()?, Arc::new(AtomicBool::new(false)));
+        let (shared, is_over) = (Arc::clone(&self.shared), Arc::clone(&is_closed));
+        let serve = move || {
+            for caller in listener.incoming().take_while(|_| !is_over.load(Relaxed)) {
+                let shared = Arc::clone(&shared);
+                match caller {
+                    // A node that does not listen yet ends the connection, and that is all there is to tell.
+                    Ok(caller) => drop(std::thread::spawn(move || shared.connect(&caller, place, node))),
+                    // A long cut may have used up the files of this process.
+                    Err(_) => std::thread::sleep(RESENT_AFTER),
+                }
+            }
+        };
+        self.listeners
+            .insert(place, Listener { address, is_closed, thread: Some(std::thread::spawn(serve)) });
+        Ok(())
+    }
+
+    fn ended(&mut self, place: u8) {
+        self.listeners.remove(&place);
     }
 }
 
 impl Drop for Proxies {
-    /// Frees the ports for the next scenario.
     fn drop(&mut self) {
         self.heal();
-        self.shared.is_closed.store(true, Relaxed);
-        for (front, listener) in self.listeners.drain(..) {
-            if TcpStream::connect(front).is_ok() {
-                let _ = listener.join();
-            }
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        self.is_closed.store(true, Relaxed);
+        // The call wakes the thread.
+        if let (Ok(_), Some(thread)) = (TcpStream::connect(self.address), self.thread.take()) {
+            let _ = thread.join();
         }
     }
 }
@@ -147,7 +166,7 @@ impl Shared {
         let (under_way, frames) = sync_channel(FRAMES_MAX);
         std::thread::scope(|scope| {
             scope.spawn(move || {
-                let _ = self.deliver(&frames, receiver, link);
+                self.deliver(&frames, receiver, link);
                 for end in [sender, receiver] {
                     let _ = end.shutdown(Shutdown::Both);
                 }
@@ -165,29 +184,25 @@ impl Shared {
         });
     }
 
-    fn deliver(
-        &self,
-        frames: &Receiver<(Instant, Vec<u8>)>,
-        mut receiver: &TcpStream,
-        ends: (u8, u8),
-    ) -> io::Result<()> {
+    /// Returns at the end of the connection. That the receiver has gone is for the other direction to tell.
+    fn deliver(&self, frames: &Receiver<(Instant, Vec<u8>)>, mut receiver: &TcpStream, ends: (u8, u8)) {
         let link_now = || lock(&self.links).get(&ends).copied().unwrap_or_default();
         for (sent_at, frame) in frames {
             while lock(&self.random).unit() < link_now().loss {
                 std::thread::sleep(RESENT_AFTER);
             }
-            let link = link_now();
-            std::thread::sleep(link.delay.saturating_sub(sent_at.elapsed()));
-            if link.speed > 0 {
-                std::thread::sleep(Duration::from_secs_f64(frame.len() as f64 / link.speed as f64));
-            }
-            if link.resets || frame.is_empty() {
+            std::thread::sleep(link_now().delay.saturating_sub(sent_at.elapsed()));
+            if link_now().resets || frame.is_empty() {
                 // A reset comes within a frame, so that the receiver has a part of a message.
-                return receiver.write_all(&frame[..frame.len() / 2]);
+                let _ = receiver.write_all(&frame[..frame.len() / 2]);
+                return;
             }
-            receiver.write_all(&frame)?;
+            for piece in frame.chunks(PIECE_BYTES) {
+                let micros = (piece.len() as u64 * 1_000_000).checked_div(link_now().speed);
+                std::thread::sleep(Duration::from_micros(micros.unwrap_or(0)));
+                let _ = receiver.write_all(piece);
+            }
         }
-        Ok(())
     }
 }
 
@@ -256,12 +271,13 @@ mod tests {
     fn connection(is_node: bool) -> (Proxies, TcpStream, TcpStream) {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let listener = TcpListener::bind(any).expect("a port");
-        let routes = [[any, listener.local_addr().expect("an address")], [any, any]];
-        let proxies = Proxies::between(routes.into_iter(), 1).expect("ports");
+        let routes = vec![[any, listener.local_addr().expect("an address")], [any, any]];
+        let mut proxies = Proxies::between(routes, 1);
+        proxies.started(1, u32::MAX).expect("a port");
         if is_node {
-            proxies.started(2, std::process::id());
+            proxies.started(2, std::process::id()).expect("a port");
         }
-        let mut caller = TcpStream::connect(proxies.listeners[0].0).expect("it listens");
+        let mut caller = TcpStream::connect(proxies.listeners[&1].address).expect("it listens");
         caller.write_all(&[0; PREFACE_BYTES]).expect("write");
         let mut node = listener.accept().expect("a call").0;
         node.read_exact(&mut [0; PREFACE_BYTES]).expect("the preface");
@@ -280,6 +296,10 @@ mod tests {
         caller.write_all(&FRAME).expect("write");
         passes(&node, &caller);
         drop(caller);
+        for _ in 0..3 {
+            node.write_all(&FRAME).expect("nothing tells that the caller has gone");
+            std::thread::sleep(RESENT_AFTER / 10);
+        }
         node.set_read_timeout(Some(2 * RESENT_AFTER)).expect("a timeout");
         assert!(node.read(&mut [0]).is_err(), "neither the frame nor the end has come");
         proxies.heal();
@@ -297,6 +317,15 @@ mod tests {
         let mut rest = Vec::new();
         caller.read_to_end(&mut rest).expect("read");
         assert_eq!(rest, FRAME[..6]);
+    }
+
+    #[test]
+    fn node_that_has_ended_refuses_calls() {
+        let (mut proxies, ..) = connection(true);
+        let address = proxies.listeners[&1].address;
+        proxies.ended(1);
+        let refusal = TcpStream::connect(address).expect_err("nobody listens");
+        assert_eq!(refusal.kind(), io::ErrorKind::ConnectionRefused);
     }
 
     #[test]

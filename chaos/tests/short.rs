@@ -53,7 +53,9 @@ fn network_is_broken_through_proxies_where_there_are_no_namespaces() {
     let (output, report) = run_with(&[("WEIR_CHAOS_GROUND", "loopback")], &arguments);
     assert!(output.status.success(), "the verdict is wrong");
     assert_eq!(report["scenarios"][0]["faults"].as_array().map(Vec::len), Some(2));
-    assert!(!text(&output.stdout).contains("each term: 1 terms"), "the leader was not cut off");
+    let said = text(&output.stdout);
+    let terms = said.split_once("each term: ").and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
+    assert!(terms > Some(1u32), "the leader was not cut off");
 }
 
 #[test]

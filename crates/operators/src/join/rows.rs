@@ -55,6 +55,7 @@ pub(super) enum Order {
 ///
 /// Timers are not stored: a key that comes from disk gets the one that its rows give, and takes it that its
 /// parked timer is no later. So an operator whose results wait for a timer must never set a later one.
+/// The regular join does, but its timers only free memory.
 #[derive(Clone, Copy)]
 pub(super) enum Due {
     Never,
