@@ -361,8 +361,13 @@ impl KafkaBroker {
     /// Keys and values that a reader of committed records sees in partitions 0 to `partitions`. A null is
     /// `-`.
     pub fn committed(&self, topic: &str, partitions: i32) -> BTreeMap<i32, Vec<(String, String)>> {
-        let more =
-            [("group.id", "test"), ("enable.partition.eof", "true"), ("isolation.level", "read_committed")];
+        let more = [
+            ("group.id", "test"),
+            ("enable.partition.eof", "true"),
+            ("isolation.level", "read_committed"),
+            // A commit, after five seconds of reading, makes `poll` return nothing, as if its time were over.
+            ("enable.auto.commit", "false"),
+        ];
         let consumer: BaseConsumer = self.client(&more).create().expect("a consumer");
         let mut list = TopicPartitionList::new();
         for partition in 0..partitions {
