@@ -204,6 +204,10 @@ impl KeyedColumns for Firsts {
         Ok(())
     }
 
+    fn adopt(&mut self, _columns: &[ArrayRef]) -> Option<i64> {
+        Some(i64::MAX)
+    }
+
     fn size_bytes(&self) -> usize {
         self.times.capacity() * size_of::<i64>() + self.rows.size_bytes() + self.due.size_bytes()
     }

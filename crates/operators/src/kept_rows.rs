@@ -18,7 +18,7 @@ use weir_core::{Batch, ChangeKind};
 use weir_operator_api::{OperatorContext, Result};
 use weir_state::disk_rows::RowScan;
 use weir_state::expiry::TOUCHED;
-use weir_state::keyed::{CopiedColumns, KeyedAccess, KeyedMemory, NO_ROW};
+use weir_state::keyed::{CopiedColumns, KeyedAccess, KeyedMemory, NO_ROW, greatest};
 use weir_state::layout::{Column, Layout, StateRows};
 use weir_state::row_codec::RowCodec;
 use weir_state::{ByteColumn, FrozenTable, KeyIds, KeyedColumns, KeyedState};
@@ -378,6 +378,11 @@ impl KeyedColumns for RowColumns {
             }
         }
         Ok(())
+    }
+
+    fn adopt(&mut self, columns: &[ArrayRef]) -> Option<i64> {
+        self.newest = self.newest.max(greatest(&columns[0]));
+        Some(self.aging.as_ref().map_or(i64::MAX, |aging| aging.end_of_rows(&columns[2])))
     }
 
     fn size_bytes(&self) -> usize {

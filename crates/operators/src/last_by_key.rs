@@ -106,6 +106,10 @@ impl KeyedColumns for Newest {
         self.order.offer(&columns[1..], ids, |row| verdicts[row], |_, _, _| {})
     }
 
+    fn adopt(&mut self, columns: &[ArrayRef]) -> Option<i64> {
+        self.forgetting.as_mut().map_or(Some(i64::MAX), |forgetting| forgetting.adopt(columns))
+    }
+
     fn size_bytes(&self) -> usize {
         self.order.size_bytes() + self.forgetting.as_ref().map_or(0, Forgetting::size_bytes)
     }

@@ -220,6 +220,12 @@ impl<C: Contents> KeyedColumns for Versioned<C> {
         self.contents.restore(&ids, &take_arrays(contents, &UInt32Array::from(newer), None)?)
     }
 
+    fn adopt(&mut self, columns: &[ArrayRef]) -> Option<i64> {
+        let versions = columns[0].as_primitive::<Int64Type>().values();
+        self.newest = versions.iter().map(|version| version.abs()).fold(self.newest, i64::max);
+        Some(self.aging.as_ref().map_or(i64::MAX, |aging| aging.end_of_rows(&columns[1])))
+    }
+
     fn size_bytes(&self) -> usize {
         let ids = (self.dirty.capacity() + self.places.capacity()) * size_of::<u32>();
         let aging = self.aging.as_ref().map_or(0, Aging::size_bytes);

@@ -11,7 +11,7 @@
 //! newer ones.
 //!
 //! Checkpoints name the pieces of a run again as long as the run exists, so a checkpoint may have a key more
-//! than once. Whoever restores it must know which row is newest.
+//! than once. Each piece says which run it is of, so that a restore can make it a run again (`adopt.rs`).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,15 +22,18 @@ use arrow_select::take::take_arrays;
 
 use crate::key_ids::KeyIds;
 use crate::layout::{BATCH_ROWS, Layout, group_of};
+use crate::origin::{Origin, RunOrigin};
 use crate::row_codec::RowCodec;
 use crate::sizes::steps;
 use crate::state_table::FrozenBatches;
 use crate::{ByteSlices, FrozenPiece, KeyedContext, Result, StateSpace, StateStores};
 
+mod adopt;
 mod filter;
 mod page;
 mod run;
 
+pub(crate) use adopt::AdoptedRows;
 use filter::FilterBits;
 pub(crate) use page::checksum;
 use page::{Page, PageRow};
@@ -78,8 +81,10 @@ struct Shard {
 
 struct NumberedRun {
     run: Arc<KeyRun>,
-    /// The number of its first piece.
-    first_piece: u64,
+    /// Greater than that of older runs of its shard. Checkpoints have it, so it never changes.
+    number: u64,
+    /// The number of its first piece; `None` while it is being adopted, with the number that it had before.
+    first_piece: Option<u64>,
 }
 
 /// The expiry of rows that never expire.
@@ -317,7 +322,7 @@ impl DiskRows {
         }
         let file = file.finish()?;
         for (shard, run) in new {
-            let run = self.numbered(KeyRun::new(&file, run));
+            let run = self.numbered(Arc::new(KeyRun::new(&file, run)));
             self.shards[shard].runs.push(run);
         }
         self.to_merge = MERGED_PER_ROW * ids.len();
@@ -347,10 +352,10 @@ impl DiskRows {
     }
 
     /// Numbers the pieces of a new run.
-    fn numbered(&mut self, run: KeyRun) -> NumberedRun {
+    fn numbered(&mut self, run: Arc<KeyRun>) -> NumberedRun {
         let first_piece = self.next_piece;
         self.next_piece += run.page_count() as u64;
-        NumberedRun { run: Arc::new(run), first_piece }
+        NumberedRun { run, number: first_piece, first_piece: Some(first_piece) }
     }
 
     /// The rows on disk of some keys, which must be different ones, in parts that columns can hold. The rows
@@ -473,9 +478,10 @@ impl DiskRows {
         let is_old = |known: &NumberedRun| runs.iter().any(|run| Arc::ptr_eq(run, &known.run));
         // If all of them have expired, so have the rows of the new one.
         let Some(at) = self.shards[shard].runs.iter().position(is_old) else { return Ok(()) };
+        let number = self.shards[shard].runs[at].number;
         self.shards[shard].runs.retain(|known| !is_old(known));
         if let Some(new) = new {
-            let new = self.numbered(KeyRun::new(&file, new));
+            let new = NumberedRun { number, ..self.numbered(Arc::new(KeyRun::new(&file, new))) };
             self.shards[shard].runs.insert(at, new);
         }
         Ok(())
@@ -508,7 +514,9 @@ impl DiskRows {
     /// All rows as pieces of a checkpoint. The pieces keep them on disk until they are written.
     pub fn frozen(&self) -> Vec<FrozenPiece> {
         let mut pieces = Vec::new();
-        for NumberedRun { run, first_piece } in self.shards.iter().flat_map(|shard| &shard.runs) {
+        for NumberedRun { run, number, first_piece } in self.shards.iter().flat_map(|shard| &shard.runs) {
+            let first_piece = first_piece.expect("adoption ends before a barrier");
+            let origin = Origin::Run(RunOrigin { number: *number, row_count: run.row_count() });
             let step = (PIECE_ROWS * run.page_count() / run.row_count()).max(1);
             for (piece, start) in (0..run.page_count()).step_by(step).enumerate() {
                 let (format, run) = (Arc::clone(&self.format), Arc::clone(run));
@@ -516,7 +524,7 @@ impl DiskRows {
                 let rows = move || -> FrozenBatches {
                     let (format, run) = (Arc::clone(&format), Arc::clone(&run));
                     let steps = read_steps(Arc::clone(&run), pages.clone());
-                    Box::new(steps.map(move |pages| Ok(format.batch(&run, pages)?)))
+                    Box::new(steps.map(move |pages| Ok(origin.mark(format.batch(&run, pages)?)?)))
                 };
                 pieces.push(FrozenPiece::NumberedBatches(first_piece + piece as u64, Arc::new(rows)));
             }
@@ -547,4 +555,4 @@ impl RowScan {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -77,6 +77,35 @@ impl KeyIds {
         Ok(&self.ids)
     }
 
+    /// As [`KeyIds::intern_keys`], for keys that are all new and different: see [`KeyTable::append`].
+    pub(crate) fn append_keys(&mut self, keys: &[ArrayRef], row_count: usize) -> Result<()> {
+        let Table::Keys(table) = &mut self.table else { return self.intern_keys(keys, row_count).map(drop) };
+        hash_columns(keys, &mut self.hashes)?;
+        self.hashes.resize(row_count, 0);
+        Ok(table.append(keys, &self.hashes, &mut self.ids)?)
+    }
+
+    /// Must be called between [`KeyIds::append_keys`] and [`KeyIds::may_hold`].
+    pub(crate) fn index_appended(&mut self) {
+        if let Table::Keys(table) = &mut self.table {
+            table.index_appended();
+        }
+    }
+
+    /// What [`KeyIds::hash_of`] would say of keys, given as columns. They get no numbers.
+    pub(crate) fn hashes_of(&self, keys: &[ArrayRef], row_count: usize) -> Result<Vec<u64>> {
+        let hashes = |columns: &[ArrayRef]| -> Result<Vec<u64>> {
+            let mut hashes = Vec::new();
+            hash_columns(columns, &mut hashes)?;
+            hashes.resize(row_count, 0);
+            Ok(hashes)
+        };
+        let Table::Nested(nested) = &self.table else { return hashes(keys) };
+        let (outer, inner) = keys.split_at(keys.len().saturating_sub(1));
+        let pairs = hashes(outer)?.into_iter().zip(hashes(inner)?);
+        Ok(pairs.map(|(outer, inner)| nested.hash_of_parts(outer, inner)).collect())
+    }
+
     /// The number of each entry, given as the number that its key has in `keys`, and its last column.
     ///
     /// **Errors**: this is not made by [`KeyIds::within`], or `keys` is.

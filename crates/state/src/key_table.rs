@@ -53,9 +53,26 @@ struct KeyEntries {
     free: Vec<u32>,
     /// One above the greatest id that was ever given.
     id_bound: u32,
+    /// All keys were appended, and none is in the index yet.
+    is_unindexed: bool,
 }
 
 impl KeyEntries {
+    /// Gives each row of a batch the next id.
+    fn append<B: ?Sized, S: KeyStore<B>>(
+        &mut self,
+        store: &mut S,
+        batch: &B,
+        count: usize,
+        ids: &mut Vec<u32>,
+    ) {
+        assert!(count < (NO_ID - self.id_bound) as usize, "a key table holds fewer than 2^32 - 1 keys");
+        ids.extend(self.id_bound..self.id_bound + count as u32);
+        ids.iter().enumerate().for_each(|(row, id)| store.put(*id, batch, row));
+        self.id_bound += count as u32;
+        self.is_unindexed = true;
+    }
+
     #[inline]
     fn next_id(free: &mut Vec<u32>, id_bound: &mut u32) -> u32 {
         free.pop().unwrap_or_else(|| {
@@ -262,6 +279,7 @@ impl KeyTable {
     ) -> Result<(), ArrowError> {
         ids.clear();
         assert!(columns.iter().all(|column| column.len() == hashes.len()), "one hash per row");
+        self.index_appended();
         let entries = &mut self.entries;
         match &mut self.keys {
             Keys::Unit => {
@@ -285,6 +303,55 @@ impl KeyTable {
             }
         }
         Ok(())
+    }
+
+    /// As [`KeyTable::intern`], for keys that are all new and different. As long as a table gets no others,
+    /// they are only stored. They are indexed when a key is added or removed in another way, and must be
+    /// [indexed](KeyTable::index_appended) before one is looked for.
+    pub(crate) fn append(
+        &mut self,
+        columns: &[ArrayRef],
+        hashes: &[u64],
+        ids: &mut Vec<u32>,
+    ) -> Result<(), ArrowError> {
+        let (entries, count) = (&mut self.entries, hashes.len());
+        let has_others = entries.id_bound > 0 && !entries.is_unindexed;
+        ids.clear();
+        match &mut self.keys {
+            Keys::Encoded(encoded, kept) if !has_others => {
+                encoded.encode(columns)?;
+                let EncodedKeys { rows, bytes, .. } = encoded.as_mut();
+                entries.append(bytes, rows, count, ids);
+                kept.extend_from_slice(hashes);
+            }
+            Keys::Words(words) if !has_others && columns[0].null_count() == 0 => {
+                entries.append(words, &WordKeys::read(columns[0].as_ref())[..], count, ids);
+            }
+            Keys::Bytes(bytes, kept) if !has_others && columns[0].null_count() == 0 => {
+                with_byte_rows!(&columns[0], rows => entries.append(bytes, rows, count, ids));
+                kept.extend_from_slice(hashes);
+            }
+            _ => self.intern(columns, hashes, ids)?,
+        }
+        Ok(())
+    }
+
+    /// Builds the index of the keys of [`KeyTable::append`], if they have none.
+    ///
+    /// **Panics**: a key was appended twice.
+    #[inline]
+    pub(crate) fn index_appended(&mut self) {
+        if self.entries.is_unindexed {
+            self.build_index();
+        }
+    }
+
+    #[cold]
+    fn build_index(&mut self) {
+        let hashes = (0..self.entries.id_bound).map(|id| self.hash_of(id));
+        let index = SlotIndex::of_hashes(hashes, |a, b| self.compare(a, b).is_eq());
+        self.entries.index = index.expect("the rows that a checkpoint has from memory have different keys");
+        self.entries.is_unindexed = false;
     }
 
     /// As [`KeyTable::intern`], for a table of one column of whole numbers without nulls.
@@ -341,6 +408,7 @@ impl KeyTable {
     /// Finds or adds the keys `from_ids` of another table of the same types, without hashing them again.
     pub fn intern_table(&mut self, other: &KeyTable, from_ids: &[u32], ids: &mut Vec<u32>) {
         ids.clear();
+        self.index_appended();
         let entries = &mut self.entries;
         match (&mut self.keys, &other.keys) {
             (Keys::Unit, Keys::Unit) => {
@@ -472,6 +540,7 @@ impl KeyTable {
 
     /// Forgets one key. Its id will be given to another one.
     pub fn remove(&mut self, id: u32) {
+        self.index_appended();
         let hash = self.hash_of(id);
         if self.entries.null_id == Some(id) {
             self.entries.null_id = None;
@@ -507,7 +576,7 @@ impl KeyTable {
         let entries = &mut self.entries;
         entries.index.clear();
         entries.free.clear();
-        (entries.null_id, entries.id_bound) = (None, 0);
+        (entries.null_id, entries.id_bound, entries.is_unindexed) = (None, 0, false);
         match &mut self.keys {
             Keys::Unit => {}
             Keys::Words(words) => words.values.clear(),
@@ -538,7 +607,10 @@ impl KeyTable {
                 encoded.bytes.size_bytes() + encoded.rows.size() + hashes.capacity() * size_of::<u64>()
             }
         };
-        keys + self.entries.index.size_bytes() + self.entries.free.capacity() * size_of::<u32>()
+        let KeyEntries { index, free, is_unindexed, .. } = &self.entries;
+        // The index that is still to be built needs its room.
+        let index = if *is_unindexed { SlotIndex::bytes_for(self.len()) } else { index.size_bytes() };
+        keys + index + free.capacity() * size_of::<u32>()
     }
 }
 

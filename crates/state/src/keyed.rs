@@ -23,9 +23,15 @@ use weir_core::KeyGroupRange;
 
 use crate::disk_rows::{DiskRows, DroppedRows, FOREVER};
 use crate::id_set::IdSet;
-use crate::layout::{Layout, StateRows};
+use crate::key_store::WordKeys;
+use crate::layout::Layout;
+use crate::origin::Origin;
 use crate::shared::{CopiedRows, TableRows};
 use crate::{FrozenTable, KeyIds, Result, SharedMemory, StateError, StateStores};
+
+mod restore;
+
+use restore::Restore;
 
 /// Which keys a subtask owns, and where state goes that memory does not hold.
 #[derive(Clone, Debug)]
@@ -62,6 +68,13 @@ pub trait KeyedColumns: Send + Sized + 'static {
     /// Adds rows from disk or from a checkpoint, in any order. Where something is kept already, the newer of
     /// both wins.
     fn restore(&mut self, ids: &[u32], columns: &[ArrayRef]) -> Result<()>;
+
+    /// Rows of a checkpoint that were on disk go there again, and not through [`KeyedColumns::restore`].
+    /// Notes what must be known of them before they are loaded, such as their greatest version, and returns
+    /// when all of them have expired. `None` if they have to pass through memory.
+    fn adopt(&mut self, _columns: &[ArrayRef]) -> Option<i64> {
+        None
+    }
 
     /// Bytes of memory held.
     fn size_bytes(&self) -> usize;
@@ -126,6 +139,11 @@ pub trait KeyedColumns: Send + Sized + 'static {
     }
 }
 
+/// The greatest value in a column of numbers or times of 64 bits, for [`KeyedColumns::adopt`].
+pub fn greatest(column: &ArrayRef) -> i64 {
+    WordKeys::read(column.as_ref()).iter().copied().fold(i64::MIN, i64::max)
+}
+
 /// Keys in memory, and what is kept of them.
 pub struct KeyedMemory<C> {
     /// The ids of the keys.
@@ -149,8 +167,7 @@ pub struct KeyedState<C: KeyedColumns> {
     context: KeyedContext,
     /// Bytes of the memory at the end of the last call.
     memory_bytes: usize,
-    /// Rows of a checkpoint are coming, in any order.
-    is_restoring: bool,
+    restore: Restore,
     /// There may be deletions, in memory or on disk.
     has_deletions: bool,
 }
@@ -173,7 +190,7 @@ impl<C: KeyedColumns> KeyedState<C> {
             layout: Arc::new(layout),
             context,
             memory_bytes: 0,
-            is_restoring: false,
+            restore: Restore::ByOrigin,
             has_deletions: false,
         })
     }
@@ -294,7 +311,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     ///
     /// **Errors**: the store cannot read.
     pub fn load_within(&mut self, keys: (&KeyIds, &[u32]), values: &ArrayRef) -> Result<()> {
-        if self.state.is_restoring {
+        if self.state.restore != Restore::Over {
             self.end_restore()?;
         }
         self.keys.intern_within(keys, values)?;
@@ -306,7 +323,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     ///
     /// **Errors**: keys that cannot be encoded.
     pub fn load_blind(&mut self, records: &RecordBatch) -> Result<()> {
-        if self.state.is_restoring {
+        if self.state.restore != Restore::Over {
             self.end_restore()?;
         }
         self.keys.intern(records)?;
@@ -315,7 +332,8 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
 
     /// The rows of which something may be kept, in memory or on disk, by the hashes of their keys. Of the
     /// others nothing is. No key gets an id by it.
-    pub fn known_rows(&self, hashes: &[u64]) -> Vec<u32> {
+    pub fn known_rows(&mut self, hashes: &[u64]) -> Vec<u32> {
+        self.keys.index_appended();
         let (keys, disk) = (&self.keys, Some(&self.state.disk).filter(|disk| !disk.is_empty()));
         let is_known = |hash: u64| keys.may_hold(hash) || disk.is_some_and(|disk| disk.may_hold(hash));
         (0u32..).zip(hashes).filter(|(_, hash)| is_known(**hash)).map(|(row, _)| row).collect()
@@ -329,20 +347,6 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
             let ids = self.keys.ids().to_vec();
             self.before_change(&ids)?;
         }
-        Ok(())
-    }
-
-    /// All rows of the checkpoint are here: deletions had to outlive the older rows among them. With nothing
-    /// on disk they are of no use any more.
-    fn end_restore(&mut self) -> Result<()> {
-        self.state.is_restoring = false;
-        if !self.state.has_deletions || !self.state.disk.is_empty() {
-            return Ok(());
-        }
-        self.state.has_deletions = false;
-        let deleted: Vec<u32> = self.held_ids().filter(|id| self.columns.is_deleted(*id)).collect();
-        self.before_change(&deleted)?;
-        deleted.into_iter().for_each(|id| self.forget(id));
         Ok(())
     }
 
@@ -465,12 +469,16 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         } else {
             self.keep_only(&staying)
         }
-        let KeyedState { memory, disk, has_deletions, is_restoring, .. } = &mut *self.state;
+        let KeyedState { memory, disk, has_deletions, restore, .. } = &mut *self.state;
+        // Nothing is looked up yet, and older runs may still come.
+        if *restore == Restore::ByOrigin {
+            return Ok(());
+        }
         let columns = &memory.columns;
         let is_expired = |after_key: &[ArrayRef], row: usize| columns.is_expired(after_key, row);
         let is_deletion = |after_key: &[ArrayRef], row: usize| columns.is_deletion(after_key, row);
         // While rows come in any order, an older row may follow the deletion that it must not outlive.
-        let may_drop_deletions = *has_deletions && !*is_restoring;
+        let may_drop_deletions = *has_deletions && *restore == Restore::Over;
         let dropped = DroppedRows {
             is_expired: &is_expired,
             is_deletion: if may_drop_deletions { Some(&is_deletion) } else { None },
@@ -483,12 +491,18 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     ///
     /// **Errors**: rows that cannot be copied.
     pub fn freeze(&mut self) -> Result<FrozenTable> {
+        if self.state.restore == Restore::ByOrigin {
+            self.go_on(Restore::ByKey);
+        }
         let (layout, key_group_count) = (Arc::clone(&self.state.layout), self.state.context.key_group_count);
         let copy = move |memory: &KeyedMemory<C>, ids: &[u32]| -> Result<CopiedRows> {
             let ids: Vec<u32> = ids.iter().copied().filter(|id| memory.has_own_row(*id)).collect();
             let (key_groups, keys) = memory.keys.keys(&ids, key_group_count)?;
             let (columns, layout) = (memory.columns.copy(&ids)?, Arc::clone(&layout));
-            Ok(Box::new(move || layout.keyed_batch(key_groups, keys.into_iter().chain(columns()?).collect())))
+            Ok(Box::new(move || {
+                Origin::Memory
+                    .mark(layout.keyed_batch(key_groups, keys.into_iter().chain(columns()?).collect())?)
+            }))
         };
         let mut table = self.freeze_rows(&Arc::clone(&self.state.layout), copy)?;
         table.pieces.splice(0..0, self.state.disk.frozen());
@@ -509,22 +523,6 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         let (bound, rows) =
             (self.keys.id_bound(), TableRows { size_of: Box::new(size_of), copy: Box::new(copy) });
         Ok(FrozenTable { pieces: self.state.memory.freeze(bound, rows)?, ..layout.table(Vec::new()).into() })
-    }
-
-    /// Adds rows of the table of a checkpoint, in any order.
-    ///
-    /// **Errors**: the store cannot read.
-    pub fn restore(&mut self, rows: &StateRows) -> Result<()> {
-        let (keys, after_key) = rows.columns.split_at(self.keys.columns().len());
-        self.keys.intern_keys(keys, rows.row_count)?;
-        self.state.is_restoring = true;
-        self.admit()?;
-        self.load_from_disk()?;
-        let KeyedMemory { keys, columns, .. } = &mut *self.state.memory;
-        columns.restore(keys.ids(), after_key)?;
-        self.state.has_deletions |= keys.ids().iter().any(|id| columns.is_deleted(*id));
-        self.drop_unused_keys();
-        Ok(())
     }
 }
 

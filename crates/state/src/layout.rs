@@ -17,6 +17,7 @@ use weir_core::KeyGroup;
 use weir_core::key_hash::hash_columns;
 use weir_core::widening::is_widening;
 
+use crate::origin::Origin;
 use crate::state_table::KEY_GROUP_COLUMN;
 use crate::{Result, StateError, StateScope, StateTable};
 
@@ -166,7 +167,9 @@ impl Layout {
         };
         let columns = self.columns.iter().map(read).collect::<Result<_>>()?;
         let had_ignored = found.fields().iter().any(|field| is_ignored(field.name()));
-        Ok(StateRows { columns, row_count: batch.num_rows(), had_ignored })
+        // Changed keys may have other hashes, and other changed columns another meaning.
+        let origin = Origin::of(found).filter(|_| found.fields() == self.schema.fields());
+        Ok(StateRows { columns, row_count: batch.num_rows(), had_ignored, origin })
     }
 
     fn convert(&self, column: &Column, found: &ArrayRef) -> Result<ArrayRef> {
@@ -192,6 +195,8 @@ pub struct StateRows {
     pub row_count: usize,
     /// Whether they had a column that was ignored.
     pub had_ignored: bool,
+    /// Where they were at the barrier, if that is known and the table has not changed.
+    pub(crate) origin: Option<Origin>,
 }
 
 /// A keyed table of whole rows of an input, with some columns of the operator first.

@@ -168,7 +168,11 @@ impl NestedKeys {
     /// in checkpoints are placed by it.
     pub(crate) fn hash_of(&self, id: u32) -> u64 {
         let (outer, inner) = self.parts(id);
-        let (outer, inner) = (self.outer.table.hash_of(outer), self.inner.table.hash_of(inner));
+        self.hash_of_parts(self.outer.table.hash_of(outer), self.inner.table.hash_of(inner))
+    }
+
+    /// The same from the hashes of an outer key and of a value.
+    pub(crate) fn hash_of_parts(&self, outer: u64, inner: u64) -> u64 {
         // Group g begins at g * 2^64 / count, which is at most `count` above g * width.
         let count = u64::from(self.key_group_count);
         let width = u64::MAX / count;

@@ -10,6 +10,8 @@
 
 /// Slots of the smallest index that is not empty: 64 slots are four cache lines.
 const SLOTS_MIN: usize = 64;
+/// So many slots stay in the cache of a core.
+const REGION_SLOTS: usize = if cfg!(test) { 16 } else { 64 * 1024 };
 
 /// An index of ids by hash. Ids are dense and below `u32::MAX`. The caller decides whether keys are equal.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +32,10 @@ fn word(hash: u64, id: u32) -> u64 {
 #[inline]
 fn id_of(slot: u64) -> u32 {
     (slot as u32).wrapping_sub(1)
+}
+
+fn slots_for(count: usize) -> usize {
+    (count * 10 / 7 + 1).next_power_of_two().max(SLOTS_MIN)
 }
 
 impl SlotIndex {
@@ -60,8 +66,57 @@ impl SlotIndex {
     pub fn reserve(&mut self, additional: usize) {
         let needed = self.len + additional;
         if needed * 10 > self.slots.len() * 7 {
-            self.grow((needed * 10 / 7 + 1).next_power_of_two().max(SLOTS_MIN));
+            self.grow(slots_for(needed));
         }
+    }
+
+    /// Bytes of an index of so many entries.
+    pub(crate) fn bytes_for(count: usize) -> usize {
+        slots_for(count) * size_of::<u64>()
+    }
+
+    /// The index of the ids from 0 on, with these hashes. `None` if two of them are equal.
+    ///
+    /// One by one, each entry would wait for a cache line. So they are first put at the start of the region
+    /// of their homes, which writes few places of memory in order, and then spread region by region.
+    pub(crate) fn of_hashes(
+        hashes: impl ExactSizeIterator<Item = u64>,
+        are_equal: impl Fn(u32, u32) -> bool,
+    ) -> Option<Self> {
+        let mut index = SlotIndex { len: hashes.len(), ..SlotIndex::default() };
+        index.grow(slots_for(index.len));
+        let (shift, size) = (index.shift, REGION_SLOTS.min(index.slots.len()));
+        let home = |slot: u64| ((slot >> 32) as u32 >> shift) as usize;
+        let is_same = |a: u64, b: u64| a >> 32 == b >> 32 && are_equal(id_of(a), id_of(b));
+        // `left` are those that their region has no room for.
+        let (mut counts, mut left) = (vec![0; index.slots.len() / size], Vec::new());
+        for slot in (0..).zip(hashes).map(|(id, hash)| word(hash, id)) {
+            let region = home(slot) >> size.ilog2();
+            if counts[region] < size {
+                index.slots[region * size + counts[region]] = slot;
+                counts[region] += 1;
+            } else {
+                left.push(slot);
+            }
+        }
+        let mut own = Vec::with_capacity(size);
+        for (region, count) in index.slots.chunks_mut(size).zip(counts) {
+            own.extend(region[..count].iter_mut().map(std::mem::take));
+            for slot in own.drain(..) {
+                let mut from_home = region[home(slot) & (size - 1)..].iter_mut();
+                match from_home.find(|other| **other == 0 || is_same(**other, slot)) {
+                    Some(free) if *free == 0 => *free = slot,
+                    Some(_) => return None,
+                    None => left.push(slot),
+                }
+            }
+        }
+        index.len -= left.len();
+        let is_new = |slot: u64| {
+            let id = id_of(slot);
+            index.find_or_insert(slot >> 32, |other| are_equal(other, id), || id) == id
+        };
+        left.into_iter().all(is_new).then_some(index)
     }
 
     /// Grows in place, so that a large index is never in memory twice. From the last slot on, each entry
@@ -226,6 +281,28 @@ mod tests {
     use std::collections::BTreeMap;
 
     proptest! {
+        /// Also where hashes have few bits, so that regions overflow and runs wrap around the end.
+        #[test]
+        fn index_that_is_built_at_once_finds_all_and_notices_a_key_twice(
+            count in 1u64..200, bits in 1u32..33, high in any::<u32>(), twice in any::<prop::sample::Index>(),
+        ) {
+            let hash = |key: &u64| (weir_core::key_hash::mix(*key) << (32 - bits)) ^ u64::from(high);
+            let build = |keys: &[u64]| {
+                SlotIndex::of_hashes(keys.iter().map(hash), |a, b| keys[a as usize] == keys[b as usize])
+            };
+            let mut keys: Vec<u64> = (0..count).collect();
+            let mut index = build(&keys).expect("the keys differ");
+            prop_assert_eq!(index.len(), keys.len());
+            prop_assert_eq!(index.size_bytes(), SlotIndex::bytes_for(keys.len()));
+            for key in &keys {
+                prop_assert_eq!(index.find(hash(key), |id| u64::from(id) == *key), Some(*key as u32));
+                prop_assert!(index.remove(hash(key), *key as u32));
+            }
+            prop_assert_eq!(index.ids().count(), 0);
+            keys.push(*twice.get(&keys));
+            prop_assert!(build(&keys).is_none());
+        }
+
         /// Few keys and hashes with few bits: long runs that wrap around the end, and many removals.
         #[test]
         fn index_agrees_with_a_map(

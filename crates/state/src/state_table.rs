@@ -30,7 +30,8 @@ pub struct StateTable {
     pub version: u32,
     /// Which subtask gets which rows.
     pub scope: StateScope,
-    /// The rows, in no order. All batches have one schema.
+    /// The rows, in no order. All batches have the same columns. The metadata of their schemas may differ,
+    /// and holds for the rows of that batch only.
     pub batches: Vec<RecordBatch>,
 }
 

@@ -105,21 +105,31 @@ impl RestoreCheck<'_> {
         let mut old = Subtasks::new(self, before, Duration::ZERO);
         old.stress = [Stress::None, Stress::Spilling, Stress::SlowCheckpoints][position % 3];
         let mut input_watermark = EventTime::MIN;
-        for (event, expected) in events[..position].iter().zip(uninterrupted) {
+        for (at, (event, expected)) in events[..position].iter().zip(uninterrupted).enumerate() {
             if let Event::Watermark(watermark) = event {
                 input_watermark = *watermark;
             }
             let found = old.feed(event);
-            old.apply_stress();
+            // Some checkpoints have newer rows in memory than on disk.
+            if old.stress != Stress::Spilling || at + position % 4 / 2 < position {
+                old.apply_stress();
+            }
             found.compare(
                 expected,
                 before == 1,
                 &format!("without restore at parallelism {before}, after {}", name(event)),
             );
         }
-        let mut new = old.restore(after, input_watermark);
+        let mut new = old.restore(after, input_watermark, Origins::Kept);
         new.stress = [Stress::SlowCheckpoints, Stress::None, Stress::Spilling][position % 3];
-        for (event, expected) in events.iter().zip(uninterrupted).skip(position) {
+        for (at, (event, expected)) in events.iter().zip(uninterrupted).enumerate().skip(position) {
+            // Rows that went straight back to disk must lose against newer ones when they are compared.
+            if new.had_runs && at == position + 2 {
+                new = new.restore(after, input_watermark, Origins::Dropped);
+            }
+            if let Event::Watermark(watermark) = event {
+                input_watermark = *watermark;
+            }
             let found = new.feed(event);
             new.apply_stress();
             let here = format!(
@@ -129,6 +139,14 @@ impl RestoreCheck<'_> {
             found.compare(expected, before == 1 && after == 1, &here);
         }
     }
+}
+
+/// Whether the rows of a checkpoint say where they were: in memory, or in which run on disk.
+#[derive(Clone, Copy, PartialEq)]
+enum Origins {
+    Kept,
+    /// As in a checkpoint of an earlier version.
+    Dropped,
 }
 
 /// The output after one event.
@@ -190,6 +208,8 @@ const SLOW_EVENTS: usize = 2;
 /// The subtasks of one operator.
 struct Subtasks<'a> {
     stress: Stress,
+    /// They were restored with rows from runs on disk.
+    had_runs: bool,
     /// The rows of each piece of state, by subtask, table and number.
     numbered: BTreeMap<(usize, String, u64), Vec<String>>,
     slow_checkpoints: Vec<SlowCheckpoint>,
@@ -221,6 +241,7 @@ impl<'a> Subtasks<'a> {
         };
         Subtasks {
             stress: Stress::None,
+            had_runs: false,
             numbered: BTreeMap::new(),
             slow_checkpoints: Vec::new(),
             stressed_events: 0,
@@ -354,7 +375,7 @@ impl<'a> Subtasks<'a> {
     }
 
     /// Takes a checkpoint and restores new subtasks from it.
-    fn restore(mut self, parallelism: u32, input_watermark: EventTime) -> Subtasks<'a> {
+    fn restore(mut self, parallelism: u32, input_watermark: EventTime, origins: Origins) -> Subtasks<'a> {
         let count = self.check.context.key_group_count;
         let old_parallelism = self.runners.len() as u32;
         let mut stored = Vec::new();
@@ -363,8 +384,11 @@ impl<'a> Subtasks<'a> {
             let given = runner.snapshot();
             let names: BTreeSet<&str> = given.iter().map(|table| table.name.as_str()).collect();
             assert_eq!(names.len(), given.len(), "two tables have the same name");
-            for table in given {
+            for mut table in given {
                 check_table(&table, owned);
+                if origins == Origins::Dropped {
+                    table.batches.iter_mut().for_each(|rows| _ = rows.schema_metadata_mut().remove("origin"));
+                }
                 stored.push(table);
             }
         }
@@ -374,6 +398,9 @@ impl<'a> Subtasks<'a> {
             "a barrier may only emit buffered rows: {flushed:?}"
         );
         let mut new = Subtasks::new(self.check, parallelism, self.elapsed);
+        let is_run =
+            |rows: &RecordBatch| rows.schema_ref().metadata().values().any(|of| of.starts_with("run"));
+        new.had_runs = stored.iter().flat_map(|table| &table.batches).any(is_run);
         for (subtask, runner) in new.runners.iter_mut().enumerate() {
             let owned = KeyGroupRange::of_subtask(subtask as u32, parallelism, count);
             for part in restore_calls(&stored, owned) {
@@ -481,7 +508,8 @@ fn check_table(table: &StateTable, owned: KeyGroupRange) {
         "table '{name}' has characters in its name that a path must not have"
     );
     for batch in &table.batches {
-        assert_eq!(batch.schema_ref(), table.batches[0].schema_ref(), "table '{name}' has one schema");
+        let (fields, first) = (batch.schema_ref().fields(), table.batches[0].schema_ref().fields());
+        assert_eq!(fields, first, "the batches of table '{name}' have the same columns");
         if table.scope == StateScope::Keyed {
             assert_eq!(batch.schema_ref().field(0).name(), KEY_GROUP_COLUMN, "table '{name}'");
             let groups = batch.column(0).as_primitive::<UInt32Type>();
@@ -516,13 +544,18 @@ pub fn restore_calls(stored: &[StateTable], owned: KeyGroupRange) -> Vec<Vec<Sta
     (0..calls.max().unwrap_or(0).max(1)).map(part).collect()
 }
 
-/// The rows that a new subtask gets of one table.
+/// The rows that a new subtask gets of one table. As in sections, rows keep the metadata of their batch.
 fn own_rows(pieces: &[StateTable], owned: KeyGroupRange) -> StateTable {
     let batches: Vec<&RecordBatch> = pieces.iter().flat_map(|piece| &piece.batches).collect();
-    let Some(first) = batches.first() else { return pieces[0].clone() };
+    let alike = batches.chunk_by(|a, b| a.schema_ref().metadata() == b.schema_ref().metadata());
+    let batches = alike.flat_map(|batches| own_batches(batches, pieces[0].scope, owned)).collect();
+    StateTable { batches, ..pieces[0].clone() }
+}
+
+fn own_batches(batches: &[&RecordBatch], scope: StateScope, owned: KeyGroupRange) -> Vec<RecordBatch> {
     let mut all =
-        concat_batches(first.schema_ref(), batches.iter().copied()).expect("the schemas are the same");
-    if pieces[0].scope == StateScope::Keyed {
+        concat_batches(batches[0].schema_ref(), batches.iter().copied()).expect("the schemas are the same");
+    if scope == StateScope::Keyed {
         let groups = all.column(0).as_primitive::<UInt32Type>().values();
         let mut rows: Vec<u32> = (0..all.num_rows() as u32).collect();
         rows.retain(|row| (owned.start..owned.end).contains(&groups[*row as usize]));
@@ -530,6 +563,5 @@ fn own_rows(pieces: &[StateTable], owned: KeyGroupRange) -> StateTable {
         all = take_record_batch(&all, &UInt32Array::from(rows)).expect("the rows are there");
     }
     let starts = (0..all.num_rows()).step_by(BATCH_ROWS);
-    let batches = starts.map(|start| all.slice(start, BATCH_ROWS.min(all.num_rows() - start))).collect();
-    StateTable { batches, ..pieces[0].clone() }
+    starts.map(|start| all.slice(start, BATCH_ROWS.min(all.num_rows() - start))).collect()
 }

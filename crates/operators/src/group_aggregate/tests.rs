@@ -208,6 +208,24 @@ fn only_times_may_change_with_a_savepoint() {
     );
 }
 
+/// The second restore compares rows by their versions, because their columns have changed.
+#[test]
+fn versions_go_on_from_those_of_groups_that_went_straight_back_to_disk() {
+    let settings = format!("{SUMS}, flush_interval: 0 s");
+    let [same, changed] =
+        ["", ", state_ttl: 1 h"].map(|ttl| operator(APPENDING, &format!("{settings}{ttl}")));
+    let mut running = runner(&same, 100);
+    running.run("rows a 1 1\nrows a 2 1\nrows a 3 1");
+    running.operator().spill().expect("the store is there");
+    for (planned, result) in [(&same, "main +U a 10 4\n"), (&changed, "main +U a 14 4\n")] {
+        let tables = running.snapshot();
+        running = runner(planned, 100);
+        running.restore(tables, weir_core::EventTime(0)).expect("the state fits");
+        let found = running.run("rows a 4 1");
+        assert!(found.contains(result), "{found}");
+    }
+}
+
 #[test]
 fn time_to_live_may_come_and_go_with_a_savepoint() {
     let (forever, forgetting) =

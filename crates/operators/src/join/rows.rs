@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use arrow_array::{ArrayRef, BinaryArray, Int64Array};
+use arrow_array::{Array, ArrayRef, BinaryArray, Int64Array};
 use arrow_buffer::OffsetBuffer;
 use weir_graph::join::{LEFT, RIGHT};
 use weir_operator_api::OperatorError;
 use weir_state::disk_rows::FOREVER;
-use weir_state::keyed::CopiedColumns;
+use weir_state::keyed::{CopiedColumns, greatest};
 use weir_state::{ByteColumn, KeyedColumns, SortedLists, StateError};
 
 use super::timers::TimerRuns;
@@ -59,6 +59,18 @@ pub(super) enum Due {
     After(i64),
     /// At its time, when it replaces a row or has a count: the only version of a key stays for ever.
     AsVersion,
+}
+
+impl Due {
+    /// The time for a row; `has_others` tells whether its key has rows on its side already.
+    #[inline]
+    fn of(self, entry: Entry, has_others: impl FnOnce() -> bool) -> i64 {
+        match self {
+            Due::After(lifetime) => entry.time.saturating_add(lifetime),
+            Due::AsVersion if entry.count > 0 || has_others() => entry.time,
+            Due::AsVersion | Due::Never => NEVER,
+        }
+    }
 }
 
 /// Says which rows of one side have expired, by their times.
@@ -226,11 +238,7 @@ impl JoinRows {
     #[inline]
     pub(super) fn insert(&mut self, side: usize, key: u32, entry: Entry, row: &[u8]) -> u32 {
         let Side { entries, bytes, order, due } = &mut self.sides[side];
-        let due = match *due {
-            Due::After(lifetime) => entry.time.saturating_add(lifetime),
-            Due::AsVersion if entry.count > 0 || !entries.is_empty(key) => entry.time,
-            Due::AsVersion | Due::Never => NEVER,
-        };
+        let due = due.of(entry, || !entries.is_empty(key));
         let id = match order {
             Order::Arrival => entries.append(key, entry, |_, _| true),
             Order::Time => entries.append(key, entry, |_, other| other.time <= entry.time),
@@ -311,6 +319,24 @@ impl JoinRows {
         unparked.map(|(key, facts)| (facts.due, key)).collect()
     }
 
+    /// The timers that rows of the table set when they are loaded, each with the number of its row.
+    pub(super) fn timers_of(&self, sides: &[ArrayRef]) -> Vec<(i64, u32)> {
+        if self.silent_expiry.is_some() || self.sides.iter().all(|side| matches!(side.due, Due::Never)) {
+            return Vec::new();
+        }
+        let sides = [LEFT, RIGHT].map(|side| (self.sides[side].due, sides[side].as_binary::<i32>()));
+        let due_of = |row: usize| {
+            let times = sides.iter().flat_map(|(due, rows)| {
+                read_entries(rows.value(row))
+                    .enumerate()
+                    .map(move |(at, (entry, _))| due.of(entry, || at > 0))
+            });
+            times.fold(NEVER, i64::min)
+        };
+        let rows = 0..sides[LEFT].1.len();
+        rows.map(|row| (due_of(row), row as u32)).filter(|(due, _)| *due < NEVER).collect()
+    }
+
     /// The parked timers of these keys have fired.
     pub(super) fn unpark(&mut self, keys: &[u32]) {
         keys.iter().for_each(|key| self.keys[*key as usize].parked_due = NEVER);
@@ -381,6 +407,19 @@ impl KeyedColumns for JoinRows {
             facts.parked_due = if self.is_restoring { NEVER } else { facts.due };
         }
         Ok(())
+    }
+
+    /// Their timers are parked by the store.
+    fn adopt(&mut self, columns: &[ArrayRef]) -> Option<i64> {
+        self.version = self.version.max(greatest(&columns[0]));
+        if self.silent_expiry.is_none() {
+            return Some(FOREVER);
+        }
+        let ends = self.sides.iter().zip(&columns[1..]).flat_map(|(side, rows)| {
+            let entries = rows.as_binary::<i32>().iter().flatten().flat_map(read_entries);
+            entries.map(move |(entry, _)| side.end_of(&entry))
+        });
+        Some(ends.fold(i64::MIN, i64::max))
     }
 
     fn size_bytes(&self) -> usize {

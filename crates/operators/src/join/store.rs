@@ -13,9 +13,12 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use arrow_array::{ArrayRef, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions, new_null_array};
+use arrow_array::{
+    ArrayRef, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array, new_null_array,
+};
 use arrow_buffer::OffsetBuffer;
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
+use arrow_select::take::take_arrays;
 use weir_graph::join::{Join, LEFT, RIGHT, SIDES};
 use weir_operator_api::{OperatorContext, Result};
 use weir_state::keyed::KeyedAccess;
@@ -46,6 +49,13 @@ struct ParkedTimers {
     keys: RecordBatch,
     /// What the group took when it was parked. Its arrays are freed as a whole.
     bytes: usize,
+}
+
+impl ParkedTimers {
+    fn new(times: Vec<i64>, keys: RecordBatch) -> Self {
+        let bytes = keys.get_array_memory_size() + size_of_val(times.as_slice());
+        ParkedTimers { times: times.into(), keys, bytes }
+    }
 }
 
 /// How the rows of one side are packed.
@@ -112,7 +122,7 @@ impl JoinStore {
     /// The rows whose keys, given by their hashes, may have rows of a side here.
     pub(super) fn rows_that_may_meet(&mut self, side: usize, hashes: &[u64]) -> Vec<u32> {
         let is_all_in_memory = self.state.disk().is_empty();
-        let state = self.state.open();
+        let mut state = self.state.open();
         if is_all_in_memory && state.columns.sides[side].entries.len() == 0 {
             return Vec::new();
         }
@@ -190,8 +200,7 @@ impl JoinStore {
         for timers in steps(&timers, step, |(_, key)| state.keys.bytes_of(*key)) {
             let (times, ids): (Vec<i64>, Vec<u32>) = timers.iter().copied().unzip();
             let keys = batch(&self.key_schema, state.keys.columns_of(&ids)?, ids.len())?;
-            let bytes = keys.get_array_memory_size() + size_of_val(times.as_slice());
-            groups.push(ParkedTimers { times: times.into(), keys, bytes });
+            groups.push(ParkedTimers::new(times, keys));
         }
         drop(timers);
         let written = state.spill_all();
@@ -232,10 +241,27 @@ impl JoinStore {
             }
             let mut state = self.state.open();
             state.columns.is_restoring = true;
-            state.restore(&rows)?;
+            if !state.adopt(&rows)? {
+                state.restore(&rows)?;
+                continue;
+            }
+            let timers = state.columns.timers_of(&rows.columns[first..]);
+            drop(state);
+            self.park_restored(timers, &rows.columns[..self.key_schema.fields().len()])?;
         }
         restored.finish()?;
         Ok(times)
+    }
+
+    /// Parks the timers of restored rows that went straight to disk. Those of outdated rows only read a key.
+    fn park_restored(&mut self, mut timers: Vec<(i64, u32)>, keys: &[ArrayRef]) -> Result<()> {
+        timers.sort_unstable();
+        for timers in timers.chunks(self.sizes.forgotten_at_once) {
+            let (times, rows): (Vec<i64>, Vec<u32>) = timers.iter().copied().unzip();
+            let keys = take_arrays(keys, &UInt32Array::from(rows), None)?;
+            self.park(ParkedTimers::new(times, batch(&self.key_schema, keys, timers.len())?));
+        }
+        Ok(())
     }
 
     pub(super) fn size_bytes(&self) -> usize {

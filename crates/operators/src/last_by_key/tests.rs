@@ -182,13 +182,18 @@ fn keys_on_disk_cost_next_to_no_memory_and_come_back() {
         let is_newest_last = order_by.first() != Some(&"v");
         assert_eq!(rows.iter().all(|rows| *rows == 500), is_newest_last, "{order_by:?}: {rows:?}");
         assert!(sizes[59] < sizes[19] * 3 / 2, "{sizes:?}");
-        let tables = runner.snapshot();
+        let mut tables = runner.snapshot();
         assert!(tables[0].num_rows() <= 2 * 5250, "{} rows of 5250 keys", tables[0].num_rows());
+        let mut restored = self::runner(order_by);
+        restored.restore(tables.clone(), EventTime::MIN).expect("the state fits");
+        assert_eq!(restored.snapshot()[0].num_rows(), tables[0].num_rows(), "they go back as they were");
+        // Rows that do not say where they were are compared.
+        tables[0].batches.iter_mut().for_each(|rows| rows.schema_metadata_mut().clear());
+        let mut turned = tables.clone();
         let mut restored = self::runner(order_by);
         restored.restore(tables, EventTime::MIN).expect("the state fits");
         assert_eq!(restored.snapshot()[0].num_rows(), 5250);
         // The rows of a checkpoint come in any order.
-        let mut turned = runner.snapshot();
         turned[0].batches.reverse();
         let mut restored_turned = self::runner(order_by);
         restored_turned.restore(turned, EventTime::MIN).expect("the state fits");

@@ -14,7 +14,7 @@ use arrow_schema::{DataType, Field};
 use weir_core::{Batch, EventTime};
 use weir_graph::pattern::Variables;
 use weir_operator_api::{OperatorContext, OperatorError, Progress, Result};
-use weir_state::keyed::CopiedColumns;
+use weir_state::keyed::{CopiedColumns, greatest};
 use weir_state::layout::{Column, Layout, RestoredTables};
 use weir_state::{Expiry, FrozenTable, KeyIds, KeyedColumns, KeyedMemory, KeyedState};
 
@@ -267,6 +267,11 @@ impl KeyedColumns for ByKey {
             }
         }
         Ok(())
+    }
+
+    fn adopt(&mut self, columns: &[ArrayRef]) -> Option<i64> {
+        self.last_version = self.last_version.max(greatest(&columns[VERSION]));
+        Some(greatest(&columns[EXPIRES]))
     }
 
     fn size_bytes(&self) -> usize {

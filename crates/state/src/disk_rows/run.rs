@@ -1,6 +1,6 @@
 //! A run: rows on disk that never change, sorted by the hashes of their keys. The rows are in pages of a file
 //! of the state store. Memory holds where each page begins, and a filter of the keys. `disk_rows` writes,
-//! searches and merges runs.
+//! searches and merges runs. Only a run that is being restored grows.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -36,8 +36,37 @@ pub(super) struct Pages {
     offsets: Vec<u64>,
     filter: KeyFilter,
     row_count: usize,
+    /// The hash of the last row.
+    last: u64,
     /// When all rows have expired.
     end: i64,
+}
+
+impl Pages {
+    fn new(rows_max: usize, end: i64) -> Self {
+        let filter = KeyFilter::for_keys(rows_max);
+        Pages { firsts: Vec::new(), offsets: Vec::new(), filter, row_count: 0, last: 0, end }
+    }
+
+    /// Whether a row with this hash begins a new page. Rows with the same hash are on one page, so that a
+    /// look-up reads one page.
+    #[inline]
+    fn is_full(&self, page: &PageWriter, hash: u64) -> bool {
+        page.size() >= PAGE_BYTES && hash != self.last
+    }
+
+    #[inline]
+    fn note(&mut self, hash: u64) {
+        self.last = hash;
+        self.row_count += 1;
+        self.filter.insert(hash);
+    }
+
+    fn shrink(&mut self) {
+        self.firsts.shrink_to_fit();
+        self.offsets.shrink_to_fit();
+        self.filter.shrink(self.row_count);
+    }
 }
 
 /// Writes a file of runs.
@@ -83,15 +112,12 @@ impl FileWriter {
 pub(super) struct RunBuilder {
     pages: Pages,
     page: PageWriter,
-    last: u64,
 }
 
 impl RunBuilder {
     /// Begins a run of at most `rows_max` rows, which have all expired at `end`.
     pub(super) fn new(rows_max: usize, end: i64) -> Self {
-        let filter = KeyFilter::for_keys(rows_max);
-        let pages = Pages { firsts: Vec::new(), offsets: Vec::new(), filter, row_count: 0, end };
-        RunBuilder { pages, page: PageWriter::default(), last: 0 }
+        RunBuilder { pages: Pages::new(rows_max, end), page: PageWriter::default() }
     }
 
     /// Adds a row. Its hash must not be less than that of the row before.
@@ -99,13 +125,10 @@ impl RunBuilder {
     /// **Errors**: the store cannot write.
     #[inline]
     pub(super) fn push(&mut self, row: PageRow<'_>, file: &mut FileWriter) -> Result<()> {
-        // Rows with the same hash are on one page, so that a look-up reads one page.
-        if self.page.size() >= PAGE_BYTES && row.hash != self.last {
+        if self.pages.is_full(&self.page, row.hash) {
             self.close_page(file)?;
         }
-        self.last = row.hash;
-        self.pages.row_count += 1;
-        self.pages.filter.insert(row.hash);
+        self.pages.note(row.hash);
         self.page.push(row);
         Ok(())
     }
@@ -125,9 +148,7 @@ impl RunBuilder {
         }
         self.close_page(file)?;
         self.pages.offsets.push(file.at);
-        self.pages.firsts.shrink_to_fit();
-        self.pages.offsets.shrink_to_fit();
-        self.pages.filter.shrink(self.pages.row_count);
+        self.pages.shrink();
         Ok(Some(self.pages))
     }
 }
@@ -136,6 +157,51 @@ impl KeyRun {
     /// A run that was written to this file.
     pub(super) fn new(file: &Arc<dyn StateFile>, pages: Pages) -> Self {
         KeyRun { file: Arc::clone(file), pages }
+    }
+
+    /// A run in a file of its own, for about `rows_max` rows that [`KeyRun::extend`] adds.
+    ///
+    /// **Errors**: the store cannot write.
+    pub(super) fn empty(stores: &StateStores, rows_max: usize) -> Result<Self> {
+        let pages = Pages { offsets: vec![0], ..Pages::new(rows_max, i64::MIN) };
+        Ok(KeyRun { file: Arc::from(stores.file()?), pages })
+    }
+
+    /// Adds sorted rows, whose hashes are greater than all before and which have all expired at `end`.
+    ///
+    /// **Errors**: the store cannot write. The run has some of the rows then, and must not be extended again.
+    pub(super) fn extend<'r>(&mut self, rows: impl Iterator<Item = PageRow<'r>>, end: i64) -> Result<()> {
+        let file = Arc::get_mut(&mut self.file).expect("a run that grows has a file of its own");
+        let (pages, mut page, mut rows) = (&mut self.pages, PageWriter::default(), rows.peekable());
+        let (mut bytes, mut firsts, mut ends) = (Vec::new(), Vec::new(), Vec::new());
+        pages.end = pages.end.max(end);
+        while rows.peek().is_some() {
+            let at = pages.offsets[pages.firsts.len()];
+            while bytes.len() < WRITE_BYTES && rows.peek().is_some() {
+                while let Some(row) = rows.next_if(|row| !pages.is_full(&page, row.hash)) {
+                    pages.note(row.hash);
+                    page.push(row);
+                }
+                firsts.extend(page.first());
+                page.finish(&mut bytes);
+                ends.push(at + bytes.len() as u64);
+            }
+            // Only pages that are written are known.
+            file.append(&bytes)?;
+            bytes.clear();
+            pages.firsts.append(&mut firsts);
+            pages.offsets.append(&mut ends);
+        }
+        Ok(())
+    }
+
+    /// Gives back the memory for rows that have not come.
+    pub(super) fn shrink(&mut self) {
+        self.pages.shrink();
+    }
+
+    pub(super) fn last_hash(&self) -> u64 {
+        self.pages.last
     }
 
     pub(super) fn row_count(&self) -> usize {

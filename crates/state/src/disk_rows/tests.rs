@@ -143,7 +143,7 @@ proptest! {
                 .shards
                 .iter()
                 .flat_map(|shard| &shard.runs)
-                .filter(|run| run.first_piece >= next)
+                .filter(|run| run.first_piece >= Some(next))
                 .map(|run| run.run.row_count())
                 .sum();
             prop_assert!(merged <= MERGED_PER_ROW * 30 + 1000, "{} rows at once", merged);
@@ -233,21 +233,27 @@ impl crate::store::StateFile for LimitedFile {
     }
 }
 
+/// A store with steps of these sizes, and the switch that makes it full.
+pub(crate) fn limited_stores(sizes: StepSizes) -> (StateStores, Arc<std::sync::atomic::AtomicBool>) {
+    let limited = Arc::new(Limited { store: Default::default(), is_full: Arc::new(false.into()) });
+    let is_full = Arc::clone(&limited.is_full);
+    (StateStores::of_sizes(move || Ok(limited.clone()), sizes), is_full)
+}
+
 #[test]
 fn what_cannot_be_written_stays_as_it_was() {
     use std::sync::atomic::Ordering::Relaxed;
-    let limited = Arc::new(Limited { store: Default::default(), is_full: Arc::new(false.into()) });
-    let shared = limited.clone();
-    let mut table = Table::new(&StateStores::of_sizes(move || Ok(shared.clone()), StepSizes::TINY));
+    let (stores, is_full) = limited_stores(StepSizes::TINY);
+    let mut table = Table::new(&stores);
     let rows =
         |keys: std::ops::Range<i64>, value: i64| keys.map(|key| (key, value)).collect::<BTreeMap<_, _>>();
     table.put(&rows(0..20, 1)).expect("there is room");
     let before = table.frozen();
-    limited.is_full.store(true, Relaxed);
+    is_full.store(true, Relaxed);
     table.find(&(10..20).collect());
     table.put(&rows(10..30, 2)).expect_err("there is no room");
     assert_eq!(table.frozen(), before);
-    limited.is_full.store(false, Relaxed);
+    is_full.store(false, Relaxed);
     table.put(&rows(10..30, 3)).expect("there is room again");
     table.compact(0);
     assert_eq!(table.frozen(), rows(0..10, 1).into_iter().chain(rows(10..30, 3)).collect());

@@ -76,6 +76,30 @@ fn key() -> impl Strategy<Value = Key> {
 }
 
 proptest! {
+    /// Also when a null key, or another way to add keys, makes the table index them earlier.
+    #[test]
+    fn appended_keys_are_found(
+        shape in shape(), keys in prop::collection::vec(key(), 1..60), step in 1usize..9,
+    ) {
+        let keys: BTreeMap<Key, Key> = keys.into_iter().map(|key| (seen(shape, &key), key)).collect();
+        let keys: Vec<Key> = keys.into_values().rev().collect();
+        let types: Vec<DataType> =
+            columns(shape, &[]).iter().map(|column| column.data_type().clone()).collect();
+        let (mut table, mut all) = (KeyTable::new(&types).expect("types are keys"), Vec::new());
+        for keys in keys.chunks(step) {
+            let (keys, mut hashes, mut ids) = (columns(shape, keys), Vec::new(), Vec::new());
+            hash_columns(&keys, &mut hashes).expect("columns are keys");
+            table.append(&keys, &hashes, &mut ids).expect("columns have the table's types");
+            prop_assert_eq!(table.map_hashes(&ids, |hash| hash), hashes);
+            all.extend(ids);
+        }
+        let bytes = table.size_bytes();
+        table.index_appended();
+        prop_assert_eq!(table.size_bytes(), bytes, "the index counts before it is built");
+        prop_assert_eq!(intern(&mut table, &columns(shape, &keys)), all);
+        prop_assert_eq!(table.len(), keys.len());
+    }
+
     #[test]
     fn table_agrees_with_a_map(
         shape in shape(),

@@ -2,15 +2,18 @@
 //! that are read late, and restores.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Int64Array, RecordBatch};
-use arrow_schema::DataType;
+use arrow_schema::{DataType, Schema};
 use proptest::prelude::*;
 use weir_core::KeyGroupRange;
 
 use super::*;
+use crate::StepSizes;
+use crate::disk_rows::tests::limited_stores;
 use crate::layout::{Column, RestoredTables};
 
 /// How often a key came. The fifth time is final.
@@ -20,6 +23,8 @@ struct Counts {
     /// The batch of the newest change; 0 for unknown keys. A known key without a count was deleted.
     versions: Vec<i64>,
     newest: i64,
+    /// Rows on disk have to pass through memory.
+    refuses: bool,
 }
 
 const FINAL: i64 = 5;
@@ -47,7 +52,7 @@ impl KeyedColumns for Counts {
     fn select(&self, ids: &[u32]) -> Self {
         let [counts, versions] =
             [&self.counts, &self.versions].map(|column| ids.iter().map(|id| column[*id as usize]).collect());
-        Counts { counts, versions, newest: self.newest }
+        Counts { counts, versions, ..*self }
     }
 
     fn copy(&self, ids: &[u32]) -> Result<CopiedColumns> {
@@ -69,6 +74,11 @@ impl KeyedColumns for Counts {
             }
         }
         Ok(())
+    }
+
+    fn adopt(&mut self, columns: &[ArrayRef]) -> Option<i64> {
+        self.newest = self.newest.max(greatest(&columns[0]));
+        Some(FOREVER).filter(|_| !self.refuses)
     }
 
     fn size_bytes(&self) -> usize {
@@ -94,11 +104,15 @@ impl KeyedColumns for Counts {
 }
 
 fn state() -> KeyedState<Counts> {
+    state_in(StateStores::tiny())
+}
+
+fn state_in(stores: StateStores) -> KeyedState<Counts> {
     let keys = batch(&[]);
     let keys = KeyIds::new(&["k".to_owned()], keys.schema_ref()).expect("the type is a key");
     let columns = ["key.k", "version", "count"].map(|name| Column::new(name, DataType::Int64));
     let key_groups = KeyGroupRange::of_subtask(0, 1, 5);
-    let context = KeyedContext { key_groups, key_group_count: 5, stores: StateStores::tiny() };
+    let context = KeyedContext { key_groups, key_group_count: 5, stores };
     KeyedState::new(context, Layout::keyed("counts", columns.to_vec()), keys, Counts::default())
         .expect("the types are keys")
 }
@@ -142,7 +156,34 @@ enum Step {
     Spill,
     Freeze,
     Read(prop::sample::Index),
-    Restore,
+    Restore(Way),
+}
+
+/// How a checkpoint is restored. Batches are counted in the order in which they come.
+#[derive(Clone, Debug, Default)]
+struct Way {
+    /// Sorts the batches; without any they come as they were written.
+    places: Vec<u8>,
+    /// The shards are others at another parallelism.
+    fewer_shards: u8,
+    /// The bits of the batches after which memory is used up.
+    spills: u64,
+    trouble: Option<(usize, Trouble)>,
+}
+
+/// What happens to one batch.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Trouble {
+    NoOrigin,
+    Refused,
+    FullDisk,
+}
+
+fn way() -> impl Strategy<Value = Way> {
+    let places = prop_oneof![Just(Vec::new()), prop::collection::vec(any::<u8>(), 1..20)];
+    let trouble = prop::sample::select(vec![Trouble::NoOrigin, Trouble::Refused, Trouble::FullDisk]);
+    (places, 0u8..3, prop_oneof![Just(0), any::<u64>()], prop::option::weighted(0.4, (0usize..6, trouble)))
+        .prop_map(|(places, fewer_shards, spills, trouble)| Way { places, fewer_shards, spills, trouble })
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -154,17 +195,36 @@ fn step() -> impl Strategy<Value = Step> {
         3 => Just(Step::Spill),
         3 => Just(Step::Freeze),
         3 => any::<prop::sample::Index>().prop_map(Step::Read),
-        1 => Just(Step::Restore),
+        2 => way().prop_map(Step::Restore),
     ]
 }
 
-/// A new state with the rows of a checkpoint, the newest first.
-fn restored(table: FrozenTable) -> KeyedState<Counts> {
-    let mut table = table.resolve().expect("it is there");
-    table.batches.reverse();
-    let mut restored = state();
-    for rows in RestoredTables::new(vec![table]).take(restored.layout()).expect("the table fits") {
-        restored.open().restore(&rows).expect("the store is there");
+/// A new state with the rows of a checkpoint.
+fn restored(table: FrozenTable, way: &Way) -> KeyedState<Counts> {
+    let batches = table.resolve().expect("it is there").batches;
+    let places = way.places.iter().copied().cycle().chain(std::iter::repeat(0));
+    let mut batches: Vec<(u8, RecordBatch)> = places.zip(batches).collect();
+    batches.sort_by_key(|(place, _)| *place);
+    let shards = StepSizes::TINY.shards - way.fewer_shards;
+    let (stores, is_full) = limited_stores(StepSizes { shards, ..StepSizes::TINY });
+    let mut restored = state_in(stores);
+    for (at, (_, mut batch)) in batches.into_iter().enumerate() {
+        let has = |trouble: Trouble| way.trouble == Some((at, trouble));
+        if has(Trouble::NoOrigin) {
+            let schema = Arc::new(Schema::new(batch.schema().fields().clone()));
+            batch = RecordBatch::try_new(schema, batch.columns().to_vec()).expect("the columns are the same");
+        }
+        let layout = restored.layout().clone();
+        let mut open = restored.open();
+        open.columns.refuses = has(Trouble::Refused);
+        is_full.store(has(Trouble::FullDisk), Relaxed);
+        for rows in RestoredTables::new(vec![layout.table(vec![batch])]).take(&layout).expect("it fits") {
+            open.restore(&rows).expect("the store can be read");
+        }
+        is_full.store(false, Relaxed);
+        if way.spills >> (at % 64) & 1 == 1 {
+            open.spill().expect("there is room");
+        }
     }
     restored
 }
@@ -211,10 +271,10 @@ proptest! {
                     prop_assert_eq!(read(table), expected);
                 }
                 Step::Read(_) => {}
-                Step::Restore => {
+                Step::Restore(way) => {
                     // The writer waits until the call is over.
                     let table = state.open().freeze().expect("it can be copied");
-                    state = restored(table);
+                    state = restored(table, &way);
                 }
             }
         }
@@ -240,12 +300,40 @@ fn removed_key_does_not_come_back_from_disk() {
     // Neither when the deletion goes to disk too, nor with a checkpoint.
     state.open().spill_all().expect("the store is there");
     let table = state.open().freeze().expect("it can be copied");
-    for mut state in [restored(table), state] {
+    for mut state in [restored(table, &Way::default()), state] {
         let mut open = state.open();
         open.load(&batch(&[1, 2])).expect("the store is there");
         let counts: Vec<i64> = open.keys.ids().iter().map(|id| open.columns.counts[*id as usize]).collect();
         assert_eq!(counts, [0, 3]);
     }
+}
+
+/// Rows on disk once went through the table: each was looked for on disk, sorted, written and merged again.
+#[test]
+fn rows_go_back_to_where_they_were() {
+    let mut state = state();
+    for keys in [0..200, 150..220, 210..230] {
+        let mut open = state.open();
+        open.spill_all().expect("the store is there");
+        open.load(&batch(&Vec::from_iter(keys))).expect("the store is there");
+        open.columns.newest += 1;
+        open.keys.ids().to_vec().into_iter().for_each(|id| open.columns.set(id, 1));
+    }
+    let origins = |state: &mut KeyedState<Counts>| {
+        let table = state.open().freeze().expect("it can be copied");
+        let batches = table.resolve().expect("it is there").batches;
+        let mut origins: Vec<_> = batches.iter().map(|rows| Origin::of(rows.schema_ref())).collect();
+        origins.dedup();
+        let rows_of_run = |origin: Option<Origin>| match origin.expect("each batch has one") {
+            Origin::Run(run) => Some(run.row_count),
+            Origin::Memory => None,
+        };
+        origins.into_iter().map(rows_of_run).collect::<Vec<_>>()
+    };
+    let table = state.open().freeze().expect("it can be copied");
+    let mut restored = restored(table, &Way::default());
+    assert_eq!(restored.open().keys.len(), 20);
+    assert_eq!(origins(&mut restored), origins(&mut state), "the same runs, none of them in pieces");
 }
 
 /// Deletions are only of use while an older row is on disk.

@@ -1,0 +1,90 @@
+//! Makes runs of a checkpoint runs on this disk again. Their rows are sorted already, so they need no table,
+//! no look-up and no merge. [`crate::KeyedState`] calls it while it restores.
+//!
+//! Rows may come in any order: a run takes its place by the number that it had, below all that this subtask
+//! has written itself. In the order of the checkpoint, each batch continues the run of the one before.
+
+use std::sync::Arc;
+
+use arrow_array::ArrayRef;
+
+use super::page::PageRow;
+use super::run::KeyRun;
+use super::{DiskRows, NumberedRun};
+use crate::Result;
+use crate::origin::RunOrigin;
+
+/// Some rows of a run of a checkpoint.
+pub(crate) struct AdoptedRows<'a> {
+    pub(crate) origin: RunOrigin,
+    /// Those of their keys.
+    pub(crate) hashes: &'a [u64],
+    pub(crate) keys: &'a [ArrayRef],
+    pub(crate) after_key: &'a [ArrayRef],
+    /// When all of them have expired.
+    pub(crate) end: i64,
+}
+
+impl DiskRows {
+    /// Writes rows of a checkpoint. Until [`DiskRows::end_adoption`], runs must be neither merged nor frozen.
+    ///
+    /// **Errors**: the store cannot write. Some of the rows may be on disk then, and no more may be adopted.
+    pub(crate) fn adopt(&mut self, rows: &AdoptedRows<'_>) -> Result<()> {
+        let keys = self.format.keys.encode_columns(rows.keys)?;
+        let codec = self.format.after_key.as_ref();
+        let after_key = codec.map(|codec| codec.encode_columns(rows.after_key)).transpose()?;
+        let row_at = |row: usize| PageRow {
+            hash: rows.hashes[row],
+            key: keys.row(row).data(),
+            after_key: after_key.as_ref().map_or(&[][..], |after_key| after_key.row(row).data()),
+        };
+        // The order is checked: a run that was sorted in another way is cut into several.
+        let follows = |row: usize| {
+            let (before, hash) = (rows.hashes[row - 1], rows.hashes[row]);
+            before < hash || (before == hash && keys.row(row - 1) < keys.row(row))
+        };
+        let (mut start, count) = (0, rows.hashes.len());
+        while start < count {
+            // At another parallelism the shards are others.
+            let shard = self.shard_of(rows.hashes[start]);
+            let last_hash = self.starts.get(shard).map_or(u64::MAX, |next| next - 1);
+            let end = (start + 1..count).find(|row| rows.hashes[*row] > last_hash || !follows(*row));
+            let end = end.unwrap_or(count);
+            self.adopt_sorted((shard, rows.hashes[start]), rows, (start..end).map(row_at))?;
+            start = end;
+        }
+        Ok(())
+    }
+
+    /// Writes some of `all`, which are sorted and in one shard.
+    fn adopt_sorted<'r>(
+        &mut self,
+        (shard, first_hash): (usize, u64),
+        all: &AdoptedRows<'_>,
+        rows: impl Iterator<Item = PageRow<'r>>,
+    ) -> Result<()> {
+        let (runs, number) = (&mut self.shards[shard].runs, all.origin.number);
+        let at = runs.partition_point(|run| run.first_piece.is_none() && run.number <= number);
+        let same = runs[..at].last_mut().filter(|before| before.number == number);
+        match same.and_then(|same| Arc::get_mut(&mut same.run)).filter(|run| run.last_hash() < first_hash) {
+            Some(run) => run.extend(rows, all.end),
+            None => {
+                let mut run = KeyRun::empty(&self.stores, all.origin.row_count)?;
+                run.extend(rows, all.end)?;
+                runs.insert(at, NumberedRun { run: Arc::new(run), number, first_piece: None });
+                Ok(())
+            }
+        }
+    }
+
+    /// No more rows are adopted. All runs get numbers of this subtask, in their order.
+    pub(crate) fn end_adoption(&mut self) {
+        for shard in 0..self.shards.len() {
+            for NumberedRun { mut run, .. } in std::mem::take(&mut self.shards[shard].runs) {
+                Arc::get_mut(&mut run).into_iter().for_each(KeyRun::shrink);
+                let numbered = self.numbered(run);
+                self.shards[shard].runs.push(numbered);
+            }
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! How keyed state takes the rows of a checkpoint. They go back to where they were ([`Origin`]):
+//!
+//! ```text
+//! from a run     to a run on this disk, as they come
+//! from memory    to the end of the columns; the index of the keys is built once, when it is first needed
+//! any other      key by key: what is kept of the key is loaded, and the newer of both wins
+//! ```
+//! The last way is right for all rows, and the others only as long as no row has taken it. So it is taken
+//! from the first row on that needs it: one of an older checkpoint, one whose columns have changed, one that
+//! its operator has to see, or one that the disk has no room for.
+
+use arrow_array::{ArrayRef, UInt32Array};
+use arrow_select::take::take_arrays;
+
+use super::{KeyedAccess, KeyedColumns, KeyedMemory};
+use crate::Result;
+use crate::disk_rows::AdoptedRows;
+use crate::layout::StateRows;
+use crate::origin::Origin;
+
+/// How far the restore is. State without a checkpoint begins in the same way.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Restore {
+    /// All rows so far went back to where they were.
+    ByOrigin,
+    /// Rows are compared with what is kept of their keys.
+    ByKey,
+    /// Rows of the stream have come.
+    Over,
+}
+
+impl<C: KeyedColumns> KeyedAccess<'_, C> {
+    /// Adds rows of the table of a checkpoint, in any order.
+    ///
+    /// **Errors**: the store cannot read.
+    pub fn restore(&mut self, rows: &StateRows) -> Result<()> {
+        if self.adopt(rows)? {
+            return Ok(());
+        }
+        let (keys, after_key) = rows.columns.split_at(self.keys.columns().len());
+        if self.state.restore == Restore::ByOrigin && rows.origin == Some(Origin::Memory) {
+            self.keys.append_keys(keys, rows.row_count)?;
+            self.admit()?;
+        } else {
+            self.go_on(Restore::ByKey);
+            self.keys.intern_keys(keys, rows.row_count)?;
+            self.admit()?;
+            self.load_from_disk()?;
+            // A final row from disk may be older than a deletion, and than the rows after that.
+            let KeyedMemory { keys, on_disk, .. } = &mut *self.state.memory;
+            keys.ids().iter().for_each(|id| on_disk.remove(*id));
+        }
+        let KeyedMemory { keys, columns, .. } = &mut *self.state.memory;
+        columns.restore(keys.ids(), after_key)?;
+        self.state.has_deletions |= keys.ids().iter().any(|id| columns.is_deleted(*id));
+        self.drop_unused_keys();
+        Ok(())
+    }
+
+    /// The part of [`KeyedAccess::restore`] that puts rows back on disk, for an operator that keeps timers of
+    /// such rows. If it returns `false`, the rows are still to be restored.
+    ///
+    /// **Errors**: keys that cannot be hashed.
+    pub fn adopt(&mut self, rows: &StateRows) -> Result<bool> {
+        let (Restore::ByOrigin, Some(Origin::Run(origin))) = (self.state.restore, rows.origin) else {
+            return Ok(false);
+        };
+        let key_count = self.keys.columns().len();
+        let Some(end) = self.columns.adopt(&rows.columns[key_count..]) else {
+            self.go_on(Restore::ByKey);
+            return Ok(false);
+        };
+        let (columns, row_count) = self.without_expired(rows)?;
+        let (keys, after_key) = columns.split_at(key_count);
+        self.state.has_deletions =
+            self.state.has_deletions || (0..row_count).any(|row| self.columns.is_deletion(after_key, row));
+        let hashes = self.keys.hashes_of(keys, row_count)?;
+        let adopted = self.state.disk.adopt(&AdoptedRows { origin, hashes: &hashes, keys, after_key, end });
+        if let Err(error) = &adopted {
+            tracing::warn!("state that was on disk is restored into memory: {error}");
+            self.go_on(Restore::ByKey);
+        }
+        Ok(adopted.is_ok())
+    }
+
+    /// The columns and the number of the rows that have not expired. The others must not get on disk: a job
+    /// that goes on after a drain begins its time anew.
+    fn without_expired(&self, rows: &StateRows) -> Result<(Vec<ArrayRef>, usize)> {
+        let after_key = &rows.columns[self.keys.columns().len()..];
+        let is_kept = |row: &u32| !self.columns.is_expired(after_key, *row as usize);
+        let all = 0..rows.row_count as u32;
+        if all.clone().all(|row| is_kept(&row)) {
+            return Ok((rows.columns.clone(), rows.row_count));
+        }
+        let kept = UInt32Array::from_iter_values(all.filter(is_kept));
+        Ok((take_arrays(&rows.columns, &kept, None)?, kept.len()))
+    }
+
+    /// Leaves [`Restore::ByOrigin`] for ever, if that is not done yet.
+    pub(super) fn go_on(&mut self, next: Restore) {
+        if std::mem::replace(&mut self.state.restore, next) == Restore::ByOrigin {
+            self.state.disk.end_adoption();
+        }
+    }
+
+    /// All rows of the checkpoint are here: deletions had to outlive the older rows among them. With nothing
+    /// on disk they are of no use any more.
+    pub(super) fn end_restore(&mut self) -> Result<()> {
+        self.go_on(Restore::Over);
+        if !self.state.has_deletions || !self.state.disk.is_empty() {
+            return Ok(());
+        }
+        self.state.has_deletions = false;
+        let deleted: Vec<u32> = self.held_ids().filter(|id| self.columns.is_deleted(*id)).collect();
+        self.before_change(&deleted)?;
+        deleted.into_iter().for_each(|id| self.forget(id));
+        Ok(())
+    }
+}
