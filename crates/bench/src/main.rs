@@ -40,6 +40,9 @@ struct Arguments {
     /// With --recovery: only kills a worker, once, of a job with so many MB of state.
     #[arg(long, value_name = "MB", requires = "recovery")]
     state_mb: Option<u64>,
+    /// With --recovery: the operator that has the state, instead of a window.
+    #[arg(long, requires = "recovery", value_parser = ["last_by_key", "group_aggregate", "join"])]
+    state: Option<String>,
     /// Only measures the peak memory of a worker that is given so many MiB: while jobs with far more state
     /// run, take checkpoints and are restored.
     #[arg(long, value_name = "MIB", num_args = 0..=1, default_missing_value = "256")]
@@ -111,8 +114,8 @@ fn main() -> anyhow::Result<()> {
         return sql::SqlBench { weir, out, runs, shrink, peer, flink, columns }.measure(&only);
     }
     if arguments.recovery {
-        let Arguments { weir, out, only, runs, state_mb, .. } = arguments;
-        return recovery::measure(&weir, &out, &only, runs, state_mb);
+        let Arguments { weir, out, only, runs, state_mb, state, .. } = arguments;
+        return recovery::measure(&weir, &out, &only, runs, (state_mb, state.as_deref()));
     }
     if let Some(memory_mib) = arguments.memory {
         let Arguments { weir, out, only, shrink, .. } = arguments;

@@ -51,6 +51,8 @@ struct RecoveryCase {
     loss: Loss,
     /// Keys in the state.
     keys: u64,
+    /// The file of the job.
+    job: &'static str,
     runs: usize,
     /// Further arguments of coordinators.
     coordinator: &'static [&'static str],
@@ -63,6 +65,7 @@ const KILLED: RecoveryCase = RecoveryCase {
     name: "worker killed, 100 MB",
     loss: Loss::Worker(Signal::SIGKILL),
     keys: 100 * KEYS_PER_MB,
+    job: "crates/bench/jobs/recovery.yaml",
     runs: 10,
     coordinator: &[],
     worker: &[],
@@ -155,7 +158,7 @@ pub fn measure(
     out: &Path,
     only: &str,
     runs: Option<usize>,
-    state_mb: Option<u64>,
+    (state_mb, state): (Option<u64>, Option<&str>),
 ) -> anyhow::Result<()> {
     let print = |[name, runs, state, restarts, goal]: [&str; 5], times: [&str; 4]| {
         let times = times.map(|time| format!("{time:>14}")).concat();
@@ -171,7 +174,9 @@ pub fn measure(
     let header = ["pause s", "more lag s", "caught up s", "control s"];
     print(["loss", "runs", "state MB", "restarts", "goal"], header)?;
     let mut table = Vec::new();
+    let job = state.map_or(KILLED.job, |state| format!("crates/bench/jobs/recovery_{state}.yaml").leak());
     for case in &cases {
+        let case = &RecoveryCase { job, ..*case };
         let row = measure_case(weir, out, case, runs.unwrap_or(case.runs))?;
         let [runs, state, restarts] =
             [row.runs as u64, row.state_bytes / 1_000_000, row.restarts].map(|count| count.to_string());
@@ -220,7 +225,7 @@ fn play(weir: &Path, directory: &Path, case: &RecoveryCase, run: usize) -> anyho
     let RecoveryCase { coordinator, worker, .. } = *case;
     let options = ClusterOptions { is_replicated: true, coordinator, worker, environment: Vec::new() };
     let mut cluster = Cluster::start(weir, directory, options)?;
-    let (job, mut results) = start_job(&cluster, case.keys)?;
+    let (job, mut results) = start_job(&cluster, case.job, case.keys)?;
     // A different moment between two checkpoints in each run.
     let moment = Duration::from_millis(INTERVAL_MS / 20 + (run as u64 * 3_700) % INTERVAL_MS);
     let until = Instant::now() + moment;
@@ -290,7 +295,7 @@ fn catching_up(lags: &[Lag], failed_at: Instant) -> (Duration, Duration) {
 }
 
 /// Submits the job, and waits until it has all its keys, in a checkpoint too.
-fn start_job(cluster: &Cluster, keys: u64) -> anyhow::Result<(String, PrintedResults)> {
+fn start_job(cluster: &Cluster, file: &str, keys: u64) -> anyhow::Result<(String, PrintedResults)> {
     let since_ms = unix_ms()? - (keys * 1000 / RECORDS_PER_S) as i64;
     let pace = (RECORDS_PER_S as f64 * EVENTS_PER_RECORD) as u64;
     let events = (keys as f64 * EVENTS_PER_RECORD) as u64 + pace * 3 * PATIENCE.as_secs();
@@ -301,7 +306,7 @@ fn start_job(cluster: &Cluster, keys: u64) -> anyhow::Result<(String, PrintedRes
         ("since_ms", since_ms.to_string()),
         ("execution.checkpointing.interval", format!("{INTERVAL_MS} ms")),
     ];
-    let job = cluster.submit(&["crates/bench/jobs/recovery.yaml", "-p", "2"], &definitions)?;
+    let job = cluster.submit(&[file, "-p", "2"], &definitions)?;
     let mut results = PrintedResults::default();
     // Waits until the job has caught up with the events before its start.
     results.read_until(&cluster.lines, |results, _| {
@@ -353,9 +358,9 @@ impl PrintedResults {
         loop {
             let now = match lines.recv_timeout(Duration::from_millis(20)) {
                 Ok((came_at, line)) => {
-                    // `+I[1700000000050, 5000]`
+                    // `+I[1700000000050, 5000]`, or an update
                     let moment =
-                        line.split_once("+I[").and_then(|(_, row)| row.split(',').next()?.parse().ok());
+                        line.split_once('[').and_then(|(_, row)| row.split(',').next()?.parse().ok());
                     if moment > self.newest_ms {
                         (self.first_ms, self.newest_ms) = (self.first_ms.or(moment), moment);
                         let before = self.newest_at.replace(came_at).unwrap_or(came_at);

@@ -1,0 +1,12 @@
+# As recovery.yaml, with the newest row of each key as state. Each 5000th result of that operator
+# is printed, so none comes before it has its state.
+name: recovery
+parameters: {events: null, keys: null, pace: null, since_ms: null}
+operators:
+  - {uid: auctions, kind: nexmark, table: auction, events: "${events}", rate: "${pace}", pace: "${pace}", live_since_ms: "${since_ms}"}
+  - {uid: keys, kind: project, input: auctions, columns: ["(id * 7919) % ${keys} AS k", "(id * 104729) % 1000003 * 9000000000000 AS r", "id % 999983 * 9000000000000 AS s", "dateTime"]}
+  - {uid: times, kind: watermark, input: keys, column: dateTime, max_out_of_orderness: 0 s}
+  - {uid: state, kind: last_by_key, input: times, key: [k], order_by: [dateTime, r, s]}
+  - {uid: some, kind: filter, input: state, predicate: "k % 5000 = 0"}
+  - {uid: shown, kind: project, input: some, columns: ["epoch_millis(dateTime) AS moment", k]}
+  - {uid: out, kind: print, input: shown}
