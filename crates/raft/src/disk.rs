@@ -4,12 +4,16 @@
 //! Both files are a first line and records with checksums; each write of the log is one record, so its parts
 //! are there together or not at all. Only the last record can be torn by a crash, because each is synced
 //! before the next one begins, and then a part of it was never written: the file is too short, or a sector of
-//! it is still zero. Such a record was never answered for, and is cut off. Any other wrong byte is damage to
-//! what was promised: the member does not start, and the error names the file. (etcd tells the two apart in
-//! the same way.)
+//! it is still zero. Such a record was never answered for, and is cut off. Any other wrong byte, zeros before
+//! a whole record and a missing file are damage to what was promised: the member does not start, and the
+//! error names the file. Why these files and not RocksDB: decision 24.
 //!
 //! After an error nothing is written any more: the kernel may have dropped what a failed sync was to store,
 //! and a second one would report success.
+//!
+//! One process writes at a time. `lock` keeps a second one out, but on a network drive two can hold it. So
+//! each raises the number in `writer` before it reads, and a write counts only if the number is still its
+//! own.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -46,7 +50,7 @@ pub type StageSnapshot = Arc<dyn Fn(&Snapshot) -> io::Result<()> + Send + Sync>;
 
 /// Keeps the log of one member. Blocks its thread.
 pub trait Disk: Send + 'static {
-    /// Reads everything; called once.
+    /// Reads everything; called once. It is durable when this returns.
     ///
     /// **Errors**: damage, by file.
     fn load(&mut self) -> io::Result<Kept>;
@@ -77,6 +81,10 @@ pub struct LogFiles {
     directory: PathBuf,
     /// The open log; `None` before it was loaded, and after an error.
     log: Option<File>,
+    /// Held by everybody who writes.
+    lock: Arc<File>,
+    /// What this process has put into `writer`.
+    writer: String,
 }
 
 /// One write of the log.
@@ -89,14 +97,26 @@ struct Record {
 }
 
 impl LogFiles {
-    /// Uses this directory; makes it when missing.
+    /// Uses this directory, and locks it; makes it when missing.
+    ///
+    /// **Errors**: `WouldBlock` if somebody else has it open.
     pub fn open(directory: &Path) -> io::Result<Self> {
         weir_durable::create_directory(directory)?;
-        Ok(LogFiles { directory: directory.to_owned(), log: None })
+        let lock = File::create(directory.join("lock"))?;
+        lock.try_lock()?;
+        Ok(LogFiles {
+            directory: directory.to_owned(),
+            log: None,
+            lock: Arc::new(lock),
+            writer: String::new(),
+        })
     }
 
     /// Makes this the first snapshot of a new member, which knows of earlier terms up to `term`.
+    ///
+    /// **Errors**: what is here is the rest of a member.
     pub fn begin(&self, first: &Snapshot, term: u64) -> io::Result<()> {
+        self.read()?;
         let hard_state = HardState { term, ..HardState::default() };
         let record = Record { hard_state: Some(hard_state), entries: Vec::new() };
         let log = [&LOG_LINE[..], &frame(&record.encode_to_vec())].concat();
@@ -105,9 +125,9 @@ impl LogFiles {
         write_snapshot(&self.path("snapshot"), first)
     }
 
-    /// Whether this directory holds a member.
-    pub fn is_begun(&self) -> bool {
-        self.path("snapshot").exists()
+    /// Where it is.
+    pub fn directory(&self) -> &Path {
+        &self.directory
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -121,7 +141,25 @@ impl LogFiles {
 
     /// The open log, until the caller has succeeded and puts it back.
     fn take_log(&mut self) -> io::Result<File> {
-        self.log.take().ok_or_else(|| io::Error::other("the log is closed after an error"))
+        let log = self.log.take().ok_or_else(|| io::Error::other("the log is closed after an error"))?;
+        self.check_writer().map(|()| log)
+    }
+
+    /// Ends the writes of whoever had the log before. Not synced: after a power cut nobody has it.
+    fn become_writer(&mut self) -> io::Result<()> {
+        let last = fs::read_to_string(self.path("writer")).ok().and_then(|last| last.parse::<u64>().ok());
+        self.writer = last.map_or(1, |last| last.wrapping_add(1)).to_string();
+        fs::write(self.path("writer"), &self.writer)
+    }
+
+    fn check_writer(&self) -> io::Result<()> {
+        match fs::read(self.path("writer"))? == self.writer.as_bytes() {
+            true => Ok(()),
+            false => Err(io::Error::other(format!(
+                "another process has opened '{}' in spite of its lock",
+                self.directory.display()
+            ))),
+        }
     }
 
     /// Writes a new log in the place of the old one, and opens it.
@@ -135,6 +173,32 @@ impl LogFiles {
         })?;
         self.log = Some(OpenOptions::new().append(true).open(path)?);
         Ok(())
+    }
+
+    /// What both files hold together. Changes nothing.
+    fn read(&self) -> io::Result<Kept> {
+        let (snapshot, records) = (self.read_snapshot()?, self.read_log()?);
+        if snapshot.is_some() && records.is_empty() {
+            // It was there before the first snapshot, and its first record is never written in place.
+            return Err(self.damaged("log", "it is missing, or ends in its first record"));
+        }
+        let mut kept = Kept { snapshot, ..Kept::default() };
+        for record in records {
+            kept.hard_state = record.hard_state.unwrap_or(kept.hard_state);
+            for entry in record.entries {
+                let first = kept.entries.first().map_or(entry.index, |first| first.index);
+                let place =
+                    entry.index.checked_sub(first).filter(|place| *place <= kept.entries.len() as u64);
+                kept.entries
+                    .truncate(place.ok_or_else(|| self.damaged("log", "an entry is missing"))? as usize);
+                kept.entries.push(entry);
+            }
+        }
+        if kept.snapshot.is_none() && (kept.hard_state.commit > 0 || !kept.entries.is_empty()) {
+            return Err(self.damaged("snapshot", "it is missing"));
+        }
+        kept.forget_what_the_snapshot_has().map_err(|why| self.damaged("log", why))?;
+        Ok(kept)
     }
 
     fn read_snapshot(&self) -> io::Result<Option<Snapshot>> {
@@ -152,11 +216,11 @@ impl LogFiles {
         snapshot.map(Some).map_err(|why| self.damaged("snapshot", &why))
     }
 
-    /// The records of the log, and how many bytes of it are whole.
-    fn read_log(&self) -> io::Result<(Vec<Record>, usize)> {
+    /// The whole records of the log.
+    fn read_log(&self) -> io::Result<Vec<Record>> {
         let bytes = match fs::read(self.path("log")) {
             Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((Vec::new(), 0)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(error),
         };
         if !bytes.starts_with(LOG_LINE) {
@@ -182,46 +246,25 @@ impl LogFiles {
                 }
             }
         }
-        Ok((records, at))
+        Ok(records)
     }
 }
 
 impl Disk for LogFiles {
     fn load(&mut self) -> io::Result<Kept> {
+        self.become_writer()?;
         for entry in fs::read_dir(&self.directory)? {
             let path = entry?.path();
             if path.to_string_lossy().ends_with(UNFINISHED) || path.ends_with("snapshot.staged") {
                 fs::remove_file(path)?;
             }
         }
-        let snapshot = self.read_snapshot()?;
-        let (records, length) = self.read_log()?;
-        let mut kept = Kept { snapshot, ..Kept::default() };
-        for record in records {
-            kept.hard_state = record.hard_state.unwrap_or(kept.hard_state);
-            for entry in record.entries {
-                let first = kept.entries.first().map_or(entry.index, |first| first.index);
-                let place =
-                    entry.index.checked_sub(first).filter(|place| *place <= kept.entries.len() as u64);
-                kept.entries
-                    .truncate(place.ok_or_else(|| self.damaged("log", "an entry is missing"))? as usize);
-                kept.entries.push(entry);
-            }
-        }
-        let found = kept.entries.len();
-        kept.forget_what_the_snapshot_has().map_err(|why| self.damaged("log", why))?;
-        if length == 0 || kept.entries.len() < found {
-            // New entries must not follow those that the snapshot has replaced: the next start would take
-            // them for a part of that other history, and forget them, too.
-            self.replace_log(&kept.hard_state, &kept.entries)?;
-            return Ok(kept);
-        }
-        let log = OpenOptions::new().append(true).open(self.path("log"))?;
-        if log.metadata()?.len() > length as u64 {
-            log.set_len(length as u64)?;
-            weir_durable::sync_file(&log, &self.path("log"))?;
-        }
-        self.log = Some(log);
+        let kept = self.read()?;
+        // What was read may be in memory only: a process was killed before its sync, or the sync failed. So
+        // the name of the snapshot is synced, and the log is written anew. That also removes a torn end, and
+        // entries of a history that the snapshot has replaced, which new ones must not follow.
+        weir_durable::sync_directory(&self.directory)?;
+        self.replace_log(&kept.hard_state, &kept.entries)?;
         Ok(kept)
     }
 
@@ -232,13 +275,18 @@ impl Disk for LogFiles {
         if !planted(planted::ACKNOWLEDGED_BEFORE_SYNC) {
             weir_durable::sync_file(&log, &self.path("log"))?;
         }
+        // The next writer may have read the log before this record.
+        self.check_writer()?;
         self.log = Some(log);
         Ok(())
     }
 
     fn stage(&self) -> StageSnapshot {
-        let path = self.path("snapshot.staged");
-        Arc::new(move |snapshot| write_snapshot(&path, snapshot))
+        let (path, lock) = (self.path("snapshot.staged"), Arc::clone(&self.lock));
+        Arc::new(move |snapshot| {
+            let _held = &lock;
+            write_snapshot(&path, snapshot)
+        })
     }
 
     fn adopt(&mut self, hard_state: &HardState, rest: &[Entry]) -> io::Result<()> {
@@ -291,7 +339,10 @@ fn frame(body: &[u8]) -> Vec<u8> {
 }
 
 fn head_check(length: [u8; 4], checksum: [u8; 8]) -> [u8; 4] {
-    let hash = xxh3_64(&[&length[..], &checksum].concat()).to_le_bytes();
+    let mut both = [0; 12];
+    both[..4].copy_from_slice(&length);
+    both[4..].copy_from_slice(&checksum);
+    let hash = xxh3_64(&both).to_le_bytes();
     [hash[0], hash[1], hash[2], hash[3]]
 }
 
@@ -302,14 +353,30 @@ enum Read<'a> {
     Damaged,
 }
 
-fn read_record(bytes: &[u8], at: usize) -> Read<'_> {
-    let Some((head, rest)) = bytes[at..].split_first_chunk::<HEAD_BYTES>() else { return Read::Torn };
+/// Length and checksum of the body, if this is the head of a record.
+fn read_head(head: &[u8; HEAD_BYTES]) -> Option<(usize, [u8; 8])> {
     let [l0, l1, l2, l3, c0, c1, c2, c3, checksum @ ..] = *head;
     let length = [l0, l1, l2, l3];
-    if head_check(length, checksum) != [c0, c1, c2, c3] {
-        return if has_unwritten_sector(bytes, at, at + HEAD_BYTES) { Read::Torn } else { Read::Damaged };
-    }
-    let length = u32::from_le_bytes(length) as usize;
+    (head_check(length, checksum) == [c0, c1, c2, c3])
+        .then(|| (u32::from_le_bytes(length) as usize, checksum))
+}
+
+/// Whether these bytes begin with a whole record.
+fn is_record(bytes: &[u8]) -> bool {
+    let Some((head, rest)) = bytes.split_first_chunk() else { return false };
+    read_head(head).is_some_and(|(length, checksum)| {
+        rest.get(..length).is_some_and(|body| xxh3_64(body).to_le_bytes() == checksum)
+    })
+}
+
+fn read_record(bytes: &[u8], at: usize) -> Read<'_> {
+    let Some((head, rest)) = bytes[at..].split_first_chunk() else { return Read::Torn };
+    let Some((length, checksum)) = read_head(head) else {
+        // Nothing says where it ends. If another record follows anywhere, this one was synced.
+        let is_torn = has_unwritten_sector(bytes, at, at + HEAD_BYTES)
+            && !(at + HEAD_BYTES..bytes.len()).any(|next| is_record(&bytes[next..]));
+        return if is_torn { Read::Torn } else { Read::Damaged };
+    };
     let Some(body) = rest.get(..length) else { return Read::Torn };
     if xxh3_64(body).to_le_bytes() == checksum {
         return Read::Whole(body);
