@@ -7,8 +7,7 @@ use parking_lot::RwLock;
 use raft::eraftpb::{EntryType, Message, MessageType};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::membership::MemberChange;
-use crate::membership::MemberId;
+use crate::membership::{self, MemberChange, MemberId};
 use crate::table::{Command, Effect, Table};
 
 /// Largest encoded command.
@@ -33,6 +32,13 @@ pub struct Status {
     pub members: BTreeMap<MemberId, bool>,
     /// The others, as the leader sees them; empty elsewhere.
     pub progress: BTreeMap<MemberId, Progress>,
+}
+
+impl Status {
+    /// Whether it is the only member. Then nobody else can lead, or become a member, without it.
+    pub fn is_alone(&self) -> bool {
+        self.members.len() == 1 && self.members.contains_key(&self.id)
+    }
 }
 
 /// A member as its leader sees it.
@@ -120,6 +126,11 @@ impl Handle {
     ///
     /// **Errors**: it does not lead. Does not return while no majority answers.
     pub async fn confirm(&self, term: u64) -> Result<(), NotLeading> {
+        let leads_alone = |status: &Status| status.is_leading && status.term == term && status.is_alone();
+        if self.status.has_changed().is_ok() && leads_alone(&self.status.borrow()) {
+            // It is its own majority. The node may be waiting for a slow disk, and leases must not.
+            return Ok(());
+        }
         match self.ask(|answer| Request::Confirm { term, answer }).await {
             Ok(()) => Ok(()),
             Err(NotChanged::NotLeading(error)) => Err(error),
@@ -133,6 +144,18 @@ impl Handle {
     pub async fn add_member(&self, id: MemberId, address: String) -> Result<(), NotChanged> {
         let change = MemberChange::Learner(id, address);
         self.ask(|answer| Request::ChangeMembers { change, answer }).await.map(drop)
+    }
+
+    /// Sets where the others reach this member, if it leads in `term`.
+    ///
+    /// **Errors**: as [`Handle::change`].
+    pub async fn set_address(&self, term: u64, address: &str) -> Result<(), NotChanged> {
+        loop {
+            let command = self.read(|table| membership::set_address(table, self.id, address));
+            if self.change(term, &command).await? == Effect::Changed {
+                return Ok(());
+            }
+        }
     }
 
     /// Removes a member.

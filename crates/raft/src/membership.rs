@@ -22,6 +22,11 @@ pub fn member_address(table: &Table, id: MemberId) -> Option<String> {
     table.get(&key(id)).map(|address| String::from_utf8_lossy(address).into_owned())
 }
 
+/// The command that gives a member this address.
+pub(crate) fn set_address(table: &Table, id: MemberId, address: &str) -> Command {
+    Command::of(vec![table.change(&key(id), Some(address.as_bytes()))])
+}
+
 /// All members with their addresses.
 pub fn members(table: &Table) -> BTreeMap<MemberId, String> {
     let ids = table.with_prefix(PREFIX).filter_map(|(key, address)| {
@@ -35,8 +40,7 @@ pub fn members(table: &Table) -> BTreeMap<MemberId, String> {
 /// starts without one, and gets it from the leader.
 pub fn first_snapshot(members: &BTreeMap<MemberId, String>, mut table: Table, term: u64) -> Snapshot {
     for (id, address) in members {
-        let changes = vec![table.change(&key(*id), Some(address.as_bytes()))];
-        table.apply(&Command::of(changes)).expect("it was computed from this table");
+        table.apply(&set_address(&table, *id, address)).expect("it was computed from this table");
     }
     let mut snapshot = Snapshot { data: table.encode(), ..Snapshot::default() };
     let metadata = snapshot.mut_metadata();

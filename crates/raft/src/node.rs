@@ -30,13 +30,18 @@ use crate::table::{Command, Diverged, Effect, Table};
 
 /// Requests and messages that may wait for the node.
 const REQUESTS_MAX: usize = 1024;
-/// How many of them are handled together.
+/// Changes that may wait for a majority. More are refused.
+const PROPOSALS_MAX: usize = 4096;
+/// How many requests are handled together.
 const BATCH_MAX: usize = 256;
 /// Most bytes of entries in one message, unless a single one has more.
 const MESSAGE_BYTES: u64 = 1024 * 1024;
 /// Entries that stay in memory after they have become part of a snapshot, for members that are a little
 /// behind.
 const TAIL_ENTRIES: u64 = 1000;
+/// A start applies the log again, and a command takes as long as the values that it changes, however short it
+/// is. So many bytes of these count as one of the log.
+const VALUE_BYTES_PER_LOG_BYTE: usize = 8;
 /// A learner that lacks no more than this may vote.
 const CAUGHT_UP_WITHIN: u64 = 100;
 /// A snapshot that was not answered for so many election timeouts is sent again.
@@ -54,7 +59,7 @@ pub struct NodeOptions {
     pub election_timeout: Duration,
     /// Draws the exact timeouts.
     pub seed: u64,
-    /// After so many bytes of commands a snapshot replaces the log.
+    /// After so many bytes of commands, or twice the size of the table, a snapshot replaces the log.
     pub snapshot_after_bytes: usize,
 }
 
@@ -296,6 +301,13 @@ impl<D: Disk> Node<D> {
 
     fn take(&mut self, request: Request) {
         match request {
+            // If it has lost its data and begun anew, its old cluster still sends to it. The two logs must
+            // never meet.
+            Request::Received { sender_address, message } if self.status.borrow().is_alone() => {
+                if self.senders.insert(message.from, sender_address.clone()).is_none() {
+                    tracing::warn!(sender_address, "ignores a coordinator that is no member of this cluster");
+                }
+            }
             // The raft crate panics on it. A leader sends it only to a member that has lost entries.
             Request::Received { message, .. }
                 if message.get_msg_type() == MessageType::MsgHeartbeat
@@ -308,6 +320,10 @@ impl<D: Disk> Node<D> {
                 if let Err(error) = self.seeded().step(*message) {
                     tracing::debug!(%error, "ignored a message of another member");
                 }
+            }
+            Request::Change { answer, .. } if self.waiting.len() + self.delayed.len() >= PROPOSALS_MAX => {
+                let reason = format!("{PROPOSALS_MAX} changes wait for a majority of the coordinators");
+                drop(answer.send(Err(NotChanged::Refused(reason))));
             }
             // It waits until another member leads, or has not taken over in time.
             Request::Change { .. } if self.raw.raft.lead_transferee.is_some() => self.delayed.push(request),
@@ -504,6 +520,9 @@ impl<D: Disk> Node<D> {
                     if planted(planted::SNAPSHOT_WITHOUT_LAST) {
                         self.outdated.clone_from(&table);
                     }
+                    let values = command.changes.iter().filter_map(|change| table.get(&change.key));
+                    self.bytes_since_snapshot +=
+                        values.map(|value| value.len()).sum::<usize>() / VALUE_BYTES_PER_LOG_BYTE;
                     Ok(table.apply(&command)?)
                 }
                 EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
@@ -613,3 +632,6 @@ impl<D: Disk> Node<D> {
         });
     }
 }
+
+#[cfg(test)]
+mod tests;
