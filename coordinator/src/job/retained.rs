@@ -130,6 +130,11 @@ impl Master {
                 self.known.retain(|checkpoint, _| !checkpoints.contains(checkpoint));
                 // Written with the next change. Deleting a checkpoint twice does no harm.
                 self.ledger.record_later(Command::CheckpointsDeleted(checkpoints.iter().copied().collect()));
+                // Those that were dropped meanwhile would wait for the next checkpoint, which may be hours.
+                let (durable, next) = (self.ledger.durable(), self.ledger.next());
+                if durable.dropped.iter().any(|pointer| next.dropped.contains(pointer)) {
+                    self.delete_dropped();
+                }
             }
             Err(error) => {
                 tracing::warn!(cause = report(&error), "old checkpoints are not deleted; tried again later")
