@@ -28,7 +28,8 @@ pub struct CoordinatorConfig {
     pub http: Option<SocketAddr>,
     /// Directory of this coordinator's files; made when missing. One process at a time.
     pub data_dir: PathBuf,
-    /// The other coordinators of the cluster; `None` for the only one.
+    /// Its place among the coordinators. Default: a cluster of one. `None` for one that shares its process
+    /// with a worker: it keeps its jobs in files, goes on when a write fails, and nobody can join it.
     pub replication: Option<Replication>,
     /// Checkpoints of jobs that name no directory: a path or an address that all coordinators and workers
     /// reach. Default: `checkpoints` in the data directory. With other coordinators there is no default.
@@ -88,7 +89,7 @@ impl CoordinatorConfig {
             listen,
             http: None,
             data_dir: data_dir.into(),
-            replication: None,
+            replication: Some(Replication::alone()),
             checkpoint_dir: None,
             heartbeat_interval: Duration::from_millis(500),
             lease: Duration::from_secs(3),
@@ -150,7 +151,6 @@ mod tests {
 
     fn times(lease_ms: Option<u64>) -> [u128; 4] {
         let mut config = CoordinatorConfig::new(([127, 0, 0, 1], 0).into(), "data");
-        config.replication = Some(Replication::new(1, Default::default()));
         lease_ms.into_iter().for_each(|ms| config.set_lease(Duration::from_millis(ms)));
         let election = config.replication.unwrap().election_timeout;
         [config.heartbeat_interval, election, config.publish_lease, config.lease_margin]

@@ -1,10 +1,10 @@
 //! The data directory of the coordinator: one process at a time, and a term that grows with every start.
 //!
-//! The term is the first half of every fencing token. It is in a file; several coordinators get it from their
-//! elections.
+//! The term is the first half of every fencing token. Members of a replicated log get it from their
+//! elections. It is in a file if the whole cluster is one process.
 
 use std::fs::{self, File, TryLockError};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::error::CoordinatorError;
 
@@ -49,12 +49,17 @@ pub(crate) fn lock(data_dir: &Path) -> Result<File, CoordinatorError> {
     }
 }
 
+/// Where jobs have their checkpoints if neither they nor the coordinator name a directory.
+pub(crate) fn own_checkpoints(data_dir: &Path) -> PathBuf {
+    data_dir.join("checkpoints")
+}
+
 /// The term of the coordinator that leads on this directory, when that is a newer one than `own`.
 pub(crate) fn newer_term(data_dir: &Path, own: u64) -> std::io::Result<Option<u64>> {
     Ok(Some(last_term(&data_dir.join(TERM))?).filter(|term| *term > own))
 }
 
-/// The last term of a coordinator without others on this directory; 0 if there was none.
+/// The last term of a coordinator that kept its jobs in files in this directory; 0 if there was none.
 pub(crate) fn earlier_term(data_dir: &Path) -> Result<u64, CoordinatorError> {
     let path = data_dir.join(TERM);
     last_term(&path).map_err(|source| CoordinatorError::DataDir { path, source })

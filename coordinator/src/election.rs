@@ -1,5 +1,5 @@
-//! One of several coordinators: it takes part in the replicated log, and leads whenever it is elected. What
-//! it does then is in `leading.rs`.
+//! A member of a cluster of coordinators, which may be the only one: it takes part in the replicated log, and
+//! leads whenever it is elected. What it does then is in `leading.rs`.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -19,12 +19,13 @@ use crate::inherited;
 use crate::job::archive::Archive;
 use crate::leading::{Doors, Equipment, lead};
 use crate::members::peers::Peers;
-use crate::members::{Replication, begin, check_versions, hand_over, is_removed};
+use crate::members::{Own, begin, check_versions, hand_over, is_removed};
+use crate::meta::MetaLog;
 use crate::meta::replicated::ReplicatedMeta;
-use crate::service::coordinators::Coordinators;
 
-/// The log is replaced by a snapshot after so many bytes, or more if the metadata is larger.
-const SNAPSHOT_AFTER_BYTES: usize = 16 * 1024 * 1024;
+/// The log is replaced by a snapshot after so many bytes, or more if the metadata is larger. A start applies
+/// the log again, and has to be over within the lease.
+const SNAPSHOT_AFTER_BYTES: usize = 1024 * 1024;
 /// How long another coordinator may take to lead after this one has asked it to.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A coordinator that knows no leader asks the others as often whether it was removed.
@@ -67,14 +68,12 @@ pub(crate) struct Member {
     pub(crate) data_dir: PathBuf,
     /// What it leads with.
     pub(crate) equipment: Equipment,
-    /// Who the others are.
-    pub(crate) replication: Replication,
+    /// Who it is, and who the others are.
+    pub(crate) own: Own,
     /// Draws election timeouts.
     pub(crate) seed: u64,
     /// The services that it opens while it leads.
     pub(crate) doors: Doors,
-    /// The services that it always has.
-    pub(crate) coordinators: Coordinators,
     /// Everybody who needs the log gets it here.
     pub(crate) log: watch::Sender<Option<Handle>>,
 }
@@ -84,28 +83,28 @@ impl Member {
     ///
     /// **Errors**: this coordinator cannot remember what it has promised, or has another state than the
     /// others, or was removed. Its process must end.
-    pub(crate) async fn run(self, shutdown: &CancellationToken) -> Result<(), CoordinatorError> {
-        let directory = &log_dir(&self.data_dir);
+    pub(crate) async fn run(
+        self,
+        files: LogFiles,
+        shutdown: &CancellationToken,
+    ) -> Result<(), CoordinatorError> {
         let earlier_term = earlier_term(&self.data_dir)?;
         let (network, clock) =
             (Arc::clone(&self.equipment.config.network), Arc::clone(&self.equipment.clock));
-        check_versions(&self.replication, &network, &clock).await?;
+        check_versions(&self.own.replication, &network, &clock).await?;
         let id = tokio::select! {
-            id = begin::until_member(directory, earlier_term, &self.replication, &network, &clock) => id?,
+            id = begin::until_member(&files, earlier_term, &self.own, &network, &clock) => id?,
             () = shutdown.cancelled() => return Ok(()),
         };
         let options = NodeOptions {
             id,
-            election_timeout: self.replication.election_timeout,
+            election_timeout: self.own.replication.election_timeout,
             seed: self.seed,
             snapshot_after_bytes: SNAPSHOT_AFTER_BYTES,
         };
-        let peers = Peers::new(self.replication.own_address().to_owned(), network, Arc::clone(&clock));
-        let send = peers.sender();
-        let opened = LogFiles::open(directory).and_then(|files| Node::open(options, files, clock, send));
-        let (node, log) =
-            opened.map_err(|source| CoordinatorError::DataDir { path: directory.to_owned(), source })?;
-        self.coordinators.set_log(log.clone());
+        let peers = Peers::new(self.own.clone(), network, Arc::clone(&clock));
+        let (node, log) = Node::open(options, files, clock, peers.sender())
+            .map_err(|source| CoordinatorError::DataDir { path: log_dir(&self.data_dir), source })?;
         self.log.send_replace(Some(log.clone()));
         let mut node = AbortOnDropHandle::new(tokio::spawn(node.run()));
         let led = tokio::select! {
@@ -113,6 +112,7 @@ impl Member {
                 NodeError::Unreadable(format!("its node panicked: {panic}"))
             }))),
             never = show(log.status(), self.equipment.clock.as_ref()) => match never {},
+            never = self.ask_for_peers(&log) => match never {},
             never = peers.follow_members(&log) => match never {},
             () = self.until_removed(&log) => Err(CoordinatorError::Member(NodeError::Removed)),
             led = self.lead_when_elected(&log, shutdown) => led,
@@ -166,6 +166,10 @@ impl Member {
         if inherited::is_pending(&self.data_dir) {
             inherited::take_over(&self.data_dir, &meta).await?;
         }
+        if log.status().borrow().is_alone() {
+            // Its --checkpoint-dir may have changed, because others are to join.
+            inherited::check_checkpoints(&meta.load().await?, &self.data_dir, &self.own.checkpoint_dir)?;
+        }
         let context = self.equipment.context(term, Arc::new(meta.clone()), Archive::Replicated(meta))?;
         let mut status = log.status();
         let deposed = async {
@@ -181,13 +185,26 @@ impl Member {
         }
     }
 
+    /// Warns when a coordinator without `--peers` has others.
+    async fn ask_for_peers(&self, log: &Handle) -> Infallible {
+        if self.own.replication.peers.is_empty()
+            && log.status().wait_for(|status| status.members.len() > 1).await.is_ok()
+        {
+            tracing::warn!(
+                "others have joined this coordinator: give it --id 1 and --peers for its next start, or it \
+                 begins a cluster of its own if it ever loses its data directory"
+            );
+        }
+        std::future::pending().await
+    }
+
     /// Completes when this coordinator is no member any more.
     async fn until_removed(&self, log: &Handle) {
         let (network, clock) = (&self.equipment.config.network, &self.equipment.clock);
         loop {
             clock.sleep(SILENCE).await;
             let hears_leader = log.status().borrow().leader.is_some();
-            if !hears_leader && is_removed(log, &self.replication, network, clock).await {
+            if !hears_leader && is_removed(log, &self.own.replication, network, clock).await {
                 return;
             }
         }
@@ -205,8 +222,7 @@ impl Member {
     /// Lets another coordinator lead at once, instead of after an election timeout.
     async fn hand_over(&self, log: &Handle) {
         let mut status = log.status();
-        if status.borrow_and_update().is_leading {
-            hand_over(log).await;
+        if status.borrow_and_update().is_leading && hand_over(log).await {
             tokio::select! {
                 _ = status.wait_for(|status| !status.is_leading) => {}
                 () = self.equipment.clock.sleep(HAND_OVER_TIMEOUT) => {}

@@ -1,6 +1,7 @@
-//! Takes over the files of a coordinator that was the only one, once, when it becomes one of several. Called
-//! by a leader before it reads the jobs. A crash in between repeats it, which changes nothing: a job that was
-//! taken over is marked in the log, so an old file never replaces what other leaders have made of it since.
+//! Takes over the files that a single coordinator of an earlier version has left, once. Called by a leader
+//! before it reads the jobs. By then the log has begun, and whoever knows only the files refuses the
+//! directory. A crash in between repeats it, which changes nothing: a job that was taken over is marked in
+//! the log, so an old file never replaces what other leaders have made of it since.
 
 use std::fs;
 use std::io;
@@ -8,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use weir_core::error::report;
 
+use crate::data_dir::own_checkpoints;
 use crate::error::CoordinatorError;
 use crate::job::archive::Archive;
 use crate::meta::files::MetaFiles;
@@ -22,20 +24,31 @@ pub(crate) fn is_pending(data_dir: &Path) -> bool {
     data_dir.join(JOBS).is_dir()
 }
 
-/// Checks that the jobs of the files will find their checkpoints. Those that named no directory have them in
-/// `own`, and look for them in `next` from now on.
+/// Checks the jobs of the files as [`check_checkpoints`] does, before anything is changed.
 ///
-/// **Errors**: files that cannot be read, or some checkpoints are only in `own`.
-pub(crate) async fn check(data_dir: &Path, own: &Path, next: &str) -> Result<(), CoordinatorError> {
+/// **Errors**: as there, and files that cannot be read.
+pub(crate) async fn check(data_dir: &Path, next: &str) -> Result<(), CoordinatorError> {
     if !is_pending(data_dir) {
         return Ok(());
     }
+    check_checkpoints(&MetaFiles::open(data_dir, u64::MAX)?.load().await?, data_dir, next)
+}
+
+/// Checks that jobs will find their checkpoints. Those that named no directory may have them in the data
+/// directory, and look for them in `next` from now on.
+///
+/// **Errors**: some checkpoints are only in the data directory.
+pub(crate) fn check_checkpoints(
+    jobs: &[JobMeta],
+    data_dir: &Path,
+    next: &str,
+) -> Result<(), CoordinatorError> {
+    let own = own_checkpoints(data_dir);
     let next = Path::new(next.strip_prefix("file://").unwrap_or(next));
     let is_left = |job: &JobMeta| {
         job.latest()
             .is_some_and(|last| own.join(&last.manifest).exists() && !next.join(&last.manifest).exists())
     };
-    let jobs = MetaFiles::open(data_dir, u64::MAX)?.load().await?;
     match jobs.iter().find(|job| is_left(job)) {
         None => Ok(()),
         Some(JobMeta { job, .. }) => {
@@ -59,16 +72,9 @@ pub(crate) async fn take_over(data_dir: &Path, meta: &ReplicatedMeta) -> Result<
     };
     let files = MetaFiles::open(data_dir, u64::MAX)?;
     let jobs = files.load().await?;
-    if let Some(cordons) = files.load_cordons().await? {
-        meta.inherit_cordons(cordons).await.map_err(not_kept)?;
-    }
-    for (job, details) in Archive::open(data_dir)?.load()? {
-        meta.inherit_ended(job, &details).await.map_err(not_kept)?;
-    }
-    for job in &jobs {
-        meta.inherit_job(job).await.map_err(not_kept)?;
-    }
-    tracing::info!(jobs = jobs.len(), "takes over the jobs of the time without other coordinators");
+    let (ended, cordons) = (Archive::open(data_dir)?.load()?, files.load_cordons().await?);
+    meta.inherit(&jobs, &ended, cordons).await.map_err(not_kept)?;
+    tracing::info!(jobs = jobs.len(), "has taken the jobs from their files into the log");
     put_aside(data_dir).map_err(failed)
 }
 
@@ -140,6 +146,7 @@ mod tests {
         let term = log.status().wait_for(|status| status.is_leading).await.expect("it runs").term;
         let meta = ReplicatedMeta::new(log, term);
         take_over(data.path(), &meta).await.expect("take over");
+        assert_eq!(meta.log.status().borrow().last_index, 3, "one write for all: the lease runs meanwhile");
         assert_eq!(meta.load().await.expect("load"), [job(1), job(2)]);
 
         let further = JobMeta { attempt: 7, ..job(1) };
@@ -160,11 +167,11 @@ mod tests {
         let data = with_files(&[job(1)]).await;
         let (own, next) = (data.path().join("checkpoints"), data.path().join("shared"));
         let next = next.display().to_string();
-        check(data.path(), &own, &next).await.expect("the job has a directory of its own");
+        check(data.path(), &next).await.expect("the job has a directory of its own");
         fs::create_dir_all(own.join("1")).expect("make");
         fs::write(own.join("1/manifest"), "").expect("write");
-        let error = check(data.path(), &own, &next).await.expect_err("it has its checkpoints there");
+        let error = check(data.path(), &next).await.expect_err("it has its checkpoints there");
         assert!(report(&error).contains(&format!("--checkpoint-dir {}", own.display())), "{error}");
-        check(data.path(), &own, &format!("file://{}", own.display())).await.expect("they are found");
+        check(data.path(), &format!("file://{}", own.display())).await.expect("they are found");
     }
 }

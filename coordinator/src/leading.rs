@@ -68,10 +68,9 @@ impl Equipment {
         let lease = if planted(planted::LOST_WITHIN_LEASE) { config.lease * 2 / 5 } else { config.lease };
         let cluster = Cluster::new(Arc::clone(&clock), lease + config.lease_margin);
         let ended = archive.load()?;
-        let name = config.replication.as_ref().map_or_else(
-            || "the coordinator".to_owned(),
-            |own| format!("coordinator {} at {}", own.id, own.own_address()),
-        );
+        let name = config.replication.as_ref().and_then(|own| Some((own.id, own.own_address()?)));
+        let name =
+            name.map_or_else(|| "the coordinator".to_owned(), |(id, at)| format!("coordinator {id} at {at}"));
         Ok(CoordinatorContext {
             pins: Pins::new(cluster.clone(), term),
             table: JobTable::new(cluster.clone(), archive, ended),
@@ -133,7 +132,7 @@ pub(crate) async fn lead(
             leave_jobs(context).await;
         }
         false => {
-            if config.replication.is_some() {
+            if context.meta.has_others() {
                 // The next leader answers. Here jobs that it resumes would seem not to exist.
                 doors.admin.send_replace(None);
             }

@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Readiness {
     /// What only a leader that has read its jobs serves.
     pub(crate) led: Led<JobServiceServer<AdminService>>,
-    /// `None` for the only coordinator.
+    /// `None` for a coordinator without a replicated log.
     pub(crate) others: Option<Others>,
     /// The clock.
     pub(crate) clock: Arc<dyn Clock>,
@@ -42,7 +42,7 @@ impl Readiness {
             return Ok(());
         }
         let Some(others) = &self.others else { return Err("it reads its jobs") };
-        let log = others.log.borrow().clone().ok_or("it has not joined the other coordinators yet")?;
+        let log = others.own.log.borrow().clone().ok_or("it has not joined the other coordinators yet")?;
         if log.status().borrow().leader == Some(log.id()) {
             return Err("it reads the jobs that it is to lead");
         }
@@ -57,8 +57,12 @@ impl Readiness {
 
     /// Waits until it is ready.
     pub(crate) async fn until_ready(&self) {
+        let mut led = self.led.clone();
         while self.check().await.is_err() {
-            self.clock.sleep(PAUSE).await;
+            tokio::select! {
+                Ok(()) = led.changed() => {}
+                () = self.clock.sleep(PAUSE) => {}
+            }
         }
     }
 }

@@ -19,6 +19,7 @@ use weir_proto::v1::BeginStage;
 use weir_proto::v1::coordinator_service_server::CoordinatorServiceServer;
 use weir_proto::v1::job_service_server::JobServiceServer;
 use weir_proto::v1::worker_link_service_server::WorkerLinkServiceServer;
+use weir_raft::LogFiles;
 
 use crate::checkpoint::stores::CheckpointStores;
 use crate::config::{CoordinatorConfig, WhenReady};
@@ -29,8 +30,8 @@ use crate::http;
 use crate::inherited;
 use crate::job::archive::Archive;
 use crate::leading::{Doors, Equipment, lead};
-use crate::members::Replication;
-use crate::members::begin::stage;
+use crate::members::begin::{check_owner, stage};
+use crate::members::{Own, Replication};
 use crate::meta::files::MetaFiles;
 use crate::ready::Readiness;
 use crate::service::admin::AdminService;
@@ -40,8 +41,8 @@ use crate::service::worker_facing::WorkerFacing;
 
 /// How long open connections may take to end after everything else has.
 const LINGER: Duration = Duration::from_secs(1);
-const NOT_ALONE: &str = "the data directory is that of one of several coordinators: give --id and --peers, \
-                         which may name only this one";
+const HAS_LOG: &str =
+    "the jobs of this data directory are in a replicated log: start `weir coordinator` on it";
 const NO_SHARED_DIR: &str = "with several coordinators, --checkpoint-dir must name a directory or bucket \
                              that all of them and all workers reach";
 
@@ -54,18 +55,42 @@ pub struct BoundCoordinator {
     equipment: Equipment,
     seat: Seat,
     data_dir: PathBuf,
+    checkpoint_dir: String,
     seed: u64,
-    local_addr: SocketAddr,
     listener: Listener,
     http: Option<Listener>,
 }
 
 /// The place of this coordinator in its cluster. Its directory is locked.
 enum Seat {
-    /// The only one.
-    Only(Leadership),
-    /// One of several.
-    Member(Replication, File),
+    /// In the process of its only worker.
+    Embedded(Leadership),
+    /// A member of a replicated log, perhaps the only one.
+    Member(Replication, LogFiles, File),
+}
+
+impl Seat {
+    /// Locks the directory.
+    fn take(config: &CoordinatorConfig) -> Result<Seat, CoordinatorError> {
+        let (data_dir, path) = (&config.data_dir, log_dir(&config.data_dir));
+        let Some(replication) = &config.replication else {
+            // Without the log it would begin with no jobs, and end their tasks.
+            if stage(&path) == BeginStage::Member {
+                return Err(CoordinatorError::Peers { reason: HAS_LOG.to_owned() });
+            }
+            return Ok(Seat::Embedded(Leadership::acquire(data_dir)?));
+        };
+        replication.check().map_err(|reason| CoordinatorError::Peers { reason })?;
+        let lock = data_dir::lock(data_dir)?;
+        check_owner(&path, replication)?;
+        match LogFiles::open(&path) {
+            Ok(files) => Ok(Seat::Member(replication.clone(), files, lock)),
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
+                Err(CoordinatorError::DataDirInUse { path: data_dir.clone() })
+            }
+            Err(source) => Err(CoordinatorError::DataDir { path, source }),
+        }
+    }
 }
 
 impl Coordinator {
@@ -78,17 +103,7 @@ impl Coordinator {
         registry: Registry,
         clock: Arc<dyn Clock>,
     ) -> Result<BoundCoordinator, CoordinatorError> {
-        let seat = match &config.replication {
-            // Its jobs are in the log. Without that it would begin with none, and end their tasks.
-            None if stage(&log_dir(&config.data_dir)) == BeginStage::Member => {
-                return Err(CoordinatorError::Peers { reason: NOT_ALONE.to_owned() });
-            }
-            None => Seat::Only(Leadership::acquire(&config.data_dir)?),
-            Some(replication) => {
-                replication.check().map_err(|reason| CoordinatorError::Peers { reason })?;
-                Seat::Member(replication.clone(), data_dir::lock(&config.data_dir)?)
-            }
-        };
+        let seat = Seat::take(&config)?;
         let failed = |address| move |source| CoordinatorError::listen(address, source);
         let listener = config.network.listen(config.listen).await.map_err(failed(config.listen))?;
         let http = match config.http {
@@ -102,15 +117,18 @@ impl Coordinator {
         // A relative path depends on the working directory of the process, and workers may have another.
         let data_dir = std::path::absolute(&config.data_dir)
             .map_err(|source| CoordinatorError::DataDir { path: config.data_dir.clone(), source })?;
-        let own_dir = data_dir.join("checkpoints");
-        let checkpoint_dir = checkpoint_dir(&config, &own_dir)?;
+        let checkpoint_dir = checkpoint_dir(&config, &data_dir::own_checkpoints(&data_dir))?;
         if let Seat::Member(..) = seat {
-            inherited::check(&data_dir, &own_dir, &checkpoint_dir).await?;
+            inherited::check(&data_dir, &checkpoint_dir).await?;
         }
-        let stores =
-            CheckpointStores::new(checkpoint_dir, Arc::clone(&clock), seed, config.open_store.clone());
+        let stores = CheckpointStores::new(
+            checkpoint_dir.clone(),
+            Arc::clone(&clock),
+            seed,
+            config.open_store.clone(),
+        );
         let equipment = Equipment { config, registry, clock, stores };
-        Ok(BoundCoordinator { equipment, seat, data_dir, seed, local_addr: listener.address, listener, http })
+        Ok(BoundCoordinator { equipment, seat, data_dir, checkpoint_dir, seed, listener, http })
     }
 }
 
@@ -129,7 +147,7 @@ fn checkpoint_dir(config: &CoordinatorConfig, own: &std::path::Path) -> Result<S
 impl BoundCoordinator {
     /// Where gRPC will be served.
     pub fn local_addr(&self) -> SocketAddr {
-        self.local_addr
+        self.listener.address
     }
 
     /// Where `/metrics` and `/healthz` will be served.
@@ -144,26 +162,34 @@ impl BoundCoordinator {
     /// coordinator cannot keep. **Cancel safety**: dropping the future ends the servers at once, but not the
     /// masters of jobs: use `shutdown`.
     pub async fn serve(self, shutdown: CancellationToken) -> Result<(), CoordinatorError> {
-        let BoundCoordinator { equipment, seat, data_dir, seed, local_addr, listener, http } = self;
+        let BoundCoordinator { equipment, seat, data_dir, checkpoint_dir, seed, listener, http } = self;
+        let local_addr = listener.address;
         let closing = CancellationToken::new();
         let _closes_when_dropped = closing.clone().drop_guard();
         let ((admin, led_admin), (workers, led_workers)) = (watch::channel(None), watch::channel(None));
-        let (doors, (log, others)) = (Doors { admin, workers }, watch::channel(None));
+        let (doors, (log, of_member)) = (Doors { admin, workers }, watch::channel(None));
         let clock = Arc::clone(&equipment.clock);
-        let others =
-            Others { log: others, network: Arc::clone(&equipment.config.network), clock: clock.clone() };
-        let (for_clients, for_workers, others) = match &seat {
-            Seat::Only(_) => (Elsewhere::Nobody, Elsewhere::Nobody, None),
-            Seat::Member(..) => (Elsewhere::PassOn(others.clone()), Elsewhere::Refuse, Some(others)),
+        let own = |replication: &Replication| Own {
+            replication: replication.clone(),
+            listens_at: local_addr.to_string(),
+            checkpoint_dir: checkpoint_dir.clone(),
+            log: of_member.clone(),
         };
+        let (for_clients, for_workers, others) = match &seat {
+            Seat::Embedded(_) => (Elsewhere::Nobody, Elsewhere::Nobody, None),
+            Seat::Member(replication, ..) => {
+                let (network, own) = (Arc::clone(&equipment.config.network), own(replication));
+                let others = Others { own, network, clock: clock.clone() };
+                (Elsewhere::PassOn(others.clone()), Elsewhere::Refuse(others.clone()), Some(others))
+            }
+        };
+        let member = others.as_ref().map(|others| others.own.clone());
         let readiness =
             Readiness { led: led_admin.clone(), others, clock: clock.clone(), asks: Arc::default() };
-        let replication = equipment.config.replication.clone();
-        let coordinators = Coordinators::new(replication, local_addr.to_string(), log_dir(&data_dir));
         let services = Services {
             admin: LedService { led: led_admin, elsewhere: for_clients },
             workers: LedService { led: led_workers, elsewhere: for_workers },
-            coordinators: coordinators.clone(),
+            coordinators: Coordinators::new(member, local_addr.to_string(), log_dir(&data_dir)),
         };
         let grpc = serve_grpc(listener, services, closing.clone());
         let http = serve_http(http, &equipment.config, readiness.clone(), closing.clone());
@@ -172,17 +198,17 @@ impl BoundCoordinator {
         tokio::pin!(servers);
         let serving = async {
             match seat {
-                Seat::Only(leadership) => {
+                Seat::Embedded(leadership) => {
                     let term = leadership.term();
                     tracing::info!(address = %local_addr, term, "coordinator serves");
                     let meta = Arc::new(MetaFiles::open(&data_dir, term)?);
                     let context = equipment.context(term, meta, Archive::open(&data_dir)?)?;
                     lead(&context, &equipment.config, &doors, &shutdown).await
                 }
-                Seat::Member(replication, _lock) => {
+                Seat::Member(replication, files, _lock) => {
                     tracing::info!(address = %local_addr, id = replication.id, "coordinator serves");
-                    let member = Member { data_dir, equipment, replication, seed, doors, coordinators, log };
-                    member.run(&shutdown).await
+                    let member = Member { data_dir, equipment, own: own(&replication), seed, doors, log };
+                    member.run(files, &shutdown).await
                 }
             }
         };

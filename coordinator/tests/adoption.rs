@@ -3,6 +3,7 @@
 
 mod regions;
 mod support;
+mod take_over;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -174,7 +175,7 @@ async fn tasks_go_on_and_so_do_checkpoints() {
     assert!(next > first, "{next}: no id is given twice");
     let publish = pair.workers[0].0.publish().await;
     let token = publish.token.as_ref().map(|token| (token.term, token.attempt));
-    assert_eq!((parts(&publish).len(), token), (2, Some((1, 1))), "the attempt keeps its name");
+    assert_eq!((parts(&publish).len(), token), (2, Some((2, 1))), "the attempt keeps its name");
     pair.served.ended().await;
 }
 
@@ -225,7 +226,7 @@ async fn lost_worker_restarts_the_job_when_the_others_have_ended() {
     let mut other = FakeWorker::attach(&served, "c", 1).await;
     let (again, _) = (worker.deploy().await, other.deploy().await);
     let token = again.token.expect("a token");
-    assert_eq!((token.term, token.attempt), (2, 2));
+    assert_eq!((token.term, token.attempt), (3, 2));
     served.until_state(&id, JobState::Restarting, nothing).await;
     served.ended().await;
 }

@@ -52,7 +52,7 @@ fn has_checkpoint(id: u64, status: CheckpointStatus) -> impl Fn(&v1::JobDetails)
 #[tokio::test]
 async fn checkpoint_is_complete_when_all_have_answered_and_only_then_published() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     let mut workers = [FakeWorker::attach(&served, "a", 1).await, FakeWorker::attach(&served, "b", 1).await];
     served.until_workers(2).await;
     let id = served.submit(job(2, 3)).await;
@@ -101,7 +101,7 @@ async fn checkpoint_is_complete_when_all_have_answered_and_only_then_published()
 #[tokio::test]
 async fn a11_nothing_is_published_when_the_commit_cannot_be_written_down() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     let mut worker = FakeWorker::attach(&served, "a", 1).await;
     let id = served.submit(job(1, 1)).await;
     let deploy = worker.run_alone().await;
@@ -289,7 +289,7 @@ async fn a12_killed_coordinator_goes_on_where_it_committed() {
     let mut worker = FakeWorker::attach(&served, "b", 1).await;
     let publish = worker.publish().await;
     assert_eq!(parts(&publish), ["0-1"]);
-    assert_eq!(publish.token.as_ref().map(|token| (token.term, token.attempt)), Some((2, 2)));
+    assert_eq!(publish.token.as_ref().map(|token| (token.term, token.attempt)), Some((3, 2)));
     worker.answer(&publish, None).await;
     let again = worker.run_alone().await;
     assert_eq!((positions(&again), again.restores[0].checkpoint_id), (vec![(0, Some(1)), (1, Some(1))], 1));
@@ -321,7 +321,7 @@ async fn a12_killed_coordinator_goes_on_where_it_committed() {
 #[tokio::test]
 async fn a8_end_that_was_committed_is_published_by_the_next_coordinator() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     let mut worker = FakeWorker::attach(&served, "a", 1).await;
     let id = served.submit(job(1, 1)).await;
     let deploy = worker.run_alone().await;
@@ -330,7 +330,7 @@ async fn a8_end_that_was_committed_is_published_by_the_next_coordinator() {
     assert_eq!(publish.checkpoint_id, 0);
     served.kill();
     drop(worker);
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     let mut worker = FakeWorker::attach(&served, "b", 1).await;
     let again = tokio::select! {
         again = worker.publish() => again,
@@ -357,7 +357,7 @@ async fn until_swept(served: &mut Served, job_file: &Path) {
 #[tokio::test]
 async fn what_a_deposed_leader_writes_after_the_end_is_deleted_too() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     let mut worker = FakeWorker::attach(&served, "a", 1).await;
     let id = served.submit(job(1, 1)).await;
     let deploy = worker.run_alone().await;
@@ -369,7 +369,7 @@ async fn what_a_deposed_leader_writes_after_the_end_is_deleted_too() {
     worker.publish().await;
     served.kill();
     drop(worker);
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     let mut worker = FakeWorker::attach(&served, "b", 1).await;
     let again = tokio::select! {
         again = worker.publish() => again,

@@ -307,7 +307,7 @@ async fn failed_checkpoint_before_a_move_breaks_no_job() {
 #[tokio::test]
 async fn cordon_that_failed_and_is_on_disk_can_be_taken_back() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     let _a = FakeWorker::attach(&served, "a", 1).await;
     let cordon = || v1::CordonWorkersRequest { drain: false, ..drain(&["a"], false) };
     let uncordon = || v1::UncordonWorkersRequest { workers: vec!["a".to_owned()] };
@@ -322,7 +322,7 @@ async fn cordon_that_failed_and_is_on_disk_can_be_taken_back() {
     std::fs::write(&file, written).expect("as if only the last step had failed");
     served.client.uncordon_workers(uncordon()).await.expect("uncordoned");
     served.kill();
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     assert_eq!(workers(&mut served).await, []);
     served.kill();
 }

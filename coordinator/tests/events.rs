@@ -180,7 +180,7 @@ async fn timeline_outlives_the_coordinator_and_the_job() {
     let told = events(&mut served, &id).await;
     assert_eq!(told[..3], before[..], "what was written with the checkpoint is there");
     assert_eq!(kinds(&told)[3..], ["adopted"]);
-    assert!(told[3].text.contains("in term 2: 1 task ran on"), "{}", told[3].text);
+    assert!(told[3].text.contains("in term 3: 1 task ran on"), "{}", told[3].text);
 
     let follow = v1::JobEventsRequest { job_id: id.clone(), follow: true };
     let mut followed = served.client.job_events(follow).await.expect("an answer").into_inner();

@@ -81,7 +81,7 @@ fn abandon(id: &str) -> v1::CancelJobRequest {
 #[tokio::test]
 async fn committed_end_is_given_up_by_an_explicit_order_alone() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     let mut worker = FakeWorker::attach(&served, "a", 1).await;
     let id = served.submit(job(1, 1)).await;
     let deploy = worker.run_alone().await;
@@ -250,7 +250,7 @@ async fn output_that_was_given_up_is_discarded_by_the_next_coordinator() {
 #[tokio::test]
 async fn end_of_a_job_that_gave_up_is_published_by_the_next_coordinator() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     let mut worker = FakeWorker::attach(&served, "a", 1).await;
     let id = served.submit(job_with(1, 1, &[NO_RESTART])).await;
     let deploy = worker.run_alone().await;
@@ -258,7 +258,7 @@ async fn end_of_a_job_that_gave_up_is_published_by_the_next_coordinator() {
     fail_to_publish(&mut served, &mut worker, &id, JobState::Failed).await;
     served.kill();
     drop(worker);
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     let mut worker = FakeWorker::attach(&served, "b", 1).await;
     let publish = publish_later(&served, &mut worker).await;
     assert_eq!((publish.discard, publish.committables.len()), (false, 1));
@@ -377,7 +377,7 @@ async fn accepted_stop_outlives_a_failure_and_the_coordinator() {
 #[tokio::test]
 async fn e1_coordinator_that_is_deposed_leaves_its_jobs_as_they_are() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     let mut worker = FakeWorker::attach(&served, "a", 1).await;
     let id = served.submit(job(1, 1)).await;
     let deploy = worker.run_alone().await;
@@ -445,7 +445,7 @@ async fn key_never_gives_a_job_the_id_of_another() {
 #[tokio::test]
 async fn successor_keeps_checkpoints_that_the_master_has_not_given_up() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     let mut worker = FakeWorker::attach(&served, "a", 1).await;
     let retention = "execution.checkpointing.externalized-checkpoint-retention";
     let id = served.submit(job_with(1, 1, &[(retention, "DELETE_ON_CANCELLATION")])).await;
@@ -463,7 +463,7 @@ async fn successor_keeps_checkpoints_that_the_master_has_not_given_up() {
         std::fs::create_dir_all(path.parent().expect("it has one")).expect("make");
         std::fs::write(path, bytes).expect("write");
     }
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     served.until(&id, |_| !files[0].exists(), |clock| clock.advance(Duration::from_secs(1))).await;
     assert_eq!((served.state(&id).await, files[1].exists()), (JobState::Canceled, true));
     served.ended().await;
@@ -473,7 +473,7 @@ async fn successor_keeps_checkpoints_that_the_master_has_not_given_up() {
 #[tokio::test]
 async fn objects_of_an_ended_job_are_deleted_by_the_successor() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     let mut worker = FakeWorker::attach(&served, "a", 1).await;
     let id = served.submit(job(1, 1)).await;
     let deploy = worker.run_alone().await;
@@ -491,7 +491,7 @@ async fn objects_of_an_ended_job_are_deleted_by_the_successor() {
         std::fs::create_dir_all(path.parent().expect("it has one")).expect("make");
         std::fs::write(path, bytes).expect("write");
     }
-    let mut served = Served::start_mortal(dir.path()).await;
+    let mut served = Served::start_on_files(dir.path()).await;
     served.until(&id, |_| !files[0].exists(), |clock| clock.advance(Duration::from_secs(1))).await;
     assert_eq!((served.state(&id).await, files[1].exists()), (JobState::Finished, false));
     served.ended().await;

@@ -116,7 +116,8 @@ impl Process {
         Process::logging(command, log_of_next())
     }
 
-    fn logging(mut command: Command, log: Stdio) -> Process {
+    /// The same with its log here.
+    pub fn logging(mut command: Command, log: Stdio) -> Process {
         let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().expect("weir starts");
         let stdout = child.stdout.take().expect("output is piped");
         let (tx, rx) = mpsc::channel();

@@ -1,10 +1,17 @@
 //! Several coordinators as real processes: the leader dies or freezes, and no task restarts.
 
+use std::fs::File;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use weir_tests::coordinators::Coordinators;
-use weir_tests::{Client, Process, TIMEOUT, command, defining, fail, golden_totals, succeed};
+use weir_tests::crash::limit_files;
+use weir_tests::{
+    Client, Cluster, ClusterOptions, Process, TIMEOUT, command, eventually, fail, golden_totals, succeed,
+    until_logged,
+};
 
 const PACED: [(&str, &str); 4] = [
     ("events", "1000000"),
@@ -33,8 +40,8 @@ fn until_next_checkpoint(cluster: &Coordinators, job: &str) {
     next.expect("checkpoints go on");
 }
 
-fn ends_undisturbed(cluster: &Coordinators, job: &str) {
-    let info = cluster.user().until(job, deadline(), |info| info.contains("State      FINISHED"));
+fn ends_undisturbed(user: &Client, job: &str) {
+    let info = user.until(job, deadline(), |info| info.contains("State      FINISHED"));
     let info = info.expect("the job ends");
     assert!(!info.contains("Restarts") && !info.contains("Restored"), "its tasks ran on:\n{info}");
     for total in golden_totals("q5") {
@@ -61,7 +68,7 @@ fn leader_dies_and_no_task_restarts() {
         cluster.revive(leader);
         cluster.until_up(3);
     }
-    ends_undisturbed(&cluster, &job);
+    ends_undisturbed(&cluster.user(), &job);
     let told = cluster.user().run(&["events", &job]).expect("it answers");
     assert!(told.contains(" submits 'q5'") && told.matches(" adopted ").count() >= 2, "{told}");
 }
@@ -83,7 +90,7 @@ fn leader_freezes_and_no_task_restarts() {
     let asked = cluster.user_of(frozen).run(&["info", &job]).expect("it passes the question on");
     assert!(asked.contains("State      RUNNING"), "{asked}");
     until_next_checkpoint(&cluster, &job);
-    ends_undisturbed(&cluster, &job);
+    ends_undisturbed(&cluster.user(), &job);
 }
 
 #[test]
@@ -131,7 +138,7 @@ fn worker_that_knows_one_coordinator_outlives_it() {
     until_next_checkpoint(&cluster, &job);
     cluster.kill(leader);
     until_next_checkpoint(&cluster, &job);
-    ends_undisturbed(&cluster, &job);
+    ends_undisturbed(&cluster.user(), &job);
 }
 
 /// Without a majority nobody leads, and what was accepted is there when it is back.
@@ -153,34 +160,68 @@ fn majority_is_lost_and_comes_back() {
     assert!(info.contains(&golden_totals("q5")[0]), "{info}");
 }
 
-/// The files of a coordinator that was alone are taken over once, and its tasks run on meanwhile.
+/// Starts a coordinator that joins others.
+fn join(id: usize, peers: &[&str], directory: &Path, checkpoints: &str) -> (Process, PathBuf) {
+    let listed: Vec<String> = (1..).zip(peers).map(|(id, address)| format!("{id}={address}")).collect();
+    let (data, number) = (directory.join(format!("joins-{id}")), id.to_string());
+    let mut server = command(&["coordinator", "--id", &number, "--peers", &listed.join(",")]);
+    server.args(["--listen", peers[id - 1], "--http", "127.0.0.1:0", "--lease", LEASE]);
+    server.args(["--checkpoint-dir", checkpoints, "--data-dir"]).arg(&data);
+    let log = data.with_extension("log");
+    (Process::logging(server, File::create(&log).expect("a file").into()), log)
+}
+
+/// On a busy machine a start or an election can take longer than the default.
+const LEASE: &str = "20 s";
+
+/// A coordinator without `--peers` is a cluster of one. Others join it, and go on when it dies.
 #[test]
-fn coordinator_that_was_alone_becomes_one_of_several() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let path = |name: &str| directory.path().join(name).display().to_string();
-    let (data, worker_data) = (path("coordinator"), path("worker"));
-    let start = |address: &str, more: &[&str]| {
-        let arguments = ["coordinator", "--listen", address, "--http", "127.0.0.1:0", "--data-dir", &data];
-        Process::start(command(&[&arguments[..], more].concat()))
-    };
-    let mut alone = start("127.0.0.1:0", &[]);
-    let address = alone.address();
-    let arguments = ["worker", "--coordinator", &address, "--slots", "2", "--data-dir", &worker_data];
-    let _worker = Process::start(command(&arguments));
-    let user = Client::new(address.clone());
-    let run = user.command(&["run", "-d", "examples/nexmark/q5.yaml", "-p", "2"]);
-    let output = succeed(defining(run, &PACED));
-    let job = output.trim().rsplit(' ').next().expect("the job's id").to_owned();
-    user.until(&job, deadline(), |info| completed(info) > 2).expect("it runs");
-    alone.signal(Signal::SIGKILL);
-    alone.wait();
-    let _member = start(&address, &["--id", "1", "--peers", &format!("1={address}")]);
-    let info = user.until(&job, deadline(), |info| info.contains("State      FINISHED"));
-    let info = info.expect("the job ends");
-    assert!(!info.contains("Restarts") && !info.contains("Restored"), "its tasks ran on:\n{info}");
-    assert!(info.contains(&golden_totals("q5")[0]), "{info}");
-    let shown = user.run(&["coordinators"]).expect("it answers");
-    assert!(shown.contains("leader"), "{shown}");
-    let refused = fail(command(&["coordinator", "--listen", "127.0.0.1:0", "--data-dir", &data]));
-    assert!(refused.contains("--peers"), "its jobs are not in files any more: {refused}");
+fn single_coordinator_grows_to_three_and_no_task_restarts() {
+    let options = ClusterOptions { lease: Some(LEASE), ..ClusterOptions::default() };
+    let mut cluster = Cluster::with(0, 0, options);
+    let (user, worker_log) = (cluster.user(), cluster.add_logging_worker(2));
+    let shown = || user.run(&["coordinators"]).unwrap_or_default();
+    let count_up =
+        || shown().lines().filter(|line| line.ends_with(" up") && !line.contains("joining")).count();
+    assert!(shown().contains(" leader ") && shown().contains("Term 2, log up to"), "{}", shown());
+    let job = cluster.submit(&["examples/nexmark/q5.yaml", "-p", "2"], &PACED);
+    user.until(&job, deadline(), |info| completed(info) > 0).expect("it runs");
+    cluster.restart_coordinator();
+
+    // The others reach it by a name that it does not know itself.
+    let first = cluster.coordinator.address().replace("127.0.0.1", "localhost");
+    let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
+    let [second, third] = free.map(|free| free.local_addr().expect("it is bound").to_string());
+    let (peers, directory) = ([&*first, &second, &third], tempfile::tempdir().expect("a directory"));
+    let checkpoints = worker_log.with_file_name("coordinator/checkpoints").display().to_string();
+    let (astray, log) = join(2, &peers, directory.path(), "/elsewhere");
+    until_logged(&log, &format!("give it --checkpoint-dir {checkpoints}"), 1);
+    drop(astray);
+    let _others = [2, 3].map(|id| join(id, &peers, directory.path(), &checkpoints));
+    eventually("three vote", || count_up() == 3);
+    assert!(shown().contains(&first), "{}", shown());
+    until_logged(&worker_log, &first, 1);
+
+    let other = Client::new(second.clone());
+    cluster.without_coordinator(|_| {
+        let before = completed(&other.until(&job, deadline(), |_| true).expect("another one leads"));
+        let next =
+            other.until(&job, deadline(), |info| completed(info) > before || info.contains("FINISHED"));
+        next.expect("checkpoints go on");
+    });
+    eventually("the first is back, by its old command", || count_up() == 3);
+    ends_undisturbed(&user, &job);
+}
+
+/// Nothing is accepted that is not on disk, and nothing that was is lost.
+#[test]
+fn coordinator_that_cannot_write_its_disk_leaves() {
+    let mut cluster = Cluster::with(0, 0, ClusterOptions { outlives_full_disk: true, ..Default::default() });
+    let job = cluster.submit(&["examples/nexmark/q5.yaml"], &PACED);
+    limit_files(&cluster.coordinator, "0").expect("its disk is full");
+    fail(cluster.client(&["cancel", &job]));
+    eventually("it ends", || !Path::new(&format!("/proc/{}/exe", cluster.coordinator.id())).exists());
+    cluster.restart_coordinator();
+    let info = succeed(cluster.client(&["info", &job]));
+    assert!(!info.contains("CANCEL"), "{info}");
 }

@@ -8,7 +8,8 @@
 //! NEW --- all others are NEW or PREPARED --> PREPARED (on disk) --- all are, or one is a MEMBER --> MEMBER
 //!    \--- some other is a MEMBER --> this one has lost its data, or was added: it joins
 //! ```
-//! So a cluster begins when all its coordinators have met once, and never by a part of them.
+//! So a cluster begins when all its coordinators have met once, and never by a part of them. One without
+//! `--peers` has nobody to meet, and is a MEMBER at once.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,12 +25,13 @@ use weir_proto::v1::BeginStage;
 use weir_proto::v1::peer_service_client::PeerServiceClient;
 use weir_raft::{LogFiles, MemberId, first_snapshot};
 
-use super::{ANSWER_TIMEOUT, Replication};
+use super::{ANSWER_TIMEOUT, NUMBERS, Own, Replication};
 use crate::error::CoordinatorError;
 
 /// Pause between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The file that says that this coordinator has met all others.
+/// The file that says that this coordinator has met all others. It holds its `--id`; earlier versions left it
+/// empty.
 const PREPARED: &str = "prepared";
 /// The file that holds its number in the log, if that is not the one it was started with.
 const NUMBER: &str = "number";
@@ -74,34 +76,64 @@ fn number(directory: &Path, replication: &Replication) -> std::io::Result<Member
     }
 }
 
+/// Checks that the directory is that of this coordinator. With the log of another one it would vote twice.
+///
+/// **Errors**: it is not, or cannot be read.
+pub(crate) fn check_owner(directory: &Path, replication: &Replication) -> Result<(), CoordinatorError> {
+    let read = |name: &str| match std::fs::read_to_string(directory.join(name)) {
+        Ok(text) => Ok(Some(text)),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(CoordinatorError::DataDir { path: directory.join(name), source }),
+    };
+    let refused = |reason: String| Err(CoordinatorError::Peers { reason });
+    let owner = match read(NUMBER)?.or(read(PREPARED)?) {
+        Some(_) if replication.peers.is_empty() => {
+            return refused("the data directory was begun with --id and --peers: give them again".to_owned());
+        }
+        Some(text) => text.trim().parse::<MemberId>().ok().map(|id| id % NUMBERS),
+        None => (stage(directory) == BeginStage::Member).then_some(Replication::alone().id),
+    };
+    match owner.filter(|owner| *owner != replication.id) {
+        Some(owner) => {
+            refused(format!("the data directory is that of coordinator {owner}: give --id {owner}"))
+        }
+        None => Ok(()),
+    }
+}
+
 /// Waits until this coordinator is a member, and returns its number in the log. Others can be asked
 /// meanwhile. A new cluster begins with a greater term than `earlier_term`, in which a coordinator without
 /// others has led on this directory: workers refuse the older.
 ///
 /// **Errors**: a directory that cannot be written, or coordinators that were started with other peers.
 pub(crate) async fn until_member(
-    directory: &Path,
+    files: &LogFiles,
     earlier_term: u64,
-    replication: &Replication,
+    own: &Own,
     network: &Arc<dyn Network>,
     clock: &Arc<dyn Clock>,
 ) -> Result<MemberId, CoordinatorError> {
+    let (directory, replication) = (files.directory(), &own.replication);
     let failed = |source| CoordinatorError::DataDir { path: directory.to_owned(), source };
-    let files = LogFiles::open(directory).map_err(failed)?;
+    let begin = |members| files.begin(&first_snapshot(members, Default::default(), 1), earlier_term);
+    let only = BTreeMap::from([(replication.id, own.address())]);
+    if replication.peers.is_empty() && stage(directory) != BeginStage::Member {
+        begin(&only).map_err(failed)?;
+    }
     let (mut told, mut refusal) = (None, String::new());
     while stage(directory) != BeginStage::Member {
         let (others, silent) = greet_all(replication, network, clock).await?;
         match next_step(stage(directory), &others) {
             Step::Prepare => {
-                weir_durable::replace(&directory.join(PREPARED), b"").map_err(failed)?;
+                let id = format!("{}\n", replication.id);
+                weir_durable::replace(&directory.join(PREPARED), id.as_bytes()).map_err(failed)?;
                 continue;
             }
             Step::Begin => {
-                let first = first_snapshot(&replication.peers, Default::default(), 1);
-                files.begin(&first, earlier_term).map_err(failed)?;
+                begin(&replication.peers).map_err(failed)?;
                 break;
             }
-            Step::Join => match join(replication, network, clock).await {
+            Step::Join => match join(own, network, clock).await {
                 Ok(id) => {
                     tracing::info!(id, "joins the cluster, and takes over the state of its leader");
                     weir_durable::replace(&directory.join(NUMBER), format!("{id}\n").as_bytes())
@@ -185,16 +217,16 @@ async fn greet(
 /// Asks all others to become a member; the number in the log if the leader has agreed.
 ///
 /// **Errors**: why not, in words.
-async fn join(
-    replication: &Replication,
-    network: &Arc<dyn Network>,
-    clock: &Arc<dyn Clock>,
-) -> Result<MemberId, String> {
-    let mut refusal = "no coordinator leads".to_owned();
+async fn join(own: &Own, network: &Arc<dyn Network>, clock: &Arc<dyn Clock>) -> Result<MemberId, String> {
+    let (replication, mut refusal) = (&own.replication, "no coordinator leads".to_owned());
     let others = replication.peers.iter().filter(|(id, _)| **id != replication.id);
     for (_, address) in others {
-        let request =
-            v1::JoinRequest { number: replication.id, address: replication.own_address().to_owned() };
+        let request = v1::JoinRequest {
+            number: replication.id,
+            address: own.address(),
+            leader_address: address.clone(),
+            checkpoint_dir: own.checkpoint_dir.clone(),
+        };
         let answer = async { Some(connect(address, network).await.ok()?.join(request).await) };
         let answer = tokio::select! {
             answer = answer => answer,
@@ -217,6 +249,27 @@ mod tests {
     use super::*;
 
     const STAGES: [BeginStage; 3] = [BeginStage::New, BeginStage::Prepared, BeginStage::Member];
+
+    #[test]
+    fn directory_is_refused_to_another_coordinator() {
+        let with = |id| Replication::new(id, [(id, "host:1".to_owned())].into());
+        // Whether it is open to a coordinator without `--peers`, to number 1, and to number 2.
+        let cases: [(&[(&str, &str)], _); 5] = [
+            (&[], [true, true, true]),
+            (&[("snapshot", "")], [true, true, false]),
+            (&[("snapshot", ""), (PREPARED, "2\n")], [false, false, true]),
+            (&[("snapshot", ""), (PREPARED, "")], [false, true, true]),
+            (&[(NUMBER, "3001\n")], [false, true, false]),
+        ];
+        for (files, expected) in cases {
+            let directory = tempfile::tempdir().expect("a directory");
+            for (name, text) in files {
+                std::fs::write(directory.path().join(name), text).expect("write");
+            }
+            let is_open = |started| check_owner(directory.path(), &started).is_ok();
+            assert_eq!([Replication::alone(), with(1), with(2)].map(is_open), expected, "{files:?}");
+        }
+    }
 
     /// Carries e6 of the failure list: a coordinator that has lost its disk never begins as if it were new.
     /// All orders in which three coordinators act, lose their disks and cannot reach each other.

@@ -8,23 +8,64 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use weir_core::Clock;
 use weir_proto::net::Network;
 use weir_proto::v1::CoordinatorsDetails;
 use weir_proto::{leader, version};
-use weir_raft::{Command, Effect, Handle, MemberId, NotChanged};
+use weir_raft::{Command, Effect, Handle, MemberId, NotChanged, Status};
 
 use crate::error::CoordinatorError;
 
-/// How this coordinator takes part in a cluster of several.
+/// How this coordinator takes part in its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Replication {
     /// Its number, 1 to 999.
     pub id: MemberId,
-    /// The coordinators that the cluster begins with, by number, and this one: host:port.
+    /// The coordinators that the cluster begins with, by number, and this one: host:port. Empty for one
+    /// that begins alone; others may join it.
     pub peers: BTreeMap<MemberId, String>,
     /// Without a word from the leader for this long, and up to twice as long, another one is elected.
     pub election_timeout: Duration,
+}
+
+/// This coordinator, as it is known to the others.
+#[derive(Clone, Debug)]
+pub(crate) struct Own {
+    /// What it was started with.
+    pub(crate) replication: Replication,
+    /// Where it listens, which may be all addresses of its machine.
+    pub(crate) listens_at: String,
+    /// Where jobs that name no directory have their checkpoints.
+    pub(crate) checkpoint_dir: String,
+    /// The replicated log; `None` until it is a member.
+    pub(crate) log: watch::Receiver<Option<Handle>>,
+}
+
+impl Own {
+    /// The address under which the others reach it. Without `--peers` the first that joined has told it.
+    pub(crate) fn address(&self) -> String {
+        let learned = || {
+            let log = self.log.borrow().clone()?;
+            let mut members = log.read(weir_raft::members);
+            members.remove(&log.id()).filter(|_| !members.is_empty())
+        };
+        let given = self.replication.own_address().map(str::to_owned);
+        given.or_else(learned).unwrap_or_else(|| self.listens_at.clone())
+    }
+
+    /// Waits until this coordinator is a member whose status is so, or has ended. Only if it was told of no
+    /// others: then it needs nobody for that.
+    pub(crate) async fn if_alone_until(&self, is_so: impl FnMut(&Status) -> bool) {
+        if self.replication.peers.len() > 1 {
+            return;
+        }
+        let log = self.log.clone().wait_for(Option::is_some).await.ok().and_then(|log| log.clone());
+        if let Some(log) = log {
+            // An error: the node has ended.
+            let _ = log.status().wait_for(is_so).await;
+        }
+    }
 }
 
 /// Numbers are below this. A coordinator that has lost its data joins again with a greater number in the log,
@@ -67,14 +108,18 @@ pub(crate) async fn is_removed(
             (_, details) = leader::ask(address, network) => details.ok(),
             () = clock.sleep(ANSWER_TIMEOUT) => None,
         };
-        let is_unknown = |details: &CoordinatorsDetails| {
-            details.is_leading && details.coordinators.iter().all(|one| one.id != log.id())
-        };
-        if details.as_ref().is_some_and(is_unknown) {
+        if details.is_some_and(|details| has_removed(&details, &log.status().borrow())) {
             return true;
         }
     }
     false
+}
+
+/// Whether this answer is that of the leader of the cluster, and lacks this member. A leader that is behind
+/// it leads another cluster: it has lost its data, and begun alone.
+fn has_removed(other: &CoordinatorsDetails, own: &Status) -> bool {
+    let is_ahead = other.term >= own.term && other.last_index >= own.applied_index;
+    other.is_leading && is_ahead && other.coordinators.iter().all(|one| one.id != own.id)
 }
 
 /// Checks that this program can work with those of the other coordinators, as far as they answer. Before it
@@ -104,14 +149,14 @@ pub(crate) async fn check_versions(
     Ok(())
 }
 
-/// Asks the coordinator that has followed furthest to lead, if this one does.
-pub(crate) async fn hand_over(log: &Handle) {
+/// Asks the coordinator that has followed furthest to lead, if this one does; whether there is one.
+pub(crate) async fn hand_over(log: &Handle) -> bool {
     let now = log.status().borrow().clone();
     let others = now.progress.iter().filter(|(id, progress)| **id != now.id && progress.is_active);
     let voters = others.filter(|(id, _)| now.members.get(id) == Some(&true));
-    if let Some((next, _)) = voters.max_by_key(|(_, progress)| progress.matched_index) {
-        log.hand_over(*next).await;
-    }
+    let Some((next, _)) = voters.max_by_key(|(_, progress)| progress.matched_index) else { return false };
+    log.hand_over(*next).await;
+    true
 }
 
 impl Replication {
@@ -120,9 +165,14 @@ impl Replication {
         Replication { id, peers, election_timeout: Duration::from_millis(500) }
     }
 
-    /// The address under which the others reach this coordinator.
-    pub(crate) fn own_address(&self) -> &str {
-        self.peers.get(&self.id).map_or("", String::as_str)
+    /// A cluster of one, which others may join.
+    pub fn alone() -> Self {
+        Replication::new(1, BTreeMap::new())
+    }
+
+    /// The address that `--peers` has for this coordinator.
+    pub(crate) fn own_address(&self) -> Option<&str> {
+        self.peers.get(&self.id).map(String::as_str)
     }
 
     /// **Errors**: why it cannot be right.
@@ -130,9 +180,27 @@ impl Replication {
         if self.peers.keys().any(|id| !(1..NUMBERS).contains(id)) {
             return Err(format!("the numbers of coordinators are 1 to {}", NUMBERS - 1));
         }
-        match self.peers.contains_key(&self.id) {
+        match self.peers.contains_key(&self.id) || (self.peers.is_empty() && self.id == 1) {
             true => Ok(()),
             false => Err(format!("--peers does not have this coordinator: number {}", self.id)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_that_has_begun_anew_removes_nobody() {
+        let own = Status { id: 2, term: 5, applied_index: 90, ..Status::default() };
+        let leader = |term, last_index| CoordinatorsDetails {
+            is_leading: true,
+            term,
+            last_index,
+            ..CoordinatorsDetails::default()
+        };
+        let removed = [(5, 91), (2, 91), (9, 10)].map(|(term, last)| has_removed(&leader(term, last), &own));
+        assert_eq!(removed, [true, false, false]);
     }
 }

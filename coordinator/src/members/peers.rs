@@ -17,6 +17,8 @@ use weir_proto::v1::PeerMessage;
 use weir_proto::v1::peer_service_client::PeerServiceClient;
 use weir_raft::{Handle, SendMessage};
 
+use super::Own;
+
 /// Messages that may wait for a coordinator.
 const QUEUE_MAX: usize = 256;
 /// Largest piece of a message.
@@ -35,7 +37,7 @@ const KEEP_ALIVE: Duration = Duration::from_millis(500);
 
 /// Streams to the other coordinators, by address.
 pub(crate) struct Peers {
-    own_address: String,
+    own: Own,
     network: Arc<dyn Network>,
     clock: Arc<dyn Clock>,
     queues: Mutex<BTreeMap<String, mpsc::Sender<Bytes>>>,
@@ -43,8 +45,8 @@ pub(crate) struct Peers {
 
 impl Peers {
     /// Connected to nobody yet. Everything here must be called within a tokio runtime.
-    pub(crate) fn new(own_address: String, network: Arc<dyn Network>, clock: Arc<dyn Clock>) -> Arc<Peers> {
-        Arc::new(Peers { own_address, network, clock, queues: Mutex::default() })
+    pub(crate) fn new(own: Own, network: Arc<dyn Network>, clock: Arc<dyn Clock>) -> Arc<Peers> {
+        Arc::new(Peers { own, network, clock, queues: Mutex::default() })
     }
 
     /// How the log sends its messages.
@@ -63,7 +65,9 @@ impl Peers {
         let mut status = log.status();
         loop {
             let known = status.borrow_and_update().members.clone();
-            self.keep_only(&log.read(weir_raft::members).into_values().collect());
+            let mut others = log.read(weir_raft::members);
+            others.remove(&log.id());
+            self.keep_only(&others.into_values().collect());
             if status.wait_for(|status| status.members != known).await.is_err() {
                 // The node has ended, and this coordinator with it.
                 std::future::pending::<()>().await;
@@ -73,7 +77,7 @@ impl Peers {
 
     fn keep_only(self: &Arc<Self>, addresses: &BTreeSet<String>) {
         self.queues.lock().retain(|address, _| addresses.contains(address));
-        for address in addresses.iter().filter(|address| **address != self.own_address) {
+        for address in addresses {
             self.queue(address);
         }
     }
@@ -123,7 +127,7 @@ impl Peers {
             channel = net::connect(&endpoint, &self.network) => channel.map_err(|error| report(&error))?,
             () = self.clock.sleep(CONNECT_TIMEOUT) => return Err("it does not answer".to_owned()),
         };
-        let (messages, own_address) = (Arc::clone(messages), self.own_address.clone());
+        let (messages, own_address) = (Arc::clone(messages), self.own.address());
         let parts = futures::stream::unfold(Bytes::new(), move |mut rest| {
             let (messages, sender_address) = (Arc::clone(&messages), own_address.clone());
             async move {
@@ -150,11 +154,17 @@ mod tests {
     async fn members_are_connected_before_there_is_a_message_and_until_they_leave() {
         let other = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = other.local_addr().expect("it is bound").to_string();
-        let peers = Peers::new("own:1".to_owned(), Arc::new(net::Tcp), Arc::new(SystemClock::default()));
-        peers.keep_only(&["own:1".to_owned(), address.clone()].into());
+        let own = Own {
+            replication: crate::Replication::alone(),
+            listens_at: "own:1".to_owned(),
+            checkpoint_dir: String::new(),
+            log: tokio::sync::watch::channel(None).1,
+        };
+        let peers = Peers::new(own, Arc::new(net::Tcp), Arc::new(SystemClock::default()));
+        peers.keep_only(&[address.clone()].into());
         assert_eq!(Vec::from_iter(peers.queues.lock().keys()), [&address]);
         other.accept().await.expect("it connects");
-        peers.keep_only(&["own:1".to_owned()].into());
+        peers.keep_only(&BTreeSet::new());
         assert!(peers.queues.lock().is_empty());
     }
 }

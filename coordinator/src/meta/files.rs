@@ -1,5 +1,6 @@
 //! Metadata in files: `jobs/<job id>.job` in the data directory, one for each job that has not ended, and
-//! `jobs/cordons`, the workers that get no tasks.
+//! `jobs/cordons`, the workers that get no tasks. For a coordinator that shares its process with a worker,
+//! and so must outlive a write that fails. `weir coordinator` only takes such files over (`inherited.rs`).
 //!
 //! The disk format is the envelope that manifests have too (`weir_checkpoint::envelope`), around a protobuf
 //! message. A file is written under another name, synced and renamed, and its directory is synced, so a file

@@ -4,8 +4,8 @@
 //!
 //! Only a [`Command`](command::Command) changes the metadata, and one pure function applies it and checks the
 //! invariants. Masters write through [`ledger::Ledger`], one change after another. A coordinator reads
-//! everything once when it begins to lead. [`MetaLog`] keeps the metadata in files, or in a log that several
-//! coordinators replicate.
+//! everything once when it begins to lead. [`MetaLog`] keeps the metadata in the log that the coordinators
+//! replicate, or in files if the whole cluster is one process.
 
 pub(crate) mod command;
 pub(crate) mod files;
@@ -207,6 +207,11 @@ pub(crate) trait MetaLog: Send + Sync + Debug {
 
     /// The cordons of workers, if there were ever any.
     async fn load_cordons(&self) -> Result<Option<Bytes>, CoordinatorError>;
+
+    /// Whether other coordinators keep it, too.
+    fn has_others(&self) -> bool {
+        false
+    }
 
     /// Whether no other coordinator had begun to lead before this was asked. Does not return while nobody can
     /// tell.

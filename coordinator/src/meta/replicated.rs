@@ -1,5 +1,5 @@
-//! Metadata in the replicated log, for several coordinators. Each job is one value of the log's table, and so
-//! is each ended job of the archive.
+//! Metadata in the replicated log, of one coordinator or several. Each job is one value of the log's table,
+//! and so is each ended job of the archive.
 //!
 //! The value is the state of the job, and not the command that led to it: a command is checked and applied
 //! once, by the leader. So members of two versions may differ in what a command means, and still have the
@@ -29,6 +29,9 @@ const ENDED: &str = "ended/";
 const CORDONS: &str = "cordons";
 /// Before the key of a value that was taken over from files.
 const INHERITED: &str = "inherited/";
+/// So many bytes of them go into one command. A sync for each of a thousand ended jobs could outlast the
+/// lease.
+const INHERITED_BYTES: usize = 1024 * 1024;
 /// How often a write is tried when others change the same value. Only a master that has panicked leaves any.
 const TRIES_MAX: u32 = 16;
 
@@ -57,30 +60,41 @@ impl ReplicatedMeta {
         .await
     }
 
-    /// Writes a value of the time without other coordinators, once: with a mark, in one command. A later
-    /// leader may have changed or removed it since, and then it stays as it is.
-    async fn inherit(&self, key: String, value: Vec<u8>) -> Result<(), NotDurable> {
-        let mark = format!("{INHERITED}{key}");
-        self.commit(&key, |table| {
-            let is_new = table.get(&mark).is_none();
-            is_new.then(|| vec![table.change(&key, Some(&value)), table.change(&mark, Some(b"1"))])
+    /// Writes what was in files, once: each value with a mark, in one command. A later leader may have
+    /// changed or removed it since, and then it stays as it is.
+    pub(crate) async fn inherit(
+        &self,
+        jobs: &[JobMeta],
+        ended: &[(JobId, JobDetails)],
+        cordons: Option<Bytes>,
+    ) -> Result<(), NotDurable> {
+        let ended = ended.iter().map(|(job, details)| (format!("{ENDED}{job}"), details.encode_to_vec()));
+        let jobs = jobs.iter().map(|job| (format!("{JOBS}{}", job.job), to_value(job)));
+        let cordons = cordons.map(|cordons| (CORDONS.to_owned(), cordons.into()));
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for (key, value) in ended.chain(jobs).chain(cordons) {
+            if bytes + value.len() > INHERITED_BYTES {
+                self.inherit_batch(&std::mem::take(&mut batch)).await?;
+                bytes = 0;
+            }
+            bytes += value.len();
+            batch.push((key, value));
+        }
+        self.inherit_batch(&batch).await
+    }
+
+    async fn inherit_batch(&self, values: &[(String, Vec<u8>)]) -> Result<(), NotDurable> {
+        self.commit(INHERITED, |table| {
+            let mut changes = Vec::new();
+            for (key, value) in values {
+                let mark = format!("{INHERITED}{key}");
+                if table.get(&mark).is_none() {
+                    changes.extend([table.change(key, Some(value)), table.change(&mark, Some(b"1"))]);
+                }
+            }
+            (!changes.is_empty()).then_some(changes)
         })
         .await
-    }
-
-    /// Takes over a job, if that has not happened before.
-    pub(crate) async fn inherit_job(&self, job: &JobMeta) -> Result<(), NotDurable> {
-        self.inherit(format!("{JOBS}{}", job.job), to_value(job)).await
-    }
-
-    /// Takes over an ended job, if that has not happened before.
-    pub(crate) async fn inherit_ended(&self, job: JobId, details: &JobDetails) -> Result<(), NotDurable> {
-        self.inherit(format!("{ENDED}{job}"), details.encode_to_vec()).await
-    }
-
-    /// Takes over the cordons of workers, if that has not happened before.
-    pub(crate) async fn inherit_cordons(&self, cordons: Bytes) -> Result<(), NotDurable> {
-        self.inherit(CORDONS.to_owned(), cordons.into()).await
     }
 
     /// Commits the changes that `decide` computes from the present table; none if it returns `None`.
@@ -154,6 +168,10 @@ impl MetaLog for ReplicatedMeta {
 
     async fn load_cordons(&self) -> Result<Option<Bytes>, CoordinatorError> {
         Ok(self.log.read(|table| table.get(CORDONS).cloned()))
+    }
+
+    fn has_others(&self) -> bool {
+        !self.log.status().borrow().is_alone()
     }
 
     async fn leads(&self) -> Result<(), NotDurable> {

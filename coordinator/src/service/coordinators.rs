@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::BytesMut;
 use tonic::{Request, Response, Status, Streaming};
@@ -13,7 +13,7 @@ use weir_proto::v1::coordinator_service_server::{CoordinatorService, Coordinator
 use weir_proto::v1::peer_service_server::{PeerService, PeerServiceServer};
 use weir_raft::{Handle, MemberId, NotChanged, members};
 
-use crate::members::{NUMBERS, Replication, begin, hand_over, next_id};
+use crate::members::{NUMBERS, Own, begin, hand_over, next_id};
 
 /// Most bytes of one message of the log: a snapshot with the metadata of all jobs.
 const MESSAGE_BYTES_MAX: usize = 1024 * 1024 * 1024;
@@ -27,24 +27,17 @@ pub(crate) struct Coordinators {
 }
 
 struct Inner {
-    /// `None` for a coordinator without others.
-    replication: Option<Replication>,
-    own_address: String,
+    /// `None` for a coordinator without a replicated log.
+    own: Option<Own>,
+    listens_at: String,
     /// Where its log is.
     directory: PathBuf,
-    log: OnceLock<Handle>,
 }
 
 impl Coordinators {
-    /// The services of a coordinator that is reached at `own_address`.
-    pub(crate) fn new(replication: Option<Replication>, own_address: String, directory: PathBuf) -> Self {
-        let log = OnceLock::new();
-        Coordinators { inner: Arc::new(Inner { replication, own_address, directory, log }) }
-    }
-
-    /// This coordinator is a member now.
-    pub(crate) fn set_log(&self, log: Handle) {
-        let _ = self.inner.log.set(log);
+    /// The services of a coordinator.
+    pub(crate) fn new(own: Option<Own>, listens_at: String, directory: PathBuf) -> Self {
+        Coordinators { inner: Arc::new(Inner { own, listens_at, directory }) }
     }
 
     /// For clients and workers.
@@ -57,15 +50,20 @@ impl Coordinators {
         PeerServiceServer::new(self.clone()).max_decoding_message_size(PART_BYTES_MAX)
     }
 
-    fn log(&self) -> Result<&Handle, Status> {
-        self.inner
-            .log
-            .get()
-            .ok_or_else(|| Status::unavailable("this coordinator is no member of a cluster yet"))
+    /// This coordinator, if it has a replicated log. One that elects itself has done so.
+    async fn own(&self) -> Option<&Own> {
+        let own = self.inner.own.as_ref()?;
+        own.if_alone_until(|status| status.is_leading || status.members.len() > 1).await;
+        Some(own)
     }
 
-    fn alone(&self) -> v1::CoordinatorsDetails {
-        let (id, address) = (1, self.inner.own_address.clone());
+    fn log(&self) -> Result<Handle, Status> {
+        let log = self.inner.own.as_ref().and_then(|own| own.log.borrow().clone());
+        log.ok_or_else(|| Status::unavailable("this coordinator is no member of a cluster yet"))
+    }
+
+    fn without_log(&self) -> v1::CoordinatorsDetails {
+        let (id, address) = (1, self.inner.listens_at.clone());
         let own = v1::CoordinatorDetails { id, address, is_voter: true, matched_index: 0, is_active: true };
         v1::CoordinatorsDetails {
             id,
@@ -84,11 +82,13 @@ impl CoordinatorService for Coordinators {
         &self,
         _: Request<v1::GetCoordinatorsRequest>,
     ) -> Result<Response<v1::CoordinatorsDetails>, Status> {
-        if self.inner.replication.is_none() {
-            return Ok(Response::new(self.alone()));
-        }
+        let Some(own) = self.own().await else { return Ok(Response::new(self.without_log())) };
         let log = self.log()?;
-        let (status, addresses) = (log.status().borrow().clone(), log.read(members));
+        let (status, mut addresses) = (log.status().borrow().clone(), log.read(members));
+        if status.is_alone() {
+            // The log has the address of its first start, until somebody joins.
+            addresses.insert(status.id, own.address());
+        }
         let coordinator = |(id, is_voter): (&MemberId, &bool)| {
             let progress = status.progress.get(id).copied().unwrap_or_default();
             v1::CoordinatorDetails {
@@ -121,8 +121,11 @@ impl CoordinatorService for Coordinators {
         if !log.status().borrow().members.contains_key(&id) {
             return Err(Status::not_found(format!("there is no coordinator {id}")));
         }
+        if log.status().borrow().is_alone() {
+            return Err(Status::failed_precondition("it is the only coordinator"));
+        }
         if id == log.id() {
-            hand_over(log).await;
+            hand_over(&log).await;
             return Err(Status::unavailable("it leads; another one will, and can remove it"));
         }
         log.remove_member(id).await.map_err(|error| refused(&error))?;
@@ -159,12 +162,12 @@ impl PeerService for Coordinators {
 
     async fn greet(&self, request: Request<v1::GreetRequest>) -> Result<Response<v1::GreetResponse>, Status> {
         let peers: BTreeMap<_, _> = request.into_inner().peers.into_iter().collect();
-        let own = self.inner.replication.as_ref().map(|replication| &replication.peers);
+        let own = self.own().await.map(|own| &own.replication.peers);
         let stage = begin::stage(&self.inner.directory);
         // Later the members may be others than those it began with.
         let is_same = stage == v1::BeginStage::Member || own == Some(&peers);
         let conflict = match (own, is_same) {
-            (None, _) => "it was started without --peers".to_owned(),
+            (None, _) => "it is a cluster in one process, which nobody can join".to_owned(),
             (_, false) => {
                 "it was started with other --peers; a cluster begins with the same at all".to_owned()
             }
@@ -175,13 +178,15 @@ impl PeerService for Coordinators {
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         let peer = Peer::of(&request)?;
-        let v1::JoinRequest { number, address } = request.into_inner();
+        let v1::JoinRequest { number, address, leader_address, checkpoint_dir } = request.into_inner();
         peer.check_address(&address).map_err(Status::permission_denied)?;
         let log = self.log()?;
         let status = log.status().borrow().clone();
         if !status.is_leading {
             return Err(Status::unavailable("another coordinator leads"));
         }
+        let own = self.own().await.ok_or_else(|| Status::internal("a log without a member"))?;
+        check_checkpoint_dir(&own.checkpoint_dir, &checkpoint_dir).map_err(Status::failed_precondition)?;
         let earlier: Vec<MemberId> =
             status.members.keys().filter(|id| *id % NUMBERS == number).copied().collect();
         let is_active = |id: &MemberId| status.progress.get(id).is_some_and(|progress| progress.is_active);
@@ -196,13 +201,30 @@ impl PeerService for Coordinators {
         if let Some(id) = earlier.iter().find(|id| is_active(id)) {
             return Err(Status::already_exists(format!("coordinator {id} is running")));
         }
-        let next = next_id(log, number, status.term).await.map_err(|error| refused(&error))?;
+        if status.is_alone() {
+            // Where it listens may be all addresses of its machine, or not the port that others reach.
+            let is_learned = own.replication.own_address().is_none() && !leader_address.is_empty();
+            let own_address = if is_learned { leader_address } else { own.address() };
+            log.set_address(status.term, &own_address).await.map_err(|error| refused(&error))?;
+        }
+        let next = next_id(&log, number, status.term).await.map_err(|error| refused(&error))?;
         for id in earlier {
             log.remove_member(id).await.map_err(|error| refused(&error))?;
         }
         log.add_member(next, address.clone()).await.map_err(|error| refused(&error))?;
         tracing::info!(id = next, address, "a coordinator joins the cluster");
         Ok(Response::new(v1::JoinResponse { id: next }))
+    }
+}
+
+/// **Errors**: as the leader, the coordinator that joins would not find the checkpoints of the jobs.
+fn check_checkpoint_dir(own: &str, other: &str) -> Result<(), String> {
+    fn plain(directory: &str) -> &str {
+        directory.strip_prefix("file://").unwrap_or(directory).trim_end_matches('/')
+    }
+    match other.is_empty() || plain(own) == plain(other) {
+        true => Ok(()),
+        false => Err(format!("the jobs have their checkpoints in '{own}': give it --checkpoint-dir {own}")),
     }
 }
 

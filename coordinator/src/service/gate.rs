@@ -23,12 +23,15 @@ use weir_core::Clock;
 use weir_proto::net::{self, Network};
 use weir_raft::{Handle, MemberId, member_address};
 
+use crate::members::Own;
+
 /// How long a request waits for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before it is looked for again.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Marks a request that was passed on. It is not passed on again.
 const PASSED_ON: &str = "weir-passed-on";
+const ENDED: &str = "the coordinator has ended";
 
 /// The service that this coordinator has while it leads, and the term.
 pub(crate) type Led<S> = watch::Receiver<Option<(u64, S)>>;
@@ -36,8 +39,8 @@ pub(crate) type Led<S> = watch::Receiver<Option<(u64, S)>>;
 /// The other coordinators, one of which may lead.
 #[derive(Clone)]
 pub(crate) struct Others {
-    /// The replicated log; `None` until this coordinator is a member.
-    pub(crate) log: watch::Receiver<Option<Handle>>,
+    /// This coordinator among them.
+    pub(crate) own: Own,
     /// Connects to them.
     pub(crate) network: Arc<dyn Network>,
     /// The clock.
@@ -47,12 +50,12 @@ pub(crate) struct Others {
 /// What happens to requests while this coordinator does not lead.
 #[derive(Clone)]
 pub(crate) enum Elsewhere {
-    /// They wait until it does: it is the only one.
+    /// They wait until it does: it is in the process of its only worker.
     Nobody,
     /// The leader answers them.
     PassOn(Others),
     /// The caller has to find the leader.
-    Refuse,
+    Refuse(Others),
 }
 
 /// A service that only the leader answers.
@@ -93,15 +96,25 @@ where
     S: Clone + Send + Sync + 'static,
 {
     async fn answer(mut self, request: Request<Body>) -> Response<Body> {
+        if let Elsewhere::PassOn(others) | Elsewhere::Refuse(others) = &self.elsewhere {
+            // As long as it has no others, nobody else will lead.
+            tokio::select! {
+                biased;
+                led = self.led.wait_for(Option::is_some) => if led.is_err() {
+                    return refuse(ENDED);
+                },
+                () = others.own.if_alone_until(|status| status.members.len() > 1) => {}
+            }
+        }
         match self.elsewhere.clone() {
             Elsewhere::Nobody => {
                 let led = self.led.wait_for(Option::is_some).await.ok().and_then(|led| led.clone());
                 match led {
                     Some((_, service)) => call(service, request).await,
-                    None => refuse("the coordinator has ended"),
+                    None => refuse(ENDED),
                 }
             }
-            Elsewhere::Refuse => {
+            Elsewhere::Refuse(_) => {
                 let led = self.led.borrow().clone();
                 match led {
                     Some((_, service)) => call(service, request).await,
@@ -115,7 +128,7 @@ where
     async fn answer_or_pass_on(mut self, mut request: Request<Body>, others: Others) -> Response<Body> {
         let mut timeout = others.clock.sleep(LEADER_TIMEOUT);
         loop {
-            let log = others.log.borrow().clone();
+            let log = others.own.log.borrow().clone();
             let led = self.led.borrow_and_update().clone();
             let leads = async {
                 match (&log, &led) {

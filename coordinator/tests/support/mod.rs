@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use weir_checkpoint::{OperatorTaskState, SplitState, SubtaskState, TaskState as KeptState};
-use weir_coordinator::{Coordinator, CoordinatorConfig, CoordinatorError};
+use weir_coordinator::{Coordinator, CoordinatorConfig, CoordinatorError, Replication};
 use weir_core::{Clock, OperatorUid, Settings, SplitIndex, SubtaskIndex, Value};
 use weir_operator_api::connector::{OutputLocation, SinkProperties, SourceProperties};
 use weir_operator_api::sink::SinkCommitter;
@@ -155,8 +155,20 @@ impl Served {
 
     /// One that can be killed. It has its own thread, and workers may be silent for an hour.
     pub async fn start_mortal(data_dir: &Path) -> Served {
+        Served::start_mortal_as(data_dir, Some(Replication::alone())).await
+    }
+
+    /// The same with its jobs in files, where a test can read them and put things in their way.
+    pub async fn start_on_files(data_dir: &Path) -> Served {
+        Served::start_mortal_as(data_dir, None).await
+    }
+
+    async fn start_mortal_as(data_dir: &Path, replication: Option<Replication>) -> Served {
         let threads = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let patient = |config: &mut CoordinatorConfig| config.lease = Duration::from_secs(3600);
+        let patient = |config: &mut CoordinatorConfig| {
+            config.lease = Duration::from_secs(3600);
+            config.replication.clone_from(&replication);
+        };
         Served::start_on(Some(threads.expect("a thread")), data_dir, patient).await
     }
 
@@ -170,9 +182,11 @@ impl Served {
         let clock = FakeClock::default();
         let mut config = CoordinatorConfig::new("127.0.0.1:0".parse().expect("an address"), data_dir);
         change(&mut config);
+        // Every life of a coordinator draws other ids.
+        let life = std::fs::read(data_dir.join("life")).map_or(1, |life| life[0] + 1);
+        std::fs::write(data_dir.join("life"), [life]).expect("the directory is there");
+        config.seed = Some(life.into());
         let bound = loop {
-            // Every life of a coordinator draws other ids.
-            config.seed = Some(std::fs::read(data_dir.join("term")).map_or(1, |term| 1 + u64::from(term[0])));
             let registry = Registry::default().with_source(FakeSource).with_sink(FakeSink);
             let (config, handle): (_, Arc<dyn Clock>) = (config.clone(), Arc::new(clock.clone()));
             let bound = threads.spawn(Coordinator::bind(config, registry, handle)).await.expect("no panic");

@@ -410,7 +410,7 @@ pub struct CoordinatorOptions {
     #[arg(long, value_name = "N", requires = "peers")]
     pub id: Option<u64>,
     /// All coordinators of the cluster, this one too: 1=host:port,2=host:port,3=host:port. Three tolerate the
-    /// loss of one, five that of two.
+    /// loss of one, five that of two. Default: a cluster of one, with number 1, which others may join.
     #[arg(long, value_name = "PEERS", value_parser = peer, value_delimiter = ',', requires = "id")]
     pub peers: Vec<(u64, String)>,
     /// Where jobs that name no directory keep their checkpoints: a path or URL that all coordinators and

@@ -132,6 +132,9 @@ impl Cluster {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
         let (registry, worker_dir) = (crate::servers::connectors(), options.worker_dir());
         let mut config = CoordinatorConfig::new(options.listen, options.data_dir.join("coordinator"));
+        // A member of a replicated log ends when a write fails. Here the tasks would end with it, and their
+        // state may fill the same disk.
+        config.replication = None;
         config.http = options.http;
         config.metrics_render = options.metrics_render;
         config.at_shutdown = options.at_shutdown;

@@ -30,7 +30,9 @@ pub async fn coordinator(options: CoordinatorOptions) -> anyhow::Result<()> {
     let shutdown = signals::shutdown()?;
     let mut config = CoordinatorConfig::new(options.listen, options.data_dir);
     config.checkpoint_dir = options.checkpoint_dir.as_deref().map(client::absolute_directory).transpose()?;
-    config.replication = options.id.map(|id| Replication::new(id, options.peers.into_iter().collect()));
+    if let Some(id) = options.id {
+        config.replication = Some(Replication::new(id, options.peers.into_iter().collect()));
+    }
     config.http = Some(options.http);
     let networks = network::of_server(options.listening).await?;
     (config.network, config.http_network) = (networks.cluster, networks.http);

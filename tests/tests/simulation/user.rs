@@ -64,7 +64,7 @@ impl User {
         golden::write_input(&self.directory);
         let Scenario { coordinators, workers, .. } = self.scenario;
         world(|world| world.wanted.extend(coordinators));
-        until("one leads", |world| coordinators.len() == 1 || !world.seen.leaders.is_empty()).await;
+        until("one leads", |world| !world.seen.leaders.is_empty()).await;
         world(|world| world.wanted.extend(workers));
         world(|world| world.begun_at = Some(world.now).filter(|_| self.scenario.is_troubled_at_once));
         let id = self.submit("").await?;

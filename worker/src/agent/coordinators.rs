@@ -12,6 +12,8 @@ use weir_proto::net::Network;
 
 /// How often they are asked: coordinators are added and removed by hand.
 const INTERVAL: Duration = Duration::from_secs(30);
+/// The same while it knows only one, so that those who join it are soon of use.
+const INTERVAL_ALONE: Duration = Duration::from_secs(2);
 /// The same until one has answered, and how long an answer may take.
 const INTERVAL_FIRST: Duration = Duration::from_secs(1);
 
@@ -48,8 +50,11 @@ impl Coordinators {
                     // A single one says where it listens, which may be all addresses of its machine.
                     let others =
                         if details.coordinators.len() > 1 { details.coordinators } else { Vec::new() };
-                    *self.learned.lock() = others.into_iter().map(|other| other.address).collect();
-                    pause = INTERVAL;
+                    let others: Vec<String> = others.into_iter().map(|other| other.address).collect();
+                    pause = if others.is_empty() { INTERVAL_ALONE } else { INTERVAL };
+                    if std::mem::replace(&mut *self.learned.lock(), others.clone()) != others {
+                        tracing::info!(coordinators = others.join(","), "learned who the coordinators are");
+                    }
                     break;
                 }
             }
