@@ -2,7 +2,7 @@
 //! answers and error codes. It runs in the test's own runtime, on a free loopback port.
 //!
 //! Registering follows the rule `BACKWARD` for Avro, as far as fields go: a new version may not add a field
-//! without a default.
+//! without a default, unless the test has switched the rule off.
 //!
 //! **Source**: <https://docs.confluent.io/platform/current/schema-registry/develop/api.html>
 
@@ -37,6 +37,7 @@ struct Schemas {
     /// What clients must send as their authorization.
     authorization: Option<String>,
     is_down: bool,
+    takes_any_change: bool,
     /// How many requests came.
     requests: usize,
 }
@@ -79,6 +80,11 @@ impl SchemaRegistry {
     /// Has it answer every request with an error, or work again.
     pub fn set_down(&self, is_down: bool) {
         self.state().is_down = is_down;
+    }
+
+    /// Has it take every new version, as a registry whose compatibility is `NONE`.
+    pub fn take_any_change(&self) {
+        self.state().takes_any_change = true;
     }
 
     /// Has it refuse requests without this value of `Authorization`.
@@ -139,6 +145,7 @@ impl Schemas {
                 Some((id, _)) => (StatusCode::OK, self.versions_of(id)),
                 None => error(StatusCode::NOT_FOUND, 40403, "Schema not found"),
             },
+            (&Method::GET, ["subjects"]) => (StatusCode::OK, self.subjects.keys().cloned().collect()),
             (&Method::GET, ["subjects", subject, "versions"]) => match self.subjects.get(*subject) {
                 Some(ids) => (StatusCode::OK, (1..=ids.len()).collect()),
                 None => error(StatusCode::NOT_FOUND, 40401, "Subject not found"),
@@ -193,7 +200,7 @@ impl Schemas {
         }
         let known = self.by_id.iter().position(|known| *known == schema);
         let latest = self.subjects.get(subject).and_then(|ids| ids.last()).copied();
-        if let Some(latest) = latest.filter(|latest| known != Some(latest - 1))
+        if let Some(latest) = latest.filter(|latest| known != Some(latest - 1) && !self.takes_any_change)
             && let Some(field) = added_without_default(&self.by_id[latest - 1], &schema)
         {
             let message = format!("Schema being registered is incompatible: no default for '{field}'");

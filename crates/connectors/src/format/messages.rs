@@ -13,10 +13,10 @@ use weir_operator_api::{ReaderContext, Result};
 
 use crate::format::convert::Conversion;
 #[cfg(feature = "schemas")]
-use crate::format::registry::{RegistryDecoder, RegistrySettings, SinkSchema};
+use crate::format::registry::{RegistryDecoder, RegistrySettings, SinkSchema, baseline};
 use crate::format::spelling::Spelling;
 use crate::format::text::can_write;
-use crate::format::{Decode, Encode, csv, json, raw, unreadable_columns};
+use crate::format::{Decode, Encode, SchemaVersions, csv, json, raw, unreadable_columns};
 #[cfg(feature = "schemas")]
 use crate::format::{avro, protobuf};
 
@@ -174,6 +174,19 @@ impl ReadFormat {
             #[cfg(feature = "schemas")]
             ReadFormat::DebeziumAvro { key, .. } => json::changelog(columns, key),
             _ => Arc::clone(columns),
+        }
+    }
+
+    /// The versions of its writers' schemas that a job is written for which is submitted now.
+    ///
+    /// **Errors**: those of the registry.
+    pub async fn schema_versions(&self) -> Result<SchemaVersions> {
+        match self {
+            #[cfg(feature = "schemas")]
+            ReadFormat::Avro(registry)
+            | ReadFormat::Protobuf(registry)
+            | ReadFormat::DebeziumAvro { registry, .. } => baseline::at_submission(registry).await,
+            _ => Ok(SchemaVersions::new()),
         }
     }
 

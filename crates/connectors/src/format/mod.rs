@@ -22,11 +22,16 @@ pub mod schema;
 pub mod spelling;
 pub mod values;
 
+use std::collections::BTreeMap;
+
 use arrow_array::RecordBatch;
 use arrow_schema::{DataType, Schema};
 use async_trait::async_trait;
 pub use weir_operator_api::text;
 use weir_operator_api::{BadRecord, Result, Stall};
+
+/// For subjects of a schema registry, the versions that a job was written for. Names may have a `*`.
+pub type SchemaVersions = BTreeMap<String, i64>;
 
 /// The position of a decoder in a block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,6 +66,9 @@ pub trait Decode: Send {
     async fn prepare(&mut self, _block: &[u8]) -> Result<()> {
         Ok(())
     }
+
+    /// Tells it, before the first block, which versions of its writers' schemas the job was submitted with.
+    fn set_schema_versions(&mut self, _versions: SchemaVersions) {}
 
     /// What the decoder sets while [`Decode::prepare`] waits.
     fn stall(&self) -> Stall {

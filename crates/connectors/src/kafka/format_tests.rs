@@ -2,8 +2,8 @@
 
 use rdkafka::producer::{BaseRecord, Producer};
 use serde_json::json;
-use weir_core::Value;
-use weir_operator_api::{SourceEvent, SourceFactory};
+use weir_core::{SplitIndex, Value};
+use weir_operator_api::{SourceEvent, SourceFactory, Split};
 use weir_testkit::kafka_broker::WAIT;
 use weir_testkit::{KafkaBroker, SchemaRegistry};
 
@@ -95,7 +95,31 @@ fn d10_schemas_change_while_a_source_reads() {
         read(reader.as_mut(), usize::MAX, &mut output).await.expect("reads");
         assert_eq!(output.rows.into_values().next().expect("rows")[2], "a,3,");
         assert_eq!(output.bad.len(), 3);
+
+        splits_keep_the_versions_of_their_submission(&broker, &registry, &map).await;
     });
+}
+
+/// Also the split of a partition that is found after the change, and that its reader gets later.
+async fn splits_keep_the_versions_of_their_submission(
+    broker: &KafkaBroker,
+    registry: &SchemaRegistry,
+    map: &SettingsMap,
+) {
+    let mut map = map.clone();
+    map.remove("end");
+    map.insert("topic".to_owned(), "in*".into());
+    let known = splits(&map).await.into_iter().map(|split| split.description).collect();
+    let narrower = registry.register("in-value", &avro(&[("seq", json!("int")), ("id", json!("string"))]));
+    broker.create_topic("in-2", 1).await;
+    broker.produce("in-2", &[(0, "k", std::str::from_utf8(&record(narrower, b"\x02\x02a")).ok())]);
+    let mut found = KafkaSource.discover(&"in".into(), &map, known).await.expect("the broker answers");
+    let split = Split { index: SplitIndex(1), description: found.remove(0), position: None };
+    let mut reader = KafkaSource.reader(context(&map, Vec::new(), 2, 100)).await.expect("opens");
+    reader.add_splits(vec![split]).expect("it is a partition");
+    let event = reader.next().await.expect("reads");
+    let said = "the field 'seq' was narrowed from int64 to int32 between versions 3 and 4 of 'in-value'";
+    assert!(matches!(&event, SourceEvent::Bad(bad) if bad[0].message.contains(said)), "{event:?}");
 }
 
 /// Two subjects have the same schema, and only the other one has lost a column: its history once had the
@@ -133,7 +157,6 @@ fn a_registry_that_is_away_is_waited_for() {
         let registry = SchemaRegistry::start().await;
         let id = registry.register("in-value", &avro(&[("id", json!("string"))]));
         registry.require("Basic d2VpcjpzZWNyZXQ=");
-        registry.set_down(true);
         produce(&broker, &[record(id, b"\x02a")]);
         let password = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(password.path(), "secret\n").expect("writes");
@@ -150,15 +173,17 @@ fn a_registry_that_is_away_is_waited_for() {
             &["id STRING"],
             &[("format", "avro".into()), ("schema_registry", access("weir"))],
         );
-        let context_of = async |map: &SettingsMap| context(map, splits(map).await, 1, 100);
-        let opened = context_of(&map).await;
+        let splits = splits(&map).await;
+        let opened = context(&map, splits.clone(), 1, 100);
+        registry.set_down(true);
+        let asked = registry.requests();
         let gauges = opened.gauges.clone();
         let mut reader = KafkaSource.reader(opened).await.expect("opens");
         let waiting = |gauges: &weir_operator_api::Gauges| {
             let all = gauges.all().into_iter();
             all.into_iter().find(|(name, _)| name.metric == "schemaRegistryWaitMs").map(|(_, value)| value)
         };
-        while registry.requests() < 5 {
+        while registry.requests() < asked + 5 {
             // A barrier drops a call that waits.
             let next = std::pin::pin!(reader.next());
             let pause = std::pin::pin!(tokio::task::yield_now());
@@ -176,7 +201,9 @@ fn a_registry_that_is_away_is_waited_for() {
             &["id STRING"],
             &[("format", "avro".into()), ("schema_registry", access("wier"))],
         );
-        let mut reader = KafkaSource.reader(context_of(&map).await).await.expect("opens");
+        let error = KafkaSource.enumerate(&"in".into(), &map, 1).await.expect_err("no job is accepted");
+        assert_eq!(error.code, "schema-registry-refused", "{error}");
+        let mut reader = KafkaSource.reader(context(&map, splits, 1, 100)).await.expect("opens");
         let error = reader.next().await.expect_err("the registry does not know this user");
         assert_eq!(error.code, "schema-registry-refused", "{error}");
     });

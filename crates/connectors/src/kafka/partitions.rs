@@ -14,6 +14,7 @@ use weir_core::settings::nearest;
 use weir_core::{Clock, Value};
 use weir_operator_api::{OperatorError, Result, SystemClock};
 
+use crate::format::SchemaVersions;
 use crate::kafka::client::{Logged, TIMEOUT, TOPIC, explained, failed};
 use crate::kafka::native::{self, TopicRight, Unstable};
 use crate::kafka::preflight::check_rights;
@@ -39,6 +40,8 @@ pub struct PartitionSplit {
     pub start: i64,
     /// The first offset not to read; `None` to read for ever.
     pub end: Option<i64>,
+    /// The versions of schemas when the job was submitted; the same in all splits of a source.
+    pub schema_versions: SchemaVersions,
 }
 
 impl PartitionSplit {
@@ -51,6 +54,10 @@ impl PartitionSplit {
         ]);
         map.extend(self.topic_id.clone().map(|id| ("topic_id".to_owned(), Value::Text(id))));
         map.extend(self.end.map(|end| ("end".to_owned(), Value::Text(end.to_string()))));
+        if !self.schema_versions.is_empty() {
+            let versions = self.schema_versions.iter().map(|(of, last)| (of.clone(), Value::Integer(*last)));
+            map.insert("schema_versions".to_owned(), Value::Map(versions.collect()));
+        }
         Value::Map(map)
     }
 
@@ -62,12 +69,18 @@ impl PartitionSplit {
             let map = value.as_map()?;
             let text = |name: &str| map.get(name).and_then(Value::as_text);
             let Some(Value::Integer(partition)) = map.get("partition") else { return None };
+            let version = |(subject, version): (&String, &Value)| match version {
+                Value::Integer(version) => Some((subject.clone(), *version)),
+                _ => None,
+            };
+            let versions = map.get("schema_versions").and_then(Value::as_map).into_iter().flatten();
             Some(PartitionSplit {
                 topic: text("topic")?.to_owned(),
                 topic_id: text("topic_id").map(str::to_owned),
                 partition: i32::try_from(*partition).ok()?,
                 start: text("start")?.parse().ok()?,
                 end: text("end").map(str::parse).transpose().ok()?,
+                schema_versions: versions.map(version).collect::<Option<_>>()?,
             })
         };
         read().ok_or_else(|| OperatorError::internal(format!("not a partition of Kafka: {value}")))
@@ -77,7 +90,7 @@ impl PartitionSplit {
 /// The partitions that are there now, in order.
 ///
 /// **Errors**: a topic does not exist; the brokers do not answer.
-pub fn list(settings: &SourceSettings) -> Result<Vec<PartitionSplit>> {
+pub fn list(settings: &SourceSettings, schema_versions: &SchemaVersions) -> Result<Vec<PartitionSplit>> {
     let client = connect(settings)?;
     let found = find(&client, settings)?;
     if found.is_empty() {
@@ -102,6 +115,7 @@ pub fn list(settings: &SourceSettings) -> Result<Vec<PartitionSplit>> {
         partition: *partition,
         start: starts[at].or_low(),
         end: ends.as_ref().map(|ends| ends[at].or_high()),
+        schema_versions: schema_versions.clone(),
     };
     Ok(found.iter().enumerate().map(split).collect())
 }
@@ -111,6 +125,8 @@ pub fn list(settings: &SourceSettings) -> Result<Vec<PartitionSplit>> {
 ///
 /// **Errors**: as [`list`].
 pub fn discover(settings: &SourceSettings, known: &[Value]) -> Result<Vec<Value>> {
+    let first = known.first().map(PartitionSplit::of_value).transpose()?;
+    let schema_versions = first.map(|split| split.schema_versions).unwrap_or_default();
     let known = known.iter().map(|value| {
         let split = PartitionSplit::of_value(value)?;
         Ok((split.topic, split.partition))
@@ -129,6 +145,7 @@ pub fn discover(settings: &SourceSettings, known: &[Value]) -> Result<Vec<Value>
         partition,
         start: start.or_low(),
         end: None,
+        schema_versions: schema_versions.clone(),
     };
     Ok(new.into_iter().zip(starts).map(|found| split(found).to_value()).collect())
 }
@@ -350,8 +367,10 @@ mod tests {
             partition: 3,
             start: i64::MAX - 1,
             end: Some(i64::MAX),
+            schema_versions: SchemaVersions::from([("t-value".to_owned(), 7)]),
         };
-        for split in [whole.clone(), PartitionSplit { topic_id: None, end: None, ..whole }] {
+        let schema_versions = SchemaVersions::new();
+        for split in [whole.clone(), PartitionSplit { topic_id: None, end: None, schema_versions, ..whole }] {
             assert_eq!(PartitionSplit::of_value(&split.to_value()).expect("it is one"), split);
         }
         assert!(PartitionSplit::of_value(&Value::from("t")).is_err());

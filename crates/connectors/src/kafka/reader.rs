@@ -136,8 +136,9 @@ impl KafkaReader {
     }
 
     fn add(&mut self, split: &Split) -> Result<()> {
-        let PartitionSplit { topic, topic_id, partition, start, end } =
+        let PartitionSplit { topic, topic_id, partition, start, end, schema_versions } =
             PartitionSplit::of_value(&split.description)?;
+        self.decoder.set_schema_versions(schema_versions);
         let progress = PartitionProgress {
             name: topic.as_str().into(),
             partition,

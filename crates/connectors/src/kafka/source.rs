@@ -57,7 +57,8 @@ impl SourceFactory for KafkaSource {
         _parallelism: u32,
     ) -> Result<Vec<Split>> {
         let settings = SourceSettings::of_checked(uid, settings)?;
-        let found = blocking(move || list(&settings)).await?;
+        let versions = settings.format.schema_versions().await?;
+        let found = blocking(move || list(&settings, &versions)).await?;
         let split = |(index, found): (u32, &PartitionSplit)| Split {
             index: SplitIndex(index),
             description: found.to_value(),

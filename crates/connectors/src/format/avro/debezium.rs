@@ -10,9 +10,11 @@ use arrow_schema::{Schema, SchemaRef};
 use weir_core::ChangeKind;
 
 use super::decode::Input;
+use super::fields;
 use super::resolve::RecordPlan;
 use super::schema::{AvroSchema, AvroType, TypeId};
 use crate::format::column::ColumnBuilder;
+use crate::format::registry::changes::WrittenFields;
 use crate::format::registry::{ColumnPath, ID_BYTES, RegisteredSchema, SchemaKind, WriterFormat};
 use crate::format::rows::ValueFault;
 
@@ -83,9 +85,10 @@ impl WriterFormat for DebeziumRecords {
         &plan.rows[0].missing
     }
 
-    fn has(&self, schema: &RegisteredSchema, _header: &[u8], column: &[String]) -> bool {
-        let path: ColumnPath = [&["after".to_owned()], column].concat();
-        AvroSchema::parse(&schema.text, &schema.references).is_ok_and(|schema| schema.has(&path))
+    /// Those of the table. The envelope changes with the versions of Debezium.
+    fn fields(&self, schema: &RegisteredSchema, _plan: &EventPlan) -> Option<WrittenFields> {
+        let schema = AvroSchema::parse(&schema.text, &schema.references).ok()?;
+        Some(fields::of_record(&schema, row_type(&schema, "after")?, self.columns.fields()))
     }
 
     fn read(plan: &EventPlan, payload: &[u8], columns: &mut [ColumnBuilder]) -> Result<(), ValueFault> {

@@ -3,6 +3,7 @@
 //! ```text
 //! schema    JSON -> types of a writer
 //! resolve   types of a writer + columns of the job -> how to read a record, or why it cannot be read
+//! fields    types of a writer -> its fields, by which its versions are compared
 //! decode    bytes -> values of columns
 //! encode    rows -> bytes, and the schema for them
 //! container whole files, which have their schema
@@ -17,6 +18,7 @@ mod container;
 mod debezium;
 mod decode;
 mod encode;
+mod fields;
 mod resolve;
 mod schema;
 
@@ -29,6 +31,7 @@ pub use debezium::DebeziumRecords;
 pub use encode::{AvroEncoder, refusal};
 
 use crate::format::column::ColumnBuilder;
+use crate::format::registry::changes::WrittenFields;
 use crate::format::registry::{
     ColumnPath, ID_BYTES, ReferencedSchema, RegisteredSchema, SchemaKind, WriterFormat,
 };
@@ -73,8 +76,9 @@ impl WriterFormat for AvroRecords {
         &plan.missing
     }
 
-    fn has(&self, schema: &RegisteredSchema, _header: &[u8], column: &[String]) -> bool {
-        AvroSchema::parse(&schema.text, &schema.references).is_ok_and(|schema| schema.has(column))
+    fn fields(&self, schema: &RegisteredSchema, _plan: &RecordPlan) -> Option<WrittenFields> {
+        let schema = AvroSchema::parse(&schema.text, &schema.references).ok()?;
+        Some(fields::of_record(&schema, schema.root(), self.columns.fields()))
     }
 
     fn read(plan: &RecordPlan, payload: &[u8], columns: &mut [ColumnBuilder]) -> Result<(), ValueFault> {

@@ -10,6 +10,7 @@ use weir_core::data_type::map_value;
 
 use super::schema::{AvroSchema, AvroType, Meaning, TypeId};
 use crate::format::registry::ColumnPath;
+use crate::format::registry::changes::below;
 
 /// How to read a record.
 pub struct RecordPlan {
@@ -88,7 +89,7 @@ fn steps(
     (columns, path): (&[&Field], &[String]),
     missing: &mut Vec<ColumnPath>,
 ) -> Result<Vec<Step>, String> {
-    let below = |name: &str| path.iter().cloned().chain([name.to_owned()]).collect::<ColumnPath>();
+    let below = |name: &str| below(path, name);
     let has = |name: &str| fields.iter().any(|(field, _)| field == name);
     missing.extend(columns.iter().filter(|column| !has(column.name())).map(|column| below(column.name())));
     let step = |(name, id): &(String, TypeId)| {
@@ -142,10 +143,10 @@ fn reading(
         (AvroType::Double, _, To::Float32 | To::Float64) => Reading::Double,
         (AvroType::Text, _, To::Utf8 | To::Binary | To::Timestamp(..)) => Reading::Text,
         (AvroType::Enum(symbols), _, To::Utf8) => Reading::Symbol(symbols.clone()),
-        (AvroType::Bytes, Meaning::Decimal { scale }, To::Decimal128(..)) => {
+        (AvroType::Bytes, Meaning::Decimal { scale, .. }, To::Decimal128(..)) => {
             Reading::Decimal { scale, len: None }
         }
-        (AvroType::Fixed(len), Meaning::Decimal { scale }, To::Decimal128(..)) => {
+        (AvroType::Fixed(len), Meaning::Decimal { scale, .. }, To::Decimal128(..)) => {
             Reading::Decimal { scale, len: Some(*len) }
         }
         (AvroType::Bytes, Meaning::Plain, To::Utf8 | To::Binary) => Reading::Bytes(None),
@@ -169,7 +170,7 @@ fn reading(
 }
 
 /// A type as Avro calls it.
-fn name(of: &AvroType, meaning: Meaning) -> &'static str {
+pub(super) fn name(of: &AvroType, meaning: Meaning) -> &'static str {
     match (of, meaning) {
         (_, Meaning::Decimal { .. }) => "decimal",
         (_, Meaning::Date) => "date",

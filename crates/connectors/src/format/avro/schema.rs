@@ -1,7 +1,7 @@
 //! The schema of a writer, read from its JSON (pure). Named types may contain themselves, so types refer to
 //! each other by number.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
@@ -35,6 +35,7 @@ pub(super) enum Meaning {
     /// Just what the type says.
     Plain,
     Decimal {
+        precision: i32,
         scale: i8,
     },
     Date,
@@ -49,6 +50,8 @@ pub(super) enum Meaning {
 pub(super) struct AvroSchema {
     types: Vec<(AvroType, Meaning)>,
     names: BTreeMap<String, TypeId>,
+    /// The fields that have a default, each with its record.
+    defaults: BTreeSet<(TypeId, String)>,
     root: TypeId,
 }
 
@@ -90,21 +93,9 @@ impl AvroSchema {
         }
     }
 
-    /// Whether there is a field of this path. Paths go through arrays, maps and unions.
-    pub(super) fn has(&self, path: &[String]) -> bool {
-        self.has_below(self.root, path)
-    }
-
-    fn has_below(&self, id: TypeId, path: &[String]) -> bool {
-        let Some((name, rest)) = path.split_first() else { return true };
-        match self.get(id) {
-            AvroType::Record(fields) => {
-                fields.iter().any(|(field, inner)| field == name && self.has_below(*inner, rest))
-            }
-            AvroType::Array(inner) | AvroType::Map(inner) => self.has_below(*inner, path),
-            AvroType::Union(branches) => branches.iter().any(|branch| self.has_below(*branch, path)),
-            _ => false,
-        }
+    /// Whether a field of a record has a default.
+    pub(super) fn has_default(&self, record: TypeId, field: &str) -> bool {
+        self.defaults.contains(&(record, field.to_owned()))
     }
 
     fn push(&mut self, found: AvroType, meaning: Meaning) -> TypeId {
@@ -206,6 +197,9 @@ impl AvroSchema {
             else {
                 return Err(format!("a field of '{name}' has no name or type"));
             };
+            if field.get("default").is_some() {
+                self.defaults.insert((id, name.to_owned()));
+            }
             fields.push((name.to_owned(), self.add(of_type, namespace)?));
         }
         self.types[id].0 = AvroType::Record(fields);
@@ -222,7 +216,9 @@ fn meaning(object: &Map<String, Value>, annotated: &AvroType) -> Meaning {
     let scale = || i8::try_from(object.get("scale").and_then(Value::as_i64).unwrap_or(0)).ok();
     match (object.get("logicalType").and_then(Value::as_str).unwrap_or_default(), annotated) {
         ("decimal", AvroType::Bytes | AvroType::Fixed(_)) => {
-            scale().map_or(Meaning::Plain, |scale| Meaning::Decimal { scale })
+            let precision = object.get("precision").and_then(Value::as_i64);
+            let precision = precision.and_then(|digits| i32::try_from(digits).ok()).unwrap_or(i32::MAX);
+            scale().map_or(Meaning::Plain, |scale| Meaning::Decimal { precision, scale })
         }
         ("date", AvroType::Int) => Meaning::Date,
         ("timestamp-millis", AvroType::Long) => Meaning::Timestamp(1_000),

@@ -164,9 +164,9 @@ fn types_of_other_schemas_are_known() {
     let references = vec![ReferencedSchema { name: "geo.Stop".into(), text: stop.into() }];
     let schema = RegisteredSchema { references, ..registered(text) };
     let format = AvroRecords::new(columns(&["stop ROW<city STRING>"]));
-    assert!(format.plan(&schema, &[]).is_ok());
-    assert!(format.has(&schema, &[], &["stop".into(), "city".into()]));
-    assert!(!format.has(&schema, &[], &["stop".into(), "zip".into()]));
+    let fields = format.fields(&schema, &format.plan(&schema, &[]).expect("it fits")).expect("a record");
+    assert!(fields.has(&["stop".into(), "city".into()]));
+    assert!(!fields.has(&["stop".into(), "zip".into()]));
 }
 
 fn all_types() -> SchemaRef {
@@ -299,8 +299,8 @@ fn events_of_debezium_become_upserts() {
     let changelog = crate::format::json::changelog(&columns, &["id".to_owned()]);
     let format = super::DebeziumRecords::new(&changelog);
     let plan = format.plan(&registered(EVENTS), &[]).expect("it has an envelope");
-    assert!(format.has(&registered(EVENTS), &[], &["at".into()]));
-    assert!(!format.has(&registered(EVENTS), &[], &["op".into()]));
+    let fields = format.fields(&registered(EVENTS), &plan).expect("it has a row");
+    assert!(fields.has(&["at".into()]) && !fields.has(&["op".into()]));
     let mut rows = RowsBuilder::new(changelog).expect("types fit");
     let mut bad = Vec::new();
     let a = b"\x02\x02\x02\x02a\x02\x02";

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! resolve   a message type + columns of the job -> how to read a record, or why it cannot be read
+//! fields    a message type -> its fields, by which its versions are compared
 //! decode    bytes -> values of columns
 //! encode    rows -> bytes, and the schema for them
 //! delimited files of messages
@@ -13,6 +14,7 @@
 mod decode;
 pub mod delimited;
 mod encode;
+mod fields;
 mod resolve;
 
 use arrow_schema::SchemaRef;
@@ -20,11 +22,12 @@ use prost_reflect::{DescriptorPool, MessageDescriptor};
 use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver};
 
 use crate::format::column::ColumnBuilder;
+use crate::format::registry::changes::WrittenFields;
 use crate::format::registry::{ColumnPath, ID_BYTES, RegisteredSchema, SchemaKind, WriterFormat};
 use crate::format::rows::ValueFault;
 use decode::Input;
 pub use encode::{ProtobufEncoder, refusal};
-use resolve::{MessagePlan, has};
+use resolve::MessagePlan;
 
 /// The name of a schema's own file; it can be no import.
 const FILE: &str = "weir schema.proto";
@@ -59,21 +62,30 @@ impl WriterFormat for ProtobufRecords {
             return Err("it is no Protobuf schema: see 'format'".to_owned());
         }
         let mut missing = Vec::new();
-        let message = message(schema, header)?;
+        let place = indexes(&mut Input::new(&header[ID_BYTES..])).unwrap_or_default();
+        let of_type = message(&compiled(schema)?, &place)?;
         let columns: Vec<_> = self.columns.fields().iter().map(AsRef::as_ref).collect();
-        let message = MessagePlan::new(&message, (&columns, &[]), &mut missing)?;
+        let message = MessagePlan::new(&of_type, (&columns, &[]), &mut missing)?;
         if let Some(name) = message.lacks_required(&columns) {
             return Err(format!("it has no field '{name}', and the column is NOT NULL"));
         }
-        Ok(RecordPlan { message, missing })
+        Ok(RecordPlan { message, missing, of_type, place })
     }
 
     fn missing(plan: &RecordPlan) -> &[ColumnPath] {
         &plan.missing
     }
 
-    fn has(&self, schema: &RegisteredSchema, header: &[u8], column: &[String]) -> bool {
-        message(schema, header).is_ok_and(|message| has(&message, column))
+    /// Types may change their order, so the name counts. One that was renamed is known by its place.
+    fn fields(&self, schema: &RegisteredSchema, plan: &RecordPlan) -> Option<WrittenFields> {
+        let (pool, mut found) = (compiled(schema).ok()?, WrittenFields::default());
+        let is_gone = |old: &MessageDescriptor| {
+            plan.of_type.parent_pool().get_message_by_name(old.full_name()).is_none()
+        };
+        let renamed = || message(&pool, &plan.place).ok().filter(is_gone);
+        let message = pool.get_message_by_name(plan.of_type.full_name()).or_else(renamed)?;
+        fields::add_fields(&message, (self.columns.fields(), &[]), &mut found);
+        Some(found)
     }
 
     fn read(plan: &RecordPlan, payload: &[u8], columns: &mut [ColumnBuilder]) -> Result<(), ValueFault> {
@@ -85,6 +97,9 @@ impl WriterFormat for ProtobufRecords {
 pub struct RecordPlan {
     message: MessagePlan,
     missing: Vec<ColumnPath>,
+    of_type: MessageDescriptor,
+    /// Where the type is in its file.
+    place: Vec<usize>,
 }
 
 /// The path to the type of a message: its number in the file, then in the type around it. The first type of a
@@ -102,13 +117,11 @@ fn indexes(input: &mut Input<'_>) -> Option<Vec<usize>> {
     (0..count).map(|_| usize::try_from(number()?).ok()).collect()
 }
 
-/// The type of the records with this header.
-fn message(schema: &RegisteredSchema, header: &[u8]) -> Result<MessageDescriptor, String> {
-    let pool = compiled(schema)?;
+/// The type at a place of the schema's own file.
+fn message(pool: &DescriptorPool, place: &[usize]) -> Result<MessageDescriptor, String> {
     let file = pool.get_file_by_name(FILE).ok_or("it has no types")?;
-    let path = indexes(&mut Input::new(&header[ID_BYTES..])).unwrap_or_default();
     let mut found: Option<MessageDescriptor> = None;
-    for index in path {
+    for &index in place {
         // Types that stand for the entries of maps were not written by anybody, and do not count.
         let is_own = |message: &MessageDescriptor| !message.is_map_entry();
         let next = match &found {

@@ -138,12 +138,10 @@ fn reading(
                 let fields: Vec<&Field> = fields.iter().map(AsRef::as_ref).collect();
                 Reading::Message(Box::new(MessagePlan::new(message, (&fields, path), missing)?))
             }
-            (name, _) if name.starts_with("google.protobuf.") && name.ends_with("Value") => {
-                let value = message.get_field(1).filter(|_| name != "google.protobuf.Value");
-                let value = value.ok_or_else(|| differs(&kind, column))?;
+            _ => {
+                let value = wrapped(message).ok_or_else(|| differs(&kind, column))?;
                 Reading::Wrapped(Box::new(reading(&value, (column, path), missing)?))
             }
-            _ => return Err(differs(&kind, column)),
         },
         _ => return Err(differs(&kind, column)),
     })
@@ -166,11 +164,8 @@ fn encoding(kind: &Kind) -> Option<Encoding> {
     })
 }
 
-/// Whether a type has a field of this path. Paths go through repeated fields.
-pub(super) fn has(message: &MessageDescriptor, path: &[String]) -> bool {
-    let Some((name, rest)) = path.split_first() else { return true };
-    match message.get_field_by_name(name).map(|field| field.kind()) {
-        Some(Kind::Message(inner)) => has(&inner, rest),
-        found => found.is_some() && rest.is_empty(),
-    }
+/// The one field of a type that is only there to tell null from the default.
+pub(super) fn wrapped(message: &MessageDescriptor) -> Option<FieldDescriptor> {
+    let name = message.full_name().strip_prefix("google.protobuf.")?;
+    message.get_field(1).filter(|_| name.ends_with("Value") && name != "Value")
 }

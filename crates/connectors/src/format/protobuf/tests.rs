@@ -173,8 +173,9 @@ fn imports_are_found() {
     );
     let path = |names: [&str; 2]| names.map(str::to_owned).to_vec();
     let format = ProtobufRecords::new(columns(&["stop ROW<city STRING>"]));
-    assert!(format.has(&schema, &[0, 0, 0, 0, 1, 0], &path(["stop", "city"])));
-    assert!(!format.has(&schema, &[0, 0, 0, 0, 1, 0], &path(["stop", "zip"])));
+    let plan = format.plan(&schema, &[0, 0, 0, 0, 1, 0]).expect("it fits");
+    let fields = format.fields(&schema, &plan).expect("it has the type");
+    assert!(fields.has(&path(["stop", "city"])) && !fields.has(&path(["stop", "zip"])));
 }
 
 proptest! {

@@ -152,6 +152,23 @@ impl Registry {
         Ok(numbers.map(|version| SubjectVersion { subject: subject.to_owned(), version }).collect())
     }
 
+    /// The last version of a subject, also one that was deleted: records may still have it.
+    ///
+    /// **Errors**: as [`Registry::schema`].
+    pub async fn newest_version(&self, subject: &str) -> Result<Option<i64>> {
+        let found = self.get(&format!("/subjects/{}/versions?deleted=true", encoded(subject))).await?;
+        Ok(found.iter().filter_map(Value::as_array).flatten().filter_map(Value::as_i64).max())
+    }
+
+    /// The names of all subjects, also of those that were deleted.
+    ///
+    /// **Errors**: as [`Registry::schema`].
+    pub async fn subjects(&self) -> Result<Vec<String>> {
+        let found = self.get("/subjects?deleted=true").await?;
+        let names = found.iter().filter_map(Value::as_array).flatten().filter_map(Value::as_str);
+        Ok(names.map(str::to_owned).collect())
+    }
+
     /// Registers the schema of a sink, unless it is there already. Returns its id.
     ///
     /// **Errors**: as [`Registry::schema`], and `schema-incompatible`.

@@ -12,7 +12,7 @@ use super::writers::{Writer, Writers};
 use super::{RegistrySettings, WriterFormat, schema_id};
 use crate::format::messages::{LENGTH_BYTES, next_frame};
 use crate::format::rows::RowsBuilder;
-use crate::format::{BAD_TEXTS_MAX, BadText, Decode, DecodePosition};
+use crate::format::{BAD_TEXTS_MAX, BadText, Decode, DecodePosition, SchemaVersions};
 
 /// Code of records whose schema is unknown, or does not fit the job.
 const CODE: &str = "bad-record-schema";
@@ -81,6 +81,10 @@ impl<F: WriterFormat> Decode for RegistryDecoder<F> {
             }
         }
         if wanted.is_empty() { Ok(()) } else { self.writers.learn(&wanted).await }
+    }
+
+    fn set_schema_versions(&mut self, versions: SchemaVersions) {
+        self.writers.baseline.submitted = versions;
     }
 
     fn stall(&self) -> Stall {

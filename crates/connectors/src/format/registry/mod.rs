@@ -5,11 +5,15 @@
 //! settings   how the registry is reached
 //! client     its HTTP requests
 //! writers    id -> how to read its records: waits for the registry, judges changed schemas
+//! changes    which changes of a schema are breaking
+//! baseline   since which version they count
 //! decoder    records -> rows; the formats say how one record is read
 //! subject    where the schema of a sink is registered
 //! ```
 //! A format (`avro`, `protobuf`) implements [`WriterFormat`] and must not know the registry's protocol.
 
+pub mod baseline;
+pub mod changes;
 mod client;
 mod decoder;
 mod settings;
@@ -42,5 +46,7 @@ pub fn schema_id(record: &[u8]) -> Option<u32> {
     }
 }
 
+#[cfg(test)]
+mod change_tests;
 #[cfg(test)]
 mod tests;

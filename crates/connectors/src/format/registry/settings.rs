@@ -10,8 +10,11 @@ use weir_core::{Settings, Value};
 use weir_operator_api::{OperatorError, Result};
 
 use super::REFUSED;
+use crate::format::SchemaVersions;
 
 const FIELD: &str = "schema_registry";
+/// The last version that a subject can have.
+const VERSION_MAX: i64 = i32::MAX as i64;
 
 /// How the registry is reached, and what may be missing in its schemas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,6 +33,8 @@ pub struct RegistrySettings {
     pub certificate: Option<String>,
     /// Columns that writers have removed from their schemas: they are null in such records.
     pub removed_columns: Vec<String>,
+    /// Sources: the versions that the job is written for, where the user names them.
+    pub accepted_versions: SchemaVersions,
     /// Sources: where the schemas of their records are registered, maybe with `*`. Other subjects can have
     /// the same schema, with another history.
     pub subjects: Vec<String>,
@@ -39,7 +44,9 @@ impl RegistrySettings {
     /// Reads the setting of a source with these columns; `None` after recording problems.
     pub fn read(settings: &Settings<'_>, columns: &Schema) -> Option<RegistrySettings> {
         let (mut removed_columns, mut subjects) = (Vec::new(), Vec::new());
+        let mut accepted_versions = SchemaVersions::new();
         let read = RegistrySettings::read_with(settings, |given| {
+            accepted_versions = versions(given, "accepted_versions");
             removed_columns = given.texts("removed_columns").unwrap_or_default();
             subjects = given.texts("subject").unwrap_or_default();
             for name in removed_columns.iter().filter(|name| columns.field_with_name(name).is_err()) {
@@ -47,7 +54,7 @@ impl RegistrySettings {
                 given.problem_near("removed_columns", format!("there is no column '{name}'"), near);
             }
         })?;
-        Some(RegistrySettings { removed_columns, subjects, ..read })
+        Some(RegistrySettings { removed_columns, accepted_versions, subjects, ..read })
     }
 
     /// Fills in the subjects that clients choose for the values of these topics, unless the user names some.
@@ -106,6 +113,20 @@ impl RegistrySettings {
     }
 }
 
+/// A version for each subject, or `all`.
+fn versions(settings: &Settings<'_>, field: &str) -> SchemaVersions {
+    let Some(given) = settings.nested(field) else { return SchemaVersions::new() };
+    let version = |(subject, value): (&String, &Value)| {
+        given.allow(subject);
+        let is_all = value.as_text() == Some("all");
+        Some((subject.clone(), if is_all { VERSION_MAX } else { given.integer(subject, 1..=VERSION_MAX)? }))
+    };
+    let read =
+        settings.get(field).and_then(Value::as_map).into_iter().flatten().filter_map(version).collect();
+    settings.absorb(given.finish());
+    read
+}
+
 fn secret(settings: &Settings<'_>, field: &str) -> Option<String> {
     let text = settings.text(field)?;
     if !(text.starts_with("${") && text.ends_with('}')) {
@@ -149,12 +170,14 @@ mod tests {
                 ("user", "weir".into()),
                 ("password", "hunter2".into()),
                 ("removed_columns", "lat".into()),
+                ("accepted_versions", Value::from([("a-value", "all".into()), ("b-value", "last".into())])),
             ])),
         ];
         expect_test::expect![[r#"
             operator 'in', schema_registry: an address must not contain a password; job graphs are stored and shown: write 'user' and 'password: ${env:NAME}'
             operator 'in', schema_registry: expected an address that begins with http:// or https://
             operator 'in', schema_registry.password: job graphs are stored and shown: write ${env:NAME} or ${file:PATH}
+            operator 'in', schema_registry.accepted_versions.b-value: expected a whole number from 1 to 2147483647, found text: "last"
             operator 'in', schema_registry.removed_columns: there is no column 'lat'"#]]
         .assert_eq(&found.concat().join("\n"));
     }

@@ -32,6 +32,7 @@ async fn contract(url: &str) {
     assert_eq!(registry.schema(77).await.expect("answers"), None, "{url}");
     assert_eq!(registry.versions(77).await.expect("answers"), [], "{url}");
     assert_eq!(registry.versions_of("a/b-value").await.expect("answers"), [], "{url}");
+    assert_eq!(registry.newest_version("a/b-value").await.expect("answers"), None, "{url}");
 
     // Two versions, the second of which another subject shares.
     avro("a/b-value", &["id STRING NOT NULL"]).await.expect("it is new");
@@ -40,6 +41,8 @@ async fn contract(url: &str) {
     avro("a/b-value", &["id STRING NOT NULL"]).await.expect("it is there");
     let found = registry.versions_of("a/b-value").await.expect("answers");
     assert_eq!(found.iter().map(|of| of.version).collect::<Vec<_>>(), [1, 2], "{url}");
+    assert_eq!(registry.newest_version("a/b-value").await.expect("answers"), Some(2), "{url}");
+    assert!(registry.subjects().await.expect("answers").contains(&"a/b-value".to_owned()), "{url}");
     let schema = registry.version(&found[1]).await.expect("answers").expect("it is there");
     assert_eq!(schema.kind, SchemaKind::Avro);
     let id = registry.find("other-value", SchemaKind::Avro, &schema.text).await.expect("it is there");

@@ -11,6 +11,9 @@
 //! is not there          may be null           no: it was added since    null
 //! is not there          may be null           yes: removed or renamed   refused, unless `removed_columns`
 //! ```
+//! So is a schema that has a breaking change (`changes`) since the version that the job was written for
+//! (`baseline`).
+//!
 //! Only the subjects of the topics that are read count: another one can have the same schema, after others.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +25,8 @@ use weir_core::backoff::Backoff;
 use weir_core::{Clock, OperatorUid};
 use weir_operator_api::{Gauges, OperatorError, ReaderContext, Result, Stall};
 
+use super::baseline::Baseline;
+use super::changes::WrittenFields;
 use super::client::SubjectVersion;
 use super::{RegisteredSchema, Registry, RegistrySettings, UNREACHABLE, schema_id};
 use crate::format::column::ColumnBuilder;
@@ -36,8 +41,8 @@ const TRIES: u32 = 4;
 const TRY_PAUSE: Duration = Duration::from_secs(1);
 /// After this time it is asked again.
 const UNKNOWN_TIME: Duration = Duration::from_secs(60);
-/// Earlier versions of a schema that are searched for a missing column.
-const EARLIER_MAX: usize = 200;
+/// Earlier versions of a schema that it is compared with.
+const EARLIER_MAX: i64 = 200;
 /// Schemas that are remembered. A topic has few, but anybody may write anything.
 const KNOWN_MAX: usize = 10_000;
 
@@ -47,7 +52,7 @@ pub type ColumnPath = Vec<String>;
 /// How a format reads records whose writer's schema is in a registry.
 pub trait WriterFormat: Send + Sync + 'static {
     /// How to read the records of one schema.
-    type Plan: Send + 'static;
+    type Plan: Send + Sync + 'static;
     /// Code of records that are damaged.
     const DAMAGED: &'static str;
 
@@ -63,8 +68,9 @@ pub trait WriterFormat: Send + Sync + 'static {
     /// What the schema does not have, and what may be null.
     fn missing(plan: &Self::Plan) -> &[ColumnPath];
 
-    /// Whether a schema has a field for this column.
-    fn has(&self, schema: &RegisteredSchema, header: &[u8], column: &[String]) -> bool;
+    /// The fields that the records of a plan have in a schema, their own or an earlier version of it. `None`
+    /// if it describes no such records.
+    fn fields(&self, schema: &RegisteredSchema, plan: &Self::Plan) -> Option<WrittenFields>;
 
     /// Reads a payload. Adds one value to each column; after an error, any number of them.
     fn read(plan: &Self::Plan, payload: &[u8], columns: &mut [ColumnBuilder]) -> Result<(), ValueFault>;
@@ -90,6 +96,8 @@ pub(super) struct Writers<F: WriterFormat> {
     searching: Option<Searching<F::Plan>>,
     /// Set while the registry is waited for.
     pub(super) stall: Stall,
+    /// The versions that the job was written for.
+    pub(super) baseline: Baseline,
     /// Ids of schemas whose refusal was logged.
     logged: BTreeSet<u32>,
 }
@@ -121,6 +129,7 @@ impl<F: WriterFormat> Writers<F> {
             known: BTreeMap::new(),
             searching: None,
             stall: Stall::default(),
+            baseline: Baseline { accepted: settings.accepted_versions.clone(), ..Baseline::default() },
             logged: BTreeSet::new(),
         })
     }
@@ -159,8 +168,9 @@ impl<F: WriterFormat> Writers<F> {
                     self.stall.set(false);
                     return Ok(());
                 }
-                let search = Arc::clone(&self.search);
-                self.searching = Some(Searching(tokio::spawn(async move { search.writers(headers).await })));
+                let (search, baseline) = (Arc::clone(&self.search), self.baseline.clone());
+                let searching = tokio::spawn(async move { search.writers(headers, &baseline).await });
+                self.searching = Some(Searching(searching));
             }
             let Some(searching) = &mut self.searching else { continue };
             self.stall.set(true);
@@ -206,12 +216,12 @@ struct Search<F> {
 }
 
 impl<F: WriterFormat> Search<F> {
-    async fn writers(&self, headers: Vec<Vec<u8>>) -> Result<Found<F::Plan>> {
+    async fn writers(&self, headers: Vec<Vec<u8>>, baseline: &Baseline) -> Result<Found<F::Plan>> {
         let (mut found, mut open) = (Vec::new(), headers);
         for attempt in 1..=TRIES {
             let mut unknown = Vec::new();
             for header in open {
-                match self.patiently(&header).await? {
+                match self.patiently(&header, baseline).await? {
                     Some(writer) => found.push((header, writer)),
                     None => unknown.push(header),
                 }
@@ -230,11 +240,11 @@ impl<F: WriterFormat> Search<F> {
     }
 
     /// Waits until the registry answers.
-    async fn patiently(&self, header: &[u8]) -> Result<Option<Writer<F::Plan>>> {
+    async fn patiently(&self, header: &[u8], baseline: &Baseline) -> Result<Option<Writer<F::Plan>>> {
         let (mut failures, since) = (0, self.clock.monotonic());
         let waited = || self.clock.monotonic().saturating_sub(since);
         loop {
-            match self.writer(header).await {
+            match self.writer(header, baseline).await {
                 Err(error) if error.code == UNREACHABLE => {
                     failures += 1;
                     let pause = BACKOFF.pause(failures, self.draw);
@@ -256,7 +266,7 @@ impl<F: WriterFormat> Search<F> {
     }
 
     /// Compares the schema of these records with the job's columns; `None` if the registry does not have it.
-    async fn writer(&self, header: &[u8]) -> Result<Option<Writer<F::Plan>>> {
+    async fn writer(&self, header: &[u8], baseline: &Baseline) -> Result<Option<Writer<F::Plan>>> {
         let id = schema_id(header).unwrap_or_default();
         let Some(schema) = self.registry.schema(id).await? else { return Ok(None) };
         let plan = match self.format.plan(&schema, header) {
@@ -266,7 +276,14 @@ impl<F: WriterFormat> Search<F> {
         let is_expected = |path: &&ColumnPath| path.first().is_some_and(|name| self.removed.contains(name));
         let missing: Vec<ColumnPath> =
             F::missing(&plan).iter().filter(|path| !is_expected(path)).cloned().collect();
-        if let Some(reason) = self.removal(id, header, &missing).await? {
+        let versions = match missing.is_empty() && baseline.is_empty() {
+            true => Vec::new(),
+            false => own(self.registry.versions(id).await?, &self.subjects),
+        };
+        if let Some(reason) = self.removal(&versions, &plan, &missing).await? {
+            return Ok(Some(Writer::Refused(reason)));
+        }
+        if let Some(reason) = self.breaking_change((id, &schema, &plan), &versions, baseline).await? {
             return Ok(Some(Writer::Refused(reason)));
         }
         if !missing.is_empty() {
@@ -278,11 +295,15 @@ impl<F: WriterFormat> Search<F> {
     }
 
     /// Why missing columns must not count as null: an earlier version of the schema had one of them.
-    async fn removal(&self, id: u32, header: &[u8], missing: &[ColumnPath]) -> Result<Option<String>> {
+    async fn removal(
+        &self,
+        versions: &[SubjectVersion],
+        plan: &F::Plan,
+        missing: &[ColumnPath],
+    ) -> Result<Option<String>> {
         if missing.is_empty() {
             return Ok(None);
         }
-        let versions = self.registry.versions(id).await?;
         if versions.is_empty() {
             return Ok(Some(format!(
                 "column '{}' is missing, and the registry does not say whether earlier versions had it: \
@@ -290,12 +311,10 @@ impl<F: WriterFormat> Search<F> {
                 missing[0].join("."),
             )));
         }
-        for of in own(versions, &self.subjects) {
-            let first = of.version.saturating_sub(EARLIER_MAX as i64).max(1);
-            for version in (first..of.version).rev() {
-                let earlier = SubjectVersion { subject: of.subject.clone(), version };
-                let Some(schema) = self.registry.version(&earlier).await? else { continue };
-                if let Some(path) = missing.iter().find(|path| self.format.has(&schema, header, path)) {
+        for of in versions {
+            for version in earlier_versions(of, 1) {
+                let Some(earlier) = self.fields_in((of, version), plan).await? else { continue };
+                if let Some(path) = missing.iter().find(|path| earlier.has(path)) {
                     return Ok(Some(format!(
                         "column '{}' is missing, and version {version} of '{}' had it: it was removed or \
                          renamed in version {}",
@@ -308,6 +327,59 @@ impl<F: WriterFormat> Search<F> {
         }
         Ok(None)
     }
+
+    /// Why a person has to look at a schema that came after those which the job was written for. It is
+    /// compared with all versions since: one that only keeps a breaking change does not heal it.
+    async fn breaking_change(
+        &self,
+        (id, schema, plan): (u32, &RegisteredSchema, &F::Plan),
+        versions: &[SubjectVersion],
+        baseline: &Baseline,
+    ) -> Result<Option<String>> {
+        let judged: Vec<_> = versions.iter().filter_map(|of| Some((of, baseline.of(of)?))).collect();
+        if judged.is_empty() {
+            let source = &self.uid;
+            tracing::warn!(
+                %source,
+                schema = id,
+                "narrowed and new required fields are not looked for in this schema: the job has no version \
+                 of its subject to compare with. Name one in 'accepted_versions' of 'schema_registry'"
+            );
+        }
+        // Several topics can have one schema. If the job was written for it in one of them, it knows it.
+        if judged.iter().any(|(of, written_for)| of.version <= *written_for) {
+            return Ok(None);
+        }
+        let Some(fields) = self.format.fields(schema, plan) else { return Ok(None) };
+        for (of, written_for) in judged {
+            for version in earlier_versions(of, written_for) {
+                let Some(earlier) = self.fields_in((of, version), plan).await? else { continue };
+                if let Some(change) = fields.breaking_since(&earlier) {
+                    let SubjectVersion { subject, version: new } = of;
+                    return Ok(Some(format!(
+                        "{change} between versions {version} and {new} of '{subject}'. If the job is still \
+                         right, set 'accepted_versions: {{{subject}: {new}}}' in its 'schema_registry'"
+                    )));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// The fields of another version of a subject; `None` if it is gone, or has no such records.
+    async fn fields_in(
+        &self,
+        (of, version): (&SubjectVersion, i64),
+        plan: &F::Plan,
+    ) -> Result<Option<WrittenFields>> {
+        let schema = self.registry.version(&SubjectVersion { subject: of.subject.clone(), version }).await?;
+        Ok(schema.and_then(|schema| self.format.fields(&schema, plan)))
+    }
+}
+
+/// The versions before one, back to the first that counts.
+fn earlier_versions(of: &SubjectVersion, first: i64) -> impl Iterator<Item = i64> + use<> {
+    (of.version.saturating_sub(EARLIER_MAX).max(first)..of.version).rev()
 }
 
 /// The versions in the subjects of the topics that are read. Clients name subjects by the topic, by topic and
