@@ -265,6 +265,7 @@ fn declarations_are_shown_without_their_secrets() {
          ) COMMENT 'orders' WITH (
            'connector' = 'kafka', 'topic' = 'o', 'format' = 'json', 'properties.bootstrap.servers' = 'b:1',
            'properties.sasl.password' = 'plain', 'properties.ssl.key.password' = '${env:KEY}',
+           'properties.sasl.oauthbearer.assertion.private.key.passphrase' = 'plain',
            'sink.partitioner' = 'fixed');
          DESCRIBE `my orders`; SHOW CREATE TABLE `my orders`;
          CREATE TABLE copy (more INT) WITH ('path' = 'other') LIKE clicks (EXCLUDING WATERMARKS);
@@ -274,7 +275,7 @@ fn declarations_are_shown_without_their_secrets() {
          SHOW CREATE VIEW v; SHOW COLUMNS FROM v LIKE 'o%'; SHOW TABLES NOT LIKE 'c_%s';
          CREATE TABLE bid WITH ('connector' = 'nexmark', 'events' = '50'); SHOW COLUMNS IN bid LIKE '%time';",
         expect![[r#"
-            warning: line 8, column 12: table 'my orders', 'sink.partitioner': it has no effect
+            warning: line 9, column 12: table 'my orders', 'sink.partitioner': it has no effect
             name | type | null | key | extras | watermark | comment
             id | BIGINT | FALSE | PRI(id) |  |  | it's unique
             tags | ARRAY<ROW<a INT>> | FALSE
@@ -295,6 +296,7 @@ fn declarations_are_shown_without_their_secrets() {
               'connector' = 'kafka',
               'format' = 'json',
               'properties.bootstrap.servers' = 'b:1',
+              'properties.sasl.oauthbearer.assertion.private.key.passphrase' = '******',
               'properties.sasl.password' = '******',
               'properties.ssl.key.password' = '${env:KEY}',
               'sink.partitioner' = 'fixed',
@@ -497,6 +499,24 @@ fn topics_are_read_and_written_by_their_keys() {
                 url: redis://r
         "#]],
     );
+}
+
+#[test]
+fn changes_of_schemas_are_accepted_by_options_of_the_format() {
+    let script = "
+        CREATE TABLE t (page STRING, n BIGINT, unread INT)
+        WITH ('connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'a:1',
+          'format' = 'avro-confluent', 'avro-confluent.url' = 'http://r',
+          'scan.startup.mode' = 'earliest-offset', 'avro-confluent.removed-columns' = 'n;unread',
+          'avro-confluent.accepted-versions' = '{t-value: 4}');
+        INSERT INTO t SELECT page, n, 1 FROM t;";
+    let steps = prepare(&mut Session::new(), script).expect("it is right");
+    let Some(Step::Insert(prepared)) = steps.last() else { panic!("{steps:?}") };
+    let text = job_text(&prepared.job);
+    let registries: Vec<&str> = text.lines().filter(|line| line.contains("schema_registry")).collect();
+    let read =
+        "    schema_registry: {accepted_versions: {t-value: 4}, removed_columns: [n], url: [http://r]}";
+    assert_eq!(registries, [read, "    schema_registry: {url: [http://r]}"]);
 }
 
 #[test]

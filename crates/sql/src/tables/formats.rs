@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use weir_core::Value;
 
-use super::draft::Draft;
+use super::draft::{Draft, structured};
 use super::{connector, option, physical, primary_key, wrong};
 use crate::catalog::Table;
 use crate::job::{text, texts};
@@ -160,6 +160,27 @@ pub(super) fn set_for_reading(draft: &mut Draft<'_>) -> Result<()> {
     }
     if name(table).starts_with("debezium-") {
         draft.set("key", texts(primary_key(table, "changes of a database are applied by their key")?));
+    }
+    Ok(())
+}
+
+/// Sets which changes of their schemas writers may make, for a source that reads these columns.
+pub(super) fn set_accepted_changes(draft: &mut Draft<'_>, columns: &[&Column]) -> Result<()> {
+    let table = draft.table;
+    if let Some((key, _)) = own(table, "removed-columns") {
+        // The source does not know columns that the job does not need. A misspelled name it has to refuse.
+        let is_unread = |name: &str| {
+            let is_it = |column: &Column| column.name == name;
+            physical(table).any(is_it) && !columns.iter().copied().any(is_it)
+        };
+        let mut removed = super::items(table, &key);
+        removed.retain(|name| !is_unread(name));
+        if !removed.is_empty() {
+            draft.put(&key, &["schema_registry", "removed_columns"], texts(removed));
+        }
+    }
+    if let Some((key, versions)) = own(table, "accepted-versions") {
+        draft.put(&key, &["schema_registry", "accepted_versions"], structured(table, &key, versions)?);
     }
     Ok(())
 }

@@ -147,6 +147,7 @@ pub(super) fn source<'a>(
             draft.set("key_in_value", Value::Bool(is_key_in_value(table)));
         }
     }
+    formats::set_accepted_changes(&mut draft, &columns)?;
     draft.set_schema(columns);
     set_start_by_group(&mut draft)?;
     set_bound(&mut draft, "scan.startup", "start")?;

@@ -217,6 +217,8 @@ const REGISTRY: Options = &[
     ("url", Any),
     ("schema-registry.url", Any),
     ("subject", Any),
+    ("removed-columns", Any),
+    ("accepted-versions", Any),
     ("basic-auth.credentials-source", OneOf(&["USER_INFO"])),
     ("basic-auth.user-info", Any),
     ("bearer-auth.credentials-source", OneOf(&["STATIC_TOKEN"])),
@@ -347,8 +349,19 @@ fn unknown(table: &Table, key: &str, known: &[(String, Takes)]) -> SqlProblem {
 
 /// Whether the value of an option must not be shown. A reference to a secret is none itself.
 pub fn is_secret(table: &Table, key: &str) -> bool {
-    const SIGNS: [&str; 10] =
-        ["password", "secret", "token", "user-info", "jaas", ".pem", "credentials", "headers", "body", "api"];
+    const SIGNS: [&str; 11] = [
+        "password",
+        "passphrase",
+        "secret",
+        "token",
+        "user-info",
+        "jaas",
+        ".pem",
+        "credentials",
+        "headers",
+        "body",
+        "api",
+    ];
     let (name, value) = (key.to_lowercase(), option(table, key).unwrap_or_default());
     let is_reference = value.starts_with("${") && value.find('}') == Some(value.len() - 1);
     let is_address = name.ends_with("url") && (value.contains(['@', '?']) || connector(table) == "http");
