@@ -130,7 +130,7 @@ impl JobOptions {
         let integer = |name: &str, max: u32, default: u32| {
             settings.integer(name, 1..=i64::from(max)).map_or(default, |number| number as u32)
         };
-        let duration = |name: &str, default: Duration| settings.duration(name).unwrap_or(default);
+        let duration = |name: &str, default: Duration| duration(&settings, name).unwrap_or(default);
         let watermark_interval = watermark_interval(&settings);
         let flush_interval = duration("execution.buffer-timeout.interval", Duration::from_millis(5));
         let options = JobOptions {
@@ -188,15 +188,16 @@ impl JobOptions {
 const WATERMARK_INTERVAL_DEFAULT: Duration = Duration::from_millis(200);
 
 fn watermark_interval(settings: &Settings<'_>) -> Duration {
-    const KEY: &str = "pipeline.auto-watermark-interval";
-    // Flink's users write this zero without a unit.
-    if settings.get(KEY).is_some_and(|value| *value == Value::Integer(0) || *value == Value::from("0")) {
-        return Duration::ZERO;
-    }
-    match settings.duration(KEY).unwrap_or(WATERMARK_INTERVAL_DEFAULT) {
+    match duration(settings, "pipeline.auto-watermark-interval").unwrap_or(WATERMARK_INTERVAL_DEFAULT) {
         Duration::ZERO => Duration::ZERO,
         interval => interval.max(Duration::from_millis(1)),
     }
+}
+
+/// The duration of a key. Zero is the same in every unit, and needs none.
+fn duration(settings: &Settings<'_>, key: &str) -> Option<Duration> {
+    let is_zero = settings.get(key).is_some_and(|value| *value == Value::Integer(0) || *value == "0".into());
+    if is_zero { Some(Duration::ZERO) } else { settings.duration(key) }
 }
 
 /// A duration as text that [`Settings::duration`] reads.
@@ -251,6 +252,21 @@ mod tests {
             assert_eq!(JobOptions::read(&spelled, &mut problems), options);
             assert_eq!(problems, []);
             assert_eq!(options.checkpoints.interval, Some(Duration::from_millis(250)));
+        }
+    }
+
+    #[test]
+    fn zero_needs_no_unit_and_other_durations_do() {
+        let read = |key: &Key, value: Value| {
+            let mut problems = Vec::new();
+            (JobOptions::read(&BTreeMap::from([(key.name.to_owned(), value)]), &mut problems), problems)
+        };
+        let is_duration = |key: &&Key| weir_core::settings::parse_duration(key.default).is_ok();
+        for key in KEYS.iter().filter(is_duration) {
+            for zero in ["0".into(), Value::Integer(0)] {
+                assert_eq!(read(key, zero), read(key, "0 s".into()), "{}", key.name);
+            }
+            assert_eq!(read(key, "10".into()).1.len(), 1, "{}", key.name);
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use weir_core::Settings;
 
-use super::{Key, spelled};
+use super::{Key, duration, spelled};
 
 /// What the names of these keys begin with.
 pub const BUDGET_KEYS: &str = "dead-letters.budget.";
@@ -60,7 +60,7 @@ pub struct ErrorBudget {
 impl ErrorBudget {
     /// Reads the keys; `None` without a share. Problems are recorded in `settings`.
     pub(super) fn read(settings: &Settings<'_>) -> Option<ErrorBudget> {
-        let window = settings.duration(WINDOW).unwrap_or(Duration::from_secs(600));
+        let window = duration(settings, WINDOW).unwrap_or(Duration::from_secs(600));
         if window < Duration::from_secs(1) {
             settings.problem(WINDOW, "must be a second or longer");
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use weir_core::Settings;
 
-use super::{Key, spelled};
+use super::{Key, duration, spelled};
 
 const INTERVAL: &str = "execution.checkpointing.interval";
 const TIMEOUT: &str = "execution.checkpointing.timeout";
@@ -142,8 +142,8 @@ impl CheckpointOptions {
         let text = |name: &str| {
             settings.text(name).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
         };
-        let interval = settings.duration(INTERVAL).unwrap_or(Duration::from_secs(10));
-        let timeout = settings.duration(TIMEOUT).unwrap_or(Duration::from_secs(600));
+        let interval = duration(settings, INTERVAL).unwrap_or(Duration::from_secs(10));
+        let timeout = duration(settings, TIMEOUT).unwrap_or(Duration::from_secs(600));
         if timeout.is_zero() {
             settings.problem(TIMEOUT, "must be longer than zero");
         }
@@ -162,13 +162,13 @@ impl CheckpointOptions {
         CheckpointOptions {
             interval: Some(interval).filter(|interval| !interval.is_zero()),
             timeout: timeout.max(Duration::from_millis(1)),
-            min_pause: settings.duration(MIN_PAUSE).unwrap_or_default(),
+            min_pause: duration(settings, MIN_PAUSE).unwrap_or_default(),
             tolerable_failures: count(settings, TOLERABLE).flatten(),
             dir: text(DIR),
             savepoint_dir: text(SAVEPOINT_DIR),
             retained_count: settings.integer(NUM_RETAINED, 1..=RETAINED_MAX).unwrap_or(1) as usize,
             retention: retention.map_or(CheckpointRetention::RetainOnCancellation, |(_, value)| value),
-            aligned_timeout: settings.duration(ALIGNED_TIMEOUT).unwrap_or(Duration::from_millis(100)),
+            aligned_timeout: duration(settings, ALIGNED_TIMEOUT).unwrap_or(Duration::from_millis(100)),
             keeps_local_copies: settings.boolean(LOCAL_COPIES).unwrap_or(true),
             store,
         }

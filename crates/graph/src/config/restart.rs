@@ -6,7 +6,7 @@ use std::time::Duration;
 use weir_core::Settings;
 
 use super::checkpointing::{count, spelled_count};
-use super::{Key, spelled};
+use super::{Key, duration, spelled};
 
 const FAILOVER: &str = "jobmanager.execution.failover-strategy";
 const TYPE: &str = "restart-strategy.type";
@@ -123,7 +123,7 @@ impl RestartStrategy {
     /// Reads the keys. Problems are recorded in `settings`, and the default is used instead. The keys of the
     /// other strategies are read too, so that errors in them are found whichever strategy is chosen.
     pub(super) fn read(settings: &Settings<'_>) -> Self {
-        let duration = |name: &str, default: Duration| settings.duration(name).unwrap_or(default);
+        let duration = |name: &str, default: Duration| duration(settings, name).unwrap_or(default);
         let integer =
             |name: &str| settings.integer(name, 0..=i64::from(i32::MAX)).map_or(1, |number| number as u32);
         let second = Duration::from_secs(1);
