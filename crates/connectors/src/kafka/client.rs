@@ -31,7 +31,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Properties that would break what Weir promises, that have a setting of their own, or that load code into
 /// the process as soon as they are set.
-const OWNED: [&str; 19] = [
+const OWNED: [&str; 20] = [
     "acks",
     "auto.offset.reset",
     "bootstrap.servers",
@@ -46,6 +46,7 @@ const OWNED: [&str; 19] = [
     "message.max.bytes",
     "metadata.broker.list",
     "partition.assignment.strategy",
+    "partitioner",
     "plugin.library.paths",
     "request.required.acks",
     "ssl.engine.location",
@@ -53,7 +54,9 @@ const OWNED: [&str; 19] = [
     "transactional.id",
 ];
 /// Properties that must be references to secrets.
-const SECRET: [&str; 5] = [
+const SECRET: [&str; 7] = [
+    "sasl.oauthbearer.assertion.private.key.passphrase",
+    "sasl.oauthbearer.assertion.private.key.pem",
     "sasl.oauthbearer.client.secret",
     "sasl.password",
     "ssl.key.password",
@@ -337,6 +340,16 @@ mod tests {
             operator 'in', properties.plugin.library.paths: Weir sets it itself, or does not allow it
             operator 'in', properties.sasl.password: job graphs are stored and shown: write ${env:NAME} or ${file:PATH}"#]]
         .assert_eq(&problems.join("\n"));
+    }
+
+    /// Records have their partition before librdkafka sees them, so its partitioner would do nothing.
+    #[test]
+    fn keys_in_plain_text_and_partitioners_are_refused() {
+        let key = "sasl.oauthbearer.assertion.private.key";
+        for name in [format!("{key}.passphrase"), format!("{key}.pem")] {
+            assert!(read(&[(&name, "hunter2")]).1.concat().contains("write ${env:NAME}"), "{name}");
+        }
+        assert!(read(&[("partitioner", "consistent")]).1.concat().contains("Weir sets it itself"));
     }
 
     #[test]
