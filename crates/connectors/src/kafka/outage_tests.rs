@@ -4,6 +4,7 @@
 //! `WEIR_KAFKA_OUTAGES` sets how many outages there are of each kind (`make crash` sets many), and
 //! `WEIR_KAFKA_SEED` the seed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +12,13 @@ use weir_core::random::SplitMix64;
 use weir_core::{Clock, Random};
 use weir_operator_api::SystemClock;
 use weir_testkit::KafkaBroker;
+use weir_testkit::kafka_broker::WAIT;
 
-use super::proof::Publishing;
+use super::marker::{Marker, MarkerGroup};
+use super::proof::{PARTITIONS, Publishing};
+use super::sender::{Sender, blocking};
+use super::tests::tokio_run;
+use super::transactions;
 
 /// Outages of each kind.
 const OUTAGES: u64 = 2;
@@ -93,4 +99,53 @@ fn a1_broker_is_frozen_for_longer_than_a_transaction_may_last() {
 fn a6_partitions_change_their_leader_beside_a_commit() {
     let [stays, dies] = KafkaBroker::start_pair().map(Arc::new);
     play(&stays, &dies, Outage::Killed);
+}
+
+/// The run book "A marker cannot be read". Nobody can make a broker forget the end of a transaction, so an
+/// open one of another producer holds the marker here. To clients both look the same.
+#[test]
+fn run_book_a_marker_cannot_be_read() {
+    let broker = Arc::new(KafkaBroker::start());
+    tokio_run(async {
+        let mut job = Publishing::start(&broker, "out", 1, WAIT).await;
+        job.publisher(None).await.expect("fences");
+        let (group, mut settings) = (job.group(), job.settings.clone());
+        settings.connection.properties.insert("transaction.timeout.ms".to_owned(), "900000".to_owned());
+        let other = Sender::new(&settings, Some("other")).expect("a producer");
+        other.take_over().and_then(|()| other.begin()).expect("the broker answers");
+        let held = MarkerGroup::open(&settings, &group).expect("a group");
+        held.write(&other, &Marker::default()).expect("the broker answers");
+
+        job.prepare_rows(&[("k", "0")]).await;
+        let cut = job.complete();
+        job.settings.timeout = TIMEOUT;
+        let mut error = job.publisher(Some(cut.clone())).await.expect_err("it does not guess");
+        // On a slow machine an order can fail before it comes to the marker.
+        for _ in 0..20 {
+            if !error.message.starts_with("cannot read a marker: OperationTimedOut") {
+                error = job.publisher(Some(cut.clone())).await.expect_err("it does not guess");
+            }
+        }
+        assert!(
+            error.message.contains(&group) && error.message.contains("A marker cannot be read"),
+            "{error}"
+        );
+        assert_eq!((error.retry, broker.end_of("out", 0)), (weir_core::RetryHint::RestartFromCheckpoint, 0));
+
+        // A transaction that is truly open outlasts a restart of the broker, and not its own end.
+        broker.kill();
+        broker.start_again();
+        let (brokers, none) = (broker.address().to_string(), BTreeMap::new());
+        let ended = blocking(move || {
+            // A broker that starts does not know its groups at once.
+            let listed = (0..100_000).find_map(|_| transactions::list(&brokers, &none).ok()?.pop());
+            transactions::abort(&brokers, &none, "other").map(|()| listed)
+        });
+        assert!(ended.await.expect("the broker answers").is_some_and(|slot| slot.has_open_transaction));
+        job.settings.timeout = WAIT;
+        for _ in 0..2 {
+            job.publisher(Some(cut.clone())).await.expect("publishes, and again");
+        }
+        assert_eq!(broker.committed("out", PARTITIONS).into_values().flatten().count(), 1);
+    });
 }
