@@ -12,7 +12,7 @@ use weir_operator_api::json_rows::write_value;
 use weir_operator_api::text::{TextColumn, TimeStyle};
 
 use crate::format::json;
-use crate::format::messages::EncodeMessages;
+use crate::format::messages::{EncodeMessages, Messages};
 use crate::format::spelling::{Spelled, Spelling};
 
 /// Makes keys of some columns.
@@ -56,33 +56,47 @@ impl KeyEncoder {
         Ok(KeyEncoder::Several { rows, schema, columns })
     }
 
-    /// The key of each row; `None` where the only column is null. Nothing at all if records have no key.
-    pub fn keys(&mut self, records: &RecordBatch) -> Result<Vec<Option<Vec<u8>>>> {
+    /// The key of each row. Nothing at all if records have no key.
+    pub fn keys(&mut self, records: &RecordBatch) -> Result<Keys> {
         Ok(match self {
-            KeyEncoder::None => Vec::new(),
+            KeyEncoder::None => Keys::default(),
             KeyEncoder::One(column) => {
-                let column = TextColumn::new(records.column(*column))?;
-                (0..records.num_rows()).map(|row| key(&column, row)).collect()
+                let (column, mut keys) = (TextColumn::new(records.column(*column))?, Keys::default());
+                (0..records.num_rows()).for_each(|row| keys.add(&column, row));
+                keys
             }
             KeyEncoder::Several { columns, schema, rows } => {
                 let columns = columns.iter().map(|column| Arc::clone(records.column(*column))).collect();
-                let lines = rows.messages(&RecordBatch::try_new(Arc::clone(schema), columns)?)?;
-                lines.iter().map(|line| Some(line.to_vec())).collect()
+                let texts = rows.messages(&RecordBatch::try_new(Arc::clone(schema), columns)?)?;
+                Keys { is_null: vec![false; texts.ends.len()], texts }
             }
         })
     }
 }
 
-fn key(column: &TextColumn, row: usize) -> Option<Vec<u8>> {
-    if column.is_null(row) {
-        return None;
+/// The keys of the rows of a batch, in one buffer.
+#[derive(Default)]
+pub struct Keys {
+    texts: Messages,
+    is_null: Vec<bool>,
+}
+
+impl Keys {
+    /// In order; `None` where the only column is null.
+    pub fn iter(&self) -> impl Iterator<Item = Option<&[u8]>> {
+        self.texts.iter().zip(&self.is_null).map(|(key, is_null)| (!is_null).then_some(key))
     }
-    let mut key = Vec::new();
-    match column {
-        TextColumn::List(..) | TextColumn::Row(..) => write_value(column, row, &mut key),
-        _ => write_bytes(column, row, &mut key),
+
+    fn add(&mut self, column: &TextColumn, row: usize) {
+        let (is_null, bytes) = (column.is_null(row), &mut self.texts.bytes);
+        match column {
+            _ if is_null => {}
+            TextColumn::List(..) | TextColumn::Row(..) => write_value(column, row, bytes),
+            _ => write_bytes(column, row, bytes),
+        }
+        self.texts.ends.push((bytes.len(), bytes.len()));
+        self.is_null.push(is_null);
     }
-    Some(key)
 }
 
 /// Appends the bytes of a value that is not null.
@@ -127,7 +141,7 @@ mod tests {
         let keys = |names: &[&str]| {
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
             let mut keys = KeyEncoder::new(rows.schema_ref(), &names).expect("they are there");
-            keys.keys(&rows).expect("keys")
+            keys.keys(&rows).expect("keys").iter().map(|key| key.map(<[u8]>::to_vec)).collect::<Vec<_>>()
         };
         let expected =
             [Some(&b"a\"\n"[..]), Some(&[0xff, 0]), Some(b"\\x"), Some(b"\\xf"), Some(b"\\xgg"), None];

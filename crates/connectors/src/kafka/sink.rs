@@ -230,7 +230,8 @@ impl KafkaWriter {
     /// Adds the records of a batch to the buffer. Returns those that the topic would not take.
     fn add(&mut self, batch: &Batch) -> Result<Vec<BadRecord>> {
         let encoded = self.rows.values(&batch.records)?;
-        let mut keys = self.rows.keys.keys(&batch.records)?.into_iter().peekable();
+        let keys = self.rows.keys.keys(&batch.records)?;
+        let mut keys = keys.iter().peekable();
         let mut envelopes = self.settings.envelope.of(&batch.records)?;
         let mut values = encoded.iter();
         let (changes, now_ms) = (batch.changes(), self.context.clock.wall_unix_us() / 1000);
@@ -248,12 +249,12 @@ impl KafkaWriter {
                 continue;
             }
             let asked = envelopes.partition(row);
-            let by_key = key.as_ref().map_or(without_key, |key| partition_of(key, self.partition_count));
+            let by_key = key.map_or(without_key, |key| partition_of(key, self.partition_count));
             let headers = envelopes.headers(row);
             let record = OutputRecord {
                 partition: asked.map_or(by_key, |asked| i32::try_from(asked).unwrap_or(-1)),
                 time_ms: envelopes.time_ms(row).unwrap_or(batch.origin_us / 1000),
-                key: key.as_deref(),
+                key,
                 value: if is_gone { None } else { Some(value) },
                 headers: &headers,
             };
