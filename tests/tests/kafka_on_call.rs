@@ -282,11 +282,11 @@ fn run_book_the_schema_registry_does_not_answer() {
     let runtime = runtime.expect("a runtime");
     let registry = runtime.block_on(SchemaRegistry::start());
     let avro = format!("format: avro\n    schema_registry: '{}'\n    schema:", registry.url());
-    let scene = Scene::new(&PLAIN.replace("schema:", &avro));
+    let mut scene = Scene::new(&PLAIN.replace("schema:", &avro));
     let schema = r#"{"type":"record","name":"R","fields":[{"name":"n","type":"int"}]}"#;
     assert_eq!(registry.register("in-value", &serde_json::json!({"schema": schema})), 1);
-    registry.set_down(true);
     let id = scene.submit(&[], &[]);
+    registry.set_down(true);
     scene.broker.produce("in", &[(0, "k", Some("\0\0\0\0\x01\x0e"))]);
     until_logged(&scene.log, &format!("the schema registry {} does not answer", registry.url()), 1);
     let waiting_ms = || scene.cluster.workers[0].metric("schemaRegistryWaitMs");
@@ -296,4 +296,15 @@ fn run_book_the_schema_registry_does_not_answer() {
     scene.is_seen(&[7]);
     eventually("it waits no more", || waiting_ms() == 0.0);
     assert!(!succeed(scene.cluster.client(&["info", &id])).contains("Restarts"));
+    // A breaking change is one also to a task that starts after it.
+    registry.take_any_change();
+    let required = schema.replace("}]", r#"},{"name":"unit","type":"int"}]"#);
+    assert_eq!(registry.register("in-value", &serde_json::json!({"schema": required})), 2);
+    scene.kill_worker();
+    scene.log = scene.cluster.add_logging_worker(1);
+    let records = ["\0\0\0\0\x02\x10\x02", "\0\0\0\0\x01\x12"];
+    scene.broker.produce("in", &records.map(|record| (0, "k", Some(record))));
+    until_logged(&scene.log, "the required field 'unit' was added between versions 1 and 2", 1);
+    eventually("the alert has its metric", || scene.cluster.workers[0].metric("refusedSchemas") == 1.0);
+    scene.is_seen(&[7, 9]);
 }
