@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
-use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use weir_core::{Clock, SplitIndex};
 use weir_operator_api::{OperatorError, Reservation, Result};
@@ -263,11 +263,7 @@ impl Fetcher {
         // The offsets mean nothing in another topic of the same name, so this comes first.
         match self.topic_ids(self.waiting.iter()) {
             Ok(found) => {
-                let is_other = |start: &PartitionStart| {
-                    let now = found.get(&start.topic);
-                    start.topic_id.is_some() && now.is_some() && now != start.topic_id.as_ref()
-                };
-                if let Some(start) = self.waiting.iter().find(|start| is_other(start)) {
+                if let Some(start) = self.waiting.iter().find(|start| is_of_another_topic(start, &found)) {
                     return Err(created_again(&start.topic, &self.waiting));
                 }
             }
@@ -393,6 +389,13 @@ impl Fetcher {
     fn records_lost(&mut self, (topic, partition): (&str, i32), text: &str) -> Result<()> {
         let bounds = self.queue.consumer().fetch_watermarks(topic, partition, TIMEOUT);
         let (low, high) = bounds.map_err(|error| failed("ask for the offsets of a partition", error))?;
+        // A topic that was created again lacks the offset too, as long as it is shorter than the old one.
+        let of_topic = || self.partitions.iter().filter(|known| known.topic == topic);
+        let ids = self.topic_ids(of_topic());
+        let ids = ids.map_err(|error| failed("ask for the id of a topic", KafkaError::AdminOp(error)))?;
+        if of_topic().any(|known| is_of_another_topic(known, &ids)) {
+            return Err(created_again(topic, &self.partitions));
+        }
         let known =
             self.partitions.iter_mut().find(|known| (&*known.topic, known.partition) == (topic, partition));
         let Some(known) = known else { return Ok(()) };
@@ -489,9 +492,17 @@ fn unread(topic: &str, partitions: &[PartitionStart]) -> String {
     format!("its records are lost, if there were any, in {}", places.join(", "))
 }
 
+/// Whether the topic of a partition has another id by now.
+fn is_of_another_topic(start: &PartitionStart, ids: &BTreeMap<String, String>) -> bool {
+    start.topic_id.as_ref().zip(ids.get(&start.topic)).is_some_and(|(before, now)| before != now)
+}
+
+/// Stops also a source that skips lost records. Messages do not say of which topic id they are, so it is not
+/// known which of the last ones, and which position in a checkpoint, were of the new topic already.
 fn created_again(topic: &str, partitions: &[PartitionStart]) -> OperatorError {
     let message = format!(
-        "the topic '{topic}' was deleted and created again: {}; start the job anew to read the new one",
+        "the topic '{topic}' was deleted and created again: {}; to read the new one, start the job anew, or \
+         from a checkpoint with another uid for this source",
         unread(topic, partitions)
     );
     OperatorError::external(TOPIC, message).permanent()
@@ -533,6 +544,15 @@ mod tests {
             }
             let error = (0..50).find_map(|_| fetcher.fetch(FetchChanges::default()).err());
             assert_eq!(error.map(|error| error.code), Some(LOST));
+
+            // A topic that was created again and is still short has no such offset either. A source that
+            // skips lost records once went on at its end, and others were told to skip them.
+            fetcher.partitions[0].topic_id = Some("of the topic before".to_owned());
+            for skips in [false, true] {
+                fetcher.skips_lost_records = skips;
+                let error = fetcher.records_lost(("in", 0), "out of range").expect_err("it stops");
+                assert!(error.code == TOPIC && error.message.contains("created again"), "{error}");
+            }
         });
     }
 }
