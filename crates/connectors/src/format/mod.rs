@@ -68,6 +68,7 @@ pub trait Decode: Send {
     }
 
     /// Tells it, before the first block, which versions of its writers' schemas the job was submitted with.
+    /// It keeps what it was told before: a split that an older Weir has found has none.
     fn set_schema_versions(&mut self, _versions: SchemaVersions) {}
 
     /// What the decoder sets while [`Decode::prepare`] waits.

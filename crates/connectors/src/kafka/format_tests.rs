@@ -109,14 +109,20 @@ async fn splits_keep_the_versions_of_their_submission(
     let mut map = map.clone();
     map.remove("end");
     map.insert("topic".to_owned(), "in*".into());
-    let known = splits(&map).await.into_iter().map(|split| split.description).collect();
+    let mut known: Vec<Value> = splits(&map).await.into_iter().map(|split| split.description).collect();
+    // An older coordinator, which has led for a while, has found a partition and given it no versions.
+    broker.create_topic("in-1", 1).await;
+    let older =
+        Value::from([("topic", "in-1".into()), ("partition", Value::Integer(0)), ("start", "0".into())]);
+    known.insert(0, older.clone());
     let narrower = registry.register("in-value", &avro(&[("seq", json!("int")), ("id", json!("string"))]));
     broker.create_topic("in-2", 1).await;
     broker.produce("in-2", &[(0, "k", std::str::from_utf8(&record(narrower, b"\x02\x02a")).ok())]);
     let mut found = KafkaSource.discover(&"in".into(), &map, known).await.expect("the broker answers");
     let split = Split { index: SplitIndex(1), description: found.remove(0), position: None };
     let mut reader = KafkaSource.reader(context(&map, Vec::new(), 2, 100)).await.expect("opens");
-    reader.add_splits(vec![split]).expect("it is a partition");
+    let older = Split { index: SplitIndex(2), description: older, position: None };
+    reader.add_splits(vec![split, older]).expect("they are partitions");
     let event = reader.next().await.expect("reads");
     let said = "the field 'seq' was narrowed from int64 to int32 between versions 3 and 4 of 'in-value'";
     assert!(matches!(&event, SourceEvent::Bad(bad) if bad[0].message.contains(said)), "{event:?}");

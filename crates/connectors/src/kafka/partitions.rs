@@ -125,10 +125,13 @@ pub fn list(settings: &SourceSettings, schema_versions: &SchemaVersions) -> Resu
 ///
 /// **Errors**: as [`list`].
 pub fn discover(settings: &SourceSettings, known: &[Value]) -> Result<Vec<Value>> {
-    let first = known.first().map(PartitionSplit::of_value).transpose()?;
-    let schema_versions = first.map(|split| split.schema_versions).unwrap_or_default();
+    let mut schema_versions = SchemaVersions::new();
     let known = known.iter().map(|value| {
         let split = PartitionSplit::of_value(value)?;
+        // A split that an older Weir has found has none.
+        if schema_versions.is_empty() {
+            schema_versions = split.schema_versions;
+        }
         Ok((split.topic, split.partition))
     });
     let known: BTreeSet<(String, i32)> = known.collect::<Result<_>>()?;

@@ -84,7 +84,7 @@ impl<F: WriterFormat> Decode for RegistryDecoder<F> {
     }
 
     fn set_schema_versions(&mut self, versions: SchemaVersions) {
-        self.writers.baseline.submitted = versions;
+        self.writers.baseline.submitted.extend(versions);
     }
 
     fn stall(&self) -> Stall {
