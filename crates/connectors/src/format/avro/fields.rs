@@ -83,6 +83,7 @@ fn values(of: &AvroType, meaning: Meaning, column: &DataType) -> Values {
         (AvroType::Text | AvroType::Bytes, _) => Values::Text,
         (AvroType::Fixed(len), _) => Values::Fixed(*len),
         (AvroType::Enum(symbols), _) => Values::Symbols(symbols.clone()),
+        (AvroType::Record(_), _) => Values::Record,
         _ => Values::Other(name(of, meaning)),
     }
 }

@@ -45,6 +45,16 @@ impl ProtobufRecords {
     pub fn new(columns: SchemaRef) -> ProtobufRecords {
         ProtobufRecords { columns }
     }
+
+    fn plan_of(&self, of_type: MessageDescriptor, place: Vec<usize>) -> Result<RecordPlan, String> {
+        let mut missing = Vec::new();
+        let columns: Vec<_> = self.columns.fields().iter().map(AsRef::as_ref).collect();
+        let message = MessagePlan::new(&of_type, (&columns, &[]), &mut missing)?;
+        if let Some(name) = message.lacks_required(&columns) {
+            return Err(format!("it has no field '{name}', and the column is NOT NULL"));
+        }
+        Ok(RecordPlan { message, missing, of_type, place })
+    }
 }
 
 impl WriterFormat for ProtobufRecords {
@@ -61,31 +71,22 @@ impl WriterFormat for ProtobufRecords {
         if schema.kind != SchemaKind::Protobuf {
             return Err("it is no Protobuf schema: see 'format'".to_owned());
         }
-        let mut missing = Vec::new();
         let place = indexes(&mut Input::new(&header[ID_BYTES..])).unwrap_or_default();
-        let of_type = message(&compiled(schema)?, &place)?;
-        let columns: Vec<_> = self.columns.fields().iter().map(AsRef::as_ref).collect();
-        let message = MessagePlan::new(&of_type, (&columns, &[]), &mut missing)?;
-        if let Some(name) = message.lacks_required(&columns) {
-            return Err(format!("it has no field '{name}', and the column is NOT NULL"));
-        }
-        Ok(RecordPlan { message, missing, of_type, place })
+        self.plan_of(message(&compiled(schema)?, &place)?, place)
     }
 
     fn missing(plan: &RecordPlan) -> &[ColumnPath] {
         &plan.missing
     }
 
-    /// Types may change their order, so the name counts. One that was renamed is known by its place.
     fn fields(&self, schema: &RegisteredSchema, plan: &RecordPlan) -> Option<WrittenFields> {
-        let (pool, mut found) = (compiled(schema).ok()?, WrittenFields::default());
-        let is_gone = |old: &MessageDescriptor| {
-            plan.of_type.parent_pool().get_message_by_name(old.full_name()).is_none()
-        };
-        let renamed = || message(&pool, &plan.place).ok().filter(is_gone);
-        let message = pool.get_message_by_name(plan.of_type.full_name()).or_else(renamed)?;
-        fields::add_fields(&message, (self.columns.fields(), &[]), &mut found);
+        let mut found = WrittenFields::default();
+        fields::add_fields(&plan.type_in(schema)?, (self.columns.fields(), &[]), &mut found);
         Some(found)
+    }
+
+    fn can_read(&self, earlier: &RegisteredSchema, plan: &RecordPlan) -> bool {
+        plan.type_in(earlier).is_some_and(|of_type| self.plan_of(of_type, plan.place.clone()).is_ok())
     }
 
     fn read(plan: &RecordPlan, payload: &[u8], columns: &mut [ColumnBuilder]) -> Result<(), ValueFault> {
@@ -100,6 +101,19 @@ pub struct RecordPlan {
     of_type: MessageDescriptor,
     /// Where the type is in its file.
     place: Vec<usize>,
+}
+
+impl RecordPlan {
+    /// Its type in another version. Types may change their order, so the name counts. One that was renamed is
+    /// known by its place.
+    fn type_in(&self, schema: &RegisteredSchema) -> Option<MessageDescriptor> {
+        let pool = compiled(schema).ok()?;
+        let is_gone = |old: &MessageDescriptor| {
+            self.of_type.parent_pool().get_message_by_name(old.full_name()).is_none()
+        };
+        let renamed = || message(&pool, &self.place).ok().filter(is_gone);
+        pool.get_message_by_name(self.of_type.full_name()).or_else(renamed)
+    }
 }
 
 /// The path to the type of a message: its number in the file, then in the type around it. The first type of a

@@ -7,17 +7,21 @@
 use weir_operator_api::Result;
 
 use super::client::SubjectVersion;
+use super::settings::VERSION_MAX;
 use super::{Registry, RegistrySettings};
 use crate::format::SchemaVersions;
 use crate::pattern::matches;
 
 /// The versions for a job that is submitted now. What was looked for and has no version yet is there as 0,
-/// also a name with `*`: all versions of such subjects come after the job.
+/// also a name with `*`: all versions of such subjects come after the job. `all` is not kept: it would
+/// outlast the setting, and nothing would be looked for ever again.
 ///
 /// **Errors**: those of the registry.
 pub async fn at_submission(settings: &RegistrySettings) -> Result<SchemaVersions> {
+    let is_open = |name: &&String| version_for(&settings.accepted_versions, name).is_none();
+    let open: Vec<&String> = settings.subjects.iter().filter(is_open).collect();
     let mut versions = settings.accepted_versions.clone();
-    let open: Vec<&String> = settings.subjects.iter().filter(|name| !versions.contains_key(*name)).collect();
+    versions.retain(|_, version| *version != VERSION_MAX);
     if open.is_empty() {
         return Ok(versions);
     }
@@ -28,7 +32,7 @@ pub async fn at_submission(settings: &RegistrySettings) -> Result<SchemaVersions
     })?;
     for (subject, version) in newest {
         let accepted = version_for(&settings.accepted_versions, &subject);
-        versions.insert(subject, accepted.unwrap_or(version));
+        versions.insert(subject, accepted.filter(|accepted| *accepted != VERSION_MAX).unwrap_or(version));
     }
     Ok(versions)
 }
@@ -46,9 +50,10 @@ async fn newest(registry: &Registry, names: &[&String]) -> Result<SchemaVersions
     Ok(versions)
 }
 
-/// By the name of the subject, or else by one with `*`.
+/// By the name of the subject, or else by the longest one with `*`.
 fn version_for(versions: &SchemaVersions, subject: &str) -> Option<i64> {
-    let by_pattern = || versions.iter().find(|(name, _)| matches(name, subject)).map(|(_, version)| version);
+    let fitting = versions.iter().filter(|(name, _)| matches(name, subject));
+    let by_pattern = || fitting.max_by_key(|(name, _)| name.len()).map(|(_, version)| version);
     versions.get(subject).or_else(by_pattern).copied()
 }
 

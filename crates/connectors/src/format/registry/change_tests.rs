@@ -17,6 +17,7 @@ const HEADER: [u8; 6] = [0, 0, 0, 0, 1, 0];
 fn change(format: &impl WriterFormat, kind: SchemaKind, versions: [String; 2]) -> String {
     let [old, new] = versions.map(|text| RegisteredSchema { kind, text, references: Vec::new() });
     let plan = format.plan(&new, &HEADER).expect("its values can be read");
+    assert!(format.can_read(&old, &plan), "{}", old.text);
     let [old, new] = [old, new].map(|schema| format.fields(&schema, &plan).expect("it has the type"));
     new.breaking_since(&old).unwrap_or_else(|| "safe".to_owned()) + "\n"
 }
@@ -100,6 +101,9 @@ fn avro_may_add_what_can_be_left_out() {
     ] {
         assert_eq!(since(&safe), "safe\n", "{safe:?}");
     }
+    // Only those who write the new kind of record have to say what it requires.
+    let either = |first: &[Json]| [field("read", json!(["null", record("read", first), record("B", &two)]))];
+    assert_eq!(since(&either(&one)), "safe\n");
     assert_eq!(since(&with(x)), "the required field 'x' was added\n");
     assert_eq!(since(&[a, row("read", &two)]), "the required field 'read.x' was added\n");
 }
@@ -114,6 +118,7 @@ fn protobuf_may_widen_and_add_what_can_be_left_out() {
     for (syntax, column, narrow, wide) in [
         (3, "BIGINT", "sint32 a = 1;", "string new = 2; sint64 a = 1;"),
         (3, "BIGINT", "uint32 a = 1;", "int64 a = 1;"),
+        (3, "TIMESTAMP", "uint32 a = 1;", "int64 a = 1;"),
         (3, "DOUBLE", "float a = 1;", "double a = 1;"),
         (3, "INT", "int32 a = 1;", "optional int32 a = 1;"),
         (3, "BIGINT", "google.protobuf.Int32Value a = 1;", "google.protobuf.Int64Value a = 1;"),
@@ -131,6 +136,7 @@ fn protobuf_may_widen_and_add_what_can_be_left_out() {
     expect![[r#"
         the field 'a' was narrowed from int64 to int32
         the field 'a' was narrowed from int64 to uint32
+        the field 'a' was narrowed from timestamp(3) to uint32
         the field 'a' was narrowed from double to float
         the field 'a' was narrowed from null or int32 to int32
         the field 'a' was narrowed from null or int64 to null or int32
@@ -236,4 +242,58 @@ async fn each_subject_of_a_pattern_has_its_own_version() {
     assert!(refusal((&settings, &submitted), new).await.is_some(), "all of its versions came after the job");
     // A restored job that reads one more topic knows nothing of when that one has changed.
     assert_eq!(refusal((&of_topic(&registry, "other"), &submitted), other).await, None);
+}
+
+#[tokio::test]
+async fn a_version_that_was_refused_is_no_measure_for_the_one_that_mends_it() {
+    let registry = SchemaRegistry::start().await;
+    let mut found = Vec::new();
+    for (topic, mistake) in [
+        ("retyped", [("n", "boolean"), ("x", "int")]),
+        ("too-wide", [("n", "double"), ("x", "int")]),
+        ("renamed", [("m", "long"), ("x", "int")]),
+        ("required", [("n", "long"), ("y", "int")]),
+    ] {
+        let (settings, subject) = (of_topic(&registry, topic), format!("{topic}-value"));
+        register(&registry, &subject, &[("n", "long"), ("x", "int")]);
+        let submitted = baseline::at_submission(&settings).await.expect("it answers");
+        let mistake = register(&registry, &subject, &mistake);
+        assert!(refusal((&settings, &submitted), (mistake, 2)).await.is_some(), "{topic}");
+        let mended = register(&registry, &subject, &[("x", "int"), ("n", "long")]);
+        found.extend(refusal((&settings, &submitted), (mended, 2)).await);
+    }
+    assert_eq!(found, Vec::<String>::new());
+}
+
+/// The cure of `bad-record-schema`. The savepoint has the versions of the job before.
+#[tokio::test]
+async fn a_restored_job_reads_the_columns_as_they_are_now() {
+    let registry = SchemaRegistry::start().await;
+    let mut found = Vec::new();
+    for (topic, before) in [("retyped", ("n", "string")), ("renamed", ("m", "long"))] {
+        let (settings, subject) = (of_topic(&registry, topic), format!("{topic}-value"));
+        register(&registry, &subject, &[before]);
+        let submitted = baseline::at_submission(&settings).await.expect("it answers");
+        let now = register(&registry, &subject, &[("n", "long")]);
+        found.extend(refusal((&settings, &submitted), (now, 1)).await);
+        let narrower = register(&registry, &subject, &[("n", "int")]);
+        assert!(refusal((&settings, &submitted), (narrower, 1)).await.is_some(), "{topic}");
+    }
+    assert_eq!(found, Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn all_versions_are_accepted_without_the_registry_and_only_while_the_job_says_so() {
+    let registry = SchemaRegistry::start().await;
+    let mut settings = of_topic(&registry, "in*");
+    settings.accepted_versions.insert("*".to_owned(), i32::MAX.into());
+    registry.set_down(true);
+    assert_eq!(baseline::at_submission(&settings).await.expect("nobody is asked"), SchemaVersions::new());
+
+    registry.set_down(false);
+    register(&registry, "in-value", &[("n", "long")]);
+    let narrower = (register(&registry, "in-value", &[("n", "int")]), 1);
+    assert_eq!(refusal((&settings, &SchemaVersions::new()), narrower).await, None);
+    settings.accepted_versions.insert("in*".to_owned(), 1);
+    assert!(refusal((&settings, &SchemaVersions::new()), narrower).await.is_some(), "the longer name counts");
 }

@@ -2,8 +2,8 @@
 //! and `writers` compares those of a new version with those of the versions before it.
 //!
 //! ```text
-//! safe       a field is added that may be null or has a default; a field holds more values; another order
-//! breaking   a field is added that is required; a field that the job reads cannot hold all values any more
+//! safe       a field is added that may be null, has a default or a column; one holds more; another order
+//! breaking   another field is added; a field that the job reads cannot hold all values any more
 //! ```
 //! Records of both kinds could be decoded. But a writer that has to say something new, or cannot say any more
 //! what it said, may mean something else by the rest, and only a person can tell.
@@ -45,6 +45,8 @@ pub enum Values {
     Fixed(usize),
     /// One of these names.
     Symbols(Vec<String>),
+    /// Records of one type. A union can have several.
+    Record,
     /// A kind that is no wider or narrower than another, by its name.
     Other(&'static str),
 }
@@ -66,6 +68,7 @@ impl Values {
             }
             (Float(bits), Float(wider)) => bits <= wider,
             (Time(units), Time(finer)) => units <= finer,
+            (Whole { bits, .. }, Time(1_000)) => *bits < 64,
             (Symbols(symbols), Symbols(more)) => symbols.iter().all(|symbol| more.contains(symbol)),
             (Whole { .. }, Float(_)) | (Symbols(_) | Fixed(_), Text) => true,
             _ => self == others,
@@ -86,6 +89,7 @@ impl fmt::Display for Values {
             // The reason is part of each dead letter.
             Values::Symbols(symbols) if symbols.len() > 8 => write!(f, "an enum of {} names", symbols.len()),
             Values::Symbols(symbols) => write!(f, "enum({})", symbols.join(", ")),
+            Values::Record => f.write_str("record"),
             Values::Other(name) => f.write_str(name),
         }
     }
@@ -101,6 +105,14 @@ struct WrittenField {
 }
 
 impl WrittenField {
+    fn is_read(&self) -> bool {
+        !self.values.is_empty()
+    }
+
+    fn record_count(&self) -> usize {
+        self.values.iter().filter(|values| **values == Values::Record).count()
+    }
+
     fn type_name(&self) -> String {
         self.values.iter().map(Values::to_string).collect::<Vec<_>>().join(" or ")
     }
@@ -131,15 +143,27 @@ impl WrittenFields {
         self.0.keys().any(|path| path.iter().filter(|name| *name != ITEMS).eq(column))
     }
 
+    /// Whether a field is gone that the job reads of an earlier version, other than these columns.
+    pub fn lacks_any_of(&self, earlier: &WrittenFields, removed: &[String]) -> bool {
+        let is_expected = |path: &ColumnPath| path.first().is_some_and(|name| removed.contains(name));
+        earlier.0.iter().any(|(path, old)| old.is_read() && !self.0.contains_key(path) && !is_expected(path))
+    }
+
+    /// Whether a field is in a record that an earlier version had too. What a new record requires, also a new
+    /// one in a union, is asked only of those who write that record.
+    fn is_in_old_record(&self, path: &[String], earlier: &WrittenFields) -> bool {
+        let Some((_, within @ [_, ..])) = path.split_last() else { return true };
+        let both = earlier.0.get(within).zip(self.0.get(within));
+        both.is_some_and(|(before, now)| now.record_count() <= before.record_count())
+    }
+
     /// The first change since an earlier version that is breaking, in words.
     pub fn breaking_since(&self, earlier: &WrittenFields) -> Option<String> {
         self.0.iter().find_map(|(path, now)| {
             let name = path.join(".").replace(".[]", ITEMS);
             let Some(before) = earlier.0.get(path) else {
-                // What a new record requires is asked only of those who write that record.
-                let (_, within) = path.split_last()?;
-                let is_in_old_record = within.is_empty() || earlier.0.contains_key(within);
-                return (now.is_required && is_in_old_record)
+                // A job that has a column for it was written for it.
+                return (now.is_required && !now.is_read() && self.is_in_old_record(path, earlier))
                     .then(|| format!("the required field '{name}' was added"));
             };
             let is_kept = |old: &Values| now.values.iter().any(|new| old.are_within(new));

@@ -13,8 +13,8 @@ use super::REFUSED;
 use crate::format::SchemaVersions;
 
 const FIELD: &str = "schema_registry";
-/// The last version that a subject can have.
-const VERSION_MAX: i64 = i32::MAX as i64;
+/// The last version that a subject can have. It stands for `all`.
+pub(super) const VERSION_MAX: i64 = i32::MAX as i64;
 
 /// How the registry is reached, and what may be missing in its schemas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -17,6 +17,7 @@
 //! Only the subjects of the topics that are read count: another one can have the same schema, after others.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,6 +72,11 @@ pub trait WriterFormat: Send + Sync + 'static {
     /// The fields that the records of a plan have in a schema, their own or an earlier version of it. `None`
     /// if it describes no such records.
     fn fields(&self, schema: &RegisteredSchema, plan: &Self::Plan) -> Option<WrittenFields>;
+
+    /// Whether the job could read the records of a plan as an earlier version of their schema has them.
+    fn can_read(&self, earlier: &RegisteredSchema, _plan: &Self::Plan) -> bool {
+        self.plan(earlier, &[]).is_ok()
+    }
 
     /// Reads a payload. Adds one value to each column; after an error, any number of them.
     fn read(plan: &Self::Plan, payload: &[u8], columns: &mut [ColumnBuilder]) -> Result<(), ValueFault>;
@@ -312,8 +318,9 @@ impl<F: WriterFormat> Search<F> {
             )));
         }
         for of in versions {
-            for version in earlier_versions(of, 1) {
-                let Some(earlier) = self.fields_in((of, version), plan).await? else { continue };
+            for version in earlier_versions(of, 1).rev() {
+                let earlier = self.schema_in(of, version).await?;
+                let Some(earlier) = earlier.and_then(|of| self.format.fields(&of, plan)) else { continue };
                 if let Some(path) = missing.iter().find(|path| earlier.has(path)) {
                     return Ok(Some(format!(
                         "column '{}' is missing, and version {version} of '{}' had it: it was removed or \
@@ -329,7 +336,7 @@ impl<F: WriterFormat> Search<F> {
     }
 
     /// Why a person has to look at a schema that came after those which the job was written for. It is
-    /// compared with all versions since: one that only keeps a breaking change does not heal it.
+    /// compared with all versions since that the job reads: to keep a breaking change does not heal it.
     async fn breaking_change(
         &self,
         (id, schema, plan): (u32, &RegisteredSchema, &F::Plan),
@@ -352,9 +359,8 @@ impl<F: WriterFormat> Search<F> {
         }
         let Some(fields) = self.format.fields(schema, plan) else { return Ok(None) };
         for (of, written_for) in judged {
-            for version in earlier_versions(of, written_for) {
-                let Some(earlier) = self.fields_in((of, version), plan).await? else { continue };
-                if let Some(change) = fields.breaking_since(&earlier) {
+            for (version, earlier) in self.read_before(of, written_for, plan).await?.iter().rev() {
+                if let Some(change) = fields.breaking_since(earlier) {
                     let SubjectVersion { subject, version: new } = of;
                     return Ok(Some(format!(
                         "{change} between versions {version} and {new} of '{subject}'. If the job is still \
@@ -366,20 +372,37 @@ impl<F: WriterFormat> Search<F> {
         Ok(None)
     }
 
-    /// The fields of another version of a subject; `None` if it is gone, or has no such records.
-    async fn fields_in(
+    /// The versions before one whose records the job reads, each with its fields. One that it refuses is no
+    /// measure: the version that mends it would be a breaking change too.
+    async fn read_before(
         &self,
-        (of, version): (&SubjectVersion, i64),
+        of: &SubjectVersion,
+        written_for: i64,
         plan: &F::Plan,
-    ) -> Result<Option<WrittenFields>> {
-        let schema = self.registry.version(&SubjectVersion { subject: of.subject.clone(), version }).await?;
-        Ok(schema.and_then(|schema| self.format.fields(&schema, plan)))
+    ) -> Result<Vec<(i64, WrittenFields)>> {
+        let mut read: Vec<(i64, WrittenFields)> = Vec::new();
+        for version in earlier_versions(of, written_for) {
+            let schema = self.schema_in(of, version).await?.filter(|of| self.format.can_read(of, plan));
+            let Some(fields) = schema.and_then(|of| self.format.fields(&of, plan)) else { continue };
+            let breaks = |(_, earlier): &(i64, WrittenFields)| {
+                fields.lacks_any_of(earlier, &self.removed) || fields.breaking_since(earlier).is_some()
+            };
+            if !read.iter().any(breaks) {
+                read.push((version, fields));
+            }
+        }
+        Ok(read)
+    }
+
+    /// The schema of another version of a subject; `None` if it is gone.
+    async fn schema_in(&self, of: &SubjectVersion, version: i64) -> Result<Option<RegisteredSchema>> {
+        self.registry.version(&SubjectVersion { subject: of.subject.clone(), version }).await
     }
 }
 
-/// The versions before one, back to the first that counts.
-fn earlier_versions(of: &SubjectVersion, first: i64) -> impl Iterator<Item = i64> + use<> {
-    (of.version.saturating_sub(EARLIER_MAX).max(first)..of.version).rev()
+/// The versions before one, from the first that counts.
+fn earlier_versions(of: &SubjectVersion, first: i64) -> Range<i64> {
+    of.version.saturating_sub(EARLIER_MAX).max(first)..of.version
 }
 
 /// The versions in the subjects of the topics that are read. Clients name subjects by the topic, by topic and
