@@ -260,9 +260,21 @@ fn run_book_offsets_are_lost() {
     let info = scene.cluster.wait_for(&id, "State      FAILED");
     let lost = "records 1 to 2 were deleted before they were read";
     assert!(info.contains("kafka-offsets-lost") && info.contains(lost), "{info}");
-    scene.submit(&["-s", newest_checkpoint(&info)], &[("lost", "skip")]);
+    let id = scene.submit(&["-s", newest_checkpoint(&info)], &[("lost", "skip")]);
     scene.is_seen(&[0, 3]);
     until_logged(&scene.log, &format!("{lost}; the job goes on at 3"), 1);
+    // A topic that was created again stops this job too. A source with another uid reads the new one.
+    scene.kill_worker();
+    runtime.block_on(scene.broker.delete_topic("in"));
+    create(&scene.broker, &["in"]);
+    scene.produce(7);
+    scene.cluster.add_worker(1);
+    let info = scene.cluster.wait_for(&id, "State      FAILED");
+    assert!(info.contains("created again") && info.contains("partition 0 from 4 on"), "{info}");
+    let job = PLAIN.replace("uid: in", "uid: new").replace("input: in", "input: new");
+    std::fs::write(scene.directory.path().join("job.yaml"), job).expect("write the job");
+    scene.submit(&["-s", newest_checkpoint(&info), "--allowNonRestoredState"], &[]);
+    scene.is_seen(&[0, 3, 7]);
 }
 
 /// The job takes no checkpoints, and so its sink does not wait for one.
