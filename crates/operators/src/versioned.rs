@@ -297,7 +297,7 @@ impl<C: Contents> VersionedState<C> {
         let (versions, dirty, places) = (Vec::new(), Vec::new(), Vec::new());
         let columns = Versioned { versions, newest: 0, aging, dirty, places, contents };
         Ok(VersionedState {
-            keyed: KeyedState::new(context.keyed(), layout, keys.ids, columns)?,
+            keyed: KeyedState::new(context.keyed(), layout, keys.ids, columns)?.writing_settled_keys_once(),
             forgotten_at_once: context.stores.sizes().forgotten_at_once,
         })
     }

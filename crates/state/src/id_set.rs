@@ -1,5 +1,7 @@
 //! A set of dense ids, one bit each (pure).
 
+use std::ops::Range;
+
 /// Ids that are in the set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct IdSet {
@@ -23,6 +25,17 @@ impl IdSet {
         let is_new = self.words[word] & bit == 0;
         self.words[word] |= bit;
         is_new
+    }
+
+    /// Adds a range of ids, 64 at a time.
+    pub(crate) fn insert_all(&mut self, ids: Range<u32>) {
+        self.words.resize(self.words.len().max((ids.end as usize).div_ceil(64)), 0);
+        let mut id = ids.start;
+        while id < ids.end {
+            let count = (64 - id % 64).min(ids.end - id);
+            self.words[id as usize / 64] |= (u64::MAX >> (64 - count)) << (id % 64);
+            id += count;
+        }
     }
 
     /// The first id from `from` on that is absent. Skips 64 ids at a time where all are in the set.
@@ -66,11 +79,14 @@ mod tests {
     proptest! {
         #[test]
         fn next_absent_id_is_that_of_a_set(
-            ids in prop::collection::btree_set(0u32..300, 0..300),
+            mut ids in prop::collection::btree_set(0u32..300, 0..300),
+            (start, end) in (0u32..300, 0u32..300),
             from in 0u32..320,
         ) {
             let mut set = IdSet::default();
             ids.iter().for_each(|id| _ = set.insert(*id));
+            set.insert_all(start..end);
+            ids.extend(start..end);
             let expected = (from..).find(|id| !ids.contains(id));
             prop_assert_eq!(Some(set.next_absent(from)), expected);
             let held: BTreeSet<u32> = (0..400).filter(|id| set.contains(*id)).collect();

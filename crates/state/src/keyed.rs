@@ -178,6 +178,14 @@ impl<C: KeyedColumns> KeyedState<C> {
         })
     }
 
+    /// Lets checkpoints write keys that have settled (`settled.rs`) only once. For columns whose rows
+    /// depend on nothing but what is kept of their keys.
+    #[must_use]
+    pub fn writing_settled_keys_once(mut self) -> Self {
+        self.memory.number_settled();
+        self
+    }
+
     /// Begins a call of the operator.
     #[inline]
     pub fn open(&mut self) -> KeyedAccess<'_, C> {
@@ -325,7 +333,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     fn admit(&mut self) -> Result<()> {
         let KeyedMemory { keys, columns, .. } = &mut *self.state.memory;
         columns.resize(keys.id_bound());
-        if self.state.memory.is_read() {
+        if self.state.memory.is_watched() {
             let ids = self.keys.ids().to_vec();
             self.before_change(&ids)?;
         }
@@ -369,7 +377,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     /// **Errors**: rows that cannot be copied for a checkpoint.
     #[inline]
     pub fn before_change(&mut self, ids: &[u32]) -> Result<()> {
-        if self.state.memory.is_read() {
+        if self.state.memory.is_watched() {
             self.state.memory.before_change(ids.iter().copied())
         } else {
             Ok(())

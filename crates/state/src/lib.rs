@@ -40,6 +40,7 @@ mod error;
 mod id_set;
 mod key_store;
 mod nested_keys;
+mod settled;
 mod sizes;
 
 pub use budget::{

@@ -15,6 +15,9 @@
 //! some entries for each writer that waits when its next call begins. Without that a checkpoint could take as
 //! long as the load lasted.
 //!
+//! Entries that have settled (`settled.rs`) can be pieces of their own, with numbers. A writer that has
+//! them from an earlier checkpoint drops these pieces unread.
+//!
 //! Several checkpoints may read at once. The next call notices a writer that gave up. An operator that ends
 //! leaves the memory to the writers.
 //!
@@ -26,7 +29,7 @@
 //! the first write moves that time into the batches after the barrier: each of them touches nearly all
 //! chunks.
 
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -34,7 +37,8 @@ use arrow_array::RecordBatch;
 use parking_lot::{Condvar, Mutex};
 
 use crate::id_set::IdSet;
-use crate::state_table::FreezeError;
+use crate::settled::ChangeTimes;
+use crate::state_table::{FreezeError, FrozenBatches};
 use crate::{CopiedBytes, CopiedShare, FrozenPiece, Result, StateError, StateStores, StepSizes};
 
 /// Rows that were copied as they were in memory. The call makes a batch of them, beside the stream.
@@ -55,6 +59,8 @@ pub struct SharedMemory<M> {
     handover: Arc<Handover<M>>,
     sizes: StepSizes,
     copied_bytes: CopiedBytes,
+    /// Only where settled entries are written once.
+    changes: Option<ChangeTimes>,
 }
 
 /// The memory, and the tables of checkpoints that still read it.
@@ -63,12 +69,13 @@ struct Shared<M> {
     readers: Vec<Reader<M>>,
 }
 
-/// One table of one checkpoint.
+/// One piece of a table of one checkpoint.
 struct Reader<M> {
-    rows: TableRows<M>,
-    /// At the barrier all ids were below this one.
-    bound: u32,
-    /// Entries that are copied, or were not there at the barrier.
+    rows: Arc<TableRows<M>>,
+    /// At the barrier all its ids were among these.
+    ids: Range<u32>,
+    /// Entries that are copied, are in another piece, or were not there at the barrier. They count from the
+    /// first of `ids`, as does `next`.
     copied: IdSet,
     /// Entries below are copied.
     next: u32,
@@ -121,11 +128,30 @@ impl<M> Handover<M> {
 }
 
 impl<M> Reader<M> {
+    fn new(rows: &Arc<TableRows<M>>, ids: Range<u32>) -> Self {
+        Reader { rows: Arc::clone(rows), ids, copied: IdSet::default(), next: 0, copies: Arc::default() }
+    }
+
+    /// Gives an entry its mark. Whether it is one of this piece that had none.
+    #[inline]
+    fn mark(&mut self, id: u32) -> bool {
+        self.ids.contains(&id) && self.copied.insert(id - self.ids.start)
+    }
+
     /// Copies entries that have a mark already.
     fn copy(&self, memory: &M, ids: &[u32], copied_bytes: &CopiedBytes) -> Result<CountedCopy> {
+        let bytes = ids.iter().map(|id| (self.rows.size_of)(memory, *id)).sum();
+        self.copy_sized(memory, (ids, bytes), copied_bytes)
+    }
+
+    fn copy_sized(
+        &self,
+        memory: &M,
+        (ids, bytes): (&[u32], usize),
+        copied_bytes: &CopiedBytes,
+    ) -> Result<CountedCopy> {
         let rows =
             (self.rows.copy)(memory, ids).inspect_err(|_| self.copies.is_broken.store(true, Relaxed))?;
-        let bytes = ids.iter().map(|id| (self.rows.size_of)(memory, *id)).sum();
         Ok(CountedCopy { rows, _share: copied_bytes.add(bytes) })
     }
 
@@ -139,14 +165,14 @@ impl<M> Reader<M> {
         let (mut ids, mut bytes) = (Vec::new(), 0);
         while ids.len() < sizes.copied_at_once && bytes < sizes.bytes_at_once {
             self.next = self.copied.next_absent(self.next);
-            if self.next >= self.bound {
+            let id = self.ids.start + self.next;
+            if !self.mark(id) {
                 break;
             }
-            self.copied.insert(self.next);
-            bytes += (self.rows.size_of)(memory, self.next);
-            ids.push(self.next);
+            bytes += (self.rows.size_of)(memory, id);
+            ids.push(id);
         }
-        if ids.is_empty() { Ok(None) } else { self.copy(memory, &ids, copied_bytes).map(Some) }
+        if ids.is_empty() { Ok(None) } else { self.copy_sized(memory, (&ids, bytes), copied_bytes).map(Some) }
     }
 
     /// Whether its writer is done or gave up.
@@ -178,7 +204,21 @@ impl<M: Send + 'static> SharedMemory<M> {
             handover: Handover::empty(),
             sizes: stores.sizes(),
             copied_bytes: stores.copied_bytes(),
+            changes: None,
         }
+    }
+
+    /// From now on entries that have settled are written once. The operator must call
+    /// [`SharedMemory::before_change`] whenever [`SharedMemory::is_watched`], and a copy must depend on
+    /// nothing but its entries.
+    pub(crate) fn number_settled(&mut self) {
+        self.changes = Some(ChangeTimes::new(&self.sizes));
+    }
+
+    /// Whether a checkpoint reads the memory, or the next one has to know what has changed.
+    #[inline]
+    pub(crate) fn is_watched(&self) -> bool {
+        self.changes.is_some() || self.is_read()
     }
 
     /// Takes the memory from the writers; waits while one of them copies some entries. Copies some for each
@@ -229,9 +269,12 @@ impl<M: Send + 'static> SharedMemory<M> {
     /// **Errors**: rows that cannot be copied; the checkpoint fails with them.
     pub fn before_change(&mut self, ids: impl Iterator<Item = u32> + Clone) -> Result<()> {
         let Shared { memory, readers } = self.own.as_deref_mut().expect(ACQUIRED);
+        self.changes.iter_mut().for_each(|changes| changes.note(ids.clone()));
         for reader in readers {
-            let (bound, copied) = (reader.bound, &mut reader.copied);
-            let uncopied: Vec<u32> = ids.clone().filter(|id| *id < bound && copied.insert(*id)).collect();
+            if self.changes.as_ref().is_some_and(|changes| !changes.has_just_changed(&reader.ids)) {
+                continue;
+            }
+            let uncopied: Vec<u32> = ids.clone().filter(|id| reader.mark(*id)).collect();
             for ids in self.sizes.copy_steps(&uncopied, |id| (reader.rows.size_of)(memory, *id)) {
                 let copy = reader.copy(memory, ids, &self.copied_bytes)?;
                 reader.copies.waiting.lock().push(copy);
@@ -242,13 +285,15 @@ impl<M: Send + 'static> SharedMemory<M> {
 
     /// These ids were free and have new entries: no checkpoint that reads now has them.
     pub fn mark_new(&mut self, ids: &[u32]) {
+        self.changes.iter_mut().for_each(|changes| changes.note(ids.iter().copied()));
         for reader in &mut self.own.as_deref_mut().expect(ACQUIRED).readers {
-            ids.iter().filter(|id| **id < reader.bound).for_each(|id| _ = reader.copied.insert(*id));
+            ids.iter().for_each(|id| _ = reader.mark(*id));
         }
     }
 
     /// Replaces the memory; writers keep the old one.
     pub fn replace(&mut self, memory: M) {
+        self.changes.iter_mut().for_each(ChangeTimes::note_all);
         let old = self.own.replace(Box::new(Shared { memory, readers: Vec::new() }));
         if let Some(old) = old.filter(|old| !old.readers.is_empty()) {
             std::mem::replace(&mut self.handover, Handover::empty()).release(Some(old));
@@ -263,30 +308,32 @@ impl<M: Send + 'static> SharedMemory<M> {
             return Ok(Vec::new());
         }
         let Shared { memory, readers } = self.own.as_deref_mut().expect(ACQUIRED);
-        let copies = Arc::new(TableCopies::default());
-        let mut reader = Reader {
-            rows,
-            bound: bound as u32,
-            copied: IdSet::default(),
-            next: 0,
-            copies: Arc::clone(&copies),
-        };
+        let rows = Arc::new(rows);
+        let mut rest = Reader::new(&rows, 0..bound as u32);
         if bound < self.sizes.shared_min {
-            let ids: Vec<u32> = (0..reader.bound).collect();
-            let mut steps = self.sizes.copy_steps(&ids, |id| (reader.rows.size_of)(memory, *id));
+            let ids: Vec<u32> = rest.ids.clone().collect();
+            let mut steps = self.sizes.copy_steps(&ids, |id| (rows.size_of)(memory, *id));
             if steps.next().is_some_and(|first| first.len() == bound) {
-                copies.waiting.lock().push(reader.copy(memory, &ids, &self.copied_bytes)?);
-                return Ok(vec![FrozenPiece::once(TableReader::<M> { copies, next: None })]);
+                rest.copies.waiting.lock().push(rest.copy(memory, &ids, &self.copied_bytes)?);
+                return Ok(vec![FrozenPiece::once(TableReader::<M> { copies: rest.copies, next: None })]);
             }
         }
-        reader.copied = IdSet::with_room(bound);
-        readers.push(reader);
-        let next = NextEntries {
-            handover: Arc::clone(&self.handover),
-            sizes: self.sizes,
-            copied_bytes: self.copied_bytes.clone(),
+        rest.copied = IdSet::with_room(bound);
+        let settled = self.changes.as_mut().map(|changes| changes.settled(bound)).unwrap_or_default();
+        settled.iter().for_each(|(_, ids)| rest.copied.insert_all(ids.clone()));
+        let mut begin = |reader: Reader<M>| {
+            let (handover, copied_bytes) = (Arc::clone(&self.handover), self.copied_bytes.clone());
+            let next = Some(NextEntries { handover, sizes: self.sizes, copied_bytes });
+            let table = TableReader { copies: Arc::clone(&reader.copies), next };
+            readers.push(reader);
+            Arc::new(Mutex::new(Some(Box::new(table) as FrozenBatches)))
         };
-        Ok(vec![FrozenPiece::once(TableReader { copies, next: Some(next) })])
+        // What changes comes first: its copies wait for the writer.
+        let mut pieces = vec![FrozenPiece::Once(begin(rest))];
+        for (number, ids) in settled {
+            pieces.push(FrozenPiece::NumberedOnce(number, begin(Reader::new(&rows, ids))));
+        }
+        Ok(pieces)
     }
 }
 

@@ -15,6 +15,8 @@ pub struct StepSizes {
     /// A step ends when it has this many bytes, however few entries they are. Entries alone were counted
     /// once: some thousand long texts would have been more than a column can hold.
     pub bytes_at_once: usize,
+    /// Entries that so many batches have left alone are not expected to change before the next checkpoint.
+    pub settled_after: u64,
     /// Keys that are forgotten at once.
     pub forgotten_at_once: usize,
     /// Keys that are sorted at once.
@@ -33,6 +35,7 @@ impl StepSizes {
         shared_min: 8 * 1024,
         copied_at_once: 8 * 1024,
         bytes_at_once: 8 << 20,
+        settled_after: 64,
         forgotten_at_once: 16 * 1024,
         sorted_at_once: 64 * 1024,
         sparse_min: 16 * 1024,
@@ -45,6 +48,7 @@ impl StepSizes {
         shared_min: 1,
         copied_at_once: 2,
         bytes_at_once: 60,
+        settled_after: 2,
         forgotten_at_once: 3,
         sorted_at_once: 3,
         sparse_min: 8,

@@ -107,6 +107,8 @@ pub enum FrozenPiece {
     Numbered(u64, LaterRows),
     /// As [`FrozenPiece::Numbered`], for more rows than may be held at once: they come batch by batch.
     NumberedBatches(u64, LaterBatches),
+    /// As [`FrozenPiece::Once`], with a number as [`FrozenPiece::Numbered`] has it.
+    NumberedOnce(u64, Arc<Mutex<Option<FrozenBatches>>>),
 }
 
 /// Puts frozen rows together.
@@ -122,9 +124,9 @@ impl std::fmt::Debug for FrozenPiece {
             FrozenPiece::Ready(rows) => f.debug_tuple("Ready").field(&rows.num_rows()).finish(),
             FrozenPiece::Once(_) => f.write_str("Once"),
             FrozenPiece::Later(_) => f.write_str("Later"),
-            FrozenPiece::Numbered(number, _) | FrozenPiece::NumberedBatches(number, _) => {
-                f.debug_tuple("Numbered").field(number).finish()
-            }
+            FrozenPiece::Numbered(number, _)
+            | FrozenPiece::NumberedBatches(number, _)
+            | FrozenPiece::NumberedOnce(number, _) => f.debug_tuple("Numbered").field(number).finish(),
         }
     }
 }
@@ -142,10 +144,12 @@ impl FrozenPiece {
     pub fn rows(&self) -> FrozenBatches {
         match self {
             FrozenPiece::Ready(rows) => Box::new(std::iter::once(Ok(rows.clone()))),
-            FrozenPiece::Once(rows) => rows.lock().take().unwrap_or_else(|| {
-                let error: FreezeError = "rows of a checkpoint were read twice".into();
-                Box::new(std::iter::once(Err(error)))
-            }),
+            FrozenPiece::Once(rows) | FrozenPiece::NumberedOnce(_, rows) => {
+                rows.lock().take().unwrap_or_else(|| {
+                    let error: FreezeError = "rows of a checkpoint were read twice".into();
+                    Box::new(std::iter::once(Err(error)))
+                })
+            }
             FrozenPiece::Later(rows) | FrozenPiece::Numbered(_, rows) => match rows() {
                 Ok(batches) => Box::new(batches.into_iter().map(Ok)),
                 Err(error) => Box::new(std::iter::once(Err(error))),
@@ -164,7 +168,9 @@ impl FrozenPiece {
     /// The number of the rows, if they have one.
     pub fn number(&self) -> Option<u64> {
         match self {
-            FrozenPiece::Numbered(number, _) | FrozenPiece::NumberedBatches(number, _) => Some(*number),
+            FrozenPiece::Numbered(number, _)
+            | FrozenPiece::NumberedBatches(number, _)
+            | FrozenPiece::NumberedOnce(number, _) => Some(*number),
             FrozenPiece::Ready(_) | FrozenPiece::Once(_) | FrozenPiece::Later(_) => None,
         }
     }

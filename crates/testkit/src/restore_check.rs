@@ -23,7 +23,7 @@ use weir_core::key_hash::hash_columns;
 use weir_core::{Batch, EventTime, KeyGroup, KeyGroupRange, OutputTag, SplitIndex, SubtaskIndex};
 use weir_operator_api::{Operator, OperatorContext, SplitEvent};
 use weir_state::state_table::{FrozenBatches, KEY_GROUP_COLUMN};
-use weir_state::{FrozenTable, StateScope, StateTable};
+use weir_state::{FrozenPiece, FrozenTable, StateScope, StateTable};
 
 use crate::clock::FakeClock;
 use crate::recorder::{Recorded, tag_name};
@@ -272,7 +272,7 @@ impl<'a> Subtasks<'a> {
                 if is_first_held {
                     at_once = runner.operator().freeze().expect("freeze succeeds");
                 }
-                check_numbers(&mut self.numbered, subtask, &at_once);
+                check_numbers(&mut self.numbered, subtask, &mut at_once);
                 let rows: Vec<Vec<String>> = at_once.into_iter().map(print_table).collect();
                 if !is_first_held {
                     tables = runner.operator().freeze().expect("freeze succeeds");
@@ -431,14 +431,16 @@ impl SlowCheckpoint {
 fn check_numbers(
     known: &mut BTreeMap<(usize, String, u64), Vec<String>>,
     subtask: usize,
-    tables: &[FrozenTable],
+    tables: &mut [FrozenTable],
 ) {
     for table in tables {
-        for (number, piece) in table.pieces.iter().filter_map(|piece| Some((piece.number()?, piece))) {
+        for (number, piece) in table.pieces.iter_mut().filter_map(|piece| Some((piece.number()?, piece))) {
             let batches = piece.batches().expect("frozen state can be read");
             let rows: Vec<String> = batches.iter().flat_map(print_rows).collect();
             let before = known.entry((subtask, table.name.clone(), number)).or_insert_with(|| rows.clone());
             assert_eq!(*before, rows, "piece {number} of table '{}' has other rows now", table.name);
+            // Some pieces give their rows only once.
+            *piece = FrozenPiece::Numbered(number, Arc::new(move || Ok(batches.clone())));
         }
     }
 }

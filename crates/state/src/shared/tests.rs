@@ -9,7 +9,6 @@ use arrow_array::{ArrayRef, Int64Array};
 use proptest::prelude::*;
 
 use super::*;
-use crate::state_table::FrozenBatches;
 
 /// Numbers by id; none for free ids.
 type Numbers = Vec<Option<i64>>;
@@ -26,12 +25,50 @@ fn copy_numbers(memory: &Numbers, ids: &[u32]) -> Result<CopiedRows> {
 
 /// A checkpoint of which each entry counts as `size` bytes.
 fn freeze(shared: &mut SharedMemory<Numbers>, size: usize) -> CheckpointReader {
+    CheckpointReader::of(frozen_pieces(shared, size))
+}
+
+fn frozen_pieces(shared: &mut SharedMemory<Numbers>, size: usize) -> Vec<FrozenPiece> {
     shared.acquire();
     let rows = TableRows { size_of: Box::new(move |_, _| size), copy: Box::new(copy_numbers) };
     let pieces = shared.freeze(shared.len(), rows).expect("numbers can be copied");
     shared.release();
-    let batches = Box::new(pieces.into_iter().flat_map(|piece| piece.rows()));
-    CheckpointReader { batches, rows: Vec::new() }
+    pieces
+}
+
+fn set(shared: &mut SharedMemory<Numbers>, id: u32, number: Option<i64>) {
+    shared.acquire();
+    let bound = shared.len().max(id as usize + 1);
+    shared.resize(bound, None);
+    // As with keys: a free id has nothing.
+    shared.before_change(std::iter::once(id)).expect("numbers can be copied");
+    shared[id as usize] = number;
+    shared.release();
+}
+
+/// Writes checkpoints as a worker does: a piece whose number it knows is not read.
+#[derive(Default)]
+struct IncrementalWriter {
+    known: BTreeMap<u64, Vec<(usize, i64)>>,
+    written_rows: usize,
+}
+
+impl IncrementalWriter {
+    fn write(&mut self, shared: &mut SharedMemory<Numbers>) -> Vec<(usize, i64)> {
+        let mut all = Vec::new();
+        for piece in frozen_pieces(shared, 1) {
+            let number = piece.number();
+            let rows = number.and_then(|number| self.known.get(&number).cloned()).unwrap_or_else(|| {
+                let rows = CheckpointReader::of(vec![piece]).read();
+                self.written_rows += rows.len();
+                rows
+            });
+            all.extend(&rows);
+            self.known.extend(number.map(|number| (number, rows)));
+        }
+        all.sort_unstable();
+        all
+    }
 }
 
 /// A checkpoint, and what was read of it.
@@ -41,6 +78,13 @@ struct CheckpointReader {
 }
 
 impl CheckpointReader {
+    fn of(pieces: Vec<FrozenPiece>) -> Self {
+        CheckpointReader {
+            batches: Box::new(pieces.into_iter().flat_map(|piece| piece.rows())),
+            rows: Vec::new(),
+        }
+    }
+
     fn read_batch(&mut self) -> Option<usize> {
         let batch = self.batches.next()?.expect("the memory is there");
         let column = |column: usize| batch.column(column).as_primitive::<Int64Type>().values().to_vec();
@@ -60,6 +104,7 @@ enum Step {
     Set(u32, Option<i64>),
     Replace,
     Freeze,
+    WriteIncrementally,
     Read(prop::sample::Index),
     ReadBatch(prop::sample::Index),
     GiveUp(prop::sample::Index),
@@ -68,10 +113,11 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     let index = any::<prop::sample::Index>;
     prop_oneof![
-        8 => (0u32..20, prop::option::weighted(0.8, any::<i64>()))
+        8 => (prop_oneof![0u32..20, 0u32..50], prop::option::weighted(0.8, any::<i64>()))
             .prop_map(|(id, number)| Step::Set(id, number)),
         1 => Just(Step::Replace),
         3 => Just(Step::Freeze),
+        3 => Just(Step::WriteIncrementally),
         2 => index().prop_map(Step::Read),
         4 => index().prop_map(Step::ReadBatch),
         1 => index().prop_map(Step::GiveUp),
@@ -82,9 +128,15 @@ proptest! {
     /// However many checkpoints there are, and whenever they are read: each has the entries of its barrier,
     /// once.
     #[test]
-    fn checkpoints_have_what_was_there_at_their_barrier(steps in prop::collection::vec(step(), 1..80)) {
-        let stores = StateStores::tiny();
+    fn checkpoints_have_what_was_there_at_their_barrier(
+        steps in prop::collection::vec(step(), 1..80),
+        numbers_settled in any::<bool>(),
+    ) {
+        let (stores, mut writer) = (StateStores::tiny(), IncrementalWriter::default());
         let mut shared = SharedMemory::new(Numbers::new(), &stores);
+        if numbers_settled {
+            shared.number_settled();
+        }
         let mut model: BTreeMap<usize, i64> = BTreeMap::new();
         let mut checkpoints: Vec<(CheckpointReader, Vec<(usize, i64)>)> = Vec::new();
         let rows = |model: &BTreeMap<usize, i64>| {
@@ -93,24 +145,19 @@ proptest! {
         for step in steps {
             match step {
                 Step::Set(id, number) => {
-                    shared.acquire();
-                    let slot = id as usize;
-                    let bound = shared.len().max(slot + 1);
-                    shared.resize(bound, None);
-                    // As with keys: a free id has nothing.
-                    shared.before_change(std::iter::once(id)).expect("numbers can be copied");
-                    shared[slot] = number;
-                    shared.release();
-                    _ = model.remove(&slot);
-                    model.extend(number.map(|number| (slot, number)));
+                    set(&mut shared, id, number);
+                    _ = model.remove(&(id as usize));
+                    model.extend(number.map(|number| (id as usize, number)));
                 }
                 Step::Replace => {
                     shared.acquire();
-                    let same = shared.clone();
-                    shared.replace(same);
+                    let turned: Numbers = shared.iter().rev().copied().collect();
+                    model = (0..).zip(&turned).filter_map(|(id, number)| Some((id, (*number)?))).collect();
+                    shared.replace(turned);
                     shared.release();
                 }
                 Step::Freeze => checkpoints.push((freeze(&mut shared, 1), rows(&model))),
+                Step::WriteIncrementally => prop_assert_eq!(writer.write(&mut shared), rows(&model)),
                 Step::ReadBatch(index) if !checkpoints.is_empty() => {
                     let count = checkpoints.len();
                     checkpoints[index.index(count)].0.read_batch();
@@ -131,6 +178,21 @@ proptest! {
         }
         prop_assert_eq!(stores.copied_bytes().get(), 0);
     }
+}
+
+/// Entries that come and then stay as they are. Written whole each time, they would be 10,500 rows.
+#[test]
+fn settled_entries_are_not_written_again() {
+    let mut shared = SharedMemory::new(Numbers::new(), &StateStores::tiny());
+    shared.number_settled();
+    let mut writer = IncrementalWriter::default();
+    for id in 0..1000 {
+        set(&mut shared, id, Some(1));
+        if id % 50 == 49 {
+            assert_eq!(writer.write(&mut shared).len(), id as usize + 1);
+        }
+    }
+    assert!(writer.written_rows < 2000, "{} rows", writer.written_rows);
 }
 
 /// The writer gets an error, and does not wait for ever, when the operator ends in the middle of a call.
