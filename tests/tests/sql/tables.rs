@@ -46,6 +46,28 @@ fn partitions_are_directories_and_bytes_are_base64() {
 }
 
 #[test]
+fn rows_and_changes_say_which_file_they_are_from() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().display().to_string();
+    for (name, n) in [("a.json", 1), ("b.json", 22)] {
+        let path = directory.path().join(name);
+        std::fs::write(&path, format!(r#"{{"n":{n},"after":{{"n":{n}}},"op":"c"}}"#))
+            .expect("write the input");
+        let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(n);
+        std::fs::File::open(path).and_then(|file| file.set_modified(time)).expect("set its time");
+    }
+    let script = "
+        CREATE TABLE t (`file.name` STRING NOT NULL METADATA, n INT, p STRING METADATA FROM 'file.path',
+          z INT METADATA FROM 'file.size' VIRTUAL, m TIMESTAMP_LTZ(3) METADATA FROM 'file.modification-time')
+        WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = '${format}');
+        SELECT n, `file.name`, REPLACE(p, '${path}', ''), z, EXTRACT(EPOCH FROM m) FROM t;";
+    for format in ["json", "debezium-json"] {
+        let found = rows(sql(script, &[("path", &path), ("format", format)]));
+        assert_eq!(found, ["1 a.json /a.json 32 1", "22 b.json /b.json 34 22"], "{format}");
+    }
+}
+
+#[test]
 fn changes_are_read_from_files_of_avro() {
     const ENVELOPE: &str = r#"{"type":"record","name":"Envelope","fields":[
         {"name":"before","type":["null",{"type":"record","name":"Value","fields":[

@@ -28,6 +28,8 @@ pub struct FileReader {
     current: Option<OpenSplit>,
     /// The values that the directories of the current split have in their names.
     partition: Vec<ArrayRef>,
+    /// The values of its columns of metadata.
+    metadata: Vec<ArrayRef>,
     paced: Option<PendingRows>,
     ready: VecDeque<PendingEvent>,
     pacer: Pacer,
@@ -119,6 +121,7 @@ impl FileReader {
             context,
             current: None,
             partition: Vec::new(),
+            metadata: Vec::new(),
             paced: None,
             ready: VecDeque::new(),
             given,
@@ -128,6 +131,9 @@ impl FileReader {
     fn open(&mut self, index: SplitIndex, piece: FilePiece) -> Result<OpenSplit> {
         if let Some(partitions) = &self.settings.partitions {
             self.partition = partitions.values_of(&piece.path)?;
+        }
+        if let Some(metadata) = &self.settings.metadata {
+            self.metadata = metadata.values_of(&piece.path)?;
         }
         let position = self.given.get(&index).map(|given| given.position.clone()).unwrap_or_default();
         if self.settings.format == Format::Parquet {
@@ -156,6 +162,9 @@ impl FileReader {
         if let Some((mut rows, ends)) = rows {
             if let Some(partitions) = &self.settings.partitions {
                 rows = partitions.join(&rows, &self.partition)?;
+            }
+            if let Some(metadata) = &self.settings.metadata {
+                rows = metadata.join(&rows, &self.metadata)?;
             }
             self.paced = Some(PendingRows { index, rows, ends, start: 0, begin, end });
         }

@@ -10,6 +10,7 @@ use weir_core::{OperatorUid, Settings, Value, data_type};
 use weir_operator_api::{OperatorError, Result};
 
 use crate::files::compression::Compression;
+use crate::files::metadata::FileMetadata;
 use crate::files::partitions::{PARTITION_BY, Partitions};
 #[cfg(feature = "schemas")]
 use crate::format::avro;
@@ -97,6 +98,8 @@ pub struct SourceSettings {
     pub schema: SchemaRef,
     /// Which columns are in the names of directories, if any.
     pub partitions: Option<Partitions>,
+    /// The columns that say which file a row is from, if any.
+    pub metadata: Option<FileMetadata>,
     /// Whether directories are read with those within them.
     pub is_recursive: bool,
     /// `auto`, `none`, `gzip` or `zstd`.
@@ -163,7 +166,9 @@ impl SourceSettings {
             Format::DebeziumAvro => json::changelog(&schema, &read_key(settings, &schema)),
             _ => schema,
         };
+        let rows = partitions.as_ref().map_or(&schema, |partitions| &partitions.whole);
         Some(SourceSettings {
+            metadata: FileMetadata::read(settings, rows),
             paths,
             format,
             schema,
@@ -197,7 +202,8 @@ impl SourceSettings {
 
     /// The columns of the rows that the source gives.
     pub fn output(&self) -> SchemaRef {
-        Arc::clone(self.partitions.as_ref().map_or(&self.schema, |partitions| &partitions.whole))
+        let rows = self.partitions.as_ref().map_or(&self.schema, |partitions| &partitions.whole);
+        Arc::clone(self.metadata.as_ref().map_or(rows, |metadata| &metadata.whole))
     }
 
     /// How a file is compressed.

@@ -13,6 +13,7 @@
 //! | `time_ordered` | whether the files are in order of event time | false |
 //! | `recursive` | whether a directory is read with those within it | false |
 //! | `partition_by` | columns whose values are in the names of directories | none |
+//! | `metadata` | further columns, with the path, name, size or time of the file | none |
 //! | `watch` | how often to look for new files; the source never ends then | never |
 //! | `max_line_bytes` | longest record; longer ones are bad records | 1 MiB |
 

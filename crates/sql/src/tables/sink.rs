@@ -70,7 +70,7 @@ pub fn sink(
         }
     };
     if draft.kind != "kafka_sink" && written_columns(table).len() > physical(table).count() {
-        return Err(refused(table, "it has METADATA, which only tables of Kafka have"));
+        return Err(refused(table, "only tables of Kafka write METADATA: declare such columns VIRTUAL"));
     }
     if settings.is_batch() && rows.is_updating && rows.is_bounded {
         rows.uid = job.add((&table.name, rows.position), "final_rows", &[&rows.uid], []);

@@ -108,7 +108,13 @@ fn reader<'a>(table: &'a Table, read: &BTreeSet<&str>) -> Result<Draft<'a>> {
     let metadata: Vec<_> = metadata.filter(|(name, _)| read.contains(name)).collect();
     match connector(table) {
         "kafka" | "upsert-kafka" => kafka::source(table, &columns, &metadata),
-        "filesystem" => files(table, &columns),
+        "filesystem" => {
+            let mut draft = files(table, &columns)?;
+            for (column, key) in metadata {
+                draft.put("connector", &["metadata", column], text(file_metadata(table, key)?.0));
+            }
+            Ok(draft)
+        }
         "datagen" => generators::datagen(table, &columns),
         "nexmark" => Ok(generators::nexmark(table)),
         "fleet" => Ok(generators::fleet(table)),
@@ -143,6 +149,21 @@ fn files<'a>(table: &'a Table, columns: &[&Column]) -> Result<Draft<'a>> {
     Ok(draft)
 }
 
+/// What `file_source` calls the metadata with this key, and the type that it gives it.
+fn file_metadata(table: &Table, key: &str) -> Result<(&'static str, SqlType)> {
+    const KEYS: [&str; 4] = ["file.path", "file.name", "file.size", "file.modification-time"];
+    Ok(match key {
+        "file.path" => ("path", SqlType::String),
+        "file.name" => ("name", SqlType::String),
+        "file.size" => ("size", SqlType::BigInt),
+        "file.modification-time" => ("modification_time", SqlType::TimestampLtz(6)),
+        _ => {
+            let reason = format!("there is no metadata '{key}'; files have {}", KEYS.join(", "));
+            return Err(refused(table, reason).near(key, KEYS));
+        }
+    })
+}
+
 /// The columns whose types the connector decides, each as a value of its declared type.
 fn converted_columns(table: &Table, zone: &str) -> Result<BTreeMap<String, Scalar>> {
     let own = generators::own_table(table)?;
@@ -152,8 +173,12 @@ fn converted_columns(table: &Table, zone: &str) -> Result<BTreeMap<String, Scala
             (Origin::Metadata { key, .. }, _) if connector(table).ends_with("kafka") => {
                 (&column.name, kafka::metadata_type(table, column, key)?)
             }
+            (Origin::Metadata { key, .. }, _) if connector(table) == "filesystem" => {
+                (&column.name, file_metadata(table, key)?.1)
+            }
             (Origin::Metadata { .. }, _) => {
-                let reason = format!("'{}' is METADATA, which only tables of Kafka have", column.name);
+                let reason =
+                    format!("'{}' is METADATA, which only tables of Kafka and of files have", column.name);
                 return Err(refused(table, reason));
             }
             (Origin::Physical, Some(own)) => {
