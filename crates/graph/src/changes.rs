@@ -6,7 +6,7 @@
 //! | new rows | all | |
 //! | upserts | `filter`; `project` and `key_by` that keep a key; sinks that show or keep rows by such a key | `changelog` |
 //! | full changes | `filter`, `project`, `key_by`, `union`; sinks that apply retractions | `last_rows`, for a sink that keeps rows |
-//! | full changes | `flat_map`, `group_aggregate`, `top_n`, `upsert_by_key`, `final_rows` | |
+//! | full changes | `flat_map`, `group_aggregate`, `top_n`, `upsert_by_key`, `final_rows`, `signed_rows` | |
 //! | any | | `newest_rows`, for a sink whose system may lose its rows |
 //!
 //! Everything else is rejected with a message that says what to do.
@@ -18,6 +18,7 @@ use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Changes, Inserts, RowKeys, SinkInput};
 
 use crate::descriptor::{LastByKey, NewestRows, OperatorKind, RowsByKey, WindowAggregate};
+use crate::time::TimeOperator;
 use crate::window::WindowSpec;
 use crate::window_schema::{WINDOW_END, WINDOW_START, WINDOW_TIME};
 
@@ -105,6 +106,7 @@ fn first_word(sql: &str) -> Option<(&str, &str)> {
 fn takes_full_changes_only(kind: &OperatorKind) -> bool {
     use OperatorKind::*;
     matches!(kind, FlatMap(_) | GroupAggregate(_) | TopN(_) | UpsertByKey(_) | FinalRows(_))
+        || matches!(kind, Time(TimeOperator::Signed(_)))
 }
 
 fn is_fixed(keys: &RowKeys, columns: &[String]) -> bool {

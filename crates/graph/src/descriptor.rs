@@ -274,6 +274,7 @@ pub const KINDS: &[&str] = &[
     "processing_time",
     "current_watermark",
     "random",
+    "signed_rows",
     "window_assign",
     "window",
     "window_join",

@@ -1,10 +1,10 @@
 //! Settings and schemas of the operators that give rows another event time: `window_assign`, `shift_time` and
-//! `processing_time`; and of `current_watermark` and `random`, which also add what no expression can compute
-//! from a row (pure). The planner and the operators both use them.
+//! `processing_time`; and of `current_watermark`, `random` and `signed_rows`, which also add what no
+//! expression can compute from a row (pure). The planner and the operators both use them.
 
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use weir_core::Settings;
-use weir_core::batch::{EVENT_TIME_KEY, event_time_type, with_event_time};
+use weir_core::batch::{CHANGE_COLUMN, EVENT_TIME_KEY, event_time_type, with_event_time};
 use weir_core::settings::nearest;
 
 use crate::time_zone::TimeZone;
@@ -24,6 +24,17 @@ pub enum TimeOperator {
     Watermark(String),
     /// `random`: adds 16 random bytes under this name.
     Random(String),
+    /// `signed_rows`: makes a new row of each change.
+    Signed(SignedRows),
+}
+
+/// Settings of `signed_rows`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SignedRows {
+    /// Name of the column that has 1 where a row is added, and -1 where it is taken back.
+    pub column: String,
+    /// The column of the input that becomes the event time. Watermarks stay as they are.
+    pub event_time: String,
 }
 
 /// Settings of `shift_time`.
@@ -69,13 +80,17 @@ impl TimeOperator {
             }),
             "current_watermark" => TimeOperator::Watermark(settings.required_text("column")),
             "random" => TimeOperator::Random(settings.required_text("column")),
+            "signed_rows" => TimeOperator::Signed(SignedRows {
+                column: settings.required_text("column"),
+                event_time: settings.required_text("event_time"),
+            }),
             _ => return None,
         })
     }
 
     /// Whether it reads the event time of its input.
     pub fn needs_event_time(&self) -> bool {
-        !matches!(self, TimeOperator::Processing(_) | TimeOperator::Random(_))
+        !matches!(self, TimeOperator::Processing(_) | TimeOperator::Random(_) | TimeOperator::Signed(_))
     }
 
     /// The columns that it computes. The last one is the new event time, if there is a new one.
@@ -85,7 +100,8 @@ impl TimeOperator {
             TimeOperator::Shift(ShiftTime { column, .. })
             | TimeOperator::Processing(ProcessingTime { column, .. })
             | TimeOperator::Watermark(column)
-            | TimeOperator::Random(column) => vec![column],
+            | TimeOperator::Random(column)
+            | TimeOperator::Signed(SignedRows { column, .. }) => vec![column],
         }
     }
 
@@ -94,6 +110,9 @@ impl TimeOperator {
     ///
     /// **Errors**: the event time would be overwritten and its watermarks kept.
     pub fn output_schema(&self, input: &Schema) -> Result<SchemaRef, String> {
+        if let TimeOperator::Signed(signed) = self {
+            return signed.output_schema(input);
+        }
         let mut fields: Vec<Field> = input.fields().iter().map(|field| field.as_ref().clone()).collect();
         let computed = self.columns();
         for name in &computed {
@@ -119,6 +138,25 @@ impl TimeOperator {
             _ => computed.last().copied(),
         };
         Ok(with_event_time(&Schema::new(fields), event_time))
+    }
+}
+
+impl SignedRows {
+    /// The columns of the input without that of its changes, then the sign.
+    fn output_schema(&self, input: &Schema) -> Result<SchemaRef, String> {
+        let SignedRows { column, event_time } = self;
+        if input.index_of(column).is_ok() {
+            return Err(format!("the input has a column '{column}' already; choose another name"));
+        }
+        let visible = input.fields().iter().filter(|field| field.name() != CHANGE_COLUMN);
+        let mut fields: Vec<Field> = visible.map(|field| field.as_ref().clone()).collect();
+        let is_time =
+            |field: &&mut Field| field.name() == event_time && *field.data_type() == event_time_type();
+        let time = fields.iter_mut().find(is_time);
+        time.ok_or(format!("the input has no TIMESTAMP '{event_time}' for 'event_time'"))?
+            .set_nullable(false);
+        fields.push(Field::new(column, DataType::Int64, false));
+        Ok(with_event_time(&Schema::new(fields), Some(event_time)))
     }
 }
 

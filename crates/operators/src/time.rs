@@ -1,5 +1,5 @@
 //! The operators that add columns of time to rows: `window_assign`, `shift_time`, `processing_time` and
-//! `current_watermark`; and `random`. Built by `create`. None of them keeps rows.
+//! `current_watermark`; and `random` and `signed_rows`. Built by `create`. None of them keeps rows.
 
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ mod current_watermark;
 mod processing;
 mod random;
 mod shift;
+mod signed;
 mod window_assign;
 
 /// Builds the operator of one subtask.
@@ -30,6 +31,7 @@ pub fn create(time: &TimeOperator, context: &OperatorContext) -> Result<Box<dyn 
         }
         TimeOperator::Watermark(_) => Box::new(current_watermark::CurrentWatermark::new(columns)),
         TimeOperator::Random(_) => Box::new(random::RandomBytes::new(columns, context)),
+        TimeOperator::Signed(signed) => Box::new(signed::Signs::new(signed, context)?),
     })
 }
 

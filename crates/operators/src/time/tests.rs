@@ -10,7 +10,7 @@ use expect_test::expect;
 use proptest::prelude::*;
 use weir_core::batch::{EventTimeArray, event_time_type};
 use weir_core::{Batch, EventTime, OutputTag, Value};
-use weir_graph::time::{ProcessingTime, ShiftTime, TimeOperator, ZoneShift};
+use weir_graph::time::{ProcessingTime, ShiftTime, SignedRows, TimeOperator, ZoneShift};
 use weir_graph::time_zone::TimeZone;
 use weir_graph::{OperatorKind, WindowSpec};
 use weir_testkit::{FakeClock, Runner, context, schema};
@@ -243,4 +243,24 @@ proptest! {
         }
         prop_assert_eq!(emitted(&mut runner, &times), expected);
     }
+}
+
+#[test]
+fn changes_become_signed_rows_and_those_without_a_time_bad_records() {
+    let signed = SignedRows { column: "sign".to_owned(), event_time: "t".to_owned() };
+    let (time, input) = (TimeOperator::Signed(signed), schema("t TIMESTAMP, __weir_change TINYINT NOT NULL"));
+    let (context, clock) =
+        context(vec![input.clone()], time.output_schema(&input).expect("the name is free"));
+    let mut runner = Runner::new(super::create(&time, &context).expect("planned"), &context, clock);
+    expect![[r#"
+        > rows 1 0 | 1 1 | 2 2 | - 0 | 2 3
+          bad bad-record-time: the event time is null, or not in the years 1 to 9999 <- {"t":null,"__weir_change":0}
+          main (t* sign)
+          main 1 1
+          main 1 -1
+          main 2 1
+          main 2 -1
+        > wm 3
+          wm 3
+    "#]].assert_eq(&runner.run("rows 1 0 | 1 1 | 2 2 | - 0 | 2 3\nwm 3"));
 }

@@ -14,7 +14,7 @@ use weir_core::Value;
 use self::stream::{CLOCK, LATE, Stream, Wanted};
 use super::QueryOutput;
 use super::formula::{detached, named, truth};
-use super::plan::{Facts, Items, Node, NodeId, Op, Place, Plan, Ready, Time};
+use super::plan::{Facts, Items, Node, NodeId, ONLY_GROUPED, Op, Place, Plan, Ready, Time};
 use crate::catalog::{Origin, Table, TableColumn};
 use crate::job::{JobBuilder, text};
 use crate::problem::{Result, SqlProblem};
@@ -43,6 +43,8 @@ struct Step<'a> {
     needed: &'a BTreeSet<String>,
     /// Whether its readers want rows taken back before they are replaced.
     retracts: bool,
+    /// Whether they want each change before the watermarks that came after it.
+    is_prompt: bool,
 }
 
 /// Adds the operators that give the rows of the roots.
@@ -54,7 +56,7 @@ pub(super) fn emit(
     warnings: &mut Vec<SqlProblem>,
 ) -> Result<Vec<QueryOutput>> {
     let (needs, reader_counts) = (plan.needs(roots), plan.reader_counts(roots));
-    let retracting = plan.retracting(roots);
+    let (retracting, prompt) = (plan.retracting(roots), plan.prompt(roots));
     let (late_columns, late_outputs) = Default::default();
     let mut emitter =
         Emitter { plan, settings, job, warnings, place: &plan.place, late_columns, late_outputs };
@@ -67,7 +69,7 @@ pub(super) fn emit(
         if matches!(node.op, Op::Late { .. }) || node.inputs.iter().any(|input| reads_late.contains(input)) {
             reads_late.insert(id);
         }
-        steps.push((id, Step { node, needed, retracts: retracting[id] }));
+        steps.push((id, Step { node, needed, retracts: retracting[id], is_prompt: prompt[id] }));
     }
     // Late rows come from the operators of all other nodes.
     steps.sort_by_key(|(id, _)| reads_late.contains(id));
@@ -131,6 +133,7 @@ impl<'a> Emitter<'a> {
                 }
                 Ok(input)
             }
+            Op::Signed { time, sign } => Ok(self.signed(step, (time, sign), input)),
             Op::Project(items) => {
                 // Processing time is read where its value is needed.
                 let is_later =
@@ -160,6 +163,7 @@ impl<'a> Emitter<'a> {
                 Ok(input)
             }
             Op::Union => Ok(self.union(step, [vec![input], inputs].concat())),
+            Op::Assign(_) if step.node.facts.is_updating => Err(SqlProblem::new(self.place.1, ONLY_GROUPED)),
             Op::Assign(windowing) => Ok(self.assign(step, windowing, input)),
             Op::Aggregate(aggregate) => Ok(self.aggregate(step, aggregate, input)),
             Op::Over(over) => Ok(self.over(step, over, input)),
@@ -173,6 +177,15 @@ impl<'a> Emitter<'a> {
             Op::Lookup(lookup) => self.lookup(step, lookup, input),
             Op::Ready(ready) => Ok(self.ready(step, ready, input)),
         }
+    }
+
+    fn signed(&mut self, step: Step<'_>, (time, sign): (&str, &Column), mut stream: Stream) -> Stream {
+        let keys = self.input_facts(step, 0).value(time).into_iter().collect();
+        let wanted = Wanted { passed: self.passed(step, 0, &stream), keys, ..Wanted::default() };
+        let clock = self.prepare(&mut stream, wanted).remove(0);
+        let settings = vec![("column", text(stream.add_column(sign))), ("event_time", text(&clock))];
+        let uid = self.add("signed_rows", &[&stream.uid], settings);
+        Stream { uid, clock: Some(clock), keys: Vec::new(), ..stream }
     }
 
     fn scan(

@@ -6,6 +6,7 @@
 //! happen while the plan is built ([`rewrite`], [`join`]), because what a query may do with time depends on
 //! them.
 
+mod changes;
 mod condition;
 mod explain;
 mod facts;
@@ -17,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weir_core::Value;
 
+pub(super) use changes::ONLY_GROUPED;
 pub(super) use condition::{Comparison, Condition, Term, Test};
 use facts::Bound;
 pub(super) use facts::{Facts, Time};
@@ -80,6 +82,11 @@ pub(super) enum Op {
         column: Column,
         /// The view or query that asks for it. Calls differ by their places, which two scripts can share.
         owner: String,
+    },
+    /// A new row for each change, with its sign in a column. `time` is one of the input's `row_times`.
+    Signed {
+        time: String,
+        sign: Column,
     },
     Project(Items),
     Filter(Vec<Condition>),
@@ -293,7 +300,7 @@ impl<'a> Plan<'a> {
         roots.iter().for_each(|root| retracts[*root] = false);
         for (id, node) in self.nodes.iter().enumerate().rev().filter(|(id, _)| readers[*id] > 0) {
             let needs_retractions = match &node.op {
-                Op::Aggregate(_) | Op::Rank(_) => true,
+                Op::Aggregate(_) | Op::Rank(_) | Op::Signed { .. } => true,
                 Op::Join(join) => join.method == Method::Regular,
                 Op::Sort(_) => false,
                 _ => retracts[id],
@@ -312,6 +319,7 @@ impl Op {
         match self {
             Op::Scan { .. } | Op::Late { .. } | Op::OneRow | Op::ProcessingTime(_) | Op::Union => {}
             Op::Stamp { time, .. } => names.extend(time),
+            Op::Signed { time, .. } => names.push(time),
             Op::Project(items) => {
                 scalars
                     .extend(items.iter().filter(|(name, _)| needed.contains(name)).map(|(_, value)| value));

@@ -135,6 +135,7 @@ fn state(operator: &PlannedOperator) -> Option<String> {
         _ if operator.role == PlannedRole::Sink => return None,
         "filter" | "project" | "flat_map" | "union" | "key_by" => return None,
         "window_assign" | "shift_time" | "processing_time" | "current_watermark" | "random" => return None,
+        "signed_rows" => return None,
         "watermark" => "a watermark for each split".to_owned(),
         "window" if operator.phase == Phase::Local => {
             "partial aggregates, which it passes on soon".to_owned()

@@ -78,6 +78,7 @@ impl Query {
         let mut generator = Generator { dice, query, made: Vec::new() };
         match generator.dice.below(25) {
             0 => generator.with_session_ttl(),
+            24 => generator.timed_step_over_changes(),
             9 => generator.group_with_ttl(),
             1..=8 => generator.timed_step(depth - 1),
             _ => generator.any_step(depth - 1),

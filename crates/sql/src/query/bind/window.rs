@@ -47,7 +47,7 @@ impl<'a> Binder<'a> {
         let column = |name: &Ident| rows.column(std::slice::from_ref(name));
         let (time, partition) =
             (column(&call.time)?, call.partition_by.iter().map(column).collect::<Result<_>>()?);
-        self.at(call.time.span, |binder| binder.time_attribute(rows.node, &time, &call.function))?;
+        self.at(call.time.span, |binder| binder.time_of_rows(rows.node, &time, &call.function))?;
         let lengths: Vec<_> = call.lengths.iter().map(|(name, length)| (name.as_ref(), length)).collect();
         let window = self.window(&call.function, &lengths, &time)?;
         let values = self.assign(&mut rows.node, window, &time, partition)?;
@@ -74,6 +74,18 @@ impl<'a> Binder<'a> {
         let window = self.window(&function, &lengths, &time)?;
         let partition = if function == "SESSION" { keys } else { Vec::new() };
         self.assign(&mut rows.node, window, &time, partition)
+    }
+
+    /// As [`Binder::time_attribute`], for those who also take the times of rows that update.
+    pub(super) fn time_of_rows(&self, node: NodeId, value: &Scalar, user: &str) -> Result<String> {
+        let times = &self.plan.facts(node).row_times;
+        match (value.as_column().filter(|name| times.contains(*name)), times.first()) {
+            (Some(name), _) => Ok(name.to_owned()),
+            (None, Some(time)) => Err(self
+                .plan
+                .problem(format!("{user} needs a time attribute, and this is none; its input has {time}"))),
+            (None, None) => self.time_attribute(node, value, user),
+        }
     }
 
     /// The name of the column, if the value is a time attribute of the node.
@@ -139,7 +151,12 @@ impl<'a> Binder<'a> {
         time: &Scalar,
         partition: Vec<Scalar>,
     ) -> Result<[Scalar; 3]> {
-        let name = self.time_attribute(*node, time, "a window")?;
+        let name = self.time_of_rows(*node, time, "a window")?;
+        if window.kind == "session" && self.plan.facts(*node).is_updating {
+            let reason = "the input of SESSION updates its rows, and a row that is taken back would have to \
+                          split its session: apply SESSION before the deduplication, or take another window";
+            return Err(self.plan.problem(reason));
+        }
         let input = self.plan.timed_by(*node, &name)?;
         let bounds = ["window_start", "window_end"]
             .map(|name| free_name(name, |name| self.plan.facts(input).has(name)));

@@ -325,7 +325,10 @@ impl Emitter<'_> {
             settings.extend(matches!(ranking, Ranking::Last(_)).then(|| ("ties", text("last"))));
             settings.extend([
                 ("state_ttl", lifetime(ttl_us)),
-                ("flush_interval", lifetime(self.settings.mini_batch_us())),
+                (
+                    "flush_interval",
+                    lifetime(if step.is_prompt { Some(0) } else { self.settings.mini_batch_us() }),
+                ),
             ]);
         }
         let (partition_length, is_in_windows) = (wanted.keys.len(), wanted.finds_late);

@@ -19,6 +19,9 @@ pub(in crate::query) struct Facts {
     pub(in crate::query) columns: Vec<Column>,
     /// The time attributes. A stream that updates its rows has none.
     pub(in crate::query) times: BTreeMap<String, Time>,
+    /// Of a stream that updates its rows: the columns that were its clock, if each change still leaves before
+    /// the watermarks that came after it. Only [`super::changes`] works by them.
+    pub(in crate::query) row_times: BTreeSet<String>,
     /// The columns that hold a bound of the row's window.
     pub(in crate::query) bounds: BTreeMap<String, (Bound, Window)>,
     pub(in crate::query) is_updating: bool,
@@ -101,12 +104,24 @@ impl Facts {
 
     pub(super) fn without_time(mut self) -> Facts {
         self.times.clear();
+        self.row_times.clear();
         self.bounds.clear();
         self
     }
 
     pub(super) fn updating(self) -> Facts {
         Facts { is_updating: true, ..self.without_time() }
+    }
+
+    /// As [`Facts::updating`], where the changes keep up with the watermarks.
+    fn updating_in_time(self) -> Facts {
+        let clocks = self.times.iter().filter(|(_, time)| **time == Time::Event(0));
+        Facts { row_times: clocks.map(|(name, _)| name.clone()).collect(), ..self.updating() }
+    }
+
+    fn signed(&self, sign: &Column) -> Facts {
+        let times = self.row_times.iter().map(|name| (name.clone(), Time::Event(0))).collect();
+        Facts { times, is_updating: false, ..self.clone().without_time() }.with([sign.clone()])
     }
 
     fn with(mut self, columns: impl IntoIterator<Item = Column>) -> Facts {
@@ -120,6 +135,7 @@ impl Facts {
         for (name, value) in items {
             let Some(source) = value.as_column() else { continue };
             facts.times.extend(self.times.get(source).map(|time| (name.clone(), *time)));
+            facts.row_times.extend(self.row_times.contains(source).then(|| name.clone()));
             facts.bounds.extend(self.bounds.get(source).map(|bound| (name.clone(), bound.clone())));
         }
         facts
@@ -160,6 +176,7 @@ impl Plan<'_> {
             }
             Op::Stamp { time: None, column, .. } => input.clone().with([column.clone()]),
             Op::Stamp { time: Some(time), column, .. } => input.clocked_by(time, 0).with([column.clone()]),
+            Op::Signed { sign, .. } => input.signed(sign),
             Op::Project(items) => self.of_project(input, items)?,
             Op::Unnest { element, .. } => input.clone().with([element.clone()]),
             Op::Union => self.of_union(inputs),
@@ -234,7 +251,7 @@ impl Plan<'_> {
     }
 
     fn of_union(&self, inputs: &[NodeId]) -> Facts {
-        let mut facts = self.facts(inputs[0]).clone();
+        let mut facts = Facts { row_times: BTreeSet::new(), ..self.facts(inputs[0]).clone() };
         for other in inputs.iter().map(|input| self.facts(*input)) {
             let nullable: BTreeSet<&String> =
                 other.columns.iter().filter(|c| c.is_nullable).map(|c| &c.name).collect();
@@ -265,7 +282,7 @@ fn of_table(table: &Table) -> Facts {
     let clocks = table.columns.iter().filter(|column| matches!(column.origin, Origin::ProcessingTime));
     facts.times.extend(clocks.map(|column| (column.column.name.clone(), Time::Processing)));
     facts.times.extend(table.watermark.iter().map(|watermark| (watermark.column.clone(), Time::Event(0))));
-    if tables::source_changes(table) { facts.updating() } else { facts }
+    if tables::source_changes(table) { facts.updating_in_time() } else { facts }
 }
 
 fn of_aggregate(input: &Facts, aggregate: &Aggregate) -> Facts {
@@ -298,6 +315,9 @@ fn of_rank(input: &Facts, rank: &Rank) -> Facts {
             Some((_, end)) => input.clocked_by(end, 1),
             None => input.clone().updating(),
         },
+        Ranking::Last(time) if matches!(input.times.get(time), Some(Time::Event(0) | Time::Processing)) => {
+            input.clone().updating_in_time()
+        }
         Ranking::Last(_) | Ranking::Top => input.clone().updating(),
     };
     facts.with([Column { name: rank.column.clone(), sql_type: SqlType::BigInt, is_nullable: false }])

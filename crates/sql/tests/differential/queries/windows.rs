@@ -38,6 +38,16 @@ impl Generator<'_> {
         self.add(format!("SELECT a.k, a.v, {w} AS w, a.s, a.ts{seq} FROM {} a", rows.from), rows.time)
     }
 
+    /// Aggregates in the windows of rows that update.
+    pub(super) fn windows_of_changes(&mut self, input: &Relation) -> Relation {
+        let windows = self.windows();
+        let (from, filter) = (self.assign(input, windows).from, self.dice.clause("WHERE", &["a"], 3));
+        let [v, w] = [(); 2].map(|()| self.dice.aggregate("a"));
+        let s = self.dice.pick(&["'a'", "MIN(a.s)"]);
+        let select = format!("SELECT a.k, {v} AS v, {w} AS w, {s} AS s, a.ts");
+        self.add(format!("{select} FROM {from} a{filter} GROUP BY a.k, {WINDOW}"), Time::Punctual)
+    }
+
     /// The results of a full join have no time attribute.
     pub(super) fn full_timed_join(&mut self, depth: u32) -> Relation {
         let text = if self.dice.one_in(2) {

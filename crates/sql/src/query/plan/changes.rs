@@ -1,0 +1,217 @@
+//! Windows and temporal joins over rows that update. Their operators take only new rows, so each change
+//! becomes one, with a sign ([`Op::Signed`]), and the rest is made of the nodes that there are.
+//!
+//! ```text
+//! window          counts and sums add up signed values. For the other calls a first aggregate finds the
+//!                 values whose signs do not cancel out, and a second one goes over these
+//! temporal join   each time and key that a row ever had looks for its version once; a regular join gives
+//!                 the rows what was found, so a row is taken back as it was emitted, however much later
+//! ```
+
+use std::collections::BTreeSet;
+
+use super::{Call, Condition, Items, Join, JoinKind, NodeId, Op, Ordering, Plan, Rank, Test, Wait};
+use crate::problem::Result;
+use crate::query::formula::{all_of, column_of, formula, free_name, named, number, truth};
+use crate::scalar::{self, Scalar};
+use crate::sql_type::{Column, SqlType};
+
+/// Why windows of rows that update cannot be used otherwise.
+pub(in crate::query) const ONLY_GROUPED: &str =
+    "the input of this window function updates its rows: GROUP BY window_start and window_end right after it";
+
+/// The aggregate of signed rows.
+struct SignedGroups<'a> {
+    sign: Scalar,
+    keys: Items,
+    calls: Vec<Call>,
+    zone: &'a str,
+}
+
+impl SignedGroups<'_> {
+    fn free_name(&self, name: &str) -> String {
+        let is_key = |name: &str| self.keys.iter().any(|key| key.0 == name);
+        free_name(name, |name| is_key(name) || self.calls.iter().any(|call| call.result.name == name))
+    }
+
+    /// The column with the sum of a value.
+    fn sum(&mut self, name: &str, value: Scalar, filter: Option<Scalar>) -> Scalar {
+        let name = self.free_name(&format!("$sum.{name}"));
+        let result = Column { name, sql_type: value.sql_type.clone(), is_nullable: true };
+        let column = Scalar::column(&result);
+        self.calls.push(Call { function: "sum", is_distinct: false, arguments: vec![value], filter, result });
+        column
+    }
+
+    /// The result of `count` or `sum` over the rows that were not taken back.
+    fn total(&mut self, call: &Call) -> Result<Scalar> {
+        let Column { name, sql_type, .. } = &call.result;
+        let is_there = |value: &Scalar| formula("_0 IS NOT NULL", &[value], self.zone);
+        let are_there = call.arguments.iter().map(is_there).collect::<Result<Vec<_>>>()?;
+        let counted: Vec<&Scalar> = call.filter.iter().chain(&are_there).collect();
+        let count = self.sum(name, self.sign.clone(), (!counted.is_empty()).then(|| all_of(counted)));
+        let ("sum", [value]) = (call.function, call.arguments.as_slice()) else {
+            return formula("COALESCE(_0, _1)", &[&count, &number(0)], self.zone);
+        };
+        let value = scalar::cast(value.clone(), sql_type, self.zone)?;
+        let signed = formula("CASE WHEN _0 > 0 THEN _1 ELSE -_1 END", &[&self.sign, &value], self.zone)?;
+        let sum = self.sum(name, signed, call.filter.clone());
+        formula("CASE WHEN _0 > 0 THEN _1 END", &[&count, &sum], self.zone)
+    }
+
+    /// Makes a key of the value that a call reads: null where its filter leaves the row out.
+    fn value(&mut self, call: &Call, argument: &Scalar) -> Result<Scalar> {
+        let value = match &call.filter {
+            Some(filter) => formula("CASE WHEN _0 THEN _1 END", &[filter, argument], self.zone)?,
+            None => argument.clone(),
+        };
+        if let Some((name, _)) = self.keys.iter().find(|(_, key)| key.pieces == value.pieces) {
+            return Ok(named(name, &value));
+        }
+        let name = self.free_name(&format!("$value.{}", call.result.name));
+        let column = named(&name, &value);
+        self.keys.push((name, value));
+        Ok(column)
+    }
+}
+
+impl Plan<'_> {
+    /// For each node, whether its changes are read by their times, and so must not wait for a mini-batch.
+    pub(in crate::query) fn prompt(&self, roots: &[NodeId]) -> Vec<bool> {
+        let (mut is_prompt, readers) = (vec![false; self.nodes.len()], self.reader_counts(roots));
+        for (id, node) in self.nodes.iter().enumerate().rev().filter(|(id, _)| readers[*id] > 0) {
+            if matches!(node.op, Op::Signed { .. }) || is_prompt[id] {
+                let timed = node.inputs.iter().filter(|input| !self.facts(**input).row_times.is_empty());
+                timed.for_each(|input| is_prompt[*input] = true);
+            }
+        }
+        is_prompt
+    }
+
+    /// The changes of a node as rows, and their sign.
+    fn signed(&mut self, node: NodeId, time: &str) -> Result<(NodeId, Scalar)> {
+        let sign = column_of(free_name("$sign", |name| self.facts(node).has(name)), &number(0));
+        let value = Scalar::column(&sign);
+        Ok((self.add(Op::Signed { time: time.to_owned(), sign }, vec![node])?, value))
+    }
+
+    /// As [`Plan::aggregate`], by the windows of rows that update. A group without rows has no result.
+    pub(super) fn aggregate_changes_in_windows(
+        &mut self,
+        input: NodeId,
+        keys: Items,
+        calls: &[Call],
+    ) -> Result<NodeId> {
+        let (rows, sign) = self.signed_in_windows(input)?;
+        let outer_keys: Items = keys.iter().map(|(name, value)| (name.clone(), named(name, value))).collect();
+        let mut groups = SignedGroups { sign: sign.clone(), keys, calls: Vec::new(), zone: self.zone };
+        let (row_count, mut items, mut outer) =
+            (groups.sum("$rows", sign, None), outer_keys.clone(), Vec::new());
+        let is_total = |call: &Call| matches!(call.function, "count" | "sum") && !call.is_distinct;
+        for call in calls {
+            let (function, value) = match (call.function, call.arguments.as_slice()) {
+                _ if is_total(call) => ("sum", groups.total(call)?),
+                ("count" | "sum" | "min" | "max", [value]) => (call.function, groups.value(call, value)?),
+                _ => {
+                    return Err(self.problem(
+                        "a window over rows that update has no aggregates that collect values or go by \
+                         their order, such as LISTAGG or LAST_VALUE; group without a window, by \
+                         FLOOR(time TO HOUR)",
+                    ));
+                }
+            };
+            outer.push(Call {
+                function,
+                arguments: vec![named(&call.result.name, &value)],
+                filter: None,
+                ..call.clone()
+            });
+            items.push((call.result.name.clone(), value));
+        }
+        let summed = self.aggregate(rows, groups.keys, groups.calls, None)?;
+        let has_rows = Condition::plain(formula("_0 > 0", &[&row_count], self.zone)?);
+        let left = self.filter(summed, vec![has_rows])?;
+        let left = self.project(left, items)?;
+        if calls.iter().all(is_total) { Ok(left) } else { self.aggregate(left, outer_keys, outer, None) }
+    }
+
+    /// The same window function, projections and filters over the signed rows of their input; and the sign.
+    fn signed_in_windows(&mut self, node: NodeId) -> Result<(NodeId, Scalar)> {
+        let flat = self.flatten(node);
+        let Op::Assign(windowing) = self.nodes[flat.base].op.clone() else {
+            return Err(self.problem(ONLY_GROUPED));
+        };
+        let (signed, sign) = self.signed(self.nodes[flat.base].inputs[0], &windowing.time)?;
+        let assigned = self.add(Op::Assign(windowing), vec![signed])?;
+        let filtered = self.filter(assigned, flat.conditions)?;
+        let name = free_name("$sign", |name| flat.values.contains_key(name));
+        let column = named(&name, &sign);
+        Ok((self.project(filtered, flat.values.into_iter().chain([(name, sign)]).collect())?, column))
+    }
+
+    /// As [`Plan::temporal_join`], for a left side that updates its rows.
+    pub(super) fn temporal_join_of_changes(
+        &mut self,
+        [left, right]: [NodeId; 2],
+        time: &str,
+        join: Join,
+        wait: Option<Wait>,
+    ) -> Result<NodeId> {
+        let read = join.conditions.iter().flat_map(|condition| condition.holds.columns()).chain([time]);
+        let read: BTreeSet<&str> = read.collect();
+        let mut asked = self.facts(left).items();
+        asked.retain(|(name, _)| read.contains(name.as_str()));
+        let keys = asked.iter().map(|(_, value)| self.as_key(value)).collect::<Result<Vec<_>>>()?;
+        let (signed, _) = self.signed(left, time)?;
+        let questions = self.project(signed, asked)?;
+        let questions = self.first_to_arrive(questions, &keys)?;
+        let (ttl_us, flag) = (join.ttl_us[0], wait.as_ref().map(|wait| wait.flag.clone()));
+        let mut found = self.temporal_join([questions, right], time, join, wait)?;
+        if ttl_us.is_some() {
+            // While the versions lag, a question that was forgotten is not late, and gets a second answer.
+            found = self.first_to_arrive(found, &keys)?;
+        }
+        let mut items = self.facts(found).items();
+        items.retain(|(name, _)| self.facts(right).has(name) || Some(name) == flag.as_ref());
+        let mut conditions = Vec::new();
+        for key in keys {
+            let is_taken = |name: &str| self.facts(left).has(name) || items.iter().any(|item| item.0 == name);
+            let name = free_name("$asked", is_taken);
+            conditions.push(Condition::equal(&key, Test::Same, &named(&name, &key), self.zone)?);
+            items.push((name, key));
+        }
+        let found = self.project(found, items)?;
+        self.join(
+            [left, found],
+            Join { keeps_row_times: true, ..Join::new(JoinKind::Inner, conditions, [ttl_us; 2]) },
+        )
+    }
+
+    /// A value that can be a key, and is equal where this one is.
+    pub(super) fn as_key(&self, value: &Scalar) -> Result<Scalar> {
+        if !value.sql_type.is_nested() {
+            return Ok(value.clone());
+        }
+        let row = formula("ROW(_0)", &[value], self.zone)?;
+        Ok(Scalar::template("sql_row_key({})", &[&row], SqlType::Bytes, false))
+    }
+
+    /// Of the rows with the same keys the one that comes first.
+    fn first_to_arrive(&mut self, node: NodeId, keys: &[Scalar]) -> Result<NodeId> {
+        let [arrival, column] =
+            ["$arrival", "$number"].map(|name| free_name(name, |name| self.facts(node).has(name)));
+        let value = named(&arrival, &Scalar { sql_type: SqlType::TimestampLtz(3), ..truth() });
+        let order = vec![Ordering { value, is_descending: false, has_nulls_first: true }];
+        let rank = Rank {
+            function: "row_number",
+            partition: keys.to_vec(),
+            order,
+            column,
+            offset: 0,
+            last: Some(1),
+        };
+        let timed = self.add(Op::ProcessingTime(arrival), vec![node])?;
+        let first = self.add(Op::Rank(rank), vec![timed])?;
+        self.project(first, self.facts(node).items())
+    }
+}
