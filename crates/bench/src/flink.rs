@@ -32,6 +32,14 @@ pub enum Backend {
     RocksDb,
 }
 
+/// One run of a query.
+pub struct QueryRun {
+    /// Of the TaskManager.
+    pub events_per_cpu_s: f64,
+    /// Those that were completed.
+    pub checkpoints: usize,
+}
+
 pub struct Flink {
     harness: PathBuf,
     /// For its jars, logs and results.
@@ -49,8 +57,8 @@ impl Flink {
         Ok(flink)
     }
 
-    /// Events per CPU-second of the TaskManager in a query of `examples/nexmark`, after a run to warm up.
-    pub fn query(&self, name: &str, script: &str, events: u64, backend: Backend) -> anyhow::Result<f64> {
+    /// Runs a query of `examples/nexmark`, after a run to warm up.
+    pub fn query(&self, name: &str, script: &str, events: u64, backend: Backend) -> anyhow::Result<QueryRun> {
         let parts = script.split_once("CREATE TABLE `result` (").and_then(|(_, rest)| {
             Some((rest.split_once(") WITH")?.0, rest.split_once("INSERT INTO `result`")?.1))
         });
@@ -68,7 +76,12 @@ impl Flink {
         self.run(command.args(MINI_BATCH.iter().filter(|_| with_mini_batch)))?;
         let run = last_run(&results)?;
         ensure!(run["err"].is_null(), "Flink failed in {name}: {}", run["err"]);
-        run["evPerCpuS"].as_f64().context("a result of Flink without evPerCpuS")
+        let events_per_cpu_s = run["evPerCpuS"].as_f64().context("a result of Flink without evPerCpuS")?;
+        let path = self.work.join(format!("cluster-{configuration}/jm.log"));
+        let log = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+        let (_, of_run) =
+            log.rsplit_once("Submitting job").context("the log of the JobManager has no job")?;
+        Ok(QueryRun { events_per_cpu_s, checkpoints: of_run.matches("Completed checkpoint").count() })
     }
 
     /// Lines per CPU-second of the process in the second run of a script of `testdata/sql`.

@@ -52,8 +52,8 @@ struct Arguments {
     #[arg(long, value_name = "DIR")]
     flink: Option<PathBuf>,
     /// With --sql: the columns to measure. Weir: a in memory, b with checkpoints, c in 256 MiB. Flink: d on
-    /// its heap, e on RocksDB.
-    #[arg(long, default_value = "abcde")]
+    /// its heap, e on RocksDB. Weir again: f with the memory of e, and as many checkpoints.
+    #[arg(long, default_value = "abcdef")]
     columns: String,
     /// Divides the size of every scenario, for a quick test.
     #[arg(long, default_value_t = 1)]

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 use serde::Serialize;
+use serde_json::Value;
 
 use crate::flink::{Backend, Flink};
 use crate::measure::{children_cpu_seconds, median, watch};
@@ -47,6 +48,10 @@ const FLINK_COPIES: u64 = 20;
 /// Memory of the process, and time between checkpoints. Runs take about a second: with the 10 s that Flink
 /// has, they would have no checkpoint. In the last, state that does not fit goes to RocksDB.
 const MODES: [(&str, &str); 3] = [("8GiB", "0 s"), ("8GiB", "250 ms"), ("256MiB", "250 ms")];
+/// What Flink's RocksDB has, beside as much heap; and the time between its checkpoints.
+const LIKE_FLINK: (&str, &str) = ("3GiB", "10 s");
+/// The shortest time between checkpoints that is tried.
+const INTERVAL_MS_MIN: u64 = 10;
 
 /// What is measured, and how.
 pub struct SqlBench {
@@ -62,7 +67,8 @@ pub struct SqlBench {
     pub peer: BTreeMap<String, f64>,
     /// The directory of a harness that runs Flink, right after each script.
     pub flink: Option<PathBuf>,
-    /// The letters of the columns to measure: `a` to `c` for the [`MODES`], `d` and `e` for Flink.
+    /// The letters of the columns to measure: `a` to `c` for the [`MODES`], `d` and `e` for Flink, `f` for
+    /// [`LIKE_FLINK`].
     pub columns: String,
 }
 
@@ -74,8 +80,22 @@ struct SqlResult {
     events_per_cpu_s: [Option<f64>; 3],
     /// The same of the peer: with state on its heap, and in RocksDB with checkpoints.
     peer: [Option<f64>; 2],
+    /// The median with the memory of the peer's RocksDB, and at least as many checkpoints.
+    like_peer: Option<f64>,
+    /// The most checkpoints of one of those runs, and those of the peer.
+    checkpoints: [Option<usize>; 2],
     /// In the first mode. **Units**: 10^6 bytes.
     peak_mb: f64,
+}
+
+/// One run of a script.
+struct ScriptRun {
+    cpu_seconds: f64,
+    peak_mb: f64,
+    /// Of the job alone.
+    duration_ms: u64,
+    /// Those that were completed.
+    checkpoints: usize,
 }
 
 impl SqlResult {
@@ -83,10 +103,12 @@ impl SqlResult {
         let ([plain, kept, small], [heap, rocks]) = (self.events_per_cpu_s, self.peer);
         let millions = |rate: Option<f64>| rate.map(|rate| format!("{:.2}", rate / 1e6)).unwrap_or_default();
         let ratio = |own: Option<f64>, peer: Option<f64>| Some(format!("{:.1}", own? / peer?));
-        let rates = [plain, kept, small, heap, rocks].map(millions);
-        let ratios = [ratio(plain, heap), ratio(kept, rocks), ratio(small, rocks)];
+        let rates = [plain, kept, small, heap, rocks, self.like_peer].map(millions);
+        let ratios =
+            [ratio(plain, heap), ratio(kept, rocks), ratio(small, rocks), ratio(self.like_peer, rocks)];
+        let counts = self.checkpoints.map(|count| count.map(|count| count.to_string()));
         let cells = [self.events.to_string(), format!("{:.0}", self.peak_mb)].into_iter().chain(rates);
-        print_row(&self.name, cells.chain(ratios.map(Option::unwrap_or_default)))
+        print_row(&self.name, cells.chain(ratios.into_iter().chain(counts).map(Option::unwrap_or_default)))
     }
 }
 
@@ -95,7 +117,8 @@ impl SqlBench {
     pub fn measure(&self, only: &str) -> anyhow::Result<()> {
         let is_wanted = |name: &str| only.split(',').any(|part| name.starts_with(part));
         let flink = self.flink.as_ref().map(|harness| Flink::install(harness, &self.out)).transpose()?;
-        let heads = "events,peak MB,a memory,b checkpts,c 256 MiB,d heap,e RocksDB,a/d,b/e,c/e";
+        let heads = "events,peak MB,a memory,b checkpts,c 256 MiB,d heap,e RocksDB,f like e,a/d,b/e,c/e,f/e,\
+                     f ckpts,e ckpts";
         print_row("M/CPU-s; d, e: the peer", heads.split(',').map(str::to_owned))?;
         let mut results = Vec::new();
         for (name, millions) in QUERIES.into_iter().filter(|(name, _)| is_wanted(name)) {
@@ -109,7 +132,16 @@ impl SqlBench {
                 // The goals for patterns are about the heap only.
                 let rocks = self.columns.contains('e') && !name.starts_with("cep");
                 let rocks = rocks.then(|| on(Backend::RocksDb)).transpose()?;
-                result.peer = [self.columns.contains('d').then(|| on(Backend::Heap)).transpose()?, rocks];
+                let heap = self.columns.contains('d').then(|| on(Backend::Heap)).transpose()?;
+                result.checkpoints[1] = rocks.as_ref().map(|run| run.checkpoints);
+                result.peer = [heap, rocks].map(|run| run.map(|run| run.events_per_cpu_s));
+            }
+            if self.columns.contains('f') && !name.starts_with("cep") {
+                let runs =
+                    self.runs_like_flink(&self.path_of(name), result.checkpoints[1].unwrap_or(0).max(1))?;
+                result.like_peer =
+                    Some(events as f64 / median(runs.iter().map(|run| run.cpu_seconds).collect()));
+                result.checkpoints[0] = runs.iter().map(|run| run.checkpoints).max();
             }
             result.print()?;
             results.push(result);
@@ -146,32 +178,65 @@ impl SqlBench {
         Ok(directory)
     }
 
+    fn path_of(&self, name: &str) -> PathBuf {
+        self.out.join(format!("{name}.sql"))
+    }
+
+    /// Runs that each have at least so many checkpoints. Weir is done with Flink's events long before 10 s
+    /// are over, so it gets the interval that spreads them over its run.
+    fn runs_like_flink(&self, script: &Path, checkpoints: usize) -> anyhow::Result<Vec<ScriptRun>> {
+        let (memory, mut interval) = (LIKE_FLINK.0, LIKE_FLINK.1.to_owned());
+        let (mut runs, mut interval_ms) = (Vec::new(), u64::MAX);
+        while runs.len() < self.runs.max(1) {
+            let run = self.run(script, (memory, &interval))?;
+            if run.checkpoints >= checkpoints {
+                runs.push(run);
+                continue;
+            }
+            interval_ms = (run.duration_ms / (checkpoints as u64 + 1)).min(interval_ms / 4 * 3);
+            ensure!(
+                interval_ms >= INTERVAL_MS_MIN,
+                "{} ends before {checkpoints} checkpoints",
+                script.display()
+            );
+            interval = format!("{interval_ms} ms");
+        }
+        Ok(runs)
+    }
+
     fn script(&self, name: &str, script: &str, events: u64) -> anyhow::Result<SqlResult> {
-        let path = self.out.join(format!("{name}.sql"));
+        let path = self.path_of(name);
         std::fs::write(&path, script).with_context(|| format!("write {}", path.display()))?;
         let (mut events_per_cpu_s, mut peak_mb) = ([None; 3], None);
         let modes = events_per_cpu_s.iter_mut().zip(MODES).zip('a'..);
         for ((rate, mode), _) in modes.filter(|(_, column)| self.columns.contains(*column)) {
-            let runs = (0..self.runs.max(1)).map(|_| self.run(&path, mode));
+            let runs = (0..self.runs.max(1))
+                .map(|_| self.run(&path, mode).map(|run| (run.cpu_seconds, run.peak_mb)));
             let (seconds, peaks): (Vec<f64>, Vec<f64>) = runs.collect::<anyhow::Result<_>>()?;
             peak_mb.get_or_insert(median(peaks));
             *rate = Some(events as f64 / median(seconds));
         }
         let (peer, peak_mb) = ([self.peer.get(name).copied(), None], peak_mb.unwrap_or_default());
-        Ok(SqlResult { name: name.to_owned(), events, events_per_cpu_s, peer, peak_mb })
+        let (name, like_peer, checkpoints) = (name.to_owned(), None, [None; 2]);
+        Ok(SqlResult { name, events, events_per_cpu_s, peer, like_peer, checkpoints, peak_mb })
     }
 
-    /// CPU-seconds and peak memory of one run.
-    fn run(&self, script: &Path, (memory, interval): (&str, &str)) -> anyhow::Result<(f64, f64)> {
-        let log = script.with_extension("log");
+    fn run(&self, script: &Path, (memory, interval): (&str, &str)) -> anyhow::Result<ScriptRun> {
+        let (log, summary) = (script.with_extension("log"), script.with_extension("summary.json"));
         let mut command = Command::new(&self.weir);
-        command.args(["sql", "-p", "1", "--memory", memory, "-f"]).arg(script);
+        command.args(["sql", "-p", "1", "--memory", memory, "-f"]).arg(script).arg("--summary").arg(&summary);
         command.arg("-D").arg(format!("execution.checkpointing.interval={interval}"));
         command.stdout(Stdio::null()).stderr(std::fs::File::create(&log)?);
         let before = children_cpu_seconds()?;
         let (status, peak_mb) = watch(&mut command.spawn().context("start weir")?)?;
         ensure!(status.success(), "weir {status}:\n{}", std::fs::read_to_string(&log)?);
-        Ok((children_cpu_seconds()? - before, peak_mb))
+        let cpu_seconds = children_cpu_seconds()? - before;
+        let summary: Value =
+            serde_json::from_str(&std::fs::read_to_string(&summary)?).context("read the summary")?;
+        let taken = summary["checkpoints"]["latest"].as_array().into_iter().flatten();
+        let checkpoints = taken.filter(|one| one["is_completed"] == true).count();
+        let duration_ms = summary["duration_ms"].as_u64().context("a summary without duration_ms")?;
+        Ok(ScriptRun { cpu_seconds, peak_mb, duration_ms, checkpoints })
     }
 }
 
