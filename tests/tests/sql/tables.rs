@@ -57,7 +57,8 @@ fn rows_and_changes_say_which_file_they_are_from() {
         std::fs::File::open(path).and_then(|file| file.set_modified(time)).expect("set its time");
     }
     let script = "
-        CREATE TABLE t (`file.name` STRING NOT NULL METADATA, n INT, p STRING METADATA FROM 'file.path',
+        CREATE TABLE t (`file.name` STRING NOT NULL METADATA, n INT PRIMARY KEY NOT ENFORCED,
+          p STRING METADATA FROM 'file.path',
           z INT METADATA FROM 'file.size' VIRTUAL, m TIMESTAMP_LTZ(3) METADATA FROM 'file.modification-time')
         WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = '${format}');
         SELECT n, `file.name`, REPLACE(p, '${path}', ''), z, EXTRACT(EPOCH FROM m) FROM t;";
