@@ -41,6 +41,7 @@ mod id_set;
 mod key_store;
 mod nested_keys;
 mod origin;
+mod settled;
 mod sizes;
 
 pub use budget::{
