@@ -20,16 +20,15 @@ use weir_core::batch::event_time_type;
 
 const DAY_US: i64 = 86_400_000_000;
 
-/// Days from 1970-01-01 to a date of the Gregorian calendar.
+/// Days from 1970-01-01 to a date of the Gregorian calendar in the years 0 to 9999.
 ///
 /// **Source**: Howard Hinnant, "chrono-Compatible Low-Level Date Algorithms", `days_from_civil`.
-fn days_from_date(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
+#[inline]
+fn days_from_date(year: u32, month: u32, day: u32) -> i32 {
+    // Years begin with March, and count from one era of 400 earlier, so that none is negative.
+    let (year, month) = if month <= 2 { (year + 399, month + 9) } else { (year + 400, month - 3) };
+    let day_of_year = (153 * month + 2) / 5 + day - 1;
+    (year * 365 + year / 4 - year / 100 + year / 400 + day_of_year) as i32 - 146_097 - 719_468
 }
 
 /// Year, month and day of a number of days since 1970-01-01; the inverse of [`days_from_date`].
@@ -54,9 +53,20 @@ fn two(text: &[u8], at: usize) -> Option<i64> {
     }
 }
 
-fn month_days(year: i64, month: i64) -> i64 {
+/// Reads eight bytes at once that look like `shape`, in which a 0 stands for any digit. Gives for each place
+/// the number of the two digits that begin there.
+#[inline(always)]
+fn pairs(text: &[u8], at: usize, shape: &[u8; 8]) -> Option<[u8; 8]> {
+    let digits = u64::from_le_bytes(*text.get(at..)?.first_chunk()?) ^ u64::from_le_bytes(*shape);
+    // These set the high bit of a digit above 9, and of any other byte above 0.
+    let rests = u64::from_le_bytes(shape.map(|byte| if byte == b'0' { 0x76 } else { 0x7F }));
+    let has_shape = (digits.wrapping_add(rests) | digits) & 0x8080_8080_8080_8080 == 0;
+    has_shape.then(|| (digits * 10 + (digits >> 8)).to_le_bytes())
+}
+
+fn month_days(year: u32, month: u32) -> u32 {
     match month {
-        2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
+        2 if year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400)) => 29,
         2 => 28,
         4 | 6 | 9 | 11 => 30,
         _ => 31,
@@ -64,42 +74,40 @@ fn month_days(year: i64, month: i64) -> i64 {
 }
 
 /// Reads `yyyy-mm-dd` as days since 1970-01-01.
+#[inline]
 pub fn read_date(text: &[u8]) -> Option<i32> {
-    if text.len() != 10 || text[4] != b'-' || text[7] != b'-' {
-        return None;
-    }
-    let year = two(text, 0)? * 100 + two(text, 2)?;
-    let (month, day) = (two(text, 5)?, two(text, 8)?);
-    let valid = (1..=12).contains(&month) && (1..=month_days(year, month)).contains(&day);
-    if valid { i32::try_from(days_from_date(year, month, day)).ok() } else { None }
+    let text: &[u8; 10] = text.try_into().ok()?;
+    let (front, back) = (pairs(text, 0, b"0000-00-")?, pairs(text, 2, b"00-00-00")?);
+    let [century, year, month, day] = [front[0], front[2], back[3], back[6]].map(u32::from);
+    let year = century * 100 + year;
+    let is_valid = (1..=12).contains(&month) && day >= 1 && (day <= 28 || day <= month_days(year, month));
+    is_valid.then(|| days_from_date(year, month, day))
 }
 
 /// Reads an RFC 3339 timestamp as microseconds since 1970 UTC.
 ///
 /// A space may replace the `T`, and a missing zone means UTC, as in Flink and SQL. Digits after the
 /// microseconds are cut off. A leap second (`:60`) is not accepted.
+#[inline]
 pub fn read_timestamp(text: &[u8]) -> Option<i64> {
+    const MICROS_OF_DIGIT: [i64; 6] = [100_000, 10_000, 1_000, 100, 10, 1];
     let days = i64::from(read_date(text.get(..10)?)?);
-    if !matches!(text.get(10)?, b'T' | b't' | b' ') || *text.get(13)? != b':' || *text.get(16)? != b':' {
-        return None;
-    }
-    let (hour, minute, second) = (two(text, 11)?, two(text, 14)?, two(text, 17)?);
-    if hour > 23 || minute > 59 || second > 59 {
+    let time = pairs(text, 11, b"00:00:00")?;
+    let [hour, minute, second] = [time[0], time[3], time[6]].map(i64::from);
+    if !matches!(text[10], b'T' | b't' | b' ') || hour > 23 || minute > 59 || second > 59 {
         return None;
     }
     let mut at = 19;
     let mut micros = 0;
     if text.get(at) == Some(&b'.') {
         at += 1;
-        let digits = text[at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
-        if digits == 0 {
+        while let Some(digit @ b'0'..=b'9') = text.get(at) {
+            micros += i64::from(digit - b'0') * MICROS_OF_DIGIT.get(at - 20).unwrap_or(&0);
+            at += 1;
+        }
+        if at == 20 {
             return None;
         }
-        for index in 0..6 {
-            let digit = if index < digits { i64::from(text[at + index] - b'0') } else { 0 };
-            micros = micros * 10 + digit;
-        }
-        at += digits;
     }
     let zone_minutes = match text.get(at..)? {
         b"" | b"Z" | b"z" => 0,
@@ -535,6 +543,19 @@ mod tests {
             "0000-01-01T00:00:00Z",
         ] {
             assert_eq!(read_timestamp(bad.as_bytes()), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn timestamp_with_any_byte_of_another_kind_is_refused() {
+        for (at, byte) in (0..19).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+            let mut text = *b"2018-08-01T05:00:00Z";
+            let fits = match std::mem::replace(&mut text[at], byte) {
+                b'0'..=b'9' => byte.is_ascii_digit(),
+                b'T' => b"Tt ".contains(&byte),
+                mark => byte == mark,
+            };
+            assert!(fits || read_timestamp(&text).is_none(), "{byte} at {at}");
         }
     }
 

@@ -68,6 +68,18 @@ impl TextBuilder {
         self.close();
     }
 
+    /// Adds the first `len` of some bytes as a value. A copy of a fixed length needs no call.
+    #[inline(always)]
+    pub fn push_beginning(&mut self, bytes: &[u8], len: usize) {
+        let end = self.bytes.len() + len;
+        match bytes.first_chunk::<16>() {
+            Some(front) if len <= front.len() => self.bytes.extend_from_slice(front),
+            _ => self.bytes.extend_from_slice(&bytes[..len]),
+        }
+        self.bytes.truncate(end);
+        self.close();
+    }
+
     /// The bytes of all values. Appended bytes become the next value with [`TextBuilder::close`].
     pub fn open(&mut self) -> &mut Vec<u8> {
         &mut self.bytes

@@ -24,7 +24,7 @@ use weir_operator_api::{OperatorError, Result};
 
 use super::scan::{
     QuotedText, ScanError, ScanResult, byte, colon, fault, float, float32, integer, literal, number_end,
-    skip_space, skip_value, string_end, unescape,
+    plain_decimal, skip_space, skip_value, string_end, unescape,
 };
 use crate::format::column::{ColumnBuilder, ListBuilder, RowBuilder};
 use crate::format::convert::{Conversion, read_time, whole_part};
@@ -140,9 +140,11 @@ impl Decoder {
                     None if self.refuses_unknown => return fault(UNKNOWN_FIELD, at),
                     None => at = skip_value(bytes, at)?,
                 }
-                if !matches!(byte(bytes, at), b',' | b'}') {
-                    at = skip_space(bytes, at);
+                if bytes.get(at..at + 2) == Some(b",\"") {
+                    at += 1;
+                    continue;
                 }
+                at = skip_space(bytes, at);
                 match byte(bytes, at) {
                     b',' => at = skip_space(bytes, at + 1),
                     b'}' => {
@@ -330,10 +332,35 @@ struct FieldOrder {
 }
 
 /// One field of the previous record.
+#[derive(Default)]
 struct Expected {
     /// `"name":`, as bytes of the text.
     text: Vec<u8>,
+    /// Its first 16 bytes as one number, and the bits of that number that it has.
+    front: u128,
+    mask: u128,
     column: Option<usize>,
+}
+
+impl Expected {
+    fn set(&mut self, text: &[u8], column: Option<usize>) {
+        self.text.clear();
+        self.text.extend_from_slice(text);
+        let number = |byte_of: fn(u8) -> u8| {
+            u128::from_le_bytes(std::array::from_fn(|at| text.get(at).copied().map_or(0, byte_of)))
+        };
+        (self.front, self.mask, self.column) = (number(|byte| byte), number(|_| u8::MAX), column);
+    }
+
+    /// Whether it is at this offset. Short names of all lengths take the same branch.
+    #[inline(always)]
+    fn is_at(&self, bytes: &[u8], at: usize) -> bool {
+        let rest = bytes.get(at..).unwrap_or_default();
+        match rest.first_chunk::<16>() {
+            Some(front) if self.text.len() <= 16 => u128::from_le_bytes(*front) & self.mask == self.front,
+            _ => begins_with(rest, &self.text),
+        }
+    }
 }
 
 impl FieldOrder {
@@ -347,7 +374,7 @@ impl FieldOrder {
     #[inline(always)]
     fn field(&mut self, bytes: &[u8], at: usize, position: usize) -> ScanResult<(Option<usize>, usize)> {
         if let Some(expected) = self.expected.get(position)
-            && begins_with(&bytes[at.min(bytes.len())..], &expected.text)
+            && expected.is_at(bytes, at)
         {
             let at = at + expected.text.len();
             return Ok((expected.column, if byte(bytes, at) > b' ' { at } else { skip_space(bytes, at) }));
@@ -378,16 +405,13 @@ impl FieldOrder {
         let len = quoted.end + 2 - at;
         if is_adjacent && len <= EXPECTED_NAME_BYTES_MAX && position < EXPECTED_MAX {
             if position >= self.expected.len() {
-                self.expected.push(Expected { text: Vec::new(), column: None });
+                self.expected.push(Expected::default());
             }
             // `position` grows by one per field, so it is at most one after the end. But if earlier names
             // were too long to be remembered, this field takes another slot, and the next record corrects
             // that.
             let last = self.expected.len() - 1;
-            let slot = &mut self.expected[position.min(last)];
-            slot.text.clear();
-            slot.text.extend_from_slice(&bytes[at..at + len]);
-            slot.column = column;
+            self.expected[position.min(last)].set(&bytes[at..at + len], column);
         }
         Ok((column, value))
     }
@@ -401,7 +425,7 @@ impl FieldOrder {
 }
 
 /// Parses a value that is not null into a column. Returns the offset after it.
-#[inline]
+#[inline(always)]
 fn value(column: &mut ColumnBuilder, bytes: &[u8], at: usize, conversion: Conversion) -> ScanResult<usize> {
     match column {
         ColumnBuilder::Text(texts) => {
@@ -414,7 +438,7 @@ fn value(column: &mut ColumnBuilder, bytes: &[u8], at: usize, conversion: Conver
                 unescape(bytes, at + 1, quoted.end, |piece| open.extend_from_slice(piece))?;
                 texts.close();
             } else {
-                texts.push(&bytes[at + 1..quoted.end]);
+                texts.push_beginning(&bytes[at + 1..], quoted.end - at - 1);
             }
             Ok(quoted.end + 1)
         }
@@ -434,11 +458,20 @@ fn value(column: &mut ColumnBuilder, bytes: &[u8], at: usize, conversion: Conver
             numbers.push(time);
             Ok(end)
         }
+        ColumnBuilder::Decimal(numbers, precision, scale) => {
+            let (number, end) = match plain_decimal(bytes, at, *precision, *scale) {
+                Some(plain) => plain,
+                None => decimal(bytes, at, *precision, *scale)?,
+            };
+            numbers.push(number);
+            Ok(end)
+        }
         other => rare_value(other, bytes, at, conversion),
     }
 }
 
 /// Parses values of less frequent types, so that the function for the others stays small.
+#[inline(never)]
 fn rare_value(
     column: &mut ColumnBuilder,
     bytes: &[u8],
@@ -473,9 +506,6 @@ fn rare_value(
             push!(numbers, non_finite(bytes, at).map(|(number, end)| (number as f32, end)))
         }
         ColumnBuilder::Float32(numbers) => push!(numbers, float32(bytes, at)),
-        ColumnBuilder::Decimal(numbers, precision, scale) => {
-            push!(numbers, decimal(bytes, at, *precision, *scale))
-        }
         ColumnBuilder::Date(numbers) => push!(numbers, date(bytes, at)),
         ColumnBuilder::Time(numbers) => push!(numbers, time_of_day(bytes, at)),
         ColumnBuilder::List(lists) => list(lists, bytes, at, conversion),
@@ -485,6 +515,7 @@ fn rare_value(
         ColumnBuilder::Text(_)
         | ColumnBuilder::Float64(_)
         | ColumnBuilder::Int64(_)
+        | ColumnBuilder::Decimal(..)
         | ColumnBuilder::Timestamp(_) => value(column, bytes, at, conversion),
     }
 }
@@ -544,6 +575,12 @@ fn non_finite(bytes: &[u8], at: usize) -> ScanResult<(f64, usize)> {
 fn timestamp(bytes: &[u8], at: usize) -> ScanResult<(i64, usize)> {
     const EXPECTED: &str = "expected a timestamp: RFC 3339 text or epoch milliseconds";
     const OUTSIDE: &str = "the timestamp is no valid time of the years 1 to 9999";
+    // Most have milliseconds and a Z. What is a timestamp has no quote and no escape, so it needs no search.
+    if let Some([b'"', content @ .., b'"']) = bytes.get(at..).and_then(<[u8]>::first_chunk::<26>)
+        && let Some(time) = text::read_timestamp(content)
+    {
+        return Ok((time, at + 26));
+    }
     let (time, end) = match byte(bytes, at) {
         b'"' => {
             let (content, end) = plain_text(bytes, at, EXPECTED)?;

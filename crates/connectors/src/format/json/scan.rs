@@ -64,7 +64,7 @@ pub(super) struct QuotedText {
 /// Finds the end of a string whose content starts at `at`.
 ///
 /// **Errors**: a control character, or the line ends first. Escapes are not checked; see [`unescape`].
-#[inline]
+#[inline(always)]
 pub(super) fn string_end(bytes: &[u8], mut at: usize) -> ScanResult<QuotedText> {
     let mut has_escapes = false;
     loop {
@@ -198,6 +198,7 @@ fn digits(bytes: &[u8], mut at: usize, mut value: u64) -> (u64, usize) {
 /// The offset after a number.
 ///
 /// **Errors**: not a number in JSON's grammar.
+#[inline(always)]
 pub(super) fn number_end(bytes: &[u8], start: usize) -> ScanResult<usize> {
     let first = start + usize::from(byte(bytes, start) == b'-');
     let (_, mut at) = digits(bytes, first, 0);
@@ -227,7 +228,7 @@ pub(super) fn number_end(bytes: &[u8], start: usize) -> ScanResult<usize> {
 }
 
 /// Parses a whole number. Returns it and the offset after it.
-#[inline]
+#[inline(always)]
 pub(super) fn integer(bytes: &[u8], start: usize) -> ScanResult<(i64, usize)> {
     let negative = byte(bytes, start) == b'-';
     let first = start + usize::from(negative);
@@ -254,6 +255,24 @@ fn integer_slowly(bytes: &[u8], start: usize) -> ScanResult<(i64, usize)> {
         Some(number) => Ok((number, end)),
         None => fault("the number is too large for its type", start),
     }
+}
+
+/// Parses a number as most amounts of money are written: without an exponent, and with no more digits than
+/// its type and 64 bits have room for. Returns it at `scale`, and the offset after it; `None` for all others.
+#[inline(always)]
+pub(super) fn plain_decimal(bytes: &[u8], start: usize, precision: u8, scale: u8) -> Option<(i128, usize)> {
+    let negative = byte(bytes, start) == b'-';
+    let first = start + usize::from(negative);
+    let (whole, point) = digits(bytes, first, 0);
+    let has_point = byte(bytes, point) == b'.';
+    let (value, end) = if has_point { digits(bytes, point + 1, whole) } else { (whole, point) };
+    let (whole_count, fraction_count) = (point - first, end - point - usize::from(has_point));
+    let unit = TENS.get(usize::from(scale).checked_sub(fraction_count)?)?;
+    let is_plain = (whole_count == 1 || (whole_count > 1 && byte(bytes, first) != b'0'))
+        && has_point == (fraction_count > 0)
+        && whole_count + usize::from(scale) <= usize::from(precision.min(18))
+        && !matches!(byte(bytes, end), b'e' | b'E');
+    is_plain.then(|| (i128::from(value * unit) * if negative { -1 } else { 1 }, end))
 }
 
 /// Powers of ten that a double can represent exactly.
@@ -320,7 +339,17 @@ pub(super) fn literal(
 }
 
 /// The offset after any value. Checks its grammar; numbers may have any size.
-pub(super) fn skip_value(bytes: &[u8], mut at: usize) -> ScanResult<usize> {
+#[inline(always)]
+pub(super) fn skip_value(bytes: &[u8], at: usize) -> ScanResult<usize> {
+    match byte(bytes, at) {
+        b'"' => skip_string(bytes, at),
+        b'-' | b'0'..=b'9' => number_end(bytes, at),
+        _ => skip_levels(bytes, at),
+    }
+}
+
+/// As [`skip_value`], also for values that have others within.
+fn skip_levels(bytes: &[u8], mut at: usize) -> ScanResult<usize> {
     // One bit per open level: 1 for an object, 0 for an array.
     let (mut levels, mut depth) = (0u128, 0u32);
     loop {
@@ -382,6 +411,7 @@ pub(super) fn skip_value(bytes: &[u8], mut at: usize) -> ScanResult<usize> {
     }
 }
 
+#[inline(always)]
 fn skip_string(bytes: &[u8], at: usize) -> ScanResult<usize> {
     let quoted = string_end(bytes, at + 1)?;
     if quoted.has_escapes {
@@ -430,6 +460,18 @@ mod tests {
                     prop_assert_eq!((number.to_bits(), end), (expected.to_bits(), text.len()))
                 }
                 Err(_) => prop_assert!(expected.is_infinite()),
+            }
+        }
+
+        #[test]
+        fn plain_decimals_agree_with_the_reader_of_all(
+            text in "-?[0-9]{0,4}([0-9]{13})?(\\.[0-9]{0,4})?(e1)?[,} ]{0,9}",
+            (precision, scale) in (1u8..24).prop_flat_map(|digits| (Just(digits), 0..=digits.min(9))),
+        ) {
+            if let Some((number, end)) = plain_decimal(text.as_bytes(), 0, precision, scale) {
+                prop_assert_eq!(number_end(text.as_bytes(), 0), Ok(end));
+                let read = crate::format::text::read_decimal(&text.as_bytes()[..end], precision, scale);
+                prop_assert_eq!(read, Ok(number));
             }
         }
 
