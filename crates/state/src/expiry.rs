@@ -7,7 +7,7 @@
 //! snapshots slow.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BinaryHeap, VecDeque};
 
 /// Name of the column with the time of a key's last row, in tables of operators that forget keys.
 pub const TOUCHED: &str = "touched";
@@ -16,51 +16,87 @@ pub const TOUCHED: &str = "touched";
 const NO_TIMER: i64 = i64::MAX;
 /// Fewer outdated timers are not worth a new heap.
 const OUTDATED_MIN: usize = if cfg!(test) { 0 } else { 16 };
+/// New timers that are sorted at once.
+const FRESH_MAX: usize = if cfg!(test) { 4 } else { 1024 };
 
-/// Timers, any number for each id. Outdated ones fire too: their owner compares the time with its state.
+/// A time and an id.
+type Timer = (i64, u32);
+
+/// Timers, any number for each id. They fire by time, then by id. Outdated ones fire too: their owner
+/// compares the time with its state.
+///
+/// Most timers are set nearly in the order of their times. Sorted a few at a time they only join a queue; a
+/// heap, which costs a step per level for each, is for those that belong before its end.
 #[derive(Debug, Default)]
 pub struct Timers {
-    heap: BinaryHeap<Reverse<(i64, u32)>>,
+    /// Those that are not sorted yet, and the earliest of their times.
+    fresh: Vec<Timer>,
+    earliest_fresh: Option<i64>,
+    queue: VecDeque<Timer>,
+    heap: BinaryHeap<Reverse<Timer>>,
 }
 
 impl Timers {
     /// Sets a timer for `id`.
     #[inline]
     pub fn set(&mut self, id: u32, time: i64) {
-        self.heap.push(Reverse((time, id)));
+        self.fresh.push((time, id));
+        self.earliest_fresh = Some(self.earliest_fresh.map_or(time, |earliest| earliest.min(time)));
+        if self.fresh.len() >= FRESH_MAX {
+            self.sort_in();
+        }
+    }
+
+    fn sort_in(&mut self) {
+        self.fresh.sort_unstable_by_key(|(time, id)| i128::from(*time) << 32 | i128::from(*id));
+        let early = self.queue.back().map_or(0, |last| self.fresh.partition_point(|timer| timer < last));
+        self.fresh[..early].iter().for_each(|timer| self.heap.push(Reverse(*timer)));
+        self.queue.extend(&self.fresh[early..]);
+        self.fresh.clear();
+        self.earliest_fresh = None;
     }
 
     /// Removes and returns the next timer that is due at `now`: its time and its id.
     #[inline]
     pub fn pop_due(&mut self, now: i64) -> Option<(i64, u32)> {
-        if self.is_due(now) { self.heap.pop().map(|Reverse(timer)| timer) } else { None }
+        if self.earliest_fresh.is_some_and(|earliest| earliest <= now) {
+            self.sort_in();
+        }
+        match self.heap.peek().filter(|Reverse((time, _))| *time <= now) {
+            Some(Reverse(early)) if self.queue.front().is_none_or(|first| early < first) => {
+                self.heap.pop().map(|Reverse(timer)| timer)
+            }
+            _ => self.queue.pop_front_if(|(time, _)| *time <= now),
+        }
     }
 
     /// Whether a timer is due at `now`.
     #[inline]
     pub fn is_due(&self, now: i64) -> bool {
-        self.heap.peek().is_some_and(|Reverse((time, _))| *time <= now)
+        let firsts =
+            [self.queue.front().map(|timer| timer.0), self.heap.peek().map(|Reverse(timer)| timer.0)];
+        firsts.into_iter().flatten().chain(self.earliest_fresh).any(|time| time <= now)
     }
 
     /// Number of timers.
     pub fn len(&self) -> usize {
-        self.heap.len()
+        self.fresh.len() + self.queue.len() + self.heap.len()
     }
 
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
-        self.heap.is_empty()
+        self.len() == 0
     }
 
     /// Bytes of memory held.
     pub fn size_bytes(&self) -> usize {
-        self.heap.capacity() * size_of::<(i64, u32)>()
+        (self.fresh.capacity() + self.queue.capacity() + self.heap.capacity()) * size_of::<Timer>()
     }
 }
 
 impl FromIterator<(i64, u32)> for Timers {
     fn from_iter<I: IntoIterator<Item = (i64, u32)>>(timers: I) -> Self {
-        Timers { heap: timers.into_iter().map(Reverse).collect() }
+        Timers { heap: timers.into_iter().map(Reverse).collect(), ..Timers::default() }
     }
 }
 
@@ -69,8 +105,8 @@ impl FromIterator<(i64, u32)> for Timers {
 /// not one per row.
 #[derive(Debug, Default)]
 pub struct Expiry {
-    heap: Timers,
-    /// Per key the time of its valid timer. The heap may have older ones, which are skipped.
+    due: Timers,
+    /// Per key the time of its valid timer. `due` may have older ones, which are skipped.
     timers: Vec<i64>,
 }
 
@@ -84,8 +120,8 @@ impl Expiry {
         }
         if time < self.timers[slot] {
             self.timers[slot] = time;
-            self.heap.set(id, time);
-            if self.heap.len() > 2 * self.timers.len() + OUTDATED_MIN {
+            self.due.set(id, time);
+            if self.due.len() > 2 * self.timers.len() + OUTDATED_MIN {
                 self.drop_outdated();
             }
         }
@@ -94,12 +130,12 @@ impl Expiry {
     /// A key whose timer goes to and fro between a near and a far time leaves a far one behind each time.
     #[cold]
     fn drop_outdated(&mut self) {
-        self.heap = self.timers.iter().copied().zip(0..).filter(|(time, _)| *time != NO_TIMER).collect();
+        self.due = self.timers.iter().copied().zip(0..).filter(|(time, _)| *time != NO_TIMER).collect();
     }
 
     /// The next key whose timer is due at `now`. It has no timer afterwards.
     pub fn pop_due(&mut self, now: i64) -> Option<u32> {
-        while let Some((time, id)) = self.heap.pop_due(now) {
+        while let Some((time, id)) = self.due.pop_due(now) {
             let timer = &mut self.timers[id as usize];
             if *timer == time {
                 *timer = NO_TIMER;
@@ -111,12 +147,12 @@ impl Expiry {
 
     /// Whether a timer is due at `now`.
     pub fn is_due(&self, now: i64) -> bool {
-        self.heap.is_due(now)
+        self.due.is_due(now)
     }
 
     /// Bytes of memory held.
     pub fn size_bytes(&self) -> usize {
-        self.heap.size_bytes() + self.timers.capacity() * size_of::<i64>()
+        self.due.size_bytes() + self.timers.capacity() * size_of::<i64>()
     }
 }
 
@@ -129,6 +165,24 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn timers_fire_by_time_and_id_however_they_were_set(
+            steps in prop::collection::vec((0u32..4, -5i64..15, prop::option::weighted(0.3, 0i64..9)), 1..80),
+        ) {
+            let (mut timers, mut model) = (Timers::default(), Vec::new());
+            for (drift, (id, time, now)) in (0i64..).zip(steps) {
+                timers.set(id, time + drift / 2);
+                model.push((time + drift / 2, id));
+                model.sort_unstable();
+                let Some(now) = now.map(|now| now + drift / 2) else { continue };
+                for _ in 0..=id {
+                    let due = (model.first().is_some_and(|(time, _)| *time <= now)).then(|| model.remove(0));
+                    prop_assert_eq!((timers.is_due(now), timers.pop_due(now)), (due.is_some(), due));
+                }
+                prop_assert_eq!(timers.len(), model.len());
+            }
+        }
+
         /// Like a map of the earliest time per key: every key fires once, when its time has come.
         #[test]
         fn every_key_rings_once_at_its_earliest_time(
