@@ -21,6 +21,8 @@ const SHARED_MAX: usize = if cfg!(test) { 256 } else { 1024 };
 const SIZE_STEP: usize = 16;
 /// The id of its key is in front of each queue.
 const ID_BYTES: usize = size_of::<u32>();
+/// The queues of so many keys stay in the cache of a core.
+const CACHED_KEYS: usize = if cfg!(test) { 2 } else { 4 * 1024 };
 /// A column of a checkpoint holds no more than 2 GiB.
 const BYTES_MAX: usize = 1 << 30;
 
@@ -88,6 +90,20 @@ impl Blocks {
         let place = &mut self.places[id as usize];
         let bytes = &mut self.chunks[place.chunk as usize][place.at(0..place.capacity as usize)];
         Queue::new(bytes, &mut place.ends)
+    }
+
+    /// Reads the words and both ends of the queues of some keys, so that their cache misses overlap.
+    pub(super) fn prefetch(&self, ids: &[u32]) {
+        if self.places.len() <= CACHED_KEYS {
+            return;
+        }
+        let places = || ids.iter().map(|id| &self.places[*id as usize]);
+        std::hint::black_box(places().fold(0, |all, place| all ^ place.chunk ^ place.ends.tail));
+        let bytes = places().flat_map(|place| {
+            let chunk = &self.chunks[place.chunk as usize];
+            [0, place.ends.head, place.ends.tail].map(|at| chunk.get((place.start + at) as usize))
+        });
+        std::hint::black_box(bytes.fold(0, |all, byte| all ^ byte.unwrap_or(&0)));
     }
 
     /// Makes the queue of a key a new one.

@@ -18,6 +18,9 @@ use super::picks::{Pick, Picks, ValueCodec};
 use super::queue::Queue;
 use super::totals::{Ranks, Total, Totals};
 
+/// Rows whose queues are fetched at once.
+const PREFETCHED_ROWS: usize = 64;
+
 /// A row that enters a frame.
 #[derive(Clone, Copy)]
 pub(super) struct Row<'v> {
@@ -165,7 +168,7 @@ impl Call {
             self.filter.as_ref().map(|filter| filter.evaluate(records).map_err(failed)).transpose()?;
         let passing = passing.map(|passing| NullBuffer::new(passing.values().clone()));
         let entering = match &self.method {
-            Method::Pick(Pick::Lag, _) => None,
+            Method::Pick(Pick::Lag, _) => passing,
             _ => NullBuffer::union(column.as_ref().and_then(Array::logical_nulls).as_ref(), passing.as_ref()),
         };
         let values = match (&self.method, column) {
@@ -248,7 +251,11 @@ impl Walk<'_> {
 
     #[inline]
     fn enter(&mut self, fold: &mut impl Fold, row: usize) -> Result<()> {
-        let (id, position) = (self.rows.ids[row], self.positions[row]);
+        let (ids, position) = (&self.rows.ids[row..], self.positions[row]);
+        if row.is_multiple_of(PREFETCHED_ROWS) {
+            self.blocks.prefetch(&ids[..ids.len().min(PREFETCHED_ROWS)]);
+        }
+        let id = ids[0];
         if self.rows.numbers[row] == 1 {
             self.blocks.clear(id);
             fold.forget(id);
