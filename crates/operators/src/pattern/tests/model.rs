@@ -76,18 +76,24 @@ const CONDITIONS: [Condition; 11] = [
     ("PREV(classifier()) <> 'A'", |is| Some(is.labels.iter().rev().nth(1)?.0 != "A")),
 ];
 
+/// Loops within loops can take backtracking minutes. After so many steps from one start it gives a stream up.
+const STEPS_MAX: usize = 100_000;
+
 struct Backtracker<'a> {
     pattern: &'a Pattern,
     attempt: Attempt<'a>,
     /// The first way that has taken all rows and wanted another.
     partial: Option<Vec<(&'a str, bool)>>,
+    step_count: usize,
 }
 
 type Rest<'r, 'a> = &'r dyn Fn(&mut Backtracker<'a>) -> bool;
 
 impl<'a> Backtracker<'a> {
     fn term(&mut self, term: &Term, is_excluded: bool, rest: Rest<'_, 'a>) -> bool {
+        self.step_count += 1;
         match term {
+            _ if self.step_count > STEPS_MAX => true,
             Term::Variable(variable) => {
                 if self.attempt.start + self.attempt.labels.len() == self.attempt.limit {
                     self.partial.get_or_insert(self.attempt.labels.clone());
@@ -182,16 +188,19 @@ fn printed(row: &Event) -> String {
     format!("k{} {} {} {}", row.key, row.id, word("", row.value), row.time)
 }
 
-/// The result for the rows of one key between two pauses; `None` if a skip is impossible.
+/// The result for the rows of one key between two pauses; `None` if a skip is impossible, or it is given up.
 fn search(rows: &[Event], pattern: &Pattern) -> Option<Vec<String>> {
     let (mut found, mut start, mut number, mut matched_until) = (Vec::new(), 0, 0, 0);
     while start < rows.len() {
         let is_within =
             |row: &Event| pattern.within.is_none_or(|us| (row.time - rows[start].time) * 1_000_000 < us);
         let attempt = Attempt { rows, start, limit: rows.partition_point(is_within), labels: Vec::new() };
-        let mut backtracker = Backtracker { pattern, attempt, partial: None };
+        let mut backtracker = Backtracker { pattern, attempt, partial: None, step_count: 0 };
         let is_match = backtracker.term(&pattern.term, false, &|_| true);
-        let Backtracker { attempt, partial, .. } = backtracker;
+        let Backtracker { attempt, partial, step_count, .. } = backtracker;
+        if step_count > STEPS_MAX {
+            return None;
+        }
         if !is_match {
             if let Some(labels) = partial.filter(|_| pattern.emits_timeouts) {
                 found.extend(lines(&Attempt { labels, ..attempt }, None, pattern));
