@@ -45,7 +45,7 @@ struct Arguments {
     #[arg(long, value_name = "MIB", num_args = 0..=1, default_missing_value = "256")]
     memory: Option<u64>,
     /// Only measures SQL: queries of NEXMark with state, and scripts that look for fraud. --only takes
-    /// several texts, with commas between them.
+    /// several texts, with commas between them; or `fraud`, for the pattern queries and the scripts.
     #[arg(long)]
     sql: bool,
     /// With --sql or --kafka: runs Flink after each job, by the harness in this directory.

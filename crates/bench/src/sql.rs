@@ -30,14 +30,20 @@ const QUERIES: [(&str, u64); 14] = [
     ("cep_q2", 3),
     ("cep_q3", 3),
 ];
-/// The first only reads and filters.
-const SCRIPTS: [&str; 5] = [
-    "001-filter-project",
-    "074-interval-join",
-    "077-temporal-join",
-    "090-match-card-testing",
-    "100-fraud-velocity",
+/// The scripts, each with the lines per CPU-second that were recorded of Flink 2.3, on another machine and
+/// with 40,000 cards. The first only reads and filters, and has no goal.
+const SCRIPTS: [(&str, Option<f64>); 5] = [
+    ("001-filter-project", None),
+    ("074-interval-join", Some(56_000.0)),
+    ("077-temporal-join", Some(82_000.0)),
+    ("090-match-card-testing", Some(49_000.0)),
+    ("100-fraud-velocity", Some(44_000.0)),
 ];
+/// What `--only fraud` stands for: the pattern queries and the scripts.
+const FRAUD: &str = "cep,0,1";
+/// Their goals: events per CPU-second, and times those of Flink.
+const RATE_GOAL: f64 = 1e6;
+const RATIO_GOAL: f64 = 10.0;
 /// Lines of `testdata/fraud/txns.jsonl.gz`, which has 2,000 cards.
 const TRANSACTIONS: u64 = 119_173;
 /// Copies of them: 100,000 cards.
@@ -88,11 +94,30 @@ impl SqlResult {
         let cells = [self.events.to_string(), format!("{:.0}", self.peak_mb)].into_iter().chain(rates);
         print_row(&self.name, cells.chain(ratios.map(Option::unwrap_or_default)))
     }
+
+    /// How a pattern query or a script that ran in memory stands to its goals.
+    fn verdict(&self) -> Option<String> {
+        let recorded = SCRIPTS.iter().find(|(name, _)| *name == self.name).and_then(|(_, rate)| *rate);
+        let rate = self.events_per_cpu_s[0].filter(|_| recorded.is_some() || self.name.starts_with("cep"))?;
+        let judged = |figure: f64, goal: f64| if figure >= goal { "met" } else { "MISSED" };
+        let times = |peer: f64, which: &str| {
+            let (ratio, word) = (rate / peer, judged(rate / peer, RATIO_GOAL));
+            format!("{ratio:.1} times {which} (goal {RATIO_GOAL}: {word})")
+        };
+        let ratio = match (self.peer[0], recorded) {
+            (Some(peer), _) => times(peer, "the peer"),
+            (None, Some(peer)) => times(peer, "Flink's recorded figure"),
+            (None, None) => "no figure of Flink without --flink".to_owned(),
+        };
+        let (name, millions, goal, word) = (&self.name, rate / 1e6, RATE_GOAL / 1e6, judged(rate, RATE_GOAL));
+        Some(format!("{name:<24}{millions:.2} M/CPU-s (goal {goal}: {word}); {ratio}"))
+    }
 }
 
 impl SqlBench {
     /// Measures the scripts whose names begin with one of the texts in `only`, which commas separate.
     pub fn measure(&self, only: &str) -> anyhow::Result<()> {
+        let only = if only == "fraud" { FRAUD } else { only };
         let is_wanted = |name: &str| only.split(',').any(|part| name.starts_with(part));
         let flink = self.flink.as_ref().map(|harness| Flink::install(harness, &self.out)).transpose()?;
         let heads = "events,peak MB,a memory,b checkpts,c 256 MiB,d heap,e RocksDB,a/d,b/e,c/e";
@@ -115,7 +140,7 @@ impl SqlBench {
             results.push(result);
         }
         let copies = (COPIES / self.shrink.max(1)).max(1);
-        for name in SCRIPTS.into_iter().filter(|name| is_wanted(name)) {
+        for (name, _) in SCRIPTS.into_iter().filter(|(name, _)| is_wanted(name)) {
             let path = format!("testdata/sql/{name}.sql");
             let script = read(&path)?;
             let sink = "'connector' = 'filesystem', 'path' = '${output}', 'format' = 'csv'";
@@ -129,6 +154,9 @@ impl SqlBench {
             }
             result.print()?;
             results.push(result);
+        }
+        for verdict in results.iter().filter_map(SqlResult::verdict) {
+            writeln!(std::io::stdout(), "{verdict}")?;
         }
         crate::report::write(&results, &self.out.join("sql.json"))
     }

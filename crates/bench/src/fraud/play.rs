@@ -23,7 +23,7 @@ use crate::decisions::{self, Decided, Progress};
 use crate::feed::{Feed, PATIENCE, Sent};
 use crate::surroundings::{JobFile, Surroundings};
 use crate::truth::Truth;
-use crate::verdict::Verdict;
+use crate::verdict::{Verdict, latencies_csv};
 use crate::{RunOptions, explain};
 
 /// What the webhook must get with each alert. The job names the variable only.
@@ -120,6 +120,9 @@ pub fn play(options: &RunOptions, weir: &Path, out: &Path) -> anyhow::Result<()>
     ));
 
     let run = run(options, &truth, &job, &*surroundings, &mut processes)?;
+    if options.kafka.is_some() && options.rate > 0 {
+        std::fs::write(directory.join("latencies.csv"), latencies_csv(&run))?;
+    }
     let until = Instant::now() + LAST_RESULTS;
     let mut verdict = Verdict::of(&run, processes.peak_mb());
     // Alerts wait for the watermark, and most other results for a checkpoint.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
+use std::ops::Range;
 
 use anyhow::ensure;
 use weir_bench::webhook::Alerts;
@@ -90,18 +91,36 @@ fn rule_change(run: &Run<'_>) -> Line {
     (before > 0 && shadow > 0 && after > 0, format!("a rule changed while the job ran: {text}"))
 }
 
-/// From the time at which a transaction was due, so that a feed that falls behind hides nothing.
+/// The 50th and the 99th percentile of the latencies of some transactions, and the longest. They count from
+/// the time at which a transaction was due, so that a feed that falls behind hides nothing.
+///
+/// **Units**: milliseconds.
+fn percentiles(run: &Run<'_>, ids: Range<usize>) -> [f64; 3] {
+    let due_us = |id: usize| run.lead_time.as_micros() as u64 + id as u64 * 1_000_000 / run.options.rate;
+    let mut waits: Vec<u64> = ids.map(|id| run.decided[id].seen_us.saturating_sub(due_us(id))).collect();
+    waits.sort_unstable();
+    [0.5, 0.99, 1.0].map(|share| {
+        let at = (waits.len().saturating_sub(1) as f64 * share).ceil() as usize;
+        waits.get(at).map_or(f64::NAN, |wait| *wait as f64 / 1000.0)
+    })
+}
+
+/// The latencies of each tenth of a second. They show whether slow decisions come with checkpoints.
+pub fn latencies_csv(run: &Run<'_>) -> String {
+    let (rate, count) = (run.options.rate as usize, run.decided.len());
+    let step = rate.div_ceil(10);
+    let rows = (0..count).step_by(step).map(|first| {
+        let [p50, p99, most] = percentiles(run, first..count.min(first + step));
+        format!("{:.1},{p50:.1},{p99:.1},{most:.1}\n", first as f64 / rate as f64)
+    });
+    std::iter::once("second,p50_ms,p99_ms,most_ms\n".to_owned()).chain(rows).collect()
+}
+
 fn latencies(run: &Run<'_>) -> Vec<Line> {
     let (rate, count) = (run.options.rate, run.decided.len());
     let first = (count / 5).min((WARM_UP_S * rate) as usize);
-    let figures = |ids: std::ops::Range<usize>| {
-        let due_us = |id: usize| run.lead_time.as_micros() as u64 + id as u64 * 1_000_000 / rate;
-        let mut waits: Vec<u64> = ids.map(|id| run.decided[id].seen_us.saturating_sub(due_us(id))).collect();
-        waits.sort_unstable();
-        let [p50, p99, most] = [0.5, 0.99, 1.0].map(|share| {
-            let at = (waits.len().saturating_sub(1) as f64 * share).ceil() as usize;
-            waits.get(at).map_or(f64::NAN, |wait| *wait as f64 / 1000.0)
-        });
+    let figures = |ids: Range<usize>| {
+        let [p50, p99, most] = percentiles(run, ids);
         (p99, format!("p50 {p50:.1} ms, p99 {p99:.1} ms, most {most:.1} ms"))
     };
     let delivery = &run.options.delivery;
