@@ -16,16 +16,11 @@
     input: once
     partition: [card_id]
     emit: on_arrival
-    state_ttl: 7 d
     calls:
       - {call: "count(*) AS txns_5m", range: 5 min}
       - {call: "count(*) FILTER (WHERE amount < 2.00) AS tiny_amounts_10m", range: 10 min}
       - {call: "count(*) AS txns_7d", range: 7 d}
       - {call: "sum(CAST(amount * 100 AS BIGINT)) AS cents_7d", range: 7 d}
-      # Purchases online have no place, and must not hide the shop before them.
-      - {call: "lag(lat) FILTER (WHERE lat IS NOT NULL) AS lat_before"}
-      - {call: "lag(lon) FILTER (WHERE lat IS NOT NULL) AS lon_before"}
-      - {call: "lag(event_time) FILTER (WHERE lat IS NOT NULL) AS time_before"}
 
   # The status and the limit that the card had at the time of the transaction. Unknown cards have nulls.
   - uid: with_status
@@ -36,9 +31,21 @@
     right_key: [card]
     emit: on_arrival
 
+  # Purchases online have no place, and must not hide the shop before them.
+  - {uid: placed, kind: project, input: with_status, columns: ["*", lat IS NOT NULL AS has_place]}
+  - uid: by_place
+    kind: over
+    input: placed
+    partition: [card_id, has_place]
+    emit: on_arrival
+    state_ttl: 1 d             # in a day one gets anywhere
+    calls:
+      - {call: "lag(lat) AS lat_before"}
+      - {call: "lag(lon) AS lon_before"}
+      - {call: "lag(event_time) AS time_before"}
   - uid: by_merchant
     kind: over
-    input: with_status
+    input: by_place
     partition: [merchant_id]
     emit: on_arrival
     calls:

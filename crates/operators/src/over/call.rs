@@ -168,7 +168,7 @@ impl Call {
             self.filter.as_ref().map(|filter| filter.evaluate(records).map_err(failed)).transpose()?;
         let passing = passing.map(|passing| NullBuffer::new(passing.values().clone()));
         let entering = match &self.method {
-            Method::Pick(Pick::Lag, _) => passing,
+            Method::Pick(Pick::Lag, _) => None,
             _ => NullBuffer::union(column.as_ref().and_then(Array::logical_nulls).as_ref(), passing.as_ref()),
         };
         let values = match (&self.method, column) {

@@ -29,8 +29,7 @@ pub(super) enum Pick {
     Greatest,
     First,
     Last,
-    /// The row at the far end of a full frame, even if its value is null. Rows that a filter leaves out do
-    /// not count, so the entries are numbered by themselves.
+    /// The row at the far end of a full frame, even if its value is null.
     Lag,
 }
 
@@ -64,8 +63,6 @@ pub(super) struct Picks<'c> {
     codec: &'c ValueCodec,
     /// How far the frame reaches back.
     length: Option<i64>,
-    /// Whether the current row has entered the frame.
-    has_entered: bool,
     values: ByteSlices,
     /// Per row whether a value was picked, and the results of the other rows.
     is_found: Vec<bool>,
@@ -79,8 +76,7 @@ impl<'c> Picks<'c> {
         length: Option<i64>,
         defaults: Option<ArrayRef>,
     ) -> Self {
-        let (values, is_found) = Default::default();
-        Picks { pick, codec, length, has_entered: false, values, is_found, defaults }
+        Picks { pick, codec, length, values: ByteSlices::default(), is_found: Vec::new(), defaults }
     }
 }
 
@@ -99,10 +95,6 @@ fn newest(queue: &Queue) -> Option<Entry> {
 impl Fold for Picks<'_> {
     #[inline]
     fn evict(&mut self, queue: &mut Queue, _id: u32, before: i64) {
-        let before = match (self.pick, self.length) {
-            (Pick::Lag, Some(length)) => queue.newest_position() + 1 - length,
-            _ => before,
-        };
         while queue.pop_before(before).is_some() {}
     }
 
@@ -127,16 +119,13 @@ impl Fold for Picks<'_> {
             return;
         }
         let start = queue.tail();
-        let position = if self.pick == Pick::Lag { queue.newest_position() + 1 } else { row.position };
-        queue.push(position, row.value, &[0; LENGTH_BYTES]);
-        self.has_entered = true;
+        queue.push(row.position, row.value, &[0; LENGTH_BYTES]);
         let end = queue.tail();
         queue.bytes_mut(end - LENGTH_BYTES..end).copy_from_slice(&((end - start) as u32).to_le_bytes());
     }
 
     #[inline]
-    fn result(&mut self, queue: &Queue, _position: i64) {
-        let position = queue.newest_position() + i64::from(!std::mem::take(&mut self.has_entered));
+    fn result(&mut self, queue: &Queue, position: i64) {
         let is_full = || queue.oldest_position().map(|oldest| position - oldest) == self.length;
         let found = queue.oldest().filter(|_| self.pick != Pick::Lag || is_full());
         self.is_found.push(found.is_some());

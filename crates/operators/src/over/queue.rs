@@ -147,12 +147,6 @@ impl<'b> Queue<'b> {
         (self.ends.head < self.ends.tail).then(|| self.own_word(BASE) + self.step(self.head()))
     }
 
-    /// The position of the newest entry that there has been; 0 in a new queue.
-    #[inline]
-    pub(super) fn newest_position(&self) -> i64 {
-        self.own_word(NEWEST)
-    }
-
     #[inline]
     pub(super) fn oldest(&self) -> Option<Entry> {
         (self.ends.head < self.ends.tail).then(|| self.entry(self.head()))

@@ -269,13 +269,7 @@ fn calls_over((is_range, length): RandomFrame) -> Vec<String> {
     MODELS.iter().enumerate().map(|(at, (call, _))| format!("{call} AS c{at}; {frame}")).collect()
 }
 
-const NUMBERING: [&str; 5] = [
-    "lag(v, 2) AS p",
-    "lag(v, 2) FILTER (WHERE v > 0 OR v IS NULL) AS q",
-    "row_number() AS n",
-    "rank() AS r",
-    "dense_rank() AS d",
-];
+const NUMBERING: [&str; 4] = ["lag(v, 2) AS p", "row_number() AS n", "rank() AS r", "dense_rank() AS d"];
 
 /// The results for the rows of one key, which are in order.
 fn model(rows: &[RandomRow], (is_range, length): RandomFrame) -> impl Iterator<Item = String> {
@@ -286,11 +280,9 @@ fn model(rows: &[RandomRow], (is_range, length): RandomFrame) -> impl Iterator<I
         };
         let values: Vec<i64> = rows.iter().enumerate().filter(is_in).filter_map(|(_, row)| row.1).collect();
         let earlier: Vec<i64> = rows.iter().map(|row| row.2).filter(|other| other < time).collect();
-        let before = || rows[..at].iter().rev().map(|row| row.1);
-        let lags = [before().nth(1), before().filter(|value| value.is_none_or(|value| value > 0)).nth(1)];
+        let lag = at.checked_sub(2).and_then(|at| rows[at].1);
         let numbers = [at, earlier.len(), BTreeSet::from_iter(&earlier).len()].map(|n| Some(n as i64 + 1));
-        let results =
-            MODELS.iter().map(|(_, result)| result(&values)).chain(lags.map(Option::flatten)).chain(numbers);
+        let results = MODELS.iter().map(|(_, result)| result(&values)).chain([lag]).chain(numbers);
         let results: Vec<String> = results.map(|result| word("", result)).collect();
         format!(
             "{} {} {} {}",
