@@ -38,8 +38,6 @@ const ASKING_MAX: usize = if cfg!(test) { 2 } else { 128 };
 /// A key with no more open rows than this keeps no runs while it waits. Finding them again costs less than
 /// fetching them from memory, and they are larger than the rows.
 const REWOUND_MAX: u64 = if cfg!(test) { 1 } else { 3 };
-/// Rows of a key that are fetched before its search.
-const PREFETCHED_ROWS: usize = 8;
 /// Most rows that a run asks about at once.
 const ASKED_MAX: u32 = 256;
 /// A search pauses when threads have taken this many rows, with or without results: some 50 ms.
@@ -133,8 +131,6 @@ pub(super) struct Rounds {
     /// The registers of a run if its guess is right.
     guessed: Vec<Cell>,
     spare: Runs,
-    /// The slots of the rows that are being fetched.
-    slots: Vec<u32>,
     /// The threads and the registers of a run after its next row.
     threads: Vec<Thread>,
     registers: Vec<Cell>,
@@ -160,15 +156,10 @@ impl Rounds {
         let no_verdicts =
             || Verdicts { truths: BooleanBuffer::new_unset(0), failed: BTreeMap::new(), next: 0 };
         self.verdicts.resize_with(program.running_conditions.len(), no_verdicts);
-        // The keys of `busy` from this place on have been fetched into the cache.
-        let (mut asking, mut fetched) = (Vec::new(), busy.len());
+        let mut asking = Vec::new();
         self.step_count = 0;
         while !busy.is_empty() && !self.pauses(found) {
             while let Some(id) = busy.pop() {
-                if busy.len() < fetched {
-                    fetched = busy.len().saturating_sub(ASKING_MAX);
-                    self.prefetch(busy[fetched..].iter().map(|id| &partitions[*id as usize]), context);
-                }
                 let partition = &mut partitions[id as usize];
                 self.drive((id, partition), context, found)?;
                 if self.ask(partition, context) || self.pauses(found) {
@@ -198,16 +189,6 @@ impl Rounds {
             }
         }
         Ok(())
-    }
-
-    /// Reads the first open rows of some keys and their values, so that the cache misses overlap. A search
-    /// would wait for them one after the other.
-    fn prefetch<'p>(&mut self, partitions: impl Iterator<Item = &'p Partition>, context: &Context<'_>) {
-        for partition in partitions {
-            let open = (partition.front..partition.end()).take(PREFETCHED_ROWS);
-            self.slots.extend(open.map(|position| partition.row(position).slot));
-        }
-        context.values.prefetch(self.slots.drain(..));
     }
 
     #[inline]
