@@ -5,9 +5,6 @@
 //! always correct. Rows and watermark are sent when the batch is full, when the oldest of them has waited
 //! `flush_interval`, and before any other element (idle, barrier, end). Behind watermarks `per_row` they are
 //! also sent before a row that the watermark makes late.
-//!
-//! The interval is there to bound the number of batches. So it counts from the last time at which a wait was
-//! over, and rows that an earlier task has gathered for so long do not wait it again at each exchange.
 
 use std::time::Duration;
 
@@ -28,9 +25,6 @@ pub const BATCH_BYTES: usize = 256 * 1024;
 /// Some thousand long rows among many short ones were once more than one message may have, and the job failed
 /// at them in each attempt.
 const SENT_BYTES_MAX: usize = if cfg!(test) { 4096 } else { 32 << 20 };
-
-/// Rows wait at least one part in this many of the interval, for the others that came with them.
-const LEAST_WAIT_PART: u32 = 10;
 
 /// When a batch is sent.
 #[derive(Clone, Copy, Debug)]
@@ -63,25 +57,14 @@ pub struct EdgeWriter {
     /// Elements to send, in order, with their channels. Empty between calls.
     ready: Vec<(usize, StreamElement)>,
     deadline: Option<Duration>,
-    /// The last deadline that has come.
-    last_deadline: Duration,
 }
 
 impl EdgeWriter {
     /// Sends to `channels`, one per target of the partitioner.
     pub fn new(partitioner: Partitioner, channels: Vec<ChannelSender>, options: WriterOptions) -> Self {
         let pending = channels.iter().map(|_| PendingBatch::default()).collect();
-        let (ready, deadline, last_deadline, keeps_rows_late) = Default::default();
-        EdgeWriter {
-            partitioner,
-            options,
-            keeps_rows_late,
-            channels,
-            pending,
-            ready,
-            deadline,
-            last_deadline,
-        }
+        let (ready, deadline) = (Vec::new(), None);
+        EdgeWriter { partitioner, options, keeps_rows_late: false, channels, pending, ready, deadline }
     }
 
     /// The same, where no row may overtake a watermark that makes it late.
@@ -132,15 +115,20 @@ impl EdgeWriter {
         self.deadline
     }
 
-    /// Sends all rows and watermarks if the oldest have waited long enough at `now`.
+    /// Sends the rows and watermarks that have waited long enough at `now`.
     pub async fn flush_due(
         &mut self,
         now: Duration,
         overtake_timer: Option<&OvertakeTimer>,
     ) -> Result<(), TaskError> {
-        if let Some(deadline) = self.deadline.filter(|deadline| *deadline <= now) {
-            self.last_deadline = deadline;
-            self.flush_all()?;
+        if self.deadline.is_some_and(|deadline| deadline <= now) {
+            for target in 0..self.pending.len() {
+                if self.pending[target].since.is_some_and(|since| since + self.options.flush_interval <= now)
+                {
+                    self.flush(target)?;
+                }
+            }
+            self.find_deadline();
             self.send_ready(overtake_timer).await?;
         }
         Ok(())
@@ -215,10 +203,7 @@ impl EdgeWriter {
 
     fn find_deadline(&mut self) {
         let oldest = self.pending.iter().filter_map(|pending| pending.since).min();
-        let interval = self.options.flush_interval;
-        let deadline =
-            |since: Duration| (since + interval / LEAST_WAIT_PART).max(self.last_deadline + interval);
-        self.deadline = oldest.map(deadline);
+        self.deadline = oldest.map(|since| since + self.options.flush_interval);
     }
 }
 

@@ -138,20 +138,6 @@ fn small_pieces_leave_as_one_batch_when_it_is_full() {
     );
 }
 
-#[test]
-fn interval_bounds_the_number_of_batches_and_is_not_waited_after_a_pause() {
-    let options = WriterOptions { batch_rows: 100, flush_interval: Duration::from_millis(10) };
-    let (mut writer, _gates) = writer(1, options);
-    let mut sent_at = |written_ms: u64| {
-        let written = Duration::from_millis(written_ms);
-        now_or_never(writer.write(StreamElement::Batch(numbers(0, 1)), written, None));
-        let deadline = writer.deadline().expect("a row waits");
-        now_or_never(writer.flush_due(deadline, None));
-        deadline.as_millis()
-    };
-    assert_eq!([100, 101, 115, 140, 151].map(&mut sent_at), [101, 111, 121, 141, 152]);
-}
-
 /// A message between workers has a greatest size.
 #[test]
 fn long_batches_are_sent_in_parts() {
