@@ -249,7 +249,7 @@ impl KeptRows {
         let mut state = self.state.open();
         let RowColumns { versions, aging, .. } = &mut state.columns;
         let Some(aging) = aging else { return Ok(false) };
-        let (gone, has_more) = aging.over(count, |id| versions[id as usize] != 0);
+        let (gone, has_more) = aging.over(count, |id| versions[id as usize] != 0, |_| false);
         state.remove(&gone)?;
         if !has_more {
             state.shrink();

@@ -56,6 +56,11 @@ pub(crate) fn transcript(columns: &str, settings: &str, script: &str) -> String 
 /// Cuts a run by a checkpoint, and continues at another parallelism. Retractions are random, so many find
 /// nothing. Changes must leave with their batch: `flush_interval: 0 s`.
 pub(crate) fn check_cut(columns: &str, settings: &str, run: &RandomRun) {
+    with_case(columns, settings, |case| case.check_at(run));
+}
+
+/// Gives `check` the operator with these settings, for cuts.
+pub(crate) fn with_case(columns: &str, settings: &str, check: impl FnOnce(&KeyedCase<'_>)) {
     let planned = operator(columns, settings);
     let kind = OperatorKind::read_planned(&planned.kind, "op", &planned.settings).expect("it was planned");
     let (inputs, output) = (planned.inputs.clone(), planned.output.clone());
@@ -65,7 +70,7 @@ pub(crate) fn check_cut(columns: &str, settings: &str, run: &RandomRun) {
     };
     let keys = vec![key.iter().map(|name| inputs[0].index_of(name).expect("it is a column")).collect()];
     let make = |context: &OperatorContext| crate::create(&planned, context.clone());
-    KeyedCase { inputs, output, keys, make: &make }.check_at(run);
+    check(&KeyedCase { inputs, output, keys, make: &make });
 }
 
 pub(crate) fn print_appending(_input: usize, (key, value, time): RandomRow) -> String {

@@ -9,6 +9,9 @@
 //! A key whose rows have no time and came before the first watermark is undated, and gets the time of that
 //! watermark. If rows are on disk by then, undated keys stay for ever: an undated row on disk would come
 //! back when the dated one in memory has expired.
+//!
+//! For the same reason a key that goes and comes back keeps its time. So that this is the same with and
+//! without a disk, a deletion stays at least until the watermark has reached it.
 
 use std::sync::Arc;
 
@@ -150,6 +153,11 @@ fn dated(time: i64) -> i64 {
     if time == i64::MIN { UNDATED } else { time }
 }
 
+/// Whether a row that comes now can have an earlier time than this.
+fn is_ahead(time: i64, aging: &Aging) -> bool {
+    time > aging.watermark && time != UNDATED
+}
+
 impl<C: Contents> KeyedColumns for Versioned<C> {
     fn resize(&mut self, bound: usize) {
         self.versions.resize(bound, 0);
@@ -260,6 +268,7 @@ impl<C: Contents> KeyedColumns for Versioned<C> {
     /// A key is deleted before it leaves memory again, so no row on disk has its version.
     fn delete(&mut self, id: u32) -> bool {
         self.versions[id as usize] = -self.version(id).abs();
+        self.aging.iter_mut().for_each(|aging| aging.delete(id));
         self.contents.clear(id);
         true
     }
@@ -268,8 +277,15 @@ impl<C: Contents> KeyedColumns for Versioned<C> {
         self.version(id) < 0
     }
 
+    fn is_inherited(&self, id: u32) -> bool {
+        self.aging.as_ref().is_some_and(|aging| is_ahead(aging.time(id), aging))
+    }
+
     fn is_deletion(&self, columns: &[ArrayRef], row: usize) -> bool {
+        let is_inherited =
+            |aging: &Aging| Aging::read(&columns[1], row).is_some_and(|time| is_ahead(time, aging));
         columns[0].as_primitive::<Int64Type>().value(row) < 0
+            && !self.aging.as_ref().is_some_and(is_inherited)
     }
 }
 
@@ -334,7 +350,7 @@ impl<C: Contents> VersionedState<C> {
         };
         aging.watermark = aging.watermark.max(watermark);
         let holds = |id: u32| versions.get(id as usize).is_some_and(|version| *version != 0);
-        let (gone, has_more) = aging.over(self.forgotten_at_once, holds);
+        let (gone, has_more) = aging.over(self.forgotten_at_once, holds, |id| versions[id as usize] < 0);
         let count = gone.iter().filter(|id| versions[**id as usize] > 0).count();
         state.remove(&gone)?;
         if !has_more {

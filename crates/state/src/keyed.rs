@@ -133,7 +133,13 @@ pub trait KeyedColumns: Send + Sized + 'static {
         false
     }
 
-    /// Whether a row of the table is a deletion.
+    /// Whether the deletion of a key has something that the key takes over if it comes back. It is then kept
+    /// also without a row on disk, or results would depend on what went there.
+    fn is_inherited(&self, _id: u32) -> bool {
+        false
+    }
+
+    /// Whether a row of the table is a deletion that is of no use without older rows.
     fn is_deletion(&self, _columns: &[ArrayRef], _row: usize) -> bool {
         false
     }
@@ -399,7 +405,8 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         let KeyedState { memory, disk, has_deletions, .. } = &mut *self.state;
         for id in ids {
             let KeyedMemory { keys, columns, on_disk, .. } = &mut **memory;
-            if !disk.may_hold(keys.hash_of(*id)) || columns.expiry_of(&[*id]) <= columns.now() {
+            let is_of_use = disk.may_hold(keys.hash_of(*id)) || columns.is_inherited(*id);
+            if !is_of_use || columns.expiry_of(&[*id]) <= columns.now() {
                 memory.forget(*id);
                 continue;
             }

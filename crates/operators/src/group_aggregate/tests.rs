@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use expect_test::expect;
 use proptest::prelude::*;
+use weir_state::StateScope;
 
 use crate::cut_runs::{runs, word};
 use crate::updating_runs::*;
@@ -84,6 +85,28 @@ proptest! {
         check_cut(APPENDING, &settings, &appending);
         check_cut(UPDATING, &settings, &updating);
     }
+}
+
+/// The retraction is ahead of the watermark, and of the row with which its key comes back.
+#[test]
+fn key_that_comes_back_lives_as_long_with_a_disk_as_without() {
+    let script = "rows a 0 1 0\nwm 2\nrows a 0 50 3\nwm 3\nrows a 0 1 0\nwm 20\nrows a 0 1 0\nwm max\nend";
+    let settings = format!("{SUMS}, flush_interval: 0 s, state_ttl: 9 s");
+    with_case(UPDATING, &settings, |case| case.check_everywhere(script));
+}
+
+/// Or keys that come and go would all stay for the time to live.
+#[test]
+fn deleted_key_is_forgotten_when_the_watermark_reaches_it() {
+    let mut runner =
+        runner(&operator(UPDATING, &format!("{SUMS}, flush_interval: 0 s, state_ttl: 9 d")), 100);
+    let mut row_count_after = |script: &str| {
+        runner.run(script);
+        let tables = runner.snapshot().into_iter().filter(|table| table.scope == StateScope::Keyed);
+        tables.map(|table| table.num_rows()).sum::<usize>()
+    };
+    assert_eq!(row_count_after("wm 0\nrows a 0 5 0\nwm 1\nrows a 0 5 3\nwm 4"), 2);
+    assert_eq!(row_count_after("wm 5"), 0);
 }
 
 #[test]

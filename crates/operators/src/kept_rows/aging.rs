@@ -42,16 +42,31 @@ impl Aging {
         self.times[id as usize] = i64::MIN;
     }
 
+    /// The greatest time of any row of a key.
+    pub(crate) fn time(&self, id: u32) -> i64 {
+        self.times[id as usize]
+    }
+
+    /// Only a deletion is kept of a key. It is due when the watermark reaches it, and again at its end.
+    pub(crate) fn delete(&mut self, id: u32) {
+        self.expiry.set(id, if self.time(id) > self.watermark { self.time(id) } else { self.end(id) });
+    }
+
     /// The next keys whose time is over, at most `count`, and whether there may be more. `holds` says whether
-    /// a key still has a row.
-    pub(crate) fn over(&mut self, count: usize, holds: impl Fn(u32) -> bool) -> (Vec<u32>, bool) {
+    /// a key still has a row, `is_deleted` whether [`Aging::delete`] was the last that happened to it.
+    pub(crate) fn over(
+        &mut self,
+        count: usize,
+        holds: impl Fn(u32) -> bool,
+        is_deleted: impl Fn(u32) -> bool,
+    ) -> (Vec<u32>, bool) {
         let mut gone = Vec::new();
         for _ in 0..count {
             let Some(id) = self.expiry.pop_due(self.watermark) else { return (gone, false) };
-            let end = self.end(id);
             if !holds(id) {
                 continue;
             }
+            let end = if is_deleted(id) { self.time(id) } else { self.end(id) };
             match end <= self.watermark {
                 true => gone.push(id),
                 false => self.expiry.set(id, end),

@@ -111,7 +111,8 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
             return Ok(());
         }
         self.state.has_deletions = false;
-        let deleted: Vec<u32> = self.held_ids().filter(|id| self.columns.is_deleted(*id)).collect();
+        let is_useless = |id: &u32| self.columns.is_deleted(*id) && !self.columns.is_inherited(*id);
+        let deleted: Vec<u32> = self.held_ids().filter(is_useless).collect();
         self.before_change(&deleted)?;
         deleted.into_iter().for_each(|id| self.forget(id));
         Ok(())
