@@ -2,7 +2,7 @@
 //! their batch, and restores faster with it (decision 38).
 //!
 //! Part of the format of checkpoints, but only a hint: rows without it restore too. So whoever puts batches
-//! of different origins together must drop it.
+//! of different origins together must drop it, as the worker does when it encodes a table.
 
 use std::sync::Arc;
 

@@ -5,10 +5,12 @@
 //! it reads the sections of all old subtasks with which it shares key groups, and drops the rows of other key
 //! groups.
 
+use std::sync::Arc;
+
 use arrow_array::cast::AsArray;
 use arrow_array::types::UInt32Type;
 use arrow_array::{RecordBatch, UInt32Array};
-use arrow_schema::ArrowError;
+use arrow_schema::{ArrowError, Schema};
 use arrow_select::concat::concat_batches;
 use arrow_select::take::take_record_batch;
 use bytes::Bytes;
@@ -40,8 +42,13 @@ pub fn append(
     let rows = match batches.as_slice() {
         [] => return Ok(Vec::new()),
         [rows] => rows.clone(),
-        [first, ..] => {
-            concat_batches(first.schema_ref(), &batches).map_err(|error| encoding(table, &error))?
+        [first, others @ ..] => {
+            // Metadata holds for the rows of its batch only: a restore trusts it to say where they were.
+            let mut schema = first.schema();
+            if others.iter().any(|rows| rows.schema_ref().metadata() != schema.metadata()) {
+                schema = Arc::new(Schema::new(schema.fields().clone()));
+            }
+            concat_batches(&schema, &batches).map_err(|error| encoding(table, &error))?
         }
     };
     drop(batches);
@@ -127,8 +134,6 @@ pub fn of_store(error: &CheckpointError) -> TaskError {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use arrow_array::{ArrayRef, Int64Array, StringArray};
     use proptest::prelude::*;
     use weir_checkpoint::state_object::read_object;
@@ -179,6 +184,32 @@ mod tests {
         let sections: Vec<_> = sections.iter().map(|place| &seen[place.object][place.section]).collect();
         assert_eq!(sections.iter().map(|section| section.rows).sum::<u64>(), 200_000);
         assert!(sections.iter().all(|section| (section.first_key_group, section.last_key_group) == (0, 127)));
+    }
+
+    #[test]
+    fn rows_of_different_origins_have_none_together() {
+        let origin_of = |origins: [&str; 2]| {
+            let mut table = table(&[0, 1]);
+            let marked = origins.map(|origin| {
+                let (rows, metadata) = (&table.batches[0], [("origin".to_owned(), origin.to_owned())]);
+                let schema = Schema::new_with_metadata(rows.schema().fields().clone(), metadata.into());
+                rows.clone().with_schema(Arc::new(schema)).expect("the columns are the same")
+            });
+            table.batches = marked.to_vec();
+            let runtime = runtime();
+            let buffers = ObjectBuffers::new(1 << 20, 2);
+            let (mut objects, mut full) = StateObjects::new(buffers, runtime.handle().clone());
+            append_table(&table, &mut objects);
+            objects.finish().expect("nothing failed");
+            let (bytes, _) = full.try_recv().expect("one object").finish("x");
+            let (_, payload) =
+                read_object(&bytes, "x").expect("it is whole").into_iter().next().expect("one");
+            let rows = packed::read(&payload).expect("it can be read").expect("it has rows");
+            assert_eq!(numbers(&rows), [0, 1, 0, 1]);
+            rows.schema_ref().metadata().get("origin").cloned()
+        };
+        assert_eq!(origin_of(["memory", "memory"]).as_deref(), Some("memory"));
+        assert_eq!(origin_of(["run 7 2", "memory"]), None);
     }
 
     proptest! {
