@@ -5,6 +5,10 @@
 //! for processing time. Timers are not state themselves. Their times follow from columns, which set them
 //! again after a restore. So a barrier copies no timers; in other engines heaps of timers are what makes
 //! snapshots slow.
+//!
+//! Joins have timers of their own (`join/timers.rs` in `weir-operators`). [`Timers`] fire one by one and in
+//! order, which operators need whose output follows from it; the price is a heap for those that are set out
+//! of order. A join needs no order, and its two sides would set many of them so.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

@@ -2,6 +2,9 @@
 //!
 //! New timers are sorted some thousand at a time, and only these runs are in a heap. A heap of single timers
 //! misses the cache at most of its levels for each timer that fires. Timers that are due fire in no order.
+//!
+//! [`weir_state::expiry::Timers`] are for nearly ordered times too, but fire in order. For that they keep a
+//! heap of single timers that are earlier than others before them, as those of a join's slower side all are.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
