@@ -99,7 +99,9 @@ impl From<weir_state::StateError> for OperatorError {
             StateError::Damaged | StateError::Lost => {
                 OperatorError::external("state-store", error.to_string())
             }
-            StateError::Undeletable | StateError::BrokenOff => OperatorError::internal(error.to_string()),
+            StateError::Undeletable | StateError::KeyTwice | StateError::BrokenOff => {
+                OperatorError::internal(error.to_string())
+            }
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::origin::{Origin, RunOrigin};
 use crate::row_codec::RowCodec;
 use crate::sizes::steps;
 use crate::state_table::FrozenBatches;
-use crate::{ByteSlices, FrozenPiece, KeyedContext, Result, StateSpace, StateStores};
+use crate::{ByteSlices, FrozenPiece, KeyedContext, Result, StateError, StateSpace, StateStores};
 
 mod adopt;
 mod filter;
@@ -59,9 +59,12 @@ pub struct DiskRows {
     next_piece: u64,
     /// The shard at which the next merges begin.
     next_shard: usize,
-    /// Rows that may still be merged for those that were written.
+    /// Rows that may still be merged for those that were written last. It bounds a pause, so it does not add
+    /// up. Nothing is forgotten by that: which merges are due follows from the runs.
     to_merge: usize,
     merging: Option<RunningMerge>,
+    /// The shard and the number of the run that adopted rows last.
+    growing: Option<(usize, u64)>,
 }
 
 /// Rows as bytes and back.
@@ -128,10 +131,22 @@ struct WantedKey {
     runs: u32,
 }
 
-/// The bit of a run in [`WantedKey::runs`]. All runs from the last bit on share it.
+/// All runs from this one on share the last bit of [`WantedKey::runs`].
+const SHARED_BIT: usize = u32::BITS as usize - 1;
+
+/// The bit of a run in [`WantedKey::runs`].
 #[inline]
 fn run_bit(run: usize) -> u32 {
-    1 << run.min(u32::BITS as usize - 1)
+    1 << run.min(SHARED_BIT)
+}
+
+impl WantedKey {
+    /// Whether a page of the run at this place of its shard has to be read for it.
+    #[inline]
+    fn may_be_in(&self, at: usize, run: &KeyRun) -> bool {
+        self.runs & run_bit(at) != 0
+            && (at < SHARED_BIT || run.may_hold(self.hash, FilterBits::of(self.hash)))
+    }
 }
 
 /// Rows of a merge that are still to be judged and written, many at a time.
@@ -263,6 +278,7 @@ impl DiskRows {
             next_shard: 0,
             to_merge: 0,
             merging: None,
+            growing: None,
         })
     }
 
@@ -286,14 +302,14 @@ impl DiskRows {
     /// Whether a key with this hash may have a row on disk; `false` is certain.
     pub fn may_hold(&self, hash: u64) -> bool {
         let bits = FilterBits::of(hash);
-        self.shards[self.shard_of(hash)].runs.iter().any(|run| run.run.may_hold(bits))
+        self.shards[self.shard_of(hash)].runs.iter().any(|run| run.run.may_hold(hash, bits))
     }
 
     /// Writes the rows of some keys, all or none. They replace rows of the same keys that are on disk.
     /// `after_key` gives the columns after the key of some of them, `size_of` about the bytes of a row. At
     /// `end` all of these rows have expired.
     ///
-    /// **Shapes**: no key twice. **Errors**: the store cannot write.
+    /// **Errors**: the store cannot write; a key twice.
     pub fn put(
         &mut self,
         keys: &KeyIds,
@@ -314,6 +330,10 @@ impl DiskRows {
             }
             // Runs are sorted by hash, then by the bytes of the key. A merge relies on it.
             of_shard.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| keys.compare(a.1, b.1)));
+            if of_shard.windows(2).any(|two| two[0].0 == two[1].0 && keys.compare(two[0].1, two[1].1).is_eq())
+            {
+                return Err(StateError::KeyTwice);
+            }
             let mut run = RunBuilder::new(of_shard.len(), end);
             for rows in steps(&of_shard, STEP, |(_, id)| size_of(*id)) {
                 self.write(keys, rows, &after_key, (&mut run, &mut file))?;
@@ -367,7 +387,7 @@ impl DiskRows {
         for id in ids {
             let hash = keys.hash_of(id);
             let (bits, runs) = (FilterBits::of(hash), &self.shards[self.shard_of(hash)].runs);
-            let may_hold = runs.iter().enumerate().filter(|(_, run)| run.run.may_hold(bits));
+            let may_hold = runs.iter().enumerate().filter(|(_, run)| run.run.may_hold(hash, bits));
             let runs = may_hold.fold(0, |runs, (at, _)| runs | run_bit(at));
             if runs != 0 {
                 wanted.push(WantedKey { hash, id, runs });
@@ -386,7 +406,7 @@ impl DiskRows {
                 self.starts.get(at).map_or(wanted.len(), |end| wanted.partition_point(|key| key.hash < *end));
             for (run, numbered) in shard.runs.iter().enumerate().rev() {
                 let mut hits: Vec<usize> = Vec::new();
-                let of_run = (start..end).filter(|at| wanted[*at].runs & run_bit(run) != 0);
+                let of_run = (start..end).filter(|at| wanted[*at].may_be_in(run, &numbered.run));
                 let of_run = of_run.map(|at| (wanted[at].hash, at));
                 numbered.run.find(
                     of_run,
@@ -450,7 +470,9 @@ impl DiskRows {
             let shard = self.next_shard;
             self.next_shard = (shard + 1) % self.shards.len();
             let rows: Vec<usize> = self.shards[shard].runs.iter().map(|run| run.run.row_count()).collect();
-            let first = first_to_merge(&rows);
+            // Runs that are being adopted come first. They may still grow, and others may come between them.
+            let adopted = self.shards[shard].runs.partition_point(|run| run.first_piece.is_none());
+            let first = adopted + first_to_merge(&rows[adopted..]);
             if first == rows.len() {
                 continue;
             }

@@ -39,6 +39,12 @@ pub enum StateError {
     /// A key was removed that has a row on disk, and its table has no deletions: the row would come back.
     #[error("a key was removed whose row is still on disk, and its table cannot say so")]
     Undeletable,
+    /// Rows of a checkpoint that were in memory must have different keys, and do not.
+    #[error(
+        "the checkpoint has two rows of one key that both claim to be the newest; \
+         start the job from an earlier checkpoint or savepoint, and report this as a bug"
+    )]
+    KeyTwice,
     /// A checkpoint would lack rows: the task ended in the middle of a change.
     #[error("the task broke off while its state was being written")]
     BrokenOff,

@@ -92,6 +92,11 @@ impl KeyIds {
         }
     }
 
+    /// See [`KeyTable::has_key_twice`].
+    pub(crate) fn has_key_twice(&self) -> bool {
+        self.numbers().has_key_twice()
+    }
+
     /// What [`KeyIds::hash_of`] would say of keys, given as columns. They get no numbers.
     pub(crate) fn hashes_of(&self, keys: &[ArrayRef], row_count: usize) -> Result<Vec<u64>> {
         let hashes = |columns: &[ArrayRef]| -> Result<Vec<u64>> {

@@ -55,6 +55,8 @@ struct KeyEntries {
     id_bound: u32,
     /// All keys were appended, and none is in the index yet.
     is_unindexed: bool,
+    /// See [`KeyTable::has_key_twice`].
+    has_key_twice: bool,
 }
 
 impl KeyEntries {
@@ -337,8 +339,6 @@ impl KeyTable {
     }
 
     /// Builds the index of the keys of [`KeyTable::append`], if they have none.
-    ///
-    /// **Panics**: a key was appended twice.
     #[inline]
     pub(crate) fn index_appended(&mut self) {
         if self.entries.is_unindexed {
@@ -348,10 +348,18 @@ impl KeyTable {
 
     #[cold]
     fn build_index(&mut self) {
-        let hashes = (0..self.entries.id_bound).map(|id| self.hash_of(id));
-        let index = SlotIndex::of_hashes(hashes, |a, b| self.compare(a, b).is_eq());
-        self.entries.index = index.expect("the rows that a checkpoint has from memory have different keys");
-        self.entries.is_unindexed = false;
+        let hashes = || (0..self.entries.id_bound).map(|id| self.hash_of(id));
+        let index = SlotIndex::of_hashes(hashes(), |a, b| self.compare(a, b).is_eq());
+        let has_key_twice = index.is_none();
+        // Not all callers can fail. Until one does, every entry must be there to be removed.
+        let index = index.or_else(|| SlotIndex::of_hashes(hashes(), |_, _| false));
+        self.entries.index = index.expect("no entries are equal");
+        (self.entries.is_unindexed, self.entries.has_key_twice) = (false, has_key_twice);
+    }
+
+    /// Whether building the index showed that a key was appended twice. Look-ups find either entry then.
+    pub(crate) fn has_key_twice(&self) -> bool {
+        self.entries.has_key_twice
     }
 
     /// As [`KeyTable::intern`], for a table of one column of whole numbers without nulls.

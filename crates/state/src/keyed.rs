@@ -349,6 +349,9 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
 
     /// Makes room for the keys that were interned last, and copies what a checkpoint needs of them.
     fn admit(&mut self) -> Result<()> {
+        if self.keys.has_key_twice() {
+            return Err(StateError::KeyTwice);
+        }
         let KeyedMemory { keys, columns, .. } = &mut *self.state.memory;
         columns.resize(keys.id_bound());
         if self.state.memory.is_watched() {
@@ -435,7 +438,10 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     /// Keeps these keys in memory and no others. A checkpoint that reads has the old memory.
     fn keep_only(&mut self, ids: &[u32]) {
         let selected = self.select(ids);
-        self.state.memory.replace(selected);
+        // Memory with a key twice stays as it is, so that the next rows report it.
+        if !self.keys.has_key_twice() && selected.keys.len() == ids.len() {
+            self.state.memory.replace(selected);
+        }
     }
 
     /// Writes keys to disk if that frees enough memory.
@@ -478,10 +484,6 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
             self.keep_only(&staying)
         }
         let KeyedState { memory, disk, has_deletions, restore, .. } = &mut *self.state;
-        // Nothing is looked up yet, and older runs may still come.
-        if *restore == Restore::ByOrigin {
-            return Ok(());
-        }
         let columns = &memory.columns;
         let is_expired = |after_key: &[ArrayRef], row: usize| columns.is_expired(after_key, row);
         let is_deletion = |after_key: &[ArrayRef], row: usize| columns.is_deletion(after_key, row);

@@ -26,7 +26,8 @@ pub(crate) struct AdoptedRows<'a> {
 }
 
 impl DiskRows {
-    /// Writes rows of a checkpoint. Until [`DiskRows::end_adoption`], runs must be neither merged nor frozen.
+    /// Writes rows of a checkpoint. Until [`DiskRows::end_adoption`], merges leave their runs alone, and
+    /// nothing may be frozen.
     ///
     /// **Errors**: the store cannot write. Some of the rows may be on disk then, and no more may be adopted.
     pub(crate) fn adopt(&mut self, rows: &AdoptedRows<'_>) -> Result<()> {
@@ -63,25 +64,36 @@ impl DiskRows {
         all: &AdoptedRows<'_>,
         rows: impl Iterator<Item = PageRow<'r>>,
     ) -> Result<()> {
-        let (runs, number) = (&mut self.shards[shard].runs, all.origin.number);
-        let at = runs.partition_point(|run| run.first_piece.is_none() && run.number <= number);
-        let same = runs[..at].last_mut().filter(|before| before.number == number);
-        match same.and_then(|same| Arc::get_mut(&mut same.run)).filter(|run| run.last_hash() < first_hash) {
-            Some(run) => run.extend(rows, all.end),
-            None => {
-                let mut run = KeyRun::empty(&self.stores, all.origin.row_count)?;
-                run.extend(rows, all.end)?;
-                runs.insert(at, NumberedRun { run: Arc::new(run), number, first_piece: None });
-                Ok(())
-            }
+        let number = all.origin.number;
+        let is_same = self.growing == Some((shard, number));
+        match self.growing_run() {
+            Some(run) if is_same && run.last_hash() < first_hash => return run.extend(rows, all.end),
+            // Its filter was made for the whole run, of which this shard may have got a small part.
+            Some(run) => run.shrink(),
+            None => {}
         }
+        let mut run = KeyRun::empty(&self.stores, all.origin.row_count)?;
+        run.extend(rows, all.end)?;
+        let runs = &mut self.shards[shard].runs;
+        let at = runs.partition_point(|run| run.first_piece.is_none() && run.number <= number);
+        runs.insert(at, NumberedRun { run: Arc::new(run), number, first_piece: None });
+        self.growing = Some((shard, number));
+        Ok(())
+    }
+
+    /// The run that adopted rows last. No other one grows again: its filter has no room for that.
+    fn growing_run(&mut self) -> Option<&mut KeyRun> {
+        let (shard, number) = self.growing?;
+        let mut runs = self.shards[shard].runs.iter_mut();
+        Arc::get_mut(&mut runs.rfind(|run| run.first_piece.is_none() && run.number == number)?.run)
     }
 
     /// No more rows are adopted. All runs get numbers of this subtask, in their order.
     pub(crate) fn end_adoption(&mut self) {
+        self.growing_run().into_iter().for_each(KeyRun::shrink);
+        self.growing = None;
         for shard in 0..self.shards.len() {
-            for NumberedRun { mut run, .. } in std::mem::take(&mut self.shards[shard].runs) {
-                Arc::get_mut(&mut run).into_iter().for_each(KeyRun::shrink);
+            for NumberedRun { run, .. } in std::mem::take(&mut self.shards[shard].runs) {
                 let numbered = self.numbered(run);
                 self.shards[shard].runs.push(numbered);
             }

@@ -223,10 +223,12 @@ impl KeyRun {
         size_of::<KeyRun>() + self.pages.filter.size_bytes() + words * size_of::<u64>()
     }
 
-    /// Whether a key may be here.
+    /// Whether a key may be here. After scaling down a shard has many runs, each for a small part of its
+    /// hashes, so most of their filters need not be asked.
     #[inline]
-    pub(super) fn may_hold(&self, bits: FilterBits) -> bool {
-        self.pages.filter.may_hold(bits)
+    pub(super) fn may_hold(&self, hash: u64, bits: FilterBits) -> bool {
+        let Pages { firsts, last, filter, .. } = &self.pages;
+        hash <= *last && firsts.first().is_some_and(|first| *first <= hash) && filter.may_hold(bits)
     }
 
     /// Looks up keys, sorted by their hashes. Calls `hit` with the number of each key that is here, and the
@@ -427,7 +429,7 @@ mod tests {
             let stores = StateStores::in_memory();
             let Some(run) = write(&stores, &rows) else { return Ok(()) };
             prop_assert_eq!(run.row_count(), rows.len());
-            prop_assert!(rows.keys().all(|(hash, _)| run.may_hold(FilterBits::of(*hash))));
+            prop_assert!(rows.keys().all(|(hash, _)| run.may_hold(*hash, FilterBits::of(*hash))));
             let wanted: Vec<&(u64, Vec<u8>)> = rows
                 .keys()
                 .chain(others.keys())

@@ -1,6 +1,7 @@
 //! Tests of `disk_rows.rs`: against a map, with any number of runs, and what is left on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use arrow_array::Int64Array;
 use arrow_array::cast::AsArray;
@@ -8,6 +9,7 @@ use arrow_array::types::Int64Type;
 use arrow_schema::{DataType, Field};
 use proptest::prelude::*;
 use weir_core::KeyGroupRange;
+use weir_core::key_hash::mix;
 
 use super::*;
 use crate::StepSizes;
@@ -204,16 +206,67 @@ proptest! {
     }
 }
 
+/// Adopts keys as a part of a run of `row_count` rows.
+fn adopt(table: &mut Table, keys: impl Iterator<Item = i64>, number: u64, row_count: usize) {
+    let mut keys: Vec<i64> = keys.collect();
+    keys.sort_by_key(|key| mix(*key as u64));
+    let hashes: Vec<u64> = keys.iter().map(|key| mix(*key as u64)).collect();
+    let keys: [ArrayRef; 1] = [Arc::new(Int64Array::from(keys))];
+    let origin = RunOrigin { number, row_count };
+    let rows = AdoptedRows { origin, hashes: &hashes, keys: &keys, after_key: &keys, end: FOREVER };
+    table.disk.adopt(&rows).expect("there is room");
+}
+
+/// Runs beyond the bits of a wanted key were once all read for it.
+#[test]
+fn look_up_among_many_runs_reads_few_pages() {
+    let (stores, _, reads) = watched_stores(StepSizes { shards: 1, ..StepSizes::TINY });
+    let mut table = Table::new(&stores);
+    (0..80).for_each(|run| adopt(&mut table, run * 10..run * 10 + 10, run as u64, 10));
+    table.disk.end_adoption();
+    for key in (0..800).step_by(10) {
+        assert_eq!(table.find(&[key].into()), [(key, key)].into());
+    }
+    let reads = reads.load(std::sync::atomic::Ordering::Relaxed);
+    assert!(reads <= 90, "{reads} reads for 80 keys");
+}
+
+/// As after scaling down: each run is from a shard of another range, and its filter is full.
+#[test]
+fn runs_of_other_hashes_are_not_read() {
+    let (stores, _, reads) = watched_stores(StepSizes { shards: 1, ..StepSizes::TINY });
+    let mut table = Table::new(&stores);
+    for run in 0..64 {
+        adopt(&mut table, (0..16_000).filter(|key| mix(*key as u64) >> 58 == run), 64 - run, 1);
+    }
+    table.disk.end_adoption();
+    (0..50).for_each(|key| assert_eq!(table.find(&[key].into()), [(key, key)].into()));
+    assert_eq!(reads.load(std::sync::atomic::Ordering::Relaxed), 50);
+}
+
+/// After scaling up, each small part of a run once had a filter for all of it until the restore was over.
+#[test]
+fn only_the_run_that_grows_has_a_filter_for_rows_to_come() {
+    let size_with = |row_count: usize| {
+        let mut table = Table::new(&StateStores::tiny());
+        (0..20).for_each(|run| adopt(&mut table, run * 10..run * 10 + 10, run as u64, row_count));
+        table.disk.size_bytes()
+    };
+    assert!(size_with(1000) <= size_with(10) + filter::KeyFilter::for_keys(1000).size_bytes());
+}
+
 /// A store that refuses to write while it is full.
 struct Limited {
     store: crate::store::MemoryStore,
-    is_full: Arc<std::sync::atomic::AtomicBool>,
+    reads: Arc<AtomicUsize>,
+    is_full: Arc<AtomicBool>,
 }
 
 /// A file of such a store.
 struct LimitedFile {
     file: Box<dyn crate::store::StateFile>,
-    is_full: Arc<std::sync::atomic::AtomicBool>,
+    reads: Arc<AtomicUsize>,
+    is_full: Arc<AtomicBool>,
 }
 
 fn no_room() -> crate::StateStoreError {
@@ -229,15 +282,23 @@ impl crate::store::StateFile for LimitedFile {
     }
 
     fn read_at(&self, at: u64, into: &mut [u8]) -> std::result::Result<(), crate::StateStoreError> {
+        self.reads.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         self.file.read_at(at, into)
     }
 }
 
 /// A store with steps of these sizes, and the switch that makes it full.
-pub(crate) fn limited_stores(sizes: StepSizes) -> (StateStores, Arc<std::sync::atomic::AtomicBool>) {
-    let limited = Arc::new(Limited { store: Default::default(), is_full: Arc::new(false.into()) });
-    let is_full = Arc::clone(&limited.is_full);
-    (StateStores::of_sizes(move || Ok(limited.clone()), sizes), is_full)
+pub(crate) fn limited_stores(sizes: StepSizes) -> (StateStores, Arc<AtomicBool>) {
+    let (stores, is_full, _) = watched_stores(sizes);
+    (stores, is_full)
+}
+
+/// As [`limited_stores`], and how often its files were read.
+fn watched_stores(sizes: StepSizes) -> (StateStores, Arc<AtomicBool>, Arc<AtomicUsize>) {
+    let limited =
+        Arc::new(Limited { store: Default::default(), reads: Arc::default(), is_full: Arc::default() });
+    let (is_full, reads) = (Arc::clone(&limited.is_full), Arc::clone(&limited.reads));
+    (StateStores::of_sizes(move || Ok(limited.clone()), sizes), is_full, reads)
 }
 
 #[test]
@@ -287,7 +348,11 @@ impl crate::store::StateStore for Limited {
     }
 
     fn file(&self) -> std::result::Result<Box<dyn crate::store::StateFile>, crate::StateStoreError> {
-        Ok(Box::new(LimitedFile { file: self.store.file()?, is_full: self.is_full.clone() }))
+        Ok(Box::new(LimitedFile {
+            file: self.store.file()?,
+            reads: self.reads.clone(),
+            is_full: self.is_full.clone(),
+        }))
     }
 
     fn size_bytes(&self) -> u64 {

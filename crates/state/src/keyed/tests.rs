@@ -14,7 +14,7 @@ use weir_core::KeyGroupRange;
 use super::*;
 use crate::StepSizes;
 use crate::disk_rows::tests::limited_stores;
-use crate::layout::{Column, RestoredTables};
+use crate::layout::{Column, RestoredTables, StateRows};
 
 /// How often a key came. The fifth time is final.
 #[derive(Default)]
@@ -354,4 +354,43 @@ fn deletions_leave_nothing_behind() {
     }
     let rows = state.open().freeze().expect("it can be copied").resolve().expect("it is there").num_rows();
     assert!(rows < 1000, "{rows} rows for no key");
+}
+
+/// Restores keys that were in memory, with a count of 1.
+fn restore_from_memory(state: &mut KeyedState<Counts>, keys: &[i64]) {
+    let [keys, ones] = [keys, &vec![1; keys.len()]].map(|values| Arc::clone(batch(values).column(0)));
+    let (row_count, columns) = (keys.len(), vec![keys, Arc::clone(&ones), ones]);
+    let rows = StateRows { columns, row_count, had_ignored: false, origin: Some(Origin::Memory) };
+    state.open().restore(&rows).expect("the store is there");
+}
+
+/// A large checkpoint on a small worker once left a run in each shard for every spill.
+#[test]
+fn runs_that_a_restore_spills_are_merged() {
+    let mut state = state();
+    for round in 0..80 {
+        restore_from_memory(&mut state, &Vec::from_iter(round * 20..(round + 1) * 20));
+        state.open().spill_all().expect("the store is there");
+    }
+    let table = state.open().freeze().expect("it can be copied").resolve().expect("it is there");
+    assert_eq!(table.num_rows(), 1600);
+    let mut runs: Vec<_> = table.batches.iter().map(|rows| Origin::of(rows.schema_ref())).collect();
+    runs.dedup();
+    assert!(runs.len() <= 10 * state.disk().shard_count(), "{} runs", runs.len());
+}
+
+#[test]
+fn key_twice_among_rows_from_memory_is_an_error() {
+    let twice = || {
+        let mut state = state();
+        restore_from_memory(&mut state, &[1, 2]);
+        restore_from_memory(&mut state, &[3, 1]);
+        state
+    };
+    assert!(matches!(twice().open().load(&batch(&[4])), Err(StateError::KeyTwice)));
+    assert!(matches!(twice().open().spill_all(), Err(StateError::KeyTwice)));
+    // A timer may remove one of them before a row comes.
+    let mut state = twice();
+    state.open().remove(&[3]).expect("it can be copied");
+    assert!(matches!(state.open().load(&batch(&[4])), Err(StateError::KeyTwice)));
 }
