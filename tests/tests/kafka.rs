@@ -8,7 +8,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -140,12 +140,21 @@ fn submit_with(
     id
 }
 
+/// Tells records that are lost from those behind a transaction that the broker holds open.
+fn shortfall(broker: &KafkaBroker, count: usize) -> String {
+    let missing = |seen: &Vec<usize>| (0..count).filter(|n| !seen.contains(n)).collect::<Vec<_>>();
+    let gaps: BTreeSet<_> = found(broker).values().map(missing).collect();
+    let ends = |partition| (broker.stable_end_of("out", partition), broker.end_of("out", partition));
+    let ends: Vec<_> = (0..PARTITIONS).map(ends).collect();
+    format!("of {count} numbers trucks lack {gaps:?}; stable ends and ends of the partitions: {ends:?}")
+}
+
 /// Waits until a reader sees so many numbers of each truck.
 fn until_seen(cluster: &Cluster, id: &str, broker: &KafkaBroker, count: usize, what: &str) {
     let begun = Instant::now();
     while found(broker).values().map(Vec::len).sum::<usize>() < TRUCKS * count {
         let info = succeed(cluster.client(&["info", id]));
-        assert!(begun.elapsed() < Duration::from_secs(90), "{what}: records are missing:\n{info}");
+        assert!(begun.elapsed() < Duration::from_secs(90), "{what}: {}\n{info}", shortfall(broker, count));
         std::thread::sleep(Duration::from_millis(500));
     }
 }

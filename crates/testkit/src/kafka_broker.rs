@@ -340,6 +340,13 @@ impl KafkaBroker {
         consumer.fetch_watermarks(topic, partition, WAIT).expect("the broker is there").1
     }
 
+    /// The offset of a partition at which readers of committed records stop.
+    pub fn stable_end_of(&self, topic: &str, partition: i32) -> i64 {
+        let committed = [("isolation.level", "read_committed")];
+        let consumer: BaseConsumer = self.client(&committed).create().expect("a consumer");
+        consumer.fetch_watermarks(topic, partition, WAIT).expect("the broker is there").1
+    }
+
     /// A producer with further properties.
     pub fn producer(&self, more: &[(&str, &str)]) -> BaseProducer {
         self.client(more).create().expect("a producer")
