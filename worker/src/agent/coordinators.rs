@@ -37,6 +37,17 @@ impl Coordinators {
         self.given.iter().chain(more).cloned().collect()
     }
 
+    /// Takes over who the coordinators are by the word of one, unless that is alone; whether it did. A single
+    /// one says where it listens, which may be all addresses of its machine. And it may have lost its data
+    /// and begun anew, while the others go on.
+    fn hear(&self, told: Vec<String>) -> bool {
+        let has_others = told.len() > 1;
+        if has_others && std::mem::replace(&mut *self.learned.lock(), told.clone()) != told {
+            tracing::info!(coordinators = told.join(","), "learned who the coordinators are");
+        }
+        has_others
+    }
+
     /// Asks for the others, for ever.
     pub(super) async fn learn(&self, network: &Arc<dyn Network>, clock: &Arc<dyn Clock>) -> Infallible {
         loop {
@@ -46,19 +57,30 @@ impl Coordinators {
                     (_, details) = leader::ask(address, network) => details,
                     () = clock.sleep(INTERVAL_FIRST) => continue,
                 };
-                if let Ok(details) = details {
-                    // A single one says where it listens, which may be all addresses of its machine.
-                    let others =
-                        if details.coordinators.len() > 1 { details.coordinators } else { Vec::new() };
-                    let others: Vec<String> = others.into_iter().map(|other| other.address).collect();
-                    pause = if others.is_empty() { INTERVAL_ALONE } else { INTERVAL };
-                    if std::mem::replace(&mut *self.learned.lock(), others.clone()) != others {
-                        tracing::info!(coordinators = others.join(","), "learned who the coordinators are");
-                    }
+                let Ok(details) = details else { continue };
+                let told = details.coordinators.into_iter().map(|one| one.address).collect();
+                let is_believed = self.hear(told);
+                pause = if self.learned.lock().is_empty() { INTERVAL_ALONE } else { INTERVAL };
+                if is_believed {
                     break;
                 }
             }
             clock.sleep(pause).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn coordinator_that_is_alone_makes_no_other_forgotten() {
+        let list = |addresses: &str| addresses.split(',').map(str::to_owned).collect::<Vec<_>>();
+        let coordinators = Coordinators::new(list("a"));
+        for (told, known) in [("any", "a"), ("a,b,c", "a,b,c"), ("any", "a,b,c"), ("a,c", "a,c")] {
+            coordinators.hear(list(told));
+            assert_eq!(coordinators.known(), list(known), "after {told}");
         }
     }
 }
