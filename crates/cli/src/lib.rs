@@ -18,6 +18,7 @@ pub mod network;
 pub mod output;
 pub mod progress;
 pub mod report;
+mod reserve;
 pub mod rules;
 pub mod run;
 pub mod servers;

@@ -28,7 +28,7 @@ pub fn connectors() -> weir_operator_api::Registry {
 /// `weir coordinator`.
 pub async fn coordinator(options: CoordinatorOptions) -> anyhow::Result<()> {
     let shutdown = signals::shutdown()?;
-    let mut config = CoordinatorConfig::new(options.listen, options.data_dir);
+    let mut config = CoordinatorConfig::new(options.listen, &options.data_dir);
     config.checkpoint_dir = options.checkpoint_dir.as_deref().map(client::absolute_directory).transpose()?;
     if let Some(id) = options.id {
         config.replication = Some(Replication::new(id, options.peers.into_iter().collect()));
@@ -49,6 +49,7 @@ pub async fn coordinator(options: CoordinatorOptions) -> anyhow::Result<()> {
     }
     config.cordons_sick_workers = !options.keep_sick_workers;
     let bound = Coordinator::bind(config, connectors(), Arc::new(SystemClock::default())).await?;
+    crate::reserve::start(&options.data_dir).context("watch the disk of the data directory")?;
     let scheme = networks.scheme;
     let http =
         bound.http_addr().map_or_else(String::new, |http| format!(" (metrics at {scheme}://{http}/metrics)"));
