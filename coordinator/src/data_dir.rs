@@ -49,6 +49,11 @@ pub(crate) fn lock(data_dir: &Path) -> Result<File, CoordinatorError> {
     }
 }
 
+/// Where a coordinator keeps its part of the replicated log.
+pub(crate) fn log_dir(data_dir: &Path) -> PathBuf {
+    data_dir.join("log")
+}
+
 /// Where jobs have their checkpoints if neither they nor the coordinator name a directory.
 pub(crate) fn own_checkpoints(data_dir: &Path) -> PathBuf {
     data_dir.join("checkpoints")

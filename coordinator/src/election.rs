@@ -2,7 +2,7 @@
 //! leads whenever it is elected. What it does then is in `leading.rs`.
 
 use std::convert::Infallible;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use tokio_util::task::AbortOnDropHandle;
 use weir_core::Clock;
 use weir_raft::{Handle, LogFiles, Node, NodeError, NodeOptions, Status};
 
-use crate::data_dir::earlier_term;
+use crate::data_dir::{earlier_term, log_dir};
 use crate::error::CoordinatorError;
 use crate::inherited;
 use crate::job::archive::Archive;
 use crate::leading::{Doors, Equipment, lead};
 use crate::members::peers::Peers;
-use crate::members::{Own, begin, check_versions, hand_over, is_removed};
+use crate::members::{Own, begin, check_versions, hand_over, is_removed, joined};
 use crate::meta::MetaLog;
 use crate::meta::replicated::ReplicatedMeta;
 
@@ -55,11 +55,6 @@ async fn show(mut status: watch::Receiver<Status>, clock: &dyn Clock) -> Infalli
             () = clock.sleep(SHOWN_AGAIN_AFTER) => {}
         }
     }
-}
-
-/// Where a coordinator keeps its part of the replicated log.
-pub(crate) fn log_dir(data_dir: &Path) -> PathBuf {
-    data_dir.join("log")
 }
 
 /// A place in the cluster.
@@ -112,7 +107,7 @@ impl Member {
                 NodeError::Unreadable(format!("its node panicked: {panic}"))
             }))),
             never = show(log.status(), self.equipment.clock.as_ref()) => match never {},
-            never = self.ask_for_peers(&log) => match never {},
+            failed = joined::follow(&self.data_dir, &self.own.replication, &log) => failed,
             never = peers.follow_members(&log) => match never {},
             () = self.until_removed(&log) => Err(CoordinatorError::Member(NodeError::Removed)),
             led = self.lead_when_elected(&log, shutdown) => led,
@@ -183,19 +178,6 @@ impl Member {
             led = lead(&context, &self.equipment.config, &self.doors, shutdown) => led,
             () = deposed => Ok(()),
         }
-    }
-
-    /// Warns when a coordinator without `--peers` has others.
-    async fn ask_for_peers(&self, log: &Handle) -> Infallible {
-        if self.own.replication.peers.is_empty()
-            && log.status().wait_for(|status| status.members.len() > 1).await.is_ok()
-        {
-            tracing::warn!(
-                "others have joined this coordinator: give it --id 1 and --peers for its next start, or it \
-                 begins a cluster of its own if it ever loses its data directory"
-            );
-        }
-        std::future::pending().await
     }
 
     /// Completes when this coordinator is no member any more.

@@ -58,6 +58,12 @@ pub enum CoordinatorError {
         /// Why.
         reason: String,
     },
+    /// This coordinator began alone, and is still started so.
+    #[error("others have joined this coordinator: start it with {options}")]
+    NeedsPeers {
+        /// What its command lacks.
+        options: String,
+    },
     /// This coordinator cannot take part in the replicated log any more.
     #[error("this coordinator leaves its cluster")]
     Member(#[source] weir_raft::NodeError),
@@ -97,7 +103,7 @@ impl CoordinatorError {
             CoordinatorError::DataDirInUse { .. } => "data-dir-in-use",
             CoordinatorError::DataDir { .. } => "data-dir-io",
             CoordinatorError::JobFile { .. } => "job-file-damaged",
-            CoordinatorError::Peers { .. } => "coordinator-peers",
+            CoordinatorError::Peers { .. } | CoordinatorError::NeedsPeers { .. } => "coordinator-peers",
             CoordinatorError::Member(_) => "coordinator-leaves",
             _ => "internal",
         }
@@ -108,6 +114,7 @@ impl CoordinatorError {
         match self {
             CoordinatorError::InsecureListener(_)
             | CoordinatorError::DataDirInUse { .. }
+            | CoordinatorError::NeedsPeers { .. }
             | CoordinatorError::Peers { .. } => ErrorDomain::User,
             CoordinatorError::Reflection(_) => ErrorDomain::Internal,
             _ => ErrorDomain::External,

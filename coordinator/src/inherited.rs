@@ -52,8 +52,11 @@ pub(crate) fn check_checkpoints(
     match jobs.iter().find(|job| is_left(job)) {
         None => Ok(()),
         Some(JobMeta { job, .. }) => {
-            let own = own.display();
-            let reason = format!("job {job} has its checkpoints in '{own}': give all --checkpoint-dir {own}");
+            let (own, next) = (own.display(), next.display());
+            let reason = format!(
+                "job {job} has its checkpoints in '{own}': stop the workers and copy all that is there to \
+                 '{next}', or stay with one coordinator and --checkpoint-dir {own}"
+            );
             Err(CoordinatorError::Peers { reason })
         }
     }

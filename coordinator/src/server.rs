@@ -23,15 +23,15 @@ use weir_raft::LogFiles;
 
 use crate::checkpoint::stores::CheckpointStores;
 use crate::config::{CoordinatorConfig, WhenReady};
-use crate::data_dir::{self, Leadership};
-use crate::election::{Member, log_dir};
+use crate::data_dir::{self, Leadership, log_dir};
+use crate::election::Member;
 use crate::error::CoordinatorError;
 use crate::http;
 use crate::inherited;
 use crate::job::archive::Archive;
 use crate::leading::{Doors, Equipment, lead};
 use crate::members::begin::{check_owner, stage};
-use crate::members::{Own, Replication};
+use crate::members::{Own, Replication, joined};
 use crate::meta::files::MetaFiles;
 use crate::ready::Readiness;
 use crate::service::admin::AdminService;
@@ -82,6 +82,7 @@ impl Seat {
         };
         replication.check().map_err(|reason| CoordinatorError::Peers { reason })?;
         let lock = data_dir::lock(data_dir)?;
+        joined::check(data_dir, replication)?;
         check_owner(&path, replication)?;
         match LogFiles::open(&path) {
             Ok(files) => Ok(Seat::Member(replication.clone(), files, lock)),
@@ -189,7 +190,7 @@ impl BoundCoordinator {
         let services = Services {
             admin: LedService { led: led_admin, elsewhere: for_clients },
             workers: LedService { led: led_workers, elsewhere: for_workers },
-            coordinators: Coordinators::new(member, local_addr.to_string(), log_dir(&data_dir)),
+            coordinators: Coordinators::new(member, local_addr.to_string(), data_dir.clone()),
         };
         let grpc = serve_grpc(listener, services, closing.clone());
         let http = serve_http(http, &equipment.config, readiness.clone(), closing.clone());

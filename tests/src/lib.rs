@@ -218,6 +218,8 @@ pub struct ClusterOptions {
     pub memory: Option<&'static str>,
     /// The lease: how long tasks run without a coordinator; the default of `weir coordinator` when absent.
     pub lease: Option<&'static str>,
+    /// More arguments of the coordinator.
+    pub coordinator_arguments: Vec<String>,
 }
 
 impl Cluster {
@@ -257,6 +259,11 @@ impl Cluster {
         meanwhile(self);
         let data = data.display().to_string();
         self.coordinator = Process::start(self.options.coordinator(&address, &data));
+    }
+
+    /// Gives the coordinator more arguments, from its next start on.
+    pub fn add_coordinator_arguments(&mut self, arguments: &[&str]) {
+        self.options.coordinator_arguments.extend(arguments.iter().map(|argument| (*argument).to_owned()));
     }
 
     /// Starts one more worker; it is registered when this returns.
@@ -343,9 +350,16 @@ impl Cluster {
 }
 
 impl ClusterOptions {
+    /// For tests in which tasks outlive a coordinator: on a busy machine its start can take longer than the
+    /// default lease.
+    pub fn patient() -> Self {
+        ClusterOptions { lease: Some("20 s"), ..ClusterOptions::default() }
+    }
+
     fn coordinator(&self, address: &str, data: &str) -> Command {
         let mut arguments = vec!["coordinator", "--listen", address, "--http", "127.0.0.1:0"];
         arguments.extend(self.lease.iter().flat_map(|lease| ["--lease", lease]));
+        arguments.extend(self.coordinator_arguments.iter().map(String::as_str));
         arguments.extend(["--data-dir", data]);
         self.server(&arguments)
     }

@@ -153,7 +153,7 @@ fn client_without_coordinator_says_what_to_do() {
 /// read again.
 #[test]
 fn tasks_run_on_when_the_coordinator_is_restarted() {
-    let mut cluster = Cluster::start(2, 1);
+    let mut cluster = Cluster::with(2, 1, ClusterOptions::patient());
     let definitions = [
         ("events", "1000000"),
         ("rate", "1000"),

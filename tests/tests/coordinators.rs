@@ -177,7 +177,10 @@ const LEASE: &str = "20 s";
 /// A coordinator without `--peers` is a cluster of one. Others join it, and go on when it dies.
 #[test]
 fn single_coordinator_grows_to_three_and_no_task_restarts() {
-    let options = ClusterOptions { lease: Some(LEASE), ..ClusterOptions::default() };
+    let directory = tempfile::tempdir().expect("a directory");
+    let checkpoints = directory.path().join("checkpoints").display().to_string();
+    let coordinator_arguments = vec!["--checkpoint-dir".to_owned(), checkpoints.clone()];
+    let options = ClusterOptions { lease: Some(LEASE), coordinator_arguments, ..ClusterOptions::default() };
     let mut cluster = Cluster::with(0, 0, options);
     let (user, worker_log) = (cluster.user(), cluster.add_logging_worker(2));
     let shown = || user.run(&["coordinators"]).unwrap_or_default();
@@ -192,8 +195,7 @@ fn single_coordinator_grows_to_three_and_no_task_restarts() {
     let first = cluster.coordinator.address().replace("127.0.0.1", "localhost");
     let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
     let [second, third] = free.map(|free| free.local_addr().expect("it is bound").to_string());
-    let (peers, directory) = ([&*first, &second, &third], tempfile::tempdir().expect("a directory"));
-    let checkpoints = worker_log.with_file_name("coordinator/checkpoints").display().to_string();
+    let peers = [&*first, &second, &third];
     let (astray, log) = join(2, &peers, directory.path(), "/elsewhere");
     until_logged(&log, &format!("give it --checkpoint-dir {checkpoints}"), 1);
     drop(astray);
@@ -203,14 +205,37 @@ fn single_coordinator_grows_to_three_and_no_task_restarts() {
     until_logged(&worker_log, &first, 1);
 
     let other = Client::new(second.clone());
+    let (data, listed) =
+        (worker_log.with_file_name("coordinator"), format!("1={first},2={second},3={third}"));
+    until_logged(&data.join("peers"), &listed, 1);
+    cluster.add_coordinator_arguments(&["--id", "1", "--peers", &listed]);
     cluster.without_coordinator(|_| {
         let before = completed(&other.until(&job, deadline(), |_| true).expect("another one leads"));
         let next =
             other.until(&job, deadline(), |info| completed(info) > before || info.contains("FINISHED"));
         next.expect("checkpoints go on");
+        // Without its log, the old command would begin a second cluster.
+        std::fs::rename(data.join("log"), data.join("log.away")).expect("rename");
+        let mut old = command(&["coordinator", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
+        old.arg("--data-dir").arg(&data);
+        let refused = weir_tests::run(old);
+        let said = String::from_utf8_lossy(&refused.stderr);
+        assert!(said.contains(&format!("start it with --id 1 --peers {listed}")), "{said}");
+        assert_eq!(refused.status.code(), Some(2), "systemd does not try it again");
     });
-    eventually("the first is back, by its old command", || count_up() == 3);
+    until_logged(&data.join("log/number"), "1001", 1);
+    eventually("the first is back", || count_up() == 3);
     ends_undisturbed(&user, &job);
+}
+
+/// Three would be lost with the disk of the first.
+#[test]
+fn coordinator_with_the_checkpoints_in_its_directory_lets_nobody_in() {
+    let (cluster, directory) = (Cluster::start(0, 0), tempfile::tempdir().expect("a directory"));
+    let free = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port");
+    let peers = [cluster.coordinator.address(), free.to_string()];
+    let (_second, log) = join(2, &[&peers[0], &peers[1]], directory.path(), "/shared");
+    until_logged(&log, "the leader has the checkpoints in its own data directory", 1);
 }
 
 /// Nothing is accepted that is not on disk, and nothing that was is lost.

@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use weir_tests::client::output_of;
-use weir_tests::{Cluster, succeed};
+use weir_tests::{Cluster, ClusterOptions, succeed};
 
 const PACED: [(&str, &str); 4] = [
     ("events", "1000000"),
@@ -41,7 +41,7 @@ fn at_ms(event: &Value) -> i64 {
 
 #[test]
 fn killed_worker_and_killed_coordinator_are_told_in_one_timeline() {
-    let mut cluster = Cluster::start(2, 1);
+    let mut cluster = Cluster::with(2, 1, ClusterOptions::patient());
     let job = cluster.submit(&["examples/nexmark/q5.yaml", "-p", "2"], &PACED);
     cluster.wait_for(&job, "COMPLETED");
     // It outlives the coordinator too.

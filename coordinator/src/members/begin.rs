@@ -9,7 +9,7 @@
 //!    \--- some other is a MEMBER --> this one has lost its data, or was added: it joins
 //! ```
 //! So a cluster begins when all its coordinators have met once, and never by a part of them. One without
-//! `--peers` has nobody to meet, and is a MEMBER at once.
+//! `--peers` has nobody to meet, and is a MEMBER at once, unless others had joined it (`joined.rs`).
 
 use std::collections::BTreeMap;
 use std::path::Path;

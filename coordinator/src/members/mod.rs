@@ -2,6 +2,7 @@
 //! reach them. It knows the log (`weir-raft`) and the wire, and neither jobs nor workers.
 
 pub(crate) mod begin;
+pub(crate) mod joined;
 pub(crate) mod peers;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,7 +2,7 @@
 //! while this one does not lead, and before it is a member.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -13,6 +13,7 @@ use weir_proto::v1::coordinator_service_server::{CoordinatorService, Coordinator
 use weir_proto::v1::peer_service_server::{PeerService, PeerServiceServer};
 use weir_raft::{Handle, MemberId, NotChanged, members};
 
+use crate::data_dir::log_dir;
 use crate::members::{NUMBERS, Own, begin, hand_over, next_id};
 
 /// Most bytes of one message of the log: a snapshot with the metadata of all jobs.
@@ -30,14 +31,14 @@ struct Inner {
     /// `None` for a coordinator without a replicated log.
     own: Option<Own>,
     listens_at: String,
-    /// Where its log is.
-    directory: PathBuf,
+    /// Absolute.
+    data_dir: PathBuf,
 }
 
 impl Coordinators {
     /// The services of a coordinator.
-    pub(crate) fn new(own: Option<Own>, listens_at: String, directory: PathBuf) -> Self {
-        Coordinators { inner: Arc::new(Inner { own, listens_at, directory }) }
+    pub(crate) fn new(own: Option<Own>, listens_at: String, data_dir: PathBuf) -> Self {
+        Coordinators { inner: Arc::new(Inner { own, listens_at, data_dir }) }
     }
 
     /// For clients and workers.
@@ -163,7 +164,7 @@ impl PeerService for Coordinators {
     async fn greet(&self, request: Request<v1::GreetRequest>) -> Result<Response<v1::GreetResponse>, Status> {
         let peers: BTreeMap<_, _> = request.into_inner().peers.into_iter().collect();
         let own = self.own().await.map(|own| &own.replication.peers);
-        let stage = begin::stage(&self.inner.directory);
+        let stage = begin::stage(&log_dir(&self.inner.data_dir));
         // Later the members may be others than those it began with.
         let is_same = stage == v1::BeginStage::Member || own == Some(&peers);
         let conflict = match (own, is_same) {
@@ -186,6 +187,11 @@ impl PeerService for Coordinators {
             return Err(Status::unavailable("another coordinator leads"));
         }
         let own = self.own().await.ok_or_else(|| Status::internal("a log without a member"))?;
+        // A cluster that has grown already must get its members back, wherever its checkpoints are.
+        if status.is_alone() {
+            check_is_shared(&own.checkpoint_dir, &self.inner.data_dir)
+                .map_err(Status::failed_precondition)?;
+        }
         check_checkpoint_dir(&own.checkpoint_dir, &checkpoint_dir).map_err(Status::failed_precondition)?;
         let earlier: Vec<MemberId> =
             status.members.keys().filter(|id| *id % NUMBERS == number).copied().collect();
@@ -217,11 +223,24 @@ impl PeerService for Coordinators {
     }
 }
 
+fn plain(directory: &str) -> &str {
+    directory.strip_prefix("file://").unwrap_or(directory).trim_end_matches('/')
+}
+
+/// **Errors**: the checkpoints would be lost with this coordinator, however many others there are.
+fn check_is_shared(checkpoint_dir: &str, data_dir: &Path) -> Result<(), String> {
+    match Path::new(plain(checkpoint_dir)).starts_with(data_dir) {
+        false => Ok(()),
+        true => Err(format!(
+            "the leader has the checkpoints in its own data directory, and they would be lost with it: stop \
+             it and the workers, copy all in '{checkpoint_dir}' to a directory or bucket that all reach, and \
+             give that to all coordinators as --checkpoint-dir"
+        )),
+    }
+}
+
 /// **Errors**: as the leader, the coordinator that joins would not find the checkpoints of the jobs.
 fn check_checkpoint_dir(own: &str, other: &str) -> Result<(), String> {
-    fn plain(directory: &str) -> &str {
-        directory.strip_prefix("file://").unwrap_or(directory).trim_end_matches('/')
-    }
     match other.is_empty() || plain(own) == plain(other) {
         true => Ok(()),
         false => Err(format!("the jobs have their checkpoints in '{own}': give it --checkpoint-dir {own}")),
@@ -232,5 +251,20 @@ fn refused(error: &NotChanged) -> Status {
     match error {
         NotChanged::NotLeading(_) => Status::unavailable(error.to_string()),
         NotChanged::Refused(_) => Status::failed_precondition(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checkpoints_in_the_data_directory_are_not_shared() {
+        let is_shared = |directory| check_is_shared(directory, Path::new("/weir/one")).is_ok();
+        assert_eq!(
+            ["/weir/one/checkpoints", "file:///weir/one/a/b", "/weir/one/"].map(is_shared),
+            [false; 3]
+        );
+        assert_eq!(["/weir/checkpoints", "/weir/one-for-all", "s3://weir/one"].map(is_shared), [true; 3]);
     }
 }

@@ -124,5 +124,5 @@ async fn cluster_of_one_ends_if_its_jobs_would_not_find_their_checkpoints() {
         }
     };
     let error = bound.serve(Default::default()).await.expect_err("they are in its data directory");
-    assert!(error.to_string().contains("give all --checkpoint-dir"), "{error}");
+    assert!(error.to_string().contains("stop the workers and copy"), "{error}");
 }

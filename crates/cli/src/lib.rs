@@ -41,6 +41,8 @@ use weir_coordinator::CoordinatorError;
 use crate::arguments::TransactionCommand;
 use crate::arguments::{Arguments, Command, LocalCommand};
 
+/// Exit status after wrong options, as that of the parser. systemd does not try them again.
+const EXIT_USAGE: i32 = 2;
 /// Exit status of a coordinator that was removed from its cluster. systemd does not start it again.
 const EXIT_REMOVED: i32 = 3;
 
@@ -65,6 +67,7 @@ pub fn main() -> ! {
             eprintln!("{}", output::error_text(&error));
             match error.downcast_ref::<CoordinatorError>() {
                 Some(error) if error.is_removed() => EXIT_REMOVED,
+                Some(CoordinatorError::NeedsPeers { .. }) => EXIT_USAGE,
                 _ => libc::EXIT_FAILURE,
             }
         }

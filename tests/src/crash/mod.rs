@@ -126,6 +126,7 @@ pub fn play(played: &Run) -> Result<String, String> {
         outlives_full_disk: played.fault == Fault::FullDisk,
         memory: played.job.memory(),
         lease: played.fault.lease(),
+        ..ClusterOptions::default()
     };
     let mut cluster = Cluster::with(2, 2, options);
     let owned = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
