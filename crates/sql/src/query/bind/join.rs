@@ -177,7 +177,7 @@ impl<'a> Binder<'a> {
         if !matches!(join.kind, JoinKind::Inner | JoinKind::Left) {
             return Err(self.plan.problem("a join with FOR SYSTEM_TIME AS OF is an inner or a left join"));
         }
-        let (value, time) = (time, self.time_of_rows(inputs[0], time, "FOR SYSTEM_TIME AS OF")?);
+        let (value, time) = (time, self.time_attribute(inputs[0], time, "FOR SYSTEM_TIME AS OF")?);
         if self.plan.facts(inputs[0]).times.get(&time) == Some(&Time::Processing) {
             rows.node = self.plan.lookup(inputs, value, join)?;
             return Ok(());

@@ -76,8 +76,8 @@ impl<'a> Binder<'a> {
         self.assign(&mut rows.node, window, &time, partition)
     }
 
-    /// As [`Binder::time_attribute`], for those who also take the times of rows that update.
-    pub(super) fn time_of_rows(&self, node: NodeId, value: &Scalar, user: &str) -> Result<String> {
+    /// As [`Binder::time_attribute`], for windows, which also take the times of rows that update.
+    fn time_of_rows(&self, node: NodeId, value: &Scalar, user: &str) -> Result<String> {
         let times = &self.plan.facts(node).row_times;
         match (value.as_column().filter(|name| times.contains(*name)), times.first()) {
             (Some(name), _) => Ok(name.to_owned()),

@@ -1,20 +1,15 @@
-//! Windows and temporal joins over rows that update. Their operators take only new rows, so each change
-//! becomes one, with a sign ([`Op::Signed`]), and the rest is made of the nodes that there are.
+//! Windows over rows that update. Their operator takes only new rows, so each change becomes one, with a sign
+//! ([`Op::Signed`]), and the rest is made of the nodes that there are.
 //!
-//! ```text
-//! window          counts and sums add up signed values. For the other calls a first aggregate finds the
-//!                 values whose signs do not cancel out, and a second one goes over these
-//! temporal join   each time and key that a row ever had looks for its version once; a regular join gives
-//!                 the rows what was found, so a row is taken back as it was emitted, however much later
-//! ```
+//! Counts and sums add up signed values, as Flink's do. For the other calls a first aggregate finds the
+//! values whose signs do not cancel out, and a second one goes over these. Only rows that came are taken
+//! back, because a `changelog` or a deduplication sends the changes.
 
-use std::collections::BTreeSet;
-
-use super::{Call, Condition, Items, Join, JoinKind, NodeId, Op, Ordering, Plan, Rank, Test, Wait};
+use super::{Call, Condition, Items, NodeId, Op, Plan};
 use crate::problem::Result;
-use crate::query::formula::{all_of, column_of, formula, free_name, named, number, truth};
+use crate::query::formula::{all_of, column_of, formula, free_name, named, number};
 use crate::scalar::{self, Scalar};
-use crate::sql_type::{Column, SqlType};
+use crate::sql_type::Column;
 
 /// Why windows of rows that update cannot be used otherwise.
 pub(in crate::query) const ONLY_GROUPED: &str =
@@ -147,71 +142,5 @@ impl Plan<'_> {
         let name = free_name("$sign", |name| flat.values.contains_key(name));
         let column = named(&name, &sign);
         Ok((self.project(filtered, flat.values.into_iter().chain([(name, sign)]).collect())?, column))
-    }
-
-    /// As [`Plan::temporal_join`], for a left side that updates its rows.
-    pub(super) fn temporal_join_of_changes(
-        &mut self,
-        [left, right]: [NodeId; 2],
-        time: &str,
-        join: Join,
-        wait: Option<Wait>,
-    ) -> Result<NodeId> {
-        let read = join.conditions.iter().flat_map(|condition| condition.holds.columns()).chain([time]);
-        let read: BTreeSet<&str> = read.collect();
-        let mut asked = self.facts(left).items();
-        asked.retain(|(name, _)| read.contains(name.as_str()));
-        let keys = asked.iter().map(|(_, value)| self.as_key(value)).collect::<Result<Vec<_>>>()?;
-        let (signed, _) = self.signed(left, time)?;
-        let questions = self.project(signed, asked)?;
-        let questions = self.first_to_arrive(questions, &keys)?;
-        let (ttl_us, flag) = (join.ttl_us[0], wait.as_ref().map(|wait| wait.flag.clone()));
-        let mut found = self.temporal_join([questions, right], time, join, wait)?;
-        if ttl_us.is_some() {
-            // While the versions lag, a question that was forgotten is not late, and gets a second answer.
-            found = self.first_to_arrive(found, &keys)?;
-        }
-        let mut items = self.facts(found).items();
-        items.retain(|(name, _)| self.facts(right).has(name) || Some(name) == flag.as_ref());
-        let mut conditions = Vec::new();
-        for key in keys {
-            let is_taken = |name: &str| self.facts(left).has(name) || items.iter().any(|item| item.0 == name);
-            let name = free_name("$asked", is_taken);
-            conditions.push(Condition::equal(&key, Test::Same, &named(&name, &key), self.zone)?);
-            items.push((name, key));
-        }
-        let found = self.project(found, items)?;
-        self.join(
-            [left, found],
-            Join { keeps_row_times: true, ..Join::new(JoinKind::Inner, conditions, [ttl_us; 2]) },
-        )
-    }
-
-    /// A value that can be a key, and is equal where this one is.
-    pub(super) fn as_key(&self, value: &Scalar) -> Result<Scalar> {
-        if !value.sql_type.is_nested() {
-            return Ok(value.clone());
-        }
-        let row = formula("ROW(_0)", &[value], self.zone)?;
-        Ok(Scalar::template("sql_row_key({})", &[&row], SqlType::Bytes, false))
-    }
-
-    /// Of the rows with the same keys the one that comes first.
-    fn first_to_arrive(&mut self, node: NodeId, keys: &[Scalar]) -> Result<NodeId> {
-        let [arrival, column] =
-            ["$arrival", "$number"].map(|name| free_name(name, |name| self.facts(node).has(name)));
-        let value = named(&arrival, &Scalar { sql_type: SqlType::TimestampLtz(3), ..truth() });
-        let order = vec![Ordering { value, is_descending: false, has_nulls_first: true }];
-        let rank = Rank {
-            function: "row_number",
-            partition: keys.to_vec(),
-            order,
-            column,
-            offset: 0,
-            last: Some(1),
-        };
-        let timed = self.add(Op::ProcessingTime(arrival), vec![node])?;
-        let first = self.add(Op::Rank(rank), vec![timed])?;
-        self.project(first, self.facts(node).items())
     }
 }

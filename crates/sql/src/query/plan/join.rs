@@ -29,8 +29,6 @@ pub(in crate::query) struct Join {
     pub(in crate::query) implied: Vec<usize>,
     /// Of the left and the right side of a regular join.
     pub(in crate::query) ttl_us: [Option<i64>; 2],
-    /// Whether each right row comes before the watermark reaches the `row_times` of its partners.
-    pub(in crate::query) keeps_row_times: bool,
 }
 
 /// Pairs are of the left and the right side.
@@ -114,14 +112,7 @@ impl Join {
         conditions: Vec<Condition>,
         ttl_us: [Option<i64>; 2],
     ) -> Self {
-        Join {
-            kind,
-            conditions,
-            method: Method::Regular,
-            implied: Vec::new(),
-            ttl_us,
-            keeps_row_times: false,
-        }
+        Join { kind, conditions, method: Method::Regular, implied: Vec::new(), ttl_us }
     }
 
     /// The key, and the conditions that neither it nor the method sees to.
@@ -185,10 +176,10 @@ impl Join {
         }
         let takes_back = !matches!(self.kind, JoinKind::Inner | JoinKind::Semi) || right.is_updating;
         if left.is_updating || (self.method == Method::Regular && takes_back) {
-            facts = facts.updating();
+            facts.updating()
+        } else {
+            facts
         }
-        facts.row_times.extend(left.row_times.iter().filter(|_| self.keeps_row_times).cloned());
-        facts
     }
 }
 
@@ -345,9 +336,6 @@ impl Plan<'_> {
         mut join: Join,
         wait: Option<Wait>,
     ) -> Result<NodeId> {
-        if self.facts(left).is_updating {
-            return self.temporal_join_of_changes([left, right], time, join, wait);
-        }
         let mut flat = self.flatten(right);
         let (versions, key, version_time) = self.versions(flat.base)?;
         if let Op::Rank(rank) = &self.nodes[flat.base].op {

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 
 use super::{Aggregate, Call, Condition, Items, NodeId, Op, Plan, Rank, Span, Test, Time, Windowing};
 use crate::problem::Result;
-use crate::query::formula::{column_of, free_name, named};
+use crate::query::formula::{column_of, formula, free_name, named};
 use crate::scalar::{Piece, Scalar};
+use crate::sql_type::SqlType;
 
 /// Most bytes of an expression that is put together from several projections.
 const FLAT_BYTES_MAX: usize = 8_000;
@@ -175,10 +176,11 @@ impl Plan<'_> {
         }
         // An array, a map or a row is no key of an operator. Its bytes are, and any row of the group has it.
         for (name, value) in keys.iter_mut().filter(|(_, value)| value.sql_type.is_nested()) {
+            let row = formula("ROW(_0)", &[value], self.zone)?;
             let (result, arguments) = (column_of(name.clone(), value), vec![value.clone()]);
             calls.push(Call { function: "first", is_distinct: false, arguments, filter: None, result });
             *name = format!("$bytes.{name}");
-            *value = self.as_key(value)?;
+            *value = Scalar::template("sql_row_key({})", &[&row], SqlType::Bytes, false);
         }
         let span = match self.facts(input).window_among(keys.iter().map(|(_, value)| value)) {
             Some((_, end)) => match self.aggregate_in_windows(input, &keys, &calls)? {

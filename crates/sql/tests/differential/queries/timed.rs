@@ -153,21 +153,13 @@ impl Generator<'_> {
         self.add(deduplicated(&input.from, partition, "DESC", has_order), Time::Plain)
     }
 
-    /// Windows or a temporal join over rows that update. No change is late for a window, since it has the
-    /// time of the row that causes it; for the join a row may be taken back at any time.
+    /// Windows over rows that update. No change is late, since it has the time of the row that causes it.
     pub(super) fn timed_step_over_changes(&mut self) -> Relation {
         (self.query.needs.is_punctual, self.query.needs.is_unsplit) = (true, true);
-        let (table, has_windows) = (self.dice.below(2), self.dice.one_in(2));
+        let table = self.dice.below(2);
         let table = self.table(table);
-        let mut rows = match has_windows {
-            true => self.add(deduplicated(&table.from, "a.s, a.ts", "DESC", true), Time::Plain),
-            false if self.dice.one_in(2) => self.keep_last(&table),
-            false => self.table(CHANGELOG),
-        };
-        if !has_windows || self.dice.one_in(3) {
-            rows = Relation { time: Time::Plain, ..self.temporal_join(&rows) };
-        }
-        if has_windows { self.windows_of_changes(&rows) } else { rows }
+        let rows = self.add(deduplicated(&table.from, "a.s, a.ts", "DESC", true), Time::Plain);
+        self.windows_of_changes(&rows)
     }
 
     pub(super) fn interval_join(&mut self, left: &Relation, right: &Relation) -> Relation {
