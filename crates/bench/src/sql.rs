@@ -80,9 +80,9 @@ struct SqlResult {
     events_per_cpu_s: [Option<f64>; 3],
     /// The same of the peer: with state on its heap, and in RocksDB with checkpoints.
     peer: [Option<f64>; 2],
-    /// The median with the memory of the peer's RocksDB, and at least as many checkpoints.
+    /// The median with the memory of the peer's RocksDB, and at least as many checkpoints, if they fit in.
     like_peer: Option<f64>,
-    /// The most checkpoints of one of those runs, and those of the peer.
+    /// The fewest checkpoints of one of those runs, and those of the peer.
     checkpoints: [Option<usize>; 2],
     /// In the first mode. **Units**: 10^6 bytes.
     peak_mb: f64,
@@ -137,11 +137,12 @@ impl SqlBench {
                 result.peer = [heap, rocks].map(|run| run.map(|run| run.events_per_cpu_s));
             }
             if self.columns.contains('f') && !name.starts_with("cep") {
-                let runs =
-                    self.runs_like_flink(&self.path_of(name), result.checkpoints[1].unwrap_or(0).max(1))?;
-                result.like_peer =
-                    Some(events as f64 / median(runs.iter().map(|run| run.cpu_seconds).collect()));
-                result.checkpoints[0] = runs.iter().map(|run| run.checkpoints).max();
+                let checkpoints = result.checkpoints[1].unwrap_or(0).max(1);
+                if let Some(runs) = self.runs_like_flink(&self.path_of(name), checkpoints)? {
+                    let seconds = median(runs.iter().map(|run| run.cpu_seconds).collect());
+                    result.like_peer = Some(events as f64 / seconds);
+                    result.checkpoints[0] = runs.iter().map(|run| run.checkpoints).min();
+                }
             }
             result.print()?;
             results.push(result);
@@ -183,8 +184,8 @@ impl SqlBench {
     }
 
     /// Runs that each have at least so many checkpoints. Weir is done with Flink's events long before 10 s
-    /// are over, so it gets the interval that spreads them over its run.
-    fn runs_like_flink(&self, script: &Path, checkpoints: usize) -> anyhow::Result<Vec<ScriptRun>> {
+    /// are over, so it gets the interval that spreads them over its run. `None` if it is too short.
+    fn runs_like_flink(&self, script: &Path, checkpoints: usize) -> anyhow::Result<Option<Vec<ScriptRun>>> {
         let (memory, mut interval) = (LIKE_FLINK.0, LIKE_FLINK.1.to_owned());
         let (mut runs, mut interval_ms) = (Vec::new(), u64::MAX);
         while runs.len() < self.runs.max(1) {
@@ -194,14 +195,12 @@ impl SqlBench {
                 continue;
             }
             interval_ms = (run.duration_ms / (checkpoints as u64 + 1)).min(interval_ms / 4 * 3);
-            ensure!(
-                interval_ms >= INTERVAL_MS_MIN,
-                "{} ends before {checkpoints} checkpoints",
-                script.display()
-            );
+            if interval_ms < INTERVAL_MS_MIN {
+                return Ok(None);
+            }
             interval = format!("{interval_ms} ms");
         }
-        Ok(runs)
+        Ok(Some(runs))
     }
 
     fn script(&self, name: &str, script: &str, events: u64) -> anyhow::Result<SqlResult> {
@@ -233,8 +232,8 @@ impl SqlBench {
         let cpu_seconds = children_cpu_seconds()? - before;
         let summary: Value =
             serde_json::from_str(&std::fs::read_to_string(&summary)?).context("read the summary")?;
-        let taken = summary["checkpoints"]["latest"].as_array().into_iter().flatten();
-        let checkpoints = taken.filter(|one| one["is_completed"] == true).count();
+        // A job without checkpoints may have no such part.
+        let checkpoints = usize::try_from(summary["checkpoints"]["completed"].as_u64().unwrap_or(0))?;
         let duration_ms = summary["duration_ms"].as_u64().context("a summary without duration_ms")?;
         Ok(ScriptRun { cpu_seconds, peak_mb, duration_ms, checkpoints })
     }
