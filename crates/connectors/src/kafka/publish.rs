@@ -97,36 +97,38 @@ impl KafkaCommitter {
         self.context.control.advance()?;
         let (settings, name) = (self.settings.clone(), self.name(incarnation));
         let early = match planted(planted::MARKER_BEFORE_FENCE) {
-            true => Some(self.read_marker(&MarkerGroup::open(&settings, &name)?).await?),
+            true => Some(self.read_marker(&name).await?.1),
             false => None,
         };
         let producer = match planted(planted::SLOT_NOT_FENCED) {
             true => format!("{name}-{}", self.context.clock.monotonic().as_nanos()),
             false => name.clone(),
         };
-        let (sender, group) = blocking(move || {
+        let sender = blocking(move || {
             let sender = Sender::new(&settings, Some(&producer))?;
-            sender.take_over()?;
-            Ok((sender, MarkerGroup::open(&settings, &name)?))
+            sender.take_over().map(|()| sender)
         })
         .await?;
-        let marker = self.read_marker(&group).await?;
+        let (group, marker) = self.read_marker(&name).await?;
         Ok(Slot { sender, group, marker: early.unwrap_or(marker) })
     }
 
-    async fn read_marker(&self, group: &MarkerGroup) -> Result<Option<Marker>> {
+    /// Each try has a new client, so that none waits for a broker that has died under the one before.
+    async fn read_marker(&self, name: &str) -> Result<(MarkerGroup, Option<Marker>)> {
         let mut tries = 0;
         loop {
             self.context.control.advance()?;
+            let (settings, name) = (self.settings.clone(), name.to_owned());
+            let group = blocking(move || MarkerGroup::open(&settings, &name)).await?;
             let asked = group.clone();
             match blocking(move || asked.read()).await {
                 // Brokers that have just started do not know their groups yet.
                 Err(error) if tries < MARKER_TRIES && error.retry != RetryHint::GiveUp => {
                     tries += 1;
-                    let asked = group.clone();
-                    blocking(move || Ok(asked.pause(MARKER_PAUSE))).await?;
+                    tracing::warn!(tries, "output waits: {}", error.message);
+                    blocking(move || Ok(group.pause(MARKER_PAUSE))).await?;
                 }
-                read => return read,
+                read => return Ok((group, read?)),
             }
         }
     }
