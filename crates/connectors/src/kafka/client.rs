@@ -4,7 +4,7 @@
 //! Secrets are references, `${env:NAME}` or `${file:PATH}`, which are looked up where the client is made. So
 //! neither job graphs nor their metadata contain them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -231,6 +231,11 @@ fn is_timeout(error: &KafkaError) -> bool {
 
 impl ClientContext for Logged {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
+        // A sink makes new clients for each checkpoint, and each would complain of the same properties.
+        static COMPLAINTS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+        if facility == "CONFWARN" && !COMPLAINTS.lock().insert(message.to_owned()) {
+            return;
+        }
         match level {
             RDKafkaLogLevel::Emerg
             | RDKafkaLogLevel::Alert
