@@ -158,6 +158,8 @@ impl Partition {
         let before = index.checked_sub(1).map(|before| &self.waiting[before]);
         let tie = before.filter(|before| before.time == row.time).map_or(0, |before| before.tie + 1);
         self.waiting.insert(index, Row { tie, ..row });
+        // It may go on with an open start, also if one watermark passes both it and the end of that start.
+        self.is_quiet = false;
     }
 
     /// The same rows, of which the search knows nothing yet.
