@@ -182,10 +182,14 @@ impl<C: Contents> KeyedColumns for Versioned<C> {
         for (new, place) in (0u32..).zip(&places).filter(|(_, place)| **place != CLEAN) {
             dirty[*place as usize] = new;
         }
+        let mut aging = self.aging.as_ref().map(|aging| aging.select(ids));
+        if let Some(aging) = &mut aging {
+            (0u32..).zip(ids).filter(|(_, id)| self.is_deleted(**id)).for_each(|(new, _)| aging.delete(new));
+        }
         Versioned {
             versions: ids.iter().map(|id| self.version(*id)).collect(),
             newest: self.newest,
-            aging: self.aging.as_ref().map(|aging| aging.select(ids)),
+            aging,
             dirty,
             places,
             contents: self.contents.select(ids),
@@ -217,6 +221,9 @@ impl<C: Contents> KeyedColumns for Versioned<C> {
                 // Keys of a job without a time to live count as if their last row came now.
                 aging.remove(*id);
                 aging.set(*id, Some(dated(Aging::read(&columns[1], row).unwrap_or(aging.watermark))));
+                if *version < 0 {
+                    aging.delete(*id);
+                }
             }
         }
         newer.retain(|row| versions[*row as usize] == self.version(ids[*row as usize]));

@@ -78,6 +78,10 @@ impl DiskRows {
         let at = runs.partition_point(|run| run.first_piece.is_none() && run.number <= number);
         runs.insert(at, NumberedRun { run: Arc::new(run), number, first_piece: None });
         self.growing = Some((shard, number));
+        // A merge that is under way must now keep its deletions: they may stand against these rows.
+        if let Some(merging) = self.merging.as_mut().filter(|merging| merging.shard == shard) {
+            merging.has_oldest = false;
+        }
         Ok(())
     }
 

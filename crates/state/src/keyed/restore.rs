@@ -110,11 +110,12 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         if !self.state.has_deletions || !self.state.disk.is_empty() {
             return Ok(());
         }
-        self.state.has_deletions = false;
         let is_useless = |id: &u32| self.columns.is_deleted(*id) && !self.columns.is_inherited(*id);
         let deleted: Vec<u32> = self.held_ids().filter(is_useless).collect();
         self.before_change(&deleted)?;
         deleted.into_iter().for_each(|id| self.forget(id));
+        let has_deletions = self.held_ids().any(|id| self.columns.is_deleted(id));
+        self.state.has_deletions = has_deletions;
         Ok(())
     }
 }
