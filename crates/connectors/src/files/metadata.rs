@@ -12,7 +12,8 @@ use weir_core::Settings;
 use weir_core::batch::{CHANGE_COLUMN, EventTimeArray, event_time_type};
 use weir_operator_api::{OperatorError, Result};
 
-const METADATA: &str = "metadata";
+/// The name of the setting.
+pub const METADATA: &str = "metadata";
 
 /// What a column says of the file.
 #[derive(Clone, Copy, Debug)]

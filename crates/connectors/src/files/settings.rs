@@ -10,7 +10,7 @@ use weir_core::{OperatorUid, Settings, Value, data_type};
 use weir_operator_api::{OperatorError, Result};
 
 use crate::files::compression::Compression;
-use crate::files::metadata::FileMetadata;
+use crate::files::metadata::{FileMetadata, METADATA};
 use crate::files::partitions::{PARTITION_BY, Partitions};
 #[cfg(feature = "schemas")]
 use crate::format::avro;
@@ -149,6 +149,8 @@ impl SourceSettings {
             settings.problem("watch", format!("expected at least {WATCH_MIN:?}"));
         }
         let is_recursive = settings.boolean("recursive").unwrap_or(false) | settings.has(PARTITION_BY);
+        // It is a known setting also if the schema is wrong.
+        settings.has(METADATA);
         let (schema, format) = (schema?, format?);
         let partitions = Partitions::read(settings, &schema);
         let has_changes = matches!(format, Format::DebeziumJson(_));
