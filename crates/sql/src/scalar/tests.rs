@@ -185,6 +185,8 @@ fn aggregates_are_expressions_over_their_parts() {
         ("VAR_POP", "f", "21 7 3", "DOUBLE => 1.555555555555556"),
         ("STDDEV_SAMP", "f", "21 7 3", "DOUBLE => 1.5275252316519468"),
         ("VAR_SAMP", "f", "1 1 1", "DOUBLE => NULL"),
+        // Three times 500.10.
+        ("STDDEV_POP", "d", "750300.0300000001E0 1500.3E0 3", "DECIMAL(38, 6) => 0.000000"),
         ("last_value", "s", "NULL", "last(\"s\"): STRING => NULL"),
         ("SUM", "s", "", "SUM takes a number, not STRING"),
     ] {
