@@ -29,7 +29,7 @@ use std::collections::BTreeSet;
 
 use sqlparser::ast::Expr;
 
-pub use aggregate::{AggregatePart, aggregate, is_aggregate};
+pub use aggregate::{AggregatePart, aggregate, is_aggregate, running_aggregate};
 pub use cast::{assign, cast, common_type, null};
 pub use collection::field;
 pub use construct::{condition, lower};

@@ -1,5 +1,5 @@
 //! Flink's aggregates as expressions over the few that operators compute. The planner calls it for groups,
-//! windows, `OVER` and patterns. It must not know which of them it serves.
+//! windows, `OVER` and patterns. It must not know how their operators work.
 
 use super::write::{self, fill, long, refuse};
 use super::{Scalar, arithmetic, cast, collection, compare, json};
@@ -72,6 +72,24 @@ pub fn aggregate(
             refuse(format!("{name} takes no DISTINCT; select the distinct rows in a subquery"))
         }
         _ => parts.spread(&name, value),
+    }
+}
+
+/// As [`aggregate`], for `OVER` and patterns. There Flink computes the variance of exact numbers in their own
+/// type, and so rounds at each step.
+pub fn running_aggregate(
+    name: &str,
+    is_distinct: bool,
+    arguments: Vec<Scalar>,
+    part: &mut dyn FnMut(AggregatePart) -> Scalar,
+) -> Result<Scalar> {
+    let name = name.to_uppercase();
+    let is_spread = !is_distinct && (name.starts_with("STDDEV") || name.starts_with("VAR"));
+    match arguments.as_slice() {
+        [value] if is_spread && value.sql_type.exact_digits().is_some() => {
+            Parts { is_distinct, part }.rounded_spread(&name, value)
+        }
+        _ => aggregate(&name, is_distinct, arguments, part),
     }
 }
 
@@ -197,19 +215,65 @@ impl Parts<'_> {
         }
     }
 
-    /// Variance and standard deviation, from the sums of the values and of their squares as `DOUBLE`.
-    fn spread(&mut self, name: &str, value: &Scalar) -> Result<Scalar> {
+    /// The sums of the squares and of the values, as `DOUBLE`, and their number.
+    fn moments(&mut self, value: &Scalar) -> Result<[Scalar; 3]> {
         let double = cast::cast(value.clone(), &SqlType::Double, "UTC")?;
         let squares = self.sum(&fill("sql_math({}, 'SQUARE')", &[&double], SqlType::Double));
-        let (sum, count) = (self.sum(&double), self.count(Some(value.clone())));
-        let lost = long(i64::from(!name.ends_with("_POP")));
-        let mut result =
-            write::call("sql_variance", &[&squares, &sum, &count, &lost], SqlType::Double).or_null();
-        if name.starts_with("STDDEV") {
-            result = fill("sql_math({}, 'SQRT')", &[&result], SqlType::Double);
-        }
-        cast::cast(result, &mean_type(&value.sql_type), "UTC")
+        Ok([squares, self.sum(&double), self.count(Some(value.clone()))])
     }
+
+    /// Variance and standard deviation.
+    fn spread(&mut self, name: &str, value: &Scalar) -> Result<Scalar> {
+        let [squares, sum, count] = self.moments(value)?;
+        let variance = write::call("sql_variance", &[&squares, &sum, &count, &lost(name)], SqlType::Double);
+        spread_of(name, variance, value)
+    }
+
+    /// The same with divisions that cut integers off and round decimals.
+    fn rounded_spread(&mut self, name: &str, value: &Scalar) -> Result<Scalar> {
+        let (binary, lost) = (arithmetic::binary, lost(name));
+        if value.sql_type.is_integer() {
+            // As `DOUBLE` these are exact for all whose squares fit an `INT`, and others do not overflow.
+            let [squares, sum, count] = self.moments(value)?;
+            let level = binary(binary(sum.clone(), '*', sum)?, '/', count.clone())?;
+            let template = "sql_variance({} - floor({}), CAST(0 AS DOUBLE), {}, {})";
+            return spread_of(
+                name,
+                fill(template, &[&squares, &level, &count, &lost], SqlType::Double),
+                value,
+            );
+        }
+        let wide = cast::cast(value.clone(), &mean_type(&value.sql_type), "UTC")?;
+        let squares = self.sum(&binary(wide.clone(), '*', wide.clone())?);
+        let (sum, count) = (self.sum(&wide), self.count(Some(value.clone())));
+        // The types of Flink's divisors differ, and with them the digits of the quotients.
+        let divisor = match name.ends_with("_POP") {
+            true => cast::cast(count.clone(), &wide.sql_type, "UTC")?,
+            false => fill("nullif({} - {}, 0)", &[&count, &lost], SqlType::BigInt).or_null(),
+        };
+        let level = binary(binary(sum.clone(), '*', sum)?, '/', count)?;
+        let spread = cast::cast(binary(squares, '-', level)?, &wide.sql_type, "UTC")?;
+        // Rounding may leave a little less than nothing of equal values.
+        let is_below = fill("({} < 0)", &[&spread], SqlType::Boolean);
+        let zero = cast::cast(long(0), &spread.sql_type, "UTC")?;
+        let spread = compare::case(None, vec![is_below], vec![zero, spread], "UTC")?;
+        spread_of(name, binary(spread, '/', divisor)?, value)
+    }
+}
+
+/// By how much the divisor of a variance is less than the number of values.
+fn lost(name: &str) -> Scalar {
+    long(i64::from(!name.ends_with("_POP")))
+}
+
+/// The result of the aggregate of this name over a value, given the variance.
+fn spread_of(name: &str, variance: Scalar, value: &Scalar) -> Result<Scalar> {
+    let mut result = variance.or_null();
+    if name.starts_with("STDDEV") {
+        let double = cast::cast(result, &SqlType::Double, "UTC")?;
+        result = fill("sql_math({}, 'SQRT')", &[&double], SqlType::Double);
+    }
+    cast::cast(result, &mean_type(&value.sql_type), "UTC")
 }
 
 fn mean_type(of: &SqlType) -> SqlType {

@@ -205,6 +205,30 @@ fn aggregates_are_expressions_over_their_parts() {
 }
 
 #[test]
+fn running_variance_of_exact_numbers_rounds_at_each_step() {
+    // The answers are the sum of the squares, the sum and the count.
+    for (name, argument, answers, expected) in [
+        // 0.01, 0.01 and 0.02: this is the root of 0.000034; that of the exact variance is 0.005774.
+        ("STDDEV_SAMP", "d", "0.0006 0.04 3", "DECIMAL(38, 6) => 0.005831"),
+        ("VAR_POP", "d", "21 7 3", "DECIMAL(38, 6) => 1.555556"),
+        ("VAR_POP", "d * 0.000001", "21 7 3", "DECIMAL(38, 8) => 1.55555600"),
+        ("VAR_SAMP", "d * 0.000001", "21 7 3", "DECIMAL(38, 8) => 2.33333350"),
+        ("STDDEV", "d", "4 2 1", "DECIMAL(38, 6) => NULL"),
+        ("STDDEV_POP", "d", "NULL NULL 0", "DECIMAL(38, 6) => NULL"),
+        ("STDDEV_POP", "d", "0.000002 0.003 3", "DECIMAL(38, 6) => 0.000000"),
+        // 1 and 2: 5 - 9 / 2 is 1.
+        ("VAR_SAMP", "i", "5 3 2", "INT => 1"),
+        ("VAR_SAMP", "f", "5 3 2", "DOUBLE => 0.5"),
+    ] {
+        let mut answers = answers.split(' ');
+        let result = running_aggregate(name, false, vec![lowered(argument).unwrap()], &mut |part| {
+            cast(lowered(answers.next().unwrap()).unwrap(), &part.sql_type, "UTC").unwrap().or_null()
+        });
+        assert_eq!(outcome(result, &rows(1)), expected, "{name}({argument})");
+    }
+}
+
+#[test]
 fn aggregates_that_keep_all_values_are_functions_of_their_array() {
     let members = "ARRAY[ROW('b', '1'), ROW('a', NULL), ROW('a b', '[]')]";
     for (name, arguments, values, expected) in [

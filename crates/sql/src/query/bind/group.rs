@@ -252,7 +252,8 @@ pub(super) fn aggregate(
             result,
         })
     };
-    scalar::aggregate(name, is_distinct, values, &mut part).map_err(|problem| problem.or_at(call.name.span()))
+    let compute = if call.over.is_some() { scalar::running_aggregate } else { scalar::aggregate };
+    compute(name, is_distinct, values, &mut part).map_err(|problem| problem.or_at(call.name.span()))
 }
 
 /// A name for the result of a call. It is made of what is computed, so that state is found again when others

@@ -260,6 +260,6 @@ impl MatchRows<'_> {
                 part.is_nullable,
             )
         };
-        scalar::aggregate(&call.name, call.is_distinct, self.arguments(&exprs)?, &mut part)
+        scalar::running_aggregate(&call.name, call.is_distinct, self.arguments(&exprs)?, &mut part)
     }
 }
