@@ -70,14 +70,16 @@ impl Automaton {
     /// **Errors**: a sentence, if it would be too large.
     pub fn new(term: &Term, preference: Preference) -> Result<Automaton, String> {
         let is_flink = preference == Preference::Flink;
-        let mut builder = Builder { nodes: vec![Node::Accept], work: 0, is_flink, is_excluded: false };
+        // Flink refuses a greedy loop at the end. It would be of no use if it always stopped at once.
+        let takes_shortest = is_flink && !ends_with_greedy_loop(term);
+        let mut builder =
+            Builder { nodes: vec![Node::Accept], work: 0, is_flink, takes_shortest, is_excluded: false };
         let states = builder.add(term, 0).and_then(|entry| builder.states(entry));
         let states = states.ok_or(
             "is too large when its quantifiers and permutations are written out; use smaller bounds, or \
              count() in a condition",
         )?;
-        // Flink refuses a greedy loop at the end. It would be of no use if it always stopped at once.
-        Ok(Automaton { states, takes_shortest: is_flink && !ends_with_greedy_loop(term) })
+        Ok(Automaton { states, takes_shortest })
     }
 }
 
@@ -104,6 +106,7 @@ struct Builder {
     nodes: Vec<Node>,
     work: usize,
     is_flink: bool,
+    takes_shortest: bool,
     is_excluded: bool,
 }
 
@@ -165,8 +168,12 @@ impl Builder {
             let end = self.push(Node::End { again: if max.is_some() { next } else { choice }, exit });
             let body = self.add(term, end)?;
             let begin = self.push(Node::Begin(body));
-            self.nodes[choice] =
-                if is_greedy { Node::Choice(begin, exit, kept) } else { Node::Choice(exit, begin, 0) };
+            self.nodes[choice] = match (is_greedy, self.takes_shortest) {
+                (true, _) => Node::Choice(begin, exit, kept),
+                // The order only decides between matches of one length. Flink's has more rows in this loop.
+                (false, true) => Node::Choice(begin, exit, 0),
+                (false, false) => Node::Choice(exit, begin, 0),
+            };
             next = choice;
         }
         (0..min).try_fold(next, |next, _| self.add(term, next))

@@ -404,6 +404,23 @@ fn bounded_loop_of_flink_keeps_rows_from_what_follows_also_when_it_is_full() {
     assert_eq!([firsts("standard"), firsts("flink")], ["1", "2"]);
 }
 
+#[test]
+fn reluctant_loop_of_flink_has_the_rows_that_the_next_loop_could_take_too() {
+    let counts = |last: &str, preference: &str| {
+        let settings = format!(
+            "pattern: A+? B+? C\npreference: {preference}\ndefine.C: {last}
+            measures: count(A.v) AS a; count(B.v) AS b"
+        );
+        let script = "rows a 1 1 | a 2 2 | a 3 3 | a 9 4 | a 9 5\nwm max";
+        let transcript = run(&mut Case::new(INPUT, &settings).runner(100), script);
+        transcript.lines().filter_map(|line| line.strip_prefix("  main a ")).collect::<Vec<_>>().join(" ")
+    };
+    // One condition for each of the two searches.
+    for last in ["v = 9", "v = FIRST(A.v) + 8"] {
+        assert_eq!([counts(last, "standard"), counts(last, "flink")], ["1 2", "2 1"]);
+    }
+}
+
 /// Open matches are searched again after a restore, and when their key comes back from disk.
 #[test]
 fn failing_condition_of_an_open_match_is_reported_once() {
