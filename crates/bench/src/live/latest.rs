@@ -66,13 +66,13 @@ impl LatestPositions {
         Ok(counted)
     }
 
-    /// How old the position of each truck was at each look: the time since a newer one had arrived in Kafka.
-    /// 0 where it was the newest. **Units**: milliseconds, sorted.
-    pub fn staleness(&self, truth: &Truth) -> Vec<i64> {
+    /// How old the position of each truck was at each look whose time counts: the time since a newer one had
+    /// arrived in Kafka. 0 where it was the newest. **Units**: milliseconds, sorted.
+    pub fn staleness(&self, truth: &Truth, counts: impl Fn(i64) -> bool) -> Vec<i64> {
         let mut ages = Vec::new();
         for (number, truck) in self.trucks.iter().enumerate() {
             let reports = truth.reports.get(truck).map_or(&[][..], Vec::as_slice);
-            for (now_ms, shown) in &self.looks {
+            for (now_ms, shown) in self.looks.iter().filter(|(now_ms, _)| counts(*now_ms)) {
                 let shown = shown[number].unwrap_or(i64::MIN);
                 let newer = reports.iter().filter(|report| report.event_ms > shown);
                 let since = newer.map(|report| report.arrived_ms).min().filter(|since| since < now_ms);

@@ -43,6 +43,9 @@ const ROUTING_KEY: &str = "R0UT1NG";
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Seconds of event time between two reports of a truck.
 const REPORT_INTERVAL_S: u64 = 2;
+/// The time that the job has to catch up after the kill. How soon it does says how many cores are spare, so
+/// these looks have a goal of their own. **Units**: milliseconds.
+const RECOVERY_MS: i64 = 15_000;
 
 /// What runs, and on what.
 pub struct LiveOptions {
@@ -95,7 +98,7 @@ pub fn run(options: &LiveOptions) -> anyhow::Result<()> {
     wait_for(&cluster, &job, "RUNNING")?;
     say("The job runs on two workers. The trucks start");
     let mut fleet = Fleet::start(options, &directory)?;
-    drive(options, &mut cluster, &mut latest, &webhook, &mut fleet)?;
+    let killed_ms = drive(options, &mut cluster, &mut latest, &webhook, &mut fleet)?;
 
     say("The trucks have stopped. Reading what they sent, to know what must be found");
     let truth = Truth::read(&topics, latest.trucks())?;
@@ -104,7 +107,11 @@ pub fn run(options: &LiveOptions) -> anyhow::Result<()> {
     wait_for(&cluster, &job, "FINISHED")?;
 
     let mut verdict = Verdict::new(options.is_timed);
-    verdict.latest(latest.staleness(&truth));
+    let recovers = |now_ms| killed_ms.is_some_and(|killed| (killed..killed + RECOVERY_MS).contains(&now_ms));
+    verdict.latest(latest.staleness(&truth, |now_ms| !recovers(now_ms)));
+    if killed_ms.is_some() {
+        verdict.recovery(latest.staleness(&truth, recovers), latest.staleness(&truth, |_| true));
+    }
     verdict.counters(&truth, &counted);
     verdict.alerts(&truth, &webhook.alerts(), &directory.join("truth.csv"))?;
     verdict.topics(&truth, &topics)?;
@@ -158,21 +165,21 @@ impl Drop for Fleet {
     }
 }
 
-/// Looks at Redis while the trucks drive, says how it goes, and kills a worker half way.
+/// Looks at Redis while the trucks drive, says how it goes, and kills a worker half way. Returns when.
 fn drive(
     options: &LiveOptions,
     cluster: &mut Cluster,
     latest: &mut LatestPositions,
     webhook: &Webhook,
     fleet: &mut Fleet,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<i64>> {
     let began = Instant::now();
-    let (mut said, mut has_killed) = (0, !options.kills);
+    let (mut said, mut killed_ms) = (0, None);
     while fleet.drives()? {
         latest.look()?;
         let seconds = began.elapsed().as_secs();
-        if !has_killed && seconds >= options.seconds / 2 {
-            has_killed = true;
+        if options.kills && killed_ms.is_none() && seconds >= options.seconds / 2 {
+            killed_ms = Some(unix_ms()?);
             say("kill -9 of a worker, and another one in its place");
             cluster.workers[0].kill()?;
             cluster.workers[0].wait()?;
@@ -185,7 +192,7 @@ fn drive(
         }
         std::thread::sleep(Duration::from_millis(200));
     }
-    Ok(())
+    Ok(killed_ms)
 }
 
 /// Waits until as many reports are counted as were sent, and a checkpoint longer, in which nothing more may

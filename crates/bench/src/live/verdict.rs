@@ -9,12 +9,14 @@ use serde_json::Value;
 use weir_bench::webhook::Alerts;
 
 use super::truth::{self, Truth};
-use super::{DEAD_LETTERS, LATE_REPORTS, LATE_SHIPMENTS, TRAFFIC};
+use super::{DEAD_LETTERS, LATE_REPORTS, LATE_SHIPMENTS, RECOVERY_MS, TRAFFIC};
 use crate::kafka::Topics;
 
 /// Goals for the 99th percentile. **Units**: milliseconds.
 const LATEST_P99_MS: i64 = 2_000;
 const ALERTS_P99_MS: i64 = 10_000;
+/// The goal for the oldest position while the job catches up. **Units**: milliseconds.
+const RECOVERING_MAX_MS: i64 = 10_000;
 
 /// What was compared: whether it holds, and the sentence about it.
 pub struct Verdict {
@@ -54,6 +56,21 @@ impl Verdict {
                 seconds(p99),
                 seconds(most),
                 ages.len()
+            ),
+        );
+    }
+
+    /// How old they were while the job caught up after the kill, and over the whole run.
+    pub fn recovery(&mut self, ages: Vec<i64>, all_ages: Vec<i64>) {
+        let most = at(&ages, 1.0);
+        self.add(
+            most < RECOVERING_MAX_MS || !self.is_timed,
+            format!(
+                "that leaves out {} s after the kill, in which they were at most {:.2} s old; goal: less \
+                 than 10 s. With those the p99 is {:.2} s",
+                seconds(RECOVERY_MS),
+                seconds(most),
+                seconds(at(&all_ages, 0.99))
             ),
         );
     }
