@@ -211,7 +211,7 @@ fn variance(call: &Call) -> Result<ArrayRef> {
         let (sum, count) = (sums.at(row), counts.at(row));
         let spread = squares.at(row) - sum * sum / count as f64;
         // Of equal values rounding leaves a little more or less than nothing, and a root makes much of that.
-        let noise = squares.at(row) * f64::EPSILON * 2.0 * (count as f64).sqrt();
+        let noise = squares.at(row) * f64::EPSILON * 2.0;
         let spread = if spread < noise { 0.0 } else { spread };
         Ok((count > lost.at(row)).then(|| spread / (count - lost.at(row)) as f64))
     })

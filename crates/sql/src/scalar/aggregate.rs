@@ -76,17 +76,22 @@ pub fn aggregate(
 }
 
 /// As [`aggregate`], for `OVER` and patterns. There Flink computes the variance of exact numbers in their own
-/// type, and so rounds at each step.
+/// type, and so rounds at each step. Wide decimals are left to `DOUBLE`: their squares would overflow.
 pub fn running_aggregate(
     name: &str,
     is_distinct: bool,
     arguments: Vec<Scalar>,
     part: &mut dyn FnMut(AggregatePart) -> Scalar,
 ) -> Result<Scalar> {
+    const WHOLE_DIGITS_MAX: u8 = 12;
     let name = name.to_uppercase();
     let is_spread = !is_distinct && (name.starts_with("STDDEV") || name.starts_with("VAR"));
+    let is_rounded = |sql_type: &SqlType| match sql_type {
+        SqlType::Decimal(precision, scale) => *precision <= scale + WHOLE_DIGITS_MAX,
+        other => other.is_integer(),
+    };
     match arguments.as_slice() {
-        [value] if is_spread && value.sql_type.exact_digits().is_some() => {
+        [value] if is_spread && is_rounded(&value.sql_type) => {
             Parts { is_distinct, part }.rounded_spread(&name, value)
         }
         _ => aggregate(&name, is_distinct, arguments, part),
@@ -235,13 +240,13 @@ impl Parts<'_> {
         if value.sql_type.is_integer() {
             // As `DOUBLE` these are exact for all whose squares fit an `INT`, and others do not overflow.
             let [squares, sum, count] = self.moments(value)?;
+            let plain = write::call("sql_variance", &[&squares, &sum, &count, &lost], SqlType::Double);
             let level = binary(binary(sum.clone(), '*', sum)?, '/', count.clone())?;
-            let template = "sql_variance({} - floor({}), CAST(0 AS DOUBLE), {}, {})";
-            return spread_of(
-                name,
-                fill(template, &[&squares, &level, &count, &lost], SqlType::Double),
-                value,
-            );
+            // Only the plain variance knows how much of the difference of two large sums is rounding.
+            let template = "CASE WHEN {} = 0 THEN CAST(0 AS DOUBLE) \
+                            ELSE sql_variance({} - floor({}), CAST(0 AS DOUBLE), {}, {}) END";
+            let variance = fill(template, &[&plain, &squares, &level, &count, &lost], SqlType::Double);
+            return spread_of(name, variance, value);
         }
         let wide = cast::cast(value.clone(), &mean_type(&value.sql_type), "UTC")?;
         let squares = self.sum(&binary(wide.clone(), '*', wide.clone())?);

@@ -219,6 +219,10 @@ fn running_variance_of_exact_numbers_rounds_at_each_step() {
         // 1 and 2: 5 - 9 / 2 is 1.
         ("VAR_SAMP", "i", "5 3 2", "INT => 1"),
         ("VAR_SAMP", "f", "5 3 2", "DOUBLE => 0.5"),
+        // Equal values whose sum of squares is rounded up by one step of `DOUBLE`.
+        ("STDDEV_POP", "i", "12000000000000002048E0 6E9 3", "INT => 0"),
+        // The squares of 1E16 and -1E16 fit no decimal.
+        ("STDDEV_POP", "CAST(d AS DECIMAL(20, 0))", "2E32 0 2", "DECIMAL(38, 6) => 10000000000000000.000000"),
     ] {
         let mut answers = answers.split(' ');
         let result = running_aggregate(name, false, vec![lowered(argument).unwrap()], &mut |part| {
