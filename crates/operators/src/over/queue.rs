@@ -187,12 +187,18 @@ impl<'b> Queue<'b> {
         let (step, unit) = if step % 1000 == 0 { (step / 1000, IN_THOUSANDS) } else { (step, 0) };
         let (step_bytes, length) = (WORD - step.leading_zeros() as usize / 8, value.len() + suffix.len());
         self.append(&[step_bytes as u8 | unit | (length.min(LONG) as u8) << LENGTH_SHIFT]);
-        self.append(&step.to_le_bytes()[..step_bytes]);
+        // There is room for a whole word, and a copy of a fixed length is no call.
+        self.append(&step.to_le_bytes());
+        self.ends.tail -= (WORD - step_bytes) as u32;
         if length >= LONG {
             self.append(&(length as u32).to_le_bytes());
         }
-        self.append(value);
-        self.append(suffix);
+        if !value.is_empty() {
+            self.append(value);
+        }
+        if !suffix.is_empty() {
+            self.append(suffix);
+        }
     }
 
     #[inline]
