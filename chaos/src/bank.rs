@@ -18,7 +18,7 @@ use crate::workload::{Outcome, Site, Workload};
 const BEAT: Duration = Duration::from_millis(250);
 const PARTITIONS: i32 = 3;
 /// How long the broker may be away: on a busy machine its virtual machine starts slowly.
-const BROKER_AWAY: Duration = Duration::from_secs(240);
+const BROKER_AWAY: Duration = Duration::from_secs(660);
 /// When so many checkpoints bring nothing new, what is missing will never come.
 const LAST_CHECKPOINTS: usize = 15;
 /// Pause between two looks at the output.

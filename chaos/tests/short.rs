@@ -71,6 +71,18 @@ fn planted_mistake_is_a_wrong_verdict() {
     assert_eq!(report["is_right"], false);
 }
 
+#[test]
+fn own_job_is_compared_with_its_undisturbed_run() {
+    let job = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/nexmark/q11.yaml");
+    let size = ["-D", "events=50000", "-D", "pace=20000"];
+    let faults = ["--faults", "kill-all-workers", "--for", "10 s", "--coordinators", "1"];
+    let (output, report) = run(&[&["--job", job, "--lease", "10 s"][..], &size, &faults].concat());
+    assert!(output.status.success(), "the verdict is wrong");
+    let scenario = &report["scenarios"][0];
+    assert!(scenario["faults"].as_array().is_some_and(|faults| !faults.is_empty()));
+    assert!(scenario["records"]["found"].as_u64() > Some(0), "{}", scenario["records"]);
+}
+
 /// There is one version here, so the old program is a script that writes down for whom it was started.
 #[test]
 fn upgrade_replaces_the_program_of_each_node_once() {

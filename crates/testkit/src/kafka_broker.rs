@@ -359,8 +359,8 @@ impl KafkaBroker {
 
     /// As [`KafkaBroker::produce`], for a broker that may be away for so long.
     pub fn produce_within(&self, longest: Duration, topic: &str, records: &[Record<'_>]) {
-        // Otherwise a slow broker gets some of them twice.
-        let producer = self.producer(&[("enable.idempotence", "true")]);
+        // Otherwise a slow broker gets some of them twice, and after five minutes none.
+        let producer = self.producer(&[("enable.idempotence", "true"), ("message.timeout.ms", "0")]);
         send(&producer, topic, records);
         producer.flush(longest).expect("the broker is there");
     }
