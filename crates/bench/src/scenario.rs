@@ -198,7 +198,7 @@ fn kafka() -> Vec<Scenario> {
         ..NEXMARK
     };
     vec![
-        scenario("kafka-raw", "Kafka: one field of eleven", "crates/bench/jobs/kafka_raw.yaml", 0.0),
+        scenario("kafka-raw", "Kafka: records as they are", "crates/bench/jobs/kafka_raw.yaml", 0.0),
         scenario("kafka-read", "Kafka: six fields of eleven", "crates/bench/jobs/kafka_read.yaml", 0.75),
         scenario(
             "kafka-window",

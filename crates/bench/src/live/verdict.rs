@@ -64,7 +64,7 @@ impl Verdict {
     pub fn recovery(&mut self, ages: Vec<i64>, all_ages: Vec<i64>) {
         let most = at(&ages, 1.0);
         self.add(
-            most < RECOVERING_MAX_MS || !self.is_timed,
+            (!ages.is_empty() && most < RECOVERING_MAX_MS) || !self.is_timed,
             format!(
                 "that leaves out {} s after the kill, in which they were at most {:.2} s old; goal: less \
                  than 10 s. With those the p99 is {:.2} s",
