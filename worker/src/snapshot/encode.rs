@@ -186,6 +186,16 @@ mod tests {
         assert!(sections.iter().all(|section| (section.first_key_group, section.last_key_group) == (0, 127)));
     }
 
+    /// The object in which a small table is written.
+    fn one_object(table: &StateTable) -> bytes::Bytes {
+        let runtime = runtime();
+        let buffers = ObjectBuffers::new(1 << 20, 2);
+        let (mut objects, mut full) = StateObjects::new(buffers, runtime.handle().clone());
+        append_table(table, &mut objects);
+        objects.finish().expect("nothing failed");
+        full.try_recv().expect("one object").finish("x").0
+    }
+
     #[test]
     fn rows_of_different_origins_have_none_together() {
         let origin_of = |origins: [&str; 2]| {
@@ -196,12 +206,7 @@ mod tests {
                 rows.clone().with_schema(Arc::new(schema)).expect("the columns are the same")
             });
             table.batches = marked.to_vec();
-            let runtime = runtime();
-            let buffers = ObjectBuffers::new(1 << 20, 2);
-            let (mut objects, mut full) = StateObjects::new(buffers, runtime.handle().clone());
-            append_table(&table, &mut objects);
-            objects.finish().expect("nothing failed");
-            let (bytes, _) = full.try_recv().expect("one object").finish("x");
+            let bytes = one_object(&table);
             let (_, payload) =
                 read_object(&bytes, "x").expect("it is whole").into_iter().next().expect("one");
             let rows = packed::read(&payload).expect("it can be read").expect("it has rows");
@@ -221,12 +226,7 @@ mod tests {
             parallelism in 1u32..6,
         ) {
             let table = table(&groups);
-            let runtime = runtime();
-            let buffers = ObjectBuffers::new(1 << 20, 2);
-            let (mut objects, mut full) = StateObjects::new(buffers, runtime.handle().clone());
-            append_table(&table, &mut objects);
-            objects.finish().expect("nothing failed");
-            let (bytes, _) = full.try_recv().expect("one object").finish("x");
+            let bytes = one_object(&table);
             let mut seen = vec![0; groups.len()];
             for subtask in 0..parallelism {
                 let range = KeyGroupRange::of_subtask(subtask, parallelism, 16);
