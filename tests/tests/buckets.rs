@@ -1,6 +1,6 @@
 //! File sinks whose processes are killed, and jobs that are cancelled in the middle: on disk and in a bucket
 //! of a real S3 server, with the checkpoints in the same bucket. Results are those of an undisturbed run, and
-//! nothing else is left.
+//! nothing else is left. `weir dlq` reads dead letters from a bucket.
 
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 
@@ -11,7 +11,8 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use weir_testkit::S3Server;
 use weir_testkit::s3_server::BUCKET;
-use weir_tests::{Cluster, assert_same, files_below, root, sorted_lines, succeed};
+use weir_tests::client::output_of;
+use weir_tests::{Cluster, assert_same, command, defining, files_below, root, sorted_lines, succeed};
 
 /// Counts bids per auction and second for ever, into files.
 const JOB: &str = r#"
@@ -197,5 +198,65 @@ fn stopped_job_goes_on_from_its_savepoint_and_shows_the_whole_result_in_the_end(
         let second = cluster.submit(&[&job, "-p", "3", "-s", &savepoint], &definitions);
         cluster.wait_for(&second, "State      FINISHED");
         assert_same(&sorted_lines(&result), &expected, &output);
+    }
+}
+
+/// No line of its input is JSON. The sink has one key of the store itself, and the other from the job.
+const REFUSING: &str = r#"
+name: refusing
+parameters: {here: null, dead: null}
+operators:
+  - {uid: in, kind: file_source, path: "${here}/input", format: json, schema: [n BIGINT]}
+  - {uid: out, kind: file_sink, input: in, path: "${here}/rows", format: json}
+dead_letters: {kind: file_sink, path: "${dead}", format: json, s3.path-style-access: true}
+"#;
+
+#[test]
+fn dead_letters_in_a_bucket_are_listed_shown_and_replayed_once() {
+    let server = server();
+    let endpoint = format!("http://{}", server.address());
+    // More than two parts of a replay.
+    let mut records: Vec<String> = (0..2500).map(|n| format!("truck {n}")).collect();
+    records.sort_unstable();
+    for (key, hidden) in [("dead", "dead/."), ("one/dead.json.gz", "one/.dead.json.gz.")] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| directory.path().join(name).display().to_string();
+        let (here, job) = (directory.path().display().to_string(), path("job.yaml"));
+        std::fs::write(&job, REFUSING).expect("write the job");
+        std::fs::write(path("input"), records.join("\n") + "\n").expect("write the input");
+        let dead = format!("s3://{BUCKET}/{key}");
+        let definitions =
+            [("here", here.as_str()), ("dead", dead.as_str()), ("s3.endpoint", endpoint.as_str())];
+        let weir = |words: &[&str]| defining(command(&[words, &[job.as_str()]].concat()), &definitions);
+        assert!(succeed(weir(&["dlq", "replay"])).contains("Replayed nothing"), "there are no letters yet");
+        succeed(weir(&["local", "run"]));
+        let part = server.file(&format!("{hidden}part.inprogress"));
+        std::fs::write(part, "{\"code\":\"unpublished\"}\n").expect("write a hidden part");
+        let listed = succeed(weir(&["dlq", "list"]));
+        assert!(listed.contains("bad-record-json  in") && !listed.contains("unpublished"), "{listed}");
+        let id = listed.lines().nth(1).and_then(|line| line.split_whitespace().nth(8)).expect("an id");
+        assert!(succeed(weir(&["dlq", "show", "--original", "--id", id])).starts_with("truck "));
+
+        // Two at once, and a third for what they have left.
+        let files = ["a", "b", "c"].map(path);
+        let replay = |to: &str| weir(&["dlq", "replay", "--to", to]);
+        let both = [replay(&files[0]), replay(&files[1])];
+        for running in both.map(|one| std::thread::spawn(move || output_of(one))) {
+            if let Err(why) = running.join().expect("it ends") {
+                assert!(why.contains("another replay"), "{why}");
+            }
+        }
+        succeed(replay(&files[2]));
+        let text: String = files.iter().filter_map(|file| std::fs::read_to_string(file).ok()).collect();
+        let mut replayed: Vec<String> = text.lines().map(str::to_owned).collect();
+        replayed.sort_unstable();
+        assert_same(&replayed, &records, key);
+
+        // As if a replay was killed in its first part.
+        std::fs::remove_file(server.file(&format!("{hidden}replayed.0000000001.done"))).expect("a mark");
+        let said = succeed(replay(&path("d")));
+        assert!(said.contains("Replayed nothing") && said.contains("in doubt"), "{said}");
+        succeed(weir(&["dlq", "replay", "--in-doubt", "--to", &path("e")]));
+        assert_eq!(std::fs::read_to_string(path("e")).expect("the records").lines().count(), 1000);
     }
 }

@@ -3,9 +3,10 @@
 //!
 //! ```text
 //! place    job file -> where its dead letters are, and where the records came from
-//! reader   files or topic -> letters
+//! reader   files, bucket or topic -> letters
 //! letter   one letter, and its id
 //! marks    which letters were replayed
+//! notes    marks in a bucket
 //! choice   which letters are meant (pure)
 //! listing  the output of `list` and `show` (pure)
 //! origin   letter -> the topic that its record came from (pure)
@@ -18,6 +19,7 @@ mod choice;
 mod letter;
 mod listing;
 mod marks;
+mod notes;
 mod origin;
 mod place;
 mod reader;

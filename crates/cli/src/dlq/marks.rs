@@ -1,5 +1,6 @@
 //! Which letters were replayed. What was replayed from a topic is written there, in the transaction of the
-//! replayed records; what was replayed from files, into a hidden file beside them.
+//! replayed records; what was replayed from files, into a hidden file beside them. In a bucket the lines
+//! of that file are objects (`notes.rs`).
 //!
 //! ```text
 //! topic   a dead letter with the code `replayed`; its message has the ids
@@ -16,8 +17,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
+use weir_connectors::files::storage::unique;
 
 use super::letter::{Letter, LetterId};
+use super::notes::{self, Notes};
 use super::place::LetterPlace;
 use super::reader::LetterReader;
 
@@ -42,6 +45,10 @@ impl Marks {
     ///
     /// **Errors**: those of its source; a file of marks that is damaged.
     pub async fn read(place: &LetterPlace) -> anyhow::Result<Marks> {
+        if let Some(bucket) = &place.bucket {
+            let marks = notes::lines(bucket).and_then(|text| Marks::of_lines(&text));
+            return marks.with_context(|| format!("read what was replayed of '{}'", place.name));
+        }
         if let Some(path) = file_of(place) {
             return match std::fs::read_to_string(&path) {
                 Ok(text) => Marks::of_lines(&text).with_context(|| format!("read '{}'", path.display())),
@@ -103,7 +110,7 @@ pub fn for_topic(letters: &[Letter], now: &str) -> Vec<u8> {
     mark.to_string().into_bytes()
 }
 
-/// The file with the marks of letters in files; `None` for those in a topic.
+/// The file with the marks of letters on disk; `None` for those in a topic.
 fn file_of(place: &LetterPlace) -> Option<PathBuf> {
     if place.kind != "file_source" {
         return None;
@@ -119,10 +126,17 @@ fn file_of(place: &LetterPlace) -> Option<PathBuf> {
 
 /// Writes the marks of letters in files, and keeps other replays of them out.
 pub struct MarkFile {
-    file: File,
+    lines: Lines,
     /// Tells the parts of this replay from those of others.
     replay: String,
     part_count: usize,
+}
+
+/// Where lines of marks go.
+enum Lines {
+    /// It is locked.
+    File(File),
+    Bucket(Notes),
 }
 
 impl MarkFile {
@@ -130,6 +144,11 @@ impl MarkFile {
     ///
     /// **Errors**: another replay runs, or the directory cannot be written to.
     pub fn open(place: &LetterPlace, now: &str) -> anyhow::Result<Option<MarkFile>> {
+        if let Some(bucket) = &place.bucket {
+            let lines = Lines::Bucket(Notes::open(bucket, &place.name)?);
+            // Without a lock, two replays can begin at the same time.
+            return Ok(Some(MarkFile { lines, replay: format!("{now} {}", unique()), part_count: 0 }));
+        }
         let Some(path) = file_of(place) else { return Ok(None) };
         let file = OpenOptions::new().create(true).append(true).open(&path);
         let file =
@@ -147,7 +166,7 @@ impl MarkFile {
         if whole < text.len() {
             file.set_len(whole as u64).with_context(|| format!("repair '{}'", path.display()))?;
         }
-        Ok(Some(MarkFile { file, replay: now.to_owned(), part_count: 0 }))
+        Ok(Some(MarkFile { lines: Lines::File(file), replay: now.to_owned(), part_count: 0 }))
     }
 
     fn part(&self) -> String {
@@ -158,18 +177,26 @@ impl MarkFile {
     pub fn begin(&mut self, letters: &[Letter]) -> anyhow::Result<()> {
         self.part_count += 1;
         let ids: Vec<String> = letters.iter().map(|letter| letter.id().to_string()).collect();
-        self.write(&json!({"begun": self.part(), "ids": ids}))
+        let line = json!({"begun": self.part(), "ids": ids}).to_string() + "\n";
+        match &mut self.lines {
+            Lines::File(file) => append(file, &line),
+            Lines::Bucket(notes) => notes.begin(&line),
+        }
     }
 
     /// They are written.
     pub fn done(&mut self) -> anyhow::Result<()> {
-        self.write(&json!({"done": self.part()}))
+        let line = json!({"done": self.part()}).to_string() + "\n";
+        match &mut self.lines {
+            Lines::File(file) => append(file, &line),
+            Lines::Bucket(notes) => notes.done(&line),
+        }
     }
+}
 
-    fn write(&mut self, line: &Value) -> anyhow::Result<()> {
-        let written = self.file.write_all(format!("{line}\n").as_bytes());
-        written.and_then(|()| self.file.sync_data()).context("write down what is replayed")
-    }
+fn append(file: &mut File, line: &str) -> anyhow::Result<()> {
+    let written = file.write_all(line.as_bytes());
+    written.and_then(|()| file.sync_data()).context("write down what is replayed")
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use weir_connectors::files::published::PublishedOutput;
 use weir_core::Value;
 use weir_graph::{SubmittedJob, SubmittedOperator};
 
@@ -28,7 +29,7 @@ const COLUMNS: [&str; 10] = [
 const LINE_BYTES_MAX: i64 = 256 << 20;
 
 /// A place with dead letters.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct LetterPlace {
     /// The source that reads them: `file_source` or `kafka_source`.
     pub kind: &'static str,
@@ -36,6 +37,8 @@ pub struct LetterPlace {
     pub settings: BTreeMap<String, Value>,
     /// The file, directory or topic.
     pub name: String,
+    /// The files, if they are in a bucket. The source reads copies of them.
+    pub bucket: Option<PublishedOutput>,
 }
 
 impl LetterPlace {
@@ -46,7 +49,8 @@ impl LetterPlace {
 
     /// Whether nothing was written there yet.
     pub fn is_missing(&self) -> bool {
-        self.kind == "file_source" && !self.name.contains('*') && !Path::new(&self.name).exists()
+        let is_on_disk = self.kind == "file_source" && self.bucket.is_none();
+        is_on_disk && !self.name.contains('*') && !Path::new(&self.name).exists()
     }
 }
 
@@ -109,17 +113,10 @@ fn takers(job: &SubmittedJob) -> BTreeSet<&str> {
 fn of_job(job: &SubmittedJob) -> anyhow::Result<Vec<LetterPlace>> {
     let takers = takers(job);
     let takes_letters = |operator: &&SubmittedOperator| takers.contains(operator.uid.as_str());
-    let places = job.operators.iter().filter(takes_letters).filter_map(|sink| {
-        let setting = |name: &str| sink.settings.get(name).cloned();
-        match sink.kind.as_str() {
-            "kafka_sink" => Some(of_topic(sink)),
-            "file_sink" | "append_sink" => {
-                let format = setting("format").map(|format| text(&format));
-                let path = text(&setting("path").unwrap_or(Value::Null));
-                Some(of_files(&path, format, setting("header")))
-            }
-            _ => None,
-        }
+    let places = job.operators.iter().filter(takes_letters).filter_map(|sink| match sink.kind.as_str() {
+        "kafka_sink" => Some(of_topic(sink)),
+        "file_sink" | "append_sink" => Some(of_file_sink(job, sink)),
+        _ => None,
     });
     let places: Vec<LetterPlace> = places.collect::<anyhow::Result<_>>()?;
     if places.is_empty() {
@@ -149,7 +146,7 @@ fn of_topic(sink: &SubmittedOperator) -> anyhow::Result<LetterPlace> {
         ("schema".to_owned(), schema()),
         ("end".to_owned(), "latest".into()),
     ]);
-    Ok(LetterPlace { kind: "kafka_source", settings, name })
+    Ok(LetterPlace { kind: "kafka_source", settings, name, bucket: None })
 }
 
 /// The settings that say how a connector reaches Kafka.
@@ -162,10 +159,16 @@ fn connection_of(settings: &BTreeMap<String, Value>) -> BTreeMap<String, Value> 
     known.filter_map(|name| Some((name.to_owned(), settings.get(name)?.clone()))).collect()
 }
 
-fn of_files(path: &str, format: Option<String>, header: Option<Value>) -> anyhow::Result<LetterPlace> {
-    if path.starts_with("s3://") {
-        bail!("the dead letters are in a bucket ({path}): copy them, and name the copy with --letters");
-    }
+fn of_file_sink(job: &SubmittedJob, sink: &SubmittedOperator) -> anyhow::Result<LetterPlace> {
+    let setting = |name: &str| sink.settings.get(name).cloned();
+    let format = setting("format").map(|format| text(&format));
+    let path = text(&setting("path").unwrap_or(Value::Null));
+    let bucket = PublishedOutput::of(&sink.settings, &job.config);
+    let bucket = bucket.with_context(|| format!("reach the dead letters of '{}'", sink.uid))?;
+    Ok(LetterPlace { bucket, ..of_files(&path, format, setting("header")) })
+}
+
+fn of_files(path: &str, format: Option<String>, header: Option<Value>) -> LetterPlace {
     let mut settings = BTreeMap::from([
         ("path".to_owned(), Value::from(path)),
         ("schema".to_owned(), schema()),
@@ -173,11 +176,14 @@ fn of_files(path: &str, format: Option<String>, header: Option<Value>) -> anyhow
     ]);
     settings.extend(format.map(|format| ("format".to_owned(), Value::Text(format))));
     settings.extend(header.map(|header| ("header".to_owned(), header)));
-    Ok(LetterPlace { kind: "file_source", settings, name: path.to_owned() })
+    LetterPlace { kind: "file_source", settings, name: path.to_owned(), bucket: None }
 }
 
 /// Letters that a user names. The files in a directory tell their format.
 fn of_path(path: &Path) -> anyhow::Result<LetterPlace> {
+    if path.starts_with("s3:") || path.starts_with("s3a:") {
+        bail!("--letters names files on disk: for a bucket name the job file, which says how it is reached");
+    }
     let is_csv = |path: &Path| path.to_string_lossy().contains(".csv");
     let mut format = None;
     if path.is_dir() {
@@ -185,7 +191,7 @@ fn of_path(path: &Path) -> anyhow::Result<LetterPlace> {
         let files: Vec<PathBuf> = entries.filter_map(Result::ok).map(|entry| entry.path()).collect();
         format = Some(if files.iter().any(|file| is_csv(file)) { "csv" } else { "json" }.to_owned());
     }
-    of_files(&path.display().to_string(), format, None)
+    Ok(of_files(&path.display().to_string(), format, None))
 }
 
 #[cfg(test)]

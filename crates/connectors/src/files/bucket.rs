@@ -19,7 +19,9 @@ use object_store::aws::AmazonS3;
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path as Key;
-use object_store::{Error, GetOptions, ObjectStore, ObjectStoreExt, PutPayload};
+use object_store::{
+    Error, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload,
+};
 use weir_core::Clock;
 use weir_core::error::{chain, report};
 use weir_operator_api::{OperatorError, Result, SystemClock};
@@ -46,7 +48,7 @@ const LATE_PIECE_BYTES: usize = 64 * 1024 * 1024;
 const EARLY_PIECES: usize = 1000;
 /// Tries of requests that the client does not retry by itself, or must not retry without checking.
 const TRIES: u32 = 5;
-/// Most names in a listing of hidden objects. More means a wrong directory.
+/// Most names in a listing. More means a wrong directory.
 const NAMES_MAX: usize = 1_000_000;
 
 /// Most bytes of a pin: the names of hidden parts.
@@ -287,6 +289,32 @@ impl Bucket {
         Ok(read.freeze())
     }
 
+    /// Copies an object of any size, piece by piece.
+    ///
+    /// **Errors**: `sink-io`, also when the object is removed or replaced meanwhile.
+    pub fn copy_to(&self, path: &Path, to: &mut impl io::Write) -> Result<()> {
+        let key = self.key(path)?;
+        let size = self.size(path)?.ok_or_else(|| sink_io("read", path, "it was removed: try again"))?;
+        let mut first_tag = None;
+        for start in (0..size).step_by(PIECE_BYTES) {
+            let range = start..size.min(start + PIECE_BYTES as u64);
+            let read = self.repeated(|| self.get_piece(&key, GetRange::Bounded(range.clone())));
+            let (object, piece) = read.map_err(|error| self.failed("read", path, &error))?;
+            if object.size != size || *first_tag.get_or_insert_with(|| object.e_tag.clone()) != object.e_tag {
+                return Err(sink_io("read", path, "it was replaced meanwhile: try again"));
+            }
+            to.write_all(&piece).map_err(|error| sink_io("copy", path, error))?;
+        }
+        Ok(())
+    }
+
+    async fn get_piece(&self, key: &Key, range: GetRange) -> Result<(ObjectMeta, Bytes), Error> {
+        let options = GetOptions { range: Some(range), ..GetOptions::default() };
+        let answer = self.inner.store.get_opts(key, options).await?;
+        let object = answer.meta.clone();
+        Ok((object, answer.bytes().await?))
+    }
+
     /// Reads a small object, if it exists. It is not checked.
     ///
     /// **Errors**: `sink-io`.
@@ -306,6 +334,27 @@ impl Bucket {
         let (key, bytes) = (self.key(path)?, Bytes::copy_from_slice(bytes));
         let put = self.repeated(|| self.inner.store.put(&key, PutPayload::from(bytes.clone())));
         put.map(drop).map_err(|error| self.failed("write", path, &error))
+    }
+
+    /// Writes a small object unless there is one of that name. Returns whether the object has these bytes.
+    /// Nobody else may write the same bytes: only they tell who was first when an answer is lost.
+    ///
+    /// **Errors**: `sink-io`; the object may exist then.
+    pub fn create_note(&self, path: &Path, bytes: &[u8]) -> Result<bool> {
+        let (key, payload) = (self.key(path)?, PutPayload::from(Bytes::copy_from_slice(bytes)));
+        let mut round = 1;
+        loop {
+            let put = self.inner.store.put_opts(&key, payload.clone(), PutOptions::from(PutMode::Create));
+            let Err(error) = wait(put) else { return Ok(true) };
+            match self.read_note(path)? {
+                Some(found) => return Ok(found == bytes),
+                None if round == TRIES || is_permanent(&error) => {
+                    return Err(self.failed("write", path, &error));
+                }
+                None => self.pause(round),
+            }
+            round += 1;
+        }
     }
 
     /// Removes the hidden output of a name: open uploads, and the object if the name is hidden.
@@ -371,23 +420,31 @@ impl Bucket {
     ///
     /// **Errors**: `sink-io`.
     pub fn hidden_in(&self, directory: &Path) -> Result<Vec<HiddenObject>> {
+        let hidden = self.objects_in(directory, ".")?.into_iter();
+        Ok(hidden.map(|(name, bytes)| HiddenObject { name, bytes }).collect())
+    }
+
+    /// Names and sizes of the objects in a directory whose names begin like this. Open uploads are none.
+    ///
+    /// **Errors**: `sink-io`.
+    pub fn objects_in(&self, directory: &Path, beginning: &str) -> Result<Vec<(String, u64)>> {
         let prefix = self.prefix(directory)?;
-        let hidden = format!("{prefix}.");
+        let wanted = format!("{prefix}{beginning}");
         let (mut found, mut token) = (Vec::new(), None);
         loop {
-            let ask = || self.inner.store.list_paginated(Some(&hidden), one_page(token.clone()));
+            let ask = || self.inner.store.list_paginated(Some(&wanted), one_page(token.clone()));
             let page = self.repeated(ask).map_err(|error| self.failed("list", directory, &error))?;
             for object in page.result.objects {
                 if let Some(name) =
                     object.location.as_ref().strip_prefix(&prefix).filter(|name| !name.contains('/'))
                 {
-                    found.push(HiddenObject { name: name.to_owned(), bytes: object.size });
+                    found.push((name.to_owned(), object.size));
                 }
             }
             token = page.page_token;
             if found.len() > NAMES_MAX {
                 // Without the rest of the names a pin could be missed, and what it protects be removed.
-                let message = format!("it has more than {NAMES_MAX} hidden files");
+                let message = format!("it has more than {NAMES_MAX} files");
                 return Err(sink_io("list", directory, message));
             }
             if token.is_none() {

@@ -444,3 +444,25 @@ fn unusable_bucket_is_an_error_at_once() {
         );
     });
 }
+
+#[test]
+fn note_is_created_by_the_first_only_and_a_large_object_is_copied_whole() {
+    let server = run(S3Server::start());
+    let endpoint = Some(format!("http://{}", server.address()));
+    let options = S3Options { endpoint, path_style: true, ..S3Options::default() };
+    let access =
+        BucketAccess { options, environment: S3Environment::of(server.environment()), limits: LIMITS };
+    let check = move || {
+        let url = format!("s3://{BUCKET}/notes/.first");
+        let (bucket, path) = (Bucket::open(&url, &access).expect("it is a good address"), Path::new(&url));
+        // The last is a put that is repeated because its answer was lost.
+        let created = [b"a", b"b", b"a"].map(|bytes| bucket.create_note(path, bytes).expect("it answers"));
+        assert_eq!(created, [true, false, true]);
+        let large: Vec<u8> = (0..9_000_000_u32).map(|n| (n % 251) as u8).collect();
+        bucket.write_note(path, &large).expect("writes");
+        let mut copy: Vec<u8> = Vec::new();
+        bucket.copy_to(path, &mut copy).expect("copies");
+        assert!(copy == large, "the copy differs; it has {} bytes", copy.len());
+    };
+    run(async { tokio::task::spawn_blocking(check).await.expect("no panic") });
+}

@@ -11,6 +11,7 @@
 //! `committer.rs` publishes it, and `join.rs` joins parts. Files are on disk or in a bucket (`storage.rs`,
 //! `bucket.rs`). `pins.rs` protects hidden files that savepoints need. `append_sink.rs` writes ahead instead,
 //! and `append_log.rs` appends to growing files. `partitions.rs` names directories after values, for both.
+//! `published.rs` lets commands read what a sink has published in a bucket.
 
 pub mod append_log;
 pub mod append_sink;
@@ -30,6 +31,7 @@ pub mod partitions;
 pub mod pins;
 pub mod position;
 pub mod private;
+pub mod published;
 pub mod reader;
 pub mod settings;
 pub mod signature;
