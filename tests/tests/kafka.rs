@@ -21,7 +21,7 @@ use weir_testkit::kafka_broker::{Record, WAIT, send};
 use weir_testkit::s3_server::BUCKET;
 use weir_testkit::{FaultProxy, KafkaBroker, S3Server};
 use weir_tests::client::output_of;
-use weir_tests::{Cluster, defining, succeed};
+use weir_tests::{Cluster, defining, eventually, succeed};
 
 const JOB: &str = r#"
 name: copy
@@ -295,4 +295,99 @@ fn h1_job_from_an_older_savepoint_publishes_everything_after_it_once() {
     kill(&mut cluster, &broker, 0);
     produce(&producer, 5);
     all_are_seen(&cluster, &new, &broker, [of_rounds(0..5), of_rounds(1..6)].concat(), "the new job");
+}
+
+const NUMBERS: &str = r#"
+name: numbers
+parameters: {brokers: null, topic: null}
+config:
+  execution.checkpointing.interval: 500 ms
+  restart-strategy.exponential-delay.initial-backoff: 100 ms
+  restart-strategy.exponential-delay.max-backoff: 500 ms
+operators:
+  - {uid: in, kind: kafka_source, brokers: "${brokers}", topic: in, schema: [n INT]}
+  - {uid: out, kind: kafka_sink, input: in, brokers: "${brokers}", topic: "${topic}", slots: 1}
+"#;
+
+/// Three brokers. The first is the controller, and alone has the input, transactions and markers. The others
+/// have the topics `risky` and `safe`, which differ only in `min.insync.replicas`.
+fn brokers_with_unclean_elections() -> [KafkaBroker; 3] {
+    let first = KafkaBroker::start();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(first.create_topic("in", 1));
+    // Kafka creates its own topics when they are first needed, on the brokers that it has then.
+    first.producer(&[("transactional.id", "early")]).init_transactions(WAIT).expect("the broker is there");
+    first.group_offset("early", "in");
+    let [second, third] = [2, 3].map(|node| first.start_neighbour(node));
+    for (topic, least) in [("risky", "1"), ("safe", "2")] {
+        let settings = [("unclean.leader.election.enable", "true"), ("min.insync.replicas", least)];
+        runtime.block_on(first.create_topic_on(topic, &[2, 3], &settings));
+    }
+    [first, second, third]
+}
+
+/// The follower dies, then the leader, and the follower comes back first: it leads without what came after
+/// its death. The marker says that this was published, so nobody sends it again.
+#[test]
+#[ignore = "starts Kafka five times: `make crash` runs it"]
+fn h14_unclean_election_loses_output_unless_two_replicas_must_have_it() {
+    let [first, leader, follower] = brokers_with_unclean_elections();
+    let until_in_sync = |nodes: &[i32]| {
+        let what = format!("the brokers {nodes:?} are in sync");
+        eventually(&what, || first.in_sync("risky") == nodes && first.in_sync("safe") == nodes);
+    };
+    let row = |n: u32| format!("{{\"n\":{n}}}");
+    let write = |n: u32| first.produce("in", &[(0, "k", Some(row(n).as_str()))]);
+    // Waits for the last of these numbers, and checks that a reader sees them all, and no others.
+    let is_seen = |topic: &str, numbers: &[u32]| {
+        let wanted: Vec<String> = numbers.iter().map(|n| row(*n)).collect();
+        let mut seen: Vec<String> = Vec::new();
+        eventually(&format!("'{topic}' has {numbers:?}"), || {
+            seen = first.committed(topic, 1).into_values().flatten().map(|(_, value)| value).collect();
+            wanted.last().is_some_and(|last| seen.contains(last))
+        });
+        assert_eq!(seen, wanted, "{topic}");
+    };
+    until_in_sync(&[2, 3]);
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("job.yaml").display().to_string();
+    std::fs::write(&file, NUMBERS).expect("write the job");
+    let (cluster, brokers) = (Cluster::start(2, 1), first.address().to_string());
+    let jobs = ["risky", "safe"].map(|topic| {
+        let id = cluster.submit(&[&file], &[("brokers", brokers.as_str()), ("topic", topic)]);
+        let info = cluster.wait_for(&id, "State      RUNNING");
+        assert!(info.contains(&format!("'{topic}' allows unclean elections")), "{info}");
+        assert_eq!(
+            info.contains(&format!("'{topic}' has min.insync.replicas=1")),
+            topic == "risky",
+            "{info}"
+        );
+        id
+    });
+    write(1);
+    is_seen("risky", &[1]);
+    is_seen("safe", &[1]);
+
+    follower.kill();
+    until_in_sync(&[2]);
+    write(2);
+    is_seen("risky", &[1, 2]);
+    cluster.wait_for(&jobs[1], "publication-delayed");
+    is_seen("safe", &[1]);
+
+    leader.kill();
+    follower.start_again();
+    until_in_sync(&[3]);
+    write(3);
+    is_seen("risky", &[1, 3]);
+
+    // The old leader cuts off what only it has.
+    leader.start_again();
+    until_in_sync(&[2, 3]);
+    write(4);
+    is_seen("risky", &[1, 3, 4]);
+    is_seen("safe", &[1, 2, 3, 4]);
+    for id in &jobs {
+        cluster.wait_for(id, "State      RUNNING");
+    }
 }

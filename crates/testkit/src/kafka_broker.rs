@@ -48,6 +48,8 @@ pub type Record<'r> = (i32, &'r str, Option<&'r str>);
 pub struct KafkaBroker {
     directory: TempDir,
     address: SocketAddr,
+    /// Where the controller of its cluster listens.
+    controller: SocketAddr,
     child: Mutex<Option<Child>>,
 }
 
@@ -129,6 +131,18 @@ impl KafkaBroker {
             let pair = [first, second].map(|place| place.start([place.address, place.internal]));
             if let [Some(first), Some(second)] = pair {
                 return [first, second];
+            }
+        }
+        panic!("Kafka did not start {STARTS_MAX} times on free ports");
+    }
+
+    /// Starts one more broker of this cluster, with a number from 2 on. Topics stay where they are.
+    pub fn start_neighbour(&self, node: u32) -> KafkaBroker {
+        for _ in 0..STARTS_MAX {
+            let [address, internal] = free_addresses();
+            let place = Place { node, address, internal, controller: self.controller, copies: 1, more: "" };
+            if let Some(broker) = place.start([address, internal]) {
+                return broker;
             }
         }
         panic!("Kafka did not start {STARTS_MAX} times on free ports");
@@ -216,14 +230,26 @@ impl KafkaBroker {
 
     /// Creates a topic with settings of its own.
     pub async fn create_topic_with(&self, topic: &str, partitions: i32, settings: &[(&str, &str)]) {
-        let (admin, options) = self.admin();
         // As many copies as there are brokers.
-        let new = NewTopic::new(topic, partitions, TopicReplication::Fixed(-1));
+        self.create(NewTopic::new(topic, partitions, TopicReplication::Fixed(-1)), settings).await;
+    }
+
+    /// Creates a topic of one partition, with copies on the brokers of these numbers. The first leads.
+    pub async fn create_topic_on(&self, topic: &str, nodes: &[i32], settings: &[(&str, &str)]) {
+        let partitions = [nodes];
+        self.create(NewTopic::new(topic, 1, TopicReplication::Variable(&partitions)), settings).await;
+    }
+
+    async fn create<'a>(&self, new: NewTopic<'a>, settings: &[(&'a str, &'a str)]) {
+        let (admin, options) = self.admin();
+        let (topic, partitions) = (new.name, new.num_partitions);
         let new = settings.iter().fold(new, |new, (name, value)| new.set(name, value));
         for _ in 0..POLLS_MAX {
             let created = admin.create_topics([&new], &options).await.expect("the broker is there");
             // The controller has not heard of a broker yet, or not for a while.
-            if created != [Err((topic.to_owned(), RDKafkaErrorCode::InvalidReplicationFactor))] {
+            let early =
+                [RDKafkaErrorCode::InvalidReplicationFactor, RDKafkaErrorCode::InvalidReplicaAssignment];
+            if early.into_iter().all(|code| created != [Err((topic.to_owned(), code))]) {
                 assert_eq!(created, [Ok(topic.to_owned())]);
                 return self.until_led(topic, partitions).await;
             }
@@ -347,6 +373,19 @@ impl KafkaBroker {
         consumer.fetch_watermarks(topic, partition, WAIT).expect("the broker is there").1
     }
 
+    /// The numbers of the brokers that are in sync with the first partition of a topic, in order. Empty if
+    /// nobody says so within a second.
+    pub fn in_sync(&self, topic: &str) -> Vec<i32> {
+        let consumer: BaseConsumer = self.client(&[]).create().expect("a consumer");
+        let Ok(known) = consumer.fetch_metadata(Some(topic), Duration::from_secs(1)) else {
+            return Vec::new();
+        };
+        let partition = known.topics().first().and_then(|topic| topic.partitions().first());
+        let mut nodes = partition.map(|partition| partition.isr().to_vec()).unwrap_or_default();
+        nodes.sort_unstable();
+        nodes
+    }
+
     /// A producer with further properties.
     pub fn producer(&self, more: &[(&str, &str)]) -> BaseProducer {
         self.client(more).create().expect("a producer")
@@ -442,7 +481,8 @@ impl Place<'_> {
     /// process has taken a port.
     fn start(&self, advertised: [SocketAddr; 2]) -> Option<KafkaBroker> {
         let directory = TempDir::new().expect("a test may make a temporary directory");
-        let broker = KafkaBroker { directory, address: self.address, child: Mutex::default() };
+        let (address, controller) = (self.address, self.controller);
+        let broker = KafkaBroker { directory, address, controller, child: Mutex::default() };
         let data = broker.directory.path().join("data");
         std::fs::write(broker.properties(), self.properties(advertised, &data))
             .expect("the directory is new");
