@@ -6,6 +6,7 @@
 pub mod client;
 pub mod coordinators;
 pub mod crash;
+pub mod run_book;
 pub mod sql;
 
 use std::fs::File;
@@ -21,6 +22,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 pub use client::Client;
+pub use run_book::RunBook;
 
 /// Longest time anything in these tests may take; reached only when something hangs.
 pub const TIMEOUT: Duration = Duration::from_secs(180);

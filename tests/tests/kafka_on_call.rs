@@ -1,5 +1,6 @@
 //! What a person on call sees of Kafka and can do, with real processes: sources that wait for each other,
-//! lag, risks, transactions. The steps of `docs/operating/kafka.md` are tried here.
+//! lag, risks, transactions. The steps of `docs/operating/kafka.md` are tried here, with the commands that
+//! the page has.
 
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 
@@ -9,7 +10,7 @@ use nix::sys::signal::Signal;
 use rdkafka::producer::Producer;
 use weir_testkit::kafka_broker::{Record, WAIT, send};
 use weir_testkit::{KafkaBroker, SchemaRegistry};
-use weir_tests::{Cluster, eventually, fail, succeed, until_logged};
+use weir_tests::{Cluster, RunBook, defining, eventually, fail, succeed, until_logged};
 
 const ALIGNED: &str = r#"
 name: together
@@ -119,6 +120,12 @@ fn a4_transactions_are_seen_and_ended() {
     assert!(refused.contains("belongs to the job 'copy', which is RUNNING"), "{refused}");
     // It is shut out for a moment, and publishes again.
     succeed(cluster.client(&["txn", "abort", "--force", &slot]));
+    let values = [("ID", slot.as_str()), ("HOST:PORT", brokers.as_str())];
+    // Only its commands: `outage_tests.rs` of the connector has a marker that is held.
+    let book = RunBook::read("kafka.md", "A marker cannot be read");
+    until(&cluster, &book.arguments("weir txn list --brokers HOST:PORT", &values), &slot);
+    succeed(cluster.client(&book.arguments("weir txn abort ID --force --brokers HOST:PORT", &values)));
+    book.assert_all_typed("weir");
     broker.produce("in", &[(0, "k", Some("{\"n\":2}"))]);
     let begun = Instant::now();
     while broker.committed("out", 1).get(&0).map_or(0, Vec::len) < 2 {
@@ -133,8 +140,10 @@ fn a4_transactions_are_seen_and_ended() {
     let record: [Record<'_>; 1] = [(0, "k", Some("{\"n\":3}"))];
     send(&dead, "out", &record);
     dead.flush(WAIT).expect("the broker is there");
-    until(&cluster, &["txn", "list", "--brokers", &brokers], "copy (CANCELED)");
-    succeed(cluster.client(&["txn", "abort", &slot, "--brokers", &brokers]));
+    let book = RunBook::read("kafka.md", "A transaction is stuck");
+    until(&cluster, &book.arguments("weir txn list --brokers HOST:PORT", &values), "copy (CANCELED)");
+    succeed(cluster.client(&book.arguments("weir txn abort ID --brokers HOST:PORT", &values)));
+    book.assert_all_typed("weir");
     broker.produce("out", &[(0, "k", Some("{\"n\":4}"))]);
     let seen = broker.committed("out", 1).remove(&0).expect("records");
     assert_eq!(seen.last().map(|(_, value)| value.as_str()), Some("{\"n\":4}"), "readers go on");
@@ -187,6 +196,25 @@ impl Scene {
         self.cluster.submit(&[arguments, &[&file]].concat(), &definitions)
     }
 
+    /// Waits until the job shows this, and looks at it as the run book says.
+    fn info(&self, book: &RunBook, id: &str, wanted: &str) -> String {
+        self.cluster.wait_for(id, wanted);
+        succeed(self.cluster.client(&book.arguments("weir info JOB", &[("JOB", id)])))
+    }
+
+    /// Starts the job from the newest checkpoint in `info`, as the run book says; its id.
+    fn go_on(&self, book: &RunBook, info: &str, more: &[(&str, &str)]) -> String {
+        let file = self.directory.path().join("job.yaml").display().to_string();
+        let values = [("CHECKPOINT", newest_checkpoint(info)), ("job.yaml", file.as_str())];
+        let mut words = book.arguments("weir run -s CHECKPOINT job.yaml", &values);
+        // They would watch the job in this terminal, and go on in another.
+        words.push("--detached");
+        let brokers = self.broker.address().to_string();
+        let definitions = [&[("brokers", brokers.as_str())], more].concat();
+        let said = succeed(defining(self.cluster.client(&words), &definitions));
+        said.split_whitespace().last().expect("the job's id").to_owned()
+    }
+
     fn produce(&self, n: u32) {
         self.broker.produce("in", &[(0, "k", Some(&format!("{{\"n\":{n}}}")))]);
     }
@@ -217,6 +245,7 @@ fn newest_checkpoint(info: &str) -> &str {
 
 #[test]
 fn run_book_a_broker_is_down() {
+    let book = RunBook::read("kafka.md", "A broker is down");
     let mut scene = Scene::new(PLAIN);
     let id = scene.submit(&[], &[("restart-strategy.type", "none")]);
     scene.produce(1);
@@ -227,7 +256,7 @@ fn run_book_a_broker_is_down() {
     let before_ms = behind_ms();
     eventually("the time behind grows", || behind_ms() > before_ms);
     scene.broker.start_again();
-    assert!(scene.cluster.wait_for(&id, "publication-resumed").contains("State      RUNNING"));
+    assert!(scene.info(&book, &id, "publication-resumed").contains("State      RUNNING"));
     scene.produce(2);
     scene.is_seen(&[1, 2]);
     // This time the job fails meanwhile.
@@ -237,14 +266,16 @@ fn run_book_a_broker_is_down() {
     scene.kill_worker();
     scene.cluster.add_worker(1);
     scene.broker.start_again();
-    let info = scene.cluster.wait_for(&id, "State      FAILED");
-    scene.submit(&["-s", newest_checkpoint(&info)], &[]);
+    let info = scene.info(&book, &id, "State      FAILED");
+    scene.go_on(&book, &info, &[]);
     scene.produce(4);
     scene.is_seen(&[1, 2, 3, 4]);
+    book.assert_all_typed("weir");
 }
 
 #[test]
 fn run_book_offsets_are_lost() {
+    let book = RunBook::read("kafka.md", "Offsets are lost");
     let mut scene = Scene::new(PLAIN);
     let id = scene.submit(&[], &[]);
     scene.produce(0);
@@ -257,12 +288,13 @@ fn run_book_offsets_are_lost() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(scene.broker.delete_records("in", 0, 3));
     scene.log = scene.cluster.add_logging_worker(1);
-    let info = scene.cluster.wait_for(&id, "State      FAILED");
+    let info = scene.info(&book, &id, "State      FAILED");
     let lost = "records 1 to 2 were deleted before they were read";
     assert!(info.contains("kafka-offsets-lost") && info.contains(lost), "{info}");
-    let id = scene.submit(&["-s", newest_checkpoint(&info)], &[("lost", "skip")]);
+    let id = scene.go_on(&book, &info, &[("lost", "skip")]);
     scene.is_seen(&[0, 3]);
     until_logged(&scene.log, &format!("{lost}; the job goes on at 3"), 1);
+    book.assert_all_typed("weir");
     // A topic that was created again stops this job too. A source with another uid reads the new one.
     scene.kill_worker();
     runtime.block_on(scene.broker.delete_topic("in"));
@@ -319,4 +351,5 @@ fn run_book_the_schema_registry_does_not_answer() {
     until_logged(&scene.log, "the required field 'unit' was added between versions 1 and 2", 1);
     eventually("the alert has its metric", || scene.cluster.workers[0].metric("refusedSchemas") == 1.0);
     scene.is_seen(&[7, 9]);
+    RunBook::read("jobs.md", "Schema registry unreachable").assert_all_typed("weir");
 }

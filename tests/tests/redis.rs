@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use weir_testkit::RedisServer;
-use weir_tests::{Cluster, eventually, succeed, until_logged};
+use weir_tests::{Cluster, RunBook, eventually, succeed, until_logged};
 
 const JOB: &str = r#"
 name: tracking
@@ -115,9 +115,20 @@ operators:
   - {uid: totals, kind: redis_sink, input: timed, url: "${redis}", commands: ["INCRBY reports 1"]}
 "#;
 
-/// The steps of `docs/operating/redis.md`.
+/// Sends what a line of the run book has `redis-cli` send. That program need not be installed.
+fn types(server: &RedisServer, book: &RunBook, line: &str, values: &[(&str, &str)]) -> Vec<String> {
+    match book.arguments(line, values).as_slice() {
+        ["-u", _, "--scan", "--pattern", pattern] => server.command(&["KEYS", *pattern]),
+        ["-u", _, words @ ..] => server.command(words),
+        words => panic!("{words:?} names no server"),
+    }
+}
+
+/// The steps of `docs/operating/redis.md`, with the commands that the page has.
 #[test]
 fn run_book_redis_is_down_or_empty() {
+    let headings = ["Redis is down", "Redis is empty", "To have everything written again"];
+    let [down, empty, again] = headings.map(|heading| RunBook::read("redis.md", heading));
     let directory = tempfile::tempdir().expect("a directory");
     let path = |name: &str| directory.path().join(name).display().to_string();
     std::fs::write(path("job.yaml"), RESTING).expect("write the job");
@@ -144,13 +155,22 @@ fn run_book_redis_is_down_or_empty() {
     eventually("the sink waits", || cluster.workers[0].metric("redisWaitingMs") > 0.0);
     server.start_again();
     has(&server, 2);
+    assert_eq!(types(&server, &down, "redis-cli -u redis://HOST:PORT ping", &[]), ["PONG"]);
     server.start_empty();
     until_logged(&log, "Redis has lost rows", 1);
     has(&server, 2);
     // To have everything written again.
     server.command(&["DEL", "truck:1"]);
-    assert_eq!(server.command(&["DEL", &format!("weir:{id}:latest")]), ["1"]);
+    let key = format!("weir:{id}:latest");
+    let known = types(&server, &again, "redis-cli -u $url --scan --pattern 'weir:*'", &[]);
+    assert!(known.contains(&key), "{known:?}");
+    let values = [("weir:JOB:SINK", key.as_str())];
+    assert_eq!(types(&server, &again, "redis-cli -u $url DEL weir:JOB:SINK", &values), ["1"]);
     report(3);
     has(&server, 3);
     assert!(!succeed(cluster.client(&["info", &id])).contains("Restarts"));
+    for book in [down, empty, again] {
+        book.assert_all_typed("redis-cli");
+        book.assert_all_typed("weir");
+    }
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use weir_tests::client::output_of;
 use weir_tests::coordinators::Coordinators;
-use weir_tests::{Client, Cluster, ClusterOptions, TIMEOUT, files_below, root};
+use weir_tests::{Client, Cluster, ClusterOptions, RunBook, TIMEOUT, files_below};
 
 /// Each input file repeats all numbers before it: without its state the job shows them again.
 const JOB: &str = "
@@ -32,7 +32,7 @@ operators:
 
 /// Somebody who follows one section of a page, in the directory of a job.
 struct OnCall {
-    section: String,
+    book: RunBook,
     directory: tempfile::TempDir,
     numbers: Cell<u32>,
 }
@@ -40,14 +40,12 @@ struct OnCall {
 impl OnCall {
     /// `config` has more settings of the job.
     fn reads(page: &str, heading: &str, config: &[&str]) -> OnCall {
-        let text = fs::read_to_string(root().join("docs/operating").join(page)).expect("the page");
-        let section = text.split("\n## ").find(|section| section.starts_with(heading)).expect("the section");
         let directory = tempfile::tempdir().expect("a directory");
         let job = JOB.replace("MORE", &config.join("\n  "));
         let job = job.replace("HERE", &directory.path().display().to_string());
         fs::write(directory.path().join("job.yaml"), job).expect("write the job");
         fs::create_dir(directory.path().join("in")).expect("make the input");
-        OnCall { section: section.to_owned(), directory, numbers: Cell::new(0) }
+        OnCall { book: RunBook::read(page, heading), directory, numbers: Cell::new(0) }
     }
 
     fn at(&self, name: &str) -> String {
@@ -56,9 +54,7 @@ impl OnCall {
 
     /// Types a command of the section, with values for some of its words; what it prints.
     fn types(&self, user: &Client, line: &str, values: &[(&str, &str)]) -> String {
-        assert!(self.section.contains(&format!("`{line}`")), "`{line}` is not in:\n{}", self.section);
-        let value = |word: &str| values.iter().find(|(name, _)| *name == word).map(|(_, value)| *value);
-        let mut words: Vec<&str> = line.split(' ').skip(1).map(|word| value(word).unwrap_or(word)).collect();
+        let mut words = self.book.arguments(line, values);
         // They would watch the job in this terminal, and go on in another.
         words.extend((words[0] == "run").then_some("--detached"));
         let mut command = user.command(&words);
