@@ -67,21 +67,26 @@ impl Workspace {
         defining(command(&all), &definitions.each_ref().map(|(name, value)| (*name, value.as_str())))
     }
 
+    fn all_letters(&self) -> Vec<serde_json::Value> {
+        let mut letters = Vec::new();
+        for path in files_below(Path::new(&self.path("out/dead"))) {
+            if !path.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.')) {
+                let lines = std::fs::read_to_string(&path).expect("a file");
+                letters.extend(lines.lines().map(|line| line.parse::<serde_json::Value>().expect("JSON")));
+            }
+        }
+        letters
+    }
+
     /// How often each bad record is in the dead letters, by code.
     fn letters(&self) -> BTreeMap<String, BTreeMap<String, usize>> {
         let mut found: BTreeMap<String, BTreeMap<String, usize>> = BTreeMap::new();
-        for path in files_below(Path::new(&self.path("out/dead"))) {
-            if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.')) {
-                continue;
-            }
-            for line in std::fs::read_to_string(&path).expect("a file").lines() {
-                let letter: serde_json::Value = serde_json::from_str(line).expect("JSON");
-                let text = |name: &str| letter[name].as_str().unwrap_or_default().to_owned();
-                *found.entry(text("code")).or_default().entry(text("original")).or_default() += 1;
-                assert_eq!(text("job"), "trucks");
-                // Only rows have an event time.
-                assert_eq!(letter["event_time"].is_null(), text("operator") == "in", "{line}");
-            }
+        for letter in self.all_letters() {
+            let text = |name: &str| letter[name].as_str().unwrap_or_default().to_owned();
+            *found.entry(text("code")).or_default().entry(text("original")).or_default() += 1;
+            assert_eq!(text("job"), "trucks");
+            // Only rows have an event time.
+            assert_eq!(letter["event_time"].is_null(), text("operator") == "in", "{letter}");
         }
         found
     }
@@ -125,6 +130,61 @@ fn letters_of_all_operators_are_listed_shown_and_replayed_once() {
     );
     let listed = succeed(work.command(&["dlq", "list"]));
     assert!(listed.contains("100       100  bad-record-expression"), "{listed}");
+}
+
+/// Rows are dropped, doubled and sent between workers before two operators and a sink refuse some.
+const EXCHANGES: &str = r#"
+name: trucks
+parameters: {input: null, output: null}
+config: {parallelism.default: 2, execution.batch.target-rows: 500}
+operators:
+  - {uid: in, kind: file_source, path: "${input}", format: json, rate: 20000, schema: [n BIGINT, ms BIGINT]}
+  - {uid: times, kind: watermark, input: in, column: event_time, time: from_epoch_millis(ms)}
+  - {uid: some, kind: filter, input: times, predicate: n % 4 <> 0}
+  - {uid: lists, kind: project, input: some, columns: [n, event_time, "make_array(1, 2) AS copy"]}
+  - {uid: twice, kind: flat_map, input: lists, array: copy}
+  - {uid: spread, kind: key_by, input: twice, key: n}
+  - {uid: tens, kind: project, input: spread, parallelism: 3, columns: [n, copy, event_time, 10 / (n % 10 - 3) AS x]}
+  - {uid: sane, kind: quality, input: tens, rules: [{name: five, check: n % 10 <> 5, on_failure: divert}]}
+  - uid: named
+    kind: project
+    input: sane
+    columns: [n, copy, event_time, "repeat('x', CASE WHEN n % 10 = 9 THEN 300 ELSE 1 END) AS name"]
+  - {uid: out, kind: file_sink, input: named, path: "${output}/rows", format: json, partition_by: name}
+"#;
+
+#[test]
+fn letters_of_operators_and_sinks_have_the_record_of_the_source() {
+    let work = Workspace::new(&format!("{EXCHANGES}{LETTERS}"), 4000);
+    let cluster = Cluster::start(2, 2);
+    let definitions = work.definitions();
+    let definitions = definitions.each_ref().map(|(name, value)| (*name, value.as_str()));
+    let job = cluster.submit(&[&work.path("job.yaml")], &definitions);
+    cluster.wait_for(&job, "State      FINISHED");
+    let (mut counts, mut records) = (BTreeMap::new(), std::collections::BTreeSet::new());
+    for letter in work.all_letters().iter().filter(|letter| letter["operator"] != "in") {
+        let text = |name: &str| letter[name].as_str().unwrap_or_default();
+        let (_, row) = text("message").split_once("; refused as ").expect("the row");
+        let n = serde_json::from_str::<serde_json::Value>(row).expect("JSON")["n"].as_i64().expect("n");
+        let record = format!(r#"{{"n":{n},"ms":{}}}"#, n * 1000);
+        assert_eq!((text("source"), text("original")), (&*work.path("input.jsonl"), &*record), "{letter}");
+        assert_eq!(letter["position"], n + 1, "{letter}");
+        assert!(!letter["event_time"].is_null(), "{letter}");
+        *counts.entry(text("operator").to_owned()).or_insert(0) += 1;
+        records.insert(record);
+    }
+    assert_eq!(format!("{counts:?}"), r#"{"out": 800, "sane": 800, "tens": 800}"#);
+
+    let (first, second, third) = (work.path("first"), work.path("second"), work.path("third"));
+    let said = succeed(work.command(&["dlq", "replay", "--to", &first]));
+    assert!(said.contains("Replayed 400 to") && said.contains("Left out: 2,400 refused after"), "{said}");
+    succeed(work.command(&["dlq", "replay", "--rows", "--to", &second]));
+    let again = std::fs::read_to_string(&second).expect("the records");
+    let mut again: Vec<&str> = again.lines().collect();
+    again.sort_unstable();
+    assert_eq!(again, Vec::from_iter(&records), "each record once, though two of its rows were refused");
+    let said = succeed(work.command(&["dlq", "replay", "--rows", "--to", &third]));
+    assert!(said.contains("Replayed nothing"), "{said}");
 }
 
 #[test]

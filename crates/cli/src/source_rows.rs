@@ -53,6 +53,7 @@ impl SourceRows {
             splits,
             projection: None,
             batch_rows: BATCH_ROWS,
+            notes_provenance: false,
             flush_interval: Duration::from_millis(5),
             memory: MemoryBudget::unlimited(),
             clock: Arc::new(SystemClock::default()),

@@ -53,9 +53,13 @@ pub(crate) struct ReadAttempt {
 #[derive(Default, Debug)]
 pub(crate) struct SourceOutput {
     pub(crate) rows: BTreeMap<SplitIndex, Vec<String>>,
+    /// Position and bytes of the record of each row, where they were noted.
+    pub(crate) records: BTreeMap<SplitIndex, Vec<Option<NotedRecord>>>,
     pub(crate) bad: Vec<BadRecord>,
     pub(crate) finished: Vec<SplitIndex>,
 }
+
+type NotedRecord = (i64, Option<Vec<u8>>);
 
 impl SourceOutput {
     fn take(&mut self, event: SourceEvent) {
@@ -64,6 +68,10 @@ impl SourceOutput {
                 assert!(batch.num_rows() > 0, "an empty batch");
                 let split = batch.split.expect("a batch of a source has a split");
                 self.rows.entry(split).or_default().extend(lines(&batch.records));
+                assert!(batch.provenance.as_ref().is_none_or(|noted| noted.num_rows() == batch.num_rows()));
+                let noted =
+                    |row| batch.source_record(row).map(|of| (of.position, of.original.map(Vec::from)));
+                self.records.entry(split).or_default().extend((0..batch.num_rows()).map(noted));
             }
             SourceEvent::Bad(bad) => self.bad.extend(bad),
             SourceEvent::SplitFinished(split) => {
@@ -109,6 +117,7 @@ pub(crate) fn context(
         splits,
         projection: None,
         batch_rows,
+        notes_provenance: false,
         flush_interval: Duration::from_millis(5),
         memory: MemoryBudget::unlimited(),
         clock: Arc::new(SleepClock::default()),
@@ -153,11 +162,13 @@ pub(crate) async fn check(
 ) -> SourceOutput {
     let reader = async |own: Vec<Split>, batch_rows: usize| {
         let context = context(settings, own, splits.len(), batch_rows);
-        let context = ReaderContext { projection: projection.clone(), ..context };
+        // Files are decoded in another way for it, so both are tried.
+        let notes_provenance = batch_rows % 2 == 1;
+        let context = ReaderContext { projection: projection.clone(), notes_provenance, ..context };
         factory.reader(context).await.expect("the reader opens")
     };
     let mut straight = SourceOutput::default();
-    read(reader(splits.clone(), 100).await.as_mut(), usize::MAX, &mut straight).await.expect("reads");
+    read(reader(splits.clone(), 101).await.as_mut(), usize::MAX, &mut straight).await.expect("reads");
 
     let (mut given, mut open) = (SourceOutput::default(), splits.clone());
     let end = ReadAttempt { parallelism: 1, batch_rows: 64, events: usize::MAX };
@@ -185,6 +196,9 @@ pub(crate) async fn check(
     }
     assert_eq!(open, [], "all splits are finished");
     assert!(given.rows == straight.rows, "rows differ after {attempts:?}");
+    let mut records = given.records.values().flatten().zip(straight.records.values().flatten());
+    let wrong = records.find(|(given, straight)| given.is_some() && given != straight);
+    assert_eq!(wrong, None, "the record of a row after {attempts:?}");
     let (given, straight) = (given.sorted(), straight.sorted());
     let wrong = given.bad.iter().zip(&straight.bad).find(|(given, straight)| given != straight);
     let short = |bad: &BadRecord| format!("{bad:?}").chars().take(300).collect::<String>();

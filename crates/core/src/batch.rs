@@ -6,10 +6,14 @@
 use std::sync::Arc;
 
 use arrow_array::types::TimestampMicrosecondType;
-use arrow_array::{Array, Int8Array, PrimitiveArray, RecordBatch};
-use arrow_schema::{DataType, Field, Schema, SchemaRef, TimeUnit};
+use arrow_array::{Array, BooleanArray, Int8Array, PrimitiveArray, RecordBatch, UInt32Array};
+use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef, TimeUnit};
+use arrow_select::concat::concat_batches;
+use arrow_select::filter::filter_record_batch;
+use arrow_select::take::take_record_batch;
 
 use crate::ids::SplitIndex;
+use crate::provenance::{Provenance, SourceRecord};
 
 /// Schema metadata key whose value is the name of the event-time column.
 pub const EVENT_TIME_KEY: &str = "weir.event_time";
@@ -78,17 +82,76 @@ pub struct Batch {
     /// **Units**: wall time in microseconds since 1970 at which the oldest row entered the job. It feeds
     /// latency metrics.
     pub origin_us: i64,
+    /// The record that each row was made of, on the way to someone who may refuse the row.
+    pub provenance: Option<Provenance>,
 }
 
 impl Batch {
     /// Wraps rows that entered the job at `origin_us`.
     pub fn new(records: RecordBatch, origin_us: i64) -> Self {
-        Batch { records, split: None, origin_us }
+        Batch { records, split: None, origin_us, provenance: None }
     }
 
-    /// Replaces the rows and keeps split and origin.
+    /// Wraps rows that were read from a split at `origin_us`.
+    pub fn of_split(records: RecordBatch, split: SplitIndex, origin_us: i64) -> Self {
+        Batch { split: Some(split), ..Batch::new(records, origin_us) }
+    }
+
+    /// Replaces the rows by others, which have no provenance. Keeps split and origin.
     pub fn with_records(&self, records: RecordBatch) -> Self {
-        Batch { records, split: self.split, origin_us: self.origin_us }
+        Batch { records, split: self.split, origin_us: self.origin_us, provenance: None }
+    }
+
+    /// The same rows with other columns.
+    pub fn with_columns(&self, records: RecordBatch) -> Self {
+        debug_assert_eq!(records.num_rows(), self.num_rows());
+        Batch { provenance: self.provenance.clone(), ..self.with_records(records) }
+    }
+
+    /// Replaces the rows by others, of which each was made of the row that `rows` names.
+    pub fn with_records_of(&self, records: RecordBatch, rows: &UInt32Array) -> Self {
+        debug_assert_eq!(records.num_rows(), rows.len());
+        let rows = || rows.values().iter().map(|row| *row as usize);
+        Batch {
+            provenance: self.provenance.as_ref().map(|all| all.select(rows())),
+            ..self.with_records(records)
+        }
+    }
+
+    /// The rows that `rows` names, in this order.
+    pub fn take(&self, rows: &UInt32Array) -> Result<Self, ArrowError> {
+        Ok(self.with_records_of(take_record_batch(&self.records, rows)?, rows))
+    }
+
+    /// The rows for which `mask` is true.
+    pub fn filter(&self, mask: &BooleanArray) -> Result<Self, ArrowError> {
+        let rows = || mask.values().set_indices().filter(|row| mask.is_valid(*row));
+        let provenance = self.provenance.as_ref().map(|all| all.select(rows()));
+        Ok(Batch { provenance, ..self.with_records(filter_record_batch(&self.records, mask)?) })
+    }
+
+    /// `count` rows, the first of which is `start`.
+    pub fn slice(&self, start: usize, count: usize) -> Self {
+        let provenance = self.provenance.as_ref().map(|all| all.slice(start..start + count));
+        Batch { provenance, ..self.with_records(self.records.slice(start, count)) }
+    }
+
+    /// These rows and those of other batches with the same columns, without a split.
+    pub fn followed_by(&self, others: &[Batch]) -> Result<Self, ArrowError> {
+        let all = std::iter::once(self).chain(others);
+        let records = concat_batches(self.records.schema_ref(), all.clone().map(|batch| &batch.records))?;
+        let origin_us = others.iter().fold(self.origin_us, |oldest, batch| oldest.min(batch.origin_us));
+        let has_provenance = all.clone().any(|batch| batch.provenance.is_some());
+        let parts = all.map(|batch| (batch.provenance.as_ref(), batch.num_rows()));
+        Ok(Batch {
+            provenance: has_provenance.then(|| Provenance::concat(parts)),
+            ..Batch::new(records, origin_us)
+        })
+    }
+
+    /// The record that a row was made of, if it is known.
+    pub fn source_record(&self, row: usize) -> Option<SourceRecord<'_>> {
+        self.provenance.as_ref()?.get(row)
     }
 
     /// Number of rows.
@@ -99,6 +162,11 @@ impl Batch {
     /// Bytes of these rows. A slice counts only its own share, so the parts of a batch add up to it.
     pub fn size_bytes(&self) -> usize {
         self.records.columns().iter().map(|column| sliced_size_bytes(column.as_ref())).sum()
+    }
+
+    /// The same with their provenance: what they take in a queue.
+    pub fn carried_bytes(&self) -> usize {
+        self.size_bytes() + self.provenance.as_ref().map_or(0, Provenance::size_bytes)
     }
 
     /// The event-time column, if the schema names one.

@@ -16,6 +16,7 @@ pub mod ids;
 pub mod key_group;
 pub mod key_hash;
 pub mod planted;
+pub mod provenance;
 pub mod quantity;
 pub mod random;
 pub mod settings;
@@ -35,6 +36,7 @@ pub use ids::{
     SubtaskIndex, VertexId, WorkerId,
 };
 pub use key_group::{KeyGroup, KeyGroupRange};
+pub use provenance::{Provenance, ProvenanceBuilder, SourceRecord};
 pub use random::Random;
 pub use settings::{Problem, Settings};
 pub use time::EventTime;

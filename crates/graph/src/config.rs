@@ -89,7 +89,14 @@ const GENERAL: &[Key] = &[
         default: "5 min",
         doc: "How long a job waits for free slots before it fails.",
     },
+    Key {
+        name: PROVENANCE,
+        default: "true",
+        doc: "Whether dead letters of operators and sinks have the record that the row was made of.",
+    },
 ];
+
+const PROVENANCE: &str = "dead-letters.provenance";
 
 /// Whether `name` is a configuration key.
 pub fn is_key(name: &str) -> bool {
@@ -121,6 +128,8 @@ pub struct JobOptions {
     pub failover: FailoverStrategy,
     /// `dead-letters.budget.*`; `None` for any number of bad records.
     pub budget: Option<ErrorBudget>,
+    /// `dead-letters.provenance`.
+    pub has_provenance: bool,
 }
 
 impl JobOptions {
@@ -150,6 +159,7 @@ impl JobOptions {
             restart: RestartStrategy::read(&settings),
             failover: FailoverStrategy::read(&settings),
             budget: ErrorBudget::read(&settings),
+            has_provenance: settings.boolean(PROVENANCE).unwrap_or(true),
         };
         let unknown = |problem: &Problem| problem.reason.starts_with("unknown field");
         let (unknown, wrong): (Vec<_>, Vec<_>) = settings.finish().into_iter().partition(unknown);
@@ -181,6 +191,8 @@ impl JobOptions {
         ];
         let all = general.into_iter().chain(self.checkpoints.to_config()).chain(self.restart.to_config());
         let all = all.chain(ErrorBudget::to_config(self.budget.as_ref()));
+        // Older workers get a job that does not use the key.
+        let all = all.chain((!self.has_provenance).then(|| (PROVENANCE, "false".to_owned())));
         all.map(|(name, text)| (name.to_owned(), text)).collect()
     }
 }
@@ -235,6 +247,7 @@ mod tests {
             ("s3.path-style-access", "true"),
             ("dead-letters.budget.share", "0.7 %"),
             ("dead-letters.budget.then", "fail"),
+            ("dead-letters.provenance", "false"),
         ];
         let strategies: [&[(&str, &str)]; 4] = [
             &[("restart-strategy.type", "none")],

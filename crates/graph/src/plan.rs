@@ -13,6 +13,7 @@ use crate::submitted::SubmittedJob;
 
 mod chain;
 mod physical;
+mod provenance;
 
 pub(crate) use physical::output_schema;
 

@@ -1,6 +1,8 @@
 //! Bad records: rows that cannot be processed. They go to the dead-letter output and are never dropped
 //! silently.
 
+use weir_core::SourceRecord;
+
 /// A record that an operator or source could not process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadRecord {
@@ -15,6 +17,8 @@ pub struct BadRecord {
     /// The record as it arrived, encoded by [`BadRecord::original_text`], so that it can be replayed. Only
     /// the beginning of a line that was too long to be read.
     pub original: Option<String>,
+    /// The row as JSON, or what a sink has made of it, if `original` is the record that the row was made of.
+    pub refused: Option<String>,
 }
 
 /// Most bytes that a bad record keeps of a line that was too long to be read.
@@ -26,6 +30,28 @@ const HEX_MARK: &str = "\\x";
 const REST_MARK: (&str, &str) = (" ... (", " bytes in all)");
 
 impl BadRecord {
+    /// A row that an operator or sink refuses, as `refused`. It stands for its record if that is not known.
+    pub fn of_row(
+        (code, message): (&'static str, String),
+        refused: Option<&[u8]>,
+        record: Option<SourceRecord<'_>>,
+    ) -> BadRecord {
+        let original = refused.map(BadRecord::original_text);
+        BadRecord { code, message, source: None, position: None, original, refused: None }.made_of(record)
+    }
+
+    /// The same refused row, with the record that it was made of.
+    pub fn made_of(self, record: Option<SourceRecord<'_>>) -> BadRecord {
+        let Some(record) = record else { return self };
+        BadRecord {
+            source: Some(record.source.to_owned()),
+            position: Some(record.position),
+            original: record.original.map(BadRecord::original_text).or_else(|| self.original.clone()),
+            refused: Some(self.original.unwrap_or_default()),
+            ..self
+        }
+    }
+
     /// Encodes a record as text that [`BadRecord::original_bytes`] decodes to the same bytes: the text itself
     /// if it is UTF-8, else `\x` and the bytes in hexadecimal. Records in Latin-1 once got replacement
     /// characters and could not be replayed.

@@ -4,6 +4,7 @@
 //! Whoever reports a bad record need not know its event time: the text of a row that was refused has it, in
 //! the event-time column of the operator's input.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
@@ -44,6 +45,7 @@ impl Sender {
     /// Bad records as rows for the dead-letter output. **Units**: wall time in microseconds since 1970.
     pub fn letters(&self, bad: &[BadRecord], failed_at_us: i64) -> RecordBatch {
         let text = |values: Vec<Option<&str>>| -> ArrayRef { Arc::new(StringArray::from(values)) };
+        let messages: Vec<Cow<'_, str>> = bad.iter().map(message).collect();
         let positions: Int64Array = bad.iter().map(|record| record.position).collect();
         let event_times: TimestampMicrosecondArray =
             bad.iter().map(|record| self.event_time_us(record)).collect();
@@ -51,7 +53,7 @@ impl Sender {
         let columns = vec![
             text(bad.iter().map(|record| Some(record.code)).collect()),
             text(bad.iter().map(|_| Some(self.operator.as_str())).collect()),
-            text(bad.iter().map(|record| Some(record.message.as_str())).collect()),
+            text(messages.iter().map(|message| Some(message.as_ref())).collect()),
             text(bad.iter().map(|record| record.source.as_deref()).collect()),
             Arc::new(positions),
             text(bad.iter().map(|record| record.original.as_deref()).collect()),
@@ -64,16 +66,35 @@ impl Sender {
             .expect("columns are built to the dead-letter schema")
     }
 
-    /// The event time of a row that was refused. A record with a source was refused before it was a row.
+    /// The event time of a row that was refused. A record that a source has refused never was a row.
     fn event_time_us(&self, record: &BadRecord) -> Option<i64> {
-        if self.event_times.is_empty() || record.source.is_some() {
+        if self.event_times.is_empty() {
             return None;
         }
-        let row: serde_json::Value = serde_json::from_str(record.original.as_deref()?).ok()?;
+        let row = if record.source.is_some() { &record.refused } else { &record.original };
+        let row: serde_json::Value = serde_json::from_str(row.as_deref()?).ok()?;
         let text = self.event_times.iter().find_map(|column| row.get(column)?.as_str())?;
         let utc: Tz = "UTC".parse().ok()?;
         Some(string_to_datetime(&utc, text).ok()?.timestamp_micros())
     }
+}
+
+/// Stands in a letter's message between the reason and the row that was refused, if `original` is the record
+/// that the row was made of.
+const REFUSED_MARK: &str = "; refused as ";
+/// Most bytes of a row in a message.
+const REFUSED_BYTES_MAX: usize = 16 * 1024;
+
+fn message(record: &BadRecord) -> Cow<'_, str> {
+    let Some(row) = &record.refused else { return Cow::Borrowed(&record.message) };
+    let shown = &row[..row.floor_char_boundary(REFUSED_BYTES_MAX)];
+    let rest = if shown.len() < row.len() { " ..." } else { "" };
+    Cow::Owned(format!("{}{REFUSED_MARK}{shown}{rest}", record.message))
+}
+
+/// The reason in the message of a letter, and the row if it has one.
+pub fn split_message(message: &str) -> (&str, Option<&str>) {
+    message.split_once(REFUSED_MARK).map_or((message, None), |(reason, row)| (reason, Some(row)))
 }
 
 /// Columns that dead letters did not have at first.
@@ -152,6 +173,7 @@ mod tests {
             source: None,
             position: None,
             original: Some(original.to_owned()),
+            refused: None,
         }
     }
 

@@ -64,6 +64,8 @@ pub struct ReaderContext {
     pub split_count: u32,
     /// Columns to return, in this order; all when absent. Only for sources with `can_project`.
     pub projection: Option<Vec<String>>,
+    /// Whether batches are to have their [`Batch::provenance`]. Generators have no records, and give none.
+    pub notes_provenance: bool,
     /// Preferred number of rows per batch.
     pub batch_rows: usize,
     /// Longest time that a row waits for its batch to fill, when the source is slow or paced.

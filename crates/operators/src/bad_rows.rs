@@ -1,6 +1,6 @@
-//! Makes bad records of rows. The original is the row as JSON text, since its bytes are gone. Operators that
-//! evaluate expressions or check times use it, and tasks that set a row aside. It does not know which of them
-//! calls.
+//! Makes bad records of rows: each as JSON text, with the record that it was made of where that is known.
+//! Operators that evaluate expressions or check times use it, and tasks that set a row aside. It does not
+//! know which of them calls.
 
 use arrow_array::builder::BooleanBufferBuilder;
 use arrow_array::{BooleanArray, RecordBatch, UInt32Array};
@@ -14,17 +14,12 @@ use weir_operator_api::{BadRecord, JsonRows, Output, Result};
 pub(crate) const BAD_EXPRESSION: &str = "bad-record-expression";
 
 /// Makes bad records of `(row, message)` pairs, in this order.
-pub(crate) fn bad_rows(
-    code: &'static str,
-    records: &RecordBatch,
-    bad: Vec<(u32, String)>,
-) -> Result<Vec<BadRecord>> {
+pub(crate) fn bad_rows(code: &'static str, batch: &Batch, bad: Vec<(u32, String)>) -> Result<Vec<BadRecord>> {
     let indices = UInt32Array::from_iter_values(bad.iter().map(|(row, _)| *row));
     // A row with a column that has no text form is reported without its original.
-    let mut originals = row_texts(&take_record_batch(records, &indices)?).unwrap_or_default().into_iter();
-    let bad_record = |(_, message)| {
-        let original = originals.next().map(|text| BadRecord::original_text(&text));
-        BadRecord { code, message, source: None, position: None, original }
+    let mut texts = row_texts(&take_record_batch(&batch.records, &indices)?).unwrap_or_default().into_iter();
+    let bad_record = |(row, message): (u32, String)| {
+        BadRecord::of_row((code, message), texts.next().as_deref(), batch.source_record(row as usize))
     };
     Ok(bad.into_iter().map(bad_record).collect())
 }
@@ -69,7 +64,7 @@ pub(crate) fn isolate<'a>(
         }
     }
     bad.sort_by_key(|(row, _)| *row);
-    out.bad(bad_rows(BAD_EXPRESSION, &batch.records, bad_additions(batch, bad))?);
-    let good = filter_record_batch(&batch.records, &BooleanArray::new(is_good.finish(), None))?;
-    Ok((good.num_rows() > 0).then(|| batch.with_records(good)))
+    out.bad(bad_rows(BAD_EXPRESSION, batch, bad_additions(batch, bad))?);
+    let good = batch.filter(&BooleanArray::new(is_good.finish(), None))?;
+    Ok((good.num_rows() > 0).then_some(good))
 }

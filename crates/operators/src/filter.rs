@@ -43,7 +43,7 @@ impl Operator for Filter {
             Ok(mask) => mask,
             Err(_) => {
                 let (mask, bad) = self.predicate.evaluate_rows(&batch.records);
-                out.bad(bad_rows(BAD_EXPRESSION, &batch.records, bad_additions(&batch, bad))?);
+                out.bad(bad_rows(BAD_EXPRESSION, &batch, bad_additions(&batch, bad))?);
                 mask
             }
         };
@@ -53,7 +53,7 @@ impl Operator for Filter {
                 let mut columns = batch.records.columns().to_vec();
                 columns[batch.records.schema_ref().index_of(CHANGE_COLUMN)?] = kinds;
                 let records = RecordBatch::try_new(batch.records.schema(), columns)?;
-                pass(batch.with_records(records), &mask, out)?;
+                pass(batch.with_columns(records), &mask, out)?;
             }
             _ => pass(batch, &mask, out)?,
         }
@@ -65,7 +65,7 @@ fn pass(batch: Batch, mask: &BooleanArray, out: &mut dyn Output) -> Result<()> {
     match mask.true_count() {
         0 => {}
         all if all == batch.num_rows() => out.emit(batch),
-        _ => out.emit(batch.with_records(filter_record_batch(&batch.records, mask)?)),
+        _ => out.emit(batch.filter(mask)?),
     }
     Ok(())
 }

@@ -67,7 +67,9 @@ impl FlatMap {
                 }
             });
             let columns: Vec<ArrayRef> = columns.collect::<Result<_, _>>()?;
-            out.emit(pending.batch.with_records(RecordBatch::try_new(self.output.clone(), columns)?));
+            out.emit(
+                pending.batch.with_records_of(RecordBatch::try_new(self.output.clone(), columns)?, &rows),
+            );
         }
         if pending.row == pending.batch.num_rows() {
             return Ok(Progress::Done);

@@ -188,7 +188,7 @@ impl Lookup {
                 |row: &u32| if is_addition(row) { ChangeKind::Insert } else { ChangeKind::Delete } as i8;
             columns.push(Arc::new(arrow_array::Int8Array::from_iter_values(rows.values().iter().map(kind))));
         }
-        out.emit(batch.with_records(RecordBatch::try_new(Arc::clone(&self.output), columns)?));
+        out.emit(batch.with_records_of(RecordBatch::try_new(Arc::clone(&self.output), columns)?, &rows));
         Ok(())
     }
 }

@@ -93,7 +93,7 @@ pub(crate) fn report_unmatched(batch: &Batch, rows: Vec<u32>, out: &mut dyn Outp
     if !rows.is_empty() {
         let message = "a row is taken back that is not there: it never came, or its state has expired";
         let bad = rows.into_iter().map(|row| (row, message.to_owned())).collect();
-        out.bad(bad_rows(BAD_RETRACTION, &batch.records, bad)?);
+        out.bad(bad_rows(BAD_RETRACTION, batch, bad)?);
     }
     Ok(())
 }

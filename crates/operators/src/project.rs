@@ -59,7 +59,7 @@ impl Project {
 
     fn emit(&self, batch: &Batch, mut columns: Vec<ArrayRef>, out: &mut dyn Output) -> Result<()> {
         columns.extend(self.change.map(|change| batch.records.column(change).clone()));
-        out.emit(batch.with_records(self.records(columns, batch.num_rows())?));
+        out.emit(batch.with_columns(self.records(columns, batch.num_rows())?));
         Ok(())
     }
 
@@ -87,11 +87,11 @@ impl Project {
         let is_good: BooleanArray =
             (0..batch.num_rows() as u32).map(|row| Some(!bad.contains_key(&row))).collect();
         let bad = bad_additions(batch, bad.into_iter().collect());
-        out.bad(bad_rows(BAD_EXPRESSION, &batch.records, bad)?);
+        out.bad(bad_rows(BAD_EXPRESSION, batch, bad)?);
         let (passes, kinds) = retract_dropped(&is_good, kinds, inserts);
         columns.push(kinds);
         let records = self.records(columns, batch.num_rows())?;
-        out.emit(batch.with_records(filter_record_batch(&records, &passes)?));
+        out.emit(batch.with_columns(records).filter(&passes)?);
         Ok(())
     }
 }

@@ -85,14 +85,14 @@ impl QualityRules {
         if let Some(flags) = &mut self.flags {
             let mut columns = batch.records.columns().to_vec();
             columns.push(flags.column(&self.rules, failed, batch.num_rows()));
-            passing = batch.with_records(RecordBatch::try_new(self.output.clone(), columns)?);
+            passing = batch.with_columns(RecordBatch::try_new(self.output.clone(), columns)?);
         }
         if let Some(diverted) = diverted {
             let bad =
                 diverted.set_indices().map(|row| (row as u32, rules::message(&self.rules, failed, row)));
-            out.bad(crate::bad_rows::bad_rows(BAD_RULE, &batch.records, bad.collect())?);
+            out.bad(crate::bad_rows::bad_rows(BAD_RULE, &batch, bad.collect())?);
             let passes = BooleanArray::new(!&diverted, None);
-            passing = passing.with_records(filter_record_batch(&passing.records, &passes)?);
+            passing = passing.filter(&passes)?;
         }
         if passing.num_rows() > 0 {
             out.emit(passing);

@@ -136,7 +136,7 @@ fn restore_book(book: &mut RuleBook, tables: &mut RestoredTables) -> Result<()> 
 
 fn letter(code: &'static str, message: String, rule: &str) -> BadRecord {
     let original = Some(BadRecord::original_text(rule.as_bytes()));
-    BadRecord { code, message, source: None, position: None, original }
+    BadRecord { code, message, source: None, position: None, original, refused: None }
 }
 
 impl RulesOperator {
@@ -196,13 +196,13 @@ impl RulesOperator {
         let Some(mut batch) = self.rest.take() else { return Ok(Progress::Done) };
         let count = (EVALUATIONS_AT_ONCE / self.running.len().max(1)).max(1);
         if batch.num_rows() > count {
-            self.rest = Some(batch.with_records(batch.records.slice(count, batch.num_rows() - count)));
-            batch.records = batch.records.slice(0, count);
+            self.rest = Some(batch.slice(count, batch.num_rows() - count));
+            batch = batch.slice(0, count);
         }
         let outcomes = self.evaluate(&batch)?;
         let decisions = Decisions::new(&batch.records, &self.running, &outcomes, &self.settings.actions);
         let differences = decisions.differences();
-        out.emit(batch.with_records(decisions.records(&self.outputs.0, self.book.revision())?));
+        out.emit(batch.with_columns(decisions.records(&self.outputs.0, self.book.revision())?));
         if !differences.is_empty() && out.is_connected(OutputTag::Shadow) {
             out.emit_to(
                 OutputTag::Shadow,

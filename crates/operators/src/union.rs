@@ -27,7 +27,7 @@ impl Operator for Union {
                 // Another input updates its rows. Those of this one are all new.
                 columns.push(Arc::new(Int8Array::from(vec![ChangeKind::Insert as i8; batch.num_rows()])));
             }
-            out.emit(batch.with_records(RecordBatch::try_new(self.output.clone(), columns)?));
+            out.emit(batch.with_columns(RecordBatch::try_new(self.output.clone(), columns)?));
         }
         Ok(Progress::Done)
     }

@@ -131,10 +131,10 @@ impl Watermark {
     /// greatest of these.
     fn check(
         &self,
-        records: RecordBatch,
+        batch: Batch,
         raw: &ArrayRef,
         out: &mut dyn Output,
-    ) -> Result<Option<(RecordBatch, ArrayRef, i64)>> {
+    ) -> Result<Option<(Batch, ArrayRef, i64)>> {
         let times = to_event_time(raw)?;
         let values = times.as_primitive::<TimestampMicrosecondType>();
         let latest = self.latest();
@@ -144,13 +144,13 @@ impl Watermark {
         if values.null_count() == 0 {
             let (least, greatest) = bounds(values.values());
             if least >= EventTime::SANE_MIN.0 && greatest <= latest {
-                return Ok(Some((records, times, greatest)));
+                return Ok(Some((batch, times, greatest)));
             }
         }
         let (is_good, bad_time, bad_future) = self.sort_out(values, raw, latest);
         for (code, bad) in [(BAD_TIME, bad_time), (BAD_FUTURE, bad_future)] {
             if !bad.is_empty() {
-                out.bad(bad_rows(code, &records, bad)?);
+                out.bad(bad_rows(code, &batch, bad)?);
             }
         }
         if is_good.true_count() == 0 {
@@ -158,7 +158,7 @@ impl Watermark {
         }
         let times = filter(&times, &is_good)?;
         let (_, greatest) = bounds(times.as_primitive::<TimestampMicrosecondType>().values());
-        Ok(Some((filter_record_batch(&records, &is_good)?, times, greatest)))
+        Ok(Some((batch.filter(&is_good)?, times, greatest)))
     }
 
     fn sort_out(
@@ -292,12 +292,12 @@ fn cuts_before_late_rows(times: &[i64], disorder_us: i64) -> Vec<(usize, i64)> {
 impl Operator for Watermark {
     fn process(&mut self, _input: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
         self.finish_restore(out);
-        let (split, origin_us) = (batch.split, batch.origin_us);
+        let split = batch.split;
         let good = match self.evaluate(batch, out)? {
-            Some((batch, time)) => self.check(batch.records, &time, out)?,
+            Some((batch, time)) => self.check(batch, &time, out)?,
             None => None,
         };
-        let Some((records, times, greatest)) = good else {
+        let Some((batch, times, greatest)) = good else {
             // Rows without a time count too: they wake their split, and its watermark counts again.
             self.note_rows(split, None, out);
             self.advance(out);
@@ -306,16 +306,12 @@ impl Operator for Watermark {
         let cuts = self.per_row_disorder_us.map_or_else(Vec::new, |disorder_us| {
             cuts_before_late_rows(times.as_primitive::<TimestampMicrosecondType>().values(), disorder_us)
         });
-        let records = self.output(&records, times)?;
+        let timed = batch.with_columns(self.output(&batch.records, times)?);
         let mut start = 0;
-        for (end, time_max) in cuts.into_iter().chain([(records.num_rows(), greatest)]) {
+        for (end, time_max) in cuts.into_iter().chain([(timed.num_rows(), greatest)]) {
             self.note_rows(split, Some(time_max), out);
-            let records = if end - start == records.num_rows() {
-                records.clone()
-            } else {
-                records.slice(start, end - start)
-            };
-            out.emit(Batch { records, split, origin_us });
+            let count = end - start;
+            out.emit(if count == timed.num_rows() { timed.clone() } else { timed.slice(start, count) });
             self.advance(out);
             start = end;
         }

@@ -77,8 +77,8 @@ impl WindowColumns {
             BooleanBuffer::collect_bool(batch.num_rows(), |row| starts.is_valid(row) && ends.is_valid(row));
         let bad = (0..batch.num_rows()).filter(|row| !is_good.value(*row));
         let bad = bad.map(|row| (row as u32, "a bound of the row's window is null".to_owned())).collect();
-        out.bad(bad_rows(BAD_TIME, &batch.records, bad)?);
-        Ok(batch.with_records(filter_record_batch(&batch.records, &BooleanArray::new(is_good, None))?))
+        out.bad(bad_rows(BAD_TIME, batch, bad)?);
+        Ok(batch.filter(&BooleanArray::new(is_good, None))?)
     }
 }
 

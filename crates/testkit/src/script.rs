@@ -99,7 +99,7 @@ fn rows_event(suffix: &str, rows: &str, inputs: &[SchemaRef]) -> Event {
         (_, Some(split)) => (0, Some(SplitIndex(number(split)))),
         _ => (0, None),
     };
-    Event::Rows(input, Batch { records: read_rows(&inputs[input], rows), split, origin_us: 0 })
+    Event::Rows(input, Batch { split, ..Batch::new(read_rows(&inputs[input], rows), 0) })
 }
 
 /// An operator with its inputs, its clock and a recorder.

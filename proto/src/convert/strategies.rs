@@ -148,6 +148,7 @@ pub(super) fn options() -> impl Strategy<Value = JobOptions> {
                 // Workers are not told.
                 failover: weir_graph::config::FailoverStrategy::Region,
                 budget,
+                has_provenance: batch_rows % 2 == 0,
             }
         },
     )

@@ -752,6 +752,7 @@ impl<'a> ChannelWiring<'a> {
             let partitioner =
                 Partitioner::new(&edge.partitioning, channels.len(), plan.options.key_group_count, first);
             let writer = EdgeWriter::new(partitioner, channels, options);
+            let writer = writer.carrying_provenance(plan.carries_provenance(edge));
             let is_exact = plan.vertices[task.vertex.index()].has_watermark_per_row();
             writers.insert(edge.id, if is_exact { writer.keeping_rows_late() } else { writer });
         }

@@ -16,7 +16,7 @@ pub const ELEMENT_BYTES: usize = 64;
 /// The credit that an element takes within a worker.
 pub fn cost(element: &StreamElement) -> usize {
     match element {
-        StreamElement::Batch(batch) => batch.size_bytes() + ELEMENT_BYTES,
+        StreamElement::Batch(batch) => batch.carried_bytes() + ELEMENT_BYTES,
         _ => ELEMENT_BYTES,
     }
 }

@@ -11,7 +11,7 @@ use arrow_schema::SchemaRef;
 use bytes::Bytes;
 use weir_core::CheckpointId;
 use weir_core::element::{Barrier, Passage};
-use weir_core::{Batch, EdgeId, EventTime, StreamElement, SubtaskIndex};
+use weir_core::{Batch, EdgeId, EventTime, Provenance, StreamElement, SubtaskIndex};
 use weir_proto::v1::{self, FencingToken, Frame, FrameKind};
 
 use super::ChannelKey;
@@ -57,7 +57,11 @@ pub fn encode(channel: ChannelKey, sequence: u64, element: &StreamElement) -> Re
     let kind = match element {
         StreamElement::Batch(batch) => {
             frame.time_unix_us = batch.origin_us;
-            (frame.header, frame.body) = encode_rows(&batch.records)?;
+            let (header, mut body) = encode_rows(&batch.records)?;
+            let rows_bytes = body.len();
+            batch.provenance.iter().for_each(|provenance| provenance.encode(&mut body));
+            frame.provenance_bytes = (body.len() - rows_bytes) as u64;
+            (frame.header, frame.body) = (header, Bytes::from(body));
             FrameKind::Batch
         }
         StreamElement::Watermark(watermark) => {
@@ -83,7 +87,7 @@ pub fn encode(channel: ChannelKey, sequence: u64, element: &StreamElement) -> Re
     Ok(frame)
 }
 
-fn encode_rows(records: &RecordBatch) -> Result<(Bytes, Bytes), TaskError> {
+fn encode_rows(records: &RecordBatch) -> Result<(Bytes, Vec<u8>), TaskError> {
     // A new context per batch: the body goes to the network, so its buffer cannot be reused.
     let (dictionaries, rows) = IpcDataGenerator::default()
         .encode(
@@ -98,7 +102,7 @@ fn encode_rows(records: &RecordBatch) -> Result<(Bytes, Bytes), TaskError> {
     if !dictionaries.is_empty() {
         return Err(TaskError::internal(EXCHANGE_FRAME, "dictionary columns cannot cross an exchange"));
     }
-    Ok((Bytes::from(rows.ipc_message), Bytes::from(rows.arrow_data)))
+    Ok((Bytes::from(rows.ipc_message), rows.arrow_data))
 }
 
 /// Decodes an element; `schema` is that of the channel's edge.
@@ -106,10 +110,7 @@ fn encode_rows(records: &RecordBatch) -> Result<(Bytes, Bytes), TaskError> {
 /// **Errors**: a frame that a worker of this version would not send.
 pub fn decode(frame: Frame, schema: &SchemaRef) -> Result<StreamElement, TaskError> {
     match FrameKind::try_from(frame.kind) {
-        Ok(FrameKind::Batch) => {
-            let records = decode_rows(&frame.header, frame.body, schema)?;
-            Ok(StreamElement::Batch(Batch::new(records, frame.time_unix_us)))
-        }
+        Ok(FrameKind::Batch) => decode_batch(frame, schema).map(StreamElement::Batch),
         Ok(FrameKind::Watermark) => Ok(StreamElement::Watermark(EventTime(frame.time_unix_us))),
         Ok(FrameKind::Barrier) => barrier_of(&frame).map(StreamElement::Barrier),
         Ok(FrameKind::Idle) => Ok(StreamElement::Idle),
@@ -139,6 +140,17 @@ pub fn barrier_of(frame: &Frame) -> Result<Barrier, TaskError> {
 
 fn wrong(reason: String) -> TaskError {
     TaskError::internal(EXCHANGE_FRAME, format!("data from another worker cannot be decoded: {reason}"))
+}
+
+fn decode_batch(mut frame: Frame, schema: &SchemaRef) -> Result<Batch, TaskError> {
+    let broken = || wrong("the provenance of its rows is broken".to_owned());
+    let rows_bytes = (frame.body.len() as u64).checked_sub(frame.provenance_bytes).ok_or_else(broken)?;
+    let encoded = frame.body.split_off(rows_bytes as usize);
+    let mut batch = Batch::new(decode_rows(&frame.header, frame.body, schema)?, frame.time_unix_us);
+    if !encoded.is_empty() {
+        batch.provenance = Some(Provenance::decode(&encoded, batch.num_rows()).ok_or_else(broken)?);
+    }
+    Ok(batch)
 }
 
 fn decode_rows(header: &[u8], body: Bytes, schema: &SchemaRef) -> Result<RecordBatch, TaskError> {

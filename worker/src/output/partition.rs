@@ -4,10 +4,9 @@
 //! `take` brings all columns into that order, and the rows of each target are a slice of the result without
 //! another copy.
 
-use arrow_array::{RecordBatch, UInt32Array};
-use arrow_select::take::take_record_batch;
-use weir_core::KeyGroup;
+use arrow_array::UInt32Array;
 use weir_core::key_hash::hash_columns;
+use weir_core::{Batch, KeyGroup};
 use weir_graph::Partitioning;
 use weir_operator_api::OperatorError;
 
@@ -63,19 +62,15 @@ impl Partitioner {
     /// Calls `send` for each target with rows, with its rows in order.
     ///
     /// **Errors**: a key column of a type without a hash. Such jobs are refused at submission.
-    pub fn split(
-        &mut self,
-        records: RecordBatch,
-        mut send: impl FnMut(usize, RecordBatch),
-    ) -> Result<(), OperatorError> {
+    pub fn split(&mut self, batch: Batch, mut send: impl FnMut(usize, Batch)) -> Result<(), OperatorError> {
         match &mut self.strategy {
-            Strategy::Single => send(0, records),
-            Strategy::All => (0..self.target_count).for_each(|target| send(target, records.clone())),
+            Strategy::Single => send(0, batch),
+            Strategy::All => (0..self.target_count).for_each(|target| send(target, batch.clone())),
             Strategy::InTurn { next } => {
-                send(*next, records);
+                send(*next, batch);
                 *next = (*next + 1) % self.target_count;
             }
-            Strategy::Hash(strategy) => strategy.split(records, self.target_count, send)?,
+            Strategy::Hash(strategy) => strategy.split(batch, self.target_count, send)?,
         }
         Ok(())
     }
@@ -84,18 +79,18 @@ impl Partitioner {
 impl HashPartitioner {
     fn split(
         &mut self,
-        records: RecordBatch,
+        batch: Batch,
         target_count: usize,
-        mut send: impl FnMut(usize, RecordBatch),
+        mut send: impl FnMut(usize, Batch),
     ) -> Result<(), OperatorError> {
-        let columns: Vec<_> = self.columns.iter().map(|index| records.column(*index).clone()).collect();
+        let columns: Vec<_> = self.columns.iter().map(|index| batch.records.column(*index).clone()).collect();
         hash_columns(&columns, &mut self.hashes)?;
         if self.hashes.is_empty() {
             // Without key columns all rows have the same key, with the hash 0.
             send(
                 KeyGroup::of(0, self.key_group_count).subtask(target_count as u32, self.key_group_count)
                     as usize,
-                records,
+                batch,
             );
             return Ok(());
         }
@@ -109,21 +104,21 @@ impl HashPartitioner {
         for target in &self.targets {
             self.starts[*target as usize + 1] += 1;
         }
-        if let Some(only) = (0..target_count).find(|target| self.starts[target + 1] == records.num_rows()) {
-            send(only, records);
+        if let Some(only) = (0..target_count).find(|target| self.starts[target + 1] == batch.num_rows()) {
+            send(only, batch);
             return Ok(());
         }
         for target in 0..target_count {
             self.starts[target + 1] += self.starts[target];
         }
         let mut places = self.starts.clone();
-        let mut order = vec![0u32; records.num_rows()];
+        let mut order = vec![0u32; batch.num_rows()];
         for (row, target) in self.targets.iter().enumerate() {
             let place = &mut places[*target as usize];
             order[*place] = row as u32;
             *place += 1;
         }
-        let sorted = take_record_batch(&records, &UInt32Array::from(order))?;
+        let sorted = batch.take(&UInt32Array::from(order))?;
         for target in 0..target_count {
             let (start, end) = (self.starts[target], self.starts[target + 1]);
             if end > start {
@@ -141,20 +136,20 @@ mod tests {
 
     use arrow_array::cast::AsArray;
     use arrow_array::types::Int64Type;
-    use arrow_array::{ArrayRef, Int64Array};
+    use arrow_array::{ArrayRef, Int64Array, RecordBatch};
     use proptest::prelude::*;
     use weir_core::KeyGroupRange;
 
     use super::*;
 
-    fn rows(keys: &[i64]) -> RecordBatch {
+    fn rows(keys: &[i64]) -> Batch {
         let numbers: ArrayRef = Arc::new(Int64Array::from_iter_values(0..keys.len() as i64));
         let keys: ArrayRef = Arc::new(Int64Array::from(keys.to_vec()));
-        RecordBatch::try_from_iter([("key", keys), ("n", numbers)]).expect("columns fit")
+        Batch::new(RecordBatch::try_from_iter([("key", keys), ("n", numbers)]).expect("columns fit"), 0)
     }
 
-    fn column(records: &RecordBatch, index: usize) -> Vec<i64> {
-        records.column(index).as_primitive::<Int64Type>().values().to_vec()
+    fn column(batch: &Batch, index: usize) -> Vec<i64> {
+        batch.records.column(index).as_primitive::<Int64Type>().values().to_vec()
     }
 
     proptest! {
@@ -170,7 +165,7 @@ mod tests {
                 let numbers = column(&part, 1);
                 ok &= numbers.is_sorted();
                 let mut hashes = Vec::new();
-                hash_columns(&part.columns()[..1], &mut hashes).expect("hashes");
+                hash_columns(&part.records.columns()[..1], &mut hashes).expect("hashes");
                 let owned = KeyGroupRange::of_subtask(target as u32, targets as u32, 128);
                 ok &= hashes.iter().all(|hash| owned.contains(KeyGroup::of(*hash, 128)));
                 for (n, key) in numbers.iter().zip(column(&part, 0)) {

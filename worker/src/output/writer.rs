@@ -8,9 +8,7 @@
 
 use std::time::Duration;
 
-use arrow_array::RecordBatch;
-use arrow_select::concat::concat_batches;
-use weir_core::{Batch, EventTime, StreamElement};
+use weir_core::{Batch, EventTime, Provenance, StreamElement};
 use weir_operator_api::OperatorError;
 
 use super::partition::Partitioner;
@@ -38,10 +36,9 @@ pub struct WriterOptions {
 /// Rows and watermark that wait for one channel.
 #[derive(Debug, Default)]
 struct PendingBatch {
-    pieces: Vec<RecordBatch>,
+    pieces: Vec<Batch>,
     rows: usize,
     bytes: usize,
-    origin_us: i64,
     watermark: Option<EventTime>,
     since: Option<Duration>,
 }
@@ -52,6 +49,7 @@ pub struct EdgeWriter {
     partitioner: Partitioner,
     options: WriterOptions,
     keeps_rows_late: bool,
+    carries_provenance: bool,
     channels: Vec<ChannelSender>,
     pending: Vec<PendingBatch>,
     /// Elements to send, in order, with their channels. Empty between calls.
@@ -64,7 +62,22 @@ impl EdgeWriter {
     pub fn new(partitioner: Partitioner, channels: Vec<ChannelSender>, options: WriterOptions) -> Self {
         let pending = channels.iter().map(|_| PendingBatch::default()).collect();
         let (ready, deadline) = (Vec::new(), None);
-        EdgeWriter { partitioner, options, keeps_rows_late: false, channels, pending, ready, deadline }
+        let (keeps_rows_late, carries_provenance) = (false, false);
+        EdgeWriter {
+            partitioner,
+            options,
+            keeps_rows_late,
+            carries_provenance,
+            channels,
+            pending,
+            ready,
+            deadline,
+        }
+    }
+
+    /// The same, which sends rows with their provenance or without.
+    pub fn carrying_provenance(self, carries_provenance: bool) -> Self {
+        EdgeWriter { carries_provenance, ..self }
     }
 
     /// The same, where no row may overtake a watermark that makes it late.
@@ -144,33 +157,38 @@ impl EdgeWriter {
     fn add_rows(&mut self, batch: Batch, now: Duration) -> Result<(), OperatorError> {
         let EdgeWriter { partitioner, options, keeps_rows_late, pending, ready, .. } = self;
         let mut failed = None;
-        let origin_us = batch.origin_us;
-        partitioner.split(batch.records, |target, records| {
-            let pending = &mut pending[target];
-            let part = Batch::new(records, origin_us);
-            let bytes = part.size_bytes();
-            if *keeps_rows_late
-                && pending.makes_late(&part)
-                && let Err(error) = pending.take(target, ready)
-            {
-                failed = Some(error);
-                return;
-            }
-            if bytes > SENT_BYTES_MAX {
-                failed = pending.take(target, ready).err();
-                return send_parts(part, bytes, &mut |part| ready.push((target, StreamElement::Batch(part))));
-            }
-            let is_large = part.num_rows() * 2 >= options.batch_rows || bytes * 2 >= BATCH_BYTES;
-            let is_first = pending.since.is_none();
-            if is_first && (is_large || options.flush_interval.is_zero()) {
-                ready.push((target, StreamElement::Batch(part)));
-                return;
-            }
-            pending.add(part, bytes, now);
-            if pending.rows >= options.batch_rows || pending.bytes >= BATCH_BYTES {
-                failed = pending.take(target, ready).err();
-            }
-        })?;
+        let provenance = batch.provenance.filter(|_| self.carries_provenance);
+        partitioner.split(
+            Batch { provenance, ..Batch::new(batch.records, batch.origin_us) },
+            |target, part| {
+                let pending = &mut pending[target];
+                let part = compacted(part);
+                let bytes = part.carried_bytes();
+                if *keeps_rows_late
+                    && pending.makes_late(&part)
+                    && let Err(error) = pending.take(target, ready)
+                {
+                    failed = Some(error);
+                    return;
+                }
+                if bytes > SENT_BYTES_MAX {
+                    failed = pending.take(target, ready).err();
+                    return send_parts(part, bytes, &mut |part| {
+                        ready.push((target, StreamElement::Batch(part)))
+                    });
+                }
+                let is_large = part.num_rows() * 2 >= options.batch_rows || bytes * 2 >= BATCH_BYTES;
+                let is_first = pending.since.is_none();
+                if is_first && (is_large || options.flush_interval.is_zero()) {
+                    ready.push((target, StreamElement::Batch(part)));
+                    return;
+                }
+                pending.add(part, bytes, now);
+                if pending.rows >= options.batch_rows || pending.bytes >= BATCH_BYTES {
+                    failed = pending.take(target, ready).err();
+                }
+            },
+        )?;
         self.find_deadline();
         failed.map_or(Ok(()), Err)
     }
@@ -207,6 +225,10 @@ impl EdgeWriter {
     }
 }
 
+fn compacted(batch: Batch) -> Batch {
+    Batch { provenance: batch.provenance.map(Provenance::compacted), ..batch }
+}
+
 /// Halves a batch until each part is short enough, or a single row.
 fn send_parts(batch: Batch, bytes: usize, send: &mut impl FnMut(Batch)) {
     if bytes <= SENT_BYTES_MAX || batch.num_rows() < 2 {
@@ -214,8 +236,8 @@ fn send_parts(batch: Batch, bytes: usize, send: &mut impl FnMut(Batch)) {
     }
     let half = batch.num_rows() / 2;
     for (start, count) in [(0, half), (half, batch.num_rows() - half)] {
-        let part = Batch::new(batch.records.slice(start, count), batch.origin_us);
-        let bytes = part.size_bytes();
+        let part = compacted(batch.slice(start, count));
+        let bytes = part.carried_bytes();
         send_parts(part, bytes, send);
     }
 }
@@ -229,21 +251,18 @@ impl PendingBatch {
 
     fn add(&mut self, part: Batch, bytes: usize, now: Duration) {
         self.since.get_or_insert(now);
-        self.origin_us =
-            if self.pieces.is_empty() { part.origin_us } else { self.origin_us.min(part.origin_us) };
         self.rows += part.num_rows();
         self.bytes += bytes;
-        self.pieces.push(part.records);
+        self.pieces.push(part);
     }
 
     fn take(&mut self, target: usize, ready: &mut Vec<(usize, StreamElement)>) -> Result<(), OperatorError> {
-        let PendingBatch { mut pieces, origin_us, watermark, .. } = std::mem::take(self);
-        let records = match pieces.len() {
-            0 => None,
-            1 => pieces.pop(),
-            _ => Some(concat_batches(pieces[0].schema_ref(), &pieces)?),
+        let PendingBatch { mut pieces, watermark, .. } = std::mem::take(self);
+        let batch = match pieces.as_slice() {
+            [] | [_] => pieces.pop(),
+            [first, others @ ..] => Some(first.followed_by(others)?),
         };
-        ready.extend(records.map(|records| (target, StreamElement::Batch(Batch::new(records, origin_us)))));
+        ready.extend(batch.map(|batch| (target, StreamElement::Batch(batch))));
         ready.extend(watermark.map(|watermark| (target, StreamElement::Watermark(watermark))));
         Ok(())
     }

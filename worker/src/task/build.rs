@@ -351,6 +351,7 @@ impl TaskParts {
             splits: self.source.splits.clone(),
             split_count: self.source.split_count,
             projection: planned.projection.clone(),
+            notes_provenance: self.plan.notes_provenance(self.vertex()),
             batch_rows: self.plan.options.batch_rows,
             flush_interval: self.plan.options.flush_interval,
             memory: Arc::clone(&self.environment.budget),

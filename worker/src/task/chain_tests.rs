@@ -40,7 +40,14 @@ impl Operator for EmitInParts {
         if numbers.values().contains(&13) {
             let original = Some("13".to_owned());
             let message = "unlucky".to_owned();
-            out.bad(vec![BadRecord { code: "bad-13", message, source: None, position: Some(1), original }]);
+            out.bad(vec![BadRecord {
+                code: "bad-13",
+                message,
+                source: None,
+                position: Some(1),
+                original,
+                refused: None,
+            }]);
             return Ok(Progress::Done);
         }
         self.left = (0..self.pieces).map(|_| batch.clone()).collect();

@@ -70,7 +70,14 @@ impl TestSink {
 
 fn refused() -> BadRecord {
     let message = "no".to_owned();
-    BadRecord { code: "bad-record-http", message, source: None, position: None, original: None }
+    BadRecord {
+        code: "bad-record-http",
+        message,
+        source: None,
+        position: None,
+        original: None,
+        refused: None,
+    }
 }
 
 #[async_trait]

@@ -68,16 +68,16 @@ impl SuspectGuard {
                 continue;
             }
             if from < row {
-                pieces.push(BatchPart { batch: slice(batch, from, row - from), suspect: None });
+                pieces.push(BatchPart { batch: batch.slice(from, row - from), suspect: None });
             }
-            pieces.push(BatchPart { batch: slice(batch, row, 1), suspect: Some(suspect) });
+            pieces.push(BatchPart { batch: batch.slice(row, 1), suspect: Some(suspect) });
             from = row + 1;
         }
         if pieces.is_empty() {
             return None;
         }
         if from < texts.len() {
-            pieces.push(BatchPart { batch: slice(batch, from, texts.len() - from), suspect: None });
+            pieces.push(BatchPart { batch: batch.slice(from, texts.len() - from), suspect: None });
         }
         Some(pieces)
     }
@@ -90,14 +90,9 @@ impl SuspectGuard {
             self.rows.remove(&suspect);
             self.passed.push(suspect);
         }
-        let original = weir_operators::row_texts(&batch.records).and_then(|texts| texts.into_iter().next());
-        Some(BadRecord {
-            code: POISON_RECORD,
-            message: format!("the task died of this record again and again, last of: {}", self.cause),
-            source: None,
-            position: None,
-            original: original.map(|text| BadRecord::original_text(&text)),
-        })
+        let text = weir_operators::row_texts(&batch.records).and_then(|texts| texts.into_iter().next());
+        let message = format!("the task died of this record again and again, last of: {}", self.cause);
+        Some(BadRecord::of_row((POISON_RECORD, message), text.as_deref(), batch.source_record(0)))
     }
 
     /// The row was processed alone without a failure.
@@ -123,10 +118,6 @@ pub fn fingerprints(input: usize, records: &RecordBatch) -> Option<Vec<Fingerpri
 
 fn fingerprint(input: usize, text: &[u8]) -> Fingerprint {
     xxh3_64_with_seed(text, input as u64)
-}
-
-fn slice(batch: &Batch, from: usize, count: usize) -> Batch {
-    batch.with_records(batch.records.slice(from, count))
 }
 
 #[cfg(test)]

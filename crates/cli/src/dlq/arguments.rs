@@ -85,8 +85,8 @@ pub struct ReplayOptions {
     /// With --to: the first line of the file, for CSV with the names of the columns.
     #[arg(long, value_name = "LINE", requires = "to")]
     pub header: Option<String>,
-    /// Also rows that an operator or sink refused after they had been read. They have the columns of that
-    /// operator's input: use it when the source has the same ones.
+    /// Also the records of rows that an operator or sink has refused. The rest of the job gets them a second
+    /// time. A row whose record is not known is written as it is, with the columns that it had there.
     #[arg(long)]
     pub rows: bool,
     /// Also letters that were replayed before.

@@ -5,6 +5,7 @@ use std::fmt;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int64Type, TimestampMicrosecondType};
 use arrow_array::{Array, RecordBatch};
+use weir_operator_api::dead_letter::split_message;
 use xxhash_rust::xxh3::Xxh3;
 
 /// A dead letter.
@@ -16,7 +17,7 @@ pub struct Letter {
     pub operator: String,
     /// What is wrong.
     pub message: String,
-    /// File or partition, where the record was not read yet.
+    /// File or partition of the record, if it is known.
     pub source: Option<String>,
     /// Line or offset.
     pub position: Option<i64>,
@@ -70,6 +71,22 @@ impl Letter {
         (0..records.num_rows()).map(letter).collect()
     }
 
+    /// What is wrong, without the row that the message may show.
+    pub fn reason(&self) -> &str {
+        split_message(&self.message).0
+    }
+
+    /// The row that was refused, if `original` is the record that it was made of.
+    pub fn refused_row(&self) -> Option<&str> {
+        split_message(&self.message).1
+    }
+
+    /// Whether it is about a row that an operator or sink has refused, and not about a record that could not
+    /// be read.
+    pub fn is_of_row(&self) -> bool {
+        self.source.is_none() || self.refused_row().is_some()
+    }
+
     /// Whether its record has a place that no other one ever takes: an offset of a topic, or a line of a file
     /// for one job. Files are replaced by others of the same name, which other jobs read, and their letters
     /// were once taken for old ones.
@@ -93,6 +110,12 @@ impl Letter {
         }
     }
 
+    /// The same for all letters about one record, whoever has refused it; `None` if it has no place.
+    pub fn record_id(&self) -> Option<LetterId> {
+        let (code, operator, message) = Default::default();
+        self.has_place().then(|| Letter { code, operator, message, ..self.clone() }.id())
+    }
+
     /// The id that an older version gave to a letter about a line of a file, if it has another one now. Marks
     /// of replays have it.
     pub fn older_id(&self) -> Option<LetterId> {
@@ -112,7 +135,9 @@ impl Letter {
         add(self.source.as_ref().map(String::as_bytes));
         add(self.original.as_ref().map(String::as_bytes));
         add(self.position.map(i64::to_le_bytes).as_ref().map(<[u8; 8]>::as_slice));
-        more.into_iter().for_each(add);
+        // One record may make several rows.
+        let row = self.refused_row().map(|row| Some(row.as_bytes()));
+        more.into_iter().chain(row).for_each(add);
         LetterId(hash.digest())
     }
 }

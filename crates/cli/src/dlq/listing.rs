@@ -42,7 +42,7 @@ impl Listing {
         }
         // The example is one that is still to be looked at, if there is any.
         if group.example.is_none() || (chosen == Chosen::Yes && group.count == group.replayed + 1) {
-            group.example = Some((letter.id(), shortened(&letter.message)));
+            group.example = Some((letter.id(), shortened(letter.reason())));
         }
     }
 
@@ -106,7 +106,8 @@ pub fn one(letter: &Letter) -> String {
         ("Job", letter.job.clone()),
         ("Operator", Some(letter.operator.clone())),
         ("Code", Some(format!("{}; what to do: docs/errors/{0}.md", letter.code))),
-        ("Message", Some(letter.message.clone())),
+        ("Message", Some(letter.reason().to_owned())),
+        ("Refused", letter.refused_row().map(str::to_owned)),
         ("Source", place),
         ("Event time", time(letter.event_time_us)),
         ("Failed", time(letter.failed_at_us)),

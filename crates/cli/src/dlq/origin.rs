@@ -10,10 +10,9 @@ use super::topics::TopicRecord;
 
 /// The record of a letter as it goes back to its topic; `None` if it did not come from one.
 ///
-/// A row that was refused after it was read goes to the source that it came from, if there is only one.
+/// A row without its record goes to the source that it came from, if there is only one.
 pub fn record(job: &SubmittedJob, letter: &Letter, value: &[u8]) -> Option<TopicRecord> {
-    let find = |uid: &str| job.operators.iter().find(|operator| operator.uid == uid);
-    let operator = find(&letter.operator)?;
+    let sources = sources_of(job, &letter.operator);
     let is_topic = |operator: &SubmittedOperator| operator.kind == "kafka_source";
     let to = |source: &SubmittedOperator, topic: &str, place| TopicRecord {
         connection: connection(source),
@@ -25,11 +24,32 @@ pub fn record(job: &SubmittedJob, letter: &Letter, value: &[u8]) -> Option<Topic
         // `topic[partition]`, as the source writes it.
         let (topic, partition) = source.strip_suffix(']')?.rsplit_once('[')?;
         let place = (partition.parse().ok()?, letter.position?);
-        return is_topic(operator).then(|| to(operator, topic, Some(place)));
+        // The name of a topic does not tell on which of two clusters it is.
+        let may_read = |source: &&SubmittedOperator| {
+            is_topic(source) && only_topic(source).is_none_or(|only| sources.len() == 1 || only == topic)
+        };
+        let mut readers = sources.iter().copied().filter(may_read);
+        let reader = readers.next()?;
+        let is_one_cluster = readers.all(|other| connection(other) == connection(reader));
+        return is_one_cluster.then(|| to(reader, topic, Some(place)));
     }
-    let mut above: BTreeSet<&str> = BTreeSet::from([operator.uid.as_str()]);
-    let mut open = vec![operator];
-    let mut sources = Vec::new();
+    let [source] = sources[..] else { return None };
+    let topic = only_topic(source)?;
+    // The row is JSON, which readers of another format could not read.
+    let is_json = source.settings.get("format").is_none_or(|format| format.as_text() == Some("json"));
+    (is_topic(source) && is_json).then(|| to(source, topic, None))
+}
+
+/// The topic of a source, unless it has a list or a pattern.
+fn only_topic(source: &SubmittedOperator) -> Option<&str> {
+    source.settings.get("topic")?.as_text().filter(|topic| !topic.contains('*'))
+}
+
+/// The sources whose rows come to an operator. That of a source is itself.
+fn sources_of<'j>(job: &'j SubmittedJob, uid: &str) -> Vec<&'j SubmittedOperator> {
+    let find = |uid: &str| job.operators.iter().find(|operator| operator.uid == uid);
+    let mut above: BTreeSet<&str> = BTreeSet::from([uid]);
+    let (mut open, mut sources) = (Vec::from_iter(find(uid)), Vec::new());
     while let Some(operator) = open.pop() {
         if operator.inputs.is_empty() {
             sources.push(operator);
@@ -41,11 +61,7 @@ pub fn record(job: &SubmittedJob, letter: &Letter, value: &[u8]) -> Option<Topic
             }
         }
     }
-    let [source] = sources[..] else { return None };
-    let topic = source.settings.get("topic").and_then(|topic| topic.as_text())?;
-    // The row is JSON, which readers of another format could not read.
-    let is_json = source.settings.get("format").is_none_or(|format| format.as_text() == Some("json"));
-    (is_topic(source) && is_json && !topic.contains('*')).then(|| to(source, topic, None))
+    sources
 }
 
 #[cfg(test)]
@@ -72,6 +88,14 @@ mod tests {
             operator("more", "file_source", &[]),
             operator("fast", "filter", &["in"]),
             operator("both", "union", &["fast", "more"]),
+            SubmittedOperator {
+                settings: BTreeMap::from([
+                    ("brokers".to_owned(), "c:9092".into()),
+                    ("topic".to_owned(), "tr*".into()),
+                ]),
+                ..operator("abroad", "kafka_source", &[])
+            },
+            operator("all", "union", &["both", "abroad"]),
             operator("dead_letters", "file_sink", &["*.dead_letter"]),
         ];
         let job = SubmittedJob { operators, ..SubmittedJob::default() };
@@ -84,6 +108,9 @@ mod tests {
         assert_eq!(found("in", Some("trucks-[eu][3]")), Some(("trucks-[eu]".to_owned(), Some((3, 9)), 1)));
         assert_eq!(found("fast", None), Some(("trucks".to_owned(), None, 1)));
         assert_eq!(found("both", None), None, "it may have come from either source");
+        assert_eq!(found("both", Some("trucks[3]")), Some(("trucks".to_owned(), Some((3, 9)), 1)));
+        assert_eq!(found("all", Some("trucks[3]")), None, "both clusters may have such a topic");
+        assert!(found("all", Some("trains[3]")).is_some(), "only one source can have read it");
         assert_eq!((found("more", Some("a.json")), found("gone", None)), (None, None));
         assert_eq!(
             connection(&operator("x", "kafka_source", &[])),

@@ -3,7 +3,7 @@
 //! Letters are written in parts, each with a mark that says so. A replay that is killed can be repeated: its
 //! parts are written and marked, or in doubt and said to be so.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::{BufWriter, Write};
 
@@ -16,7 +16,7 @@ use weir_operator_api::{BadRecord, SystemClock};
 
 use super::arguments::ReplayOptions;
 use super::choice::{Choice, Chosen};
-use super::letter::Letter;
+use super::letter::{Letter, LetterId};
 use super::marks::{MarkFile, Marks, for_topic};
 use super::origin;
 use super::place::{LetterPlace, Places};
@@ -33,7 +33,7 @@ const PART_BYTES: usize = 16 << 20;
 /// **Errors**: nothing can be read or written. What was replayed before that is marked.
 pub async fn replay(options: &ReplayOptions) -> anyhow::Result<()> {
     let places = Places::find(&options.place)?;
-    let mut counts = Counts::default();
+    let (mut counts, mut records) = (Counts::default(), BTreeSet::new());
     let mut file = None;
     if let Some(path) = options.to.as_ref().filter(|_| !options.dry_run) {
         let opened = OpenOptions::new().write(true).create_new(true).open(path);
@@ -45,8 +45,14 @@ pub async fn replay(options: &ReplayOptions) -> anyhow::Result<()> {
         file = Some(opened);
     }
     for place in &places.letters {
-        let mut run =
-            Run { options, place, job: places.job.as_ref(), file: file.as_mut(), counts: &mut counts };
+        let mut run = Run {
+            options,
+            place,
+            job: places.job.as_ref(),
+            file: file.as_mut(),
+            counts: &mut counts,
+            records: &mut records,
+        };
         let done = run.replay().await;
         if done.is_err() && counts.replayed() > 0 {
             line(&format!("{} Then it broke off.", counts.text(options)));
@@ -100,12 +106,16 @@ struct Run<'r> {
     job: Option<&'r SubmittedJob>,
     file: Option<&'r mut BufWriter<File>>,
     counts: &'r mut Counts,
+    /// The records that were replayed for rows that were made of them. Two sinks may refuse the same row.
+    records: &'r mut BTreeSet<LetterId>,
 }
 
 /// Letters with their records.
 #[derive(Default)]
 struct Part {
     letters: Vec<Letter>,
+    /// Letters whose record is replayed for another one, in this part or before it. They are only marked.
+    companions: Vec<Letter>,
     /// Where they go, if that is a topic.
     records: Vec<TopicRecord>,
     values: Vec<Vec<u8>>,
@@ -144,7 +154,7 @@ impl Run<'_> {
                     Chosen::Replayed => self.leave_out("replayed before (--again)"),
                     Chosen::InDoubt => self.leave_out("in doubt, since their replay was killed (--in-doubt)"),
                 }
-                if part.letters.len() >= PART_LETTERS || part.bytes >= PART_BYTES {
+                if part.letters.len() + part.companions.len() >= PART_LETTERS || part.bytes >= PART_BYTES {
                     self.write(std::mem::take(&mut part), writers.as_mut())?;
                 }
             }
@@ -179,9 +189,14 @@ impl Run<'_> {
         let Some(value) = BadRecord::original_bytes(original) else {
             return self.leave_out("with only the beginning of their record");
         };
-        if letter.source.is_none() && !self.options.rows {
+        if letter.is_of_row() && !self.options.rows {
             return self
-                .leave_out("refused after they were read, so that they may have other columns (--rows)");
+                .leave_out("refused after they were read, so that a part of the job has seen them (--rows)");
+        }
+        let record = letter.refused_row().and_then(|_| letter.record_id());
+        if record.is_some_and(|record| self.records.contains(&record)) {
+            part.companions.push(letter);
+            return self.leave_out("whose record is replayed for another letter");
         }
         if self.options.to.is_some() {
             // A quoted field of CSV may have several lines.
@@ -194,16 +209,18 @@ impl Run<'_> {
                 None => return self.leave_out("that did not come from a topic (--to FILE)"),
             }
         }
+        self.records.extend(record);
         part.bytes += value.len();
         part.values.push(value);
         part.letters.push(letter);
     }
 
-    fn write(&mut self, part: Part, writers: Option<&mut Writers>) -> anyhow::Result<()> {
+    fn write(&mut self, mut part: Part, writers: Option<&mut Writers>) -> anyhow::Result<()> {
+        let (count, mut topics) = (part.letters.len() as u64, BTreeMap::<String, u64>::new());
+        part.letters.append(&mut part.companions);
         if part.letters.is_empty() {
             return Ok(());
         }
-        let (count, mut topics) = (part.letters.len() as u64, BTreeMap::<String, u64>::new());
         part.records.iter().for_each(|record| *topics.entry(record.topic.clone()).or_default() += 1);
         if let Some(writers) = writers {
             let mark = writers.marks.is_none().then(|| TopicRecord {

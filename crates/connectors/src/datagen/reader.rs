@@ -133,7 +133,7 @@ impl SourceReader for DatagenReader {
         let records = split.rows(settings, count)?;
         split.next += count as u64 * stride;
         let origin_us = self.context.clock.wall_unix_us();
-        Ok(SourceEvent::Batch(Batch { records, split: Some(split.index), origin_us }))
+        Ok(SourceEvent::Batch(Batch::of_split(records, split.index, origin_us)))
     }
 
     fn positions(&self) -> Result<Vec<SplitPosition>> {

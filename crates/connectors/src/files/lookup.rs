@@ -82,6 +82,7 @@ impl FileTable {
             splits,
             projection: None,
             batch_rows: BATCH_ROWS,
+            notes_provenance: false,
             flush_interval: Duration::from_secs(1),
             memory: MemoryBudget::unlimited(),
             clock,

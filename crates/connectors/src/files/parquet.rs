@@ -15,6 +15,7 @@ use parquet::basic::Compression;
 use parquet::file::FOOTER_SIZE;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, RowGroupMetaData};
 use tokio::task::JoinHandle;
+use weir_core::{Provenance, ProvenanceBuilder, SourceRecord};
 use weir_operator_api::{BadRecord, JsonRows, OperatorError, Result};
 
 use crate::files::position::{ContentCheck, FilePosition, ResumePoint, file_changed};
@@ -34,6 +35,7 @@ pub struct ParquetSplit {
     resume_point: ResumePoint,
     /// What was emitted before the job was restored.
     restored: FilePosition,
+    notes_provenance: bool,
 }
 
 type ReadAhead = (RowsReader, Result<Option<FileRows>>);
@@ -55,7 +57,13 @@ impl ParquetSplit {
             resumed: resume_point.clone(),
             opened: None,
         };
-        ParquetSplit { path: path.to_owned(), pending: Some(spawn(reader)), resume_point, restored: position }
+        ParquetSplit {
+            path: path.to_owned(),
+            pending: Some(spawn(reader)),
+            resume_point,
+            restored: position,
+            notes_provenance: false,
+        }
     }
 
     /// The next rows, and those that are bad. The output is finished after the last ones.
@@ -89,8 +97,23 @@ impl ParquetSplit {
             ends.retain(|_| each.next().is_none_or(|fits| *fits));
             rows = arrow_select::filter::filter_record_batch(&rows, &fits.into())?;
         }
-        let rows = (rows.num_rows() > 0).then_some((rows, ends));
-        Ok(SplitOutput { bad, bad_starts, rows, begin, end: self.resume_point.clone(), is_finished: false })
+        let provenance = self.notes_provenance.then(|| self.provenance(&ends));
+        let (rows, end) = ((rows.num_rows() > 0).then_some((rows, ends)), self.resume_point.clone());
+        Ok(SplitOutput { bad, bad_starts, rows, provenance, begin, end, is_finished: false })
+    }
+
+    /// The same, which notes the provenance of its rows or does not.
+    pub fn noting_provenance(self, notes_provenance: bool) -> ParquetSplit {
+        ParquetSplit { notes_provenance, ..self }
+    }
+
+    /// That of the records with these numbers.
+    fn provenance(&self, numbers: &[u64]) -> Provenance {
+        let mut records = ProvenanceBuilder::with_capacity(numbers.len(), 0);
+        for number in numbers {
+            records.push(Some(SourceRecord { source: &self.path, position: *number as i64, original: None }));
+        }
+        records.finish()
     }
 
     fn bad_record(&self, rows: &RecordBatch, (first, row): (u64, usize), reason: &str) -> (BadRecord, u64) {
@@ -104,6 +127,7 @@ impl ParquetSplit {
             source: Some(self.path.clone()),
             position: Some(start as i64 + 1),
             original: original.map(|()| BadRecord::original_text(text.trim_ascii_end())),
+            refused: None,
         };
         (bad, start)
     }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use arrow_array::{ArrayRef, RecordBatch, StringArray, UInt32Array};
 use arrow_cast::{CastOptions, cast_with_options};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
-use arrow_select::take::{take, take_record_batch};
-use weir_core::{Settings, data_type};
+use arrow_select::take::take;
+use weir_core::{Batch, Settings, data_type};
 use weir_operator_api::text::{TextColumn, TimeStyle};
 use weir_operator_api::{BadRecord, JsonRows, OperatorError, Result};
 
@@ -66,7 +66,8 @@ impl Partitions {
 
     /// The rows of each directory, in their order, with the columns of files. A row for which there can be no
     /// directory is added to `bad`.
-    pub fn split(&self, rows: &RecordBatch, bad: &mut Vec<BadRecord>) -> Result<Vec<(String, RecordBatch)>> {
+    pub fn split(&self, batch: &Batch, bad: &mut Vec<BadRecord>) -> Result<Vec<(String, Batch)>> {
+        let rows = &batch.records;
         let texts = self.of_directories.iter().map(|index| TextColumn::new(rows.column(*index)));
         let texts = texts.collect::<std::result::Result<Vec<_>, _>>()?;
         let mut places: BTreeMap<Vec<u8>, Vec<u32>> = BTreeMap::new();
@@ -84,7 +85,7 @@ impl Partitions {
                 directory.push(b'/');
             }
             if directory.split(|byte| *byte == b'/').any(|name| name.len() > NAME_BYTES_MAX) {
-                bad.push(too_long(&rows.slice(row, 1))?);
+                bad.push(too_long(&batch.slice(row, 1))?);
                 continue;
             }
             match places.get_mut(&directory) {
@@ -94,9 +95,9 @@ impl Partitions {
         }
         let others = (0..rows.num_columns()).filter(|index| !self.of_directories.contains(index));
         let others = others.map(|index| Arc::clone(rows.column(index))).collect();
-        let rows = RecordBatch::try_new(Arc::clone(&self.of_files), others)?;
+        let batch = batch.with_columns(RecordBatch::try_new(Arc::clone(&self.of_files), others)?);
         let of_place = |(directory, places): (Vec<u8>, Vec<u32>)| {
-            let rows = take_record_batch(&rows, &UInt32Array::from(places))?;
+            let rows = batch.take(&UInt32Array::from(places))?;
             Ok((String::from_utf8_lossy(&directory).into_owned(), rows))
         };
         places.into_iter().map(of_place).collect()
@@ -123,12 +124,15 @@ impl Partitions {
     }
 }
 
-fn too_long(row: &RecordBatch) -> Result<BadRecord> {
+fn too_long(row: &Batch) -> Result<BadRecord> {
     let mut line = Vec::new();
-    JsonRows::new(row.schema_ref()).write(row, &mut line)?;
+    JsonRows::new(row.records.schema_ref()).write(&row.records, &mut line)?;
     let message = format!("the name of its directory would have more than {NAME_BYTES_MAX} bytes");
-    let original = Some(BadRecord::original_text(line.trim_ascii_end()));
-    Ok(BadRecord { code: "bad-record-partition", message, source: None, position: None, original })
+    Ok(BadRecord::of_row(
+        ("bad-record-partition", message),
+        Some(line.trim_ascii_end()),
+        row.source_record(0),
+    ))
 }
 
 fn value_of(column: &Field, file: &str) -> Result<ArrayRef> {
@@ -188,13 +192,13 @@ mod tests {
         let partitions = Partitions::new(&whole, &["day".to_owned(), "shop".to_owned()]).expect("they fit");
         let rows = read_rows(&whole, &format!("../%:é 1 7 | ../%:é 2 7 | - 3 8 | {} 4 8", "%".repeat(90)));
         let mut bad = Vec::new();
-        let split = partitions.split(&rows, &mut bad).expect("they have texts");
+        let split = partitions.split(&Batch::new(rows.clone(), 0), &mut bad).expect("they have texts");
         assert_eq!(bad.len(), 1, "a name is too long");
         let directories: Vec<&str> = split.iter().map(|(directory, _)| directory.as_str()).collect();
         assert_eq!(directories, ["day=7/shop=..%2F%25%3Aé/", "day=8/shop=__DEFAULT_PARTITION__/"]);
         for ((directory, part), expected) in split.iter().zip([rows.slice(0, 2), rows.slice(2, 1)]) {
             let values = partitions.values_of(&format!("/day=0/{directory}part")).expect("it has both");
-            assert_eq!(partitions.join(part, &values).expect("they fit"), expected);
+            assert_eq!(partitions.join(&part.records, &values).expect("they fit"), expected);
         }
         for file in ["/day=7/part", "/day=seven/shop=a/part"] {
             assert_eq!(partitions.values_of(file).expect_err(file).code, "file-read");

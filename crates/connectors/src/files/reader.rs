@@ -7,7 +7,7 @@ use arrow_array::types::{Int64Type, TimestampMicrosecondType};
 use arrow_array::{Array, ArrayRef, RecordBatch, cast::AsArray};
 use arrow_schema::DataType;
 use async_trait::async_trait;
-use weir_core::{Batch, SplitIndex};
+use weir_core::{Batch, Provenance, SplitIndex};
 use weir_operator_api::{
     BadRecord, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition, SplitStart,
 };
@@ -47,6 +47,7 @@ struct SplitProgress {
 struct PendingRows {
     index: SplitIndex,
     rows: RecordBatch,
+    provenance: Option<Provenance>,
     /// Where the record of each row ends; empty if they are emitted together.
     ends: Vec<u64>,
     /// The first row that was not emitted.
@@ -77,6 +78,8 @@ pub struct SplitOutput {
     /// Rows that were not emitted before. If they are emitted at different times, also where the record of
     /// each ends.
     pub rows: Option<(RecordBatch, Vec<u64>)>,
+    /// Their provenance, if it is noted.
+    pub provenance: Option<Provenance>,
     /// Where all of this begins.
     pub begin: ResumePoint,
     /// Where it ends.
@@ -139,10 +142,11 @@ impl FileReader {
         if self.settings.format == Format::Parquet {
             let (columns, rows_max) = (self.settings.schema.clone(), self.context.batch_rows.max(1));
             let split = ParquetSplit::open(&piece.path, columns, rows_max, position);
-            return Ok(OpenSplit::Parquet(index, split));
+            return Ok(OpenSplit::Parquet(index, split.noting_provenance(self.context.notes_provenance)));
         }
         let has_row_ends = !self.pacer.is_unlimited();
-        Ok(OpenSplit::Text(index, Box::new(TextSplit::open(&self.settings, piece, position, has_row_ends)?)))
+        let split = TextSplit::open(&self.settings, piece, position, has_row_ends)?;
+        Ok(OpenSplit::Text(index, Box::new(split.noting_provenance(self.context.notes_provenance))))
     }
 
     /// Reads the current split until there is something to emit.
@@ -153,7 +157,7 @@ impl FileReader {
             OpenSplit::Text(index, split) => (*index, split.advance(rows_max).await?),
             OpenSplit::Parquet(index, split) => (*index, split.advance().await?),
         };
-        let SplitOutput { bad, bad_starts, rows, begin, end, is_finished } = output;
+        let SplitOutput { bad, bad_starts, rows, provenance, begin, end, is_finished } = output;
         if !bad.is_empty() {
             // Of a file full of bad records, a position must not name each.
             let resume_point = if rows.is_some() { begin.clone() } else { end.clone() };
@@ -166,7 +170,7 @@ impl FileReader {
             if let Some(metadata) = &self.settings.metadata {
                 rows = metadata.join(&rows, &self.metadata)?;
             }
-            self.paced = Some(PendingRows { index, rows, ends, start: 0, begin, end });
+            self.paced = Some(PendingRows { index, rows, provenance, ends, start: 0, begin, end });
         }
         if is_finished {
             self.current = None;
@@ -190,6 +194,7 @@ impl FileReader {
             self.pacer.next_due_rows(self.context.clock.as_ref(), left, time).await
         };
         let piece = if count == rows.num_rows() { rows.clone() } else { rows.slice(start, count) };
+        let provenance = paced.provenance.as_ref().map(|all| all.slice(start..start + count));
         let position = &mut self.given.entry(index).or_default().position;
         match self.paced.take() {
             Some(paced) if count < left => {
@@ -205,9 +210,7 @@ impl FileReader {
             Some(paced) => position.resume_at(paced.end),
             None => {}
         }
-        let mut batch = Batch::new(piece, self.context.clock.wall_unix_us());
-        batch.split = Some(index);
-        Some(batch)
+        Some(Batch { provenance, ..Batch::of_split(piece, index, self.context.clock.wall_unix_us()) })
     }
 
     /// Emits an event and updates the position of its split.

@@ -45,6 +45,7 @@ pub(super) fn context(settings: &SettingsMap, splits: Vec<Split>, batch_rows: us
         splits,
         projection: None,
         batch_rows,
+        notes_provenance: false,
         flush_interval: Duration::from_millis(5),
         memory: MemoryBudget::unlimited(),
         clock: Arc::new(SystemClock::default()),
@@ -391,4 +392,28 @@ proptest! {
         prop_assert_eq!(read.bad, vec![]);
         prop_assert_eq!(read.finished.len(), starts.len());
     }
+}
+
+#[test]
+fn rows_know_their_lines() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let noted = |text: &str, more: &[(&str, Value)]| {
+        let path = directory.path().join("rows");
+        std::fs::write(&path, text).expect("write");
+        let settings = settings(&path, more);
+        let output = runtime().block_on(async {
+            let splits = splits(&settings, 1).await.expect("a split");
+            crate::source_contract::check(&FileSource, &settings, splits, None, &[]).await
+        });
+        let shown = |(line, bytes): (i64, Option<Vec<u8>>)| {
+            format!("{line} {}", String::from_utf8_lossy(&bytes.expect("the bytes")))
+        };
+        output.records.into_values().flatten().flatten().map(shown).collect::<Vec<_>>()
+    };
+    let json = "\u{feff}{\"n\":1}\n\n \nbad\n\n{\"n\":2}\r\nbad\n{\"n\":3}";
+    let expected = [r#"1 {"n":1}"#, r#"6 {"n":2}"#, r#"8 {"n":3}"#];
+    assert_eq!(noted(json, &[("format", "json".into())]), expected);
+    let csv = [("format", "csv".into()), ("header", true.into()), ("quoted_newlines", true.into())];
+    let text = "n,s\r\n1,\"a\nb\"\r\n\r\nx,\"c\nd\"\n\n2,\"e\n\"\n3,f\n";
+    assert_eq!(noted(text, &csv), ["2 1,\"a\nb\"", "8 2,\"e\n\"", "10 3,f"]);
 }

@@ -4,6 +4,7 @@
 use arrow_array::RecordBatch;
 use arrow_schema::DataType;
 use arrow_select::filter::filter_record_batch;
+use weir_core::{ProvenanceBuilder, SourceRecord};
 use weir_operator_api::{BadRecord, OperatorError, Result};
 
 use crate::files::blocks::{BlockOptions, Framing, OversizedLine, TextBlock, TextBlocks};
@@ -38,6 +39,10 @@ pub struct TextSplit {
     row_ends: Vec<u64>,
     /// For the first rows in the decoder: whether they were not emitted before.
     are_new: Vec<bool>,
+    /// The records of the rows in the decoder that were not emitted before, if they are noted.
+    provenance: Option<ProvenanceBuilder>,
+    /// Whether a record may have several lines.
+    has_quoted_lines: bool,
     line_bytes_max: usize,
     expects_header: bool,
     has_text: bool,
@@ -69,6 +74,7 @@ impl TextSplit {
             format if format.has_frames() => Framing::Frames,
             _ => Framing::Lines,
         };
+        let has_quoted_lines = matches!(framing, Framing::QuotedCsv(_));
         let resume_point = position.resume_point.clone();
         let options = BlockOptions {
             piece: piece.clone(),
@@ -89,6 +95,8 @@ impl TextSplit {
             has_row_ends,
             row_ends: Vec::new(),
             are_new: Vec::new(),
+            provenance: None,
+            has_quoted_lines,
             line_bytes_max: settings.line_bytes_max,
             expects_header: settings.format.has_header(),
             has_text: !settings.format.has_frames(),
@@ -102,6 +110,11 @@ impl TextSplit {
         })
     }
 
+    /// The same, which notes the provenance of its rows or does not.
+    pub fn noting_provenance(self, notes_provenance: bool) -> TextSplit {
+        TextSplit { provenance: notes_provenance.then(ProvenanceBuilder::default), ..self }
+    }
+
     /// Reads until there is something to emit.
     ///
     /// **Cancel safety**: a dropped call loses nothing, because it only waits for the next block.
@@ -112,6 +125,7 @@ impl TextSplit {
         self.bad_bytes = 0;
         Ok(SplitOutput {
             rows: self.take_rows()?,
+            provenance: self.provenance.as_mut().map(ProvenanceBuilder::take),
             bad: std::mem::take(&mut self.bad),
             bad_starts: std::mem::take(&mut self.bad_starts),
             begin,
@@ -156,7 +170,8 @@ impl TextSplit {
         let decoder = self.decoder.get();
         let before = decoder.rows();
         let is_known = from < self.restored.known_until();
-        let wanted = if is_known || self.has_row_ends { before + 1 } else { rows_max };
+        let is_single = is_known || self.has_row_ends || self.provenance.is_some();
+        let (wanted, began) = (if is_single { before + 1 } else { rows_max }, self.in_block);
         decoder.decode(&self.block.bytes, &mut self.in_block, wanted.min(rows_max), &mut bad)?;
         let is_full = decoder.rows() >= rows_max || decoder.is_large();
         let new_rows = decoder.rows() - before;
@@ -166,10 +181,14 @@ impl TextSplit {
         if self.has_row_ends {
             self.row_ends.extend(std::iter::repeat_n(end, new_rows));
         }
+        // Blank lines may come before the record.
+        let start = bad.last().map_or(from, |text| start_of(text) + 1);
+        let is_new = !is_known || !self.restored.has(start, end);
         if is_known {
-            // Blank lines may come before the record.
-            let start = bad.last().map_or(from, |text| start_of(text) + 1);
-            self.are_new.extend(std::iter::repeat_n(!self.restored.has(start, end), new_rows));
+            self.are_new.extend(std::iter::repeat_n(is_new, new_rows));
+        }
+        if is_new && new_rows > 0 {
+            self.note_provenance(began, bad.last(), new_rows);
         }
         for text in bad {
             let start = self.block.offset + text.position.at as u64;
@@ -180,6 +199,29 @@ impl TextSplit {
             }
         }
         Ok(is_full)
+    }
+
+    /// Notes the record that was decoded last, for each of its rows. Between `began` and it there are only
+    /// blank lines and records without rows.
+    fn note_provenance(&mut self, began: DecodePosition, last_bad: Option<&BadText>, rows: usize) {
+        let Some(provenance) = &mut self.provenance else { return };
+        let bytes = &self.block.bytes[..self.in_block.at];
+        let mut start = last_bad.map_or(began.at, |bad| bad.position.at + bad.len).min(bytes.len());
+        let (mut number, mut original) = (self.in_block.lines, None);
+        if self.has_text {
+            let text = bytes[start..].strip_suffix(b"\n").unwrap_or(&bytes[start..]);
+            let skipped = match self.has_quoted_lines {
+                true => blank_lines(text).0,
+                false => memchr::memrchr(b'\n', text).map_or(0, |line_end| line_end + 1),
+            };
+            start += skipped;
+            number =
+                began.lines + 1 + bytes[began.at..start].iter().filter(|byte| **byte == b'\n').count() as u64;
+            original = Some(text[skipped..].strip_suffix(b"\r").unwrap_or(&text[skipped..]));
+        }
+        let position = if self.piece.start == 0 { number } else { self.block.offset + start as u64 };
+        let record = SourceRecord { source: &self.piece.path, position: position as i64, original };
+        (0..rows).for_each(|_| provenance.push(Some(record)));
     }
 
     fn push_bad(&mut self, bad: BadRecord, start: u64) {
@@ -322,6 +364,7 @@ impl TextSplit {
             source: Some(self.piece.path.clone()),
             position: Some(position as i64),
             original: Some(original),
+            refused: None,
         }
     }
 

@@ -272,7 +272,7 @@ impl FileSinkWriter {
         self.finish_step().await
     }
 
-    async fn add(&mut self, rows: RecordBatch) -> Result<()> {
+    async fn add(&mut self, batch: Batch, bad: &mut Vec<BadRecord>) -> Result<()> {
         let (now, most) = (self.context.clock.monotonic(), self.settings.roll_interval);
         let is_old = |open: &OpenPart| {
             open.has_rows && most.is_some_and(|most| now.saturating_sub(open.since) >= most)
@@ -289,14 +289,16 @@ impl FileSinkWriter {
         }
         match &mut self.encoder {
             Some(encoder) => {
-                encoder.rows(&rows, &mut self.buffer)?;
+                encoder.rows(&batch.records, &mut self.buffer)?;
+                let refused = encoder.take_refused().into_iter();
+                bad.extend(refused.map(|(row, refused)| refused.made_of(batch.source_record(row))));
                 if self.buffer.len() >= CHUNK_BYTES {
                     self.write_buffer().await?;
                 }
             }
             None => {
-                self.count_bytes(Batch::new(rows.clone(), 0).size_bytes());
-                self.write_chunk(PartChunk::Rows(rows)).await?;
+                self.count_bytes(batch.size_bytes());
+                self.write_chunk(PartChunk::Rows(batch.records)).await?;
             }
         }
         let bytes = self.open.map_or(0, |open| open.bytes) + self.buffer.len() as u64;
@@ -486,15 +488,15 @@ impl SinkWriter for FileSinkWriter {
         let rows = batch.records.project(&self.visible)?;
         let mut bad = Vec::new();
         if let Some(partitions) = &self.partitions {
-            for (partition, rows) in partitions.split(&rows, &mut bad)? {
+            for (partition, rows) in partitions.split(&batch.with_columns(rows), &mut bad)? {
                 self.turn_to(partition).await?;
-                self.add(rows).await?;
+                self.add(rows, &mut bad).await?;
             }
         } else {
             // Drops the metadata of the stream, which the schema of the files does not have.
-            self.add(RecordBatch::try_new(Arc::clone(&self.schema), rows.columns().to_vec())?).await?;
+            let rows = RecordBatch::try_new(Arc::clone(&self.schema), rows.columns().to_vec())?;
+            self.add(batch.with_columns(rows), &mut bad).await?;
         }
-        bad.extend(self.encoder.iter_mut().flat_map(|encoder| encoder.take_refused()));
         Ok(bad)
     }
 

@@ -233,6 +233,7 @@ impl ReportColumns {
             source: Some(format!("fleet with seed {seed}, {}", truck_id(report.truck))),
             position: None,
             original: Some(text[..kept].to_owned()),
+            refused: None,
         }
     }
 

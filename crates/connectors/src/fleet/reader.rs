@@ -197,7 +197,7 @@ impl FleetReader {
             split.position.without_bad = count as u64;
             self.columns.rows(&whole)
         };
-        SourceEvent::Batch(Batch { records, split: Some(split.index), origin_us: self.clock.wall_unix_us() })
+        SourceEvent::Batch(Batch::of_split(records, split.index, self.clock.wall_unix_us()))
     }
 
     /// Finishes a split. The first split waits for the expected results: a restored job does not read a

@@ -105,8 +105,9 @@ pub trait Encode: Send {
     /// Appends all rows. The batch has exactly the columns of the encoder's schema.
     fn rows(&mut self, rows: &RecordBatch, out: &mut Vec<u8>) -> Result<()>;
 
-    /// Takes the rows that were left out since the last call, because the format has no form for them.
-    fn take_refused(&mut self) -> Vec<BadRecord> {
+    /// Takes the rows that were left out since the last call, because the format has no form for them, each
+    /// with its place in its batch.
+    fn take_refused(&mut self) -> Vec<(usize, BadRecord)> {
         Vec::new()
     }
 }

@@ -36,11 +36,13 @@ pub struct Request {
     pub lane: Option<u64>,
     /// When its row came. **Units**: microseconds of wall time.
     pub created_us: i64,
+    /// The encoded provenance of its row; empty without one.
+    pub provenance: Vec<u8>,
 }
 
 impl Request {
     fn size(&self) -> usize {
-        self.body.len() + self.key.len() + OVERHEAD_BYTES
+        self.body.len() + self.key.len() + self.provenance.len() + OVERHEAD_BYTES
     }
 }
 

@@ -12,7 +12,7 @@ const fn seconds(seconds: u64) -> Duration {
 }
 
 fn request(name: u64, lane: Option<u64>) -> Request {
-    Request { key: name.to_string(), body: Bytes::from("{}"), lane, created_us: 0 }
+    Request { key: name.to_string(), body: Bytes::from("{}"), lane, created_us: 0, provenance: Vec::new() }
 }
 
 fn failed() -> Answer {

@@ -27,7 +27,7 @@ use async_trait::async_trait;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use weir_core::random::SplitMix64;
-use weir_core::{Batch, Settings, SinkInput, key_hash};
+use weir_core::{Batch, Provenance, Settings, SinkInput, key_hash};
 use weir_operator_api::connector::SinkProperties;
 use weir_operator_api::{
     BackgroundDelivery, BadRecord, CommitContext, JsonRows, OperatorError, PreparedOutput, Result,
@@ -220,7 +220,9 @@ impl HttpWriter {
         for (row, line) in lines.split_inclusive(|byte| *byte == b'\n').enumerate() {
             let key = self.keys.next(line);
             let body = self.template.body(&columns, row, &key).into();
-            requests.push(Request { key, body, lane: lanes.get(row).copied(), created_us });
+            let mut provenance = Vec::new();
+            batch.provenance.iter().for_each(|all| all.select([row]).encode(&mut provenance));
+            requests.push(Request { key, body, lane: lanes.get(row).copied(), created_us, provenance });
         }
         self.queue.with(|queue| {
             requests.into_iter().for_each(|request| queue.add(request, now, Duration::ZERO));
@@ -286,12 +288,10 @@ impl BackgroundDelivery for HttpWriter {
 
     fn refused(&mut self) -> Vec<BadRecord> {
         let refused = self.queue.with(Queue::take_refused).into_iter();
-        let records = refused.map(|(request, message)| BadRecord {
-            code: REFUSED,
-            message,
-            source: None,
-            position: None,
-            original: Some(BadRecord::original_text(&secrets::shown(&request.body))),
+        let records = refused.map(|(request, message)| {
+            let provenance = Provenance::decode(&request.provenance, 1);
+            let record = provenance.as_ref().and_then(|provenance| provenance.get(0));
+            BadRecord::of_row((REFUSED, message), Some(&secrets::shown(&request.body)), record)
         });
         records.collect()
     }

@@ -20,6 +20,8 @@ use crate::http::queue::Request;
 
 const REQUESTS: &str = "requests";
 const SEEN: &str = "seen";
+/// A column of requests that older versions neither write nor read.
+const PROVENANCE: &str = "provenance";
 const VERSION: u32 = 1;
 
 /// The state at a cut.
@@ -34,12 +36,14 @@ pub fn save(requests: &[Arc<Request>], keys: &KeyMaker, key_group_count: u32) ->
         };
         let lanes: Int64Array = requests.iter().map(|request| request.lane.map(|lane| lane as i64)).collect();
         let created: Int64Array = requests.iter().map(|request| Some(request.created_us)).collect();
+        let provenance = requests.iter().map(|request| &request.provenance);
         let columns: Vec<(&str, ArrayRef)> = vec![
             ("place", Arc::new(Int64Array::from_iter_values(0..requests.len() as i64))),
             ("key", Arc::new(StringArray::from_iter_values(requests.iter().map(|request| &request.key)))),
             ("body", Arc::new(BinaryArray::from_iter_values(requests.iter().map(|request| &request.body)))),
             ("lane", Arc::new(lanes)),
             ("created_us", Arc::new(created)),
+            (PROVENANCE, Arc::new(BinaryArray::from_iter_values(provenance))),
         ];
         tables.push(StateTable::keyed(REQUESTS, VERSION, requests.iter().map(group).collect(), columns)?);
     }
@@ -70,6 +74,7 @@ pub fn requests(context: &SinkContext) -> Result<Vec<Request>> {
         let (places, lanes, created) = (numbers(rows, 1)?, numbers(rows, 4)?, numbers(rows, 5)?);
         let keys = rows.column(2).as_string_opt::<i32>().ok_or_else(foreign)?;
         let bodies = rows.column(3).as_binary_opt::<i32>().ok_or_else(foreign)?;
+        let provenance = rows.column_by_name(PROVENANCE).and_then(|column| column.as_binary_opt::<i32>());
         for row in 0..rows.num_rows() {
             let group = KeyGroup(u16::try_from(groups.value(row)).map_err(|_| foreign())?);
             if context.key_groups.contains(group) {
@@ -78,6 +83,7 @@ pub fn requests(context: &SinkContext) -> Result<Vec<Request>> {
                     body: Bytes::copy_from_slice(bodies.value(row)),
                     lane: lanes.is_valid(row).then(|| lanes.value(row) as u64),
                     created_us: created.value(row),
+                    provenance: provenance.map_or_else(Vec::new, |column| column.value(row).to_vec()),
                 };
                 requests.push((places.value(row), request));
             }

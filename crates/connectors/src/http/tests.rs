@@ -368,8 +368,13 @@ async fn address_is_checked_again_at_every_connection() {
     let settings = super::settings::HttpSettings::of_checked(&settings).expect("right");
     let clock: Arc<dyn Clock> = Arc::new(FakeClock::default());
     let client = super::client::Client::new(settings, Default::default(), clock).expect("a client");
-    let request =
-        super::queue::Request { key: "k".to_owned(), body: Bytes::from("{}"), lane: None, created_us: 0 };
+    let request = super::queue::Request {
+        key: "k".to_owned(),
+        body: Bytes::from("{}"),
+        lane: None,
+        created_us: 0,
+        provenance: Vec::new(),
+    };
     let answer = format!("{:?}", client.send(&request).await);
     assert!(answer.contains("is not public"), "{answer}");
     assert!(webhook.received().is_empty());

@@ -17,7 +17,9 @@ use arrow_array::{
 use arrow_select::filter::filter_record_batch;
 use async_trait::async_trait;
 use tokio::task::JoinHandle;
-use weir_core::{Batch, ChangeKind, CheckpointId, SplitIndex, Value};
+use weir_core::{
+    Batch, ChangeKind, CheckpointId, Provenance, ProvenanceBuilder, SourceRecord, SplitIndex, Value,
+};
 use weir_operator_api::{
     BadRecord, OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition, Stall,
 };
@@ -77,6 +79,7 @@ enum PendingEvent {
     Rows {
         split: SplitIndex,
         rows: RecordBatch,
+        provenance: Option<Provenance>,
     },
     /// Everything of a run before this offset was emitted.
     Advanced {
@@ -214,7 +217,8 @@ impl KafkaReader {
             let (rows, lines) = part.new_rows(rows, lines)?;
             if let Some(rows) = rows {
                 let rows = part.with_metadata(rows, (&self.settings, &lines))?;
-                self.ready.push_back(PendingEvent::Rows { split, rows });
+                let provenance = self.context.notes_provenance.then(|| part.provenance(&lines));
+                self.ready.push_back(PendingEvent::Rows { split, rows, provenance });
                 has_rows = true;
             }
             self.ready.push_back(PendingEvent::Advanced { split, next, epoch: run.epoch });
@@ -242,11 +246,10 @@ impl KafkaReader {
                 self.advance_with(split);
                 Some(SourceEvent::Bad(bad))
             }
-            PendingEvent::Rows { split, rows } => {
+            PendingEvent::Rows { split, rows, provenance } => {
                 self.advance_with(split);
-                let mut batch = Batch::new(rows, self.context.clock.wall_unix_us());
-                batch.split = Some(split);
-                Some(SourceEvent::Batch(batch))
+                let batch = Batch::of_split(rows, split, self.context.clock.wall_unix_us());
+                Some(SourceEvent::Batch(Batch { provenance, ..batch }))
             }
             PendingEvent::Advanced { split, next, epoch } => {
                 let partition = self.partitions.get_mut(&split)?;
@@ -358,13 +361,35 @@ impl RunPart<'_> {
                 records.push(BadRecord {
                     code,
                     message: text,
-                    source: Some(format!("{}[{}]", self.known.name, self.known.partition)),
+                    source: Some(self.source()),
                     position: Some(message.offset),
                     original: Some(BadRecord::original_text(self.run.value(number))),
+                    refused: None,
                 });
             }
         }
         (records, lines)
+    }
+
+    /// The partition, as dead letters name it.
+    fn source(&self) -> String {
+        format!("{}[{}]", self.known.name, self.known.partition)
+    }
+
+    /// The messages with these numbers, as the provenance of their rows.
+    fn provenance(&self, lines: &[usize]) -> Provenance {
+        let start =
+            |number: usize| self.run.messages.get(number).map_or(self.run.lines.len(), |next| next.at);
+        let bytes = start(self.messages.end) - start(self.messages.start);
+        let (mut records, source) = (ProvenanceBuilder::with_capacity(lines.len(), bytes), self.source());
+        for number in lines {
+            let message = self.run.messages[*number];
+            let original = Some(self.run.value(*number));
+            let record = SourceRecord { source: &source, position: message.offset, original };
+            // A replay would write whatever stands for a tombstone's value as a value.
+            records.push((!message.is_tombstone).then_some(record));
+        }
+        records.finish()
     }
 
     /// The rows without those of records that were emitted as bad before, and were readable this time.

@@ -185,12 +185,12 @@ impl RowEncoder {
 }
 
 /// A row that makes no value, as JSON.
-fn as_json(records: &RecordBatch, row: usize) -> Result<String> {
+fn as_json(records: &RecordBatch, row: usize) -> Result<Vec<u8>> {
     let columns = records.schema_ref().fields().iter().enumerate();
     let shown = columns.filter(|(_, field)| field.name() != CHANGE_COLUMN).map(|(index, _)| index);
     let (row, mut line) = (records.slice(row, 1).project(&shown.collect::<Vec<_>>())?, Vec::new());
     json::Encoder::new(row.schema_ref()).rows(&row, &mut line)?;
-    Ok(BadRecord::original_text(line.trim_ascii_end()))
+    Ok(line)
 }
 
 fn selected((schema, columns): (&SchemaRef, &[usize]), records: &RecordBatch) -> Result<RecordBatch> {
@@ -263,19 +263,13 @@ impl KafkaWriter {
                 Some(reason) => Some((NO_RECORD, (*reason).to_owned())),
                 None => self.refusal(record, now_ms),
             };
-            match refusal {
-                Some((code, message)) => bad.push(BadRecord {
-                    code,
-                    message,
-                    source: None,
-                    position: None,
-                    original: Some(match refused {
-                        Some(_) => as_json(&batch.records, row)?,
-                        None => BadRecord::original_text(value),
-                    }),
-                }),
-                None => records::write(record, &mut self.buffer),
-            }
+            let Some(refusal) = refusal else {
+                records::write(record, &mut self.buffer);
+                continue;
+            };
+            let json = refused.map(|_| as_json(&batch.records, row)).transpose()?;
+            let text = json.as_deref().map_or(value, <[u8]>::trim_ascii_end);
+            bad.push(BadRecord::of_row(refusal, Some(text), batch.source_record(row)));
         }
         Ok(bad)
     }

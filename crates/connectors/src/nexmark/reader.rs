@@ -96,7 +96,7 @@ impl NexmarkReader {
     /// Cuts rows into batches. Returns the first and keeps the others.
     fn cut(&mut self, rows: RecordBatch, split: SplitIndex) -> Batch {
         let origin_us = self.clock.wall_unix_us();
-        let batch = |records: RecordBatch| Batch { records, split: Some(split), origin_us };
+        let batch = |records: RecordBatch| Batch::of_split(records, split, origin_us);
         // Cuts only if a single block is larger than a batch.
         let piece = if self.blocks_per_batch > 1 { rows.num_rows() } else { self.batch_rows };
         for start in (piece..rows.num_rows()).step_by(piece) {

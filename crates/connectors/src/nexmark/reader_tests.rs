@@ -33,6 +33,7 @@ fn context(
         splits,
         projection: None,
         batch_rows,
+        notes_provenance: false,
         flush_interval: Duration::from_millis(5),
         memory: MemoryBudget::unlimited(),
         clock: Arc::new(clock.clone()),

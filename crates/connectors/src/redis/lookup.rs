@@ -229,6 +229,7 @@ impl RedisTable {
             source: Some(self.address.url.clone()),
             position: None,
             original: line.map(|line| BadRecord::original_text(line.trim_ascii_end())),
+            refused: None,
         };
         let line = match self.line_of(value) {
             Ok(Some(line)) => line,

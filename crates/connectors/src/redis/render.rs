@@ -115,7 +115,7 @@ impl Renderer {
         }
         let bad = missing.into_iter().map(|row| {
             let message = "a column that says where or what to write is null".to_owned();
-            self.json.bad(&batch.records, row, message)
+            self.json.bad(batch, row, message)
         });
         Ok((calls, bad.collect::<Result<_>>()?))
     }
@@ -124,7 +124,7 @@ impl Renderer {
     ///
     /// **Errors**: internal.
     pub fn refused(&self, batch: &Batch, row: u32, reason: &str) -> Result<BadRecord> {
-        self.json.bad(&batch.records, row as usize, format!("Redis refuses it: {reason}"))
+        self.json.bad(batch, row as usize, format!("Redis refuses it: {reason}"))
     }
 }
 
@@ -155,10 +155,9 @@ impl RowJson {
     /// A row that goes to the dead letters.
     ///
     /// **Errors**: internal.
-    pub fn bad(&self, records: &RecordBatch, row: usize, message: String) -> Result<BadRecord> {
-        let line = self.lines(&records.slice(row, 1))?;
-        let original = Some(BadRecord::original_text(line.trim_ascii_end()));
-        Ok(BadRecord { code: BAD_ROW, message, source: None, position: None, original })
+    pub fn bad(&self, batch: &Batch, row: usize, message: String) -> Result<BadRecord> {
+        let line = self.lines(&batch.records.slice(row, 1))?;
+        Ok(BadRecord::of_row((BAD_ROW, message), Some(line.trim_ascii_end()), batch.source_record(row)))
     }
 }
 

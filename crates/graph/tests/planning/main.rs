@@ -719,3 +719,32 @@ fn all_dead_letters_have_one_reader_and_no_other_input_beside_them() {
     let operators = [source(), sink("out", &["src"])].into_iter().chain(own).chain(all).chain(more);
     assert!(plan(&job(1, operators.collect()), &FakeCatalog).is_ok(), "those of the last ones are left");
 }
+
+#[test]
+fn records_go_only_where_a_letter_can_have_them() {
+    let carried = |letters: &[&str], more: &[(&str, &str)]| {
+        let mut operators = vec![
+            source(),
+            watermark(),
+            operator("last", "last_by_key", &["wm"], &[("key", "a".into())]),
+            operator("kept", "out", &["last"], &[("any", true.into())]),
+            operator("keyed", "out", &["wm"], &[("key", "b".into())]),
+        ];
+        let reads = |input: &&str| operator("letters", "out", &[input], &[]);
+        operators.extend(letters.iter().map(reads));
+        let mut job = job(2, operators);
+        job.config.extend(more.iter().map(|(key, value)| (key.to_string(), Value::from(*value))));
+        let plan = plan(&job, &FakeCatalog).expect("it is a job");
+        let head = |vertex: &weir_graph::Vertex| vertex.operators[0].uid.to_string();
+        let edges = plan.edges.iter().filter(|edge| plan.carries_provenance(edge));
+        let targets: Vec<_> = edges.map(|edge| head(&plan.vertices[edge.target.index()])).collect();
+        (plan.notes_provenance(&plan.vertices[0]), targets.join(" "))
+    };
+    assert_eq!(carried(&["*.dead_letter"], &[]), (true, "keyed".to_owned()));
+    assert_eq!(carried(&["wm.dead_letter"], &[]), (true, String::new()));
+    let nothing = (false, String::new());
+    assert_eq!(carried(&[], &[]), nothing);
+    assert_eq!(carried(&["src.dead_letter"], &[]), nothing, "a source has its records");
+    assert_eq!(carried(&["kept.dead_letter"], &[]), nothing, "its rows come from state");
+    assert_eq!(carried(&["*.dead_letter"], &[("dead-letters.provenance", "false")]), nothing);
+}

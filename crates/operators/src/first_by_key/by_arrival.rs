@@ -77,8 +77,7 @@ impl Operator for FirstByArrival {
         drop(state);
         emit_late(&batch, &late, out)?;
         if is_first.has_true() {
-            let first = filter_record_batch(&batch.records, &is_first)?;
-            out.emit(batch.with_records(first));
+            out.emit(batch.filter(&is_first)?);
         }
         Ok(Progress::Done)
     }

@@ -62,7 +62,8 @@ impl Condition {
         let (mask, mut bad) = self.predicate.evaluate_rows(&read);
         bad.retain(|(pair, _)| is_new(*pair as usize));
         let columns = (0..self.pairs.fields().len()).map(column).collect::<Result<_>>()?;
-        out.bad(bad_rows(BAD_EXPRESSION, &batch(&self.pairs, columns, count)?, bad)?);
+        let pairs = weir_core::Batch::new(batch(&self.pairs, columns, count)?, 0);
+        out.bad(bad_rows(BAD_EXPRESSION, &pairs, bad)?);
         Ok(mask.into_parts().0)
     }
 }

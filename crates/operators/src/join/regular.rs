@@ -335,7 +335,7 @@ impl Operator for RegularJoin {
             let message =
                 format!("the {} input takes back a row that the join does not have: {cause}", SIDES[side]);
             let bad = unknown.into_iter().map(|row| (row, message.clone())).collect();
-            out.bad(bad_rows(BAD_RETRACTION, &batch.records, bad)?);
+            out.bad(bad_rows(BAD_RETRACTION, &batch, bad)?);
         }
         self.probe(Probe::new(side, loaded, probing), out)
     }

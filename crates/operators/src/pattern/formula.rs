@@ -106,7 +106,11 @@ impl Answers {
         good.for_each(|(row, place)| places[*row as usize] = Some(place));
         results.bad.into_iter().for_each(|(row, reason)| _ = failed.entry(row).or_insert(reason));
         let rows: Vec<u32> = failed.keys().copied().collect();
-        let bad = bad_rows(BAD_EXPRESSION, records, failed.into_iter().collect())?;
+        let bad = bad_rows(
+            BAD_EXPRESSION,
+            &weir_core::Batch::new(records.clone(), 0),
+            failed.into_iter().collect(),
+        )?;
         let values = take(&results.values, &UInt32Array::from(places), None)?;
         Ok(Answers { values, failed: rows.into_iter().zip(bad).collect() })
     }

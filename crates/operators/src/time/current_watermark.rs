@@ -28,7 +28,7 @@ impl Operator for CurrentWatermark {
             // The microsecond after the watermark is the newest time less the out-of-orderness.
             time => self.columns.add(rows, [vec![time.min(EventTime::SANE_MAX).0 + 1; count]])?,
         };
-        out.emit(batch.with_records(records));
+        out.emit(batch.with_columns(records));
         Ok(Progress::Done)
     }
 

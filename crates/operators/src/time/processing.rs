@@ -58,7 +58,7 @@ impl ProcessingClock {
 impl Operator for ProcessingClock {
     fn process(&mut self, _input: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
         let times = vec![self.tick(out); batch.num_rows()];
-        out.emit(batch.with_records(self.columns.add(&batch.records, [times])?));
+        out.emit(batch.with_columns(self.columns.add(&batch.records, [times])?));
         Ok(Progress::Done)
     }
 

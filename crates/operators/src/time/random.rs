@@ -33,7 +33,7 @@ impl Operator for RandomBytes {
         let [high, low] = &mut self.halves;
         let draw = |_| (u128::from(high.next_u64()) << 64 | u128::from(low.next_u64())).to_le_bytes();
         let bytes = BinaryArray::from_iter_values((0..batch.num_rows()).map(draw));
-        out.emit(batch.with_records(self.columns.put(&batch.records, [Arc::new(bytes)])?));
+        out.emit(batch.with_columns(self.columns.put(&batch.records, [Arc::new(bytes)])?));
         Ok(Progress::Done)
     }
 }

@@ -44,7 +44,7 @@ impl Operator for Shift {
             Some(ZoneShift::To(zone)) => self.convert(zone, times, DayRule::wall_time),
             Some(ZoneShift::From(zone)) => self.convert(zone, times, DayRule::instant),
         };
-        out.emit(batch.with_records(self.columns.add(&batch.records, [shifted])?));
+        out.emit(batch.with_columns(self.columns.add(&batch.records, [shifted])?));
         Ok(Progress::Done)
     }
 

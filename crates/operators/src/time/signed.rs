@@ -37,9 +37,9 @@ impl Signs {
         }
         let message = "the event time is null, or not in the years 1 to 9999";
         let bad = (0u32..).zip(times).filter(|(_, time)| !is_sane(*time));
-        out.bad(bad_rows(BAD_TIME, &batch.records, bad.map(|(row, _)| (row, message.to_owned())).collect())?);
+        out.bad(bad_rows(BAD_TIME, &batch, bad.map(|(row, _)| (row, message.to_owned())).collect())?);
         let good: BooleanArray = times.iter().map(|time| Some(is_sane(time))).collect();
-        Ok(batch.with_records(filter_record_batch(&batch.records, &good)?))
+        Ok(batch.filter(&good)?)
     }
 }
 
@@ -53,7 +53,7 @@ impl Operator for Signs {
             let visible = named.filter(|(field, _)| field.name() != CHANGE_COLUMN);
             let mut columns: Vec<_> = visible.map(|(_, column)| Arc::clone(column)).collect();
             columns.push(Arc::new(Int64Array::from(signs)));
-            out.emit(batch.with_records(RecordBatch::try_new(self.output.clone(), columns)?));
+            out.emit(batch.with_columns(RecordBatch::try_new(self.output.clone(), columns)?));
         }
         Ok(Progress::Done)
     }

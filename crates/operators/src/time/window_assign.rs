@@ -85,9 +85,9 @@ impl WindowAssign {
             pending.window = if until == windows.count { 0 } else { until };
             pending.row += usize::from(until == windows.count);
         }
-        let repeated = take_record_batch(&pending.batch.records, &UInt32Array::from(rows))?;
+        let repeated = pending.batch.take(&UInt32Array::from(rows))?;
         let last = ends.iter().map(|end| end - 1).collect();
-        out.emit(pending.batch.with_records(self.columns.add(&repeated, [starts, ends, last])?));
+        out.emit(repeated.with_columns(self.columns.add(&repeated.records, [starts, ends, last])?));
         if pending.row == times.len() {
             return Ok(Progress::Done);
         }
@@ -104,7 +104,7 @@ impl Operator for WindowAssign {
             let starts: Vec<i64> = times.iter().map(|time| self.floor(*time, self.size)).collect();
             let after = |distance: i64| starts.iter().map(|start| start + distance).collect();
             let (ends, last) = (after(self.size), after(self.size - 1));
-            out.emit(batch.with_records(self.columns.add(&batch.records, [starts, ends, last])?));
+            out.emit(batch.with_columns(self.columns.add(&batch.records, [starts, ends, last])?));
             return Ok(Progress::Done);
         }
         let rows_at_once = rows_at_once(self.batch_rows, widest_row(&batch.records));

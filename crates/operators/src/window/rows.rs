@@ -118,7 +118,7 @@ impl ReadBatch {
         if rows.len() == self.batch.num_rows() {
             return Ok(self.batch.clone());
         }
-        Ok(self.batch.with_records(take_record_batch(&self.batch.records, &UInt32Array::from(rows))?))
+        Ok(self.batch.take(&UInt32Array::from(rows))?)
     }
 }
 
@@ -159,12 +159,12 @@ impl RowReader {
                 pieces.push(ReadBatch { rows: Rows::new(keys, times, Values::Inputs(inputs))?, batch });
             }
             Err(message) if batch.num_rows() == 1 => {
-                bad.extend(bad_rows(BAD_EXPRESSION, &batch.records, vec![(0, message)])?);
+                bad.extend(bad_rows(BAD_EXPRESSION, &batch, vec![(0, message)])?);
             }
             Err(_) => {
                 let half = batch.num_rows() / 2;
                 for (offset, len) in [(0, half), (half, batch.num_rows() - half)] {
-                    self.read_piece(batch.with_records(batch.records.slice(offset, len)), pieces, bad)?;
+                    self.read_piece(batch.slice(offset, len), pieces, bad)?;
                 }
             }
         }
@@ -196,11 +196,11 @@ impl RowReader {
                 good.push(row as u32);
             }
         }
-        out.bad(bad_rows(BAD_TIME, &batch.records, bad)?);
+        out.bad(bad_rows(BAD_TIME, &batch, bad)?);
         if good.is_empty() {
             return Ok(None);
         }
-        Ok(Some(batch.with_records(take_record_batch(&batch.records, &UInt32Array::from(good))?)))
+        Ok(Some(batch.take(&UInt32Array::from(good))?))
     }
 }
 

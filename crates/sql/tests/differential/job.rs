@@ -137,7 +137,7 @@ impl Job<'_> {
             let values =
                 |row: &&Row| schema.fields().iter().map(|field| row.value(field.name()) + " ").collect();
             let records = read_rows(schema, &rows.iter().map(values).collect::<Vec<String>>().join("| "));
-            let batch = Batch { records, split: Some(SplitIndex(split.1 as u32)), origin_us: 0 };
+            let batch = Batch::of_split(records, SplitIndex(split.1 as u32), 0);
             self.attempt.send(source, OutputTag::Main, &Element::Rows(batch));
         }
     }

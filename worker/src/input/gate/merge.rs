@@ -9,7 +9,6 @@
 //! one of their channel that makes them late. They pass nothing else: no barrier, no end, no change of
 //! idleness, no row of another edge.
 
-use arrow_select::concat::concat_batches;
 use weir_core::{Batch, EventTime, StreamElement};
 
 use super::{Gate, QueuedElement};
@@ -35,7 +34,7 @@ impl Gate {
         if first.num_rows() * 4 >= self.merged_rows || !is_small(bytes) {
             return Ok(first);
         }
-        let (mut rows, mut bytes, mut origin_us) = (first.num_rows(), bytes, first.origin_us);
+        let (mut rows, mut bytes) = (first.num_rows(), bytes);
         let (mut pieces, mut watermarks) = (Vec::new(), Vec::<QueuedElement>::new());
         let is_close = |origin_us: i64| origin_us.abs_diff(first.origin_us) <= ORIGIN_SPAN_US;
         while rows < self.merged_rows && bytes < MERGED_BYTES {
@@ -55,8 +54,8 @@ impl Gate {
                 match next.payload.read(&other.schema)? {
                     StreamElement::Batch(batch) if !passed.is_some_and(|passed| is_late(&batch, passed)) => {
                         returns.give_back(next.bytes);
-                        (rows, origin_us) = (rows + batch.num_rows(), origin_us.min(batch.origin_us));
-                        pieces.push(batch.records);
+                        rows += batch.num_rows();
+                        pieces.push(batch);
                         continue;
                     }
                     late => next.payload = ChannelPayload::Element(late),
@@ -69,9 +68,8 @@ impl Gate {
         if pieces.is_empty() {
             return Ok(first);
         }
-        let records = concat_batches(first.records.schema_ref(), [&first.records].into_iter().chain(&pieces));
         let failed = |error| TaskError::internal(EXCHANGE_FRAME, format!("merge rows: {error}"));
-        Ok(Batch::new(records.map_err(failed)?, origin_us))
+        first.followed_by(&pieces).map_err(failed)
     }
 }
 

@@ -147,7 +147,7 @@ impl Decode for DelimitedDecoder {
 /// Writes rows as the messages of a file.
 pub struct DelimitedEncoder {
     encoder: ProtobufEncoder,
-    refused: Vec<BadRecord>,
+    refused: Vec<(usize, BadRecord)>,
 }
 
 impl DelimitedEncoder {
@@ -167,14 +167,14 @@ impl Encode for DelimitedEncoder {
         let messages = self.encoder.messages(rows)?;
         for (row, message) in messages.iter().enumerate() {
             match messages.refused.get(&row) {
-                Some(reason) => self.refused.push(refused(&rows.slice(row, 1), reason)?),
+                Some(reason) => self.refused.push((row, refused(&rows.slice(row, 1), reason)?)),
                 None => with_varint_length(message, out),
             }
         }
         Ok(())
     }
 
-    fn take_refused(&mut self) -> Vec<BadRecord> {
+    fn take_refused(&mut self) -> Vec<(usize, BadRecord)> {
         std::mem::take(&mut self.refused)
     }
 }
@@ -182,6 +182,5 @@ impl Encode for DelimitedEncoder {
 fn refused(row: &RecordBatch, reason: &str) -> Result<BadRecord> {
     let mut line = Vec::new();
     JsonRows::new(row.schema_ref()).write(row, &mut line)?;
-    let original = Some(BadRecord::original_text(line.trim_ascii_end()));
-    Ok(BadRecord { code: DAMAGED, message: reason.to_owned(), source: None, position: None, original })
+    Ok(BadRecord::of_row((DAMAGED, reason.to_owned()), Some(line.trim_ascii_end()), None))
 }
