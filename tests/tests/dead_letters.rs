@@ -178,7 +178,8 @@ fn letters_of_operators_and_sinks_have_the_record_of_the_source() {
     let (first, second, third) = (work.path("first"), work.path("second"), work.path("third"));
     let said = succeed(work.command(&["dlq", "replay", "--to", &first]));
     assert!(said.contains("Replayed 400 to") && said.contains("Left out: 2,400 refused after"), "{said}");
-    succeed(work.command(&["dlq", "replay", "--rows", "--to", &second]));
+    let said = succeed(work.command(&["dlq", "replay", "--rows", "--to", &second]));
+    assert!(said.contains("1,200 whose record is replayed for another letter"), "{said}");
     let again = std::fs::read_to_string(&second).expect("the records");
     let mut again: Vec<&str> = again.lines().collect();
     again.sort_unstable();

@@ -14,7 +14,7 @@ use weir_tests::{Cluster, assert_same, sorted_lines, succeed};
 const JOB: &str = r#"
 name: checked
 parameters: {input: null, output: null, rate: 0}
-config: {execution.checkpointing.interval: 100 ms}
+config: {execution.checkpointing.interval: 100 ms, dead-letters.provenance: false}
 operators:
   - {uid: rows, kind: file_source, path: "${input}", format: json, rate: "${rate}", schema: [k BIGINT, v BIGINT, t BIGINT]}
   - {uid: times, kind: watermark, input: rows, column: time, time: from_epoch_millis(t), max_out_of_orderness: 2 s}

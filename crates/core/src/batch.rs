@@ -112,10 +112,8 @@ impl Batch {
     pub fn with_records_of(&self, records: RecordBatch, rows: &UInt32Array) -> Self {
         debug_assert_eq!(records.num_rows(), rows.len());
         let rows = || rows.values().iter().map(|row| *row as usize);
-        Batch {
-            provenance: self.provenance.as_ref().map(|all| all.select(rows())),
-            ..self.with_records(records)
-        }
+        let provenance = self.provenance.as_ref().and_then(|all| all.select(rows()).bounded());
+        Batch { provenance, ..self.with_records(records) }
     }
 
     /// The rows that `rows` names, in this order.

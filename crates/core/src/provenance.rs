@@ -32,6 +32,8 @@ pub struct ProvenanceBuilder {
     sources: Vec<Box<str>>,
     entries: Vec<Entry>,
     bytes: Vec<u8>,
+    /// Bytes of the longest record.
+    widest: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,11 +48,15 @@ struct Entry {
 
 const UNKNOWN: u32 = u32::MAX;
 
+/// Most bytes of records that a batch has for rows which repeat them. Queues and letters copy a record for
+/// each of its rows: one message of a megabyte with ten thousand items would fill the memory.
+const REPEATED_BYTES_MAX: usize = 16 << 20;
+
 impl ProvenanceBuilder {
     /// Has room for so many rows, and bytes of their records.
     pub fn with_capacity(rows: usize, bytes: usize) -> Self {
         let (entries, bytes) = (Vec::with_capacity(rows), Vec::with_capacity(bytes));
-        ProvenanceBuilder { sources: Vec::new(), entries, bytes }
+        ProvenanceBuilder { sources: Vec::new(), entries, bytes, widest: 0 }
     }
 
     /// Adds the record of the next row; `None` if it is not known.
@@ -66,6 +72,7 @@ impl ProvenanceBuilder {
     }
 
     fn push_entry(&mut self, source: u32, position: i64, original: Option<&[u8]>) {
+        self.widest = self.widest.max(original.map_or(0, <[u8]>::len));
         self.bytes.extend_from_slice(original.unwrap_or_default());
         self.entries.push(Entry {
             position,
@@ -118,6 +125,20 @@ impl Provenance {
         Provenance { records: Arc::clone(&self.records), rows: Some(rows) }
     }
 
+    /// `None` if its rows repeat their records too often to carry them.
+    pub fn bounded(self) -> Option<Provenance> {
+        let most = REPEATED_BYTES_MAX.max(self.records.bytes.len());
+        let may_be_more = self.num_rows().saturating_mul(self.records.widest) > most;
+        (!may_be_more || self.original_bytes() <= most).then_some(self)
+    }
+
+    fn original_bytes(&self) -> usize {
+        match self.rows {
+            None => self.records.bytes.len(),
+            Some(_) => (0..self.num_rows()).filter_map(|row| self.get(row)?.original).map(<[u8]>::len).sum(),
+        }
+    }
+
     /// That of consecutive rows.
     pub fn slice(&self, rows: Range<usize>) -> Provenance {
         if rows == (0..self.num_rows()) { self.clone() } else { self.select(rows) }
@@ -149,13 +170,8 @@ impl Provenance {
 
     /// Bytes that the records of these rows take, about.
     pub fn size_bytes(&self) -> usize {
-        let bytes = match self.rows {
-            None => {
-                self.records.bytes.len() + self.records.sources.iter().map(|name| name.len()).sum::<usize>()
-            }
-            Some(_) => (0..self.num_rows()).filter_map(|row| self.get(row)?.original).map(<[u8]>::len).sum(),
-        };
-        bytes + self.num_rows() * size_of::<Entry>()
+        let names: usize = self.records.sources.iter().map(|name| name.len()).sum();
+        self.original_bytes() + names + self.num_rows() * size_of::<Entry>()
     }
 
     /// Appends it as [`Provenance::decode`] reads it.
@@ -270,6 +286,15 @@ mod tests {
         fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(0u8..8, 0..40), rows in 0usize..4) {
             prop_assert!(Provenance::decode(&bytes, rows).is_none_or(|read| plain(&read).len() == rows));
         }
+    }
+
+    #[test]
+    fn a_long_record_is_not_carried_for_each_of_many_rows() {
+        let record = |bytes: usize| Some(("t".to_owned(), 1, Some(vec![0; bytes])));
+        let (some, huge) = (built(&[record(1 << 20), record(10)]), built(&[record(20 << 20)]));
+        assert!(some.select([0; 16]).bounded().is_some() && some.select([1; 1000]).bounded().is_some());
+        assert!(some.select([0; 17]).bounded().is_none());
+        assert!(huge.select([0]).bounded().is_some() && huge.select([0, 0]).bounded().is_none());
     }
 
     /// Workers of two versions exchange these bytes, and checkpoints of HTTP sinks have them.

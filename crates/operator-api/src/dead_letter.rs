@@ -4,7 +4,6 @@
 //! Whoever reports a bad record need not know its event time: the text of a row that was refused has it, in
 //! the event-time column of the operator's input.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
@@ -45,7 +44,7 @@ impl Sender {
     /// Bad records as rows for the dead-letter output. **Units**: wall time in microseconds since 1970.
     pub fn letters(&self, bad: &[BadRecord], failed_at_us: i64) -> RecordBatch {
         let text = |values: Vec<Option<&str>>| -> ArrayRef { Arc::new(StringArray::from(values)) };
-        let messages: Vec<Cow<'_, str>> = bad.iter().map(message).collect();
+        let messages: Vec<String> = bad.iter().map(message).collect();
         let positions: Int64Array = bad.iter().map(|record| record.position).collect();
         let event_times: TimestampMicrosecondArray =
             bad.iter().map(|record| self.event_time_us(record)).collect();
@@ -53,7 +52,7 @@ impl Sender {
         let columns = vec![
             text(bad.iter().map(|record| Some(record.code)).collect()),
             text(bad.iter().map(|_| Some(self.operator.as_str())).collect()),
-            text(messages.iter().map(|message| Some(message.as_ref())).collect()),
+            text(messages.iter().map(|message| Some(message.as_str())).collect()),
             text(bad.iter().map(|record| record.source.as_deref()).collect()),
             Arc::new(positions),
             text(bad.iter().map(|record| record.original.as_deref()).collect()),
@@ -85,11 +84,13 @@ const REFUSED_MARK: &str = "; refused as ";
 /// Most bytes of a row in a message.
 const REFUSED_BYTES_MAX: usize = 16 * 1024;
 
-fn message(record: &BadRecord) -> Cow<'_, str> {
-    let Some(row) = &record.refused else { return Cow::Borrowed(&record.message) };
+fn message(record: &BadRecord) -> String {
+    // A reason may quote a record, or the answer of a webhook.
+    let reason = record.message.replace(REFUSED_MARK, ", refused as ");
+    let Some(row) = &record.refused else { return reason };
     let shown = &row[..row.floor_char_boundary(REFUSED_BYTES_MAX)];
     let rest = if shown.len() < row.len() { " ..." } else { "" };
-    Cow::Owned(format!("{}{REFUSED_MARK}{shown}{rest}", record.message))
+    format!("{reason}{REFUSED_MARK}{shown}{rest}")
 }
 
 /// The reason in the message of a letter, and the row if it has one.

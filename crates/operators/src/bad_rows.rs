@@ -4,7 +4,6 @@
 
 use arrow_array::builder::BooleanBufferBuilder;
 use arrow_array::{BooleanArray, RecordBatch, UInt32Array};
-use arrow_select::filter::filter_record_batch;
 use arrow_select::take::take_record_batch;
 use weir_core::{Batch, ChangeKind};
 use weir_expr::Expression;

@@ -5,7 +5,6 @@
 //! depend on which versions came in one batch.
 
 use arrow_array::{BooleanArray, RecordBatch};
-use arrow_select::filter::filter_record_batch;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, Changes, Inserts};
 use weir_expr::Predicate;

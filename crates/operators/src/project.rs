@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 
 use arrow_array::{ArrayRef, BooleanArray, Int8Array, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow_schema::SchemaRef;
-use arrow_select::filter::filter_record_batch;
 use arrow_select::take::take;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, Changes, Inserts};

@@ -10,7 +10,6 @@
 
 use arrow_array::{BooleanArray, RecordBatch};
 use arrow_schema::SchemaRef;
-use arrow_select::filter::filter_record_batch;
 use weir_core::batch::event_time_index;
 use weir_core::{Batch, EventTime};
 use weir_graph::quality::{OnFailure, Quality};

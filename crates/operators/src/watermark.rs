@@ -15,7 +15,7 @@ use arrow_array::types::{Int64Type, TimestampMicrosecondType, UInt32Type};
 use arrow_array::{Array, ArrayRef, BooleanArray, Int64Array, RecordBatch, UInt32Array};
 use arrow_cast::{CastOptions, cast_with_options};
 use arrow_schema::{DataType, SchemaRef};
-use arrow_select::filter::{filter, filter_record_batch};
+use arrow_select::filter::filter;
 use weir_core::batch::{EventTimeArray, event_time_type};
 use weir_core::planted::{self, planted};
 use weir_core::{Batch, Clock, EventTime, SplitIndex};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use arrow_array::{ArrayRef, Int64Array};
+use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use futures::FutureExt;
 use proptest::prelude::*;
 use weir_core::batch::{EventTimeArray, event_time_type, with_event_time};

@@ -86,7 +86,7 @@ pub struct ReplayOptions {
     #[arg(long, value_name = "LINE", requires = "to")]
     pub header: Option<String>,
     /// Also the records of rows that an operator or sink has refused. The rest of the job gets them a second
-    /// time. A row whose record is not known is written as it is, with the columns that it had there.
+    /// time. A row without the bytes of its record is written as it is, with the columns that it had there.
     #[arg(long)]
     pub rows: bool,
     /// Also letters that were replayed before.

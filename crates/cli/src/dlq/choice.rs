@@ -50,7 +50,7 @@ impl Choice {
         if letter.has_place() && *met > 1 {
             return Chosen::No;
         }
-        let older = letter.older_id();
+        let (id, older) = (letter.mark(), letter.older_id());
         if *met <= self.marks.replayed.get(&id).copied().unwrap_or(0)
             || older.is_some_and(|older| self.marks.replayed.contains_key(&older))
         {

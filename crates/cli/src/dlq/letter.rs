@@ -110,10 +110,16 @@ impl Letter {
         }
     }
 
-    /// The same for all letters about one record, whoever has refused it; `None` if it has no place.
+    /// The same for all letters about rows of one record, whoever has refused them. Others have none.
     pub fn record_id(&self) -> Option<LetterId> {
-        let (code, operator, message) = Default::default();
-        self.has_place().then(|| Letter { code, operator, message, ..self.clone() }.id())
+        self.refused_row().filter(|_| self.has_place())?;
+        let (source, job_id) = (self.source.clone(), self.job_id.clone());
+        Some(Letter { source, position: self.position, job_id, ..Letter::default() }.id())
+    }
+
+    /// What the mark of its replay names. Two sinks may refuse the same row, whose record is replayed once.
+    pub fn mark(&self) -> LetterId {
+        self.record_id().unwrap_or_else(|| self.id())
     }
 
     /// The id that an older version gave to a letter about a line of a file, if it has another one now. Marks

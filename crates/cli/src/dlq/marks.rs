@@ -101,7 +101,7 @@ impl Marks {
 
 /// The text of a mark for a topic. `now` is a time as in JSON.
 pub fn for_topic(letters: &[Letter], now: &str) -> Vec<u8> {
-    let ids: Vec<String> = letters.iter().map(|letter| letter.id().to_string()).collect();
+    let ids: Vec<String> = letters.iter().map(|letter| letter.mark().to_string()).collect();
     let job = letters.first().and_then(|letter| letter.job.as_deref());
     let mark = json!({
         "code": REPLAYED, "operator": "weir dlq", "message": ids.join(" "), "source": null,
@@ -176,7 +176,7 @@ impl MarkFile {
     /// The records of these letters are about to be written.
     pub fn begin(&mut self, letters: &[Letter]) -> anyhow::Result<()> {
         self.part_count += 1;
-        let ids: Vec<String> = letters.iter().map(|letter| letter.id().to_string()).collect();
+        let ids: Vec<String> = letters.iter().map(|letter| letter.mark().to_string()).collect();
         let line = json!({"begun": self.part(), "ids": ids}).to_string() + "\n";
         match &mut self.lines {
             Lines::File(file) => append(file, &line),

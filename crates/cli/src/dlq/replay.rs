@@ -106,7 +106,7 @@ struct Run<'r> {
     job: Option<&'r SubmittedJob>,
     file: Option<&'r mut BufWriter<File>>,
     counts: &'r mut Counts,
-    /// The records that were replayed for rows that were made of them. Two sinks may refuse the same row.
+    /// The records that were replayed for rows that were made of them.
     records: &'r mut BTreeSet<LetterId>,
 }
 
@@ -114,8 +114,6 @@ struct Run<'r> {
 #[derive(Default)]
 struct Part {
     letters: Vec<Letter>,
-    /// Letters whose record is replayed for another one, in this part or before it. They are only marked.
-    companions: Vec<Letter>,
     /// Where they go, if that is a topic.
     records: Vec<TopicRecord>,
     values: Vec<Vec<u8>>,
@@ -154,7 +152,7 @@ impl Run<'_> {
                     Chosen::Replayed => self.leave_out("replayed before (--again)"),
                     Chosen::InDoubt => self.leave_out("in doubt, since their replay was killed (--in-doubt)"),
                 }
-                if part.letters.len() + part.companions.len() >= PART_LETTERS || part.bytes >= PART_BYTES {
+                if part.letters.len() >= PART_LETTERS || part.bytes >= PART_BYTES {
                     self.write(std::mem::take(&mut part), writers.as_mut())?;
                 }
             }
@@ -193,9 +191,8 @@ impl Run<'_> {
             return self
                 .leave_out("refused after they were read, so that a part of the job has seen them (--rows)");
         }
-        let record = letter.refused_row().and_then(|_| letter.record_id());
+        let record = letter.record_id();
         if record.is_some_and(|record| self.records.contains(&record)) {
-            part.companions.push(letter);
             return self.leave_out("whose record is replayed for another letter");
         }
         if self.options.to.is_some() {
@@ -215,12 +212,11 @@ impl Run<'_> {
         part.letters.push(letter);
     }
 
-    fn write(&mut self, mut part: Part, writers: Option<&mut Writers>) -> anyhow::Result<()> {
-        let (count, mut topics) = (part.letters.len() as u64, BTreeMap::<String, u64>::new());
-        part.letters.append(&mut part.companions);
+    fn write(&mut self, part: Part, writers: Option<&mut Writers>) -> anyhow::Result<()> {
         if part.letters.is_empty() {
             return Ok(());
         }
+        let (count, mut topics) = (part.letters.len() as u64, BTreeMap::<String, u64>::new());
         part.records.iter().for_each(|record| *topics.entry(record.topic.clone()).or_default() += 1);
         if let Some(writers) = writers {
             let mark = writers.marks.is_none().then(|| TopicRecord {

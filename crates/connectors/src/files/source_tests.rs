@@ -416,4 +416,6 @@ fn rows_know_their_lines() {
     let csv = [("format", "csv".into()), ("header", true.into()), ("quoted_newlines", true.into())];
     let text = "n,s\r\n1,\"a\nb\"\r\n\r\nx,\"c\nd\"\n\n2,\"e\n\"\n3,f\n";
     assert_eq!(noted(text, &csv), ["2 1,\"a\nb\"", "8 2,\"e\n\"", "10 3,f"]);
+    let commented = [("format", "csv".into()), ("header", false.into()), ("comments", true.into())];
+    assert_eq!(noted("# a\n\n # b\n1,x\n", &commented), ["4 1,x"]);
 }

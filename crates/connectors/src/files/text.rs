@@ -41,8 +41,7 @@ pub struct TextSplit {
     are_new: Vec<bool>,
     /// The records of the rows in the decoder that were not emitted before, if they are noted.
     provenance: Option<ProvenanceBuilder>,
-    /// Whether a record may have several lines.
-    has_quoted_lines: bool,
+    framing: Framing,
     line_bytes_max: usize,
     expects_header: bool,
     has_text: bool,
@@ -74,7 +73,6 @@ impl TextSplit {
             format if format.has_frames() => Framing::Frames,
             _ => Framing::Lines,
         };
-        let has_quoted_lines = matches!(framing, Framing::QuotedCsv(_));
         let resume_point = position.resume_point.clone();
         let options = BlockOptions {
             piece: piece.clone(),
@@ -96,7 +94,7 @@ impl TextSplit {
             row_ends: Vec::new(),
             are_new: Vec::new(),
             provenance: None,
-            has_quoted_lines,
+            framing,
             line_bytes_max: settings.line_bytes_max,
             expects_header: settings.format.has_header(),
             has_text: !settings.format.has_frames(),
@@ -210,9 +208,9 @@ impl TextSplit {
         let (mut number, mut original) = (self.in_block.lines, None);
         if self.has_text {
             let text = bytes[start..].strip_suffix(b"\n").unwrap_or(&bytes[start..]);
-            let skipped = match self.has_quoted_lines {
-                true => blank_lines(text).0,
-                false => memchr::memrchr(b'\n', text).map_or(0, |line_end| line_end + 1),
+            let skipped = match self.framing {
+                Framing::QuotedCsv(syntax) => syntax.before_record(text),
+                _ => memchr::memrchr(b'\n', text).map_or(0, |line_end| line_end + 1),
             };
             start += skipped;
             number =

@@ -217,6 +217,9 @@ impl FetchedRun {
         let (at, value) = (self.lines.len(), message.payload());
         let object = keys.and_then(|keys| keys.object(message.key(), value));
         let kind = object.as_deref().or(value).map_or(ValueKind::Tombstone, |value| self.add_value(value));
+        if let Some(value) = value.filter(|_| object.is_some()) {
+            self.originals.insert(self.messages.len(), value.to_vec());
+        }
         self.messages.push(FetchedMessage {
             at,
             offset: message.offset(),

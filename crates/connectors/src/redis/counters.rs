@@ -412,7 +412,7 @@ impl SinkWriter for CounterWriter {
             let is_gone = change.is_some_and(|change| !change.is_addition());
             // A row that was taken back was refused when it came.
             if let Some(problem) = self.add(&texts, (row, is_gone)).filter(|_| !is_gone) {
-                bad.push(self.json.bad(batch, row, problem.to_owned())?);
+                bad.push(self.json.bad(&batch, row, problem.to_owned())?);
             }
         }
         self.count_memory();

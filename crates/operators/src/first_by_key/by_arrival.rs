@@ -7,7 +7,6 @@
 //! time, and a row that comes as much after it is a first row again.
 
 use arrow_array::BooleanArray;
-use arrow_select::filter::filter_record_batch;
 use weir_core::batch::{event_time_index, event_time_type};
 use weir_core::{Batch, EventTime};
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Progress, Result};

@@ -7,7 +7,6 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMicrosecondType;
 use arrow_array::{BooleanArray, Int64Array, RecordBatch};
 use arrow_schema::SchemaRef;
-use arrow_select::filter::filter_record_batch;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, EventTime};
 use weir_graph::time::SignedRows;

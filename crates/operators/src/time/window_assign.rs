@@ -4,7 +4,6 @@
 //! row is late here: the operator that closes the windows decides that.
 
 use arrow_array::UInt32Array;
-use arrow_select::take::take_record_batch;
 use weir_core::Batch;
 use weir_graph::WindowSpec;
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Progress, Result};

@@ -6,7 +6,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMicrosecondType;
 use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch, UInt32Array};
 use arrow_buffer::ScalarBuffer;
-use arrow_select::take::{take, take_record_batch};
+use arrow_select::take::take;
 use weir_core::key_hash::hash_columns;
 use weir_core::{Batch, EventTime};
 use weir_operator_api::{OperatorError, Output, Result};

@@ -56,6 +56,18 @@ impl CsvSyntax {
         self.has_comments && bytes.iter().find(|byte| **byte != b' ') == Some(&b'#')
     }
 
+    /// Bytes of the blank lines and comments at the beginning of `bytes`.
+    pub fn before_record(self, bytes: &[u8]) -> usize {
+        let mut at = super::blank_lines(bytes).0;
+        while let Some(len) =
+            self.is_comment(&bytes[at..]).then(|| memchr::memchr(b'\n', &bytes[at..])).flatten()
+        {
+            at += len + 1;
+            at += super::blank_lines(&bytes[at..]).0;
+        }
+        at
+    }
+
     /// The offset after the first record of `bytes`, with its line end.
     ///
     /// **Shapes**: `None` when the bytes end inside the record: without a line end, or inside quotes.

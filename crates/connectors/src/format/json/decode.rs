@@ -262,6 +262,7 @@ impl Decode for Decoder {
     ) -> Result<()> {
         // Most blocks are ASCII, which is UTF-8. Checking several lines at once is faster than checking each.
         let (mut looked_until, mut is_ascii) = (0, false);
+        let look_bytes = if self.rows + 1 == rows_max { 0 } else { LOOK_BYTES };
         while position.at < block.len()
             && self.rows < rows_max
             && !self.is_large()
@@ -272,7 +273,7 @@ impl Decode for Decoder {
             // Few lines are blank, and the first byte usually says so.
             let is_blank = byte(rest, 0) != b'{' && byte(rest, skip_space(rest, 0)) == b'\n';
             if position.at + len > looked_until {
-                looked_until = position.at + len.max(LOOK_BYTES).min(rest.len());
+                looked_until = position.at + len.max(look_bytes).min(rest.len());
                 is_ascii = block[position.at..looked_until].is_ascii();
             }
             if !is_blank {
