@@ -149,13 +149,13 @@ operators:
   - uid: named
     kind: project
     input: sane
-    columns: [n, copy, event_time, "repeat('x', CASE WHEN n % 10 = 9 THEN 300 ELSE 1 END) AS name"]
+    columns: [n, copy, event_time, "CASE WHEN n % 10 = 9 THEN 'LONG' ELSE 'x' END AS name"]
   - {uid: out, kind: file_sink, input: named, path: "${output}/rows", format: json, partition_by: name}
 "#;
 
 #[test]
 fn letters_of_operators_and_sinks_have_the_record_of_the_source() {
-    let work = Workspace::new(&format!("{EXCHANGES}{LETTERS}"), 4000);
+    let work = Workspace::new(&(EXCHANGES.replace("LONG", &"x".repeat(300)) + LETTERS), 4000);
     let cluster = Cluster::start(2, 2);
     let definitions = work.definitions();
     let definitions = definitions.each_ref().map(|(name, value)| (*name, value.as_str()));

@@ -329,7 +329,6 @@ fn brokers_with_unclean_elections() -> [KafkaBroker; 3] {
 /// The follower dies, then the leader, and the follower comes back first: it leads without what came after
 /// its death. The marker says that this was published, so nobody sends it again.
 #[test]
-#[ignore = "starts Kafka five times: `make crash` runs it"]
 fn h14_unclean_election_loses_output_unless_two_replicas_must_have_it() {
     let [first, leader, follower] = brokers_with_unclean_elections();
     let until_in_sync = |nodes: &[i32]| {

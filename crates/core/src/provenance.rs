@@ -273,11 +273,13 @@ mod tests {
             prop_assert_eq!(&plain(&picked.clone().compacted()), &expected);
 
             let more = built(&others);
-            let all = Provenance::concat([(Some(&picked), expected.len()), (None, 2), (Some(&more), others.len())]);
+            let parts = [(Some(&picked), expected.len()), (None, 2), (Some(&more), others.len())];
+            let all = Provenance::concat(parts);
             expected.extend([None, None].into_iter().chain(others));
             let mut bytes = Vec::new();
             all.encode(&mut bytes);
-            prop_assert_eq!(Provenance::decode(&bytes, expected.len()).as_ref().map(plain), Some(expected.clone()));
+            let decoded = Provenance::decode(&bytes, expected.len());
+            prop_assert_eq!(decoded.as_ref().map(plain), Some(expected.clone()));
             prop_assert!(Provenance::decode(&bytes, expected.len() - 1).is_none());
             prop_assert!(Provenance::decode(&bytes[..bytes.len() - 1], expected.len()).is_none());
         }

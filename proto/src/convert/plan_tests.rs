@@ -85,7 +85,9 @@ proptest! {
 
 #[test]
 fn every_configuration_key_is_spelled() {
-    let spelled: Vec<String> = options_to_config(&default_options()).into_keys().collect();
+    // It is spelled only where it is switched off: older workers do not know it.
+    let options = weir_graph::config::JobOptions { has_provenance: false, ..default_options() };
+    let spelled: Vec<String> = options_to_config(&options).into_keys().collect();
     // Of the restart strategies only the keys of the chosen one are, and workers get no failover strategy.
     let is_spelled = |name: &str| {
         !["fixed-delay.", "failure-rate.", "failover-strategy"].iter().any(|part| name.contains(part))
