@@ -6,12 +6,16 @@ parameters:
   redis: null            # redis://host:port/database
   webhook: https://events.pagerduty.com/v2/enqueue
   delivery: exactly_once # or at_least_once: a decision does not wait for its checkpoint, and may come again after a failure
-  # Decisions that wait for a checkpoint anyway can be made in large batches, for less work. With at_least_once: 2 ms, and 1.
+  # Decisions that wait for a checkpoint anyway can be made in large batches, for less work. With at_least_once: 2 ms (0 s at parallelism 1), and 1.
   buffer_timeout: 10 ms  # a transaction may wait this long at each exchange
   fetch_bytes: 262144    # the broker waits for this much, 40 ms at most
+  # Decisions that wait for no checkpoint should not wait for its work either. With at_least_once: 10 s, and 5 %.
+  checkpoint_interval: 1 s   # exactly-once output is published and rules switch this often
+  checkpoint_cpu: unlimited  # the share of a core with which a worker encodes one
 config:
-  execution.checkpointing.interval: 1 s     # decisions are published and rules switch this often
+  execution.checkpointing.interval: ${checkpoint_interval}
   execution.buffer-timeout.interval: ${buffer_timeout}
+  execution.checkpointing.cpu-share: ${checkpoint_cpu}
 dead_letters: {kind: kafka_sink, brokers: "${brokers}", topic: fraud-dead-letters, slots: 1}
 operators:
   - uid: transactions

@@ -243,6 +243,7 @@ mod tests {
             ("execution.checkpointing.aligned-checkpoint-timeout", "100 ms"),
             ("execution.checkpointing.local-backup.enabled", "false"),
             ("execution.checkpointing.externalized-checkpoint-retention", "DELETE_ON_CANCELLATION"),
+            ("execution.checkpointing.cpu-share", "15%"),
             ("s3.endpoint", "http://127.0.0.1:9000"),
             ("s3.path-style-access", "true"),
             ("dead-letters.budget.share", "0.7 %"),

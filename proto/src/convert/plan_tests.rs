@@ -85,8 +85,9 @@ proptest! {
 
 #[test]
 fn every_configuration_key_is_spelled() {
-    // It is spelled only where it is switched off: older workers do not know it.
-    let options = weir_graph::config::JobOptions { has_provenance: false, ..default_options() };
+    // These two are spelled only where they are used: older workers do not know them.
+    let mut options = default_options();
+    (options.has_provenance, options.checkpoints.cpu_percent) = (false, Some(20));
     let spelled: Vec<String> = options_to_config(&options).into_keys().collect();
     // Of the restart strategies only the keys of the chosen one are, and workers get no failover strategy.
     let is_spelled = |name: &str| {

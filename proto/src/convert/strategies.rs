@@ -91,6 +91,7 @@ fn checkpoints() -> impl Strategy<Value = CheckpointOptions> {
                 retention,
                 aligned_timeout,
                 keeps_local_copies,
+                cpu_percent: keeps_local_copies.then_some(20),
                 store: path_style.into_iter().collect(),
             }
         },

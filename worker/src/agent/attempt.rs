@@ -36,6 +36,7 @@ use crate::input::{Gate, GateSender, OvertakeTimer};
 use crate::output::{EdgeWriter, Partitioner, WriterOptions};
 use crate::snapshot::copies::RestoredBytes;
 use crate::snapshot::encode::of_store;
+use crate::snapshot::throttle::CpuShare;
 use crate::snapshot::{Checkpointing, TriggerOrder};
 use crate::task::counters::OperatorCounters;
 use crate::task::orders::{AfterBarrier, ORDERS_MAX, TaskOrder};
@@ -252,11 +253,12 @@ impl Attempts {
         let Some(setup) = &deployment.checkpoints else { return Ok(None) };
         let (owner, clock) =
             ((deployment.key.job, deployment.key.token), self.worker.environment.clock.clone());
-        let mut checkpointing = Checkpointing::new(owner, setup, self.worker.stores.clone(), clock, cancel)?;
+        let mut checkpointing = Checkpointing::new(owner, setup, self.worker.stores.clone(), clock, cancel)?
+            .with_cpu_share(CpuShare::of(&deployment.plan.options.checkpoints));
         if let Some(other) =
             self.of(deployment.key.attempt()).find_map(|(_, other)| other.checkpointing.as_ref())
         {
-            checkpointing.share_copies(other);
+            checkpointing.share_with(other);
         }
         Ok(Some(checkpointing))
     }

@@ -78,6 +78,11 @@ impl ObjectBuffers {
         self.shared.count - self.shared.permits.available_permits()
     }
 
+    /// Whether a buffer can be had without waiting.
+    pub fn has_unused(&self) -> bool {
+        self.shared.permits.available_permits() > 0
+    }
+
     /// Waits for a buffer, first come, first served. `None` when the receiver of full objects is gone.
     /// Blocks: never call it on a thread of a runtime.
     pub fn acquire<T>(&self, runtime: &Handle, full: &mpsc::Sender<T>) -> Option<(Vec<u8>, BufferPermit)> {

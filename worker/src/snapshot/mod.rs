@@ -14,6 +14,7 @@ pub mod reuse;
 pub mod sink_log;
 pub mod stores;
 pub mod take;
+pub mod throttle;
 pub mod unread;
 pub mod upload;
 

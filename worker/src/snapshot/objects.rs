@@ -9,6 +9,7 @@ use weir_checkpoint::{SectionRef, StateObjectWriter};
 
 use super::buffers::{BufferPermit, ObjectBuffers};
 use super::encode::of_store;
+use super::throttle::Throttle;
 use crate::error::TaskError;
 
 /// Full objects that may wait for the uploader.
@@ -37,6 +38,7 @@ pub struct StateObjects {
     buffers: ObjectBuffers,
     runtime: Handle,
     full: mpsc::Sender<FullObject>,
+    throttle: Option<Throttle>,
 }
 
 /// An object with its buffer.
@@ -65,7 +67,15 @@ impl StateObjects {
     /// the uploader.
     pub fn new(buffers: ObjectBuffers, runtime: Handle) -> (Self, mpsc::Receiver<FullObject>) {
         let (full, queue) = mpsc::channel(WAITING_MAX);
-        (StateObjects { open: FullObject::default(), closed: 0, buffers, runtime, full }, queue)
+        (
+            StateObjects { open: FullObject::default(), closed: 0, buffers, runtime, full, throttle: None },
+            queue,
+        )
+    }
+
+    /// The same, whose writer rests after each section as the throttle says.
+    pub fn throttled(self, throttle: Option<Throttle>) -> Self {
+        StateObjects { throttle, ..self }
     }
 
     /// Target size of a section. **Units**: bytes.
@@ -95,6 +105,10 @@ impl StateObjects {
         // The buffer has no room for another section.
         if self.open.len_bytes() + self.section_bytes() > self.buffers.object_bytes() {
             self.close()?;
+        }
+        if let Some(throttle) = &mut self.throttle {
+            // Other jobs may wait for its buffer; and a checkpoint that was given up is to end soon.
+            throttle.after_section(self.buffers.has_unused() && !self.full.is_closed());
         }
         Ok(position)
     }

@@ -35,6 +35,7 @@ use super::reuse::{CheckpointHistory, WrittenPieces};
 use super::sink_log::UnpublishedOutput;
 use super::stores::CheckpointStores;
 use super::take::{OperatorSnapshot, TaskSnapshot};
+use super::throttle::{CpuShare, Throttle};
 use super::unread::UnreadSections;
 use crate::error::TaskError;
 use crate::input::ChannelPayload;
@@ -65,6 +66,7 @@ pub struct TriggerOrder {
 pub struct Checkpointing {
     inner: Arc<Inner>,
     cancel: CancellationToken,
+    cpu_share: Option<Arc<CpuShare>>,
 }
 
 struct Inner {
@@ -128,20 +130,27 @@ impl Checkpointing {
             given_up: watch::channel(CheckpointId(0)).0,
             clock,
         };
-        Ok(Checkpointing { inner: Arc::new(inner), cancel })
+        Ok(Checkpointing { inner: Arc::new(inner), cancel, cpu_share: None })
+    }
+
+    /// The same, whose checkpoints are encoded with this share of a core.
+    pub fn with_cpu_share(self, share: Option<CpuShare>) -> Self {
+        Checkpointing { cpu_share: share.map(Arc::new), ..self }
     }
 
     /// The same for one task, whose uploads end with `cancel` while those of other regions go on.
     pub fn of_task(&self, cancel: CancellationToken) -> Self {
-        Checkpointing { inner: Arc::clone(&self.inner), cancel }
+        Checkpointing { cancel, ..self.clone() }
     }
 
-    /// Other tasks of the attempt run on this worker already: neither removes the local copies of the other.
+    /// Other tasks of the attempt run on this worker already: neither removes the local copies of the other,
+    /// and they have one share of the CPU.
     ///
     /// **Panics** if it was cloned before.
-    pub fn share_copies(&mut self, other: &Checkpointing) {
+    pub fn share_with(&mut self, other: &Checkpointing) {
         let inner = Arc::get_mut(&mut self.inner).expect("no task has it yet");
         inner.written = Arc::clone(&other.inner.written);
+        self.cpu_share.clone_from(&other.cpu_share);
     }
 
     /// A trigger order arrived: snapshots of this checkpoint may be uploaded.
@@ -277,7 +286,13 @@ impl Checkpointing {
             if is_savepoint { WrittenPieces::new() } else { history.lock().reusable(order.base, full_bytes) };
         let began = inner.clock.monotonic();
         let (objects, full) = StateObjects::new(buffers.clone(), Handle::current());
-        let encoding = weir_blocking::spawn(move || encode_all(snapshot, channels, &known, objects));
+        // Somebody waits for a savepoint.
+        let (share, clock) = (self.cpu_share.clone().filter(|_| !is_savepoint), Arc::clone(&inner.clock));
+        let encoding = weir_blocking::spawn(move || {
+            let objects =
+                objects.throttled(share.map(|share| Throttle::begin(share, clock, order.arrived_at)));
+            encode_all(snapshot, channels, &known, objects)
+        });
         let uploaded = self.upload(full, &order, &mut stats).await;
         let uploaded_at = inner.clock.monotonic();
         let encoded = encoding

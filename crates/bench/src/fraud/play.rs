@@ -153,7 +153,15 @@ fn shape(
             let mut own =
                 vec![("brokers", brokers), ("redis", redis), ("delivery", options.delivery.clone())];
             if options.delivery == "at_least_once" {
-                own.extend([("buffer_timeout", "2 ms".to_owned()), ("fetch_bytes", "1".to_owned())]);
+                // Each exchange between several subtasks cuts batches smaller, unless it gathers rows.
+                let buffer_timeout = if options.parallelism == 1 { "0 s" } else { "2 ms" };
+                let soon = [
+                    ("buffer_timeout", buffer_timeout),
+                    ("fetch_bytes", "1"),
+                    ("checkpoint_interval", "10 s"),
+                    ("checkpoint_cpu", "5 %"),
+                ];
+                own.extend(soon.map(|(name, value)| (name, value.to_owned())));
             }
             ("kafka", own)
         }

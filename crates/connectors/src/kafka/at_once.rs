@@ -24,6 +24,12 @@ use crate::kafka::sink_settings::SinkSettings;
 /// Pause between two looks at a producer that is waited for.
 const PAUSE: Duration = Duration::from_millis(2);
 
+/// Least time from one group to the next in a busy stream, as Kafka's own producers linger. Each group costs
+/// the brokers a request per partition, and an answer to each reader.
+const GROUP_INTERVAL: Duration = Duration::from_millis(5);
+/// A stream is busy after a group of so many bytes.
+const BUSY_BYTES: usize = 8 << 10;
+
 /// The producer of one subtask.
 pub struct AtOnce {
     sender: Sender,
@@ -31,6 +37,8 @@ pub struct AtOnce {
     /// What the topic took when the producer was made.
     topic: (SinkSettings, TopicLimits),
     waiting: Arc<Mutex<WaitingRecords>>,
+    /// librdkafka lives on the real clock.
+    clock: Arc<SystemClock>,
     _memory: Reservation,
 }
 
@@ -42,6 +50,8 @@ struct WaitingRecords {
     /// A thread sends groups until none is left. It stays so after a failure.
     is_sending: bool,
     failure: Option<OperatorError>,
+    /// When the next group may leave, monotonic.
+    due_at: Duration,
 }
 
 impl AtOnce {
@@ -53,7 +63,14 @@ impl AtOnce {
         settings.shrink_to(&taken);
         let memory = memory.reserve(PRODUCER_BYTES);
         let (sender, limits) = (Sender::new(&settings, None)?, QueueLimits::of_producer(memory.bytes()));
-        Ok(AtOnce { sender, limits, topic: (settings, taken), waiting: Arc::default(), _memory: memory })
+        Ok(AtOnce {
+            sender,
+            limits,
+            topic: (settings, taken),
+            waiting: Arc::default(),
+            clock: Arc::default(),
+            _memory: memory,
+        })
     }
 
     /// Sends records in the form of `records`. Waits while the next group is full.
@@ -74,11 +91,18 @@ impl AtOnce {
         Ok(())
     }
 
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "its thread may block, and outlive the timers of the runtime"
+    )]
     fn begin_sending(&self) {
         let (sender, limits, waiting) = (self.sender.clone(), self.limits, Arc::clone(&self.waiting));
+        let clock = Arc::clone(&self.clock);
         let sending = tokio::task::spawn_blocking(move || -> Result<()> {
             loop {
-                let Some(group) = waiting.lock().take() else { return Ok(()) };
+                let rest = waiting.lock().rest(clock.monotonic());
+                std::thread::sleep(rest);
+                let Some(group) = waiting.lock().take(clock.monotonic(), limits) else { return Ok(()) };
                 sender.deliver(group, limits)?;
             }
         });
@@ -114,8 +138,17 @@ impl AtOnce {
 }
 
 impl WaitingRecords {
+    /// How long the records that wait are to gather others.
+    fn rest(&self, now: Duration) -> Duration {
+        if self.lists.is_empty() { Duration::ZERO } else { self.due_at.saturating_sub(now) }
+    }
+
     /// The next group. Without one, the sending ends.
-    fn take(&mut self) -> Option<Vec<Vec<u8>>> {
+    fn take(&mut self, now: Duration, limits: QueueLimits) -> Option<Vec<Vec<u8>>> {
+        // A large group is worth its requests, and the next one may be full already.
+        if (BUSY_BYTES..limits.bytes / 8).contains(&self.bytes) {
+            self.due_at = now + GROUP_INTERVAL;
+        }
         (self.is_sending, self.bytes) = (!self.lists.is_empty(), 0);
         self.is_sending.then(|| std::mem::take(&mut self.lists))
     }
@@ -181,6 +214,18 @@ mod tests {
             );
         }
         list
+    }
+
+    #[test]
+    fn only_a_busy_stream_of_small_groups_gathers_records() {
+        let (limits, ms) = (QueueLimits::of_producer(16 << 20), Duration::from_millis);
+        let rest_after = |bytes: usize| {
+            let mut waiting = WaitingRecords { lists: vec![Vec::new()], bytes, ..WaitingRecords::default() };
+            assert!(waiting.take(ms(100), limits).is_some() && waiting.rest(ms(101)).is_zero());
+            waiting.lists.push(Vec::new());
+            waiting.rest(ms(101))
+        };
+        assert_eq!([300, 20_000, 1 << 20].map(rest_after), [ms(0), ms(4), ms(0)]);
     }
 
     /// The brokers are asked whether a refusal is for good. The task may turn to something else meanwhile.

@@ -18,6 +18,7 @@ const NUM_RETAINED: &str = "execution.checkpointing.num-retained";
 const RETENTION: &str = "execution.checkpointing.externalized-checkpoint-retention";
 const ALIGNED_TIMEOUT: &str = "execution.checkpointing.aligned-checkpoint-timeout";
 const LOCAL_COPIES: &str = "execution.checkpointing.local-backup.enabled";
+const CPU_SHARE: &str = "execution.checkpointing.cpu-share";
 const S3_ENDPOINT: &str = "s3.endpoint";
 const S3_REGION: &str = "s3.region";
 const S3_PATH_STYLE: &str = "s3.path-style-access";
@@ -27,6 +28,7 @@ const S3_ALLOW_HTTP: &str = "s3.allow-http";
 const UNLIMITED: &str = "unlimited";
 /// Most completed checkpoints that are kept.
 const RETAINED_MAX: i64 = 1000;
+const CPU_PERCENT_MAX: u32 = 10_000;
 
 /// Keys of checkpoints.
 pub(super) const KEYS: &[Key] = &[
@@ -75,6 +77,12 @@ pub(super) const KEYS: &[Key] = &[
         default: "true",
         doc: "Workers keep copies of what they upload to S3, and tasks that restart on the same worker read \
               them.",
+    },
+    Key {
+        name: CPU_SHARE,
+        default: UNLIMITED,
+        doc: "Share of one core, like '20 %', with which a worker encodes a checkpoint of the job. Less \
+              delays rows less, and the checkpoint more.",
     },
     Key { name: S3_ENDPOINT, default: "", doc: "Address of an S3 server other than Amazon's." },
     Key { name: S3_REGION, default: "", doc: "Region of the bucket; AWS_REGION or us-east-1 when empty." },
@@ -132,6 +140,8 @@ pub struct CheckpointOptions {
     pub aligned_timeout: Duration,
     /// `.local-backup.enabled`.
     pub keeps_local_copies: bool,
+    /// `.cpu-share`, in percent of one core; `None` for as much as there is.
+    pub cpu_percent: Option<u32>,
     /// Keys of the S3 store that are set, as text.
     pub store: BTreeMap<String, String>,
 }
@@ -170,6 +180,7 @@ impl CheckpointOptions {
             retention: retention.map_or(CheckpointRetention::RetainOnCancellation, |(_, value)| value),
             aligned_timeout: duration(settings, ALIGNED_TIMEOUT).unwrap_or(Duration::from_millis(100)),
             keeps_local_copies: settings.boolean(LOCAL_COPIES).unwrap_or(true),
+            cpu_percent: cpu_percent(settings),
             store,
         }
     }
@@ -179,7 +190,7 @@ impl CheckpointOptions {
         let text = |value: &Option<String>| value.clone().unwrap_or_default();
         let stored =
             |name: &str, absent: &str| self.store.get(name).cloned().unwrap_or_else(|| absent.to_owned());
-        vec![
+        let mut config = vec![
             (INTERVAL, spelled(self.interval.unwrap_or_default())),
             (TIMEOUT, spelled(self.timeout)),
             (MIN_PAUSE, spelled(self.min_pause)),
@@ -194,8 +205,23 @@ impl CheckpointOptions {
             (S3_REGION, stored(S3_REGION, "")),
             (S3_PATH_STYLE, stored(S3_PATH_STYLE, "false")),
             (S3_ALLOW_HTTP, stored(S3_ALLOW_HTTP, "false")),
-        ]
+        ];
+        // Older workers get a job that does not use the key.
+        config.extend(self.cpu_percent.map(|percent| (CPU_SHARE, format!("{percent} %"))));
+        config
     }
+}
+
+fn cpu_percent(settings: &Settings<'_>) -> Option<u32> {
+    let value = settings.get(CPU_SHARE)?;
+    let text = value.as_text().map_or_else(|| value.to_string(), |text| text.trim().to_owned());
+    let percent = text.strip_suffix('%').and_then(|number| number.trim().parse().ok());
+    let percent = percent.filter(|percent| (1..=CPU_PERCENT_MAX).contains(percent));
+    if percent.is_none() && text != UNLIMITED {
+        let cure = format!("write it like '20 %', from 1 to {CPU_PERCENT_MAX}, or '{UNLIMITED}'");
+        settings.problem(CPU_SHARE, format!("'{text}' is not a share of a core: {cure}"));
+    }
+    percent
 }
 
 /// A number, or [`UNLIMITED`] (`Some(None)`); `None` when it is not given or wrong.
