@@ -113,8 +113,9 @@ impl Letter {
     /// The same for all letters about rows of one record, whoever has refused them. Others have none.
     pub fn record_id(&self) -> Option<LetterId> {
         self.refused_row().filter(|_| self.has_place())?;
-        let (source, job_id) = (self.source.clone(), self.job_id.clone());
-        Some(Letter { source, position: self.position, job_id, ..Letter::default() }.id())
+        // With `original`: where that is the row, each row of a record is replayed.
+        let (code, operator, message) = Default::default();
+        Some(Letter { code, operator, message, ..self.clone() }.id())
     }
 
     /// What the mark of its replay names. Two sinks may refuse the same row, whose record is replayed once.
