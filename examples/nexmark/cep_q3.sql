@@ -15,7 +15,7 @@ INSERT INTO `result`
 SELECT * FROM bid MATCH_RECOGNIZE (
   PARTITION BY auction, bidder
   ORDER BY `dateTime`
-  MEASURES Lower.`dateTime` AS dropped_at, Opening.price - Lower.price AS dropped_by
+  MEASURES Cheaper.`dateTime` AS dropped_at, Opening.price - Cheaper.price AS dropped_by
   AFTER MATCH SKIP PAST LAST ROW
-  PATTERN (Opening Holding* Lower) WITHIN INTERVAL '5' SECOND
-  DEFINE Holding AS Holding.price > Opening.price - 50, Lower AS Lower.price < Opening.price - 50);
+  PATTERN (Opening Holding* Cheaper) WITHIN INTERVAL '5' SECOND
+  DEFINE Holding AS Holding.price > Opening.price - 50, Cheaper AS Cheaper.price < Opening.price - 50);
