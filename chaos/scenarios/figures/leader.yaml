@@ -3,3 +3,4 @@ workload: bank
 for: 5 min
 each_lasts: 10 s
 faults: [one-way-leader, partition-leader]
+rate: 100000
