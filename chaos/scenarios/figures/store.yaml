@@ -4,3 +4,4 @@ store: s3
 each_lasts: 10 min
 recovers_within: 30 s
 faults: [store-gone]
+rate: 100000
