@@ -29,8 +29,12 @@ const ON_THE_WAY_MS: i64 = 150;
 const CAUGHT_UP_MS: i64 = 100;
 /// A key has 28 bytes in a checkpoint.
 const KEYS_PER_MB: u64 = 36_000;
-/// The same for other kinds of state. `group_aggregate` has less than is asked for: 0.7 MB for each.
-const OTHER_KEYS_PER_MB: [(&str, u64); 2] = [("last_by_key", 41_000), ("join", 18_000)];
+/// The same for other kinds of state.
+const OTHER_KEYS_PER_MB: [(&str, u64); 3] =
+    [("last_by_key", 41_000), ("join", 18_000), ("group_aggregate", 53_000)];
+/// The time of the first event of the stream. The first result does not tell it: one subtask may be a second
+/// ahead of the other.
+const FIRST_EVENT_MS: i64 = 1_700_000_000_000;
 /// Longest time anything may take.
 const PATIENCE: Duration = Duration::from_secs(600);
 /// Time between two checkpoints: the default.
@@ -314,8 +318,8 @@ fn start_job(cluster: &Cluster, file: &str, keys: u64) -> anyhow::Result<(String
     let mut results = PrintedResults::default();
     // Waits until the job has caught up with the events before its start.
     results.read_until(&cluster.lines, |results, _| {
-        let (Some(first), Some(newest)) = (results.first_ms, results.newest_ms) else { return false };
-        unix_ms().is_ok_and(|now| now - since_ms - (newest - first) < 500)
+        let Some(newest) = results.newest_ms else { return false };
+        unix_ms().is_ok_and(|now| now - since_ms - (newest - FIRST_EVENT_MS) < 500)
     })?;
     cluster.client(&["checkpoint", &job])?;
     Ok((job, results))
@@ -324,7 +328,6 @@ fn start_job(cluster: &Cluster, file: &str, keys: u64) -> anyhow::Result<(String
 /// The event times that the job has printed.
 #[derive(Default)]
 struct PrintedResults {
-    first_ms: Option<i64>,
     newest_ms: Option<i64>,
     /// When the newest came.
     newest_at: Option<Instant>,
@@ -366,7 +369,7 @@ impl PrintedResults {
                     let moment =
                         line.split_once('[').and_then(|(_, row)| row.split(',').next()?.parse().ok());
                     if moment > self.newest_ms {
-                        (self.first_ms, self.newest_ms) = (self.first_ms.or(moment), moment);
+                        self.newest_ms = moment;
                         let before = self.newest_at.replace(came_at).unwrap_or(came_at);
                         self.longest_pause = self.longest_pause.max(came_at - before);
                         let first_at = self.lags.first().map_or(came_at, |lag| lag.0);
