@@ -4,7 +4,7 @@
 //! ```text
 //! KeyedState      the keys of a stream and what is kept of each, one batch at a time
 //!   KeyIds        a dense number per key: columns of state are vectors by it
-//!   columns       plain vectors, ByteColumn (rows), SortedLists (lists and maps), Timers, Expiry
+//!   columns       plain vectors, ByteColumn and WordRows (rows), SortedLists (lists and maps), Timers, Expiry
 //!   SharedMemory  a checkpoint reads the memory while the stream goes on
 //!   DiskRows      what memory does not hold, found by key
 //! RowRun          what memory does not hold of windows, read by key group
@@ -43,6 +43,7 @@ mod nested_keys;
 mod origin;
 mod settled;
 mod sizes;
+mod word_rows;
 
 pub use budget::{
     BufferShare, CopiedBytes, CopiedShare, FrozenShare, MemoryBudget, MemoryShare, Reservation,
@@ -62,3 +63,4 @@ pub use slot_index::SlotIndex;
 pub use sorted_lists::SortedLists;
 pub use state_table::{FrozenPiece, FrozenTable, StateScope, StateTable};
 pub use store::{StateSpace, StateStoreError, StateStores};
+pub use word_rows::WordRows;

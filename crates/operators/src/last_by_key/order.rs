@@ -1,5 +1,5 @@
-//! What the newest row of each key is ordered by (pure). Most jobs order by one time. Any other columns are
-//! kept as bytes that compare like them.
+//! What the newest row of each key is ordered by (pure). Most jobs order by one time. A few numbers and
+//! times are kept as words, and any other columns as bytes that compare like them.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use arrow_schema::{DataType, Schema, SchemaRef, SortOptions, TimeUnit};
 use weir_core::batch::event_time_index;
 use weir_expr::order_item;
 use weir_operator_api::{OperatorError, Result};
-use weir_state::ByteColumn;
 use weir_state::keyed::CopiedColumns;
+use weir_state::{ByteColumn, WordRows};
 
 use super::forgetting::Verdict;
 
@@ -25,6 +25,8 @@ pub(super) struct Order {
 enum Newest {
     /// One timestamp, ascending. [`UNKNOWN`] for keys without a row, [`NULL`] for rows without a time.
     Time(Vec<i64>, DataType),
+    /// Whole numbers, dates and times.
+    Words(WordRows),
     /// As bytes that compare like the columns.
     Bytes(ByteColumn, Arc<RowConverter>),
 }
@@ -50,18 +52,22 @@ impl Order {
             };
             order_by.iter().map(item).collect::<Result<_>>()?
         };
-        let data_type = |column: usize| input.field(column).data_type().clone();
-        let newest = match items.as_slice() {
-            [(column, SortOptions { descending: false, nulls_first: true })]
-                if matches!(data_type(*column), DataType::Timestamp(TimeUnit::Microsecond, _)) =>
+        let typed: Vec<(DataType, SortOptions)> = items
+            .iter()
+            .map(|(column, options)| (input.field(*column).data_type().clone(), *options))
+            .collect();
+        let newest = match (typed.as_slice(), WordRows::new(&typed)) {
+            ([(data_type, SortOptions { descending: false, nulls_first: true })], _)
+                if matches!(data_type, DataType::Timestamp(TimeUnit::Microsecond, _)) =>
             {
-                Newest::Time(Vec::new(), data_type(*column))
+                Newest::Time(Vec::new(), data_type.clone())
             }
-            _ => {
-                let field = |(column, options): &(usize, SortOptions)| {
-                    SortField::new_with_options(data_type(*column), *options)
+            (_, Some(words)) => Newest::Words(words),
+            (_, None) => {
+                let field = |(data_type, options): &(DataType, SortOptions)| {
+                    SortField::new_with_options(data_type.clone(), *options)
                 };
-                let converter = RowConverter::new(items.iter().map(field).collect())?;
+                let converter = RowConverter::new(typed.iter().map(field).collect())?;
                 Newest::Bytes(ByteColumn::default(), Arc::new(converter))
             }
         };
@@ -115,6 +121,17 @@ impl Order {
                     }
                 }
             }
+            Newest::Words(newest) => {
+                let rows = newest.encode(columns);
+                for (row, id) in ids.iter().enumerate() {
+                    let Some(begins) = begins(row) else { continue };
+                    let is_new = begins || !newest.holds(*id);
+                    if is_new || newest.compare(*id, &rows, row).is_le() {
+                        newest.set(*id, &rows, row);
+                        take(row, *id, is_new);
+                    }
+                }
+            }
             Newest::Bytes(newest, converter) => {
                 let rows = converter.convert_columns(columns)?;
                 for (row, id) in ids.iter().enumerate() {
@@ -141,6 +158,10 @@ impl Order {
                 let times: ArrayRef = Arc::new(times.with_data_type(data_type.clone()));
                 Box::new(move || Ok(vec![times]))
             }
+            Newest::Words(newest) => {
+                let rows = newest.select(ids);
+                Box::new(move || Ok(rows.decode()))
+            }
             Newest::Bytes(newest, converter) => {
                 let (bytes, converter) = (newest.copy(ids), Arc::clone(converter));
                 Box::new(move || {
@@ -152,8 +173,10 @@ impl Order {
     }
 
     pub(super) fn resize(&mut self, bound: usize) {
-        if let Newest::Time(newest, _) = &mut self.newest {
-            newest.resize(bound, UNKNOWN);
+        match &mut self.newest {
+            Newest::Time(newest, _) => newest.resize(bound, UNKNOWN),
+            Newest::Words(newest) => newest.resize(bound),
+            Newest::Bytes(..) => {}
         }
     }
 
@@ -162,6 +185,7 @@ impl Order {
     pub(super) fn holds(&self, id: u32) -> bool {
         match &self.newest {
             Newest::Time(newest, _) => newest[id as usize] != UNKNOWN,
+            Newest::Words(newest) => newest.holds(id),
             Newest::Bytes(newest, _) => newest.get(id).is_some(),
         }
     }
@@ -169,6 +193,7 @@ impl Order {
     pub(super) fn remove(&mut self, id: u32) {
         match &mut self.newest {
             Newest::Time(newest, _) => newest[id as usize] = UNKNOWN,
+            Newest::Words(newest) => newest.remove(id),
             Newest::Bytes(newest, _) => newest.remove(id),
         }
     }
@@ -179,15 +204,17 @@ impl Order {
             Newest::Time(newest, data_type) => {
                 Newest::Time(ids.iter().map(|id| newest[*id as usize]).collect(), data_type.clone())
             }
+            Newest::Words(newest) => Newest::Words(newest.select(ids)),
             Newest::Bytes(newest, converter) => Newest::Bytes(newest.select(ids), Arc::clone(converter)),
         };
         Order { columns: self.columns.clone(), newest }
     }
 
-    /// Bytes that are kept of a key where they have no fixed width.
+    /// Bytes that are kept of a key, where they can be more than a word.
     pub(super) fn bytes_of(&self, id: u32) -> usize {
         match &self.newest {
             Newest::Time(..) => 0,
+            Newest::Words(newest) => newest.row_bytes(),
             Newest::Bytes(newest, _) => newest.get(id).map_or(0, <[u8]>::len),
         }
     }
@@ -195,6 +222,7 @@ impl Order {
     pub(super) fn size_bytes(&self) -> usize {
         match &self.newest {
             Newest::Time(newest, _) => newest.capacity() * size_of::<i64>(),
+            Newest::Words(newest) => newest.size_bytes(),
             Newest::Bytes(newest, _) => newest.size_bytes(),
         }
     }

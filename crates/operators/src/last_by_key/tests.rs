@@ -94,9 +94,9 @@ proptest! {
     #[test]
     fn upserts_add_up_to_the_newest_rows(
         batches in prop::collection::vec(prop::collection::vec((0u8..5, 0i64..10), 1..20), 1..8),
-        by_bytes in any::<bool>(),
+        order_by in prop::sample::select(vec![&[][..], &["t", "t"], &["t", "k"]]),
     ) {
-        let mut runner = runner(if by_bytes { &["t", "t"] } else { &[] });
+        let mut runner = runner(order_by);
         let (mut number, mut newest, mut table) = (0, BTreeMap::new(), BTreeMap::new());
         for batch in &batches {
             let mut text = Vec::new();
@@ -137,7 +137,8 @@ fn with_keyed(order_by: &[&str], check: impl FnOnce(&KeyedCase<'_>)) {
     });
 }
 
-const ORDERS: [&[&str]; 4] = [&[], &["t"], &["v", "t DESC"], &["v DESC"]];
+/// Kept as a time, as words and as bytes.
+const ORDERS: [&[&str]; 5] = [&[], &["t"], &["v", "t DESC"], &["v DESC"], &["v", "k", "t DESC"]];
 
 #[test]
 fn newest_rows_go_on_wherever_they_are_cut() {

@@ -159,7 +159,7 @@ fn with_keyed(order_by: &[&str], ttl: i64, check: impl FnOnce(&KeyedCase<'_>)) {
     });
 }
 
-const ORDERS: [&[&str]; 3] = [&[], &["v", "t DESC"], &["v DESC"]];
+const ORDERS: [&[&str]; 4] = [&[], &["v", "t DESC"], &["v DESC"], &["v", "k", "t DESC"]];
 
 #[test]
 fn newest_rows_go_on_wherever_they_are_cut() {
