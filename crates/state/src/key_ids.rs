@@ -171,11 +171,16 @@ impl KeyIds {
 
     /// Some keys as columns, and their key groups.
     pub fn keys(&self, ids: &[u32], key_group_count: u32) -> Result<(Vec<u32>, Vec<ArrayRef>)> {
-        let groups = ids.iter().map(|id| group_of(self.hash_of(*id), key_group_count)).collect();
+        let group = |hash: u64| group_of(hash, key_group_count);
+        let groups = match &self.table {
+            Table::Keys(keys) => keys.map_hashes(ids, group),
+            Table::Nested(nested) => ids.iter().map(|id| group(nested.outer_hash_of(*id))).collect(),
+        };
         Ok((groups, self.columns_of(ids)?))
     }
 
     /// Bytes of a key whose columns have no fixed width.
+    #[inline]
     pub fn bytes_of(&self, id: u32) -> usize {
         match &self.table {
             Table::Keys(keys) => keys.bytes_of(id),

@@ -4,16 +4,21 @@
 //! Each outer key and each value is kept once, with the number of its entries. An entry is their two ids in
 //! one word. So it takes the same few bytes and one comparison of numbers, however long its key is.
 
+use std::cell::RefCell;
 use std::cmp::Ordering;
 
-use arrow_array::ArrayRef;
+use arrow_array::{ArrayRef, UInt32Array};
 use arrow_schema::DataType;
+use arrow_select::take::take_arrays;
 use weir_core::key_hash::{hash_columns, mix};
 
 use crate::id_set::IdSet;
 use crate::key_table::NO_ID;
 use crate::layout::group_of;
 use crate::{KeyTable, Result};
+
+/// Keys of several columns that take at most so much memory are also kept as columns. **Units**: bytes.
+const DECODED_BYTES_MAX: usize = 2 << 20;
 
 /// Pairs with dense ids.
 pub(crate) struct NestedKeys {
@@ -35,11 +40,46 @@ struct SharedKeys {
     /// The ids that keys of another table have here, or [`NO_ID`]; and which of them are set.
     own_ids: Vec<u32>,
     known: Vec<u32>,
+    decoded: RefCell<DecodedKeys>,
+}
+
+/// The first keys of a table as columns. A checkpoint writes a key once for each of its entries, and decoding
+/// it each time was the greatest part of that.
+#[derive(Default)]
+struct DecodedKeys {
+    columns: Vec<ArrayRef>,
+    count: usize,
+    /// Keys that were decoded one by one since. They pay for decoding all.
+    missed: usize,
 }
 
 impl SharedKeys {
     fn new(table: KeyTable) -> Self {
-        SharedKeys { table, uses: Vec::new(), own_ids: Vec::new(), known: Vec::new() }
+        SharedKeys {
+            table,
+            uses: Vec::new(),
+            own_ids: Vec::new(),
+            known: Vec::new(),
+            decoded: RefCell::default(),
+        }
+    }
+
+    /// Some keys as columns.
+    fn columns(&self, ids: &[u32]) -> Result<Vec<ArrayRef>> {
+        let (table, mut decoded) = (&self.table, self.decoded.borrow_mut());
+        if decoded.count == 0 || ids.iter().any(|id| *id as usize >= decoded.count) {
+            decoded.missed += ids.len();
+            // Ids that are free have no key to decode.
+            let count = table.id_bound();
+            let may_keep =
+                !table.can_find() && table.len() == count && table.size_bytes() <= DECODED_BYTES_MAX;
+            if !may_keep || decoded.missed <= 2 * count {
+                return Ok(table.columns(ids)?);
+            }
+            let columns = table.columns(&(0..count as u32).collect::<Vec<_>>())?;
+            *decoded = DecodedKeys { columns, count, missed: 0 };
+        }
+        Ok(take_arrays(&decoded.columns, &UInt32Array::from(ids.to_vec()), None)?)
     }
 
     fn intern(&mut self, columns: &[ArrayRef], row_count: usize) -> Result<Vec<u32>> {
@@ -74,13 +114,15 @@ impl SharedKeys {
         self.uses[id as usize] -= 1;
         if self.uses[id as usize] == 0 {
             self.table.remove(id);
+            self.decoded.take();
             self.forget_own_ids();
         }
     }
 
     fn size_bytes(&self) -> usize {
         let ids = self.uses.capacity() + self.own_ids.capacity() + self.known.capacity();
-        self.table.size_bytes() + ids * size_of::<u32>()
+        let decoded: usize = self.decoded.borrow().columns.iter().map(|of| of.get_buffer_memory_size()).sum();
+        self.table.size_bytes() + ids * size_of::<u32>() + decoded
     }
 }
 
@@ -171,7 +213,13 @@ impl NestedKeys {
         self.hash_of_parts(self.outer.table.hash_of(outer), self.inner.table.hash_of(inner))
     }
 
-    /// The same from the hashes of an outer key and of a value.
+    /// The hash of the outer key of an entry. It gives the same key group without a look at the value.
+    #[inline]
+    pub(crate) fn outer_hash_of(&self, id: u32) -> u64 {
+        self.outer.table.hash_of(self.parts(id).0)
+    }
+
+    /// [`NestedKeys::hash_of`] from the hashes of an outer key and of a value.
     pub(crate) fn hash_of_parts(&self, outer: u64, inner: u64) -> u64 {
         // Group g begins at g * 2^64 / count, which is at most `count` above g * width.
         let count = u64::from(self.key_group_count);
@@ -183,10 +231,11 @@ impl NestedKeys {
     /// The columns of the outer keys of some entries, then that of their values.
     pub(crate) fn columns(&self, ids: &[u32]) -> Result<Vec<ArrayRef>> {
         let (outer, inner): (Vec<u32>, Vec<u32>) = ids.iter().map(|id| self.parts(*id)).unzip();
-        Ok([self.outer.table.columns(&outer)?, self.inner.table.columns(&inner)?].concat())
+        Ok([self.outer.columns(&outer)?, self.inner.table.columns(&inner)?].concat())
     }
 
     /// Bytes of an entry as a row, where its columns have no fixed width.
+    #[inline]
     pub(crate) fn bytes_of(&self, id: u32) -> usize {
         let (outer, inner) = self.parts(id);
         self.outer.table.bytes_of(outer) + self.inner.table.bytes_of(inner)
@@ -251,6 +300,28 @@ mod tests {
     }
 
     proptest! {
+        /// Also when the id of a key that was decoded has gone to another key.
+        #[test]
+        fn keys_of_several_columns_are_those_of_their_entries(
+            steps in prop::collection::vec((prop::collection::vec(entry(), 0..6), any::<bool>()), 1..20),
+        ) {
+            let mut nested = NestedKeys::new(&[DataType::Utf8, DataType::Int64, DataType::Int64], 5)?;
+            let (mut model, mut ids) = (BTreeMap::new(), Vec::new());
+            let with_values = |keys: Vec<ArrayRef>| [&keys[..], &keys[1..]].concat();
+            for (entries, do_come) in steps {
+                if do_come {
+                    nested.intern(&with_values(columns(entries.iter())), entries.len(), &mut ids)?;
+                    model.extend(entries.into_iter().zip(ids.iter().copied()));
+                } else {
+                    entries.iter().filter_map(|one| model.remove(one)).for_each(|id| nested.remove(id));
+                }
+                let held: Vec<u32> = model.values().copied().collect();
+                for _ in 0..3 {
+                    prop_assert_eq!(nested.columns(&held)?, with_values(columns(model.keys())));
+                }
+            }
+        }
+
         /// Whichever way they are given, and whatever came and went. Nothing stays of what has gone.
         #[test]
         fn entries_are_those_of_a_map(
@@ -271,6 +342,7 @@ mod tests {
                     prop_assert_eq!(*model.entry(entry.clone()).or_insert(ids[at]), ids[at]);
                     let key_group = group_of(groups.table.hash_of(key_ids[at]), 5);
                     prop_assert_eq!(group_of(nested.hash_of(ids[at]), 5), key_group);
+                    prop_assert_eq!(group_of(nested.outer_hash_of(ids[at]), 5), key_group);
                 }
                 let held: Vec<u32> = model.values().copied().collect();
                 prop_assert_eq!(nested.columns(&held)?, columns(model.keys()));
