@@ -14,7 +14,7 @@ mod source;
 use std::collections::BTreeMap;
 
 pub use generators::{OwnTable, own_table};
-pub use known::{check, in_usual_spelling, is_secret};
+pub use known::{check, in_usual_spelling, is_secret, is_secret_option};
 pub use sink::{SinkRows, names_one_file, single_file, sink, written_columns};
 pub use source::{CLOCK, LookupTable, RANDOM, lookup, source};
 

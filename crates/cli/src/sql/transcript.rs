@@ -3,9 +3,12 @@
 //! A problem may lie in a view or table of an earlier input. So the lines of a session are numbered through,
 //! and each input is planned behind as many empty lines as came before it.
 
+use std::ops::Range;
+
 use anyhow::anyhow;
 use unicode_width::UnicodeWidthChar;
 use weir_sql::SqlProblem;
+use weir_sql::tables::is_secret_option;
 
 /// Characters of a line that are shown on each side of a problem.
 const CONTEXT_CHARS: usize = 100;
@@ -59,10 +62,25 @@ impl Transcript {
     }
 }
 
+/// Where the values of a line's options are that are secrets. The line may begin or end within a text, so
+/// quotes are not counted from its beginning.
+fn secret_options(line: &str) -> Vec<Range<usize>> {
+    let value_after = |(at, _): (usize, &str)| {
+        let key = line[..at].trim_end().strip_suffix('\'')?.rsplit('\'').next()?;
+        let rest = line[at + 1..].trim_start().strip_prefix('\'')?;
+        // A quote that is written twice belongs to the value.
+        let value = &rest[..rest.replace("''", "**").find('\'').unwrap_or(rest.len())];
+        let start = line.len() - rest.len();
+        is_secret_option(key, value, false).then_some(start..start + value.len())
+    };
+    line.match_indices('=').filter_map(value_after).collect()
+}
+
 /// A line in which the values of passwords are stars. Errors end up in logs, and a script that has a password
 /// written out is refused for just that.
 fn without_secrets(line: &str) -> String {
-    let (lower, mut hidden) = (line.to_ascii_lowercase(), Vec::new());
+    let (lower, mut hidden) = (line.to_ascii_lowercase(), secret_options(line));
+    // These are found also on the later lines of a text, which have no key.
     for (at, word) in ["password", "secret", "secret-key"].iter().flat_map(|word| lower.match_indices(word)) {
         let rest = &line[at + word.len()..];
         let Some(value) = rest.trim_start_matches(['\'', ' ']).strip_prefix('=').map(str::trim_start) else {
@@ -89,13 +107,25 @@ mod tests {
 
     #[test]
     fn passwords_are_not_shown() {
-        let line =
-            r#"'a.password' = 'pä', 'jaas' = 'x password="hunter2";', 'b.password'='${env:P}', secret"#;
-        let shown =
-            r#"'a.password' = '**', 'jaas' = 'x password="*******";', 'b.password'='${env:P}', secret"#;
-        let mut transcript = Transcript::default();
-        transcript.add("", line);
-        assert!(transcript.show(&SqlProblem::new(Position { line: 1, column: 1 }, "no")).contains(shown));
+        for (line, shown) in [
+            (
+                "'a.password' = 'pä', 'b.password'='${env:P}', secret",
+                "= '**', 'b.password'='${env:P}', secret",
+            ),
+            (r#"  password="hunter2";', 'topic' = 't'"#, r#"password="*******";', 'topic' = 't'"#),
+            ("'sasl.jaas.config'='a password=b;', 'x'='y'", "'sasl.jaas.config'='*************', 'x'='y'"),
+            (
+                "'basic-auth.user-info' = 'me:b', 'token' = '''a''b', 'x' = ''",
+                "'****', 'token' = '******', 'x' = ''",
+            ),
+            ("SET 's3.secret.key' = 'not closed", "= '**********\n"),
+            ("'url' = 'redis://me:b@host'", "'*****************'"),
+        ] {
+            let mut transcript = Transcript::default();
+            transcript.add("", line);
+            let found = transcript.show(&SqlProblem::new(Position { line: 1, column: 1 }, "no"));
+            assert!(found.contains(shown), "{found}");
+        }
     }
 
     #[test]

@@ -356,6 +356,11 @@ fn unknown(table: &Table, key: &str, known: &[(String, Takes)]) -> SqlProblem {
 
 /// Whether the value of an option must not be shown. A reference to a secret is none itself.
 pub fn is_secret(table: &Table, key: &str) -> bool {
+    is_secret_option(key, option(table, key).unwrap_or_default(), connector(table) == "http")
+}
+
+/// As [`is_secret`], without a table. The address of a webhook is a secret, whatever it looks like.
+pub fn is_secret_option(key: &str, value: &str, is_webhook: bool) -> bool {
     const SIGNS: [&str; 11] = [
         "password",
         "passphrase",
@@ -369,9 +374,9 @@ pub fn is_secret(table: &Table, key: &str) -> bool {
         "body",
         "api",
     ];
-    let (name, value) = (key.to_lowercase(), option(table, key).unwrap_or_default());
+    let name = key.to_lowercase();
     let is_reference = value.starts_with("${") && value.find('}') == Some(value.len() - 1);
-    let is_address = name.ends_with("url") && (value.contains(['@', '?']) || connector(table) == "http");
+    let is_address = name.ends_with("url") && (value.contains(['@', '?']) || is_webhook);
     let has_sign = |text: &str| SIGNS.iter().any(|sign| text.contains(sign));
     let is_map_with_sign = value.starts_with('{') && has_sign(&value.to_lowercase());
     !is_reference && (is_address || has_sign(&name) || is_map_with_sign)
