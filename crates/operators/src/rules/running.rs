@@ -144,10 +144,7 @@ impl Running {
     /// interrupted, and a rule that came right after a start has had no dry run.
     fn try_on_few(&mut self, records: &RecordBatch, settings: &Rules, clock: &dyn Clock) {
         let (Ok(condition), None) = (&self.condition, &self.tripped) else { return };
-        let counts = std::iter::successors(Some((self.rows_max * ROWS_GROWTH).max(1)), |count| {
-            Some(count * ROWS_GROWTH)
-        });
-        for count in counts.take_while(|count| *count < records.num_rows()) {
+        for count in tried_counts(self.rows_max, records.num_rows()) {
             // Each try has other rows, so that one huge event does not decide.
             let rows =
                 |attempt: usize| records.slice((records.num_rows() - count) * attempt / (TRIES - 1), count);
@@ -219,4 +216,12 @@ impl Running {
     pub(super) fn hide(&self, gauges: &Gauges) {
         gauges.remove(&[("rule", &self.rule.id), ("version", &self.rule.version.to_string())]);
     }
+}
+
+/// On how many of `row_count` rows a rule is tried, one after the other, if it has had `rows_max` at once.
+/// Never on more than half: the first and the last try would have rows in common.
+pub(super) fn tried_counts(rows_max: usize, row_count: usize) -> impl Iterator<Item = usize> {
+    let counts =
+        std::iter::successors(Some((rows_max * ROWS_GROWTH).max(1)), |count| Some(count * ROWS_GROWTH));
+    counts.take_while(move |count| *count < row_count).map(move |count| count.min(row_count / 2))
 }

@@ -371,3 +371,11 @@ proptest! {
         }
     }
 }
+
+/// With 64 of 100 rows, one huge event in the middle was in all tries, and switched the rule off.
+#[test]
+fn no_event_is_in_all_tries_of_a_rule() {
+    let counts = |rows_max, row_count| super::running::tried_counts(rows_max, row_count).collect::<Vec<_>>();
+    assert_eq!([counts(0, 100), counts(0, 2), counts(10, 1000)], [vec![1, 8, 50], vec![1], vec![80, 500]]);
+    assert_eq!([counts(0, 1), counts(100, 800)].concat(), [0; 0]);
+}
