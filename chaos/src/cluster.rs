@@ -24,6 +24,8 @@ use crate::watch;
 const WAIT: Duration = Duration::from_secs(180);
 /// Shortest time between two starts of a node that ends by itself.
 const START_AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// For so long after its end a fault still explains the end of a process.
+const AFTERMATH: Duration = Duration::from_secs(5);
 
 /// What a node does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,8 +77,10 @@ pub struct Node {
     pub clock: PathBuf,
     /// What faults have done to its present process.
     pub exposure: Exposure,
-    /// When that stops excusing its end; absent while the fault lasts.
-    pub exposed_until: Option<Instant>,
+    /// When the fault of its memory stops excusing its end; absent while the fault lasts.
+    pub squeezed_until: Option<Instant>,
+    /// The same for its disk.
+    pub diskless_until: Option<Instant>,
     arguments: Vec<String>,
     started: Option<Instant>,
 }
@@ -125,11 +129,15 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// A fault of memory or of a disk is over. Soon it explains no end any more.
-    pub fn end_exposure(&mut self, is_of: impl Fn(usize, Exposure) -> bool) {
-        const AFTERMATH: Duration = Duration::from_secs(5);
-        let exposed = self.nodes.iter_mut().enumerate().filter(|(index, node)| is_of(*index, node.exposure));
-        exposed.for_each(|(_, node)| node.exposed_until = Some(Instant::now() + AFTERMATH));
+    /// The fault of memory is over. Soon it explains no end any more.
+    pub fn end_squeeze(&mut self) {
+        let squeezed = self.nodes.iter_mut().filter(|node| node.exposure.was_squeezed);
+        squeezed.for_each(|node| node.squeezed_until = Some(Instant::now() + AFTERMATH));
+    }
+
+    /// The same for the disk of a node.
+    pub fn end_full_disk(&mut self, index: usize) {
+        self.nodes[index].diskless_until = Some(Instant::now() + AFTERMATH);
     }
 
     /// Writes down the processes that have ended by themselves. Their nodes have none afterwards.
@@ -153,9 +161,9 @@ impl Cluster {
         self.notice_endings();
         for index in 0..self.nodes.len() {
             let node = &mut self.nodes[index];
-            if node.exposed_until.take_if(|until| *until <= Instant::now()).is_some() {
-                node.exposure = Exposure::default();
-            }
+            let is_over = |until: &mut Option<Instant>| until.take_if(|at| *at <= Instant::now()).is_some();
+            node.exposure.was_squeezed &= !is_over(&mut node.squeezed_until);
+            node.exposure.had_no_disk_at_start &= !is_over(&mut node.diskless_until);
             let is_early = node.started.is_some_and(|started| started.elapsed() < START_AGAIN_AFTER);
             if node.process.is_none() && !node.is_held && !is_early {
                 let process = self.start_node(index)?;
@@ -345,7 +353,8 @@ fn nodes(layout: &Layout, directory: &Path, address: impl Fn(u8) -> Ipv4Addr, po
             old_program,
             clock,
             exposure: Exposure::default(),
-            exposed_until: None,
+            squeezed_until: None,
+            diskless_until: None,
             arguments,
             started,
         }

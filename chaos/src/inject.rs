@@ -193,7 +193,7 @@ impl World {
         let is_starting = watch::get(node.address, "/healthz").is_none();
         limit_files(node.process.as_ref().ok_or("the worker is down")?, "0")?;
         node.exposure.had_no_disk_at_start |= is_starting;
-        node.exposed_until = None;
+        node.diskless_until = None;
         Ok(Active { target: node.name.clone(), undo: Undo::Disk(victim) })
     }
 
@@ -216,7 +216,7 @@ impl World {
         let process = node.process.as_ref().ok_or("the worker is down")?;
         let group = self.machine.memory_group.as_ref().ok_or("there is no control group")?;
         group.squeeze(process.id(), SQUEEZED_BYTES).map_err(|error| error.to_string())?;
-        (node.exposure.was_squeezed, node.exposed_until) = (true, None);
+        (node.exposure.was_squeezed, node.squeezed_until) = (true, None);
         Ok(Active { target: format!("{}, 16 MiB more", node.name), undo: Undo::Memory })
     }
 
@@ -240,7 +240,7 @@ impl World {
             }
             Undo::Links => self.cluster.network.heal(),
             Undo::Disk(index) => {
-                self.cluster.end_exposure(|node, _| node == *index);
+                self.cluster.end_full_disk(*index);
                 // A worker that has ended for want of a disk is started again without the limit.
                 let process = self.running(*index);
                 return process.map_or(Ok(()), |process| limit_files(process, "unlimited"));
@@ -255,7 +255,7 @@ impl World {
             }
             Undo::Clock(index) => return write_clock(&self.cluster.nodes[*index].clock, "+0s\n"),
             Undo::Memory => {
-                self.cluster.end_exposure(|_, exposure| exposure.was_squeezed);
+                self.cluster.end_squeeze();
                 let mut group = self.machine.memory_group.iter();
                 return group.try_for_each(|group| group.release()).map_err(|error| error.to_string());
             }
