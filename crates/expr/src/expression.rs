@@ -220,7 +220,7 @@ enum Until {
 }
 
 /// The values of the good rows of a batch become one column, which cannot hold 2 GiB.
-const COLUMN_BYTES_MAX: usize = 1 << 30;
+const COLUMN_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 1 << 30 };
 
 /// Finds the rows that fail on their own, from left to right.
 struct BadRowSearch<'a> {
@@ -293,4 +293,22 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text =
         panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
     format!("a function panicked: {}", text.unwrap_or("no message"))
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow_array::StringArray;
+
+    use super::*;
+
+    #[test]
+    fn rows_that_a_column_has_no_room_for_are_bad_and_short_ones_after_them_are_not() {
+        let long = "a".repeat(COLUMN_BYTES_MAX / 5 * 2);
+        let texts: ArrayRef = Arc::new(StringArray::from(vec![long.as_str(), &long, &long, "b"]));
+        let batch = RecordBatch::try_from_iter([("s", texts)]).expect("one column");
+        let upper = Expression::compile("upper(s)", batch.schema_ref()).expect("it is right");
+        let RowResults { good, values, bad } = upper.evaluate_rows(&batch);
+        assert_eq!((good, values.len(), bad.len(), bad[0].0), (vec![0, 1, 3], 3, 1, 2));
+        assert!(bad[0].1.contains("with the rows before it"), "{bad:?}");
+    }
 }

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use weir_core::{EventTime, OutputTag};
 use weir_graph::pattern::automaton::orders;
 use weir_graph::pattern::term::{Quantifier, Term};
-use weir_graph::pattern::{Pattern, RowsPerMatch, Skip};
+use weir_graph::pattern::{Pattern, RowsPerMatch, Skip, Variables};
 use weir_testkit::{Recorded, RestoreCheck, RowDistribution, context, events, print_rows};
 
 use super::Case;
@@ -16,7 +16,8 @@ const INPUT: &str = "k STRING, id BIGINT, v BIGINT, t TIMESTAMP*";
 const MEASURES: &str =
     "FIRST(id) AS a; classifier() AS b; sum(A.id) AS c; FINAL count(*) AS d; LAST(A.id, 1) AS e";
 /// Measures that make the operator keep more, or wait longer.
-const EXTRAS: [&str; 4] = ["id AS f", "match_number() AS f", "PREV(FIRST(id)) AS f", "NEXT(id) AS f"];
+const EXTRAS: [&str; 5] =
+    ["id AS f", "match_number() AS f", "PREV(FIRST(id)) AS f", "LAST(U.id, 1) AS f", "NEXT(id) AS f"];
 
 #[derive(Clone, Copy, Debug)]
 struct Event {
@@ -37,10 +38,13 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
+    /// The rows of a variable, of all, or of the subset `U`, which has all variables but `C`.
     fn of(&self, variable: &str) -> Vec<Event> {
         let labelled = self.rows[self.start..].iter().zip(&self.labels);
         labelled
-            .filter(|(_, (name, _))| variable.is_empty() || *name == variable)
+            .filter(|(_, (name, _))| {
+                variable.is_empty() || *name == variable || (variable == "U" && *name != "C")
+            })
             .map(|(row, _)| *row)
             .collect()
     }
@@ -60,7 +64,7 @@ type Condition = (&'static str, fn(&Attempt<'_>) -> Option<bool>);
 
 /// The first [`PLAIN`] do not read the match.
 const PLAIN: usize = 5;
-const CONDITIONS: [Condition; 11] = [
+const CONDITIONS: [Condition; 12] = [
     ("TRUE", |_| Some(true)),
     ("v < 2", |is| Some(is.value(0)? < 2)),
     ("v > 0", |is| Some(is.value(0)? > 0)),
@@ -74,6 +78,7 @@ const CONDITIONS: [Condition; 11] = [
     }),
     ("v <> FIRST(A.v, 1)", |is| Some(is.value(0)? != is.of("A").get(1)?.value?)),
     ("PREV(classifier()) <> 'A'", |is| Some(is.labels.iter().rev().nth(1)?.0 != "A")),
+    ("max(U.v) <> 3", |is| Some(is.of("U").iter().filter_map(|row| row.value).max()? != 3)),
 ];
 
 /// Loops within loops can take backtracking minutes. After so many steps from one start it gives a stream up.
@@ -158,6 +163,7 @@ fn measures(at: &Attempt<'_>, len: usize, number: Option<i64>, pattern: &Pattern
         Some(0) => at.row(0).map(|row| row.id),
         Some(1) => number,
         Some(2) => first.and(at.start.checked_sub(1)).map(|before| at.rows[before].id),
+        Some(3) => at.of("U").iter().rev().nth(1).map(|row| row.id),
         _ => at.row(1).map(|row| row.id),
     };
     let [first, sum, before_last, extra] =
@@ -213,7 +219,11 @@ fn search(rows: &[Event], pattern: &Pattern) -> Option<Vec<String>> {
         number += 1;
         found.extend(lines(&attempt, Some(number), pattern));
         matched_until = matched_until.max(start + attempt.labels.len());
-        let is_of = |variables| move |(name, _): &(&str, bool)| pattern.variables_of(name) == Some(variables);
+        let is_of = |variables: Variables| {
+            move |(name, _): &(&str, bool)| {
+                pattern.variables_of(name).is_some_and(|own| own & variables == own)
+            }
+        };
         start += match pattern.skip {
             _ if attempt.labels.is_empty() => 1,
             Skip::PastLastRow => attempt.labels.len(),
@@ -307,8 +317,15 @@ fn settings() -> impl Strategy<Value = String> {
     let conditions = prop_oneof![Just(PLAIN), Just(CONDITIONS.len())];
     let conditions = conditions.prop_flat_map(|count| [0..count, 0..count, 0..count]);
     let pick = |choices: &[&'static str]| prop::sample::select(choices.to_vec());
-    let skips =
-        pick(&["past last row", "past last row", "to next row", "to next row", "to first B", "to last A"]);
+    let skips = pick(&[
+        "past last row",
+        "past last row",
+        "to next row",
+        "to next row",
+        "to first B",
+        "to last A",
+        "to last U",
+    ]);
     let within = pick(&["", "within: 4 s", "within: 7 s", "within: 5 s\nemit_timeout: true"]);
     let shapes =
         pick(&["", "", "emit_early: true", "rows: all", "rows: all_omit_empty", "rows: all_with_unmatched"]);
@@ -320,8 +337,10 @@ fn settings() -> impl Strategy<Value = String> {
             let defined = ["A", "B", "C"].into_iter().zip(conditions).filter(|(name, _)| term.contains(name));
             let define: String =
                 defined.map(|(name, at)| format!("define.{name}: {}\n", CONDITIONS[at].0)).collect();
+            let subset = if term.contains('B') { "A; B" } else { "A" };
             format!(
                 "pattern: {term}\n{define}after_match_skip: {skip}\n{within}\n{}\nstate_ttl: 7 s
+            subsets.U: {subset}
             measures: {MEASURES}; {extra}; match_rowtime() AS at",
                 if is_refused { "" } else { shape }
             )
@@ -395,7 +414,7 @@ proptest! {
     ) {
         let settings = format!(
             "pattern: {term}\ndefine.A: v < 2\ndefine.B: {}\ndefine.C: {}\nafter_match_skip: to next row
-            within: 12 s\nmeasures: {MEASURES}; id AS f; match_rowtime() AS at",
+            within: 12 s\nsubsets.U: A; B\nmeasures: {MEASURES}; id AS f; match_rowtime() AS at",
             CONDITIONS[stays].0, CONDITIONS[ends].0
         );
         let (case, rows) = (Case::new(INPUT, &settings), stream.iter().map(printed).collect::<Vec<_>>());
