@@ -76,6 +76,7 @@ impl KeyedColumns for Newest {
         self.forgetting.iter_mut().for_each(|forgetting| forgetting.resize(bound));
     }
 
+    #[inline]
     fn holds(&self, id: u32) -> bool {
         self.order.holds(id)
     }
@@ -100,7 +101,7 @@ impl KeyedColumns for Newest {
 
     fn restore(&mut self, ids: &[u32], columns: &[ArrayRef]) -> weir_state::Result<()> {
         let Some(forgetting) = &mut self.forgetting else {
-            return self.order.offer(columns, ids, |_| Verdict::Compared, |_, _, _| {});
+            return self.order.restore(columns, ids);
         };
         let verdicts = forgetting.restore(ids, columns[0].as_primitive::<TimestampMicrosecondType>());
         self.order.offer(&columns[1..], ids, |row| verdicts[row], |_, _, _| {})

@@ -68,9 +68,14 @@ impl KeyEntries {
         count: usize,
         ids: &mut Vec<u32>,
     ) {
+        self.next_ids(count, ids);
+        ids.iter().enumerate().for_each(|(row, id)| store.put(*id, batch, row));
+    }
+
+    /// The ids of so many keys that are appended.
+    fn next_ids(&mut self, count: usize, ids: &mut Vec<u32>) {
         assert!(count < (NO_ID - self.id_bound) as usize, "a key table holds fewer than 2^32 - 1 keys");
         ids.extend(self.id_bound..self.id_bound + count as u32);
-        ids.iter().enumerate().for_each(|(row, id)| store.put(*id, batch, row));
         self.id_bound += count as u32;
         self.is_unindexed = true;
     }
@@ -327,7 +332,8 @@ impl KeyTable {
                 kept.extend_from_slice(hashes);
             }
             Keys::Words(words) if !has_others && columns[0].null_count() == 0 => {
-                entries.append(words, &WordKeys::read(columns[0].as_ref())[..], count, ids);
+                entries.next_ids(count, ids);
+                words.values.extend_from_slice(&WordKeys::read(columns[0].as_ref()));
             }
             Keys::Bytes(bytes, kept) if !has_others && columns[0].null_count() == 0 => {
                 with_byte_rows!(&columns[0], rows => entries.append(bytes, rows, count, ids));

@@ -105,7 +105,10 @@ impl SlotIndex {
         }
         let mut own = Vec::with_capacity(size);
         for (number, (region, count)) in index.slots.chunks_mut(size).zip(counts).enumerate() {
-            own.extend((0..count).map(|at| std::mem::take(&mut region[place(number, at)])));
+            let (wrapped, first) = region.split_at(place(number, 0));
+            own.extend_from_slice(&first[..count.min(first.len())]);
+            own.extend_from_slice(&wrapped[..count.saturating_sub(first.len())]);
+            region.fill(0);
             for slot in own.drain(..) {
                 let mut from_home = region[home(slot) & (size - 1)..].iter_mut();
                 match from_home.find(|other| **other == 0 || is_same(**other, slot)) {

@@ -117,6 +117,19 @@ impl WordRows {
         self.marks[id as usize] = others.marks[row];
     }
 
+    /// Gives each id its row of `others` at once, if the ids count up and have none yet, as in a restore.
+    /// Whether they did.
+    pub fn set_new(&mut self, ids: &[u32], others: &WordRows) -> bool {
+        let first = ids.first().map_or(0, |id| *id as usize);
+        let count_up = ids.iter().zip(first..).fold(true, |all, (id, next)| all & (*id as usize == next));
+        if !count_up || self.marks[first..][..ids.len()].iter().fold(0, |any, mark| any | mark) != 0 {
+            return false;
+        }
+        self.words[first * self.columns.len()..][..others.words.len()].copy_from_slice(&others.words);
+        self.marks[first..][..ids.len()].copy_from_slice(&others.marks);
+        true
+    }
+
     /// The rows of some ids, numbered anew in this order.
     pub fn select(&self, ids: &[u32]) -> Self {
         let mut words = Vec::with_capacity(ids.len() * self.columns.len());
@@ -184,6 +197,13 @@ mod tests {
             prop_assert!(!kept.holds(0) && kept.holds(1));
             kept.remove(1);
             prop_assert!(!kept.holds(1));
+
+            let up: Vec<u32> = ids.iter().rev().copied().collect();
+            prop_assert_eq!(kept.set_new(&up, &batch), count == 1);
+            up.iter().for_each(|id| kept.remove(*id));
+            prop_assert!(count == 1 || !kept.set_new(&ids, &batch));
+            prop_assert!(kept.set_new(&up, &batch));
+            prop_assert_eq!(kept.select(&up).decode(), batch.decode());
         }
     }
 

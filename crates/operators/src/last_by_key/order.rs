@@ -149,6 +149,16 @@ impl Order {
         Ok(())
     }
 
+    /// Takes rows from disk or from a checkpoint, where they are at least as new as those that are kept.
+    pub(super) fn restore(&mut self, columns: &[ArrayRef], ids: &[u32]) -> weir_state::Result<()> {
+        if let Newest::Words(newest) = &mut self.newest
+            && newest.set_new(ids, &newest.encode(columns))
+        {
+            return Ok(());
+        }
+        self.offer(columns, ids, |_| Verdict::Compared, |_, _, _| {})
+    }
+
     /// What the newest rows of these keys are ordered by, as columns.
     pub(super) fn copy(&self, ids: &[u32]) -> CopiedColumns {
         match &self.newest {
