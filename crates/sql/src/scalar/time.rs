@@ -72,11 +72,7 @@ pub(super) const FORMS: &[Form] = &[
             ),
         }),
     ),
-    Form(
-        "TO_TIMESTAMP_LTZ",
-        &[Text],
-        Rule(|call| cast::try_cast(call.arguments[0].clone(), &SqlType::TimestampLtz(3), call.zone)),
-    ),
+    Form("TO_TIMESTAMP_LTZ", &[Text], Rule(parse_instant)),
     Form("TO_TIMESTAMP_LTZ", &[Text, Literal], Rule(parse_instant)),
     Form("TO_TIMESTAMP_LTZ", &[Text, Literal, Literal], Rule(parse_instant)),
     Form("CONVERT_TZ", &[Text, Text, Text], Rule(convert_zone)),
@@ -214,9 +210,10 @@ fn parse(text: &Scalar, pattern: &Scalar, zone: &str) -> Result<Scalar> {
     Ok(parse(text).or_null())
 }
 
+/// As in Flink, a text for which no zone is named is in UTC, whatever the zone of the session is.
 fn parse_instant(call: Call<'_>) -> Result<Scalar> {
-    let zone = call.arguments.get(2).and_then(Scalar::as_string).unwrap_or(call.zone.to_owned());
-    let time = instant(parse(&call.arguments[0], &call.arguments[1], &zone)?, "UTC");
+    let zone = call.arguments.get(2).and_then(Scalar::as_string).unwrap_or("UTC".to_owned());
+    let time = instant(parse(&call.arguments[0], &pattern(&call), &zone)?, "UTC");
     cast::cast(time, &SqlType::TimestampLtz(3), call.zone)
 }
 
