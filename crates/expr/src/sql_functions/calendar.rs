@@ -31,13 +31,15 @@ pub(super) fn month_index(time: i64) -> Option<i64> {
     civil(time).map(|time| i64::from(time.year()) * 12 + i64::from(time.month0()))
 }
 
-/// The whole months from one time to another.
+/// The months from one time to another as Flink counts them: those between the dates, and one less if they
+/// lead to the very day of `to` but to a later time of it. Backwards in time that is one month too many.
 pub(super) fn months_between(from: i64, to: i64) -> Option<i64> {
-    if to < from {
-        return months_between(to, from).map(|months| -months);
-    }
-    let months = month_index(to)? - month_index(from)?;
-    Some(if add_months(from, months)? > to { months - 1 } else { months })
+    let [from_day, to_day] = [from, to].map(|time| time.div_euclid(DAY));
+    let (first, last) = (from_day.min(to_day).checked_mul(DAY)?, from_day.max(to_day) * DAY);
+    let months = month_index(last)? - month_index(first)?;
+    let months = (months - i64::from(add_months(first, months)? > last)) * (to_day - from_day).signum();
+    let reached = add_months(from, months)?;
+    Some(months - i64::from(reached.div_euclid(DAY) == to_day && reached > to))
 }
 
 /// A number of one to `most` digits.
