@@ -72,11 +72,31 @@ pub(super) fn read_time(text: &str) -> Option<i64> {
     Some(next(24)? * HOUR + next(60)? * MINUTE + next(60)? * SECOND + micros)
 }
 
-/// Reads a whole date, and perhaps a whole time of day after a blank.
-pub(super) fn read_timestamp(text: &str) -> Option<i64> {
+/// The first moment of the month of a whole date, its day from 1 to 31, and the whole time of day after a
+/// blank, if there is one.
+fn timestamp_parts(text: &str) -> Option<(i64, i64, &str)> {
     let (date, time) = text.split_once(' ').unwrap_or((text, "0:0:0"));
-    let is_whole = date.matches('-').count() == 2 && time.matches(':').count() == 2;
-    Some(read_date(date)? + read_time(time)?).filter(|_| is_whole)
+    let (month, day) = date.rsplit_once('-')?;
+    let is_whole = month.matches('-').count() == 1 && time.matches(':').count() == 2;
+    let day = number(day, 2).filter(|day| is_whole && (1..=31).contains(day))?;
+    Some((read_date(month)?, day, time))
+}
+
+/// Reads a timestamp for a cast. A day that its month lacks is the last one, and `24:00:00` ends a day.
+pub(super) fn read_timestamp(text: &str) -> Option<i64> {
+    let (month, day, time) = timestamp_parts(text)?;
+    let time = match time.strip_prefix("24:") {
+        Some(rest) => read_time(&format!("0:{rest}")).filter(|time| *time == 0).map(|_| DAY)?,
+        None => read_time(time)?,
+    };
+    Some((month + (day - 1) * DAY).min(add_months(month, 1)? - DAY) + time)
+}
+
+/// The same, where days that a month lacks and hours that a day lacks are those of the next.
+pub(super) fn read_rolling_timestamp(text: &str) -> Option<i64> {
+    let (month, day, time) = timestamp_parts(text)?;
+    let (hour, rest) = time.split_once(':')?;
+    Some(month + (day - 1) * DAY + number(hour, 2)? * HOUR + read_time(&format!("0:{rest}"))?)
 }
 
 /// A time zone that remembers its last offset: the times of a batch are close to each other.

@@ -6,7 +6,7 @@
 //! | integers, decimals | integers | the low bits of the whole part, as in Java |
 //! | `FLOAT`, `DOUBLE` | integers | the nearest `INT` or `BIGINT` towards zero; 0 for `NaN` |
 //! | numbers | decimals | rounded half up; null if there are too many digits |
-//! | text | anything | without the blanks around it; an error if it cannot be read |
+//! | text | anything | without the blanks around it, but for timestamps; an error if it cannot be read |
 //! | arrays, maps, rows | the like | part by part |
 
 use std::sync::Arc;
@@ -134,7 +134,10 @@ fn read(call: &Call, unreadable: Unreadable) -> Result<ArrayRef> {
             call.give::<Date32Type>(by!(|text| calendar::read_date(text).map(|time| (time / DAY) as i32)))
         }
         DataType::Time64(_) => call.give_longs(by!(calendar::read_time)),
-        DataType::Timestamp(..) => call.give_longs(by!(calendar::read_timestamp)),
+        DataType::Timestamp(..) => call.give_longs(|row| match calendar::read_timestamp(texts.at(row)) {
+            None if unreadable == Unreadable::Fails => Err(failure(row)),
+            time => Ok(time),
+        }),
         ref other if other.is_integer() => {
             let unused_bits = 64 - 8 * other.primitive_width().unwrap_or(8);
             let fits = |number: &i64| (number << unused_bits) >> unused_bits == *number;

@@ -18,7 +18,7 @@ pub(super) const KERNELS: &[Kernel] = &[
         call.give_longs(|row| {
             let mut read = patterns.iter().filter_map(|pattern| pattern.read(texts.at(row)));
             let read = read.find(|(_, rest)| rest.is_empty());
-            let plain = || Some((calendar::read_timestamp(texts.at(row).trim())?, None));
+            let plain = || Some((calendar::read_rolling_timestamp(texts.at(row).trim())?, None));
             let time = read.and_then(|(fields, _)| Some((fields.wall()?, fields.offset))).or_else(plain);
             Ok(time.and_then(|(wall, offset)| match (&zone, offset) {
                 (None, _) => Some(wall),

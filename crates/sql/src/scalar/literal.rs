@@ -102,8 +102,14 @@ pub(super) fn typed(type_name: &str, text: &str) -> Result<Scalar> {
             ));
         }
     };
-    let time = write::call("sql_cast", &[&write::string(text), &write::type_name(&sql_type)], sql_type);
-    if write::probe(&time).is_err() {
+    let read = |to: &SqlType| {
+        write::call("sql_cast", &[&write::string(text.trim()), &write::type_name(to)], to.clone())
+    };
+    let time = read(&sql_type);
+    // A cast to a timestamp would also take the 30th of February.
+    if write::probe(&time).is_err()
+        || (sql_type.is_timestamp() && write::probe(&read(&SqlType::Date)).is_err())
+    {
         return refuse(format!("'{text}' is no {type_name}; write one like '{example}'"));
     }
     if type_name.contains("LOCAL") {
