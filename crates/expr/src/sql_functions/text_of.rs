@@ -54,7 +54,12 @@ pub(super) fn texts(values: &ArrayRef, digits: usize) -> Result<ArrayRef> {
         DataType::Binary => {
             each(&|row, out| out.push_str(&String::from_utf8_lossy(values.as_binary::<i32>().value(row))))
         }
-        DataType::Time64(_) => each(&|row, out| time_of_day(call.long(0).at(row), digits, out)),
+        DataType::Time64(_) => each(&|row, out| {
+            time_of_day(call.long(0).at(row), digits, out);
+            // Unlike a timestamp it has no zeros at the end of its fraction, but for a first digit.
+            let zeros = out.bytes().rev().take(digits.saturating_sub(1)).take_while(|byte| *byte == b'0');
+            out.truncate(out.len() - zeros.count());
+        }),
         DataType::Timestamp(..) => call.give_texts(|row, out| {
             let time = call.long(0).at(row);
             put(out, calendar::civil(time).ok_or("the time is beyond the calendar")?.date());
