@@ -49,7 +49,8 @@ fn cast(values: &ArrayRef, to: &DataType, unreadable: Unreadable) -> Result<Arra
         (from, _) if from == to => Ok(values.clone()),
         (Null, _) => Ok(new_null_array(to, values.len())),
         (_, Utf8) => text_of::texts(values, 6),
-        (Utf8, _) if *to != Binary => read(&call, unreadable),
+        (Utf8, Binary) => Ok(arrow_cast::cast(values, to)?),
+        (Utf8, _) => read(&call, unreadable),
         (List(_), List(item)) => {
             // A slice of an array still has the items of all rows, and those must not make it fail.
             let lists = super::collection::compact(values.as_list())?;
