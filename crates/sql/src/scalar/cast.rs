@@ -4,7 +4,7 @@
 //! **Source**: the table of casts in Flink's "Data Types", and Calcite's least restrictive type.
 
 use super::write::{self, call, constant, fill, long, refuse, string, type_name};
-use super::{Scalar, literal};
+use super::{Scalar, compare, literal};
 use crate::problem::Result;
 use crate::sql_type::SqlType;
 
@@ -136,7 +136,7 @@ fn is_explicit(from: &SqlType, to: &SqlType) -> bool {
         (Null, _) | (_, String) => true,
         (String, _) => !to.is_nested() && !to.is_interval(),
         (Boolean, _) if to.is_numeric() => true,
-        (_, Boolean) if from.is_integer() => true,
+        (_, Boolean) if from.is_numeric() => true,
         (Date, Time(_)) | (Time(_), Date) => false,
         _ if from.is_interval() && to.is_integer() => true,
         _ => {
@@ -209,6 +209,9 @@ fn convert(value: Scalar, to: &SqlType, zone: &str, function: &str) -> Result<Sc
         _ if from == SqlType::Null => null(to),
         SqlType::String => text(wall(value, zone)),
         _ if to.is_temporal() => time(value, to, zone, function),
+        SqlType::Boolean if from.is_numeric() && !from.is_integer() => {
+            return compare::comparison(value, "<>", long(0), zone);
+        }
         _ if from == SqlType::IntervalDayTime => {
             return cast(fill("({} / 1000)", &[&value], SqlType::BigInt), to, zone);
         }
