@@ -73,6 +73,13 @@ pub(super) const KERNELS: &[Kernel] = &[
         let (sought, texts, firsts) = (call.text(0), call.text(1), call.long(2));
         call.give::<Int32Type>(|row| Ok(Some(locate(sought.at(row), texts.at(row), firsts.at(row)) as i32)))
     }),
+    Kernel("sql_instr", &[Text, Text, Long, Long], Gives::Int, Nulls::Strict, |call| {
+        let (texts, sought, firsts, counts) = (call.text(0), call.text(1), call.long(2), call.long(3));
+        call.give::<Int32Type>(|row| match counts.at(row) {
+            ..=0 => Err("the occurrence of INSTR is counted from 1".to_owned()),
+            count => Ok(Some(occurrence(sought.at(row), texts.at(row), firsts.at(row), count) as i32)),
+        })
+    }),
     Kernel("sql_count_char", &[Text, Text], Gives::Long, Nulls::Own, |call| {
         let (texts, sought) = (call.text(0), call.text(1));
         call.give_longs(|row| {
@@ -210,9 +217,28 @@ fn locate(sought: &str, text: &str, first: i64) -> i64 {
     let rest = split(text, first.saturating_sub(1)).1;
     match rest.find(sought) {
         _ if sought.is_empty() => 1,
-        Some(at) if first >= 1 => first + length(&rest[..at]),
-        _ => 0,
+        Some(at) => first.max(1) + length(&rest[..at]),
+        None => 0,
     }
+}
+
+/// Where a text stands for the `count`th time; finds may overlap. A negative beginning searches backwards.
+fn occurrence(sought: &str, text: &str, first: i64, count: i64) -> i64 {
+    if first < 0 {
+        let [sought, text] = [sought, text].map(|text| text.chars().rev().collect::<String>());
+        let found = occurrence(&sought, &text, first.saturating_neg(), count);
+        return if found == 0 { 0 } else { length(&text) + 2 - found - length(&sought) };
+    }
+    if first == 0 || sought.is_empty() {
+        return first.min(1);
+    }
+    let (mut rest, mut place) = (split(text, first - 1).1, first - 1);
+    for _ in 0..count {
+        let Some(at) = rest.find(sought) else { return 0 };
+        place += length(&rest[..at]) + 1;
+        rest = split(&rest[at..], 1).1;
+    }
+    place
 }
 
 fn bounded(chars: i64) -> std::result::Result<usize, String> {

@@ -33,8 +33,8 @@ pub(super) const FORMS: &[Form] = &[
     Form("POSITION LOCATE", &[Text, Text], Strict("sql_locate({*}, 1)", Int)),
     Form("POSITION LOCATE", &[Text, Text, Integer], Strict("sql_locate({*})", Int)),
     Form("INSTR", &[Text, Text], Strict("sql_locate({1}, {0}, 1)", Int)),
-    Form("INSTR", &[Text, Text, Integer], Rule(occurrence)),
-    Form("INSTR", &[Text, Text, Integer, Integer], Rule(occurrence)),
+    Form("INSTR", &[Text, Text, Integer], Strict("sql_instr({*}, 1)", Int)),
+    Form("INSTR", &[Text, Text, Integer, Integer], Strict("sql_instr({*})", Int)),
     Form("STARTSWITH", &[Text, Text], Strict("starts_with({*})", Boolean)),
     Form("ENDSWITH", &[Text, Text], Strict("ends_with({*})", Boolean)),
     Form("COUNT_CHAR", &[Text, Text], Rule(|call| {
@@ -106,27 +106,6 @@ fn choose(mut call: Call<'_>) -> Result<Scalar> {
     let places = (1..=results.len() as i64).map(long).collect();
     results.push(cast::null(&SqlType::Null));
     compare::case(call.arguments.pop(), places, results, call.zone)
-}
-
-/// `INSTR(text, sought, start, count)`: each search begins one character behind the start of the last find.
-/// With a negative start both texts are read backwards.
-fn occurrence(call: Call<'_>) -> Result<Scalar> {
-    let start = call.arguments[2].as_integer().and_then(|start| i32::try_from(start).ok());
-    let count = call.arguments.get(3).map_or(Some(1), Scalar::as_integer);
-    let (Some(start @ (..=-1 | 1..)), Some(count @ 1..=16)) = (start, count) else {
-        return refuse("INSTR needs a start other than 0 and an occurrence from 1 to 16, both written out");
-    };
-    let texts = if start > 0 { "{1}, {0}" } else { "sql_reverse({1}), sql_reverse({0})" };
-    let search = |from: String| format!("nullif(sql_locate({texts}, {from}), 0)");
-    let first = search(start.unsigned_abs().to_string());
-    let mut found = (1..count).fold(first, |last, _| search(format!("{last} + 1")));
-    if start < 0 {
-        found = format!("character_length({{0}}) + 2 - {found} - character_length({{1}})");
-    }
-    let template = format!(
-        "CASE WHEN {{0}} IS NOT NULL AND {{1}} IS NOT NULL THEN CAST(coalesce({found}, 0) AS INT) END"
-    );
-    Ok(expand(&template, &call.arguments, Int))
 }
 
 /// These are false for null.
