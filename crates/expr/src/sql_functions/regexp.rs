@@ -31,7 +31,11 @@ const POSIX_CLASSES: [&str; 12] = [
 pub(super) const KERNELS: &[Kernel] = &[
     Kernel("sql_regexp", &[Text, Text], Gives::Boolean, Nulls::Strict, |call| {
         let (texts, mut patterns) = (call.text(0), Patterns::of(call, 1));
-        call.give_booleans(|row| Ok(Some(patterns.at(row)?.regex.is_match(texts.at(row)))))
+        call.give_booleans(|row| {
+            let regex = &patterns.at(row)?.regex;
+            // As in Flink, the empty pattern matches nothing here.
+            Ok(Some(!regex.as_str().is_empty() && regex.is_match(texts.at(row))))
+        })
     }),
     Kernel("sql_regexp_count", &[Text, Text], Gives::Int, Nulls::Strict, |call| {
         let (texts, mut patterns) = (call.text(0), Patterns::of(call, 1));
