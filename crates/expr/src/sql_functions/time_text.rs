@@ -47,7 +47,7 @@ pub(super) const KERNELS: &[Kernel] = &[
         let (texts, from, to) = (call.text(0), call.text(1), call.text(2));
         let pattern = Pattern::new("yyyy-MM-dd HH:mm:ss", Reading::Lenient)?;
         call.give_longs(|row| {
-            let (from, mut to) = (Zone::named(from.at(row))?, Zone::named(to.at(row))?);
+            let (from, mut to) = (old_zone(from.at(row))?, old_zone(to.at(row))?);
             Ok(pattern.read(texts.at(row)).and_then(|(fields, _)| to.wall(fields.instant(&from)?)))
         })
     }),
@@ -58,6 +58,22 @@ pub(super) const KERNELS: &[Kernel] = &[
 const FORMS_MAX: usize = 64;
 /// Most digits of a field that is read leniently. More could overflow the time.
 const LENIENT_DIGITS_MAX: usize = 6;
+
+/// The short names of zones that Java's older calendar knows. Source: `ZoneId.SHORT_IDS`.
+const SHORT_ZONES: &str = "ACT=Australia/Darwin AET=Australia/Sydney AGT=America/Argentina/Buenos_Aires \
+    ART=Africa/Cairo AST=America/Anchorage BET=America/Sao_Paulo BST=Asia/Dhaka CAT=Africa/Harare \
+    CNT=America/St_Johns CST=America/Chicago CTT=Asia/Shanghai EAT=Africa/Addis_Ababa ECT=Europe/Paris \
+    IET=America/Indiana/Indianapolis IST=Asia/Kolkata JST=Asia/Tokyo MIT=Pacific/Apia NET=Asia/Yerevan \
+    NST=Pacific/Auckland PLT=Asia/Karachi PNT=America/Phoenix PRT=America/Puerto_Rico \
+    PST=America/Los_Angeles SST=Pacific/Guadalcanal VST=Asia/Ho_Chi_Minh";
+
+/// A zone, also by its short name.
+fn old_zone(name: &str) -> Result<Zone, String> {
+    Zone::named(name).or_else(|problem| {
+        let long = SHORT_ZONES.split(' ').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+        long.map_or(Err(problem), Zone::named)
+    })
+}
 
 /// The zone that the third argument names, unless that is empty.
 fn zone(call: &Call) -> Result<Option<Zone>> {
