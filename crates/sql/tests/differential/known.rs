@@ -96,3 +96,14 @@ fn first_and_last_value_of_a_match_skip_nulls() {
     check(&query("PATTERN (A) DEFINE A AS k = 3"), &["- - -"]);
     check(&query("PATTERN (A? B) DEFINE A AS k = 9, B AS k = 2"), &["- - -"]);
 }
+
+#[test]
+fn first_row_of_a_key_is_its_only_version() {
+    check(
+        "CREATE VIEW earliest AS SELECT k, ts FROM
+          (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY ts) AS r FROM t0 WHERE v > 0) WHERE r = 1;
+        SELECT t0.v, SECOND(e.ts) FROM t0
+        LEFT JOIN earliest FOR SYSTEM_TIME AS OF t0.ts AS e ON t0.k = e.k WHERE t0.k = 1",
+        &["- -", "- 1", "5 1", "5 1", "7 1"],
+    );
+}

@@ -390,6 +390,10 @@ impl Plan<'_> {
                 Ranking::Last(time) if self.facts(inputs[0]).times.get(time) != Some(&Time::Processing) => {
                     facts.value(time).map(|time| (inputs[0], rank.partition.clone(), time))
                 }
+                // The first row of a key is its only version.
+                Ranking::First(time) if facts.times.get(time) != Some(&Time::Processing) => {
+                    facts.value(time).map(|time| (node, rank.partition.clone(), time))
+                }
                 _ => None,
             },
             _ => None,
