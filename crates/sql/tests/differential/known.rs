@@ -107,3 +107,11 @@ fn first_row_of_a_key_is_its_only_version() {
         &["- -", "- 1", "5 1", "5 1", "7 1"],
     );
 }
+
+#[test]
+fn several_values_are_in_a_subquery_or_not_or_that_is_unknown() {
+    check(
+        "SELECT DISTINCT k, v, CAST((k, v) IN (SELECT k, v - 4 FROM t1) AS INT) FROM t0",
+        &["1 - -", "1 5 1", "1 7 0", "2 5 0", "3 - 0"],
+    );
+}

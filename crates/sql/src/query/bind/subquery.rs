@@ -218,9 +218,12 @@ impl<'a> Binder<'a> {
                 let found = self.summary(rows, node, &on, &marker)?;
                 match &question.compared {
                     Some(_) if equal.is_nullable && !question.others.is_empty() => {
-                        return Err(self.plan.problem(
-                            "IN of several values that may be null can only be a condition of WHERE",
-                        ));
+                        // It is unknown if a row differs in no value that both have.
+                        let may_hold = Condition::plain(self.formula("_0 IS NOT FALSE", &[&equal])?);
+                        let on = [relation.correlated.clone(), vec![may_hold]].concat();
+                        let maybe = self.summary(rows, node, &on, &marker)?;
+                        let sql = "CASE WHEN _0 IS NOT NULL THEN TRUE WHEN _1 IS NULL THEN FALSE END";
+                        self.formula(sql, &[&found[0], &maybe[0]])?
                     }
                     Some((own, other)) if equal.is_nullable => {
                         let counts = [call("count", None, None), call("count", Some(other), None)];
