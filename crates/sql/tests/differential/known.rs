@@ -115,3 +115,12 @@ fn several_values_are_in_a_subquery_or_not_or_that_is_unknown() {
         &["1 - -", "1 5 1", "1 7 0", "2 5 0", "3 - 0"],
     );
 }
+
+#[test]
+fn subquery_selects_columns_of_the_outer_query() {
+    check("SELECT DISTINCT k FROM t0 WHERE EXISTS (SELECT t0.k FROM t1 WHERE t1.k = t0.k)", &["1"]);
+    check(
+        "SELECT k, (SELECT t1.v - t0.v FROM t1 WHERE t1.k = t0.k) FROM t0",
+        &["1 -", "1 -", "1 2", "1 4", "1 4", "2 -", "3 -"],
+    );
+}

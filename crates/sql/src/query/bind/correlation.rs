@@ -12,12 +12,29 @@ use crate::problem::Result;
 use crate::query::formula::{free_name, named};
 use crate::query::plan::{Condition, Items, Join, JoinKind, NodeId, Test};
 use crate::scalar::Scalar;
+use crate::sql_type::SqlType;
 
 /// The query around a subquery.
 pub(super) struct Outer {
     pub(super) node: NodeId,
     /// Their values read the columns of the node under names that begin with [`OUTER`].
     pub(super) fields: Vec<Field>,
+}
+
+/// The distinct values of some columns of the outer query, as rows of the subquery.
+pub(super) struct OuterValues {
+    pub(super) node: NodeId,
+    /// The columns of the node, by the names that they have as outer ones.
+    columns: BTreeMap<String, Scalar>,
+    /// When a row of the node belongs to an outer one.
+    pub(super) same: Vec<Condition>,
+}
+
+impl OuterValues {
+    /// The value over the columns of the node instead of the outer ones.
+    pub(super) fn inner(&self, value: &Scalar) -> Scalar {
+        value.substitute(|name| self.columns.get(name).cloned())
+    }
 }
 
 fn is_inner(name: &str) -> bool {
@@ -46,40 +63,67 @@ impl Binder<'_> {
     ) -> Result<Vec<Scalar>> {
         let are_keys = conditions.iter().all(|one| !reads_inner(one) || as_key(one).is_some());
         if let Some(around) = around.filter(|_| !are_keys) {
-            let (on, others): (Vec<_>, _) = std::mem::take(conditions).into_iter().partition(reads_inner);
-            *conditions = [others, self.join_outer_values(node, around, &on)?].concat();
+            self.join_outer_values(node, around, conditions, &mut Items::new())?;
         }
         Ok(conditions.iter().filter_map(as_key).map(|(inner, ..)| inner.clone()).collect())
     }
 
-    /// Returns the conditions under which a joined row belongs to an outer one.
-    fn join_outer_values(
+    /// Joins the rows with the outer values that the conditions and the items read, and lets the items read
+    /// those instead. The conditions then say which outer row a joined row belongs to.
+    pub(super) fn join_outer_values(
         &mut self,
         node: &mut NodeId,
         around: NodeId,
-        on: &[Condition],
-    ) -> Result<Vec<Condition>> {
-        let read = on.iter().flat_map(|condition| condition.holds.columns());
+        conditions: &mut Vec<Condition>,
+        items: &mut Items,
+    ) -> Result<()> {
+        let (on, others): (Vec<_>, _) = std::mem::take(conditions).into_iter().partition(reads_inner);
+        let read = on.iter().map(|condition| &condition.holds).chain(items.iter().map(|item| &item.1));
+        let values = self.outer_values(around, &read.collect::<Vec<_>>(), Some(*node))?;
+        items.iter_mut().for_each(|(_, value)| *value = values.inner(value));
+        let on = on.iter().map(|one| one.map(|value| values.inner(value))).collect();
+        let join = Join::new(JoinKind::Inner, on, [self.settings.state_ttl_us(); 2]);
+        *node = self.plan.join([*node, values.node], join)?;
+        *conditions = [others, values.same].concat();
+        Ok(())
+    }
+
+    /// The outer values that expressions read, under names that the node `beside` does not have.
+    pub(super) fn outer_values(
+        &mut self,
+        around: NodeId,
+        read: &[&Scalar],
+        beside: Option<NodeId>,
+    ) -> Result<OuterValues> {
+        let read = read.iter().flat_map(|value| value.columns());
         let read: BTreeSet<&str> = read.filter_map(|name| name.strip_prefix(OUTER)).collect();
         let (mut items, mut columns, mut same) = (Items::new(), BTreeMap::new(), Vec::new());
         for (name, value) in self.plan.facts(around).items() {
             if !read.contains(name.as_str()) {
                 continue;
             }
-            let is_taken =
-                |name: &str| self.plan.facts(*node).has(name) || items.iter().any(|item| item.0 == name);
+            let is_taken = |name: &str| {
+                beside.is_some_and(|node| self.plan.facts(node).has(name))
+                    || items.iter().any(|item| item.0 == name)
+            };
             let own = free_name(&format!("outer_{name}"), is_taken);
-            let (column, test) =
-                (named(&own, &value), if value.is_nullable { Test::Same } else { Test::Equal });
-            same.push(Condition::equal(&column, test, &outer(&value), self.plan.zone)?);
+            let column = named(&own, &value);
+            let (inner, other) = (self.as_join_key(&column)?, self.as_join_key(&outer(&value))?);
+            let test = if inner.is_nullable { Test::Same } else { Test::Equal };
+            same.push(Condition::equal(&inner, test, &other, self.plan.zone)?);
             columns.insert(format!("{OUTER}{name}"), column);
             items.push((own, value));
         }
-        let ttl_us = self.settings.state_ttl_us();
-        let values = self.distinct(around, items, ttl_us)?;
-        let on = on.iter().map(|one| one.map(|value| value.substitute(|name| columns.get(name).cloned())));
-        *node = self.plan.join([*node, values], Join::new(JoinKind::Inner, on.collect(), [ttl_us; 2]))?;
-        Ok(same)
+        let node = self.distinct(around, items, self.settings.state_ttl_us())?;
+        Ok(OuterValues { node, columns, same })
+    }
+
+    /// An array, a map or a row is no key of a join. Its bytes are.
+    fn as_join_key(&self, value: &Scalar) -> Result<Scalar> {
+        if !value.sql_type.is_nested() {
+            return Ok(value.clone());
+        }
+        Ok(Scalar::template("sql_row_key({})", &[&self.formula("ROW(_0)", &[value])?], SqlType::Bytes, false))
     }
 
     /// Gives the equalities of [`Self::correlation_keys`] other inner values: those after an operator.

@@ -61,7 +61,6 @@ impl<'a> Binder<'a> {
             self.window_functions(&mut rows, select, &shown, &keys)?;
             rows.aliases.clear();
         }
-        // So that an item that reads the outer query is refused as that, not as an unknown column.
         rows.outer.extend(outer.iter().flat_map(|outer| outer.fields.clone()));
         let mut items = items(select, &mut rows).inspect_err(|_| {
             self.mistakes.extend(select.items.iter().filter_map(|item| match item {
@@ -74,10 +73,13 @@ impl<'a> Binder<'a> {
         self.filter(&mut rows, select.qualify.as_ref())?;
         let columns: Vec<_> = items.iter().map(|(name, value)| column_of(name, value)).collect();
         let order = orderings(order_by, &mut rows, &mut items)?;
-        if items.iter().any(|(_, value)| reads_outer(value)) {
-            let reason =
-                "a subquery can read columns of the outer query only in WHERE, or in HAVING after GROUP BY";
-            return Err(self.plan.problem(reason));
+        if let Some(around) = around.filter(|_| items.iter().any(|(_, value)| reads_outer(value))) {
+            if is_total {
+                let reason =
+                    "a subquery with aggregates and no GROUP BY can read the outer query only in WHERE";
+                return Err(self.plan.problem(reason));
+            }
+            self.join_outer_values(&mut rows.node, around, &mut correlated, &mut items)?;
         }
         if select.is_distinct && items.len() > columns.len() {
             return Err(self.plan.problem("with DISTINCT, ORDER BY can only have what is selected"));
