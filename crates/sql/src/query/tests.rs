@@ -346,7 +346,7 @@ fn watermark_by_timestampadd_is_a_constant_delay() {
 #[test]
 fn unnest_of_an_outer_column_is_refused_as_that() {
     for (from, reason) in [
-        ("UNNEST(a.tags) x(tag)", "UNNEST in a subquery cannot read"),
+        ("UNNEST(a.tags) x(tag), b", "only if it is alone in its FROM"),
         ("b, UNNEST(tags) x(tag)", "ARRAY_CONTAINS"),
         ("UNNEST(other.tags) x(tag)", "there is no table or column 'other'"),
     ] {

@@ -124,3 +124,20 @@ fn subquery_selects_columns_of_the_outer_query() {
         &["1 -", "1 -", "1 2", "1 4", "1 4", "2 -", "3 -"],
     );
 }
+
+#[test]
+fn elements_of_an_outer_array_are_those_of_each_row() {
+    let rows = "(SELECT k, ARRAY[k, v] AS a FROM t0 WHERE v IS NOT NULL) t";
+    for (query, expected) in [
+        ("SELECT k, x FROM {} LEFT JOIN UNNEST(a) u (x) ON x > 5", &["1 -", "1 -", "1 7", "2 -"][..]),
+        ("SELECT k, x FROM {} LEFT JOIN UNNEST(a) u (x) ON 1 = 1 WHERE k = 2", &["2 2", "2 5"]),
+        (
+            "SELECT y FROM {}, LATERAL (SELECT 2 * x AS y FROM UNNEST(t.a) u (x) WHERE x < 5)",
+            &["2", "2", "2", "4"],
+        ),
+        ("SELECT k FROM {} WHERE EXISTS (SELECT 1 FROM UNNEST(t.a) u (x) WHERE x = 7)", &["1"]),
+        ("SELECT (SELECT COUNT(*) FROM UNNEST(t.a) u (x) WHERE x > 5 * t.k) FROM {}", &["0", "0", "0", "1"]),
+    ] {
+        check(&query.replace("{}", rows), expected);
+    }
+}

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use sqlparser::ast::{Expr, Ident, Spanned};
 
 use super::correlation::Outer;
-use super::rows::{Field, Rows, parts};
+use super::rows::{Field, Rows, parts, reads_outer};
 use super::select::Lifetimes;
 use super::{Binder, Relation};
 use crate::problem::{Position, Result, SqlProblem};
 use crate::query::ast::{Alias, Factor, From, Hint, Source};
 use crate::query::formula::{free_name, sequence};
-use crate::query::plan::{JoinKind, Op};
+use crate::query::plan::{Condition, JoinKind, Op};
 use crate::scalar::{self, Scalar};
 use crate::sql_type::{Column, SqlType};
 
@@ -62,8 +62,9 @@ impl<'a> Binder<'a> {
             Source::Unnest { array, .. } => Some(&**array),
             _ => None,
         });
-        let reason = "UNNEST in a subquery cannot read a column of the outer query: test for an item with \
-                      ARRAY_CONTAINS(array, item), or write CROSS JOIN UNNEST(array) in the outer query";
+        let reason = "UNNEST can read a column of the outer query only if it is alone in its FROM: \
+                      test for an item with ARRAY_CONTAINS(array, item), or write CROSS JOIN UNNEST(array) \
+                      in the outer query";
         let is_found = problem.reason.starts_with("there is no") && !parts(arrays, is_cause).is_empty();
         is_found.then(|| SqlProblem::new(problem.position, reason))
     }
@@ -173,7 +174,38 @@ impl<'a> Binder<'a> {
         kind: JoinKind,
         has_ordinality: bool,
     ) -> Result<Vec<Field>> {
-        let (at, array) = (array.span(), rows.lower(array)?);
+        let value = rows.lower(array)?;
+        self.at(array.span(), |binder| binder.elements(rows, value, kind, has_ordinality))
+    }
+
+    /// The elements of each distinct array that the outer rows have, and when one belongs to an outer row.
+    pub(super) fn unnest_outer(
+        &mut self,
+        outer: &Outer,
+        factor: &Factor,
+    ) -> Result<Option<(Rows<'a>, Vec<Condition>)>> {
+        let Source::Unnest { array, has_ordinality } = &factor.source else { return Ok(None) };
+        let value = Rows::new(outer.node, outer.fields.clone(), self.plan.zone).lower(array)?;
+        if !reads_outer(&value) || factor.as_of.is_some() {
+            return Ok(None);
+        }
+        self.at(array.span(), |binder| {
+            let arrays = binder.outer_values(outer.node, &[&value], None)?;
+            let mut rows = Rows::new(arrays.node, Vec::new(), binder.plan.zone);
+            rows.fields =
+                binder.elements(&mut rows, arrays.inner(&value), JoinKind::Inner, *has_ordinality)?;
+            give_alias(&mut rows.fields, factor.alias.as_ref())?;
+            Ok(Some((rows, arrays.same)))
+        })
+    }
+
+    fn elements(
+        &mut self,
+        rows: &mut Rows<'a>,
+        array: Scalar,
+        kind: JoinKind,
+        has_ordinality: bool,
+    ) -> Result<Vec<Field>> {
         let array = match &array.sql_type {
             SqlType::Map(key, value) => Scalar { sql_type: SqlType::entries(key, value), ..array.clone() },
             SqlType::Multiset(item) => {
@@ -184,7 +216,7 @@ impl<'a> Binder<'a> {
         };
         let SqlType::Array(item_type) = array.sql_type.clone() else {
             let reason = format!("UNNEST takes an ARRAY, a MAP or a MULTISET, not {}", array.sql_type);
-            return Err(SqlProblem::new(at, reason));
+            return Err(self.plan.problem(reason));
         };
         let (items, sql_type) = match has_ordinality {
             true => (sequence(&self.formula("CAST(CARDINALITY(_0) AS BIGINT)", &[&array])?), SqlType::BigInt),

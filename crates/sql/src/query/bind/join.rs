@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use sqlparser::ast::{Expr, Ident, Value};
+use sqlparser::ast::{BinaryOperator, Expr, Ident, Value};
 
 use super::clock::reads_outside;
 use super::conjuncts::conjuncts;
@@ -60,8 +60,11 @@ impl<'a> Binder<'a> {
         let is_dependent = matches!(join.kind, JoinKind::Inner | JoinKind::Left);
         let (mut right, correlated) = match &join.right.source {
             Source::Unnest { array, has_ordinality } if is_dependent && join.right.as_of.is_none() => {
-                let fields = self.unnest(&mut left, array, join.kind, *has_ordinality)?;
-                return self.join_fields(left, fields, join);
+                let Some(elements) = self.elements_to_join(&left, join)? else {
+                    let fields = self.unnest(&mut left, array, join.kind, *has_ordinality)?;
+                    return self.join_fields(left, fields, join);
+                };
+                elements
             }
             Source::Query { index, is_lateral: true } if is_dependent => {
                 let relation = self.query(*index, Some(&left.as_outer()))?;
@@ -113,6 +116,20 @@ impl<'a> Binder<'a> {
             shared.into_iter().map(|(own, other)| [own, left_count + other]),
         )?;
         self.filter_pairs(rows, &later)
+    }
+
+    /// The right side of `LEFT JOIN UNNEST` on a condition: only a join can tell that no element meets it.
+    fn elements_to_join(
+        &mut self,
+        left: &Rows<'a>,
+        join: &ast::Join,
+    ) -> Result<Option<(Rows<'a>, Vec<Condition>)>> {
+        match (join.kind, &join.constraint) {
+            (JoinKind::Left, Constraint::On(on)) if !is_true(on) => {
+                self.unnest_outer(&left.as_outer(), &join.right)
+            }
+            _ => Ok(None),
+        }
     }
 
     /// The parts of `ON` that the join applies, and those that follow it. An outer join cannot leave any for
@@ -223,8 +240,6 @@ impl<'a> Binder<'a> {
     ) -> Result<Rows<'a>> {
         give_alias(&mut fields, join.right.alias.as_ref())?;
         rows.fields.extend(fields);
-        let is_true =
-            |expr: &Expr| matches!(bare(expr), Expr::Value(value) if value.value == Value::Boolean(true));
         match &join.constraint {
             Constraint::None => Ok(rows),
             Constraint::On(condition) if is_true(condition) => Ok(rows),
@@ -235,6 +250,17 @@ impl<'a> Binder<'a> {
                 .plan
                 .problem("join UNNEST and LATERAL aggregates by CROSS JOIN, or LEFT JOIN ... ON TRUE")),
         }
+    }
+}
+
+/// `TRUE`, or `1 = 1`.
+fn is_true(expr: &Expr) -> bool {
+    match bare(expr) {
+        Expr::Value(value) => value.value == Value::Boolean(true),
+        Expr::BinaryOp { left, op: BinaryOperator::Eq, right } => {
+            left == right && matches!(&**left, Expr::Value(value) if matches!(value.value, Value::Number(..)))
+        }
+        _ => false,
     }
 }
 

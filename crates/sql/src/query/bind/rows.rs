@@ -35,6 +35,8 @@ pub(super) struct Rows<'a> {
     pub(super) fields: Vec<Field>,
     /// The columns of the outer query.
     pub(super) outer: Vec<Field>,
+    /// The conditions on the outer query that come of `FROM`, until `WHERE` adds its own.
+    pub(super) correlated: Vec<Condition>,
     /// The names that `SELECT` gives, in the clauses that see them.
     pub(super) aliases: Items,
     /// The calls and subqueries that have been planned, with their values.
@@ -48,8 +50,8 @@ pub(super) struct Rows<'a> {
 
 impl<'a> Rows<'a> {
     pub(super) fn new(node: NodeId, fields: Vec<Field>, zone: &'a str) -> Self {
-        let (outer, aliases, planned) = Default::default();
-        Rows { node, fields, outer, aliases, planned, keys: None, random_bytes: None, zone }
+        let (outer, correlated, aliases, planned) = Default::default();
+        Rows { node, fields, outer, correlated, aliases, planned, keys: None, random_bytes: None, zone }
     }
 
     pub(super) fn lower(&mut self, expr: &Expr) -> Result<Scalar> {

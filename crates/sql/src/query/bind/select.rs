@@ -31,7 +31,7 @@ impl<'a> Binder<'a> {
         outer: Option<&Outer>,
     ) -> Result<(Relation, Vec<Ordering>)> {
         let lifetimes = self.lifetimes(select)?;
-        let rows = self.input(select, &lifetimes).map_err(|problem| {
+        let rows = self.input(select, &lifetimes, outer).map_err(|problem| {
             let from = select.from.as_ref().zip(outer);
             from.and_then(|(from, outer)| self.unnest_of_outer(from, outer, &problem)).unwrap_or(problem)
         })?;
@@ -112,7 +112,8 @@ impl<'a> Binder<'a> {
         self.outside_values(rows, before.clone().chain(ungrouped()))?;
         self.clock_of_updates(rows, before)?;
         rows.outer.extend(outer.iter().flat_map(|outer| outer.fields.clone()));
-        let mut correlated = self.filter(rows, select.filter.as_ref())?;
+        let mut correlated = std::mem::take(&mut rows.correlated);
+        correlated.extend(self.filter(rows, select.filter.as_ref())?);
         // Only now is it known which rows a rank keeps.
         self.clock_of_updates(rows, ungrouped())?;
         let outer_fields = std::mem::take(&mut rows.outer);
@@ -129,10 +130,18 @@ impl<'a> Binder<'a> {
     }
 
     /// The rows of `FROM`; one without columns if there is none.
-    fn input(&mut self, select: &Select, lifetimes: &Lifetimes) -> Result<Rows<'a>> {
-        let rows = match &select.from {
-            Some(from) => self.relations(from, lifetimes, select.filter.as_ref())?,
-            None => Rows::new(self.plan.add(Op::OneRow, Vec::new())?, Vec::new(), self.plan.zone),
+    fn input(&mut self, select: &Select, lifetimes: &Lifetimes, outer: Option<&Outer>) -> Result<Rows<'a>> {
+        let elements = match (&select.from, outer) {
+            (Some(from), Some(outer)) if from.joins.is_empty() => self.unnest_outer(outer, &from.first)?,
+            _ => None,
+        };
+        let rows = match (elements, &select.from) {
+            (Some((mut rows, correlated)), _) => {
+                rows.correlated = correlated;
+                rows
+            }
+            (None, Some(from)) => self.relations(from, lifetimes, select.filter.as_ref())?,
+            (None, None) => Rows::new(self.plan.add(Op::OneRow, Vec::new())?, Vec::new(), self.plan.zone),
         };
         let qualifiers = || rows.fields.iter().filter_map(|field| field.qualifier.as_deref());
         if let Some(name) = lifetimes.keys().find(|name| !qualifiers().any(|own| own == *name)) {
