@@ -11,7 +11,7 @@ use arrow_schema::ArrowError;
 use arrow_select::{nullif::nullif, zip::zip};
 use datafusion_common::{DataFusionError, Result, exec_err};
 
-use super::Takes::{Any, Double, List, More, Text};
+use super::Takes::{Any, Double, List, Long, More, Text};
 use super::call::{Call, Outcome};
 use super::collection::{Lists, give_lists};
 use super::{Gives, Kernel, Nulls};
@@ -25,6 +25,13 @@ pub(super) const KERNELS: &[Kernel] = &[
             Ok(Some(if exponent == 2.0 { base * base } else { base.powf(exponent) }))
         })
     }),
+    Kernel(
+        "sql_split_variance",
+        &[Double, Double, Double, Double, Long, Long],
+        Gives::Double,
+        Nulls::Also,
+        split_variance,
+    ),
     Kernel("sql_percentile", &[List, Double], Gives::Double, Nulls::Also, |call| {
         let (lists, shares, mut own) = (Lists::of(call, 0), call.double(1), Vec::new());
         let numbers = doubles(&lists)?;
@@ -42,6 +49,10 @@ pub(super) const KERNELS: &[Kernel] = &[
 fn math(call: &Call) -> Result<ArrayRef> {
     let function: fn(f64) -> f64 = match call.constant(1)? {
         "SQUARE" => |x| x * x,
+        "HEAD" => head,
+        "HEAD SQUARE" => |x| head(x) * head(x),
+        "TAIL" => |x| x - head(x),
+        "TAIL SQUARE" => |x| (x - head(x)) * (x + head(x)),
         "SQRT" => f64::sqrt,
         "EXP" => f64::exp,
         "LN" => f64::ln,
@@ -66,6 +77,27 @@ fn math(call: &Call) -> Result<ArrayRef> {
     };
     let numbers = call.double(0);
     call.give::<Float64Type>(|row| Ok(Some(function(numbers.at(row)))))
+}
+
+/// The first 16 bits of a number. The squares of millions of these add up without rounding.
+fn head(number: f64) -> f64 {
+    f64::from_bits(number.to_bits() & (u64::MAX << 37))
+}
+
+/// `sql_split_variance(four sums, count, 1 for a sample or 0)`. The sums are of the `HEAD SQUARE`, `HEAD`,
+/// `TAIL SQUARE` and `TAIL` of the values. A variance is the small difference of two large numbers; here the
+/// large parts of both are exact, so that it loses 15 bits less than from a plain sum of squares.
+fn split_variance(call: &Call) -> Result<ArrayRef> {
+    let (sums, counts, lost) = ([0, 1, 2, 3].map(|index| call.double(index)), call.long(4), call.long(5));
+    call.give::<Float64Type>(|row| {
+        let [squares, heads, tail_squares, tails] = sums.map(|sum| sum.at(row));
+        let (count, level) = (counts.at(row) as f64, heads * heads);
+        let of_heads = count.mul_add(squares, -level) - heads.mul_add(heads, -level);
+        let spread = (of_heads + (count * tail_squares - tails * (2.0 * heads + tails))) / count;
+        // Of equal values rounding leaves a little more or less than nothing, and a root makes much of that.
+        let spread = if spread < squares * f64::EPSILON * 2.0 { 0.0 } else { spread };
+        Ok((counts.at(row) > lost.at(row)).then(|| spread / (count - lost.at(row) as f64)))
+    })
 }
 
 /// The value below which this share of the numbers lies. Between two of them it is on the line that joins

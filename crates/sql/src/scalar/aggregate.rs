@@ -71,6 +71,7 @@ pub fn aggregate(
         _ if is_distinct => {
             refuse(format!("{name} takes no DISTINCT; select the distinct rows in a subquery"))
         }
+        _ if of.is_approximate() => parts.split_spread(&name, value),
         _ => parts.spread(&name, value),
     }
 }
@@ -93,6 +94,10 @@ pub fn running_aggregate(
     match arguments.as_slice() {
         [value] if is_spread && is_rounded(&value.sql_type) => {
             Parts { is_distinct, part }.rounded_spread(&name, value)
+        }
+        // There Flink too takes the plain sum of the squares.
+        [value] if is_spread && value.sql_type.is_approximate() => {
+            Parts { is_distinct, part }.spread(&name, value)
         }
         _ => aggregate(&name, is_distinct, arguments, part),
     }
@@ -245,6 +250,17 @@ impl Parts<'_> {
         let [squares, sum, count] = self.moments(value)?;
         let variance = write::call("sql_variance", &[&squares, &sum, &count, &lost(name)], SqlType::Double);
         spread_of(name, variance, value)
+    }
+
+    /// The same with more digits, for values that lie close together, like the latitudes of one town.
+    fn split_spread(&mut self, name: &str, value: &Scalar) -> Result<Scalar> {
+        let double = cast::cast(value.clone(), &SqlType::Double, "UTC")?;
+        let sums = ["HEAD SQUARE", "HEAD", "TAIL SQUARE", "TAIL"].map(|part| {
+            self.sum(&write::call("sql_math", &[&double, &write::string(part)], SqlType::Double))
+        });
+        let counts = [self.count(Some(value.clone())), lost(name)];
+        let operands: Vec<&Scalar> = sums.iter().chain(&counts).collect();
+        spread_of(name, write::call("sql_split_variance", &operands, SqlType::Double), value)
     }
 
     /// The same with divisions that cut integers off and round decimals.

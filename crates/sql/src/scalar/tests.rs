@@ -182,9 +182,9 @@ fn aggregates_are_expressions_over_their_parts() {
         ("AVG", "i", "NULL 0", "sum(\"i\") count(\"i\"): INT => NULL"),
         ("AVG", "d", "8 3", "sum(\"d\") count(\"d\"): DECIMAL(38, 6) => 2.666667"),
         ("AVG", "f", "7 2", "sum(\"f\") count(\"f\"): DOUBLE => 3.5"),
-        ("VAR_POP", "f", "21 7 3", "DOUBLE => 1.555555555555556"),
-        ("STDDEV_SAMP", "f", "21 7 3", "DOUBLE => 1.5275252316519468"),
-        ("VAR_SAMP", "f", "1 1 1", "DOUBLE => NULL"),
+        ("VAR_POP", "f", "21 7 0 0 3", "DOUBLE => 1.5555555555555556"),
+        ("STDDEV_SAMP", "f", "21 7 0 0 3", "DOUBLE => 1.5275252316519468"),
+        ("VAR_SAMP", "f", "1 1 0 0 1", "DOUBLE => NULL"),
         // Three times 500.10.
         ("STDDEV_POP", "d", "750300.0300000001E0 1500.3E0 3", "DECIMAL(38, 6) => 0.000000"),
         ("last_value", "s", "NULL", "last(\"s\"): STRING => NULL"),

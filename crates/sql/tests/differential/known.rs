@@ -141,3 +141,10 @@ fn elements_of_an_outer_array_are_those_of_each_row() {
         check(&query.replace("{}", rows), expected);
     }
 }
+
+#[test]
+fn variance_of_values_that_lie_close_together_keeps_its_digits() {
+    // Of 5, 5, 5 and 7 it is 0.75.
+    check("SELECT CAST(ROUND(VAR_POP(100000 + v * 1e-1) * 1e8) AS BIGINT) FROM t0", &["750000"]);
+    check("SELECT CAST(STDDEV_SAMP(v * 10.37e0) * 1e18 AS BIGINT) FROM t0 WHERE v = 5", &["0"]);
+}
