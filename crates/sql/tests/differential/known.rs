@@ -148,3 +148,8 @@ fn variance_of_values_that_lie_close_together_keeps_its_digits() {
     check("SELECT CAST(ROUND(VAR_POP(100000 + v * 1e-1) * 1e8) AS BIGINT) FROM t0", &["750000"]);
     check("SELECT CAST(STDDEV_SAMP(v * 10.37e0) * 1e18 AS BIGINT) FROM t0 WHERE v = 5", &["0"]);
 }
+
+#[test]
+fn pi_needs_no_parentheses() {
+    check("SELECT CAST(100 * PI AS INT), pi FROM (SELECT k AS pi FROM t1)", &["314 1"]);
+}

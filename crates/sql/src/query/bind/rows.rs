@@ -11,7 +11,7 @@ use sqlparser::ast::{
 
 use super::correlation::Outer;
 use crate::problem::{Result, SqlProblem};
-use crate::query::formula::{detached, renamed};
+use crate::query::formula::{detached, formula, renamed};
 use crate::query::plan::{Comparison, Condition, Items, NodeId, Term, Test};
 use crate::scalar::{self, Scalar, Scope};
 use crate::sql_type::SqlType;
@@ -193,7 +193,14 @@ impl<'a> Rows<'a> {
 impl Scope for Rows<'_> {
     fn resolve(&mut self, expr: &Expr) -> Result<Option<Scalar>> {
         match expr {
-            Expr::Identifier(name) => return self.column(std::slice::from_ref(name)).map(Some),
+            Expr::Identifier(name) => {
+                let is_pi = name.quote_style.is_none() && name.value.eq_ignore_ascii_case("PI");
+                let is_column = self.fields.iter().any(|field| field.name == name.value);
+                return match self.column(std::slice::from_ref(name)) {
+                    Err(_) if is_pi && !is_column => formula("PI()", &[], self.zone).map(Some),
+                    found => found.map(Some),
+                };
+            }
             Expr::CompoundIdentifier(parts) => return self.column(parts).map(Some),
             _ => {}
         }
