@@ -4,7 +4,7 @@
 //! ```text
 //! KeyedState      the keys of a stream and what is kept of each, one batch at a time
 //!   KeyIds        a dense number per key: columns of state are vectors by it
-//!   columns       plain vectors, ByteColumn and WordRows (rows), SortedLists (lists and maps), Timers, Expiry
+//!   columns       vectors, ByteColumn and WordRows (rows), SortedLists (lists and maps), Timers, Expiry
 //!   SharedMemory  a checkpoint reads the memory while the stream goes on
 //!   DiskRows      what memory does not hold, found by key
 //! RowRun          what memory does not hold of windows, read by key group

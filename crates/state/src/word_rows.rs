@@ -157,6 +157,8 @@ mod tests {
 
     use super::*;
 
+    const EDGES: &[i64] = &[i64::MIN, -1, 0, i64::MAX];
+
     fn array(kind: u8, values: impl Iterator<Item = Option<i64>>) -> ArrayRef {
         match kind {
             0 => Arc::new(values.map(|value| value.map(|value| value as i8)).collect::<Int8Array>()),
@@ -171,7 +173,7 @@ mod tests {
         fn rows_compare_like_those_of_arrow_and_come_back(
             columns in prop::collection::vec((0u8..4, any::<bool>(), any::<bool>()), 1..8),
             rows in prop::collection::vec(
-                prop::array::uniform7(prop::option::of(prop::sample::select(vec![i64::MIN, -1, 0, i64::MAX]))),
+                prop::array::uniform7(prop::option::of(prop::sample::select(EDGES))),
                 2..24,
             ),
         ) {
