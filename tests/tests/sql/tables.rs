@@ -171,6 +171,32 @@ async fn topics_are_read_from_the_offsets_of_a_group_and_hold_upserts() {
     assert!(fail(sql(&(tables + script), &[])).contains("the group 'new' has no offset"));
 }
 
+/// The key of the second table is not that of its query: several groups may have one count.
+#[tokio::test]
+async fn changes_that_are_written_as_events_of_debezium_are_read_as_the_same_table() {
+    let broker = KafkaBroker::start();
+    let mut script = "SET 'parallelism.default' = '3';
+        CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '2000',
+          'fields.n.kind' = 'sequence', 'fields.n.start' = '1', 'fields.n.end' = '2800');
+        CREATE VIEW counts AS SELECT CAST(SQRT(MOD(n, 16)) AS BIGINT) AS k, COUNT(*) AS c FROM numbers
+          GROUP BY CAST(SQRT(MOD(n, 16)) AS BIGINT);"
+        .to_owned();
+    for key in ["k", "c"] {
+        broker.create_topic(key, 3).await;
+        script += &format!(
+            "CREATE TABLE by_{key} (k BIGINT, c BIGINT, PRIMARY KEY ({key}) NOT ENFORCED)
+             WITH ('connector' = 'kafka', 'topic' = '{key}', 'properties.bootstrap.servers' = '{}',
+               'format' = 'debezium-json', 'scan.bounded.mode' = 'latest-offset');
+             INSERT INTO by_{key} SELECT * FROM counts; SELECT * FROM by_{key};",
+            broker.address()
+        );
+    }
+    let expected = ["0 175", "1 525", "2 875", "3 1225"].map(|row| [row, row]).concat();
+    assert_eq!(rows(sql(&script, &[])), expected);
+    let values = broker.committed("k", 3).into_values().flatten().map(|(_, value)| value);
+    assert!(values.filter(|value| value.ends_with(r#""op":"d"}"#)).count() > 0, "no row was updated");
+}
+
 #[test]
 fn redis_is_written_and_looked_up() {
     let server = RedisServer::start();

@@ -28,10 +28,10 @@ const READ: &[&str] = &["json", "csv", "raw", "debezium-json", "debezium-avro", 
 const READ: &[&str] = &["json", "csv", "raw", "debezium-json"];
 /// The formats of messages that are written.
 #[cfg(feature = "schemas")]
-const WRITTEN: &[&str] = &["json", "csv", "raw", "avro", "protobuf"];
+const WRITTEN: &[&str] = &["json", "csv", "raw", "debezium-json", "avro", "protobuf"];
 /// The formats of messages that are written.
 #[cfg(not(feature = "schemas"))]
-const WRITTEN: &[&str] = &["json", "csv", "raw"];
+const WRITTEN: &[&str] = &["json", "csv", "raw", "debezium-json"];
 
 /// How the values of messages are put together, so that one call decodes many.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -308,6 +308,8 @@ impl EncodeMessages for json::Encoder {
 pub enum WriteFormat {
     /// A JSON object.
     Json(Spelling),
+    /// A JSON object, which the sink puts into the event of its change.
+    DebeziumJson(Spelling),
     /// A line of CSV.
     Csv(Spelling),
     /// The one column that is left for the value.
@@ -330,6 +332,7 @@ impl WriteFormat {
             #[cfg(feature = "schemas")]
             Some("protobuf") => SinkSchema::read(settings, topic).map(WriteFormat::Protobuf),
             Some("raw") => Some(WriteFormat::Raw),
+            Some("debezium-json") => Some(WriteFormat::DebeziumJson(Spelling::read(settings, "json"))),
             Some("csv") => Some(WriteFormat::Csv(Spelling::read(settings, "csv"))),
             _ => {
                 let _ = topic;
@@ -338,10 +341,17 @@ impl WriteFormat {
         }
     }
 
+    /// Whether each value says if its row comes or goes.
+    pub fn has_changes(&self) -> bool {
+        matches!(self, WriteFormat::DebeziumJson(_))
+    }
+
     /// How it spells values, if they are text.
     pub fn spelling(&self) -> Option<&Spelling> {
         match self {
-            WriteFormat::Json(spelling) | WriteFormat::Csv(spelling) => Some(spelling),
+            WriteFormat::Json(spelling)
+            | WriteFormat::DebeziumJson(spelling)
+            | WriteFormat::Csv(spelling) => Some(spelling),
             _ => None,
         }
     }
@@ -350,7 +360,7 @@ impl WriteFormat {
     pub fn refusals(&self, columns: &Schema) -> Vec<String> {
         let fields = columns.fields().iter().map(|field| (field.name(), field.data_type()));
         match self {
-            WriteFormat::Json(_) | WriteFormat::Csv(_) => fields
+            WriteFormat::Json(_) | WriteFormat::DebeziumJson(_) | WriteFormat::Csv(_) => fields
                 .filter(|(_, data_type)| !can_write(data_type))
                 .map(|(name, data_type)| {
                     format!("column '{name}' of type {data_type} cannot be written as text")
@@ -371,7 +381,9 @@ impl WriteFormat {
     /// **Errors**: those of the registry, which gets to know the schema.
     pub async fn encoder(&self, columns: &SchemaRef) -> Result<Box<dyn EncodeMessages>> {
         Ok(match self {
-            WriteFormat::Json(spelling) => Box::new(spelling.json(columns)),
+            WriteFormat::Json(spelling) | WriteFormat::DebeziumJson(spelling) => {
+                Box::new(spelling.json(columns))
+            }
             WriteFormat::Csv(spelling) => Box::new(spelling.csv(columns, csv::CsvHeader::None)),
             WriteFormat::Raw => Box::new(raw::Encoder),
             #[cfg(feature = "schemas")]

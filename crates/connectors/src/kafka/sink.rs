@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | `brokers`, `properties` | as for `kafka_source` | |
 //! | `topic` | the topic, which must exist | required |
-//! | `format` | `json`, `raw` (one column as it is), or `avro` with a `schema_registry` | `json` |
+//! | `format` | `json`, `debezium-json` (changes), `raw` (one column as it is), or `avro` with a `schema_registry` | `json` |
 //! | `key` | columns of the key: one as its text, several as a JSON object | no key |
 //! | `timestamp`, `partition` | columns with the time and the partition of the record | when its row came; by the key |
 //! | `headers` | a column for each header, as `name: column`, or a column with all of them | none |
@@ -71,7 +71,7 @@ impl SinkFactory for KafkaSink {
             parallelism_max: is_exact.then_some(read.slots),
             takes: read.takes(input),
             // The changes of a row stay in order.
-            partition_by: read.is_upsert.then(|| read.key.clone()),
+            partition_by: (read.takes_changes() && !read.key.is_empty()).then(|| read.key.clone()),
             ..SinkProperties::default()
         })
     }
@@ -235,10 +235,11 @@ impl KafkaWriter {
         let mut envelopes = self.settings.envelope.of(&batch.records)?;
         let mut values = encoded.iter();
         let (changes, now_ms) = (batch.changes(), self.context.clock.wall_unix_us() / 1000);
-        // Records without key fill one batch of a partition after the other.
-        let without_key = self.next_partition;
+        // Records without key fill one batch of a partition after the other. Changes must stay in order.
+        let has_changes = self.settings.format.has_changes();
+        let without_key = if has_changes { 0 } else { self.next_partition };
         self.next_partition = (without_key + 1) % self.partition_count;
-        let mut bad = Vec::new();
+        let (mut bad, mut event) = (Vec::new(), Vec::new());
         for row in 0..batch.num_rows() {
             let value = values.next().unwrap_or_default();
             let key = keys.next().flatten();
@@ -248,6 +249,10 @@ impl KafkaWriter {
                 // The next record replaces the row.
                 continue;
             }
+            if has_changes {
+                event.clear();
+                json::write_event(change.unwrap_or(ChangeKind::Insert), value, &mut event);
+            }
             let asked = envelopes.partition(row);
             let by_key = key.map_or(without_key, |key| partition_of(key, self.partition_count));
             let headers = envelopes.headers(row);
@@ -255,7 +260,7 @@ impl KafkaWriter {
                 partition: asked.map_or(by_key, |asked| i32::try_from(asked).unwrap_or(-1)),
                 time_ms: envelopes.time_ms(row).unwrap_or(batch.origin_us / 1000),
                 key,
-                value: if is_gone { None } else { Some(value) },
+                value: if has_changes { Some(&event) } else { (!is_gone).then_some(value) },
                 headers: &headers,
             };
             let refused = encoded.refused.get(&row).filter(|_| !is_gone);

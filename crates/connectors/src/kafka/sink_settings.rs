@@ -94,7 +94,11 @@ impl SinkSettings {
             settings.problem("key", "is missing: rows are updated by it");
         }
         let envelope = EnvelopeSettings::read(settings);
-        if is_upsert && envelope.partition.is_some() {
+        let has_changes = format.as_ref().is_some_and(WriteFormat::has_changes);
+        if is_upsert && has_changes {
+            settings.problem("format", "the values of upserts are rows, and not changes: take 'json'");
+        }
+        if (is_upsert || has_changes) && envelope.partition.is_some() {
             settings
                 .problem("partition", "the records of an updated row must stay in the partition of its key");
         }
@@ -113,7 +117,7 @@ impl SinkSettings {
             key,
             is_key_json: settings.choice("key_format", &["text", "json"]) == Some("json"),
             not_in_value: settings.texts("not_in_value").unwrap_or_default(),
-            folds_updates: settings.boolean("fold_updates").unwrap_or(false),
+            folds_updates: settings.boolean("fold_updates").unwrap_or(false) && is_upsert,
             envelope,
             is_upsert,
             delivery,
@@ -172,6 +176,11 @@ impl SinkSettings {
         }
     }
 
+    /// Whether rows may be taken back.
+    pub fn takes_changes(&self) -> bool {
+        self.is_upsert || self.format.has_changes()
+    }
+
     /// Which changes the sink takes. Upserts by its own key need no retractions.
     pub fn takes(&self, input: &Schema) -> SinkInput {
         let is_by_key = |keys: &RowKeys| {
@@ -179,7 +188,7 @@ impl SinkSettings {
             keys.is_unique_by(&self.key) && self.key.iter().all(|column| fixed.contains(column.as_str()))
         };
         match Changes::of(input) {
-            _ if !self.is_upsert => SinkInput::NewRows,
+            _ if !self.takes_changes() => SinkInput::NewRows,
             Changes::Upsert { keys, .. } if self.folds_updates && is_by_key(&keys) => SinkInput::AnyChanges,
             _ => SinkInput::FullChanges,
         }

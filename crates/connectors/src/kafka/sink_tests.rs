@@ -88,6 +88,7 @@ fn records_that_a_topic_would_refuse_are_bad_records() {
         writer.prepare(SinkCut::End).await.expect("the topic takes the others");
         other_limits_of_a_topic_make_bad_records(&broker).await;
         deletion_of_a_row_that_has_grown_too_long_passes(&broker).await;
+        events_without_a_key_stay_in_order(&broker).await;
         topic_takes_less_than_it_did(&broker).await;
     });
 }
@@ -108,6 +109,31 @@ async fn topic_takes_less_than_it_did(broker: &KafkaBroker) {
     }
     assert_eq!(outcomes, [Some(RetryHint::RestartFromCheckpoint), None]);
     assert!(broker.end_of("less", 0) >= 1_000);
+}
+
+/// Batches without keys go to the partitions in turn; a deletion would then overtake its row.
+async fn events_without_a_key_stay_in_order(broker: &KafkaBroker) {
+    broker.create_topic("events", 2).await;
+    let change = |kind: ChangeKind| {
+        let columns: [(&str, ArrayRef); 2] = [
+            ("n", Arc::new(Int64Array::from(vec![1]))),
+            (CHANGE_COLUMN, Arc::new(Int8Array::from(vec![kind as i8]))),
+        ];
+        RecordBatch::try_from_iter(columns).expect("as many of each")
+    };
+    let more = [("delivery", "at_least_once".into()), ("format", "debezium-json".into())];
+    let input = change(ChangeKind::Insert).schema();
+    let context = SinkContext { input, ..context(&settings(broker, "events", &more), 1) };
+    let mut writer = KafkaSink.writer(context).await.expect("opens");
+    for kind in [ChangeKind::Insert, ChangeKind::UpdateBefore, ChangeKind::UpdateAfter, ChangeKind::Delete] {
+        writer.write(Batch::new(change(kind), 0)).await.expect("writes");
+    }
+    writer.prepare(SinkCut::End).await.expect("delivers");
+    let records = broker.committed("events", 2);
+    let values: Vec<&str> = records[&0].iter().map(|(_, value)| value.as_str()).collect();
+    let comes = r#"{"before":null,"after":{"n":1},"op":"c"}"#;
+    let goes = r#"{"before":{"n":1},"after":null,"op":"d"}"#;
+    assert_eq!(values, [comes, goes, comes, goes]);
 }
 
 /// It was a bad record too, and the short version stayed in the topic for ever.

@@ -185,12 +185,21 @@ pub(super) fn set_accepted_changes(draft: &mut Draft<'_>, columns: &[&Column]) -
     Ok(())
 }
 
+/// Whether each change is written as an event.
+pub(super) fn writes_changes(table: &Table) -> bool {
+    connector(table) == "kafka" && name(table) == "debezium-json"
+}
+
 /// Sets the format of a sink.
 pub(super) fn set_for_writing(draft: &mut Draft<'_>) -> Result<()> {
     let table = draft.table;
-    if name(table).starts_with("debezium-") {
-        let reason = "this format is only read; write changes to a table of 'upsert-kafka' with 'json'";
+    if name(table).starts_with("debezium-") && !writes_changes(table) {
+        let reason = "here this format is only read; write changes to a table of 'kafka' with \
+                      'debezium-json', or of 'upsert-kafka' with 'json'";
         return Err(wrong(table, key(table), reason));
+    }
+    if let Some((key, "true")) = own(table, "schema-include") {
+        return Err(wrong(table, &key, "events are written without their schema: leave the option out"));
     }
     set_format(draft)?;
     if let Some((key, codec)) = own(table, "codec") {
@@ -206,7 +215,7 @@ pub(super) fn set_for_writing(draft: &mut Draft<'_>) -> Result<()> {
     for column in physical(table) {
         add_patterns(&column.name, &column.sql_type, if is_iso { 'T' } else { ' ' }, &mut patterns);
     }
-    if matches!(name(table), "json" | "csv") && !patterns.is_empty() {
+    if matches!(name(table), "json" | "csv" | "debezium-json") && !patterns.is_empty() {
         draft.set("timestamps", Value::Map(patterns));
     }
     Ok(())

@@ -244,10 +244,19 @@ pub(super) fn sink(table: &Table) -> Result<Draft<'_>> {
     let is_exact = option(table, "sink.delivery-guarantee") == Some("exactly-once");
     draft.set("delivery", text(if is_exact { "exactly_once" } else { "at_least_once" }));
     let (key, mut not_in_value) = (key_columns(table)?, Vec::new());
+    let may_change = |name: &&str| table.primary_key.iter().all(|column| column != name);
+    if formats::writes_changes(table) && !table.primary_key.is_empty() && key.iter().any(may_change) {
+        let reason = "the events of a row would go to several partitions: take columns of the PRIMARY KEY";
+        return Err(wrong(table, "key.fields", reason));
+    }
     if !key.is_empty() {
         draft.set("key_format", key_format(table, &key)?);
         not_in_value.extend(key.iter().copied().filter(|_| !is_key_in_value(table)));
         draft.set("key", texts(key));
+    } else if formats::writes_changes(table) && !table.primary_key.is_empty() {
+        // As Debezium does it, so that the events of a row stay in one partition.
+        draft.set("key_format", text("json"));
+        draft.set("key", texts(&table.primary_key));
     }
     if connector(table) == "upsert-kafka" {
         draft.set("upsert", Value::Bool(true));

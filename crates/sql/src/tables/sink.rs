@@ -146,9 +146,10 @@ fn with_fitting_changes(table: &Table, rows: &SinkRows, job: &mut JobBuilder) ->
         rows.keys.iter().any(is_key) && !(connector(table) == "redis" && is_joined(&rows.uid, job));
     Ok(match (connector(table), rows.is_updating) {
         ("filesystem", true) if rows.is_bounded => job.add(owner, "final_rows", &[&rows.uid], []),
-        ("filesystem" | "kafka" | "http", true) => {
+        ("filesystem" | "kafka" | "http", true) if !formats::writes_changes(table) => {
             let why = match connector(table) {
                 "filesystem" => "its input has no end, and files can only get the final rows".to_owned(),
+                "kafka" => "a table of 'kafka' takes only new rows, unless as 'debezium-json'".to_owned(),
                 other => format!("a table of '{other}' takes only new rows"),
             };
             let reason = format!(
@@ -158,7 +159,7 @@ fn with_fitting_changes(table: &Table, rows: &SinkRows, job: &mut JobBuilder) ->
             );
             return Err(SqlProblem::new(rows.position, reason));
         }
-        ("upsert-kafka" | "redis", true) if !key.is_empty() && !is_proven => {
+        ("kafka" | "upsert-kafka" | "redis", true) if !key.is_empty() && !is_proven => {
             let on_conflict = text(option(table, "sink.on-conflict").unwrap_or("newest"));
             job.add(owner, "upsert_by_key", &[&rows.uid], [("key", texts(key)), ("on_conflict", on_conflict)])
         }

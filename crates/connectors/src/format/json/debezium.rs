@@ -1,5 +1,5 @@
 //! Decodes Debezium's change events: each says how a row of a database was changed. The result is a stream of
-//! upserts by the row's key.
+//! upserts by the row's key. Sinks make such events with [`write_event`].
 //!
 //! ```text
 //! op                     event                             row
@@ -43,6 +43,16 @@ pub fn changelog(columns: &Schema, key: &[String]) -> SchemaRef {
     // A row that was snapshotted, or whose event is sent again, is there already.
     let changes = Changes::Upsert { keys: RowKeys::one(key), inserts: Inserts::MayReplace };
     changes.annotate(&Schema::new(fields))
+}
+
+/// Appends the event of a change of `row`, a JSON object. As in Flink, an update is a deletion and a
+/// creation: its two halves need not be in one batch.
+pub fn write_event(kind: ChangeKind, row: &[u8], event: &mut Vec<u8>) {
+    let (start, end) = match kind {
+        ChangeKind::Insert | ChangeKind::UpdateAfter => (r#"{"before":null,"after":"#, r#","op":"c"}"#),
+        ChangeKind::UpdateBefore | ChangeKind::Delete => (r#"{"before":"#, r#","after":null,"op":"d"}"#),
+    };
+    [start.as_bytes(), row, end.as_bytes()].iter().for_each(|part| event.extend_from_slice(part));
 }
 
 /// Decodes lines with one event each.

@@ -1,12 +1,12 @@
 //! JSON lines: one object per line. `decode.rs` reads them into columns with the scanner in `scan.rs`, and
-//! `encode.rs` writes them. `debezium.rs` reads changes of databases, which come in an envelope.
+//! `encode.rs` writes them. `debezium.rs` reads and writes changes, which come in an envelope.
 
 mod debezium;
 mod decode;
 mod encode;
 mod scan;
 
-pub use debezium::{DebeziumDecoder, changelog};
+pub use debezium::{DebeziumDecoder, changelog, write_event};
 pub use decode::Decoder;
 pub use encode::Encoder;
 
