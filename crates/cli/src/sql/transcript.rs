@@ -15,6 +15,7 @@ const CONTEXT_CHARS: usize = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct Transcript {
+    /// Without their secrets.
     lines: Vec<String>,
     /// The name of each input, and the number of lines before it.
     inputs: Vec<(String, usize)>,
@@ -25,7 +26,8 @@ impl Transcript {
     pub(super) fn add(&mut self, name: &str, text: &str) -> String {
         let (before, text) = (self.lines.len(), text.strip_prefix('\u{feff}').unwrap_or(text));
         self.inputs.push((name.to_owned(), before));
-        self.lines.extend(text.split('\n').map(|line| line.trim_end_matches('\r').to_owned()));
+        self.lines
+            .extend(without_secrets(text).split('\n').map(|line| line.trim_end_matches('\r').to_owned()));
         "\n".repeat(before) + text
     }
 
@@ -51,7 +53,6 @@ impl Transcript {
             "" => format!("line {number}, column {column}"),
             name => format!("{name}:{number}:{column}"),
         };
-        let text = without_secrets(text);
         let characters: Vec<char> = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
         let at = column.saturating_sub(1).min(characters.len());
         let from = at.saturating_sub(CONTEXT_CHARS);
@@ -62,41 +63,60 @@ impl Transcript {
     }
 }
 
-/// Where the values of a line's options are that are secrets. The line may begin or end within a text, so
-/// quotes are not counted from its beginning.
-fn secret_options(line: &str) -> Vec<Range<usize>> {
-    let value_after = |(at, _): (usize, &str)| {
-        let key = line[..at].trim_end().strip_suffix('\'')?.rsplit('\'').next()?;
-        let rest = line[at + 1..].trim_start().strip_prefix('\'')?;
-        // A quote that is written twice belongs to the value.
-        let value = &rest[..rest.replace("''", "**").find('\'').unwrap_or(rest.len())];
-        let start = line.len() - rest.len();
-        is_secret_option(key, value, false).then_some(start..start + value.len())
-    };
-    line.match_indices('=').filter_map(value_after).collect()
+/// A text without the white space and the comments at its beginning.
+fn after_comments(mut text: &str) -> &str {
+    loop {
+        text = text.trim_start();
+        let skipped = |(start, end)| Some(text.strip_prefix(start)?.split_once(end)?.1);
+        let Some(rest) = [("--", "\n"), ("/*", "*/")].into_iter().find_map(skipped) else { return text };
+        text = rest;
+    }
 }
 
-/// A line in which the values of passwords are stars. Errors end up in logs, and a script that has a password
+/// Where the values of options are that are secrets. Any address may be that of a webhook. A script with a
+/// problem may lack a quote, so they are not counted from its beginning.
+fn secret_options(script: &str) -> Vec<Range<usize>> {
+    let value_after = |(at, _): (usize, &str)| {
+        let (key, rest) = (script[..at].rsplit('\'').next()?, after_comments(&script[at + 1..]));
+        // The problem may be that the `=` is missing. What stands between two texts is no key.
+        let rest = after_comments(rest.strip_prefix('=').unwrap_or(rest)).strip_prefix('\'');
+        let rest = rest.filter(|_| !key.contains(char::is_whitespace))?;
+        // A quote that is written twice belongs to the value.
+        let mut quotes = rest.match_indices('\'').map(|(at, _)| at).peekable();
+        let end = loop {
+            let at = quotes.next().unwrap_or(rest.len());
+            if quotes.next_if_eq(&(at + 1)).is_none() {
+                break at;
+            }
+        };
+        let value = &rest[..end];
+        let start = script.len() - rest.len();
+        is_secret_option(key, value, true).then_some(start..start + value.len())
+    };
+    script.match_indices('\'').filter_map(value_after).collect()
+}
+
+/// A script in which the values of passwords are stars. Errors end up in logs, and one that has a password
 /// written out is refused for just that.
-fn without_secrets(line: &str) -> String {
-    let (lower, mut hidden) = (line.to_ascii_lowercase(), secret_options(line));
-    // These are found also on the later lines of a text, which have no key.
+fn without_secrets(script: &str) -> String {
+    let (lower, mut hidden) = (script.to_ascii_lowercase(), secret_options(script));
+    // These are found also within a text, whatever its key is.
     for (at, word) in ["password", "secret", "secret-key"].iter().flat_map(|word| lower.match_indices(word)) {
-        let rest = &line[at + word.len()..];
+        let rest = &script[at + word.len()..];
         let Some(value) = rest.trim_start_matches(['\'', ' ']).strip_prefix('=').map(str::trim_start) else {
             continue;
         };
         let Some(quote) = value.chars().next().filter(|quote| matches!(quote, '\'' | '"')) else { continue };
         // In a text of SQL, its quote is written twice.
         let value = value.trim_start_matches(quote);
-        let start = line.len() - value.len();
+        let start = script.len() - value.len();
         if !value.starts_with("${") {
-            hidden.push(start..start + value.find(quote).unwrap_or(value.len()));
+            hidden.push(start..start + value.find([quote, '\n']).unwrap_or(value.len()));
         }
     }
-    let shown =
-        |(at, character)| if hidden.iter().any(|value| value.contains(&at)) { '*' } else { character };
-    line.char_indices().map(shown).collect()
+    let is_hidden = |at| hidden.iter().any(|value| value.contains(&at));
+    let shown = |(at, character)| if character != '\n' && is_hidden(at) { '*' } else { character };
+    script.char_indices().map(shown).collect()
 }
 
 #[cfg(test)]
@@ -120,10 +140,17 @@ mod tests {
             ),
             ("SET 's3.secret.key' = 'not closed", "= '**********\n"),
             ("'url' = 'redis://me:b@host'", "'*****************'"),
+            ("'token' 'ab'", "'token' '**'"),
+            ("'token' = -- prod\n/* new */ 'ab'", "*/ '**'"),
+            ("WHERE password = ''\nAND n > 3", "AND n > 3"),
+            ("'url' = 'https://hook/T/B'", "'****************'"),
+            ("'token' =\n'ab', 'x' = 'y'", "2 | '**', 'x' = 'y'"),
+            ("'ssl.key.pem' = 'a\nb', 'x' = 'y'", "2 | *', 'x' = 'y'"),
         ] {
             let mut transcript = Transcript::default();
             transcript.add("", line);
-            let found = transcript.show(&SqlProblem::new(Position { line: 1, column: 1 }, "no"));
+            let found = transcript
+                .show(&SqlProblem::new(Position { line: line.lines().count() as u32, column: 1 }, "no"));
             assert!(found.contains(shown), "{found}");
         }
     }
