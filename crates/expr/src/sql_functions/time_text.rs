@@ -15,10 +15,13 @@ pub(super) const KERNELS: &[Kernel] = &[
     Kernel("sql_parse_time", &[Text, Text, Text], Gives::Timestamp, Nulls::Also, |call| {
         let (texts, zone) = (call.text(0), zone(call)?);
         let patterns = Pattern::all_forms(call.constant(1)?)?;
+        // An hour 99 in an instant would take a watermark days ahead. Flink fails there.
+        let read_plain =
+            if zone.is_some() { calendar::read_timestamp } else { calendar::read_rolling_timestamp };
         call.give_longs(|row| {
             let mut read = patterns.iter().filter_map(|pattern| pattern.read(texts.at(row)));
             let read = read.find(|(_, rest)| rest.is_empty());
-            let plain = || Some((calendar::read_rolling_timestamp(texts.at(row).trim())?, None));
+            let plain = || Some((read_plain(texts.at(row).trim())?, None));
             let time = read.and_then(|(fields, _)| Some((fields.wall()?, fields.offset))).or_else(plain);
             Ok(time.and_then(|(wall, offset)| match (&zone, offset) {
                 (None, _) => Some(wall),
