@@ -125,7 +125,8 @@ struct MiniBatch<F> {
 struct FlushDue {
     /// When the first row came.
     since: Duration,
-    /// No dirty key expires before this watermark.
+    /// Half a time to live later. No dirty key expires before; nor does the last result of a busy key in the
+    /// operators behind this one, as it did in replays, where event time runs faster than flushes come.
     by_watermark: i64,
 }
 
@@ -172,7 +173,7 @@ impl<F: Folded> Operator for MiniBatch<F> {
         }
         self.due.get_or_insert(FlushDue {
             since: now,
-            by_watermark: self.ttl_us.map_or(i64::MAX, |ttl_us| self.watermark.0.saturating_add(ttl_us)),
+            by_watermark: self.ttl_us.map_or(i64::MAX, |ttl_us| self.watermark.0.saturating_add(ttl_us / 2)),
         });
         self.folded.apply(batch, out)?;
         let is_due = self.wake_at().is_some_and(|due| due <= now);
