@@ -86,6 +86,9 @@ struct Applier<'a> {
     is_changing: bool,
     /// The rows that have to look for partners; `None` for one that the same batch has taken back.
     probing: Vec<Option<ProbingRow>>,
+    /// Entries of a set whose last row was taken back, with the places of these among the probing rows. They
+    /// go at the end of the batch, unless they come again: at each update an anti join showed their partners.
+    leaving: Vec<(u32, usize)>,
 }
 
 impl Applier<'_> {
@@ -97,7 +100,13 @@ impl Applier<'_> {
             row.entry = Some(self.stored.insert(self.side, key, Entry { time, count }, bytes));
         } else if let Some(id) = self.aging.find(&self.stored.sides[self.side], key, bytes) {
             let known = self.stored.sides[self.side].entries.get_mut(id);
-            *known = Entry { time: known.time.max(time), count: known.count.saturating_add(1) };
+            if self.is_changing && known.count & UNCOUNTED != 0 {
+                self.probing[(known.count & !UNCOUNTED) as usize] = None;
+                *known = Entry { time, count: 1 };
+            } else {
+                let count = known.count.saturating_add(1).min(UNCOUNTED - 1);
+                *known = Entry { time: known.time.max(time), count };
+            }
             return;
         } else {
             self.stored.insert(self.side, key, Entry { time, count: 1 }, bytes);
@@ -109,11 +118,19 @@ impl Applier<'_> {
     fn retract(&mut self, row: ProbingRow, key: u32, bytes: &[u8]) -> bool {
         let Some(id) = self.aging.find(&self.stored.sides[self.side], key, bytes) else { return false };
         let known = self.stored.sides[self.side].entries.get_mut(id);
-        if self.is_set && known.count > 1 {
-            known.count -= 1;
+        let own = *known;
+        if self.is_set {
+            match own.count {
+                UNCOUNTED.. => return false,
+                2.. => known.count -= 1,
+                _ => {
+                    known.count = UNCOUNTED | self.probing.len() as u32;
+                    self.leaving.push((id, self.probing.len()));
+                    self.probing.push(Some(ProbingRow { own, ..row }));
+                }
+            }
             return true;
         }
-        let own = *known;
         self.stored.remove_entry(self.side, key, id);
         if own.count & UNCOUNTED == 0 {
             self.probing.push(Some(ProbingRow { own, ..row }));
@@ -163,7 +180,15 @@ impl RegularJoin {
         let probing = Vec::with_capacity(batch.num_rows());
         let (kinds, time_of, mut unknown) = (batch.changes(), known_times(batch), Vec::new());
         let is_changing = kinds.is_some();
-        let mut applier = Applier { stored: &mut state.columns, side, aging, is_set, is_changing, probing };
+        let mut applier = Applier {
+            stored: &mut state.columns,
+            side,
+            aging,
+            is_set,
+            is_changing,
+            probing,
+            leaving: Vec::new(),
+        };
         for at in 0..batch.num_rows() {
             let change = kinds.and_then(|kinds| ChangeKind::from_i8(kinds.value(at)));
             let is_addition = change.is_none_or(ChangeKind::is_addition);
@@ -178,7 +203,12 @@ impl RegularJoin {
                 Some(_) => unknown.push(row.row),
             }
         }
-        let Applier { stored, probing, .. } = applier;
+        let Applier { stored, probing, leaving, .. } = applier;
+        for (id, place) in leaving {
+            if let Some(ProbingRow { key: Some(key), .. }) = probing[place] {
+                stored.remove_entry(side, key, id);
+            }
+        }
         // In the memory of the same vector.
         #[allow(clippy::filter_map_identity, reason = "`flatten` would allocate")]
         let probing: Vec<ProbingRow> = probing.into_iter().filter_map(|row| row).collect();

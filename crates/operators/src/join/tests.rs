@@ -548,3 +548,16 @@ fn large_key_in_use_goes_to_disk_last() {
     }
     assert!(sizes[1] - sizes[0] < 200_000 && sizes[3] - sizes[2] > 300_000, "{sizes:?}");
 }
+
+#[test]
+fn update_of_its_partner_does_not_show_a_row_of_an_anti_join() {
+    let mut runner = Case::new(Anti, FOREVER).changing(RIGHT).runner();
+    runner.run("rows@1 x 1 1 0\nrows x 7 7");
+    expect![[r#"
+        > rows@1 x 1 1 1 | y 1 1 0 | x 2 2 2
+        > rows@1 x 2 2 1 | x 3 3 2 | x 3 3 3
+          main (k a t)
+          main +I x 7 7
+    "#]]
+    .assert_eq(&runner.run("rows@1 x 1 1 1 | y 1 1 0 | x 2 2 2\nrows@1 x 2 2 1 | x 3 3 2 | x 3 3 3"));
+}
