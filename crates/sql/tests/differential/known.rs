@@ -20,11 +20,16 @@ const ROWS: [(usize, i64, Option<i64>); 8] = [
 
 /// Holds the rows of a query to these, at several timings and parallelisms.
 fn check(query: &str, expected: &[&str]) {
-    let mut tables = Tables::draw(&mut Dice::new(0), Needs { is_unsplit: true, ..Needs::default() });
-    let rows = ROWS.into_iter().zip(0..).map(|((table, k, v), ts)| {
+    check_over(&ROWS, Needs::default(), query, expected);
+}
+
+fn check_over(rows: &[(usize, i64, Option<i64>)], needs: Needs, query: &str, expected: &[&str]) {
+    let is_alone = needs.is_in_lockstep;
+    let mut tables = Tables::draw(&mut Dice::new(0), Needs { is_unsplit: true, ..needs });
+    let rows = rows.iter().copied().zip(0..).map(|((table, k, v), ts)| {
         (table, Some(Row { kind: ChangeKind::Insert, numbers: [Some(k), v, None], s: None, ts }))
     });
-    let arrival = |(table, row)| Arrival { table, split: 0, row, is_alone: false, marks: [0; 3] };
+    let arrival = |(table, row)| Arrival { table, split: 0, row, is_alone, marks: [0; 3] };
     tables.arrivals = rows.chain((0..3).map(|table| (table, None))).map(arrival).collect();
     for seed in 0..8 {
         let found = job::run(&(tables.declarations() + query), &tables, Dice::new(seed));
@@ -123,6 +128,35 @@ fn subquery_selects_columns_of_the_outer_query() {
         "SELECT k, (SELECT t1.v - t0.v FROM t1 WHERE t1.k = t0.k) FROM t0",
         &["1 -", "1 -", "1 2", "1 4", "1 4", "2 -", "3 -"],
     );
+}
+
+#[test]
+fn qualify_may_read_the_outer_query_through_an_alias() {
+    check(
+        "SELECT d FROM t0, LATERAL (SELECT t1.v - t0.v AS d FROM t1 WHERE t1.k = t0.k
+          QUALIFY ROW_NUMBER() OVER (PARTITION BY t1.k ORDER BY t1.v) = 1 AND d > 3)",
+        &["4", "4"],
+    );
+}
+
+#[test]
+fn value_that_keeps_coming_outlives_the_time_to_live() {
+    let rows: Vec<_> = (0..20).map(|v| (0, 1, Some(v))).collect();
+    for (query, expected) in [
+        (
+            "SELECT n FROM t0 a, LATERAL (SELECT b.v + a.k AS n FROM t0 b WHERE b.k = a.k)
+             WHERE n > a.v AND a.v = 18",
+            &["19", "20"][..],
+        ),
+        ("SELECT v FROM t0 WHERE v > 17 AND v NOT IN (SELECT w FROM t0)", &[]),
+        ("SELECT k FROM t0 WHERE v > 17 EXCEPT SELECT k FROM t0", &[]),
+        ("SELECT k FROM t0 WHERE v > 17 INTERSECT SELECT k FROM t0", &["1"]),
+        ("SELECT k FROM t0 INTERSECT SELECT k FROM t0 WHERE v > 17", &["1"]),
+        ("SELECT k FROM t0 INTERSECT SELECT k FROM t0", &["1"]),
+    ] {
+        let needs = Needs { is_in_lockstep: true, ..Needs::default() };
+        check_over(&rows, needs, &format!("SET 'table.exec.state.ttl' = '6 s'; {query}"), expected);
+    }
 }
 
 #[test]

@@ -114,7 +114,7 @@ impl Binder<'_> {
             columns.insert(format!("{OUTER}{name}"), column);
             items.push((own, value));
         }
-        let node = self.distinct(around, items, self.settings.state_ttl_us())?;
+        let node = self.renewed_distinct(around, items)?;
         Ok(OuterValues { node, columns, same })
     }
 

@@ -11,7 +11,7 @@ use super::window::{is_window, property};
 use super::{Binder, carried};
 use crate::problem::{Result, SqlProblem};
 use crate::query::ast::Select;
-use crate::query::formula::{all_of, free_name, named, number};
+use crate::query::formula::{all_of, column_of, free_name, named, number};
 use crate::query::parse::GROUPING_SETS_MAX;
 use crate::query::plan::{Call, Condition, Items, Join, JoinKind, NodeId, Op, Ready};
 use crate::scalar::{self, AggregatePart, Scalar};
@@ -249,6 +249,22 @@ impl<'a> Binder<'a> {
     pub(super) fn distinct(&mut self, input: NodeId, items: Items, ttl_us: Option<i64>) -> Result<NodeId> {
         let columns = items.iter().map(|(name, value)| (name.clone(), named(name, value))).collect();
         let node = self.plan.aggregate(input, items, Vec::new(), ttl_us)?;
+        self.plan.project(node, columns)
+    }
+
+    /// As [`Self::distinct`], for a join that must know each combination for as long as it keeps coming. With
+    /// a time to live, results of aggregates are repeated and mere keys are not: the join forgot a busy one
+    /// for ever. So one of the values is then also an aggregate.
+    pub(super) fn renewed_distinct(&mut self, input: NodeId, mut items: Items) -> Result<NodeId> {
+        let ttl_us = self.settings.state_ttl_us();
+        let columns = items.iter().map(|(name, value)| (name.clone(), named(name, value))).collect();
+        let has_windows = self.plan.facts(input).window_among(items.iter().map(|item| &item.1)).is_some();
+        let Some((name, value)) = items.first_mut().filter(|_| ttl_us.is_some() && !has_windows) else {
+            return self.distinct(input, items, ttl_us);
+        };
+        let result = column_of(std::mem::replace(name, format!("$key.{name}")), value);
+        let first = Call { result, ..call("first", Some(value), None) };
+        let node = self.plan.aggregate(input, items, vec![first], ttl_us)?;
         self.plan.project(node, columns)
     }
 }

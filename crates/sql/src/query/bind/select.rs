@@ -70,7 +70,7 @@ impl<'a> Binder<'a> {
         })?;
         rows.aliases = items.clone();
         rows.outer.clear();
-        self.filter(&mut rows, select.qualify.as_ref())?;
+        correlated.extend(self.filter(&mut rows, select.qualify.as_ref())?);
         let columns: Vec<_> = items.iter().map(|(name, value)| column_of(name, value)).collect();
         let order = orderings(order_by, &mut rows, &mut items)?;
         if let Some(around) = around.filter(|_| items.iter().any(|(_, value)| reads_outer(value))) {

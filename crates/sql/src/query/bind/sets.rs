@@ -105,7 +105,7 @@ impl Binder<'_> {
         let ttl_us = self.settings.state_ttl_us();
         let [own, other] = sides.map(|side| self.plan.facts(side).items());
         let (left, right) =
-            (self.distinct(sides[0], own.clone(), ttl_us)?, self.distinct(sides[1], other.clone(), ttl_us)?);
+            (self.renewed_distinct(sides[0], own.clone())?, self.renewed_distinct(sides[1], other.clone())?);
         let (right, renaming) = self.beside(left, right)?;
         let same = |(own, other): (&(String, Scalar), &(String, Scalar))| {
             let test = if own.1.is_nullable && other.1.is_nullable { Test::Same } else { Test::Equal };

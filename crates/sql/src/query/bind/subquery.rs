@@ -173,6 +173,14 @@ impl<'a> Binder<'a> {
         .concat())
     }
 
+    /// Lets equalities hold also where they are unknown. Those that never are stay keys of the join.
+    fn let_unknown_hold(&self, equalities: &mut [Condition]) -> Result<()> {
+        for equality in equalities.iter_mut().filter(|equality| equality.holds.is_nullable) {
+            *equality = Condition::plain(self.formula("_0 IS NOT FALSE", &[&equality.holds])?);
+        }
+        Ok(())
+    }
+
     /// Keeps the rows for which the answer is yes. Returns a condition if that is still to be applied.
     fn demand(&mut self, rows: &mut Rows<'a>, question: Question) -> Result<Option<Scalar>> {
         if question.relation.is_total {
@@ -185,9 +193,7 @@ impl<'a> Binder<'a> {
         let may_be_unknown =
             question.is_negated && equalities.iter().any(|equality| equality.holds.is_nullable);
         if may_be_unknown && equalities.len() > 1 {
-            for equality in equalities.iter_mut().filter(|equality| equality.holds.is_nullable) {
-                *equality = Condition::plain(self.formula("_0 IS NOT FALSE", &[&equality.holds])?);
-            }
+            self.let_unknown_hold(equalities)?;
         }
         self.attach(rows, (kind, *node), &on, &[])?;
         let Some((own, other)) =
@@ -201,7 +207,7 @@ impl<'a> Binder<'a> {
         let is_null = carried(&mut items, "is_null", self.formula("_0 IS NULL", &[other])?);
         let mut on = self.carry(*node, correlated, &mut items);
         on.push(Condition::plain(self.formula("_0 OR _1 IS NULL", &[&is_null, own])?));
-        let summary = self.distinct(*node, items, self.settings.state_ttl_us())?;
+        let summary = self.renewed_distinct(*node, items)?;
         self.attach(rows, (JoinKind::Anti, summary), &on, &[])?;
         Ok(None)
     }
@@ -219,8 +225,8 @@ impl<'a> Binder<'a> {
                 match &question.compared {
                     Some(_) if equal.is_nullable && !question.others.is_empty() => {
                         // It is unknown if a row differs in no value that both have.
-                        let may_hold = Condition::plain(self.formula("_0 IS NOT FALSE", &[&equal])?);
-                        let on = [relation.correlated.clone(), vec![may_hold]].concat();
+                        let mut on = on.clone();
+                        self.let_unknown_hold(&mut on[relation.correlated.len()..])?;
                         let maybe = self.summary(rows, node, &on, &marker)?;
                         let sql = "CASE WHEN _0 IS NOT NULL THEN TRUE WHEN _1 IS NULL THEN FALSE END";
                         self.formula(sql, &[&found[0], &maybe[0]])?
