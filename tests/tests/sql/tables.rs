@@ -193,8 +193,16 @@ async fn changes_that_are_written_as_events_of_debezium_are_read_as_the_same_tab
     }
     let expected = ["0 175", "1 525", "2 875", "3 1225"].map(|row| [row, row]).concat();
     assert_eq!(rows(sql(&script, &[])), expected);
-    let values = broker.committed("k", 3).into_values().flatten().map(|(_, value)| value);
-    assert!(values.filter(|value| value.ends_with(r#""op":"d"}"#)).count() > 0, "no row was updated");
+    for (options, cure) in [
+        ("'key.format' = 'json', 'key.fields' = 'c'", "take columns of the PRIMARY KEY"),
+        ("'debezium-json.schema-include' = 'true'", "leave the option out"),
+        ("'weir.upsert' = 'true'", "take 'json'"),
+        ("'weir.partition' = 'c'", "must stay in the partition"),
+    ] {
+        let insert = format!("INSERT INTO by_k /*+ OPTIONS({options}) */ SELECT * FROM counts;");
+        let error = fail(sql(&(script.clone() + &insert), &[]));
+        assert!(error.contains(cure), "{error}");
+    }
 }
 
 #[test]

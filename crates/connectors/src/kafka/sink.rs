@@ -241,7 +241,7 @@ impl KafkaWriter {
         self.next_partition = (without_key + 1) % self.partition_count;
         let (mut bad, mut event) = (Vec::new(), Vec::new());
         for row in 0..batch.num_rows() {
-            let value = values.next().unwrap_or_default();
+            let mut value = values.next().unwrap_or_default();
             let key = keys.next().flatten();
             let change = changes.and_then(|changes| ChangeKind::from_i8(changes.value(row)));
             let is_gone = matches!(change, Some(ChangeKind::UpdateBefore | ChangeKind::Delete));
@@ -249,18 +249,22 @@ impl KafkaWriter {
                 // The next record replaces the row.
                 continue;
             }
+            let mut time_ms = envelopes.time_ms(row);
             if has_changes {
                 event.clear();
                 json::write_event(change.unwrap_or(ChangeKind::Insert), value, &mut event);
+                value = &event;
+                // A topic may no longer take the time that the row had when it came.
+                time_ms = time_ms.filter(|_| !is_gone);
             }
             let asked = envelopes.partition(row);
             let by_key = key.map_or(without_key, |key| partition_of(key, self.partition_count));
             let headers = envelopes.headers(row);
             let record = OutputRecord {
                 partition: asked.map_or(by_key, |asked| i32::try_from(asked).unwrap_or(-1)),
-                time_ms: envelopes.time_ms(row).unwrap_or(batch.origin_us / 1000),
+                time_ms: time_ms.unwrap_or(batch.origin_us / 1000),
                 key,
-                value: if has_changes { Some(&event) } else { (!is_gone).then_some(value) },
+                value: (has_changes || !is_gone).then_some(value),
                 headers: &headers,
             };
             let refused = encoded.refused.get(&row).filter(|_| !is_gone);
@@ -279,8 +283,8 @@ impl KafkaWriter {
         Ok(bad)
     }
 
-    /// Why the brokers would not take a record, and with it its whole checkpoint. The deletion of a row that
-    /// was too long passes: the topic may still have a shorter version of it.
+    /// Why the brokers would not take a record, and with it its whole checkpoint. The tombstone of a row
+    /// that was too long passes: the topic may still have a shorter version of it.
     fn refusal(&self, record: OutputRecord<'_>, now_ms: i64) -> Option<(&'static str, String)> {
         let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
         let bytes = length(record.key) + length(record.value) + record.headers.len();
