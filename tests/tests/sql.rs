@@ -18,13 +18,14 @@ use std::time::Instant;
 
 use nix::sys::signal::Signal;
 use weir_proto::v1;
-use weir_tests::sql::{Disturbance, Mode, Pace, Script, rows, totals_of_line};
+use weir_tests::sql::{Mode, Pace, Script, rows, totals_of_line};
 use weir_tests::{Cluster, command, fail, files_below, root, succeed};
 
 /// Scripts that run at a time. A disturbed one mostly waits.
 const RUNS_AT_ONCE: usize = 2;
 /// Events of NEXMark that have golden results.
 const EVENTS: u64 = 1_000_000;
+const FEW_EVENTS: u64 = 50_000;
 
 fn read(path: impl AsRef<Path>) -> String {
     let path = root().join(path);
@@ -133,24 +134,28 @@ fn narrowed(script: &Script, columns: &str) -> Script {
     Script { text, ..script.clone() }
 }
 
-fn golden_queries() -> Vec<String> {
-    let golden = read("testdata/nexmark/golden-1M.txt");
-    golden.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
+/// The number of rows of Flink's result, and their hash.
+fn golden(file: &str, query: &str) -> (u64, u64) {
+    let golden = read(file);
+    let golden = golden.lines().find(|line| line.split(' ').next() == Some(query));
+    let [inserts, retracts, hash] = golden.and_then(totals_of_line).expect("a golden line");
+    (inserts - retracts, hash)
+}
+
+fn golden_queries(file: &str) -> Vec<String> {
+    read(file).lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
 }
 
 #[test]
 fn nexmark_gives_the_hashes_of_flink() {
-    check_all(&golden_queries(), |query, mode| {
+    check_all(&golden_queries("testdata/nexmark/golden-1M.txt"), |query, mode| {
         // The slow rate has many windows, and so is the stronger oracle.
         let (rate, file) = match mode == Mode::straight(3) {
             true => (100_000, "testdata/nexmark/golden-1M.txt"),
             false => (1000, "testdata/nexmark/golden-1M-rate1000.txt"),
         };
-        let golden = read(file);
-        let golden = golden.lines().find(|line| line.split(' ').next() == Some(query));
-        let [inserts, retracts, hash] = golden.and_then(totals_of_line).expect("a golden line");
         let script = nexmark(query, EVENTS, rate);
-        let (found, expected) = (rows_and_hash(&script, mode)?, (inserts - retracts, hash));
+        let (found, expected) = (rows_and_hash(&script, mode)?, golden(file, query));
         // Which of the rows that tie are kept depends on their order of arrival. At the slow rate no two bids
         // have the same time.
         let may_tie = query == "q19" || rate > 1000;
@@ -166,22 +171,32 @@ fn nexmark_gives_the_hashes_of_flink() {
     });
 }
 
-/// Flink's results of these are not known. Those of q10 are files, and those of q12 depend on the clock.
 #[test]
-fn other_queries_of_nexmark_agree_with_themselves() {
-    let others = ["q6", "q9", "q10", "q12", "q13", "q14", "q21", "q22"].map(str::to_owned);
-    let others = [&others[..], &[0, 1, 2, 3].map(|number| format!("cep_q{number}"))].concat();
-    check_all(&others, |query, mode| {
-        let mut script = nexmark(query, EVENTS / 50, 1000);
-        script.text = script.text.replace("${output}", "${output}.d");
-        if ["q10", "q12"].contains(&query) {
-            return script.run(mode).map(drop);
-        }
-        let other = if mode.disturbance == Disturbance::None { 4 - mode.parallelism } else { 1 };
-        match (rows_and_hash(&script, mode)?, rows_and_hash(&script, Mode::straight(other))?) {
-            (found, expected) if found == expected && found.0 > 0 => Ok(()),
+fn other_queries_of_nexmark_give_their_golden_hashes_over_fewer_events() {
+    let file = "testdata/nexmark/golden-50k-rate1000.txt";
+    check_all(&golden_queries(file), |query, mode| {
+        match (rows_and_hash(&nexmark(query, FEW_EVENTS, 1000), mode)?, golden(file, query)) {
+            (found, expected) if found == expected => Ok(()),
             (found, expected) => Err(format!("{found:?} lines, expected {expected:?}")),
         }
+    });
+}
+
+/// They have no hash: q10 writes files, and the windows of q12 depend on the clock.
+#[test]
+fn q10_and_q12_have_each_bid_once() {
+    check_all(&["q10", "q12"].map(str::to_owned), |query, mode| {
+        let (mut script, directory) =
+            (nexmark(query, FEW_EVENTS, 1000), tempfile::tempdir().expect("a directory"));
+        let files = format!("'filesystem', 'path' = '{}/', 'format' = 'csv'", directory.path().display());
+        script.text = script.text.replace("'filesystem', 'path' = '${output}', 'format' = 'csv'", &files);
+        script.text = script.text.replace("'hash'", &files);
+        script.run(mode)?;
+        let (tables, _) = script.text.split_once("INSERT INTO").expect("a query");
+        let total = if query == "q10" { "COUNT(*)" } else { "SUM(bid_count)" };
+        let found = succeed(command(&["sql", "-e", &format!("\n{tables} SELECT {total} FROM `result`")]));
+        let is_right = found.contains(&format!(" {} |", script.records));
+        if is_right { Ok(()) } else { Err(format!("{found} lines, expected {}", script.records)) }
     });
 }
 
