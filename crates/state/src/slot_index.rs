@@ -11,7 +11,7 @@
 /// Slots of the smallest index that is not empty: 64 slots are four cache lines.
 const SLOTS_MIN: usize = 64;
 /// So many slots stay in the cache of a core.
-const REGION_SLOTS: usize = if cfg!(test) { 16 } else { 64 * 1024 };
+const REGION_SLOTS: usize = if cfg!(test) { 128 } else { 64 * 1024 };
 /// An odd number of cache lines.
 const STAGGER_SLOTS: usize = 9 * 8;
 
@@ -38,6 +38,44 @@ fn id_of(slot: u64) -> u32 {
 
 fn slots_for(count: usize) -> usize {
     (count * 10 / 7 + 1).next_power_of_two().max(SLOTS_MIN)
+}
+
+/// What a region holds while it is filled, as bits. Looking at its slots one by one takes a branch that
+/// cannot be foreseen for every entry.
+#[derive(Default)]
+struct RegionMarks {
+    used: Vec<u64>,
+    /// By the low bits of hashes; eight for each slot.
+    hashes: Vec<u8>,
+}
+
+impl RegionMarks {
+    /// An empty region of so many slots, a power of two.
+    fn begin(&mut self, size: usize) {
+        (self.used, self.hashes) = (vec![0; size.div_ceil(64)], vec![0; size]);
+    }
+
+    /// Notes a hash. Whether it may have come before; `false` is certain.
+    #[inline]
+    fn may_repeat(&mut self, hash: usize) -> bool {
+        let (at, bit) = ((hash / 8) & (self.hashes.len() - 1), 1 << (hash % 8));
+        let before = self.hashes[at];
+        self.hashes[at] |= bit;
+        before & bit != 0
+    }
+
+    /// The first free slot from `home` on, which is used from now on. It may lie behind the region.
+    #[inline]
+    fn take_free(&mut self, home: usize) -> Option<usize> {
+        let mut at = home / 64;
+        let mut free = !self.used[at] & (u64::MAX << (home % 64));
+        while free == 0 {
+            at += 1;
+            free = !*self.used.get(at)?;
+        }
+        self.used[at] |= free & free.wrapping_neg();
+        Some(at * 64 + free.trailing_zeros() as usize)
+    }
 }
 
 impl SlotIndex {
@@ -103,17 +141,21 @@ impl SlotIndex {
                 left.push(slot);
             }
         }
-        let mut own = Vec::with_capacity(size);
+        let (mut own, mut marks) = (Vec::with_capacity(size), RegionMarks::default());
         for (number, (region, count)) in index.slots.chunks_mut(size).zip(counts).enumerate() {
             let (wrapped, first) = region.split_at(place(number, 0));
             own.extend_from_slice(&first[..count.min(first.len())]);
             own.extend_from_slice(&wrapped[..count.saturating_sub(first.len())]);
             region.fill(0);
+            marks.begin(size);
             for slot in own.drain(..) {
-                let mut from_home = region[home(slot) & (size - 1)..].iter_mut();
-                match from_home.find(|other| **other == 0 || is_same(**other, slot)) {
-                    Some(free) if *free == 0 => *free = slot,
-                    Some(_) => return None,
+                let home = home(slot) & (size - 1);
+                let mut passed = region[home..].iter().take_while(|other| **other != 0);
+                if marks.may_repeat((slot >> 32) as usize) && passed.any(|other| is_same(*other, slot)) {
+                    return None;
+                }
+                match marks.take_free(home).and_then(|free| region.get_mut(free)) {
+                    Some(free) => *free = slot,
                     None => left.push(slot),
                 }
             }
