@@ -125,6 +125,10 @@ fn hash_column(column: &dyn Array, is_first: bool, hashes: &mut [u64]) -> Result
             let array = column.as_boolean();
             fold(column, is_first, hashes, |row| mix(u64::from(array.value(row)) + 1))
         }
+        Utf8 if is_one_text(column) => {
+            let hash = xxh3_64(column.as_string::<i32>().value(0).as_bytes());
+            fold(column, is_first, hashes, |_| hash)
+        }
         Utf8 => bytes!(column.as_string::<i32>()),
         LargeUtf8 => bytes!(column.as_string::<i64>()),
         Utf8View => bytes!(column.as_string_view()),
@@ -133,6 +137,16 @@ fn hash_column(column: &dyn Array, is_first: bool, hashes: &mut [u64]) -> Result
         other => return Err(NotAKey(other.clone())),
     }
     Ok(())
+}
+
+/// Whether a column has rows, and all have the same text, as the day or the tenant in a key often has. It
+/// costs little to ask, and next to nothing where they do not.
+pub fn is_one_text(column: &dyn Array) -> bool {
+    let Some(texts) = column.as_string_opt::<i32>().filter(|texts| !texts.is_empty()) else { return false };
+    let (offsets, length) = (texts.value_offsets(), texts.value_length(0));
+    let bytes = &texts.value_data()[offsets[0] as usize..offsets[texts.len()] as usize];
+    let other_lengths = || offsets.windows(2).fold(0, |any, two| any | ((two[1] - two[0]) ^ length));
+    texts.null_count() == 0 && bytes.starts_with(&bytes[length as usize..]) && other_lengths() == 0
 }
 
 /// One bit pattern per number: `-0.0` is `0.0`, every NaN is the same NaN.

@@ -80,6 +80,9 @@ impl KeyIds {
     /// As [`KeyIds::intern_keys`], for keys that are all new and different: see [`KeyTable::append`].
     pub(crate) fn append_keys(&mut self, keys: &[ArrayRef], row_count: usize) -> Result<()> {
         let Table::Keys(table) = &mut self.table else { return self.intern_keys(keys, row_count).map(drop) };
+        if table.append_words(keys, &mut self.ids) {
+            return Ok(());
+        }
         hash_columns(keys, &mut self.hashes)?;
         self.hashes.resize(row_count, 0);
         Ok(table.append(keys, &self.hashes, &mut self.ids)?)

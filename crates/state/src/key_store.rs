@@ -263,7 +263,7 @@ impl ByteKeys {
 /// Compares keys of the usual lengths as words that may overlap. A call of `memcmp` takes longer than finding
 /// them.
 #[inline(always)]
-fn are_equal(one: &[u8], other: &[u8]) -> bool {
+pub(crate) fn are_equal(one: &[u8], other: &[u8]) -> bool {
     #[inline(always)]
     fn agree<const N: usize>(one: &[u8], other: &[u8], at: usize) -> bool {
         one[at..].first_chunk::<N>() == other[at..].first_chunk::<N>()

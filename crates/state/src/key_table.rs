@@ -12,11 +12,16 @@ use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef};
 use arrow_buffer::NullBuffer;
 use arrow_schema::{ArrowError, DataType};
-use weir_core::key_hash::{NotAKey, is_key_type, mix};
+use arrow_select::take::take_arrays;
+use weir_core::key_hash::{NotAKey, is_key_type, is_one_text, mix};
 use weir_core::{KeyGroup, KeyGroupRange};
 
 use crate::key_store::{ByteKeys, EncodedKeys, KeyStore, OffsetRows, WordKeys};
 use crate::slot_index::SlotIndex;
+
+mod repeats;
+
+use repeats::KeyRepeats;
 
 /// Means "no such key" in the results of look-ups.
 pub const NO_ID: u32 = u32::MAX;
@@ -41,6 +46,8 @@ pub struct KeyTable {
     types: Vec<DataType>,
     keys: Keys,
     entries: KeyEntries,
+    /// Batches in which repeated keys are not looked for.
+    to_skip: u8,
 }
 
 /// The entries of all kinds of keys.
@@ -60,6 +67,10 @@ struct KeyEntries {
 }
 
 impl KeyEntries {
+    fn has_indexed_keys(&self) -> bool {
+        self.id_bound > 0 && !self.is_unindexed
+    }
+
     /// Gives each row of a batch the next id.
     fn append<B: ?Sized, S: KeyStore<B>>(
         &mut self,
@@ -250,7 +261,7 @@ impl KeyTable {
                 Keys::Encoded(Box::new(encoded), Vec::new())
             }
         };
-        Ok(KeyTable { types: types.to_vec(), keys, entries: KeyEntries::default() })
+        Ok(KeyTable { types: types.to_vec(), keys, entries: KeyEntries::default(), to_skip: 0 })
     }
 
     /// Makes an empty table for the same key columns.
@@ -287,6 +298,30 @@ impl KeyTable {
         ids.clear();
         assert!(columns.iter().all(|column| column.len() == hashes.len()), "one hash per row");
         self.index_appended();
+        if let [column] = columns
+            && is_one_text(column.as_ref())
+        {
+            self.intern_each(&[column.slice(0, 1)], &hashes[..1], ids)?;
+            ids.resize(hashes.len(), ids[0]);
+        } else if matches!(self.keys, Keys::Encoded(..))
+            && let Some(KeyRepeats { firsts, places }) = KeyRepeats::of(columns, hashes, &mut self.to_skip)
+        {
+            let hashes: Vec<u64> = firsts.values().iter().map(|row| hashes[*row as usize]).collect();
+            let mut of_firsts = Vec::new();
+            self.intern_each(&take_arrays(columns, &firsts, None)?, &hashes, &mut of_firsts)?;
+            ids.extend(places.iter().map(|place| of_firsts[*place as usize]));
+        } else {
+            self.intern_each(columns, hashes, ids)?;
+        }
+        Ok(())
+    }
+
+    fn intern_each(
+        &mut self,
+        columns: &[ArrayRef],
+        hashes: &[u64],
+        ids: &mut Vec<u32>,
+    ) -> Result<(), ArrowError> {
         let entries = &mut self.entries;
         match &mut self.keys {
             Keys::Unit => {
@@ -321,8 +356,11 @@ impl KeyTable {
         hashes: &[u64],
         ids: &mut Vec<u32>,
     ) -> Result<(), ArrowError> {
+        if self.append_words(columns, ids) {
+            return Ok(());
+        }
         let (entries, count) = (&mut self.entries, hashes.len());
-        let has_others = entries.id_bound > 0 && !entries.is_unindexed;
+        let has_others = entries.has_indexed_keys();
         ids.clear();
         match &mut self.keys {
             Keys::Encoded(encoded, kept) if !has_others => {
@@ -331,10 +369,6 @@ impl KeyTable {
                 entries.append(bytes, rows, count, ids);
                 kept.extend_from_slice(hashes);
             }
-            Keys::Words(words) if !has_others && columns[0].null_count() == 0 => {
-                entries.next_ids(count, ids);
-                words.values.extend_from_slice(&WordKeys::read(columns[0].as_ref()));
-            }
             Keys::Bytes(bytes, kept) if !has_others && columns[0].null_count() == 0 => {
                 with_byte_rows!(&columns[0], rows => entries.append(bytes, rows, count, ids));
                 kept.extend_from_slice(hashes);
@@ -342,6 +376,18 @@ impl KeyTable {
             _ => self.intern(columns, hashes, ids)?,
         }
         Ok(())
+    }
+
+    /// [`KeyTable::append`] where it needs no hashes. Whether that was so.
+    pub(crate) fn append_words(&mut self, columns: &[ArrayRef], ids: &mut Vec<u32>) -> bool {
+        let Keys::Words(words) = &mut self.keys else { return false };
+        if self.entries.has_indexed_keys() || columns[0].null_count() > 0 {
+            return false;
+        }
+        ids.clear();
+        self.entries.next_ids(columns[0].len(), ids);
+        words.values.extend_from_slice(&WordKeys::read(columns[0].as_ref()));
+        true
     }
 
     /// Builds the index of the keys of [`KeyTable::append`], if they have none.

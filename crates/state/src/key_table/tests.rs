@@ -241,3 +241,31 @@ fn memory_does_not_grow_with_the_keys_of_the_past() {
     let peak = sizes.iter().max();
     assert!(peak < Some(&300_000), "{peak:?}");
 }
+
+proptest! {
+    /// Few keys, so that most rows repeat one, in parts of larger batches. Texts like `a`, `aa` and the empty
+    /// one have the bytes of three times `a`.
+    #[test]
+    fn repeated_keys_get_the_ids_that_they_get_one_by_one(
+        keys in prop::collection::vec(
+            (prop::option::weighted(0.9, 0i64..2), prop::option::weighted(0.9, "a{0,2}|b")), 2..7,
+        ),
+        shape in prop::sample::select(vec![Shape::Text, Shape::Both, Shape::Numbers]),
+        do_all_collide: bool,
+    ) {
+        let whole = columns(shape, &[&keys[..], &keys[1..]].concat());
+        let intern = |table: &mut KeyTable, first: usize, count: usize| {
+            let columns: Vec<ArrayRef> = whole.iter().map(|column| column.slice(first, count)).collect();
+            let (mut hashes, mut ids) = (vec![0; count], Vec::new());
+            if !do_all_collide {
+                hash_columns(&columns, &mut hashes).expect("columns are keys");
+            }
+            table.intern(&columns, &hashes, &mut ids).expect("columns have the table's types");
+            ids.into_iter().zip(hashes).collect::<Vec<_>>()
+        };
+        let types: Vec<DataType> = whole.iter().map(|column| column.data_type().clone()).collect();
+        let (mut table, count) = (KeyTable::new(&types)?, whole[0].len());
+        let expected: Vec<_> = (1..count).flat_map(|row| intern(&mut table, row, 1)).collect();
+        prop_assert_eq!(intern(&mut table.new_like(), 1, count - 1), expected);
+    }
+}
