@@ -15,6 +15,17 @@ impl ByteSlices {
         ByteSlices { bytes: Vec::with_capacity(bytes), ends: Vec::new() }
     }
 
+    /// The slices of `bytes` that end at these places.
+    pub(crate) fn of_ends(bytes: Vec<u8>, ends: Vec<usize>) -> Self {
+        ByteSlices { bytes, ends }
+    }
+
+    /// One of the slices.
+    #[inline]
+    pub(crate) fn get(&self, at: usize) -> &[u8] {
+        &self.bytes[at.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[at]]
+    }
+
     /// Adds a slice after the others: what `append` adds to the bytes that it gets.
     #[inline]
     pub fn push_with(&mut self, append: impl FnOnce(&mut Vec<u8>)) {

@@ -32,12 +32,14 @@ mod adopt;
 mod filter;
 mod page;
 mod run;
+mod values;
 
 pub(crate) use adopt::AdoptedRows;
 use filter::FilterBits;
 pub(crate) use page::checksum;
 use page::{Page, PageRow};
 use run::{FileWriter, KeyRun, Merge, Pages, RunBuilder, read_steps};
+use values::ValueCodec;
 
 /// Rows that are encoded or decoded together, and the bytes at which a step ends before. This bounds what is
 /// held twice meanwhile, and keeps every column far below the 2 GiB that it can hold.
@@ -76,7 +78,7 @@ struct Format {
     key_group_count: u32,
     keys: RowCodec,
     /// The columns after the key, if the table has some.
-    after_key: Option<RowCodec>,
+    after_key: Option<ValueCodec>,
 }
 
 /// Runs of a range of hashes, oldest first.
@@ -182,7 +184,7 @@ impl MergedRows {
     fn write(
         &mut self,
         (run, file): (&mut RunBuilder, &mut FileWriter),
-        codec: &RowCodec,
+        codec: &ValueCodec,
         is_dropped: impl Fn(&[ArrayRef], usize) -> bool,
     ) -> Result<()> {
         let columns = codec.decode(self.after_key.iter())?;
@@ -270,7 +272,6 @@ impl DiskRows {
     /// Nothing on disk yet. `layout` is that of the table: the columns of the key, then others.
     pub fn new(context: &KeyedContext, layout: &Layout, key_count: usize) -> Result<Self> {
         let (keys, after_key) = layout.schema().fields()[1..].split_at(key_count);
-        let codec = |fields: &[Arc<arrow_schema::Field>]| RowCodec::new(&Schema::new(fields.to_vec()));
         let (count, shards) = (context.key_group_count, context.stores.sizes().shards);
         let first_hash = |group: u32| (u128::from(group) << 64).div_ceil(u128::from(count));
         let (from, to) = (first_hash(context.key_groups.start), first_hash(context.key_groups.end));
@@ -280,8 +281,8 @@ impl DiskRows {
             format: Arc::new(Format {
                 layout: layout.clone(),
                 key_group_count: count,
-                keys: codec(keys)?,
-                after_key: if after_key.is_empty() { None } else { Some(codec(after_key)?) },
+                keys: RowCodec::new(&Schema::new(keys.to_vec()))?,
+                after_key: if after_key.is_empty() { None } else { Some(ValueCodec::new(after_key)?) },
             }),
             starts: (1..shards).map(start).collect(),
             shards: (0..shards).map(|_| Shard::default()).collect(),
@@ -350,7 +351,7 @@ impl DiskRows {
                     return Err(StateError::KeyTwice);
                 }
             }
-            let mut run = RunBuilder::new(of_shard.len(), end);
+            let mut run = RunBuilder::new(&self.stores, of_shard.len(), end);
             for rows in steps(&of_shard, PUT_STEP, |key| key.bytes as usize) {
                 self.write(keys, rows, &after_key, (&mut run, &mut file))?;
             }
@@ -376,12 +377,11 @@ impl DiskRows {
         let ids: Vec<u32> = rows.iter().map(|row| row.id).collect();
         let keys = self.format.keys.encode_columns(&keys.columns_of(&ids)?)?;
         let after_key = match &self.format.after_key {
-            Some(codec) => Some(codec.encode_columns(&after_key(&ids)?)?),
+            Some(codec) => Some(codec.encode(&after_key(&ids)?, ids.len())?),
             None => None,
         };
         for (row, LeavingKey { hash, .. }) in rows.iter().enumerate() {
-            let after_key = after_key.as_ref().map(|rows| rows.row(row));
-            let after_key = after_key.as_ref().map_or(&[][..], |row| row.data());
+            let after_key = after_key.as_ref().map_or(&[][..], |rows| rows.get(row));
             run.push(PageRow { hash: *hash, key: keys.row(row).data(), after_key }, file)?;
         }
         Ok(())
@@ -500,7 +500,7 @@ impl DiskRows {
                 has_oldest: first == 0,
                 end,
                 merge: Merge::new(runs.iter().map(Arc::clone))?,
-                into: RunBuilder::new(rows[first..].iter().sum(), end),
+                into: RunBuilder::new(&self.stores, rows[first..].iter().sum(), end),
                 file: FileWriter::new(&self.stores)?,
                 runs,
             }));

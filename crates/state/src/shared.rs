@@ -163,7 +163,7 @@ impl<M> Reader<M> {
         copied_bytes: &CopiedBytes,
     ) -> Result<Option<CountedCopy>> {
         let (mut ids, mut bytes) = (Vec::new(), 0);
-        while ids.len() < sizes.copied_at_once && bytes < sizes.bytes_at_once {
+        while ids.len() < sizes.copied_at_once && bytes < sizes.copied_bytes_at_once {
             self.next = self.copied.next_absent(self.next);
             let id = self.ids.start + self.next;
             if !self.mark(id) {

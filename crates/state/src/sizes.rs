@@ -15,6 +15,9 @@ pub struct StepSizes {
     /// A step ends when it has this many bytes, however few entries they are. Entries alone were counted
     /// once: some thousand long texts would have been more than a column can hold.
     pub bytes_at_once: usize,
+    /// The same for a step that copies for a checkpoint. Blocks of 8 MiB come from the system, which cleared
+    /// new pages for every step.
+    pub copied_bytes_at_once: usize,
     /// Entries that so many batches have left alone are not expected to change before the next checkpoint.
     pub settled_after: u64,
     /// Keys that are forgotten at once.
@@ -25,6 +28,10 @@ pub struct StepSizes {
     pub sparse_min: usize,
     /// Ranges of hashes in which rows on disk are merged, one at a time.
     pub shards: u8,
+    /// A filter of a run on disk serves a key per byte. Each may have this many bytes.
+    pub filter_bytes: usize,
+    /// They may be larger as long as all of a worker together have fewer than this many.
+    pub all_filter_bytes: usize,
     /// State goes to disk when it is more than one part in this many of what rows on disk cost in memory.
     pub worth_part: usize,
 }
@@ -35,11 +42,14 @@ impl StepSizes {
         shared_min: 8 * 1024,
         copied_at_once: 8 * 1024,
         bytes_at_once: 8 << 20,
+        copied_bytes_at_once: 1 << 20,
         settled_after: 64,
         forgotten_at_once: 16 * 1024,
         sorted_at_once: 64 * 1024,
         sparse_min: 16 * 1024,
         shards: 16,
+        filter_bytes: 512 << 10,
+        all_filter_bytes: 0,
         worth_part: 4,
     };
 
@@ -48,11 +58,14 @@ impl StepSizes {
         shared_min: 1,
         copied_at_once: 2,
         bytes_at_once: 60,
+        copied_bytes_at_once: 60,
         settled_after: 2,
         forgotten_at_once: 3,
         sorted_at_once: 3,
         sparse_min: 8,
         shards: 3,
+        filter_bytes: 256,
+        all_filter_bytes: 0,
         worth_part: usize::MAX,
     };
 
@@ -62,7 +75,7 @@ impl StepSizes {
         ids: &'i [u32],
         size_of: impl Fn(&u32) -> usize,
     ) -> impl Iterator<Item = &'i [u32]> {
-        steps(ids, (self.copied_at_once, self.bytes_at_once), size_of)
+        steps(ids, (self.copied_at_once, self.copied_bytes_at_once), size_of)
     }
 }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 
@@ -131,6 +131,7 @@ struct Inner {
     next_space: AtomicU64,
     sizes: StepSizes,
     copied_bytes: CopiedBytes,
+    filter_bytes: Arc<AtomicUsize>,
 }
 
 impl std::fmt::Debug for StateStores {
@@ -156,6 +157,7 @@ impl StateStores {
             next_space: AtomicU64::new(0),
             sizes,
             copied_bytes: CopiedBytes::default(),
+            filter_bytes: Arc::default(),
         };
         StateStores { inner: Arc::new(inner) }
     }
@@ -168,6 +170,11 @@ impl StateStores {
     /// Copies that checkpoints hold of all state that may go here. The worker's memory budget counts them.
     pub fn copied_bytes(&self) -> CopiedBytes {
         self.inner.copied_bytes.clone()
+    }
+
+    /// What the filters of all runs in this store hold. Their tasks report it to the budget.
+    pub(crate) fn filter_bytes(&self) -> &Arc<AtomicUsize> {
+        &self.inner.filter_bytes
     }
 
     /// A store in memory.
@@ -185,7 +192,8 @@ impl StateStores {
     /// **Units**: `memory` in bytes: what the store itself may hold.
     #[cfg(feature = "rocksdb")]
     pub fn on_disk(directory: PathBuf, memory: usize) -> Self {
-        StateStores::new(move || Ok(Arc::new(rocks::RocksStore::open(&directory, memory)?)))
+        let sizes = StepSizes { all_filter_bytes: memory, ..StepSizes::USUAL };
+        StateStores::of_sizes(move || Ok(Arc::new(rocks::RocksStore::open(&directory, memory)?)), sizes)
     }
 
     /// A store on disk. This build has none, and says so when state should go to disk.

@@ -33,11 +33,11 @@ impl DiskRows {
     pub(crate) fn adopt(&mut self, rows: &AdoptedRows<'_>) -> Result<()> {
         let keys = self.format.keys.encode_columns(rows.keys)?;
         let codec = self.format.after_key.as_ref();
-        let after_key = codec.map(|codec| codec.encode_columns(rows.after_key)).transpose()?;
+        let after_key = codec.map(|codec| codec.encode(rows.after_key, rows.hashes.len())).transpose()?;
         let row_at = |row: usize| PageRow {
             hash: rows.hashes[row],
             key: keys.row(row).data(),
-            after_key: after_key.as_ref().map_or(&[][..], |after_key| after_key.row(row).data()),
+            after_key: after_key.as_ref().map_or(&[][..], |after_key| after_key.get(row)),
         };
         // The order is checked: a run that was sorted in another way is cut into several.
         let follows = |row: usize| {

@@ -1,12 +1,17 @@
-//! Tells which keys are surely not in a run: a few bits per key in memory instead of a look-up on disk
-//! (pure). `run.rs` asks it.
+//! Tells which keys are surely not in a run: a few bits per key in memory instead of a look-up on disk.
+//! `run.rs` asks it.
 //!
 //! A blocked Bloom filter. It is made for a number of keys. With more keys than its largest size is made for
 //! it answers "perhaps" more often, which costs look-ups but no memory.
 //!
 //! **Source**: F. Putze, P. Sanders, J. Singler, "Cache-, hash- and space-efficient Bloom filters" (2007).
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
 use weir_core::key_hash::mix;
+
+use crate::StateStores;
 
 /// Bits of one block: a cache line, so that a look-up costs one cache miss.
 const BLOCK_BITS: usize = 512;
@@ -15,13 +20,21 @@ const BLOCK_WORDS: usize = BLOCK_BITS / 64;
 const BLOCK_KEYS: usize = 64;
 /// Bits that a key sets.
 const KEY_BITS: u32 = 4;
-/// The largest size: 512 KiB for half a million keys.
-const BLOCKS_MAX: usize = if cfg!(test) { 4 } else { 8 * 1024 };
+/// A large filter takes one part in this many of what is left for all: a table has about as many.
+const FILTER_PART: usize = 32;
 
 /// The hashes of keys.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct KeyFilter {
     words: Vec<u64>,
+    /// Of all filters of the worker.
+    all_bytes: Arc<AtomicUsize>,
+}
+
+impl Drop for KeyFilter {
+    fn drop(&mut self) {
+        self.all_bytes.fetch_sub(size_of_val(&self.words[..]), Relaxed);
+    }
 }
 
 /// The bits of a key: a position that is scaled to the number of blocks, and bits in the block.
@@ -51,11 +64,18 @@ impl FilterBits {
 }
 
 impl KeyFilter {
-    /// A filter for at most `count` keys.
-    pub(super) fn for_keys(count: usize) -> Self {
+    /// A filter for at most `count` keys, as far as there is room. No spill frees a filter, so the large ones
+    /// of a worker share a bound. With small ones only, each new key beyond some millions was looked for on
+    /// disk, however much memory there was.
+    pub(super) fn for_keys(count: usize, stores: &StateStores) -> Self {
+        let (sizes, all_bytes) = (stores.sizes(), Arc::clone(stores.filter_bytes()));
+        let left = sizes.all_filter_bytes.saturating_sub(all_bytes.load(Relaxed));
+        let bytes_max = sizes.filter_bytes.max(left / FILTER_PART);
         // A power of two, so that the filter can be halved.
-        let blocks = count.div_ceil(BLOCK_KEYS).next_power_of_two().min(BLOCKS_MAX);
-        KeyFilter { words: vec![0; blocks * BLOCK_WORDS] }
+        let blocks =
+            count.div_ceil(BLOCK_KEYS).next_power_of_two().min(1 << (bytes_max / (BLOCK_BITS / 8)).ilog2());
+        all_bytes.fetch_add(blocks * BLOCK_BITS / 8, Relaxed);
+        KeyFilter { words: vec![0; blocks * BLOCK_WORDS], all_bytes }
     }
 
     /// Adds the hash of a key.
@@ -79,6 +99,7 @@ impl KeyFilter {
             let pairs = self.words.chunks_exact(2 * BLOCK_WORDS);
             self.words =
                 pairs.flat_map(|pair| (0..BLOCK_WORDS).map(|at| pair[at] | pair[BLOCK_WORDS + at])).collect();
+            self.all_bytes.fetch_sub(size_of_val(&self.words[..]), Relaxed);
         }
     }
 
@@ -93,6 +114,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::StepSizes;
+    use crate::store::MemoryStore;
 
     proptest! {
         /// Every key that was added is found, also when the filter has far more keys than it is made for, or
@@ -102,20 +125,32 @@ mod tests {
             hashes in prop::collection::vec(any::<u64>(), 0..1000),
             expected in 0usize..1000,
         ) {
-            let mut filter = KeyFilter::for_keys(expected);
+            let mut filter = KeyFilter::for_keys(expected, &StateStores::tiny());
             hashes.iter().for_each(|hash| filter.insert(*hash));
             prop_assert!(hashes.iter().all(|hash| filter.may_hold(FilterBits::of(*hash))));
             filter.shrink(hashes.len());
             prop_assert!(hashes.iter().all(|hash| filter.may_hold(FilterBits::of(*hash))));
-            prop_assert!(filter.size_bytes() <= BLOCKS_MAX * BLOCK_BITS / 8);
+            prop_assert!(filter.size_bytes() <= StepSizes::TINY.filter_bytes);
         }
+    }
+
+    #[test]
+    fn large_filters_share_a_bound_and_give_their_part_back() {
+        let sizes = StepSizes { all_filter_bytes: 1 << 20, ..StepSizes::TINY };
+        let stores = StateStores::of_sizes(|| Ok(Arc::new(MemoryStore::default())), sizes);
+        let mut filters: Vec<_> = (0..1000).map(|_| KeyFilter::for_keys(1 << 20, &stores)).collect();
+        let large = filters.iter().map(KeyFilter::size_bytes).filter(|bytes| *bytes > sizes.filter_bytes);
+        assert!((1 << 19..=1 << 20).contains(&large.sum::<usize>()));
+        filters[0].shrink(1);
+        drop(filters);
+        assert_eq!(stores.filter_bytes().load(Relaxed), 0);
     }
 
     #[test]
     fn most_other_keys_are_denied() {
         let keys = (2 * BLOCK_KEYS) as u64;
         let filter_for = |count: usize| {
-            let mut filter = KeyFilter::for_keys(count);
+            let mut filter = KeyFilter::for_keys(count, &StateStores::tiny());
             // Hashes as one subtask of many sees them: the high bits are the same.
             (0..keys).for_each(|key| filter.insert(mix(key) >> 8));
             filter

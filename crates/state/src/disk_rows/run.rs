@@ -43,8 +43,8 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    fn new(rows_max: usize, end: i64) -> Self {
-        let filter = KeyFilter::for_keys(rows_max);
+    fn new(stores: &StateStores, rows_max: usize, end: i64) -> Self {
+        let filter = KeyFilter::for_keys(rows_max, stores);
         Pages { firsts: Vec::new(), offsets: Vec::new(), filter, row_count: 0, last: 0, end }
     }
 
@@ -116,8 +116,8 @@ pub(super) struct RunBuilder {
 
 impl RunBuilder {
     /// Begins a run of at most `rows_max` rows, which have all expired at `end`.
-    pub(super) fn new(rows_max: usize, end: i64) -> Self {
-        RunBuilder { pages: Pages::new(rows_max, end), page: PageWriter::default() }
+    pub(super) fn new(stores: &StateStores, rows_max: usize, end: i64) -> Self {
+        RunBuilder { pages: Pages::new(stores, rows_max, end), page: PageWriter::default() }
     }
 
     /// Adds a row. Its hash must not be less than that of the row before.
@@ -163,7 +163,7 @@ impl KeyRun {
     ///
     /// **Errors**: the store cannot write.
     pub(super) fn empty(stores: &StateStores, rows_max: usize) -> Result<Self> {
-        let pages = Pages { offsets: vec![0], ..Pages::new(rows_max, i64::MIN) };
+        let pages = Pages { offsets: vec![0], ..Pages::new(stores, rows_max, i64::MIN) };
         Ok(KeyRun { file: Arc::from(stores.file()?), pages })
     }
 
@@ -410,10 +410,10 @@ mod tests {
     fn write(stores: &StateStores, rows: &Rows) -> Option<KeyRun> {
         let mut file = FileWriter::new(stores).expect("the store is there");
         // The run under test is not the first of its file.
-        let mut before = RunBuilder::new(1, 0);
+        let mut before = RunBuilder::new(stores, 1, 0);
         before.push(PageRow { hash: 1, key: b"other", after_key: b"" }, &mut file).expect("there is room");
         before.finish(&mut file).expect("there is room");
-        let mut run = RunBuilder::new(rows.len(), 0);
+        let mut run = RunBuilder::new(stores, rows.len(), 0);
         for ((hash, key), after_key) in rows {
             run.push(PageRow { hash: *hash, key, after_key }, &mut file).expect("there is room");
         }

@@ -252,7 +252,10 @@ fn only_the_run_that_grows_has_a_filter_for_rows_to_come() {
         (0..20).for_each(|run| adopt(&mut table, run * 10..run * 10 + 10, run as u64, row_count));
         table.disk.size_bytes()
     };
-    assert!(size_with(1000) <= size_with(10) + filter::KeyFilter::for_keys(1000).size_bytes());
+    assert!(
+        size_with(1000)
+            <= size_with(10) + filter::KeyFilter::for_keys(1000, &StateStores::tiny()).size_bytes()
+    );
 }
 
 /// A store that refuses to write while it is full.
