@@ -79,8 +79,8 @@ fn secret_options(script: &str) -> Vec<Range<usize>> {
     let value_after = |(at, _): (usize, &str)| {
         let (key, rest) = (script[..at].rsplit('\'').next()?, after_comments(&script[at + 1..]));
         // The problem may be that the `=` is missing. What stands between two texts is no key.
-        let rest = after_comments(rest.strip_prefix('=').unwrap_or(rest)).strip_prefix('\'');
-        let rest = rest.filter(|_| !key.contains(char::is_whitespace))?;
+        let rest = rest.strip_prefix('=').or(Some(rest).filter(|_| !key.contains(char::is_whitespace)))?;
+        let rest = after_comments(rest).strip_prefix('\'')?;
         // A quote that is written twice belongs to the value.
         let mut quotes = rest.match_indices('\'').map(|(at, _)| at).peekable();
         let end = loop {
@@ -140,6 +140,7 @@ mod tests {
             ),
             ("SET 's3.secret.key' = 'not closed", "= '**********\n"),
             ("'url' = 'redis://me:b@host'", "'*****************'"),
+            ("'token '='ab'", "='**'"),
             ("'token' 'ab'", "'token' '**'"),
             ("'token' = -- prod\n/* new */ 'ab'", "*/ '**'"),
             ("WHERE password = ''\nAND n > 3", "AND n > 3"),

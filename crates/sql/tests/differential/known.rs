@@ -153,6 +153,8 @@ fn value_that_keeps_coming_outlives_the_time_to_live() {
         ("SELECT k FROM t0 WHERE v > 17 INTERSECT SELECT k FROM t0", &["1"]),
         ("SELECT k FROM t0 INTERSECT SELECT k FROM t0 WHERE v > 17", &["1"]),
         ("SELECT k FROM t0 INTERSECT SELECT k FROM t0", &["1"]),
+        ("SELECT k FROM t0 INTERSECT SELECT k FROM t0 WHERE v < 2", &["1"]),
+        ("SELECT k FROM t0 EXCEPT SELECT k FROM t0 WHERE v < 2", &[]),
     ] {
         let needs = Needs { is_in_lockstep: true, ..Needs::default() };
         check_over(&rows, needs, &format!("SET 'table.exec.state.ttl' = '6 s'; {query}"), expected);

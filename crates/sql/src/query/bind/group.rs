@@ -252,6 +252,15 @@ impl<'a> Binder<'a> {
         self.plan.project(node, columns)
     }
 
+    /// These values as the right side of a semi or anti join. With a time to live it gets all rows: it keeps
+    /// equal ones once, and each of them renews that one.
+    pub(super) fn partners(&mut self, input: NodeId, items: Items) -> Result<NodeId> {
+        match self.settings.state_ttl_us() {
+            Some(_) => self.plan.project(input, items),
+            None => self.distinct(input, items, None),
+        }
+    }
+
     /// As [`Self::distinct`], for a join that must know each combination for as long as it keeps coming. With
     /// a time to live, results of aggregates are repeated and mere keys are not: the join forgot a busy one
     /// for ever. So one of the values is then also an aggregate.

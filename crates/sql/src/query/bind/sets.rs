@@ -104,8 +104,12 @@ impl Binder<'_> {
     fn by_join(&mut self, sides: [NodeId; 2], operator: SetOperator) -> Result<NodeId> {
         let ttl_us = self.settings.state_ttl_us();
         let [own, other] = sides.map(|side| self.plan.facts(side).items());
-        let (left, right) =
-            (self.renewed_distinct(sides[0], own.clone())?, self.renewed_distinct(sides[1], other.clone())?);
+        // With a time to live the join must hear of a row whenever it comes. But equal times would make it
+        // an interval join, for which rows can be late.
+        let has_time = own.iter().any(|(_, value)| value.sql_type.is_timestamp());
+        let joins_first = ttl_us.is_some() && operator == SetOperator::Intersect && !has_time;
+        let left = if joins_first { sides[0] } else { self.distinct(sides[0], own.clone(), ttl_us)? };
+        let right = self.partners(sides[1], other.clone())?;
         let (right, renaming) = self.beside(left, right)?;
         let same = |(own, other): (&(String, Scalar), &(String, Scalar))| {
             let test = if own.1.is_nullable && other.1.is_nullable { Test::Same } else { Test::Equal };
@@ -113,7 +117,8 @@ impl Binder<'_> {
         };
         let conditions = own.iter().zip(&other).map(same).collect::<Result<_>>()?;
         let kind = if operator == SetOperator::Intersect { JoinKind::Semi } else { JoinKind::Anti };
-        self.plan.join([left, right], Join::new(kind, conditions, [ttl_us; 2]))
+        let joined = self.plan.join([left, right], Join::new(kind, conditions, [ttl_us; 2]))?;
+        if joins_first { self.distinct(joined, own, ttl_us) } else { Ok(joined) }
     }
 
     /// `INTERSECT ALL` and `EXCEPT ALL`: counts each row on both sides, and repeats it as often as that

@@ -207,7 +207,7 @@ impl<'a> Binder<'a> {
         let is_null = carried(&mut items, "is_null", self.formula("_0 IS NULL", &[other])?);
         let mut on = self.carry(*node, correlated, &mut items);
         on.push(Condition::plain(self.formula("_0 OR _1 IS NULL", &[&is_null, own])?));
-        let summary = self.renewed_distinct(*node, items)?;
+        let summary = self.partners(*node, items)?;
         self.attach(rows, (JoinKind::Anti, summary), &on, &[])?;
         Ok(None)
     }
