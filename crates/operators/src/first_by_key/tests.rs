@@ -299,3 +299,19 @@ fn timers_of_keys_on_disk_emit_nothing() {
     runner.watermark(EventTime(100));
     assert_eq!(runner.recorder.rows(OutputTag::Main), ["b 3 0.0001"]);
 }
+
+/// At each spill more keys wait than leave, so the table was never made anew.
+#[test]
+fn room_of_a_burst_of_waiting_keys_is_given_back() {
+    let (mut runner, mut waiting) = (runner(10_000), 8000);
+    let text: Vec<String> = (0..8000).map(|key| format!("k{key} 1 {key}us")).collect();
+    runner.batch(0, Batch::new(read_rows(&schema(INPUT), &text.join("\n")), 0));
+    let before = runner.operator().state_bytes();
+    while waiting > 300 {
+        waiting -= waiting / 4;
+        runner.watermark(EventTime(8000 - waiting));
+        runner.operator().spill().expect("the store is there");
+    }
+    let after = runner.operator().state_bytes();
+    assert!(after < before / 4, "{after} of {before} bytes");
+}
