@@ -481,7 +481,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         let (leaving, staying): (Vec<u32>, Vec<u32>) = memory.held_ids().partition(can_leave);
         // A new table for the keys that stay is a copy of them. Memory that is used up has no room for that
         // when most keys stay. Nor may a hot key with long lists be copied whenever some small ones leave.
-        // Free ids count as leaving: the room of a burst otherwise stayed, and slowed sources down for ever.
+        // Free ids count as leaving: the room of a burst would otherwise stay in the budget for ever.
         let bytes_of = |ids: &[u32]| ids.iter().map(|id| memory.bytes_of(*id)).sum::<usize>();
         let staying_bytes = bytes_of(&staying);
         if 2 * staying.len() > keys.id_bound()

@@ -10,8 +10,8 @@
 //!   struct   a slice of each field
 //! ```
 //! So the items of a list stay in columns, and are copied at once. Arrow's rows, which the keys have, can be
-//! compared; for that they encode a list three times over, which was most of the time that rankings and joins
-//! spent on their disk. The format lives as long as the process: it is scratch, and pages have checksums.
+//! compared; for that they encode a list three times over, which slowed rankings on disk down.
+//! The format lives as long as the process: it is scratch, and pages have checksums.
 
 use std::ops::Range;
 use std::sync::Arc;
