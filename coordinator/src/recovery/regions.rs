@@ -7,10 +7,10 @@
 //!
 //! **Source**: as Flink's `RestartPipelinedRegionFailoverStrategy`, but only for regions within one slot.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weir_core::OperatorUid;
-use weir_graph::{JobPlan, Vertex};
+use weir_graph::JobPlan;
 
 use crate::states::TaskKey;
 
@@ -124,46 +124,12 @@ impl Situation<'_> {
     }
 }
 
-/// The regions of a plan, by union-find over its tasks.
 fn regions(plan: &JobPlan) -> Vec<BTreeSet<TaskKey>> {
-    let tasks: Vec<TaskKey> = tasks_of(plan);
-    let mut parents: Vec<usize> = (0..tasks.len()).collect();
-    for edge in &plan.edges {
-        let ends = [edge.source, edge.target];
-        let [senders, receivers] = ends.map(|vertex| plan.vertices[vertex.index()].parallelism);
-        let [first_sender, first_receiver] = ends.map(|end| tasks.partition_point(|task| task.vertex < end));
-        let mut joined = 0..0;
-        for from in 0..senders {
-            let targets = edge.receivers(from, senders, receivers);
-            // Those of the sender before are one region already. An edge may have a million channels.
-            let count = if targets == joined { 1 } else { targets.len() };
-            for to in targets.clone().take(count) {
-                let sender = root(&mut parents, first_sender + from as usize);
-                parents[sender] = root(&mut parents, first_receiver + to as usize);
-            }
-            joined = targets;
-        }
+    let mut regions: BTreeMap<usize, BTreeSet<TaskKey>> = BTreeMap::new();
+    for ((vertex, subtask), region) in plan.regions() {
+        regions.entry(region).or_default().insert(TaskKey { vertex, subtask });
     }
-    let mut regions = vec![BTreeSet::new(); tasks.len()];
-    for (index, task) in tasks.into_iter().enumerate() {
-        regions[root(&mut parents, index)].insert(task);
-    }
-    regions.retain(|region| !region.is_empty());
-    regions
-}
-
-/// All tasks, in order.
-fn tasks_of(plan: &JobPlan) -> Vec<TaskKey> {
-    let subtasks = |&Vertex { id, parallelism, .. }| (0..parallelism).map(move |at| TaskKey::new(id.0, at));
-    plan.vertices.iter().flat_map(subtasks).collect()
-}
-
-fn root(parents: &mut [usize], mut index: usize) -> usize {
-    while parents[index] != index {
-        parents[index] = parents[parents[index]];
-        index = parents[index];
-    }
-    index
+    regions.into_values().collect()
 }
 
 #[cfg(test)]

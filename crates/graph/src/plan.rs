@@ -14,6 +14,7 @@ use crate::submitted::SubmittedJob;
 mod chain;
 mod physical;
 mod provenance;
+mod regions;
 
 pub(crate) use physical::output_schema;
 

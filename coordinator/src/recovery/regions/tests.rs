@@ -100,6 +100,12 @@ fn held(splits: &SourceSplits, subtask: u32) -> Vec<Split> {
     splits.shares(3).remove(subtask as usize).into_iter().chain(found).collect()
 }
 
+/// All tasks, in order.
+fn tasks_of(plan: &JobPlan) -> Vec<TaskKey> {
+    let subtasks = |&Vertex { id, parallelism, .. }| (0..parallelism).map(move |at| TaskKey::new(id.0, at));
+    plan.vertices.iter().flat_map(subtasks).collect()
+}
+
 proptest! {
     #[test]
     fn exactly_the_tasks_restart_that_channels_connect_with_a_failed_one(
