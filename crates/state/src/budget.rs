@@ -30,6 +30,8 @@ pub struct MemoryBudget {
     limit: usize,
     used: AtomicUsize,
     holders: AtomicUsize,
+    /// The part of `used` that has stayed in memory when its task spilled.
+    unspillable: AtomicUsize,
     /// State that has left its task while a checkpoint reads it.
     frozen: AtomicUsize,
     /// Copies of state that wait for being written to a checkpoint.
@@ -54,8 +56,8 @@ impl MemoryBudget {
     pub fn with_copies(limit: usize, copied: CopiedBytes) -> Arc<Self> {
         let (used, holders) = (AtomicUsize::new(0), AtomicUsize::new(0));
         let (frozen, buffered) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        let reserved = AtomicUsize::new(0);
-        Arc::new(MemoryBudget { limit, used, holders, frozen, copied, buffered, reserved })
+        let (unspillable, reserved) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        Arc::new(MemoryBudget { limit, used, holders, unspillable, frozen, copied, buffered, reserved })
     }
 
     /// A budget that is never exceeded.
@@ -95,7 +97,7 @@ impl MemoryBudget {
 
     /// A share of the budget for one task, at first empty.
     pub fn share(self: &Arc<Self>) -> MemoryShare {
-        MemoryShare { budget: Arc::clone(self), own: 0 }
+        MemoryShare { budget: Arc::clone(self), own: 0, unspillable: 0 }
     }
 
     /// A part of the budget for one output buffer, at first empty.
@@ -195,6 +197,7 @@ impl Drop for CopiedShare {
 pub struct MemoryShare {
     budget: Arc<MemoryBudget>,
     own: usize,
+    unspillable: usize,
 }
 
 impl MemoryShare {
@@ -212,6 +215,22 @@ impl MemoryShare {
             _ => {}
         }
         self.own = bytes;
+        self.set_unspillable(self.unspillable.min(bytes));
+    }
+
+    /// The task has put on disk what it can: all that it holds now had to stay.
+    pub fn has_spilled(&mut self) {
+        self.set_unspillable(self.own);
+    }
+
+    fn set_unspillable(&mut self, bytes: usize) {
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.unspillable, bytes));
+        self.budget.unspillable.fetch_add(change, Relaxed);
+    }
+
+    /// Whether spills have left more than half of the worker's limit in memory.
+    pub fn is_much_unspillable(&self) -> bool {
+        self.budget.unspillable.load(Relaxed) > self.budget.limit / 2
     }
 
     /// What the task holds. **Units**: bytes.
@@ -308,6 +327,20 @@ mod tests {
             restoring.must_spill_restoring()
         });
         assert_eq!(first_spill_mib, Some(11));
+    }
+
+    #[test]
+    fn state_is_unspillable_from_a_spill_until_it_leaves() {
+        let budget = MemoryBudget::new(100);
+        let mut tasks = [budget.share(), budget.share()];
+        tasks.iter_mut().for_each(|task| task.set(30));
+        assert!(!tasks[0].is_much_unspillable());
+        tasks.iter_mut().for_each(MemoryShare::has_spilled);
+        assert!(tasks[0].is_much_unspillable());
+        [20, 60].into_iter().for_each(|bytes| tasks[1].set(bytes));
+        assert!(!tasks[0].is_much_unspillable());
+        drop(tasks);
+        assert_eq!(budget.unspillable.load(Relaxed), 0);
     }
 
     #[test]

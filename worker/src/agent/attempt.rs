@@ -42,7 +42,7 @@ use crate::task::counters::OperatorCounters;
 use crate::task::orders::{AfterBarrier, ORDERS_MAX, TaskOrder};
 use crate::task::runner::SnapshotHandler;
 use crate::task::supervise::{Milestone, Outcome, Signals, StopMode, supervise};
-use crate::task::{SourcePart, SuspectGuard, TaskCounters, TaskParts};
+use crate::task::{SourcePart, SourceWatermarks, SuspectGuard, TaskCounters, TaskParts};
 use crate::task_key::TaskKey;
 
 /// How long the last reports of a finished attempt are kept while a coordinator is connected: by then it has
@@ -172,7 +172,7 @@ impl Attempts {
         let checkpointing = self.checkpointing(&deployment, cancel.clone())?;
         let mut restores = read_restores(&mut deployment, checkpointing.as_ref())?;
         let clock = self.worker.environment.clock.clone();
-        let mut wiring = ChannelWiring::new(&self.worker.id, &deployment, cancel.clone(), clock);
+        let mut wiring = ChannelWiring::new(&self.worker.id, &deployment, cancel.clone(), clock.clone());
         let gates = deployment.for_each_task(|task| wiring.gate(task))?;
         let mut writers = deployment.for_each_task(|task| wiring.writers(task))?;
         let ChannelWiring { inbox, links, mut overtake_timers, .. } = wiring;
@@ -195,7 +195,7 @@ impl Attempts {
             tasks: TaskTracker::new(),
             last_reports: LastReports::default(),
         };
-        let clock = self.worker.environment.clock.clone();
+        let mut region_sources = SourceWatermarks::by_region(&deployment.plan);
         for (task, gate) in gates {
             let counters = counters_of(&deployment.plan, task, &self.worker);
             attempt.counters.insert(task, Arc::clone(&counters));
@@ -224,6 +224,7 @@ impl Attempts {
                 plan: Arc::clone(&deployment.plan),
                 key: task,
                 source: deployment.sources.get(&task).cloned().unwrap_or_default(),
+                region_sources: region_sources(task),
                 gate,
                 writers: writers.remove(&task).unwrap_or_default(),
                 counters,

@@ -31,6 +31,7 @@ use super::chain::{Chain, NodeBody};
 use super::counters::TaskCounters;
 use super::last_deliveries::LastDeliveries;
 use super::runner::{SnapshotHandler, TaskRunner, TaskSink};
+use super::source_pace::SourceWatermarks;
 use super::source_task::TaskSource;
 use super::suspects::SuspectGuard;
 use crate::error::{DEPLOY_INVALID, OPEN_TIMEOUT, TaskError};
@@ -94,6 +95,8 @@ pub struct TaskParts {
     pub key: TaskKey,
     /// Splits, when the head is a source.
     pub source: SourcePart,
+    /// The sources of its region on this worker.
+    pub region_sources: SourceWatermarks,
     /// Channels in.
     pub gate: Gate,
     /// Channels out.
@@ -398,8 +401,9 @@ impl TaskParts {
                 OpenedOperator::Operator(operator) => NodeBody::Operator(Some(operator)),
                 OpenedOperator::Reader(reader) => {
                     let (uid, splits) = (planned[node].uid.clone(), self.source.splits.clone());
-                    let interval = self.plan.options.idleness_interval();
-                    head = TaskInput::Source(Box::new(TaskSource::new(uid, reader, splits, interval)));
+                    let (interval, pace) =
+                        (self.plan.options.idleness_interval(), self.region_sources.join());
+                    head = TaskInput::Source(Box::new(TaskSource::new(uid, reader, splits, interval, pace)));
                     NodeBody::Source
                 }
                 OpenedOperator::Writer(writer) => {

@@ -287,6 +287,12 @@ impl Chain {
         self.nodes[0].watermark_in
     }
 
+    /// The first watermark that an operator behind the source at the head has made.
+    pub fn source_watermark(&self) -> EventTime {
+        let mut watermarks = self.nodes.iter().map(|node| node.watermark_out);
+        watermarks.find(|watermark| *watermark > EventTime::MIN).unwrap_or(EventTime::MIN)
+    }
+
     /// Rows that the source at the head has read.
     pub fn emit_source(&mut self, batch: Batch) -> Result<(), TaskError> {
         self.output(0).emit(batch);

@@ -343,6 +343,9 @@ impl TaskRunner {
             self.spill_after = now + SPILL_AGAIN;
         }
         self.measure_state();
+        if now >= self.spill_after {
+            self.memory.has_spilled();
+        }
     }
 
     /// When [`TaskRunner::flush_due`] has to be called next.

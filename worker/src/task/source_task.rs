@@ -18,6 +18,7 @@ use super::counters::TaskActivity;
 use super::listening::ListeningTime;
 use super::orders::{AfterBarrier, TaskOrder};
 use super::runner::{CheckpointCut, TaskRunner};
+use super::source_pace::{SourcePace, Turn};
 use super::supervise::StopMode;
 use crate::error::TaskError;
 
@@ -27,6 +28,9 @@ const PLANTED_PATIENCE: Duration = Duration::from_millis(50);
 /// Checkpoints whose positions are kept until they are confirmed. One checkpoint is taken at a time, but its
 /// confirmation may be lost.
 const UNCONFIRMED_MAX: usize = 4;
+
+/// Nobody gives way to a source that has waited so long for an event.
+const SILENT_AFTER: Duration = Duration::from_millis(100);
 
 /// The source of a task.
 pub struct TaskSource {
@@ -48,15 +52,17 @@ pub struct TaskSource {
     pub is_paused: bool,
     /// The reader's positions at checkpoints that are not confirmed, oldest first.
     pub unconfirmed: VecDeque<(CheckpointId, Vec<SplitPosition>)>,
+    pace: SourcePace,
 }
 
 impl TaskSource {
     /// A source that starts with `splits`.
-    pub fn new(
+    pub(super) fn new(
         uid: OperatorUid,
         reader: Box<dyn SourceReader>,
         splits: Vec<Split>,
         interval: Duration,
+        pace: SourcePace,
     ) -> Self {
         let open_splits = splits.len();
         let (held_back, unconfirmed) = (BTreeSet::new(), VecDeque::new());
@@ -70,6 +76,7 @@ impl TaskSource {
             held_back,
             is_paused: false,
             unconfirmed,
+            pace,
         }
     }
 }
@@ -110,9 +117,8 @@ pub async fn run(
         if is_over {
             break SourceEnd::Ordered(StopMode::NoDrain);
         }
-        if let Some(pause) = runner.memory.pause() {
-            let pause = runner.clock.sleep(pause);
-            runner.counters.watch(TaskActivity::BackPressured, pause).await;
+        if !wait_for_turn(runner, &mut source.pace).await? {
+            continue;
         }
         listen(runner, &mut listening, (source.open_splits, &source.stall)).await?;
         source.is_paused = is_ahead(runner) && !source.reader.can_hold_back();
@@ -135,7 +141,8 @@ pub async fn run(
         match event {
             SourceEvent::Batch(batch) => {
                 batch.split.into_iter().for_each(|split| source.stall.heard(split));
-                runner.chain.emit_source(batch)?
+                runner.chain.emit_source(batch)?;
+                source.pace.has_read(runner.chain.source_watermark());
             }
             SourceEvent::Bad(bad) => runner.chain.bad(0, bad)?,
             SourceEvent::SplitFinished(split) => finished(runner, source, split)?,
@@ -147,6 +154,7 @@ pub async fn run(
     };
     // Nobody waits for a source that has ended.
     runner.counters.alignment.set_own(None);
+    source.pace.stand_aside();
     if matches!(end, SourceEnd::OfInput | SourceEnd::Ordered(StopMode::Drain)) {
         runner.chain.watermark(EventTime::MAX)?;
         runner.send_output().await?;
@@ -154,6 +162,17 @@ pub async fn run(
     runner.chain.end()?;
     runner.send_output().await?;
     left_behind(runner, source, end)
+}
+
+/// Waits while memory is short. `false` if the source must not read yet: orders are not held up for that.
+async fn wait_for_turn(runner: &mut TaskRunner, pace: &mut SourcePace) -> Result<bool, TaskError> {
+    let turn = pace.next_turn(&runner.memory);
+    if let Turn::Read(Some(pause)) | Turn::GiveWay(pause) = turn {
+        let pause = runner.clock.sleep(pause);
+        runner.counters.watch(TaskActivity::BackPressured, pause).await;
+        runner.flush_due().await?;
+    }
+    Ok(matches!(turn, Turn::Read(_)))
 }
 
 /// Compares the source with the others of its group. `true` if all that it reads is too far ahead.
@@ -421,7 +440,7 @@ async fn next(
     if let Poll::Ready(event) = poll_once(event.as_mut()).await {
         return event.map(NextStep::Event).map_err(failed);
     }
-    let clock = runner.clock.clone();
+    let (clock, listening_since) = (runner.clock.clone(), runner.clock.monotonic());
     loop {
         let report_at = clock.monotonic() + listening.left();
         let wake_at = runner.deadline().map_or(report_at, |deadline| deadline.min(report_at));
@@ -436,6 +455,10 @@ async fn next(
         };
         let woken = runner.counters.watch(waiting, wait).await;
         listen(runner, listening, (source.open_splits, &source.stall)).await?;
+        // A shorter wait may be for the system behind the reader, and not for records.
+        if is_paused || listening_since + SILENT_AFTER <= clock.monotonic() {
+            source.pace.stand_aside();
+        }
         let is_paused_still = is_ahead(runner) && !can_hold_back;
         let is_aligned = runner.chain.splits_ahead().is_none_or(|ahead| *ahead == source.held_back)
             && is_paused_still == is_paused;
