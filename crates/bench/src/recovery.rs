@@ -31,7 +31,7 @@ const CAUGHT_UP_MS: i64 = 100;
 const KEYS_PER_MB: u64 = 36_000;
 /// The same for other kinds of state.
 const OTHER_KEYS_PER_MB: [(&str, u64); 3] =
-    [("last_by_key", 41_000), ("join", 18_000), ("group_aggregate", 53_000)];
+    [("last_by_key", 41_000), ("join", 18_000), ("group_aggregate", 56_000)];
 /// The time of the first event of the stream. The first result does not tell it: one subtask may be a second
 /// ahead of the other.
 const FIRST_EVENT_MS: i64 = 1_700_000_000_000;

@@ -139,7 +139,7 @@ impl GroupAggregate {
         }
         for id in fresh {
             if columns.version(id) <= 0 {
-                columns.contents.born[id as usize] = self.version;
+                columns.contents.born.set(id, self.version);
             }
         }
         columns.touch(ids.ids(), self.version, keys.event_times());
@@ -156,7 +156,7 @@ impl GroupAggregate {
             groups.aggregates[call].update(keys.ids(), input, &signs)?;
         }
         let (ids, times, version) = (keys.ids(), batch.event_times(), self.version);
-        let rows = GroupedRows { keys, ids, signs: &signs, times, born: &groups.born, version };
+        let rows = GroupedRows { keys, ids, signs: &signs, times, born: &groups.born.values, version };
         for set in &mut self.sets {
             set.apply(&rows, inputs, &mut groups.aggregates)?;
         }

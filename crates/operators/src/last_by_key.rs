@@ -101,10 +101,14 @@ impl KeyedColumns for Newest {
 
     fn restore(&mut self, ids: &[u32], columns: &[ArrayRef]) -> weir_state::Result<()> {
         let Some(forgetting) = &mut self.forgetting else {
-            return self.order.restore(columns, ids);
+            return self.order.offer(columns, ids, |_| Verdict::Compared, |_, _, _| {});
         };
         let verdicts = forgetting.restore(ids, columns[0].as_primitive::<TimestampMicrosecondType>());
         self.order.offer(&columns[1..], ids, |row| verdicts[row], |_, _, _| {})
+    }
+
+    fn append(&mut self, _ids: &[u32], columns: &[ArrayRef]) -> weir_state::Result<bool> {
+        Ok(self.forgetting.is_none() && self.order.append(columns))
     }
 
     fn adopt(&mut self, columns: &[ArrayRef]) -> Option<i64> {

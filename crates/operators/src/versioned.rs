@@ -24,7 +24,7 @@ use weir_core::EventTime;
 use weir_core::batch::{EventTimeArray, event_time_type};
 use weir_operator_api::{OperatorContext, Result};
 use weir_state::expiry::TOUCHED;
-use weir_state::keyed::{CopiedColumns, KeyedAccess};
+use weir_state::keyed::{CopiedColumns, KeyedAccess, greatest};
 use weir_state::layout::{Column, Layout, RestoredTables};
 use weir_state::{KeyIds, KeyedColumns, KeyedState};
 
@@ -233,6 +233,18 @@ impl<C: Contents> KeyedColumns for Versioned<C> {
         }
         let ids: Vec<u32> = newer.iter().map(|row| ids[*row as usize]).collect();
         self.contents.restore(&ids, &take_arrays(contents, &UInt32Array::from(newer), None)?)
+    }
+
+    fn append(&mut self, ids: &[u32], columns: &[ArrayRef]) -> weir_state::Result<bool> {
+        let versions = columns[0].as_primitive::<Int64Type>().values();
+        if self.aging.is_some() || versions.iter().fold(0, |signs, version| signs | (version - 1)) < 0 {
+            return Ok(false);
+        }
+        self.newest = self.newest.max(greatest(&columns[0]));
+        self.versions.extend_from_slice(versions);
+        self.contents.resize(self.versions.len());
+        self.contents.restore(ids, self.contents_of(columns))?;
+        Ok(true)
     }
 
     fn adopt(&mut self, columns: &[ArrayRef]) -> Option<i64> {

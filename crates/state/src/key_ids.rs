@@ -1,6 +1,7 @@
 //! Dense numbers for the keys of an operator's rows. They connect key columns with plain vectors of state.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::{ArrowError, DataType, Field, Schema};
@@ -9,6 +10,14 @@ use weir_core::key_hash::hash_columns;
 use crate::layout::{Column, group_of};
 use crate::nested_keys::NestedKeys;
 use crate::{KeyTable, Result, StateError};
+
+/// The ids as a range, if each is one more than the one before, as in a restore. Columns can be copied to
+/// them at once.
+pub fn consecutive(ids: &[u32]) -> Option<Range<usize>> {
+    let range = *ids.first()? as usize..*ids.last()? as usize + 1;
+    let gaps = || ids.iter().zip(&ids[1..]).fold(0, |gaps, (id, next)| gaps | (next.wrapping_sub(*id) ^ 1));
+    (range.len() == ids.len() && gaps() == 0).then_some(range)
+}
 
 /// Numbers the keys of one stream from 0 in the order in which they first came.
 pub struct KeyIds {
@@ -250,6 +259,19 @@ impl KeyIds {
         match &self.table {
             Table::Keys(keys) => keys.size_bytes(),
             Table::Nested(nested) => nested.size_bytes(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::consecutive;
+
+    #[test]
+    fn only_ids_that_count_up_by_one_are_a_range() {
+        assert_eq!([consecutive(&[7]), consecutive(&[3, 4, 5])], [Some(7..8), Some(3..6)]);
+        for ids in [&[][..], &[3, 5], &[5, 4], &[3, 3, 5], &[3, 5, 4, 6]] {
+            assert_eq!(consecutive(ids), None, "{ids:?}");
         }
     }
 }

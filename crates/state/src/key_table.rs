@@ -16,12 +16,11 @@ use arrow_select::take::take_arrays;
 use weir_core::key_hash::{NotAKey, is_key_type, is_one_text, mix};
 use weir_core::{KeyGroup, KeyGroupRange};
 
+use crate::Repeats;
 use crate::key_store::{ByteKeys, EncodedKeys, KeyStore, OffsetRows, WordKeys};
 use crate::slot_index::SlotIndex;
 
 mod repeats;
-
-use repeats::KeyRepeats;
 
 /// Means "no such key" in the results of look-ups.
 pub const NO_ID: u32 = u32::MAX;
@@ -304,7 +303,7 @@ impl KeyTable {
             self.intern_each(&[column.slice(0, 1)], &hashes[..1], ids)?;
             ids.resize(hashes.len(), ids[0]);
         } else if matches!(self.keys, Keys::Encoded(..))
-            && let Some(KeyRepeats { firsts, places }) = KeyRepeats::of(columns, hashes, &mut self.to_skip)
+            && let Some(Repeats { firsts, places }) = repeats::of_keys(columns, hashes, &mut self.to_skip)
         {
             let hashes: Vec<u64> = firsts.values().iter().map(|row| hashes[*row as usize]).collect();
             let mut of_firsts = Vec::new();
@@ -401,7 +400,14 @@ impl KeyTable {
     #[cold]
     fn build_index(&mut self) {
         let hashes = || (0..self.entries.id_bound).map(|id| self.hash_of(id));
-        let index = SlotIndex::of_hashes(hashes(), |a, b| self.compare(a, b).is_eq());
+        let are_equal = |a, b| self.compare(a, b).is_eq();
+        let index = match &self.keys {
+            // None of them is null.
+            Keys::Words(words) => {
+                SlotIndex::of_hashes(words.values.iter().map(|word| mix(*word as u64)), are_equal)
+            }
+            _ => SlotIndex::of_hashes(hashes(), are_equal),
+        };
         let has_key_twice = index.is_none();
         // Not all callers can fail. Until one does, every entry must be there to be removed.
         let index = index.or_else(|| SlotIndex::of_hashes(hashes(), |_, _| false));

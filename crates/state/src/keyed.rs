@@ -69,6 +69,13 @@ pub trait KeyedColumns: Send + Sized + 'static {
     /// both wins.
     fn restore(&mut self, ids: &[u32], columns: &[ArrayRef]) -> Result<()>;
 
+    /// [`KeyedColumns::resize`] and [`KeyedColumns::restore`] at once, for rows of a checkpoint whose ids
+    /// follow all that there are. `false`, without a change, where it is not sure that each of them is kept
+    /// and none is a deletion.
+    fn append(&mut self, _ids: &[u32], _columns: &[ArrayRef]) -> Result<bool> {
+        Ok(false)
+    }
+
     /// Rows of a checkpoint that were on disk go there again, and not through [`KeyedColumns::restore`].
     /// Notes what must be known of them before they are loaded, such as their greatest version, and returns
     /// when all of them have expired. `None` if they have to pass through memory.

@@ -43,8 +43,17 @@ impl WordRows {
 
     /// The rows of a batch with the same columns, numbered from 0.
     pub fn encode(&self, arrays: &[ArrayRef]) -> Self {
-        let (width, count) = (self.columns.len(), arrays[0].len());
-        let (mut words, mut marks) = (vec![0; count * width], vec![HELD; count]);
+        let mut rows = WordRows { columns: Arc::clone(&self.columns), words: Vec::new(), marks: Vec::new() };
+        rows.append(arrays);
+        rows
+    }
+
+    /// Adds the rows of a batch with the same columns, with the next ids.
+    pub fn append(&mut self, arrays: &[ArrayRef]) {
+        let (width, first) = (self.columns.len(), self.marks.len());
+        self.resize(first + arrays[0].len());
+        let (words, marks) = (&mut self.words[first * width..], &mut self.marks[first..]);
+        marks.fill(HELD);
         for (at, (array, column)) in arrays.iter().zip(&*self.columns).enumerate() {
             let (values, flipped) = (WordKeys::read(array.as_ref()), flipped_bits(column));
             words.chunks_exact_mut(width).zip(&values).for_each(|(row, value)| row[at] = value ^ flipped);
@@ -57,7 +66,6 @@ impl WordRows {
                 marks[row] ^= 1 << at;
             }
         }
-        WordRows { columns: Arc::clone(&self.columns), words, marks }
     }
 
     /// All rows as columns. Each id must have one.
@@ -115,19 +123,6 @@ impl WordRows {
         let width = self.columns.len();
         self.words[id as usize * width..][..width].copy_from_slice(others.words_of(row));
         self.marks[id as usize] = others.marks[row];
-    }
-
-    /// Gives each id its row of `others` at once, if the ids count up and have none yet, as in a restore.
-    /// Whether they did.
-    pub fn set_new(&mut self, ids: &[u32], others: &WordRows) -> bool {
-        let first = ids.first().map_or(0, |id| *id as usize);
-        let count_up = ids.iter().zip(first..).fold(true, |all, (id, next)| all & (*id as usize == next));
-        if !count_up || self.marks[first..][..ids.len()].iter().fold(0, |any, mark| any | mark) != 0 {
-            return false;
-        }
-        self.words[first * self.columns.len()..][..others.words.len()].copy_from_slice(&others.words);
-        self.marks[first..][..ids.len()].copy_from_slice(&others.marks);
-        true
     }
 
     /// The rows of some ids, numbered anew in this order.
@@ -200,11 +195,8 @@ mod tests {
             kept.remove(1);
             prop_assert!(!kept.holds(1));
 
-            let up: Vec<u32> = ids.iter().rev().copied().collect();
-            prop_assert_eq!(kept.set_new(&up, &batch), count == 1);
-            up.iter().for_each(|id| kept.remove(*id));
-            prop_assert!(count == 1 || !kept.set_new(&ids, &batch));
-            prop_assert!(kept.set_new(&up, &batch));
+            let up: Vec<u32> = (kept.marks.len() as u32..).take(count).collect();
+            kept.append(&batch.decode());
             prop_assert_eq!(kept.select(&up).decode(), batch.decode());
         }
     }

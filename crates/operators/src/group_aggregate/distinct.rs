@@ -23,7 +23,7 @@ use weir_state::{KeyIds, KeyedMemory};
 
 use super::aggregate::{Aggregate, argument_of, for_each_counted, selected};
 use super::calls::Calls;
-use super::repeats::Repeats;
+use super::repeats;
 use crate::versioned::{Contents, TableKeys, VersionedState};
 use crate::window::accumulator::Input;
 
@@ -107,7 +107,8 @@ impl DistinctSet {
         aggregates: &mut [Box<dyn Aggregate>],
     ) -> Result<()> {
         let values = argument_of(&inputs[0])?;
-        let Some(repeats) = self.ignores_repeats.then(|| Repeats::of(rows.ids, values)).flatten() else {
+        let Some(repeats) = self.ignores_repeats.then(|| repeats::of_pairs(rows.ids, values)).flatten()
+        else {
             return self.apply_counted(rows, inputs, aggregates);
         };
         let values = Some(take(values, &repeats.firsts, None)?);

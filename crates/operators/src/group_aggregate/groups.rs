@@ -17,11 +17,40 @@ use super::aggregate::{self, Aggregate};
 use super::calls::Calls;
 use crate::versioned::Contents;
 
+/// A number per group that only some jobs need. In the others it takes no memory, and is 0 in checkpoints.
+pub(super) struct GroupNumbers {
+    is_kept: bool,
+    /// Empty unless they are kept.
+    pub(super) values: Vec<i64>,
+}
+
+impl GroupNumbers {
+    fn kept_if(is_kept: bool) -> Self {
+        GroupNumbers { is_kept, values: Vec::new() }
+    }
+
+    #[inline]
+    pub(super) fn set(&mut self, id: u32, value: i64) {
+        if self.is_kept {
+            self.values[id as usize] = value;
+        }
+    }
+
+    fn select(&self, ids: &[u32]) -> Self {
+        let values = aggregate::selected(&self.values, if self.is_kept { ids } else { &[] });
+        GroupNumbers { values, ..*self }
+    }
+
+    fn copy(&self, ids: &[u32]) -> ArrayRef {
+        Arc::new(Int64Array::from(if self.is_kept { self.select(ids).values } else { vec![0; ids.len()] }))
+    }
+}
+
 pub(super) struct Groups {
     /// Rows that were added and not taken back. Only counted if the input takes rows back.
-    rows: Vec<i64>,
+    rows: GroupNumbers,
     /// The version at which a group began. Older distinct values belong to an earlier group of its key.
-    pub(super) born: Vec<i64>,
+    pub(super) born: GroupNumbers,
     pub(super) aggregates: Vec<Box<dyn Aggregate>>,
     /// The name of each call, and the types of its columns in the table.
     shapes: Arc<[(String, Vec<DataType>)]>,
@@ -36,14 +65,15 @@ impl Groups {
             let types = aggregate.copy(&[])?()?.iter().map(|column| column.data_type().clone()).collect();
             shapes.push((call.name.clone(), types));
         }
-        Ok(Groups { rows: Vec::new(), born: Vec::new(), aggregates, shapes: shapes.into() })
+        let [rows, born] = [is_changing(input), !calls.distinct_sets().is_empty()].map(GroupNumbers::kept_if);
+        Ok(Groups { rows, born, aggregates, shapes: shapes.into() })
     }
 
     /// Counts rows that come and go. A retraction from a group without rows gets the sign 0, and is returned.
     pub(super) fn count_rows(&mut self, ids: &[u32], signs: &mut [i8]) -> Vec<u32> {
         let mut unmatched = Vec::new();
         for ((row, id), sign) in (0u32..).zip(ids).zip(signs) {
-            let rows = &mut self.rows[*id as usize];
+            let rows = &mut self.rows.values[*id as usize];
             if *sign < 0 && *rows == 0 {
                 unmatched.push(row);
                 *sign = 0;
@@ -54,7 +84,7 @@ impl Groups {
     }
 
     pub(super) fn has_rows(&self, id: u32) -> bool {
-        self.rows[id as usize] > 0
+        self.rows.values[id as usize] > 0
     }
 
     /// The results of some groups, a column per call.
@@ -76,29 +106,29 @@ impl Contents for Groups {
     }
 
     fn resize(&mut self, bound: usize) {
-        self.rows.resize(bound, 0);
-        self.born.resize(bound, 0);
+        for numbers in [&mut self.rows, &mut self.born].into_iter().filter(|numbers| numbers.is_kept) {
+            numbers.values.resize(bound, 0);
+        }
         self.aggregates.iter_mut().for_each(|aggregate| aggregate.resize(bound));
     }
 
     fn clear(&mut self, id: u32) {
-        (self.rows[id as usize], self.born[id as usize]) = (0, 0);
+        self.rows.set(id, 0);
+        self.born.set(id, 0);
         self.aggregates.iter_mut().for_each(|aggregate| aggregate.clear(id));
     }
 
     fn select(&self, ids: &[u32]) -> Self {
         Groups {
-            rows: aggregate::selected(&self.rows, ids),
-            born: aggregate::selected(&self.born, ids),
+            rows: self.rows.select(ids),
+            born: self.born.select(ids),
             aggregates: self.aggregates.iter().map(|aggregate| aggregate.select(ids)).collect(),
             shapes: Arc::clone(&self.shapes),
         }
     }
 
     fn copy(&self, ids: &[u32]) -> weir_state::Result<CopiedColumns> {
-        let column =
-            |values: &[i64]| Arc::new(Int64Array::from(aggregate::selected(values, ids))) as ArrayRef;
-        let mut columns = vec![column(&self.rows), column(&self.born)];
+        let mut columns = vec![self.rows.copy(ids), self.born.copy(ids)];
         let copies = self.aggregates.iter().map(|aggregate| aggregate.copy(ids));
         let copies = copies.collect::<Result<Vec<_>>>().map_err(StateError::other)?;
         Ok(Box::new(move || {
@@ -110,9 +140,10 @@ impl Contents for Groups {
     }
 
     fn restore(&mut self, ids: &[u32], columns: &[ArrayRef]) -> weir_state::Result<()> {
-        let [rows, born] = [0, 1].map(|column: usize| columns[column].as_primitive::<Int64Type>());
-        for (row, id) in ids.iter().enumerate() {
-            (self.rows[*id as usize], self.born[*id as usize]) = (rows.value(row), born.value(row));
+        let numbers = [&mut self.rows, &mut self.born].into_iter().zip(columns);
+        for (numbers, column) in numbers.filter(|(numbers, _)| numbers.is_kept) {
+            let values = column.as_primitive::<Int64Type>().values();
+            ids.iter().zip(values).for_each(|(id, value)| numbers.set(*id, *value));
         }
         let mut first = 2;
         for (aggregate, (_, types)) in self.aggregates.iter_mut().zip(self.shapes.iter()) {
@@ -124,7 +155,7 @@ impl Contents for Groups {
 
     fn size_bytes(&self) -> usize {
         let aggregates: usize = self.aggregates.iter().map(|aggregate| aggregate.size_bytes()).sum();
-        (self.rows.capacity() + self.born.capacity()) * size_of::<i64>() + aggregates
+        (self.rows.values.capacity() + self.born.values.capacity()) * size_of::<i64>() + aggregates
     }
 
     fn bytes_of(&self, id: u32) -> usize {

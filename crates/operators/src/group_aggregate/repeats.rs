@@ -1,81 +1,46 @@
 //! Finds the rows of a batch that repeat the group and the value of an earlier one (pure). `distinct` asks,
 //! so that it looks each pair up in its large tables once.
-//!
-//! It is a cache and no set: a repeat that it misses is only looked up again. So it needs no probing, and no
-//! branch that depends on the rows.
-
-use std::hint::select_unpredictable;
 
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, UInt32Array};
-use arrow_buffer::{BooleanBuffer, NullBuffer};
+use arrow_array::{Array, ArrayRef};
 use weir_core::key_hash::hash_columns;
+use weir_state::Repeats;
 
-/// The binary logarithm of the number of slots: 16 KiB stay in the nearest cache of a core.
-const SLOT_BITS: u32 = if cfg!(test) { 2 } else { 12 };
 /// Fewer rows are not worth clearing the slots.
 const ROWS_MIN: usize = if cfg!(test) { 2 } else { 128 };
 
-/// The rows of a batch that stand for all.
-pub(super) struct Repeats {
-    /// These rows, ascending.
-    pub(super) firsts: UInt32Array,
-    /// For each row, the place among them of the one that stands for it.
-    places: Vec<u32>,
-}
-
-impl Repeats {
-    /// `None` if few rows repeat, or values of this type are not compared here. **Shapes**: no value is null.
-    pub(super) fn of(groups: &[u32], values: &ArrayRef) -> Option<Repeats> {
-        if groups.len() < ROWS_MIN {
-            return None;
+/// `None` if few rows repeat, or values of this type are not compared here. **Shapes**: no value is null.
+pub(super) fn of_pairs(groups: &[u32], values: &ArrayRef) -> Option<Repeats> {
+    if groups.len() < ROWS_MIN {
+        return None;
+    }
+    let data = values.to_data();
+    let repeats = match values.data_type().primitive_width() {
+        Some(8) => {
+            let words = data.buffer::<u64>(0);
+            find(groups, |row| words[row], |a, b| words[a] == words[b])
         }
-        let data = values.to_data();
-        let repeats = match values.data_type().primitive_width() {
-            Some(8) => {
-                let words = data.buffer::<u64>(0);
-                find(groups, |row| words[row], |a, b| words[a] == words[b])
-            }
-            Some(4) => {
-                let words = data.buffer::<u32>(0);
-                find(groups, |row| words[row].into(), |a, b| words[a] == words[b])
-            }
-            _ => {
-                let (texts, mut hashes) = (values.as_string_opt::<i32>()?, Vec::new());
-                hash_columns(std::slice::from_ref(values), &mut hashes).ok()?;
-                let is_equal =
-                    |a: usize, b: usize| hashes[a] == hashes[b] && texts.value(a) == texts.value(b);
-                find(groups, |row| hashes[row], is_equal)
-            }
-        };
-        (repeats.firsts.len() * 4 <= groups.len() * 3).then_some(repeats)
-    }
-
-    /// Which of the first rows stand for one of these.
-    pub(super) fn any_of(&self, rows: &NullBuffer) -> NullBuffer {
-        let mut found = vec![false; self.firsts.len()];
-        rows.valid_indices().for_each(|row| found[self.places[row] as usize] = true);
-        NullBuffer::new(BooleanBuffer::collect_bool(found.len(), |place| found[place]))
-    }
+        Some(4) => {
+            let words = data.buffer::<u32>(0);
+            find(groups, |row| words[row].into(), |a, b| words[a] == words[b])
+        }
+        _ => {
+            let (texts, mut hashes) = (values.as_string_opt::<i32>()?, Vec::new());
+            hash_columns(std::slice::from_ref(values), &mut hashes).ok()?;
+            let is_equal = |a: usize, b: usize| hashes[a] == hashes[b] && texts.value(a) == texts.value(b);
+            find(groups, |row| hashes[row], is_equal)
+        }
+    };
+    (repeats.firsts.len() * 4 <= groups.len() * 3).then_some(repeats)
 }
 
 #[inline]
 fn find(groups: &[u32], word: impl Fn(usize) -> u64, is_equal: impl Fn(usize, usize) -> bool) -> Repeats {
     const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
-    // A slot has a place among the first rows. At the beginning all have that of row 0.
-    let mut slots = [0u32; 1 << SLOT_BITS];
-    let (mut firsts, mut places, mut count) = (vec![0u32; groups.len()], vec![0u32; groups.len()], 1);
-    for (row, place) in places.iter_mut().enumerate().skip(1) {
-        let hash = (word(row) ^ u64::from(groups[row]).wrapping_mul(GOLDEN)).wrapping_mul(GOLDEN);
-        let slot = &mut slots[(hash >> (64 - SLOT_BITS)) as usize];
-        let earlier = firsts[*slot as usize] as usize;
-        let is_repeat = (groups[earlier] == groups[row]) & is_equal(earlier, row);
-        *slot = select_unpredictable(is_repeat, *slot, count);
-        (*place, firsts[count as usize]) = (*slot, row as u32);
-        count += u32::from(!is_repeat);
-    }
-    firsts.truncate(count as usize);
-    Repeats { firsts: firsts.into(), places }
+    // The high bits of a product are the good ones.
+    let hash =
+        |row: usize| (word(row) ^ u64::from(groups[row]).wrapping_mul(GOLDEN)).wrapping_mul(GOLDEN) >> 52;
+    Repeats::find(groups.len(), hash, |a, b| (groups[a] == groups[b]) & is_equal(a, b))
 }
 
 #[cfg(test)]
@@ -99,7 +64,7 @@ mod tests {
             let values = Int64Array::from_iter_values([9].into_iter().chain(rows.iter().map(|row| row.1)));
             let values = arrow_cast::cast(&(Arc::new(values) as ArrayRef), &data_type)?.slice(1, rows.len());
             let groups: Vec<u32> = rows.iter().map(|row| row.0).collect();
-            let Some(repeats) = Repeats::of(&groups, &values) else { return Ok(()) };
+            let Some(repeats) = of_pairs(&groups, &values) else { return Ok(()) };
             let counted = repeats.any_of(&rows.iter().map(|row| row.2).collect());
             let found = counted.valid_indices().map(|place| rows[repeats.firsts.value(place) as usize]);
             let found: BTreeSet<_> = found.map(|row| (row.0, row.1)).collect();
@@ -110,6 +75,6 @@ mod tests {
     #[test]
     fn one_hot_pair_is_left_once() {
         let values = Arc::new(Int64Array::from(vec![7; 100])) as ArrayRef;
-        assert_eq!(Repeats::of(&[3; 100], &values).expect("they repeat").firsts.values(), &[0]);
+        assert_eq!(of_pairs(&[3; 100], &values).expect("they repeat").firsts.values(), &[0]);
     }
 }

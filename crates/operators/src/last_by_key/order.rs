@@ -149,14 +149,11 @@ impl Order {
         Ok(())
     }
 
-    /// Takes rows from disk or from a checkpoint, where they are at least as new as those that are kept.
-    pub(super) fn restore(&mut self, columns: &[ArrayRef], ids: &[u32]) -> weir_state::Result<()> {
-        if let Newest::Words(newest) = &mut self.newest
-            && newest.set_new(ids, &newest.encode(columns))
-        {
-            return Ok(());
-        }
-        self.offer(columns, ids, |_| Verdict::Compared, |_, _, _| {})
+    /// Takes the rows of the next ids at once, where that is faster than offering them. Whether it did.
+    pub(super) fn append(&mut self, columns: &[ArrayRef]) -> bool {
+        let Newest::Words(newest) = &mut self.newest else { return false };
+        newest.append(columns);
+        true
     }
 
     /// What the newest rows of these keys are ordered by, as columns.

@@ -3,59 +3,32 @@
 //!
 //! Hashes only propose. The columns are compared afterwards, and any doubt gives no repeats at all.
 
-use std::hint::select_unpredictable;
-
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, UInt32Array};
+use arrow_array::{Array, ArrayRef};
 use weir_core::key_hash::is_one_text;
 
+use crate::Repeats;
 use crate::key_store::{ByteRows, OffsetRows, are_equal};
 
-/// A cache of recent keys, which stays in the nearest cache of a core. A repeat that it misses is only looked
-/// up again.
-const SLOTS: usize = if cfg!(test) { 4 } else { 4096 };
 /// Fewer rows are not worth clearing the slots.
 const ROWS_MIN: usize = if cfg!(test) { 2 } else { 128 };
 /// After a batch with few repeats, so many are not looked at.
 const SKIPPED_BATCHES: u8 = if cfg!(test) { 1 } else { 15 };
 
-/// The rows of a batch that stand for all.
-pub(super) struct KeyRepeats {
-    /// These rows, ascending.
-    pub(super) firsts: UInt32Array,
-    /// For each row, the place among them of the one that stands for it.
-    pub(super) places: Vec<u32>,
+/// `None` unless at least half of the rows repeat. `to_skip` is kept from one batch to the next.
+pub(super) fn of_keys(columns: &[ArrayRef], hashes: &[u64], to_skip: &mut u8) -> Option<Repeats> {
+    if hashes.len() < ROWS_MIN || std::mem::replace(to_skip, to_skip.saturating_sub(1)) > 0 {
+        return None;
+    }
+    let repeats = Repeats::find(hashes.len(), |row| hashes[row], |a, b| hashes[a] == hashes[b]);
+    if repeats.firsts.len() * 2 <= hashes.len() && columns.iter().all(|column| repeats.hold_in(column)) {
+        return Some(repeats);
+    }
+    *to_skip = SKIPPED_BATCHES;
+    None
 }
 
-impl KeyRepeats {
-    /// `None` unless at least half of the rows repeat. `to_skip` is kept from one batch to the next.
-    pub(super) fn of(columns: &[ArrayRef], hashes: &[u64], to_skip: &mut u8) -> Option<Self> {
-        if hashes.len() < ROWS_MIN || std::mem::replace(to_skip, to_skip.saturating_sub(1)) > 0 {
-            return None;
-        }
-        let repeats = KeyRepeats::by_hashes(hashes);
-        if repeats.firsts.len() * 2 <= hashes.len() && columns.iter().all(|column| repeats.hold_in(column)) {
-            return Some(repeats);
-        }
-        *to_skip = SKIPPED_BATCHES;
-        None
-    }
-
-    fn by_hashes(hashes: &[u64]) -> Self {
-        // A slot has the last row that came to it. At the beginning that is row 0.
-        let mut slots = [0u32; SLOTS];
-        let (mut firsts, mut places, mut count) = (vec![0; hashes.len()], vec![0; hashes.len()], 1);
-        for (row, hash) in hashes.iter().enumerate().skip(1) {
-            let earlier = std::mem::replace(&mut slots[*hash as usize % SLOTS], row as u32) as usize;
-            let is_repeat = hashes[earlier] == *hash;
-            places[row] = select_unpredictable(is_repeat, places[earlier], count);
-            firsts[count as usize] = row as u32;
-            count += u32::from(!is_repeat);
-        }
-        firsts.truncate(count as usize);
-        KeyRepeats { firsts: firsts.into(), places }
-    }
-
+impl Repeats {
     /// Whether each row surely has the value of the one that stands for it.
     fn hold_in(&self, column: &ArrayRef) -> bool {
         if column.nulls().is_some_and(|nulls| !self.all(|a, b| nulls.is_null(a) == nulls.is_null(b))) {

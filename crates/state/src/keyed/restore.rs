@@ -13,10 +13,10 @@ use arrow_array::{ArrayRef, UInt32Array};
 use arrow_select::take::take_arrays;
 
 use super::{KeyedAccess, KeyedColumns, KeyedMemory};
-use crate::Result;
 use crate::disk_rows::AdoptedRows;
 use crate::layout::StateRows;
 use crate::origin::Origin;
+use crate::{Result, consecutive};
 
 /// How far the restore is. State without a checkpoint begins in the same way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,7 +39,16 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         }
         let (keys, after_key) = rows.columns.split_at(self.keys.columns().len());
         if self.state.restore == Restore::ByOrigin && rows.origin == Some(Origin::Memory) {
-            self.keys.append_keys(keys, rows.row_count)?;
+            let KeyedMemory { keys: ids, columns, .. } = &mut *self.state.memory;
+            let next = ids.id_bound()..ids.id_bound() + rows.row_count;
+            ids.append_keys(keys, rows.row_count)?;
+            // No checkpoint has been taken, so none has to hear of the change.
+            if consecutive(ids.ids()) == Some(next)
+                && !ids.has_key_twice()
+                && columns.append(ids.ids(), after_key)?
+            {
+                return Ok(());
+            }
             self.admit()?;
         } else {
             self.go_on(Restore::ByKey);

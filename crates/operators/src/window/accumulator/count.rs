@@ -8,6 +8,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{ArrayRef, Int64Array};
 use weir_operator_api::Result;
+use weir_state::consecutive;
 
 use super::{Accumulator, Input, for_each_valid, resize, same_kind};
 
@@ -41,8 +42,10 @@ impl Accumulator for Count {
     }
 
     fn merge_partial(&mut self, ids: &[u32], columns: &[ArrayRef]) -> Result<()> {
-        for (id, count) in ids.iter().zip(columns[0].as_primitive::<Int64Type>().values()) {
-            self.counts[*id as usize] += *count;
+        let counts = columns[0].as_primitive::<Int64Type>().values();
+        match consecutive(ids) {
+            Some(ids) => self.counts[ids].iter_mut().zip(counts).for_each(|(own, count)| *own += *count),
+            None => ids.iter().zip(counts).for_each(|(id, count)| self.counts[*id as usize] += *count),
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef, ArrowNativeTypeOp, PrimitiveArray};
 use arrow_schema::{DataType, TimeUnit};
 use weir_operator_api::Result;
+use weir_state::consecutive;
 
 use super::cast::Cast;
 use super::cells::{Cells, Texts};
@@ -120,6 +121,13 @@ impl<T: ArrowPrimitiveType, const MAX: bool> Accumulator for Numbers<T, MAX> {
     }
 
     fn merge_partial(&mut self, ids: &[u32], columns: &[ArrayRef]) -> Result<()> {
+        if let Some(ids) = consecutive(ids).filter(|_| columns[0].null_count() == 0)
+            && !self.seen[ids.clone()].iter().fold(false, |any, seen| any | seen)
+        {
+            self.values[ids.clone()].copy_from_slice(one_nan(&columns[0]).as_primitive::<T>().values());
+            self.seen[ids].fill(true);
+            return Ok(());
+        }
         let input = Input { values: Some(Arc::clone(&columns[0])), valid: columns[0].nulls().cloned() };
         self.update(ids, &input, &[])
     }
