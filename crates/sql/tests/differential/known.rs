@@ -153,6 +153,7 @@ fn value_that_keeps_coming_outlives_the_time_to_live() {
         ("SELECT k FROM t0 WHERE v > 17 INTERSECT SELECT k FROM t0", &["1"]),
         ("SELECT k FROM t0 INTERSECT SELECT k FROM t0 WHERE v > 17", &["1"]),
         ("SELECT k FROM t0 INTERSECT SELECT k FROM t0", &["1"]),
+        ("SELECT k FROM t0 INTERSECT SELECT k FROM t0 GROUP BY k HAVING COUNT(*) < 15", &[]),
         ("SELECT k FROM t0 INTERSECT SELECT k FROM t0 WHERE v < 2", &["1"]),
         ("SELECT k FROM t0 EXCEPT SELECT k FROM t0 WHERE v < 2", &[]),
     ] {

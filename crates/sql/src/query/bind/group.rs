@@ -253,11 +253,12 @@ impl<'a> Binder<'a> {
     }
 
     /// These values as the right side of a semi or anti join. With a time to live it gets all rows: it keeps
-    /// equal ones once, and each of them renews that one.
+    /// equal ones once, and each of them renews that one. A join of windows would keep them all.
     pub(super) fn partners(&mut self, input: NodeId, items: Items) -> Result<NodeId> {
+        let has_windows = self.plan.facts(input).window_among(items.iter().map(|item| &item.1)).is_some();
         match self.settings.state_ttl_us() {
-            Some(_) => self.plan.project(input, items),
-            None => self.distinct(input, items, None),
+            Some(_) if !has_windows => self.plan.project(input, items),
+            ttl_us => self.distinct(input, items, ttl_us),
         }
     }
 

@@ -106,9 +106,15 @@ impl Binder<'_> {
         let [own, other] = sides.map(|side| self.plan.facts(side).items());
         // With a time to live the join must hear of a row whenever it comes. But equal times would make it
         // an interval join, for which rows can be late.
-        let has_time = own.iter().any(|(_, value)| value.sql_type.is_timestamp());
-        let joins_first = ttl_us.is_some() && operator == SetOperator::Intersect && !has_time;
-        let left = if joins_first { sides[0] } else { self.distinct(sides[0], own.clone(), ttl_us)? };
+        let has_time = !self.plan.facts(sides[0]).times.is_empty();
+        let is_renewed = ttl_us.is_some() && operator == SetOperator::Intersect && !has_time;
+        // When a right row goes, the join cannot take back the left ones that it has forgotten.
+        let joins_first = is_renewed && !self.plan.facts(sides[1]).is_updating;
+        let left = match (joins_first, is_renewed) {
+            (true, _) => sides[0],
+            (_, true) => self.renewed_distinct(sides[0], own.clone())?,
+            _ => self.distinct(sides[0], own.clone(), ttl_us)?,
+        };
         let right = self.partners(sides[1], other.clone())?;
         let (right, renaming) = self.beside(left, right)?;
         let same = |(own, other): (&(String, Scalar), &(String, Scalar))| {
