@@ -105,6 +105,36 @@ fn values_are_drawn_for_each_row_and_late_rows_see_their_watermark() {
     assert_eq!(rows(sql(script, &[("path", &path), ("parallelism.default", "2")])), expected);
 }
 
+/// Which rows are late where two tables meet depends on timing. But each is either in the result or among the
+/// late rows of its own table.
+#[test]
+fn rows_that_a_query_misses_are_the_late_rows_of_their_tables() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("in.csv").display().to_string();
+    let line = |n: u32| format!("{n},{n},{}\n", if n.is_multiple_of(1000) { 0 } else { n });
+    std::fs::write(&path, (1..=20_000).map(line).collect::<String>()).expect("write the input");
+    let script = "
+        CREATE TABLE a (n INT, own INT, s INT, t AS TO_TIMESTAMP_LTZ(s, 0), WATERMARK FOR t AS t)
+        WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = 'csv');
+        CREATE TABLE b (m INT, own STRING, s INT, t AS TO_TIMESTAMP_LTZ(s, 0), WATERMARK FOR t AS t)
+        WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = 'csv');
+        CREATE TEMPORARY VIEW split AS SELECT e, t FROM a, UNNEST(ARRAY[n]) AS u (e);
+        CREATE TEMPORARY VIEW two AS SELECT * FROM split UNION ALL SELECT -m, t FROM b WHERE m < 9500;
+        CREATE TEMPORARY VIEW v AS SELECT -m AS n, t FROM b WHERE m >= 9500 UNION ALL SELECT * FROM two;
+        SELECT COUNT(*), COUNT(DISTINCT n), SUM(n), MAX(late) FROM (
+          SELECT own AS n, 1 AS late FROM a$late UNION ALL SELECT -CAST(own AS INT), 1 FROM b$late
+          UNION ALL SELECT n, 0 FROM (QUERY));";
+    for query in [
+        "SELECT n FROM TUMBLE(TABLE v, DESCRIPTOR(t), INTERVAL '1' MINUTE) \
+         GROUP BY n, window_start, window_end",
+        "SELECT MAX(n) OVER (PARTITION BY n ORDER BY t) AS n FROM v",
+        "SELECT n FROM v QUALIFY ROW_NUMBER() OVER (PARTITION BY n ORDER BY t) = 1",
+    ] {
+        let script = sql(&script.replace("QUERY", query), &[("path", &path)]);
+        assert_eq!(rows(script), ["40000 40000 0 1"], "{query}");
+    }
+}
+
 #[test]
 fn null_for_a_column_that_is_not_null_is_a_bad_record() {
     let script = "

@@ -4,6 +4,7 @@
 
 mod joins;
 mod keyed;
+mod late;
 mod lookup;
 mod stream;
 
@@ -11,9 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weir_core::Value;
 
-use self::stream::{CLOCK, LATE, Stream, Wanted};
+use self::late::{LATE, LateValues};
+use self::stream::{CLOCK, Stream, Wanted};
 use super::QueryOutput;
-use super::formula::{detached, named, truth};
+use super::formula::{column_of, detached, named, truth};
 use super::plan::{Facts, Items, Node, NodeId, ONLY_GROUPED, Op, Place, Plan, Ready, Time};
 use crate::catalog::{Origin, Table, TableColumn};
 use crate::job::{JobBuilder, text};
@@ -32,8 +34,8 @@ struct Emitter<'a> {
     place: &'a Place,
     /// The columns that are read of the late rows of each table.
     late_columns: BTreeMap<&'a str, BTreeSet<String>>,
-    /// The late outputs so far.
-    late_outputs: Vec<Stream>,
+    /// The late outputs so far, each with its table.
+    late_outputs: Vec<(String, Stream)>,
 }
 
 /// A node with the columns of it that are read.
@@ -153,8 +155,13 @@ impl<'a> Emitter<'a> {
             Op::Unnest { array, element, keeps_empty } => {
                 let passed = self.passed(step, 0, &input);
                 // The operator replaces the array, so that must be a column of its own.
-                let wanted =
-                    Wanted { passed, keys: vec![detached(array)], keeps_clock: true, ..Wanted::default() };
+                let wanted = Wanted {
+                    passed,
+                    keys: vec![detached(array)],
+                    keeps_clock: true,
+                    finds_late: true,
+                    ..Wanted::default()
+                };
                 let array = self.prepare(&mut input, wanted).remove(0);
                 let settings = vec![("array", text(&array)), ("keep_empty", Value::Bool(*keeps_empty))];
                 input.uid = self.add("flat_map", &[&input.uid], settings);
@@ -225,12 +232,16 @@ impl<'a> Emitter<'a> {
         }
         stream.uid = tables::source(&table, &read, options, self.settings, self.job)?;
         stream.clock = table.watermark.as_ref().map(|watermark| watermark.column.clone());
-        stream.late_of = self.late_columns.contains_key(name).then(|| name.to_owned());
+        if self.late_columns.contains_key(name) {
+            let column = |value: &String| Some((value.strip_prefix(LATE)?.to_owned(), value.clone()));
+            let columns = stream.values.keys().filter_map(column).collect();
+            stream.late_of.insert(name.to_owned(), LateValues { columns, mark: None });
+        }
         Ok(stream)
     }
 
     fn one_row(&mut self) -> Result<Stream> {
-        let column = super::formula::column_of("row", &truth());
+        let column = column_of("row", &truth());
         let options = [("connector", "datagen"), ("number-of-rows", "1")];
         let table = Table {
             name: "values".to_owned(),
@@ -246,36 +257,26 @@ impl<'a> Emitter<'a> {
         Ok(Stream { uid, ..Stream::default() })
     }
 
-    /// The rows of a table that operators have found late, once for each that has.
-    fn late(&mut self, table: &str, step: Step<'_>) -> Result<Stream> {
-        let outputs = self.late_outputs.iter().filter(|output| output.late_of.as_deref() == Some(table));
-        let mut outputs: Vec<Stream> =
-            outputs.map(|output| Stream { late_of: None, ..output.clone() }).collect();
-        if outputs.is_empty() {
-            let reason = format!(
-                "no operator of this job can find rows of '{table}' late: put this query into one \
-                 STATEMENT SET with the query that has windows, deduplication or joins on its event time"
-            );
-            return Err(SqlProblem::new(self.place.1, reason));
-        }
-        Ok(if outputs.len() == 1 { outputs.remove(0) } else { self.union(step, outputs) })
-    }
-
-    fn union(&mut self, step: Step<'_>, inputs: Vec<Stream>) -> Stream {
+    fn union(&mut self, step: Step<'_>, mut inputs: Vec<Stream>) -> Stream {
         let facts = &step.node.facts;
-        let columns: Vec<&Column> =
-            facts.columns.iter().filter(|column| step.needed.contains(&column.name)).collect();
+        let mut columns: Vec<Column> =
+            facts.columns.iter().filter(|column| step.needed.contains(&column.name)).cloned().collect();
         let has_clock = facts.times.values().any(|time| matches!(time, Time::Event(_) | Time::FromZone(_)));
         let mut output = Stream::default();
+        if has_clock {
+            let carried;
+            (output.late_of, carried) = late::united(&inputs);
+            columns.extend(
+                carried[0].iter().map(|(name, value)| Column { is_nullable: true, ..column_of(name, value) }),
+            );
+            inputs.iter_mut().zip(carried).for_each(|(input, carried)| input.values.extend(carried));
+        }
         let mut uids = Vec::new();
         for (side, mut input) in inputs.into_iter().enumerate() {
             if has_clock && let Some(time) = self.plan.union_time(&step.node.inputs) {
                 self.set_clock(&mut input, self.input_facts(step, side), time, 0);
             }
-            let values = self.express(
-                &mut input,
-                &columns.iter().map(|column| Scalar::column(column)).collect::<Vec<_>>(),
-            );
+            let values = self.express(&mut input, &columns.iter().map(Scalar::column).collect::<Vec<_>>());
             // All inputs must have the same event time, or none.
             let clock = input.clock_value();
             let value = |value: Scalar| {

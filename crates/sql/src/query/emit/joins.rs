@@ -176,11 +176,8 @@ impl Emitter<'_> {
 
     /// A late row of a join is a row in one of two columns.
     fn note_late_side(&mut self, input: &mut Stream, uid: &str, column: &str) -> Result<()> {
-        if input.late_of.is_none() {
-            return Ok(());
-        }
+        let first = self.late_outputs.len();
         self.note_late(input, uid);
-        let Some(late) = self.late_outputs.last_mut() else { return Ok(()) };
         let row = |fields| {
             Scalar::column(&Column {
                 name: column.to_owned(),
@@ -188,17 +185,19 @@ impl Emitter<'_> {
                 is_nullable: true,
             })
         };
-        for value in late.values.values_mut() {
-            let name = value.as_column().unwrap_or_default().to_owned();
-            *value = scalar::field(row(vec![(name.clone(), value.sql_type.clone())]), &Ident::new(name))?;
+        for (_, late) in &mut self.late_outputs[first..] {
+            for value in late.values.values_mut().chain(&mut late.conditions) {
+                let name = value.as_column().unwrap_or_default().to_owned();
+                *value = scalar::field(row(vec![(name.clone(), value.sql_type.clone())]), &Ident::new(name))?;
+            }
+            late.conditions.push(Scalar::template(
+                "({} IS NOT NULL)",
+                &[&row(Vec::new())],
+                SqlType::Boolean,
+                false,
+            ));
+            late.clock = None;
         }
-        late.conditions.push(Scalar::template(
-            "({} IS NOT NULL)",
-            &[&row(Vec::new())],
-            SqlType::Boolean,
-            false,
-        ));
-        late.clock = None;
         Ok(())
     }
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weir_core::Value;
 
 use super::Emitter;
+use super::late::{LATE, LateValues};
 use crate::job::{duration, text, texts};
 use crate::query::formula::{all_of, free_name, named, truth};
 use crate::query::plan::{Facts, Items, Time};
@@ -15,8 +16,6 @@ use crate::sql_type::{Column, SqlType};
 
 /// The name of a column for the event time that the query does not see.
 pub(super) const CLOCK: &str = "$time";
-/// What the names of values begin with that are carried only for the late rows of their table.
-pub(super) const LATE: &str = "$late.";
 
 /// The name of a column that only keeps a batch from having none, and so from losing its number of rows.
 const ROW: &str = "$row";
@@ -40,8 +39,8 @@ pub(super) struct Stream {
     pub(super) values: BTreeMap<String, Scalar>,
     /// The conditions that its rows have yet to meet.
     pub(super) conditions: Vec<Scalar>,
-    /// The table whose late rows are read, as long as its rows have met no operator with state.
-    pub(super) late_of: Option<String>,
+    /// The tables whose late rows are read, as long as their rows have met no operator with state.
+    pub(super) late_of: BTreeMap<String, LateValues>,
     /// Whether it has columns for other readers too.
     pub(super) is_shared: bool,
 }
@@ -100,7 +99,7 @@ impl Stream {
     }
 
     pub(super) fn forget_late(&mut self) {
-        self.late_of = None;
+        self.late_of.clear();
         self.values.retain(|name, _| !name.starts_with(LATE));
     }
 
@@ -188,6 +187,13 @@ impl Emitter<'_> {
             columns.insert(name, named(&column, &value));
             items.push((column, value));
         }
+        // Columns break the ties of a ranking in their order, which must not depend on who reads late rows.
+        let is_own = |column: &str| {
+            columns.iter().any(|(name, of)| !name.starts_with(LATE) && of.as_column() == Some(column))
+        };
+        let is_clock =
+            |value: &Scalar| value.as_column().is_some() && value.as_column() == stream.clock.as_deref();
+        items.sort_by_cached_key(|(column, value)| !is_own(column) && !is_clock(value));
         items.extend(wanted.fixed.iter().cloned());
         if items.is_empty() {
             items.push((free_name(ROW, |name| wanted.reserved.contains(name)), truth()));
@@ -301,7 +307,7 @@ impl Emitter<'_> {
         }
         kept.extend(names.iter().cloned());
         if !wanted.finds_late {
-            stream.late_of = None;
+            stream.late_of.clear();
         }
         stream.values.retain(|name, _| kept.contains(name) || (wanted.finds_late && name.starts_with(LATE)));
         self.narrow(stream, &wanted);
@@ -331,24 +337,5 @@ impl Emitter<'_> {
     /// Makes the event time of the stream the wall time of the session's zone.
     pub(super) fn set_zone(&mut self, stream: &mut Stream) {
         stream.clock = Some(self.add_time(stream, "shift_time", vec![("to_zone", text(self.plan.zone))]));
-    }
-
-    /// Remembers that late rows of this input leave an operator, and stops carrying their values.
-    pub(super) fn note_late(&mut self, input: &mut Stream, uid: &str) {
-        if let Some(table) = input.late_of.clone() {
-            let values = input
-                .values
-                .iter()
-                .filter_map(|(name, value)| Some((name.strip_prefix(LATE)?.to_owned(), value.clone())));
-            let (uid, values) = (format!("{uid}.late"), values.collect());
-            self.late_outputs.push(Stream {
-                uid,
-                values,
-                clock: input.clock.clone(),
-                late_of: Some(table),
-                ..Stream::default()
-            });
-        }
-        input.forget_late();
     }
 }
