@@ -37,9 +37,10 @@ pub(super) fn of_pairs(groups: &[u32], values: &ArrayRef) -> Option<Repeats> {
 #[inline]
 fn find(groups: &[u32], word: impl Fn(usize) -> u64, is_equal: impl Fn(usize, usize) -> bool) -> Repeats {
     const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
-    // The high bits of a product are the good ones.
+    // The high bits of a product are the good ones. In tests they are few, so that pairs collide.
+    const SHIFT: u32 = if cfg!(test) { 62 } else { 52 };
     let hash =
-        |row: usize| (word(row) ^ u64::from(groups[row]).wrapping_mul(GOLDEN)).wrapping_mul(GOLDEN) >> 52;
+        |row: usize| (word(row) ^ u64::from(groups[row]).wrapping_mul(GOLDEN)).wrapping_mul(GOLDEN) >> SHIFT;
     Repeats::find(groups.len(), hash, |a, b| (groups[a] == groups[b]) & is_equal(a, b))
 }
 
