@@ -261,7 +261,10 @@ impl<'a> Emitter<'a> {
         let facts = &step.node.facts;
         let mut columns: Vec<Column> =
             facts.columns.iter().filter(|column| step.needed.contains(&column.name)).cloned().collect();
-        let has_clock = facts.times.values().any(|time| matches!(time, Time::Event(_) | Time::FromZone(_)));
+        let has_time = facts.times.values().any(|time| matches!(time, Time::Event(_) | Time::FromZone(_)));
+        // Without their event time, the rows of an input that is ahead would be as old as the slowest one.
+        let is_aging = self.settings.state_ttl_us().is_some() && !facts.is_updating;
+        let has_clock = has_time || is_aging && inputs.iter().all(|input| input.clock.is_some());
         let mut output = Stream::default();
         if has_clock {
             let carried;
@@ -273,7 +276,7 @@ impl<'a> Emitter<'a> {
         }
         let mut uids = Vec::new();
         for (side, mut input) in inputs.into_iter().enumerate() {
-            if has_clock && let Some(time) = self.plan.union_time(&step.node.inputs) {
+            if has_time && let Some(time) = self.plan.union_time(&step.node.inputs) {
                 self.set_clock(&mut input, self.input_facts(step, side), time, 0);
             }
             let values = self.express(&mut input, &columns.iter().map(Scalar::column).collect::<Vec<_>>());

@@ -13,6 +13,7 @@ mod explain;
 mod facts;
 mod join;
 mod lookup;
+mod renewal;
 mod rewrite;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ use facts::Bound;
 pub(super) use facts::{Facts, Time};
 pub(super) use join::{Join, JoinKind, Method, Wait};
 pub(super) use lookup::Lookup;
+pub(super) use renewal::Renewal;
 
 use crate::catalog::SqlCatalog;
 use crate::problem::{Position, Result, SqlProblem};

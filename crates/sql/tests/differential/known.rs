@@ -141,7 +141,6 @@ fn qualify_may_read_the_outer_query_through_an_alias() {
 
 #[test]
 fn value_that_keeps_coming_outlives_the_time_to_live() {
-    let rows: Vec<_> = (0..20).map(|v| (0, 1, Some(v))).collect();
     for (query, expected) in [
         (
             "SELECT n FROM t0 a, LATERAL (SELECT b.v + a.k AS n FROM t0 b WHERE b.k = a.k)
@@ -156,10 +155,62 @@ fn value_that_keeps_coming_outlives_the_time_to_live() {
         ("SELECT k FROM t0 INTERSECT SELECT k FROM t0 GROUP BY k HAVING COUNT(*) < 15", &[]),
         ("SELECT k FROM t0 INTERSECT SELECT k FROM t0 WHERE v < 2", &["1"]),
         ("SELECT k FROM t0 EXCEPT SELECT k FROM t0 WHERE v < 2", &[]),
+        ("SELECT k FROM t0 EXCEPT SELECT k FROM t0 WHERE v > 17", &[]),
+        ("SELECT k FROM t0 EXCEPT SELECT k FROM t0 GROUP BY k HAVING COUNT(*) < 15", &["1"]),
+        (
+            "SELECT k FROM (SELECT k, FLOOR(ts TO DAY) FROM t0
+             INTERSECT SELECT k, FLOOR(ts TO DAY) FROM t0 WHERE v > 17)",
+            &["1"],
+        ),
+        (
+            "SELECT n FROM (SELECT v, COUNT(*) OVER (ORDER BY k) > 0 AS b, k AS n FROM t0) WHERE b AND v = 19",
+            &["1"],
+        ),
     ] {
-        let needs = Needs { is_in_lockstep: true, ..Needs::default() };
-        check_over(&rows, needs, &format!("SET 'table.exec.state.ttl' = '6 s'; {query}"), expected);
+        check_with_busy_key(query, expected);
     }
+}
+
+/// Over twenty seconds in each of which key 1 has a row, with a time to live of six.
+fn check_with_busy_key(query: &str, expected: &[&str]) {
+    let rows: Vec<_> = (0..20).map(|v| (0, 1, Some(v))).collect();
+    let needs = Needs { is_in_lockstep: true, ..Needs::default() };
+    check_over(&rows, needs, &format!("SET 'table.exec.state.ttl' = '6 s'; {query}"), expected);
+}
+
+#[test]
+fn distinct_row_that_keeps_coming_is_not_forgotten_by_its_reader() {
+    let keys = [
+        "SELECT DISTINCT k FROM t0",
+        "SELECT k FROM (SELECT k, COUNT(*) AS unread FROM t0 GROUP BY k)",
+        "SELECT k FROM t0 UNION SELECT k FROM t0",
+        "SELECT k FROM t0 INTERSECT SELECT k FROM t0",
+        "SELECT k FROM t0 EXCEPT SELECT k + 1 FROM t0",
+    ];
+    for (reader, expected) in [
+        ("SELECT * FROM d INTERSECT SELECT * FROM z", &["1"][..]),
+        ("SELECT * FROM z INTERSECT ALL SELECT * FROM d", &["1"]),
+        ("SELECT * FROM z EXCEPT SELECT * FROM d", &[]),
+        ("SELECT * FROM d UNION SELECT * FROM z", &["1"]),
+        ("SELECT * FROM z WHERE k IN (SELECT k FROM d)", &["1"]),
+        ("SELECT * FROM d LEFT JOIN z ON d.k = z.k", &["1 1"]),
+        ("SELECT z.k FROM d, d e, z WHERE d.k = e.k AND e.k = z.k", &["1"]),
+        ("SELECT k, COUNT(*) FROM (SELECT * FROM d UNION ALL SELECT * FROM z) GROUP BY k", &["1 2"]),
+    ] {
+        for keys in keys {
+            let query = format!("WITH d AS ({keys}), z AS (SELECT k FROM t0 WHERE v = 19) {reader}");
+            check_with_busy_key(&query, expected);
+        }
+    }
+}
+
+#[test]
+fn row_of_a_union_ages_from_its_own_time() {
+    // The watermark stays at the first row of t1 until its second one comes, after all rows of t0.
+    let rows = [vec![(1, 0, None)], vec![(0, 0, None); 18], vec![(0, 1, None), (1, 0, None), (1, 1, None)]];
+    let query = "SET 'table.exec.state.ttl' = '6 s';
+        SELECT k FROM t1 WHERE k = 1 EXCEPT SELECT k FROM t0";
+    check_over(&rows.concat(), Needs { is_in_lockstep: true, ..Needs::default() }, query, &[]);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::rows::{Field, OUTER, outer};
 use super::{Binder, carried};
 use crate::problem::Result;
 use crate::query::formula::{free_name, named};
-use crate::query::plan::{Condition, Items, Join, JoinKind, NodeId, Test};
+use crate::query::plan::{Condition, Items, Join, JoinKind, NodeId, Renewal, Test};
 use crate::scalar::Scalar;
 use crate::sql_type::SqlType;
 
@@ -114,7 +114,9 @@ impl Binder<'_> {
             columns.insert(format!("{OUTER}{name}"), column);
             items.push((own, value));
         }
-        let node = self.renewed_distinct(around, items)?;
+        let node = self.distinct(around, items, self.settings.state_ttl_us())?;
+        // Also for a ranking in the subquery, which would not ask for that.
+        let node = self.plan.renewed(node, Renewal::Update)?;
         Ok(OuterValues { node, columns, same })
     }
 

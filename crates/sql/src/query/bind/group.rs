@@ -261,22 +261,6 @@ impl<'a> Binder<'a> {
             ttl_us => self.distinct(input, items, ttl_us),
         }
     }
-
-    /// As [`Self::distinct`], for a join that must know each combination for as long as it keeps coming. With
-    /// a time to live, results of aggregates are repeated and mere keys are not: the join forgot a busy one
-    /// for ever. So one of the values is then also an aggregate.
-    pub(super) fn renewed_distinct(&mut self, input: NodeId, mut items: Items) -> Result<NodeId> {
-        let ttl_us = self.settings.state_ttl_us();
-        let columns = items.iter().map(|(name, value)| (name.clone(), named(name, value))).collect();
-        let has_windows = self.plan.facts(input).window_among(items.iter().map(|item| &item.1)).is_some();
-        let Some((name, value)) = items.first_mut().filter(|_| ttl_us.is_some() && !has_windows) else {
-            return self.distinct(input, items, ttl_us);
-        };
-        let result = column_of(std::mem::replace(name, format!("$key.{name}")), value);
-        let first = Call { result, ..call("first", Some(value), None) };
-        let node = self.plan.aggregate(input, items, vec![first], ttl_us)?;
-        self.plan.project(node, columns)
-    }
 }
 
 pub(super) fn is_grouping(expr: &Expr) -> bool {

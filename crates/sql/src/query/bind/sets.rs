@@ -8,7 +8,7 @@ use super::{Binder, Relation};
 use crate::problem::{Result, SqlProblem};
 use crate::query::ast::{Body, SetOperator, SetStep};
 use crate::query::formula::{column_of, free_name, named, number, sequence};
-use crate::query::plan::{Condition, Items, Join, JoinKind, NodeId, Op, Test};
+use crate::query::plan::{Condition, Items, Join, JoinKind, NodeId, Op, Renewal, Test};
 use crate::scalar::{self, Scalar};
 use crate::sql_type::SqlType;
 
@@ -104,16 +104,18 @@ impl Binder<'_> {
     fn by_join(&mut self, sides: [NodeId; 2], operator: SetOperator) -> Result<NodeId> {
         let ttl_us = self.settings.state_ttl_us();
         let [own, other] = sides.map(|side| self.plan.facts(side).items());
+        let has_windows = self.plan.facts(sides[0]).window_among(own.iter().map(|item| &item.1)).is_some();
+        if ttl_us.is_some() && operator == SetOperator::Except && !has_windows {
+            return self.only_left(sides);
+        }
         // With a time to live the join must hear of a row whenever it comes. But equal times would make it
         // an interval join, for which rows can be late.
         let has_time = !self.plan.facts(sides[0]).times.is_empty();
-        let is_renewed = ttl_us.is_some() && operator == SetOperator::Intersect && !has_time;
         // When a right row goes, the join cannot take back the left ones that it has forgotten.
-        let joins_first = is_renewed && !self.plan.facts(sides[1]).is_updating;
-        let left = match (joins_first, is_renewed) {
-            (true, _) => sides[0],
-            (_, true) => self.renewed_distinct(sides[0], own.clone())?,
-            _ => self.distinct(sides[0], own.clone(), ttl_us)?,
+        let joins_first = ttl_us.is_some() && !has_time && !self.plan.facts(sides[1]).is_updating;
+        let left = match joins_first {
+            true => self.plan.renewed(sides[0], Renewal::Repeat)?,
+            false => self.distinct(sides[0], own.clone(), ttl_us)?,
         };
         let right = self.partners(sides[1], other.clone())?;
         let (right, renaming) = self.beside(left, right)?;
@@ -127,17 +129,36 @@ impl Binder<'_> {
         if joins_first { self.distinct(joined, own, ttl_us) } else { Ok(joined) }
     }
 
-    /// `INTERSECT ALL` and `EXCEPT ALL`: counts each row on both sides, and repeats it as often as that
-    /// leaves.
-    fn by_counts(&mut self, mut sides: [NodeId; 2], operator: SetOperator) -> Result<NodeId> {
+    /// The rows of both sides, their columns, and whether a row is of the left side.
+    fn both_sides(&mut self, mut sides: [NodeId; 2]) -> Result<(NodeId, Items, Scalar)> {
         let mut is_left = self.formula("TRUE", &[])?;
         for (side, flag) in sides.iter_mut().zip(["TRUE", "FALSE"]) {
             let flag = self.formula(flag, &[])?;
             is_left = self.plan.extend(side, "is_left", flag)?;
         }
         let both = self.union(sides.to_vec())?;
-        let (mut keys, mut calls) = (self.plan.facts(both).items(), Vec::new());
-        keys.pop();
+        let mut columns = self.plan.facts(both).items();
+        columns.pop();
+        Ok((both, columns, is_left))
+    }
+
+    /// `EXCEPT` with a time to live. A row is one group, which is kept while either side has it again. A join
+    /// would forget the quiet side, and then show a row that it had left out.
+    fn only_left(&mut self, sides: [NodeId; 2]) -> Result<NodeId> {
+        let ((both, keys, is_left), mut calls) = (self.both_sides(sides)?, Vec::new());
+        let both = self.plan.renewed(both, Renewal::Repeat)?;
+        let of_right = call("count", None, Some(self.formula("NOT _0", &[&is_left])?));
+        let of_right = register(&mut calls, of_right, |name| keys.iter().any(|key| key.0 == name));
+        let counted = self.plan.aggregate(both, keys.clone(), calls, self.settings.state_ttl_us())?;
+        let is_only_left = Condition::plain(self.formula("_0 = 0", &[&of_right])?);
+        let left = self.plan.filter(counted, vec![is_only_left])?;
+        self.plan.project(left, keys)
+    }
+
+    /// `INTERSECT ALL` and `EXCEPT ALL`: counts each row on both sides, and repeats it as often as that
+    /// leaves.
+    fn by_counts(&mut self, sides: [NodeId; 2], operator: SetOperator) -> Result<NodeId> {
+        let ((both, keys, is_left), mut calls) = (self.both_sides(sides)?, Vec::new());
         let is_taken = |name: &str| keys.iter().any(|key| key.0 == name);
         let all = register(&mut calls, call("count", None, None), is_taken);
         let left = register(&mut calls, call("count", None, Some(is_left)), is_taken);

@@ -174,7 +174,11 @@ impl Emitter<'_> {
         }
         let mut aggregates: Vec<String> =
             calls.iter().map(|call| call_text(call, &input, &mut output)).collect();
-        if key.is_empty() && aggregates.is_empty() {
+        // Mere keys of new rows would leave once, and a reader with a time to live would forget busy ones.
+        let is_renewed = matches!(aggregate.span, Span::Unbounded { ttl_us: Some(_) })
+            && step.node.facts.is_updating
+            && !self.input_facts(step, 0).is_updating;
+        if aggregates.is_empty() && (key.is_empty() || is_renewed) {
             aggregates
                 .push(format!("count(*) AS {}", quoted(&output.add_column(&column_of("$rows", &number(0))))));
         }

@@ -1,7 +1,7 @@
 //! Joins: which conditions go to a side, which are the key, and which operator the others call for. Equal
 //! windows make a window join, two bounds on time an interval join; what is left keeps both sides for ever.
 
-use super::{Bound, Condition, Facts, NodeId, Op, Plan, Ranking, Test, Time};
+use super::{Bound, Condition, Facts, NodeId, Op, Plan, Ranking, Renewal, Test, Time};
 use crate::problem::Result;
 use crate::query::formula::{all_of, column_of, free_name, named, number, truth};
 use crate::scalar::{self, Scalar};
@@ -229,6 +229,12 @@ impl Plan<'_> {
         }
         if let Method::Interval { times, .. } | Method::Temporal { times, .. } = &join.method {
             inputs = [self.timed_by(inputs[0], &times[0])?, self.timed_by(inputs[1], &times[1])?];
+        }
+        let of_right = if join.kind.gives_right() { Renewal::Update } else { Renewal::Repeat };
+        for (side, renewal) in [Renewal::Update, of_right].into_iter().enumerate() {
+            if join.method == Method::Regular && join.ttl_us[side].is_some() {
+                inputs[side] = self.renewed(inputs[side], renewal)?;
+            }
         }
         self.add(Op::Join(join), inputs.to_vec())
     }

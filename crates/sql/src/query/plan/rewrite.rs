@@ -4,7 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Aggregate, Call, Condition, Items, NodeId, Op, Plan, Rank, Span, Test, Time, Windowing};
+use super::{
+    Aggregate, Call, Condition, Items, NodeId, Op, Plan, Rank, Renewal, Span, Test, Time, Windowing,
+};
 use crate::problem::Result;
 use crate::query::formula::{column_of, formula, free_name, named};
 use crate::scalar::{Piece, Scalar};
@@ -165,7 +167,7 @@ impl Plan<'_> {
     /// The groups of the input. The result has a column for each key and each call, and maybe others.
     pub(in crate::query) fn aggregate(
         &mut self,
-        input: NodeId,
+        mut input: NodeId,
         mut keys: Items,
         mut calls: Vec<Call>,
         ttl_us: Option<i64>,
@@ -173,6 +175,9 @@ impl Plan<'_> {
         let has_windows = self.facts(input).window_among(keys.iter().map(|(_, value)| value)).is_some();
         if has_windows && self.facts(input).is_updating {
             return self.aggregate_changes_in_windows(input, keys, &calls);
+        }
+        if let Some(renewal) = Renewal::of_calls(&calls).filter(|_| ttl_us.is_some() && !has_windows) {
+            input = self.renewed(input, renewal)?;
         }
         // An array, a map or a row is no key of an operator. Its bytes are, and any row of the group has it.
         for (name, value) in keys.iter_mut().filter(|(_, value)| value.sql_type.is_nested()) {

@@ -70,7 +70,7 @@ impl Binder<'_> {
         let ttl_us = self.settings.state_ttl_us();
         let (mut framed, mut groups) = (node, own.clone());
         if let Some(place) = &place {
-            let places = self.renewed_distinct(node, own)?;
+            let places = self.distinct(node, own, ttl_us)?;
             let (places, renaming) = self.beside(node, places)?;
             let mut conditions = self.same(&keys, |key| renaming.apply(key))?;
             conditions.push(self.is_read(&window, place, &renaming.apply(place))?);

@@ -1,0 +1,79 @@
+//! Lets a join or an aggregate with a time to live hear of the rows that a `DISTINCT` before it holds back.
+//! Both call it when they are made. Distinct rows of an input that appends leave once, so their reader would
+//! forget a row that keeps coming, and never get it again.
+
+use std::collections::BTreeMap;
+
+use super::{Aggregate, Call, NodeId, Op, Plan, Span};
+use crate::problem::Result;
+use crate::query::formula::{column_of, free_name, number};
+
+/// How a reader learns that a row has come again.
+#[derive(Clone, Copy)]
+pub(in crate::query) enum Renewal {
+    /// It gets the row twice. That is for a reader to which equal rows are as good as one.
+    Repeat,
+    /// The row is updated with itself, as Flink's is.
+    Update,
+}
+
+impl Renewal {
+    /// For an aggregate with these calls. `None` if they go by the order of rows, which an update changes.
+    pub(super) fn of_calls(calls: &[Call]) -> Option<Renewal> {
+        if calls.iter().any(|call| matches!(call.function, "first" | "last" | "collect")) {
+            return None;
+        }
+        let ignores_repeats = |call: &Call| call.is_distinct || matches!(call.function, "min" | "max");
+        Some(if calls.iter().all(ignores_repeats) { Renewal::Repeat } else { Renewal::Update })
+    }
+}
+
+impl Plan<'_> {
+    /// A node with the same columns, whose distinct rows are renewed.
+    pub(in crate::query) fn renewed(&mut self, node: NodeId, renewal: Renewal) -> Result<NodeId> {
+        let (mut open, mut made) = (vec![node], BTreeMap::new());
+        while let Some(id) = open.pop() {
+            if made.insert(id, id).is_none() && passes_rows(&self.nodes[id].op) {
+                open.extend(&self.nodes[id].inputs);
+            }
+        }
+        // Inputs come before their readers. A node whose inputs stay is found again.
+        for id in made.clone().into_keys() {
+            let (op, inputs) = (self.nodes[id].op.clone(), self.nodes[id].inputs.clone());
+            let new = self.instead_of(id, |plan| match op {
+                Op::Aggregate(groups) if plan.holds_back(id, &groups) => plan.renew(id, groups, renewal),
+                op if passes_rows(&op) => plan.add(op, inputs.iter().map(|input| made[input]).collect()),
+                _ => Ok(id),
+            })?;
+            made.insert(id, new);
+        }
+        Ok(made[&node])
+    }
+
+    /// A row with a time attribute does not keep coming.
+    fn holds_back(&self, node: NodeId, groups: &Aggregate) -> bool {
+        let times = &self.facts(self.nodes[node].inputs[0]).times;
+        let mut columns = groups.keys.iter().filter_map(|(_, value)| value.as_column());
+        matches!(groups.span, Span::Unbounded { ttl_us: Some(_) })
+            && !self.facts(node).is_updating
+            && !groups.keys.is_empty()
+            && !columns.any(|name| times.contains_key(name))
+    }
+
+    fn renew(&mut self, node: NodeId, mut groups: Aggregate, renewal: Renewal) -> Result<NodeId> {
+        let input = self.nodes[node].inputs[0];
+        if let Renewal::Repeat = renewal {
+            return self.project(input, groups.keys);
+        }
+        let result = column_of(free_name("$rows", |name| self.facts(node).has(name)), &number(0));
+        let arguments = Vec::new();
+        groups.calls.push(Call { function: "count", is_distinct: false, arguments, filter: None, result });
+        let counted = self.add(Op::Aggregate(groups), vec![input])?;
+        self.project(counted, self.facts(node).items())
+    }
+}
+
+/// Whether equal rows give equal results, without state.
+fn passes_rows(op: &Op) -> bool {
+    matches!(op, Op::Project(_) | Op::Filter(_) | Op::Unnest { .. } | Op::Union)
+}
