@@ -135,6 +135,78 @@ fn rows_that_a_query_misses_are_the_late_rows_of_their_tables() {
     }
 }
 
+/// The result of a query over one file with the columns `k`, `n` and `s`, a time in seconds.
+fn over_file(format: &str, content: &str, query: &str) -> Vec<String> {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("in.txt").display().to_string();
+    std::fs::write(&path, content).expect("write the input");
+    let table = "
+        CREATE TABLE a (k INT, n INT, s INT, t AS TO_TIMESTAMP_LTZ(s, 0), WATERMARK FOR t AS t)
+        WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = '${format}');";
+    rows(sql(&format!("{table}{query}"), &[("path", &path), ("format", format)]))
+}
+
+const IN_MINUTES: &str = "SELECT n FROM TUMBLE(TABLE v, DESCRIPTOR(t), INTERVAL '1' MINUTE) \
+                          GROUP BY n, window_start, window_end";
+
+#[test]
+fn late_rows_are_found_behind_operators_that_let_them_pass() {
+    let line = |n: u32| format!("{n},{n},{}\n", if n.is_multiple_of(1000) { 0 } else { n });
+    let content: String = (1..=20_000).map(line).collect();
+    let kept = |order| format!("QUALIFY ROW_NUMBER() OVER (PARTITION BY n ORDER BY {order}) = 1");
+    for (ttl, view, query) in [
+        ("0 s", "QUALIFY COUNT(*) OVER (PARTITION BY n ORDER BY p) = 1".to_owned(), IN_MINUTES),
+        ("0 s", kept("p"), IN_MINUTES),
+        ("0 s", kept("t DESC"), IN_MINUTES),
+        ("3 h", kept("p"), IN_MINUTES),
+        ("1 h", kept("t DESC"), "SELECT n FROM v"),
+    ] {
+        let script = format!(
+            "SET 'table.exec.state.ttl' = '{ttl}';
+             CREATE TEMPORARY VIEW v AS SELECT n, t FROM (SELECT *, PROCTIME() AS p FROM a) {view};
+             SELECT -k FROM a$late UNION ALL {query};"
+        );
+        let found = over_file("csv", &content, &script);
+        let mut found: Vec<i32> = found.iter().map(|n| n.parse().expect("a number")).collect();
+        found.sort_by_key(|n| n.abs());
+        assert!(found.iter().map(|n| n.abs()).eq(1..=20_000), "{} rows of {script}", found.len());
+        assert!(found.iter().any(|n| *n < 0), "no row is late in {script}");
+    }
+}
+
+#[test]
+fn late_changes_have_their_signs() {
+    let row = |k: u32, n: u32| format!(r#"{{"k":{k},"n":{n},"s":{k}}}"#);
+    let added: String = (1..=20_000).map(|k| format!("{{\"op\":\"c\",\"after\":{}}}\n", row(k, 1))).collect();
+    let content = format!("{added}{{\"op\":\"u\",\"before\":{},\"after\":{}}}\n", row(7, 1), row(7, 2));
+    let query = format!(
+        "CREATE TABLE v (PRIMARY KEY (k) NOT ENFORCED) LIKE a;
+         SELECT k, n, `$sign` FROM v$late UNION ALL SELECT DISTINCT 0, n, 0 FROM ({IN_MINUTES});"
+    );
+    assert_eq!(over_file("debezium-json", &content, &query), ["0 1 0", "7 1 -1", "7 2 1"]);
+}
+
+#[test]
+fn row_behind_the_watermark_is_in_an_open_session_or_late() {
+    let query = "
+        SELECT n, EXTRACT(EPOCH FROM window_end)
+        FROM SESSION(TABLE a PARTITION BY k, DESCRIPTOR(t), INTERVAL '10' SECOND)
+        UNION ALL SELECT n, -s FROM a$late;";
+    let found = over_file("csv", "1,1,0\n1,2,9\n1,3,18\n1,4,1\n2,5,2\n1,6,40\n", query);
+    assert_eq!(found, ["1 28", "2 28", "3 28", "4 28", "5 -2", "6 50"]);
+}
+
+#[test]
+fn reading_late_rows_does_not_break_ties_otherwise() {
+    let first = "
+        CREATE TEMPORARY VIEW v AS SELECT n + 0 AS n, s, t FROM a;
+        SELECT n FROM TUMBLE(TABLE v, DESCRIPTOR(t), INTERVAL '1' MINUTE)
+        QUALIFY ROW_NUMBER() OVER (PARTITION BY window_start, window_end ORDER BY s) = 1";
+    for late in ["", "UNION ALL SELECT k FROM a$late"] {
+        assert_eq!(over_file("csv", "1,2,0\n2,1,0\n", &format!("{first} {late};")), ["1"]);
+    }
+}
+
 #[test]
 fn null_for_a_column_that_is_not_null_is_a_bad_record() {
     let script = "

@@ -159,7 +159,7 @@ impl<'a> Emitter<'a> {
                     passed,
                     keys: vec![detached(array)],
                     keeps_clock: true,
-                    finds_late: true,
+                    carries_late: true,
                     ..Wanted::default()
                 };
                 let array = self.prepare(&mut input, wanted).remove(0);
@@ -171,7 +171,7 @@ impl<'a> Emitter<'a> {
             }
             Op::Union => Ok(self.union(step, [vec![input], inputs].concat())),
             Op::Assign(_) if step.node.facts.is_updating => Err(SqlProblem::new(self.place.1, ONLY_GROUPED)),
-            Op::Assign(windowing) => Ok(self.assign(step, windowing, input)),
+            Op::Assign(windowing) => self.assign(step, windowing, input),
             Op::Aggregate(aggregate) => Ok(self.aggregate(step, aggregate, input)),
             Op::Over(over) => Ok(self.over(step, over, input)),
             Op::Rank(rank) => Ok(self.rank(step, rank, input)),
@@ -188,10 +188,12 @@ impl<'a> Emitter<'a> {
 
     fn signed(&mut self, step: Step<'_>, (time, sign): (&str, &Column), mut stream: Stream) -> Stream {
         let keys = self.input_facts(step, 0).value(time).into_iter().collect();
-        let wanted = Wanted { passed: self.passed(step, 0, &stream), keys, ..Wanted::default() };
+        let wanted =
+            Wanted { passed: self.passed(step, 0, &stream), keys, carries_late: true, ..Wanted::default() };
         let clock = self.prepare(&mut stream, wanted).remove(0);
         let settings = vec![("column", text(stream.add_column(sign))), ("event_time", text(&clock))];
         let uid = self.add("signed_rows", &[&stream.uid], settings);
+        self.sign_late(&mut stream, &sign.name);
         Stream { uid, clock: Some(clock), keys: Vec::new(), ..stream }
     }
 
@@ -314,7 +316,7 @@ impl<'a> Emitter<'a> {
         if let (Some(_), Some(last), Some(clock)) = (&ready.time, fixed.last_mut(), input.clock_value()) {
             last.1 = clock;
         }
-        self.prepare(&mut input, Wanted { fixed, finds_late: ready.time.is_some(), ..Wanted::default() });
+        self.prepare(&mut input, Wanted { fixed, carries_late: ready.time.is_some(), ..Wanted::default() });
         let uid =
             self.job.add((&self.place.0, self.place.1), ready.kind, &[&input.uid], ready.settings.clone());
         self.note_late(&mut input, &uid);

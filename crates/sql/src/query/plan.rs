@@ -23,7 +23,7 @@ use weir_core::Value;
 pub(super) use changes::ONLY_GROUPED;
 pub(super) use condition::{Comparison, Condition, Term, Test};
 use facts::Bound;
-pub(super) use facts::{Facts, Time};
+pub(super) use facts::{Facts, LATE_SIGN, Time};
 pub(super) use join::{Join, JoinKind, Method, Wait};
 pub(super) use lookup::Lookup;
 pub(super) use renewal::Renewal;

@@ -28,7 +28,7 @@ impl Emitter<'_> {
                 keys: keys.iter().map(|key| key.values[side].clone()).collect(),
                 computed: read.collect(),
                 reserved: if side == 1 { inputs[0].columns.clone() } else { Default::default() },
-                finds_late: join.method != Method::Regular,
+                carries_late: join.method != Method::Regular,
                 ..Wanted::default()
             };
             let input = &mut inputs[side];

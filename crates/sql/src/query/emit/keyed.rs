@@ -2,23 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use sqlparser::ast::Ident;
 use weir_core::Value;
 
 use super::stream::{Stream, Wanted, time_column};
 use super::{Emitter, Step};
 use crate::job::{duration, text, texts};
 use crate::problem::{Result, SqlProblem};
-use crate::query::formula::{column_of, named, number};
+use crate::query::formula::{column_of, formula, free_name, named, number, truth};
 use crate::query::plan::{
     Aggregate, Call, Frame, Items, Ordering, Over, Rank, Ranking, Span, Time, Windowing,
 };
-use crate::scalar::{Scalar, quoted};
+use crate::scalar::{self, Scalar, quoted};
+use crate::sql_type::SqlType;
 
 /// The columns that the window operators of a job graph give and take; the last is the event time.
 const WINDOW_COLUMNS: [&str; 3] = ["window_start", "window_end", "window_time"];
-
-/// The longest duration of a job graph: a hundred years.
-const FOR_EVER_US: i64 = 36_500 * 86_400_000_000;
 
 /// The limit of a rank that has none: more rows than a partition can have.
 const RANK_MAX: i64 = 1 << 40;
@@ -71,59 +70,71 @@ impl Emitter<'_> {
             .collect()
     }
 
-    pub(super) fn assign(&mut self, step: Step<'_>, windowing: &Windowing, mut stream: Stream) -> Stream {
+    pub(super) fn assign(
+        &mut self,
+        step: Step<'_>,
+        windowing: &Windowing,
+        mut stream: Stream,
+    ) -> Result<Stream> {
         let window = self.set_window_clock(step, windowing, &mut stream);
+        let passed = self.passed(step, 0, &stream);
         let wanted = Wanted {
-            passed: self.passed(step, 0, &stream),
+            passed: passed.clone(),
             keys: windowing.partition.clone(),
             reserved: window_columns(),
             keeps_clock: true,
-            finds_late: windowing.window.kind != "session",
+            carries_late: true,
             ..Wanted::default()
         };
         let partition = self.prepare(&mut stream, wanted);
         if windowing.window.kind == "session" {
-            self.join_sessions(step, window, &partition, &mut stream);
+            stream = self.rows_of_sessions(window, &partition, &passed, stream)?;
         } else {
             stream.uid = self.add("window_assign", &[&stream.uid], vec![("window", window)]);
         }
         add_bounds(&mut stream, Some(windowing));
         // A row may be in several windows.
         stream.keys.clear();
-        stream
+        Ok(stream)
     }
 
-    /// A row does not know its session until that has ended, so rows are joined with the sessions that they
-    /// make. Only a time to live says how long a row has to wait at most.
-    fn join_sessions(&mut self, step: Step<'_>, window: Value, key: &[String], rows: &mut Stream) {
-        let ttl_us = self.settings.state_ttl_us();
-        self.warn_of_growth(
-            step,
-            ttl_us,
-            "SESSION without GROUP BY its bounds and its partition keeps every row",
-        );
-        let count = key.is_empty().then_some("count(*) AS \"$rows\"");
-        let settings = vec![("window", window), ("key", texts(key)), ("aggregates", texts(count))];
-        let sessions = self.add("window", &[&rows.uid], settings);
-        let own_key: Vec<String> = (0..key.len()).map(|index| format!("$session{index}")).collect();
-        let renamed =
-            key.iter().zip(&own_key).map(|(old, new)| format!("{} AS {}", quoted(old), quoted(new)));
-        let sessions =
-            self.add("project", &[&sessions], vec![("columns", texts(renamed.chain(window_columns())))]);
-        let settings = vec![
-            ("left_key", texts(key)),
-            ("right_key", texts(&own_key)),
-            ("null_equal", texts(key)),
-            ("lower", duration(0)),
-            ("upper", duration(ttl_us.unwrap_or(FOR_EVER_US))),
-            ("event_time", text("right")),
-            (
-                "condition",
-                text(format!("window_start <= {}", quoted(rows.clock.as_deref().unwrap_or_default()))),
-            ),
-        ];
-        rows.uid = self.add("interval_join", &[&rows.uid, &sessions], settings);
-        rows.columns.extend(own_key);
+    /// A row does not know its session until that has ended. So the session collects its rows, and is taken
+    /// apart again.
+    fn rows_of_sessions(
+        &mut self,
+        window: Value,
+        key: &[String],
+        passed: &[String],
+        mut input: Stream,
+    ) -> Result<Stream> {
+        let mut output = Stream { columns: key.iter().cloned().collect(), ..Stream::default() };
+        let (mut names, mut fields) = (Vec::new(), Vec::new());
+        for (name, value) in passed.iter().map(|name| (name.clone(), input.values[name].clone())) {
+            if value.sql_type == SqlType::Null {
+                output.values.insert(name, scalar::null(&SqlType::Null));
+            } else if value.as_column().is_some_and(|column| output.columns.contains(column)) {
+                output.values.insert(name, value);
+            } else {
+                names.push(name);
+                fields.push(value);
+            }
+        }
+        fields.extend(fields.is_empty().then(truth));
+        let operands: Vec<String> = (0..fields.len()).map(|index| format!("_{index}")).collect();
+        let row =
+            formula(&format!("ROW({})", operands.join(", ")), &Vec::from_iter(&fields), self.plan.zone)?;
+        let rows = free_name("$rows", |name| output.columns.contains(name));
+        let collect = format!("collect({}) AS {}", row.text(), quoted(&rows));
+        let settings = vec![("window", window), ("key", texts(key)), ("aggregates", texts([collect]))];
+        let sessions = self.add("window", &[&input.uid], settings);
+        self.note_late(&mut input, &sessions);
+        output.uid = self.add("flat_map", &[&sessions], vec![("array", text(&rows))]);
+        for (index, name) in names.into_iter().enumerate() {
+            let field = Ident::new(format!("EXPR${index}"));
+            output.values.insert(name, scalar::field(named(&rows, &row), &field)?);
+        }
+        output.columns.insert(rows);
+        Ok(output)
     }
 
     pub(super) fn aggregate(&mut self, step: Step<'_>, aggregate: &Aggregate, mut input: Stream) -> Stream {
@@ -157,7 +168,7 @@ impl Emitter<'_> {
             computed: calls.iter().flat_map(|call| call.scalars()).cloned().collect(),
             reserved: if has_windows { window_columns() } else { BTreeSet::new() },
             keeps_clock: !matches!(aggregate.span, Span::Unbounded { ttl_us: None }),
-            finds_late: has_windows,
+            carries_late: has_windows,
             ..Wanted::default()
         };
         let key = self.prepare(&mut input, wanted);
@@ -208,7 +219,7 @@ impl Emitter<'_> {
             keys: over.partition.clone(),
             computed: calls.iter().flat_map(|(call, _)| call.scalars()).cloned().collect(),
             keeps_clock: true,
-            finds_late: !is_on_arrival,
+            carries_late: true,
             ..Wanted::default()
         };
         let partition = self.prepare(&mut stream, wanted);
@@ -243,8 +254,10 @@ impl Emitter<'_> {
             ("state_ttl", lifetime(ttl_us)),
         ];
         stream.uid = self.add("over", &[&input.uid], settings);
-        self.note_late(&mut input, &stream.uid);
-        stream.forget_late();
+        if !is_on_arrival {
+            self.note_late(&mut input, &stream.uid);
+            stream.forget_late();
+        }
         stream
     }
 
@@ -295,25 +308,36 @@ impl Emitter<'_> {
             (true, Some(_)) => {}
         }
         let (passed, keys) = (self.passed(step, 0, &stream), rank.partition.clone());
-        let finds_late = !keeps_last && !is_on_arrival;
+        let ttl_us = self.settings.state_ttl_us();
+        let finds_late = ttl_us.is_some() || !(keeps_last || is_on_arrival);
+        // Rows behind the watermark pass, and a window behind this operator can find them late.
+        let passes_late = if keeps_last { step.is_prompt } else { is_on_arrival };
+        let carries_late = finds_late || passes_late;
         let key = self.prepare(
             &mut stream,
-            Wanted { passed, keys, keeps_clock: true, finds_late, ..Wanted::default() },
+            Wanted { passed, keys, keeps_clock: true, carries_late, ..Wanted::default() },
         );
-        let mut settings = vec![("key", texts(&key)), ("state_ttl", lifetime(self.settings.state_ttl_us()))];
+        let mut settings = vec![("key", texts(&key)), ("state_ttl", lifetime(ttl_us))];
         settings.extend(is_on_arrival.then_some(("processing_time", Value::Bool(true))));
         settings.extend((!keeps_last && !is_on_arrival).then(|| ("ties", text("first"))));
         let uid = self.add(if keeps_last { "last_by_key" } else { "first_by_key" }, &[&stream.uid], settings);
-        self.note_late(&mut stream, &uid);
+        if finds_late {
+            self.note_late(&mut stream.clone(), &uid);
+        }
+        if !passes_late {
+            stream.forget_late();
+        }
         Stream { uid, keys: if keeps_last { vec![key] } else { Vec::new() }, ..stream }
     }
 
     fn top(&mut self, step: Step<'_>, rank: &Rank, mut stream: Stream) -> Stream {
         let (facts, ttl_us) = (self.input_facts(step, 0), self.settings.state_ttl_us());
         let (ranking, limit) = (rank.ranking(facts), rank.last.unwrap_or(1) - rank.offset);
+        let is_in_windows = matches!(ranking, Ranking::Window(..));
         let mut wanted = Wanted {
             passed: self.passed(step, 0, &stream),
             keys: rank.partition.clone(),
+            carries_late: is_in_windows || step.is_prompt,
             ..Wanted::default()
         };
         let mut settings = vec![("limit", Value::Integer(limit)), ("rank", text(rank.function))];
@@ -324,7 +348,7 @@ impl Emitter<'_> {
         };
         if let Ranking::Window(start, end) = ranking {
             wanted.keys.retain(|key| key.as_column().is_none_or(|name| name != start && name != end));
-            (wanted.fixed, wanted.finds_late) = (self.own_windows(step, 0, &mut stream, [start, end]), true);
+            wanted.fixed = self.own_windows(step, 0, &mut stream, [start, end]);
         } else {
             settings.extend((rank.offset > 0).then_some(("offset", Value::Integer(rank.offset))));
             settings.extend(changes(step));
@@ -337,7 +361,7 @@ impl Emitter<'_> {
                 ),
             ]);
         }
-        let (partition_length, is_in_windows) = (wanted.keys.len(), wanted.finds_late);
+        let partition_length = wanted.keys.len();
         wanted.keys.extend(order.iter().map(|by| by.value.clone()));
         let mut partition = self.prepare(&mut stream, wanted);
         settings.extend([
@@ -349,9 +373,10 @@ impl Emitter<'_> {
         let column = is_shown.then(|| stream.add_column(&column_of(&rank.column, &number(0))));
         settings.extend(column.iter().map(|name| ("rank_column", text(name))));
         stream.uid = self.add(if is_in_windows { "window_top_n" } else { "top_n" }, &[&input.uid], settings);
-        self.note_late(&mut input, &stream.uid);
-        stream.forget_late();
-        if !is_in_windows {
+        if is_in_windows {
+            self.note_late(&mut input, &stream.uid);
+            stream.forget_late();
+        } else {
             let is_keyed = rank.function == "row_number" && (is_shown || limit == 1);
             partition.extend(column);
             (stream.clock, stream.keys) = (None, is_keyed.then_some(partition).into_iter().collect());

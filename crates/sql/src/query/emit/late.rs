@@ -1,5 +1,5 @@
 //! Writes `<table>$late`. The columns that it reads travel with the rows of the table, as values that the
-//! plan does not know, up to the first operator that can find them late. Without that, the late rows of an
+//! plan does not know, up to the operators that can find them late. Without that, the late rows of an
 //! operator would have only the columns that it needs, and behind a union nobody would know their table.
 
 use std::collections::BTreeMap;
@@ -7,9 +7,11 @@ use std::collections::BTreeMap;
 use super::stream::Stream;
 use super::{Emitter, Step};
 use crate::problem::{Result, SqlProblem};
-use crate::query::formula::truth;
-use crate::query::plan::Items;
-use crate::scalar::null;
+use crate::query::formula::{all_of, truth};
+use crate::query::plan::{Items, LATE_SIGN};
+use crate::scalar::{Scalar, null};
+use crate::sql_type::SqlType;
+use crate::tables;
 
 /// What the names of these values begin with.
 pub(super) const LATE: &str = "$late.";
@@ -19,7 +21,7 @@ pub(super) const LATE: &str = "$late.";
 pub(super) struct LateValues {
     /// The name of the value of each column.
     pub(super) columns: BTreeMap<String, String>,
-    /// Behind a union, the name of a value that is true for the rows of this table.
+    /// Where there are other rows too, the name of a value that is true for those of this table.
     pub(super) mark: Option<String>,
 }
 
@@ -68,6 +70,24 @@ impl Emitter<'_> {
         input.forget_late();
     }
 
+    /// Changes have become rows with this sign. A table of changes shows it among its late rows. Of another
+    /// table only the rows that are added are its own: one that is taken back has been judged before.
+    pub(super) fn sign_late(&self, stream: &mut Stream, sign: &str) {
+        let sign = stream.values[sign].clone();
+        for (table, late) in &mut stream.late_of {
+            let name = format!("{LATE}[{table}]{LATE_SIGN}");
+            let value = if self.plan.catalog.tables.get(table).is_some_and(tables::source_changes) {
+                late.columns.entry(LATE_SIGN.to_owned()).or_insert(name.clone());
+                sign.clone()
+            } else {
+                let is_added = Scalar::template("({} > 0)", &[&sign], SqlType::Boolean, false);
+                let is_own = late.mark.replace(name.clone()).map(|mark| &stream.values[&mark]);
+                all_of(is_own.into_iter().chain([&is_added]))
+            };
+            stream.values.insert(name, value);
+        }
+    }
+
     /// The rows of a table that operators have found late, once for each that has.
     pub(super) fn late(&mut self, table: &str, step: Step<'_>) -> Result<Stream> {
         let outputs = self.late_outputs.iter().filter(|(of, _)| of == table);
@@ -78,6 +98,10 @@ impl Emitter<'_> {
                  STATEMENT SET with the query that has windows, deduplication or joins on its event time"
             );
             return Err(SqlProblem::new(self.place.1, reason));
+        }
+        for output in &mut outputs {
+            // The late rows of a temporal join have none.
+            output.values.entry(LATE_SIGN.to_owned()).or_insert_with(|| null(&SqlType::BigInt));
         }
         Ok(if outputs.len() == 1 { outputs.remove(0) } else { self.union(step, outputs) })
     }

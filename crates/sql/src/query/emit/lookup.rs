@@ -70,7 +70,7 @@ impl Emitter<'_> {
             computed: read.iter().filter_map(|name| facts.value(name)).collect(),
             keeps_clock: true,
             // No row is late here, but an operator further on may find it so.
-            finds_late: true,
+            carries_late: true,
             ..Wanted::default()
         };
         let left_key = self.prepare(&mut input, wanted);

@@ -39,7 +39,7 @@ pub(super) struct Stream {
     pub(super) values: BTreeMap<String, Scalar>,
     /// The conditions that its rows have yet to meet.
     pub(super) conditions: Vec<Scalar>,
-    /// The tables whose late rows are read, as long as their rows have met no operator with state.
+    /// The tables whose late rows are read, as long as their rows can still be found late.
     pub(super) late_of: BTreeMap<String, LateValues>,
     /// Whether it has columns for other readers too.
     pub(super) is_shared: bool,
@@ -59,7 +59,8 @@ pub(super) struct Wanted {
     /// Names that no other column may have.
     pub(super) reserved: BTreeSet<String>,
     pub(super) keeps_clock: bool,
-    pub(super) finds_late: bool,
+    /// Whether it, or an operator behind it, can find rows of a table late.
+    pub(super) carries_late: bool,
 }
 
 /// The value of a column with a time.
@@ -306,10 +307,12 @@ impl Emitter<'_> {
             names.push(name);
         }
         kept.extend(names.iter().cloned());
-        if !wanted.finds_late {
+        if !wanted.carries_late {
             stream.late_of.clear();
         }
-        stream.values.retain(|name, _| kept.contains(name) || (wanted.finds_late && name.starts_with(LATE)));
+        stream
+            .values
+            .retain(|name, _| kept.contains(name) || (wanted.carries_late && name.starts_with(LATE)));
         self.narrow(stream, &wanted);
         names.iter().map(|name| stream.values[name].as_column().unwrap_or(name).to_owned()).collect()
     }

@@ -50,6 +50,10 @@ pub(in crate::query) enum Bound {
     End,
 }
 
+/// Among the late rows of a table of changes, the column with 1 for a row that was added, and -1 for one that
+/// was taken back.
+pub(in crate::query) const LATE_SIGN: &str = "$sign";
+
 /// The clock of the rows of a window is its last microsecond.
 const END_OF_WINDOW: Time = Time::Event(1);
 
@@ -171,7 +175,7 @@ impl Plan<'_> {
         let input = inputs.first().map_or(&no_input, |input| self.facts(*input));
         Ok(match op {
             Op::Scan { table, options } => of_table(&self.table(table, options)?),
-            Op::Late { table } => of_table(&self.table(table, &BTreeMap::new())?).without_time(),
+            Op::Late { table } => of_late_rows(&self.table(table, &BTreeMap::new())?),
             Op::OneRow | Op::Filter(_) => input.clone(),
             Op::ProcessingTime(name) => {
                 let sql_type = SqlType::TimestampLtz(3);
@@ -293,6 +297,13 @@ fn of_table(table: &Table) -> Facts {
     facts.times.extend(clocks.map(|column| (column.column.name.clone(), Time::Processing)));
     facts.times.extend(table.watermark.iter().map(|watermark| (watermark.column.clone(), Time::Event(0))));
     if tables::source_changes(table) { facts.updating_in_time() } else { facts }
+}
+
+fn of_late_rows(table: &Table) -> Facts {
+    let facts = of_table(table).without_time();
+    let sign = Column { name: LATE_SIGN.to_owned(), sql_type: SqlType::BigInt, is_nullable: true };
+    let sign = (facts.is_updating && !facts.has(LATE_SIGN)).then_some(sign);
+    Facts { is_updating: false, ..facts }.with(sign)
 }
 
 fn of_aggregate(input: &Facts, aggregate: &Aggregate) -> Facts {
