@@ -30,6 +30,8 @@ pub enum Backend {
     Heap,
     /// In RocksDB, with incremental checkpoints every 10 s.
     RocksDb,
+    /// The same with 256 MiB for RocksDB instead of 3 GB. The heap stays as it is.
+    SmallRocksDb,
 }
 
 /// One run of a query.
@@ -68,11 +70,17 @@ impl Flink {
         std::fs::write(&queries, format!("== {name} | {events} | {columns}\n{select}\n"))?;
         let (configuration, with_mini_batch) = match backend {
             Backend::Heap => ("hashmap", name == "q15"),
-            Backend::RocksDb => ("rocksdb", ["q15", "q16", "q17", "q18"].contains(&name)),
+            Backend::RocksDb | Backend::SmallRocksDb => {
+                ("rocksdb", ["q15", "q16", "q17", "q18"].contains(&name))
+            }
         };
         let mut command = self.command("bench-all.sh");
         command.args([configuration, configuration, name, "1"]).arg(format!("warm={}", events / 3));
         command.arg(format!("queries={}", queries.display())).arg(format!("out={}", results.display()));
+        if let Backend::SmallRocksDb = backend {
+            // It has two slots.
+            command.arg("set:state.backend.rocksdb.memory.fixed-per-slot=128mb");
+        }
         self.run(command.args(MINI_BATCH.iter().filter(|_| with_mini_batch)))?;
         let run = last_run(&results)?;
         ensure!(run["err"].is_null(), "Flink failed in {name}: {}", run["err"]);

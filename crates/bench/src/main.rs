@@ -56,6 +56,7 @@ struct Arguments {
     flink: Option<PathBuf>,
     /// With --sql: the columns to measure. Weir: a in memory, b with checkpoints, c in 256 MiB. Flink: d on
     /// the heap, e on RocksDB. Weir with as many checkpoints as e: f in as much memory, g in 256 MiB.
+    /// E instead of e gives the RocksDB of Flink 256 MiB too.
     #[arg(long, default_value = "abcdef")]
     columns: String,
     /// Divides the size of every scenario, for a quick test.

@@ -78,7 +78,7 @@ pub struct SqlBench {
     /// The directory of a harness that runs Flink, right after each script.
     pub flink: Option<PathBuf>,
     /// The letters of the columns to measure: `a` to `c` for the [`MODES`], `d` and `e` for Flink, `f` and
-    /// `g` for [`LIKE_FLINK`].
+    /// `g` for [`LIKE_FLINK`]. `E` is `e` with the memory of `g` for Flink's RocksDB.
     pub columns: String,
 }
 
@@ -160,8 +160,10 @@ impl SqlBench {
             if let Some(flink) = &flink {
                 let on = |backend| flink.query(name, &script, events, backend);
                 // The goals for patterns are about the heap only.
-                let rocks = self.columns.contains('e') && !name.starts_with("cep");
-                let rocks = rocks.then(|| on(Backend::RocksDb)).transpose()?;
+                let rocks = self.columns.contains(['e', 'E']) && !name.starts_with("cep");
+                let backend =
+                    if self.columns.contains('E') { Backend::SmallRocksDb } else { Backend::RocksDb };
+                let rocks = rocks.then(|| on(backend)).transpose()?;
                 let heap = self.columns.contains('d').then(|| on(Backend::Heap)).transpose()?;
                 result.checkpoints[1] = rocks.as_ref().map(|run| run.checkpoints);
                 result.peer = [heap, rocks].map(|run| run.map(|run| run.events_per_cpu_s));
