@@ -11,7 +11,7 @@ use super::window::{is_window, property};
 use super::{Binder, carried};
 use crate::problem::{Result, SqlProblem};
 use crate::query::ast::Select;
-use crate::query::formula::{all_of, column_of, free_name, named, number};
+use crate::query::formula::{all_of, free_name, named, number};
 use crate::query::parse::GROUPING_SETS_MAX;
 use crate::query::plan::{Call, Condition, Items, Join, JoinKind, NodeId, Op, Ready};
 use crate::scalar::{self, AggregatePart, Scalar};
