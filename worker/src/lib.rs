@@ -18,6 +18,7 @@ pub mod seed;
 pub mod snapshot;
 pub mod task;
 pub mod task_key;
+mod watermark_steps;
 
 pub use agent::run;
 pub use config::{Simulated, WorkerConfig};

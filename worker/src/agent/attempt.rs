@@ -44,6 +44,7 @@ use crate::task::runner::SnapshotHandler;
 use crate::task::supervise::{Milestone, Outcome, Signals, StopMode, supervise};
 use crate::task::{SourcePart, SourceWatermarks, SuspectGuard, TaskCounters, TaskParts};
 use crate::task_key::TaskKey;
+use crate::watermark_steps::WatermarkSteps;
 
 /// How long the last reports of a finished attempt are kept while a coordinator is connected: by then it has
 /// made them durable. Without a coordinator they are kept for the next one.
@@ -710,7 +711,7 @@ impl<'a> ChannelWiring<'a> {
         let (mut gate, credit_bytes) = (Gate::new(overtake_timer), plan.options.credit_bytes);
         // Without an interval, each watermark keeps its place among the rows.
         if !plan.options.flush_interval.is_zero() {
-            gate.merge_up_to(plan.options.batch_rows);
+            gate.merge_up_to(plan.options.batch_rows, WatermarkSteps::of_job(plan));
         }
         for edge in plan.inputs_of(task.vertex) {
             let name = &self.edge_names[edge.id.index()];
@@ -754,7 +755,8 @@ impl<'a> ChannelWiring<'a> {
             let first = task.subtask.index();
             let partitioner =
                 Partitioner::new(&edge.partitioning, channels.len(), plan.options.key_group_count, first);
-            let writer = EdgeWriter::new(partitioner, channels, options);
+            let writer =
+                EdgeWriter::new(partitioner, channels, options).sending_at(WatermarkSteps::of_job(plan));
             let writer = writer.carrying_provenance(plan.carries_provenance(edge));
             let is_exact = plan.vertices[task.vertex.index()].has_watermark_per_row();
             writers.insert(edge.id, if is_exact { writer.keeping_rows_late() } else { writer });

@@ -24,6 +24,7 @@ use super::in_flight::{
 use super::overtake_timer::OvertakeTimer;
 use crate::channel::{Credits, frame};
 use crate::error::{DEPLOY_INVALID, TaskError};
+use crate::watermark_steps::WatermarkSteps;
 
 /// Returns credit to the sender of a channel.
 pub trait ReturnCredit: Send + Sync + std::fmt::Debug {
@@ -103,6 +104,9 @@ pub struct Gate {
     broadcast_inputs: Vec<usize>,
     /// Small batches are merged until they have so many rows.
     merged_rows: usize,
+    /// Where merging ends: for a new channel, and for each one whose watermarks it has met.
+    first_steps: WatermarkSteps,
+    steps: BTreeMap<usize, WatermarkSteps>,
 }
 
 #[derive(Debug, Default)]

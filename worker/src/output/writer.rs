@@ -1,10 +1,10 @@
 //! The sending end of one edge in one task: partitions batches by target and merges small ones, so that many
 //! targets do not lead to small batches. The task calls it; it waits for credit of the channels.
 //!
-//! A watermark never overtakes rows. It may be sent after rows that came later: that only delays it, which is
-//! always correct. Rows and watermark are sent when the batch is full, when the oldest of them has waited
-//! `flush_interval`, and before any other element (idle, barrier, end). Behind watermarks `per_row` they are
-//! also sent before a row that the watermark makes late.
+//! A watermark never overtakes rows. It may be sent after rows that came later, unless it begins a step
+//! ([`WatermarkSteps`]). Rows and watermark are sent when the batch is full, when the oldest of them has
+//! waited `flush_interval`, and before any other element (idle, barrier, end). Behind watermarks `per_row`
+//! they are also sent before a row that the watermark makes late.
 
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use super::partition::Partitioner;
 use crate::error::TaskError;
 use crate::exchange::ChannelSender;
 use crate::input::OvertakeTimer;
+use crate::watermark_steps::WatermarkSteps;
 
 /// Bytes at which a batch is full, however few rows it has.
 pub const BATCH_BYTES: usize = 256 * 1024;
@@ -49,6 +50,7 @@ pub struct EdgeWriter {
     partitioner: Partitioner,
     options: WriterOptions,
     keeps_rows_late: bool,
+    steps: WatermarkSteps,
     carries_provenance: bool,
     channels: Vec<ChannelSender>,
     pending: Vec<PendingBatch>,
@@ -67,6 +69,7 @@ impl EdgeWriter {
             partitioner,
             options,
             keeps_rows_late,
+            steps: WatermarkSteps::default(),
             carries_provenance,
             channels,
             pending,
@@ -78,6 +81,11 @@ impl EdgeWriter {
     /// The same, which sends rows with their provenance or without.
     pub fn carrying_provenance(self, carries_provenance: bool) -> Self {
         EdgeWriter { carries_provenance, ..self }
+    }
+
+    /// The same, where the first watermark of each step is sent at once.
+    pub fn sending_at(self, steps: WatermarkSteps) -> Self {
+        EdgeWriter { steps, ..self }
     }
 
     /// The same, where no row may overtake a watermark that makes it late.
@@ -198,7 +206,7 @@ impl EdgeWriter {
             pending.watermark = Some(watermark);
             pending.since.get_or_insert(now);
         }
-        if self.options.flush_interval.is_zero() {
+        if self.steps.begins_step(watermark) || self.options.flush_interval.is_zero() {
             return self.flush_all();
         }
         self.find_deadline();

@@ -15,6 +15,7 @@ use super::*;
 use crate::channel::ChannelKey;
 use crate::input::Gate;
 use crate::input::gate::ChannelInput;
+use crate::watermark_steps::WatermarkSteps;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -197,4 +198,16 @@ fn late_row_stays_behind_its_watermark_and_other_rows_are_still_gathered() {
         });
     }
     assert_eq!(found, ["2 rows", "watermark 6", "1 rows", "watermark 99"]);
+}
+
+#[test]
+fn first_watermark_of_a_step_does_not_wait() {
+    let options = WriterOptions { batch_rows: 100, flush_interval: Duration::from_millis(5) };
+    let (writer, mut gates) = writer(1, options);
+    let mut writer = writer.sending_at(WatermarkSteps::of_length(10));
+    let are_sent = [1, 9, 10, 19, 35].map(|time| {
+        now_or_never(writer.write(StreamElement::Watermark(EventTime(time)), Duration::ZERO, None));
+        gates[0].try_next().expect("no channel breaks").is_some()
+    });
+    assert_eq!(are_sent, [true, false, true, false, true]);
 }

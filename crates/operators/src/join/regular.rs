@@ -41,6 +41,9 @@ pub(super) struct RegularJoin {
     ttls: [Option<i64>; 2],
     watermark: EventTime,
     first_watermark: EventTime,
+    /// The time of the rows of each side that have none. By the least watermark, those of an input that is
+    /// ahead would expire before the other one has come to them.
+    input_watermarks: [EventTime; 2],
     /// Rows of each side that have expired since the task began.
     expired: [usize; 2],
     gauges: Gauges,
@@ -49,8 +52,8 @@ pub(super) struct RegularJoin {
 impl Aging {
     /// The time with which a new row is kept. One behind the watermark has its whole time to live.
     #[inline]
-    fn time_of_new(&self, time: Option<EventTime>) -> i64 {
-        time.map_or(self.watermark, |time| time.0.max(self.watermark))
+    fn time_of_new(&self, time: EventTime) -> i64 {
+        time.0.max(self.watermark)
     }
 
     /// The oldest row with these bytes that has not expired.
@@ -167,6 +170,7 @@ impl RegularJoin {
             ttls,
             watermark: EventTime::MIN,
             first_watermark: EventTime::MIN,
+            input_watermarks: [EventTime::MIN; 2],
             expired: [0; 2],
             gauges: context.gauges.clone(),
         })
@@ -179,7 +183,7 @@ impl RegularJoin {
         let mut state = self.store.open();
         let probing = Vec::with_capacity(batch.num_rows());
         let (kinds, time_of, mut unknown) = (batch.changes(), known_times(batch), Vec::new());
-        let is_changing = kinds.is_some();
+        let (is_changing, arrival) = (kinds.is_some(), self.input_watermarks[side]);
         let mut applier = Applier {
             stored: &mut state.columns,
             side,
@@ -194,7 +198,7 @@ impl RegularJoin {
             let is_addition = change.is_none_or(ChangeKind::is_addition);
             // The rows of an update may have other keys and other partners, so none is sure to follow.
             let kind = if is_addition { ChangeKind::Insert } else { ChangeKind::Delete };
-            let own = Entry { time: aging.time_of_new(time_of(at)), count: 0 };
+            let own = Entry { time: aging.time_of_new(time_of(at).unwrap_or(arrival)), count: 0 };
             let row = ProbingRow { row: at as u32, key: loaded.key(at), kind, entry: None, own };
             match row.key {
                 None => applier.probing.push(Some(row)),
@@ -250,8 +254,8 @@ impl IndexedJoin for RegularJoin {
     }
 
     fn admit(&mut self, side: usize, batch: Batch, _out: &mut dyn Output) -> Result<(Batch, Int64Array)> {
-        let (aging, time_of) = (self.aging(side), known_times(&batch));
-        let times = (0..batch.num_rows()).map(move |row| aging.time_of_new(time_of(row)));
+        let (aging, time_of, arrival) = (self.aging(side), known_times(&batch), self.input_watermarks[side]);
+        let times = (0..batch.num_rows()).map(move |row| aging.time_of_new(time_of(row).unwrap_or(arrival)));
         let times = Int64Array::from_iter_values(times);
         Ok((batch, times))
     }
@@ -368,6 +372,14 @@ impl Operator for RegularJoin {
             out.bad(bad_rows(BAD_RETRACTION, &batch, bad)?);
         }
         self.probe(Probe::new(side, loaded, probing), out)
+    }
+
+    fn on_input_watermarks(&mut self, watermarks: &[EventTime]) {
+        for (own, new) in self.input_watermarks.iter_mut().zip(watermarks) {
+            if *new < EventTime::MAX {
+                *own = (*own).max(*new);
+            }
+        }
     }
 
     fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {

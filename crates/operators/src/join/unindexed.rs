@@ -200,6 +200,10 @@ impl<J: IndexedJoin> Operator for UnindexedJoin<J> {
         self.index_before(Waiting { side, batch, to_index }, out)
     }
 
+    fn on_input_watermarks(&mut self, watermarks: &[EventTime]) {
+        self.indexed.on_input_watermarks(watermarks);
+    }
+
     fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
         let progress = self.indexed.on_watermark(watermark, out)?;
         // The end of the input is no time: nothing expires by it.

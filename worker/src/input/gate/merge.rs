@@ -6,14 +6,15 @@
 //! for that: only what has already arrived is merged.
 //!
 //! Rows keep their order, also between channels. They pass watermarks, which only delays those; but not
-//! one of their channel that makes them late. They pass nothing else: no barrier, no end, no change of
-//! idleness, no row of another edge.
+//! one of their channel that makes them late, nor the first of a step ([`WatermarkSteps`]). They pass nothing
+//! else: no barrier, no end, no change of idleness, no row of another edge.
 
 use weir_core::{Batch, EventTime, StreamElement};
 
 use super::{Gate, QueuedElement};
 use crate::error::{EXCHANGE_FRAME, TaskError};
 use crate::input::ChannelPayload;
+use crate::watermark_steps::WatermarkSteps;
 
 /// Elements are merged up to this much of credit, and are small if they take a quarter of it at most.
 const MERGED_BYTES: usize = 256 * 1024;
@@ -23,8 +24,8 @@ const ORIGIN_SPAN_US: u64 = 100_000;
 
 impl Gate {
     /// From now on merges batches that have far fewer rows than these.
-    pub fn merge_up_to(&mut self, batch_rows: usize) {
-        self.merged_rows = batch_rows / 2;
+    pub fn merge_up_to(&mut self, batch_rows: usize, steps: WatermarkSteps) {
+        (self.merged_rows, self.first_steps) = (batch_rows / 2, steps);
     }
 
     /// A batch of a channel that took `bytes` of credit, with the rows that wait right behind it.
@@ -41,7 +42,13 @@ impl Gate {
             let Some(mut next) = self.pop() else { break };
             bytes += next.bytes;
             let older = watermarks.iter().position(|older| older.channel == next.channel);
-            if next.payload.watermark().is_some_and(|watermark| watermark < EventTime::MAX) {
+            if let Some(watermark) = next.payload.watermark().filter(|watermark| *watermark < EventTime::MAX)
+            {
+                let steps = self.steps.entry(next.channel).or_insert(self.first_steps);
+                if steps.begins_step(watermark) {
+                    self.taken.push_front(next);
+                    break;
+                }
                 // Only the newest of each channel is left. Its credit is returned with it.
                 next.bytes += older.map_or(0, |older| watermarks.remove(older).bytes);
                 watermarks.push(next);
@@ -118,8 +125,16 @@ mod tests {
     /// rows, 2 late ones, 3 and 4 watermarks, 5 barriers, 6 idleness. Channels 0 and 1 are of one edge, 2 is
     /// of another. A barrier blocks its channel until the gate has nothing else.
     fn given(elements: &[(usize, u8)], batch_rows: usize) -> Vec<(usize, StreamElement)> {
+        given_in_steps(elements, batch_rows, WatermarkSteps::default())
+    }
+
+    fn given_in_steps(
+        elements: &[(usize, u8)],
+        batch_rows: usize,
+        steps: WatermarkSteps,
+    ) -> Vec<(usize, StreamElement)> {
         let (mut gate, returned) = (Gate::default(), Arc::new(Returned::default()));
-        gate.merge_up_to(batch_rows);
+        gate.merge_up_to(batch_rows, steps);
         let senders = [0, 0, 1].map(|input| {
             let (schema, edge) = (row(0, 0).records.schema(), input.to_string().into());
             let input = ChannelInput { input, schema, edge, sender: SubtaskIndex(0) };
@@ -189,6 +204,13 @@ mod tests {
     fn late_row_stays_behind_the_watermark_of_its_channel() {
         assert_eq!(given(&[(0, 0), (1, 3), (0, 2)], 100).len(), 2, "between channels there is no order");
         assert_eq!(given(&[(0, 0), (0, 3), (0, 2)], 100).len(), 3);
+    }
+
+    #[test]
+    fn rows_pass_only_the_watermarks_of_their_step() {
+        let given = given_in_steps(&[[(0, 0), (0, 3)]; 5].concat(), 100, WatermarkSteps::of_length(4));
+        let rows = seen(&given).into_iter().filter(|(what, _)| what.starts_with("row"));
+        assert_eq!(rows.map(|(_, watermarks)| watermarks[0]).collect::<Vec<_>>(), [-1, 1, 1, 5, 5]);
     }
 
     #[test]
