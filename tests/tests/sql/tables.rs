@@ -190,6 +190,15 @@ fn join_in_a_replay_keeps_the_groups_that_are_busy() {
 }
 
 #[test]
+fn except_with_a_time_to_live_deletes_no_row_that_it_has_not_given() {
+    let script = "
+        SET 'table.exec.state.ttl' = '1 h';
+        CREATE TABLE t (n INT PRIMARY KEY NOT ENFORCED) WITH ('connector' = 'print');
+        INSERT INTO t SELECT 1 EXCEPT SELECT 2;";
+    assert_eq!(succeed(sql(script, &[])), "+I[1]\n");
+}
+
+#[test]
 fn late_changes_have_their_signs() {
     let row = |k: u32, n: u32| format!(r#"{{"k":{k},"n":{n},"s":{k}}}"#);
     let added: String = (1..=20_000).map(|k| format!("{{\"op\":\"c\",\"after\":{}}}\n", row(k, 1))).collect();

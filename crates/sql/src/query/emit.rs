@@ -15,7 +15,7 @@ use weir_core::Value;
 use self::late::{LATE, LateValues};
 use self::stream::{CLOCK, Stream, Wanted};
 use super::QueryOutput;
-use super::formula::{column_of, detached, named, truth};
+use super::formula::{column_of, detached, free_name, named, truth};
 use super::plan::{Facts, Items, Node, NodeId, ONLY_GROUPED, Op, Place, Plan, Ready, Time};
 use crate::catalog::{Origin, Table, TableColumn};
 use crate::job::{JobBuilder, text};
@@ -47,6 +47,8 @@ struct Step<'a> {
     retracts: bool,
     /// Whether they want each change before the watermarks that came after it.
     is_prompt: bool,
+    /// Whether one of them forgets rows by their event time.
+    is_aging: bool,
 }
 
 /// Adds the operators that give the rows of the roots.
@@ -58,7 +60,7 @@ pub(super) fn emit(
     warnings: &mut Vec<SqlProblem>,
 ) -> Result<Vec<QueryOutput>> {
     let (needs, reader_counts) = (plan.needs(roots), plan.reader_counts(roots));
-    let (retracting, prompt) = (plan.retracting(roots), plan.prompt(roots));
+    let (retracting, prompt, aging) = (plan.retracting(roots), plan.prompt(roots), plan.aging(roots));
     let (late_columns, late_outputs) = Default::default();
     let mut emitter =
         Emitter { plan, settings, job, warnings, place: &plan.place, late_columns, late_outputs };
@@ -71,7 +73,10 @@ pub(super) fn emit(
         if matches!(node.op, Op::Late { .. }) || node.inputs.iter().any(|input| reads_late.contains(input)) {
             reads_late.insert(id);
         }
-        steps.push((id, Step { node, needed, retracts: retracting[id], is_prompt: prompt[id] }));
+        steps.push((
+            id,
+            Step { node, needed, retracts: retracting[id], is_prompt: prompt[id], is_aging: aging[id] },
+        ));
     }
     // Late rows come from the operators of all other nodes.
     steps.sort_by_key(|(id, _)| reads_late.contains(id));
@@ -265,7 +270,7 @@ impl<'a> Emitter<'a> {
             facts.columns.iter().filter(|column| step.needed.contains(&column.name)).cloned().collect();
         let has_time = facts.times.values().any(|time| matches!(time, Time::Event(_) | Time::FromZone(_)));
         // Without their event time, the rows of an input that is ahead would be as old as the slowest one.
-        let is_aging = self.settings.state_ttl_us().is_some() && !facts.is_updating;
+        let is_aging = step.is_aging && !facts.is_updating;
         let has_clock = has_time || is_aging && inputs.iter().all(|input| input.clock.is_some());
         let mut output = Stream::default();
         if has_clock {
@@ -293,7 +298,8 @@ impl<'a> Emitter<'a> {
             };
             let mut items: Items =
                 columns.iter().map(|column| column.name.clone()).zip(values.into_iter().map(value)).collect();
-            items.extend(clock.filter(|_| has_clock).map(|clock| (CLOCK.to_owned(), clock)));
+            let name = free_name(CLOCK, |name| facts.has(name));
+            items.extend(clock.filter(|_| has_clock).map(|clock| (name, clock)));
             self.project(&mut input, items);
             uids.push(input.uid);
             (output.columns, output.clock) = (input.columns, input.clock);

@@ -140,6 +140,8 @@ pub(super) struct Aggregate {
     pub(super) keys: Items,
     pub(super) calls: Vec<Call>,
     pub(super) span: Span,
+    /// Whether it takes its rows back itself, whoever reads them.
+    pub(super) retracts: bool,
 }
 
 /// For how long a group takes rows.
@@ -302,6 +304,7 @@ impl<'a> Plan<'a> {
         let (mut retracts, readers) = (vec![true; self.nodes.len()], self.reader_counts(roots));
         roots.iter().for_each(|root| retracts[*root] = false);
         for (id, node) in self.nodes.iter().enumerate().rev().filter(|(id, _)| readers[*id] > 0) {
+            retracts[id] |= matches!(&node.op, Op::Aggregate(groups) if groups.retracts);
             let needs_retractions = match &node.op {
                 Op::Aggregate(_) | Op::Rank(_) | Op::Signed { .. } => true,
                 Op::Join(join) => join.method == Method::Regular,

@@ -150,6 +150,8 @@ impl Binder<'_> {
         let of_right = call("count", None, Some(self.formula("NOT _0", &[&is_left])?));
         let of_right = register(&mut calls, of_right, |name| keys.iter().any(|key| key.0 == name));
         let counted = self.plan.aggregate(both, keys.clone(), calls, self.settings.state_ttl_us())?;
+        // Of upserts the filter would make a deletion for each right row.
+        let counted = self.plan.with_retractions(counted)?;
         let is_only_left = Condition::plain(self.formula("_0 = 0", &[&of_right])?);
         let left = self.plan.filter(counted, vec![is_only_left])?;
         self.plan.project(left, keys)

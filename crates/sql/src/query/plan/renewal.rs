@@ -18,17 +18,34 @@ pub(in crate::query) enum Renewal {
 }
 
 impl Renewal {
-    /// For an aggregate with these calls. `None` if they go by the order of rows, which an update changes.
+    /// For an aggregate with these calls. `None` if updates would change their order of rows, or make them
+    /// keep all values.
     pub(super) fn of_calls(calls: &[Call]) -> Option<Renewal> {
-        if calls.iter().any(|call| matches!(call.function, "first" | "last" | "collect")) {
-            return None;
-        }
+        let is_total = |call: &Call| matches!(call.function, "count" | "sum" | "avg");
         let ignores_repeats = |call: &Call| call.is_distinct || matches!(call.function, "min" | "max");
-        Some(if calls.iter().all(ignores_repeats) { Renewal::Repeat } else { Renewal::Update })
+        if calls.iter().all(ignores_repeats) {
+            return Some(Renewal::Repeat);
+        }
+        calls.iter().all(is_total).then_some(Renewal::Update)
     }
 }
 
 impl Plan<'_> {
+    /// For each node, whether its rows reach a join or an aggregate that forgets them by their event time.
+    pub(in crate::query) fn aging(&self, roots: &[NodeId]) -> Vec<bool> {
+        let (mut is_aging, readers) = (vec![false; self.nodes.len()], self.reader_counts(roots));
+        for (id, node) in self.nodes.iter().enumerate().rev().filter(|(id, _)| readers[*id] > 0) {
+            for (side, input) in node.inputs.iter().enumerate() {
+                is_aging[*input] |= match &node.op {
+                    Op::Aggregate(groups) => matches!(groups.span, Span::Unbounded { ttl_us: Some(_) }),
+                    Op::Join(join) => join.ttl_us[side].is_some(),
+                    op => passes_rows(op) && is_aging[id],
+                };
+            }
+        }
+        is_aging
+    }
+
     /// A node with the same columns, whose distinct rows are renewed.
     pub(in crate::query) fn renewed(&mut self, node: NodeId, renewal: Renewal) -> Result<NodeId> {
         let (mut open, mut made) = (vec![node], BTreeMap::new());

@@ -194,7 +194,13 @@ impl Plan<'_> {
             },
             None => Span::Unbounded { ttl_us },
         };
-        self.add(Op::Aggregate(Aggregate { keys, calls, span }), vec![input])
+        self.add(Op::Aggregate(Aggregate { keys, calls, span, retracts: false }), vec![input])
+    }
+
+    /// The same node; if it is an aggregate, one that takes its rows back itself.
+    pub(in crate::query) fn with_retractions(&mut self, node: NodeId) -> Result<NodeId> {
+        let Op::Aggregate(groups) = self.nodes[node].op.clone() else { return Ok(node) };
+        self.add(Op::Aggregate(Aggregate { retracts: true, ..groups }), self.nodes[node].inputs.clone())
     }
 
     /// One operator for a window function and the groups of its rows, which then are never copied for each
@@ -235,7 +241,7 @@ impl Plan<'_> {
         items.extend(calls.iter().map(|call| (call.result.name.clone(), Scalar::column(&call.result))));
         let rows = self.filter(self.nodes[flat.base].inputs[0], flat.conditions)?;
         let span = Span::Windows(Windowing { bounds: bounds.clone(), ..windowing.clone() });
-        let node = self.add(Op::Aggregate(Aggregate { keys, calls, span }), vec![rows])?;
+        let node = self.add(Op::Aggregate(Aggregate { keys, calls, span, retracts: false }), vec![rows])?;
         let bound = |name: &str| self.facts(node).value(&bounds[usize::from(name == windowing.bounds[1])]);
         items.extend(of_window.into_iter().map(|(name, value)| (name, value.substitute(bound))));
         self.project(node, items).map(Some)
