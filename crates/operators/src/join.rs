@@ -15,6 +15,7 @@ use weir_graph::descriptor::JoinType;
 use weir_graph::join::{Join, JoinTiming, LEFT};
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Result};
 
+mod arrivals;
 pub(crate) mod codec;
 pub(crate) mod condition;
 mod input;

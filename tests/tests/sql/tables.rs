@@ -177,15 +177,16 @@ fn late_rows_are_found_behind_operators_that_let_them_pass() {
 #[test]
 fn join_in_a_replay_keeps_the_groups_that_are_busy() {
     let content: String = (0..30_000).map(|n| format!("{},{n},{n}\n", n % 3)).collect();
-    for groups in ["DISTINCT k, 0 FROM a", "k, MIN(n) FROM a GROUP BY k"] {
+    let (distinct, grouped) = ("DISTINCT k, 0 FROM a", "k, MIN(n) FROM a GROUP BY k");
+    for (groups, batch_rows) in [(grouped, 64), (grouped, 4096), (distinct, 64)] {
         let script = format!(
-            "SET 'table.exec.state.ttl' = '10 min'; SET 'pipeline.batch-rows' = '64';
+            "SET 'table.exec.state.ttl' = '10 min'; SET 'execution.batch.target-rows' = '{batch_rows}';
              SELECT GREATEST(n, m) FROM a JOIN (SELECT {groups}) g (k, m) ON a.k = g.k
              WHERE MOD(n, 100) = 0;"
         );
         let mut expected: Vec<String> = (0..300).map(|n| (n * 100).to_string()).collect();
         expected.sort();
-        assert_eq!(over_file("csv", &content, &script), expected, "{groups}");
+        assert_eq!(over_file("csv", &content, &script), expected, "{script}");
     }
 }
 

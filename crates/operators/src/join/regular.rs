@@ -9,7 +9,7 @@
 //! they are when a row expires.
 
 use arrow_array::Int64Array;
-use weir_core::batch::is_changing;
+use weir_core::batch::{event_time_index, is_changing};
 use weir_core::planted::planted;
 use weir_core::{Batch, ChangeKind, EventTime};
 use weir_graph::descriptor::JoinType;
@@ -17,6 +17,7 @@ use weir_graph::join::{Join, LEFT, RIGHT, SIDES};
 use weir_operator_api::{Gauges, Operator, OperatorContext, Output, Progress, Result};
 use weir_state::{FrozenTable, StateTable};
 
+use super::arrivals::Arrivals;
 use super::input::{Input, LoadedRows, known_times};
 use super::pairs::{NO_ROW, Pairing, Pairs, compile_condition};
 use super::probe::{Candidates, Found, Probe, ProbingRow};
@@ -41,9 +42,7 @@ pub(super) struct RegularJoin {
     ttls: [Option<i64>; 2],
     watermark: EventTime,
     first_watermark: EventTime,
-    /// The time of the rows of each side that have none. By the least watermark, those of an input that is
-    /// ahead would expire before the other one has come to them.
-    input_watermarks: [EventTime; 2],
+    arrivals: [Arrivals; 2],
     /// Rows of each side that have expired since the task began.
     expired: [usize; 2],
     gauges: Gauges,
@@ -170,7 +169,9 @@ impl RegularJoin {
             ttls,
             watermark: EventTime::MIN,
             first_watermark: EventTime::MIN,
-            input_watermarks: [EventTime::MIN; 2],
+            arrivals: [LEFT, RIGHT].map(|side| {
+                Arrivals::new(ttls[side].filter(|_| event_time_index(&context.inputs[side]).is_none()))
+            }),
             expired: [0; 2],
             gauges: context.gauges.clone(),
         })
@@ -183,7 +184,7 @@ impl RegularJoin {
         let mut state = self.store.open();
         let probing = Vec::with_capacity(batch.num_rows());
         let (kinds, time_of, mut unknown) = (batch.changes(), known_times(batch), Vec::new());
-        let (is_changing, arrival) = (kinds.is_some(), self.input_watermarks[side]);
+        let (is_changing, arrival) = (kinds.is_some(), self.arrivals[side].now);
         let mut applier = Applier {
             stored: &mut state.columns,
             side,
@@ -232,7 +233,9 @@ impl RegularJoin {
                 let (mut state, mut expired) = (self.store.open(), 0);
                 for key in &keys {
                     let (count, next) = sweep_key(&mut state.columns, side, *key, aging);
-                    state.columns.set_timer(*key, next.max(now.saturating_add(ttl / SWEEPS_PER_TTL)));
+                    state
+                        .columns
+                        .set_timer(*key, next.max(now.saturating_add((ttl / SWEEPS_PER_TTL).max(1))));
                     expired += count;
                 }
                 drop(state);
@@ -254,7 +257,7 @@ impl IndexedJoin for RegularJoin {
     }
 
     fn admit(&mut self, side: usize, batch: Batch, _out: &mut dyn Output) -> Result<(Batch, Int64Array)> {
-        let (aging, time_of, arrival) = (self.aging(side), known_times(&batch), self.input_watermarks[side]);
+        let (aging, time_of, arrival) = (self.aging(side), known_times(&batch), self.arrivals[side].now);
         let times = (0..batch.num_rows()).map(move |row| aging.time_of_new(time_of(row).unwrap_or(arrival)));
         let times = Int64Array::from_iter_values(times);
         Ok((batch, times))
@@ -296,7 +299,11 @@ impl IndexedJoin for RegularJoin {
     }
 
     fn aging(&self, side: usize) -> Aging {
-        Aging { ttl: self.ttls[side], watermark: self.watermark.0, first_watermark: self.first_watermark.0 }
+        Aging {
+            ttl: self.ttls[side],
+            watermark: self.arrivals[side].expiry,
+            first_watermark: self.first_watermark.0,
+        }
     }
 
     fn count_expired(&mut self, side: usize, count: usize) {
@@ -375,11 +382,7 @@ impl Operator for RegularJoin {
     }
 
     fn on_input_watermarks(&mut self, watermarks: &[EventTime]) {
-        for (own, new) in self.input_watermarks.iter_mut().zip(watermarks) {
-            if *new < EventTime::MAX {
-                *own = (*own).max(*new);
-            }
-        }
+        self.arrivals.iter_mut().zip(watermarks).for_each(|(side, own)| side.advance(*own));
     }
 
     fn on_watermark(&mut self, watermark: EventTime, out: &mut dyn Output) -> Result<Progress> {
@@ -392,6 +395,7 @@ impl Operator for RegularJoin {
             self.first_watermark = watermark;
         }
         self.watermark = self.watermark.max(watermark);
+        self.arrivals.iter_mut().for_each(|side| side.expire(watermark));
         self.sweep(out)
     }
 
@@ -415,6 +419,7 @@ impl Operator for RegularJoin {
         let firsts = self.store.restore(tables)?.into_iter().filter(|first| *first > i64::MIN);
         self.first_watermark = firsts.min().map_or(self.first_watermark, EventTime);
         self.watermark = watermark;
+        self.arrivals.iter_mut().for_each(|side| side.expire(watermark));
         Ok(())
     }
 

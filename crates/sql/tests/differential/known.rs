@@ -163,7 +163,8 @@ fn value_that_keeps_coming_outlives_the_time_to_live() {
             &["1"],
         ),
         (
-            "SELECT n FROM (SELECT v, COUNT(*) OVER (ORDER BY k) > 0 AS b, k AS n FROM t0) WHERE b AND v = 19",
+            "SELECT n FROM (SELECT v, COUNT(*) OVER (ORDER BY k) > 0 AS b, k AS n FROM t0)
+             WHERE b AND v = 19",
             &["1"],
         ),
     ] {
