@@ -17,6 +17,8 @@ pub const LEFT: usize = 0;
 pub const RIGHT: usize = 1;
 /// The names of the sides in settings, metrics and messages.
 pub const SIDES: [&str; 2] = ["left", "right"];
+/// The settings of [`Join::unique_keys`].
+pub(crate) const UNIQUE_KEY_FIELDS: [&str; 2] = ["left_unique_key", "right_unique_key"];
 
 /// The columns of the late output.
 const LATE_COLUMNS: [&str; 2] = ["left_row", "right_row"];
@@ -30,6 +32,8 @@ pub struct Join {
     pub keys: [Vec<String>; 2],
     /// Columns of the left key for which null equals null.
     pub null_equal: Vec<String>,
+    /// Of each side of `join`, the columns in which no two rows are equal: the newer replaces the older.
+    pub unique_keys: [Option<Vec<String>>; 2],
     /// SQL condition over the columns of both sides; null counts as false.
     pub condition: Option<String>,
     /// Which rows are kept.
@@ -116,7 +120,10 @@ impl Join {
         for name in null_equal.iter().filter(|name| !keys[LEFT].contains(name)) {
             settings.problem("null_equal", format!("'{name}' is not a column of left_key"));
         }
-        Join { keys, null_equal, condition: settings.text("condition"), join_type, timing }
+        let is_regular = matches!(timing, JoinTiming::Regular { .. });
+        let unique_keys = UNIQUE_KEY_FIELDS
+            .map(|field| is_regular.then(|| columns(settings, field, false)).filter(|_| settings.has(field)));
+        Join { keys, null_equal, unique_keys, condition: settings.text("condition"), join_type, timing }
     }
 
     /// Whether the times of rows decide which of them meet. Then rows can be late.

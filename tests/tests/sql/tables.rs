@@ -191,6 +191,33 @@ fn join_in_a_replay_keeps_the_groups_that_are_busy() {
 }
 
 #[test]
+fn busy_distinct_row_keeps_its_result_when_its_quiet_partner_expires() {
+    let content: String = (0..30_000).map(|n| format!("{},{n},{n}\n", n % 2)).collect();
+    let from = "FROM (SELECT DISTINCT k FROM a) d";
+    for (query, expected) in [
+        (format!("n {from} LEFT JOIN (SELECT * FROM a WHERE n < 2) q ON d.k = q.k"), &["0", "1"][..]),
+        (format!("k {from} WHERE k IN (SELECT k FROM a WHERE n = 1)"), &["1"]),
+    ] {
+        let script = format!(
+            "SET 'table.exec.state.ttl' = '1 h'; SET 'execution.batch.target-rows' = '64'; SELECT {query};"
+        );
+        assert_eq!(over_file("csv", &content, &script), expected, "{script}");
+    }
+}
+
+#[test]
+fn group_that_comes_again_replaces_its_result_in_a_join_that_still_has_it() {
+    let line = |n: u32| format!("{},{n},{n}\n", u32::from(n.is_multiple_of(20_000)));
+    let content: String = (0..30_000).map(line).collect();
+    let script = "
+        SET 'table.exec.state.ttl' = '1 d'; SET 'execution.batch.target-rows' = '64';
+        SELECT n, m FROM a
+        JOIN (SELECT /*+ STATE_TTL('a' = '10 min') */ k, MIN(n) AS m FROM a GROUP BY k) g ON a.k = g.k
+        WHERE a.k = 1;";
+    assert_eq!(over_file("csv", &content, script), ["0 20000", "20000 20000"]);
+}
+
+#[test]
 fn except_with_a_time_to_live_deletes_no_row_that_it_has_not_given() {
     let script = "
         SET 'table.exec.state.ttl' = '1 h';

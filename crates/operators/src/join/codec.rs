@@ -67,7 +67,22 @@ pub(crate) struct PackedRows {
     starts: Vec<usize>,
 }
 
+impl Default for PackedRows {
+    fn default() -> Self {
+        PackedRows { bytes: Vec::new(), starts: vec![0] }
+    }
+}
+
 impl PackedRows {
+    pub(super) fn push(&mut self, row: &[u8]) {
+        self.bytes.extend_from_slice(row);
+        self.starts.push(self.bytes.len());
+    }
+
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+        self.starts.windows(2).map(|ends| &self.bytes[ends[0]..ends[1]])
+    }
+
     #[inline]
     pub(crate) fn row(&self, row: usize) -> &[u8] {
         &self.bytes[self.starts[row]..self.starts[row + 1]]
@@ -239,6 +254,18 @@ impl Codec {
     fn long_value<'r>(&self, slot: &Slot, row: &'r [u8]) -> &'r [u8] {
         let from = slot.previous.map_or(0, |previous| word(row, previous));
         &row[self.nulls.len()..][from..word(row, slot.at)]
+    }
+
+    /// The bytes of one value of a row; `None` for null.
+    #[inline]
+    pub(super) fn value<'r>(&self, index: usize, row: &'r [u8]) -> Option<&'r [u8]> {
+        let slot = &self.slots[index];
+        (row[index / 8] >> (index % 8) & 1 == 1).then(|| match slot.shape {
+            Shape::Null => &[],
+            Shape::Boolean => &row[slot.at..][..1],
+            Shape::Fixed(width) => &row[slot.at..][..width],
+            _ => self.long_value(slot, row),
+        })
     }
 
     /// All columns of some rows.

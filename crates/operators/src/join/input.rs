@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_buffer::NullBuffer;
+use arrow_select::concat::concat_batches;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::planted::planted;
 use weir_core::{Batch, EventTime};
@@ -12,7 +13,8 @@ use weir_graph::join::{Join, LEFT, RIGHT};
 use weir_operator_api::{OperatorContext, OperatorError, Result};
 
 use super::codec::{Codec, PackedRows};
-use super::store::JoinStore;
+use super::rows::UniqueKey;
+use super::store::{JoinStore, batch};
 use crate::planted::NULL_EQUALS_NULL;
 
 pub(super) struct Input {
@@ -67,6 +69,25 @@ impl Input {
         let strict = strict.map(|(column, _)| *column).filter(|_| !planted(NULL_EQUALS_NULL)).collect();
         let codec = Arc::new(Codec::new(schema.project(&kept)?.fields().clone())?);
         Ok(Input { codec, kept, key, strict })
+    }
+
+    /// The unique key of a side, if it has one and its columns are kept.
+    pub(super) fn unique_key(&self, join: &Join, side: usize) -> Option<UniqueKey> {
+        let names = join.unique_keys[side].as_ref()?.iter().filter(|name| !join.keys[side].contains(name));
+        let columns = names.map(|name| Some(self.codec.fields().find(name)?.0)).collect::<Option<_>>()?;
+        Some(UniqueKey { codec: Arc::clone(&self.codec), columns })
+    }
+
+    /// Adds stored rows behind those of a batch.
+    pub(super) fn extend(&self, loaded: &mut LoadedRows, rows: &PackedRows) -> Result<()> {
+        let rows: Vec<&[u8]> = rows.iter().collect();
+        if !rows.is_empty() {
+            let schema = loaded.records.schema();
+            let added = batch(&schema, self.codec.columns(&rows)?, rows.len())?;
+            loaded.records = concat_batches(&schema, [&loaded.records, &added])?;
+            rows.into_iter().for_each(|row| loaded.packed.push(row));
+        }
+        Ok(())
     }
 
     /// Null for the rows of a batch whose keys equal nothing.

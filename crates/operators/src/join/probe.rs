@@ -9,6 +9,7 @@ use weir_core::ChangeKind;
 use weir_graph::join::{LEFT, RIGHT};
 use weir_operator_api::{Output, Result};
 
+use super::codec::PackedRows;
 use super::input::LoadedRows;
 use super::pairs::{Pairing, Pairs, Source};
 use super::rows::{Entry, JoinRows, Side};
@@ -51,6 +52,10 @@ pub(super) struct Probe {
     pub(super) rows: Vec<ProbingRow>,
     /// The keys that were loaded for the batch.
     pub(super) keys: Vec<u32>,
+    /// The rows of the batch as bytes, if it was loaded.
+    pub(super) packed: PackedRows,
+    /// The last row that has found a partner.
+    pub(super) last_met: Option<u32>,
     records: RecordBatch,
     /// Bytes of the longest row of the batch.
     widest: usize,
@@ -61,7 +66,7 @@ pub(super) struct Probe {
 
 impl Probe {
     pub(super) fn new(side: usize, loaded: LoadedRows, rows: Vec<ProbingRow>) -> Self {
-        Probe::of_records(side, loaded.records, loaded.keys, rows)
+        Probe { packed: loaded.packed, ..Probe::of_records(side, loaded.records, loaded.keys, rows) }
     }
 
     pub(super) fn of_records(
@@ -70,7 +75,8 @@ impl Probe {
         keys: Vec<u32>,
         rows: Vec<ProbingRow>,
     ) -> Self {
-        Probe { side, rows, keys, widest: widest_row(&records), records, next: 0, entry: None }
+        let (packed, widest) = (PackedRows::default(), widest_row(&records));
+        Probe { side, rows, keys, packed, last_met: None, widest, records, next: 0, entry: None }
     }
 
     pub(super) fn is_done(&self) -> bool {

@@ -7,6 +7,12 @@
 //! A row whose time to live is over has no part in anything from that watermark on. Its memory is freed a
 //! little later, so that the rows of a hot key are not looked through at every watermark. Results stay as
 //! they are when a row expires.
+//!
+//! So a row whose partners have all expired still counts them. When it is taken back it leaves a *tombstone*,
+//! from which an equal row learns that it had a partner. Without it, a busy group that was sent again lost
+//! its quiet partner: an outer join gave it with nulls beside the old pair, and a semi join took it back.
+
+use std::iter::successors;
 
 use arrow_array::Int64Array;
 use weir_core::batch::{event_time_index, is_changing};
@@ -17,11 +23,12 @@ use weir_graph::join::{Join, LEFT, RIGHT, SIDES};
 use weir_operator_api::{Gauges, Operator, OperatorContext, Output, Progress, Result};
 use weir_state::{FrozenTable, StateTable};
 
-use super::arrivals::Arrivals;
+use super::arrivals::{self, Arrivals};
+use super::codec::PackedRows;
 use super::input::{Input, LoadedRows, known_times};
 use super::pairs::{NO_ROW, Pairing, Pairs, compile_condition};
 use super::probe::{Candidates, Found, Probe, ProbingRow};
-use super::rows::{Aging, Due, Entry, JoinRows, NEVER, Order, Side};
+use super::rows::{Aging, Due, Entry, JoinRows, NEVER, Order, Side, TOMBSTONE, compare_rows};
 use super::store::JoinStore;
 use super::unindexed::IndexedJoin;
 use crate::bad_rows::bad_rows;
@@ -40,6 +47,8 @@ pub(super) struct RegularJoin {
     pairing: Pairing,
     probe: Option<Probe>,
     ttls: [Option<i64>; 2],
+    /// Whether rows of each side can leave tombstones.
+    has_tombstones: [bool; 2],
     watermark: EventTime,
     first_watermark: EventTime,
     arrivals: [Arrivals; 2],
@@ -57,12 +66,23 @@ impl Aging {
 
     /// The oldest row with these bytes that has not expired.
     fn find(&self, stored: &Side, key: u32, row: &[u8]) -> Option<u32> {
-        let first = stored.entries.seek(key, |id, entry| {
-            let order = stored.row(id).cmp(row);
-            order.is_lt() || order.is_eq() && self.is_expired(entry.time)
-        });
-        first.filter(|id| stored.row(*id) == row)
+        seek(stored, key, row, |entry| !self.is_live(entry))
     }
+
+    #[inline]
+    fn is_live(&self, entry: &Entry) -> bool {
+        !self.is_expired(entry.time) && !entry.is_tombstone()
+    }
+}
+
+/// The first entry with these bytes, after those that are skipped.
+#[inline]
+fn seek(stored: &Side, key: u32, row: &[u8], skips: impl Fn(&Entry) -> bool) -> Option<u32> {
+    let first = stored.entries.seek(key, |id, entry| {
+        let order = compare_rows(stored.unique_key.as_ref(), stored.row(id), row);
+        order.is_lt() || order.is_eq() && skips(entry)
+    });
+    first.filter(|id| stored.row(*id) == row)
 }
 
 impl Candidates for Aging {
@@ -73,7 +93,7 @@ impl Candidates for Aging {
 
     #[inline]
     fn judge(&self, entry: &Entry, _row: &ProbingRow) -> Option<bool> {
-        Some(!self.is_expired(entry.time))
+        Some(self.is_live(entry))
     }
 }
 
@@ -106,7 +126,7 @@ impl Applier<'_> {
                 self.probing[(known.count & !UNCOUNTED) as usize] = None;
                 *known = Entry { time, count: 1 };
             } else {
-                let count = known.count.saturating_add(1).min(UNCOUNTED - 1);
+                let count = known.count.saturating_add(1).min(TOMBSTONE - 1);
                 *known = Entry { time: known.time.max(time), count };
             }
             return;
@@ -114,6 +134,18 @@ impl Applier<'_> {
             self.stored.insert(self.side, key, Entry { time, count: 1 }, bytes);
         }
         self.probing.push(Some(row));
+    }
+
+    /// The stored row with the unique key of a new one.
+    #[inline]
+    fn replaced_by(&self, key: u32, bytes: &[u8]) -> Option<&[u8]> {
+        let stored = &self.stored.sides[self.side];
+        let (unique_key, entries) = (stored.unique_key.as_ref()?, &stored.entries);
+        let order = |id: u32| unique_key.compare(stored.row(id), bytes);
+        let first = entries.seek(key, |id, _| order(id).is_lt());
+        let mut equal = successors(first, |id| entries.next(*id)).take_while(|id| order(*id).is_eq());
+        let stays = |entry: &Entry| self.aging.is_live(entry) && !(self.is_set && entry.count >= UNCOUNTED);
+        equal.find(|id| stays(entries.get(*id))).map(|id| stored.row(id))
     }
 
     /// Returns whether the row was there.
@@ -160,6 +192,7 @@ impl RegularJoin {
                 None => Order::Arrival,
             };
             Side::new(order, ttls[side].map_or(Due::Never, Due::After))
+                .unique_by(inputs[side].unique_key(join, side))
         });
         Ok(RegularJoin {
             store: JoinStore::new(join, &inputs, sides, context)?,
@@ -167,6 +200,10 @@ impl RegularJoin {
             inputs,
             probe: None,
             ttls,
+            has_tombstones: [LEFT, RIGHT].map(|side| {
+                let counts = join.join_type.shows_alone(side, 0) != join.join_type.shows_alone(side, 1);
+                counts && is_changing(&context.inputs[side]) && ttls.iter().all(Option::is_some)
+            }),
             watermark: EventTime::MIN,
             first_watermark: EventTime::MIN,
             arrivals: [LEFT, RIGHT].map(|side| {
@@ -178,8 +215,13 @@ impl RegularJoin {
     }
 
     /// Adds and removes the rows of a batch. Returns those that have to look for partners, and the
-    /// retractions that found nothing.
-    fn apply(&mut self, side: usize, batch: &Batch, loaded: &LoadedRows) -> (Vec<ProbingRow>, Vec<u32>) {
+    /// retractions that found nothing. Rows that are replaced are added to `loaded`, as retractions.
+    fn apply(
+        &mut self,
+        side: usize,
+        batch: &Batch,
+        loaded: &mut LoadedRows,
+    ) -> Result<(Vec<ProbingRow>, Vec<u32>)> {
         let (aging, is_set) = (self.aging(side), is_set(self.pairing.join_type, side));
         let mut state = self.store.open();
         let probing = Vec::with_capacity(batch.num_rows());
@@ -194,6 +236,7 @@ impl RegularJoin {
             probing,
             leaving: Vec::new(),
         };
+        let mut replaced = PackedRows::default();
         for at in 0..batch.num_rows() {
             let change = kinds.and_then(|kinds| ChangeKind::from_i8(kinds.value(at)));
             let is_addition = change.is_none_or(ChangeKind::is_addition);
@@ -203,7 +246,15 @@ impl RegularJoin {
             let row = ProbingRow { row: at as u32, key: loaded.key(at), kind, entry: None, own };
             match row.key {
                 None => applier.probing.push(Some(row)),
-                Some(key) if is_addition => applier.add(row, key, loaded.packed.row(at)),
+                Some(key) if is_addition => {
+                    if let Some(old) = applier.replaced_by(key, loaded.packed.row(at)) {
+                        let (number, kind) = (replaced.iter().len(), ChangeKind::Delete);
+                        replaced.push(old);
+                        let old = ProbingRow { row: (batch.num_rows() + number) as u32, kind, ..row };
+                        applier.retract(old, key, replaced.row(number));
+                    }
+                    applier.add(row, key, loaded.packed.row(at));
+                }
                 Some(key) if applier.retract(row, key, loaded.packed.row(at)) => {}
                 Some(_) => unknown.push(row.row),
             }
@@ -221,7 +272,8 @@ impl RegularJoin {
             let added = probing.iter().filter_map(|row| row.entry);
             added.for_each(|entry| stored.sides[side].entries.get_mut(entry).count = 0);
         }
-        (probing, unknown)
+        self.inputs[side].extend(loaded, &replaced)?;
+        Ok((probing, unknown))
     }
 
     /// Frees the expired rows of some keys. After the last it passes the watermark on.
@@ -265,6 +317,7 @@ impl IndexedJoin for RegularJoin {
 
     fn probe(&mut self, mut probe: Probe, out: &mut dyn Output) -> Result<Progress> {
         let (side, join_type, aging) = (probe.side, self.pairing.join_type, self.aging(1 - probe.side));
+        let own_aging = self.aging(side);
         let mut state = self.store.open();
         let stored = &mut state.columns;
         let (mut results, found) = match join_type {
@@ -276,9 +329,14 @@ impl IndexedJoin for RegularJoin {
                 Found::Partner(at, entry) => {
                     let partners = &mut stored.sides[1 - side].entries.get_mut(entry).count;
                     meet(join_type, side, &mut probe.rows[at as usize], (entry, partners), &mut results);
+                    probe.last_met = Some(at);
                 }
                 Found::End(at) => {
-                    let row = &probe.rows[at as usize];
+                    let row = &mut probe.rows[at as usize];
+                    if self.has_tombstones[side] && probe.last_met != Some(at) {
+                        let bytes = probe.packed.row(row.row as usize);
+                        pass_expired_partner(stored, (side, own_aging), row, bytes);
+                    }
                     if let Some(entry) = row.entry {
                         stored.sides[side].entries.get_mut(entry).count = row.own.count;
                     }
@@ -334,7 +392,7 @@ fn meet(
     let was_shown = join_type.shows_alone(other, *partners);
     if !is_set(join_type, other) {
         *partners = if is_addition { partners.saturating_add(1) } else { partners.saturating_sub(1) };
-        *partners = (*partners).min(UNCOUNTED - 1);
+        *partners = (*partners).min(TOMBSTONE - 1);
     }
     let is_shown = join_type.shows_alone(other, *partners);
     if was_shown && !is_shown {
@@ -348,6 +406,28 @@ fn meet(
     }
 }
 
+/// For a row that has met no partner: leaves a tombstone if it goes and had one, or takes a tombstone if it
+/// comes. The halves of an update may be in different batches, and on both sides of a checkpoint.
+fn pass_expired_partner(
+    stored: &mut JoinRows,
+    (side, aging): (usize, Aging),
+    row: &mut ProbingRow,
+    bytes: &[u8],
+) {
+    let Some(key) = row.key else { return };
+    if row.kind == ChangeKind::Insert {
+        let own = &stored.sides[side];
+        let first = seek(own, key, bytes, |entry| entry.is_tombstone() && aging.is_expired(entry.time));
+        if let Some(id) = first.filter(|id| own.entries.get(*id).is_tombstone()) {
+            stored.remove_entry(side, key, id);
+            row.own.count = 1;
+        }
+    } else if row.own.count > 0 {
+        let time = aging.time_of_new(EventTime(row.own.time));
+        stored.insert(side, key, Entry { time, count: TOMBSTONE }, bytes);
+    }
+}
+
 /// Removes the expired rows of one side of a key. Returns how many they were, and when the next one expires.
 fn sweep_key(stored: &mut JoinRows, side: usize, key: u32, aging: Aging) -> (usize, i64) {
     let (mut count, mut earliest) = (0, NEVER);
@@ -357,8 +437,8 @@ fn sweep_key(stored: &mut JoinRows, side: usize, key: u32, aging: Aging) -> (usi
         match aging.end_of(stored.sides[side].entries.get(id).time) {
             end if end > aging.watermark => earliest = earliest.min(end),
             _ => {
+                count += usize::from(!stored.sides[side].entries.get(id).is_tombstone());
                 stored.remove_entry(side, key, id);
-                count += 1;
             }
         }
     }
@@ -368,8 +448,8 @@ fn sweep_key(stored: &mut JoinRows, side: usize, key: u32, aging: Aging) -> (usi
 impl Operator for RegularJoin {
     fn process(&mut self, side: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
         self.pairing.origin_us = batch.origin_us;
-        let loaded = self.inputs[side].load(&batch.records, &mut self.store)?;
-        let (probing, unknown) = self.apply(side, &batch, &loaded);
+        let mut loaded = self.inputs[side].load(&batch.records, &mut self.store)?;
+        let (probing, unknown) = self.apply(side, &batch, &mut loaded)?;
         if !unknown.is_empty() {
             let cause =
                 if self.ttls[side].is_some() { "it has expired, or never came" } else { "it never came" };
@@ -407,14 +487,17 @@ impl Operator for RegularJoin {
     }
 
     fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
-        self.store.freeze(self.first_watermark.0)
+        let mut tables = self.store.freeze(self.first_watermark.0)?;
+        tables.extend(arrivals::freeze(&self.arrivals)?);
+        Ok(tables)
     }
 
     fn spill(&mut self) -> Result<()> {
         self.store.spill()
     }
 
-    fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
+    fn restore(&mut self, mut tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
+        arrivals::restore(&mut self.arrivals, &mut tables)?;
         // The earliest: no row that came after its subtask's first watermark is older than that.
         let firsts = self.store.restore(tables)?.into_iter().filter(|first| *first > i64::MIN);
         self.first_watermark = firsts.min().map_or(self.first_watermark, EventTime);

@@ -5,6 +5,7 @@
 //! after the other. Each is its time (i64), its count (u32), its length (u32), and its bytes
 //! ([`super::codec`]). A key without rows is a deletion.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
@@ -17,6 +18,7 @@ use weir_state::disk_rows::FOREVER;
 use weir_state::keyed::{CopiedColumns, greatest};
 use weir_state::{ByteColumn, KeyedColumns, SortedLists, StateError, grown_bytes};
 
+use super::codec::Codec;
 use super::timers::TimerRuns;
 
 /// Later than all times.
@@ -43,6 +45,42 @@ pub(super) struct Entry {
     pub(super) count: u32,
 }
 
+/// The count of a tombstone of the regular join. Numbers of partners stay below it.
+pub(super) const TOMBSTONE: u32 = (1 << 31) - 1;
+
+impl Entry {
+    #[inline]
+    pub(super) fn is_tombstone(&self) -> bool {
+        self.count == TOMBSTONE
+    }
+
+    /// Its place among rows with equal bytes.
+    #[inline]
+    fn rank(&self) -> (bool, i64) {
+        (!self.is_tombstone(), self.time)
+    }
+}
+
+/// The columns that, together with the key of the join, tell the rows of a side apart.
+#[derive(Clone)]
+pub(super) struct UniqueKey {
+    pub(super) codec: Arc<Codec>,
+    pub(super) columns: Vec<usize>,
+}
+
+impl UniqueKey {
+    pub(super) fn compare(&self, one: &[u8], other: &[u8]) -> Ordering {
+        let values = |row| self.columns.iter().map(move |column| self.codec.value(*column, row));
+        values(one).cmp(values(other))
+    }
+}
+
+/// [`Order::Bytes`] of two rows.
+#[inline]
+pub(super) fn compare_rows(unique_key: Option<&UniqueKey>, one: &[u8], other: &[u8]) -> Ordering {
+    unique_key.map_or(Ordering::Equal, |key| key.compare(one, other)).then_with(|| one.cmp(other))
+}
+
 /// How the rows of a key are ordered.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
@@ -50,7 +88,8 @@ pub(super) enum Order {
     Arrival,
     /// By time, then by arrival.
     Time,
-    /// By their bytes, then by time: a row can be found by its values.
+    /// By their unique key if they have one, by their bytes, tombstones first, then by time: a row can be
+    /// found by its values.
     Bytes,
 }
 
@@ -108,6 +147,7 @@ impl Aging {
 /// The rows of one side.
 pub(super) struct Side {
     pub(super) entries: SortedLists<Entry>,
+    pub(super) unique_key: Option<UniqueKey>,
     bytes: ByteColumn,
     order: Order,
     due: Due,
@@ -115,7 +155,11 @@ pub(super) struct Side {
 
 impl Side {
     pub(super) fn new(order: Order, due: Due) -> Self {
-        Side { entries: SortedLists::default(), bytes: ByteColumn::default(), order, due }
+        Side { entries: SortedLists::default(), unique_key: None, bytes: ByteColumn::default(), order, due }
+    }
+
+    pub(super) fn unique_by(self, unique_key: Option<UniqueKey>) -> Self {
+        Side { unique_key, ..self }
     }
 
     /// The bytes of a row.
@@ -261,13 +305,14 @@ impl JoinRows {
     /// Adds a row after those that are not greater in the order of its side, and returns its entry.
     #[inline]
     pub(super) fn insert(&mut self, side: usize, key: u32, entry: Entry, row: &[u8]) -> u32 {
-        let Side { entries, bytes, order, due } = &mut self.sides[side];
+        let Side { entries, unique_key, bytes, order, due } = &mut self.sides[side];
         let due = due.of(entry, || !entries.is_empty(key));
         let id = match order {
             Order::Arrival => entries.append(key, entry, |_, _| true),
             Order::Time => entries.append(key, entry, |_, other| other.time <= entry.time),
             Order::Bytes => entries.insert(key, entry, |id, other| {
-                (bytes.get(id).unwrap_or_default(), other.time) <= (row, entry.time)
+                let order = compare_rows(unique_key.as_ref(), bytes.get(id).unwrap_or_default(), row);
+                order.then(other.rank().cmp(&entry.rank())).is_le()
             }),
         };
         bytes.set(id, row);
@@ -285,14 +330,15 @@ impl JoinRows {
 
     /// Removes a row. Of rows that the order of their side does not tell apart it must be the first.
     pub(super) fn remove_entry(&mut self, side: usize, key: u32, id: u32) {
-        let Side { entries, bytes, order, .. } = &mut self.sides[side];
-        let time = entries.get(id).time;
+        let Side { entries, unique_key, bytes, order, .. } = &mut self.sides[side];
+        let (entry, row) = (*entries.get(id), |id: u32| bytes.get(id).unwrap_or_default());
         let removed = match order {
             Order::Arrival => entries.remove(key, |_, _| false),
-            Order::Time => entries.remove(key, |_, other| other.time < time),
-            Order::Bytes => {
-                entries.remove(key, |at, other| (bytes.get(at), other.time) < (bytes.get(id), time))
-            }
+            Order::Time => entries.remove(key, |_, other| other.time < entry.time),
+            Order::Bytes => entries.remove(key, |at, other| {
+                let order = compare_rows(unique_key.as_ref(), row(at), row(id));
+                order.then(other.rank().cmp(&entry.rank())).is_lt()
+            }),
         };
         debug_assert_eq!(removed.map(|removed| removed.0), Some(id));
         self.release(side, key, removed);
@@ -395,7 +441,10 @@ impl KeyedColumns for JoinRows {
     }
 
     fn select(&self, ids: &[u32]) -> Self {
-        let sides = self.sides.each_ref().map(|side| Side::new(side.order, side.due));
+        let sides = self
+            .sides
+            .each_ref()
+            .map(|side| Side::new(side.order, side.due).unique_by(side.unique_key.clone()));
         let mut selected =
             JoinRows { version: self.version, silent_expiry: self.silent_expiry, ..JoinRows::new(sides) };
         for (new, id) in (0u32..).zip(ids) {

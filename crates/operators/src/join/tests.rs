@@ -31,7 +31,8 @@ pub(super) struct Case {
 impl Case {
     pub(super) fn new(join_type: JoinType, timing: JoinTiming) -> Case {
         let keys = [vec!["k".to_owned()], vec!["rk".to_owned()]];
-        let join = Join { keys, null_equal: Vec::new(), condition: None, join_type, timing };
+        let (null_equal, unique_keys) = (Vec::new(), [None, None]);
+        let join = Join { keys, null_equal, unique_keys, condition: None, join_type, timing };
         Case { join, columns: COLUMNS.map(str::to_owned), batch_rows: 100 }
     }
 
@@ -220,6 +221,35 @@ proptest! {
                         rows.push(row);
                     }
                 }
+            }
+            script.push(format!("rows@{side} {}", lines.join(" | ")));
+        }
+        let output = case.run(&script, cut);
+        prop_assert_eq!(output.bad_records(), []);
+        prop_assert_eq!(folded(output.rows(OutputTag::Main)), case.nested_loops(&rows, |_, _| true));
+    }
+
+    #[test]
+    fn row_replaces_the_one_with_its_unique_key(
+        case in cases(&TYPES), by_value in any::<bool>(), steps in steps(0..3), cut in cuts(),
+    ) {
+        let mut case = case.changing(LEFT).changing(RIGHT);
+        case.join.keys = Case::new(Inner, FOREVER).join.keys;
+        case.join.null_equal = vec!["k".to_owned()];
+        case.join.condition = Some("a <= b".to_owned());
+        let unique = |names: [&str; 2]| Some(names.map(str::to_owned)[..=usize::from(by_value)].to_vec());
+        case.join.unique_keys = [["k", "a"], ["rk", "b"]].map(unique);
+        let (mut script, mut rows) = (Vec::new(), [Vec::new(), Vec::new()]);
+        for (side, batch, _) in steps {
+            let (rows, mut lines): (&mut Vec<Row>, Vec<String>) = (&mut rows[side], Vec::new());
+            for (row, choice) in batch {
+                if let Some(old) = choice.filter(|_| !rows.is_empty()) {
+                    lines.push(format!("{} 3", rows.swap_remove(old.index(rows.len()))));
+                    continue;
+                }
+                rows.retain(|old| old.key != row.key || by_value && old.value != row.value);
+                lines.push(format!("{row} 0"));
+                rows.push(row);
             }
             script.push(format!("rows@{side} {}", lines.join(" | ")));
         }
@@ -560,4 +590,44 @@ fn update_of_its_partner_does_not_show_a_row_of_an_anti_join() {
           main +I x 7 7
     "#]]
     .assert_eq(&runner.run("rows@1 x 1 1 1 | y 1 1 0 | x 2 2 2\nrows@1 x 2 2 1 | x 3 3 2 | x 3 3 3"));
+}
+
+const TEN_SECONDS: JoinTiming = JoinTiming::Regular { state_ttls: [Some(10_000_000); 2] };
+
+#[test]
+fn row_that_is_sent_again_keeps_the_result_with_its_expired_partner() {
+    let pairs = ["x 1 0 x 7 0", "x 1 0 x 7 0"];
+    for (join_type, expected) in [(Left, &pairs[..]), (Full, &pairs), (Semi, &["x 1 0"; 2]), (Anti, &[])] {
+        for between in [" | ", "\nrows "] {
+            let again = ["x 1 0 1", "x 1 0 1", "x 1 0 2", "x 1 0 2"].join(between);
+            let again = [6, 12, 18].map(|time| format!("wm {time}\nrows {again}")).join("\n");
+            let script = format!("wm 0\nrows@1 x 7 0\nrows x 1 0 0 | x 1 0 0\n{again}");
+            let case = Case::new(join_type, TEN_SECONDS).changing(LEFT);
+            let output = case.check(&script, |check, events| check.check_everywhere(events, &[1], &[2]));
+            assert_eq!(output.bad_records(), []);
+            assert_eq!(folded(output.rows(OutputTag::Main)), expected, "{join_type:?}");
+        }
+    }
+}
+
+#[test]
+fn tombstone_is_no_row_and_expires() {
+    let mut runner = Case::new(Left, TEN_SECONDS).changing(LEFT).runner();
+    runner.run("wm 0\nrows@1 x 7 0\nrows x 1 5 0\nwm 12\nrows x 1 5 3");
+    assert!(!runner.run("rows@1 x 8 12").contains("main"));
+    assert!(runner.run("rows x 1 5 3").contains("bad-record-retraction"));
+    assert!(runner.run("wm 22\nrows x 1 5 0").contains("+I x 1 5 - - -"));
+}
+
+#[test]
+fn row_before_a_leap_outlives_a_restore() {
+    let mut case = Case::new(Inner, TEN_SECONDS);
+    case.columns[LEFT] = "k STRING".to_owned();
+    let (mut old, mut new, leap_end) = (case.runner(), case.runner(), EventTime(100_000_000));
+    old.run("wm 0\nrows x");
+    old.operator().on_input_watermarks(&[leap_end; 2]);
+    old.run("wm 100");
+    new.restore(old.snapshot(), leap_end).expect("it is the same join");
+    assert!(new.run("wm 109\nrows@1 x 1 109").contains("main x x 1 109"));
+    assert!(!new.run("wm 110\nrows@1 x 2 110").contains("main"));
 }

@@ -8,7 +8,7 @@ use weir_core::batch::{CHANGE_COLUMN, is_changing};
 
 use super::{Context, TypedOperator};
 use crate::descriptor::WindowJoin;
-use crate::join::{Join, JoinTiming, LEFT, RIGHT, event_time_name, pair_schema, visible};
+use crate::join::{Join, JoinTiming, LEFT, RIGHT, UNIQUE_KEY_FIELDS, event_time_name, pair_schema, visible};
 use crate::join_schema;
 use crate::window::WindowSpec;
 
@@ -29,6 +29,13 @@ impl Context<'_> {
                 reads.extend(event_time_name(input).cloned());
             }
             reads.extend(is_changing(input).then(|| CHANGE_COLUMN.to_owned()));
+            let (field, Some(unique)) = (UNIQUE_KEY_FIELDS[side], &join.unique_keys[side]) else { continue };
+            self.keys(field, unique, side)?;
+            reads.extend(unique.iter().cloned());
+            if !is_changing(input) {
+                let reason = "this input only appends: leave it out, or put a last_by_key before the join";
+                self.settings.problem(field, reason);
+            }
         }
         Some(TypedOperator::new(output).reading(reads))
     }

@@ -95,15 +95,11 @@ impl Emitter<'_> {
             let compared = BTreeSet::from_iter(&columns[side]);
             inputs[side].keys.iter().any(|key| BTreeSet::from_iter(key) == compared)
         };
-        // A key that is forgotten comes again, while its old row is never taken back.
-        let forgets = |node: &Node| {
-            matches!(&node.op, Op::Aggregate(Aggregate { span: Span::Unbounded { ttl_us: Some(_) }, .. }))
-        };
         let has_lifetime = self.settings.state_ttl_us().is_some() || join.ttl_us != [None; 2];
         if join.method != Method::Regular
             || has_lifetime
             || !is_unique(0)
-            || self.has_above(step.node, forgets)
+            || self.has_above(step.node, |node| self.forgets(node))
         {
             return Vec::new();
         }
@@ -113,6 +109,20 @@ impl Emitter<'_> {
             JoinKind::Anti if !self.input_facts(step, 1).is_updating => vec![columns[0].clone()],
             _ => Vec::new(),
         }
+    }
+
+    /// Whether a key of this node can come again, while its old row is never taken back.
+    fn forgets(&self, node: &Node) -> bool {
+        matches!(&node.op, Op::Aggregate(Aggregate { span: Span::Unbounded { ttl_us: Some(_) }, .. }))
+            || matches!(node.op, Op::Rank(_)) && self.settings.state_ttl_us().is_some()
+    }
+
+    /// The key by which the join takes such a row back itself. It may keep it longer than the node did.
+    fn replacing_key(&self, step: Step<'_>, side: usize, input: &Stream) -> Value {
+        let node = &self.plan.nodes[step.node.inputs[side]];
+        let forgets = |node: &Node| node.facts.is_updating && self.forgets(node);
+        let is_needed = node.facts.is_updating && (forgets(node) || self.has_above(node, forgets));
+        input.keys.first().filter(|_| is_needed).map_or(Value::Null, texts)
     }
 
     /// Whether a node gets rows through one for which this holds.
@@ -152,7 +162,10 @@ impl Emitter<'_> {
                 };
                 self.warn_of_growth(step, ttl_us, what);
                 let [left, right] = join.ttl_us.map(lifetime);
-                ("join", vec![("left_state_ttl", left), ("right_state_ttl", right)], None)
+                let mut settings = vec![("left_state_ttl", left), ("right_state_ttl", right)];
+                let [left, right] = [0, 1].map(|side| self.replacing_key(step, side, &inputs[side]));
+                settings.extend([("left_unique_key", left), ("right_unique_key", right)]);
+                ("join", settings, None)
             }
             Method::Window { .. } => {
                 ("window_join", vec![("window", window("same", []))], window_columns().take("window_time"))
