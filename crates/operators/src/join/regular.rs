@@ -13,14 +13,17 @@
 //! its quiet partner: an outer join gave it with nulls beside the old pair, and a semi join took it back.
 
 use std::iter::successors;
+use std::sync::Arc;
 
 use arrow_array::Int64Array;
+use arrow_schema::DataType;
 use weir_core::batch::{event_time_index, is_changing};
 use weir_core::planted::planted;
 use weir_core::{Batch, ChangeKind, EventTime};
 use weir_graph::descriptor::JoinType;
 use weir_graph::join::{Join, LEFT, RIGHT, SIDES};
 use weir_operator_api::{Gauges, Operator, OperatorContext, Output, Progress, Result};
+use weir_state::layout::{Column, Layout};
 use weir_state::{FrozenTable, StateTable};
 
 use super::arrivals::{self, Arrivals};
@@ -38,6 +41,8 @@ use crate::planted::TTL_ONE_STEP_EARLY;
 const BAD_RETRACTION: &str = "bad-record-retraction";
 /// The count of a row of the current batch, together with its number among the probing rows.
 const UNCOUNTED: u32 = 1 << 31;
+/// A program that would take tombstones for rows does not know this table, and refuses the checkpoint.
+const TOMBSTONES_TABLE: &str = "tombstones";
 /// The rows of a key are looked through at most so often in one time to live.
 const SWEEPS_PER_TTL: i64 = 4;
 
@@ -48,7 +53,9 @@ pub(super) struct RegularJoin {
     probe: Option<Probe>,
     ttls: [Option<i64>; 2],
     /// Whether rows of each side can leave tombstones.
-    has_tombstones: [bool; 2],
+    may_leave_tombstones: [bool; 2],
+    /// Whether any row of this state ever has.
+    has_left_tombstones: bool,
     watermark: EventTime,
     first_watermark: EventTime,
     arrivals: [Arrivals; 2],
@@ -200,7 +207,8 @@ impl RegularJoin {
             inputs,
             probe: None,
             ttls,
-            has_tombstones: [LEFT, RIGHT].map(|side| {
+            has_left_tombstones: false,
+            may_leave_tombstones: [LEFT, RIGHT].map(|side| {
                 let counts = join.join_type.shows_alone(side, 0) != join.join_type.shows_alone(side, 1);
                 counts && is_changing(&context.inputs[side]) && ttls.iter().all(Option::is_some)
             }),
@@ -333,8 +341,9 @@ impl IndexedJoin for RegularJoin {
                 }
                 Found::End(at) => {
                     let row = &mut probe.rows[at as usize];
-                    if self.has_tombstones[side] && probe.last_met != Some(at) {
+                    if self.may_leave_tombstones[side] && probe.last_met != Some(at) {
                         let bytes = probe.packed.row(row.row as usize);
+                        self.has_left_tombstones |= row.kind == ChangeKind::Delete && row.own.count > 0;
                         pass_expired_partner(stored, (side, own_aging), row, bytes);
                     }
                     if let Some(entry) = row.entry {
@@ -489,6 +498,10 @@ impl Operator for RegularJoin {
     fn freeze(&mut self) -> Result<Vec<FrozenTable>> {
         let mut tables = self.store.freeze(self.first_watermark.0)?;
         tables.extend(arrivals::freeze(&self.arrivals)?);
+        if self.has_left_tombstones {
+            let mark = Layout::shared(TOMBSTONES_TABLE, vec![Column::new("version", DataType::Int64)]);
+            tables.push(mark.shared_table(vec![Arc::new(Int64Array::from(vec![1]))])?.into());
+        }
         Ok(tables)
     }
 
@@ -498,6 +511,7 @@ impl Operator for RegularJoin {
 
     fn restore(&mut self, mut tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         arrivals::restore(&mut self.arrivals, &mut tables)?;
+        self.has_left_tombstones |= tables.extract_if(.., |table| table.name == TOMBSTONES_TABLE).count() > 0;
         // The earliest: no row that came after its subtask's first watermark is older than that.
         let firsts = self.store.restore(tables)?.into_iter().filter(|first| *first > i64::MIN);
         self.first_watermark = firsts.min().map_or(self.first_watermark, EventTime);

@@ -614,6 +614,12 @@ fn row_that_is_sent_again_keeps_the_result_with_its_expired_partner() {
 fn tombstone_is_no_row_and_expires() {
     let mut runner = Case::new(Left, TEN_SECONDS).changing(LEFT).runner();
     runner.run("wm 0\nrows@1 x 7 0\nrows x 1 5 0\nwm 12\nrows x 1 5 3");
+    let mut restored = Case::new(Left, TEN_SECONDS).changing(LEFT).runner();
+    restored.restore(runner.snapshot(), EventTime(12_000_000)).expect("it is the same join");
+    assert!(
+        restored.snapshot().iter().any(|table| table.name == "tombstones"),
+        "older programs must refuse it"
+    );
     assert!(!runner.run("rows@1 x 8 12").contains("main"));
     assert!(runner.run("rows x 1 5 3").contains("bad-record-retraction"));
     assert!(runner.run("wm 22\nrows x 1 5 0").contains("+I x 1 5 - - -"));
