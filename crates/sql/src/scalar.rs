@@ -79,6 +79,12 @@ pub trait Scope {
     }
 }
 
+/// The constant that a name stands for where no column has it: `PI` needs no parentheses.
+pub(crate) fn named_constant(name: &sqlparser::ast::Ident) -> Option<Scalar> {
+    let is_pi = name.quote_style.is_none() && name.value.eq_ignore_ascii_case("PI");
+    is_pi.then(|| Scalar::template("pi()", &[], SqlType::Double, false))
+}
+
 impl Scalar {
     /// The value of a column.
     pub fn column(column: &Column) -> Scalar {

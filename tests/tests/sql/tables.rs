@@ -218,6 +218,14 @@ fn group_that_comes_again_replaces_its_result_in_a_join_that_still_has_it() {
 }
 
 #[test]
+fn pi_needs_no_parentheses_in_patterns_and_computed_columns() {
+    let script = "
+        CREATE TABLE b (m AS CAST(n * PI AS INT)) LIKE a;
+        SELECT * FROM b MATCH_RECOGNIZE (ORDER BY t MEASURES X.m AS m PATTERN (X) DEFINE X AS X.n > PI);";
+    assert_eq!(over_file("csv", "1,3,1\n1,100,2\n", script), ["314"]);
+}
+
+#[test]
 fn except_with_a_time_to_live_deletes_no_row_that_it_has_not_given() {
     let script = "
         SET 'table.exec.state.ttl' = '1 h';

@@ -354,7 +354,8 @@ impl Scope for Row<'_> {
         };
         let Some((first, fields)) = path.split_first() else { return Ok(None) };
         let name = Name { text: first.value.clone(), position: first.span.into() };
-        let column = Scalar::column(find(self.columns, &name, "physical or metadata column")?);
+        let column = find(self.columns, &name, "physical or metadata column").map(Scalar::column);
+        let column = column.or_else(|problem| scalar::named_constant(first).ok_or(problem))?;
         fields.iter().try_fold(column, scalar::field).map(Some)
     }
 

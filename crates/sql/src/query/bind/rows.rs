@@ -11,7 +11,7 @@ use sqlparser::ast::{
 
 use super::correlation::Outer;
 use crate::problem::{Result, SqlProblem};
-use crate::query::formula::{detached, formula, renamed};
+use crate::query::formula::{detached, renamed};
 use crate::query::plan::{Comparison, Condition, Items, NodeId, Term, Test};
 use crate::scalar::{self, Scalar, Scope};
 use crate::sql_type::SqlType;
@@ -194,10 +194,9 @@ impl Scope for Rows<'_> {
     fn resolve(&mut self, expr: &Expr) -> Result<Option<Scalar>> {
         match expr {
             Expr::Identifier(name) => {
-                let is_pi = name.quote_style.is_none() && name.value.eq_ignore_ascii_case("PI");
                 let is_column = self.fields.iter().any(|field| field.name == name.value);
                 return match self.column(std::slice::from_ref(name)) {
-                    Err(_) if is_pi && !is_column => formula("PI()", &[], self.zone).map(Some),
+                    Err(problem) if !is_column => scalar::named_constant(name).map(Some).ok_or(problem),
                     found => found.map(Some),
                 };
             }

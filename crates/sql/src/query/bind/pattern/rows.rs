@@ -42,7 +42,9 @@ struct Call<'e> {
 impl Scope for MatchRows<'_> {
     fn resolve(&mut self, expr: &Expr) -> Result<Option<Scalar>> {
         match expr {
-            Expr::Identifier(name) => self.column(name).map(Some),
+            Expr::Identifier(name) => {
+                self.column(name).or_else(|problem| scalar::named_constant(name).ok_or(problem)).map(Some)
+            }
             Expr::CompoundIdentifier(path) => self.path(path).map(Some),
             Expr::Function(function) => {
                 let called = Call::of(function)?.map(|call| self.call(&call)).transpose();
