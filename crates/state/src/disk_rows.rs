@@ -19,6 +19,7 @@ use std::sync::Arc;
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::Schema;
 use arrow_select::take::take_arrays;
+use memchr::memchr_iter;
 
 use crate::key_ids::KeyIds;
 use crate::layout::{BATCH_ROWS, Layout, group_of};
@@ -331,15 +332,20 @@ impl DiskRows {
         end: i64,
     ) -> Result<()> {
         // Memory is used up, so only the hashes of one shard are held at a time.
-        let shards: Vec<u8> = ids.iter().map(|id| self.shard_of(keys.hash_of(*id)) as u8).collect();
+        let mut shards = Vec::with_capacity(ids.len());
+        for ids in ids.chunks(PUT_STEP.0) {
+            shards.extend(keys.hashes_of_ids(ids).into_iter().map(|hash| self.shard_of(hash) as u8));
+        }
         let mut file = FileWriter::new(&self.stores)?;
         let mut new: Vec<(usize, Pages)> = Vec::new();
         for shard in 0..self.shards.len() {
-            let own = ids.iter().zip(&shards).filter(|(_, of_id)| usize::from(**of_id) == shard);
-            let own: Vec<u32> = own.map(|(id, _)| *id).collect();
+            let own: Vec<u32> = memchr_iter(shard as u8, &shards).map(|at| ids[at]).collect();
             let bytes = |id: u32| u32::try_from(size_of(id)).unwrap_or(u32::MAX);
-            let leaving = |id: u32| LeavingKey { hash: keys.hash_of(id), id, bytes: bytes(id) };
-            let mut of_shard: Vec<LeavingKey> = own.into_iter().map(leaving).collect();
+            let leaving = |(id, hash): (&u32, u64)| LeavingKey { hash, id: *id, bytes: bytes(*id) };
+            let mut of_shard = Vec::with_capacity(own.len());
+            for ids in own.chunks(PUT_STEP.0) {
+                of_shard.extend(ids.iter().zip(keys.hashes_of_ids(ids)).map(leaving));
+            }
             if of_shard.is_empty() {
                 continue;
             }
@@ -394,25 +400,17 @@ impl DiskRows {
         NumberedRun { run, number: first_piece, first_piece: Some(first_piece) }
     }
 
-    /// The rows on disk of some keys, which must be different ones, in parts that columns can hold. The rows
-    /// stay on disk until they are replaced or expire.
+    /// The rows on disk of some keys, in parts that columns can hold. A key that is given twice is found
+    /// once. The rows stay on disk until they are replaced or expire.
     ///
     /// **Errors**: the store cannot read.
     pub fn find(&self, keys: &KeyIds, ids: impl Iterator<Item = u32>) -> Result<Vec<FoundRows>> {
-        let mut wanted: Vec<WantedKey> =
-            ids.map(|id| WantedKey { hash: keys.hash_of(id), id, runs: 0 }).collect();
-        // No branch depends on a filter, so the cache misses of all filters overlap.
-        for WantedKey { hash, runs: found, .. } in &mut wanted {
-            let (bits, runs) = (FilterBits::of(*hash), self.shards[self.shard_of(*hash)].runs.iter());
-            let bit =
-                |(at, run): (usize, &NumberedRun)| u32::from(run.run.may_hold(*hash, bits)) * run_bit(at);
-            *found = runs.enumerate().map(bit).fold(0, |all, bit| all | bit);
-        }
-        wanted.retain(|wanted| wanted.runs != 0);
+        let mut wanted = self.wanted(keys, ids.collect());
         if wanted.is_empty() {
             return Ok(Vec::new());
         }
-        wanted.sort_unstable_by_key(|wanted| wanted.hash);
+        wanted.sort_unstable_by_key(|wanted| (wanted.hash, wanted.id));
+        wanted.dedup_by_key(|wanted| wanted.id);
         let ids: Vec<u32> = wanted.iter().map(|wanted| wanted.id).collect();
         let encoded = self.format.keys.encode_columns(&keys.columns_of(&ids)?)?;
         let (mut found, mut found_ids, mut values) = (Vec::new(), Vec::new(), ByteSlices::default());
@@ -445,6 +443,41 @@ impl DiskRows {
             found.push(self.found(found_ids, &values)?);
         }
         Ok(found)
+    }
+
+    /// Those of the keys that pass the filter of some run.
+    fn wanted(&self, keys: &KeyIds, mut ids: Vec<u32>) -> Vec<WantedKey> {
+        // New keys get ids that count up. One that is among the last of these has been seen.
+        let mut seen = 0..0;
+        ids.retain(|id| {
+            let is_new = !seen.contains(id);
+            seen = if *id == seen.end {
+                seen.start..id + 1
+            } else if is_new {
+                *id..id + 1
+            } else {
+                seen.clone()
+            };
+            is_new
+        });
+        let room = 2 * ids.len() / self.shards.len();
+        let mut of_shards: Vec<Vec<WantedKey>> =
+            self.shards.iter().map(|_| Vec::with_capacity(room)).collect();
+        let hashes = keys.hashes_of_ids(&ids);
+        let shards: Vec<usize> = hashes.iter().map(|hash| self.shard_of(*hash)).collect();
+        for ((id, hash), shard) in ids.into_iter().zip(hashes).zip(shards) {
+            of_shards[shard].push(WantedKey { hash, id, runs: 0 });
+        }
+        for (shard, wanted) in self.shards.iter().zip(&mut of_shards) {
+            let bits: Vec<FilterBits> = wanted.iter().map(|key| FilterBits::of(key.hash)).collect();
+            for (at, NumberedRun { run, .. }) in shard.runs.iter().enumerate() {
+                run.prefetch(wanted.iter().map(|key| key.hash).zip(bits.iter().copied()));
+                for (key, bits) in wanted.iter_mut().zip(&bits) {
+                    key.runs |= u32::from(run.may_hold(key.hash, *bits)) * run_bit(at);
+                }
+            }
+        }
+        of_shards.into_iter().flatten().filter(|key| key.runs != 0).collect()
     }
 
     fn found(&self, ids: Vec<u32>, after_key: &ByteSlices) -> Result<FoundRows> {

@@ -148,6 +148,14 @@ impl KeyIds {
         }
     }
 
+    /// The hashes of many keys.
+    pub(crate) fn hashes_of_ids(&self, ids: &[u32]) -> Vec<u64> {
+        match &self.table {
+            Table::Keys(keys) => keys.map_hashes(ids, |hash| hash),
+            Table::Nested(nested) => nested.hashes_of(ids),
+        }
+    }
+
     /// Whether a key with this hash may have a number; `false` is certain.
     #[inline]
     pub(crate) fn may_hold(&self, hash: u64) -> bool {

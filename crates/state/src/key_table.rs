@@ -435,6 +435,13 @@ impl KeyTable {
         store.values[id as usize]
     }
 
+    /// Many of them.
+    pub(crate) fn words_of(&self, ids: &[u32]) -> Vec<i64> {
+        let Keys::Words(store) = &self.keys else { panic!("the keys are no words") };
+        let words = &store.values[..];
+        ids.iter().map(move |id| words[*id as usize]).collect()
+    }
+
     /// Whether a key may be here whose hash has this low half; `false` is certain.
     #[inline]
     pub fn may_hold(&self, low_half: u32) -> bool {
@@ -556,9 +563,12 @@ impl KeyTable {
     /// Maps the hashes of entries.
     pub fn map_hashes<T>(&self, ids: &[u32], map: impl Fn(u64) -> T) -> Vec<T> {
         match (&self.keys, self.entries.null_id) {
-            // The common case has no branch.
+            // The common cases have no branch.
             (Keys::Words(words), None) => {
                 ids.iter().map(|id| map(mix(words.values[*id as usize] as u64))).collect()
+            }
+            (Keys::Bytes(_, hashes) | Keys::Encoded(_, hashes), None) => {
+                ids.iter().map(|id| map(hashes[*id as usize])).collect()
             }
             _ => ids.iter().map(|id| map(self.hash_of(*id))).collect(),
         }

@@ -154,7 +154,12 @@ pub trait KeyedColumns: Send + Sized + 'static {
 
 /// The greatest value in a column of numbers or times of 64 bits, for [`KeyedColumns::adopt`].
 pub fn greatest(column: &ArrayRef) -> i64 {
-    WordKeys::read(column.as_ref()).iter().copied().fold(i64::MIN, i64::max)
+    let words = WordKeys::read(column.as_ref());
+    // In one lane, each comparison would wait for the one before.
+    let (chunks, rest) = words.as_chunks::<8>();
+    let lanes =
+        chunks.iter().fold([i64::MIN; 8], |lanes, chunk| std::array::from_fn(|at| lanes[at].max(chunk[at])));
+    lanes.iter().chain(rest).copied().fold(i64::MIN, i64::max)
 }
 
 /// Keys in memory, and what is kept of them.
@@ -381,10 +386,8 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
             return Ok(());
         }
         let KeyedMemory { keys, columns, on_disk, .. } = &mut **memory;
-        let mut unknown: Vec<u32> = keys.ids().iter().copied().filter(|id| !columns.holds(*id)).collect();
-        unknown.sort_unstable();
-        unknown.dedup();
-        for mut found in disk.find(keys, unknown.into_iter())? {
+        let unknown = keys.ids().iter().copied().filter(|id| !columns.holds(*id));
+        for mut found in disk.find(keys, unknown)? {
             found.retain(|after_key, row| !columns.is_expired(after_key, row))?;
             columns.restore(&found.ids, &found.columns)?;
             found.ids.iter().filter(|id| columns.is_final(**id)).for_each(|id| _ = on_disk.insert(*id));

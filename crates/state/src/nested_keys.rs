@@ -213,6 +213,23 @@ impl NestedKeys {
         self.hash_of_parts(self.outer.table.hash_of(outer), self.inner.table.hash_of(inner))
     }
 
+    /// [`NestedKeys::hash_of`] for many entries. Table by table, their cache misses overlap.
+    pub(crate) fn hashes_of(&self, ids: &[u32]) -> Vec<u64> {
+        let (outer, inner) = self.parts_of(ids);
+        let mut hashes = self.outer.table.map_hashes(&outer, |hash| hash);
+        let inner = self.inner.table.map_hashes(&inner, |hash| hash);
+        hashes.iter_mut().zip(inner).for_each(|(hash, inner)| *hash = self.hash_of_parts(*hash, inner));
+        hashes
+    }
+
+    fn parts_of(&self, ids: &[u32]) -> (Vec<u32>, Vec<u32>) {
+        let words = self.entries.words_of(ids);
+        (
+            words.iter().map(|word| (word >> 32) as u32).collect(),
+            words.iter().map(|word| *word as u32).collect(),
+        )
+    }
+
     /// The hash of the outer key of an entry. It gives the same key group without a look at the value.
     #[inline]
     pub(crate) fn outer_hash_of(&self, id: u32) -> u64 {
@@ -220,6 +237,7 @@ impl NestedKeys {
     }
 
     /// [`NestedKeys::hash_of`] from the hashes of an outer key and of a value.
+    #[inline]
     pub(crate) fn hash_of_parts(&self, outer: u64, inner: u64) -> u64 {
         // Group g begins at g * 2^64 / count, which is at most `count` above g * width.
         let count = u64::from(self.key_group_count);
@@ -230,7 +248,7 @@ impl NestedKeys {
 
     /// The columns of the outer keys of some entries, then that of their values.
     pub(crate) fn columns(&self, ids: &[u32]) -> Result<Vec<ArrayRef>> {
-        let (outer, inner): (Vec<u32>, Vec<u32>) = ids.iter().map(|id| self.parts(*id)).unzip();
+        let (outer, inner) = self.parts_of(ids);
         Ok([self.outer.columns(&outer)?, self.inner.table.columns(&inner)?].concat())
     }
 
@@ -258,7 +276,7 @@ impl NestedKeys {
 
     /// Some of the entries, numbered anew in this order.
     pub(crate) fn select(&self, ids: &[u32]) -> Self {
-        let (outer, inner): (Vec<u32>, Vec<u32>) = ids.iter().map(|id| self.parts(*id)).unzip();
+        let (outer, inner) = self.parts_of(ids);
         let mut selected = self.new_like();
         let outer = selected.outer.intern_from(&self.outer.table, &outer);
         let inner = selected.inner.intern_from(&self.inner.table, &inner);
@@ -346,6 +364,7 @@ mod tests {
                 }
                 let held: Vec<u32> = model.values().copied().collect();
                 prop_assert_eq!(nested.columns(&held)?, columns(model.keys()));
+                prop_assert!(held.iter().map(|id| nested.hash_of(*id)).eq(nested.hashes_of(&held)));
                 prop_assert!(held.is_sorted_by(|a, b| nested.compare(*a, *b).is_lt()));
                 let (selected, all) = (nested.select(&held), (0..held.len() as u32).collect::<Vec<_>>());
                 prop_assert_eq!(selected.columns(&all)?, columns(model.keys()));

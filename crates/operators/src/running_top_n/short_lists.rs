@@ -231,6 +231,7 @@ impl Contents for ShortLists {
 
     fn copy(&self, ids: &[u32]) -> Result<CopiedColumns> {
         let mut rows = ByteSlices::with_capacity(ids.iter().map(|id| self.bytes_of(*id)).sum());
+        self.lists.prefetch(ids);
         let copy = |id: &u32| {
             let before = rows.len();
             self.entries(*id).for_each(|(_, row)| rows.push(row));

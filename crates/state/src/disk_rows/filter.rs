@@ -53,12 +53,16 @@ impl FilterBits {
     }
 
     #[inline]
-    fn bits_in(self, words: usize) -> impl Iterator<Item = (usize, u64)> {
-        let blocks = (words / BLOCK_WORDS) as u128;
-        let first = ((u128::from(self.block) * blocks) >> 64) as usize * BLOCK_WORDS;
+    fn first_word(self, words: usize) -> usize {
+        ((u128::from(self.block) * (words / BLOCK_WORDS) as u128) >> 64) as usize * BLOCK_WORDS
+    }
+
+    /// Each with its word in the block.
+    #[inline]
+    fn in_block(self) -> impl Iterator<Item = (usize, u64)> {
         (0..KEY_BITS).map(move |bit| {
             let bit = (self.bits >> (bit * BLOCK_BITS.ilog2())) as usize % BLOCK_BITS;
-            (first + bit / 64, 1 << (bit % 64))
+            (bit / 64, 1 << (bit % 64))
         })
     }
 }
@@ -78,17 +82,32 @@ impl KeyFilter {
         KeyFilter { words: vec![0; blocks * BLOCK_WORDS], all_bytes }
     }
 
-    /// Adds the hash of a key.
+    /// Reads the blocks of some keys, so that their cache misses overlap.
     #[inline]
-    pub(super) fn insert(&mut self, hash: u64) {
-        FilterBits::of(hash).bits_in(self.words.len()).for_each(|(word, bit)| self.words[word] |= bit);
+    pub(super) fn prefetch(&self, keys: impl Iterator<Item = FilterBits>) {
+        let words = keys.map(|bits| self.words[bits.first_word(self.words.len())]);
+        std::hint::black_box(words.fold(0, |all, word| all ^ word));
+    }
+
+    /// Adds the hashes of the keys of a page.
+    pub(super) fn insert_all(&mut self, hashes: &[u64]) {
+        let keys: Vec<FilterBits> = hashes.iter().map(|hash| FilterBits::of(*hash)).collect();
+        self.prefetch(keys.iter().copied());
+        keys.into_iter().for_each(|bits| self.set(bits));
+    }
+
+    #[inline]
+    fn set(&mut self, bits: FilterBits) {
+        let first = bits.first_word(self.words.len());
+        let block = &mut self.words[first..][..BLOCK_WORDS];
+        bits.in_block().for_each(|(word, bit)| block[word] |= bit);
     }
 
     /// Whether the key may have been added; `false` is certain.
     #[inline]
     pub(super) fn may_hold(&self, bits: FilterBits) -> bool {
-        bits.bits_in(self.words.len()).fold(0, |missing, (word, bit)| missing | (bit & !self.words[word]))
-            == 0
+        let block = &self.words[bits.first_word(self.words.len())..][..BLOCK_WORDS];
+        bits.in_block().fold(0, |missing, (word, bit)| missing | (bit & !block[word])) == 0
     }
 
     /// Gives back the memory that `count` keys do not need. No more than these were added.
@@ -126,7 +145,7 @@ mod tests {
             expected in 0usize..1000,
         ) {
             let mut filter = KeyFilter::for_keys(expected, &StateStores::tiny());
-            hashes.iter().for_each(|hash| filter.insert(*hash));
+            hashes.iter().for_each(|hash| filter.insert_all(&[*hash]));
             prop_assert!(hashes.iter().all(|hash| filter.may_hold(FilterBits::of(*hash))));
             filter.shrink(hashes.len());
             prop_assert!(hashes.iter().all(|hash| filter.may_hold(FilterBits::of(*hash))));
@@ -152,7 +171,7 @@ mod tests {
         let filter_for = |count: usize| {
             let mut filter = KeyFilter::for_keys(count, &StateStores::tiny());
             // Hashes as one subtask of many sees them: the high bits are the same.
-            (0..keys).for_each(|key| filter.insert(mix(key) >> 8));
+            (0..keys).for_each(|key| filter.insert_all(&[mix(key) >> 8]));
             filter
         };
         let wrong = |filter: &KeyFilter| {

@@ -46,7 +46,9 @@ pub(crate) fn checksum(bytes: &[u8]) -> u64 {
         (a, b, c, d) = (add(a, step), add(b, &step[8..]), add(c, &step[16..]), add(d, &step[24..]));
     }
     let sum = [a, b, c, d].iter().fold(bytes.len() as u64, |sum, part| mix(sum ^ part));
-    last.iter().fold(sum, |sum, byte| mix(sum ^ u64::from(*byte)))
+    let (words, last) = last.as_chunks::<8>();
+    let sum = words.iter().fold(sum, |sum, word| add(sum, word));
+    mix(sum ^ last.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)))
 }
 
 /// Collects the rows of a page.
@@ -61,6 +63,7 @@ pub(super) struct PageWriter {
 
 impl PageWriter {
     /// Adds a row after the others.
+    #[inline]
     pub(super) fn push(&mut self, row: PageRow<'_>) {
         let widths = (row.key.len() as u32, row.after_key.len() as u32);
         match self.hashes.is_empty() {
@@ -80,9 +83,9 @@ impl PageWriter {
         HEADER_BYTES + self.hashes.len() * HASH_BYTES + self.bytes.len()
     }
 
-    /// The hash of the first row.
-    pub(super) fn first(&self) -> Option<u64> {
-        self.hashes.first().copied()
+    /// The hashes of the rows.
+    pub(super) fn hashes(&self) -> &[u64] {
+        &self.hashes
     }
 
     /// Writes the page and begins the next one.
@@ -146,7 +149,7 @@ impl<B: AsRef<[u8]>> Page<B> {
     }
 
     #[inline]
-    fn hash(&self, row: usize) -> u64 {
+    pub(super) fn hash(&self, row: usize) -> u64 {
         let bytes = &self.page.as_ref()[HEADER_BYTES + row * HASH_BYTES..];
         bytes.first_chunk().map_or(0, |hash| u64::from_le_bytes(*hash))
     }

@@ -3,8 +3,11 @@
 //! searches and merges runs. Only a run that is being restored grows.
 
 use std::collections::VecDeque;
+use std::hint::select_unpredictable;
 use std::ops::Range;
 use std::sync::Arc;
+
+use arrow_buffer::ScalarBuffer;
 
 use super::filter::{FilterBits, KeyFilter};
 use super::page::{Page, PageRow, PageWriter};
@@ -59,7 +62,6 @@ impl Pages {
     fn note(&mut self, hash: u64) {
         self.last = hash;
         self.row_count += 1;
-        self.filter.insert(hash);
     }
 
     fn shrink(&mut self) {
@@ -134,7 +136,8 @@ impl RunBuilder {
     }
 
     fn close_page(&mut self, file: &mut FileWriter) -> Result<()> {
-        self.pages.firsts.extend(self.page.first());
+        self.pages.filter.insert_all(self.page.hashes());
+        self.pages.firsts.extend(self.page.hashes().first());
         self.pages.offsets.push(file.at);
         file.push(&mut self.page)
     }
@@ -182,7 +185,8 @@ impl KeyRun {
                     pages.note(row.hash);
                     page.push(row);
                 }
-                firsts.extend(page.first());
+                pages.filter.insert_all(page.hashes());
+                firsts.extend(page.hashes().first().copied());
                 page.finish(&mut bytes);
                 ends.push(at + bytes.len() as u64);
             }
@@ -227,8 +231,18 @@ impl KeyRun {
     /// hashes, so most of their filters need not be asked.
     #[inline]
     pub(super) fn may_hold(&self, hash: u64, bits: FilterBits) -> bool {
-        let Pages { firsts, last, filter, .. } = &self.pages;
-        hash <= *last && firsts.first().is_some_and(|first| *first <= hash) && filter.may_hold(bits)
+        self.covers(hash) && self.pages.filter.may_hold(bits)
+    }
+
+    #[inline]
+    fn covers(&self, hash: u64) -> bool {
+        hash <= self.pages.last && self.pages.firsts.first().is_some_and(|first| *first <= hash)
+    }
+
+    /// [`KeyRun::may_hold`] is about to be asked of these keys.
+    #[inline]
+    pub(super) fn prefetch(&self, keys: impl Iterator<Item = (u64, FilterBits)>) {
+        self.pages.filter.prefetch(keys.filter(|(hash, _)| self.covers(*hash)).map(|(_, bits)| bits));
     }
 
     /// Looks up keys, sorted by their hashes. Calls `hit` with the number of each key that is here, and the
@@ -274,13 +288,14 @@ impl KeyRun {
     /// Some of its pages.
     ///
     /// **Errors**: the store cannot read.
-    pub(super) fn read(&self, pages: Range<usize>) -> Result<Vec<Page<Vec<u8>>>> {
+    pub(super) fn read(&self, pages: Range<usize>) -> Result<Vec<Page<ScalarBuffer<u8>>>> {
         let mut bytes = Vec::new();
         self.read_bytes(pages.clone(), &mut bytes)?;
+        let bytes = ScalarBuffer::from(bytes);
         let offsets = &self.pages.offsets[pages.start..=pages.end];
         let page = |bounds: &[u64]| {
             let [start, end] = [bounds[0], bounds[1]].map(|at| (at - offsets[0]) as usize);
-            Page::read(bytes[start..end].to_vec())
+            Page::read(bytes.slice(start, end - start))
         };
         offsets.windows(2).map(page).collect()
     }
@@ -301,22 +316,28 @@ struct Cursor {
     run: Arc<KeyRun>,
     /// The first page that is not read yet.
     next_page: usize,
-    pages: VecDeque<Page<Vec<u8>>>,
+    pages: VecDeque<Page<ScalarBuffer<u8>>>,
     /// The current row, in the first of `pages`.
     row: usize,
+    /// Its hash; the greatest after the last row.
+    hash: u64,
 }
 
 impl Cursor {
     fn new(run: Arc<KeyRun>) -> Result<Self> {
-        let mut cursor = Cursor { run, next_page: 0, pages: VecDeque::new(), row: 0 };
+        let mut cursor = Cursor { run, next_page: 0, pages: VecDeque::new(), row: 0, hash: 0 };
         cursor.fill()?;
         Ok(cursor)
     }
 
+    /// Goes to the beginning of the first page, and reads more if there is none.
     fn fill(&mut self) -> Result<()> {
-        let end = self.run.step_end(self.next_page, self.run.page_count());
-        self.pages.extend(self.run.read(self.next_page..end)?);
-        self.next_page = end;
+        if self.pages.is_empty() {
+            let end = self.run.step_end(self.next_page, self.run.page_count());
+            self.pages.extend(self.run.read(self.next_page..end)?);
+            self.next_page = end;
+        }
+        self.hash = self.pages.front().map_or(u64::MAX, |page| page.hash(0));
         Ok(())
     }
 
@@ -329,12 +350,13 @@ impl Cursor {
     #[inline]
     fn advance(&mut self) -> Result<()> {
         self.row += 1;
-        if self.pages.front().is_some_and(|page| self.row < page.len()) {
+        if let Some(page) = self.pages.front().filter(|page| self.row < page.len()) {
+            self.hash = page.hash(self.row);
             return Ok(());
         }
         self.row = 0;
         self.pages.pop_front();
-        if self.pages.is_empty() { self.fill() } else { Ok(()) }
+        self.fill()
     }
 }
 
@@ -354,6 +376,18 @@ impl Merge {
         Ok(Merge { cursors: runs.map(Cursor::new).collect::<Result<_>>()?, least: Vec::new() })
     }
 
+    /// From the first to the last cursor with the least hash: mostly one. Which cannot be foreseen.
+    #[inline]
+    fn with_least_hash(&self) -> Range<usize> {
+        let (mut least, mut found) = (u64::MAX, 0..0);
+        for (at, cursor) in self.cursors.iter().enumerate() {
+            found.start = select_unpredictable(cursor.hash < least, at, found.start);
+            found.end = select_unpredictable(cursor.hash <= least, at + 1, found.end);
+            least = least.min(cursor.hash);
+        }
+        found
+    }
+
     /// Calls `take` with the next rows, at most `count`, and stops after the row that brings them to `bytes`.
     /// Whether there may be more.
     ///
@@ -369,8 +403,8 @@ impl Merge {
                 break;
             }
             let mut best: Option<PageRow<'_>> = None;
-            for (at, cursor) in self.cursors.iter().enumerate() {
-                let Some(row) = cursor.row_at() else { continue };
+            for at in self.with_least_hash() {
+                let Some(row) = self.cursors[at].row_at() else { continue };
                 let order = best.map(|best| (row.hash, row.key).cmp(&(best.hash, best.key)));
                 if order.is_none_or(|order| order.is_le()) {
                     if order.is_none_or(|order| order.is_lt()) {
@@ -403,7 +437,7 @@ mod tests {
     type Rows = BTreeMap<(u64, Vec<u8>), Vec<u8>>;
 
     fn rows() -> impl Strategy<Value = Rows> {
-        let key = (0u64..12, prop::collection::vec(0u8..4, 0..4));
+        let key = ((0u64..12).prop_map(|hash| hash.wrapping_sub(1)), prop::collection::vec(0u8..4, 0..4));
         prop::collection::btree_map(key, prop::collection::vec(any::<u8>(), 0..9), 0..80)
     }
 

@@ -56,7 +56,10 @@ impl Table {
         let ids = self.intern(keys.iter().copied());
         let key = |id: &u32| keys[ids.iter().position(|known| known == id).expect("it was asked for")];
         let mut rows = BTreeMap::new();
-        for found in self.disk.find(&self.keys, ids.iter().copied()).expect("the store is there") {
+        let mut seen = BTreeSet::new();
+        let twice = ids.iter().chain(ids.iter().rev()).copied();
+        for found in self.disk.find(&self.keys, twice).expect("the store is there") {
+            assert!(found.ids.iter().all(|id| seen.insert(*id)), "a key is found once");
             let values = found.columns[0].as_primitive::<Int64Type>().values();
             rows.extend(found.ids.iter().map(key).zip(values.iter().copied()));
         }

@@ -394,3 +394,11 @@ fn key_twice_among_rows_from_memory_is_an_error() {
     state.open().remove(&[3]).expect("it can be copied");
     assert!(matches!(state.open().load(&batch(&[4])), Err(StateError::KeyTwice)));
 }
+
+#[test]
+fn greatest_is_found_at_every_place() {
+    for (count, place) in (1..18).flat_map(|count| (0..count).map(move |place| (count, place))) {
+        let column = Int64Array::from_iter_values((0..count).map(|at| if at == place { -1 } else { -9 }));
+        assert_eq!(greatest(&(Arc::new(column) as ArrayRef)), -1);
+    }
+}
