@@ -12,7 +12,7 @@
 //! Integers, times and decimals of 128 bits are packed, if no value is null and they become shorter.
 
 use std::ops::{BitOr, BitXor};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use arrow_array::types::{UInt8Type, UInt16Type, UInt32Type, UInt64Type};
 use arrow_array::{
@@ -20,12 +20,20 @@ use arrow_array::{
     cast::AsArray, make_array,
 };
 use arrow_buffer::{ArrowNativeType, Buffer, ScalarBuffer};
-use arrow_ipc::reader::StreamReader;
+use arrow_ipc::reader::StreamDecoder;
 use arrow_ipc::writer::StreamWriter;
 use arrow_schema::{ArrowError, DataType, Field, FieldRef, Schema};
+use bytes::Bytes;
 
 /// Sections with fewer rows are not packed.
 const PACKED_ROWS_MIN: usize = 1024;
+/// The last bytes of a stream.
+const END_OF_STREAM: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
+
+/// Shared by all columns of zeros. The allocator takes a block so large from the system, whose pages cost
+/// nothing until they are written.
+static ZEROS: LazyLock<Buffer> =
+    LazyLock::new(|| Buffer::from_vec(vec![0i128; (8 << 20) / size_of::<i128>()]));
 
 /// Appends rows.
 ///
@@ -62,8 +70,8 @@ pub fn write(rows: &RecordBatch, to: &mut Vec<u8>) -> Result<(), ArrowError> {
 /// The rows of a payload; `None` when it has none.
 ///
 /// **Errors**: bytes that [`write`] has not written.
-pub fn read(payload: &[u8]) -> Result<Option<RecordBatch>, ArrowError> {
-    let mut rest = payload;
+pub fn read(payload: &Bytes) -> Result<Option<RecordBatch>, ArrowError> {
+    let mut rest = Buffer::from(payload.clone());
     let Some(first) = read_stream(&mut rest)? else { return Ok(None) };
     if rest.is_empty() {
         return Ok(Some(first));
@@ -93,13 +101,18 @@ fn write_stream(rows: &RecordBatch, to: &mut Vec<u8>) -> Result<(), ArrowError> 
 }
 
 /// Reads the only batch of the stream at the start of `bytes`, and moves `bytes` past it.
-fn read_stream(bytes: &mut &[u8]) -> Result<Option<RecordBatch>, ArrowError> {
-    let mut stream = StreamReader::try_new(bytes, None)?;
-    let rows = stream.next().transpose()?;
-    match stream.next() {
-        None => Ok(rows),
-        Some(_) => Err(wrong("a stream of several batches")),
+/// Only columns that are not aligned there are copied.
+fn read_stream(bytes: &mut Buffer) -> Result<Option<RecordBatch>, ArrowError> {
+    let mut stream = StreamDecoder::new();
+    let rows = stream.decode(bytes)?;
+    stream.finish()?;
+    match &rows {
+        None if stream.schema().is_none() => return Err(wrong("a stream without columns")),
+        None => {}
+        Some(_) if bytes.starts_with(&END_OF_STREAM) => bytes.advance(END_OF_STREAM.len()),
+        Some(_) => return Err(wrong("a stream that does not end with its first batch")),
     }
+    Ok(rows)
 }
 
 fn wrong(what: &str) -> ArrowError {
@@ -233,7 +246,7 @@ fn pack_words<T: Word>(column: &ArrayRef) -> Result<Option<(ArrayRef, ArrayRef)>
         33..=64 if bits > 64 => narrow::<T, UInt64Type>(words, base, |offset| offset),
         _ => return Ok(None),
     };
-    Ok(Some((of_words(column.as_ref(), vec![base])?, packed)))
+    Ok(Some((of_words::<T>(column.as_ref(), vec![base].into())?, packed)))
 }
 
 /// A value that is not above any other, and the greatest distance from it.
@@ -269,6 +282,13 @@ fn unpack(least: &ArrayRef, packed: &ArrayRef) -> Result<ArrayRef, ArrowError> {
 fn unpack_words<T: Word>(least: &ArrayRef, packed: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     let data = least.to_data();
     let base = *data.buffer::<T>(0).first().ok_or_else(|| wrong("a frame without a value"))?;
+    if packed.data_type() == &DataType::Null
+        && base == T::default()
+        && let Some(zeros) = ZEROS.get(..packed.len().saturating_mul(size_of::<T>()))
+    {
+        // A slice of the buffer would count with all its bytes.
+        return of_words::<T>(least.as_ref(), Buffer::from(Bytes::from_static(zeros)).into());
+    }
     let words: Vec<T> = match packed.data_type() {
         DataType::Null => vec![base; packed.len()],
         DataType::UInt8 => widen::<T, UInt8Type>(base, packed),
@@ -277,7 +297,7 @@ fn unpack_words<T: Word>(least: &ArrayRef, packed: &ArrayRef) -> Result<ArrayRef
         DataType::UInt64 => widen::<T, UInt64Type>(base, packed),
         other => return Err(wrong(&format!("a column of {other}"))),
     };
-    of_words(least.as_ref(), words)
+    of_words::<T>(least.as_ref(), words.into())
 }
 
 fn widen<T: Word, N: ArrowPrimitiveType<Native: Into<u64>>>(base: T, packed: &ArrayRef) -> Vec<T> {
@@ -285,9 +305,9 @@ fn widen<T: Word, N: ArrowPrimitiveType<Native: Into<u64>>>(base: T, packed: &Ar
 }
 
 /// A column of the same type as another one.
-fn of_words<T: Word>(like: &dyn Array, words: Vec<T>) -> Result<ArrayRef, ArrowError> {
+fn of_words<T: Word>(like: &dyn Array, words: ScalarBuffer<T>) -> Result<ArrayRef, ArrowError> {
     let data = like.to_data().into_builder().nulls(None).offset(0).len(words.len());
-    data.buffers(vec![Buffer::from_vec(words)]).build().map(make_array)
+    data.buffers(vec![words.into_inner()]).build().map(make_array)
 }
 
 #[cfg(test)]

@@ -21,7 +21,15 @@ use crate::error::{DEPLOY_INVALID, TaskError};
 use crate::input::in_flight::RestoredChannel;
 
 /// Sections of one task that are fetched in parallel.
-pub(super) const FETCHES_MAX: usize = 4;
+pub(super) const FETCHES: usize = 4;
+/// For so much memory of its own, a task fetches one more section of keyed rows ahead. **Units**: bytes.
+const BUDGET_PER_FETCH: usize = 128 << 20;
+
+/// Sections of keyed rows that each task of a job fetches ahead. With few, the processor and the disk wait
+/// for each other. No budget counts them, and all tasks may be on one worker.
+pub fn fetches_for(budget_bytes: usize, task_count: usize) -> usize {
+    (FETCHES + budget_bytes / task_count.max(1) / BUDGET_PER_FETCH).min(3 * FETCHES)
+}
 
 /// The state that one operator restores at once.
 #[derive(Clone, Debug)]
@@ -79,6 +87,8 @@ pub struct SectionReader {
     pub range: KeyGroupRange,
     /// The threads that fetch and decode.
     pub control: Handle,
+    /// Sections that are fetched in parallel.
+    pub fetches: usize,
 }
 
 /// Fetches the state that is restored at once, and lists the sections of keyed rows that follow.
@@ -126,7 +136,7 @@ impl SectionReader {
         self,
         sections: Vec<KeyedSection>,
     ) -> impl Stream<Item = Result<(OperatorUid, StateTable), TaskError>> {
-        let SectionReader { store, range, control } = self;
+        let SectionReader { store, range, control, fetches } = self;
         let fetched =
             stream::iter(sections).map(move |KeyedSection { operator, table, version, section }| {
                 let store = Arc::clone(&store);
@@ -149,7 +159,7 @@ impl SectionReader {
                     }
                 }
             });
-        fetched.buffered(FETCHES_MAX)
+        fetched.buffered(fetches)
     }
 }
 
@@ -212,7 +222,7 @@ async fn fetch_operator(
                         encode::read(&name, &payload, scope, range)
                     }
                 })
-                .buffered(FETCHES_MAX)
+                .buffered(FETCHES)
                 .try_collect()
                 .await?;
             let batches = batches.into_iter().flatten().collect();
@@ -258,5 +268,15 @@ fn merge(tables: &mut Vec<StateTable>, table: StateTable) {
         Some(known) => known.batches.extend(table.batches),
         None if table.batches.is_empty() => {}
         None => tables.push(table),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_tasks_with_much_memory_fetch_further_ahead() {
+        let fetches = [(96 << 20, 1), (4 << 30, 64), (4 << 30, 4)]
+            .map(|(bytes, tasks)| super::fetches_for(bytes, tasks));
+        assert_eq!(fetches, [4, 4, 12]);
     }
 }

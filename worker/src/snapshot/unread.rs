@@ -24,7 +24,7 @@ use weir_state::StateTable;
 
 use super::encode::of_store;
 use super::objects::{SectionPosition, StateObjects};
-use super::restore::{FETCHES_MAX, KeyedSection, SectionReader};
+use super::restore::{FETCHES, KeyedSection, SectionReader};
 use crate::error::TaskError;
 
 /// Sections whose rows no operator has got yet; cheap to clone.
@@ -151,7 +151,7 @@ impl UnreadSections {
             let store = Arc::clone(&store);
             async move { (store.get_section(&keyed.section).await, keyed) }
         };
-        let mut fetched = stream::iter(self.sections().to_vec()).map(fetch).buffered(FETCHES_MAX).boxed();
+        let mut fetched = stream::iter(self.sections().to_vec()).map(fetch).buffered(FETCHES).boxed();
         let mut positions = Vec::new();
         while let Some((payload, KeyedSection { table, section, .. })) = fetched.next().await {
             let payload = payload.map_err(|error| of_store(&error))?;

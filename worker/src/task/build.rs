@@ -248,7 +248,9 @@ impl TaskParts {
         };
         let (at_once, sections) = beginning.await.map_err(gone)??;
         let owner = self.checkpointing.as_ref().and_then(|setup| setup.owner_in(store.as_ref()));
-        let rows = KeyedRestore::new(sections, SectionReader { store, range, control: control.clone() });
+        let task_count = self.plan.vertices.iter().map(|vertex| vertex.parallelism as usize).sum();
+        let (control, fetches) = (control.clone(), restore::fetches_for(budget.limit(), task_count));
+        let rows = KeyedRestore::new(sections, SectionReader { store, range, control, fetches });
         Ok(TaskRestore { at_once, rows: Some(rows), owner, budget })
     }
 

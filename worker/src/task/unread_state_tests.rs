@@ -127,7 +127,7 @@ impl Restoring {
         }
         let copied = CopiedStore::new(Arc::new(store.clone()), has_copies.then_some(copies), Arc::default());
         let range = KeyGroupRange { start: 0, end: 1 };
-        let reader = SectionReader { store: Arc::new(copied), range, control: Handle::current() };
+        let reader = SectionReader { store: Arc::new(copied), range, control: Handle::current(), fetches: 4 };
         let rows = KeyedRestore::new(sections, reader);
         Restoring { runner, clock, held, budget, store, objects, rows, _copies: directory }
     }

@@ -8,6 +8,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -317,10 +318,24 @@ fn read_past_cache(place: &Path, start: u64, length: usize) -> Option<Bytes> {
     let file = OpenOptions::new().read(true).custom_flags(flag).open(place).ok()?;
     let before = (start % ALIGNMENT as u64) as usize;
     let blocks = (before + length).next_multiple_of(ALIGNMENT);
-    let mut buffer = vec![0u8; blocks + ALIGNMENT];
+    let mut buffer: Vec<u8> = Vec::with_capacity(blocks + ALIGNMENT);
     let aligned = buffer.as_ptr().align_offset(ALIGNMENT);
-    let read = file.read_at(&mut buffer[aligned..aligned + blocks], start - before as u64).ok()?;
+    buffer.resize(aligned, 0);
+    let read = append_from(&file, start - before as u64, blocks, &mut buffer)?;
     (read >= before + length).then(|| Bytes::from(buffer).slice(aligned + before..aligned + before + length))
+}
+
+/// Reads at most `length` bytes into the room that a buffer has. Returns how many.
+#[allow(unsafe_code, reason = "the standard library reads only into memory that was cleared before")]
+fn append_from(file: &File, start: u64, length: usize, buffer: &mut Vec<u8>) -> Option<usize> {
+    let (room, start) = (buffer.spare_capacity_mut().get_mut(..length)?, start.try_into().ok()?);
+    // SAFETY: the kernel writes at most `length` bytes to the room, and says how many of them it has.
+    unsafe {
+        let read =
+            usize::try_from(libc::pread(file.as_raw_fd(), room.as_mut_ptr().cast(), length, start)).ok()?;
+        buffer.set_len(buffer.len() + read);
+        Some(read)
+    }
 }
 
 /// Makes the name durable: syncs its directory and those above, up to the root and to the first one that

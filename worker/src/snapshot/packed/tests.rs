@@ -26,15 +26,23 @@ fn written(rows: &RecordBatch) -> Vec<u8> {
     bytes.split_off(6)
 }
 
+/// Sections begin at any address.
+fn read(bytes: &[u8]) -> Result<Option<RecordBatch>, ArrowError> {
+    let [aligned, odd] =
+        [16, 3].map(|start| super::read(&Bytes::from([&vec![0; start], bytes].concat()).slice(start..)));
+    assert_eq!(aligned.as_ref().ok(), odd.as_ref().ok());
+    odd
+}
+
 fn back(bytes: &[u8]) -> RecordBatch {
     read(bytes).expect("it can be read").expect("there are rows")
 }
 
 /// The types of the columns as they lie on disk.
 fn packed_types(bytes: &[u8]) -> Vec<DataType> {
-    let mut rest = bytes;
+    let mut rest = Buffer::from(bytes);
     read_stream(&mut rest).expect("a stream");
-    let schema: SchemaRef = StreamReader::try_new(rest, None).expect("a second stream").schema();
+    let schema: SchemaRef = read_stream(&mut rest).expect("a second stream").expect("it has rows").schema();
     schema.fields().iter().map(|field| field.data_type().clone()).collect()
 }
 
@@ -80,7 +88,7 @@ fn few_rows_and_rows_that_cannot_be_packed_are_one_stream() {
     let nulls: ArrayRef = Arc::new((0..2000).map(|n| (n > 0).then_some(1)).collect::<Int64Array>());
     let rows = batch(vec![("spread", spread), ("nulls", nulls)]);
     assert_eq!(back(&written(&rows)), rows);
-    let mut rest = &written(&rows)[..];
+    let mut rest = Buffer::from(written(&rows));
     assert_eq!(read_stream(&mut rest).expect("a stream"), Some(rows));
     assert!(rest.is_empty());
 }
@@ -130,6 +138,20 @@ fn b7_payloads_that_are_cut_or_strange_are_errors() {
     write_stream(&frame, &mut other).expect("it can be written");
     write_stream(&rows, &mut other).expect("it can be written");
     assert!(read(&other).expect_err("there is no tenth column").to_string().contains("packed rows"));
+}
+
+#[test]
+fn columns_of_zeros_come_back_and_count_with_their_own_size() {
+    for count in [2000, ZEROS.len() / size_of::<i128>() + 1] {
+        let rows = batch(vec![
+            ("short", Arc::new(Int16Array::from(vec![0; count]))),
+            ("time", Arc::new(TimestampMicrosecondArray::from(vec![0; count]).with_timezone("UTC"))),
+            ("decimal", Arc::new(Decimal128Array::from(vec![0; count]))),
+        ]);
+        let found = back(&written(&rows));
+        assert!(found == rows);
+        assert_eq!(found.get_array_memory_size(), rows.get_array_memory_size());
+    }
 }
 
 proptest! {
