@@ -59,6 +59,10 @@ struct Arguments {
     /// E instead of e gives the RocksDB of Flink 256 MiB too.
     #[arg(long, default_value = "abcdef")]
     columns: String,
+    /// With --sql: NEXMark has ten times the events, and f and g a checkpoint every 10 s, as Flink has. That
+    /// takes Flink up to a quarter of an hour for a query.
+    #[arg(long, requires = "sql")]
+    long: bool,
     /// Divides the size of every scenario, for a quick test.
     #[arg(long, default_value_t = 1)]
     shrink: u64,
@@ -110,9 +114,9 @@ fn main() -> anyhow::Result<()> {
     eprintln!("==> {}", weir_bench::system::processors());
     let peer = arguments.peer.as_deref().map(report::read_peer).transpose()?.unwrap_or_default();
     if arguments.sql {
-        let Arguments { weir, out, only, runs, shrink, flink, columns, .. } = arguments;
+        let Arguments { weir, out, only, runs, shrink, flink, columns, long, .. } = arguments;
         let runs = runs.unwrap_or(3);
-        return sql::SqlBench { weir, out, runs, shrink, peer, flink, columns }.measure(&only);
+        return sql::SqlBench { weir, out, runs, shrink, peer, flink, columns, is_long: long }.measure(&only);
     }
     if arguments.recovery {
         let Arguments { weir, out, only, runs, state_mb, state, .. } = arguments;

@@ -59,6 +59,8 @@ const MODES: [(&str, &str); 3] = [("8GiB", "0 s"), ("8GiB", "250 ms"), ("256MiB"
 const LIKE_FLINK: [(char, &str); 2] = [('f', "3GiB"), ('g', "256MiB")];
 /// The time between Flink's checkpoints.
 const FLINK_INTERVAL: &str = "10 s";
+/// With so many times the events, state is far larger than the small memory.
+const LONG_FACTOR: u64 = 10;
 /// The shortest time between checkpoints that is tried, and the one for a stream that is slowed down.
 const INTERVAL_MS_MIN: u64 = 100;
 const PACED_INTERVAL_MS: u64 = 1000;
@@ -80,6 +82,8 @@ pub struct SqlBench {
     /// The letters of the columns to measure: `a` to `c` for the [`MODES`], `d` and `e` for Flink, `f` and
     /// `g` for [`LIKE_FLINK`]. `E` is `e` with the memory of `g` for Flink's RocksDB.
     pub columns: String,
+    /// Whether queries get [`LONG_FACTOR`] times the events, and `f` and `g` keep Flink's interval.
+    pub is_long: bool,
 }
 
 #[derive(Serialize)]
@@ -152,6 +156,7 @@ impl SqlBench {
         print_row("M/CPU-s; d, e: the peer", heads.split(',').map(str::to_owned))?;
         let mut results = Vec::new();
         for (name, millions) in QUERIES.into_iter().filter(|(name, _)| is_wanted(name)) {
+            let millions = if self.is_long { millions * LONG_FACTOR } else { millions };
             let events = millions * 1_000_000 / self.shrink.max(1);
             let script = read(&format!("examples/nexmark/{name}.sql"))?;
             let script = replaced(&script, "'events' = '1000000'", &format!("'events' = '{events}'"))?;
@@ -214,7 +219,7 @@ impl SqlBench {
     }
 
     fn measure_like_flink(&self, script: &str, result: &mut SqlResult) -> anyhow::Result<()> {
-        let checkpoints = result.checkpoints[1].unwrap_or(0).max(1);
+        let checkpoints = if self.is_long { 0 } else { result.checkpoints[1].unwrap_or(0).max(1) };
         let columns = result.like_peer.iter_mut().zip(LIKE_FLINK);
         for (rate, (_, memory)) in columns.filter(|(_, (column, _))| self.columns.contains(*column)) {
             let runs = self.runs_like_flink((&result.name, script, result.events), memory, checkpoints)?;
