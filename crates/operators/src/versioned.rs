@@ -57,12 +57,6 @@ pub(crate) trait Contents: Send + Sized + 'static {
     /// Fills empty keys, each given once, with what [`Contents::copy`] gave.
     fn restore(&mut self, ids: &[u32], columns: &[ArrayRef]) -> weir_state::Result<()>;
 
-    /// [`Contents::resize`] and [`Contents::restore`] at once, for all the ids that are new, in their order.
-    fn append(&mut self, bound: usize, ids: &[u32], columns: &[ArrayRef]) -> weir_state::Result<()> {
-        self.resize(bound);
-        self.restore(ids, columns)
-    }
-
     /// Bytes of memory held.
     fn size_bytes(&self) -> usize;
 
@@ -248,7 +242,8 @@ impl<C: Contents> KeyedColumns for Versioned<C> {
         }
         self.newest = self.newest.max(greatest(&columns[0]));
         self.versions.extend_from_slice(versions);
-        self.contents.append(self.versions.len(), ids, self.contents_of(columns))?;
+        self.contents.resize(self.versions.len());
+        self.contents.restore(ids, self.contents_of(columns))?;
         Ok(true)
     }
 

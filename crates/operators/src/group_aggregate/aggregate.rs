@@ -45,12 +45,6 @@ pub(super) trait Aggregate: Send {
     /// Fills empty groups with what [`Aggregate::copy`] gave.
     fn restore(&mut self, ids: &[u32], columns: &[ArrayRef]) -> Result<()>;
 
-    /// As [`Contents::append`].
-    fn append(&mut self, bound: usize, ids: &[u32], columns: &[ArrayRef]) -> Result<()> {
-        self.resize(bound);
-        self.restore(ids, columns)
-    }
-
     /// Bytes of memory held.
     fn size_bytes(&self) -> usize;
 
@@ -170,12 +164,6 @@ impl Aggregate for Appending {
 
     fn restore(&mut self, ids: &[u32], columns: &[ArrayRef]) -> Result<()> {
         self.accumulator_mut()?.merge_partial(ids, columns)
-    }
-
-    fn append(&mut self, bound: usize, ids: &[u32], columns: &[ArrayRef]) -> Result<()> {
-        let is_done = self.bound + ids.len() == bound && self.accumulator_mut()?.append_partial(columns);
-        self.resize(bound);
-        if is_done { Ok(()) } else { self.restore(ids, columns) }
     }
 
     fn size_bytes(&self) -> usize {

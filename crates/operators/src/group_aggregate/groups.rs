@@ -153,20 +153,6 @@ impl Contents for Groups {
         Ok(())
     }
 
-    fn append(&mut self, bound: usize, ids: &[u32], columns: &[ArrayRef]) -> weir_state::Result<()> {
-        let numbers = [&mut self.rows, &mut self.born].into_iter().zip(columns);
-        for (numbers, column) in numbers.filter(|(numbers, _)| numbers.is_kept) {
-            numbers.values.extend_from_slice(column.as_primitive::<Int64Type>().values());
-            debug_assert_eq!(numbers.values.len(), bound);
-        }
-        let mut first = 2;
-        for (aggregate, (_, types)) in self.aggregates.iter_mut().zip(self.shapes.iter()) {
-            aggregate.append(bound, ids, &columns[first..][..types.len()]).map_err(StateError::other)?;
-            first += types.len();
-        }
-        Ok(())
-    }
-
     fn size_bytes(&self) -> usize {
         let aggregates: usize = self.aggregates.iter().map(|aggregate| aggregate.size_bytes()).sum();
         (self.rows.values.capacity() + self.born.values.capacity()) * size_of::<i64>() + aggregates

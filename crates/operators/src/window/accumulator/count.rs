@@ -50,11 +50,6 @@ impl Accumulator for Count {
         Ok(())
     }
 
-    fn append_partial(&mut self, columns: &[ArrayRef]) -> bool {
-        self.counts.extend_from_slice(columns[0].as_primitive::<Int64Type>().values());
-        true
-    }
-
     fn partial(&self, ids: &[u32]) -> Result<Vec<ArrayRef>> {
         Ok(vec![self.evaluate(ids)?])
     }

@@ -120,15 +120,6 @@ impl<T: ArrowPrimitiveType, const MAX: bool> Accumulator for Numbers<T, MAX> {
         Ok(())
     }
 
-    fn append_partial(&mut self, columns: &[ArrayRef]) -> bool {
-        self.values.extend_from_slice(one_nan(&columns[0]).as_primitive::<T>().values());
-        match columns[0].nulls() {
-            Some(nulls) => self.seen.extend(nulls),
-            None => self.seen.resize(self.values.len(), true),
-        }
-        true
-    }
-
     fn merge_partial(&mut self, ids: &[u32], columns: &[ArrayRef]) -> Result<()> {
         if let Some(ids) = consecutive(ids).filter(|_| columns[0].null_count() == 0)
             && !self.seen[ids.clone()].iter().fold(false, |any, seen| any | seen)

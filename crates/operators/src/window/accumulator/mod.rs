@@ -93,11 +93,6 @@ pub trait Accumulator: Send + Sync {
     /// Adds partials. A partial of nulls, and of null or 0 for `count`, adds nothing.
     fn merge_partial(&mut self, ids: &[u32], columns: &[ArrayRef]) -> Result<()>;
 
-    /// Adds a group for each partial after all others, where that is a copy. Whether it was.
-    fn append_partial(&mut self, _columns: &[ArrayRef]) -> bool {
-        false
-    }
-
     /// The partials of some groups. Merged into an empty group they give the same state.
     fn partial(&self, ids: &[u32]) -> Result<Vec<ArrayRef>>;
 

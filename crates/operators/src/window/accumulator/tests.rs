@@ -191,11 +191,6 @@ proptest! {
                 from_partials.merge_partial(&all, &partial).expect("merge partial");
             }
             check(&from_partials.evaluate(&all).expect("evaluate"), function, kind, &groups)?;
-            let mut appended = call.accumulator().expect("it was made before");
-            if all.chunks(2).all(|ids| appended.append_partial(&from_partials.partial(ids).expect("partial")))
-            {
-                check(&appended.evaluate(&all).expect("evaluate"), function, kind, &groups)?;
-            }
         }
 
         // Merges everything into group 0, one group at a time. The others are empty afterwards and take rows
