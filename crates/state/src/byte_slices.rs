@@ -16,13 +16,13 @@ impl ByteSlices {
     }
 
     /// The slices of `bytes` that end at these places.
-    pub(crate) fn of_ends(bytes: Vec<u8>, ends: Vec<usize>) -> Self {
+    pub fn of_ends(bytes: Vec<u8>, ends: Vec<usize>) -> Self {
         ByteSlices { bytes, ends }
     }
 
     /// One of the slices.
     #[inline]
-    pub(crate) fn get(&self, at: usize) -> &[u8] {
+    pub fn get(&self, at: usize) -> &[u8] {
         &self.bytes[at.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[at]]
     }
 

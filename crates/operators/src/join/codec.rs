@@ -20,6 +20,7 @@ use arrow_array::{
 use arrow_buffer::{BooleanBuffer, MutableBuffer, NullBuffer, OffsetBuffer};
 use arrow_schema::{ArrowError, DataType, FieldRef, Fields};
 use arrow_select::take::take_arrays;
+use weir_state::ByteSlices;
 
 type Result<T> = std::result::Result<T, ArrowError>;
 
@@ -58,35 +59,6 @@ enum Shape {
     Binary,
     Struct(Codec),
     List(FieldRef, Codec),
-}
-
-/// The rows of a batch as bytes.
-pub(crate) struct PackedRows {
-    bytes: Vec<u8>,
-    /// One more than there are rows.
-    starts: Vec<usize>,
-}
-
-impl Default for PackedRows {
-    fn default() -> Self {
-        PackedRows { bytes: Vec::new(), starts: vec![0] }
-    }
-}
-
-impl PackedRows {
-    pub(super) fn push(&mut self, row: &[u8]) {
-        self.bytes.extend_from_slice(row);
-        self.starts.push(self.bytes.len());
-    }
-
-    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> {
-        self.starts.windows(2).map(|ends| &self.bytes[ends[0]..ends[1]])
-    }
-
-    #[inline]
-    pub(crate) fn row(&self, row: usize) -> &[u8] {
-        &self.bytes[self.starts[row]..self.starts[row + 1]]
-    }
 }
 
 /// The values of a column that is being read.
@@ -165,12 +137,12 @@ impl Codec {
     }
 
     /// Packs `count` rows.
-    pub(crate) fn pack(&self, columns: &[ArrayRef], count: usize) -> Result<PackedRows> {
+    pub(crate) fn pack(&self, columns: &[ArrayRef], count: usize) -> Result<ByteSlices> {
         self.pack_rows(columns, count, |at| at)
     }
 
     /// Packs some rows, in this order.
-    pub(crate) fn pack_some(&self, columns: &[ArrayRef], rows: &UInt32Array) -> Result<PackedRows> {
+    pub(crate) fn pack_some(&self, columns: &[ArrayRef], rows: &UInt32Array) -> Result<ByteSlices> {
         // Nested values are packed a whole column at a time.
         if self.slots.iter().any(|slot| matches!(slot.shape, Shape::Struct(_) | Shape::List(..))) {
             return self.pack(&take_arrays(columns, rows, None)?, rows.len());
@@ -184,7 +156,7 @@ impl Codec {
         columns: &[ArrayRef],
         count: usize,
         row_of: impl Fn(usize) -> usize + Copy,
-    ) -> Result<PackedRows> {
+    ) -> Result<ByteSlices> {
         let long = self.slots.iter().zip(columns).map(|(slot, column)| long_values(&slot.shape, column));
         let long: Vec<Option<BinaryArray>> = long.collect::<Result<_>>()?;
         let mut starts = vec![self.nulls.len(); count + 1];
@@ -235,7 +207,8 @@ impl Codec {
                 }
             }
         }
-        Ok(PackedRows { bytes, starts })
+        starts.remove(0);
+        Ok(ByteSlices::of_ends(bytes, starts))
     }
 
     fn write_long(&self, bytes: &mut [u8], slot: &Slot, values: &BinaryArray, rows: impl Rows) {
@@ -383,7 +356,7 @@ fn long_values(shape: &Shape, column: &ArrayRef) -> Result<Option<BinaryArray>> 
         Shape::Binary => column.as_binary::<i32>().clone(),
         Shape::Struct(codec) => {
             let rows = codec.pack(column.as_struct().columns(), column.len())?;
-            binary_array((0..column.len()).map(|row| rows.row(row)), column.nulls().cloned())?
+            binary_array((0..column.len()).map(|row| rows.get(row)), column.nulls().cloned())?
         }
         Shape::List(_, codec) => {
             let (lists, offsets) = (column.as_list::<i32>(), column.as_list::<i32>().value_offsets());
@@ -392,7 +365,7 @@ fn long_values(shape: &Shape, column: &ArrayRef) -> Result<Option<BinaryArray>> 
             let (mut values, mut value) = (BinaryBuilder::new(), Vec::new());
             for (row, ends) in offsets.windows(2).enumerate() {
                 value.clear();
-                for element in (ends[0]..ends[1]).map(|at| elements.row(at as usize - first)) {
+                for element in (ends[0]..ends[1]).map(|at| elements.get(at as usize - first)) {
                     value.extend_from_slice(&(element.len() as u32).to_le_bytes());
                     value.extend_from_slice(element);
                 }
@@ -452,7 +425,7 @@ mod tests {
         let records = read_rows(&schema, text).slice(1, 3);
         let codec = Codec::new(schema.fields().clone()).expect("the types are those of jobs");
         let packed = codec.pack(records.columns(), 3).expect("the columns fit");
-        let rows: Vec<&[u8]> = (0..3).map(|row| packed.row(row)).collect();
+        let rows: Vec<&[u8]> = (0..3).map(|row| packed.get(row)).collect();
         assert_eq!(codec.columns(&rows).expect("the rows were packed"), records.columns());
         assert_eq!(rows[1], codec.null_row());
         let flat = records.project(&[0, 1, 2, 3, 5, 7]).expect("the columns are there");
@@ -460,7 +433,7 @@ mod tests {
             let codec = Codec::new(records.schema().fields().clone()).expect("the types are those of jobs");
             let all = codec.pack(records.columns(), 3).expect("the columns fit");
             let some = codec.pack_some(records.columns(), &vec![2, 1, 0, 2].into()).expect("they fit");
-            assert_eq!([0, 1, 2, 3].map(|at| some.row(at)), [2, 1, 0, 2].map(|row| all.row(row)));
+            assert_eq!([0, 1, 2, 3].map(|at| some.get(at)), [2, 1, 0, 2].map(|row| all.get(row)));
         }
     }
 
@@ -472,6 +445,6 @@ mod tests {
         let columns: [ArrayRef; 3] =
             [Arc::new(hidden), Arc::new(StringArray::from(vec!["ab"])), new_null_array(&DataType::Utf8, 1)];
         let packed = codec.pack(&columns, 1).expect("the columns fit");
-        assert_eq!(packed.row(0), b"\x02\0\0\0\0\0\0\0\0\x02\0\0\0\x02\0\0\0ab");
+        assert_eq!(packed.get(0), b"\x02\0\0\0\0\0\0\0\0\x02\0\0\0\x02\0\0\0ab");
     }
 }

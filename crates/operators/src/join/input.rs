@@ -11,8 +11,9 @@ use weir_core::planted::planted;
 use weir_core::{Batch, EventTime};
 use weir_graph::join::{Join, LEFT, RIGHT};
 use weir_operator_api::{OperatorContext, OperatorError, Result};
+use weir_state::ByteSlices;
 
-use super::codec::{Codec, PackedRows};
+use super::codec::Codec;
 use super::rows::UniqueKey;
 use super::store::{JoinStore, batch};
 use crate::planted::NULL_EQUALS_NULL;
@@ -31,7 +32,7 @@ pub(super) struct LoadedRows {
     /// The columns that are kept.
     pub(super) records: RecordBatch,
     /// The same as bytes.
-    pub(super) packed: PackedRows,
+    pub(super) packed: ByteSlices,
     /// The key of each row.
     pub(super) keys: Vec<u32>,
     /// Null for rows whose keys equal nothing.
@@ -79,7 +80,7 @@ impl Input {
     }
 
     /// Adds stored rows behind those of a batch.
-    pub(super) fn extend(&self, loaded: &mut LoadedRows, rows: &PackedRows) -> Result<()> {
+    pub(super) fn extend(&self, loaded: &mut LoadedRows, rows: &ByteSlices) -> Result<()> {
         let rows: Vec<&[u8]> = rows.iter().collect();
         if !rows.is_empty() {
             let schema = loaded.records.schema();

@@ -208,7 +208,7 @@ impl Operator for IntervalJoin {
         let mut state = self.store.open();
         let store_row = |(at, time): (usize, &i64)| {
             let (key, own) = (loaded.key(at), Entry { time: *time, count: 0 });
-            let entry = key.map(|key| state.columns.insert(side, key, own, loaded.packed.row(at)));
+            let entry = key.map(|key| state.columns.insert(side, key, own, loaded.packed.get(at)));
             ProbingRow { row: at as u32, key, kind: ChangeKind::Insert, entry, own }
         };
         let probing = times.values().iter().enumerate().map(store_row).collect();

@@ -8,8 +8,8 @@ use arrow_array::RecordBatch;
 use weir_core::ChangeKind;
 use weir_graph::join::{LEFT, RIGHT};
 use weir_operator_api::{Output, Result};
+use weir_state::ByteSlices;
 
-use super::codec::PackedRows;
 use super::input::LoadedRows;
 use super::pairs::{Pairing, Pairs, Source};
 use super::rows::{Entry, JoinRows, Side};
@@ -53,7 +53,7 @@ pub(super) struct Probe {
     /// The keys that were loaded for the batch.
     pub(super) keys: Vec<u32>,
     /// The rows of the batch as bytes, if it was loaded.
-    pub(super) packed: PackedRows,
+    pub(super) packed: ByteSlices,
     /// The last row that has found a partner.
     pub(super) last_met: Option<u32>,
     records: RecordBatch,
@@ -75,7 +75,7 @@ impl Probe {
         keys: Vec<u32>,
         rows: Vec<ProbingRow>,
     ) -> Self {
-        let (packed, widest) = (PackedRows::default(), widest_row(&records));
+        let (packed, widest) = (ByteSlices::default(), widest_row(&records));
         Probe { side, rows, keys, packed, last_met: None, widest, records, next: 0, entry: None }
     }
 

@@ -24,10 +24,9 @@ use weir_graph::descriptor::JoinType;
 use weir_graph::join::{Join, LEFT, RIGHT, SIDES};
 use weir_operator_api::{Gauges, Operator, OperatorContext, Output, Progress, Result};
 use weir_state::layout::{Column, Layout};
-use weir_state::{FrozenTable, StateTable};
+use weir_state::{ByteSlices, FrozenTable, StateTable};
 
 use super::arrivals::{self, Arrivals};
-use super::codec::PackedRows;
 use super::input::{Input, LoadedRows, known_times};
 use super::pairs::{NO_ROW, Pairing, Pairs, compile_condition};
 use super::probe::{Candidates, Found, Probe, ProbingRow};
@@ -244,7 +243,7 @@ impl RegularJoin {
             probing,
             leaving: Vec::new(),
         };
-        let mut replaced = PackedRows::default();
+        let mut replaced = ByteSlices::default();
         for at in 0..batch.num_rows() {
             let change = kinds.and_then(|kinds| ChangeKind::from_i8(kinds.value(at)));
             let is_addition = change.is_none_or(ChangeKind::is_addition);
@@ -255,15 +254,15 @@ impl RegularJoin {
             match row.key {
                 None => applier.probing.push(Some(row)),
                 Some(key) if is_addition => {
-                    if let Some(old) = applier.replaced_by(key, loaded.packed.row(at)) {
-                        let (number, kind) = (replaced.iter().len(), ChangeKind::Delete);
+                    if let Some(old) = applier.replaced_by(key, loaded.packed.get(at)) {
+                        let (number, kind) = (replaced.len(), ChangeKind::Delete);
                         replaced.push(old);
                         let old = ProbingRow { row: (batch.num_rows() + number) as u32, kind, ..row };
-                        applier.retract(old, key, replaced.row(number));
+                        applier.retract(old, key, replaced.get(number));
                     }
-                    applier.add(row, key, loaded.packed.row(at));
+                    applier.add(row, key, loaded.packed.get(at));
                 }
-                Some(key) if applier.retract(row, key, loaded.packed.row(at)) => {}
+                Some(key) if applier.retract(row, key, loaded.packed.get(at)) => {}
                 Some(_) => unknown.push(row.row),
             }
         }
@@ -342,7 +341,7 @@ impl IndexedJoin for RegularJoin {
                 Found::End(at) => {
                     let row = &mut probe.rows[at as usize];
                     if self.may_leave_tombstones[side] && probe.last_met != Some(at) {
-                        let bytes = probe.packed.row(row.row as usize);
+                        let bytes = probe.packed.get(row.row as usize);
                         self.has_left_tombstones |= row.kind == ChangeKind::Delete && row.own.count > 0;
                         pass_expired_partner(stored, (side, own_aging), row, bytes);
                     }

@@ -291,7 +291,7 @@ impl RowFormat {
         let (mut bytes, mut offsets, mut rows) = (Vec::new(), vec![0], 0..rows.len());
         for of_key in keys() {
             let own = rows.by_ref().take(of_key.count());
-            own.for_each(|row| write_entry(&mut bytes, entries[row], packed.row(row)));
+            own.for_each(|row| write_entry(&mut bytes, entries[row], packed.get(row)));
             offsets.push(end_of(&bytes)?);
         }
         *column = Arc::new(BinaryArray::try_new(OffsetBuffer::new(offsets.into()), bytes.into(), None)?);

@@ -133,7 +133,7 @@ impl TemporalJoin {
         for (at, time) in times_of(&batch)?.iter().enumerate() {
             let entry = Entry { time: *time, count: 0 };
             match loaded.key(at) {
-                Some(key) => _ = state.columns.insert(LEFT, key, entry, loaded.packed.row(at)),
+                Some(key) => _ = state.columns.insert(LEFT, key, entry, loaded.packed.get(at)),
                 None if self.pairing.join_type.keeps_unmatched(LEFT) => {
                     alone.push(LEFT, at as u32, NO_ROW, ChangeKind::Insert);
                 }
@@ -166,7 +166,7 @@ impl TemporalJoin {
             });
             let (count, row) = match kind_of(at) {
                 Some(ChangeKind::Delete) => (DELETION, &[][..]),
-                _ => (0, loaded.packed.row(at)),
+                _ => (0, loaded.packed.get(at)),
             };
             state.columns.insert(RIGHT, key, Entry { time, count }, row);
         }

@@ -103,7 +103,7 @@ impl<J: IndexedJoin> UnindexedJoin<J> {
             let keys = store.load(self.blocks[side].keys_of(&rows), rows.len())?;
             let mut state = store.open();
             for (at, (key, time)) in keys.iter().zip(rows.times()).enumerate() {
-                state.columns.insert(side, *key, Entry { time: *time, count: 0 }, packed.row(at));
+                state.columns.insert(side, *key, Entry { time: *time, count: 0 }, packed.get(at));
             }
             drop(state);
             store.release(keys)?;

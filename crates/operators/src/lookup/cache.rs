@@ -11,9 +11,7 @@ use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_buffer::NullBuffer;
 use weir_graph::lookup::LookupCache;
 use weir_operator_api::Result;
-use weir_state::{ByteColumn, KeyIds};
-
-use crate::join::codec::PackedRows;
+use weir_state::{ByteColumn, ByteSlices, KeyIds};
 
 /// Bytes of the length in front of each row.
 const LENGTH_BYTES: usize = size_of::<u32>();
@@ -82,11 +80,11 @@ impl Cache {
     }
 
     /// Takes an answer: so many of the rows for each key.
-    pub(super) fn put(&mut self, ids: &[u32], counts: &[u32], packed: &PackedRows) {
+    pub(super) fn put(&mut self, ids: &[u32], counts: &[u32], packed: &ByteSlices) {
         let (mut rows, mut bytes) = (0.., Vec::new());
         for (id, count) in ids.iter().zip(counts) {
             bytes.clear();
-            for row in rows.by_ref().take(*count as usize).map(|row| packed.row(row)) {
+            for row in rows.by_ref().take(*count as usize).map(|row| packed.get(row)) {
                 bytes.extend_from_slice(&(row.len() as u32).to_le_bytes());
                 bytes.extend_from_slice(row);
             }

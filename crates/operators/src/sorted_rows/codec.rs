@@ -4,11 +4,11 @@ use arrow_array::{ArrayRef, UInt32Array};
 use arrow_row::Rows;
 use arrow_schema::{Fields, Schema};
 use arrow_select::take::take_arrays;
-use weir_state::Result;
 use weir_state::row_codec::RowCodec;
+use weir_state::{ByteSlices, Result};
 
 use super::TieOrder;
-use crate::join::codec::{Codec, PackedRows};
+use crate::join::codec::Codec;
 
 /// Converts rows with some columns.
 pub(crate) enum EntryCodec {
@@ -21,7 +21,7 @@ pub(crate) enum EntryCodec {
 /// The rows of a batch as bytes.
 pub(crate) enum EncodedRows {
     Comparable(Rows),
-    Packed(PackedRows),
+    Packed(ByteSlices),
 }
 
 impl EntryCodec {
@@ -62,7 +62,7 @@ impl EncodedRows {
     pub(crate) fn row(&self, row: usize) -> &[u8] {
         match self {
             EncodedRows::Comparable(rows) => rows.row(row).data(),
-            EncodedRows::Packed(rows) => rows.row(row),
+            EncodedRows::Packed(rows) => rows.get(row),
         }
     }
 }

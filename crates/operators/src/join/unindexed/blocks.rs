@@ -449,7 +449,7 @@ impl Blocks {
         for block in &mut self.blocks {
             let Place::Memory(rows) = &block.place else { continue };
             let packed = self.format.codec.pack(&rows.0.columns()[1..], block.len)?;
-            block.place = Place::Disk(self.writer.write(rows.tags(), |row| packed.row(row))?);
+            block.place = Place::Disk(self.writer.write(rows.tags(), |row| packed.get(row))?);
             self.bytes_in_memory -= block.bytes;
         }
         Ok(())
