@@ -2,11 +2,14 @@
 
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 
-use std::time::Duration;
+use std::net::{TcpListener, TcpStream};
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use weir_core::planted;
-use weir_tests::{Cluster, ClusterOptions, command, defining, fail, golden_totals, succeed};
+use weir_tests::{
+    Cluster, ClusterOptions, Process, TIMEOUT, command, defining, fail, golden_totals, succeed,
+};
 
 /// A job that runs until it is stopped: bids at a few thousand per second, counted per window, into files.
 const ENDLESS: &str = r#"
@@ -141,6 +144,20 @@ fn refused_job_lists_all_problems_and_exits_with_failure() {
     }
     let errors = fail(defining(command(&["local", "run", &job.file]), &[("outputs", "x")]));
     assert!(errors.contains("outputs") && errors.contains("output"), "{errors}");
+}
+
+/// It once answered that the process keeps none.
+#[test]
+fn local_run_serves_metrics() {
+    let job = endless();
+    let address = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port");
+    let run = command(&["local", "run", &job.file, "--http", &address.to_string()]);
+    let (mut running, started) = (Process::spawn(defining(run, &[("output", &job.output)])), Instant::now());
+    running.first_line = format!("http://{address}");
+    while TcpStream::connect(address).is_err() || running.metric("stateMemoryMaxBytes") == 0.0 {
+        assert!(started.elapsed() < TIMEOUT, "there are no metrics");
+        std::thread::sleep(Duration::from_millis(50));
+    }
 }
 
 #[test]

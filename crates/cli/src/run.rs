@@ -209,6 +209,7 @@ pub(crate) async fn start_temporary_cluster(
     // As many slots as any job may need, because this cluster has only one user.
     cluster_options.slots = PARALLELISM_MAX;
     cluster_options.http = http;
+    cluster_options.metrics_render = http.map(|_| servers::metrics_render());
     crate::trim::start(memory).context("watch the memory of the process")?;
     cluster_options.memory_bytes = memory;
     servers::write_crashes(&cluster_options.worker_dir());
