@@ -84,3 +84,17 @@ fn what_a_join_cannot_do_is_refused() {
     "#]]
         .assert_eq(&problems.map(|problem| format!("{problem}\n")).collect::<String>());
 }
+
+#[test]
+fn unique_key_has_columns_of_an_input_that_changes() {
+    let planned = |before: &str, key: &str| {
+        plan(&self_join("join", before, &[("right_unique_key", key.into())]), &FakeCatalog)
+    };
+    assert!(planned("last", "rb").is_ok());
+    let refused = [planned("wm", "rb"), planned("last", "b")].map(|plan| plan.expect_err("it is wrong"));
+    expect_test::expect![[r#"
+        operator 'j', right_unique_key: this input only appends: leave it out, or put a last_by_key before the join
+        operator 'j', right_unique_key: there is no column 'b'; the input has ra, rb, rt, __weir_change; did you mean 'rb'?
+    "#]]
+        .assert_eq(&refused.into_iter().flatten().map(|problem| format!("{problem}\n")).collect::<String>());
+}

@@ -353,7 +353,11 @@ impl<'a> Emitter<'a> {
             Some(_) if step.node.facts.has_watermarks => return,
             Some(_) => "its time to live counts event time, so give the tables that it reads a WATERMARK",
         };
-        let warning = SqlProblem::new(self.place.1, format!("{what} for ever; {cure}"));
+        self.warn(format!("{what} for ever; {cure}"));
+    }
+
+    fn warn(&mut self, text: String) {
+        let warning = SqlProblem::new(self.place.1, text);
         if !self.warnings.contains(&warning) {
             self.warnings.push(warning);
         }

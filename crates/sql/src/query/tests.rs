@@ -320,6 +320,29 @@ fn join_by_the_keys_of_its_sides_keeps_them_for_a_topic() {
 }
 
 #[test]
+fn groups_that_forget_sooner_than_their_input_bring_a_warning() {
+    let groups = "SELECT k, MAX(v) AS n FROM a GROUP BY k";
+    let ranked = "SELECT v AS n FROM a QUALIFY ROW_NUMBER() OVER (PARTITION BY k ORDER BY v) = 1";
+    for (all, own, input, is_warned) in [
+        ("1 d", "1 h", groups, true),
+        ("0", "1 h", groups, true),
+        ("1 h", "1 h", groups, false),
+        ("1 h", "1 d", groups, false),
+        ("1 d", "1 h", ranked, true),
+        ("1 h", "1 h", "SELECT /*+ STATE_TTL('a' = '0 s') */ k, MAX(v) AS n FROM a GROUP BY k", true),
+        ("1 d", "1 h", "SELECT k, MAX(v) AS n FROM endless GROUP BY k", false),
+        ("1 d", "1 h", "SELECT a.v AS n FROM a LEFT JOIN b ON a.k = b.k", true),
+        ("1 h", "1 h", "SELECT /*+ STATE_TTL('a' = '1 d') */ a.v AS n FROM a LEFT JOIN b ON a.k = b.k", true),
+        ("1 d", "1 h", "SELECT a.v AS n FROM a JOIN b ON a.k = b.k", false),
+    ] {
+        let query = format!("SELECT /*+ STATE_TTL('j' = '{own}') */ n, COUNT(*) FROM ({input}) j GROUP BY n");
+        let lines = outcome(&declared(), &format!("SET 'table.exec.state.ttl' = '{all}';\n{query}"));
+        assert!(lines.iter().any(|line| line.starts_with('=')), "{lines:#?}");
+        assert_eq!(lines.iter().any(|line| line.contains("forgotten sooner")), is_warned, "{all}: {query}");
+    }
+}
+
+#[test]
 fn distinct_maps_are_refused_at_their_aggregate() {
     let lines = outcome(&declared(), "SELECT COUNT(DISTINCT (k, m)) FROM a");
     assert!(lines[0].starts_with("! line 1, column 16: COUNT(DISTINCT ...) cannot compare"), "{lines:?}");

@@ -125,10 +125,44 @@ impl Emitter<'_> {
         input.keys.first().filter(|_| is_needed).map_or(Value::Null, texts)
     }
 
+    /// A group that was forgotten and has begun anew cannot tell that it never counted a row which is taken
+    /// back. So it should not forget sooner than the operators whose retractions reach it.
+    pub(super) fn warn_of_short_lifetime(&mut self, step: Step<'_>, ttl_us: Option<i64>) {
+        let Some(ttl_us) = ttl_us.filter(|_| step.node.facts.has_watermarks) else { return };
+        let is_longer = |other: Option<i64>| other.is_none_or(|us| us > ttl_us);
+        let lives_longer = |node: &Node| match &node.op {
+            Op::Join(join) => join.method == Method::Regular && join.ttl_us.into_iter().any(is_longer),
+            Op::Aggregate(Aggregate { span: Span::Unbounded { ttl_us }, keys, .. }) => {
+                !keys.is_empty() && is_longer(*ttl_us)
+            }
+            Op::Rank(_) => is_longer(self.settings.state_ttl_us()),
+            _ => false,
+        };
+        if self.has_above_through(step.node, |node| node.facts.is_updating, lives_longer) {
+            let text = "these groups are forgotten sooner than the rows of a join, group or ranking before \
+                them, and count wrongly when it takes an older row back; keep them as long, by \
+                'table.exec.state.ttl' or a STATE_TTL on a subquery that they read";
+            self.warn(text.to_owned());
+        }
+    }
+
     /// Whether a node gets rows through one for which this holds.
     fn has_above(&self, node: &Node, holds: impl Fn(&Node) -> bool) -> bool {
+        self.has_above_through(node, |_| true, holds)
+    }
+
+    /// The same, on ways on which all nodes pass a test.
+    fn has_above_through(
+        &self,
+        node: &Node,
+        passes: fn(&Node) -> bool,
+        holds: impl Fn(&Node) -> bool,
+    ) -> bool {
         let (mut open, mut seen) = (node.inputs.clone(), BTreeSet::new());
         while let Some(id) = open.pop() {
+            if !passes(&self.plan.nodes[id]) {
+                continue;
+            }
             open.extend(self.plan.nodes[id].inputs.iter().filter(|input| seen.insert(**input)));
             if holds(&self.plan.nodes[id]) {
                 return true;

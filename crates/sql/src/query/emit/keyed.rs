@@ -144,6 +144,7 @@ impl Emitter<'_> {
                 let flush_interval = lifetime(self.settings.mini_batch_us());
                 settings.extend([("state_ttl", lifetime(*ttl_us)), ("flush_interval", flush_interval)]);
                 settings.extend(changes(step));
+                self.warn_of_short_lifetime(step, *ttl_us);
                 if aggregate.calls.iter().any(|call| call.function == "collect") {
                     self.warn_of_growth(step, *ttl_us, "this keeps every value of every group");
                 } else if !aggregate.keys.is_empty() || aggregate.calls.iter().any(|call| call.is_distinct) {
