@@ -9,9 +9,9 @@ const SHARE_OF_MACHINE: u64 = 2;
 const FALLBACK_BYTES: u64 = 1 << 30;
 /// Least memory of a worker. **Units**: bytes.
 pub const LEAST_BYTES: u64 = 128 << 20;
-/// What a process needs whatever it runs: 50 MiB of code, and about as much for stacks and the heaps of its
+/// What a process needs whatever it runs: up to 70 MiB of code, and stacks and the heaps of its
 /// threads. **Units**: bytes.
-const PROCESS_BYTES: u64 = 96 << 20;
+const PROCESS_BYTES: u64 = 112 << 20;
 
 /// The parts of a worker's memory. **Units**: bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn process_comes_first_unless_too_little_is_left() {
         let divided_mib = [128, 160, 256, 1024].map(|mib| (divide(mib << 20).store * 8) >> 20);
-        assert_eq!(divided_mib, [128, 128, 160, 928]);
+        assert_eq!(divided_mib, [128, 128, 144, 912]);
     }
 
     #[test]

@@ -4,6 +4,10 @@
 //! Allocators keep freed pages for the next blocks, and a huge page is all there when one byte of it is
 //! used. Both make jobs faster, and together they took 150 MiB that no budget saw. So both are allowed until
 //! the process comes near its memory. There, freed pages go back to the system, and new pages are small.
+//!
+//! Between two looks mimalloc reuses freed pages, 4 MiB at a time, also for one small block that lives long.
+//! No later look gets the rest of them back. So a process that has reached its memory keeps no freed pages at
+//! all, until it is no longer near. That is slower, and so the last resort.
 
 #![allow(clippy::disallowed_methods, reason = "it watches the real process, which no simulation has")]
 
@@ -33,6 +37,7 @@ pub fn start(memory_bytes: Option<u64>) -> std::io::Result<()> {
     let watch = move || {
         let may_have_huge_pages = system::has_huge_pages();
         let (mut resident, mut kept) = (0, 0u64);
+        let usual_delay_ms = system::release_delay_ms();
         loop {
             // Unknown while the process can open no more files.
             resident = weir_worker::memory::resident_bytes().unwrap_or(resident);
@@ -45,6 +50,11 @@ pub fn start(memory_bytes: Option<u64>) -> std::io::Result<()> {
                 system::release_free_pages();
                 kept = weir_worker::memory::resident_bytes().unwrap_or(resident);
             }
+            if resident >= memory_bytes {
+                system::set_release_delay_ms(0);
+            } else if resident < near {
+                system::set_release_delay_ms(usual_delay_ms);
+            }
             let pause_ms = near.saturating_sub(resident) / GROWTH_BYTES_PER_MS;
             std::thread::sleep(Duration::from_millis(pause_ms.clamp(PAUSE_MS.0, PAUSE_MS.1)));
         }
@@ -55,14 +65,35 @@ pub fn start(memory_bytes: Option<u64>) -> std::io::Result<()> {
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "the allocators and the kernel are called through C")]
 mod system {
+    use std::ffi::{c_int, c_long};
+
     // It links the library that has `mi_collect`.
     use mimalloc as _;
 
     unsafe extern "C" {
         fn mi_collect(force: bool);
+        fn mi_option_get(option: c_int) -> c_long;
+        fn mi_option_set(option: c_int, value: c_long);
     }
 
     const UNUSED: libc::c_ulong = 0;
+    /// `mi_option_purge_delay` in `mimalloc.h`.
+    const PURGE_DELAY: c_int = 15;
+
+    /// For how long mimalloc keeps freed pages.
+    pub(super) fn release_delay_ms() -> c_long {
+        // SAFETY: it reads a number.
+        unsafe { mi_option_get(PURGE_DELAY) }
+    }
+
+    pub(super) fn set_release_delay_ms(delay_ms: c_long) {
+        if release_delay_ms() != delay_ms {
+            // Without a delay mimalloc no longer looks for pages that wait.
+            release_free_pages();
+            // SAFETY: it stores one aligned word, which other threads only read. Either value will do.
+            unsafe { mi_option_set(PURGE_DELAY, delay_ms) };
+        }
+    }
 
     /// Whether the process may have huge pages. Whoever started it can have forbidden them.
     pub(super) fn has_huge_pages() -> bool {
@@ -97,6 +128,12 @@ mod system {
     pub(super) fn allow_huge_pages(_is_allowed: bool) {}
 
     pub(super) fn release_free_pages() {}
+
+    pub(super) fn release_delay_ms() -> i64 {
+        0
+    }
+
+    pub(super) fn set_release_delay_ms(_delay_ms: i64) {}
 }
 
 #[cfg(all(test, target_os = "linux"))]
@@ -104,8 +141,16 @@ mod system {
 mod tests {
     use std::alloc::{GlobalAlloc, Layout};
 
+    use super::system;
+
     #[test]
     fn freed_pages_go_back_to_the_system() {
+        assert!(is_released(system::release_free_pages));
+        system::set_release_delay_ms(0);
+        assert!(is_released(|| ()));
+    }
+
+    fn is_released(after_free: fn()) -> bool {
         let layout = Layout::from_size_align(4 << 20, 4096).expect("a small alignment");
         let mut pages = vec![0u8; layout.size() / 4096];
         // SAFETY: the block is written before it is freed; `mincore` only looks at its addresses.
@@ -113,9 +158,9 @@ mod tests {
             let block = mimalloc::MiMalloc.alloc(layout);
             block.write_bytes(1, layout.size());
             mimalloc::MiMalloc.dealloc(block, layout);
-            super::system::release_free_pages();
+            after_free();
             assert_eq!(libc::mincore(block.cast(), layout.size(), pages.as_mut_ptr()), 0);
         }
-        assert!(pages.iter().filter(|page| *page & 1 == 1).count() < pages.len() / 2);
+        pages.iter().filter(|page| *page & 1 == 1).count() < pages.len() / 2
     }
 }
