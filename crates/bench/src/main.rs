@@ -59,8 +59,8 @@ struct Arguments {
     /// E instead of e gives the RocksDB of Flink 256 MiB too.
     #[arg(long, default_value = "abcdef")]
     columns: String,
-    /// With --sql: NEXMark has ten times the events, and f and g a checkpoint every 10 s, as Flink has. That
-    /// takes Flink up to a quarter of an hour for a query.
+    /// With --sql: NEXMark has ten times the events, and f and g a checkpoint every 10 s, as Flink has, or
+    /// so often that there are four. That takes Flink up to a quarter of an hour for a query.
     #[arg(long, requires = "sql")]
     long: bool,
     /// Divides the size of every scenario, for a quick test.

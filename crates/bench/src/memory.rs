@@ -22,13 +22,14 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// A name, a job file, its events, and other definitions. 500 million events have 30 million auctions.
 type MemoryCase = (&'static str, &'static str, u64, &'static [&'static str]);
 
-const CASES: [MemoryCase; 8] = [
+const CASES: [MemoryCase; 9] = [
     ("count", "crates/bench/jobs/keys_10m.yaml", 500_000_000, &[]),
     ("aggregates", "crates/bench/jobs/keys_wide.yaml", 500_000_000, &[]),
     ("first", "crates/bench/jobs/first_again.yaml", 500_000_000, &["keys=30000000"]),
     ("drift", "crates/bench/jobs/first_drift.yaml", 300_000_000, &["half_events=150000000"]),
     ("last", "crates/bench/jobs/last_again.yaml", 500_000_000, &["keys=30000000"]),
     ("join", "crates/bench/jobs/join_keys.yaml", 500_000_000, &["keys=30000000"]),
+    ("groups", "crates/bench/jobs/groups_scattered.yaml", 510_000_000, &["keys=30000000"]),
     ("hopping", "examples/nexmark/q5_blackhole.yaml", 150_000_000, &["rate=5000000"]),
     ("sessions", "examples/nexmark/q11_blackhole.yaml", 150_000_000, &["rate=4000000"]),
 ];

@@ -61,6 +61,8 @@ const LIKE_FLINK: [(char, &str); 2] = [('f', "3GiB"), ('g', "256MiB")];
 const FLINK_INTERVAL: &str = "10 s";
 /// With so many times the events, state is far larger than the small memory.
 const LONG_FACTOR: u64 = 10;
+/// Weir completes at least so many checkpoints in a long run, so that most of its state has been written.
+const LONG_CHECKPOINTS: usize = 4;
 /// The shortest time between checkpoints that is tried, and the one for a stream that is slowed down.
 const INTERVAL_MS_MIN: u64 = 100;
 const PACED_INTERVAL_MS: u64 = 1000;
@@ -82,7 +84,7 @@ pub struct SqlBench {
     /// The letters of the columns to measure: `a` to `c` for the [`MODES`], `d` and `e` for Flink, `f` and
     /// `g` for [`LIKE_FLINK`]. `E` is `e` with the memory of `g` for Flink's RocksDB.
     pub columns: String,
-    /// Whether queries get [`LONG_FACTOR`] times the events, and `f` and `g` keep Flink's interval.
+    /// Whether queries get [`LONG_FACTOR`] times the events, and `f` and `g` [`LONG_CHECKPOINTS`].
     pub is_long: bool,
 }
 
@@ -219,7 +221,8 @@ impl SqlBench {
     }
 
     fn measure_like_flink(&self, script: &str, result: &mut SqlResult) -> anyhow::Result<()> {
-        let checkpoints = if self.is_long { 0 } else { result.checkpoints[1].unwrap_or(0).max(1) };
+        let checkpoints =
+            if self.is_long { LONG_CHECKPOINTS } else { result.checkpoints[1].unwrap_or(0).max(1) };
         let columns = result.like_peer.iter_mut().zip(LIKE_FLINK);
         for (rate, (_, memory)) in columns.filter(|(_, (column, _))| self.columns.contains(*column)) {
             let runs = self.runs_like_flink((&result.name, script, result.events), memory, checkpoints)?;

@@ -57,7 +57,7 @@ pub fn create(group: &updating::GroupAggregate, context: &OperatorContext) -> Re
     let sets = calls.distinct_sets().into_iter().enumerate().map(set).collect::<Result<_>>()?;
     let keys = TableKeys { name: "groups".to_owned(), ids, schema: input, ttl_us };
     let folded = GroupAggregate {
-        state: VersionedState::new(keys, Groups::new(&calls, input)?, context)?,
+        state: VersionedState::new(keys, Groups::new(&calls, input)?, context)?.with_cold_keys()?,
         calls,
         sets,
         version: 0,

@@ -92,7 +92,7 @@ fn build_over(
     let (ids, ttl_us) = (KeyIds::new(&top.partition, input)?, top.folding.state_ttl);
     let keys = TableKeys { name: "partitions".to_owned(), ids, schema: input, ttl_us };
     let folded = RunningTopN {
-        state: VersionedState::new(keys, lists, context)?,
+        state: VersionedState::new(keys, lists, context)?.with_cold_keys()?,
         repeats: repeats(top),
         format,
         shown: ShownRows::default(),

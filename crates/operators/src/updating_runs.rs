@@ -83,6 +83,23 @@ pub(crate) fn print_updating(_input: usize, (key, value, time): RandomRow) -> St
     format!("{} {} {}us {}", word("k", key), word("", value), time / 50 * 50, [0, 2, 3][time as usize % 3])
 }
 
+/// A script for [`UPDATING`] whose values count up, so that keys become cold. Some rows come long after their
+/// time, and some are taken back.
+pub(crate) fn growing_values() -> String {
+    let batch = |time: i64| {
+        let [a, b, c] = [0, 1, 2].map(|more| 3 * time + more);
+        let behind = match time % 6 {
+            2 => format!(" | a {} {} 3", a - 6, time - 2),
+            5 => format!(" | a {} {time} 0 | b {} {time} 0", a - 15, b - 6),
+            _ => String::new(),
+        };
+        format!(
+            "rows a {a} {time} 0 | b {b} {time} 0 | a {c} {time} 0\nrows a {c} {time} 0{behind}\nwm {time}\n"
+        )
+    };
+    (0..7).map(batch).collect::<String>() + "wm max\nend"
+}
+
 /// A row of the model: key, value, seconds.
 pub(crate) type Row = (Option<u8>, Option<i64>, i64);
 

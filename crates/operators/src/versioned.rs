@@ -343,6 +343,12 @@ impl<C: Contents> VersionedState<C> {
         })
     }
 
+    /// See [`KeyedState::allow_cold_keys`].
+    pub(crate) fn with_cold_keys(mut self) -> Result<Self> {
+        self.keyed.allow_cold_keys()?;
+        Ok(self)
+    }
+
     /// Begins a call of the operator.
     pub(crate) fn open(&mut self) -> KeyedAccess<'_, Versioned<C>> {
         self.keyed.open()
@@ -351,7 +357,7 @@ impl<C: Contents> VersionedState<C> {
     /// Forgets some of the keys that have expired at the watermark; none of them may be dirty. Returns how
     /// many, and whether there are more.
     pub(crate) fn forget_some(&mut self, watermark: i64) -> Result<(usize, bool)> {
-        let is_all_in_memory = self.keyed.disk().is_empty();
+        let is_all_in_memory = self.keyed.is_all_in_memory();
         let mut state = self.keyed.open();
         if state.columns.aging.is_some() && state.columns.now() == i64::MIN && is_all_in_memory {
             let is_undated = |id: &u32| state.columns.expiry_of(&[*id]) == UNDATED;

@@ -40,7 +40,7 @@ use filter::FilterBits;
 pub(crate) use page::checksum;
 use page::{Page, PageRow};
 use run::{FileWriter, KeyRun, Merge, Pages, RunBuilder, read_steps};
-use values::ValueCodec;
+pub(crate) use values::ValueCodec;
 
 /// Rows that are encoded or decoded together, and the bytes at which a step ends before. This bounds what is
 /// held twice meanwhile, and keeps every column far below the 2 GiB that it can hold.
@@ -447,7 +447,7 @@ impl DiskRows {
 
     /// Those of the keys that pass the filter of some run.
     fn wanted(&self, keys: &KeyIds, mut ids: Vec<u32>) -> Vec<WantedKey> {
-        // New keys get ids that count up. One that is among the last of these has been seen.
+        // New keys get ids that count up, so most repeats go before they are hashed. `find` drops the rest.
         let mut seen = 0..0;
         ids.retain(|id| {
             let is_new = !seen.contains(id);

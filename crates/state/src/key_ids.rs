@@ -173,6 +173,22 @@ impl KeyIds {
         }
     }
 
+    /// One of [`KeyIds::columns_of`].
+    pub(crate) fn column_of(&self, column: usize, ids: &[u32]) -> Result<ArrayRef> {
+        match &self.table {
+            Table::Nested(nested) if column + 1 == self.columns.len() => nested.values(ids),
+            _ => Ok(self.columns_of(ids)?.swap_remove(column)),
+        }
+    }
+
+    /// The last of the key columns that have whole numbers, dates or times. Of entries only the value counts.
+    pub(crate) fn last_word_column(&self) -> Option<usize> {
+        match &self.table {
+            Table::Keys(keys) => keys.last_word_column(),
+            Table::Nested(nested) => nested.has_words().then(|| self.columns.len() - 1),
+        }
+    }
+
     /// The indexes of the key columns in a row.
     pub fn columns(&self) -> &[usize] {
         &self.columns
@@ -221,6 +237,14 @@ impl KeyIds {
         match &mut self.table {
             Table::Keys(keys) => keys.remove(id),
             Table::Nested(nested) => nested.remove(id),
+        }
+    }
+
+    /// Lets the index grow at once to what so many keys need.
+    pub(crate) fn make_room(&mut self, count: usize) {
+        match &mut self.table {
+            Table::Keys(keys) => keys.make_room(count),
+            Table::Nested(nested) => nested.make_room(count),
         }
     }
 

@@ -43,6 +43,10 @@ pub(crate) trait KeyStore<B: ?Sized> {
     /// Whether entry `id` holds the key of `row`.
     fn is_equal(&self, id: u32, batch: &B, row: usize) -> bool;
 
+    /// These entries are about to be compared. Id 0 may be among them also if there are none.
+    #[inline]
+    fn prefetch(&self, _ids: impl Iterator<Item = u32> + Clone) {}
+
     /// Stores the key of `row` as `id`.
     fn put(&mut self, id: u32, batch: &B, row: usize);
 }
@@ -284,6 +288,17 @@ impl<B: ByteRows> KeyStore<B> for ByteKeys {
     #[inline(always)]
     fn is_equal(&self, id: u32, batch: &B, row: usize) -> bool {
         are_equal(self.get(id), batch.bytes(row))
+    }
+
+    /// Comparing has branches, behind which the misses of the cache would come one by one.
+    #[inline]
+    fn prefetch(&self, ids: impl Iterator<Item = u32> + Clone) {
+        const CACHED_BYTES: usize = if cfg!(test) { 20 } else { 128 << 10 };
+        if self.data.len() > CACHED_BYTES {
+            std::hint::black_box(ids.clone().fold(0, |all, id| all ^ self.get(id).len()));
+            let ends = ids.map(|id| self.get(id)).filter_map(|key| Some(key.first()? ^ key.last()?));
+            std::hint::black_box(ends.fold(0, |all, ends| all ^ ends));
+        }
     }
 
     #[inline]

@@ -130,6 +130,8 @@ impl KeyEntries {
             // without a guess the first entry is compared.
             let (mut guesses, mut missed, mut count) = ([0u64; CHUNK], [0u8; CHUNK], 0);
             guesses.iter_mut().zip(hashes).for_each(|(guess, hash)| *guess = self.index.guess(*hash));
+            store
+                .prefetch(guesses.iter().zip(hashes).map(|(at, of)| SlotIndex::guessed_or_first(*at, *of).1));
             for (offset, ((hash, guess), id)) in hashes.iter().zip(&guesses).zip(&mut *ids).enumerate() {
                 let is_guessed;
                 (is_guessed, *id) = SlotIndex::guessed_or_first(*guess, *hash);
@@ -266,6 +268,16 @@ impl KeyTable {
     /// Makes an empty table for the same key columns.
     pub fn new_like(&self) -> KeyTable {
         KeyTable::new(&self.types).expect("the types were keys before")
+    }
+
+    /// The last of the key columns that have whole numbers, dates or times.
+    pub(crate) fn last_word_column(&self) -> Option<usize> {
+        self.types.iter().rposition(WordKeys::holds)
+    }
+
+    /// Lets the index grow at once to what so many keys need.
+    pub(crate) fn make_room(&mut self, count: usize) {
+        self.entries.index.reserve(count.saturating_sub(self.len()));
     }
 
     /// Number of keys held.
@@ -542,7 +554,7 @@ impl KeyTable {
     }
 
     /// Bytes of the key of an entry, where keys have no fixed width.
-    #[inline]
+    #[inline(always)]
     pub fn bytes_of(&self, id: u32) -> usize {
         match &self.keys {
             Keys::Unit | Keys::Words(_) => 0,

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use arrow_array::{ArrayRef, RecordBatch};
 use weir_core::KeyGroupRange;
 
+use crate::cold_rows::ColdRows;
 use crate::disk_rows::{DiskRows, DroppedRows, FOREVER};
 use crate::id_set::IdSet;
 use crate::key_store::WordKeys;
@@ -29,6 +30,7 @@ use crate::origin::Origin;
 use crate::shared::{CopiedRows, TableRows};
 use crate::{FrozenTable, KeyIds, Result, SharedMemory, StateError, StateStores};
 
+mod cold;
 mod restore;
 
 use restore::Restore;
@@ -181,6 +183,10 @@ pub const NO_ROW: u32 = u32::MAX;
 pub struct KeyedState<C: KeyedColumns> {
     memory: SharedMemory<KeyedMemory<C>>,
     disk: DiskRows,
+    /// Only where keys may become cold.
+    cold: Option<ColdRows>,
+    /// Bytes of the memory at which cold keys leave it by themselves.
+    spill_cold_at: usize,
     layout: Arc<Layout>,
     context: KeyedContext,
     /// Bytes of the memory at the end of the last call.
@@ -205,6 +211,8 @@ impl<C: KeyedColumns> KeyedState<C> {
         Ok(KeyedState {
             memory: SharedMemory::new(memory, &context.stores),
             disk,
+            cold: None,
+            spill_cold_at: usize::MAX,
             layout: Arc::new(layout),
             context,
             memory_bytes: 0,
@@ -235,7 +243,7 @@ impl<C: KeyedColumns> KeyedState<C> {
 
     /// Bytes held in memory, also for what is on disk.
     pub fn size_bytes(&self) -> usize {
-        self.memory_bytes + self.disk.size_bytes()
+        self.memory_bytes + self.disk.size_bytes() + self.cold.as_ref().map_or(0, ColdRows::size_bytes)
     }
 
     /// What is on disk.
@@ -340,6 +348,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         if self.state.restore != Restore::Over {
             self.end_restore()?;
         }
+        self.load_cold(|_, _| values)?;
         self.keys.intern_within(keys, values)?;
         self.admit()?;
         self.load_from_disk()
@@ -352,6 +361,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         if self.state.restore != Restore::Over {
             self.end_restore()?;
         }
+        self.load_cold(|state, column| records.column(state.keys.columns()[column]))?;
         self.keys.intern(records)?;
         self.admit()
     }
@@ -442,11 +452,13 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         unused.into_iter().for_each(|id| keys.remove(id));
     }
 
-    /// Gives memory back when most keys were forgotten, and disk when all rows of a file have expired. Ids
-    /// are different afterwards.
+    /// Gives memory back when most keys were forgotten or are cold, and disk when all rows of a file have
+    /// expired. Ids are different afterwards.
     pub fn shrink(&mut self) {
         let now = self.columns.now();
         self.state.disk.drop_expired(now);
+        self.state.cold.iter_mut().for_each(|cold| cold.drop_expired(now));
+        self.spill_cold_early();
         if self.keys.is_sparse(self.state.context.stores.sizes().sparse_min) {
             self.keep_only(&self.held_ids().collect::<Vec<_>>());
         }
@@ -468,7 +480,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         let (bytes, held) = (self.size_bytes(), self.keys.len());
         let leaving = held.saturating_sub(self.columns.unspillable_max());
         let is_worth = leaving > 0 && leaving >= held / WORTH_PART && self.state.disk.is_worth(bytes);
-        if is_worth { self.spill_all() } else { Ok(()) }
+        if is_worth && !self.spill_cold()? { self.spill_all() } else { Ok(()) }
     }
 
     /// Writes all keys to disk that may go there.
@@ -489,19 +501,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         disk.put(keys, &written, |ids| columns.copy(ids)?(), |id| memory.bytes_of(id), end)?;
         drop(written);
         let (leaving, staying): (Vec<u32>, Vec<u32>) = memory.held_ids().partition(can_leave);
-        // A new table for the keys that stay is a copy of them. Memory that is used up has no room for that
-        // when most keys stay. Nor may a hot key with long lists be copied whenever some small ones leave.
-        // Free ids count as leaving: the room of a burst would otherwise stay in the budget for ever.
-        let bytes_of = |ids: &[u32]| ids.iter().map(|id| memory.bytes_of(*id)).sum::<usize>();
-        let staying_bytes = bytes_of(&staying);
-        if 2 * staying.len() > keys.id_bound()
-            || (staying_bytes > LONG_BYTES && staying_bytes > bytes_of(&leaving))
-        {
-            self.before_change(&leaving)?;
-            leaving.into_iter().for_each(|id| self.forget(id));
-        } else {
-            self.keep_only(&staying)
-        }
+        self.evict(leaving, &staying)?;
         let KeyedState { memory, disk, has_deletions, restore, .. } = &mut *self.state;
         let columns = &memory.columns;
         let is_expired = |after_key: &[ArrayRef], row: usize| columns.is_expired(after_key, row);
@@ -513,6 +513,24 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
             is_deletion: if may_drop_deletions { Some(&is_deletion) } else { None },
         };
         disk.compact(columns.now(), &dropped)
+    }
+
+    /// Forgets keys whose rows have been written. `staying` are all others.
+    fn evict(&mut self, leaving: Vec<u32>, staying: &[u32]) -> Result<()> {
+        // A new table for the keys that stay is a copy of them. Memory that is used up has no room for that
+        // when most keys stay. Nor may a hot key with long lists be copied whenever some small ones leave.
+        // Free ids count as leaving: the room of a burst would otherwise stay in the budget for ever.
+        let bytes_of = |ids: &[u32]| ids.iter().map(|id| self.bytes_of(*id)).sum::<usize>();
+        let staying_bytes = bytes_of(staying);
+        if 2 * staying.len() > self.keys.id_bound()
+            || (staying_bytes > LONG_BYTES && staying_bytes > bytes_of(&leaving))
+        {
+            self.before_change(&leaving)?;
+            leaving.into_iter().for_each(|id| self.forget(id));
+        } else {
+            self.keep_only(staying)
+        }
+        Ok(())
     }
 
     /// The table of a checkpoint, as it is now. A key that came back from disk may be in it twice; the newer
@@ -534,7 +552,8 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
             }))
         };
         let mut table = self.freeze_rows(&Arc::clone(&self.state.layout), copy)?;
-        table.pieces.splice(0..0, self.state.disk.frozen());
+        let cold = self.state.cold.iter().flat_map(ColdRows::frozen);
+        table.pieces.splice(0..0, self.state.disk.frozen().into_iter().chain(cold));
         Ok(table)
     }
 

@@ -7,6 +7,7 @@
 //!   columns       vectors, ByteColumn and WordRows (rows), SortedLists (lists and maps), Timers, Expiry
 //!   SharedMemory  a checkpoint reads the memory while the stream goes on
 //!   DiskRows      what memory does not hold, found by key
+//!   ColdRows      the same for keys that the stream has left behind, read back block by block
 //! RowRun          what memory does not hold of windows, read by key group
 //! TaggedRows      what memory does not hold of rows without an index, read by their numbers
 //! Layout          the tables of checkpoints, and which changes of a job they allow
@@ -35,7 +36,9 @@ pub mod state_table;
 pub mod store;
 pub mod tagged_rows;
 
+mod blocks;
 mod byte_slices;
+mod cold_rows;
 mod error;
 mod id_set;
 mod key_store;

@@ -11,7 +11,7 @@ use arrow_schema::Schema;
 
 use crate::Result;
 
-/// The key in the metadata of a schema. Its value is `memory`, or `run NUMBER ROW_COUNT`.
+/// The key in the metadata of a schema. Its value is `memory`, `cold`, or `run NUMBER ROW_COUNT`.
 const KEY: &str = "origin";
 
 /// Where some rows were.
@@ -19,6 +19,8 @@ const KEY: &str = "origin";
 pub(crate) enum Origin {
     /// In memory. Each is the newest row of its key, and no key has two of them.
     Memory,
+    /// On disk, in a block of cold keys. What holds for rows in memory holds for them and these together.
+    Cold,
     /// On disk, sorted by the hashes of their keys.
     Run(RunOrigin),
 }
@@ -37,6 +39,7 @@ impl Origin {
     pub(crate) fn of(schema: &Schema) -> Option<Origin> {
         match schema.metadata().get(KEY)?.split(' ').collect::<Vec<_>>()[..] {
             ["memory"] => Some(Origin::Memory),
+            ["cold"] => Some(Origin::Cold),
             ["run", number, rows] => {
                 Some(Origin::Run(RunOrigin { number: number.parse().ok()?, row_count: rows.parse().ok()? }))
             }
@@ -48,6 +51,7 @@ impl Origin {
     pub(crate) fn mark(self, rows: RecordBatch) -> Result<RecordBatch> {
         let value = match self {
             Origin::Memory => "memory".to_owned(),
+            Origin::Cold => "cold".to_owned(),
             Origin::Run(RunOrigin { number, row_count }) => format!("run {number} {row_count}"),
         };
         let (fields, metadata) = (rows.schema_ref().fields().clone(), [(KEY.to_owned(), value)].into());

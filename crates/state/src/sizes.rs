@@ -34,6 +34,14 @@ pub struct StepSizes {
     pub all_filter_bytes: usize,
     /// State goes to disk when it is more than one part in this many of what rows on disk cost in memory.
     pub worth_part: usize,
+    /// A key is cold when at least so many rows in a row have had greater ones.
+    pub recent_rows: usize,
+    /// Blocks of cold keys in one table. One batch can have all of them read back.
+    pub cold_blocks_max: usize,
+    /// Those of them that one row can have read back.
+    pub cold_overlap_max: usize,
+    /// With so many rows in them, no more keys become cold.
+    pub cold_rows_max: usize,
 }
 
 impl StepSizes {
@@ -51,6 +59,10 @@ impl StepSizes {
         filter_bytes: 512 << 10,
         all_filter_bytes: 0,
         worth_part: 4,
+        recent_rows: 16 * 1024,
+        cold_blocks_max: 4096,
+        cold_overlap_max: 32,
+        cold_rows_max: 16 << 20,
     };
 
     /// For tests.
@@ -67,6 +79,10 @@ impl StepSizes {
         filter_bytes: 256,
         all_filter_bytes: 0,
         worth_part: usize::MAX,
+        recent_rows: 1,
+        cold_blocks_max: 12,
+        cold_overlap_max: 4,
+        cold_rows_max: 20,
     };
 
     /// Cuts entries into steps that are copied at once.

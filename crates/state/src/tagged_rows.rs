@@ -12,36 +12,23 @@
 //! format lives as long as the process: it is scratch.
 
 use std::ops::Range;
-use std::sync::{Arc, Weak};
 
-use parking_lot::RwLock;
-
+use crate::blocks::{BlockWriter, DiskBlock};
 use crate::disk_rows::checksum;
-use crate::store::StateFile;
 use crate::{Result, StateError, StateStores};
 
 const PAGE_ROWS: usize = if cfg!(test) { 3 } else { 32 };
-/// Blocks share a file up to this size, so that few files are open. **Units**: bytes.
-const FILE_BYTES: u64 = if cfg!(test) { 200 } else { 64 << 20 };
 const CHECKSUM_BYTES: usize = size_of::<u64>();
-
-/// A file that goes with the last of its blocks.
-struct SharedFile {
-    file: Box<dyn StateFile>,
-    len: u64,
-}
 
 /// Writes the blocks of one operator.
 pub struct TaggedRowWriter {
-    stores: StateStores,
-    open: Weak<RwLock<SharedFile>>,
+    blocks: BlockWriter,
 }
 
 /// A block on disk. Cheap to clone.
 #[derive(Clone)]
 pub struct TaggedRows {
-    file: Arc<RwLock<SharedFile>>,
-    at: u64,
+    block: DiskBlock,
     count: usize,
 }
 
@@ -76,7 +63,7 @@ fn unsealed(bytes: &[u8]) -> Result<&[u8]> {
 impl TaggedRowWriter {
     /// Writes to this store. It is opened with the first block.
     pub fn new(stores: StateStores) -> Self {
-        TaggedRowWriter { stores, open: Weak::new() }
+        TaggedRowWriter { blocks: BlockWriter::new(stores) }
     }
 
     /// Writes a row for each tag.
@@ -102,23 +89,7 @@ impl TaggedRowWriter {
             }
             seal(&mut bytes, start);
         }
-        self.append(&bytes, count)
-    }
-
-    fn append(&mut self, bytes: &[u8], count: usize) -> Result<TaggedRows> {
-        // It is taken, so that nothing is appended to it after an error.
-        let open = std::mem::take(&mut self.open).upgrade().filter(|file| file.read().len < FILE_BYTES);
-        let file = match open {
-            Some(file) => file,
-            None => Arc::new(RwLock::new(SharedFile { file: self.stores.file()?, len: 0 })),
-        };
-        let mut shared = file.write();
-        let at = shared.len;
-        shared.file.append(bytes)?;
-        shared.len += bytes.len() as u64;
-        drop(shared);
-        self.open = Arc::downgrade(&file);
-        Ok(TaggedRows { file, at, count })
+        Ok(TaggedRows { block: self.blocks.write(&bytes)?, count })
     }
 }
 
@@ -133,19 +104,12 @@ fn pages_at(count: usize) -> usize {
 }
 
 impl TaggedRows {
-    /// Adds some bytes of the block to `into`.
-    fn read_to(&self, range: Range<usize>, into: &mut Vec<u8>) -> Result<()> {
-        let start = into.len();
-        into.resize(start + range.len(), 0);
-        Ok(self.file.read().file.read_at(self.at + range.start as u64, &mut into[start..])?)
-    }
-
     /// The tag of each row.
     ///
     /// **Errors**: the store cannot read, or gives other bytes than were written.
     pub fn tags(&self) -> Result<Vec<u32>> {
         let mut bytes = Vec::new();
-        self.read_to(0..ends_at(self.count), &mut bytes)?;
+        self.block.read_to(0..ends_at(self.count), &mut bytes)?;
         Ok(unsealed(&bytes)?.as_chunks().0.iter().map(|tag| u32::from_le_bytes(*tag)).collect())
     }
 
@@ -154,7 +118,7 @@ impl TaggedRows {
     /// **Shapes**: numbers in ascending order. **Errors**: as [`TaggedRows::tags`].
     pub fn read(&self, numbers: &[u32]) -> Result<ReadRows> {
         let mut ends = Vec::new();
-        self.read_to(ends_at(self.count)..pages_at(self.count), &mut ends)?;
+        self.block.read_to(ends_at(self.count)..pages_at(self.count), &mut ends)?;
         let (ends, _) = unsealed(&ends)?.as_chunks();
         let start_of = |page: usize| {
             let before = page.checked_sub(1).map_or(0, |before| u64::from_le_bytes(ends[before]));
@@ -164,7 +128,7 @@ impl TaggedRows {
         let mut read = ReadRows { pages: Vec::new(), rows: Vec::with_capacity(numbers.len()), passed: 0 };
         for near in numbers.chunk_by(|a, b| page_of(b) <= page_of(a) + 1) {
             let (mut at, first, last) = (read.pages.len(), page_of(&near[0]), page_of(&near[near.len() - 1]));
-            self.read_to(start_of(first)..start_of(last + 1), &mut read.pages)?;
+            self.block.read_to(start_of(first)..start_of(last + 1), &mut read.pages)?;
             let mut wanted = near.iter().peekable();
             for page in first..=last {
                 let mut rest = unsealed(&read.pages[at..at + start_of(page + 1) - start_of(page)])?;
@@ -217,11 +181,12 @@ mod tests {
     fn every_changed_byte_is_noticed() {
         let stores = StateStores::in_memory();
         let block = TaggedRowWriter::new(stores.clone()).write(&[1, 2, 3, 4], |_| b"row").expect("a store");
-        let (mut bytes, len) = (Vec::new(), block.file.read().len as usize);
-        block.read_to(0..len, &mut bytes).expect("it is there");
+        let (mut bytes, len) = (Vec::new(), stores.size_bytes() as usize);
+        block.block.read_to(0..len, &mut bytes).expect("it is there");
         for at in 0..len {
             bytes[at] ^= 1;
-            let changed = TaggedRowWriter::new(stores.clone()).append(&bytes, 4).expect("a store");
+            let block = BlockWriter::new(stores.clone()).write(&bytes).expect("a store");
+            let changed = TaggedRows { block, count: 4 };
             assert!(changed.tags().is_err() || changed.read(&[0, 3]).is_err(), "{at}");
             bytes[at] ^= 1;
         }

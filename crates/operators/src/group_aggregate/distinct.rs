@@ -69,8 +69,8 @@ impl DistinctSet {
         let is_counted = is_changing(&context.inputs[0]);
         let marks = Marks { words: Vec::new(), width: if is_counted { calls.len() } else { 1 } };
         let keys = TableKeys { name: format!("distinct-{number}"), ids, schema: &schema, ttl_us };
-        let (state, ignores_repeats) =
-            (VersionedState::new(keys, marks, context)?, !is_counted && ttl_us.is_none());
+        let state = VersionedState::new(keys, marks, context)?.with_cold_keys()?;
+        let ignores_repeats = !is_counted && ttl_us.is_none();
         Ok(DistinctSet { calls, state, is_counted, ignores_repeats })
     }
 

@@ -95,6 +95,34 @@ fn key_that_comes_back_lives_as_long_with_a_disk_as_without() {
     with_case(UPDATING, &settings, |case| case.check_everywhere(script));
 }
 
+#[test]
+fn keys_that_were_left_behind_come_back_unless_they_have_expired() {
+    for rest in ["key: [v]", "key: [v, k], state_ttl: 3 s", "key: [k], state_ttl: 3 s"] {
+        let calls = "['count(*) AS n', 'count(DISTINCT v) AS d']";
+        let settings = format!("kind: group_aggregate, aggregates: {calls}, flush_interval: 0 s, {rest}");
+        with_case(UPDATING, &settings, |case| case.check_everywhere(&growing_values()));
+    }
+}
+
+#[test]
+fn cold_keys_leave_the_disk_when_they_expire_also_beside_one_that_never_does() {
+    let settings = "kind: group_aggregate, key: [v], flush_interval: 0 s, state_ttl: 9 s";
+    let mut runner = runner(&operator(APPENDING, settings), 100);
+    runner.run("wm 0\nrows a 1 1 | a 2 9999 | a 3 1 | a 4 1 | a 5 1 | a 6 1\nrows a 7 1");
+    runner.operator().spill().expect("there is room");
+    let mut rows_after = |script: &str| {
+        runner.run(script);
+        let tables = runner.snapshot().into_iter().filter(|table| table.scope == StateScope::Keyed);
+        let mut counts = BTreeMap::<String, usize>::new();
+        for rows in tables.flat_map(|table| table.batches) {
+            *counts.entry(rows.schema().metadata()["origin"].clone()).or_default() += rows.num_rows();
+        }
+        format!("{counts:?}")
+    };
+    assert_eq!(rows_after("wm 9"), r#"{"cold": 5, "memory": 2}"#);
+    assert_eq!(rows_after("wm 11"), r#"{"memory": 1}"#);
+}
+
 /// Or keys that come and go would all stay for the time to live.
 #[test]
 fn deleted_key_is_forgotten_when_the_watermark_reaches_it() {

@@ -307,3 +307,10 @@ fn long_partition_goes_to_disk_only_when_it_gets_no_rows() {
     });
     assert!(sizes[0] > 1_000_000 && sizes[1] < 100_000, "{sizes:?}");
 }
+
+#[test]
+fn partitions_that_were_left_behind_come_back_unless_they_have_expired() {
+    let settings =
+        "kind: top_n, partition: [v], order_by: [t], limit: 2, flush_interval: 0 s, state_ttl: 3 s";
+    with_case(UPDATING, settings, |case| case.check_everywhere(&growing_values()));
+}

@@ -1,5 +1,5 @@
-//! The columns after the key as bytes of single rows, and back (pure). `disk_rows` puts them into pages. It
-//! does not know what they mean.
+//! The columns after the key as bytes of single rows, and back (pure). `disk_rows` puts them into pages, and
+//! `cold_rows` keeps whole columns in the same way. It does not know what they mean.
 //!
 //! ```text
 //! row      a slice of one value of each column
@@ -29,7 +29,7 @@ use crate::{ByteSlices, Result};
 const LENGTH_BYTES: usize = size_of::<u32>();
 
 /// Converts rows with some columns.
-pub(super) struct ValueCodec {
+pub(crate) struct ValueCodec {
     shapes: Vec<Shape>,
 }
 
@@ -254,18 +254,31 @@ impl Shape {
 
 impl ValueCodec {
     /// **Errors**: a type that Arrow's rows do not have either.
-    pub(super) fn new(fields: &[FieldRef]) -> Result<Self> {
+    pub(crate) fn new(fields: &[FieldRef]) -> Result<Self> {
         Ok(ValueCodec { shapes: fields.iter().map(Shape::of).collect::<Result<_>>()? })
     }
 
     /// Encodes `count` rows.
     pub(super) fn encode(&self, columns: &[ArrayRef], count: usize) -> Result<ByteSlices> {
-        let bounds: Vec<usize> = (0..=count).collect();
-        let mut rows = RowWriter { bytes: None, ends: vec![0; count] };
-        rows.columns(&bounds, &self.shapes, columns)?;
+        self.encode_slices(columns, &(0..=count).collect::<Vec<_>>())
+    }
+
+    /// Encodes `count` rows as one slice of each column, for rows that are only read together.
+    pub(crate) fn encode_whole(&self, columns: &[ArrayRef], count: usize) -> Result<ByteSlices> {
+        self.encode_slices(columns, &[0, count])
+    }
+
+    /// Decodes what [`ValueCodec::encode_whole`] made of `count` rows.
+    pub(crate) fn decode_whole(&self, bytes: &[u8], count: usize) -> Result<Vec<ArrayRef>> {
+        RowReader { rows: vec![bytes] }.columns(&[0, count], &self.shapes)
+    }
+
+    fn encode_slices(&self, columns: &[ArrayRef], bounds: &Bounds) -> Result<ByteSlices> {
+        let mut rows = RowWriter { bytes: None, ends: vec![0; bounds.len() - 1] };
+        rows.columns(bounds, &self.shapes, columns)?;
         let size = rows.ends.iter_mut().fold(0, |start, end| start + std::mem::replace(end, start));
         rows.bytes = Some(vec![0; size]);
-        rows.columns(&bounds, &self.shapes, columns)?;
+        rows.columns(bounds, &self.shapes, columns)?;
         Ok(ByteSlices::of_ends(rows.bytes.unwrap_or_default(), rows.ends))
     }
 

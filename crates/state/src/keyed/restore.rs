@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! from a run     to a run on this disk, as they come
+//! from a block   to a block of cold keys, as far as there is room; else as from memory
 //! from memory    to the end of the columns; the index of the keys is built once, when it is first needed
 //! any other      key by key: what is kept of the key is loaded, and the newer of both wins
 //! ```
@@ -34,11 +35,12 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     ///
     /// **Errors**: the store cannot read.
     pub fn restore(&mut self, rows: &StateRows) -> Result<()> {
-        if self.adopt(rows)? {
+        let origin = rows.origin.filter(|_| self.state.restore == Restore::ByOrigin);
+        if self.adopt(rows)? || (origin == Some(Origin::Cold) && self.adopt_cold(rows)?) {
             return Ok(());
         }
         let (keys, after_key) = rows.columns.split_at(self.keys.columns().len());
-        if self.state.restore == Restore::ByOrigin && rows.origin == Some(Origin::Memory) {
+        if matches!(origin, Some(Origin::Memory | Origin::Cold)) {
             let KeyedMemory { keys: ids, columns, .. } = &mut *self.state.memory;
             let next = ids.id_bound()..ids.id_bound() + rows.row_count;
             ids.append_keys(keys, rows.row_count)?;
@@ -52,6 +54,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
             self.admit()?;
         } else {
             self.go_on(Restore::ByKey);
+            self.load_cold(|_, column| &keys[column])?;
             self.keys.intern_keys(keys, rows.row_count)?;
             self.admit()?;
             self.load_from_disk()?;
@@ -94,7 +97,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
 
     /// The columns and the number of the rows that have not expired. The others must not get on disk: a job
     /// that goes on after a drain begins its time anew.
-    fn without_expired(&self, rows: &StateRows) -> Result<(Vec<ArrayRef>, usize)> {
+    pub(super) fn without_expired(&self, rows: &StateRows) -> Result<(Vec<ArrayRef>, usize)> {
         let after_key = &rows.columns[self.keys.columns().len()..];
         let is_kept = |row: &u32| !self.columns.is_expired(after_key, *row as usize);
         let all = 0..rows.row_count as u32;

@@ -16,6 +16,8 @@ use crate::StepSizes;
 use crate::disk_rows::tests::limited_stores;
 use crate::layout::{Column, RestoredTables, StateRows};
 
+mod cold;
+
 /// How often a key came. The fifth time is final.
 #[derive(Default)]
 struct Counts {
@@ -113,8 +115,10 @@ fn state_in(stores: StateStores) -> KeyedState<Counts> {
     let columns = ["key.k", "version", "count"].map(|name| Column::new(name, DataType::Int64));
     let key_groups = KeyGroupRange::of_subtask(0, 1, 5);
     let context = KeyedContext { key_groups, key_group_count: 5, stores };
-    KeyedState::new(context, Layout::keyed("counts", columns.to_vec()), keys, Counts::default())
-        .expect("the types are keys")
+    let state = KeyedState::new(context, Layout::keyed("counts", columns.to_vec()), keys, Counts::default());
+    let mut state = state.expect("the types are keys");
+    state.allow_cold_keys().expect("the types can be encoded");
+    state
 }
 
 fn batch(keys: &[i64]) -> RecordBatch {
@@ -190,9 +194,11 @@ fn step() -> impl Strategy<Value = Step> {
     let keys = || prop::collection::vec(0i64..25, 1..12);
     prop_oneof![
         8 => keys().prop_map(Step::Rows),
+        // It leaves most keys behind.
+        6 => (15i64..30).prop_map(|key| Step::Rows(vec![key])),
         1 => keys().prop_map(Step::Blind),
         4 => (0i64..25).prop_map(Step::Remove),
-        3 => Just(Step::Spill),
+        5 => Just(Step::Spill),
         3 => Just(Step::Freeze),
         3 => any::<prop::sample::Index>().prop_map(Step::Read),
         2 => way().prop_map(Step::Restore),
@@ -326,7 +332,7 @@ fn rows_go_back_to_where_they_were() {
         origins.dedup();
         let rows_of_run = |origin: Option<Origin>| match origin.expect("each batch has one") {
             Origin::Run(run) => Some(run.row_count),
-            Origin::Memory => None,
+            Origin::Memory | Origin::Cold => None,
         };
         origins.into_iter().map(rows_of_run).collect::<Vec<_>>()
     };
