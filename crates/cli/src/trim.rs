@@ -112,9 +112,9 @@ mod system {
     pub(super) fn release_free_pages() {
         // SAFETY: any thread may call them at any time, and they touch no block that is in use.
         unsafe {
-            mi_collect(true);
             #[cfg(target_env = "gnu")]
             libc::malloc_trim(0);
+            mi_collect(true);
         }
     }
 }

@@ -72,6 +72,13 @@ pub(crate) fn positions(column: &ArrayRef) -> ScalarBuffer<i64> {
     words.iter().zip(nulls).map(|(word, is_valid)| if is_valid { *word } else { NO_POSITION }).collect()
 }
 
+/// From the least of the [`positions`] in a column to the greatest.
+pub(crate) fn bounds(column: &ArrayRef) -> RangeInclusive<i64> {
+    let widen = |(least, greatest): (i64, i64), at: &i64| (least.min(*at), greatest.max(*at));
+    let (least, greatest) = positions(column).iter().fold((i64::MAX, i64::MIN), widen);
+    least..=greatest
+}
+
 impl ColdBlock {
     /// Its rows, with all columns of the table.
     ///
@@ -112,24 +119,23 @@ impl ColdRows {
         self.blocks.is_empty()
     }
 
-    /// How many more blocks there may be.
-    pub(crate) fn room(&self) -> usize {
-        let row_count: usize = self.blocks.iter().map(|block| block.row_count).sum();
-        let room = self.sizes.cold_blocks_max.saturating_sub(self.blocks.len());
-        if row_count < self.sizes.cold_rows_max { room } else { 0 }
+    /// Whether there may be so many more blocks and rows.
+    pub(crate) fn has_room(&self, block_count: usize, row_count: usize) -> bool {
+        let kept: usize = self.blocks.iter().map(|block| block.row_count).sum();
+        self.blocks.len() + block_count <= self.sizes.cold_blocks_max
+            && kept + row_count <= self.sizes.cold_rows_max
     }
 
-    /// Whether there may be blocks with these positions too. Where many keys share a position, such as a day,
-    /// one late row would have all of them read back.
-    pub(crate) fn has_room_for<'a>(&'a self, new: impl Iterator<Item = &'a RangeInclusive<i64>>) -> bool {
-        let new: Vec<_> = new.collect();
+    /// The same for blocks with these positions. Where many keys share a position, such as a day, one late
+    /// row would have all of them read back.
+    pub(crate) fn has_room_at(&self, new: &[RangeInclusive<i64>], row_count: usize) -> bool {
         let least = new.iter().map(|positions| *positions.start()).fold(NO_POSITION, i64::min);
         let near = self.blocks.iter().map(|block| &block.positions).filter(|old| *old.end() >= least);
-        let bounds = near.chain(new.iter().copied()).map(|positions| positions.clone().into_inner());
+        let bounds = near.chain(new).map(|positions| positions.clone().into_inner());
         let (mut starts, mut ends): (Vec<i64>, Vec<i64>) = bounds.unzip();
         starts.sort_unstable();
         ends.sort_unstable();
-        new.len() <= self.room()
+        self.has_room(new.len(), row_count)
             && starts.iter().skip(self.sizes.cold_overlap_max).zip(&ends).all(|(start, end)| start > end)
     }
 
@@ -167,15 +173,12 @@ impl ColdRows {
     ///
     /// **Errors**: the store cannot write.
     pub(crate) fn write(&mut self, rows: &RecordBatch, end: i64) -> Result<ColdBlock> {
-        let (least, greatest) = positions(rows.column(1 + self.column))
-            .iter()
-            .fold((i64::MAX, i64::MIN), |(least, greatest), at| (least.min(*at), greatest.max(*at)));
         let encoded = self.format.codec.encode_whole(rows.columns(), rows.num_rows())?;
         let bytes = encoded.get(0);
         self.next_number += 1;
         Ok(ColdBlock {
             number: self.next_number,
-            positions: least..=greatest,
+            positions: bounds(rows.column(1 + self.column)),
             end,
             format: Arc::clone(&self.format),
             block: self.writer.write(bytes)?,

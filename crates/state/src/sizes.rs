@@ -40,7 +40,7 @@ pub struct StepSizes {
     pub cold_blocks_max: usize,
     /// Those of them that one row can have read back.
     pub cold_overlap_max: usize,
-    /// With so many rows in them, no more keys become cold.
+    /// Rows in all of them together.
     pub cold_rows_max: usize,
 }
 

@@ -108,7 +108,7 @@ fn keys_that_were_left_behind_come_back_unless_they_have_expired() {
 fn cold_keys_leave_the_disk_when_they_expire_also_beside_one_that_never_does() {
     let settings = "kind: group_aggregate, key: [v], flush_interval: 0 s, state_ttl: 9 s";
     let mut runner = runner(&operator(APPENDING, settings), 100);
-    runner.run("wm 0\nrows a 1 1 | a 2 9999 | a 3 1 | a 4 1 | a 5 1 | a 6 1\nrows a 7 1");
+    runner.run("wm 0\nrows a 1 1 | a 2 9999 | a 3 1 | a 4 3 | a 5 3 | a 6 3\nrows a 7 3");
     runner.operator().spill().expect("there is room");
     let mut rows_after = |script: &str| {
         runner.run(script);
@@ -120,7 +120,17 @@ fn cold_keys_leave_the_disk_when_they_expire_also_beside_one_that_never_does() {
         format!("{counts:?}")
     };
     assert_eq!(rows_after("wm 9"), r#"{"cold": 5, "memory": 2}"#);
-    assert_eq!(rows_after("wm 11"), r#"{"memory": 1}"#);
+    assert_eq!(rows_after("wm 11"), r#"{"cold": 3, "memory": 2}"#);
+    assert_eq!(rows_after("wm 13"), r#"{"memory": 1}"#);
+}
+
+#[test]
+fn distinct_value_that_was_cold_is_not_counted_again() {
+    let mut runner = runner(&operator(APPENDING, &format!("{SUMS}, flush_interval: 0 s")), 100);
+    runner.run("rows a 1 1 | a 2 1 | a 3 1\nrows a 4 1");
+    runner.operator().spill().expect("there is room");
+    let emitted = runner.run("rows a 2 1");
+    assert!(emitted.contains("+U a 12 4"), "{emitted}");
 }
 
 /// Or keys that come and go would all stay for the time to live.

@@ -10,7 +10,7 @@ use std::ops::{Range, RangeInclusive};
 use arrow_array::ArrayRef;
 
 use super::{KeyedAccess, KeyedColumns, KeyedMemory, KeyedState, Restore};
-use crate::cold_rows::{ColdBlock, ColdRows, positions};
+use crate::cold_rows::{ColdBlock, ColdRows, bounds, positions};
 use crate::disk_rows::FoundRows;
 use crate::layout::{StateRows, group_of};
 use crate::{Result, StepSizes};
@@ -42,14 +42,16 @@ impl<C: KeyedColumns> KeyedMemory<C> {
         ends.sort_unstable();
         let Some(usual_end) = ends.get(ends.len() * 3 / 4) else { return Ok(None) };
         let end_max = usual_end.saturating_add(usual_end.saturating_sub(columns.now()));
-        let cold_bytes = self.divide(&sample, end_max, cold, sizes)?.leaving_bytes;
-        let is_most = 2 * cold_bytes > sample.iter().map(|id| self.bytes_of(*id)).sum();
+        let ColdKeys { leaving, leaving_bytes, .. } = self.divide(&sample, end_max, cold, sizes)?;
+        let block_count = leaving_bytes * stride / sizes.copied_bytes_at_once;
+        let is_most = 2 * leaving_bytes > sample.iter().map(|id| self.bytes_of(*id)).sum();
         // Blocks are never merged, so small ones would use up the room.
-        if !is_most || !(1..=cold.room()).contains(&(cold_bytes * stride / sizes.copied_bytes_at_once)) {
+        if !is_most || block_count == 0 || !cold.has_room(block_count, leaving.len() * stride) {
             return Ok(None);
         }
         let keys = self.divide(&self.held_ids().collect::<Vec<_>>(), end_max, cold, sizes)?;
-        Ok(cold.has_room_for(keys.blocks.iter().map(|(_, positions)| positions)).then_some(keys))
+        let positions: Vec<_> = keys.blocks.iter().map(|(_, positions)| positions.clone()).collect();
+        Ok(cold.has_room_at(&positions, keys.leaving.len()).then_some(keys))
     }
 
     fn divide(&self, ids: &[u32], end_max: i64, cold: &ColdRows, sizes: &StepSizes) -> Result<ColdKeys> {
@@ -83,7 +85,8 @@ impl<C: KeyedColumns> KeyedMemory<C> {
 impl<C: KeyedColumns> KeyedState<C> {
     /// Lets keys that the stream has left behind go to disk unsorted, if a column of theirs has whole numbers
     /// or times. For operators that find keys only by loading them, and keep no ids between loads:
-    /// neither [`KeyedState::disk`] nor [`KeyedAccess::known_rows`] knows such keys.
+    /// neither [`KeyedState::disk`] nor [`KeyedAccess::known_rows`] knows such keys. Each load and
+    /// each restore may then read and write the disk, and fail with it.
     ///
     /// **Errors**: columns that cannot be encoded.
     pub fn allow_cold_keys(&mut self) -> Result<()> {
@@ -154,6 +157,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         let blocks = self.state.cold.as_mut().map(|cold| cold.take_blocks_of(values)).unwrap_or_default();
         if blocks.len() > self.state.context.stores.sizes().cold_overlap_max {
             tracing::warn!("this task stands still while it reads cold keys back: {} blocks", blocks.len());
+            self.spill_all()?;
         }
         let mut bytes = 0;
         for block in blocks {
@@ -186,7 +190,8 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     pub(super) fn adopt_cold(&mut self, rows: &StateRows) -> Result<bool> {
         let (key_count, (columns, row_count)) = (self.keys.columns().len(), self.without_expired(rows)?);
         let KeyedState { memory, cold, layout, context, .. } = &mut *self.state;
-        let Some(cold) = cold.as_mut().filter(|cold| cold.room() > 0 && row_count > 0) else {
+        let has_room = |cold: &ColdRows| cold.has_room_at(&[bounds(&columns[cold.column])], row_count);
+        let Some(cold) = cold.as_mut().filter(|cold| row_count > 0 && has_room(cold)) else {
             return Ok(false);
         };
         let Some(end) = memory.columns.adopt(&rows.columns[key_count..]) else { return Ok(false) };

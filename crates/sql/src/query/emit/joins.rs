@@ -131,14 +131,22 @@ impl Emitter<'_> {
         let Some(ttl_us) = ttl_us.filter(|_| step.node.facts.has_watermarks) else { return };
         let is_longer = |other: Option<i64>| other.is_none_or(|us| us > ttl_us);
         let lives_longer = |node: &Node| match &node.op {
-            Op::Join(join) => join.method == Method::Regular && join.ttl_us.into_iter().any(is_longer),
-            Op::Aggregate(Aggregate { span: Span::Unbounded { ttl_us }, keys, .. }) => {
-                !keys.is_empty() && is_longer(*ttl_us)
+            // A pair is taken back only while both of its rows are kept.
+            Op::Join(join) if join.method == Method::Regular => {
+                let [left, right] = join.ttl_us.map(is_longer);
+                let is_left_alone =
+                    join.kind.may_lack(1) || matches!(join.kind, JoinKind::Semi | JoinKind::Anti);
+                (left && (right || is_left_alone)) || (right && join.kind.may_lack(0))
             }
+            Op::Aggregate(Aggregate { span: Span::Unbounded { ttl_us }, .. }) => is_longer(*ttl_us),
             Op::Rank(_) => is_longer(self.settings.state_ttl_us()),
             _ => false,
         };
-        if self.has_above_through(step.node, |node| node.facts.is_updating, lives_longer) {
+        // Where there is only one row, no other can have begun a group anew.
+        let passes = |node: &Node| {
+            node.facts.is_updating && !matches!(&node.op, Op::Aggregate(total) if total.keys.is_empty())
+        };
+        if self.has_above_through(step.node, passes, lives_longer) {
             let text = "these groups are forgotten sooner than the rows of a join, group or ranking before \
                 them, and count wrongly when it takes an older row back; keep them as long, by \
                 'table.exec.state.ttl' or a STATE_TTL on a subquery that they read";

@@ -61,6 +61,20 @@ fn row_brings_back_only_its_block_and_only_once() {
 }
 
 #[test]
+fn older_rows_that_are_restored_key_by_key_do_not_replace_cold_ones() {
+    let mut state = left_behind(StateStores::tiny(), 2);
+    state.open().spill_all().expect("there is room");
+    count(&mut state, 0..2);
+    count(&mut state, 99..100);
+    assert_eq!(spilled(&mut state), [1, 2, 3]);
+    let mut table = frozen(&mut state);
+    table.pieces.reverse();
+    let mut state = restored(table, &Way { trouble: Some((2, Trouble::NoOrigin)), ..Way::default() });
+    assert_eq!(places(&mut state), [3, 0, 0], "no key is both in memory and in a block");
+    assert_eq!(count(&mut state, 0..2), [3, 3]);
+}
+
+#[test]
 fn blocks_have_numbers_of_their_own_in_every_checkpoint() {
     let mut state = left_behind(StateStores::tiny(), 10);
     spilled(&mut state);
