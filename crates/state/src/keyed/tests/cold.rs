@@ -124,10 +124,10 @@ fn keys_leave_by_themselves_only_after_memory_was_used_up() {
     assert!(state.spill_cold_at < usize::MAX);
     // So few keys take less than the smallest index.
     state.spill_cold_at = 0;
-    count(&mut state, 100..120);
+    count(&mut state, 100..110);
     count(&mut state, 120..121);
     state.open().shrink();
-    assert_eq!(places(&mut state), [1, 23, 0]);
+    assert_eq!(places(&mut state), [1, 13, 0]);
 }
 
 #[test]
