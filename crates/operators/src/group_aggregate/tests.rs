@@ -129,6 +129,8 @@ fn distinct_value_that_was_cold_is_not_counted_again() {
     let mut runner = runner(&operator(APPENDING, &format!("{SUMS}, flush_interval: 0 s")), 100);
     runner.run("rows a 1 1 | a 2 1 | a 3 1\nrows a 4 1");
     runner.operator().spill().expect("there is room");
+    let mut batches = runner.snapshot().into_iter().flat_map(|table| table.batches);
+    assert!(batches.any(|rows| rows.schema().metadata().values().any(|origin| origin == "cold")));
     let emitted = runner.run("rows a 2 1");
     assert!(emitted.contains("+U a 12 4"), "{emitted}");
 }
