@@ -134,9 +134,8 @@ impl Emitter<'_> {
             // A pair is taken back only while both of its rows are kept.
             Op::Join(join) if join.method == Method::Regular => {
                 let [left, right] = join.ttl_us.map(is_longer);
-                let is_left_alone =
-                    join.kind.may_lack(1) || matches!(join.kind, JoinKind::Semi | JoinKind::Anti);
-                (left && (right || is_left_alone)) || (right && join.kind.may_lack(0))
+                let is_left_alone = join.kind.preserves(0) || join.kind == JoinKind::Semi;
+                (left && (right || is_left_alone)) || (right && join.kind.preserves(1))
             }
             Op::Aggregate(Aggregate { span: Span::Unbounded { ttl_us }, .. }) => is_longer(*ttl_us),
             Op::Rank(_) => is_longer(self.settings.state_ttl_us()),

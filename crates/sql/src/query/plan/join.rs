@@ -86,7 +86,7 @@ impl JoinKind {
     }
 
     /// Whether a row of this side without a partner gives a result.
-    fn preserves(self, side: usize) -> bool {
+    pub(in crate::query) fn preserves(self, side: usize) -> bool {
         self.may_lack(1 - side) || (self, side) == (JoinKind::Anti, 0)
     }
 
