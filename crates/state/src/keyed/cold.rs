@@ -197,7 +197,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         let Some(end) = memory.columns.adopt(&rows.columns[key_count..]) else { return Ok(false) };
         let hashes = memory.keys.hashes_of(&columns[..key_count], row_count)?;
         let key_groups = hashes.into_iter().map(|hash| group_of(hash, context.key_group_count)).collect();
-        // The task reports a full disk when it spills these rows.
-        Ok(cold.write(&layout.keyed_batch(key_groups, columns)?, end).map(|block| cold.add(block)).is_ok())
+        let adopted = cold.write(&layout.keyed_batch(key_groups, columns)?, end).map(|block| cold.add(block));
+        Ok(adopted.inspect_err(|error| tracing::warn!("cold keys are restored into memory: {error}")).is_ok())
     }
 }
