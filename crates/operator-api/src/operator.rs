@@ -166,6 +166,12 @@ pub trait Operator: Send {
         Ok(Progress::Done)
     }
 
+    /// Whether the rows of the last [`Operator::process`] are still to be applied by [`Operator::resume`]. A
+    /// crash there makes them suspect, as one in `process` does.
+    fn defers_rows(&self) -> bool {
+        false
+    }
+
     /// All inputs became idle, or one became active again.
     fn on_idle(&mut self, is_idle: bool, out: &mut dyn Output) -> Result<()> {
         out.idle(is_idle);

@@ -240,11 +240,18 @@ impl GroupAggregate {
 }
 
 impl Folded for GroupAggregate {
-    fn apply(&mut self, batch: Batch, out: &mut dyn Output) -> Result<()> {
-        let Some((batch, inputs)) = self.calls.read(batch, out)? else { return Ok(()) };
+    fn apply(&mut self, batch: Batch, out: &mut dyn Output) -> Result<Option<Batch>> {
+        let Some((batch, inputs)) = self.calls.read(batch, out)? else { return Ok(None) };
+        let mut has_more = self.state.open().load_some_cold(&batch.records)?;
+        for set in &mut self.sets {
+            has_more = has_more || set.load_some_cold(&inputs)?;
+        }
+        if has_more {
+            return Ok(Some(batch));
+        }
         self.begin(&batch)?;
         let unmatched = self.update(&batch, &inputs)?;
-        report_unmatched(&batch, unmatched, out)
+        report_unmatched(&batch, unmatched, out).map(|()| None)
     }
 
     fn is_full(&mut self) -> bool {

@@ -33,8 +33,9 @@ const BAD_RETRACTION: &str = "bad-record-retraction";
 
 /// State that takes rows, and emits later what has changed.
 pub(crate) trait Folded: Send + 'static {
-    /// Applies rows to the state. Only bad records leave.
-    fn apply(&mut self, batch: Batch, out: &mut dyn Output) -> Result<()>;
+    /// Applies rows to the state. Only bad records leave. While they need more cold keys than a step reads,
+    /// it gives the good ones back instead, and gets them again.
+    fn apply(&mut self, batch: Batch, out: &mut dyn Output) -> Result<Option<Batch>>;
 
     /// Whether so much is dirty that a flush must not wait.
     fn is_full(&mut self) -> bool;
@@ -72,6 +73,7 @@ pub(crate) fn create(folded: impl Folded, folding: &Folding, context: &OperatorC
         interval: Duration::from_micros(folding.flush_interval.unsigned_abs()),
         ttl_us: folding.state_ttl,
         due: None,
+        unapplied: None,
         is_flushing: false,
         watermark: EventTime::MIN,
         is_watermark_held: false,
@@ -107,6 +109,8 @@ struct MiniBatch<F> {
     ttl_us: Option<i64>,
     /// Absent when no row has come since the last flush.
     due: Option<FlushDue>,
+    /// Rows that wait for their cold keys.
+    unapplied: Option<Batch>,
     is_flushing: bool,
     watermark: EventTime,
     /// The watermark has not been passed on yet.
@@ -175,7 +179,10 @@ impl<F: Folded> Operator for MiniBatch<F> {
             since: now,
             by_watermark: self.ttl_us.map_or(i64::MAX, |ttl_us| self.watermark.0.saturating_add(ttl_us / 2)),
         });
-        self.folded.apply(batch, out)?;
+        self.unapplied = self.folded.apply(batch, out)?;
+        if self.unapplied.is_some() {
+            return Ok(Progress::More);
+        }
         let is_due = self.wake_at().is_some_and(|due| due <= now);
         if is_due || self.folded.is_full() { self.flush(out) } else { Ok(Progress::Done) }
     }
@@ -198,7 +205,14 @@ impl<F: Folded> Operator for MiniBatch<F> {
     }
 
     fn resume(&mut self, out: &mut dyn Output) -> Result<Progress> {
-        self.step(out)
+        match self.unapplied.take() {
+            Some(batch) => self.process(0, batch, out),
+            None => self.step(out),
+        }
+    }
+
+    fn defers_rows(&self) -> bool {
+        self.unapplied.is_some()
     }
 
     fn wake_at(&self) -> Option<Duration> {

@@ -300,15 +300,18 @@ impl<L: Lists> RunningTopN<L> {
 }
 
 impl<L: Lists> Folded for RunningTopN<L> {
-    fn apply(&mut self, batch: Batch, out: &mut dyn Output) -> Result<()> {
+    fn apply(&mut self, batch: Batch, out: &mut dyn Output) -> Result<Option<Batch>> {
         let mut state = self.state.open();
+        if state.load_some_cold(&batch.records)? {
+            return Ok(Some(batch));
+        }
         state.load(&batch.records)?;
         let KeyedMemory { keys, columns, .. } = &mut *state;
         columns.touch(keys.ids(), columns.newest() + 1, batch.event_times());
         let rows = self.format.rows_of(batch.records.columns());
         let unmatched = L::apply(&mut state, &rows, &signs(&batch), &mut self.shown)?;
         drop(state);
-        report_unmatched(&batch, unmatched, out)
+        report_unmatched(&batch, unmatched, out).map(|()| None)
     }
 
     fn is_full(&mut self) -> bool {

@@ -30,6 +30,8 @@ const NO_POSITION: i64 = i64::MAX;
 pub(crate) struct ColdRows {
     /// The column of the key that has its position.
     pub(crate) column: usize,
+    /// A batch waits for more blocks to be read back.
+    pub(crate) is_loading: bool,
     format: Arc<BlockFormat>,
     writer: BlockWriter,
     sizes: StepSizes,
@@ -61,7 +63,7 @@ pub(crate) struct ColdBlock {
     format: Arc<BlockFormat>,
     block: DiskBlock,
     row_count: usize,
-    pub(crate) size_bytes: usize,
+    size_bytes: usize,
     checksum: u64,
 }
 
@@ -102,6 +104,7 @@ impl ColdRows {
         let format = BlockFormat { schema: Arc::clone(schema), codec: ValueCodec::new(schema.fields())? };
         Ok(ColdRows {
             column,
+            is_loading: false,
             format: Arc::new(format),
             writer: BlockWriter::new(stores.clone()),
             sizes: stores.sizes(),
@@ -144,29 +147,37 @@ impl ColdRows {
         self.least..self.recent[0].min(self.recent[1])
     }
 
-    /// Rows have come whose keys have these values in [`ColdRows::column`]. Gives up the blocks that may have
-    /// one of their keys.
-    pub(crate) fn take_blocks_of(&mut self, values: &ArrayRef) -> Vec<ColdBlock> {
-        let positions = positions(values);
-        let least = positions.iter().copied().fold(NO_POSITION, i64::min);
-        self.recent[1] = self.recent[1].min(least);
-        self.rows_since += values.len() - values.null_count();
+    /// Rows have come whose keys have these positions.
+    pub(crate) fn note_rows(&mut self, positions: &[i64]) {
+        self.recent[1] = positions.iter().copied().fold(self.recent[1], i64::min);
+        self.rows_since += positions.iter().filter(|position| **position != NO_POSITION).count();
         if self.rows_since >= self.sizes.recent_rows {
             (self.recent, self.rows_since) = ([self.recent[1], NO_POSITION], 0);
         }
-        if least > self.greatest || self.blocks.is_empty() {
-            return Vec::new();
-        }
+    }
+
+    /// Gives up blocks that may have a key with one of these positions, as many as a step reads. Returns
+    /// them, and how many more there are.
+    pub(crate) fn take_blocks_at(&mut self, positions: &[i64]) -> (Vec<ColdBlock>, usize) {
         let mut behind: Vec<i64> = positions.iter().copied().filter(|at| *at <= self.greatest).collect();
+        if behind.is_empty() {
+            return (Vec::new(), 0);
+        }
         behind.sort_unstable();
-        let is_met = |block: &mut ColdBlock| {
+        let (mut bytes, mut met_count) = (0, 0);
+        let is_taken = |block: &mut ColdBlock| {
             let next = behind.partition_point(|position| position < block.positions.start());
-            behind.get(next).is_some_and(|position| position <= block.positions.end())
+            if behind.get(next).is_none_or(|position| position > block.positions.end()) {
+                return false;
+            }
+            self.least = self.least.max(block.positions.end().saturating_add(1));
+            let has_room = bytes < self.sizes.bytes_at_once;
+            (bytes, met_count) = (bytes + block.size_bytes, met_count + 1);
+            has_room
         };
-        let met: Vec<ColdBlock> = self.blocks.extract_if(.., is_met).collect();
-        self.least =
-            met.iter().map(|block| block.positions.end().saturating_add(1)).fold(self.least, i64::max);
-        met
+        let taken: Vec<ColdBlock> = self.blocks.extract_if(.., is_taken).collect();
+        let more = met_count - taken.len();
+        (taken, more)
     }
 
     /// Writes rows of the table, which have all expired at `end`. They count after [`ColdRows::add`].

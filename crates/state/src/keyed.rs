@@ -345,9 +345,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     ///
     /// **Errors**: the store cannot read.
     pub fn load_within(&mut self, keys: (&KeyIds, &[u32]), values: &ArrayRef) -> Result<()> {
-        if self.state.restore != Restore::Over {
-            self.end_restore()?;
-        }
+        self.end_restore()?;
         self.load_cold(|_, _| values)?;
         self.keys.intern_within(keys, values)?;
         self.admit()?;
@@ -358,9 +356,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     ///
     /// **Errors**: keys that cannot be encoded.
     pub fn load_blind(&mut self, records: &RecordBatch) -> Result<()> {
-        if self.state.restore != Restore::Over {
-            self.end_restore()?;
-        }
+        self.end_restore()?;
         self.load_cold(|state, column| records.column(state.keys.columns()[column]))?;
         self.keys.intern(records)?;
         self.admit()
@@ -426,9 +422,10 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         self.before_change(ids)?;
         self.keys.prefetch(ids);
         let KeyedState { memory, disk, has_deletions, .. } = &mut *self.state;
+        let has_disk = !disk.is_empty();
         for id in ids {
             let KeyedMemory { keys, columns, on_disk, .. } = &mut **memory;
-            let is_of_use = disk.may_hold(keys.hash_of(*id)) || columns.is_inherited(*id);
+            let is_of_use = (has_disk && disk.may_hold(keys.hash_of(*id))) || columns.is_inherited(*id);
             if !is_of_use || columns.expiry_of(&[*id]) <= columns.now() {
                 memory.forget(*id);
                 continue;

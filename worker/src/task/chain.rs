@@ -131,6 +131,8 @@ struct ChainNode {
     is_over: bool,
     /// The call that returned `More`.
     unfinished: Option<Unfinished>,
+    /// Rows that it has got and not applied yet.
+    deferred: Option<InputRows>,
     inbox: VecDeque<Call>,
     bad_log: BadLog,
     /// Bad records of this attempt by code.
@@ -391,7 +393,10 @@ impl Chain {
             return Ok(false);
         };
         let kind = self.nodes[node].unfinished.take().unwrap_or(Unfinished::Call);
-        self.run(node, kind, |operator, out| operator.resume(out));
+        let rows = self.nodes[node].deferred.take();
+        let suspect = rows.as_ref().and_then(|rows| rows.suspect);
+        self.run_on(node, kind, rows, |operator, out| operator.resume(out));
+        self.note_survival(node, suspect);
         while self.error.is_none() && self.nodes[node].unfinished.is_none() {
             let Some(call) = self.nodes[node].inbox.pop_front() else { break };
             self.perform(node, call);
@@ -560,6 +565,7 @@ impl Chain {
         };
         self.running.begin(index, rows);
         let progress = call(operator.as_mut(), &mut self.output(index));
+        let defers_rows = operator.defers_rows();
         if let NodeBody::Operator(slot) = &mut self.nodes[index].body {
             *slot = Some(operator);
         }
@@ -568,7 +574,7 @@ impl Chain {
         {
             self.error = Some(self.blame(TaskError::of_operator(&self.nodes[index].uid, error)));
         }
-        self.running.end();
+        self.nodes[index].deferred = self.running.end().filter(|_| defers_rows);
         match progress {
             Ok(Progress::More) => self.nodes[index].unfinished = Some(kind),
             Ok(Progress::Done) => match kind {
@@ -650,6 +656,7 @@ impl ChainNode {
             has_ended: false,
             is_over: false,
             unfinished: None,
+            deferred: None,
             inbox: VecDeque::new(),
             bad_log: BadLog::default(),
             bad_codes: BTreeMap::new(),

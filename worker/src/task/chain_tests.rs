@@ -325,6 +325,41 @@ fn longest_chain_fits_the_stack_of_a_data_thread() {
     assert!(words[0] == "edge 0: 1 rows" && words.len() == 4, "{words:?}");
 }
 
+/// Applies its rows in the second `resume`. Row 66 is an error then.
+struct Defers(Option<Batch>, usize);
+
+impl Operator for Defers {
+    fn process(&mut self, _: usize, rows: Batch, _: &mut dyn Output) -> Result<Progress> {
+        *self = Defers(Some(rows), 2);
+        Ok(Progress::More)
+    }
+
+    fn defers_rows(&self) -> bool {
+        self.0.is_some()
+    }
+
+    fn resume(&mut self, _: &mut dyn Output) -> Result<Progress> {
+        self.1 -= 1;
+        match self.0.take_if(|_| self.1 == 0) {
+            Some(rows) if rows.records == batch([66]).records => Err(OperatorError::internal("66")),
+            Some(_) => Ok(Progress::Done),
+            None => Ok(Progress::More),
+        }
+    }
+}
+
+#[test]
+fn deferred_rows_stay_suspect_until_they_are_applied() {
+    let parts = vec![(NodeBody::Operator(Some(Box::new(Defers(None, 0)))), Arc::default())];
+    let mut chain = Chain::new(&[planned("a", Vec::new())], parts, Arc::new(FakeClock::default()), 0);
+    let [good, bad] = [1, 66].map(|number| fingerprints(0, &batch([number]).records).expect("a text"));
+    chain.guard_suspects([(0, SuspectGuard::new([(good[0], 0), (bad[0], 0)], String::new()))]);
+    chain.process(0, batch([1, 66])).expect("no error yet");
+    let error = (0..4).find_map(|_| chain.advance().err()).expect("row 66 fails");
+    assert_eq!(error.suspects.map(|suspects| suspects.rows), Some(bad));
+    assert_eq!(chain.passed()[0].rows, good);
+}
+
 /// Wants to be woken at a time, and then every second; emits a row each time.
 struct Sleeper(Duration);
 

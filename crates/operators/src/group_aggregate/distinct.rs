@@ -74,6 +74,24 @@ impl DistinctSet {
         Ok(DistinctSet { calls, state, is_counted, ignores_repeats })
     }
 
+    /// The rows that count for some call; `None` for all. Nulls, and rows that pass no filter, leave nothing
+    /// behind.
+    fn counted_rows(&self, inputs: &[Input]) -> Option<UInt32Array> {
+        let counted = self.calls.iter().map(|call| inputs[*call].valid.clone().map(NullBuffer::into_inner));
+        let counted = counted.reduce(|any, next| Some(&any? | &next?))??;
+        Some(UInt32Array::from_iter_values(counted.set_indices().map(|row| row as u32)))
+    }
+
+    /// Reads back some of the cold values that [`DistinctSet::apply`] needs. Whether there are more.
+    pub(super) fn load_some_cold(&mut self, inputs: &[Input]) -> Result<bool> {
+        if !self.state.keyed.has_cold_keys() {
+            return Ok(false);
+        }
+        let values = argument_of(&inputs[self.calls[0]])?;
+        let counted = self.counted_rows(inputs).map(|rows| take(values, &rows, None)).transpose()?;
+        Ok(self.state.open().load_some_cold_within(counted.as_ref().unwrap_or(values))?)
+    }
+
     /// Applies the rows of a batch. `inputs` and `aggregates` are those of all calls of the operator.
     pub(super) fn apply(
         &mut self,
@@ -81,13 +99,9 @@ impl DistinctSet {
         inputs: &[Input],
         aggregates: &mut [Box<dyn Aggregate>],
     ) -> Result<()> {
+        let counted = self.counted_rows(inputs);
         let inputs: Vec<Input> = self.calls.iter().map(|call| inputs[*call].clone()).collect();
-        let counted = inputs.iter().map(|input| input.valid.as_ref().map(|valid| valid.inner().clone()));
-        let Some(counted) = counted.reduce(|any, next| Some(&any? | &next?)).flatten() else {
-            return self.apply_once(rows, &inputs, aggregates);
-        };
-        // Nulls, and rows that pass no filter, leave nothing behind.
-        let counted = UInt32Array::from_iter_values(counted.set_indices().map(|row| row as u32));
+        let Some(counted) = counted else { return self.apply_once(rows, &inputs, aggregates) };
         let inputs = inputs.iter().map(|input| input.take(&counted)).collect::<Result<Vec<_>>>()?;
         let times = rows.times.map(|times| take(times, &counted, None)).transpose()?;
         let rows = GroupedRows {

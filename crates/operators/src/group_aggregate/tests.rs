@@ -135,6 +135,26 @@ fn distinct_value_that_was_cold_is_not_counted_again() {
     assert!(emitted.contains("+U a 12 4"), "{emitted}");
 }
 
+#[test]
+fn task_gets_its_thread_back_while_cold_keys_are_read() {
+    let rows = Vec::from_iter((1..=8).map(|value| format!("a {value} 1"))).join(" | ");
+    let groups = "kind: group_aggregate, key: [v], aggregates: ['count(*) AS n']";
+    for settings in [groups, SUMS, "kind: top_n, partition: [v], order_by: [k], limit: 2"] {
+        let [warm, cold] = [false, true].map(|spills| {
+            let mut runner = runner(&operator(APPENDING, settings), 100);
+            runner.run(&format!("rows {rows}\nrows a 99 1\nclock 9"));
+            if spills {
+                runner.operator().spill().expect("there is room");
+            }
+            runner.run(&format!("rows {rows}\nclock 9"))
+        });
+        let [warm, cold]: [(Vec<_>, Vec<_>); 2] =
+            [&warm, &cold].map(|emitted| emitted.lines().partition(|line| line.contains("more")));
+        assert!(cold.0.len() >= warm.0.len() + 2, "{settings}: {cold:?}");
+        assert_eq!(cold.1, warm.1, "{settings}");
+    }
+}
+
 /// Or keys that come and go would all stay for the time to live.
 #[test]
 fn deleted_key_is_forgotten_when_the_watermark_reaches_it() {

@@ -7,7 +7,7 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use arrow_array::ArrayRef;
+use arrow_array::{ArrayRef, RecordBatch};
 
 use super::{KeyedAccess, KeyedColumns, KeyedMemory, KeyedState, Restore};
 use crate::cold_rows::{ColdBlock, ColdRows, bounds, positions};
@@ -98,7 +98,12 @@ impl<C: KeyedColumns> KeyedState<C> {
 
     /// Whether no row is on disk.
     pub fn is_all_in_memory(&self) -> bool {
-        self.disk.is_empty() && self.cold.as_ref().is_none_or(ColdRows::is_empty)
+        self.disk.is_empty() && !self.has_cold_keys()
+    }
+
+    /// Whether there are blocks of cold keys on disk.
+    pub fn has_cold_keys(&self) -> bool {
+        self.cold.as_ref().is_some_and(|cold| !cold.is_empty())
     }
 }
 
@@ -148,29 +153,57 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         }
     }
 
+    /// Reads back some of the cold keys that [`KeyedAccess::load`] would read for a batch. Whether there are
+    /// more. One batch may meet all of them, and a task has to give up its thread in between.
+    ///
+    /// **Errors**: the store cannot read, or has no room for runs; the state must not be used any more then.
+    pub fn load_some_cold(&mut self, records: &RecordBatch) -> Result<bool> {
+        let Some(cold) = &self.state.cold else { return Ok(false) };
+        self.load_some_cold_within(records.column(self.keys.columns()[cold.column]))
+    }
+
+    /// As [`KeyedAccess::load_some_cold`], for the values of [`KeyedAccess::load_within`].
+    pub fn load_some_cold_within(&mut self, values: &ArrayRef) -> Result<bool> {
+        if !self.state.has_cold_keys() {
+            return Ok(false);
+        }
+        self.end_restore()?;
+        self.load_next_blocks(&positions(values))
+    }
+
     /// Reads back all blocks that may have one of some keys, given by a function for each of their columns.
     /// Ids may be different afterwards.
     ///
-    /// **Errors**: the store cannot read, or has no room for runs; the state must not be used any more then.
+    /// **Errors**: as [`KeyedAccess::load_some_cold`].
     pub(super) fn load_cold<'k>(&mut self, key: impl Fn(&Self, usize) -> &'k ArrayRef) -> Result<()> {
         let Some(values) = self.state.cold.as_ref().map(|cold| key(self, cold.column)) else { return Ok(()) };
-        let blocks = self.state.cold.as_mut().map(|cold| cold.take_blocks_of(values)).unwrap_or_default();
-        if blocks.len() > self.state.context.stores.sizes().cold_overlap_max {
-            tracing::warn!("this task stands still while it reads cold keys back: {} blocks", blocks.len());
+        let positions = positions(values);
+        self.state.cold.iter_mut().for_each(|cold| cold.note_rows(&positions));
+        while self.load_next_blocks(&positions)? {}
+        Ok(())
+    }
+
+    /// Whether more blocks have one of these positions.
+    fn load_next_blocks(&mut self, positions: &[i64]) -> Result<bool> {
+        let Some(cold) = self.state.cold.as_mut().filter(|cold| !cold.is_empty()) else { return Ok(false) };
+        let (blocks, more) = cold.take_blocks_at(positions);
+        let was_loading = std::mem::replace(&mut cold.is_loading, more > 0);
+        if !was_loading && blocks.len() + more > self.state.context.stores.sizes().cold_overlap_max {
+            tracing::warn!(
+                "this task stands still while it reads cold keys back: {} blocks",
+                blocks.len() + more
+            );
             self.spill_all()?;
         }
-        let mut bytes = 0;
-        for block in blocks {
+        for block in &blocks {
             self.state.spill_cold_at = usize::MAX;
-            // One batch may meet far more rows than memory holds. In runs they are found one by one.
-            if bytes >= self.state.context.stores.sizes().bytes_at_once {
-                self.spill_all()?;
-                bytes = 0;
-            }
-            self.load_block(&block)?;
-            bytes += block.size_bytes;
+            self.load_block(block)?;
         }
-        Ok(())
+        // One batch may meet far more rows than memory holds. In runs they are found one by one.
+        if more > 0 {
+            self.spill_all()?;
+        }
+        Ok(more > 0)
     }
 
     fn load_block(&mut self, block: &ColdBlock) -> Result<()> {

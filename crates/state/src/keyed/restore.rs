@@ -118,6 +118,9 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     /// All rows of the checkpoint are here: deletions had to outlive the older rows among them. With nothing
     /// on disk they are of no use any more.
     pub(super) fn end_restore(&mut self) -> Result<()> {
+        if self.state.restore == Restore::Over {
+            return Ok(());
+        }
         self.go_on(Restore::Over);
         if !self.state.has_deletions || !self.state.disk.is_empty() {
             return Ok(());

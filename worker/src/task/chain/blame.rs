@@ -33,8 +33,8 @@ impl RunningOperators {
         self.0.push((node, rows));
     }
 
-    pub(super) fn end(&mut self) {
-        self.0.pop();
+    pub(super) fn end(&mut self) -> Option<InputRows> {
+        self.0.pop()?.1
     }
 }
 
@@ -167,7 +167,13 @@ impl Chain {
         }
         let bytes = batch.size_bytes();
         self.perform_rows(index, InputRows { input, batch, suspect }, bytes);
+        self.note_survival(index, suspect);
+    }
+
+    /// A call with this row has returned.
+    pub(super) fn note_survival(&mut self, index: usize, suspect: Option<Fingerprint>) {
         if self.error.is_none()
+            && self.nodes[index].deferred.is_none()
             && let (Some(guard), Some(suspect)) = (&mut self.nodes[index].guard, suspect)
         {
             guard.survived(suspect);
