@@ -23,6 +23,7 @@ use weir_core::fail_point::{self, reached};
 use weir_core::{Clock, Random};
 
 use crate::manifest::{Manifest, ObjectRef, SectionRef};
+use crate::state_object::object_ref;
 use crate::{CheckpointError, Result};
 
 pub use local::LocalCheckpoints;
@@ -48,7 +49,14 @@ pub trait CheckpointStore: Send + Sync + Debug {
     ///
     /// **Errors**: `AlreadyExists` when the object has other bytes; `Unreachable` when it is unknown whether
     /// it was written; `Torn` when it has only a part of these bytes; `Refused`, `Permission`, `DiskFull`.
-    async fn put_new(&self, path: &str, bytes: Bytes) -> Result<ObjectRef>;
+    async fn create(&self, path: &str, bytes: Bytes) -> Result<()>;
+
+    /// [`CheckpointStore::create`] for a writer that has no reference to the object yet. Making one reads all
+    /// bytes.
+    async fn put_new(&self, path: &str, bytes: Bytes) -> Result<ObjectRef> {
+        let reference = object_ref(path, &bytes);
+        self.create(path, bytes).await.map(|()| reference)
+    }
 
     /// Reads a whole object and verifies it.
     ///

@@ -88,7 +88,7 @@ impl Store {
 
 #[async_trait]
 impl CheckpointStore for Store {
-    async fn put_new(&self, path: &str, bytes: Bytes) -> Result<ObjectRef> {
+    async fn create(&self, path: &str, bytes: Bytes) -> Result<()> {
         if path.ends_with(layout::MANIFEST) {
             if world(|world| world.stores.refuses_manifests) {
                 return Err(self.unreachable("put", path));
@@ -99,7 +99,7 @@ impl CheckpointStore for Store {
             }
             world(|world| world.manifest_sent(manifest));
         }
-        self.ask(("put", path), async move |objects, path| objects.put_new(&path, bytes).await).await
+        self.ask(("put", path), async move |objects, path| objects.create(&path, bytes).await).await
     }
 
     async fn get(&self, object: &ObjectRef) -> Result<Bytes> {

@@ -152,8 +152,8 @@ impl CopiedStore {
 
 #[async_trait]
 impl CheckpointStore for CopiedStore {
-    async fn put_new(&self, path: &str, bytes: Bytes) -> Result<ObjectRef, CheckpointError> {
-        self.store.put_new(path, bytes).await
+    async fn create(&self, path: &str, bytes: Bytes) -> Result<(), CheckpointError> {
+        self.store.create(path, bytes).await
     }
 
     async fn get(&self, object: &ObjectRef) -> Result<Bytes, CheckpointError> {

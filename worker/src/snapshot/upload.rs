@@ -364,13 +364,13 @@ impl Checkpointing {
                 let (store, pause) = (Arc::clone(&store), self.inner.clock.sleep(PLANTED_PAUSE));
                 tokio::spawn(async move {
                     pause.await;
-                    store.put_new(&path, bytes).await
+                    store.create(&path, bytes).await
                 });
                 uploaded.push(sections);
                 continue;
             }
             let copied = bytes.clone();
-            store.put_new(&path, bytes).await.map_err(|error: CheckpointError| of_store(&error))?;
+            store.create(&path, bytes).await.map_err(|error: CheckpointError| of_store(&error))?;
             if let Some(copies) = self.inner.copies.as_ref().filter(|_| order.savepoint_directory.is_empty())
             {
                 copies.keep(&path, copied).await;
@@ -398,7 +398,7 @@ impl Checkpointing {
             SectionHeader { table: "output".to_owned(), rows: 0, first_key_group: 0, last_key_group: 0 };
         let index = object.append(header, bytes)?;
         let (bytes, mut sections) = object.finish(&path);
-        store.put_new(&path, bytes).await?;
+        store.create(&path, bytes).await?;
         Ok(sections.swap_remove(index))
     }
 

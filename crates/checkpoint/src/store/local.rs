@@ -25,7 +25,7 @@ use super::verified::{self, RangeReader};
 use super::{CheckpointStore, ListedObject, StoreOptions, address, check, store_url_error, unix_ms};
 use crate::error::from_io;
 use crate::manifest::{MANIFEST_BYTES_MAX, ObjectRef, SectionRef};
-use crate::state_object::{ALIGNMENT, object_ref};
+use crate::state_object::ALIGNMENT;
 use crate::{CheckpointError, Result, layout};
 
 /// Smaller objects use the page cache. **Units**: bytes.
@@ -163,17 +163,15 @@ impl RangeReader for LocalCheckpoints {
 
 #[async_trait]
 impl CheckpointStore for LocalCheckpoints {
-    async fn put_new(&self, path: &str, bytes: Bytes) -> Result<ObjectRef> {
+    async fn create(&self, path: &str, bytes: Bytes) -> Result<()> {
         layout::check_path(path)?;
-        let reference = object_ref(path, &bytes);
         let unfinished = self.draw(|random| layout::unfinished(path, random));
         let name = path.to_owned();
         self.blocking("put", path, move |root| {
             let (name, unfinished) = (root.join(name), root.join(unfinished));
             put(root, &name, &unfinished, &bytes)
         })
-        .await?;
-        Ok(reference)
+        .await
     }
 
     async fn get(&self, object: &ObjectRef) -> Result<Bytes> {

@@ -10,7 +10,6 @@ use weir_core::Clock;
 use super::verified::{self, RangeReader};
 use super::{CheckpointStore, ListedObject, check};
 use crate::manifest::{MANIFEST_BYTES_MAX, ObjectRef, SectionRef};
-use crate::state_object::object_ref;
 use crate::{CheckpointError, Result, layout};
 
 const URL: &str = "memory://";
@@ -83,14 +82,13 @@ impl RangeReader for MemoryCheckpoints {
 
 #[async_trait]
 impl CheckpointStore for MemoryCheckpoints {
-    async fn put_new(&self, path: &str, bytes: Bytes) -> Result<ObjectRef> {
+    async fn create(&self, path: &str, bytes: Bytes) -> Result<()> {
         layout::check_path(path)?;
         let now = self.clock.as_ref().map_or(0, |clock| clock.wall_unix_us() / 1000);
-        let reference = object_ref(path, &bytes);
         let mut objects = self.objects();
         let (stored, _) = objects.entry(path.to_owned()).or_insert_with(|| (bytes.clone(), now));
         match *stored == bytes {
-            true => Ok(reference),
+            true => Ok(()),
             false => Err(CheckpointError::AlreadyExists { place: self.place(path) }),
         }
     }

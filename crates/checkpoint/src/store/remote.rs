@@ -25,7 +25,6 @@ use super::verified::{self, RangeReader};
 use super::{CheckpointStore, ListedObject, READS_MAX, StoreOptions, check, unix_ms};
 use crate::error::Cause;
 use crate::manifest::{MANIFEST_BYTES_MAX, ObjectRef, SectionRef};
-use crate::state_object::object_ref;
 use crate::{CheckpointError, Result, layout};
 
 /// How often the same bytes are put, when the object does not exist afterwards.
@@ -307,11 +306,9 @@ impl RangeReader for ObjectStoreCheckpoints {
 
 #[async_trait]
 impl CheckpointStore for ObjectStoreCheckpoints {
-    async fn put_new(&self, path: &str, bytes: Bytes) -> Result<ObjectRef> {
-        let reference = object_ref(path, &bytes);
+    async fn create(&self, path: &str, bytes: Bytes) -> Result<()> {
         let last = Mutex::new(None);
-        self.bounded("put", path, &last, self.put_until_resolved(path, &bytes, &last)).await?;
-        Ok(reference)
+        self.bounded("put", path, &last, self.put_until_resolved(path, &bytes, &last)).await
     }
 
     async fn get(&self, object: &ObjectRef) -> Result<Bytes> {
