@@ -31,6 +31,7 @@ impl EventTime {
     }
 
     /// Whether a record may carry this time.
+    #[inline]
     pub fn is_sane(self) -> bool {
         (Self::SANE_MIN..=Self::SANE_MAX).contains(&self)
     }

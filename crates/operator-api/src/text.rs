@@ -74,7 +74,7 @@ fn month_days(year: u32, month: u32) -> u32 {
 }
 
 /// Reads `yyyy-mm-dd` as days since 1970-01-01.
-#[inline]
+#[inline(always)]
 pub fn read_date(text: &[u8]) -> Option<i32> {
     let text: &[u8; 10] = text.try_into().ok()?;
     let (front, back) = (pairs(text, 0, b"0000-00-")?, pairs(text, 2, b"00-00-00")?);
@@ -91,12 +91,7 @@ pub fn read_date(text: &[u8]) -> Option<i32> {
 #[inline]
 pub fn read_timestamp(text: &[u8]) -> Option<i64> {
     const MICROS_OF_DIGIT: [i64; 6] = [100_000, 10_000, 1_000, 100, 10, 1];
-    let days = i64::from(read_date(text.get(..10)?)?);
-    let time = pairs(text, 11, b"00:00:00")?;
-    let [hour, minute, second] = [time[0], time[3], time[6]].map(i64::from);
-    if !matches!(text[10], b'T' | b't' | b' ') || hour > 23 || minute > 59 || second > 59 {
-        return None;
-    }
+    let seconds = read_seconds(text.first_chunk()?)?;
     let mut at = 19;
     let mut micros = 0;
     if text.get(at) == Some(&b'.') {
@@ -120,9 +115,26 @@ pub fn read_timestamp(text: &[u8]) -> Option<i64> {
         }
         _ => return None,
     };
-    let seconds = days * 86_400 + (hour * 60 + minute - zone_minutes) * 60 + second;
-    let time = seconds * 1_000_000 + micros;
+    let time = (seconds - zone_minutes * 60) * 1_000_000 + micros;
     EventTime(time).is_sane().then_some(time)
+}
+
+/// [`read_timestamp`] for the most common form, `2018-08-01T06:30:00.000Z`. `None` for other fractions and
+/// zones.
+#[inline]
+pub fn read_millis_utc(text: &[u8; 24]) -> Option<i64> {
+    let millis = i64::from(pairs(text, 16, b":00.000Z")?[4]) * 10 + i64::from(text[22] - b'0');
+    let time = read_seconds(text.first_chunk()?)? * 1_000_000 + millis * 1000;
+    EventTime(time).is_sane().then_some(time)
+}
+
+/// Reads a date and a time of day without a fraction as seconds since 1970.
+#[inline(always)]
+fn read_seconds(text: &[u8; 19]) -> Option<i64> {
+    let (days, time) = (i64::from(read_date(&text[..10])?), pairs(text, 11, b"00:00:00")?);
+    let [hour, minute, second] = [time[0], time[3], time[6]].map(i64::from);
+    let is_valid = matches!(text[10], b'T' | b't' | b' ') && hour <= 23 && minute <= 59 && second <= 59;
+    is_valid.then_some(days * 86_400 + (hour * 60 + minute) * 60 + second)
 }
 
 /// Converts epoch milliseconds into microseconds; `None` outside the years 1 to 9999.
@@ -556,6 +568,16 @@ mod tests {
                 mark => byte == mark,
             };
             assert!(fits || read_timestamp(&text).is_none(), "{byte} at {at}");
+        }
+    }
+
+    #[test]
+    fn most_common_form_is_read_as_all_others() {
+        for (at, byte) in (0..24).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+            let mut text = *b"2000-02-29T05:43:21.987Z";
+            text[at] = byte;
+            let expected = read_timestamp(&text).filter(|_| text[23] == b'Z');
+            assert_eq!(read_millis_utc(&text), expected, "{byte} at {at}");
         }
     }
 

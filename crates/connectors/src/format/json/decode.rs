@@ -1,9 +1,8 @@
 //! Decodes JSON lines into columns, block by block. Readers use it. This is the hot path of every job that
 //! reads JSON.
 //!
-//! The decoder expects the fields in the same order as in the previous record. Then a field costs one
-//! comparison of its whole `"name"`; only an unexpected field costs a lookup. Values are parsed directly into
-//! typed columns.
+//! Fields are found by [their order](super::field_order). Values are parsed directly into typed columns.
+//! Lines that are [alike] are read many at a time.
 //!
 //! A line that does not match the schema is a bad record; its values are removed, and other lines are not
 //! affected. The rules:
@@ -22,13 +21,16 @@ use arrow_array::{RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
 use weir_operator_api::{OperatorError, Result};
 
+use super::field_order::{FieldOrder, NextField};
 use super::scan::{
-    QuotedText, ScanError, ScanResult, byte, colon, fault, float, float32, integer, literal, number_end,
-    plain_decimal, skip_space, skip_value, string_end, unescape,
+    QuotedText, ScanError, ScanResult, byte, chunk, colon, fault, float, float32, integer, literal,
+    number_end, plain_decimal, skip_space, skip_value, string_end, unescape,
 };
 use crate::format::column::{ColumnBuilder, ListBuilder, RowBuilder};
 use crate::format::convert::{Conversion, read_time, whole_part};
 use crate::format::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, Decode, DecodePosition, text, too_long};
+
+mod alike;
 
 /// Code of lines that do not match the schema.
 const CODE: &str = "bad-record-json";
@@ -38,12 +40,8 @@ const CODE_TOO_LONG: &str = "bad-record-too-long";
 /// What is wrong with a field that the schema does not declare, if that matters.
 const UNKNOWN_FIELD: &str = "the schema does not declare this field";
 
-/// Most fields per record whose order is remembered.
-const EXPECTED_MAX: usize = 1_024;
 /// Bytes that are checked for ASCII at once.
 const LOOK_BYTES: usize = 8 * 1024;
-/// Longest field name whose order is remembered.
-const EXPECTED_NAME_BYTES_MAX: usize = 256;
 
 /// Decodes JSON lines into rows of one schema.
 pub struct Decoder {
@@ -54,6 +52,9 @@ pub struct Decoder {
     required: Vec<bool>,
     stamp: u64,
     order: FieldOrder,
+    /// How many fields the last object had.
+    field_count: usize,
+    tries: alike::Tries,
     current: Option<usize>,
     rows: usize,
     bytes: usize,
@@ -81,6 +82,8 @@ impl Decoder {
             columns,
             schema,
             stamp: 0,
+            field_count: 0,
+            tries: alike::Tries::default(),
             current: None,
             rows: 0,
             bytes: 0,
@@ -118,44 +121,27 @@ impl Decoder {
     fn object(&mut self, bytes: &[u8], at: usize) -> ScanResult<(usize, usize)> {
         self.current = None;
         self.stamp += 1;
-        let mut filled = 0;
+        let (mut filled, mut position) = (0, 0);
         let mut at = skip_space(bytes, at);
         if byte(bytes, at) != b'{' {
             return fault("expected an object", at);
         }
-        at = skip_space(bytes, at + 1);
-        if byte(bytes, at) == b'}' {
-            at += 1;
-        } else {
-            let mut position = 0;
-            loop {
-                let target;
-                (target, at) = self.order.field(bytes, at, position)?;
-                position += 1;
-                match target {
-                    Some(index) => {
-                        filled += usize::from(self.stamps[index] != self.stamp);
-                        at = self.field(bytes, at, index)?;
-                    }
-                    None if self.refuses_unknown => return fault(UNKNOWN_FIELD, at),
-                    None => at = skip_value(bytes, at)?,
+        at += 1;
+        loop {
+            at = match self.order.next(bytes, at, position)? {
+                NextField::Value(Some(index), at) => {
+                    filled += usize::from(self.stamps[index] != self.stamp);
+                    self.field(bytes, at, index)?
                 }
-                if bytes.get(at..at + 2) == Some(b",\"") {
-                    at += 1;
-                    continue;
+                NextField::Value(None, at) if self.refuses_unknown => return fault(UNKNOWN_FIELD, at),
+                NextField::Value(None, at) => skip_value(bytes, at)?,
+                NextField::End(at) => {
+                    self.field_count = position;
+                    return Ok((filled, at));
                 }
-                at = skip_space(bytes, at);
-                match byte(bytes, at) {
-                    b',' => at = skip_space(bytes, at + 1),
-                    b'}' => {
-                        at += 1;
-                        break;
-                    }
-                    _ => return fault("expected a comma or the end of the object", at),
-                }
-            }
+            };
+            position += 1;
         }
-        Ok((filled, at))
     }
 
     /// Decodes an object within a line into the next row.
@@ -276,11 +262,15 @@ impl Decode for Decoder {
                 looked_until = position.at + len.max(look_bytes).min(rest.len());
                 is_ascii = block[position.at..looked_until].is_ascii();
             }
+            let rows_before = self.rows;
             if !is_blank {
                 bad.extend(self.line(rest, len, *position, is_ascii));
             }
             position.at += (len + 1).min(rest.len());
             position.lines += 1;
+            if self.rows > rows_before && self.rows < rows_max && self.tries.is_due() {
+                self.alike_lines(block, position, rows_max);
+            }
         }
         Ok(())
     }
@@ -300,128 +290,6 @@ impl Decode for Decoder {
         self.rows = 0;
         self.bytes = 0;
         Ok(RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options)?)
-    }
-}
-
-/// Whether `bytes` begin with a name. Most names are short, and then two comparisons of whole words, which
-/// may overlap, cost less than a call that can compare any length.
-#[inline(always)]
-pub(super) fn begins_with(bytes: &[u8], name: &[u8]) -> bool {
-    let Some(bytes) = bytes.get(..name.len()) else { return false };
-    match name.len() {
-        8..=16 => {
-            bytes.first_chunk::<8>() == name.first_chunk::<8>()
-                && bytes.last_chunk::<8>() == name.last_chunk::<8>()
-        }
-        17..=32 => {
-            bytes.first_chunk::<16>() == name.first_chunk::<16>()
-                && bytes.last_chunk::<16>() == name.last_chunk::<16>()
-        }
-        4..=7 => {
-            bytes.first_chunk::<4>() == name.first_chunk::<4>()
-                && bytes.last_chunk::<4>() == name.last_chunk::<4>()
-        }
-        _ => bytes == name,
-    }
-}
-
-/// The fields of the previous record, in their order.
-struct FieldOrder {
-    /// Declared names as JSON text without escapes, with their column.
-    names: Vec<(Vec<u8>, usize)>,
-    expected: Vec<Expected>,
-}
-
-/// One field of the previous record.
-#[derive(Default)]
-struct Expected {
-    /// `"name":`, as bytes of the text.
-    text: Vec<u8>,
-    /// Its first 16 bytes as one number, and the bits of that number that it has.
-    front: u128,
-    mask: u128,
-    column: Option<usize>,
-}
-
-impl Expected {
-    fn set(&mut self, text: &[u8], column: Option<usize>) {
-        self.text.clear();
-        self.text.extend_from_slice(text);
-        let number = |byte_of: fn(u8) -> u8| {
-            u128::from_le_bytes(std::array::from_fn(|at| text.get(at).copied().map_or(0, byte_of)))
-        };
-        (self.front, self.mask, self.column) = (number(|byte| byte), number(|_| u8::MAX), column);
-    }
-
-    /// Whether it is at this offset. Short names of all lengths take the same branch.
-    #[inline(always)]
-    fn is_at(&self, bytes: &[u8], at: usize) -> bool {
-        let rest = bytes.get(at..).unwrap_or_default();
-        match rest.first_chunk::<16>() {
-            Some(front) if self.text.len() <= 16 => u128::from_le_bytes(*front) & self.mask == self.front,
-            _ => begins_with(rest, &self.text),
-        }
-    }
-}
-
-impl FieldOrder {
-    fn new<'a>(names: impl Iterator<Item = &'a str>) -> Self {
-        let names: Vec<_> =
-            names.enumerate().map(|(index, name)| (name.as_bytes().to_vec(), index)).collect();
-        FieldOrder { names, expected: Vec::new() }
-    }
-
-    /// The column of the field whose key starts at `at`, if declared, and the offset of its value.
-    #[inline(always)]
-    fn field(&mut self, bytes: &[u8], at: usize, position: usize) -> ScanResult<(Option<usize>, usize)> {
-        if let Some(expected) = self.expected.get(position)
-            && expected.is_at(bytes, at)
-        {
-            let at = at + expected.text.len();
-            return Ok((expected.column, if byte(bytes, at) > b' ' { at } else { skip_space(bytes, at) }));
-        }
-        self.unexpected_field(bytes, at, position)
-    }
-
-    #[cold]
-    fn unexpected_field(
-        &mut self,
-        bytes: &[u8],
-        at: usize,
-        position: usize,
-    ) -> ScanResult<(Option<usize>, usize)> {
-        if byte(bytes, at) != b'"' {
-            return fault("expected a field name in quotes", at);
-        }
-        let quoted = string_end(bytes, at + 1)?;
-        let value = colon(bytes, quoted.end + 1)?;
-        let column = if quoted.has_escapes {
-            let mut name = Vec::new();
-            unescape(bytes, at + 1, quoted.end, |piece| name.extend_from_slice(piece))?;
-            self.column_of(&name, position)
-        } else {
-            self.column_of(&bytes[at + 1..quoted.end], position)
-        };
-        let is_adjacent = byte(bytes, quoted.end + 1) == b':';
-        let len = quoted.end + 2 - at;
-        if is_adjacent && len <= EXPECTED_NAME_BYTES_MAX && position < EXPECTED_MAX {
-            if position >= self.expected.len() {
-                self.expected.push(Expected::default());
-            }
-            // `position` grows by one per field, so it is at most one after the end. But if earlier names
-            // were too long to be remembered, this field takes another slot, and the next record corrects
-            // that.
-            let last = self.expected.len() - 1;
-            self.expected[position.min(last)].set(&bytes[at..at + len], column);
-        }
-        Ok((column, value))
-    }
-
-    /// Looks up a name, starting at its position in the declared order.
-    fn column_of(&self, name: &[u8], position: usize) -> Option<usize> {
-        let start = position.min(self.names.len());
-        let (before, after) = self.names.split_at(start);
-        after.iter().chain(before).find(|(declared, _)| declared == name).map(|(_, index)| *index)
     }
 }
 
@@ -573,15 +441,20 @@ fn non_finite(bytes: &[u8], at: usize) -> ScanResult<(f64, usize)> {
     }
 }
 
+#[inline(always)]
 fn timestamp(bytes: &[u8], at: usize) -> ScanResult<(i64, usize)> {
-    const EXPECTED: &str = "expected a timestamp: RFC 3339 text or epoch milliseconds";
-    const OUTSIDE: &str = "the timestamp is no valid time of the years 1 to 9999";
     // Most have milliseconds and a Z. What is a timestamp has no quote and no escape, so it needs no search.
-    if let Some([b'"', content @ .., b'"']) = bytes.get(at..).and_then(<[u8]>::first_chunk::<26>)
-        && let Some(time) = text::read_timestamp(content)
+    if let Some([b'"', content @ .., b'"']) = chunk::<26>(bytes, at)
+        && let Some(time) = text::read_millis_utc(content)
     {
         return Ok((time, at + 26));
     }
+    other_timestamp(bytes, at)
+}
+
+fn other_timestamp(bytes: &[u8], at: usize) -> ScanResult<(i64, usize)> {
+    const EXPECTED: &str = "expected a timestamp: RFC 3339 text or epoch milliseconds";
+    const OUTSIDE: &str = "the timestamp is no valid time of the years 1 to 9999";
     let (time, end) = match byte(bytes, at) {
         b'"' => {
             let (content, end) = plain_text(bytes, at, EXPECTED)?;

@@ -4,6 +4,7 @@
 mod debezium;
 mod decode;
 mod encode;
+mod field_order;
 mod scan;
 
 pub use debezium::{DebeziumDecoder, changelog, write_event};

@@ -2,11 +2,12 @@
 //! know columns or schemas.
 //!
 //! It gets the rest of a block, not one line. A raw newline is not allowed inside a JSON value, so scanning
-//! stops there by itself, and words of eight bytes may be read across the end of a line. Every byte after the
+//! stops there by itself, and chunks of 16 bytes may be read across the end of a line. Every byte after the
 //! end reads as a newline.
 //!
-//! **Source**: RFC 8259. Words of eight bytes are scanned as in Mycroft's zero-byte test and Lemire's
-//! `parse_eight_digits_unrolled`.
+//! **Source**: RFC 8259. Digits are read as in Lemire's `parse_eight_digits_unrolled`.
+
+use wide::u8x16;
 
 /// Why a line is not a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,10 +38,10 @@ pub(super) fn byte(bytes: &[u8], at: usize) -> u8 {
     bytes.get(at).copied().unwrap_or(b'\n')
 }
 
+/// So many bytes from an offset on, if there are as many.
 #[inline(always)]
-fn word(bytes: &[u8], at: usize) -> Option<u64> {
-    let chunk: &[u8; 8] = bytes.get(at..at.wrapping_add(8))?.try_into().ok()?;
-    Some(u64::from_le_bytes(*chunk))
+pub(super) fn chunk<const N: usize>(bytes: &[u8], at: usize) -> Option<&[u8; N]> {
+    bytes.get(at..at.wrapping_add(N))?.try_into().ok()
 }
 
 /// The offset of the next byte of the line that is not white space.
@@ -68,20 +69,15 @@ pub(super) struct QuotedText {
 pub(super) fn string_end(bytes: &[u8], mut at: usize) -> ScanResult<QuotedText> {
     let mut has_escapes = false;
     loop {
-        while let Some(word) = word(bytes, at) {
-            let quote = word ^ (ONES * b'"' as u64);
-            let escape = word ^ (ONES * b'\\' as u64);
-            // Each term sets the high bit of a byte that is a quote, a backslash or a control character. Only
-            // the lowest mark is reliable, because of borrows.
-            let marks = (quote.wrapping_sub(ONES) & !quote)
-                | (escape.wrapping_sub(ONES) & !escape)
-                | (word.wrapping_sub(ONES * 0x20) & !word);
-            let marks = marks & HIGHS;
+        while let Some(chunk) = chunk(bytes, at).map(|chunk| u8x16::from_array(*chunk)) {
+            let is = |byte: u8| chunk.simd_eq(u8x16::splat(byte));
+            let is_control = chunk.min(u8x16::splat(0x1f)).simd_eq(chunk);
+            let marks = (is(b'"') | is(b'\\') | is_control).to_bitmask();
             if marks != 0 {
-                at += (marks.trailing_zeros() / 8) as usize;
+                at += marks.trailing_zeros() as usize;
                 break;
             }
-            at += 8;
+            at += size_of::<u8x16>();
         }
         match byte(bytes, at) {
             b'"' => return Ok(QuotedText { end: at, has_escapes }),
@@ -180,8 +176,8 @@ fn digits_of_word(word: u64) -> (usize, u64) {
 /// them.
 #[inline(always)]
 fn digits(bytes: &[u8], mut at: usize, mut value: u64) -> (u64, usize) {
-    while let Some(word) = word(bytes, at) {
-        let (count, digits) = digits_of_word(word);
+    while let Some(word) = chunk(bytes, at) {
+        let (count, digits) = digits_of_word(u64::from_le_bytes(*word));
         value = value.wrapping_mul(TENS[count]).wrapping_add(digits);
         at += count;
         if count < 8 {

@@ -8,7 +8,6 @@ use expect_test::{Expect, expect};
 use proptest::prelude::*;
 use serde_json::{Map, Number, Value, json};
 
-use super::decode::begins_with;
 use super::{Decoder, Encoder};
 use crate::format::{BadText, Decode, DecodePosition, Encode};
 
@@ -212,23 +211,49 @@ fn serde_accepts(line: &[u8]) -> bool {
     matches!(serde_json::from_slice::<Value>(line), Ok(Value::Object(_)))
 }
 
+/// What a decoder has learnt from earlier lines must not change what a line means.
+fn check_lines_are_read_as_alone(schema: &SchemaRef, lines: &[&[u8]], rows_max: usize) {
+    let (mut rows, mut bad, mut position) = (String::new(), Vec::new(), DecodePosition::default());
+    for line in lines {
+        let (batches, own) = decode(schema, line, 1);
+        rows += &encode(&batches);
+        bad.extend(own.into_iter().map(|own| BadText { position, ..own }));
+        position = DecodePosition { at: position.at + line.len() + 1, lines: position.lines + 1 };
+    }
+    let text = lines.join(&b'\n');
+    let (batches, together) = decode(schema, &text, rows_max);
+    assert!(batches.iter().all(|batch| batch.num_rows() <= rows_max));
+    assert_eq!((encode(&batches), together), (rows, bad), "{}", String::from_utf8_lossy(&text));
+}
+
+#[test]
+fn line_that_differs_anywhere_from_those_around_it_is_read_as_alone() {
+    let long = "a_name_of_more_than_thirty_two_bytes";
+    let columns = [("i", "INT NOT NULL"), ("s", "STRING"), ("a", "ARRAY<INT>"), (long, "INT"), ("no", "INT")];
+    let good = format!(r#"{{"s":"a\tb", "i": 1,"u":[{{"x":"é"}}],"a":[1,2],"{long}":null }}"#);
+    let too_long = format!("\"{}\"", "x".repeat(10_000));
+    let changes = [(": 1", ": null"), ("\"é\"", &too_long), ("\"u\"", "\"i\":2,\"u\""), (" }", "} 1")];
+    let mut others = changes.map(|(from, to)| good.replace(from, to).into_bytes()).to_vec();
+    let (schema, good) = (schema(&columns), good.as_bytes());
+    for at in 0..good.len() {
+        others
+            .extend([&b""[..], b"7", b"\"", b"\xff"].map(|new| [&good[..at], new, &good[at + 1..]].concat()));
+    }
+    for other in &others {
+        check_lines_are_read_as_alone(
+            &schema,
+            &[good, good, good, good, other, other, other, other, good],
+            8,
+        );
+    }
+}
+
 proptest! {
-    /// Names of any length, and texts that differ from them in one byte.
     #[test]
-    fn names_are_compared_whole(
-        name in proptest::collection::vec(any::<u8>(), 0..40),
-        after in proptest::collection::vec(any::<u8>(), 0..4),
-        changed in any::<proptest::sample::Index>(),
-        cut in 0usize..4,
-    ) {
-        let mut bytes = [name.as_slice(), &after].concat();
-        prop_assert!(begins_with(&bytes, &name));
-        let shorter = &bytes[..bytes.len().saturating_sub(cut)];
-        prop_assert_eq!(begins_with(shorter, &name), cut <= after.len() || name.is_empty());
-        if !name.is_empty() {
-            bytes[changed.index(name.len())] ^= 0x20;
-            prop_assert!(!begins_with(&bytes, &name));
-        }
+    fn lines_are_read_as_alone(rows in proptest::collection::vec(values(), 1..12), rows_max in 1usize..9) {
+        let lines: Vec<String> = rows.iter().map(|row| expected(row).to_string()).collect();
+        let lines: Vec<&[u8]> = lines.iter().map(String::as_bytes).collect();
+        check_lines_are_read_as_alone(&schema(&WIDE), &lines, rows_max);
     }
 }
 
