@@ -12,25 +12,24 @@
 
 use std::sync::Arc;
 
-use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
+use arrow_array::{BooleanArray, RecordBatch};
 use arrow_schema::SchemaRef;
 use arrow_select::filter::filter_record_batch;
 use weir_core::{Batch, EventTime, OutputTag};
 use weir_graph::descriptor;
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Progress, Result};
 use weir_state::expiry::TOUCHED;
-use weir_state::keyed::CopiedColumns;
 use weir_state::layout::{Layout, RestoredTables, RowTable};
-use weir_state::row_codec::RowCodec;
 use weir_state::shared::CopiedRows;
-use weir_state::{
-    ByteColumn, FrozenTable, KeyIds, KeyedColumns, KeyedMemory, KeyedState, StateTable, Timers,
-};
+use weir_state::{ByteSlices, FrozenTable, KeyIds, KeyedColumns, KeyedMemory, KeyedState, StateTable};
 
 use crate::long_rows::BATCH_BYTES;
 
 mod by_arrival;
+mod candidates;
 mod key_sessions;
+
+use candidates::{CandidateCodec, Firsts};
 
 /// The tables of a checkpoint.
 const EMITTED_KEYS: &str = "emitted-keys";
@@ -54,19 +53,13 @@ pub fn create(first: &descriptor::FirstByKey, context: &OperatorContext) -> Resu
     Ok(Box::new(FirstByKey {
         state: KeyedState::new(context.keyed(), emitted, keys, Firsts::default())?,
         candidates: Arc::new(candidates.ignoring(TOUCHED)),
-        codec: Arc::new(RowCodec::new(input)?),
-        ties,
+        codec: Arc::new(CandidateCodec::new(input, ties)?),
         watermark: EventTime::MIN,
         origin_us: context.clock.wall_unix_us(),
         output: context.output.clone(),
         batch_rows: context.batch_rows.max(1),
     }))
 }
-
-/// The key's first row was emitted. No time is less, so no row becomes a candidate.
-const EMITTED: i64 = i64::MIN;
-/// The key has no candidate. Every time is less.
-const NO_CANDIDATE: i64 = i64::MAX;
 
 /// Which of several rows with the same time is first.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -84,8 +77,7 @@ impl Ties {
 
 struct FirstByKey {
     state: KeyedState<Firsts>,
-    ties: Ties,
-    codec: Arc<RowCodec>,
+    codec: Arc<CandidateCodec>,
     /// The second table of a checkpoint. The first table has the keys whose first row was emitted.
     candidates: Arc<RowTable>,
     watermark: EventTime,
@@ -93,128 +85,6 @@ struct FirstByKey {
     origin_us: i64,
     output: SchemaRef,
     batch_rows: usize,
-}
-
-/// What is kept of each key.
-#[derive(Default)]
-struct Firsts {
-    /// The time of its candidate, [`EMITTED`] or [`NO_CANDIDATE`].
-    times: Vec<i64>,
-    /// Its candidate.
-    rows: ByteColumn,
-    /// The times of all candidates. Those that were replaced are skipped when their time comes.
-    due: Timers,
-}
-
-/// A row with its key.
-type Candidate = (u32, u32);
-
-impl Firsts {
-    /// Notes the times of new candidates. Returns the rows that may be candidates, with their keys, and the
-    /// late rows.
-    fn sort_in(&mut self, times: &[i64], ids: &[u32], watermark: i64) -> (Vec<Candidate>, Vec<u32>) {
-        let (mut candidates, mut late): (Vec<Candidate>, Vec<u32>) = (Vec::new(), Vec::new());
-        for (row, (time, id)) in times.iter().zip(ids).enumerate() {
-            let known = &mut self.times[*id as usize];
-            if *time > *known || *known == EMITTED {
-                continue;
-            }
-            if *time <= watermark {
-                late.push(row as u32);
-                continue;
-            }
-            if *time < *known {
-                *known = *time;
-                self.rows.remove(*id);
-                self.due.set(*id, *time);
-            }
-            candidates.push((row as u32, *id));
-        }
-        // Later rows of this batch may have replaced some.
-        candidates.retain(|(row, id)| times[*row as usize] == self.times[*id as usize]);
-        (candidates, late)
-    }
-
-    /// Keeps one candidate per key.
-    fn store(
-        &mut self,
-        records: &RecordBatch,
-        candidates: &[Candidate],
-        codec: &RowCodec,
-        ties: Ties,
-    ) -> Result<()> {
-        let indexes: Vec<u32> = candidates.iter().map(|(row, _)| *row).collect();
-        let encoded = codec.encode(records, &indexes)?;
-        for (row, (_, id)) in encoded.iter().zip(candidates) {
-            if ties.replaces(row.data(), self.rows.get(*id)) {
-                self.rows.set(*id, row.data());
-            }
-        }
-        Ok(())
-    }
-
-    fn has_candidate(&self, id: u32) -> bool {
-        self.holds(id) && self.times[id as usize] != EMITTED
-    }
-}
-
-impl KeyedColumns for Firsts {
-    fn resize(&mut self, bound: usize) {
-        self.times.resize(bound, NO_CANDIDATE);
-    }
-
-    fn holds(&self, id: u32) -> bool {
-        self.times[id as usize] != NO_CANDIDATE
-    }
-
-    fn has_row(&self, id: u32) -> bool {
-        self.times[id as usize] == EMITTED
-    }
-
-    fn unspillable_max(&self) -> usize {
-        self.due.len()
-    }
-
-    fn is_final(&self, id: u32) -> bool {
-        self.has_row(id)
-    }
-
-    fn remove(&mut self, id: u32) {
-        self.times[id as usize] = NO_CANDIDATE;
-        self.rows.remove(id);
-    }
-
-    fn select(&self, ids: &[u32]) -> Self {
-        let times: Vec<i64> = ids.iter().map(|id| self.times[*id as usize]).collect();
-        let due = times.iter().copied().zip(0u32..).filter(|(time, _)| *time != EMITTED).collect();
-        Firsts { times, rows: self.rows.select(ids), due }
-    }
-
-    /// The key is all there is.
-    fn copy(&self, _ids: &[u32]) -> weir_state::Result<CopiedColumns> {
-        Ok(Box::new(|| Ok(Vec::new())))
-    }
-
-    fn restore(&mut self, ids: &[u32], _columns: &[ArrayRef]) -> weir_state::Result<()> {
-        for id in ids {
-            self.times[*id as usize] = EMITTED;
-            // With a time to live a key may have had a candidate too.
-            self.rows.remove(*id);
-        }
-        Ok(())
-    }
-
-    fn adopt(&mut self, _columns: &[ArrayRef]) -> Option<i64> {
-        Some(i64::MAX)
-    }
-
-    fn size_bytes(&self) -> usize {
-        self.times.capacity() * size_of::<i64>() + self.rows.size_bytes() + self.due.size_bytes()
-    }
-
-    fn bytes_of(&self, id: u32) -> usize {
-        self.rows.get(id).map_or(0, <[u8]>::len)
-    }
 }
 
 impl FirstByKey {
@@ -226,7 +96,7 @@ impl FirstByKey {
         let KeyedMemory { keys, columns, .. } = &mut *state;
         let (candidates, late) = columns.sort_in(times, keys.ids(), self.watermark.0);
         if !candidates.is_empty() {
-            columns.store(&batch.records, &candidates, &self.codec, self.ties)?;
+            columns.store(&batch.records, &candidates, &self.codec)?;
         }
         if !late.is_empty() {
             state.drop_unused_keys();
@@ -242,19 +112,15 @@ impl FirstByKey {
             let Some((time, id)) = state.columns.due.pop_due(self.watermark.0) else { break };
             // The id may have been given to another key since. Both may have had a candidate at this time:
             // then its timer comes twice in a row.
-            if state.columns.times.get(id as usize) == Some(&time) && ready.last() != Some(&id) {
+            if state.columns.time_of(id) == Some(time) && ready.last() != Some(&id) {
                 ready.push(id);
                 bytes += state.columns.bytes_of(id);
             }
         }
         if !ready.is_empty() {
             state.before_change(&ready)?;
-            let Firsts { times, rows, .. } = &mut state.columns;
-            let columns = self.codec.decode(ready.iter().filter_map(|id| rows.get(*id)))?;
-            for id in ready {
-                times[id as usize] = EMITTED;
-                rows.remove(id);
-            }
+            let columns = self.codec.decode(ready.iter().filter_map(|id| state.columns.row_of(*id)))?;
+            ready.into_iter().for_each(|id| state.columns.set_emitted(id));
             out.emit(Batch::new(RecordBatch::try_new(self.output.clone(), columns)?, self.origin_us));
         }
         if state.columns.due.is_due(self.watermark.0) {
@@ -302,9 +168,8 @@ impl Operator for FirstByKey {
         let mut state = self.state.open();
         let (table, codec) = (Arc::clone(&self.candidates), Arc::clone(&self.codec));
         let candidates = move |state: &KeyedMemory<Firsts>, ids: &[u32]| -> weir_state::Result<CopiedRows> {
-            let ids: Vec<u32> = ids.iter().copied().filter(|id| state.columns.has_candidate(*id)).collect();
-            let (rows, table, codec) =
-                (state.columns.rows.copy(&ids), Arc::clone(&table), Arc::clone(&codec));
+            let (mut rows, table, codec) = (ByteSlices::default(), Arc::clone(&table), Arc::clone(&codec));
+            ids.iter().filter_map(|id| state.columns.row_of(*id)).for_each(|row| rows.push(row));
             Ok(Box::new(move || table.batch(Vec::new(), &codec.decode(rows.iter())?)))
         };
         Ok(vec![state.freeze()?, state.freeze_rows(&self.candidates.layout, candidates)?])
