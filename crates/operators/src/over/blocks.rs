@@ -17,16 +17,19 @@ use super::queue::{Ends, OVERHEAD_MAX, OWN_WORDS, Queue, WORD, first};
 const CHUNK: usize = if cfg!(test) { 1024 } else { 16 * 1024 };
 /// A larger block is a chunk of its own.
 const SHARED_MAX: usize = if cfg!(test) { 256 } else { 1024 };
+/// A block of up to this size stays with its id when the queue is emptied. Where keys come and go, making and
+/// freeing their blocks cost more than all that was done in them.
+const KEPT_MAX: usize = 80;
 /// The sizes of blocks are multiples of this.
 const SIZE_STEP: usize = 16;
 /// The id of its key is in front of each queue.
 const ID_BYTES: usize = size_of::<u32>();
-/// The queues of so many keys stay in the cache of a core.
-const CACHED_KEYS: usize = if cfg!(test) { 2 } else { 4 * 1024 };
+/// Chunks of so many bytes stay in the cache of a core.
+const CACHED_BYTES: usize = if cfg!(test) { CHUNK } else { 1 << 20 };
 /// A column of a checkpoint holds no more than 2 GiB.
 const BYTES_MAX: usize = 1 << 30;
 
-/// Where the queue of a key is. A new one has no bytes, in the first chunk, which is empty.
+/// Where the queue of a key is. One without a block is in the first chunk, which is empty.
 #[derive(Clone, Copy, Default)]
 struct Place {
     chunk: u32,
@@ -57,6 +60,12 @@ pub(super) struct Blocks {
 }
 
 impl Place {
+    /// Bytes of the queue. A new one has none, also in a block that was kept.
+    #[inline]
+    fn len(&self) -> usize {
+        if self.ends.tail == 0 { 0 } else { self.capacity as usize }
+    }
+
     /// These bytes of the queue, within its chunk.
     #[inline]
     fn at(&self, bytes: Range<usize>) -> Range<usize> {
@@ -82,19 +91,19 @@ impl Blocks {
     }
 
     pub(super) fn bytes_of(&self, id: u32) -> usize {
-        self.places[id as usize].capacity as usize
+        self.places[id as usize].len()
     }
 
     #[inline]
     pub(super) fn open(&mut self, id: u32) -> Queue<'_> {
         let place = &mut self.places[id as usize];
-        let bytes = &mut self.chunks[place.chunk as usize][place.at(0..place.capacity as usize)];
+        let bytes = &mut self.chunks[place.chunk as usize][place.at(0..place.len())];
         Queue::new(bytes, &mut place.ends)
     }
 
     /// Reads the words and both ends of the queues of some keys, so that their cache misses overlap.
     pub(super) fn prefetch(&self, ids: &[u32]) {
-        if self.places.len() <= CACHED_KEYS {
+        if self.chunk_bytes <= CACHED_BYTES {
             return;
         }
         let places = || ids.iter().map(|id| &self.places[*id as usize]);
@@ -107,7 +116,16 @@ impl Blocks {
     }
 
     /// Makes the queue of a key a new one.
+    #[inline]
     pub(super) fn clear(&mut self, id: u32) {
+        let place = &mut self.places[id as usize];
+        place.ends = Ends::default();
+        if place.capacity as usize > KEPT_MAX {
+            self.free(id);
+        }
+    }
+
+    fn free(&mut self, id: u32) {
         let place = std::mem::take(&mut self.places[id as usize]);
         self.release(place);
     }
@@ -119,10 +137,25 @@ impl Blocks {
     #[inline]
     pub(super) fn reserve(&mut self, id: u32, value: Option<usize>) -> Result<usize> {
         let (place, added) = (&self.places[id as usize], value.map_or(0, |length| OVERHEAD_MAX + length));
-        if place.capacity > 0 && place.ends.tail as usize + added <= place.capacity as usize {
-            return Ok(0);
+        if place.ends.tail == 0 && added <= BYTES_MAX {
+            self.begin(id, added);
+        } else if place.ends.tail as usize + added > place.capacity as usize {
+            return self.move_entries(id, added);
         }
-        self.move_entries(id, added)
+        Ok(0)
+    }
+
+    /// Gives a new queue its words, and room for so many bytes.
+    #[inline]
+    fn begin(&mut self, id: u32, added: usize) {
+        let word_bytes = self.word_bytes();
+        if (self.places[id as usize].capacity as usize) < word_bytes + added {
+            self.free(id);
+            self.places[id as usize] = self.allocate(id, word_bytes + added);
+        }
+        let place = &mut self.places[id as usize];
+        self.chunks[place.chunk as usize][place.at(0..word_bytes)].fill(0);
+        place.ends = Ends { head: word_bytes as u32, tail: word_bytes as u32 };
     }
 
     /// Moves the entries to the front, of this block or of another. At least a sixteenth is free afterwards,
@@ -139,24 +172,20 @@ impl Blocks {
         let most = if needed > SHARED_MAX { 2 * needed } else { needed + entries.len() / 4 + 2 * SIZE_STEP };
         let fits = (needed + entries.len() / 16..=most).contains(&(old.capacity as usize));
         let new = if fits { old } else { self.allocate(id, needed + entries.len() / 8) };
-        if old.capacity == 0 {
-            self.chunks[new.chunk as usize][new.at(0..word_bytes)].fill(0);
-        } else {
-            self.copy((old.chunk, old.at(0..word_bytes)), (new.chunk, new.start as usize));
-            self.copy((old.chunk, old.at(entries.clone())), (new.chunk, new.start as usize + word_bytes));
-        }
+        self.copy((old.chunk, old.at(0..word_bytes)), (new.chunk, new.start as usize));
+        self.copy((old.chunk, old.at(entries.clone())), (new.chunk, new.start as usize + word_bytes));
         let ends = Ends { head: word_bytes as u32, tail: (word_bytes + entries.len()) as u32 };
         self.places[id as usize] = Place { ends, ..new };
         if !fits {
             self.release(old);
         }
-        Ok(entries.start.saturating_sub(word_bytes))
+        Ok(entries.start - word_bytes)
     }
 
     /// Appends the form that the queue of a key has in a checkpoint.
     pub(super) fn write(&self, id: u32, out: &mut Vec<u8>) {
         let place = &self.places[id as usize];
-        if place.capacity > 0 {
+        if place.len() > 0 {
             let chunk = &self.chunks[place.chunk as usize];
             out.push(self.word_count as u8);
             out.extend_from_slice(&chunk[place.at(0..self.word_bytes())]);
@@ -166,7 +195,7 @@ impl Blocks {
 
     /// Makes what [`Blocks::write`] wrote the queue of a key.
     pub(super) fn read(&mut self, id: u32, written: &[u8]) {
-        self.clear(id);
+        self.free(id);
         let Some((word_count, bytes)) = written.split_first() else { return };
         let place = self.allocate(id, bytes.len());
         self.chunks[place.chunk as usize][place.at(0..bytes.len())].copy_from_slice(bytes);
@@ -292,6 +321,8 @@ mod tests {
                 prop_assert!(queue.entries().map(|entry| queue.bytes(entry.value)).eq(kept));
             }
             (0..24).for_each(|id| blocks.clear(id));
+            prop_assert!(blocks.places.iter().all(|place| place.capacity as usize <= KEPT_MAX));
+            (0..24).for_each(|id| blocks.free(id));
             prop_assert_eq!(blocks.chunk_bytes, 0);
         }
     }

@@ -136,7 +136,10 @@ impl KeyedColumns for Frames {
 
     fn remove(&mut self, id: u32) {
         self.newest[id as usize] = (0, 0);
-        self.calls.iter_mut().for_each(|call| call.set(id, &[]));
+        for call in &mut self.calls {
+            call.blocks.clear(id);
+            call.indexes.remove(id);
+        }
     }
 
     fn select(&self, ids: &[u32]) -> Self {

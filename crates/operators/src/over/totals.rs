@@ -12,7 +12,6 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow_array::builder::BinaryBuilder;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal128Type, Float64Type};
 use arrow_array::{ArrayRef, BinaryArray, Decimal128Array, Float64Array, Int64Array};
@@ -65,12 +64,16 @@ impl Total {
             Total::Count => return Ok(None),
             Total::Exact(scale) => {
                 let numbers = cast(column, &DataType::Decimal128(38, scale))?;
-                let mut values = BinaryBuilder::with_capacity(numbers.len(), numbers.len() * 4);
-                for number in numbers.as_primitive::<Decimal128Type>().values() {
+                let (mut bytes, mut ends) = (Vec::with_capacity(numbers.len() * 4), vec![0]);
+                ends.extend(numbers.as_primitive::<Decimal128Type>().values().iter().map(|number| {
                     let bits = 129 - (number ^ (number >> 127)).leading_zeros() as usize;
-                    values.append_value(&number.to_le_bytes()[..bits.div_ceil(8)]);
-                }
-                values.finish()
+                    let end = bytes.len() + bits.div_ceil(8);
+                    // A copy of a fixed length needs no call.
+                    bytes.extend_from_slice(&number.to_le_bytes());
+                    bytes.truncate(end);
+                    end as i32
+                }));
+                BinaryArray::try_new(OffsetBuffer::new(ends.into()), bytes.into(), None)?
             }
             Total::Float => {
                 let numbers = cast(column, &DataType::Float64)?;
