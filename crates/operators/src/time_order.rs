@@ -243,13 +243,16 @@ impl TimeOrder {
                 on_disk = self.first_on_disk().filter(|(time, _)| *time <= up_to);
                 continue;
             }
+            let is_only = self.heap.len() == 1 && on_disk.is_none();
             let Some(mut top) = self.heap.peek_mut().filter(|top| top.0.0.0 <= up_to) else { break };
             let slot = top.0.1;
             let run = self.runs[slot].as_mut().ok_or(StateError::Lost)?;
             if run.position.is_none() {
                 slots.push(slot);
             }
-            piece.add(run, 1);
+            let due = || run.order[run.next..].partition_point(|((time, _), _)| *time <= up_to);
+            let count = if is_only { due().min(piece.room(self.batch_rows, run.widest)) } else { 1 };
+            piece.add(run, count);
             match run.order.get(run.next) {
                 Some((next, _)) => top.0.0 = *next,
                 None => _ = PeekMut::pop(top),
@@ -324,6 +327,11 @@ impl Piece {
         self.rows.len() >= batch_rows || self.bytes >= BATCH_BYTES
     }
 
+    /// How many more rows of this size make it full. It is not full yet.
+    fn room(&self, batch_rows: usize, row_bytes: usize) -> usize {
+        (batch_rows - self.rows.len()).min((BATCH_BYTES - self.bytes).div_ceil(row_bytes.max(1)))
+    }
+
     /// Moves the next rows of a run here, at most `count`.
     #[inline]
     fn add(&mut self, run: &mut Run, count: usize) {
@@ -332,12 +340,11 @@ impl Piece {
             self.origin_us = Some(self.origin_us.unwrap_or(i64::MAX).min(run.origin_us));
             self.batches.len() - 1
         });
-        for ((_, arrival), row) in run.order[run.next..].iter().take(count) {
-            self.rows.push((position, *row as usize));
-            self.arrivals.push(*arrival);
-            self.bytes += run.widest;
-            run.next += 1;
-        }
+        let moved = run.order[run.next..].iter().take(count);
+        self.bytes += run.widest * moved.len();
+        run.next += moved.len();
+        self.rows.extend(moved.clone().map(|(_, row)| (position, *row as usize)));
+        self.arrivals.extend(moved.map(|((_, arrival), _)| *arrival));
     }
 
     fn batch(&self) -> Result<Option<Batch>> {

@@ -8,11 +8,16 @@
 //! hole. A page that is more than half holes is emptied into the open one. So no value costs an allocation of
 //! its own, and no write copies more than a page. One arena for all values would stop the stream to close its
 //! holes.
+//!
+//! The last few such pages wait. Values mostly go in the order in which they came, so soon none is left to
+//! move.
 
 use crate::{ByteSlices, grown_bytes};
 
 /// Size at which a page is closed. **Units**: bytes.
 const PAGE_BYTES: usize = if cfg!(test) { 64 } else { 64 << 10 };
+/// Pages that wait to be emptied.
+const SPARSE_MAX: usize = if cfg!(test) { 1 } else { 4 };
 /// The id and the length in front of each value.
 const HEADER_BYTES: usize = 2 * size_of::<u32>();
 
@@ -34,6 +39,13 @@ struct Page {
     live: usize,
 }
 
+impl Page {
+    #[inline]
+    fn is_sparse(&self) -> bool {
+        self.live * 2 < self.bytes.len()
+    }
+}
+
 /// Bytes by id. An id that was never set has none.
 #[derive(Clone, Debug, Default)]
 pub struct ByteColumn {
@@ -41,6 +53,8 @@ pub struct ByteColumn {
     pages: Vec<Page>,
     /// Pages without bytes.
     free: Vec<u32>,
+    /// Closed pages that are more than half holes, oldest first.
+    sparse: Vec<u32>,
     /// The page for new values, if there is one.
     open: Option<u32>,
     /// Capacity of all pages together.
@@ -78,6 +92,7 @@ impl ByteColumn {
         }
     }
 
+    #[inline]
     fn replace(&mut self, id: u32, bytes: &[u8]) {
         let slot = id as usize;
         if slot >= self.ranges.len() {
@@ -140,7 +155,9 @@ impl ByteColumn {
             let bytes = &mut self.pages[next as usize].bytes;
             bytes.reserve_exact(PAGE_BYTES);
             self.capacity += bytes.capacity();
-            self.empty_if_sparse(closed);
+            if self.pages[closed as usize].is_sparse() {
+                self.note_sparse(closed);
+            }
         }
         next
     }
@@ -150,22 +167,34 @@ impl ByteColumn {
     fn release(&mut self, old: ByteRange) {
         if old != NOWHERE {
             let page = &mut self.pages[old.page as usize];
+            let was_sparse = page.is_sparse();
             page.live -= HEADER_BYTES + old.len as usize;
-            if page.live * 2 < page.bytes.len() {
-                self.empty_if_sparse(old.page);
+            if (page.is_sparse() != was_sparse || page.live == 0) && self.open != Some(old.page) {
+                self.note_sparse(old.page);
             }
         }
     }
 
-    /// Moves the values of a closed page to the open one if they are less than half of it.
-    fn empty_if_sparse(&mut self, at: u32) {
+    /// A closed page has become sparse, or has lost its last value.
+    #[cold]
+    fn note_sparse(&mut self, at: u32) {
         let page = &self.pages[at as usize];
-        if self.open == Some(at) || page.live * 2 >= page.bytes.len() {
-            return;
+        if page.live == 0 || page.bytes.len() > PAGE_BYTES {
+            self.sparse.retain(|sparse| *sparse != at);
+            return self.empty(at);
         }
+        self.sparse.push(at);
+        if self.sparse.len() > SPARSE_MAX {
+            let oldest = self.sparse.remove(0);
+            self.empty(oldest);
+        }
+    }
+
+    /// Moves the values of a closed page to the open one.
+    fn empty(&mut self, at: u32) {
         let old = std::mem::take(&mut self.pages[at as usize]);
         self.capacity -= old.bytes.capacity();
-        let mut rest = old.bytes.as_slice();
+        let mut rest = if old.live == 0 { &[] } else { old.bytes.as_slice() };
         while let Some((header, after)) = rest.split_first_chunk::<HEADER_BYTES>() {
             let [id, len] =
                 [0, 4].map(|from| header[from..].first_chunk().map_or(0, |word| u32::from_le_bytes(*word)));
@@ -236,7 +265,7 @@ mod tests {
                 prop_assert_eq!(&found, &model);
                 let live: usize = model.values().map(|bytes| bytes.len() + HEADER_BYTES).sum();
                 let held: usize = column.pages.iter().map(|page| page.bytes.len()).sum();
-                prop_assert!(held <= 2 * live + 2 * PAGE_BYTES + 100, "{} bytes for {}", held, live);
+                prop_assert!(held <= 2 * live + 3 * PAGE_BYTES + 100, "{} bytes for {}", held, live);
                 prop_assert_eq!(
                     column.capacity,
                     column.pages.iter().map(|page| page.bytes.capacity()).sum::<usize>()

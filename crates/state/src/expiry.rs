@@ -52,7 +52,7 @@ impl Timers {
     }
 
     fn sort_in(&mut self) {
-        self.fresh.sort_unstable_by_key(|(time, id)| i128::from(*time) << 32 | i128::from(*id));
+        sort(&mut self.fresh);
         let early = self.queue.back().map_or(0, |last| self.fresh.partition_point(|timer| timer < last));
         self.fresh[..early].iter().for_each(|timer| self.heap.push(Reverse(*timer)));
         self.queue.extend(&self.fresh[early..]);
@@ -98,6 +98,24 @@ impl Timers {
     }
 }
 
+/// Sorts timers. Mostly they are so near to each other that each fits a word, which sorts much faster.
+fn sort(timers: &mut [Timer]) {
+    let widen = |(least, most, ids): (i64, i64, u32), (time, id): &Timer| {
+        (least.min(*time), most.max(*time), ids | id)
+    };
+    let (least, most, ids) = timers.iter().fold((i64::MAX, i64::MIN, 1), widen);
+    let id_bits = ids.ilog2() + 1;
+    if most.abs_diff(least).leading_zeros() < id_bits {
+        return timers.sort_unstable();
+    }
+    let mut words: Vec<u64> =
+        timers.iter().map(|(time, id)| time.abs_diff(least) << id_bits | u64::from(*id)).collect();
+    words.sort_unstable();
+    for (timer, word) in timers.iter_mut().zip(words) {
+        *timer = (least.wrapping_add_unsigned(word >> id_bits), (word & !(u64::MAX << id_bits)) as u32);
+    }
+}
+
 impl FromIterator<(i64, u32)> for Timers {
     fn from_iter<I: IntoIterator<Item = (i64, u32)>>(timers: I) -> Self {
         Timers { heap: timers.into_iter().map(Reverse).collect(), ..Timers::default() }
@@ -138,6 +156,7 @@ impl Expiry {
     }
 
     /// The next key whose timer is due at `now`. It has no timer afterwards.
+    #[inline]
     pub fn pop_due(&mut self, now: i64) -> Option<u32> {
         while let Some((time, id)) = self.due.pop_due(now) {
             let timer = &mut self.timers[id as usize];
@@ -169,6 +188,15 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn timers_are_sorted_at_any_distance(timers: Vec<Timer>, time_shift in 0..64, id_shift in 0..32) {
+            let mut timers: Vec<_> = timers.iter().map(|of| (of.0 >> time_shift, of.1 >> id_shift)).collect();
+            let mut expected = timers.clone();
+            expected.sort_unstable();
+            sort(&mut timers);
+            prop_assert_eq!(timers, expected);
+        }
+
         #[test]
         fn timers_fire_by_time_and_id_however_they_were_set(
             steps in prop::collection::vec((0u32..4, -5i64..15, prop::option::weighted(0.3, 0i64..9)), 1..80),

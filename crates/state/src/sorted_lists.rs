@@ -309,13 +309,24 @@ impl<T: Default> SortedLists<T> {
     #[inline]
     pub fn remove(&mut self, key: u32, is_before: impl Fn(u32, &T) -> bool) -> Option<(u32, T)> {
         let found = self.seek_mut(key, &is_before)?;
+        Some(self.remove_found(key, found, is_before))
+    }
+
+    /// As [`SortedLists::remove`] for the first entry of a key, which needs no search.
+    #[inline]
+    pub fn remove_first(&mut self, key: u32) -> Option<(u32, T)> {
+        Some(self.remove_found(key, self.first(key)?, |_, _| false))
+    }
+
+    #[inline]
+    fn remove_found(&mut self, key: u32, found: u32, is_before: impl Fn(u32, &T) -> bool) -> (u32, T) {
         if self.head(key).root != NONE {
             self.remove_from_tree(key, found, is_before);
         }
         let Node { previous, next, .. } = self.nodes[found as usize];
         self.join(key, previous, next);
         self.free.push(found);
-        Some((found, std::mem::take(&mut self.nodes[found as usize].value)))
+        (found, std::mem::take(&mut self.nodes[found as usize].value))
     }
 
     fn remove_from_tree(&mut self, key: u32, found: u32, is_before: impl Fn(u32, &T) -> bool) {

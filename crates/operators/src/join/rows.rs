@@ -324,7 +324,7 @@ impl JoinRows {
     /// Removes the first row of a key.
     #[inline]
     pub(super) fn remove_first(&mut self, side: usize, key: u32) {
-        let removed = self.sides[side].entries.remove(key, |_, _| false);
+        let removed = self.sides[side].entries.remove_first(key);
         self.release(side, key, removed);
     }
 
@@ -333,7 +333,7 @@ impl JoinRows {
         let Side { entries, unique_key, bytes, order, .. } = &mut self.sides[side];
         let (entry, row) = (*entries.get(id), |id: u32| bytes.get(id).unwrap_or_default());
         let removed = match order {
-            Order::Arrival => entries.remove(key, |_, _| false),
+            Order::Arrival => entries.remove_first(key),
             Order::Time => entries.remove(key, |_, other| other.time < entry.time),
             Order::Bytes => entries.remove(key, |at, other| {
                 let order = compare_rows(unique_key.as_ref(), row(at), row(id));
