@@ -46,7 +46,7 @@ use early::Early;
 use feed::Feed;
 use key_filter::KeyFilter;
 use matcher::{Context, Found, Matcher, over_budget};
-use partition::{OPEN, Partition, Position, Row};
+use partition::{OPEN, Partition, Position, Row, prefetch_from};
 use program::Program;
 use results::Results;
 use sleepers::Sleepers;
@@ -170,7 +170,8 @@ impl PatternOperator {
         state.before_change(&ids)?;
         let Partitions { partitions, values, .. } = &mut state.columns;
         let mut added = Vec::new();
-        for id in &ids {
+        for (index, id) in ids.iter().enumerate() {
+            prefetch_from(partitions, &ids, index);
             let partition = &mut partitions[*id as usize];
             partition.pass_if_quiet(self.clock, &self.program);
             while let Some(row) = partition.waiting.front().copied().filter(|row| row.time <= self.clock) {
@@ -226,6 +227,7 @@ impl PatternOperator {
         let KeyedMemory { keys, columns: Partitions { partitions, entries, values, .. }, .. } = &mut *state;
         let (mut rows, mut slots, mut added): (Vec<u32>, Vec<u32>, Vec<(u32, Position)>) = Default::default();
         for (index, &id) in keys.ids().iter().enumerate() {
+            prefetch_from(partitions, keys.ids(), index);
             let entry = &mut entries[id as usize];
             if !entry.is_held && !keeps_all && !program.may_start(fits[index]) {
                 continue;
@@ -305,7 +307,8 @@ impl PatternOperator {
             early.announce((&mut state, &self.touched), &mut self.matcher, rows_max, &mut emit)?;
         }
         let (columns, mut gone) = (&mut state.columns, Vec::new());
-        for id in self.touched.drain(..) {
+        for (index, &id) in self.touched.iter().enumerate() {
+            prefetch_from(&columns.partitions, &self.touched, index);
             let (partition, entry) =
                 (&mut columns.partitions[id as usize], &mut columns.entries[id as usize]);
             entry.is_touched = false;
@@ -320,6 +323,7 @@ impl PatternOperator {
             }
             columns.note_change(id);
         }
+        self.touched.clear();
         Ok(state.remove(&gone)?)
     }
 }

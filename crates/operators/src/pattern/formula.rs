@@ -208,6 +208,33 @@ impl Formula {
         }
     }
 
+    /// Whether [`Formula::ask_again`] knows all that it reads.
+    pub(super) fn can_ask_again(&self) -> bool {
+        self.sources.iter().all(|source| match source.reading.kind {
+            ReadingKind::Value(_, _, shift) => shift == 0 || source.cell.is_some(),
+            kind => !matches!(kind, ReadingKind::Aggregate(Aggregate::Collect, _)),
+        })
+    }
+
+    /// Repeats the last question, with the same registers, for the current rows in these slots.
+    pub(super) fn ask_again(
+        &self,
+        questions: &mut Questions,
+        slots: impl ExactSizeIterator<Item = u32> + Clone,
+        values: &Values,
+    ) {
+        let last = questions.len - 1;
+        questions.len += slots.len();
+        for (source, column) in self.sources.iter().zip(&mut questions.columns) {
+            match (source.cell, source.reading.kind) {
+                (None, ReadingKind::Value(value, ..)) => {
+                    column.extend(slots.clone().map(|slot| values.cell(slot, value)));
+                }
+                _ => column.resize(questions.len, column[last]),
+            }
+        }
+    }
+
     /// Answers all questions, and forgets them. One whose sum does not fit its type fails.
     pub(super) fn answer(
         &self,

@@ -121,6 +121,39 @@ impl Default for Partition {
     }
 }
 
+/// So many keys are fetched at once.
+pub(super) const PREFETCHED_KEYS: usize = 64;
+
+/// Reads some partitions and their first rows, so that their cache misses overlap.
+fn prefetch(partitions: &[Partition], ids: &[u32]) {
+    let all = || ids.iter().map(|id| &partitions[*id as usize]);
+    let words = all().map(|of| of.rows.len() ^ of.decided.len() ^ of.announced.len() ^ of.open_bound);
+    std::hint::black_box(words.fold(0, |all, word| all ^ word));
+    std::hint::black_box(
+        all().filter_map(|of| of.rows.front()).fold(0, |all, row| all ^ row.time ^ i64::from(row.slot)),
+    );
+}
+
+/// The same for the next keys of a loop that has come to `index`.
+#[inline]
+pub(super) fn prefetch_from(partitions: &[Partition], ids: &[u32], index: usize) {
+    if index.is_multiple_of(PREFETCHED_KEYS) {
+        prefetch(partitions, &ids[index..ids.len().min(index + PREFETCHED_KEYS)]);
+    }
+}
+
+/// The same with the rows of their next starts, and the values of those.
+pub(super) fn prefetch_starts(partitions: &[Partition], ids: &[u32], values: &Values) {
+    const ROWS_MAX: usize = 1024;
+    prefetch(partitions, ids);
+    let mut slots = Vec::with_capacity(ROWS_MAX);
+    for partition in ids.iter().map(|id| &partitions[*id as usize]) {
+        let count = ROWS_MAX.min((partition.end() - partition.begun) as usize);
+        slots.extend(partition.rows_from(partition.begun, count).map(|row| row.slot));
+    }
+    values.prefetch(&slots);
+}
+
 impl Partition {
     /// The position of the next row.
     #[inline]
@@ -136,6 +169,16 @@ impl Partition {
     #[inline]
     pub(super) fn row_mut(&mut self, position: Position) -> &mut Row {
         &mut self.rows[(position - self.first) as usize]
+    }
+
+    #[inline]
+    pub(super) fn rows_from(
+        &self,
+        position: Position,
+        count: usize,
+    ) -> impl ExactSizeIterator<Item = &Row> + Clone {
+        let index = (position - self.first) as usize;
+        self.rows.range(index..index + count)
     }
 
     /// Adds the next row in the order of event time. Returns its position.
@@ -190,6 +233,24 @@ impl Partition {
         if self.is_quiet && is_over && !program.numbers_matches {
             (self.front, self.begun) = (self.end(), self.end());
         }
+    }
+
+    /// Whether a search is of no use, because there is no start, or one that can only wait for a second row.
+    /// Where there are many keys, most of them are so.
+    #[inline]
+    pub(super) fn rest_if_alone(&mut self, clock: i64, program: &Program) -> bool {
+        let (front, end) = (self.front, self.end());
+        let waits = || {
+            program.needs_second_row
+                && program.automaton.states[0].edges.iter().any(|edge| edge.takes(self.row(front).fits))
+                && self.sight((front, front), clock, program) == Sight::Unknown
+        };
+        let has_runs = self.runs.capacity() + self.decided.capacity() > 0;
+        let rests = self.begun == front && !has_runs && (front == end || (front + 1 == end && waits()));
+        if rests {
+            self.is_quiet = self.waiting.is_empty();
+        }
+        rests
     }
 
     /// The first time that is too late for a match from `start` that has come as far as the row `last`.

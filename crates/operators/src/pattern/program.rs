@@ -7,7 +7,7 @@ use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow_schema::{Field, Schema, SchemaRef};
 use arrow_select::filter::filter_record_batch;
 use weir_expr::Expression;
-use weir_graph::pattern::automaton::Automaton;
+use weir_graph::pattern::automaton::{Automaton, Edge, State};
 use weir_graph::pattern::navigation::{Condition, Formulas, ReadingKind};
 use weir_graph::pattern::{Pattern, RowsPerMatch, Variables};
 use weir_operator_api::{BadRecord, OperatorError, Result};
@@ -26,6 +26,11 @@ pub(super) struct Program {
     /// For each variable its condition and the rows that it looks ahead, if it reads the match.
     pub(super) running_conditions: Vec<Option<(Formula, u32)>>,
     pub(super) running_variables: Variables,
+    /// For each state whether the next row may meet the same conditions with the same registers. These can
+    /// be asked for many rows at once, at little cost.
+    pub(super) is_steady_loop: Vec<bool>,
+    /// Whether a start gives nothing by its first row alone, and no condition reads the match for that row.
+    pub(super) needs_second_row: bool,
     pub(super) condition_registers: Registers,
     pub(super) measures: Vec<Formula>,
     pub(super) measure_registers: Registers,
@@ -68,6 +73,8 @@ impl Program {
             neighbour_conditions: Vec::new(),
             running_conditions: pattern.variables.iter().map(|_| None).collect(),
             running_variables: 0,
+            is_steady_loop: Vec::new(),
+            needs_second_row: false,
             condition_registers: Registers::default(),
             measures: Vec::new(),
             measure_registers: Registers::default(),
@@ -86,7 +93,26 @@ impl Program {
             emits_without_match: pattern.emits_timeouts || pattern.rows == RowsPerMatch::AllWithUnmatched,
         };
         program.add_formulas(&formulas, input)?;
+        program.find_shortcuts();
         Ok(program)
+    }
+
+    fn find_shortcuts(&mut self) {
+        let (states, first) = (&self.automaton.states, &self.automaton.states[0]);
+        let target = |edge: &Edge| &states[edge.target as usize];
+        let may_match = first.accepts || first.edges.iter().any(|edge| target(edge).accepts);
+        self.needs_second_row =
+            !may_match && !self.emits_without_match && first.variables & self.running_variables == 0;
+        let mut unsteady = self.condition_registers.variables;
+        for (variable, condition) in self.running_conditions.iter().enumerate() {
+            let is_unsteady = condition.as_ref().is_some_and(|(formula, _)| !formula.can_ask_again());
+            unsteady |= Variables::from(is_unsteady) << variable;
+        }
+        let is_steady_loop = |state: &State| {
+            state.variables & unsteady == 0
+                && state.edges.iter().any(|edge| target(edge).variables == state.variables)
+        };
+        self.is_steady_loop = states.iter().map(is_steady_loop).collect();
     }
 
     fn add_formulas(&mut self, formulas: &Formulas, input: &SchemaRef) -> Result<()> {

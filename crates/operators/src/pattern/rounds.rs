@@ -11,7 +11,11 @@
 //! ```
 //! Runs of one key stand at different rows, so a key with many rows fills the rounds by itself. A run that
 //! has stayed in one loop for some rows guesses that it will for as many more, and asks about all of them at
-//! once. So a long match needs few rounds too.
+//! once. So a long match needs few rounds too. In a steady loop, where no row changes what conditions read,
+//! guesses are cheap: they begin at its first row and grow faster.
+//!
+//! A run is in vain if an earlier match skips its start. So among many keys, the starts of those with few
+//! rows begin in turn: each only when no earlier one asks. A hot key would need too many rounds for that.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
@@ -19,13 +23,13 @@ use std::hash::BuildHasher;
 use arrow_buffer::BooleanBuffer;
 use hashbrown::hash_table::Entry;
 use hashbrown::{DefaultHashBuilder, HashTable};
-use weir_graph::pattern::Variables;
 use weir_graph::pattern::automaton::Label;
+use weir_graph::pattern::{Skip, Variables};
 use weir_operator_api::{BadRecord, Result};
 
 use super::formula::{Progress, Questions, Subject};
 use super::matcher::{Context, Ending, Found, Outcome, Search, over_budget, settle};
-use super::partition::{OPEN, Partition, Position, Sight};
+use super::partition::{OPEN, PREFETCHED_KEYS, Partition, Position, Sight, prefetch_starts};
 use super::program::Program;
 use super::registers::{Seen, Taken};
 use super::values::Cell;
@@ -40,6 +44,12 @@ const ASKING_MAX: usize = if cfg!(test) { 2 } else { 128 };
 const REWOUND_MAX: u64 = if cfg!(test) { 1 } else { 3 };
 /// Most rows that a run asks about at once.
 const ASKED_MAX: u32 = 256;
+/// In a steady loop a run asks about so many more rows from the first on.
+const GUESSED_MIN: u32 = 3;
+/// So many keys pay for the rounds of one more start that begins in turn.
+const KEYS_PER_TURN: usize = 32;
+/// Longer values make questions expensive.
+const SHORT_BYTES_MAX: usize = 256;
 /// A search pauses when threads have taken this many rows, with or without results: some 50 ms.
 const STEPS_MAX: usize = if cfg!(test) { 50 } else { 1 << 20 };
 /// With fewer threads, equal ones are cheaper to keep than to find.
@@ -140,6 +150,12 @@ pub(super) struct Rounds {
     seen: Seen,
     /// Rows that threads have taken in this search.
     step_count: usize,
+    /// A key with no more new rows than this begins its starts in turn.
+    in_turn_max: u64,
+    /// A condition has failed for some row.
+    has_failed: bool,
+    /// A wrong guess costs little: no value is long, and no row has to be evaluated alone.
+    is_guess_cheap: bool,
 }
 
 impl Rounds {
@@ -156,11 +172,21 @@ impl Rounds {
         let no_verdicts =
             || Verdicts { truths: BooleanBuffer::new_unset(0), failed: BTreeMap::new(), next: 0 };
         self.verdicts.resize_with(program.running_conditions.len(), no_verdicts);
-        let mut asking = Vec::new();
+        let (mut asking, mut unfetched) = (Vec::new(), busy.len());
         self.step_count = 0;
+        let in_turn_max = if cfg!(test) { 3 * busy.len() } else { RUNS_MAX.min(busy.len() / KEYS_PER_TURN) };
+        self.in_turn_max = if program.pattern.skip == Skip::ToNextRow { 0 } else { in_turn_max as u64 };
         while !busy.is_empty() && !self.pauses(found) {
+            self.is_guess_cheap = !self.has_failed && values.widest <= SHORT_BYTES_MAX;
             while let Some(id) = busy.pop() {
+                if busy.len() <= unfetched {
+                    unfetched = busy.len().saturating_sub(PREFETCHED_KEYS);
+                    prefetch_starts(partitions, &busy[unfetched..], values);
+                }
                 let partition = &mut partitions[id as usize];
+                if partition.rest_if_alone(context.clock, program) {
+                    continue;
+                }
                 self.drive((id, partition), context, found)?;
                 if self.ask(partition, context) || self.pauses(found) {
                     asking.push(id);
@@ -174,6 +200,7 @@ impl Rounds {
             for (variable, condition) in program.running_conditions.iter().enumerate() {
                 if let Some((formula, _)) = condition.as_ref().filter(|_| self.questions[variable].len > 0) {
                     let answers = formula.answer(&mut self.questions[variable], values, program)?;
+                    self.has_failed |= !answers.failed.is_empty();
                     self.verdicts[variable] =
                         Verdicts { truths: answers.truths(), failed: answers.failed, next: 0 };
                 }
@@ -204,8 +231,11 @@ impl Rounds {
         found: &mut Found,
     ) -> Result<()> {
         let most = context.program.pattern.open_matches_max;
+        let is_in_turn = partition.end() - partition.begun <= self.in_turn_max;
+        if !is_in_turn || partition.runs.is_empty() {
+            self.begin(partition, context.program, is_in_turn);
+        }
         loop {
-            self.begin(partition, context.program);
             let (mut runs, mut kept, mut thread_count) = (std::mem::take(&mut partition.runs), 0, 0);
             while let Some(run) = runs.get_mut(kept) {
                 if run.start < partition.front || self.proceed(run, partition, context) {
@@ -221,7 +251,10 @@ impl Rounds {
             settle(self, (id, partition), context, found)?;
             self.drop_settled(partition);
             let is_overtaken = partition.runs.first().is_some_and(|run| run.start < partition.front);
-            if !is_overtaken && (self.pauses(found) || !may_begin(partition, context.program)) {
+            let waits = is_in_turn && partition.runs.iter().any(|run| run.asked > 0);
+            if !waits && !self.pauses(found) && may_begin(partition, context.program) {
+                self.begin(partition, context.program, is_in_turn);
+            } else if !is_overtaken {
                 return Ok(());
             }
         }
@@ -236,7 +269,7 @@ impl Rounds {
         partition.rewind();
     }
 
-    fn begin(&mut self, partition: &mut Partition, program: &Program) {
+    fn begin(&mut self, partition: &mut Partition, program: &Program, only_one: bool) {
         while may_begin(partition, program) {
             let start = partition.begun;
             partition.begun += 1;
@@ -258,6 +291,9 @@ impl Rounds {
                 run.threads.push(Thread { state: 0, stretch: NO_STRETCH });
             }
             partition.runs.push(run);
+            if only_one {
+                break;
+            }
         }
     }
 
@@ -290,7 +326,13 @@ impl Rounds {
             let Some(time) = partition.sees_ahead((run.start, run.next), ahead, clock, program) else {
                 return false;
             };
-            let guessed = if ahead == 0 { run.streak.min(ASKED_MAX).saturating_sub(1) } else { 0 };
+            let guessed = match run.threads[..] {
+                _ if ahead > 0 => 0,
+                [only] if self.is_guess_cheap && program.is_steady_loop[only.state as usize] => {
+                    (GUESSED_MIN + 2 * run.streak.min(ASKED_MAX)).min(ASKED_MAX - 1)
+                }
+                _ => run.streak.min(ASKED_MAX).saturating_sub(1),
+            };
             let has_next = |last: &Position| {
                 matches!(partition.sight((run.start, *last), clock, program), Sight::Row(_))
             };
@@ -343,6 +385,15 @@ impl Rounds {
                 continue;
             }
             let thread = &run.threads[0];
+            let asked = program.automaton.states[thread.state as usize].variables & program.running_variables;
+            if program.is_steady_loop[thread.state as usize] {
+                let slots = partition.rows_from(run.next + 1, run.asked as usize - 1).map(|row| row.slot);
+                for variable in bits(asked) {
+                    let Some((formula, _)) = &program.running_conditions[variable] else { continue };
+                    formula.ask_again(&mut self.questions[variable], slots.clone(), values);
+                }
+                continue;
+            }
             let variable = run.stretches[thread.stretch as usize].label.variable;
             guessed.clone_from(&run.registers);
             for position in (run.next..).take(run.asked as usize - 1) {
@@ -389,15 +440,55 @@ impl Rounds {
     /// Lets a run take the rows that it has asked about, as far as it has guessed right.
     #[inline]
     fn take_answered_rows(&mut self, run: &mut Run, partition: &Partition, context: &Context<'_>) {
-        let tried = context.program.automaton.states[run.threads[0].state as usize].variables;
-        for left in (0..std::mem::take(&mut run.asked) as usize).rev() {
+        let (states, state) = (&context.program.automaton.states, run.threads[0].state as usize);
+        let (tried, is_steady) = (states[state].variables, context.program.is_steady_loop[state]);
+        let (asked, mut left) =
+            (tried & context.program.running_variables, std::mem::take(&mut run.asked) as usize);
+        while left > 0 {
+            let best = run.best;
             run.time = run.time.max(partition.row(run.next).time);
             self.step(run, partition, context);
-            if run.streak == 0 {
-                let asked = bits(tried & context.program.running_variables);
-                return asked.for_each(|variable| self.verdicts[variable].next += left);
+            left -= 1;
+            let tries_the_same =
+                matches!(run.threads[..], [only] if states[only.state as usize].variables == tried);
+            if run.streak == 0 && !(is_steady && tries_the_same) {
+                return bits(asked).for_each(|variable| self.verdicts[variable].next += left);
+            } else if left > 0 && run.streak > 0 && run.best == best {
+                left -= self.stay(run, (asked, left), partition, context);
             }
         }
+    }
+
+    /// A run has stayed in its loop without a match. So it does for the next rows that fit the same
+    /// variables, of `most` that it has `asked` about. Returns how many these are.
+    fn stay(
+        &mut self,
+        run: &mut Run,
+        (asked, most): (Variables, usize),
+        partition: &Partition,
+        context: &Context<'_>,
+    ) -> usize {
+        let fits = partition.row(run.next - 1).fits;
+        let is_judged_alike = |offset: usize| {
+            bits(asked).map(|variable| &self.verdicts[variable]).all(|Verdicts { truths, failed, next }| {
+                failed.is_empty() && truths.value(next + offset) == truths.value(next - 1)
+            })
+        };
+        let rows = partition.rows_from(run.next, most).enumerate();
+        let count = rows.take_while(|(offset, row)| row.fits == fits && is_judged_alike(*offset)).count();
+        let registers = &context.program.condition_registers;
+        let variable = run.stretches[run.threads[0].stretch as usize].label.variable;
+        if (registers.variables >> variable) & 1 == 1 {
+            for (position, row) in (run.next..).zip(partition.rows_from(run.next, count)) {
+                let taken = Taken { position, variable, slot: row.slot };
+                registers.update(&mut run.registers, taken, context.values, &mut self.seen);
+            }
+        }
+        bits(asked).for_each(|variable| self.verdicts[variable].next += count);
+        self.step_count += count;
+        (run.next, run.streak) = (run.next + count as u64, run.streak + count as u32);
+        run.time = run.time.max(partition.row(run.next - 1).time);
+        count
     }
 
     /// Lets a run take its next row. It reads the answers in the order in which it has asked.

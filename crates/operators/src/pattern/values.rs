@@ -192,6 +192,12 @@ impl Values {
         self.cells[slot as usize * self.types.len() + value]
     }
 
+    /// Reads the first cell of some rows, so that their cache misses overlap.
+    pub(super) fn prefetch(&self, slots: &[u32]) {
+        let cells = slots.iter().filter_map(|slot| self.cells.get(*slot as usize * self.types.len()));
+        std::hint::black_box(cells.fold(0, |all, cell| all ^ cell));
+    }
+
     /// The bytes behind a cell of a value that is no number.
     pub(super) fn bytes_of(&self, value: usize, cell: Cell) -> Option<&[u8]> {
         self.bytes[value].get(u32::try_from(cell).ok()?)

@@ -404,16 +404,17 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(96))]
     /// Short streams seldom stay in a loop for long enough that a run guesses.
     #[test]
     fn long_loops_are_those_of_backtracking(
-        term in prop::sample::select(vec!["A B* C", "A B*? C", "A B+ C?"]),
-        (stays, ends) in (prop::sample::select(vec![5, 7]), PLAIN..CONDITIONS.len()),
+        term in prop::sample::select(vec!["A B* C", "A B*? C", "A B+ C?", "A (C | B)+ A", "A B{0,3} C B"]),
+        skip in prop::sample::select(vec!["to next row", "past last row"]),
+        (stays, ends) in (prop::sample::select(vec![5, 5, 7, 11]), 0..CONDITIONS.len()),
         (stream, _) in streams(60..90),
     ) {
         let settings = format!(
-            "pattern: {term}\ndefine.A: v < 2\ndefine.B: {}\ndefine.C: {}\nafter_match_skip: to next row
+            "pattern: {term}\ndefine.A: v < 2\ndefine.B: {}\ndefine.C: {}\nafter_match_skip: {skip}
             within: 12 s\nsubsets.U: A; B\nmeasures: {MEASURES}; id AS f; match_rowtime() AS at",
             CONDITIONS[stays].0, CONDITIONS[ends].0
         );
