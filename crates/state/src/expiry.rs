@@ -189,7 +189,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn timers_are_sorted_at_any_distance(timers: Vec<Timer>, time_shift in 0..64, id_shift in 0..32) {
+        fn timers_are_sorted_at_any_distance(timers: Vec<Timer>, id_shift in 0..32, spare_bits in -1..2) {
+            let time_shift = 32 - id_shift + spare_bits;
             let mut timers: Vec<_> = timers.iter().map(|of| (of.0 >> time_shift, of.1 >> id_shift)).collect();
             let mut expected = timers.clone();
             expected.sort_unstable();

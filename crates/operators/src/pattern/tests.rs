@@ -478,3 +478,39 @@ fn long_search_without_results_is_done_in_steps() {
         Case::new(INPUT, settings).runner(1000).run(&format!("rows {}\nwm 9999", rows.join("|")));
     assert!(transcript.matches("(more)").count() > 10, "{transcript}");
 }
+
+/// With a watermark after each row, there are no further rows to guess about.
+#[test]
+fn guesses_change_neither_matches_nor_bad_records() {
+    let value = |time: u64| weir_core::key_hash::mix(time) % 12;
+    let rows: Vec<String> = (1..150).map(|time| format!("a {} {time}", value(time))).collect();
+    let singly: String = (1..).zip(&rows).map(|(time, row)| format!("rows {row}\nwm {time}\n")).collect();
+    for (term, [b, c, d]) in [
+        ("A B* C D?", ["sum(B.v) < 70", "sum(B.v) > 62", "v > A.v"]),
+        ("A B* (C | D)", ["v < 11", "A.v / (v - 5) > 99", "v = 11"]),
+        ("A B* C D", ["v < A.v + 8", "v >= A.v + 8", "v > A.v + 4"]),
+        ("A B* C D?", ["PREV(v) < A.v + 9", "PREV(v) >= A.v + 9", "v = 0"]),
+        ("A (B | C)+ D", ["v < 10 AND count(C.v) < 2", "v >= 10", "v < 10 AND count(C.v) >= 2"]),
+    ] {
+        let settings = format!(
+            "pattern: {term}\ndefine.A: v < 3\ndefine.B: {b}\ndefine.C: {c}\ndefine.D: {d}\nwithin: 30 s
+            after_match_skip: to next row\nmeasures: A.t AS a; count(*) AS n"
+        );
+        let [singly, at_once] = [singly.clone(), format!("rows {}\n", rows.join("|"))].map(|script| {
+            let emitted = Case::new(INPUT, &settings).runner(200).run(&(script + "wm max"));
+            let is_result = |line: &&str| line.contains("main a") || line.contains("bad ");
+            let mut results: Vec<String> = emitted.lines().filter(is_result).map(str::to_owned).collect();
+            results.sort();
+            results
+        });
+        assert!(singly.len() > 3, "{term}, {b}");
+        assert_eq!(singly, at_once, "{term}, {b}");
+    }
+}
+
+#[test]
+fn only_row_of_a_key_times_out() {
+    let settings = "pattern: A B\ndefine.B: v > A.v\nwithin: 5 s\nemit_timeout: true\nmeasures: A.v AS a";
+    let emitted = Case::new(INPUT, settings).runner(9).run("rows a 7 1\nwm 2\nwm 9");
+    assert!(emitted.contains("main a 7 true"), "{emitted}");
+}

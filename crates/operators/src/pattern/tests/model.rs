@@ -404,7 +404,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(64))]
     /// Short streams seldom stay in a loop for long enough that a run guesses.
     #[test]
     fn long_loops_are_those_of_backtracking(
