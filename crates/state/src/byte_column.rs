@@ -265,7 +265,7 @@ mod tests {
                 prop_assert_eq!(&found, &model);
                 let live: usize = model.values().map(|bytes| bytes.len() + HEADER_BYTES).sum();
                 let held: usize = column.pages.iter().map(|page| page.bytes.len()).sum();
-                prop_assert!(held <= 2 * live + 3 * PAGE_BYTES + 100, "{} bytes for {}", held, live);
+                prop_assert!(held <= 2 * live + 2 * PAGE_BYTES + 100, "{} bytes for {}", held, live);
                 prop_assert_eq!(
                     column.capacity,
                     column.pages.iter().map(|page| page.bytes.capacity()).sum::<usize>()
