@@ -238,16 +238,16 @@ impl Rounds {
         loop {
             let (mut runs, mut kept, mut thread_count) = (std::mem::take(&mut partition.runs), 0, 0);
             while let Some(run) = runs.get_mut(kept) {
-                if run.start < partition.front || self.proceed(run, partition, context) {
+                // Beyond the budget later runs wait. They keep their threads: at worst a budget's each.
+                if run.start < partition.front
+                    || (thread_count <= most && self.proceed(run, partition, context))
+                {
                     self.retire(runs.remove(kept), partition, context.program);
                 } else {
                     (kept, thread_count) = (kept + 1, thread_count + run.threads.len());
                 }
             }
             partition.runs = runs;
-            if thread_count > most {
-                return Err(over_budget("open matches", "max_open_matches", most));
-            }
             settle(self, (id, partition), context, found)?;
             self.drop_settled(partition);
             let is_overtaken = partition.runs.first().is_some_and(|run| run.start < partition.front);
@@ -255,7 +255,8 @@ impl Rounds {
             if !waits && !self.pauses(found) && may_begin(partition, context.program) {
                 self.begin(partition, context.program, is_in_turn);
             } else if !is_overtaken {
-                return Ok(());
+                let may_exceed = thread_count > most && !self.pauses(found);
+                return if may_exceed { check_threads(&partition.runs, most) } else { Ok(()) };
             }
         }
     }
@@ -603,6 +604,13 @@ impl Search for Rounds {
             bad.append(&mut run.bad);
         }
     }
+}
+
+/// Holds the first runs of a key that have stopped to the budget. Those behind a run that still asks may
+/// yet be skipped, and may not even have begun if starts begin in turn.
+fn check_threads(runs: &Runs, most: usize) -> Result<()> {
+    let count: usize = runs.iter().take_while(|run| run.asked == 0).map(|run| run.threads.len()).sum();
+    if count > most { Err(over_budget("open matches", "max_open_matches", most)) } else { Ok(()) }
 }
 
 /// Whether the next start of a key may get a run. Starts that wait count as open, so at its budget a key lets

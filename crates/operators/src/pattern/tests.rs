@@ -80,14 +80,14 @@ impl Case {
     }
 
     /// The error that these rows end in.
-    fn error(&self, rows: &str) -> OperatorError {
+    fn error(&self, rows: &str) -> Option<OperatorError> {
         let (mut runner, mut out) = (self.runner(100), Recorder::expecting(self.output.clone()));
         runner.batch(0, Batch::new(read_rows(&self.input, rows), 0));
         let mut progress = runner.operator().on_watermark(EventTime(1_000_000_000), &mut out);
         while matches!(progress, Ok(Progress::More)) {
             progress = runner.operator().resume(&mut out);
         }
-        progress.expect_err("the job fails")
+        progress.err()
     }
 }
 
@@ -332,7 +332,7 @@ fn budgets_and_impossible_skips_fail_the_job() {
         "pattern: A B\nafter_match_skip: to first A",
         "pattern: A B?? C\nafter_match_skip: to B",
     ];
-    let error = |settings| Case::new(INPUT, settings).error(&rows);
+    let error = |settings| Case::new(INPUT, settings).error(&rows).expect("the job fails");
     let lines = cases.map(error).map(|error| format!("{}: {error}\n", error.code));
     expect![[r#"
         pattern-budget: a key has more than 30 open matches, the limit of max_open_matches
@@ -513,4 +513,20 @@ fn only_row_of_a_key_times_out() {
     let settings = "pattern: A B\ndefine.B: v > A.v\nwithin: 5 s\nemit_timeout: true\nmeasures: A.v AS a";
     let emitted = Case::new(INPUT, settings).runner(9).run("rows a 7 1\nwm 2\nwm 9");
     assert!(emitted.contains("main a 7 true"), "{emitted}");
+}
+
+/// Among other keys, the starts of a key begin in turn.
+#[test]
+fn budget_is_the_same_whether_or_not_starts_begin_in_turn() {
+    let alone = "a 1 1 | a 2 2 | a 4 3 | a 8 4 | a -1 5";
+    let among_others = format!("b 1 1 | c 1 1 | d 1 1 | {alone}");
+    // The first start doubles its threads four times. Its match skips the others.
+    for (most, fails) in [(15, true), (16, false)] {
+        let settings = "pattern: (A | C)+ B\ndefine.A: v > 0\ndefine.C: v > 0\ndefine.B: B.v * sum(A.v) < 0";
+        let case = Case::new(
+            INPUT,
+            &format!("{settings}\nafter_match_skip: past last row\nmax_open_matches: {most}"),
+        );
+        assert_eq!([alone, &among_others].map(|rows| case.error(rows).is_some()), [fails; 2], "{most}");
+    }
 }
