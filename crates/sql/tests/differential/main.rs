@@ -5,6 +5,7 @@
 //! ```text
 //! WEIR_DIFFERENTIAL_SEEDS=10000 cargo test -p weir-sql --test differential     more seeds
 //! WEIR_DIFFERENTIAL_FIRST=17 WEIR_DIFFERENTIAL_SEEDS=1 cargo test ...          one of them again
+//! WEIR_DIFFERENTIAL_CASES=FILE cargo test ...                                  for `datafusion_check.py`
 //! ```
 
 mod attempt;
@@ -19,6 +20,8 @@ mod queries;
 mod reference;
 mod tables;
 
+use std::fs::File;
+use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use weir_core::ChangeKind;
@@ -86,6 +89,20 @@ impl Case {
         Err(Failure { reason, details })
     }
 
+    /// What `datafusion_check.py` needs of a case that has passed, so that SQLite's rows are Weir's.
+    fn json(&self) -> serde_json::Value {
+        let (Query { steps, columns, .. }, reference) = (&self.query, &self.reference);
+        let texts: Vec<_> =
+            steps.iter().map(|step| (&step.name, Dialect::DataFusion.print(&step.text))).collect();
+        serde_json::json!({
+            "seed": self.seed,
+            "arrivals": reference.json("arrivals", &[&COLUMNS[..], &["seq", "tab", "is_deleted"]].concat()),
+            "marks": reference.json("marks", &["seq", "tab", "mark"]),
+            "steps": texts,
+            "result": reference.json(&steps[steps.len() - 1].name, columns),
+        })
+    }
+
     /// Tells of the first step that fails by itself, which is often far smaller than the query.
     fn report(&self, whole: Failure) -> String {
         let first = (0..self.query.steps.len()).find_map(|step| self.check_step(step, &COLUMNS).err());
@@ -108,10 +125,17 @@ fn random_queries_give_the_rows_of_a_batch_engine() {
     let seeds = first..first + variable("WEIR_DIFFERENTIAL_SEEDS", SEEDS_DEFAULT);
     println!("seeds {seeds:?}");
     let (mut failed, mut with_rows) = (Vec::new(), 0);
+    let mut passed = std::env::var_os("WEIR_DIFFERENTIAL_CASES")
+        .map(|path| File::create(path).expect("the file can be written"));
     for seed in seeds.clone() {
         let case = Case::draw(seed);
         match case.check() {
-            Ok(row_count) => with_rows += u64::from(row_count > 0),
+            Ok(row_count) => {
+                with_rows += u64::from(row_count > 0);
+                if let Some(file) = &mut passed {
+                    file.write_all(format!("{}\n", case.json()).as_bytes()).expect("the disk has room");
+                }
+            }
             Err(failure) => {
                 println!("seed {seed} fails: {}", failure.reason);
                 if failed.len() < REPORTS_MAX {

@@ -1,5 +1,6 @@
 //! Random queries, as trees of steps that print both Flink's SQL and SQLite's. It must not know the planner
-//! or the operators: what a step means is written in SQLite's half, from the documents.
+//! or the operators: what a step means is written in SQLite's half, from the documents. DataFusion gets that
+//! half too, but for the choices of `or_sqlite`.
 //!
 //! Every step has the columns `k`, `v`, `w` (numbers), `s` (text) and `ts` (a time), so any step fits on any
 //! other. A step reads its inputs as `a` and `b`. This file chooses the steps; the files below write them.

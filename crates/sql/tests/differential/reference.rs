@@ -46,6 +46,15 @@ impl Reference {
         Some(Reference(database))
     }
 
+    /// A table or a step as JSON: a list of values for each of these columns.
+    pub fn json(&self, table: &str, columns: &[&str]) -> serde_json::Value {
+        let lists: Vec<String> =
+            columns.iter().map(|name| format!("'{name}', json_group_array({name})")).collect();
+        let sql = format!("SELECT json_object({}) FROM {table}", lists.join(", "));
+        let text: String = self.0.query_row(&sql, [], |row| row.get(0)).expect("the table has these columns");
+        serde_json::from_str(&text).expect("SQLite writes JSON")
+    }
+
     /// These columns of a step, sorted, as [`weir_testkit::rows`] prints them.
     pub fn rows(&self, step: &str, columns: &[&str]) -> Vec<String> {
         let sql = format!("SELECT {} FROM {step}", columns.join(", "));

@@ -1,7 +1,7 @@
 //! Writes joins without time, and subqueries. Joins by time add their conditions to these.
 
 use super::{Generator, Relation, Time};
-use crate::dialects::both;
+use crate::dialects::{both, or_sqlite};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Kind {
@@ -49,15 +49,17 @@ impl Generator<'_> {
     }
 
     pub(super) fn unnest(&mut self, input: &Relation) -> Relation {
-        let items = format!("a.v, {}", self.dice.number(&["a"], 1));
-        let rows =
-            both(format!("UNNEST(ARRAY[{items}]) AS u (item)"), format!("json_each(json_array({items})) u"));
-        let (item, seq, filter) =
-            (both("u.item", "u.value"), input.time.seq(), self.dice.clause("WHERE", &["a"], 3));
-        let text = format!(
-            "SELECT a.k, {item} AS v, a.w, a.s, a.ts{seq} FROM {} a CROSS JOIN {rows}{filter}",
-            input.from
+        let (items, from) = (["a.v".to_owned(), self.dice.number(&["a"], 1)], &input.from);
+        let rows = both(
+            format!("{from} a CROSS JOIN UNNEST(ARRAY[{}]) AS u (item)", items.join(", ")),
+            format!(
+                "({}) a",
+                items.map(|item| format!("SELECT a.*, {item} AS item FROM {from} a")).join(" UNION ALL ")
+            ),
         );
+        let (item, seq, filter) =
+            (both("u.item", "a.item"), input.time.seq(), self.dice.clause("WHERE", &["a"], 3));
+        let text = format!("SELECT a.k, {item} AS v, a.w, a.s, a.ts{seq} FROM {rows}{filter}");
         self.add(text, input.time.repeated())
     }
 
@@ -76,7 +78,8 @@ impl Generator<'_> {
             9 => "(a.k = b.k AND a.v > b.v OR a.s = b.s AND b.k = a.k)",
             _ => "a.k = b.k",
         };
-        format!("{key}{}", self.dice.clause("AND", &["a", "b"], 3))
+        // DataFusion would read all that follows as the right side of IS NOT DISTINCT FROM.
+        format!("{}{}", both(key, format!("({key})")), self.dice.clause("AND", &["a", "b"], 3))
     }
 
     /// The four columns before `ts`, from both sides.
@@ -160,7 +163,7 @@ impl Generator<'_> {
             format!("EXISTS (SELECT 1 FROM (SELECT b.{column} AS x {rest}) WHERE ({test} x) IS {result})")
         };
         let (decides, is_unknown) = (gives(decisive), gives("NULL"));
-        both(
+        or_sqlite(
             format!("({test} {word} (SELECT b.{column} {rest}))"),
             format!(
                 "(CASE WHEN {decides} THEN {decisive} WHEN {is_unknown} THEN NULL ELSE NOT {decisive} END)"
@@ -180,7 +183,7 @@ impl Generator<'_> {
                 format!("{}b.v AS value {rest} ORDER BY b.v LIMIT 2", self.dice.pick(&["", "DISTINCT "]));
             (rows.clone(), format!("(SELECT json_group_array(value) FROM (SELECT {rows}))"))
         };
-        let rows = both(format!("LATERAL (SELECT {flink})"), format!("json_each({sqlite})"));
+        let rows = or_sqlite(format!("LATERAL (SELECT {flink})"), format!("json_each({sqlite})"));
         let text = format!("SELECT a.k, a.v, u.value AS w, a.s, a.ts FROM {left} a {word} {rows} u ON TRUE");
         self.add(text, Time::Plain)
     }

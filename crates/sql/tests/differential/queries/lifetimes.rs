@@ -6,7 +6,7 @@
 
 use super::timed::{RANGE_MAX, mark};
 use super::{Generator, Relation, Time};
-use crate::dialects::both;
+use crate::dialects::{both, or_sqlite};
 
 fn watermark(seq: &str, tables: u8) -> String {
     format!("({} * 1000 - 1)", mark(seq, tables))
@@ -14,7 +14,12 @@ fn watermark(seq: &str, tables: u8) -> String {
 
 /// The watermark at which a row is forgotten: it is as old as its time, but no older than its arrival.
 fn end_of(row: &str, tables: u8, ttl: i64) -> String {
-    format!("(MAX({row}.ts * 1000, {}) + {ttl} * 1000000)", watermark(&format!("{row}.seq"), tables))
+    let since = greater(&format!("{row}.ts * 1000"), &watermark(&format!("{row}.seq"), tables));
+    format!("({since} + {ttl} * 1000000)")
+}
+
+fn greater(one: &str, other: &str) -> String {
+    format!("{}({one}, {other})", or_sqlite("GREATEST", "MAX"))
 }
 
 impl Generator<'_> {
@@ -35,7 +40,7 @@ impl Generator<'_> {
         let (left, right) = (self.arriving(), self.arriving());
         let tables = self.in_lockstep(&[&left, &right]);
         let (a, b, now) =
-            (self.dice.between(1, 3), self.dice.between(1, 3), watermark("MAX(a.seq, b.seq)", tables));
+            (self.dice.between(1, 3), self.dice.between(1, 3), watermark(&greater("a.seq", "b.seq"), tables));
         let are_known =
             format!(" AND {} > {now} AND {} > {now}", end_of("a", tables, a), end_of("b", tables, b));
         let (columns, on, are_known) = (self.joined_columns(), self.partners(), both("", are_known));
@@ -53,10 +58,11 @@ impl Generator<'_> {
         let input = self.arriving();
         let (tables, ttl, name) = (self.in_lockstep(&[&input]), self.dice.between(1, 3), &input.name);
         let (end, now) = (end_of("x", tables, ttl), watermark("y.seq", tables));
-        let is_known =
-            format!("EXISTS (SELECT 1 FROM {name} x WHERE x.k IS y.k AND x.seq < y.seq AND {end} > {now})");
-        let begins = format!("SELECT MAX(y.seq) FROM {name} y WHERE y.k IS z.k AND NOT {is_known}");
-        let from = both(&input.from, format!("(SELECT * FROM {name} z WHERE z.seq >= ({begins}))"));
+        let is_before = "(x.k IS NOT DISTINCT FROM y.k) AND x.seq < y.seq";
+        let is_known = format!("EXISTS (SELECT 1 FROM {name} x WHERE {is_before} AND {end} > {now})");
+        let begins = format!("SELECT * FROM {name} y WHERE NOT {is_known}");
+        let is_forgotten = format!("EXISTS (SELECT 1 FROM ({begins}) y WHERE {is_before})");
+        let from = both(&input.from, format!("(SELECT * FROM {name} x WHERE NOT {is_forgotten})"));
         // If nobody read an aggregate, a key that comes again would be a new row.
         let text = format!(
             "SELECT /*+ STATE_TTL('a' = '{ttl}s') */ a.k, SUM(a.v) AS v, COUNT(*) AS w, MIN(a.s) AS s, \

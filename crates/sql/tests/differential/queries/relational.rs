@@ -1,7 +1,7 @@
 //! Writes the steps that know no time and are no joins: projections, groups, ranks and set operations.
 
 use super::{COLUMNS, Generator, Relation, Time};
-use crate::dialects::both;
+use crate::dialects::{both, or_sqlite};
 
 /// The columns that rows with a window have after the usual five.
 pub(super) const BOUNDS: &str = "a.window_start, a.window_end";
@@ -66,7 +66,10 @@ impl Generator<'_> {
         let v = match dice.below(10) {
             0 => both(
                 format!("CHAR_LENGTH(LISTAGG({distinct}a.s))"),
-                format!("LENGTH(GROUP_CONCAT({distinct}a.s))"),
+                or_sqlite(
+                    format!("LENGTH(STRING_AGG({distinct}a.s, ','))"),
+                    format!("LENGTH(GROUP_CONCAT({distinct}a.s))"),
+                ),
             ),
             1 => both("CARDINALITY(ARRAY_AGG(a.v))", "COUNT(*)"),
             2 => both("CARDINALITY(COLLECT(a.v))", "COUNT(DISTINCT a.v)"),

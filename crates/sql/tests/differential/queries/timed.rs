@@ -4,7 +4,7 @@
 use super::joins::{Kind, TIMED_KINDS};
 use super::relational::partition_by;
 use super::{Generator, Relation, Time};
-use crate::dialects::both;
+use crate::dialects::{both, or_sqlite};
 use crate::expressions::{interval, shifted};
 use crate::tables::CHANGELOG;
 
@@ -26,17 +26,24 @@ impl Time {
     }
 }
 
-/// The first time that the watermark of these tables had not passed at an arrival, in SQLite.
+/// The first time that the watermark of these tables had not passed at an arrival, for the batch engines.
 pub(super) fn mark(seq: &str, tables: u8) -> String {
-    format!("(SELECT MIN(m.mark) FROM marks m WHERE m.seq = {seq} AND (1 << m.tab) & {tables})")
+    let sqlite = format!("(SELECT MIN(m.mark) FROM marks m WHERE m.seq = {seq} AND (1 << m.tab) & {tables})");
+    or_sqlite(format!("mark({seq}, {tables})"), sqlite)
 }
 
 /// In SQLite, the rows with a number `run` that grows in a partition after each gap of more than `gap_ms`.
 pub(super) fn runs(from: &str, partition: &str, gap_ms: i64) -> String {
     let over = format!("OVER ({}ORDER BY a.ts)", partition_by(partition));
-    let begins =
-        format!("SELECT a.*, COALESCE(a.ts - LAG(a.ts) {over} > {gap_ms}, 1) AS begins FROM {from} a");
+    let begins = format!("CASE WHEN a.ts - LAG(a.ts) {over} > {gap_ms} THEN 1 ELSE 0 END");
+    let begins = format!("SELECT a.*, {begins} AS begins FROM {from} a");
     format!("(SELECT a.*, SUM(a.begins) {over} AS run FROM ({begins}) a)")
+}
+
+/// The rows, each with its own `id`: DataFusion has correlated values only by equal columns. Ids must be
+/// the same wherever the text is read; `more` ends their order.
+fn with_ids(from: &str, more: &str) -> String {
+    format!("(SELECT a.*, ROW_NUMBER() OVER (ORDER BY k, v, w, s, ts{more}) AS id FROM {from} a)")
 }
 
 impl Generator<'_> {
@@ -85,10 +92,11 @@ impl Generator<'_> {
         let same = if partition.is_empty() {
             "TRUE".to_owned()
         } else {
-            format!("{partition} IS o{}", &partition[1..])
+            format!("({partition} IS NOT DISTINCT FROM o{})", &partition[1..])
         };
         let of_frame = |call: &str, frame: &str| {
-            format!("(SELECT {call} FROM numbered a WHERE {same} AND a.run = o.run AND {frame})")
+            let pairs = format!("numbered o JOIN numbered a ON {same} AND a.run = o.run AND {frame}");
+            format!("(SELECT {call} FROM {pairs} WHERE o.id = r.id)")
         };
         let [v, other] = [(); 2].map(|()| {
             let (call, (flink, sqlite)) = (self.dice.aggregate("a"), self.frame(has_order));
@@ -101,23 +109,26 @@ impl Generator<'_> {
         let w = match self.dice.below(9) {
             8 => {
                 let (flink, sqlite) = self.frame(has_order);
-                let length = of_frame("LENGTH(GROUP_CONCAT(a.s, '--'))", &sqlite);
+                let length = of_frame("LENGTH(STRING_AGG(a.s, '--'))", &sqlite);
                 both(format!("CHAR_LENGTH(LISTAGG(a.s, '--') OVER ({over}{flink}))"), length)
             }
             0 => rank("RANK", "COUNT(*) + 1", "a.ts < o.ts"),
             1 => rank("DENSE_RANK", "COUNT(DISTINCT a.ts)", "a.ts <= o.ts"),
             2 if has_order => rank("ROW_NUMBER", "COUNT(*)", "a.n <= o.n"),
-            3 if has_order => both(format!("LAG(a.v) OVER ({over})"), of_frame("a.v", "a.n = o.n - 1")),
+            3 if has_order => both(format!("LAG(a.v) OVER ({over})"), of_frame("MAX(a.v)", "a.n = o.n - 1")),
             4 if has_order => {
-                let value = of_frame("IIF(COUNT(*), MAX(a.v), o.w)", "a.n = o.n - 2");
+                let [count, value] = ["COUNT(*)", "MAX(a.v)"].map(|call| of_frame(call, "a.n = o.n - 2"));
+                let value = format!("CASE WHEN {count} > 0 THEN {value} ELSE r.w END");
                 both(format!("LAG(a.v, 2, a.w) OVER ({over})"), value)
             }
             _ => other,
         };
         let seq = if has_order { ", a.seq" } else { "" };
-        let numbered =
-            format!("WITH numbered AS (SELECT a.*, ROW_NUMBER() OVER ({over}{seq}) AS n FROM {from} a) ");
-        let (with, from) = (both("", numbered), both(format!("{from} a"), "numbered o"));
+        let numbered = format!(
+            "WITH numbered AS (SELECT a.*, ROW_NUMBER() OVER ({over}{seq}) AS n FROM {} a) ",
+            with_ids(&from, seq)
+        );
+        let (with, from) = (both("", numbered), both(format!("{from} a"), "numbered r"));
         // If nobody read its results, there would be no operator that finds rows late.
         let is_read = "WHERE a.v IS NULL OR a.v > -1000000";
         let text =
@@ -204,13 +215,16 @@ impl Generator<'_> {
         });
         let ([from, _], versions, key) =
             (self.on_time([left, &rows]), &rows.name, self.dice.pick(&["a.k", "a.v"]));
-        let valid = format!(
-            "SELECT x.seq FROM {versions} x WHERE x.k = {key} AND x.ts <= a.ts AND {is_known} \
-             ORDER BY x.ts DESC, x.seq DESC LIMIT 1"
+        let candidates = format!(
+            "SELECT a.*, x.seq AS valid, \
+             ROW_NUMBER() OVER (PARTITION BY a.id ORDER BY x.ts DESC, x.seq DESC) AS place \
+             FROM {} a LEFT JOIN {versions} x ON x.k = {key} AND x.ts <= a.ts AND {is_known}",
+            with_ids(&from, "")
         );
+        let from = both(&from, format!("(SELECT * FROM ({candidates}) a WHERE a.place = 1)"));
         let right = both(
             format!("{name} FOR SYSTEM_TIME AS OF a.ts AS b ON {key} = b.k"),
-            format!("{versions} b ON b.seq = ({valid}) AND {is_there}"),
+            format!("{versions} b ON b.seq = a.valid AND {is_there}"),
         );
         let (columns, word) = (self.joined_columns(), self.dice.pick(&["JOIN", "LEFT JOIN"]));
         let (more, filter) =
