@@ -113,7 +113,7 @@ impl Topics {
     }
 
     /// How many records a topic has; `None` if there is no such topic.
-    fn length(&self, topic: &str) -> anyhow::Result<Option<u64>> {
+    pub fn length(&self, topic: &str) -> anyhow::Result<Option<u64>> {
         let consumer: BaseConsumer = self.client(&[]).create()?;
         let metadata = consumer.fetch_metadata(Some(topic), TIMEOUT)?;
         if metadata.topics().iter().all(|found| found.partitions().is_empty()) {

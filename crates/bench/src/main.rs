@@ -44,7 +44,7 @@ struct Arguments {
     #[arg(long, requires = "recovery", value_parser = ["last_by_key", "group_aggregate", "join"])]
     state: Option<String>,
     /// Only measures the peak memory of a worker that is given so many MiB: while jobs with far more state
-    /// run, take checkpoints and are restored.
+    /// run, take checkpoints and are restored. With --kafka: on two workers, with Kafka and files.
     #[arg(long, value_name = "MIB", num_args = 0..=1, default_missing_value = "256")]
     memory: Option<u64>,
     /// Only measures SQL: queries of NEXMark with state, and scripts that look for fraud. --only takes
@@ -123,8 +123,12 @@ fn main() -> anyhow::Result<()> {
         return recovery::measure(&weir, &out, &only, runs, (state_mb, state.as_deref()));
     }
     if let Some(memory_mib) = arguments.memory {
-        let Arguments { weir, out, only, shrink, .. } = arguments;
-        return memory::MemoryBench { weir, out, memory_mib, shrink }.measure(&only);
+        let Arguments { weir, out, only, shrink, kafka, .. } = arguments;
+        let bench = memory::MemoryBench { weir, out, memory_mib, shrink };
+        return match kafka {
+            Some(brokers) => bench.measure_cluster(&kafka::Topics::new(&brokers)),
+            None => bench.measure(&only),
+        };
     }
     if let (Some(redis), Some(brokers)) = (&arguments.live, &arguments.kafka) {
         return live::run(&live::LiveOptions {

@@ -1,23 +1,29 @@
 //! Measures whether a process stays within its `--memory`, as the system counts it: jobs with far more state
-//! run without checkpoints, with one every second, and from the largest of those. `weir-bench --memory` calls
-//! it. It knows only commands and the files that they leave.
+//! run without checkpoints, with one every second, and from the largest of those. With Kafka, jobs run on two
+//! workers instead, of which one is killed. `weir-bench --memory` calls it.
+//! It knows only commands and the files that they leave.
 
 #![allow(clippy::disallowed_methods, reason = "it measures real processes on the real clock")]
 
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use weir_bench::system::peak_mb;
 
+use crate::cluster::{Cluster, ClusterOptions};
+use crate::kafka::Topics;
 use crate::measure::children_cpu_seconds;
 
 /// What a process may take beyond its `--memory`.
 pub const ALLOWANCE_MIB: u64 = 64;
 /// Time between two looks at a process.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// Records, and keys, of the jobs on a cluster.
+const REPORTS: u64 = 20_000_000;
+const OUTPUT_TOPIC: &str = "weir-bench-memory";
 
 /// A name, a job file, its events, and other definitions. 500 million events have 30 million auctions.
 type MemoryCase = (&'static str, &'static str, u64, &'static [&'static str]);
@@ -66,15 +72,62 @@ impl MemoryBench {
                 runs.map(|run| format!("{} ({:.1})", run.peak_mib, run.cpu_seconds));
             writeln!(stdout, "{:<12}{plain:>14}{saving:>14}{restored:>14}", case.0)?;
         }
+        self.check(greatest)
+    }
+
+    /// Measures workers that exchange rows, and read and write Kafka and files. Prints the results.
+    ///
+    /// **Errors**: as [`MemoryBench::measure`].
+    pub fn measure_cluster(&self, topics: &Topics) -> anyhow::Result<()> {
+        let (directory, count) = (self.empty_directory()?, REPORTS / self.shrink);
+        let definitions = [
+            ("topic", topics.trucks(count)?),
+            ("brokers", topics.brokers().to_owned()),
+            ("output_topic", OUTPUT_TOPIC.to_owned()),
+            ("files", directory.join("reports").display().to_string()),
+            ("execution.checkpointing.interval", "2 s".to_owned()),
+        ];
+        let (mut stdout, mut greatest) = (std::io::stdout(), 0);
+        let worker = &*vec!["--memory", format!("{}MiB", self.memory_mib).leak()].leak();
+        writeln!(stdout, "Peak MiB of two workers with --memory {}MiB", self.memory_mib)?;
+        for (source, definitions) in [("kafka", &definitions[..]), ("files", &definitions[1..])] {
+            topics.make(OUTPUT_TOPIC)?;
+            let options = ClusterOptions { worker, ..ClusterOptions::default() };
+            let mut cluster = Cluster::start(&self.weir, &directory.join(source), options)?;
+            let job = cluster
+                .submit(&[&format!("crates/bench/jobs/memory_{source}.yaml"), "-p", "2"], definitions)?;
+            // Output is written when its checkpoint is complete, so there is state to restore.
+            let is_third_done = || Ok(topics.length(OUTPUT_TOPIC)? >= Some(count / 3));
+            ensure!(!wait_for(&cluster, &job, is_third_done)?, "the job has ended before the kill");
+            let [one, other] = [peak_mib(&cluster.workers[0])?, peak_mib(&cluster.workers[1])?];
+            cluster.workers[0].kill()?;
+            wait_for(&cluster, &job, || Ok(false))?;
+            // A few reports have the key of another.
+            ensure!(topics.length(OUTPUT_TOPIC)? >= Some(count / 100 * 99), "too few reports were written");
+            let alone = peak_mib(&cluster.workers[1])?;
+            writeln!(stdout, "from {source}: {one} and {other}; {alone} after the first was killed")?;
+            greatest = greatest.max(one).max(alone);
+        }
+        topics.make(OUTPUT_TOPIC)?;
+        std::fs::remove_dir_all(&directory).context("remove the files")?;
+        self.check(greatest)
+    }
+
+    fn empty_directory(&self) -> std::io::Result<PathBuf> {
+        let directory = std::path::absolute(self.out.join("memory"))?;
+        // Only a measurement that failed leaves it.
+        let _ = std::fs::remove_dir_all(&directory);
+        Ok(directory)
+    }
+
+    fn check(&self, greatest: u64) -> anyhow::Result<()> {
         let bound = self.memory_mib + ALLOWANCE_MIB;
         ensure!(greatest < bound, "a process took {greatest} MiB, and has to stay below {bound} MiB");
         Ok(())
     }
 
     fn measure_case(&self, case: &MemoryCase) -> anyhow::Result<[MemoryRun; 3]> {
-        let directory = std::path::absolute(self.out.join("memory"))?;
-        // Only a measurement that failed leaves it.
-        let _ = std::fs::remove_dir_all(&directory);
+        let directory = self.empty_directory()?;
         let (store, kept) = (directory.join("checkpoints"), directory.join("kept"));
         let plain = self.run(case, &["-Dexecution.checkpointing.interval=0 s"], || Ok(()))?;
         let into_store = format!("-Dexecution.checkpointing.dir={}", store.display());
@@ -102,16 +155,39 @@ impl MemoryBench {
         command.args(definitions.iter().map(|definition| format!("-D{definition}")));
         command.stdout(Stdio::null()).stderr(std::fs::File::create(&log).context("create a log")?);
         let before = children_cpu_seconds()?;
-        let (mut child, mut peak, mut outcome) = (command.spawn().context("start weir")?, 0.0f64, Ok(()));
+        let (mut child, mut peak, mut outcome) = (command.spawn().context("start weir")?, 0, Ok(()));
         while child.try_wait()?.is_none() {
-            peak = peak.max(peak_mb(child.id()).unwrap_or(0.0));
+            peak = peak.max(peak_mib(&child).unwrap_or(0));
             outcome = outcome.and_then(|()| meanwhile());
             std::thread::sleep(LOOK_INTERVAL);
         }
         ensure!(child.wait()?.success(), "{command:?} failed: see {}", log.display());
         outcome.context("keep the checkpoints")?;
-        Ok(MemoryRun { peak_mib: (peak * 1e6) as u64 >> 20, cpu_seconds: children_cpu_seconds()? - before })
+        Ok(MemoryRun { peak_mib: peak, cpu_seconds: children_cpu_seconds()? - before })
     }
+}
+
+fn peak_mib(process: &Child) -> anyhow::Result<u64> {
+    Ok((peak_mb(process.id()).context("the process has ended")? * 1e6) as u64 >> 20)
+}
+
+/// Waits until `is_enough`, or until the job has finished. Returns whether it has.
+fn wait_for(
+    cluster: &Cluster,
+    job: &str,
+    is_enough: impl Fn() -> anyhow::Result<bool>,
+) -> anyhow::Result<bool> {
+    const LOOKS_MAX: usize = 1200;
+    for _ in 0..LOOKS_MAX {
+        let info = cluster.client(&["info", job])?;
+        ensure!(!info.contains("State      FAILED"), "the job has failed:\n{info}");
+        let has_finished = info.contains("State      FINISHED");
+        if has_finished || is_enough()? {
+            return Ok(has_finished);
+        }
+        std::thread::sleep(10 * LOOK_INTERVAL);
+    }
+    anyhow::bail!("the job does not get on:\n{}", cluster.client(&["info", job])?)
 }
 
 /// Gives all new files below `from` a second name below `to`. Notes the size and the directory of manifests.
