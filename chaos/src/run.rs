@@ -109,9 +109,10 @@ pub fn play(plan: &Plan<'_>, workload: &mut dyn Workload, machine: &Machine) -> 
         faults.map(|faults| (outcome, faults, std::mem::take(&mut director.diary)))
     })?;
     let limit_ms = site.settles_within.as_millis() as u64;
+    let kept = keep_timelines(&site, plan.directory);
     drop(site);
     let mut notes = outcome.as_ref().map(|outcome| outcome.notes.clone()).unwrap_or_default();
-    notes.extend(diary.notes);
+    notes.extend(diary.notes.into_iter().chain(kept.err().map(|why| format!("{why:#}"))));
     let mut evidence = Evidence { limit_ms, ..left_by(world, &data, outcome) };
     let excused = evidence.endings.iter().filter(|ending| ending.excuse().is_some());
     notes.extend(excused.map(ToString::to_string));
@@ -128,6 +129,15 @@ pub fn play(plan: &Plan<'_>, workload: &mut dyn Workload, machine: &Machine) -> 
         std::fs::remove_dir_all(&data).with_context(|| format!("remove {}", data.display()))?;
     }
     Ok(Report::new(plan, machine, (faults, skipped), (checks, notes), (&seen, watch.now_ms()), evidence))
+}
+
+/// Writes what `weir events` tells of each job, to be read beside the faults.
+fn keep_timelines(site: &Site<'_>, directory: &Path) -> anyhow::Result<()> {
+    let tell =
+        |job: &String| format!("Job {job}\n{}\n", site.user.run(&["events", job]).unwrap_or_else(|why| why));
+    let (text, path) =
+        (site.watch.seen().restarts.keys().map(tell).collect::<String>(), directory.join("events.txt"));
+    std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))
 }
 
 /// The settings of all jobs of a scenario.
