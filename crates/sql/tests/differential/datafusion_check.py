@@ -28,8 +28,9 @@ KNOWN_WRONG = {
     "the key of USING is always the left one": r"(RIGHT|FULL) JOIN \w+ b USING",
     "WHERE is moved before an outer join": r"(LEFT|RIGHT|FULL) JOIN .* ON .* WHERE \(",
 }
-# With a smaller share of equal results, the check itself is broken.
-SAME_MIN = 0.85
+# Beyond these shares, and a few cases more, the check itself is broken. Measured: 0.061 and 0.003.
+SHARES_MAX = {"refused": 0.07, "known": 0.005}
+FEW = 20
 
 
 class Engine:
@@ -89,7 +90,9 @@ def main(path, seed=None):
     for verdict, own in sorted(seeds.items(), key=lambda item: -len(item[1])):
         print(f"{len(own):6} {verdict} (first: seed {own[0]})")
     count = sum(map(len, seeds.values()))
-    if seeds["differs"] or count == 0 or (count >= 500 and len(seeds["same"]) < SAME_MIN * count):
+    excused = {word: sum(len(own) for verdict, own in seeds.items() if verdict.startswith(word)) for word in SHARES_MAX}
+    is_weak = not seeds["same"] or any(excused[word] > most * count + FEW for word, most in SHARES_MAX.items())
+    if seed is None and (seeds["differs"] or is_weak):
         sys.exit(f"DataFusion does not confirm these queries. To see one: {sys.executable} {sys.argv[0]} {path} SEED")
 
 
