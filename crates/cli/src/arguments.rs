@@ -354,7 +354,8 @@ pub struct LocalOptions {
     /// Slots of the cluster. A job needs as many as its greatest parallelism.
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     pub slots: u32,
-    /// Memory of the worker, such as 2GiB: state beyond it goes to disk. Default: half of the machine's.
+    /// Memory of the worker, such as 2GiB: state beyond it goes to disk. Default: half of the machine's,
+    /// or of its container's.
     #[arg(long, value_name = "SIZE", value_parser = memory)]
     pub memory: Option<u64>,
     /// Directory of the cluster's files.
@@ -374,7 +375,8 @@ pub struct LocalRunOptions {
     /// What it starts from.
     #[command(flatten)]
     pub restore: RestoreOptions,
-    /// Memory of the worker, such as 2GiB: state beyond it goes to disk. Default: half of the machine's.
+    /// Memory of the worker, such as 2GiB: state beyond it goes to disk. Default: half of the machine's,
+    /// or of its container's.
     #[arg(long, value_name = "SIZE", value_parser = memory)]
     pub memory: Option<u64>,
     /// Address for /metrics and /healthz. Default: none.
@@ -467,7 +469,8 @@ pub struct WorkerOptions {
     /// How it listens.
     #[command(flatten)]
     pub listening: ListenOptions,
-    /// Memory of the worker, such as 2GiB: state beyond it goes to disk. Default: half of the machine's.
+    /// Memory of the worker, such as 2GiB: state beyond it goes to disk. Default: half of the machine's,
+    /// or of its container's.
     #[arg(long, value_name = "SIZE", value_parser = memory)]
     pub memory: Option<u64>,
     /// Directory of its files. Default: a temporary one, removed at the end.

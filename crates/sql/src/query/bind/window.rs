@@ -103,7 +103,8 @@ impl<'a> Binder<'a> {
             }
             [] => {
                 "its input has none: declare a WATERMARK or a column AS PROCTIME(), and pass that column on \
-                   unchanged; a join keeps it only if it is an interval, window or temporal join"
+                   unchanged; a join keeps it only if it is an interval, window or temporal join, \
+                   and not of a side that may be missing"
                     .to_owned()
             }
             names => format!("this is none; its input has {}", names.join(", ")),
