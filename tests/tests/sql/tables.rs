@@ -445,3 +445,41 @@ fn changes_look_up_a_file() {
         SELECT id, name FROM c JOIN names FOR SYSTEM_TIME AS OF c.now ON c.k = names.k;";
     assert_eq!(rows(sql(script, &[("path", &directory.path().display().to_string())])), ["1 Bob", "2 Ann"]);
 }
+
+/// A deletion has the old row, so only its envelope says when it was made.
+#[tokio::test]
+async fn versions_have_the_time_of_their_database_and_topics_are_chosen_by_a_regular_expression() {
+    let broker = KafkaBroker::start();
+    let changes = [
+        Some(r#"{"after":{"k":1,"ts_ms":7},"source":{"db":"a\"b","ts_ms":1000},"op":"c","ts_ms":9000}"#),
+        Some("no event"),
+        Some(r#"{"before":{"k":1},"source":{"ts_ms":3000},"op":"d"}"#),
+        None,
+        Some("{\"payload\":\n{\"source\":{\"db\":4,\"ts_ms\":5000},\"after\":{\"k\":1},\"op\":\"c\"}}"),
+    ];
+    broker.create_topic("cards", 1).await;
+    broker.produce("cards", &changes.map(|value| (0, "key", value)));
+    for (topic, second) in [("tx-1", 2), ("tx-22", 4), ("old", 6), ("tx-1-dead", 7), ("cold", 8)] {
+        broker.create_topic(topic, 1).await;
+        broker.produce(topic, &[(0, "key", Some(&format!(r#"{{"k":1,"s":{second}}}"#)))]);
+    }
+    let kafka = format!(
+        "'connector' = 'kafka', 'properties.bootstrap.servers' = '{}', 'scan.bounded.mode' = 'latest-offset'",
+        broker.address()
+    );
+    let script = format!(
+        "CREATE TABLE cards (k INT PRIMARY KEY NOT ENFORCED, db STRING METADATA FROM 'value.source.database',
+           seen TIMESTAMP_LTZ(3) METADATA FROM 'value.ingestion-timestamp' VIRTUAL,
+           t TIMESTAMP(3) METADATA FROM 'value.source.timestamp' VIRTUAL, WATERMARK FOR t AS t)
+         WITH ({kafka}, 'topic' = 'cards', 'value.format' = '${{format}}');
+         CREATE TABLE tx (k INT, s INT, t AS CAST(TO_TIMESTAMP_LTZ(s, 0) AS TIMESTAMP(3)),
+           WATERMARK FOR t AS t - INTERVAL '1' HOUR)
+         WITH ({kafka}, 'topic-pattern' = '${{topics}}', 'format' = 'json');
+         SELECT s, SECOND(c.t), SECOND(seen), db
+         FROM tx JOIN cards FOR SYSTEM_TIME AS OF tx.t AS c ON tx.k = c.k;"
+    );
+    let with = |format, topics| sql(&script, &[("format", format), ("topics", topics)]);
+    assert_eq!(rows(with("debezium-json", "tx-[0-9]+|old")), ["2 1 9 a\"b", "6 5 <NULL> <NULL>"]);
+    assert!(fail(with("debezium-json", "tx)(")).contains("unopened group"));
+    assert!(fail(with("json", "old")).contains("there is no metadata 'value.source.database'"));
+}

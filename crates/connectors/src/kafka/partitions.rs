@@ -95,7 +95,9 @@ pub fn list(settings: &SourceSettings, schema_versions: &SchemaVersions) -> Resu
     let found = find(&client, settings)?;
     if found.is_empty() {
         let topics = settings.topics.join("', '");
-        return Err(OperatorError::user(TOPIC, format!("no topic is called '{topics}'")));
+        let more =
+            settings.topic_regex.as_ref().map_or(String::new(), |regex| format!(" and matches {regex}"));
+        return Err(OperatorError::user(TOPIC, format!("no topic is called '{topics}'{more}")));
     }
     let mut topics: Vec<&str> = found.iter().map(|(topic, _)| topic.as_str()).collect();
     topics.dedup();

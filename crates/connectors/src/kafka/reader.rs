@@ -141,6 +141,11 @@ impl KafkaReader {
     fn add(&mut self, split: &Split) -> Result<()> {
         let PartitionSplit { topic, topic_id, partition, start, end, schema_versions } =
             PartitionSplit::of_value(&split.description)?;
+        if !self.settings.takes(&topic) {
+            tracing::warn!(
+                "'{topic}' is no longer among the topics of this source, but is read: its state has it"
+            );
+        }
         self.decoder.set_schema_versions(schema_versions);
         let progress = PartitionProgress {
             name: topic.as_str().into(),
@@ -424,6 +429,9 @@ impl RunPart<'_> {
             Ok(match field {
                 MetadataField::Headers => headers::all(headers())?,
                 MetadataField::Header(name) => headers::one(headers(), name),
+                MetadataField::Envelope(field) => {
+                    field.column(lines.iter().map(|line| &self.run.lines[self.run.messages[*line].at..]))
+                }
                 MetadataField::Topic => {
                     Arc::new(StringArray::from_iter_values(std::iter::repeat_n(&*self.known.name, count)))
                 }

@@ -4,9 +4,10 @@
 //! |---|---|---|
 //! | `brokers` | `host:port`, or a list of them | required |
 //! | `topic` | name, pattern with `*`, or a list of these | required |
+//! | `topic_regex` | what the topics of a pattern must match too | none |
 //! | `schema` | columns of the values as `name TYPE` (optionally `NOT NULL`) | required |
 //! | `format` | `json`, `csv` (one line, no header), `debezium-json` or `avro` | `json` |
-//! | `metadata` | further columns, as `name: topic`, `partition`, `offset`, `timestamp` or `key` | none |
+//! | `metadata` | further columns, as `name: topic`, `partition`, `offset`, `timestamp`, `key` and more | none |
 //! | `start` | `earliest`, `latest`, a time, or an offset for each partition | `earliest` |
 //! | `end` | as `start`; then the source ends | never |
 //! | `isolation` | `read_committed` or `read_uncommitted` | `read_committed` |

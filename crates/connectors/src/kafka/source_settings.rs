@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use arrow_schema::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use chrono::DateTime;
+use regex::Regex;
 use weir_core::{OperatorUid, Settings, Value};
 use weir_operator_api::{OperatorError, ReaderContext, Result};
 
+use crate::format::json::EnvelopeField;
 use crate::format::messages::ReadFormat;
 use crate::format::schema::read_schema;
 use crate::format::{Decode, json};
@@ -25,18 +27,23 @@ const DISCOVERY_DEFAULT: Duration = Duration::from_secs(300);
 const DISCOVERY_MIN: Duration = Duration::from_millis(100);
 
 /// What `metadata` can name, with the type of the column.
-const METADATA: [(&str, MetadataField); 6] = [
+const METADATA: [(&str, MetadataField); 11] = [
     ("topic", MetadataField::Topic),
     ("partition", MetadataField::Partition),
     ("offset", MetadataField::Offset),
     ("timestamp", MetadataField::Timestamp),
     ("key", MetadataField::Key),
     ("headers", MetadataField::Headers),
+    ("value.ingestion-timestamp", MetadataField::Envelope(EnvelopeField::IngestionTime)),
+    ("value.source.timestamp", MetadataField::Envelope(EnvelopeField::SourceTime)),
+    ("value.source.database", MetadataField::Envelope(EnvelopeField::SourceText("db"))),
+    ("value.source.schema", MetadataField::Envelope(EnvelopeField::SourceText("schema"))),
+    ("value.source.table", MetadataField::Envelope(EnvelopeField::SourceText("table"))),
 ];
 /// What stands before the name of a single header.
 const ONE_HEADER: &str = "headers.";
 
-/// Something that Kafka keeps beside the value of a record.
+/// Something that a record has besides its row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MetadataField {
     /// The topic.
@@ -53,6 +60,8 @@ pub enum MetadataField {
     Headers,
     /// The last header of this name, as text.
     Header(String),
+    /// A part of an event in `debezium-json`.
+    Envelope(EnvelopeField),
 }
 
 impl MetadataField {
@@ -67,7 +76,10 @@ impl MetadataField {
             MetadataField::Headers => headers::data_type(),
             MetadataField::Partition => DataType::Int32,
             MetadataField::Offset => DataType::Int64,
-            MetadataField::Timestamp => DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
+            MetadataField::Envelope(EnvelopeField::SourceText(_)) => DataType::Utf8,
+            MetadataField::Timestamp | MetadataField::Envelope(_) => {
+                DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
+            }
         }
     }
 }
@@ -105,6 +117,8 @@ pub struct SourceSettings {
     pub connection: Connection,
     /// Names of topics, or patterns with `*`.
     pub topics: Vec<String>,
+    /// What the whole name of a topic must match besides its pattern.
+    pub topic_regex: Option<Regex>,
     /// The format of the values.
     pub format: ReadFormat,
     /// What keys mean, if they give columns.
@@ -134,6 +148,7 @@ impl SourceSettings {
     pub fn read(settings: &Settings<'_>) -> Option<SourceSettings> {
         let connection = Connection::read(settings);
         let topics = settings.required_texts("topic");
+        let topic_regex = read_topic_regex(settings);
         let values = read_schema(settings);
         let format = values
             .as_ref()
@@ -162,10 +177,11 @@ impl SourceSettings {
             }
             _ => (Arc::clone(&values), format.rows(&values)),
         };
-        let (schema, metadata) = read_metadata(settings, &rows);
+        let (schema, metadata) = read_metadata(settings, &format, &rows);
         Some(SourceSettings {
             connection,
             topics,
+            topic_regex,
             format,
             keys,
             values,
@@ -194,13 +210,27 @@ impl SourceSettings {
 
     /// Whether a topic is one of those to read.
     pub fn takes(&self, topic: &str) -> bool {
-        self.topics.iter().any(|pattern| matches(pattern, topic))
+        let is_chosen = self.topic_regex.as_ref().is_none_or(|regex| regex.is_match(topic));
+        self.topics.iter().any(|name| name == topic || (is_chosen && matches(name, topic)))
     }
 
     /// A decoder of the values.
     pub fn decoder(&self, context: &ReaderContext) -> Result<Box<dyn Decode>> {
         self.format.decoder(&self.values, context, RECORD_BYTES_MAX)
     }
+}
+
+fn read_topic_regex(settings: &Settings<'_>) -> Option<Regex> {
+    let text = settings.text("topic_regex")?;
+    // By default, the subjects of topics that it leaves out would decide which changes of schemas are right.
+    let registry = settings.get("schema_registry");
+    if registry.is_some_and(|registry| registry.as_map().is_none_or(|map| !map.contains_key("subject"))) {
+        settings
+            .problem("topic_regex", "name the 'subject' of these topics in the registry, like 'tx-*-value'");
+    }
+    // Alone first: the parentheses around it could pair with wrong ones.
+    let regex = Regex::new(&text).and_then(|_| Regex::new(&format!("^(?:{text})$")));
+    regex.inspect_err(|error| settings.problem("topic_regex", error.to_string())).ok()
 }
 
 /// Reads `start`, which may also be `group`, and `offset_reset`.
@@ -258,10 +288,17 @@ fn read_bound(settings: &Settings<'_>, field: &str) -> Option<Bound> {
 }
 
 /// Reads `metadata`, a map from columns to what they show.
-fn read_metadata(settings: &Settings<'_>, values: &SchemaRef) -> (SchemaRef, Vec<MetadataField>) {
+fn read_metadata(
+    settings: &Settings<'_>,
+    format: &ReadFormat,
+    values: &SchemaRef,
+) -> (SchemaRef, Vec<MetadataField>) {
     let (mut fields, mut shown) = (values.fields().iter().cloned().collect::<Vec<_>>(), Vec::new());
     let Some(metadata) = settings.nested("metadata") else { return (Arc::clone(values), shown) };
-    let names = METADATA.map(|(name, _)| name);
+    let has_envelope = matches!(format, ReadFormat::DebeziumJson { .. });
+    let known =
+        METADATA.iter().filter(|(_, field)| has_envelope || !matches!(field, MetadataField::Envelope(_)));
+    let names: Vec<&str> = known.map(|(name, _)| *name).collect();
     let columns = settings.get("metadata").and_then(Value::as_map).into_iter().flat_map(|map| map.keys());
     for column in columns {
         let header = metadata.text(column).and_then(|text| Some(text.strip_prefix(ONE_HEADER)?.to_owned()));
@@ -308,6 +345,18 @@ mod tests {
         assert_eq!(read(&[]).0.expect("it is right").start, Bound::Earliest);
         assert_eq!(bound("group".into()), Bound::Group(OffsetReset::Earliest));
         assert!(read(&[("start", "group".into())]).1.contains("name the consumer group"));
+    }
+
+    #[test]
+    fn regular_expression_narrows_patterns_and_cannot_name_subjects() {
+        let topics =
+            [("topic", Value::List(vec!["old".into(), "t*".into()])), ("topic_regex", ".[0-9]".into())];
+        let settings = read(&topics).0.expect("it is right");
+        assert_eq!(["old", "t1", "t12", "u1"].map(|topic| settings.takes(topic)), [true, true, false, false]);
+        let refuses = |registry| {
+            read(&[topics[1].clone(), ("schema_registry", registry)]).1.contains("name the 'subject'")
+        };
+        assert_eq!(["http://r".into(), Value::from([("subject", "t*".into())])].map(refuses), [true, false]);
     }
 
     #[test]

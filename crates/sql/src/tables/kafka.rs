@@ -17,6 +17,14 @@ use crate::sql_type::{Column, SqlType};
 /// Properties that have a setting of their own.
 const NO_PROPERTIES: [&str; 4] = ["bootstrap.servers", "group.id", "auto.offset.reset", "isolation.level"];
 const METADATA: [&str; 6] = ["topic", "partition", "offset", "timestamp", "key", "headers"];
+/// What events in `debezium-json` have besides.
+const ENVELOPE: [&str; 5] = [
+    "value.ingestion-timestamp",
+    "value.source.timestamp",
+    "value.source.database",
+    "value.source.schema",
+    "value.source.table",
+];
 
 /// The type that `kafka_source` gives a column of metadata.
 pub(super) fn metadata_type(table: &Table, column: &Column, key: &str) -> Result<SqlType> {
@@ -36,9 +44,14 @@ pub(super) fn metadata_type(table: &Table, column: &Column, key: &str) -> Result
             headers
         }
         _ if key.starts_with("headers.") => SqlType::String,
+        _ if ENVELOPE.contains(&key) && formats::name(table) == "debezium-json" => {
+            if key.ends_with("timestamp") { SqlType::TimestampLtz(3) } else { SqlType::String }
+        }
         _ => {
-            let reason = format!("there is no metadata '{key}'; Kafka has {}", METADATA.join(", "));
-            return Err(refused(table, reason).near(key, METADATA));
+            let (own, more) = (METADATA.join(", "), ENVELOPE.join(", "));
+            let reason = format!("there is no metadata '{key}'; Kafka has {own}, and 'debezium-json' {more}");
+            let others = METADATA.into_iter().chain(ENVELOPE).filter(|known| *known != key);
+            return Err(refused(table, reason).near(key, others));
         }
     })
 }
@@ -194,11 +207,12 @@ fn set_topics(draft: &mut Draft<'_>) -> Result<()> {
         (None, Some(pattern)) => {
             let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
             let parts: Vec<String> = pattern.split(".*").map(|part| part.replace("\\.", ".")).collect();
-            if !parts.iter().all(|part| part.chars().all(is_plain)) {
-                let reason = "of regular expressions only '.*' is understood; list other topics in 'topic'";
-                return Err(wrong(table, "topic-pattern", reason));
+            if parts.iter().all(|part| part.chars().all(is_plain)) {
+                draft.put("topic-pattern", &["topic"], text(parts.join("*")));
+            } else {
+                draft.put("topic-pattern", &["topic"], text("*"));
+                draft.put("topic-pattern", &["topic_regex"], text(pattern));
             }
-            draft.put("topic-pattern", &["topic"], text(parts.join("*")));
         }
         _ => return Err(refused(table, "expected either 'topic' or 'topic-pattern'")),
     }

@@ -16,14 +16,15 @@
 
 use std::sync::Arc;
 
-use arrow_array::{Int8Array, RecordBatch, RecordBatchOptions};
+use arrow_array::builder::StringBuilder;
+use arrow_array::{ArrayRef, Int8Array, RecordBatch, RecordBatchOptions, TimestampMicrosecondArray};
 use arrow_schema::{Field, Schema, SchemaRef};
 use weir_core::batch::change_field;
 use weir_core::{ChangeKind, Changes, Inserts, RowKeys};
 use weir_operator_api::Result;
 
 use super::decode::Decoder;
-use super::scan::{ScanResult, byte, colon, fault, skip_space, skip_value, string_end};
+use super::scan::{ScanResult, byte, colon, fault, integer, skip_space, skip_value, string_end, unescape};
 use crate::format::convert::Conversion;
 use crate::format::{BAD_TEXTS_MAX, BadText, Decode, DecodePosition, too_long};
 
@@ -69,6 +70,8 @@ struct Event {
     op: u8,
     before: Option<usize>,
     after: Option<usize>,
+    source: Option<usize>,
+    ingestion_time: Option<usize>,
 }
 
 impl DebeziumDecoder {
@@ -128,40 +131,101 @@ impl DebeziumDecoder {
 
 impl Event {
     /// Finds the parts of the event at `at`. With its schema it is one level deeper, as `payload`.
-    fn read(&mut self, bytes: &[u8], mut at: usize, is_outer: bool) -> ScanResult<usize> {
-        if byte(bytes, at) != b'{' {
-            return fault("expected an object", at);
-        }
-        at = skip_space(bytes, at + 1);
-        if byte(bytes, at) == b'}' {
-            return Ok(at + 1);
-        }
-        loop {
-            if byte(bytes, at) != b'"' {
-                return fault("expected a field name in quotes", at);
-            }
-            let name = at + 1..string_end(bytes, at + 1)?.end;
-            at = colon(bytes, name.end + 1)?;
+    fn read(&mut self, bytes: &[u8], at: usize, is_outer: bool) -> ScanResult<()> {
+        each_field(bytes, at, |name, at| {
             let value = Some(at).filter(|at| byte(bytes, *at) != b'n');
-            match &bytes[name] {
+            match name {
                 b"before" => self.before = value,
                 b"after" => self.after = value,
+                b"source" => self.source = value,
+                b"ts_ms" => self.ingestion_time = value,
                 // A code of one letter.
                 b"op" if byte(bytes, at) == b'"' && byte(bytes, at + 2) == b'"' => {
                     self.op = byte(bytes, at + 1)
                 }
-                b"payload" if is_outer && value.is_some() => {
-                    self.read(bytes, at, false)?;
-                }
+                b"payload" if is_outer && value.is_some() => self.read(bytes, at, false)?,
                 _ => {}
             }
-            at = skip_space(bytes, skip_value(bytes, at)?);
-            match byte(bytes, at) {
-                b',' => at = skip_space(bytes, at + 1),
-                b'}' => return Ok(at + 1),
-                _ => return fault("expected a comma or the end of the object", at),
-            }
+            Ok(())
+        })
+    }
+}
+
+/// Calls `each` with the name of every field of the object at `at`, and where its value begins.
+fn each_field(
+    bytes: &[u8],
+    mut at: usize,
+    mut each: impl FnMut(&[u8], usize) -> ScanResult<()>,
+) -> ScanResult<()> {
+    if byte(bytes, at) != b'{' {
+        return fault("expected an object", at);
+    }
+    at = skip_space(bytes, at + 1);
+    if byte(bytes, at) == b'}' {
+        return Ok(());
+    }
+    loop {
+        if byte(bytes, at) != b'"' {
+            return fault("expected a field name in quotes", at);
         }
+        let name = at + 1..string_end(bytes, at + 1)?.end;
+        at = colon(bytes, name.end + 1)?;
+        each(&bytes[name], at)?;
+        at = skip_space(bytes, skip_value(bytes, at)?);
+        match byte(bytes, at) {
+            b',' => at = skip_space(bytes, at + 1),
+            b'}' => return Ok(()),
+            _ => return fault("expected a comma or the end of the object", at),
+        }
+    }
+}
+
+/// What an event says besides its rows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EnvelopeField {
+    /// When Debezium has read the change.
+    IngestionTime,
+    /// When the database has made it.
+    SourceTime,
+    /// The text of this name in `source`.
+    SourceText(&'static str),
+}
+
+impl EnvelopeField {
+    /// Its values in the events with which these lines begin. It is null where an event lacks it, or has a
+    /// value of another type.
+    pub fn column<'a>(self, lines: impl Iterator<Item = &'a [u8]>) -> ArrayRef {
+        if !matches!(self, EnvelopeField::SourceText(_)) {
+            let times = lines.map(|line| integer(line, self.find(line)?).ok()?.0.checked_mul(1000));
+            return Arc::new(times.collect::<TimestampMicrosecondArray>().with_timezone("UTC"));
+        }
+        let (mut texts, mut text) = (StringBuilder::new(), Vec::new());
+        for line in lines {
+            text.clear();
+            let read = self.find(line).filter(|at| byte(line, *at) == b'"').and_then(|at| {
+                let end = string_end(line, at + 1).ok()?.end;
+                unescape(line, at + 1, end, |piece| text.extend_from_slice(piece)).ok()
+            });
+            texts.append_option(read.and_then(|()| std::str::from_utf8(&text).ok()));
+        }
+        Arc::new(texts.finish())
+    }
+
+    /// Where its value begins.
+    fn find(self, line: &[u8]) -> Option<usize> {
+        let (mut event, mut found) = (Event::default(), None);
+        event.read(line, skip_space(line, 0), true).ok()?;
+        let wanted = match self {
+            EnvelopeField::IngestionTime => return event.ingestion_time,
+            EnvelopeField::SourceTime => "ts_ms",
+            EnvelopeField::SourceText(name) => name,
+        };
+        let note = |name: &[u8], at| {
+            found = if name == wanted.as_bytes() { Some(at) } else { found };
+            Ok(())
+        };
+        each_field(line, event.source?, note).ok()?;
+        found
     }
 }
 

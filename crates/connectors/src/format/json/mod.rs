@@ -7,7 +7,7 @@ mod encode;
 mod field_order;
 mod scan;
 
-pub use debezium::{DebeziumDecoder, changelog, write_event};
+pub use debezium::{DebeziumDecoder, EnvelopeField, changelog, write_event};
 pub use decode::Decoder;
 pub use encode::Encoder;
 
