@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
+use weir_testkit::KafkaBroker;
 use weir_tests::{Cluster, TIMEOUT, command, defining, fail, files_below, sorted_lines, succeed};
 
 const JOB: &str = r#"
@@ -108,4 +109,40 @@ fn rules_change_while_the_job_runs_and_survive_a_lost_worker() {
     assert_eq!(revisions.len(), ROWS);
     assert!(revisions.values().is_sorted(), "both subtasks switch at the same row");
     assert_eq!(revisions.values().collect::<BTreeSet<_>>().len(), 3);
+}
+
+#[tokio::test]
+async fn back_test_reads_a_topic_between_two_times_or_files_in_its_place() {
+    let (broker, directory) = (KafkaBroker::start(), tempfile::tempdir().expect("a directory"));
+    let (at, brokers) = (write_job(directory.path()), broker.address());
+    broker.create_topic("rows", 1).await;
+    let fill = format!(
+        "CREATE TABLE i (n BIGINT, k BIGINT)
+         WITH ('connector' = 'filesystem', 'path' = '{at}/rows.jsonl', 'format' = 'json');
+         CREATE TABLE o (n BIGINT, k BIGINT, t TIMESTAMP_LTZ(3) METADATA FROM 'timestamp') WITH (
+           'connector' = 'kafka', 'topic' = 'rows', 'properties.bootstrap.servers' = '{brokers}',
+           'format' = 'json');
+         INSERT INTO o SELECT n, k, TO_TIMESTAMP_LTZ(${{since}} + n, 3) FROM i;"
+    );
+    // The broker deletes old records.
+    let since = chrono::Utc::now() - Duration::from_secs(60);
+    let since_ms = since.timestamp_millis().to_string();
+    succeed(defining(command(&["sql", "-p", "1", "-e", &fill]), &[("since", &since_ms)]));
+    let file = r#"file_source, path: "${at}/rows.jsonl", rate: "${rate}""#;
+    // These fit only a source that goes on for ever.
+    let live = "start: group, group: g, offset_reset: latest, discovery_interval: 1 min";
+    let topic = format!("kafka_source, brokers: '{brokers}', topic: rows, {live}");
+    let [job, rule] = ["job", "wider"].map(|name| format!("{at}/{name}.yaml"));
+    std::fs::write(&job, JOB.replace(file, &topic).replace(", rate: 0", "")).expect("write a file");
+    let [from, until] = [1, 3].map(|seconds| (since + Duration::from_secs(seconds)).to_rfc3339());
+    for (options, counts) in [
+        (&["--from", &from][..], "low 2 5,000 1,000 1,000 0"),
+        (&["--from", &from, "--until", &until], "low 2 2,000 400 400 0"),
+        (&["--read", &format!("rows={at}/rows.jsonl")], "low 2 6,000 1,200 1,200 0"),
+        (&[], "low 2 6,000 1,200 1,200 0"),
+    ] {
+        let backtest = command(&[&["rules", "backtest", &job, &rule], options].concat());
+        let tried = succeed(defining(backtest, &[("at", &at)]));
+        assert!(has_line(&tried, counts), "{options:?}: {tried}");
+    }
 }

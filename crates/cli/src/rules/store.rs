@@ -46,7 +46,8 @@ pub enum Writer<'s> {
 
 /// Makes a source read all that is there now, as fast as it can, without a trace in Kafka.
 pub fn to_present_end(source: &mut SubmittedOperator) {
-    ["watch", "rate", "pace", "group"].into_iter().for_each(|field| _ = source.settings.remove(field));
+    let of_live_sources = ["watch", "rate", "pace", "group", "offset_reset", "discovery_interval"];
+    of_live_sources.into_iter().for_each(|field| _ = source.settings.remove(field));
     if source.kind == KAFKA_SOURCE {
         source
             .settings
