@@ -52,7 +52,9 @@ impl Pins {
     pub(crate) fn answered(&self, answer: v1::OutputPinned) {
         let waiting = self.waiting.lock().answers.remove(&answer.request_id);
         // The caller may no longer wait.
-        waiting.map(|waiting| waiting.send(answer.failure));
+        if let Some(waiting) = waiting {
+            let _ = waiting.send(answer.failure);
+        }
     }
 
     /// Pins the output that a savepoint needs. If the receiver is dropped, the savepoint has failed, and the

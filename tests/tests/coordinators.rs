@@ -1,5 +1,7 @@
 //! Several coordinators as real processes: the leader dies or freezes, and no task restarts.
 
+#![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
+
 use std::fs::File;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};

@@ -97,7 +97,7 @@ fn savepoint_outlives_a_restart_from_an_older_checkpoint() {
         cluster.wait_for(&next, "FINISHED");
         assert_eq!(rows(Path::new(&place)), (0..ROWS).collect::<Vec<_>>(), "{output}");
         succeed(cluster.client(&["savepoint", "--dispose", &savepoint]));
-        assert_eq!(files_below(Path::new(&job.at("sp"))), [PathBuf::new(); 0], "the savepoint is gone");
+        assert_eq!(files_below(Path::new(&job.at("sp"))), Vec::<PathBuf>::new(), "the savepoint is gone");
         let error = fail(cluster.client(&["savepoint", "--dispose", &savepoint]));
         assert!(error.contains("checkpoint-not-found"), "{error}");
     }
@@ -194,7 +194,7 @@ fn local_run_that_is_ended_by_a_signal_leaves_no_hidden_file() {
         }
         running.signal(signal);
         assert!(!running.wait(), "it did not come to its end");
-        assert_eq!(hidden(&job.at("out")), [PathBuf::new(); 0], "{output}");
+        assert_eq!(hidden(&job.at("out")), Vec::<PathBuf>::new(), "{output}");
     }
 }
 

@@ -5,6 +5,7 @@
 //! some like `kills-3,straight-1`), and `WEIR_SQL_SCRIPTS` the beginnings of the names of the scripts that
 //! run (`02,q4.`). `make sql` runs them all in all modes.
 
+#![allow(clippy::print_stdout, reason = "`make sql` shows each result")]
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 
 #[path = "sql/tables.rs"]

@@ -1,6 +1,8 @@
 //! Clusters of real processes that speak TLS with each other: who belongs to them, who does not, and how
 //! their certificates are replaced. The certificates are in testdata/tls.
 
+#![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
+
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;

@@ -1,6 +1,8 @@
 //! A rolling upgrade with real processes: workers, then coordinators, one at a time, while jobs run. And
 //! files that an earlier version has written.
 
+#![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
+
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Instant;

@@ -85,7 +85,7 @@ pub(crate) enum NotAdmitted {
     Full,
     /// Another job has claimed the location of one of its sinks.
     #[error(transparent)]
-    OutputConflict(#[from] OutputConflict),
+    OutputConflict(#[from] Box<OutputConflict>),
 }
 
 impl JobTable {
@@ -116,7 +116,7 @@ impl JobTable {
         if (start_reason == StartReason::New || has_failed)
             && let Some(conflict) = state.conflict(Some(id), &handle.claims)
         {
-            return Err(conflict.into());
+            return Err(Box::new(conflict).into());
         }
         if let Some(panicked) = state.live.insert(id, handle) {
             panicked.ended.cancel();
@@ -286,7 +286,11 @@ impl JobTable {
 
     /// Refuses a job that would write to a location of another one.
     pub(crate) fn check_claims(&self, claims: &OutputClaims) -> Result<(), NotAdmitted> {
-        self.inner.state.lock().conflict(None, claims).map_or(Ok(()), |conflict| Err(conflict.into()))
+        self.inner
+            .state
+            .lock()
+            .conflict(None, claims)
+            .map_or(Ok(()), |conflict| Err(Box::new(conflict).into()))
     }
 
     /// All details of a job, running or ended.

@@ -678,7 +678,7 @@ mod tests {
                     };
                     let closed = |worker: &&WorkerId| match ledger.access(worker) {
                         SlotAccess::Open => false,
-                        SlotAccess::Cordoned => !is_own(*worker),
+                        SlotAccess::Cordoned => !is_own(worker),
                         SlotAccess::Draining | SlotAccess::Leaving => true,
                     };
                     prop_assert_eq!(grant.slots.iter().find(closed), None, "nothing new on closed workers");

@@ -1,6 +1,8 @@
 //! A cluster of real processes on loopback: coordinators, and two workers with two slots each. `recovery` and
 //! `live` measure jobs on it, and break it. It knows what a user knows: commands and their output.
 
+#![allow(clippy::disallowed_methods, reason = "it measures real processes on the real clock")]
+
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};

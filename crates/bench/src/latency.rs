@@ -1,6 +1,8 @@
 //! Measures how long a record takes from a producer through a job to a reader of committed records, for both
 //! kinds of delivery of the Kafka sink. `weir-bench --kafka` calls it after the throughput.
 
+#![allow(clippy::disallowed_methods, reason = "it measures real processes on the real clock")]
+
 use std::io::Write;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

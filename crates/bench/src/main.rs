@@ -176,7 +176,7 @@ fn measure_scenarios(arguments: Arguments, mut peer: BTreeMap<String, f64>) -> a
         }
         results.push(bench.measure(&scenario, input.as_deref(), arguments.runs.unwrap_or(3))?);
         if let Some((flink, topics)) = flink.as_ref().zip(bench.topics.as_ref()) {
-            let rate = flink.topic(&scenario.name, topics, scenario.events)?;
+            let rate = flink.topic(scenario.name, topics, scenario.events)?;
             peer.extend(rate.map(|rate| (scenario.name.to_string(), rate)));
         }
     }

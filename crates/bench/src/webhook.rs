@@ -1,5 +1,7 @@
 //! The webhook that gets the job's alerts: it takes them, and remembers when each came first.
 
+#![allow(clippy::disallowed_methods, reason = "it measures real processes on the real clock")]
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};

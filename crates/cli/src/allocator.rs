@@ -170,7 +170,7 @@ mod tests {
             // SAFETY: each block is used within its size, and freed with the layout that it has then.
             unsafe {
                 let block = memory.alloc_zeroed(layout);
-                assert!(!block.is_null() && block.addr() % 64 == 0);
+                assert!(!block.is_null() && block.addr().is_multiple_of(64));
                 let content = std::slice::from_raw_parts_mut(block, from);
                 assert!(content.iter().all(|byte| *byte == 0), "{from}");
                 content.iter_mut().enumerate().for_each(|(at, into)| *into = byte(at));

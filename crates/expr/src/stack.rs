@@ -41,7 +41,7 @@ fn part_count(sql: &str) -> usize {
     let (mut count, mut in_word) = (0, false);
     for byte in sql.bytes() {
         let was_in_word = std::mem::replace(&mut in_word, is_of_word(byte));
-        count += usize::from(!byte.is_ascii_whitespace() && !(in_word && was_in_word));
+        count += usize::from(!(byte.is_ascii_whitespace() || (in_word && was_in_word)));
     }
     count
 }

@@ -182,7 +182,7 @@ impl SilenceFormat {
     }
 
     /// Rows of a checkpoint as those of the engine's table. `shift_us` is added to the times of a key group.
-    fn from_checkpoint(&self, rows: &StateRows, shift_us: impl Fn(u32) -> i64) -> Result<RecordBatch> {
+    fn restored_rows(&self, rows: &StateRows, shift_us: impl Fn(u32) -> i64) -> Result<RecordBatch> {
         let records = self.silences.records(rows)?;
         let keys: Vec<ArrayRef> =
             self.key_columns.iter().map(|column| records.column(*column).clone()).collect();
@@ -219,7 +219,7 @@ impl SilenceFormat {
         shift_us: impl Fn(u32) -> i64,
     ) -> Result<()> {
         let rows = restored.take(&self.silences.layout)?;
-        let rows = rows.iter().map(|rows| self.from_checkpoint(rows, &shift_us)).collect::<Result<_>>()?;
+        let rows = rows.iter().map(|rows| self.restored_rows(rows, &shift_us)).collect::<Result<_>>()?;
         sessions.restore(vec![self.sessions.table(rows)], watermark)
     }
 }

@@ -28,6 +28,9 @@ use crate::forgotten::Forgotten;
 use forgetting::{Forgetting, Verdict};
 use order::Order;
 
+/// Rows of a batch, each with whether its key is new.
+type ChosenRows = Vec<(u32, bool)>;
+
 /// Builds the operator of one subtask.
 pub fn create(last: &descriptor::LastByKey, context: &OperatorContext) -> Result<Box<dyn Operator>> {
     let input = &context.inputs[0];
@@ -140,7 +143,7 @@ impl KeyedColumns for Newest {
 impl LastByKey {
     /// Finds the newest row of each key of a batch, if it is at least as new as all before. Returns these
     /// rows in the order in which they came, with whether their keys are new; and the late rows.
-    fn choose(&mut self, records: &RecordBatch) -> Result<(Vec<(u32, bool)>, Vec<u32>)> {
+    fn choose(&mut self, records: &RecordBatch) -> Result<(ChosenRows, Vec<u32>)> {
         let mut state = self.state.open();
         state.load(records)?;
         let KeyedMemory { keys, columns: Newest { forgetting, order }, row_of_key, .. } = &mut *state;

@@ -40,6 +40,9 @@ use filter::FilterBits;
 pub(crate) use page::checksum;
 use page::{Page, PageRow};
 use run::{FileWriter, KeyRun, Merge, Pages, RunBuilder, read_steps};
+
+/// Judges one row of some columns.
+type RowTest<'a> = &'a dyn Fn(&[ArrayRef], usize) -> bool;
 pub(crate) use values::ValueCodec;
 
 /// Rows that are encoded or decoded together, and the bytes at which a step ends before. This bounds what is
@@ -123,10 +126,10 @@ impl FoundRows {
 /// Rows that a merge leaves out. Each is judged by its columns after the key.
 pub struct DroppedRows<'a> {
     /// Rows that have expired. Older rows of their keys must have expired too.
-    pub is_expired: &'a dyn Fn(&[ArrayRef], usize) -> bool,
+    pub is_expired: RowTest<'a>,
     /// Rows that only say that there is none. They go when nothing older can be on disk; absent while all of
     /// them must stay.
-    pub is_deletion: Option<&'a dyn Fn(&[ArrayRef], usize) -> bool>,
+    pub is_deletion: Option<RowTest<'a>>,
 }
 
 /// A key that goes to disk.
@@ -232,10 +235,10 @@ impl RunningMerge {
             taken += 1;
             let Some(codec) = codec else { return into.push(row, file) };
             merged.push(row);
-            if merged.is_full() { merged.write((into, file), codec, &is_dropped) } else { Ok(()) }
+            if merged.is_full() { merged.write((into, file), codec, is_dropped) } else { Ok(()) }
         })?;
         if let Some(codec) = codec {
-            merged.write((into, file), codec, &is_dropped)?;
+            merged.write((into, file), codec, is_dropped)?;
         }
         Ok((taken, has_more))
     }

@@ -253,6 +253,11 @@ impl KeyIds {
         self.numbers().len()
     }
 
+    /// Whether no key is held.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// Whether most keys were forgotten, so that a new table would need far less memory. With fewer ids than
     /// `least` it is not worth one.
     pub fn is_sparse(&self, least: usize) -> bool {

@@ -41,15 +41,21 @@ use crate::settled::ChangeTimes;
 use crate::state_table::{FreezeError, FrozenBatches};
 use crate::{CopiedBytes, CopiedShare, FrozenPiece, Result, StateError, StateStores, StepSizes};
 
+/// See [`TableRows::copy`].
+type CopyEntries<M> = Box<dyn Fn(&M, &[u32]) -> Result<CopiedRows> + Send + Sync>;
+
+/// See [`TableRows::size_of`].
+type SizeOfEntry<M> = Box<dyn Fn(&M, u32) -> usize + Send + Sync>;
+
 /// Rows that were copied as they were in memory. The call makes a batch of them, beside the stream.
 pub type CopiedRows = Box<dyn FnOnce() -> Result<RecordBatch> + Send>;
 
 /// One table of a checkpoint: which rows the entries of a memory have in it.
 pub struct TableRows<M> {
     /// About how many bytes the rows of an entry take. It bounds each copy, and counts it.
-    pub size_of: Box<dyn Fn(&M, u32) -> usize + Send + Sync>,
+    pub size_of: SizeOfEntry<M>,
     /// Copies the rows of some entries. Ids may be free; entries without rows are skipped.
-    pub copy: Box<dyn Fn(&M, &[u32]) -> Result<CopiedRows> + Send + Sync>,
+    pub copy: CopyEntries<M>,
 }
 
 /// Memory with entries by dense ids. Every call of the operator begins with [`SharedMemory::acquire`] and

@@ -103,11 +103,11 @@ pub fn grown_bytes<T>(vector: &Vec<T>) -> usize {
 }
 
 /// Cuts a list into steps of at most `count` items. A step also ends with the item that brings it to `bytes`.
-pub fn steps<'i, T>(
-    items: &'i [T],
+pub fn steps<T>(
+    items: &[T],
     (count, bytes): (usize, usize),
     size_of: impl Fn(&T) -> usize,
-) -> impl Iterator<Item = &'i [T]> {
+) -> impl Iterator<Item = &[T]> {
     let mut rest = items;
     std::iter::from_fn(move || {
         let mut sum = 0;

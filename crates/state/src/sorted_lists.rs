@@ -352,6 +352,7 @@ impl<T: Default> SortedLists<T> {
     }
 
     /// Number of entries of all keys.
+    #[allow(clippy::len_without_is_empty, reason = "`is_empty` asks about one key")]
     pub fn len(&self) -> usize {
         self.nodes.len() - self.free.len()
     }

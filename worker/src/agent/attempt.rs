@@ -206,15 +206,9 @@ impl Attempts {
             let snapshots = attempt.checkpointing_of(task).map(|checkpointing| {
                 let (worker, reporter) = (self.worker.clone(), self.reporter.clone());
                 let (vertex, history, answers) = (vertex.clone(), Arc::default(), answers.clone());
-                Arc::new(TaskSnapshots {
-                    worker,
-                    reporter,
-                    reported,
-                    vertex,
-                    checkpointing,
-                    history,
-                    answers,
-                }) as Arc<dyn SnapshotHandler>
+                let own =
+                    TaskSnapshots { worker, reporter, reported, vertex, checkpointing, history, answers };
+                Arc::new(own) as Arc<dyn SnapshotHandler>
             });
             let (restore, restored) = restores.remove(&task).unzip();
             let parts = TaskParts {

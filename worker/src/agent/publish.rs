@@ -28,6 +28,9 @@ use crate::error::{DEPLOY_INVALID, TaskError, WORKER_LOST};
 use crate::snapshot::encode::of_store;
 use crate::snapshot::sink_log::StoredPiece;
 
+/// One for each sink of each job.
+type SinkPublications = BTreeMap<(String, String), Arc<SinkPublication>>;
+
 /// Longest time that the publication of one sink may take without progress.
 pub(super) const PUBLISH_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often progress is reported to the coordinator.
@@ -42,7 +45,7 @@ pub(super) const PUBLISH_TIMED_OUT: &str = "publish-timeout";
 /// publication of an older attempt is cancelled: if it hangs, it must not hold up the fence against it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Publications {
-    sinks: Arc<Mutex<BTreeMap<(String, String), Arc<SinkPublication>>>>,
+    sinks: Arc<Mutex<SinkPublications>>,
 }
 
 #[derive(Debug, Default)]

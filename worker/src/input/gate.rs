@@ -1,8 +1,8 @@
 //! The input gate of one task: one queue that all its channels fill, in the order of arrival, which keeps the
 //! order within a channel. `exchange` fills it (local senders, the receiver), and the operator task reads it.
-//! Each channel holds at most its credit and one more element, so the queue is bounded by channels * (credit
-//! + one batch). A sender whose barrier overtakes adds the output that it has ready, once, and then waits
-//! until that is consumed.
+//! Each channel holds at most its credit and one more element, so the queue is bounded by
+//! channels * (credit + one batch). A sender whose barrier overtakes adds the output that it has ready, once,
+//! and then waits until that is consumed.
 //!
 //! The gate tells the overtake timer of a barrier when it arrives, however many elements are queued before
 //! it.

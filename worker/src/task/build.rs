@@ -172,6 +172,7 @@ fn keyed_rows_of(planned: &PlannedOperator) -> KeyedRows {
 }
 
 /// Where the input of a task comes from.
+#[allow(clippy::large_enum_variant, reason = "there is one for each task")]
 pub enum TaskInput {
     /// A source.
     Source(Box<TaskSource>),

@@ -21,6 +21,9 @@ use weir_operator_api::{
     SourceFactory, SourceReader, Split, SplitPosition,
 };
 
+/// The positions that a source was told are safe, by checkpoint.
+type Confirmations = Vec<(CheckpointId, Vec<SplitPosition>)>;
+
 pub fn schema() -> SchemaRef {
     Arc::new(Schema::new(vec![Field::new("n", DataType::Int64, false)]))
 }
@@ -31,7 +34,7 @@ pub fn schema() -> SchemaRef {
 pub struct Numbers {
     pub limit: Arc<watch::Sender<i64>>,
     /// The committed checkpoints that were confirmed to readers.
-    pub confirmed: Arc<Mutex<Vec<(CheckpointId, Vec<SplitPosition>)>>>,
+    pub confirmed: Arc<Mutex<Confirmations>>,
 }
 
 impl Default for Numbers {
@@ -104,7 +107,7 @@ impl At {
 
 struct NumbersReader {
     context: ReaderContext,
-    confirmed: Arc<Mutex<Vec<(CheckpointId, Vec<SplitPosition>)>>>,
+    confirmed: Arc<Mutex<Confirmations>>,
     limit: watch::Receiver<i64>,
     count: i64,
     modulo: i64,

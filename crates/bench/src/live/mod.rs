@@ -9,6 +9,8 @@
 //!                             +-> truth: what all of them must hold <- at the end
 //! ```
 
+#![allow(clippy::disallowed_methods, reason = "it measures real processes on the real clock")]
+
 mod archive;
 mod latest;
 mod truth;

@@ -1,5 +1,7 @@
 //! What the job must find, computed from the records that the trucks sent, without Weir.
 
+#![allow(clippy::disallowed_types, reason = "it only judges results, off the data path")]
+
 use std::collections::{BTreeMap, HashMap};
 
 use anyhow::Context;

@@ -1,5 +1,7 @@
 //! Compares what the job gave with the truth, line by line for people.
 
+#![allow(clippy::disallowed_types, reason = "it only judges results, off the data path")]
+
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io::Write;
 use std::path::Path;

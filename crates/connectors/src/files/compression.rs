@@ -104,6 +104,7 @@ struct GzipMembers<R: BufRead> {
     state: GzipState<R>,
 }
 
+#[allow(clippy::large_enum_variant, reason = "there is one for each open file")]
 enum GzipState<R: BufRead> {
     Between(R),
     Member(GzDecoder<R>),
@@ -158,6 +159,7 @@ impl<R: BufRead> Read for GzipMembers<R> {
 }
 
 /// Writes a file of any compression.
+#[allow(clippy::large_enum_variant, reason = "there is one for each open file")]
 pub enum CompressedWriter {
     /// Not compressed.
     Plain(OutputFile),

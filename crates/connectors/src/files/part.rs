@@ -86,6 +86,7 @@ pub enum PartChunk {
     Rows(RecordBatch),
 }
 
+#[allow(clippy::large_enum_variant, reason = "there is one for each open file")]
 enum PartBody {
     Text(CompressedWriter),
     Parquet(Box<ArrowWriter<OutputFile>>),

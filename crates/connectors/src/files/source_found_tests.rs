@@ -261,7 +261,7 @@ fn d5_watched_directory_gives_new_files_as_new_splits() {
 #[test]
 fn processes_are_no_data() {
     let error =
-        read_all(&settings("/proc/self/environ".as_ref(), &more(&[JSON])), 1).err().expect("is refused");
+        read_all(&settings("/proc/self/environ".as_ref(), &more(&[JSON])), 1).expect_err("is refused");
     assert!(error.message.contains("may have secrets"), "{error}");
 }
 

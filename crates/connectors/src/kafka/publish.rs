@@ -126,7 +126,11 @@ impl KafkaCommitter {
                 Err(error) if tries < MARKER_TRIES && error.retry != RetryHint::GiveUp => {
                     tries += 1;
                     tracing::warn!(tries, "output waits: {}", error.message);
-                    blocking(move || Ok(group.pause(MARKER_PAUSE))).await?;
+                    blocking(move || {
+                        group.pause(MARKER_PAUSE);
+                        Ok(())
+                    })
+                    .await?;
                 }
                 read => return Ok((group, read?)),
             }

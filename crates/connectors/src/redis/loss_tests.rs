@@ -1,5 +1,7 @@
 //! Tests of what Redis loses between two calls, and of calls that reach it late.
 
+#![allow(clippy::disallowed_methods, reason = "a real server needs real threads and time")]
+
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;

@@ -1,6 +1,8 @@
 //! Tests of what Redis has and the sink does not know: later rows from before a restart, keys that have
 //! expired, strange values, calls that take long.
 
+#![allow(clippy::disallowed_methods, reason = "a real server needs real threads and time")]
+
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};

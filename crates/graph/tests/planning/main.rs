@@ -76,7 +76,6 @@ impl Catalog for FakeCatalog {
                 None if settings.has("any") => SinkInput::AnyChanges,
                 None => SinkInput::NewRows,
             },
-            ..SinkDescription::default()
         })
     }
 }

@@ -189,7 +189,7 @@ impl JoinStore {
     pub(super) fn spill(&mut self) -> Result<()> {
         let is_worth = self.state.disk().is_worth(self.state.size_bytes() - self.state.disk().size_bytes());
         let mut state = self.state.open();
-        if !is_worth || state.keys.len() == 0 || self.key_schema.fields().is_empty() {
+        if !is_worth || state.keys.is_empty() || self.key_schema.fields().is_empty() {
             return Ok(());
         }
         let key_count = state.keys.len();

@@ -15,6 +15,9 @@ use weir_testkit::{Event, RestoreCheck, RowDistribution, Runner, context, events
 
 use crate::cut_runs::{KEY_GROUP_COUNT, word};
 
+/// The rows that one side has got.
+type SideRows = Vec<(Row, i64, bool)>;
+
 const COLUMNS: [&str; 2] = ["k STRING, a BIGINT, t TIMESTAMP*", "rk STRING, b BIGINT, rt TIMESTAMP*"];
 const TYPES: [JoinType; 6] = [Inner, Left, Right, Full, Semi, Anti];
 pub(super) const FOREVER: JoinTiming = JoinTiming::Regular { state_ttls: [None, None] };
@@ -157,7 +160,7 @@ fn cases(types: &'static [JoinType]) -> impl Strategy<Value = Case> {
 fn timed_script(
     steps: &[Step],
     suffix: impl Fn(usize, bool) -> &'static str,
-) -> (Vec<String>, [Vec<(Row, i64, bool)>; 2]) {
+) -> (Vec<String>, [SideRows; 2]) {
     let (mut script, mut rows, mut watermark) = (vec!["wm 0".to_owned()], [Vec::new(), Vec::new()], 0);
     for (side, batch, advance) in steps {
         let mut lines = Vec::new();

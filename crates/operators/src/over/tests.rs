@@ -16,6 +16,9 @@ use weir_testkit::{Runner, context, read_rows, schema};
 use super::picks::ValueCodec;
 use crate::cut_runs::{KeyedCase, RandomRow, runs, word};
 
+/// What a call gives for the values of a frame.
+type FrameModel = fn(&[i64]) -> Option<i64>;
+
 const INPUT: &str = "k STRING, v BIGINT, t TIMESTAMP*";
 
 /// Settings with calls that are written `call; rows 3` or `call; range 5 us`, and the schema of the result.
@@ -230,7 +233,7 @@ fn values_have_the_bytes_that_checkpoints_hold() {
 }
 
 /// Each call, and how it follows from the values of its frame.
-const MODELS: [(&str, fn(&[i64]) -> Option<i64>); 11] = [
+const MODELS: [(&str, FrameModel); 11] = [
     ("count(v)", |values| Some(values.len() as i64)),
     ("sum(v)", |values| values.iter().copied().reduce(|a, b| a + b)),
     ("sum(CAST(v AS DOUBLE))", |values| values.iter().copied().reduce(|a, b| a + b)),

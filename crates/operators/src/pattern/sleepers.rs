@@ -30,7 +30,7 @@ impl Sleepers {
         }
         let columns = self.keys.columns_of(&ids)?;
         ids.into_iter().for_each(|id| self.keys.remove(id));
-        if self.keys.len() == 0 {
+        if self.keys.is_empty() {
             *self = Sleepers::new(&self.keys);
         }
         Ok(Some(columns))

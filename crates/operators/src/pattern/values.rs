@@ -155,7 +155,9 @@ impl Values {
                     floats.as_primitive::<Float64Type>().values().iter().copied().map(float_cell).collect()
                 }
                 Form::Encoded { codec, .. } => {
-                    for (slot, row) in slots.iter().zip(codec.encode_columns(&[array.clone()])?.iter()) {
+                    for (slot, row) in
+                        slots.iter().zip(codec.encode_columns(std::slice::from_ref(array))?.iter())
+                    {
                         self.bytes[value].set(*slot, row.data());
                         self.widest = self.widest.max(row.data().len());
                     }

@@ -65,7 +65,7 @@ impl Partials {
     pub(super) fn search(&mut self, batch: &Batch, mut searches: Vec<Search<'_>>) -> Result<()> {
         let has_disk = !self.state.disk().is_empty();
         let mut state = self.state.open();
-        if searches.is_empty() && !has_disk && state.keys.len() == 0 {
+        if searches.is_empty() && !has_disk && state.keys.is_empty() {
             return Ok(());
         }
         let times = batch.event_times().ok_or_else(|| OperatorError::internal("rows without event time"))?;

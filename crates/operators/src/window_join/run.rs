@@ -290,6 +290,7 @@ impl RunningJoin {
     /// Bytes of a row, or a few more if its whole batch has short ones: that is cheaper to know.
     fn size_of(&self, side: usize, (batch, row): RowIndex) -> usize {
         let widest = self.widest[side][batch as usize];
+        #[allow(clippy::absurd_extreme_comparisons, reason = "the bound is 0 only in tests")]
         if widest <= SHORT_BYTES {
             widest
         } else {

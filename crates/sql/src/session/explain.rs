@@ -117,6 +117,14 @@ fn changes(schema: &Schema) -> String {
     }
 }
 
+fn state_of_pattern(within: Option<String>, ttl: Option<String>) -> String {
+    let how_long = match within {
+        Some(within) => format!("for {within} of event time (WITHIN)"),
+        None => format!("until their key pauses for {} of event time", ttl.as_deref().unwrap_or("30 d")),
+    };
+    format!("rows until the watermark; partial matches {how_long}")
+}
+
 /// What an operator keeps and what bounds it; `None` if it keeps nothing.
 fn state(operator: &PlannedOperator) -> Option<String> {
     let get = |name: &str| operator.settings.get(name).map(plain);
@@ -162,11 +170,10 @@ fn state(operator: &PlannedOperator) -> Option<String> {
         "join" => {
             format!("each left row {}; each right row {}", ttl("left_state_ttl"), ttl("right_state_ttl"))
         }
-        "interval_join" => format!(
-            "the rows of both sides, until the watermark has passed their interval ({} to {})",
-            said("lower"),
-            said("upper")
-        ),
+        "interval_join" => {
+            let [from, to] = ["lower", "upper"].map(said);
+            format!("the rows of both sides, until the watermark has passed their interval ({from} to {to})")
+        }
         "temporal_join" => {
             "left rows until the watermark; the newest version of each right key for ever".to_owned()
         }
@@ -176,15 +183,7 @@ fn state(operator: &PlannedOperator) -> Option<String> {
             said("partition"),
             ttl("state_ttl")
         ),
-        "pattern" => match get("within") {
-            Some(within) => {
-                format!("rows until the watermark; partial matches for {within} of event time (WITHIN)")
-            }
-            None => format!(
-                "rows until the watermark; partial matches until their key pauses for {} of event time",
-                get("state_ttl").unwrap_or("30 d".into())
-            ),
-        },
+        "pattern" => state_of_pattern(get("within"), get("state_ttl")),
         "final_rows" | "last_rows" => "all rows of the result, until the input ends".to_owned(),
         "newest_rows" if get("state_ttl").is_some() => {
             format!("the newest row of each key {}, {}", said("key"), ttl("state_ttl"))

@@ -10,6 +10,9 @@ use super::table::{self, TableDeclaration};
 use super::tokenize;
 use crate::problem::{Position, Result, SqlProblem};
 
+/// The option of a table that `ON CONFLICT` stands for, and its value.
+type ConflictOption = (Name, String);
+
 /// The words that statements begin with.
 const FIRST_WORDS: [&str; 14] = [
     "SELECT", "WITH", "VALUES", "TABLE", "INSERT", "CREATE", "DROP", "EXECUTE", "BEGIN", "EXPLAIN",
@@ -220,7 +223,7 @@ fn fixed_value(reader: &mut Reader<'_>) -> Result<Option<(Name, Expr)>> {
 }
 
 /// Cuts `ON CONFLICT DO ...` off the end of an insert, and gives it as an option of the table.
-fn without_on_conflict(tokens: &[TokenWithSpan]) -> Result<(&[TokenWithSpan], Option<(Name, String)>)> {
+fn without_on_conflict(tokens: &[TokenWithSpan]) -> Result<(&[TokenWithSpan], Option<ConflictOption>)> {
     let mut backwards = tokens.iter().enumerate().rev().filter(|(_, token)| is_significant(token));
     let Some((at, _)) = backwards.nth(3).filter(|(_, token)| is_word(&token.token, "ON")) else {
         return Ok((tokens, None));

@@ -157,6 +157,16 @@ impl RecordPlan {
         Ok(())
     }
 
+    /// Reads the items of an array, block by block.
+    fn items(&self, item: &Reading, input: &mut Input<'_>, items: &mut ColumnBuilder) -> Read<()> {
+        loop {
+            match input.block()? {
+                0 => return Ok(()),
+                count => (0..count).try_for_each(|_| self.value(item, input, items).map(drop))?,
+            }
+        }
+    }
+
     /// Reads a value into a column. Returns whether it is null.
     fn value(&self, reading: &Reading, input: &mut Input<'_>, column: &mut ColumnBuilder) -> Read<bool> {
         match (reading, column) {
@@ -209,15 +219,7 @@ impl RecordPlan {
                 numbers.push(rescaled(number, (*scale).into(), (*precision, *to_scale))?);
             }
             (Reading::Items(item), ColumnBuilder::List(lists)) => {
-                loop {
-                    let count = input.block()?;
-                    if count == 0 {
-                        break;
-                    }
-                    for _ in 0..count {
-                        self.value(item, input, &mut lists.items)?;
-                    }
-                }
+                self.items(item, input, &mut lists.items)?;
                 lists.close();
             }
             (Reading::Entries(value), ColumnBuilder::List(lists)) => {
@@ -228,9 +230,7 @@ impl RecordPlan {
                 for step in steps {
                     match step {
                         Step::Skip(id) => input.skip(&self.schema, *id, 0)?,
-                        Step::Read(index, reading) => {
-                            self.value(reading, input, &mut rows.columns[*index])?;
-                        }
+                        Step::Read(at, reading) => _ = self.value(reading, input, &mut rows.columns[*at])?,
                     }
                 }
                 rows.close();

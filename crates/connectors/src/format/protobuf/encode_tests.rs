@@ -50,6 +50,7 @@ fn text(rows: &RecordBatch) -> String {
 }
 
 #[tokio::test]
+#[allow(clippy::too_many_lines, reason = "most are its columns and the expected text")]
 async fn what_a_sink_writes_comes_back_and_others_read_it() {
     let registry = SchemaRegistry::start().await;
     let schema = columns(&[
