@@ -149,6 +149,33 @@ impl Cluster {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
+    /// Waits until a job is in this state, or until `is_enough`. Returns whether it is in the state.
+    ///
+    /// **Errors**: the job has failed, or `patience` is over.
+    pub fn wait_for(
+        &self,
+        job: &str,
+        state: &str,
+        patience: Duration,
+        is_enough: impl Fn() -> anyhow::Result<bool>,
+    ) -> anyhow::Result<bool> {
+        let until = Instant::now() + patience;
+        loop {
+            let info = self.client(&["info", job])?;
+            if info.contains(&format!("State      {state}")) {
+                return Ok(true);
+            }
+            ensure!(
+                !info.contains("State      FAILED") && Instant::now() <= until,
+                "the job is not {state}:\n{info}"
+            );
+            if is_enough()? {
+                return Ok(false);
+            }
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+
     /// Submits a job file with these definitions, and returns its id.
     ///
     /// **Errors**: the job is refused.

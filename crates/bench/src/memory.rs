@@ -24,6 +24,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// Records, and keys, of the jobs on a cluster.
 const REPORTS: u64 = 20_000_000;
 const OUTPUT_TOPIC: &str = "weir-bench-memory";
+/// Longest time that such a job may take before the kill, and after it.
+const PATIENCE: Duration = Duration::from_secs(600);
 
 /// A name, a job file, its events, and other definitions. 500 million events have 30 million auctions.
 type MemoryCase = (&'static str, &'static str, u64, &'static [&'static str]);
@@ -98,10 +100,13 @@ impl MemoryBench {
                 .submit(&[&format!("crates/bench/jobs/memory_{source}.yaml"), "-p", "2"], definitions)?;
             // Output is written when its checkpoint is complete, so there is state to restore.
             let is_third_done = || Ok(topics.length(OUTPUT_TOPIC)? >= Some(count / 3));
-            ensure!(!wait_for(&cluster, &job, is_third_done)?, "the job has ended before the kill");
+            ensure!(
+                !cluster.wait_for(&job, "FINISHED", PATIENCE, is_third_done)?,
+                "the job has ended before the kill"
+            );
             let [one, other] = [peak_mib(&cluster.workers[0])?, peak_mib(&cluster.workers[1])?];
             cluster.workers[0].kill()?;
-            wait_for(&cluster, &job, || Ok(false))?;
+            cluster.wait_for(&job, "FINISHED", PATIENCE, || Ok(false))?;
             // A few reports have the key of another.
             ensure!(topics.length(OUTPUT_TOPIC)? >= Some(count / 100 * 99), "too few reports were written");
             let alone = peak_mib(&cluster.workers[1])?;
@@ -169,25 +174,6 @@ impl MemoryBench {
 
 fn peak_mib(process: &Child) -> anyhow::Result<u64> {
     Ok((peak_mb(process.id()).context("the process has ended")? * 1e6) as u64 >> 20)
-}
-
-/// Waits until `is_enough`, or until the job has finished. Returns whether it has.
-fn wait_for(
-    cluster: &Cluster,
-    job: &str,
-    is_enough: impl Fn() -> anyhow::Result<bool>,
-) -> anyhow::Result<bool> {
-    const LOOKS_MAX: usize = 1200;
-    for _ in 0..LOOKS_MAX {
-        let info = cluster.client(&["info", job])?;
-        ensure!(!info.contains("State      FAILED"), "the job has failed:\n{info}");
-        let has_finished = info.contains("State      FINISHED");
-        if has_finished || is_enough()? {
-            return Ok(has_finished);
-        }
-        std::thread::sleep(10 * LOOK_INTERVAL);
-    }
-    anyhow::bail!("the job does not get on:\n{}", cluster.client(&["info", job])?)
 }
 
 /// Gives all new files below `from` a second name below `to`. Notes the size and the directory of manifests.

@@ -40,10 +40,10 @@ use filter::FilterBits;
 pub(crate) use page::checksum;
 use page::{Page, PageRow};
 use run::{FileWriter, KeyRun, Merge, Pages, RunBuilder, read_steps};
+pub(crate) use values::ValueCodec;
 
 /// Judges one row of some columns.
 type RowTest<'a> = &'a dyn Fn(&[ArrayRef], usize) -> bool;
-pub(crate) use values::ValueCodec;
 
 /// Rows that are encoded or decoded together, and the bytes at which a step ends before. This bounds what is
 /// held twice meanwhile, and keeps every column far below the 2 GiB that it can hold.

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use weir_bench::system::unix_ms;
 use weir_bench::webhook::Webhook;
 
@@ -97,7 +97,7 @@ pub fn run(options: &LiveOptions) -> anyhow::Result<()> {
         ("s3", options.s3.clone()),
     ];
     let job = cluster.submit(&[JOB, "-p", "2"], &definitions)?;
-    wait_for(&cluster, &job, "RUNNING")?;
+    cluster.wait_for(&job, "RUNNING", PATIENCE, || Ok(false))?;
     say("The job runs on two workers. The trucks start");
     let mut fleet = Fleet::start(options, &directory)?;
     let killed_ms = drive(options, &mut cluster, &mut latest, &webhook, &mut fleet)?;
@@ -106,7 +106,7 @@ pub fn run(options: &LiveOptions) -> anyhow::Result<()> {
     let truth = Truth::read(&topics, latest.trucks())?;
     let counted = wait_for_counters(&mut latest, &truth)?;
     cluster.client(&["stop", "--drain", &job])?;
-    wait_for(&cluster, &job, "FINISHED")?;
+    cluster.wait_for(&job, "FINISHED", PATIENCE, || Ok(false))?;
 
     let mut verdict = Verdict::new(options.is_timed);
     let recovers = |now_ms| killed_ms.is_some_and(|killed| (killed..killed + RECOVERY_MS).contains(&now_ms));
@@ -210,18 +210,4 @@ fn wait_for_counters(
     }
     std::thread::sleep(Duration::from_secs(6));
     latest.counters()
-}
-
-fn wait_for(cluster: &Cluster, job: &str, state: &str) -> anyhow::Result<()> {
-    let until = Instant::now() + PATIENCE;
-    loop {
-        let info = cluster.client(&["info", job])?;
-        if info.contains(&format!("State      {state}")) {
-            return Ok(());
-        }
-        if info.contains("State      FAILED") || Instant::now() > until {
-            bail!("the job is not {state}:\n{info}");
-        }
-        std::thread::sleep(Duration::from_millis(200));
-    }
 }
