@@ -34,6 +34,8 @@ impl JsonRows {
     /// **Errors**: a column type that cannot be written as text.
     pub fn write(&self, rows: &RecordBatch, out: &mut Vec<u8>) -> Result<(), ArrowError> {
         let columns = rows.columns().iter().map(TextColumn::new).collect::<Result<Vec<_>, _>>()?;
+        // No line is shorter than its keys.
+        out.reserve(rows.num_rows() * self.keys.iter().map(Vec::len).sum::<usize>());
         for row in 0..rows.num_rows() {
             if columns.is_empty() {
                 out.push(b'{');

@@ -216,9 +216,19 @@ pub enum TimeStyle {
 /// Appends `yyyy-mm-dd`.
 pub fn write_date(days: i32, out: &mut Vec<u8>) {
     let (year, month, day) = date_from_days(i64::from(days));
-    out.extend_from_slice(format!("{year:04}-{month:02}-{day:02}").as_bytes());
+    if (0..=9999).contains(&year) {
+        push_two(year / 100, out);
+        push_two(year % 100, out);
+    } else {
+        out.extend_from_slice(format!("{year:04}").as_bytes());
+    }
+    for number in [month, day] {
+        out.push(b'-');
+        push_two(number, out);
+    }
 }
 
+/// Appends the last two digits of a number that is not negative. `format!` would allocate for each record.
 fn push_two(number: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(&[b'0' + (number / 10 % 10) as u8, b'0' + (number % 10) as u8]);
 }
@@ -247,9 +257,11 @@ pub fn write_timestamp(time_us: i64, style: TimeStyle, out: &mut Vec<u8>) {
     }
     let micros = in_day % 1_000_000;
     if micros != 0 {
-        let digits = format!("{micros:06}");
         out.push(b'.');
-        out.extend_from_slice(if micros % 1000 == 0 { &digits.as_bytes()[..3] } else { digits.as_bytes() });
+        [micros / 10_000, micros / 100, micros].into_iter().for_each(|number| push_two(number, out));
+        if micros % 1000 == 0 {
+            out.truncate(out.len() - 3);
+        }
     }
     out.push(b'Z');
 }
@@ -430,10 +442,8 @@ impl TextColumn {
             TextColumn::Decimal(array, scale) => write_decimal(array.value(row), *scale, out),
             TextColumn::Text(array) => out.extend_from_slice(array.value(row).as_bytes()),
             TextColumn::Bytes(array) => {
-                array
-                    .value(row)
-                    .iter()
-                    .for_each(|byte| out.extend_from_slice(format!("{byte:02x}").as_bytes()));
+                let halves = array.value(row).iter().flat_map(|byte| [byte >> 4, byte & 15]);
+                out.extend(halves.map(|half| b"0123456789abcdef"[usize::from(half)]));
             }
             TextColumn::Date(array) => write_date(array.value(row), out),
             TextColumn::Timestamp(array) => write_timestamp(array.value(row), style, out),
@@ -526,6 +536,16 @@ mod tests {
         let mut out = Vec::new();
         write_decimal(value, scale, &mut out);
         String::from_utf8(out).expect("text")
+    }
+
+    #[test]
+    fn zeros_in_front_are_written() {
+        let fractions = [1, 1000, 20_300, 999_999].map(|micros| timestamp_text(micros)[19..].to_owned());
+        assert_eq!(fractions, [".000001Z", ".001Z", ".020300Z", ".999999Z"]);
+        let bytes: ArrayRef = Arc::new(BinaryArray::from(vec![&[0x00, 0x0f, 0xa5][..]]));
+        let mut out = Vec::new();
+        TextColumn::new(&bytes).expect("bytes have a text").write(0, TimeStyle::Rfc3339, &mut out);
+        assert_eq!(out, b"000fa5");
     }
 
     #[test]
