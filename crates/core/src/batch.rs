@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMicrosecondType;
 use arrow_array::{Array, BooleanArray, Int8Array, PrimitiveArray, RecordBatch, UInt32Array};
 use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef, TimeUnit};
@@ -184,8 +185,21 @@ impl Batch {
     }
 }
 
+/// Every operator asks this of every column. Arrow's answer allocates, which took a twentieth of the time of
+/// a job with small batches, so the usual types are counted here.
 fn sliced_size_bytes(array: &dyn Array) -> usize {
-    array.to_data().get_slice_memory_size().unwrap_or_else(|_| array.get_array_memory_size())
+    let bit_bytes = array.len().div_ceil(8);
+    let of_bytes = |offsets: &[i32]| size_of_val(offsets) + (offsets[array.len()] - offsets[0]) as usize;
+    let values = match (array.data_type(), array.data_type().primitive_width()) {
+        (_, Some(width)) => width * array.len(),
+        (DataType::Boolean, _) => bit_bytes,
+        (DataType::Utf8, _) => of_bytes(array.as_string::<i32>().value_offsets()),
+        (DataType::Binary, _) => of_bytes(array.as_binary::<i32>().value_offsets()),
+        _ => {
+            return array.to_data().get_slice_memory_size().unwrap_or_else(|_| array.get_array_memory_size());
+        }
+    };
+    values + if array.null_count() > 0 { bit_bytes } else { 0 }
 }
 
 /// The index of the event-time column, if the schema names one that exists.
@@ -265,6 +279,23 @@ mod tests {
         let whole = Batch::new(rows.clone(), 0).size_bytes();
         let parts: usize = (0..10).map(|i| Batch::new(rows.slice(i * 100, 100), 0).size_bytes()).sum();
         assert!(parts >= whole && parts < whole + 200, "{parts} against {whole}");
+    }
+
+    #[test]
+    fn slices_have_the_size_that_arrow_gives_them() {
+        let numbers = Int64Array::from_iter((0..40).map(|n| (n % 17 != 16).then_some(n * n)));
+        let texts = arrow_cast::cast(&numbers, &DataType::Utf8).expect("casts");
+        let types = [DataType::Boolean, DataType::Int16, DataType::Decimal128(20, 2), event_time_type()];
+        let columns = types.iter().map(|to| arrow_cast::cast(&numbers, to));
+        let of_texts = [DataType::Utf8, DataType::Binary, DataType::LargeUtf8];
+        for column in columns.chain(of_texts.iter().map(|to| arrow_cast::cast(&texts, to))) {
+            let column = column.expect("casts");
+            for (start, length) in [(0, 40), (3, 9), (11, 17), (40, 0)] {
+                let slice = column.slice(start, length);
+                let expected = slice.to_data().get_slice_memory_size().expect("a known type");
+                assert_eq!(sliced_size_bytes(&slice), expected, "{} from {start}", column.data_type());
+            }
+        }
     }
 
     #[test]

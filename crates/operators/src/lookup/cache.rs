@@ -71,6 +71,7 @@ impl Cache {
             self.renewed.push(*id);
             missing.extend(comparable.as_ref().is_none_or(|rows| rows.is_valid(row)).then_some(*id));
         }
+        self.rows.prefetch(&ids);
         Ok((ids, missing))
     }
 

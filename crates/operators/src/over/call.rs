@@ -207,7 +207,7 @@ impl Call {
         };
         let Queues { blocks, indexes } = queues;
         let walk = Walk { blocks, rows, arguments, positions, length, has_peers: self.has_peers, pass };
-        let totals = |total: &Total| Totals::new(*total, self, length);
+        let totals = |total: &Total| Totals::new(*total, self, length, positions.len());
         match &self.method {
             Method::Total(total) => walk.through(totals(total)),
             Method::Distinct(total, _) => walk.through(Distinct::new(totals(total), indexes)),

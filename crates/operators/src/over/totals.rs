@@ -148,8 +148,15 @@ pub(super) struct Totals<'c> {
 }
 
 impl<'c> Totals<'c> {
-    pub(super) fn new(total: Total, call: &'c Call, length: Option<i64>) -> Self {
-        let (counts, exact, floats, turned) = Default::default();
+    /// With room for the results of so many rows.
+    pub(super) fn new(total: Total, call: &'c Call, length: Option<i64>, row_count: usize) -> Self {
+        let (mut exact, mut floats) = (Vec::new(), Vec::new());
+        match total {
+            Total::Count => {}
+            Total::Exact(_) if !call.is_average => exact.reserve_exact(row_count),
+            Total::Exact(_) | Total::Float => floats.reserve_exact(row_count),
+        }
+        let (counts, turned) = (Vec::with_capacity(row_count), Vec::new());
         Totals {
             total,
             is_bounded: length.is_some(),
