@@ -6,7 +6,7 @@ parameters:
   redis: null            # redis://host:port/database
   webhook: https://events.pagerduty.com/v2/enqueue
   delivery: exactly_once # or at_least_once: a decision does not wait for its checkpoint, and may come again after a failure
-  # Decisions that wait for a checkpoint anyway can be made in large batches, for less work. With at_least_once: 2 ms (0 s at parallelism 1), and 1.
+  # Decisions that wait for a checkpoint anyway can be made in large batches, for less work. With at_least_once: 3 ms, and 1.
   buffer_timeout: 10 ms  # a transaction may wait this long at each exchange
   fetch_bytes: 262144    # the broker waits for this much, 40 ms at most
   # Decisions that wait for no checkpoint should not wait for its work either. With at_least_once: 10 s, and 5 %.

@@ -69,6 +69,21 @@ async fn rows_arrive_with_every_partitioning() {
     }
 }
 
+/// Who wants answers soon sets no buffer timeout. Such a job, once behind, stayed as slow as its batches were
+/// small.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_task_merges_what_waits_for_it_also_without_a_buffer_timeout() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.sink.pause_ms.store(20, Ordering::Relaxed);
+    let source = vec![("count", Value::Integer(300)), ("one_by_one", Value::Bool(true))];
+    let config = vec![("execution.buffer-timeout.interval", Value::from("0 ms"))];
+    cluster.run(&Shape { sources: 1, sinks: 1, source, config, ..Shape::default() }.plan()).await;
+    cluster.ends(2).await;
+    let (rows, batches) = cluster.sink.seen(|seen| (seen.rows.len(), seen.batches));
+    assert!(rows == 300 && batches < rows, "{rows} rows in {batches} batches");
+    cluster.end().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_meet_in_one_subtask() {
     let mut cluster = Cluster::start(1).await;

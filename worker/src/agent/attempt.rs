@@ -703,8 +703,9 @@ impl<'a> ChannelWiring<'a> {
         let overtake_timer = Arc::new(OvertakeTimer::new(Arc::clone(&self.clock), timeout));
         self.overtake_timers.insert(task, Arc::clone(&overtake_timer));
         let (mut gate, credit_bytes) = (Gate::new(overtake_timer), plan.options.credit_bytes);
-        // Without an interval, each watermark keeps its place among the rows.
-        if !plan.options.flush_interval.is_zero() {
+        // With a watermark after every row, each keeps its place among the rows. A flush interval of zero
+        // is no reason: merging makes no row wait, and such a job has the smallest batches of all.
+        if !plan.options.watermark_interval.is_zero() {
             gate.merge_up_to(plan.options.batch_rows, WatermarkSteps::of_job(plan));
         }
         for edge in plan.inputs_of(task.vertex) {

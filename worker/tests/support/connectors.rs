@@ -146,10 +146,9 @@ impl SourceReader for NumbersReader {
             Err(_) => self.count,
         };
         let step = i64::from(self.context.split_count);
-        let numbers: Vec<i64> = (0..self.context.batch_rows as i64)
-            .map(|n| at.next.saturating_add(n * step))
-            .take_while(|n| *n < limit)
-            .collect();
+        let rows = if self.context.settings.contains_key("one_by_one") { 1 } else { self.context.batch_rows };
+        let numbers: Vec<i64> =
+            (0..rows as i64).map(|n| at.next.saturating_add(n * step)).take_while(|n| *n < limit).collect();
         at.next = numbers.last().map_or(at.next, |last| last + step);
         at.has_begun = true;
         let column: ArrayRef =
@@ -192,6 +191,7 @@ impl SourceReader for NumbersReader {
 #[derive(Debug, Default)]
 pub struct Seen {
     pub rows: Vec<(SubtaskIndex, i64)>,
+    pub batches: usize,
     pub open: i64,
     pub aborted: usize,
     pub prepared: usize,
@@ -291,6 +291,7 @@ impl SinkWriter for Writer {
         let numbers = batch.records.column(0).as_primitive::<Int64Type>().values().to_vec();
         self.since_cut.extend(&numbers);
         self.total += numbers.len() as i64;
+        self.sink.seen(|seen| seen.batches += 1);
         self.sink.seen(|seen| seen.rows.extend(numbers.into_iter().map(|n| (self.context.subtask, n))));
         Ok(Vec::new())
     }

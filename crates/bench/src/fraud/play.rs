@@ -153,10 +153,9 @@ fn shape(
             let mut own =
                 vec![("brokers", brokers), ("redis", redis), ("delivery", options.delivery.clone())];
             if options.delivery == "at_least_once" {
-                // Each exchange between several subtasks cuts batches smaller, unless it gathers rows.
-                let buffer_timeout = if options.parallelism == 1 { "0 s" } else { "2 ms" };
                 let soon = [
-                    ("buffer_timeout", buffer_timeout),
+                    // Each exchange between several subtasks cuts batches smaller, unless it gathers rows.
+                    ("buffer_timeout", "3 ms"),
                     ("fetch_bytes", "1"),
                     ("checkpoint_interval", "10 s"),
                     ("checkpoint_cpu", "5 %"),
