@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::process::Command;
 
-use weir_testkit::{KafkaBroker, RedisServer};
+use weir_testkit::{KafkaBroker, RedisServer, SchemaRegistry};
 use weir_tests::{command, defining, fail, files_below, run, succeed};
 
 fn sql(script: &str, definitions: &[(&str, &str)]) -> Command {
@@ -482,4 +482,28 @@ async fn versions_have_the_time_of_their_database_and_topics_are_chosen_by_a_reg
     assert_eq!(rows(with("debezium-json", "tx-[0-9]+|old")), ["2 1 9 a\"b", "6 5 <NULL> <NULL>"]);
     assert!(fail(with("debezium-json", "tx)(")).contains("unopened group"));
     assert!(fail(with("json", "old")).contains("there is no metadata 'value.source.database'"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn table_of_upserts_in_avro_loses_the_rows_that_were_taken_back() {
+    let (broker, registry) = (KafkaBroker::start(), SchemaRegistry::start().await);
+    broker.create_topic("small-1", 2).await;
+    let script = format!(
+        "CREATE TABLE small (k_shop STRING, k_day DATE, n BIGINT, PRIMARY KEY (k_shop, k_day) NOT ENFORCED)
+         WITH ('connector' = 'upsert-kafka', 'properties.bootstrap.servers' = '{}',
+           'key.format' = 'avro-confluent', 'key.avro-confluent.url' = '{url}', 'key.fields-prefix' = 'k_',
+           'value.format' = 'avro-confluent', 'value.avro-confluent.url' = '{url}',
+           'value.fields-include' = 'EXCEPT_KEY', 'scan.bounded.mode' = 'latest-offset');
+         CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '8',
+           'fields.n.kind' = 'sequence', 'fields.n.start' = '1', 'fields.n.end' = '8');
+         INSERT INTO small /*+ OPTIONS('topic' = 'small-1') */
+         SELECT CAST(MOD(n, 3) AS STRING), DATE '2025-03-24', SUM(n) FROM numbers
+         GROUP BY CAST(MOD(n, 3) AS STRING) HAVING SUM(n) < 13;
+         SELECT * FROM small /*+ OPTIONS('topic-pattern' = 'small.1.*') */;",
+        broker.address(),
+        url = registry.url()
+    );
+    assert_eq!(rows(sql(&script, &[])), ["0 2025-03-24 9", "1 2025-03-24 12"]);
+    let of_keys = registry.latest("small-1-key").expect("keys have their own subject");
+    assert!(of_keys.contains(r#""name":"shop""#) && !of_keys.contains(r#""name":"n""#), "{of_keys}");
 }

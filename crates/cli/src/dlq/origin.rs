@@ -37,12 +37,14 @@ pub fn record(job: &SubmittedJob, letter: &Letter, value: &[u8]) -> Option<Topic
     let topic = only_topic(source)?;
     // The row is JSON, which readers of another format could not read.
     let is_json = source.settings.get("format").is_none_or(|format| format.as_text() == Some("json"));
-    (is_topic(source) && is_json).then(|| to(source, topic, None))
+    // Its record would have no key.
+    let needs_key = source.settings.get("key_in_value").is_some_and(|is| is.to_string() == "false");
+    (is_topic(source) && is_json && !needs_key).then(|| to(source, topic, None))
 }
 
 /// The topic of a source, unless it has a list or a pattern.
 fn only_topic(source: &SubmittedOperator) -> Option<&str> {
-    source.settings.get("topic")?.as_text().filter(|topic| !topic.contains('*'))
+    source.settings.get("topic")?.as_text().filter(|topic| !topic.contains(['*', '?']))
 }
 
 /// The sources whose rows come to an operator. That of a source is itself.
@@ -95,6 +97,11 @@ mod tests {
                 ]),
                 ..operator("abroad", "kafka_source", &[])
             },
+            {
+                let mut keyed = operator("keyed", "kafka_source", &[]);
+                keyed.settings.insert("key_in_value".to_owned(), weir_core::Value::Bool(false));
+                keyed
+            },
             operator("all", "union", &["both", "abroad"]),
             operator("dead_letters", "file_sink", &["*.dead_letter"]),
         ];
@@ -107,6 +114,7 @@ mod tests {
         };
         assert_eq!(found("in", Some("trucks-[eu][3]")), Some(("trucks-[eu]".to_owned(), Some((3, 9)), 1)));
         assert_eq!(found("fast", None), Some(("trucks".to_owned(), None, 1)));
+        assert_eq!(found("keyed", None), None, "the columns of its key would be null");
         assert_eq!(found("both", None), None, "it may have come from either source");
         assert_eq!(found("both", Some("trucks[3]")), Some(("trucks".to_owned(), Some((3, 9)), 1)));
         assert_eq!(found("all", Some("trucks[3]")), None, "both clusters may have such a topic");

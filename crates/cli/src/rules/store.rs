@@ -68,7 +68,7 @@ impl Store {
                 KAFKA_SOURCE => text("topic"),
                 _ => None,
             };
-            let name = name.filter(|name| !name.contains('*') && text("format") == Some("raw"))?;
+            let name = name.filter(|name| !name.contains(['*', '?']) && text("format") == Some("raw"))?;
             Some(Store { name: name.to_owned(), source: source.clone() })
         });
         let mut store = store.with_context(|| {

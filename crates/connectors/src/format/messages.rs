@@ -39,8 +39,6 @@ pub enum Framing {
     /// Each is a line. Line ends within a value are white space.
     #[default]
     Lines,
-    /// Each is a line, and a value may not have several.
-    SingleLines,
     /// Each has its length before it, in four bytes, little-endian.
     Lengths,
 }
@@ -61,6 +59,22 @@ pub fn last_frame_end(block: &[u8]) -> Option<usize> {
         end += LENGTH_BYTES + value.len();
     }
     (end > 0).then_some(end)
+}
+
+/// The two parts of a record that have a format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordPart {
+    /// Its key.
+    Key,
+    /// Its value.
+    Value,
+}
+
+impl RecordPart {
+    /// The subject under which clients register the schemas of this part of a topic's records.
+    pub fn subject(self, topic: &str) -> String {
+        format!("{topic}-{}", if self == RecordPart::Key { "key" } else { "value" })
+    }
 }
 
 /// The format of messages that a source reads.
@@ -107,10 +121,11 @@ impl ReadFormat {
     pub fn read(
         settings: &Settings<'_>,
         columns: &Schema,
-        (topics, record_bytes_max): (&[String], usize),
+        (topics, part): (&[String], RecordPart),
+        record_bytes_max: usize,
     ) -> Option<ReadFormat> {
         #[cfg(feature = "schemas")]
-        let registry = || Some(RegistrySettings::read(settings, columns)?.of_topics(topics));
+        let registry = || Some(RegistrySettings::read(settings, columns)?.of_topics(topics, part));
         let word = settings.choice("format", READ);
         let format = match word {
             Some("csv") => ReadFormat::Csv(csv::CsvOptions {
@@ -139,27 +154,46 @@ impl ReadFormat {
                 conversion: Conversion::read(settings),
             },
         };
-        if let ReadFormat::Csv(options) = &format {
+        format.check(settings, columns);
+        Some(format)
+    }
+
+    /// Records a problem for each column that it cannot give.
+    pub fn check(&self, settings: &Settings<'_>, columns: &Schema) {
+        if let ReadFormat::Csv(options) = self {
             options.check(settings, columns);
         }
-        if format == ReadFormat::Raw {
+        if *self == ReadFormat::Raw {
             if let Some((field, reason)) = raw::unreadable(columns) {
                 settings.problem(&field, reason);
             }
-        } else if format.framing() != Framing::Lengths {
+        } else if self.framing() == Framing::Lines || matches!(self, ReadFormat::Csv(_)) {
             for (column, reason) in unreadable_columns(columns) {
                 settings.problem(&format!("schema.{column}"), reason);
             }
         }
-        Some(format)
+    }
+
+    /// Whether each value says if its row comes or goes.
+    pub fn has_changes(&self) -> bool {
+        self.change_key().is_some()
+    }
+
+    /// The key by which its changes are applied, if it has any.
+    fn change_key(&self) -> Option<&[String]> {
+        match self {
+            ReadFormat::DebeziumJson { key, .. } => Some(key),
+            #[cfg(feature = "schemas")]
+            ReadFormat::DebeziumAvro { key, .. } => Some(key),
+            _ => None,
+        }
     }
 
     /// How values are put together for the decoder.
     pub fn framing(&self) -> Framing {
         match self {
             ReadFormat::Json { .. } | ReadFormat::DebeziumJson { .. } => Framing::Lines,
-            ReadFormat::Csv(_) => Framing::SingleLines,
-            ReadFormat::Raw => Framing::Lengths,
+            ReadFormat::Csv(_) | ReadFormat::Raw => Framing::Lengths,
             #[cfg(feature = "schemas")]
             ReadFormat::Avro(_) | ReadFormat::Protobuf(_) | ReadFormat::DebeziumAvro { .. } => {
                 Framing::Lengths
@@ -169,12 +203,7 @@ impl ReadFormat {
 
     /// The schema of the rows that the decoder gives. Those of a changelog say what has changed.
     pub fn rows(&self, columns: &SchemaRef) -> SchemaRef {
-        match self {
-            ReadFormat::DebeziumJson { key, .. } => json::changelog(columns, key),
-            #[cfg(feature = "schemas")]
-            ReadFormat::DebeziumAvro { key, .. } => json::changelog(columns, key),
-            _ => Arc::clone(columns),
-        }
+        self.change_key().map_or_else(|| Arc::clone(columns), |key| json::changelog(columns, key))
     }
 
     /// The versions of its writers' schemas that a job is written for which is submitted now.
@@ -213,7 +242,7 @@ impl ReadFormat {
                 let decoder = json::DebeziumDecoder::new(self.rows(&columns), record_bytes_max)?;
                 Box::new(decoder.converting(*conversion))
             }
-            ReadFormat::Csv(options) => Box::new(csv::Decoder::new(columns, options.clone())?),
+            ReadFormat::Csv(options) => Box::new(csv::Decoder::new(columns, options.clone())?.of_messages()),
             ReadFormat::Raw => Box::new(raw::Decoder::new(columns, Framing::Lengths, record_bytes_max)?),
             #[cfg(feature = "schemas")]
             ReadFormat::Avro(registry) => {
@@ -325,17 +354,17 @@ pub enum WriteFormat {
 impl WriteFormat {
     /// Reads `format` and the settings that belong to it; `None` after recording problems. `topic` gives the
     /// schema its name.
-    pub fn read(settings: &Settings<'_>, topic: &str) -> Option<WriteFormat> {
+    pub fn read(settings: &Settings<'_>, topic: &str, part: RecordPart) -> Option<WriteFormat> {
         match settings.choice("format", WRITTEN) {
             #[cfg(feature = "schemas")]
-            Some("avro") => SinkSchema::read(settings, topic).map(WriteFormat::Avro),
+            Some("avro") => SinkSchema::read(settings, topic, part).map(WriteFormat::Avro),
             #[cfg(feature = "schemas")]
-            Some("protobuf") => SinkSchema::read(settings, topic).map(WriteFormat::Protobuf),
+            Some("protobuf") => SinkSchema::read(settings, topic, part).map(WriteFormat::Protobuf),
             Some("raw") => Some(WriteFormat::Raw),
             Some("debezium-json") => Some(WriteFormat::DebeziumJson(Spelling::read(settings, "json"))),
             Some("csv") => Some(WriteFormat::Csv(Spelling::read(settings, "csv"))),
             _ => {
-                let _ = topic;
+                let _ = (topic, part);
                 Some(WriteFormat::Json(Spelling::read(settings, "json")))
             }
         }

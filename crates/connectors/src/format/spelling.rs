@@ -94,6 +94,13 @@ impl Spelling {
 
     /// Records a problem for each name in `timestamps` that is no timestamp of the input.
     pub fn check(&self, settings: &Settings<'_>, input: &Schema) {
+        for name in self.unused(input) {
+            settings.problem("timestamps", format!("the input has no TIMESTAMP '{name}'"));
+        }
+    }
+
+    /// The names in `timestamps` that are no timestamp among these columns.
+    pub fn unused(&self, columns: &Schema) -> Vec<&String> {
         fn has(of: &DataType, path: &str, wanted: &str) -> bool {
             match of {
                 DataType::Timestamp(..) => path == wanted,
@@ -104,11 +111,8 @@ impl Spelling {
                 _ => false,
             }
         }
-        for wanted in self.timestamps.keys() {
-            if !input.fields().iter().any(|field| has(field.data_type(), field.name(), wanted)) {
-                settings.problem("timestamps", format!("the input has no TIMESTAMP '{wanted}'"));
-            }
-        }
+        let is_used = |name: &str| columns.fields().iter().any(|of| has(of.data_type(), of.name(), name));
+        self.timestamps.keys().filter(|name| !is_used(name)).collect()
     }
 
     /// An encoder of JSON lines.

@@ -42,7 +42,11 @@ pub struct FetchedRun {
     pub lines: Vec<u8>,
     /// The messages, in order.
     pub messages: Vec<FetchedMessage>,
-    /// Keys, if they are wanted; for each message.
+    /// The keys that give columns, put together as their format wants them.
+    pub key_lines: Vec<u8>,
+    /// For each of those: the number of its message, and where it begins, unless it is blank.
+    pub key_starts: Vec<(usize, Option<usize>)>,
+    /// Keys, if they are wanted as metadata; for each message.
     pub keys: Vec<Option<Vec<u8>>>,
     /// Headers, if they are wanted; for each message.
     pub headers: Vec<MessageHeaders>,
@@ -74,8 +78,24 @@ pub struct FetchedMessage {
     pub offset: i64,
     /// What its value is.
     pub kind: ValueKind,
-    /// Whether it has no value. Its key may stand for one.
-    pub is_tombstone: bool,
+}
+
+impl FetchedMessage {
+    /// Whether it has no value.
+    pub fn is_tombstone(self) -> bool {
+        self.kind == ValueKind::Tombstone
+    }
+}
+
+/// Why a message of a run gives no row.
+#[derive(Clone, Debug)]
+pub struct RecordFault {
+    /// Its number in the run.
+    pub message: usize,
+    /// Page in `docs/errors`.
+    pub code: &'static str,
+    /// What is wrong, for a person.
+    pub reason: String,
 }
 
 /// Which values give a row.
@@ -83,7 +103,7 @@ pub struct FetchedMessage {
 pub enum ValueKind {
     /// It is a record, or nobody knows yet.
     Line,
-    /// It has nothing but white space, or several lines where there may be one.
+    /// It is JSON, and has nothing but white space.
     Bad,
     /// There is no value: the record only says that its key is gone.
     Tombstone,
@@ -122,9 +142,9 @@ impl Collected {
         Collected { spare, ..Collected::default() }
     }
 
-    /// The size of all values.
+    /// The size of all values, and of the keys that give columns.
     pub fn bytes(&self) -> usize {
-        self.runs.iter().map(|run| run.lines.len()).sum()
+        self.runs.iter().map(|run| run.lines.len() + run.key_lines.len()).sum()
     }
 
     /// Adds a message to the run of its partition. `places` remembers where partitions are in the list.
@@ -215,17 +235,15 @@ impl FetchedRun {
 
     fn add(&mut self, message: RawMessage<'_>, metadata: &[MetadataField], keys: Option<&KeyColumns>) {
         let (at, value) = (self.lines.len(), message.payload());
-        let object = keys.and_then(|keys| keys.object(message.key(), value));
-        let kind = object.as_deref().or(value).map_or(ValueKind::Tombstone, |value| self.add_value(value));
-        if let Some(value) = value.filter(|_| object.is_some()) {
-            self.originals.insert(self.messages.len(), value.to_vec());
+        if let Some(keys) = keys.filter(|keys| keys.reads_key(value))
+            && let Some(key) = message.key()
+        {
+            let start = self.key_lines.len();
+            let is_record = frame(key, keys.format.framing(), &mut self.key_lines) != Framed::Refused;
+            self.key_starts.push((self.messages.len(), is_record.then_some(start)));
         }
-        self.messages.push(FetchedMessage {
-            at,
-            offset: message.offset(),
-            kind,
-            is_tombstone: value.is_none(),
-        });
+        let kind = value.map_or(ValueKind::Tombstone, |value| self.add_value(value));
+        self.messages.push(FetchedMessage { at, offset: message.offset(), kind });
         (self.next, self.epoch) = (message.offset() + 1, message.leader_epoch());
         (self.seen, self.time_ms) = (self.next, message.timestamp_ms());
         if metadata.contains(&MetadataField::Key) {
@@ -240,36 +258,11 @@ impl FetchedRun {
     }
 
     fn add_value(&mut self, value: &[u8]) -> ValueKind {
-        if self.framing != Framing::Lengths {
-            return self.add_line(value, self.framing == Framing::SingleLines);
+        let framed = frame(value, self.framing, &mut self.lines);
+        if framed != Framed::AsItCame {
+            self.originals.insert(self.messages.len(), value.to_vec());
         }
-        // librdkafka has no messages above a gigabyte.
-        self.lines.extend_from_slice(&(value.len() as u32).to_le_bytes());
-        self.lines.extend_from_slice(value);
-        ValueKind::Line
-    }
-
-    /// Adds a value as a line. A line end in JSON can only be white space between tokens.
-    fn add_line(&mut self, value: &[u8], takes_one_line: bool) -> ValueKind {
-        let at = self.lines.len();
-        let is_blank = value.first().is_none_or(u8::is_ascii_whitespace) && value.trim_ascii().is_empty();
-        let has_line_end = memchr::memchr(b'\n', value).is_some();
-        let (original, mut value) = (value, value);
-        if has_line_end && takes_one_line {
-            value = value.strip_suffix(b"\n").unwrap_or(value);
-            value = value.strip_suffix(b"\r").unwrap_or(value);
-        }
-        if is_blank || takes_one_line && memchr::memchr(b'\n', value).is_some() {
-            self.originals.insert(self.messages.len(), original.to_vec());
-            return ValueKind::Bad;
-        }
-        self.lines.extend_from_slice(value);
-        if has_line_end {
-            self.originals.insert(self.messages.len(), original.to_vec());
-            self.lines[at..].iter_mut().filter(|byte| **byte == b'\n').for_each(|byte| *byte = b' ');
-        }
-        self.lines.push(b'\n');
-        ValueKind::Line
+        if framed == Framed::Refused { ValueKind::Bad } else { ValueKind::Line }
     }
 
     /// The value of a message as it came.
@@ -282,7 +275,37 @@ impl FetchedRun {
         let value = &self.lines[start..end];
         match self.framing {
             Framing::Lengths => value.get(LENGTH_BYTES..).unwrap_or_default(),
-            _ => value.strip_suffix(b"\n").unwrap_or_default(),
+            Framing::Lines => value.strip_suffix(b"\n").unwrap_or_default(),
         }
     }
+}
+
+/// What has become of a key or a value among others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Framed {
+    AsItCame,
+    WithoutLineEnds,
+    /// It is left out: it is blank.
+    Refused,
+}
+
+/// Appends a key or a value. A line end in JSON can only be white space between tokens.
+#[inline]
+fn frame(record: &[u8], framing: Framing, lines: &mut Vec<u8>) -> Framed {
+    if framing == Framing::Lengths {
+        // librdkafka has no messages above a gigabyte.
+        lines.extend_from_slice(&(record.len() as u32).to_le_bytes());
+        lines.extend_from_slice(record);
+        return Framed::AsItCame;
+    }
+    if record.first().is_none_or(u8::is_ascii_whitespace) && record.trim_ascii().is_empty() {
+        return Framed::Refused;
+    }
+    let (at, has_line_end) = (lines.len(), memchr::memchr(b'\n', record).is_some());
+    lines.extend_from_slice(record);
+    if has_line_end {
+        lines[at..].iter_mut().filter(|byte| **byte == b'\n').for_each(|byte| *byte = b' ');
+    }
+    lines.push(b'\n');
+    if has_line_end { Framed::WithoutLineEnds } else { Framed::AsItCame }
 }

@@ -265,3 +265,158 @@ fn changes_of_a_table_become_upserts() {
         assert_eq!(rows, ["1,a,0,0", "1,b,2,1", "1,,3,2", "2,c,0,4"], "columns, kind of change, offset");
     });
 }
+
+/// Reads records with these keys and values, with a restore after every event. Returns rows and bad records.
+async fn read_keyed(broker: &KafkaBroker, records: &[[Option<&[u8]>; 2]], map: &SettingsMap) -> String {
+    let producer = broker.producer(&[("enable.idempotence", "true")]);
+    let topic = map["topic"].as_text().expect("one topic");
+    broker.create_topic(topic, 1).await;
+    for [key, payload] in records.iter().copied() {
+        let record: BaseRecord<'_, [u8], [u8]> = BaseRecord { key, payload, ..BaseRecord::to(topic) };
+        producer.send(record).map_err(|(error, _)| error).expect("there is room");
+    }
+    producer.flush(WAIT).expect("the broker is there");
+    let attempts = [2, 1, 3].map(|batch_rows| ReadAttempt { parallelism: 1, batch_rows, events: 1 });
+    let mut output = check(&KafkaSource, map, splits(map).await, None, &attempts).await;
+    output.bad.sort_by_key(|bad| bad.position);
+    let bad = output.bad.iter().map(|bad| format!("{:?} {}: {}", bad.position, bad.code, bad.message));
+    output.rows.into_values().flatten().chain(bad).map(|line| line + "\n").collect()
+}
+
+/// A bad key or value must not give the rows after it the keys of their neighbours.
+#[test]
+fn keys_in_avro_name_the_rows_that_values_replace_and_tombstones_delete() {
+    let broker = KafkaBroker::start();
+    tokio_run(async {
+        let registry = SchemaRegistry::start().await;
+        let of_keys = registry.register("in-key", &avro(&[("id", json!("int"))]));
+        let of_values = registry.register("in-value", &avro(&[("name", json!("string"))]));
+        let keys = [2, 4, 6, 8].map(|id| record(of_keys, &[id]));
+        let values = [b'a', b'b', b'c'].map(|name| record(of_values, &[2, name]));
+        let [one, two, three, four] = keys.each_ref().map(|key| Some(key.as_slice()));
+        let [a, b, c] = values.each_ref().map(|value| Some(value.as_slice()));
+        let wrong = Some(b"?".as_slice());
+        let records = [
+            [one, a],
+            [wrong, b],
+            [two, wrong],
+            [three, c],
+            [one, None],
+            [None, a],
+            [wrong, None],
+            [four, b],
+        ];
+        let avro = [("format", "avro".into()), ("schema_registry", Value::Text(registry.url()))];
+        let more = [
+            ("key_format", Value::from([avro[0].clone(), avro[1].clone(), ("prefix", "k_".into())])),
+            ("key", "k_id".into()),
+            ("key_in_value", Value::Bool(false)),
+            ("upsert", Value::Bool(true)),
+            ("metadata", Value::from([("at", "offset".into())])),
+        ];
+        let map = source(&broker, &["name STRING", "k_id INT"], &[&avro[..], &more].concat());
+        expect_test::expect![[r#"
+            a,1,0,0
+            c,3,0,3
+            ,1,3,4
+            b,4,0,7
+            Some(1) bad-record-schema: in the key: it does not begin with a zero and the id of a schema, as a registry's clients write it
+            Some(2) bad-record-schema: it does not begin with a zero and the id of a schema, as a registry's clients write it
+            Some(5) bad-record-kafka: the record has no key
+            Some(6) bad-record-schema: in the key: it does not begin with a zero and the id of a schema, as a registry's clients write it
+        "#]].assert_eq(&read_keyed(&broker, &records, &map).await);
+    });
+}
+
+#[test]
+fn keys_as_text_are_read_for_deletions_or_for_all_rows() {
+    let broker = KafkaBroker::start();
+    tokio_run(async {
+        let read = async |topic: &str, columns: &[&str], more: &[(&str, Value)], records: &[[&str; 2]]| {
+            let bytes = |text| (text != "-").then_some(str::as_bytes(text));
+            let records: Vec<_> = records.iter().map(|record| record.map(bytes)).collect();
+            let more = [&[("topic", topic.into()), ("key", "id".into())], more].concat();
+            read_keyed(&broker, &records, &source(&broker, columns, &more)).await
+        };
+        // As a text a number did not fit its column, so that no row of such a topic was ever deleted.
+        let upserts = [("upsert", Value::Bool(true)), ("format", "csv".into())];
+        let records =
+            [["no matter", "-7,a"], ["-7", "-"], ["7,1", "-"], ["-", "8,b"], ["-", "-"], ["8", "-"]];
+        let table = read("table", &["id INT", "name STRING"], &upserts, &records).await;
+        expect_test::expect![[r#"
+            -7,a,0
+            -7,,3
+            8,b,0
+            8,,3
+            Some(2) bad-record-csv: in the key: 2 fields where 1 are expected
+            Some(4) bad-record-kafka: the record has no key
+        "#]]
+        .assert_eq(&table);
+
+        let apart = [("key_in_value", Value::Bool(false))];
+        let records = [["a\"b", r#"{"n":1}"#], ["gone", "-"], ["-", r#"{"n":2,"id":"x"}"#], ["c", "{}"]];
+        let rows = read("rows", &["n INT", "id STRING"], &apart, &records).await;
+        expect_test::expect![[r#"
+            1,a"b
+            2,
+            ,c
+        "#]]
+        .assert_eq(&rows);
+        let only_keys = read("keys", &["id STRING NOT NULL"], &apart, &records).await;
+        expect_test::expect![[r#"
+            a"b
+            c
+            Some(2) bad-record-kafka: the record has no key
+        "#]]
+        .assert_eq(&only_keys);
+    });
+}
+
+/// A comment gave neither a row nor a bad record, so the rows after it had the offsets of their neighbours.
+#[test]
+fn each_key_and_value_in_csv_is_one_record_or_a_bad_one() {
+    let broker = KafkaBroker::start();
+    tokio_run(async {
+        let more = [
+            ("format", "csv".into()),
+            ("comments", Value::Bool(true)),
+            ("key", "id".into()),
+            ("key_format", Value::from([("format", "csv".into()), ("comments", Value::Bool(true))])),
+            ("key_in_value", Value::Bool(false)),
+            ("metadata", Value::from([("at", "offset".into())])),
+        ];
+        let records = [["#a", "0"], ["b", "#1"], ["\"c\nc\"", "2\r\n"], [" ", ""], ["e", "4\n5"], ["f", "6"]];
+        let records = records.map(|record| record.map(|text| Some(text.as_bytes())));
+        let map = source(&broker, &["id STRING", "n INT"], &more);
+        expect_test::expect![[r#"
+            c
+            c,2,2
+             ,,3
+            f,6,5
+            Some(0) bad-record-csv: in the key: a comment, and no record
+            Some(1) bad-record-csv: a comment, and no record
+            Some(4) bad-record-csv: several lines where one record is expected
+        "#]]
+        .assert_eq(&read_keyed(&broker, &records, &map).await);
+    });
+}
+
+#[test]
+fn settings_of_keys_that_name_nothing_are_refused() {
+    let timestamps = Value::from([("k_at", "yyyy-MM-dd HH:mm:ss".into())]);
+    let problems = [("timestamps", timestamps), ("not_null", "at".into())].map(|wrong| {
+        let of_keys = Value::from([("prefix", "k_".into()), wrong]);
+        let given = [("brokers", "b:1".into()), ("topic", "t".into()), ("key", "k_at".into())];
+        let given = given.into_iter().chain([("key_format", of_keys)]);
+        let map: SettingsMap = given.map(|(name, value)| (name.to_owned(), value)).collect();
+        let settings = weir_core::Settings::new("out", &map);
+        let at = arrow_schema::Field::new("k_at", weir_core::batch::event_time_type(), true);
+        weir_operator_api::SinkFactory::describe(&KafkaSink, &settings, &arrow_schema::Schema::new(vec![at]));
+        settings.finish().iter().map(|problem| format!("{problem}\n")).collect::<String>()
+    });
+    expect_test::expect![[r#"
+        operator 'out', key_format.timestamps: keys have no TIMESTAMP 'k_at'
+        operator 'out', key_format.not_null: 'at' is no column of the key
+    "#]]
+    .assert_eq(&problems.concat());
+}

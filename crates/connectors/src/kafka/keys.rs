@@ -1,19 +1,69 @@
-//! Columns as the key of a record, and single columns as the value of a header. `sink` and `envelope` use it.
+//! Columns as the key of a record, and single columns as the value of a header. `sink` and `envelope` use it,
+//! and `key_columns` shares its setting.
 //!
 //! Kafka knows only bytes here. `kafka_source` shows what is no text as `\\x` and hexadecimal digits, and
 //! such text becomes the same bytes again: a copied record has its old key, and so its old partition.
 
 use std::sync::Arc;
 
-use arrow_array::RecordBatch;
-use arrow_schema::{Schema, SchemaRef};
+use arrow_array::{Array, RecordBatch, make_array};
+use arrow_schema::{FieldRef, Schema, SchemaRef};
+use weir_core::{Settings, Value};
 use weir_operator_api::Result;
 use weir_operator_api::json_rows::write_value;
 use weir_operator_api::text::{TextColumn, TimeStyle};
 
-use crate::format::json;
-use crate::format::messages::{EncodeMessages, Messages};
-use crate::format::spelling::{Spelled, Spelling};
+use crate::format::messages::{EncodeMessages, Messages, WriteFormat};
+
+/// The setting that says how keys are written: a word, or a map with the settings of a format.
+pub const KEY_FORMAT: &str = "key_format";
+
+/// Reads `key_format` if it is a map. `read` gets the map and the names that keys have for these columns, and
+/// gives the format. Returns that, and the names.
+pub fn read_own_format<F>(
+    settings: &Settings<'_>,
+    columns: &[String],
+    read: impl FnOnce(&Settings<'_>, &[String]) -> Option<F>,
+) -> Option<(Option<F>, Vec<String>)> {
+    settings.get(KEY_FORMAT).and_then(Value::as_map)?;
+    let own = settings.nested(KEY_FORMAT)?;
+    let prefix = own.text("prefix").unwrap_or_default();
+    let name = |column: &String| {
+        let name = column.strip_prefix(&prefix).filter(|name| !name.is_empty());
+        if name.is_none() {
+            own.problem("prefix", format!("expected '{prefix}' and a name, but the key has '{column}'"));
+        }
+        name.unwrap_or(column).to_owned()
+    };
+    let names: Vec<String> = columns.iter().map(name).collect();
+    let is_known = !own.has("format") || own.choice("format", &["json", "csv", "avro"]).is_some();
+    let format = is_known.then(|| read(&own, &names)).flatten();
+    settings.absorb(own.finish());
+    Some((format, names))
+}
+
+/// How a sink writes keys that are more than the text of one column.
+#[derive(Clone, Debug)]
+pub struct KeyFormat {
+    /// The format.
+    pub format: WriteFormat,
+    /// The names that keys have for their columns.
+    pub field_names: Vec<String>,
+    /// The columns that keys cannot be without. A schema of Avro says so, and is a part of each key. So it
+    /// must not follow from the input: two jobs would write one key in two ways.
+    pub not_null: Vec<String>,
+}
+
+impl KeyFormat {
+    /// These columns of the input, as keys have them.
+    pub fn fields(&self, input: &Schema, key: &[String]) -> Schema {
+        let field = |(column, name): (&String, &String)| {
+            let field = input.field_with_name(column).ok()?.clone();
+            Some(field.with_name(name).with_nullable(!self.not_null.contains(column)))
+        };
+        Schema::new(key.iter().zip(&self.field_names).filter_map(field).collect::<Vec<_>>())
+    }
+}
 
 /// Makes keys of some columns.
 pub enum KeyEncoder {
@@ -21,39 +71,31 @@ pub enum KeyEncoder {
     None,
     /// The value of this column.
     One(usize),
-    /// A JSON object of several.
-    Several {
+    /// Columns in a format.
+    Formatted {
         /// The columns.
         columns: Vec<usize>,
         /// Their schema.
         schema: SchemaRef,
         /// Writes them.
-        rows: Spelled<json::Encoder>,
+        rows: Box<dyn EncodeMessages>,
     },
 }
 
 impl KeyEncoder {
-    /// Makes keys of the columns with these names.
+    /// Makes keys of the columns with these names. Without a format there is at most one.
     ///
-    /// **Errors**: internal: a column is missing.
-    pub fn new(input: &Schema, names: &[String]) -> Result<KeyEncoder> {
-        match names {
-            [name] => Ok(KeyEncoder::One(input.index_of(name)?)),
-            _ => KeyEncoder::json(input, names, None),
-        }
-    }
-
-    /// Makes keys that are JSON objects, also of one column.
-    ///
-    /// **Errors**: internal: a column is missing.
-    pub fn json(input: &Schema, names: &[String], spelling: Option<&Spelling>) -> Result<KeyEncoder> {
-        if names.is_empty() {
-            return Ok(KeyEncoder::None);
-        }
+    /// **Errors**: those of a registry; internal: a column is missing.
+    pub async fn new(input: &Schema, names: &[String], format: Option<&KeyFormat>) -> Result<KeyEncoder> {
         let columns = names.iter().map(|name| input.index_of(name)).collect::<Result<Vec<_>, _>>()?;
-        let schema: SchemaRef = Arc::new(Schema::new(input.project(&columns)?.fields().clone()));
-        let rows = spelling.cloned().unwrap_or_default().json(&schema);
-        Ok(KeyEncoder::Several { rows, schema, columns })
+        Ok(match (columns.first(), format) {
+            (None, _) => KeyEncoder::None,
+            (Some(column), None) => KeyEncoder::One(*column),
+            (Some(_), Some(format)) => {
+                let schema = Arc::new(format.fields(input, names));
+                KeyEncoder::Formatted { rows: format.format.encoder(&schema).await?, schema, columns }
+            }
+        })
     }
 
     /// The key of each row. Nothing at all if records have no key.
@@ -65,10 +107,18 @@ impl KeyEncoder {
                 (0..records.num_rows()).for_each(|row| keys.add(&column, row));
                 keys
             }
-            KeyEncoder::Several { columns, schema, rows } => {
-                let columns = columns.iter().map(|column| Arc::clone(records.column(*column))).collect();
-                let texts = rows.messages(&RecordBatch::try_new(Arc::clone(schema), columns)?)?;
-                Keys { is_null: vec![false; texts.ends.len()], texts }
+            KeyEncoder::Formatted { columns, schema, rows } => {
+                let mut is_null = vec![false; records.num_rows()];
+                let column = |(column, field): (&usize, &FieldRef)| {
+                    let column = records.column(*column);
+                    if field.is_nullable() || column.null_count() == 0 {
+                        return Ok(Arc::clone(column));
+                    }
+                    (0..column.len()).for_each(|row| is_null[row] |= column.is_null(row));
+                    column.to_data().into_builder().nulls(None).build().map(make_array)
+                };
+                let columns = columns.iter().zip(schema.fields()).map(column).collect::<Result<_, _>>()?;
+                Keys { texts: rows.messages(&RecordBatch::try_new(Arc::clone(schema), columns)?)?, is_null }
             }
         })
     }
@@ -82,7 +132,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// In order; `None` where the only column is null.
+    /// In order; `None` where the only column is null, or one that must not be.
     pub fn iter(&self) -> impl Iterator<Item = Option<&[u8]>> {
         self.texts.iter().zip(&self.is_null).map(|(key, is_null)| (!is_null).then_some(key))
     }
@@ -140,7 +190,10 @@ mod tests {
         .expect("as many of each");
         let keys = |names: &[&str]| {
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-            let mut keys = KeyEncoder::new(rows.schema_ref(), &names).expect("they are there");
+            let (format, not_null) = (WriteFormat::Json(Default::default()), names.iter().skip(2).cloned());
+            let json = KeyFormat { format, field_names: names.clone(), not_null: not_null.collect() };
+            let keys = KeyEncoder::new(rows.schema_ref(), &names, Some(&json).filter(|_| names.len() > 1));
+            let mut keys = crate::kafka::tests::tokio_run(keys).expect("they are there");
             keys.keys(&rows).expect("keys").iter().map(|key| key.map(<[u8]>::to_vec)).collect::<Vec<_>>()
         };
         let expected =
@@ -149,6 +202,8 @@ mod tests {
         assert_eq!(keys(&["bytes"])[0].as_deref(), Some(&b"\xff"[..]));
         assert_eq!(keys(&["number"])[0].as_deref(), Some(&b"-7"[..]));
         assert_eq!(keys(&["number", "text"])[5].as_deref(), Some(&b"{\"number\":-7,\"text\":null}"[..]));
+        let with_text = keys(&["number", "bytes", "text"]);
+        assert!(with_text[4].is_some() && with_text[5].is_none(), "the third column must not be null");
         assert_eq!(keys(&[]).len(), 0);
     }
 }

@@ -10,6 +10,7 @@
 //! turns       which partitions rest, so that others are fetched too? (worker)
 //! fetcher     brokers -> messages of each partition, on a thread of its own (worker)
 //! reader      messages -> rows, with an offset per partition (worker)
+//! key_columns keys -> columns (worker)
 //! lag         how far a reader is behind (worker)
 //! sink        rows -> records, written ahead into the checkpoint (worker)
 //! envelope    columns -> time, partition and headers of a record (worker)

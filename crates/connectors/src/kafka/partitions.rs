@@ -19,6 +19,7 @@ use crate::kafka::client::{Logged, TIMEOUT, TOPIC, explained, failed};
 use crate::kafka::native::{self, TopicRight, Unstable};
 use crate::kafka::preflight::check_rights;
 use crate::kafka::source_settings::{Bound, OffsetReset, SourceSettings};
+use crate::pattern::is_pattern;
 
 /// How often a partition without a leader is asked again, and the pause between.
 const LEADER_TRIES: u32 = 20;
@@ -206,7 +207,7 @@ fn wait_for_open_transactions(
 
 /// The partitions of all topics that the settings name.
 fn find(client: &BaseConsumer<Logged>, settings: &SourceSettings) -> Result<Vec<(String, i32)>> {
-    let has_pattern = settings.topics.iter().any(|topic| topic.contains('*'));
+    let has_pattern = settings.topics.iter().any(|topic| is_pattern(topic));
     let wanted: Vec<Option<&str>> = match has_pattern {
         true => vec![None],
         false => settings.topics.iter().map(|topic| Some(topic.as_str())).collect(),
@@ -232,7 +233,7 @@ fn find(client: &BaseConsumer<Logged>, settings: &SourceSettings) -> Result<Vec<
         }
     }
     // A misspelt name among several would otherwise be missed.
-    let is_found = |topic: &&String| topic.contains('*') || found.iter().any(|(name, _)| name == *topic);
+    let is_found = |topic: &&String| is_pattern(topic) || found.iter().any(|(name, _)| name == *topic);
     if let Some(missing) = settings.topics.iter().find(|topic| !is_found(topic)) {
         let near = nearest(missing, names.iter().map(String::as_str));
         let near = near.map_or(String::new(), |near| format!("; did you mean '{near}'?"));

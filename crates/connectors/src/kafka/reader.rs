@@ -25,9 +25,10 @@ use weir_operator_api::{
 };
 
 use crate::format::{BadText, Decode, DecodePosition};
-use crate::kafka::fetched::{FetchedRun, PartitionStart, ValueKind};
+use crate::kafka::fetched::{FetchedRun, PartitionStart, RecordFault, ValueKind};
 use crate::kafka::fetcher::{FetchChanges, FetchOptions, Fetcher};
 use crate::kafka::headers;
+use crate::kafka::key_columns::{KeyDecoder, MessageRows};
 use crate::kafka::lag::{LagWatch, ReadPartition};
 use crate::kafka::memory::READER_BYTES;
 use crate::kafka::partitions::PartitionSplit;
@@ -44,6 +45,8 @@ pub struct KafkaReader {
     settings: SourceSettings,
     context: ReaderContext,
     decoder: Box<dyn Decode>,
+    /// Only where keys give columns.
+    keys: Option<KeyDecoder>,
     /// On while the decoder waits for a schema; names the partitions that wait for their turn.
     stall: Stall,
     /// `None` while it fetches.
@@ -120,6 +123,7 @@ impl KafkaReader {
         let mut reader = KafkaReader {
             stall: decoder.stall(),
             decoder,
+            keys: settings.keys.as_ref().map(|keys| KeyDecoder::new(keys, &context)).transpose()?,
             fetcher: Some(fetcher),
             lag,
             settings,
@@ -146,6 +150,7 @@ impl KafkaReader {
                 "'{topic}' is no longer among the topics of this source, but is read: its state has it"
             );
         }
+        self.keys.iter_mut().for_each(|keys| keys.decoder.set_schema_versions(schema_versions.clone()));
         self.decoder.set_schema_versions(schema_versions);
         let progress = PartitionProgress {
             name: topic.as_str().into(),
@@ -196,6 +201,12 @@ impl KafkaReader {
             return Ok(None);
         };
         self.decoder.prepare(&self.runs[at].lines).await?;
+        if let Some(keys) = &mut self.keys {
+            // Its own stall is one that nobody watches.
+            self.stall.set(true);
+            keys.decoder.prepare(&self.runs[at].key_lines).await?;
+            self.stall.set(false);
+        }
         Ok(self.runs.remove(at))
     }
 
@@ -204,6 +215,7 @@ impl KafkaReader {
         let Some(known) = self.partitions.get(&split).cloned() else {
             return Err(OperatorError::internal(format!("split {split} was fetched and is not ours")));
         };
+        let keys = self.keys.as_mut().map(|keys| keys.decode(&run)).transpose()?;
         let mut at = DecodePosition::default();
         let (mut first, mut has_rows) = (0, false);
         while first < run.messages.len() {
@@ -215,11 +227,16 @@ impl KafkaReader {
             let rows = if self.decoder.rows() > 0 { Some(self.decoder.take()?) } else { None };
             let next = run.messages.get(end).map_or(run.next, |message| message.offset);
             let part = RunPart { run: &run, known: &known, messages: first..end };
-            let (bad, lines) = part.judge(&bad);
+            let (mut faults, lines) = part.judge(bad);
+            let rows = match &keys {
+                Some(keys) => keys.join((&run, first..end), (rows, lines), &mut faults)?,
+                None => (rows, lines),
+            };
+            let bad = part.new_bad_records(faults);
             if !bad.is_empty() {
                 self.ready.push_back(PendingEvent::Bad { split, bad });
             }
-            let (rows, lines) = part.new_rows(rows, lines)?;
+            let (rows, lines) = part.new_rows(rows)?;
             if let Some(rows) = rows {
                 let rows = part.with_metadata(rows, (&self.settings, &lines))?;
                 let provenance = self.context.notes_provenance.then(|| part.provenance(&lines));
@@ -345,35 +362,44 @@ struct RunPart<'r> {
 }
 
 impl RunPart<'_> {
-    /// The bad records that were not emitted before, and the numbers of the messages that gave rows.
-    fn judge(&self, bad: &[BadText]) -> (Vec<BadRecord>, Vec<usize>) {
-        let (mut records, mut lines) = (Vec::new(), Vec::new());
-        let mut texts = bad.iter().peekable();
+    /// The messages whose values are bad, and the numbers of those that gave rows.
+    fn judge(&self, bad: Vec<BadText>) -> (Vec<RecordFault>, Vec<usize>) {
+        let (mut faults, mut lines) = (Vec::new(), Vec::new());
+        let mut texts = bad.into_iter().peekable();
         for number in self.messages.clone() {
             let message = self.run.messages[number];
-            let (code, text) = match message.kind {
+            let (code, reason) = match message.kind {
                 ValueKind::Tombstone => continue,
-                ValueKind::Bad => (BAD_VALUE, "the value is empty, or has several lines".to_owned()),
+                ValueKind::Bad => (BAD_VALUE, "the value is empty".to_owned()),
                 ValueKind::Line => match texts.next_if(|text| text.position.at == message.at) {
-                    Some(text) => (text.code, text.message.clone()),
+                    Some(text) => (text.code, text.message),
                     None => {
                         lines.push(number);
                         continue;
                     }
                 },
             };
-            if !self.known.emitted_bad.contains(&message.offset) {
-                records.push(BadRecord {
-                    code,
-                    message: text,
-                    source: Some(self.source()),
-                    position: Some(message.offset),
-                    original: Some(BadRecord::original_text(self.run.value(number))),
-                    refused: None,
-                });
-            }
+            faults.push(RecordFault { message: number, code, reason });
         }
-        (records, lines)
+        (faults, lines)
+    }
+
+    /// The bad records that were not emitted before, in their order.
+    fn new_bad_records(&self, mut faults: Vec<RecordFault>) -> Vec<BadRecord> {
+        faults.retain(|fault| !self.known.emitted_bad.contains(&self.run.messages[fault.message].offset));
+        faults.sort_by_key(|fault| fault.message);
+        let record = |RecordFault { message: number, code, reason }| {
+            let message = self.run.messages[number];
+            BadRecord {
+                code,
+                message: reason,
+                source: Some(self.source()),
+                position: Some(message.offset),
+                original: (!message.is_tombstone()).then(|| BadRecord::original_text(self.run.value(number))),
+                refused: None,
+            }
+        };
+        faults.into_iter().map(record).collect()
     }
 
     /// The partition, as dead letters name it.
@@ -391,18 +417,14 @@ impl RunPart<'_> {
             let message = self.run.messages[*number];
             let original = Some(self.run.value(*number));
             let record = SourceRecord { source: &source, position: message.offset, original };
-            // A replay would write whatever stands for a tombstone's value as a value.
-            records.push((!message.is_tombstone).then_some(record));
+            // A replay would give a tombstone an empty value.
+            records.push((!message.is_tombstone()).then_some(record));
         }
         records.finish()
     }
 
     /// The rows without those of records that were emitted as bad before, and were readable this time.
-    fn new_rows(
-        &self,
-        rows: Option<RecordBatch>,
-        lines: Vec<usize>,
-    ) -> Result<(Option<RecordBatch>, Vec<usize>)> {
+    fn new_rows(&self, (rows, lines): MessageRows) -> Result<MessageRows> {
         let is_new = |line: &usize| !self.known.emitted_bad.contains(&self.run.messages[*line].offset);
         let Some(rows) = rows else { return Ok((None, lines)) };
         if self.known.emitted_bad.is_empty() {
@@ -451,7 +473,7 @@ impl RunPart<'_> {
             })
         };
         let metadata = settings.metadata.iter().map(column);
-        let kind = |line: &usize| match self.run.messages[*line].is_tombstone {
+        let kind = |line: &usize| match self.run.messages[*line].is_tombstone() {
             true => ChangeKind::Delete as i8,
             false => ChangeKind::Insert as i8,
         };

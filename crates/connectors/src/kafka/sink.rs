@@ -168,10 +168,7 @@ struct RowEncoder {
 impl RowEncoder {
     async fn new(input: &SchemaRef, settings: &SinkSettings) -> Result<RowEncoder> {
         let visible = settings.value_columns(input);
-        let keys = match settings.is_key_json {
-            true => KeyEncoder::json(input, &settings.key, settings.format.spelling())?,
-            false => KeyEncoder::new(input, &settings.key)?,
-        };
+        let keys = KeyEncoder::new(input, &settings.key, settings.key_format.as_ref()).await?;
         // Without the metadata of the stream, which no encoder knows.
         let schema: SchemaRef = Arc::new(Schema::new(input.project(&visible)?.fields().clone()));
         let values = settings.format.encoder(&schema).await?;

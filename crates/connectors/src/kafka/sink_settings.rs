@@ -9,9 +9,10 @@ use weir_core::settings::nearest;
 use weir_core::{Changes, RowKeys, Settings, SinkInput, Value};
 use weir_operator_api::{OperatorError, Result};
 
-use crate::format::messages::WriteFormat;
+use crate::format::messages::{RecordPart, WriteFormat};
 use crate::kafka::client::{Connection, TIMEOUT};
 use crate::kafka::envelope::EnvelopeSettings;
+use crate::kafka::keys::{KEY_FORMAT, KeyFormat, read_own_format};
 use crate::kafka::limits::TopicLimits;
 use crate::kafka::sender::OVERHEAD_BYTES;
 
@@ -55,8 +56,8 @@ pub struct SinkSettings {
     pub format: WriteFormat,
     /// The columns of the key; none for records without one.
     pub key: Vec<String>,
-    /// Whether a key of one column is a JSON object too.
-    pub is_key_json: bool,
+    /// `None` where a key is the text of its one column.
+    pub key_format: Option<KeyFormat>,
     /// Columns that are left out of the values.
     pub not_in_value: Vec<String>,
     /// Whether an update gives no tombstone before its new value.
@@ -82,7 +83,7 @@ impl SinkSettings {
     pub fn read(settings: &Settings<'_>) -> Option<SinkSettings> {
         let connection = Connection::read(settings);
         let topic = settings.required_text("topic");
-        let format = WriteFormat::read(settings, &topic);
+        let format = WriteFormat::read(settings, &topic, RecordPart::Value);
         let delivery = settings.choice("delivery", &["exactly_once", "at_least_once"]);
         let delivery = match delivery {
             Some("at_least_once") => Delivery::AtLeastOnce,
@@ -111,11 +112,11 @@ impl SinkSettings {
             _ => LostMarker::Fail,
         };
         Some(SinkSettings {
+            key_format: read_key_format(settings, (&topic, &key), format.as_ref()),
             connection,
             topic,
             format: format?,
             key,
-            is_key_json: settings.choice("key_format", &["text", "json"]) == Some("json"),
             not_in_value: settings.texts("not_in_value").unwrap_or_default(),
             folds_updates: settings.boolean("fold_updates").unwrap_or(false) && is_upsert,
             envelope,
@@ -168,6 +169,14 @@ impl SinkSettings {
     pub fn check_columns(&self, settings: &Settings<'_>, input: &Schema) {
         self.envelope.check(settings, input);
         self.format.spelling().into_iter().for_each(|spelling| spelling.check(settings, input));
+        if let Some(keys) = &self.key_format {
+            let fields = keys.fields(input, &self.key);
+            keys.format.refusals(&fields).into_iter().for_each(|reason| settings.problem("key", reason));
+            let is_own = settings.get(KEY_FORMAT).and_then(Value::as_map).is_some();
+            for name in keys.format.spelling().filter(|_| is_own).iter().flat_map(|own| own.unused(&fields)) {
+                settings.problem("key_format.timestamps", format!("keys have no TIMESTAMP '{name}'"));
+            }
+        }
         for (field, names) in [("key", &self.key), ("not_in_value", &self.not_in_value)] {
             for name in names.iter().filter(|name| input.field_with_name(name).is_err()) {
                 let near = nearest(name, input.fields().iter().map(|field| field.name().as_str()));
@@ -193,4 +202,30 @@ impl SinkSettings {
             _ => SinkInput::FullChanges,
         }
     }
+}
+
+/// Keys in plain `json` are spelled as the values are.
+fn read_key_format(
+    settings: &Settings<'_>,
+    (topic, key): (&str, &[String]),
+    values: Option<&WriteFormat>,
+) -> Option<KeyFormat> {
+    let own = read_own_format(settings, key, |own, _| {
+        let not_null = own.texts("not_null").unwrap_or_default();
+        for name in not_null.iter().filter(|name| !key.contains(name)) {
+            let near = nearest(name, key.iter().map(String::as_str));
+            own.problem_near("not_null", format!("'{name}' is no column of the key"), near);
+        }
+        Some((WriteFormat::read(own, topic, RecordPart::Key)?, not_null))
+    });
+    if let Some((read, field_names)) = own {
+        return read.map(|(format, not_null)| KeyFormat { format, field_names, not_null });
+    }
+    let is_json = settings.choice(KEY_FORMAT, &["text", "json"]) == Some("json");
+    let spelling = values.filter(|_| is_json).and_then(WriteFormat::spelling).cloned().unwrap_or_default();
+    (is_json || key.len() > 1).then(|| KeyFormat {
+        format: WriteFormat::Json(spelling),
+        field_names: key.to_vec(),
+        not_null: Vec::new(),
+    })
 }

@@ -3,7 +3,7 @@
 //! | setting | meaning | default |
 //! |---|---|---|
 //! | `brokers` | `host:port`, or a list of them | required |
-//! | `topic` | name, pattern with `*`, or a list of these | required |
+//! | `topic` | name, pattern with `*` and `?`, or a list of these | required |
 //! | `topic_regex` | what the topics of a pattern must match too | none |
 //! | `schema` | columns of the values as `name TYPE` (optionally `NOT NULL`) | required |
 //! | `format` | `json`, `csv` (one line, no header), `debezium-json` or `avro` | `json` |
@@ -58,7 +58,7 @@ impl SourceFactory for KafkaSource {
         _parallelism: u32,
     ) -> Result<Vec<Split>> {
         let settings = SourceSettings::of_checked(uid, settings)?;
-        let versions = settings.format.schema_versions().await?;
+        let versions = settings.schema_versions().await?;
         let found = blocking(move || list(&settings, &versions)).await?;
         let split = |(index, found): (u32, &PartitionSplit)| Split {
             index: SplitIndex(index),

@@ -12,16 +12,17 @@ use weir_core::{OperatorUid, Settings, Value};
 use weir_operator_api::{OperatorError, ReaderContext, Result};
 
 use crate::format::json::EnvelopeField;
-use crate::format::messages::ReadFormat;
+use crate::format::messages::{ReadFormat, RecordPart};
 use crate::format::schema::read_schema;
-use crate::format::{Decode, json};
+use crate::format::{Decode, SchemaVersions, json};
 use crate::kafka::client::Connection;
 use crate::kafka::headers;
 use crate::kafka::key_columns::KeyColumns;
+use crate::kafka::keys::KEY_FORMAT;
 use crate::pattern::matches;
 
 /// Longest record. Brokers take a megabyte unless told otherwise.
-const RECORD_BYTES_MAX: usize = 256 << 20;
+pub const RECORD_BYTES_MAX: usize = 256 << 20;
 /// As Flink's `partition.discovery.interval`.
 const DISCOVERY_DEFAULT: Duration = Duration::from_secs(300);
 const DISCOVERY_MIN: Duration = Duration::from_millis(100);
@@ -115,7 +116,7 @@ pub enum OffsetReset {
 pub struct SourceSettings {
     /// How brokers are reached.
     pub connection: Connection,
-    /// Names of topics, or patterns with `*`.
+    /// Names of topics, or patterns with `*` and `?`.
     pub topics: Vec<String>,
     /// What the whole name of a topic must match besides its pattern.
     pub topic_regex: Option<Regex>,
@@ -125,7 +126,7 @@ pub struct SourceSettings {
     pub keys: Option<KeyColumns>,
     /// The columns of the values.
     pub values: SchemaRef,
-    /// The columns of all rows: those of the values, then metadata.
+    /// The columns of all rows: those of keys and values, then metadata.
     pub schema: SchemaRef,
     /// What the columns after the values show.
     pub metadata: Vec<MetadataField>,
@@ -149,10 +150,12 @@ impl SourceSettings {
         let connection = Connection::read(settings);
         let topics = settings.required_texts("topic");
         let topic_regex = read_topic_regex(settings);
-        let values = read_schema(settings);
-        let format = values
-            .as_ref()
-            .and_then(|columns| ReadFormat::read(settings, columns, (&topics, RECORD_BYTES_MAX)));
+        let columns = read_schema(settings);
+        let mut keys = columns.as_ref().and_then(|columns| KeyColumns::read(settings, columns, &topics));
+        let values = keys.as_ref().map(KeyColumns::value_columns).or(columns);
+        let format = values.as_ref().and_then(|columns| {
+            ReadFormat::read(settings, columns, (&topics, RecordPart::Value), RECORD_BYTES_MAX)
+        });
         let start = read_start(settings);
         let end = read_bound(settings, "end");
         if end == Some(Bound::Earliest) {
@@ -169,13 +172,11 @@ impl SourceSettings {
         let lost_records = settings.choice("lost_records", &["fail", "skip"]);
         let group = settings.text("group");
         let (values, format) = (values?, format?);
-        let keys = KeyColumns::read(settings, &format, &values);
-        let (values, rows) = match &keys {
-            Some(keys) if keys.is_upsert => {
-                let rows = json::changelog(&values, &keys.names);
-                (Arc::new(Schema::new(rows.fields()[..values.fields().len()].to_vec())), rows)
-            }
-            _ => (Arc::clone(&values), format.rows(&values)),
+        keys.iter_mut().for_each(|keys| keys.fit_to_values(settings, &format));
+        let rows = match &keys {
+            Some(keys) if keys.is_upsert => json::changelog(keys.columns(), &keys.names),
+            Some(keys) => Arc::clone(keys.columns()),
+            None => format.rows(&values),
         };
         let (schema, metadata) = read_metadata(settings, &format, &rows);
         Some(SourceSettings {
@@ -214,6 +215,17 @@ impl SourceSettings {
         self.topics.iter().any(|name| name == topic || (is_chosen && matches(name, topic)))
     }
 
+    /// The versions of the schemas of keys and values that a job is written for which is submitted now.
+    ///
+    /// **Errors**: those of the registry.
+    pub async fn schema_versions(&self) -> Result<SchemaVersions> {
+        let mut versions = self.format.schema_versions().await?;
+        if let Some(keys) = &self.keys {
+            versions.extend(keys.format.schema_versions().await?);
+        }
+        Ok(versions)
+    }
+
     /// A decoder of the values.
     pub fn decoder(&self, context: &ReaderContext) -> Result<Box<dyn Decode>> {
         self.format.decoder(&self.values, context, RECORD_BYTES_MAX)
@@ -223,8 +235,9 @@ impl SourceSettings {
 fn read_topic_regex(settings: &Settings<'_>) -> Option<Regex> {
     let text = settings.text("topic_regex")?;
     // By default, the subjects of topics that it leaves out would decide which changes of schemas are right.
-    let registry = settings.get("schema_registry");
-    if registry.is_some_and(|registry| registry.as_map().is_none_or(|map| !map.contains_key("subject"))) {
+    let of_keys = settings.get(KEY_FORMAT).and_then(|own| own.as_map()?.get("schema_registry"));
+    let mut registries = settings.get("schema_registry").into_iter().chain(of_keys);
+    if registries.any(|registry| registry.as_map().is_none_or(|map| !map.contains_key("subject"))) {
         settings
             .problem("topic_regex", "name the 'subject' of these topics in the registry, like 'tx-*-value'");
     }
@@ -357,6 +370,24 @@ mod tests {
             read(&[topics[1].clone(), ("schema_registry", registry)]).1.contains("name the 'subject'")
         };
         assert_eq!(["http://r".into(), Value::from([("subject", "t*".into())])].map(refuses), [true, false]);
+    }
+
+    #[test]
+    fn keys_that_cannot_give_their_columns_are_refused() {
+        let problems = |key: &str, more: (&str, Value)| {
+            read(&[("key_in_value", Value::Bool(false)), ("key", key.into()), more]).1
+        };
+        let found = [
+            problems("idd", ("key_format", "json".into())),
+            problems("id", ("key_format", Value::from([("prefix", "k_".into())]))),
+            problems("id", ("key_format", Value::from([("format", "debezium-json".into())]))),
+        ];
+        expect_test::expect![[r#"
+            operator 'in', key: there is no column 'idd'; did you mean 'id'?
+            operator 'in', key_format.prefix: expected 'k_' and a name, but the key has 'id'
+            operator 'in', key_format.format: 'debezium-json' is not one of json, csv, avro
+        "#]]
+        .assert_eq(&found.concat());
     }
 
     #[test]

@@ -48,6 +48,13 @@ impl<'a> Draft<'a> {
         self.origins.insert(path.join("."), key.to_owned());
     }
 
+    /// Makes all that is gathered one map within an operator, under the name of its kind.
+    pub(super) fn put_into(self, outer: &mut Draft<'_>) {
+        let within = |(path, key)| (format!("{}.{path}", self.kind), key);
+        outer.origins.extend(self.origins.into_iter().map(within));
+        outer.set(self.kind, Value::Map(self.settings));
+    }
+
     /// Makes a setting of an option, if the table has it.
     pub(super) fn copy(&mut self, key: &str, setting: &str) {
         if let Some(value) = option(self.table, key) {

@@ -32,6 +32,9 @@ const OF_KAFKA: [(&str, &str); 7] = [
     ("debezium-avro-confluent", "debezium-avro"),
 ];
 
+/// What the names of columns have before those of the fields of keys.
+const KEY_PREFIX: &str = "key.fields-prefix";
+
 /// The options of CSV that are a setting as they are.
 const CSV_SYNTAX: [(&str, &str); 4] = [
     ("quote-character", "quote"),
@@ -40,40 +43,64 @@ const CSV_SYNTAX: [(&str, &str); 4] = [
     ("allow-comments", "comments"),
 ];
 
-fn key(table: &Table) -> &'static str {
-    if option(table, "value.format").is_some() { "value.format" } else { "format" }
+/// The two parts of a record that have a format.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RecordPart {
+    Key,
+    Value,
 }
 
-/// The format of a table, as it was written.
+impl RecordPart {
+    /// The option that names its format.
+    fn option(self, table: &Table) -> &'static str {
+        match self {
+            RecordPart::Key => "key.format",
+            RecordPart::Value if option(table, "value.format").is_some() => "value.format",
+            RecordPart::Value => "format",
+        }
+    }
+
+    /// Its format, as it was written.
+    fn format(self, table: &Table) -> &str {
+        option(table, self.option(table)).unwrap_or_default()
+    }
+
+    /// An option of its format, and the whole key of that.
+    fn own<'a>(self, table: &'a Table, short: &str) -> Option<(String, &'a str)> {
+        let prefixes: &[&str] = if self == RecordPart::Key { &["key."] } else { &["value.", ""] };
+        let mut keys = prefixes.iter().map(|prefix| format!("{prefix}{}.{short}", self.format(table)));
+        keys.find_map(|key| option(table, &key).map(|value| (key, value)))
+    }
+
+    fn is_text(self, table: &Table) -> bool {
+        matches!(self.format(table), "json" | "csv" | "debezium-json")
+    }
+}
+
+/// The format of the values of a table, as it was written.
 pub(super) fn name(table: &Table) -> &str {
-    option(table, key(table)).unwrap_or_default()
+    RecordPart::Value.format(table)
 }
 
 /// The format of a table, if its connector has formats.
 pub(super) fn checked_name(table: &Table) -> Result<Option<&'static str>> {
-    Ok(both_names(table)?.map(|(of_flink, _)| of_flink))
+    Ok(both_names(table, RecordPart::Value)?.map(|(of_flink, _)| of_flink))
 }
 
-fn both_names(table: &Table) -> Result<Option<(&'static str, &'static str)>> {
+fn both_names(table: &Table, part: RecordPart) -> Result<Option<(&'static str, &'static str)>> {
     let formats: &[_] = match connector(table) {
         "filesystem" => &OF_FILES,
         "kafka" | "upsert-kafka" => &OF_KAFKA,
         _ => return Ok(None),
     };
     let names: Vec<&str> = formats.iter().map(|(name, _)| *name).collect();
-    match formats.iter().find(|(known, _)| *known == name(table)) {
+    match formats.iter().find(|(known, _)| *known == part.format(table)) {
         Some(both) => Ok(Some(*both)),
         None => {
-            let problem = wrong(table, key(table), format!("expected one of {}", names.join(", ")));
-            Err(problem.near(name(table), names))
+            let problem = wrong(table, part.option(table), format!("expected one of {}", names.join(", ")));
+            Err(problem.near(part.format(table), names))
         }
     }
-}
-
-/// An option of the format, and its whole key.
-fn own<'a>(table: &'a Table, short: &str) -> Option<(String, &'a str)> {
-    let keys = ["value.", ""].map(|prefix| format!("{prefix}{}.{short}", name(table)));
-    keys.into_iter().find_map(|key| option(table, &key).map(|value| (key, value)))
 }
 
 /// Whether records must be read whole, because their fields have no names.
@@ -84,38 +111,53 @@ pub(super) fn needs_all_columns(table: &Table) -> bool {
 /// Whether records have the bytes of a column as a text of Base64. A raw key has them as they are.
 pub(super) fn is_base64(table: &Table, column: &Column) -> bool {
     let name = column.name.as_str();
-    let is_key =
-        super::items(table, "key.fields").contains(&name) || table.primary_key.contains(&column.name);
-    column.sql_type == SqlType::Bytes
-        && matches!(self::name(table), "json" | "csv" | "debezium-json")
-        && !(is_key && option(table, "key.format") == Some("raw"))
+    let is_key = super::items(table, "key.fields").contains(&name)
+        || connector(table) == "upsert-kafka" && table.primary_key.contains(&column.name);
+    let decides = RecordPart::Key.format(table) == "raw" || !super::kafka::is_key_in_value(table);
+    let part = if is_key && decides { RecordPart::Key } else { RecordPart::Value };
+    column.sql_type == SqlType::Bytes && part.is_text(table)
+}
+
+/// Refuses a column of BYTES that key and value would need in two forms: text has Base64.
+pub(super) fn check_bytes_of_key(table: &Table, key: &[&str]) -> Result<()> {
+    let differ = RecordPart::Key.is_text(table) != RecordPart::Value.is_text(table);
+    let is_twice = differ && super::kafka::is_key_in_value(table);
+    let is_bytes =
+        |column: &&Column| column.sql_type == SqlType::Bytes && key.contains(&column.name.as_str());
+    let Some(column) = physical(table).find(is_bytes).filter(|_| is_twice) else { return Ok(()) };
+    let reason = format!(
+        "'{}' is BYTES, which keys and values in these formats spell differently: set \
+         'value.fields-include' = 'EXCEPT_KEY', or give both one format",
+        column.name
+    );
+    Err(wrong(table, "key.format", reason))
 }
 
 /// Sets what reading and writing have in common.
-fn set_format(draft: &mut Draft<'_>) -> Result<()> {
+fn set_format(draft: &mut Draft<'_>, part: RecordPart) -> Result<()> {
     let table = draft.table;
-    let Some((format, of_weir)) = both_names(table)? else { return Ok(()) };
-    draft.put(key(table), &["format"], text(of_weir));
+    let Some((format, of_weir)) = both_names(table, part)? else { return Ok(()) };
+    draft.put(part.option(table), &["format"], text(of_weir));
     if let Some(column) = physical(table).find(|column| column.sql_type != column.sql_type.with_text_keys()) {
         let reason =
             format!("in '{}' keys of maps and items of multisets must be STRING; write a CAST", column.name);
-        return Err(wrong(table, key(table), reason));
+        return Err(wrong(table, part.option(table), reason));
     }
-    if let Some((key, delimiter)) = own(table, "field-delimiter") {
+    if let Some((key, delimiter)) = part.own(table, "field-delimiter") {
         // Flink reads the escapes of Java in it.
         let code = delimiter.strip_prefix("\\u").and_then(|digits| u32::from_str_radix(digits, 16).ok());
         let delimiter = code.and_then(char::from_u32).map_or(delimiter.to_owned(), String::from);
         draft.put(&key, &["delimiter"], text(delimiter));
     }
-    if let Some((key, null)) = own(table, "null-literal") {
+    if let Some((key, null)) = part.own(table, "null-literal") {
         draft.put(&key, &["null"], text(null));
     }
     for (short, setting) in CSV_SYNTAX {
-        if let Some((key, value)) = own(table, short) {
+        if let Some((key, value)) = part.own(table, short) {
             draft.put(&key, &[setting], text(value));
         }
     }
-    if let Some((key, "true")) = own(table, "disable-quote-character") {
+    if let Some((key, "true")) = part.own(table, "disable-quote-character") {
         if draft.settings.contains_key("quote") {
             return Err(wrong(table, &key, "the table also names a quote character: leave one of them out"));
         }
@@ -125,23 +167,24 @@ fn set_format(draft: &mut Draft<'_>) -> Result<()> {
         draft.set("header", Value::Bool(false));
     }
     if format.ends_with("-confluent") {
-        set_registry(draft)?;
+        set_registry(draft, part)?;
     }
     Ok(())
 }
 
-fn set_registry(draft: &mut Draft<'_>) -> Result<()> {
+fn set_registry(draft: &mut Draft<'_>, part: RecordPart) -> Result<()> {
     let table = draft.table;
-    let (key, urls) = own(table, "url")
-        .or(own(table, "schema-registry.url"))
-        .ok_or_else(|| wrong(table, &format!("{}.url", name(table)), "the option is missing"))?;
+    let prefix = if part == RecordPart::Key { "key." } else { "" };
+    let (key, urls) = part.own(table, "url").or(part.own(table, "schema-registry.url")).ok_or_else(|| {
+        wrong(table, &format!("{prefix}{}.url", part.format(table)), "the option is missing")
+    })?;
     draft.put(&key, &["schema_registry", "url"], texts(urls.split(',').map(str::trim)));
     for (short, setting) in [("subject", "subject"), ("bearer-auth.token", "token")] {
-        if let Some((key, value)) = own(table, short) {
+        if let Some((key, value)) = part.own(table, short) {
             draft.put(&key, &["schema_registry", setting], text(value));
         }
     }
-    if let Some((key, both)) = own(table, "basic-auth.user-info") {
+    if let Some((key, both)) = part.own(table, "basic-auth.user-info") {
         let (user, password) =
             both.split_once(':').ok_or_else(|| wrong(table, &key, "expected 'user:${env:NAME}'"))?;
         draft.put(&key, &["schema_registry", "user"], text(user));
@@ -152,22 +195,54 @@ fn set_registry(draft: &mut Draft<'_>) -> Result<()> {
 
 /// Sets the format of a source.
 pub(super) fn set_for_reading(draft: &mut Draft<'_>) -> Result<()> {
-    set_format(draft)?;
+    set_format(draft, RecordPart::Value)?;
+    set_conversion(draft, RecordPart::Value);
     let table = draft.table;
-    if matches!(name(table), "json" | "csv" | "debezium-json") {
-        let is_lenient = own(table, "ignore-parse-errors").is_some_and(|(_, is)| is == "true");
-        draft.set("convert", text(if is_lenient { "flink_or_null" } else { "flink" }));
-    }
     if name(table).starts_with("debezium-") {
         draft.set("key", texts(primary_key(table, "changes of a database are applied by their key")?));
     }
     Ok(())
 }
 
+fn set_conversion(draft: &mut Draft<'_>, part: RecordPart) {
+    if part.is_text(draft.table) {
+        let is_lenient = part.own(draft.table, "ignore-parse-errors").is_some_and(|(_, is)| is == "true");
+        draft.set("convert", text(if is_lenient { "flink_or_null" } else { "flink" }));
+    }
+}
+
+/// The format of the keys of a source.
+pub(super) fn of_read_keys(table: &Table) -> Result<Draft<'_>> {
+    let mut draft = of_keys(table)?;
+    set_conversion(&mut draft, RecordPart::Key);
+    set_accepted_versions(&mut draft, RecordPart::Key)?;
+    Ok(draft)
+}
+
+/// The format of the keys of a sink, which have these columns.
+pub(super) fn of_written_keys<'a>(table: &'a Table, key: &[&str]) -> Result<Draft<'a>> {
+    let (mut draft, prefix) = (of_keys(table)?, option(table, KEY_PREFIX).unwrap_or_default());
+    let columns = || physical(table).filter(|column| key.contains(&column.name.as_str()));
+    let not_null: Vec<&String> = columns().filter(|of| !of.is_nullable).map(|of| &of.name).collect();
+    if !RecordPart::Key.is_text(table) && !not_null.is_empty() {
+        draft.set("not_null", texts(not_null));
+    }
+    let fields = columns().map(|column| (column.name.strip_prefix(prefix).unwrap_or(&column.name), column));
+    set_spelling(&mut draft, RecordPart::Key, fields);
+    Ok(draft)
+}
+
+fn of_keys(table: &Table) -> Result<Draft<'_>> {
+    let mut draft = Draft::new(table, "key_format");
+    set_format(&mut draft, RecordPart::Key)?;
+    draft.copy(KEY_PREFIX, "prefix");
+    Ok(draft)
+}
+
 /// Sets which changes of their schemas writers may make, for a source that reads these columns.
 pub(super) fn set_accepted_changes(draft: &mut Draft<'_>, columns: &[&Column]) -> Result<()> {
     let table = draft.table;
-    if let Some((key, _)) = own(table, "removed-columns") {
+    if let Some((key, _)) = RecordPart::Value.own(table, "removed-columns") {
         // The source does not know columns that the job does not need. A misspelled name it has to refuse.
         let is_unread = |name: &str| {
             let is_it = |column: &Column| column.name == name;
@@ -179,7 +254,12 @@ pub(super) fn set_accepted_changes(draft: &mut Draft<'_>, columns: &[&Column]) -
             draft.put(&key, &["schema_registry", "removed_columns"], texts(removed));
         }
     }
-    if let Some((key, versions)) = own(table, "accepted-versions") {
+    set_accepted_versions(draft, RecordPart::Value)
+}
+
+fn set_accepted_versions(draft: &mut Draft<'_>, part: RecordPart) -> Result<()> {
+    let table = draft.table;
+    if let Some((key, versions)) = part.own(table, "accepted-versions") {
         draft.put(&key, &["schema_registry", "accepted_versions"], structured(table, &key, versions)?);
     }
     Ok(())
@@ -196,29 +276,38 @@ pub(super) fn set_for_writing(draft: &mut Draft<'_>) -> Result<()> {
     if name(table).starts_with("debezium-") && !writes_changes(table) {
         let reason = "here this format is only read; write changes to a table of 'kafka' with \
                       'debezium-json', or of 'upsert-kafka' with 'json'";
-        return Err(wrong(table, key(table), reason));
+        return Err(wrong(table, RecordPart::Value.option(table), reason));
     }
-    if let Some((key, "true")) = own(table, "schema-include") {
+    if let Some((key, "true")) = RecordPart::Value.own(table, "schema-include") {
         return Err(wrong(table, &key, "events are written without their schema: leave the option out"));
     }
-    set_format(draft)?;
-    if let Some((key, codec)) = own(table, "codec") {
+    set_format(draft, RecordPart::Value)?;
+    if let Some((key, codec)) = RecordPart::Value.own(table, "codec") {
         let compression =
             [("deflate", "gzip"), ("zstandard", "zstd")].into_iter().find(|(of, _)| *of == codec);
         draft.put(&key, &["compression"], text(compression.map_or("none", |(_, compression)| compression)));
     }
-    if name(table) == "csv" {
+    set_spelling(draft, RecordPart::Value, physical(table).map(|column| (column.name.as_str(), column)));
+    Ok(())
+}
+
+/// Says how a format of text spells these fields.
+fn set_spelling<'c>(
+    draft: &mut Draft<'_>,
+    part: RecordPart,
+    fields: impl Iterator<Item = (&'c str, &'c Column)>,
+) {
+    let table = draft.table;
+    if part.format(table) == "csv" {
         draft.settings.entry("item_delimiter".to_owned()).or_insert(text(";"));
     }
-    let is_iso = own(table, "timestamp-format.standard").is_some_and(|(_, standard)| standard == "ISO-8601");
+    let standard = part.own(table, "timestamp-format.standard");
+    let between = if standard.is_some_and(|(_, standard)| standard == "ISO-8601") { 'T' } else { ' ' };
     let mut patterns = BTreeMap::new();
-    for column in physical(table) {
-        add_patterns(&column.name, &column.sql_type, if is_iso { 'T' } else { ' ' }, &mut patterns);
-    }
-    if matches!(name(table), "json" | "csv" | "debezium-json") && !patterns.is_empty() {
+    fields.for_each(|(name, column)| add_patterns(name, &column.sql_type, between, &mut patterns));
+    if part.is_text(table) && !patterns.is_empty() {
         draft.set("timestamps", Value::Map(patterns));
     }
-    Ok(())
 }
 
 /// Says of each timestamp within a type how it is spelled: with the digits of its precision, and with a `Z`

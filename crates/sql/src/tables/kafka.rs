@@ -106,7 +106,10 @@ fn key_columns(table: &Table) -> Result<Vec<&str>> {
     Ok(key)
 }
 
-fn key_format(table: &Table, key: &[&str]) -> Result<Value> {
+/// Whether keys are raw.
+///
+/// **Errors**: their format cannot have these columns.
+fn has_raw_key(table: &Table, key: &[&str]) -> Result<bool> {
     let is_raw = |column: &Column| matches!(column.sql_type, SqlType::String | SqlType::Bytes);
     match option(table, "key.format") {
         Some("raw") if key.len() > 1 => {
@@ -118,12 +121,27 @@ fn key_format(table: &Table, key: &[&str]) -> Result<Value> {
             "key.format",
             "a raw key is STRING or BYTES: take 'json', or CAST the key to a text",
         )),
-        Some("raw") => Ok(text("text")),
-        _ => Ok(text("json")),
+        Some("raw") => Ok(true),
+        _ => formats::check_bytes_of_key(table, key).map(|()| false),
     }
 }
 
-fn is_key_in_value(table: &Table) -> bool {
+/// Sets the format of keys. The word `json` stands for JSON that is converted as the values are.
+fn set_key_format(draft: &mut Draft<'_>, of_keys: Draft<'_>) {
+    let says_nothing = |(name, value): (&String, &Value)| match name.as_str() {
+        "format" => *value == text("json"),
+        "convert" => {
+            ["format", "convert"].iter().all(|of| draft.settings.get(*of) == of_keys.settings.get(*of))
+        }
+        _ => false,
+    };
+    match of_keys.settings.iter().all(says_nothing) {
+        true => draft.set("key_format", text("json")),
+        false => of_keys.put_into(draft),
+    }
+}
+
+pub(super) fn is_key_in_value(table: &Table) -> bool {
     option(table, "value.fields-include") != Some("EXCEPT_KEY")
 }
 
@@ -144,13 +162,9 @@ pub(super) fn source<'a>(
     let (key, mut columns) = (key_columns(table)?, columns.to_vec());
     let is_upsert = connector(table) == "upsert-kafka";
     if is_upsert || !key.is_empty() && !is_key_in_value(table) {
-        let format = key_format(table, &key)?;
+        let is_raw = has_raw_key(table, &key)?;
         let is_text = |column: &Column| column.name == key[0] && column.sql_type == SqlType::String;
-        if !is_upsert
-            && format == text("text")
-            && formats::name(table) != "json"
-            && physical(table).any(is_text)
-        {
+        if !is_upsert && is_raw && formats::name(table) != "json" && physical(table).any(is_text) {
             columns.retain(|column| column.name != key[0]);
             columns.extend(
                 physical(table).filter(|column| column.name != key[0]).take(usize::from(columns.is_empty())),
@@ -159,8 +173,11 @@ pub(super) fn source<'a>(
         } else {
             draft.set("upsert", Value::Bool(is_upsert));
             draft.set("key", texts(key));
-            draft.set("key_format", format);
             draft.set("key_in_value", Value::Bool(is_key_in_value(table)));
+            match is_raw {
+                true => draft.set("key_format", text("text")),
+                false => set_key_format(&mut draft, formats::of_read_keys(table)?),
+            }
         }
     }
     formats::set_accepted_changes(&mut draft, &columns)?;
@@ -205,10 +222,8 @@ fn set_topics(draft: &mut Draft<'_>) -> Result<()> {
     match (option(table, "topic"), option(table, "topic-pattern")) {
         (Some(_), None) => draft.copy_list("topic", "topic"),
         (None, Some(pattern)) => {
-            let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
-            let parts: Vec<String> = pattern.split(".*").map(|part| part.replace("\\.", ".")).collect();
-            if parts.iter().all(|part| part.chars().all(is_plain)) {
-                draft.put("topic-pattern", &["topic"], text(parts.join("*")));
+            if let Some(names) = with_wildcards(pattern) {
+                draft.put("topic-pattern", &["topic"], text(names));
             } else {
                 draft.put("topic-pattern", &["topic"], text("*"));
                 draft.put("topic-pattern", &["topic_regex"], text(pattern));
@@ -217,6 +232,21 @@ fn set_topics(draft: &mut Draft<'_>) -> Result<()> {
         _ => return Err(refused(table, "expected either 'topic' or 'topic-pattern'")),
     }
     Ok(())
+}
+
+/// A regular expression of only names, `.` and `.*` as a pattern of `topic`. Unlike the expression, that also
+/// names the subjects of the topics in a registry.
+fn with_wildcards(regex: &str) -> Option<String> {
+    let (mut rest, mut pattern) = (regex.chars().peekable(), String::new());
+    while let Some(mark) = rest.next() {
+        pattern.push(match mark {
+            '.' => rest.next_if_eq(&'*').unwrap_or('?'),
+            '\\' => rest.next_if_eq(&'.')?,
+            _ if mark.is_ascii_alphanumeric() || "_-".contains(mark) => mark,
+            _ => return None,
+        });
+    }
+    Some(pattern)
 }
 
 /// Sets where a source starts or ends.
@@ -264,7 +294,10 @@ pub(super) fn sink(table: &Table) -> Result<Draft<'_>> {
         return Err(wrong(table, "key.fields", reason));
     }
     if !key.is_empty() {
-        draft.set("key_format", key_format(table, &key)?);
+        match has_raw_key(table, &key)? {
+            true => draft.set("key_format", text("text")),
+            false => set_key_format(&mut draft, formats::of_written_keys(table, &key)?),
+        }
         not_in_value.extend(key.iter().copied().filter(|_| !is_key_in_value(table)));
         draft.set("key", texts(key));
     } else if formats::writes_changes(table) && !table.primary_key.is_empty() {

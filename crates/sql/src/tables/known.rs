@@ -27,6 +27,7 @@ type Options = &'static [(&'static str, Takes)];
 
 const BOOLEAN: Takes = OneOf(&["true", "false"]);
 const FALSE: Takes = OneOf(&["false"]);
+const KEY_FORMATS: &[&str] = &["json", "csv", "avro-confluent", "raw"];
 
 const CONNECTORS: [(&str, &[Options]); 11] = [
     ("blackhole", &[WRITTEN]),
@@ -83,10 +84,9 @@ const KAFKA: Options = &[
     ("format", Any),
     ("value.format", Any),
     ("value.fields-include", OneOf(&["ALL", "EXCEPT_KEY"])),
-    ("key.format", OneOf(&["json", "raw"])),
+    ("key.format", OneOf(KEY_FORMATS)),
     ("key.fields", Any),
     ("key.fields-prefix", Any),
-    ("key.json.*", Ignored),
     ("properties.bootstrap.servers", Required),
     ("properties.group.id", Any),
     ("properties.auto.offset.reset", OneOf(&["earliest", "latest", "none"])),
@@ -293,11 +293,6 @@ pub fn check(table: &Table) -> (Vec<SqlProblem>, Vec<SqlProblem>) {
     }
     if matches!(connector(table), "kafka" | "upsert-kafka") {
         problems.extend(jaas::properties(table).err());
-        // A raw key has no names that could lose a prefix.
-        if option(table, "key.fields-prefix").is_some() && option(table, "key.format") != Some("raw") {
-            let reason = "only a raw key can have it: give the columns the names of the fields of the key";
-            problems.push(wrong(table, "key.fields-prefix", reason));
-        }
     }
     if directory_columns(table).len() < table.partitioned_by.len() {
         let reason = "PARTITIONED BY has no effect: only files on a file system are put into directories";
@@ -327,6 +322,11 @@ fn known(table: &Table) -> Result<Vec<(String, Takes)>, SqlProblem> {
     if let Some(format) = formats::checked_name(table)? {
         known.extend(named(&format!("{format}."), of_format(format)));
         known.extend(named(&format!("value.{format}."), of_format(format)));
+    }
+    if let Some(format) = option(table, "key.format").filter(|_| connector(table).ends_with("kafka")) {
+        let format = format.to_lowercase();
+        let of_keys = named(&format!("key.{format}."), of_format(&format)).into_iter();
+        known.extend(of_keys.filter(|(name, _)| !name.ends_with("removed-columns")));
     }
     Ok(known)
 }

@@ -26,6 +26,7 @@ use weir_operator_api::{OperatorError, Result};
 use super::CsvSyntax;
 use crate::format::column::ColumnBuilder;
 use crate::format::convert::{Conversion, read_time};
+use crate::format::messages::{LENGTH_BYTES, next_frame};
 use crate::format::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, Decode, DecodePosition, text, too_long};
 
 /// Code of records that do not match the schema.
@@ -120,6 +121,8 @@ pub struct Decoder {
     schema: SchemaRef,
     columns: Vec<ColumnBuilder>,
     options: CsvOptions,
+    /// Whether each record has its length before it, and is a row or a bad record whatever it has.
+    is_of_messages: bool,
     /// Index of the field for each column.
     field_numbers: Vec<usize>,
     field_count: usize,
@@ -150,11 +153,18 @@ impl Decoder {
             columns,
             schema,
             options,
+            is_of_messages: false,
             fields: Vec::new(),
             unquoted: Vec::new(),
             rows: 0,
             bytes: 0,
         })
+    }
+
+    /// The same for messages, each with its length before it. None is skipped, as a comment or a blank line
+    /// of a file is: its neighbours would get its offset and its key.
+    pub fn of_messages(self) -> Self {
+        Decoder { is_of_messages: true, ..self }
     }
 
     /// Reads the header at the beginning of `block` and returns the offset of the first record. From now on
@@ -287,6 +297,22 @@ impl Decoder {
         Ok(())
     }
 
+    fn message(&mut self, message: &[u8], position: DecodePosition) -> Option<BadText> {
+        // A carriage return without a line end is a part of the last field.
+        let record = if message.ends_with(b"\n") { content(message) } else { message };
+        let reason = if self.options.syntax.is_comment(record) {
+            "a comment, and no record"
+        } else if self.field_count > 1 && self.is_blank(record) {
+            "the record is empty"
+        } else if memchr::memchr(b'\n', record).is_some() && self.options.syntax.record_end(record).is_some()
+        {
+            "several lines where one record is expected"
+        } else {
+            return self.record(record, position);
+        };
+        Some(BadText { code: CODE, message: reason.to_owned(), position, len: message.len() })
+    }
+
     fn record(&mut self, record: &[u8], position: DecodePosition) -> Option<BadText> {
         let len = record.len();
         if len > self.options.line_bytes_max {
@@ -321,6 +347,13 @@ impl Decode for Decoder {
             && bad.len() < BAD_TEXTS_MAX
         {
             let rest = &block[position.at..];
+            if self.is_of_messages {
+                let message = next_frame(rest).ok_or_else(|| OperatorError::internal("a message is cut"))?;
+                bad.extend(self.message(message, *position));
+                position.at += LENGTH_BYTES + message.len();
+                position.lines += 1;
+                continue;
+            }
             // A record without an end is the last one, or its quotes are never closed. Then only its first
             // line is taken.
             let end = self.record_end(rest).unwrap_or_else(|| {

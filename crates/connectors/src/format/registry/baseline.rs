@@ -10,7 +10,7 @@ use super::client::SubjectVersion;
 use super::settings::VERSION_MAX;
 use super::{Registry, RegistrySettings};
 use crate::format::SchemaVersions;
-use crate::pattern::matches;
+use crate::pattern::{is_pattern, matches};
 
 /// The versions for a job that is submitted now. What was looked for and has no version yet is there as 0,
 /// also a name with `*`: all versions of such subjects come after the job. `all` is not kept: it would
@@ -39,12 +39,12 @@ pub async fn at_submission(settings: &RegistrySettings) -> Result<SchemaVersions
 
 async fn newest(registry: &Registry, names: &[&String]) -> Result<SchemaVersions> {
     let mut versions: SchemaVersions = names.iter().map(|name| ((*name).clone(), 0)).collect();
-    if names.iter().any(|name| name.contains('*')) {
+    if names.iter().any(|name| is_pattern(name)) {
         let all = registry.subjects().await?.into_iter();
         let named = all.filter(|subject| names.iter().any(|name| matches(name, subject)));
         versions.extend(named.map(|subject| (subject, 0)));
     }
-    for (subject, version) in versions.iter_mut().filter(|(subject, _)| !subject.contains('*')) {
+    for (subject, version) in versions.iter_mut().filter(|(subject, _)| !is_pattern(subject)) {
         *version = registry.newest_version(subject).await?.unwrap_or(0);
     }
     Ok(versions)

@@ -177,14 +177,26 @@ async fn refusal(
     let (block, mut bad) = ([&(record.len() as u32).to_le_bytes(), record.as_slice()].concat(), Vec::new());
     decoder.prepare(&block).await.expect("the registry answers");
     decoder.decode(&block, &mut Default::default(), 1, &mut bad).expect("decodes");
-    let alarm = context.gauges.all().into_iter().find(|(name, _)| name.metric == "refusedSchemas");
+    let mut gauges = context.gauges.all().into_iter();
+    let alarm =
+        gauges.find(|(of, _)| of.metric == "refusedSchemas" && of.labels.is_empty() != settings.is_of_keys);
     assert_eq!((alarm.map(|(_, count)| count), decoder.rows()), (Some(bad.len() as f64), 1 - bad.len()));
     bad.pop().map(|bad| format!("{}: {}", bad.code, bad.message))
 }
 
 fn of_topic(registry: &SchemaRegistry, topic: &str) -> RegistrySettings {
     registry.take_any_change();
-    RegistrySettings { urls: vec![registry.url()], ..Default::default() }.of_topics(&[topic.to_owned()])
+    RegistrySettings { urls: vec![registry.url()], ..Default::default() }
+        .of_topics(&[topic.to_owned()], crate::format::messages::RecordPart::Value)
+}
+
+#[tokio::test]
+async fn schemas_of_keys_have_an_alarm_of_their_own() {
+    let registry = SchemaRegistry::start().await;
+    let settings = RegistrySettings { urls: vec![registry.url()], ..Default::default() };
+    let settings = settings.of_topics(&["in".to_owned()], crate::format::messages::RecordPart::Key);
+    let schema = (register(&registry, "in-key", &[("n", "string")]), 1);
+    assert!(settings.is_of_keys && refusal((&settings, &SchemaVersions::new()), schema).await.is_some());
 }
 
 #[tokio::test]

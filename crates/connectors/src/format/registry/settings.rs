@@ -11,6 +11,7 @@ use weir_operator_api::{OperatorError, Result};
 
 use super::REFUSED;
 use crate::format::SchemaVersions;
+use crate::format::messages::RecordPart;
 
 const FIELD: &str = "schema_registry";
 /// The last version that a subject can have. It stands for `all`.
@@ -38,6 +39,8 @@ pub struct RegistrySettings {
     /// Sources: where the schemas of their records are registered, maybe with `*`. Other subjects can have
     /// the same schema, with another history.
     pub subjects: Vec<String>,
+    /// Sources: whether these are the schemas of keys.
+    pub is_of_keys: bool,
 }
 
 impl RegistrySettings {
@@ -57,10 +60,11 @@ impl RegistrySettings {
         Some(RegistrySettings { removed_columns, accepted_versions, subjects, ..read })
     }
 
-    /// Fills in the subjects that clients choose for the values of these topics, unless the user names some.
-    pub fn of_topics(mut self, topics: &[String]) -> RegistrySettings {
+    /// Fills in the subjects that clients choose for a part of these topics, unless the user names some.
+    pub fn of_topics(mut self, topics: &[String], part: RecordPart) -> RegistrySettings {
+        self.is_of_keys = part == RecordPart::Key;
         if self.subjects.is_empty() {
-            self.subjects = topics.iter().map(|topic| format!("{topic}-value")).collect();
+            self.subjects = topics.iter().map(|topic| part.subject(topic)).collect();
         }
         self
     }

@@ -5,6 +5,7 @@ use weir_core::Settings;
 use weir_operator_api::Result;
 
 use super::{Registry, RegistrySettings, SchemaKind};
+use crate::format::messages::RecordPart;
 
 /// The schema of a sink's records.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +22,7 @@ pub struct SinkSchema {
 
 impl SinkSchema {
     /// Reads `schema_registry` of a sink that writes to this topic; `None` after recording problems.
-    pub fn read(settings: &Settings<'_>, topic: &str) -> Option<SinkSchema> {
+    pub fn read(settings: &Settings<'_>, topic: &str, part: RecordPart) -> Option<SinkSchema> {
         let (mut subject, mut record, mut is_registered) = (None, None, None);
         let registry = RegistrySettings::read_with(settings, |given| {
             subject = given.text("subject");
@@ -33,7 +34,7 @@ impl SinkSchema {
         })?;
         Some(SinkSchema {
             registry,
-            subject: subject.unwrap_or_else(|| format!("{topic}-value")),
+            subject: subject.unwrap_or_else(|| part.subject(topic)),
             record: record.unwrap_or_else(|| name_of(topic)),
             is_registered: is_registered.unwrap_or(true),
         })

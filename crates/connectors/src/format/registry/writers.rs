@@ -124,6 +124,7 @@ impl<F: WriterFormat> Writers<F> {
             registry: Registry::new(settings)?,
             removed: settings.removed_columns.clone(),
             subjects: settings.subjects.clone(),
+            is_of_keys: settings.is_of_keys,
             uid: context.uid.clone(),
             clock: Arc::clone(&context.clock),
             gauges: context.gauges.clone(),
@@ -189,7 +190,9 @@ impl<F: WriterFormat> Writers<F> {
                 self.known.insert(header, writer);
             }
             let refused = self.known.values().filter(|writer| !matches!(writer, Writer::Readable(_)));
-            self.search.gauges.set("refusedSchemas", &[], refused.count() as f64);
+            // Under one name, good keys would end the alarm about values.
+            let labels: &[_] = if self.search.is_of_keys { &[("part", "key")] } else { &[] };
+            self.search.gauges.set("refusedSchemas", labels, refused.count() as f64);
         }
     }
 
@@ -214,6 +217,7 @@ struct Search<F> {
     registry: Registry,
     removed: Vec<String>,
     subjects: Vec<String>,
+    is_of_keys: bool,
     uid: OperatorUid,
     clock: Arc<dyn Clock>,
     gauges: Gauges,

@@ -79,7 +79,7 @@ fn a_login_that_is_refused_is_not_shown() {
 }
 
 #[test]
-fn only_a_raw_key_may_have_a_prefix() {
+fn keys_have_a_format_and_a_prefix_of_their_own() {
     let table = |format: &str| {
         let key = "'key.fields' = 'k_id', 'value.fields-include' = 'EXCEPT_KEY'";
         topic("k", &format!("'key.fields-prefix' = 'k_', 'key.format' = '{format}', {key}"))
@@ -110,9 +110,109 @@ fn only_a_raw_key_may_have_a_prefix() {
     "#]],
     );
     check(
-        &table("json"),
+        &(table("csv").replace("'key.fields' ", "'key.csv.field-delimiter' = '|', 'key.fields' ")
+            + "INSERT INTO k SELECT * FROM k"),
         expect![[r#"
-        line 2, column 1: table 'k', 'key.fields-prefix': only a raw key can have it: give the columns the names of the fields of the key
+            job 'insert into k' {"pipeline.max-parallelism": "64"}
+              kafka_source
+                brokers: [b:1]
+                convert: flink
+                format: json
+                key: [k_id]
+                key_format: {convert: flink, delimiter: |, format: csv, prefix: k_}
+                key_in_value: false
+                schema: [{name: k_id, type: STRING}, {name: id, type: INT}]
+                topic: [t]
+                upsert: false
+              project
+              kafka_sink
+                brokers: [b:1]
+                delivery: at_least_once
+                format: json
+                key: [k_id]
+                key_format: {delimiter: |, format: csv, item_delimiter: ;, prefix: k_}
+                not_in_value: [k_id]
+                topic: t
+        "#]],
+    );
+    check(
+        &(table("avro-confluent") + "SELECT * FROM k"),
+        expect![[r#"
+            line 1, column 14: table 'k', 'key.avro-confluent.url': the option is missing
+        "#]],
+    );
+}
+
+/// The bytes of a key say where it goes. Neither the query nor the format of the values has a say in them.
+#[test]
+fn keys_are_written_as_their_table_declares_them() {
+    let script = |of_key: &str, options: &str| {
+        let registry = |part: &str| format!("'{part}.avro-confluent.url' = 'http://r'");
+        let options = options.replace("KEYS", &registry("key")).replace("VALUES", &registry("value"));
+        format!(
+            "CREATE TABLE u (k {of_key}, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'upsert-kafka', \
+             'topic' = 't', 'properties.bootstrap.servers' = 'b:1',\n{options});\n"
+        ) + "INSERT INTO u SELECT * FROM u"
+    };
+    let in_avro = "'key.format' = 'avro-confluent', KEYS, 'value.format' = 'json'";
+    let accepted = format!("{in_avro}, 'key.avro-confluent.accepted-versions' = '{{t-key: 2}}'");
+    check(
+        &script("INT", &accepted),
+        expect![[r#"
+        job 'insert into u' {"pipeline.max-parallelism": "64"}
+          kafka_source
+            brokers: [b:1]
+            convert: flink
+            format: json
+            key: [k]
+            key_format: {format: avro, schema_registry: {accepted_versions: {t-key: 2}, url: [http://r]}}
+            key_in_value: true
+            schema: [{name: k, type: INT NOT NULL}]
+            topic: [t]
+            upsert: true
+          project
+          kafka_sink
+            brokers: [b:1]
+            delivery: at_least_once
+            fold_updates: true
+            format: json
+            key: [k]
+            key_format: {format: avro, not_null: [k], schema_registry: {url: [http://r]}}
+            topic: t
+            upsert: true
+    "#]],
+    );
+    check(
+        &script("TIMESTAMP(0)", "'key.format' = 'json', 'value.format' = 'avro-confluent', VALUES"),
+        expect![[r#"
+            job 'insert into u' {"pipeline.max-parallelism": "64"}
+              kafka_source
+                brokers: [b:1]
+                format: avro
+                key: [k]
+                key_format: {convert: flink, format: json}
+                key_in_value: true
+                schema: [{name: k, type: TIMESTAMP NOT NULL}]
+                schema_registry: {url: [http://r]}
+                topic: [t]
+                upsert: true
+              project
+              kafka_sink
+                brokers: [b:1]
+                delivery: at_least_once
+                fold_updates: true
+                format: avro
+                key: [k]
+                key_format: {format: json, timestamps: {k: yyyy-MM-dd HH:mm:ss}}
+                schema_registry: {url: [http://r]}
+                topic: t
+                upsert: true
+        "#]],
+    );
+    check(
+        &script("BYTES", in_avro),
+        expect![[r#"
+        line 2, column 1: table 'u', 'key.format': 'k' is BYTES, which keys and values in these formats spell differently: set 'value.fields-include' = 'EXCEPT_KEY', or give both one format
     "#]],
     );
 }
