@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use weir_core::Settings;
 use weir_graph::{SubmittedJob, SubmittedOperator};
 
 use super::letter::Letter;
 use super::place::connection;
 use super::topics::TopicRecord;
 
-/// The record of a letter as it goes back to its topic; `None` if it did not come from one.
+/// The record of a letter as it goes back to its topic; `None` if it did not come from one, or its
+/// source could not read it there.
 ///
 /// A row without its record goes to the source that it came from, if there is only one.
 pub fn record(job: &SubmittedJob, letter: &Letter, value: &[u8]) -> Option<TopicRecord> {
@@ -38,7 +40,7 @@ pub fn record(job: &SubmittedJob, letter: &Letter, value: &[u8]) -> Option<Topic
     // The row is JSON, which readers of another format could not read.
     let is_json = source.settings.get("format").is_none_or(|format| format.as_text() == Some("json"));
     // Its record would have no key.
-    let needs_key = source.settings.get("key_in_value").is_some_and(|is| is.to_string() == "false");
+    let needs_key = Settings::new("", &source.settings).boolean("key_in_value") == Some(false);
     (is_topic(source) && is_json && !needs_key).then(|| to(source, topic, None))
 }
 
@@ -99,7 +101,7 @@ mod tests {
             },
             {
                 let mut keyed = operator("keyed", "kafka_source", &[]);
-                keyed.settings.insert("key_in_value".to_owned(), weir_core::Value::Bool(false));
+                keyed.settings.insert("key_in_value".to_owned(), "false".into());
                 keyed
             },
             operator("all", "union", &["both", "abroad"]),

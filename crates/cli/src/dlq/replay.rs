@@ -203,7 +203,7 @@ impl Run<'_> {
         } else {
             match self.job.and_then(|job| origin::record(job, &letter, &value)) {
                 Some(record) => part.records.push(record),
-                None => return self.leave_out("that did not come from a topic (--to FILE)"),
+                None => return self.leave_out("that cannot go back to a topic (--to FILE)"),
             }
         }
         self.records.extend(record);

@@ -130,7 +130,7 @@ impl Spelling {
 
     /// The rows with texts in the place of the timestamps that have a pattern.
     fn rows(&self, rows: &RecordBatch) -> Result<RecordBatch> {
-        if self.timestamps.is_empty() {
+        if self.timestamps.is_empty() || rows.num_columns() == 0 {
             return Ok(rows.clone());
         }
         let (fields, columns) = self.fields("", rows.schema_ref().fields(), rows.columns())?;

@@ -385,7 +385,8 @@ fn each_key_and_value_in_csv_is_one_record_or_a_bad_one() {
             ("key_in_value", Value::Bool(false)),
             ("metadata", Value::from([("at", "offset".into())])),
         ];
-        let records = [["#a", "0"], ["b", "#1"], ["\"c\nc\"", "2\r\n"], [" ", ""], ["e", "4\n5"], ["f", "6"]];
+        let records =
+            [["#a", "0"], ["b", "#1"], ["\"c\nc\"", "2\r\n"], [" ", ""], ["e", "4\n5"], ["f\r", "\"6\"\r"]];
         let records = records.map(|record| record.map(|text| Some(text.as_bytes())));
         let map = source(&broker, &["id STRING", "n INT"], &more);
         expect_test::expect![[r#"
@@ -398,6 +399,9 @@ fn each_key_and_value_in_csv_is_one_record_or_a_bad_one() {
             Some(4) bad-record-csv: several lines where one record is expected
         "#]]
         .assert_eq(&read_keyed(&broker, &records, &map).await);
+        let more = [&more[..], &[("topic", "keys".into())]].concat();
+        let only_keys = read_keyed(&broker, &records[3..5], &source(&broker, &["id STRING"], &more)).await;
+        assert_eq!(only_keys, " ,0\nSome(1) bad-record-csv: several lines where one record is expected\n");
     });
 }
 

@@ -19,7 +19,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow_array::RecordBatch;
+use arrow_array::{RecordBatch, RecordBatchOptions};
 use arrow_schema::{Schema, SchemaRef};
 use async_trait::async_trait;
 use rdkafka::consumer::{BaseConsumer, Consumer};
@@ -192,7 +192,9 @@ fn as_json(records: &RecordBatch, row: usize) -> Result<Vec<u8>> {
 
 fn selected((schema, columns): (&SchemaRef, &[usize]), records: &RecordBatch) -> Result<RecordBatch> {
     let columns = columns.iter().map(|index| Arc::clone(records.column(*index))).collect();
-    Ok(RecordBatch::try_new(Arc::clone(schema), columns)?)
+    // All columns may be in the key.
+    let options = RecordBatchOptions::new().with_row_count(Some(records.num_rows()));
+    Ok(RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options)?)
 }
 
 /// Writes the rows of one subtask.
@@ -350,5 +352,33 @@ impl SinkWriter for KafkaWriter {
     async fn abort(&mut self) {
         // No checkpoint names these pieces, so a sweep of the checkpoint store removes them.
         self.pieces.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow_array::{ArrayRef, TimestampMicrosecondArray};
+
+    use super::*;
+
+    #[test]
+    fn rows_whose_columns_are_all_in_the_key_have_empty_values() {
+        let times = Arc::new(TimestampMicrosecondArray::from(vec![0, 1]).with_timezone("UTC"));
+        let rows = RecordBatch::try_from_iter([("at", times as ArrayRef)]).expect("one column");
+        for (format, empty) in [("json", "{}"), ("csv", "")] {
+            let texts = [
+                ("brokers", "b:1"),
+                ("topic", "t"),
+                ("key", "at"),
+                ("not_in_value", "at"),
+                ("format", format),
+            ];
+            let mut map: BTreeMap<_, _> = texts.map(|(name, text)| (name.to_owned(), text.into())).into();
+            map.insert("timestamps".to_owned(), Value::from([("at", "yyyy-MM-dd HH:mm:ss".into())]));
+            let settings = SinkSettings::of_checked(&map).expect("they are right");
+            let encoder = crate::kafka::tests::tokio_run(RowEncoder::new(rows.schema_ref(), &settings));
+            let values = encoder.expect("no registry").values(&rows).expect("encodes");
+            assert_eq!(values.iter().collect::<Vec<_>>(), [empty.as_bytes(); 2]);
+        }
     }
 }

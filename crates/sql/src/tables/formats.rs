@@ -121,7 +121,7 @@ pub(super) fn is_base64(table: &Table, column: &Column) -> bool {
 /// Refuses a column of BYTES that key and value would need in two forms: text has Base64.
 pub(super) fn check_bytes_of_key(table: &Table, key: &[&str]) -> Result<()> {
     let differ = RecordPart::Key.is_text(table) != RecordPart::Value.is_text(table);
-    let is_twice = differ && super::kafka::is_key_in_value(table);
+    let is_twice = differ && super::kafka::is_key_in_value(table) && name(table) != "raw";
     let is_bytes =
         |column: &&Column| column.sql_type == SqlType::Bytes && key.contains(&column.name.as_str());
     let Some(column) = physical(table).find(is_bytes).filter(|_| is_twice) else { return Ok(()) };

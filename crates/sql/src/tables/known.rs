@@ -45,8 +45,10 @@ const CONNECTORS: [(&str, &[Options]); 11] = [
         &[
             READ,
             WRITTEN,
-            &[("key.format", Required), ("key.fields", Refused("the key is the PRIMARY KEY"))],
+            &[("key.fields", Refused("the key is the PRIMARY KEY"))],
             KAFKA,
+            // After `KAFKA`, which says what it may be.
+            &[("key.format", Required)],
         ],
     ),
 ];

@@ -298,8 +298,12 @@ impl Decoder {
     }
 
     fn message(&mut self, message: &[u8], position: DecodePosition) -> Option<BadText> {
-        // A carriage return without a line end is a part of the last field.
-        let record = if message.ends_with(b"\n") { content(message) } else { message };
+        let record = content(message);
+        if self.columns.is_empty() && record.is_empty() {
+            // All columns are in the key.
+            self.rows += 1;
+            return None;
+        }
         let reason = if self.options.syntax.is_comment(record) {
             "a comment, and no record"
         } else if self.field_count > 1 && self.is_blank(record) {

@@ -210,6 +210,12 @@ fn keys_are_written_as_their_table_declares_them() {
         "#]],
     );
     check(
+        &script("INT", "'key.format' = 'avro', 'value.format' = 'json'"),
+        expect![[r#"
+        line 2, column 1: table 'u', 'key.format': 'avro' is not supported; expected 'json' or 'csv' or 'avro-confluent' or 'raw'
+    "#]],
+    );
+    check(
         &script("BYTES", in_avro),
         expect![[r#"
         line 2, column 1: table 'u', 'key.format': 'k' is BYTES, which keys and values in these formats spell differently: set 'value.fields-include' = 'EXCEPT_KEY', or give both one format
