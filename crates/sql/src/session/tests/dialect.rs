@@ -143,21 +143,23 @@ fn keys_have_a_format_and_a_prefix_of_their_own() {
     );
 }
 
+/// A script that copies a table of upserts with a key of this type. `KEYS` and `VALUES` name a registry.
+fn upserts(of_key: &str, options: &str) -> String {
+    let registry = |part: &str| format!("'{part}.avro-confluent.url' = 'http://r'");
+    let options = options.replace("KEYS", &registry("key")).replace("VALUES", &registry("value"));
+    format!(
+        "CREATE TABLE u (k {of_key}, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'upsert-kafka', \
+         'topic' = 't', 'properties.bootstrap.servers' = 'b:1',\n{options});\nINSERT INTO u SELECT * FROM u"
+    )
+}
+
 /// The bytes of a key say where it goes. Neither the query nor the format of the values has a say in them.
 #[test]
 fn keys_are_written_as_their_table_declares_them() {
-    let script = |of_key: &str, options: &str| {
-        let registry = |part: &str| format!("'{part}.avro-confluent.url' = 'http://r'");
-        let options = options.replace("KEYS", &registry("key")).replace("VALUES", &registry("value"));
-        format!(
-            "CREATE TABLE u (k {of_key}, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'upsert-kafka', \
-             'topic' = 't', 'properties.bootstrap.servers' = 'b:1',\n{options});\n"
-        ) + "INSERT INTO u SELECT * FROM u"
-    };
     let in_avro = "'key.format' = 'avro-confluent', KEYS, 'value.format' = 'json'";
     let accepted = format!("{in_avro}, 'key.avro-confluent.accepted-versions' = '{{t-key: 2}}'");
     check(
-        &script("INT", &accepted),
+        &upserts("INT", &accepted),
         expect![[r#"
         job 'insert into u' {"pipeline.max-parallelism": "64"}
           kafka_source
@@ -183,7 +185,7 @@ fn keys_are_written_as_their_table_declares_them() {
     "#]],
     );
     check(
-        &script("TIMESTAMP(0)", "'key.format' = 'json', 'value.format' = 'avro-confluent', VALUES"),
+        &upserts("TIMESTAMP(0)", "'key.format' = 'json', 'value.format' = 'avro-confluent', VALUES"),
         expect![[r#"
             job 'insert into u' {"pipeline.max-parallelism": "64"}
               kafka_source
@@ -210,13 +212,13 @@ fn keys_are_written_as_their_table_declares_them() {
         "#]],
     );
     check(
-        &script("INT", "'key.format' = 'avro', 'value.format' = 'json'"),
+        &upserts("INT", "'key.format' = 'avro', 'value.format' = 'json'"),
         expect![[r#"
         line 2, column 1: table 'u', 'key.format': 'avro' is not supported; expected 'json' or 'csv' or 'avro-confluent' or 'raw'
     "#]],
     );
     check(
-        &script("BYTES", in_avro),
+        &upserts("BYTES", in_avro),
         expect![[r#"
         line 2, column 1: table 'u', 'key.format': 'k' is BYTES, which keys and values in these formats spell differently: set 'value.fields-include' = 'EXCEPT_KEY', or give both one format
     "#]],
