@@ -17,8 +17,7 @@ pub mod kafka;
 pub mod nexmark;
 pub mod nothing;
 pub mod pace;
-#[cfg(any(feature = "kafka", feature = "schemas"))]
-mod pattern;
+pub mod pattern;
 pub mod redis;
 pub mod secret;
 pub mod totals;

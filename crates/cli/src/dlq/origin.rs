@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use weir_connectors::pattern::is_pattern;
 use weir_core::Settings;
 use weir_graph::{SubmittedJob, SubmittedOperator};
 
@@ -46,7 +47,7 @@ pub fn record(job: &SubmittedJob, letter: &Letter, value: &[u8]) -> Option<Topic
 
 /// The topic of a source, unless it has a list or a pattern.
 fn only_topic(source: &SubmittedOperator) -> Option<&str> {
-    source.settings.get("topic")?.as_text().filter(|topic| !topic.contains(['*', '?']))
+    source.settings.get("topic")?.as_text().filter(|topic| !is_pattern(topic))
 }
 
 /// The sources whose rows come to an operator. That of a source is itself.

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use anyhow::{Context, anyhow, bail};
 use arrow_array::cast::AsArray;
+use weir_connectors::pattern::is_pattern;
 use weir_core::Value;
 use weir_graph::rules::{RULE_INPUT, Rule, rule_column};
 use weir_graph::{SubmittedJob, SubmittedOperator};
@@ -68,7 +69,7 @@ impl Store {
                 KAFKA_SOURCE => text("topic"),
                 _ => None,
             };
-            let name = name.filter(|name| !name.contains(['*', '?']) && text("format") == Some("raw"))?;
+            let name = name.filter(|name| !is_pattern(name) && text("format") == Some("raw"))?;
             Some(Store { name: name.to_owned(), source: source.clone() })
         });
         let mut store = store.with_context(|| {
