@@ -83,7 +83,7 @@ impl Default for Scenario {
             slots: 2,
             parallelism: 3,
             memory: None,
-            lease: "3 s".to_owned(),
+            lease: "2750 ms".to_owned(),
             store: Store::Files,
             faults: vec!["all".to_owned()],
             together: 1,

@@ -70,7 +70,7 @@ impl Iterator for Schedule {
     }
 }
 
-/// How long a fault lasts, in milliseconds. With the default lease of three seconds, some pauses and
+/// How long a fault lasts, in milliseconds. With the default lease of 2.75 s, some pauses and
 /// partitions end before anybody is declared dead, and some after.
 fn bounds(kind: Kind) -> (u64, u64) {
     match kind {

@@ -12,6 +12,12 @@ use weir_proto::net::{Network, Tcp};
 
 use crate::members::Replication;
 
+/// The default lease. A worker or a network may stand still for one heartbeat less, 2.5 s, at any moment.
+const LEASE: Duration = Duration::from_millis(2750);
+/// The time between two heartbeats is lost to both sides: a pause that begins just before one has that much
+/// less of the lease, and a death just after one waits for all of it.
+const HEARTBEATS_PER_LEASE: u32 = 11;
+
 /// Renders the metrics of this process in the text format of Prometheus. The wiring installs the one recorder
 /// a process can have and gives its renderer to every plane that serves `/metrics`.
 pub type MetricsRender = Arc<dyn Fn() -> String + Send + Sync>;
@@ -34,14 +40,14 @@ pub struct CoordinatorConfig {
     /// Checkpoints of jobs that name no directory: a path or an address that all coordinators and workers
     /// reach. Default: `checkpoints` in the data directory. With other coordinators there is no default.
     pub checkpoint_dir: Option<String>,
-    /// Time between heartbeats of a worker. Default 0.5 s.
+    /// Time between heartbeats of a worker. Default 0.25 s.
     pub heartbeat_interval: Duration,
-    /// Time without a word from a coordinator after which a worker ends its tasks. Default 3 s.
+    /// Time without a word from a coordinator after which a worker ends its tasks. Default 2.75 s.
     pub lease: Duration,
-    /// The same for publishing, which stops first; not longer than `lease`. Default 2 s.
+    /// The same for publishing, which stops first; not longer than `lease`. Default 1.83 s.
     pub publish_lease: Duration,
     /// How much longer than `lease` a worker may be silent before its tasks are deployed elsewhere, so that
-    /// they end first also where clocks run at different speeds. Default 0.1 s.
+    /// they end first also where clocks run at different speeds. Default 0.09 s.
     pub lease_margin: Duration,
     /// Longest time from sending tasks to their workers until all of them run. Default 60 s.
     pub deploy_timeout: Duration,
@@ -91,10 +97,10 @@ impl CoordinatorConfig {
             data_dir: data_dir.into(),
             replication: Some(Replication::alone()),
             checkpoint_dir: None,
-            heartbeat_interval: Duration::from_millis(500),
-            lease: Duration::from_secs(3),
-            publish_lease: Duration::from_secs(2),
-            lease_margin: Duration::from_millis(100),
+            heartbeat_interval: LEASE / HEARTBEATS_PER_LEASE,
+            lease: LEASE,
+            publish_lease: LEASE * 2 / 3,
+            lease_margin: LEASE / 30,
             deploy_timeout: Duration::from_secs(60),
             cancel_timeout: Duration::from_secs(10),
             publish_timeout: Duration::from_secs(60),
@@ -117,9 +123,9 @@ impl CoordinatorConfig {
         self.lease = lease;
         self.publish_lease = lease * 2 / 3;
         self.lease_margin = lease / 30;
-        self.heartbeat_interval = (lease / 6).min(Duration::from_millis(500));
+        self.heartbeat_interval = (lease / HEARTBEATS_PER_LEASE).min(Duration::from_millis(500));
         if let Some(replication) = &mut self.replication {
-            replication.election_timeout = (lease / 6).min(Duration::from_secs(1));
+            replication.election_timeout = (lease * 2 / HEARTBEATS_PER_LEASE).min(Duration::from_secs(1));
         }
     }
 }
@@ -159,8 +165,9 @@ mod tests {
 
     #[test]
     fn all_times_follow_the_lease() {
-        assert_eq!(times(Some(3000)), times(None));
-        assert_eq!(times(Some(600)), [100, 100, 400, 20]);
+        assert_eq!(times(Some(2750)), times(None));
+        assert_eq!(times(None), [250, 500, 1833, 91]);
+        assert_eq!(times(Some(660)), [60, 120, 440, 22]);
         assert_eq!(times(Some(30_000)), [500, 1000, 20_000, 1000]);
     }
 }

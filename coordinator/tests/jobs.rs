@@ -178,7 +178,7 @@ async fn silent_worker_is_given_up_after_the_lease_and_its_stream_is_closed() {
     served.until_state(&id, JobState::Running, nothing).await;
     served.until_state(&id, JobState::Failed, half_a_second).await;
     let failure = served.details(&id).await.failure.expect("a failure");
-    assert!(failure.chain[0].contains("no sign of life for 3100 ms"), "{:?}", failure.chain);
+    assert!(failure.chain[0].contains("no sign of life for 2841 ms"), "{:?}", failure.chain);
     while worker.next().await.is_some() {}
     served.ended().await;
 }

@@ -329,7 +329,7 @@ impl FakeWorker {
         let mut worker = FakeWorker::connect(served, register(id, slots)).await;
         let Some(Order::Registered(registered)) = worker.next().await else { panic!("not registered") };
         assert!(
-            registered.term > 0 && registered.lease_ms >= 3000 && registered.heartbeat_interval_ms == 500
+            registered.term > 0 && registered.lease_ms >= 2750 && registered.heartbeat_interval_ms == 250
         );
         worker.register.session = registered.session;
         worker

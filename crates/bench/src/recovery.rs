@@ -102,8 +102,8 @@ const CASES: [RecoveryCase; 9] = [
     },
     FROZEN,
     RecoveryCase {
-        name: "worker frozen, lease 1 s",
-        coordinator: &["--lease", "1 s"],
+        name: "worker frozen, lease 0.9 s",
+        coordinator: &["--lease", "900 ms"],
         goal: "pause p99 1.5 s",
         ..FROZEN
     },
@@ -115,9 +115,9 @@ const CASES: [RecoveryCase; 9] = [
     },
     RecoveryCase { name: "leader frozen", loss: Loss::Leader(Signal::SIGSTOP), goal: "no restart", ..KILLED },
     RecoveryCase {
-        name: "leader frozen, lease 1 s",
+        name: "leader frozen, lease 0.9 s",
         loss: Loss::Leader(Signal::SIGSTOP),
-        coordinator: &["--lease", "1 s"],
+        coordinator: &["--lease", "900 ms"],
         goal: "no restart",
         ..KILLED
     },
@@ -168,7 +168,7 @@ pub fn measure(
 ) -> anyhow::Result<()> {
     let print = |[name, runs, state, restarts, goal]: [&str; 5], times: [&str; 4]| {
         let times = times.map(|time| format!("{time:>14}")).concat();
-        writeln!(std::io::stdout(), "{name:<25} {runs:>4} {state:>8}{times} {restarts:>8}  {goal}")
+        writeln!(std::io::stdout(), "{name:<27} {runs:>4} {state:>8}{times} {restarts:>8}  {goal}")
     };
     let times =
         |times: Option<[f64; 2]>| times.map_or("-".to_owned(), |[p50, p99]| format!("{p50:.2} / {p99:.2}"));

@@ -421,7 +421,7 @@ pub struct CoordinatorOptions {
     pub checkpoint_dir: Option<String>,
     /// How long tasks run without hearing from the coordinator. A worker that is silent for longer is lost.
     /// Heartbeats and elections follow it.
-    #[arg(long, value_name = "DURATION", value_parser = lease, default_value = "3 s")]
+    #[arg(long, value_name = "DURATION", value_parser = lease, default_value = "2750 ms")]
     pub lease: Duration,
     /// The same for publishing output, which stops earlier. Default: two thirds of the lease.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
