@@ -5,7 +5,7 @@ parameters:
   brokers: null          # host:port of Kafka
   redis: null            # redis://host:port/database
   webhook: https://events.pagerduty.com/v2/enqueue
-  delivery: exactly_once # or at_least_once: a decision does not wait for its checkpoint, and may come again after a failure
+  delivery: exactly_once # or at_least_once: what goes to Kafka does not wait for its checkpoint, and may come again after a failure
   # Decisions that wait for a checkpoint anyway can be made in large batches, for less work. With at_least_once: 3 ms, and 1.
   buffer_timeout: 10 ms  # a transaction may wait this long at each exchange
   fetch_bytes: 262144    # the broker waits for this much, 40 ms at most
@@ -16,7 +16,7 @@ config:
   execution.checkpointing.interval: ${checkpoint_interval}
   execution.buffer-timeout.interval: ${buffer_timeout}
   execution.checkpointing.cpu-share: ${checkpoint_cpu}
-dead_letters: {kind: kafka_sink, brokers: "${brokers}", topic: fraud-dead-letters, slots: 1}
+dead_letters: {kind: kafka_sink, brokers: "${brokers}", topic: fraud-dead-letters, delivery: "${delivery}", slots: 1}
 operators:
   - uid: transactions
     kind: kafka_source
@@ -52,8 +52,8 @@ operators:
     key: card_id
     delivery: ${delivery}
     slots: 4             # the most subtasks that it may ever have; each costs a transaction per checkpoint
-  - {uid: shadow_out, kind: kafka_sink, input: decide.shadow, brokers: "${brokers}", topic: fraud-shadow, parallelism: 1, slots: 1}
-  - {uid: late_out, kind: kafka_sink, input: once.late, brokers: "${brokers}", topic: fraud-late, parallelism: 1, slots: 1}
+  - {uid: shadow_out, kind: kafka_sink, input: decide.shadow, brokers: "${brokers}", topic: fraud-shadow, delivery: "${delivery}", parallelism: 1, slots: 1}
+  - {uid: late_out, kind: kafka_sink, input: once.late, brokers: "${brokers}", topic: fraud-late, delivery: "${delivery}", parallelism: 1, slots: 1}
   - uid: blocked_out
     kind: redis_sink
     input: blocked

@@ -54,13 +54,20 @@ fn other_version(decided: &Decided) -> Detector {
     if i64::from(decided.revision) >= PROMOTED_REVISION { StrictTravel } else { Travel }
 }
 
+/// Whether what goes to Kafka may be there twice.
+fn may_double(run: &Run<'_>) -> bool {
+    run.killed_after.is_some() && run.options.delivery == "at_least_once"
+}
+
 fn one_each(run: &Run<'_>) -> Line {
     let missing = run.decided.iter().filter(|decided| decided.count == 0).count();
     let doubled = run.decided.iter().filter(|decided| decided.count > 1).count();
-    let may_double = run.killed_after.is_some() && run.options.delivery == "at_least_once";
     let (count, copies) = (run.decided.len(), run.sent.copies);
     let text = format!("one decision each for {count} transactions, of which {copies} were sent twice");
-    (missing == 0 && (doubled == 0 || may_double), format!("{text}: {missing} missing, {doubled} doubled"))
+    (
+        missing == 0 && (doubled == 0 || may_double(run)),
+        format!("{text}: {missing} missing, {doubled} doubled"),
+    )
 }
 
 /// The cards of a burst are in different partitions, so the order of their arrival says which of them are
@@ -266,7 +273,7 @@ impl Verdict {
             alerts(&notable, came),
             same("blocked cards", &blocked, &surroundings.blocked_cards()?),
             (
-                dead == broken && late == 0,
+                (dead == broken || dead > broken && may_double(run)) && late == 0,
                 format!("{dead} dead letters for {broken} broken lines; {late} late"),
             ),
         ];
