@@ -280,7 +280,42 @@ impl Network for TrustedTcp {
     }
 
     fn connect(&self, address: String) -> BoxFuture<Connection, io::Error> {
-        Box::pin(async move { Ok(without_delay(TcpStream::connect(address).await?)) })
+        Box::pin(async move { Ok(without_delay(dial(&address).await?)) })
+    }
+}
+
+/// For so long a further try to connect waits for its answer.
+const REDIAL_AFTER: Duration = Duration::from_millis(200);
+
+/// Opens a TCP connection as soon as the network lets it. The kernel repeats a lost request only after 1, 3
+/// and 7 s, so a worker's lease could end though the network was back in time.
+pub(crate) async fn dial(address: &str) -> io::Result<TcpStream> {
+    let addresses: Vec<SocketAddr> = tokio::net::lookup_host(address).await?.collect();
+    first_answer(|| TcpStream::connect(&addresses[..])).await
+}
+
+/// Makes one try that may take any time, for slow networks, and beside it one short try after the other.
+/// Those end it only with an answer of the other machine: this one may just lack a socket for them.
+#[allow(clippy::disallowed_methods, reason = "the network of the operating system has no other clock")]
+async fn first_answer<T, F: Future<Output = io::Result<T>>>(try_once: impl Fn() -> F) -> io::Result<T> {
+    let answered = || async {
+        match try_once().await {
+            Err(error) if error.kind() != io::ErrorKind::ConnectionRefused => std::future::pending().await,
+            answer => answer,
+        }
+    };
+    let further = async {
+        tokio::time::sleep(REDIAL_AFTER).await;
+        loop {
+            if let Ok(answer) = tokio::time::timeout(REDIAL_AFTER, answered()).await {
+                return answer;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        answer = try_once() => answer,
+        answer = further => answer,
     }
 }
 
@@ -313,4 +348,46 @@ fn without_delay(stream: TcpStream) -> Connection {
     let _ = stream.set_nodelay(true);
     let from = stream.peer_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
     Connection::new(stream).from(from)
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "tokio's clock is paused")]
+mod tests {
+    use std::io::ErrorKind::{AddrNotAvailable, ConnectionRefused, TimedOut};
+
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    type Outcome = Result<(), io::ErrorKind>;
+    const LOST: (u64, Outcome) = (60_000, Err(TimedOut));
+
+    /// When and how it ends, if `network` says for the moment of a try how long it takes and how it ends.
+    /// **Units**: milliseconds.
+    async fn dialed(network: impl Fn(u128) -> (u64, Outcome)) -> (u128, Outcome) {
+        let began = Instant::now();
+        let try_once = || async {
+            let (takes, outcome) = network(began.elapsed().as_millis());
+            sleep(Duration::from_millis(takes)).await;
+            outcome.map_err(io::Error::from)
+        };
+        let outcome = first_answer(try_once).await.map_err(|error| error.kind());
+        (began.elapsed().as_millis(), outcome)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn answer_is_there_soon_after_the_network() {
+        for answer in [Ok(()), Err(ConnectionRefused)] {
+            assert_eq!(dialed(|_| (10, answer)).await, (10, answer));
+            assert_eq!(dialed(|at| if at < 1100 { LOST } else { (10, answer) }).await, (1210, answer));
+        }
+        assert_eq!(dialed(|_| LOST).await, (60_000, Err(TimedOut)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_network_answers_the_first_try_whatever_becomes_of_the_others() {
+        assert_eq!(dialed(|_| (900, Ok(()))).await, (900, Ok(())));
+        let without_sockets = |at| if at == 0 { (900, Ok(())) } else { (0, Err(AddrNotAvailable)) };
+        assert_eq!(dialed(without_sockets).await, (900, Ok(())));
+    }
 }

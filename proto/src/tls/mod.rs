@@ -29,7 +29,7 @@ use weir_core::Clock;
 use self::credentials::Credentials;
 pub use self::credentials::{TlsError, TlsFiles};
 use self::reasons::{Refusals, of_called, of_caller};
-use crate::net::{Connection, Listener, Network, accepted};
+use crate::net::{Connection, Listener, Network, accepted, dial};
 use crate::peer::{Certified, Peer, expected_name};
 use crate::places::{Place, Places};
 
@@ -137,7 +137,7 @@ impl Shared {
     async fn connect(&self, address: &str) -> io::Result<Connection> {
         let name = expected_name(address, self.files.server_name.as_deref());
         let name = name.map_err(|reason| io::Error::new(io::ErrorKind::InvalidInput, reason))?;
-        let stream = TcpStream::connect(address).await?;
+        let stream = dial(address).await?;
         // If the stream is broken already, the handshake gives the error.
         let _ = stream.set_nodelay(true);
         let credentials = self.credentials().await;
