@@ -12,7 +12,7 @@ use weir_proto::net::{Network, Tcp};
 
 use crate::members::Replication;
 
-/// The default lease. A worker or a network may stand still for one heartbeat less, 2.5 s, at any moment.
+/// The default lease. A worker may stand still for almost 2.5 s, one heartbeat less, at any moment.
 const LEASE: Duration = Duration::from_millis(2750);
 /// The time between two heartbeats is lost to both sides: a pause that begins just before one has that much
 /// less of the lease, and a death just after one waits for all of it.

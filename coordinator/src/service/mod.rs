@@ -4,6 +4,7 @@
 pub(crate) mod admin;
 pub(crate) mod coordinators;
 pub(crate) mod gate;
+mod listen;
 mod report_queue;
 mod sql;
 mod submission;

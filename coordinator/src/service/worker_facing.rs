@@ -20,6 +20,7 @@ use weir_proto::v1::coordinator_message::Message as Order;
 use weir_proto::v1::worker_link_service_server::WorkerLinkService;
 use weir_proto::v1::worker_message::Message as Report;
 
+use super::listen::listen;
 use super::report_queue::ReportQueue;
 use crate::alignment::AlignmentGroups;
 use crate::cluster::AttachedSession;
@@ -246,7 +247,8 @@ impl WorkerFacing {
     async fn serve_stream(self, session: Session, reports: Streaming<v1::WorkerMessage>) {
         let Session { link, replaced, .. } = &session;
         let conversation = async {
-            let why = self.listen(&session, reports).await;
+            let heard = || self.context.cluster.heard(link);
+            let why = listen(reports, heard, || self.still_leads(), |it| self.take(&session, it)).await;
             tracing::info!(worker = %link.worker(), why, "the connection to a worker has ended");
             self.context.cluster.disconnected(link);
             until_gone(
@@ -266,40 +268,28 @@ impl WorkerFacing {
         }
     }
 
-    /// Reads messages until the stream ends; returns why it did.
-    async fn listen(&self, session: &Session, mut reports: Streaming<v1::WorkerMessage>) -> String {
+    /// Takes a message of a worker; a heartbeat only from [`listen`], which has the leadership confirmed.
+    ///
+    /// **Errors**: why the stream has to end.
+    fn take(&self, session: &Session, message: v1::WorkerMessage) -> Result<(), &'static str> {
         let Session { link, queue, .. } = session;
-        loop {
-            let message = match reports.message().await {
-                Ok(Some(message)) => message,
-                Ok(None) => return "the worker closed it".to_owned(),
-                Err(status) => return status.message().to_owned(),
-            };
-            self.context.cluster.heard(link);
-            let taken = match message.message {
-                // The answer renews the lease of the worker. If a newer leader had begun before the heartbeat
-                // was sent, it would deploy the tasks elsewhere while they still run here.
-                Some(Report::Heartbeat(_)) if !self.still_leads().await => Err("another coordinator leads"),
-                Some(Report::Heartbeat(beat)) => {
-                    link.taken(beat.orders_taken);
-                    if beat.is_leaving {
-                        self.context.cluster.leaves(link);
-                    }
-                    let (sequence, reports_taken) = (beat.sequence, queue.forwarded());
-                    let now = self.context.clock.monotonic();
-                    let aligned = self.alignment.lock().heard(link.worker(), &beat.tasks, now);
-                    let may_leave = self.context.cluster.may_leave(link);
-                    link.answer(v1::HeartbeatAnswered { sequence, reports_taken, aligned, may_leave });
-                    self.count(beat.tasks);
-                    Ok(())
+        match message.message {
+            Some(Report::Heartbeat(beat)) => {
+                link.taken(beat.orders_taken);
+                if beat.is_leaving {
+                    self.context.cluster.leaves(link);
                 }
-                Some(Report::Register(_)) => Err("it registered twice"),
-                Some(report) => queue.put(message.sequence, report),
-                None => Ok(()),
-            };
-            if let Err(why) = taken {
-                return why.to_owned();
+                let (sequence, reports_taken) = (beat.sequence, queue.forwarded());
+                let now = self.context.clock.monotonic();
+                let aligned = self.alignment.lock().heard(link.worker(), &beat.tasks, now);
+                let may_leave = self.context.cluster.may_leave(link);
+                link.answer(v1::HeartbeatAnswered { sequence, reports_taken, aligned, may_leave });
+                self.count(beat.tasks);
+                Ok(())
             }
+            Some(Report::Register(_)) => Err("it registered twice"),
+            Some(report) => queue.put(message.sequence, report),
+            None => Ok(()),
         }
     }
 
