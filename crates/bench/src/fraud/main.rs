@@ -76,7 +76,7 @@ struct RunOptions {
     /// With --kafka: a database of Redis, which is emptied.
     #[arg(long, value_name = "URL", requires = "kafka")]
     redis: Option<String>,
-    /// With --kafka: how decisions are published.
+    /// With --kafka: how decisions, side outputs and dead letters are published.
     #[arg(long, default_value = "exactly_once", value_parser = ["exactly_once", "at_least_once"])]
     delivery: String,
     /// Only measures: changes no rule, kills no worker, keeps no files of data, and judges memory too.

@@ -214,10 +214,12 @@ fn same(what: &str, expected: &BTreeSet<String>, found: &BTreeSet<String>) -> Li
     (expected == found, text)
 }
 
-fn shadow(notable: &[Row<'_>], surroundings: &dyn Surroundings) -> anyhow::Result<Line> {
-    let difference = |(id, _, hits, decided): &Row<'_>| {
-        let is_there = i64::from(decided.revision) == SHADOW_REVISION && hits.has(StrictTravel);
-        is_there.then(|| format!("{id} {}", if hits.has(Travel) { "both" } else { "active_only" }))
+/// `may_repeat`: a killed attempt may have left the row of a transaction that was then decided under other
+/// rules.
+fn shadow(notable: &[Row<'_>], may_repeat: bool, surroundings: &dyn Surroundings) -> anyhow::Result<Line> {
+    let difference = |(id, _, hits, _): &Row<'_>| {
+        let word = if hits.has(Travel) { "both" } else { "active_only" };
+        hits.has(StrictTravel).then(|| format!("{id} {word}"))
     };
     let mut found = BTreeSet::new();
     surroundings.read(SHADOW, &mut |text| {
@@ -225,9 +227,30 @@ fn shadow(notable: &[Row<'_>], surroundings: &dyn Surroundings) -> anyhow::Resul
         found.insert(format!("{} {}", row["txn_id"], row["difference"].as_str().unwrap_or_default()));
         Ok(())
     })?;
+    let (due, others): (Vec<&Row<'_>>, Vec<_>) =
+        notable.iter().partition(|(.., decided)| i64::from(decided.revision) == SHADOW_REVISION);
+    if may_repeat {
+        others.into_iter().filter_map(difference).for_each(|row| _ = found.remove(&row));
+    }
     let spared = found.iter().filter(|row| row.ends_with("active_only")).count();
     let what = format!("rows of the shadow, which would have spared {spared} cards");
-    Ok(same(&what, &notable.iter().filter_map(difference).collect(), &found))
+    Ok(same(&what, &due.into_iter().filter_map(difference).collect(), &found))
+}
+
+fn dead_and_late(run: &Run<'_>, surroundings: &dyn Surroundings) -> anyhow::Result<Line> {
+    let (mut places, mut doubled, mut late) = (BTreeSet::new(), 0, 0);
+    surroundings.read(DEAD_LETTERS, &mut |text| {
+        let letter: serde_json::Value = serde_json::from_str(text)?;
+        doubled += usize::from(!places.insert(format!("{} {}", letter["source"], letter["position"])));
+        Ok(())
+    })?;
+    surroundings.read(LATE, &mut |_| {
+        late += 1;
+        Ok(())
+    })?;
+    let (dead, broken) = (places.len(), run.sent.broken);
+    let text = format!("{dead} dead letters for {broken} broken lines, {doubled} doubled; {late} late");
+    Ok((dead == broken && (doubled == 0 || may_double(run)) && late == 0, text))
 }
 
 impl Verdict {
@@ -261,24 +284,13 @@ impl Verdict {
         let blocking =
             notable.iter().filter(|(_, _, hits, decided)| decided.is_block || hits.has(CardTesting));
         let blocked = blocking.map(|(_, transaction, ..)| format!("card-{}", transaction.card)).collect();
-        let mut counts = [0, 0];
-        for (log, count) in [DEAD_LETTERS, LATE].into_iter().zip(&mut counts) {
-            surroundings.read(log, &mut |_| {
-                *count += 1;
-                Ok(())
-            })?;
-        }
-        let ([dead, late], broken) = (counts, run.sent.broken);
         self.results = vec![
             alerts(&notable, came),
             same("blocked cards", &blocked, &surroundings.blocked_cards()?),
-            (
-                (dead == broken || dead > broken && may_double(run)) && late == 0,
-                format!("{dead} dead letters for {broken} broken lines; {late} late"),
-            ),
+            dead_and_late(run, surroundings)?,
         ];
         if !run.options.steady {
-            self.results.push(shadow(&notable, surroundings)?);
+            self.results.push(shadow(&notable, may_double(run), surroundings)?);
         }
         let patterns = came.keys().filter(|key| key.starts_with("card_testing"));
         self.scores = scores(run, &patterns.filter_map(|key| key.rsplit(' ').next()?.parse().ok()).collect());
