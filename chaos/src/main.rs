@@ -64,7 +64,7 @@ struct RunOptions {
     /// How many workers.
     #[arg(long, value_name = "N")]
     workers: Option<usize>,
-    /// How long tasks run without a coordinator. On a busy machine choose more than the default of 3 s.
+    /// How long tasks run without a coordinator. On a busy machine choose more than the default of 2.75 s.
     #[arg(long, value_name = "DURATION")]
     lease: Option<String>,
     /// How many scenarios are played at the same time, each in a network of its own: they mostly wait.

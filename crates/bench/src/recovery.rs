@@ -78,10 +78,16 @@ const KILLED: RecoveryCase = RecoveryCase {
     goal: "pause p50 0.3 s, p99 0.6 s",
 };
 const FROZEN: RecoveryCase = RecoveryCase {
-    name: "worker frozen",
+    name: "worker frozen, default",
     loss: Loss::Worker(Signal::SIGSTOP),
     goal: "pause p99 3.5 s",
     ..KILLED
+};
+const TIGHT: RecoveryCase = RecoveryCase {
+    name: "worker frozen, lease 0.9 s",
+    coordinator: &["--lease", "900 ms"],
+    goal: "pause p99 1.5 s",
+    ..FROZEN
 };
 /// For state of any size. It needs 9 GiB of memory, and three times the state of disk.
 const SIZED: RecoveryCase = RecoveryCase {
@@ -92,7 +98,7 @@ const SIZED: RecoveryCase = RecoveryCase {
     ..KILLED
 };
 
-const CASES: [RecoveryCase; 9] = [
+const CASES: [RecoveryCase; 10] = [
     KILLED,
     RecoveryCase {
         name: "worker killed, 1 GB",
@@ -101,12 +107,8 @@ const CASES: [RecoveryCase; 9] = [
         ..KILLED
     },
     FROZEN,
-    RecoveryCase {
-        name: "worker frozen, lease 0.9 s",
-        coordinator: &["--lease", "900 ms"],
-        goal: "pause p99 1.5 s",
-        ..FROZEN
-    },
+    RecoveryCase { name: "worker frozen, lease 1 s", coordinator: &["--lease", "1 s"], ..TIGHT },
+    TIGHT,
     RecoveryCase {
         name: "leader killed",
         loss: Loss::Leader(Signal::SIGKILL),

@@ -140,6 +140,8 @@ impl Cluster {
         config.at_shutdown = options.at_shutdown;
         // Both run in one process: they die together, and pause together when it is stopped.
         (config.lease, config.publish_lease) = (LEASE, LEASE);
+        // So heartbeats only bring counters.
+        config.heartbeat_interval = Duration::from_millis(500);
         let bound = Coordinator::bind(config, registry.clone(), Arc::clone(&clock)).await?;
         let (address, http_address) = (bound.local_addr(), bound.http_addr());
         let (shutdown_coordinator, shutdown_worker) = (CancellationToken::new(), CancellationToken::new());

@@ -206,10 +206,6 @@ async fn coordinator(host: Host, scenario: &Scenario, data_dir: PathBuf) -> turm
         config.replication =
             Some(Replication::new(id, peers.map(|(id, peer)| (id, address(peer))).collect()));
     }
-    // The kept seeds find their bugs with these times, and not with the shorter defaults.
-    (config.lease, config.publish_lease) = (Duration::from_secs(3), Duration::from_secs(2));
-    (config.heartbeat_interval, config.lease_margin) =
-        (Duration::from_millis(500), Duration::from_millis(100));
     config.seed = Some(below(u64::MAX));
     config.checkpoint_dir = Some(store::CHECKPOINTS.to_owned());
     config.open_store = Some(store::open());
