@@ -525,8 +525,14 @@ impl Place<'_> {
 }
 
 impl Drop for KafkaBroker {
+    #[allow(clippy::print_stderr, reason = "the output of a failed test is all that is left of its broker")]
     fn drop(&mut self) {
         self.kill();
+        if std::thread::panicking() {
+            let log = std::fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
+            let lines: Vec<&str> = log.lines().collect();
+            eprintln!("the broker's log ends:\n{}", lines[lines.len().saturating_sub(30)..].join("\n"));
+        }
     }
 }
 
