@@ -287,8 +287,8 @@ impl Network for TrustedTcp {
 /// For so long a further try to connect waits for its answer.
 const REDIAL_AFTER: Duration = Duration::from_millis(200);
 
-/// Opens a TCP connection as soon as the network lets it. The kernel repeats a lost request only after 1, 3
-/// and 7 s, so a worker's lease could end though the network was back in time.
+/// Opens a TCP connection as soon as the network lets it. The kernel repeats a lost request only after a
+/// second or more, so a worker's lease could end though the network was back in time.
 pub(crate) async fn dial(address: &str) -> io::Result<TcpStream> {
     let addresses: Vec<SocketAddr> = tokio::net::lookup_host(address).await?.collect();
     first_answer(|| TcpStream::connect(&addresses[..])).await
