@@ -187,20 +187,26 @@ async fn carry_out(worker: &Worker, order: v1::Publish, control: &CommitControl)
     }
     let cut =
         if order.fence { None } else { Some(read_cut(order.cut.unwrap_or_default()).map_err(unreadable)?) };
-    let through_slots =
-        by_slot(committables, order.slot_count).map_err(failed)?.into_iter().map(|(slot, committables)| {
-            let (factory, context) = (Arc::clone(&factory), CommitContext { slot, ..context.clone() });
-            async move {
-                let mut committer = factory.committer(context).await?;
-                match &cut {
-                    Some(cut) => committer.publish(cut, committables).await,
-                    None => committer.fence().await,
-                }
+    let through_slot = |(slot, committables): (Option<SubtaskIndex>, Vec<Committable>)| {
+        let (factory, context) = (Arc::clone(&factory), CommitContext { slot, ..context.clone() });
+        async move {
+            let mut committer = factory.committer(context).await?;
+            match &cut {
+                Some(cut) => committer.publish(cut, committables).await,
+                None => committer.fence().await,
             }
-            .boxed()
-        });
+        }
+        .boxed()
+    };
+    let slots = by_slot(committables, order.slot_count).map_err(failed)?;
+    // Readers wait for output, and nobody for a marker alone.
+    let (empty, with_output): (Vec<_>, Vec<_>) = slots.into_iter().partition(|(_, output)| output.is_empty());
+    let mut outcomes = Vec::new();
     // All slots run to their end, so that a retry has as little as possible to do.
-    let outcomes: Vec<_> = stream::iter(through_slots).buffer_unordered(SLOTS_AT_ONCE).collect().await;
+    for slots in [with_output, empty] {
+        let through_slots = Vec::from_iter(slots.into_iter().map(through_slot));
+        outcomes.append(&mut stream::iter(through_slots).buffer_unordered(SLOTS_AT_ONCE).collect().await);
+    }
     reached(fail_point::PUBLISHED).await;
     outcomes.into_iter().collect::<Result<(), _>>().map_err(failed)
 }

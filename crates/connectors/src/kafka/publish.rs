@@ -32,6 +32,8 @@ use crate::kafka::sink_settings::{LostMarker, SinkSettings};
 /// How often the marker is asked for while brokers start, and the pause between.
 const MARKER_TRIES: u32 = 10;
 const MARKER_PAUSE: Duration = Duration::from_millis(200);
+/// A producer that needs longer to take over may have met a broker that has died.
+const CLIENT_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Publishes through one sink slot.
 pub struct KafkaCommitter {
@@ -97,29 +99,41 @@ impl KafkaCommitter {
         self.context.control.advance()?;
         let (settings, name) = (self.settings.clone(), self.name(incarnation));
         let early = match planted(planted::MARKER_BEFORE_FENCE) {
-            true => Some(self.read_marker(&name).await?.1),
+            true => Some(self.read_marker(&name, None).await?.1),
             false => None,
         };
         let producer = match planted(planted::SLOT_NOT_FENCED) {
             true => format!("{name}-{}", self.context.clock.monotonic().as_nanos()),
             false => name.clone(),
         };
-        let sender = blocking(move || {
+        let (began, group) = (self.context.clock.monotonic(), name.clone());
+        let (sender, group) = blocking(move || {
             let sender = Sender::new(&settings, Some(&producer))?;
-            sender.take_over().map(|()| sender)
+            // It connects meanwhile.
+            let group = MarkerGroup::open(&settings, &group)?;
+            sender.take_over().map(|()| (sender, group))
         })
         .await?;
-        let (group, marker) = self.read_marker(&name).await?;
+        let is_new = self.context.clock.monotonic().saturating_sub(began) < CLIENT_AGE_MAX;
+        let (group, marker) = self.read_marker(&name, is_new.then_some(group)).await?;
         Ok(Slot { sender, group, marker: early.unwrap_or(marker) })
     }
 
     /// Each try has a new client, so that none waits for a broker that has died under the one before.
-    async fn read_marker(&self, name: &str) -> Result<(MarkerGroup, Option<Marker>)> {
+    /// That of the first may be `opened` already.
+    async fn read_marker(
+        &self,
+        name: &str,
+        mut opened: Option<MarkerGroup>,
+    ) -> Result<(MarkerGroup, Option<Marker>)> {
         let mut tries = 0;
         loop {
             self.context.control.advance()?;
             let (settings, name) = (self.settings.clone(), name.to_owned());
-            let group = blocking(move || MarkerGroup::open(&settings, &name)).await?;
+            let group = match opened.take() {
+                Some(group) => group,
+                None => blocking(move || MarkerGroup::open(&settings, &name)).await?,
+            };
             let asked = group.clone();
             match blocking(move || asked.read()).await {
                 // Brokers that have just started do not know their groups yet.
