@@ -3,11 +3,13 @@
 
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 
+use std::path::PathBuf;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use weir_testkit::S3Server;
 use weir_testkit::s3_server::BUCKET;
-use weir_tests::{Cluster, ClusterOptions, files_below, golden_totals, succeed};
+use weir_tests::{Cluster, ClusterOptions, eventually, files_below, golden_totals, succeed};
 
 /// Runs q5 on one worker with checkpoints in a bucket, takes one, removes all state objects from the bucket,
 /// and has the tasks end and begin again on that worker, because it hears of no coordinator for a while: what
@@ -55,4 +57,74 @@ fn b6_without_copies_state_that_the_store_has_lost_is_missed_by_name() {
     let info = without_state_in_the_store("false", &["State      FINISHED", "checkpoint-not-found"]);
     assert!(info.contains("State      FAILED") && info.contains("checkpoint-not-found"), "{info}");
     assert!(info.contains("/data/") && info.contains("does not exist"), "{info}");
+}
+
+/// Three million keys come at once, and then again, slowly and in no order. Three of fifty events are
+/// auctions.
+const FIRST_ROWS: &str = r#"
+name: first rows
+config:
+  execution.checkpointing.interval: 10 min
+  restart-strategy.exponential-delay.initial-backoff: 50 ms
+operators:
+  - {uid: all, kind: nexmark, table: auction, events: 50000000}
+  - {uid: again, kind: nexmark, table: auction, events: 50000000, pace: 30000}
+  - {uid: both, kind: union, inputs: [all, again]}
+  - {uid: keys, kind: project, input: both, columns: ["(id * 7654321) % 3000000 AS k", dateTime]}
+  - {uid: times, kind: watermark, input: keys, column: dateTime}
+  - {uid: first, kind: first_by_key, input: times, key: [k], processing_time: true}
+  - {uid: out, kind: hash, input: first}
+"#;
+
+/// Kills the worker of a job with rows on disk three times, each after a checkpoint. The last time it loses
+/// its runs too. If `loses_objects`, the store loses the first checkpoint once it is restored. Returns how
+/// many objects that had, and how many of them the last one names.
+fn objects_of_first_checkpoint(loses_objects: bool) -> (usize, usize) {
+    let directory = tempfile::tempdir().expect("a directory for the job");
+    let job = directory.path().join("job.yaml");
+    std::fs::write(&job, FIRST_ROWS).expect("the job can be written");
+    let options = ClusterOptions { memory: Some("128MiB"), ..ClusterOptions::patient() };
+    let mut cluster = Cluster::with(1, 2, options);
+    let id = cluster.submit(&[&job.display().to_string(), "-p", "2"], &[]);
+    let count =
+        |cluster: &Cluster, text: &str| succeed(cluster.client(&["events", &id])).matches(text).count();
+    let remove = |path: &PathBuf| std::fs::remove_file(path).expect("it is there");
+    cluster.wait_for(&id, "Records    3,");
+    cluster.wait_for(&id, "Tasks      6 of 8 running");
+    let mut first = Vec::new();
+    for round in 1..=3 {
+        succeed(cluster.client(&["checkpoint", &id]));
+        cluster.workers[0].signal(Signal::SIGKILL);
+        cluster.workers[0].wait();
+        cluster.files_with("/kept/").iter().filter(|_| round == 3).for_each(remove);
+        cluster.revive_workers(2);
+        eventually("it runs again", || count(&cluster, "ran again") == round);
+        // A directory as store has no copies of its objects, so these are runs.
+        assert_eq!(count(&cluster, "from copies on the workers' disks"), round.min(2));
+        if round == 1 {
+            first = cluster.files_with("/data/");
+            first.iter().filter(|_| loses_objects).for_each(remove);
+        }
+    }
+    let named = first.iter().filter_map(|path| path.file_name()?.to_str());
+    let manifests =
+        cluster.files_with("/chk-3").into_iter().map(|path| std::fs::read(path).expect("it is there"));
+    let manifest = String::from_utf8_lossy(&manifests.flatten().collect::<Vec<u8>>()).into_owned();
+    // Some thousand keys come again. One that was lost would count twice.
+    std::thread::sleep(Duration::from_secs(2));
+    succeed(cluster.client(&["stop", "--drain", &id]));
+    let info = cluster.wait_for_any(&id, &["State      FINISHED", "State      FAILED"]);
+    assert!(info.contains("hash_inserts 3000000"), "{info}");
+    (first.len(), named.filter(|name| manifest.contains(name)).count())
+}
+
+#[test]
+fn worker_that_is_started_again_neither_reads_nor_writes_its_rows_on_disk() {
+    let (all, named_again) = objects_of_first_checkpoint(false);
+    assert!(3 * named_again > all, "{named_again} of {all}");
+}
+
+#[test]
+fn rows_on_disk_are_written_again_when_the_store_has_lost_them() {
+    assert_eq!(objects_of_first_checkpoint(true).1, 0);
 }

@@ -72,6 +72,9 @@ impl Forgotten {
     }
 
     /// The tables of a checkpoint without the rows of forgotten keys. Its own comes with the first call.
+    ///
+    /// A run that is offered whole cannot be sifted. So it only stays where the operator has forgotten as
+    /// much by its restored watermark, and has said so before this call.
     pub(crate) fn sift(&mut self, tables: Vec<StateTable>) -> Result<RestoredTables> {
         self.sift_tables(tables).map(RestoredTables::new)
     }
@@ -89,9 +92,11 @@ impl Forgotten {
                 self.restored[groups].fill(*until);
             }
         }
-        let keyed = others.iter_mut().filter(|table| table.scope == StateScope::Keyed);
-        for batch in keyed.flat_map(|table| &mut table.batches) {
-            self.sift_rows(batch)?;
+        let KeyGroupRange { start, end } = self.key_groups;
+        for table in others.iter_mut().filter(|table| table.scope == StateScope::Keyed) {
+            let mut own = self.restored.iter().take(end as usize).skip(start as usize);
+            table.offered.take_if(|_| own.any(|until| *until > self.until.unwrap_or(i64::MIN)));
+            table.batches.iter_mut().try_for_each(|batch| self.sift_rows(batch))?;
         }
         Ok(others)
     }

@@ -385,6 +385,14 @@ impl KeyedColumns for RowColumns {
         Some(self.aging.as_ref().map_or(i64::MAX, |aging| aging.end_of_rows(&columns[2])))
     }
 
+    fn newest_version(&self) -> Option<i64> {
+        Some(self.newest)
+    }
+
+    fn adopt_version(&mut self, newest: i64) {
+        self.newest = self.newest.max(newest);
+    }
+
     fn size_bytes(&self) -> usize {
         let aging = self.aging.as_ref().map_or(0, Aging::size_bytes);
         self.versions.capacity() * size_of::<i64>() + self.rows.size_bytes() + aging

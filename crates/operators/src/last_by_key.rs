@@ -118,6 +118,10 @@ impl KeyedColumns for Newest {
         self.forgetting.as_mut().map_or(Some(i64::MAX), |forgetting| forgetting.adopt(columns))
     }
 
+    fn newest_version(&self) -> Option<i64> {
+        Some(0)
+    }
+
     fn size_bytes(&self) -> usize {
         self.order.size_bytes() + self.forgetting.as_ref().map_or(0, Forgetting::size_bytes)
     }
@@ -252,6 +256,7 @@ impl Operator for LastByKey {
     }
 
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
+        self.forgotten.pass(watermark, self.ttl_us);
         let mut restored = self.forgotten.sift(tables)?;
         let tables = restored.take(self.state.layout())?;
         let expired_by = self.drained.restore(&mut restored, watermark)?;

@@ -247,6 +247,7 @@ impl<F: Folded> Operator for MiniBatch<F> {
 
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         self.watermark = watermark;
+        self.forgotten.pass(watermark, self.ttl_us);
         let mut tables = self.forgotten.sift(tables)?;
         let reached = self.drained.restore(&mut tables, watermark)?;
         self.folded.restore(&mut tables, reached)?;

@@ -140,6 +140,7 @@ impl Operator for NewestRows {
         if watermark < EventTime::MAX {
             self.kept.pass(watermark.0);
         }
+        self.forgotten.pass(watermark, self.ttl_us);
         let mut restored = self.forgotten.sift(tables)?;
         for rows in restored.take(self.kept.state().layout())? {
             self.kept.restore(&rows)?;

@@ -213,11 +213,13 @@ impl Operator for OverOperator {
     }
 
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
-        let mut restored = self.forgotten.sift(tables)?;
         self.watermark = watermark;
         if self.has_times && watermark < EventTime::MAX {
-            self.state.open().columns.now = watermark.0;
+            let mut state = self.state.open();
+            state.columns.now = watermark.0;
+            self.forgotten.pass(watermark, state.columns.horizon_us);
         }
+        let mut restored = self.forgotten.sift(tables)?;
         for rows in restored.take(self.state.layout())? {
             self.state.open().restore(&rows)?;
         }

@@ -328,6 +328,9 @@ impl Operator for RulesOperator {
     }
 
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
+        if self.partials.is_some() && EventTime::MIN < watermark && watermark < EventTime::MAX {
+            self.forgotten.up_to(watermark.0);
+        }
         let mut restored = self.forgotten.sift(tables)?;
         self.waits_for_barriers = self.settings.switches_at_barrier;
         if self.has_rule_input {

@@ -253,6 +253,14 @@ impl<C: Contents> KeyedColumns for Versioned<C> {
         Some(self.aging.as_ref().map_or(i64::MAX, |aging| aging.end_of_rows(&columns[1])))
     }
 
+    fn newest_version(&self) -> Option<i64> {
+        Some(self.newest)
+    }
+
+    fn adopt_version(&mut self, newest: i64) {
+        self.newest = self.newest.max(newest);
+    }
+
     fn size_bytes(&self) -> usize {
         let ids = (self.dirty.capacity() + self.places.capacity()) * size_of::<u32>();
         let aging = self.aging.as_ref().map_or(0, Aging::size_bytes);

@@ -7,8 +7,8 @@
 //! ```
 //! Each spill writes a run in every shard it has keys of. A key is looked up in the newest run first. Each
 //! run has a filter, and a hit reads one page. Runs of a shard are merged when one is no larger than all
-//! newer ones together. So there are few runs, and at most half of all rows are older ones of keys that have
-//! newer ones.
+//! newer ones together. The rows of the stream after a spill pay for that, bit by bit. Then there are few
+//! runs, and at most half of all rows are older ones of keys that have newer ones.
 //!
 //! Checkpoints name the pieces of a run again as long as the run exists, so a checkpoint may have a key more
 //! than once. Each piece says which run it is of, so that a restore can make it a run again (`adopt.rs`).
@@ -34,6 +34,7 @@ mod filter;
 mod page;
 mod run;
 mod values;
+mod whole;
 
 pub(crate) use adopt::AdoptedRows;
 use filter::FilterBits;
@@ -41,6 +42,8 @@ pub(crate) use page::checksum;
 use page::{Page, PageRow};
 use run::{FileWriter, KeyRun, Merge, Pages, RunBuilder, read_steps};
 pub(crate) use values::ValueCodec;
+pub(crate) use whole::UnseenRows;
+pub use whole::{OfferedRun, WholeRun};
 
 /// Judges one row of some columns.
 type RowTest<'a> = &'a dyn Fn(&[ArrayRef], usize) -> bool;
@@ -53,14 +56,16 @@ const STEP: (usize, usize) = if cfg!(test) { (5, 60) } else { (16 * 1024, 32 << 
 const PUT_STEP: (usize, usize) = if cfg!(test) { STEP } else { (1024, 128 << 10) };
 /// Rows of one piece of a checkpoint, about.
 const PIECE_ROWS: usize = if cfg!(test) { 7 } else { BATCH_ROWS };
-/// Rows that are merged at most per row that was written. This bounds how long merges stop the stream: a
-/// shard can have millions of rows, so a merge goes on with the next rows that are written.
-const MERGED_PER_ROW: usize = 8;
+/// Rows that are merged at most per row that was written, and per row of the stream after that. A shard can
+/// have millions of rows: merged at the spill, they stopped the stream for many seconds.
+pub(crate) const MERGED_PER_ROW: usize = 8;
 
 /// Rows by key.
 pub struct DiskRows {
     stores: StateStores,
     format: Arc<Format>,
+    /// See [`DiskRows::shape`].
+    shape: u64,
     /// The first hash of each shard except the first.
     starts: Vec<u64>,
     shards: Vec<Shard>,
@@ -68,8 +73,8 @@ pub struct DiskRows {
     next_piece: u64,
     /// The shard at which the next merges begin.
     next_shard: usize,
-    /// Rows that may still be merged for those that were written last. It bounds a pause, so it does not add
-    /// up. Nothing is forgotten by that: which merges are due follows from the runs.
+    /// Rows that may still be merged for those that were written. It drops to 0 when no merge is due or one
+    /// fails. Nothing is forgotten by that: which merges are due follows from the runs.
     to_merge: usize,
     merging: Option<RunningMerge>,
     /// The shard and the number of the run that adopted rows last.
@@ -97,6 +102,8 @@ struct NumberedRun {
     number: u64,
     /// The number of its first piece; `None` while it is being adopted, with the number that it had before.
     first_piece: Option<u64>,
+    /// The number that its first piece had, if the run was taken whole.
+    old_first_piece: Option<u64>,
 }
 
 /// The expiry of rows that never expire.
@@ -280,15 +287,17 @@ impl DiskRows {
         let first_hash = |group: u32| (u128::from(group) << 64).div_ceil(u128::from(count));
         let (from, to) = (first_hash(context.key_groups.start), first_hash(context.key_groups.end));
         let start = |shard: u8| (from + (to - from) * u128::from(shard) / u128::from(shards)) as u64;
+        let starts: Vec<u64> = (1..shards).map(start).collect();
         Ok(DiskRows {
             stores: context.stores.clone(),
+            shape: DiskRows::shape(layout, context.key_groups, &starts),
             format: Arc::new(Format {
                 layout: layout.clone(),
                 key_group_count: count,
                 keys: RowCodec::new(&Schema::new(keys.to_vec()))?,
                 after_key: if after_key.is_empty() { None } else { Some(ValueCodec::new(after_key)?) },
             }),
-            starts: (1..shards).map(start).collect(),
+            starts,
             shards: (0..shards).map(|_| Shard::default()).collect(),
             next_piece: 0,
             next_shard: 0,
@@ -371,7 +380,7 @@ impl DiskRows {
             let run = self.numbered(Arc::new(KeyRun::new(&file, run)));
             self.shards[shard].runs.push(run);
         }
-        self.to_merge = MERGED_PER_ROW * ids.len();
+        self.to_merge += MERGED_PER_ROW * ids.len();
         Ok(())
     }
 
@@ -400,7 +409,7 @@ impl DiskRows {
     fn numbered(&mut self, run: Arc<KeyRun>) -> NumberedRun {
         let first_piece = self.next_piece;
         self.next_piece += run.page_count() as u64;
-        NumberedRun { run, number: first_piece, first_piece: Some(first_piece) }
+        NumberedRun { run, number: first_piece, first_piece: Some(first_piece), old_first_piece: None }
     }
 
     /// The rows on disk of some keys, in parts that columns can hold. A key that is given twice is found
@@ -495,24 +504,33 @@ impl DiskRows {
         }
     }
 
-    /// Merges runs, so that they stay few and use disk in proportion to the rows there are. A merge also
-    /// drops rows that have expired at `now`.
+    /// How many rows [`DiskRows::compact`] would merge at most.
+    #[inline]
+    pub(crate) fn rows_to_merge(&self) -> usize {
+        self.to_merge
+    }
+
+    /// Merges at most `rows_max` rows of runs, so that these stay few and use disk in proportion to the rows
+    /// there are. A merge also drops rows that have expired at `now`.
     ///
-    /// **Errors**: the store cannot read or write; nothing is lost then.
-    pub fn compact(&mut self, now: i64, dropped: &DroppedRows<'_>) -> Result<()> {
+    /// **Errors**: the store cannot read or write; nothing is lost then, and merges wait for the next put.
+    pub fn compact(&mut self, now: i64, dropped: &DroppedRows<'_>, rows_max: usize) -> Result<()> {
         self.drop_expired(now);
-        while self.to_merge > 0 {
+        let to_merge = std::mem::take(&mut self.to_merge);
+        let mut left = to_merge.min(rows_max);
+        while left > 0 {
             // After an error the merge begins again: its runs are still there.
             let merging = self.merging.take().map_or_else(|| self.next_merge(), |merging| Ok(Some(merging)));
-            let Some(mut merging) = merging? else { break };
-            let (count, has_more) = merging.step(self.to_merge, &self.format, dropped)?;
-            self.to_merge = self.to_merge.saturating_sub(count);
+            let Some(mut merging) = merging? else { return Ok(()) };
+            let (count, has_more) = merging.step(left, &self.format, dropped)?;
+            left -= count;
             if has_more {
                 self.merging = Some(merging);
             } else {
                 self.finish(merging)?;
             }
         }
+        self.to_merge = to_merge.saturating_sub(rows_max);
         Ok(())
     }
 
@@ -585,13 +603,22 @@ impl DiskRows {
         self.format.after_key.as_ref().map_or_else(|| Ok(Vec::new()), |codec| codec.decode(rows))
     }
 
-    /// All rows as pieces of a checkpoint. The pieces keep them on disk until they are written.
-    pub fn frozen(&self) -> Vec<FrozenPiece> {
+    /// All rows as pieces of a checkpoint. The pieces keep them on disk until they are written. With
+    /// `unseen` they also give their runs as they are.
+    pub(crate) fn frozen(&self, unseen: Option<UnseenRows>) -> Vec<FrozenPiece> {
         let mut pieces = Vec::new();
-        for NumberedRun { run, number, first_piece } in self.shards.iter().flat_map(|shard| &shard.runs) {
+        for NumberedRun { run, number, first_piece, .. } in self.shards.iter().flat_map(|shard| &shard.runs) {
             let first_piece = first_piece.expect("adoption ends before a barrier");
             let origin = Origin::Run(RunOrigin { number: *number, row_count: run.row_count() });
             let step = (PIECE_ROWS * run.page_count() / run.row_count()).max(1);
+            let whole = |unseen| WholeRun {
+                run: Arc::clone(run),
+                number: *number,
+                first_piece,
+                shape: self.shape,
+                unseen,
+            };
+            let whole = unseen.map(whole).map(Arc::new);
             for (piece, start) in (0..run.page_count()).step_by(step).enumerate() {
                 let (format, run) = (Arc::clone(&self.format), Arc::clone(run));
                 let pages = start..run.page_count().min(start + step);
@@ -600,7 +627,11 @@ impl DiskRows {
                     let steps = read_steps(Arc::clone(&run), pages.clone());
                     Box::new(steps.map(move |pages| Ok(origin.mark(format.batch(&run, pages)?)?)))
                 };
-                pieces.push(FrozenPiece::NumberedBatches(first_piece + piece as u64, Arc::new(rows)));
+                let (number, rows) = (first_piece + piece as u64, Arc::new(rows));
+                pieces.push(match &whole {
+                    Some(whole) => FrozenPiece::OfRun(number, rows, Arc::clone(whole)),
+                    None => FrozenPiece::NumberedBatches(number, rows),
+                });
             }
         }
         pieces

@@ -22,7 +22,7 @@ use arrow_array::{ArrayRef, RecordBatch};
 use weir_core::KeyGroupRange;
 
 use crate::cold_rows::ColdRows;
-use crate::disk_rows::{DiskRows, DroppedRows, FOREVER};
+use crate::disk_rows::{DiskRows, DroppedRows, FOREVER, MERGED_PER_ROW, UnseenRows};
 use crate::id_set::IdSet;
 use crate::key_store::WordKeys;
 use crate::layout::Layout;
@@ -84,6 +84,15 @@ pub trait KeyedColumns: Send + Sized + 'static {
     fn adopt(&mut self, _columns: &[ArrayRef]) -> Option<i64> {
         None
     }
+
+    /// Not less than the version of any row so far; 0 in a table without versions. It is all that a restore
+    /// hears of a run that it takes without reading. `None` if [`KeyedColumns::adopt`] is not enough either.
+    fn newest_version(&self) -> Option<i64> {
+        None
+    }
+
+    /// Rows of a table with this [`KeyedColumns::newest_version`] are on disk now.
+    fn adopt_version(&mut self, _newest: i64) {}
 
     /// Bytes of memory held.
     fn size_bytes(&self) -> usize;
@@ -346,6 +355,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     /// **Errors**: the store cannot read.
     pub fn load_within(&mut self, keys: (&KeyIds, &[u32]), values: &ArrayRef) -> Result<()> {
         self.end_restore()?;
+        self.merge_for(values.len())?;
         self.load_cold(|_, _| values)?;
         self.keys.intern_within(keys, values)?;
         self.admit()?;
@@ -354,9 +364,10 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
 
     /// As [`KeyedAccess::load`], for rows that replace what is kept whatever it is: rows on disk stay there.
     ///
-    /// **Errors**: keys that cannot be encoded.
+    /// **Errors**: keys that cannot be encoded; a merge cannot read.
     pub fn load_blind(&mut self, records: &RecordBatch) -> Result<()> {
         self.end_restore()?;
+        self.merge_for(records.num_rows())?;
         self.load_cold(|state, column| records.column(state.keys.columns()[column]))?;
         self.keys.intern(records)?;
         self.admit()
@@ -494,11 +505,33 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         // Memory is used up, so there is one long list of ids at a time.
         let written: Vec<u32> =
             memory.held_ids().filter(|id| can_leave(id) && memory.has_own_row(*id)).collect();
-        let end = columns.expiry_of(&written);
+        let (end, overdue) = (columns.expiry_of(&written), disk.rows_to_merge());
         disk.put(keys, &written, |ids| columns.copy(ids)?(), |id| memory.bytes_of(id), end)?;
         drop(written);
         let (leaving, staying): (Vec<u32>, Vec<u32>) = memory.held_ids().partition(can_leave);
         self.evict(leaving, &staying)?;
+        self.merge(overdue + self.state.context.stores.sizes().sorted_at_once)
+    }
+
+    /// Does the part of the merges that so many rows of the stream pay for. With a full disk, merges wait
+    /// for the next spill.
+    ///
+    /// **Errors**: the store cannot read.
+    #[inline]
+    fn merge_for(&mut self, row_count: usize) -> Result<()> {
+        if self.state.disk.rows_to_merge() == 0 {
+            return Ok(());
+        }
+        match self.merge(MERGED_PER_ROW * row_count) {
+            Err(StateError::Store(error)) if error.doing == "write" => {
+                tracing::warn!("rows on disk are merged later: {error}");
+            }
+            merged => merged?,
+        }
+        Ok(())
+    }
+
+    fn merge(&mut self, rows_max: usize) -> Result<()> {
         let KeyedState { memory, disk, has_deletions, restore, .. } = &mut *self.state;
         let columns = &memory.columns;
         let is_expired = |after_key: &[ArrayRef], row: usize| columns.is_expired(after_key, row);
@@ -509,7 +542,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
             is_expired: &is_expired,
             is_deletion: if may_drop_deletions { Some(&is_deletion) } else { None },
         };
-        disk.compact(columns.now(), &dropped)
+        disk.compact(columns.now(), &dropped, rows_max)
     }
 
     /// Forgets keys whose rows have been written. `staying` are all others.
@@ -550,7 +583,9 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         };
         let mut table = self.freeze_rows(&Arc::clone(&self.state.layout), copy)?;
         let cold = self.state.cold.iter().flat_map(ColdRows::frozen);
-        table.pieces.splice(0..0, self.state.disk.frozen().into_iter().chain(cold));
+        let unseen = |newest_version| UnseenRows { newest_version, has_deletions: self.state.has_deletions };
+        let runs = self.state.disk.frozen(self.columns.newest_version().map(unseen));
+        table.pieces.splice(0..0, runs.into_iter().chain(cold));
         Ok(table)
     }
 

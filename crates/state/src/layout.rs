@@ -19,7 +19,7 @@ use weir_core::widening::is_widening;
 
 use crate::origin::Origin;
 use crate::state_table::KEY_GROUP_COLUMN;
-use crate::{Result, StateError, StateScope, StateTable};
+use crate::{OfferedRun, Result, StateError, StateScope, StateTable};
 
 /// Rows of one batch of a snapshot. This bounds what one Arrow array of text has to hold.
 pub const BATCH_ROWS: usize = 128 * 1024;
@@ -121,7 +121,7 @@ impl Layout {
 
     /// The table of these batches.
     pub fn table(&self, batches: Vec<RecordBatch>) -> StateTable {
-        StateTable { name: self.name.to_string(), version: VERSION, scope: self.scope, batches }
+        StateTable::new(self.name(), VERSION, self.scope, batches)
     }
 
     /// Its name.
@@ -169,7 +169,7 @@ impl Layout {
         let had_ignored = found.fields().iter().any(|field| is_ignored(field.name()));
         // Changed keys may have other hashes, and other changed columns another meaning.
         let origin = Origin::of(found).filter(|_| found.fields() == self.schema.fields());
-        Ok(StateRows { columns, row_count: batch.num_rows(), had_ignored, origin })
+        Ok(StateRows { columns, row_count: batch.num_rows(), had_ignored, origin, offered: None })
     }
 
     fn convert(&self, column: &Column, found: &ArrayRef) -> Result<ArrayRef> {
@@ -197,6 +197,8 @@ pub struct StateRows {
     pub had_ignored: bool,
     /// Where they were at the barrier, if that is known and the table has not changed.
     pub(crate) origin: Option<Origin>,
+    /// See [`StateTable::offered`]. There are no rows then.
+    pub(crate) offered: Option<OfferedRun>,
 }
 
 /// A keyed table of whole rows of an input, with some columns of the operator first.
@@ -287,6 +289,10 @@ impl RestoredTables {
             }
             for batch in table.batches.iter().filter(|batch| batch.num_rows() > 0) {
                 rows.push(layout.read(batch)?);
+            }
+            if table.offered.is_some() {
+                let none = layout.read(&RecordBatch::new_empty(layout.schema.clone()))?;
+                rows.push(StateRows { offered: table.offered, ..none });
             }
         }
         Ok(rows)

@@ -54,6 +54,7 @@ pub use budget::{
 };
 pub use byte_column::ByteColumn;
 pub use byte_slices::ByteSlices;
+pub use disk_rows::{OfferedRun, WholeRun};
 pub use error::{Result, StateError};
 pub use expiry::{Expiry, Timers};
 pub use key_ids::{KeyIds, consecutive};
@@ -67,5 +68,5 @@ pub use sizes::{StepSizes, grown_bytes, steps};
 pub use slot_index::SlotIndex;
 pub use sorted_lists::SortedLists;
 pub use state_table::{FrozenPiece, FrozenTable, StateScope, StateTable};
-pub use store::{StateSpace, StateStoreError, StateStores};
+pub use store::{KeptRuns, StateSpace, StateStoreError, StateStores};
 pub use word_rows::WordRows;

@@ -22,7 +22,7 @@ pub struct StepSizes {
     pub settled_after: u64,
     /// Keys that are forgotten at once.
     pub forgotten_at_once: usize,
-    /// Keys that are sorted at once.
+    /// Keys that are sorted at once, and rows on disk that a spill merges itself.
     pub sorted_at_once: usize,
     /// With fewer ids than this, free ones are not worth a smaller table.
     pub sparse_min: usize,

@@ -9,6 +9,8 @@ use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::{ArrowError, DataType, Field, Schema};
 use parking_lot::Mutex;
 
+use crate::{OfferedRun, WholeRun};
+
 /// Name of the first column of every keyed table: the key group of the row, UInt32, not null.
 pub const KEY_GROUP_COLUMN: &str = "key_group";
 
@@ -33,9 +35,16 @@ pub struct StateTable {
     /// The rows, in no order. All batches have the same columns. The metadata of their schemas may differ,
     /// and holds for the rows of that batch only.
     pub batches: Vec<RecordBatch>,
+    /// In a restore: a run that is still on this disk. If the operator does not take it, its rows follow.
+    pub offered: Option<OfferedRun>,
 }
 
 impl StateTable {
+    /// A table of these batches.
+    pub fn new(name: impl Into<String>, version: u32, scope: StateScope, batches: Vec<RecordBatch>) -> Self {
+        StateTable { name: name.into(), version, scope, batches, offered: None }
+    }
+
     /// A keyed table with one batch: the key groups in front of these columns.
     ///
     /// **Shapes**: one key group per row of the columns.
@@ -53,7 +62,7 @@ impl StateTable {
             arrays.push(array);
         }
         let batch = RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)?;
-        Ok(StateTable { name: name.to_owned(), version, scope: StateScope::Keyed, batches: vec![batch] })
+        Ok(StateTable::new(name, version, StateScope::Keyed, vec![batch]))
     }
 
     /// A shared table with one batch.
@@ -68,7 +77,7 @@ impl StateTable {
             columns.iter().map(|(column, array)| Field::new(*column, array.data_type().clone(), true));
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         let batch = RecordBatch::try_new(schema, columns.into_iter().map(|(_, array)| array).collect())?;
-        Ok(StateTable { name: name.to_owned(), version, scope: StateScope::Shared, batches: vec![batch] })
+        Ok(StateTable::new(name, version, StateScope::Shared, vec![batch]))
     }
 
     /// How many rows there are.
@@ -108,6 +117,8 @@ pub enum FrozenPiece {
     Numbered(u64, LaterRows),
     /// As [`FrozenPiece::Numbered`], for more rows than may be held at once: they come batch by batch.
     NumberedBatches(u64, LaterBatches),
+    /// As [`FrozenPiece::NumberedBatches`], of a run on disk. Its pieces follow each other.
+    OfRun(u64, LaterBatches, Arc<WholeRun>),
     /// As [`FrozenPiece::Once`], with a number as [`FrozenPiece::Numbered`] has it.
     NumberedOnce(u64, Arc<Mutex<Option<FrozenBatches>>>),
 }
@@ -127,6 +138,7 @@ impl std::fmt::Debug for FrozenPiece {
             FrozenPiece::Later(_) => f.write_str("Later"),
             FrozenPiece::Numbered(number, _)
             | FrozenPiece::NumberedBatches(number, _)
+            | FrozenPiece::OfRun(number, ..)
             | FrozenPiece::NumberedOnce(number, _) => f.debug_tuple("Numbered").field(number).finish(),
         }
     }
@@ -155,7 +167,7 @@ impl FrozenPiece {
                 Ok(batches) => Box::new(batches.into_iter().map(Ok)),
                 Err(error) => Box::new(std::iter::once(Err(error))),
             },
-            FrozenPiece::NumberedBatches(_, batches) => batches(),
+            FrozenPiece::NumberedBatches(_, batches) | FrozenPiece::OfRun(_, batches, _) => batches(),
         }
     }
 
@@ -171,9 +183,15 @@ impl FrozenPiece {
         match self {
             FrozenPiece::Numbered(number, _)
             | FrozenPiece::NumberedBatches(number, _)
+            | FrozenPiece::OfRun(number, ..)
             | FrozenPiece::NumberedOnce(number, _) => Some(*number),
             FrozenPiece::Ready(_) | FrozenPiece::Once(_) | FrozenPiece::Later(_) => None,
         }
+    }
+
+    /// The run of which these rows are a part, if there is one.
+    pub fn run(&self) -> Option<&Arc<WholeRun>> {
+        if let FrozenPiece::OfRun(.., run) = self { Some(run) } else { None }
     }
 
     /// The piece with other rows under the same number. `convert` makes them from its rows, batch by batch
@@ -196,7 +214,7 @@ impl FrozenPiece {
 
 impl From<StateTable> for FrozenTable {
     fn from(table: StateTable) -> Self {
-        let StateTable { name, version, scope, batches } = table;
+        let StateTable { name, version, scope, batches, .. } = table;
         FrozenTable { name, version, scope, pieces: batches.into_iter().map(FrozenPiece::Ready).collect() }
     }
 }
@@ -210,6 +228,6 @@ impl FrozenTable {
         for piece in &self.pieces {
             batches.extend(piece.batches()?);
         }
-        Ok(StateTable { name: self.name, version: self.version, scope: self.scope, batches })
+        Ok(StateTable::new(self.name, self.version, self.scope, batches))
     }
 }

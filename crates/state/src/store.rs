@@ -2,24 +2,26 @@
 //! it through [`StateSpace`]. It does not know what the bytes mean.
 //!
 //! A store is scratch space of one process. Everything in it is in a checkpoint too, and it is empty after a
-//! restart.
+//! restart, but for its [`KeptRuns`].
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 
-use crate::{CopiedBytes, StepSizes};
+use crate::{CopiedBytes, OfferedRun, StateError, StepSizes};
 
 #[cfg(feature = "rocksdb")]
 mod disk;
 mod files;
+mod kept;
 #[cfg(feature = "rocksdb")]
 pub mod rocks;
 
 pub use files::StateFile;
+pub use kept::KeptRuns;
 
 /// The store cannot write or read: its disk is full, damaged or gone.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -60,6 +62,12 @@ pub trait StateStore: Send + Sync {
 
     /// A new file, for values that need no order of keys.
     fn file(&self) -> Result<Box<dyn StateFile>>;
+
+    /// The file that [`StateFile::link`] has left under this name, for reading.
+    fn linked(&self, link: &Path) -> Result<Arc<dyn StateFile>> {
+        let reason = "it has no disk".to_owned();
+        Err(StateStoreError { place: link.display().to_string(), doing: "read", reason })
+    }
 
     /// Bytes on disk or in memory, roughly, with all files.
     fn size_bytes(&self) -> u64;
@@ -123,6 +131,7 @@ type Open = Box<dyn Fn() -> Result<Arc<dyn StateStore>> + Send + Sync>;
 #[derive(Clone)]
 pub struct StateStores {
     inner: Arc<Inner>,
+    kept: Option<KeptRuns>,
 }
 
 struct Inner {
@@ -159,7 +168,7 @@ impl StateStores {
             copied_bytes: CopiedBytes::default(),
             filter_bytes: Arc::default(),
         };
-        StateStores { inner: Arc::new(inner) }
+        StateStores { inner: Arc::new(inner), kept: None }
     }
 
     /// Bounds of single steps for state that may go to this store.
@@ -193,7 +202,9 @@ impl StateStores {
     #[cfg(feature = "rocksdb")]
     pub fn on_disk(directory: PathBuf, memory: usize) -> Self {
         let sizes = StepSizes { all_filter_bytes: memory, ..StepSizes::USUAL };
-        StateStores::of_sizes(move || Ok(Arc::new(rocks::RocksStore::open(&directory, memory)?)), sizes)
+        let kept = rocks::kept_runs(&directory);
+        let open = move || Ok(Arc::new(rocks::RocksStore::open(&directory, memory)?) as Arc<dyn StateStore>);
+        StateStores { kept, ..StateStores::of_sizes(open, sizes) }
     }
 
     /// A store on disk. This build has none, and says so when state should go to disk.
@@ -219,6 +230,20 @@ impl StateStores {
     /// **Errors**: the store cannot be opened, or the file not be created.
     pub fn file(&self) -> Result<Box<dyn StateFile>> {
         self.store()?.file()
+    }
+
+    /// Runs that outlive their tasks, if the store is on disk.
+    pub fn kept(&self) -> Option<&KeptRuns> {
+        self.kept.as_ref()
+    }
+
+    /// A kept run, for the table of a restore, and its note. It stays kept.
+    ///
+    /// **Errors**: it is not there, not whole or not to be trusted; the store cannot be opened.
+    pub fn offer(&self, name: &str) -> crate::Result<(OfferedRun, Vec<u64>)> {
+        let (link, index, start) =
+            self.kept().ok_or(StateError::Lost)?.read(name).map_err(StateError::other)?;
+        OfferedRun::read(self.store()?.linked(&link)?, &index[start..], self)
     }
 
     /// A part of the store that nothing else uses.

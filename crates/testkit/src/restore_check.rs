@@ -23,7 +23,7 @@ use weir_core::key_hash::hash_columns;
 use weir_core::{Batch, EventTime, KeyGroup, KeyGroupRange, OutputTag, SplitIndex, SubtaskIndex};
 use weir_operator_api::{Operator, OperatorContext, SplitEvent};
 use weir_state::state_table::{FrozenBatches, KEY_GROUP_COLUMN};
-use weir_state::{FrozenPiece, FrozenTable, StateScope, StateTable};
+use weir_state::{FrozenPiece, FrozenTable, StateScope, StateStores, StateTable};
 
 use crate::clock::FakeClock;
 use crate::recorder::{Recorded, tag_name};
@@ -60,7 +60,7 @@ impl RestoreCheck<'_> {
             self.check_under_stress(events, &uninterrupted, *before);
             for position in 0..=events.len() {
                 for after in to {
-                    self.check_restore(events, &uninterrupted, position, (*before, *after));
+                    self.check_restores(events, &uninterrupted, position, (*before, *after));
                 }
             }
         }
@@ -70,7 +70,7 @@ impl RestoreCheck<'_> {
     pub fn check_at(&self, events: &[Event], position: usize, parallelism: (u32, u32)) {
         let uninterrupted = self.uninterrupted_run(events);
         self.check_under_stress(events, &uninterrupted, parallelism.0);
-        self.check_restore(events, &uninterrupted, position, parallelism);
+        self.check_restores(events, &uninterrupted, position, parallelism);
     }
 
     fn uninterrupted_run(&self, events: &[Event]) -> Vec<Outcome> {
@@ -95,15 +95,34 @@ impl RestoreCheck<'_> {
         }
     }
 
+    fn check_restores(
+        &self,
+        events: &[Event],
+        expected: &[Outcome],
+        position: usize,
+        parallelism: (u32, u32),
+    ) {
+        let stress = [Stress::None, Stress::Spilling, Stress::SlowCheckpoints][position % 3];
+        self.check_restore(events, expected, (position, stress, Origins::Kept), parallelism);
+        if parallelism.0 == parallelism.1 && stress != Stress::SlowCheckpoints {
+            self.check_restore(
+                events,
+                expected,
+                (position, Stress::Spilling, Origins::SameDisk),
+                parallelism,
+            );
+        }
+    }
+
     fn check_restore(
         &self,
         events: &[Event],
         uninterrupted: &[Outcome],
-        position: usize,
+        (position, stress, origins): (usize, Stress, Origins),
         (before, after): (u32, u32),
     ) {
         let mut old = Subtasks::new(self, before, Duration::ZERO);
-        old.stress = [Stress::None, Stress::Spilling, Stress::SlowCheckpoints][position % 3];
+        old.stress = stress;
         let mut input_watermark = EventTime::MIN;
         for (at, (event, expected)) in events[..position].iter().zip(uninterrupted).enumerate() {
             if let Event::Watermark(watermark) = event {
@@ -120,7 +139,7 @@ impl RestoreCheck<'_> {
                 &format!("without restore at parallelism {before}, after {}", name(event)),
             );
         }
-        let mut new = old.restore(after, input_watermark, Origins::Kept);
+        let mut new = old.restore(after, input_watermark, origins);
         new.stress = [Stress::SlowCheckpoints, Stress::None, Stress::Spilling][position % 3];
         for (at, (event, expected)) in events.iter().zip(uninterrupted).enumerate().skip(position) {
             // Rows that went straight back to disk must lose against newer ones when they are compared.
@@ -145,6 +164,8 @@ impl RestoreCheck<'_> {
 #[derive(Clone, Copy, PartialEq)]
 enum Origins {
     Kept,
+    /// The same, and each subtask is offered its runs as they are.
+    SameDisk,
     /// As in a checkpoint of an earlier version.
     Dropped,
 }
@@ -378,10 +399,14 @@ impl<'a> Subtasks<'a> {
     fn restore(mut self, parallelism: u32, input_watermark: EventTime, origins: Origins) -> Subtasks<'a> {
         let count = self.check.context.key_group_count;
         let old_parallelism = self.runners.len() as u32;
-        let mut stored = Vec::new();
+        let (mut stored, mut runs) = (Vec::new(), Vec::new());
         for (subtask, runner) in self.runners.iter_mut().enumerate() {
             let owned = KeyGroupRange::of_subtask(subtask as u32, old_parallelism, count);
-            let given = runner.snapshot();
+            let mut frozen = runner.frozen();
+            let on_disk = frozen.iter_mut().filter(|_| origins == Origins::SameDisk);
+            runs.push(Vec::from_iter(on_disk.flat_map(|table| take_runs(table, &self.check.context.stores))));
+            let given =
+                Vec::from_iter(frozen.into_iter().map(|table| table.resolve().expect("it can be read")));
             let names: BTreeSet<&str> = given.iter().map(|table| table.name.as_str()).collect();
             assert_eq!(names.len(), given.len(), "two tables have the same name");
             for mut table in given {
@@ -400,10 +425,18 @@ impl<'a> Subtasks<'a> {
         let mut new = Subtasks::new(self.check, parallelism, self.elapsed);
         let is_run =
             |rows: &RecordBatch| rows.schema_ref().metadata().values().any(|of| of.starts_with("run"));
-        new.had_runs = stored.iter().flat_map(|table| &table.batches).any(is_run);
+        new.had_runs =
+            stored.iter().chain(runs.iter().flatten()).flat_map(|table| &table.batches).any(is_run);
         for (subtask, runner) in new.runners.iter_mut().enumerate() {
             let owned = KeyGroupRange::of_subtask(subtask as u32, parallelism, count);
-            for part in restore_calls(&stored, owned) {
+            let mut calls = restore_calls(&stored, owned);
+            if let Some(runs) = runs.get_mut(subtask).filter(|runs| !runs.is_empty()) {
+                let shared = calls[0].extract_if(.., |table| table.scope == StateScope::Shared).collect();
+                let declined = offer_runs(runner, (shared, std::mem::take(runs)), input_watermark);
+                assert!(declined.is_empty() || input_watermark == EventTime::MAX, "runs are given in vain");
+                calls.extend(declined.into_iter().map(|run| vec![run]));
+            }
+            for part in calls {
                 runner.restore(part, input_watermark).expect("restore succeeds");
                 if self.stress == Stress::Spilling {
                     runner.operator().spill().expect("spill succeeds");
@@ -424,6 +457,33 @@ impl<'a> Subtasks<'a> {
         assert_eq!(restored.watermark, flushed.watermark, "a restore must not change the watermark");
         new
     }
+}
+
+/// Takes the pieces of runs out of a table. Each run becomes a table with both its rows and its offer.
+pub fn take_runs(table: &mut FrozenTable, stores: &StateStores) -> Vec<StateTable> {
+    let pieces: Vec<FrozenPiece> = table.pieces.extract_if(.., |piece| piece.run().is_some()).collect();
+    let of_run = |pieces: &[FrozenPiece]| {
+        let offered = pieces[0].run().map(|run| run.offer(stores).expect("the run is whole"));
+        let rows = FrozenTable { name: table.name.clone(), pieces: pieces.to_vec(), ..*table }.resolve();
+        StateTable { offered, ..rows.expect("frozen state can be read") }
+    };
+    pieces.chunk_by(|a, b| a.run().map(Arc::as_ptr) == b.run().map(Arc::as_ptr)).map(of_run).collect()
+}
+
+/// Begins a restore as the engine does: with the shared tables, and then the offers of [`take_runs`]. Returns
+/// the rows of those that the operator has not taken.
+pub fn offer_runs(
+    runner: &mut Runner,
+    (shared, runs): (Vec<StateTable>, Vec<StateTable>),
+    watermark: EventTime,
+) -> Vec<StateTable> {
+    runner.restore(shared, watermark).expect("restore succeeds");
+    let declined = |run: StateTable| {
+        let offer = StateTable { batches: Vec::new(), ..run.clone() };
+        runner.restore(vec![offer], watermark).expect("restore succeeds");
+        (!run.offered.as_ref()?.is_taken()).then_some(StateTable { offered: None, ..run })
+    };
+    runs.into_iter().filter_map(declined).collect()
 }
 
 impl SlowCheckpoint {

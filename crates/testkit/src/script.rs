@@ -21,7 +21,7 @@ use arrow_schema::SchemaRef;
 use weir_core::key_group::KEY_GROUP_COUNT_DEFAULT;
 use weir_core::{Batch, Clock, EventTime, KeyGroupRange, OperatorUid, SplitIndex, SubtaskIndex};
 use weir_operator_api::{Gauges, Operator, OperatorContext, Progress, Result, SplitEvent};
-use weir_state::{StateStores, StateTable};
+use weir_state::{FrozenTable, StateStores, StateTable};
 
 use crate::clock::FakeClock;
 use crate::recorder::Recorder;
@@ -174,10 +174,14 @@ impl Runner {
 
     /// Lets the operator emit its buffered rows, as a barrier does, and returns its state.
     pub fn snapshot(&mut self) -> Vec<StateTable> {
+        self.frozen().into_iter().map(|table| table.resolve().expect("frozen state can be read")).collect()
+    }
+
+    /// As [`Runner::snapshot`], with rows that are not put together yet.
+    pub fn frozen(&mut self) -> Vec<FrozenTable> {
         let progress = self.operator.on_barrier(&mut self.recorder).expect("on_barrier succeeds");
         self.finish(progress);
-        let frozen = self.operator.freeze().expect("freeze succeeds");
-        frozen.into_iter().map(|table| table.resolve().expect("frozen state can be read")).collect()
+        self.operator.freeze().expect("freeze succeeds")
     }
 
     /// Restores the operator from the state of a checkpoint.

@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use weir_checkpoint::{CheckpointStore, TaskState as Snapshot};
 use weir_core::{Barrier, CheckpointId, Clock, Passage, SplitIndex, VertexId, WorkerId};
 use weir_graph::{Edge, JobPlan};
 use weir_operator_api::{OperatorMetrics, Split};
@@ -24,7 +23,7 @@ use weir_proto::{convert, convert::ConvertError};
 
 use super::Worker;
 use super::reports::{DeploymentKey, FailureLocation, ReportedTask, Reporter};
-use super::snapshots::TaskSnapshots;
+use super::snapshots::{RunSweeper, TaskSnapshots, read_restores};
 use crate::channel::ChannelKey;
 use crate::crash_report::with_crash_label;
 use crate::error::{DEPLOY_INVALID, SOURCE_BUSY, TaskError};
@@ -34,8 +33,7 @@ use crate::http;
 use crate::input::gate::ChannelInput;
 use crate::input::{Gate, GateSender, OvertakeTimer};
 use crate::output::{EdgeWriter, Partitioner, WriterOptions};
-use crate::snapshot::copies::RestoredBytes;
-use crate::snapshot::encode::of_store;
+use crate::snapshot::kept_runs::{JobRuns, plan_hash};
 use crate::snapshot::throttle::CpuShare;
 use crate::snapshot::{Checkpointing, TriggerOrder};
 use crate::task::counters::OperatorCounters;
@@ -111,6 +109,7 @@ pub(crate) struct Attempts {
     reporter: Reporter,
     live: BTreeMap<DeploymentKey, Attempt>,
     ended: BTreeMap<DeploymentKey, FinishedAttempt>,
+    abandoned: RunSweeper,
 }
 
 /// A deploy order in domain types.
@@ -128,7 +127,13 @@ struct Deployment {
 impl Attempts {
     /// No attempts yet.
     pub(crate) fn new(worker: Worker, reporter: Reporter) -> Self {
-        Attempts { worker, reporter, live: BTreeMap::new(), ended: BTreeMap::new() }
+        Attempts {
+            worker,
+            reporter,
+            live: BTreeMap::new(),
+            ended: BTreeMap::new(),
+            abandoned: RunSweeper::default(),
+        }
     }
 
     /// Deploys the tasks of an order. An invalid order is reported as the failure of its tasks.
@@ -171,7 +176,7 @@ impl Attempts {
         // The lease ends the tasks at the latest.
         let cancel = self.worker.lease.tasks();
         let checkpointing = self.checkpointing(&deployment, cancel.clone())?;
-        let mut restores = read_restores(&mut deployment, checkpointing.as_ref())?;
+        let mut restores = read_restores(std::mem::take(&mut deployment.restores), checkpointing.as_ref())?;
         let clock = self.worker.environment.clock.clone();
         let mut wiring = ChannelWiring::new(&self.worker.id, &deployment, cancel.clone(), clock.clone());
         let gates = deployment.for_each_task(|task| wiring.gate(task))?;
@@ -202,15 +207,15 @@ impl Attempts {
             attempt.counters.insert(task, Arc::clone(&counters));
             let reported = ReportedTask { attempt: deployment.key, task };
             let vertex = &deployment.plan.vertices[task.vertex.index()].name;
-            let answers = TaskTracker::new();
+            let (answers, (restore, restored)) = (TaskTracker::new(), restores.remove(&task).unzip());
+            let history = restored.clone().unwrap_or_default().history;
             let snapshots = attempt.checkpointing_of(task).map(|checkpointing| {
                 let (worker, reporter) = (self.worker.clone(), self.reporter.clone());
-                let (vertex, history, answers) = (vertex.clone(), Arc::default(), answers.clone());
+                let (vertex, answers) = (vertex.clone(), answers.clone());
                 let own =
                     TaskSnapshots { worker, reporter, reported, vertex, checkpointing, history, answers };
                 Arc::new(own) as Arc<dyn SnapshotHandler>
             });
-            let (restore, restored) = restores.remove(&task).unzip();
             let parts = TaskParts {
                 environment: self.worker.environment.clone(),
                 job: deployment.key.job,
@@ -229,11 +234,12 @@ impl Attempts {
                     .remove(&task)
                     .unwrap_or_else(|| Arc::new(OvertakeTimer::new(clock.clone(), None))),
                 restore,
+                restored,
                 suspect_guards: deployment.suspect_guards.get(&task.vertex).cloned().unwrap_or_default(),
             };
             let (orders, ordered) = mpsc::channel(ORDERS_MAX);
             attempt.orders.insert(task, orders);
-            self.spawn(&attempt, reported, (parts, restored), (ordered, answers));
+            self.spawn(&attempt, reported, parts, (ordered, answers));
         }
         attempt.tasks.close();
         self.live.insert(deployment.key, attempt);
@@ -249,8 +255,12 @@ impl Attempts {
         let Some(setup) = &deployment.checkpoints else { return Ok(None) };
         let (owner, clock) =
             ((deployment.key.job, deployment.key.token), self.worker.environment.clock.clone());
+        let kept = self.worker.environment.stores.kept().filter(|_| setup.keeps_local_copies);
+        let runs =
+            kept.map(|kept| JobRuns::new(kept.clone(), deployment.key.job, plan_hash(&deployment.plan)));
         let mut checkpointing = Checkpointing::new(owner, setup, self.worker.stores.clone(), clock, cancel)?
-            .with_cpu_share(CpuShare::of(&deployment.plan.options.checkpoints));
+            .with_cpu_share(CpuShare::of(&deployment.plan.options.checkpoints))
+            .with_runs(runs);
         if let Some(other) =
             self.of(deployment.key.attempt()).find_map(|(_, other)| other.checkpointing.as_ref())
         {
@@ -264,20 +274,19 @@ impl Attempts {
         self.live.range(DeploymentKey::new(key, None)..).take_while(move |(live, _)| live.attempt() == key)
     }
 
-    /// `restored` counts the state that the task restores, if there is any. `answers` tracks the answers to
-    /// checkpoints that are still on their way.
+    /// `answers` tracks the answers to checkpoints that are still on their way.
     fn spawn(
         &self,
         attempt: &Attempt,
         reported: ReportedTask,
-        (parts, restored): (TaskParts, Option<Arc<RestoredBytes>>),
+        parts: TaskParts,
         (orders, answers): (mpsc::Receiver<TaskOrder>, TaskTracker),
     ) {
         let (worker, reporter) = (self.worker.clone(), self.reporter.clone());
         let signals = Signals { cancel: attempt.cancels[&reported.task].clone(), ..attempt.signals.clone() };
         let cancel = signals.cancel.clone();
         let (counters, plan) = (Arc::clone(&parts.counters), Arc::clone(&parts.plan));
-        let last_reports = Arc::clone(&attempt.last_reports);
+        let (last_reports, restored) = (Arc::clone(&attempt.last_reports), parts.restored.clone());
         last_reports.lock().insert(reported.task, reported.changed(TaskState::Deploying));
         let report = move |change: v1::TaskStateChanged| {
             // Recorded first: the inventory of a new registration has it, also if the report is lost.
@@ -291,7 +300,7 @@ impl Attempts {
             let reached = |milestone| {
                 let change = match milestone {
                     Milestone::Initialized => v1::TaskStateChanged {
-                        restored: restored.as_ref().map(|restored| restored.report()),
+                        restored: restored.as_ref().map(|restored| restored.bytes.report()),
                         ..reported.changed(TaskState::Initializing)
                     },
                     Milestone::Running => reported.changed(TaskState::Running),
@@ -496,6 +505,7 @@ impl Attempts {
             }
             !has_ended
         });
+        self.abandoned.look_if_due(&self.worker, self.live.keys().map(|key| key.job));
     }
 
     /// Drops the reports of finished attempts that the connected coordinator has had time to make durable.
@@ -637,26 +647,6 @@ impl Deployment {
         }
         Ok(deployment)
     }
-}
-
-/// The state that a task restores, its store, and what counts the bytes that are read.
-type Restore = ((Snapshot, Arc<dyn CheckpointStore>), Arc<RestoredBytes>);
-
-/// Reads the state that the tasks restore, and opens the stores it is in.
-fn read_restores(
-    deployment: &mut Deployment,
-    checkpointing: Option<&Checkpointing>,
-) -> Result<BTreeMap<TaskKey, Restore>, TaskError> {
-    let mut restores = BTreeMap::new();
-    for (task, restore) in std::mem::take(&mut deployment.restores) {
-        let setup = checkpointing.ok_or_else(|| invalid("a restore order without a checkpoint store"))?;
-        let place = format!("restore of subtask {} of vertex {}", task.subtask, task.vertex);
-        let state = Snapshot::decode(&restore.state, &place).map_err(|error| of_store(&error))?;
-        setup.keep_copies(CheckpointId(restore.checkpoint_id), &state);
-        let restored = Arc::default();
-        restores.insert(task, ((state, setup.restore_store(&restore.store, &restored)?), restored));
-    }
-    Ok(restores)
 }
 
 fn invalid(message: impl Into<String>) -> TaskError {

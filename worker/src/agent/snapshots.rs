@@ -1,20 +1,27 @@
 //! Writes the snapshots that tasks take at barriers to the checkpoint store, and answers the coordinator. It
-//! runs on the control threads, so that a slow store does not stop the stream.
+//! runs on the control threads, so that a slow store does not stop the stream. And reads what tasks restore.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio_util::task::TaskTracker;
-use weir_core::CheckpointId;
+use weir_checkpoint::{CheckpointStore, TaskState};
+use weir_core::{CheckpointId, JobId};
 use weir_proto::v1;
 use weir_proto::v1::worker_message::Message;
 
 use super::Worker;
 use super::reports::{FailureLocation, ReportedTask, Reporter, failure, suspects};
-use crate::error::TaskError;
+use crate::error::{DEPLOY_INVALID, TaskError};
+use crate::snapshot::encode::of_store;
+use crate::snapshot::kept_runs::{ABANDONED_AFTER, AbandonedRuns};
 use crate::snapshot::reuse::CheckpointHistory;
 use crate::snapshot::{Checkpointing, TaskSnapshot};
+use crate::task::local_runs::RestoreRecord;
 use crate::task::runner::SnapshotHandler;
+use crate::task_key::TaskKey;
 
 /// Writes and reports the snapshots of one task.
 pub(crate) struct TaskSnapshots {
@@ -44,7 +51,7 @@ impl SnapshotHandler for TaskSnapshots {
                 None => return,
                 Some(Ok(written)) => match written.state.encode() {
                     Ok(state) => acknowledged(state.to_vec(), written.stats),
-                    Err(error) => declining(crate::snapshot::encode::of_store(&error)),
+                    Err(error) => declining(of_store(&error)),
                 },
                 Some(Err(error)) => declining(error),
             };
@@ -101,5 +108,47 @@ impl TaskSnapshots {
                 failure: Some(failure(&error, location)),
             })
         }
+    }
+}
+
+/// The state that a task restores, its store, and where the task notes what it has restored.
+type Restore = ((TaskState, Arc<dyn CheckpointStore>), RestoreRecord);
+
+/// Reads the state that tasks restore, and opens the stores it is in.
+pub(super) fn read_restores(
+    orders: BTreeMap<TaskKey, v1::TaskRestore>,
+    checkpointing: Option<&Checkpointing>,
+) -> Result<BTreeMap<TaskKey, Restore>, TaskError> {
+    let mut restores = BTreeMap::new();
+    for (task, restore) in orders {
+        let no_store = || TaskError::internal(DEPLOY_INVALID, "a restore order without a checkpoint store");
+        let setup = checkpointing.ok_or_else(no_store)?;
+        let place = format!("restore of subtask {} of vertex {}", task.subtask, task.vertex);
+        let state = TaskState::decode(&restore.state, &place).map_err(|error| of_store(&error))?;
+        let record =
+            RestoreRecord { checkpoint: CheckpointId(restore.checkpoint_id), ..RestoreRecord::default() };
+        setup.keep_copies(record.checkpoint, &state);
+        restores.insert(task, ((state, setup.restore_store(&restore.store, &record.bytes)?), record));
+    }
+    Ok(restores)
+}
+
+/// Looks for [`AbandonedRuns`] now and then.
+#[derive(Default)]
+pub(crate) struct RunSweeper {
+    due_at: Duration,
+    abandoned: Arc<Mutex<AbandonedRuns>>,
+}
+
+impl RunSweeper {
+    /// `live` are the jobs that have tasks on the worker.
+    pub(crate) fn look_if_due(&mut self, worker: &Worker, live: impl Iterator<Item = JobId>) {
+        let now = worker.environment.clock.monotonic();
+        let Some(kept) = worker.environment.stores.kept().filter(|_| now >= self.due_at).cloned() else {
+            return;
+        };
+        self.due_at = now + ABANDONED_AFTER;
+        let (abandoned, live) = (Arc::clone(&self.abandoned), Vec::from_iter(live));
+        worker.spawned.spawn(weir_blocking::spawn(move || abandoned.lock().look(&kept, &live)));
     }
 }

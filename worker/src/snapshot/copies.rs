@@ -119,6 +119,12 @@ pub struct RestoredBytes {
 }
 
 impl RestoredBytes {
+    /// Sections of so many bytes came from the worker's disk.
+    pub fn count_copied(&self, bytes: usize) {
+        crate::http::count_restored(crate::http::RestoredFrom::LocalCopy, bytes);
+        self.copied.fetch_add(bytes as u64, Relaxed);
+    }
+
     /// The counts so far, as protobuf.
     pub fn report(&self) -> v1::RestoredState {
         let (copied_bytes, stored_bytes) = (self.copied.load(Relaxed), self.stored.load(Relaxed));
@@ -164,8 +170,7 @@ impl CheckpointStore for CopiedStore {
         if let Some(copies) = &self.copies
             && let Some(bytes) = copies.section(section).await
         {
-            crate::http::count_restored(crate::http::RestoredFrom::LocalCopy, bytes.len());
-            self.restored.copied.fetch_add(bytes.len() as u64, Relaxed);
+            self.restored.count_copied(bytes.len());
             return Ok(bytes);
         }
         let bytes = self.store.get_section(section).await?;

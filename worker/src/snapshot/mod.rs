@@ -7,6 +7,7 @@ pub mod copies;
 pub mod encode;
 pub mod in_flight;
 pub mod input_end;
+pub mod kept_runs;
 pub mod objects;
 pub mod packed;
 pub mod restore;

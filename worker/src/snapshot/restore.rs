@@ -172,12 +172,7 @@ async fn fetch_rows(
 ) -> Result<StateTable, TaskError> {
     let payload = store.get_section(&section).await.map_err(|error| encode::of_store(&error))?;
     let rows = encode::read(table, &payload, StateScope::Keyed, range)?;
-    Ok(StateTable {
-        name: table.to_owned(),
-        version,
-        scope: StateScope::Keyed,
-        batches: rows.into_iter().collect(),
-    })
+    Ok(StateTable::new(table, version, StateScope::Keyed, rows.into_iter().collect()))
 }
 
 async fn fetch_operator(
@@ -226,7 +221,7 @@ async fn fetch_operator(
                 .try_collect()
                 .await?;
             let batches = batches.into_iter().flatten().collect();
-            own.push(StateTable { name: table.name, version: table.version, scope, batches });
+            own.push(StateTable::new(table.name, table.version, scope, batches));
         }
         if subtask.sink_states.is_empty() {
             own.clone().into_iter().for_each(|table| merge(&mut operator.tables, table));

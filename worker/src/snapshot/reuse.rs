@@ -26,6 +26,8 @@ pub type WrittenPieces = BTreeMap<PieceKey, Vec<SectionRef>>;
 #[derive(Debug, Default)]
 pub struct CheckpointHistory {
     checkpoints: BTreeMap<CheckpointId, WrittenPieces>,
+    /// The checkpoint that the task has restored, and those of its pieces whose numbers still hold.
+    restored: Option<(CheckpointId, WrittenPieces)>,
 }
 
 impl CheckpointHistory {
@@ -42,6 +44,18 @@ impl CheckpointHistory {
             .filter(|(_, sections)| is_kept(sections))
             .map(|(key, pieces)| (key.clone(), pieces.clone()))
             .collect()
+    }
+
+    /// The task has restored these pieces without giving their numbers another meaning.
+    pub fn restored(&mut self, checkpoint: CheckpointId, pieces: WrittenPieces) {
+        self.restored = Some((checkpoint, pieces)).filter(|(_, pieces)| !pieces.is_empty());
+    }
+
+    /// Those pieces, until they are [recorded](CheckpointHistory::record). Only on top of their checkpoint:
+    /// with another base their objects may be deleted any time.
+    pub fn unchecked(&mut self, base: CheckpointId) -> Option<WrittenPieces> {
+        self.restored.take_if(|(checkpoint, _)| *checkpoint != base || self.checkpoints.contains_key(&base));
+        self.restored.as_ref().map(|(_, pieces)| pieces.clone())
     }
 
     /// Records a checkpoint that was written.
@@ -96,6 +110,19 @@ mod tests {
             "older checkpoints than a base are forgotten"
         );
         assert!(history.reusable(CheckpointId(9), FULL_BYTES).is_empty(), "a base of another attempt");
+    }
+
+    #[test]
+    fn restored_pieces_only_count_on_top_of_their_checkpoint() {
+        let are_given = [7, 8].map(|base| {
+            let mut history = CheckpointHistory::default();
+            history.restored(CheckpointId(7), WrittenPieces::from([(key(1), vec![section(1, 100, 90)])]));
+            let tries = [(); 2].map(|()| history.unchecked(CheckpointId(base)).is_some());
+            history.record(CheckpointId(base), WrittenPieces::new());
+            assert!(history.unchecked(CheckpointId(base)).is_none());
+            tries
+        });
+        assert_eq!(are_given, [[true; 2], [false; 2]]);
     }
 
     /// However many checkpoints fail, the next one writes only what has changed since the last completed one.

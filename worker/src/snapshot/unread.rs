@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt};
 use tokio_util::task::AbortOnDropHandle;
 use weir_checkpoint::layout::{self, ObjectName};
@@ -58,13 +59,16 @@ impl KeyedRestore {
         self.take(|keyed| keyed.operator == *operator && can_be_named(keyed, owner, range))
     }
 
+    /// Whether later checkpoints of `owner` can name a section as it is.
+    pub fn is_nameable(&self, keyed: &KeyedSection, owner: ObjectOwner) -> bool {
+        can_be_named(keyed, owner, self.reader.range)
+    }
+
     /// Takes out the sections whose objects the store does not list with their length; all if it lists
     /// nothing. Local copies may still have them, but no checkpoint may name them again.
     pub async fn take_missing(&mut self) -> Self {
-        let paths = self.unread.sections().iter().map(|keyed| &keyed.section.object.path);
-        let directories: BTreeSet<String> =
-            paths.filter_map(|path| Some(path[..=path.rfind('/')?].to_owned())).collect();
-        let listing = self.reader.control.spawn(lengths(Arc::clone(&self.reader.store), directories));
+        let sections = self.unread.sections().iter().map(|keyed| &keyed.section);
+        let listing = self.reader.control.spawn(stored_lengths(Arc::clone(&self.reader.store), sections));
         let listed = match AbortOnDropHandle::new(listing).await {
             Ok(listed) => listed.map_err(|error| weir_core::error::report(&error)),
             Err(error) => Err(error.to_string()),
@@ -73,10 +77,16 @@ impl KeyedRestore {
             tracing::warn!("all state is restored before the task runs: {error}");
             BTreeMap::new()
         });
-        self.take(|keyed| listed.get(&keyed.section.object.path) != Some(&keyed.section.object.length))
+        self.take(|keyed| !is_stored(&keyed.section, &listed))
     }
 
-    fn take(&mut self, is_taken: impl Fn(&KeyedSection) -> bool) -> Self {
+    /// Leaves out the sections at these places of [`UnreadSections::sections`]: their rows are there.
+    pub fn skip(&mut self, places: &BTreeSet<usize>) {
+        let mut place = 0..;
+        self.take(|_| place.next().is_some_and(|place| places.contains(&place)));
+    }
+
+    fn take(&mut self, is_taken: impl FnMut(&KeyedSection) -> bool) -> Self {
         let (taken, kept): (Vec<_>, Vec<_>) = self.unread.sections().iter().cloned().partition(is_taken);
         *self = KeyedRestore::new(kept, self.reader.clone());
         KeyedRestore::new(taken, self.reader.clone())
@@ -107,17 +117,27 @@ impl KeyedRestore {
     }
 }
 
-/// The lengths of the objects in these directories, by path.
-async fn lengths(
+/// The lengths of the objects in the directories of these sections, by path.
+pub(super) fn stored_lengths<'s>(
     store: Arc<dyn CheckpointStore>,
-    directories: BTreeSet<String>,
-) -> Result<BTreeMap<String, u64>, CheckpointError> {
-    let mut lengths = BTreeMap::new();
-    for directory in directories {
-        let listed = store.list(&directory).await?;
-        lengths.extend(listed.into_iter().map(|object| (object.path, object.length)));
-    }
-    Ok(lengths)
+    sections: impl Iterator<Item = &'s SectionRef>,
+) -> BoxFuture<'static, Result<BTreeMap<String, u64>, CheckpointError>> {
+    let paths = sections.map(|section| &section.object.path);
+    let directories: BTreeSet<String> =
+        paths.filter_map(|path| Some(path[..=path.rfind('/')?].to_owned())).collect();
+    Box::pin(async move {
+        let mut lengths = BTreeMap::new();
+        for directory in directories {
+            let listed = store.list(&directory).await?;
+            lengths.extend(listed.into_iter().map(|object| (object.path, object.length)));
+        }
+        Ok(lengths)
+    })
+}
+
+/// Whether [`stored_lengths`] has the whole object of a section.
+pub(super) fn is_stored(section: &SectionRef, lengths: &BTreeMap<String, u64>) -> bool {
+    lengths.get(&section.object.path) == Some(&section.object.length)
 }
 
 /// A section with rows of other subtasks would be restored twice, and objects of a savepoint or of another
@@ -132,7 +152,8 @@ fn can_be_named(keyed: &KeyedSection, owner: ObjectOwner, range: KeyGroupRange) 
 }
 
 impl UnreadSections {
-    fn sections(&self) -> &[KeyedSection] {
+    /// In the order in which they are read.
+    pub fn sections(&self) -> &[KeyedSection] {
         &self.all[self.read_count..]
     }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow_array::RecordBatch;
+use futures::future::{FutureExt, join};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
@@ -25,18 +26,19 @@ use weir_core::{Backoff, CheckpointId, Clock, FencingToken, JobId, OperatorUid, 
 use weir_operator_api::OperatorError;
 use weir_proto::v1;
 use weir_state::state_table::FreezeError;
-use weir_state::{FrozenTable, StateScope};
+use weir_state::{FrozenTable, StateScope, WholeRun};
 
 use super::copies::{CopiedStore, LocalCopies, RestoredBytes};
 use super::encode::{append, of_store};
 use super::in_flight;
+use super::kept_runs::{JobRuns, WrittenRun};
 use super::objects::{FullObject, SectionPosition, StateObjects};
 use super::reuse::{CheckpointHistory, WrittenPieces};
 use super::sink_log::UnpublishedOutput;
 use super::stores::CheckpointStores;
 use super::take::{OperatorSnapshot, TaskSnapshot};
 use super::throttle::{CpuShare, Throttle};
-use super::unread::UnreadSections;
+use super::unread::{UnreadSections, is_stored, stored_lengths};
 use crate::error::TaskError;
 use crate::input::ChannelPayload;
 use crate::input::in_flight::ChannelAtBarrier;
@@ -46,6 +48,11 @@ const ORDERS_REMEMBERED: usize = 16;
 
 /// Pauses before write-ahead output is stored again, or state that is due is read again.
 pub const STORE_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(30));
+
+/// The code of a store without room. Kept runs go then, unless their disk has so many bytes and thus is
+/// another.
+const STORE_FULL: &str = "checkpoint-store-full";
+const ROOM_AFTER_FULL: u64 = 1 << 30;
 
 /// How late an object is stored by the planted mistake `manifest-before-last-object`.
 const PLANTED_PAUSE: Duration = Duration::from_millis(500);
@@ -67,6 +74,8 @@ pub struct Checkpointing {
     inner: Arc<Inner>,
     cancel: CancellationToken,
     cpu_share: Option<Arc<CpuShare>>,
+    /// Runs that stay on the worker's disk, when the job wants copies.
+    runs: Option<Arc<JobRuns>>,
 }
 
 struct Inner {
@@ -130,12 +139,17 @@ impl Checkpointing {
             given_up: watch::channel(CheckpointId(0)).0,
             clock,
         };
-        Ok(Checkpointing { inner: Arc::new(inner), cancel, cpu_share: None })
+        Ok(Checkpointing { inner: Arc::new(inner), cancel, cpu_share: None, runs: None })
     }
 
     /// The same, whose checkpoints are encoded with this share of a core.
     pub fn with_cpu_share(self, share: Option<CpuShare>) -> Self {
         Checkpointing { cpu_share: share.map(Arc::new), ..self }
+    }
+
+    /// The same, whose tasks keep their runs there.
+    pub fn with_runs(self, runs: Option<JobRuns>) -> Self {
+        Checkpointing { runs: runs.map(Arc::new), ..self }
     }
 
     /// The same for one task, whose uploads end with `cancel` while those of other regions go on.
@@ -150,6 +164,7 @@ impl Checkpointing {
     pub fn share_with(&mut self, other: &Checkpointing) {
         let inner = Arc::get_mut(&mut self.inner).expect("no task has it yet");
         inner.written = Arc::clone(&other.inner.written);
+        self.runs.clone_from(&other.runs);
         self.cpu_share.clone_from(&other.cpu_share);
     }
 
@@ -169,7 +184,7 @@ impl Checkpointing {
     pub fn abort(&self, checkpoint: CheckpointId) -> impl Future<Output = ()> + Send + use<> {
         self.inner.given_up.send_modify(|given_up| *given_up = checkpoint.max(*given_up));
         self.inner.written.lock().remove(&checkpoint);
-        self.remove_copies()
+        join(self.on_runs(move |runs| runs.aborted(checkpoint)), self.remove_copies()).map(drop)
     }
 
     /// The checkpoint is committed: removes the local copies that only older ones refer to.
@@ -178,7 +193,27 @@ impl Checkpointing {
             let mut written = self.inner.written.lock();
             *written = written.split_off(&checkpoint);
         }
-        self.remove_copies()
+        join(self.on_runs(move |runs| runs.completed(checkpoint)), self.remove_copies()).map(drop)
+    }
+
+    /// The runs of the job that stay on this worker's disk, if it keeps any.
+    pub fn runs(&self) -> Option<Arc<JobRuns>> {
+        self.runs.clone()
+    }
+
+    /// Does work on them that waits for the disk.
+    fn on_runs<W: FnOnce(&JobRuns) + Send + 'static>(
+        &self,
+        work: W,
+    ) -> impl Future<Output = ()> + Send + use<W> {
+        let runs = self.runs();
+        async move {
+            if let Some(runs) = runs
+                && let Err(error) = weir_blocking::spawn(move || work(&runs)).await
+            {
+                tracing::warn!("the runs that this worker keeps are not up to date: {error}");
+            }
+        }
     }
 
     /// Removes the copies that no checkpoint in `written` refers to.
@@ -243,12 +278,17 @@ impl Checkpointing {
                 std::future::pending::<()>().await;
             }
         };
-        tokio::select! {
+        let written = tokio::select! {
             biased;
-            () = self.cancel.cancelled() => None,
-            () = is_given_up => None,
-            written = self.carry_out(snapshot, history) => Some(written),
+            () = self.cancel.cancelled() => return None,
+            () = is_given_up => return None,
+            written = self.carry_out(snapshot, history) => written,
+        };
+        if written.as_ref().is_err_and(|error| error.code == STORE_FULL) {
+            // It may be on the same disk, and only a checkpoint would free the runs of the one before.
+            self.on_runs(|runs| runs.make_room(ROOM_AFTER_FULL)).await;
         }
+        Some(written)
     }
 
     async fn carry_out(
@@ -258,6 +298,7 @@ impl Checkpointing {
     ) -> Result<WrittenSnapshot, TaskError> {
         let inner = &self.inner;
         let checkpoint = snapshot.checkpoint;
+        self.runs.iter().for_each(|runs| runs.begin(checkpoint));
         let order = self.order(checkpoint).await?;
         reached(fail_point::PREPARED).await;
         let mut snapshot = snapshot;
@@ -279,11 +320,7 @@ impl Checkpointing {
         }
         let unread = std::mem::take(&mut snapshot.unread);
         let is_savepoint = !order.savepoint_directory.is_empty();
-        // A savepoint is self-contained and refers to no earlier objects.
-        let buffers = inner.stores.buffers();
-        let full_bytes = buffers.object_bytes() as u64;
-        let known =
-            if is_savepoint { WrittenPieces::new() } else { history.lock().reusable(order.base, full_bytes) };
+        let (buffers, known) = (inner.stores.buffers(), self.known_pieces(&order, history).await);
         let began = inner.clock.monotonic();
         let (objects, full) = StateObjects::new(buffers.clone(), Handle::current());
         // Somebody waits for a savepoint.
@@ -303,8 +340,8 @@ impl Checkpointing {
         let EncodedTask { operators, in_flight_bytes } = encoded??;
         stats.in_flight_bytes = in_flight_bytes;
         stats.write_us = micros(uploaded_at.saturating_sub(began)).saturating_sub(stats.upload_us);
-        let mut pieces = WrittenPieces::new();
-        let operators = operators.into_iter().map(|operator| operator.finish(&sections, &mut pieces));
+        let (mut pieces, mut runs) = (WrittenPieces::new(), Vec::new());
+        let operators = operators.into_iter().map(|own| own.finish(&sections, &mut pieces, &mut runs));
         let operators = operators.collect::<Result<_, _>>()?;
         let mut state = TaskState { operators };
         self.unread_for(&order, unread, &mut stats).await?.add_to(&mut state)?;
@@ -313,8 +350,30 @@ impl Checkpointing {
             history.lock().record(checkpoint, pieces);
             self.keep_copies(checkpoint, &state);
         }
+        if !is_savepoint && !runs.is_empty() {
+            self.on_runs(move |kept| kept.keep((checkpoint, order.base), &runs)).await;
+        }
         reached(fail_point::UPLOADED).await;
         Ok(WrittenSnapshot { state, stats })
+    }
+
+    /// The rows that the checkpoint of this order need not write. A savepoint refers to no earlier objects.
+    async fn known_pieces(&self, order: &TriggerOrder, history: &Mutex<CheckpointHistory>) -> WrittenPieces {
+        if !order.savepoint_directory.is_empty() {
+            return WrittenPieces::new();
+        }
+        let restored = history.lock().unchecked(order.base);
+        if let Some(mut pieces) = restored {
+            // Nobody has read them, so nobody would have noticed that the store has lost them.
+            match stored_lengths(Arc::clone(&self.inner.store), pieces.values().flatten()).await {
+                Ok(listed) => {
+                    pieces.retain(|_, sections| sections.iter().all(|section| is_stored(section, &listed)));
+                    history.lock().record(order.base, pieces);
+                }
+                Err(error) => tracing::warn!("this checkpoint writes all state again: {error}"),
+            }
+        }
+        history.lock().reusable(order.base, self.inner.stores.buffers().object_bytes() as u64)
     }
 
     /// Unread sections as the checkpoint of this order can name them: a savepoint gets copies.
@@ -451,6 +510,8 @@ struct EncodedOperator {
 /// Rows of a table under one number, or without one.
 struct EncodedPiece {
     number: Option<u64>,
+    /// See [`weir_state::FrozenPiece::run`].
+    run: Option<Arc<WholeRun>>,
     location: PieceLocation,
 }
 
@@ -462,17 +523,18 @@ enum PieceLocation {
 }
 
 impl EncodedOperator {
-    /// Fills in the references to sections, and records those of numbered rows.
+    /// Fills in the references to sections, and records those of numbered rows and of runs.
     ///
     /// **Errors**: a section that was not uploaded. Without it the checkpoint would lose its rows.
     fn finish(
         mut self,
         sections: &[Vec<SectionRef>],
         written: &mut WrittenPieces,
+        runs: &mut Vec<WrittenRun>,
     ) -> Result<OperatorTaskState, TaskError> {
         let at_position = |position| section_at(sections, position);
         for (table, pieces) in self.state.state.tables.iter_mut().zip(self.pieces) {
-            for EncodedPiece { number, location } in pieces {
+            for EncodedPiece { number, run, location } in pieces {
                 let references = match location {
                     PieceLocation::Known(references) => references,
                     PieceLocation::New(positions) => {
@@ -481,6 +543,11 @@ impl EncodedOperator {
                 };
                 if let Some(number) = number {
                     written.insert((self.state.uid.clone(), table.name.clone(), number), references.clone());
+                    let piece = (number, references.clone());
+                    match (runs.last_mut(), run) {
+                        (Some(last), Some(run)) if Arc::ptr_eq(&last.run, &run) => last.pieces.push(piece),
+                        (_, run) => runs.extend(run.map(|run| WrittenRun { run, pieces: vec![piece] })),
+                    }
                 }
                 table.sections.extend(references);
             }
@@ -562,10 +629,10 @@ fn encode_table(
     let mut pieces = Vec::with_capacity(frozen.len());
     let (mut loose, mut loose_bytes) = (Vec::new(), 0);
     for piece in frozen {
-        let number = piece.number();
+        let (number, run) = (piece.number(), piece.run().cloned());
         let earlier = number.and_then(|number| known.get(&(uid.clone(), table.name.clone(), number)));
         if let Some(earlier) = earlier {
-            pieces.push(EncodedPiece { number, location: PieceLocation::Known(earlier.clone()) });
+            pieces.push(EncodedPiece { number, run, location: PieceLocation::Known(earlier.clone()) });
             continue;
         }
         let unreadable =
@@ -579,17 +646,17 @@ fn encode_table(
                 gather(table, rows?, (&mut few, &mut few_bytes), &mut positions, objects)?;
             }
             positions.extend(append(&table.name, table.scope, few, objects)?);
-            pieces.push(EncodedPiece { number, location: PieceLocation::New(positions) });
+            pieces.push(EncodedPiece { number, run, location: PieceLocation::New(positions) });
             continue;
         }
         let mut positions = Vec::new();
         for rows in batches {
             gather(table, rows?, (&mut loose, &mut loose_bytes), &mut positions, objects)?;
         }
-        pieces.push(EncodedPiece { number, location: PieceLocation::New(positions) });
+        pieces.push(EncodedPiece { number, run, location: PieceLocation::New(positions) });
     }
     let positions = append(&table.name, table.scope, loose, objects)?;
-    pieces.push(EncodedPiece { number: None, location: PieceLocation::New(positions) });
+    pieces.push(EncodedPiece { number: None, run: None, location: PieceLocation::New(positions) });
     Ok(pieces)
 }
 

@@ -30,6 +30,7 @@ use weir_state::{MemoryBudget, StateStores};
 use super::chain::{Chain, NodeBody};
 use super::counters::TaskCounters;
 use super::last_deliveries::LastDeliveries;
+use super::local_runs::{LocalRuns, RestoreRecord};
 use super::runner::{SnapshotHandler, TaskRunner, TaskSink};
 use super::source_pace::SourceWatermarks;
 use super::source_task::TaskSource;
@@ -111,6 +112,8 @@ pub struct TaskParts {
     pub overtake_timer: Arc<OvertakeTimer>,
     /// The state to restore, and its store.
     pub restore: Option<(TaskState, Arc<dyn CheckpointStore>)>,
+    /// Where it notes what it has restored of that.
+    pub restored: Option<RestoreRecord>,
     /// Guards of operators with suspect rows, by their index in the chain.
     pub suspect_guards: Vec<(usize, SuspectGuard)>,
 }
@@ -144,6 +147,7 @@ impl From<TaskError> for BuildError {
 pub struct TaskRestore {
     at_once: RestoredTask,
     rows: Option<KeyedRestore>,
+    local: Option<LocalRuns>,
     /// Whose objects may stay unread for now.
     owner: Option<ObjectOwner>,
     budget: Arc<MemoryBudget>,
@@ -155,6 +159,9 @@ impl TaskRestore {
     pub async fn restore(self, runner: &mut TaskRunner) -> Result<(), TaskError> {
         runner.chain.restore(self.at_once)?;
         let Some(mut rows) = self.rows else { return Ok(()) };
+        if let Some(local) = self.local {
+            local.restore(runner, &mut rows, self.owner).await?;
+        }
         if let Some(owner) = self.owner {
             runner.leave_unread(&mut rows, owner, self.budget).await?;
         }
@@ -227,7 +234,8 @@ impl TaskParts {
     async fn begin_restore(&mut self, planned: &[PlannedOperator]) -> Result<TaskRestore, TaskError> {
         let budget = Arc::clone(&self.environment.budget);
         let Some((state, store)) = self.restore.take() else {
-            return Ok(TaskRestore { at_once: RestoredTask::new(), rows: None, owner: None, budget });
+            let at_once = RestoredTask::new();
+            return Ok(TaskRestore { at_once, rows: None, local: None, owner: None, budget });
         };
         let groups = self.plan.options.key_group_count;
         let mut range = KeyGroupRange::of_subtask(self.key.subtask.0, self.vertex().parallelism, groups);
@@ -252,7 +260,10 @@ impl TaskParts {
         let task_count = self.plan.vertices.iter().map(|vertex| vertex.parallelism as usize).sum();
         let (control, fetches) = (control.clone(), restore::fetches_for(budget.limit(), task_count));
         let rows = KeyedRestore::new(sections, SectionReader { store, range, control, fetches });
-        Ok(TaskRestore { at_once, rows: Some(rows), owner, budget })
+        let runs = self.checkpointing.as_ref().and_then(Checkpointing::runs).zip(self.restored.take());
+        let stores = self.environment.stores.clone();
+        let local = runs.map(|(runs, record)| LocalRuns { runs, stores, record });
+        Ok(TaskRestore { at_once, rows: Some(rows), local, owner, budget })
     }
 
     async fn open(

@@ -7,6 +7,7 @@ pub mod chain;
 pub mod counters;
 mod last_deliveries;
 mod listening;
+pub mod local_runs;
 pub mod operator_task;
 pub mod orders;
 pub mod runner;

@@ -75,8 +75,8 @@ pub(super) const KEYS: &[Key] = &[
     Key {
         name: LOCAL_COPIES,
         default: "true",
-        doc: "Workers keep copies of what they upload to S3, and tasks that restart on the same worker read \
-              them.",
+        doc: "Workers keep copies of what they upload to S3, and their files of rows by key. Tasks that \
+              restart on the same worker use them.",
     },
     Key {
         name: CPU_SHARE,

@@ -205,6 +205,10 @@ impl KeyedColumns for Firsts {
         Some(i64::MAX)
     }
 
+    fn newest_version(&self) -> Option<i64> {
+        Some(0)
+    }
+
     fn size_bytes(&self) -> usize {
         let slots = (self.slots.capacity() + self.free.capacity()) * size_of::<u32>();
         slots + self.times.capacity() * size_of::<i64>() + self.rows.size_bytes() + self.due.size_bytes()

@@ -281,6 +281,10 @@ impl KeyedColumns for KeySessions {
         Some(greatest(&columns[0]).saturating_add(self.ttl_us))
     }
 
+    fn newest_version(&self) -> Option<i64> {
+        Some(0)
+    }
+
     fn size_bytes(&self) -> usize {
         self.sessions.size_bytes() + self.rows.size_bytes() + self.due.size_bytes() + self.expiry.size_bytes()
     }

@@ -394,9 +394,13 @@ impl JoinRows {
         unparked.map(|(key, times)| (times.due, key)).collect()
     }
 
+    fn has_timers(&self) -> bool {
+        self.silent_expiry.is_none() && self.sides.iter().any(|side| !matches!(side.due, Due::Never))
+    }
+
     /// The timers that rows of the table set when they are loaded, each with the number of its row.
     pub(super) fn timers_of(&self, sides: &[ArrayRef]) -> Vec<(i64, u32)> {
-        if self.silent_expiry.is_some() || self.sides.iter().all(|side| matches!(side.due, Due::Never)) {
+        if !self.has_timers() {
             return Vec::new();
         }
         let sides = [LEFT, RIGHT].map(|side| (self.sides[side].due, sides[side].as_binary::<i32>()));
@@ -503,6 +507,14 @@ impl KeyedColumns for JoinRows {
             entries.map(move |(entry, _)| side.end_of(&entry))
         });
         Some(ends.fold(i64::MIN, i64::max))
+    }
+
+    fn newest_version(&self) -> Option<i64> {
+        (!self.has_timers()).then_some(self.version)
+    }
+
+    fn adopt_version(&mut self, newest: i64) {
+        self.version = self.version.max(newest);
     }
 
     fn size_bytes(&self) -> usize {

@@ -214,6 +214,10 @@ impl KeyedColumns for Forgetting {
         Some(greatest(&columns[0]).saturating_add(self.ttl_us))
     }
 
+    fn newest_version(&self) -> Option<i64> {
+        Some(0)
+    }
+
     fn size_bytes(&self) -> usize {
         self.size_bytes()
     }

@@ -7,6 +7,8 @@ use proptest::prelude::*;
 use weir_core::{Batch, EventTime, OutputTag};
 use weir_graph::descriptor::LastByKey;
 use weir_graph::row_schema;
+use weir_state::{StateScope, StateStores};
+use weir_testkit::restore_check::{offer_runs, take_runs};
 use weir_testkit::{Runner, context, read_rows, schema};
 
 use crate::cut_runs::{KeyedCase, RandomRow, runs, word};
@@ -14,13 +16,17 @@ use crate::cut_runs::{KeyedCase, RandomRow, runs, word};
 const INPUT: &str = "k STRING, v BIGINT, t TIMESTAMP*";
 
 fn runner(order_by: &[&str]) -> Runner {
+    runner_with(order_by, None)
+}
+
+fn runner_with(order_by: &[&str], state_ttl: Option<i64>) -> Runner {
     let input = schema(INPUT);
     let output = row_schema::last_by_key(&input).expect("the input only inserts");
     let (context, clock) = context(vec![input], output);
     let last = LastByKey {
         key: vec!["k".to_owned()],
         order_by: order_by.iter().map(|column| (*column).to_owned()).collect(),
-        state_ttl: None,
+        state_ttl,
     };
     Runner::new(super::create(&last, &context).expect("the columns exist"), &context, clock)
 }
@@ -205,4 +211,21 @@ fn keys_on_disk_cost_next_to_no_memory_and_come_back() {
         };
         assert_eq!(rows(&mut restored_turned), rows(&mut restored));
     }
+}
+
+/// A restore has the least watermark of all subtasks, and none after a drain.
+#[test]
+fn run_with_forgotten_keys_is_only_taken_where_they_stay_forgotten() {
+    let mut old = runner_with(&[], Some(10_000_000));
+    old.run("rows a 1 10 | b 1 100");
+    old.operator().spill().expect("there is room");
+    old.run("wm 50");
+    let are_taken = [50_000_000, 15_000_000, i64::MIN].map(|watermark| {
+        let mut tables = old.frozen();
+        let runs = Vec::from_iter(tables.iter_mut().flat_map(|table| take_runs(table, &StateStores::tiny())));
+        let shared = tables.into_iter().filter(|table| table.scope == StateScope::Shared);
+        let shared = shared.map(|table| table.resolve().expect("it is there")).collect();
+        offer_runs(&mut runner_with(&[], Some(10_000_000)), (shared, runs), EventTime(watermark)).is_empty()
+    });
+    assert_eq!(are_taken, [true, false, false]);
 }

@@ -101,7 +101,7 @@ fn rows_that_the_sink_kept_are_taken_over() {
     let rows = read_rows(&schema(OUTPUT), "b 1\na 2\nc 3");
     let of_sink = |rows: RecordBatch| {
         let batches = vec![rows];
-        StateTable { name: "last-rows".to_owned(), version: 1, scope: StateScope::Shared, batches }
+        StateTable::new("last-rows", 1, StateScope::Shared, batches)
     };
     let mut runner = runner(10);
     runner.restore(vec![of_sink(rows)], EventTime::MIN).expect("the state fits");

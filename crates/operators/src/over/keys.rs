@@ -196,6 +196,10 @@ impl KeyedColumns for Frames {
         Some(self.end_of(greatest(&columns[0])))
     }
 
+    fn newest_version(&self) -> Option<i64> {
+        Some(0)
+    }
+
     fn size_bytes(&self) -> usize {
         let of_call = |call: &Queues| call.blocks.size_bytes() + call.indexes.size_bytes();
         let own = self.newest.capacity() * size_of::<(i64, i64)>() + self.expiry.size_bytes();

@@ -274,6 +274,14 @@ impl KeyedColumns for ByKey {
         Some(greatest(&columns[EXPIRES]))
     }
 
+    fn newest_version(&self) -> Option<i64> {
+        Some(self.last_version)
+    }
+
+    fn adopt_version(&mut self, newest: i64) {
+        self.last_version = self.last_version.max(newest);
+    }
+
     fn size_bytes(&self) -> usize {
         let partials = self.capacity * size_of::<Partial>();
         self.keys.capacity() * size_of::<Key>() + partials + self.timers.size_bytes()

@@ -74,15 +74,22 @@ impl DiskRows {
         }
         let mut run = KeyRun::empty(&self.stores, all.origin.row_count)?;
         run.extend(rows, all.end)?;
-        let runs = &mut self.shards[shard].runs;
-        let at = runs.partition_point(|run| run.first_piece.is_none() && run.number <= number);
-        runs.insert(at, NumberedRun { run: Arc::new(run), number, first_piece: None });
+        self.insert_adopted(
+            shard,
+            NumberedRun { run: Arc::new(run), number, first_piece: None, old_first_piece: None },
+        );
         self.growing = Some((shard, number));
+        Ok(())
+    }
+
+    /// Puts a run of the checkpoint in its place.
+    pub(super) fn insert_adopted(&mut self, shard: usize, new: NumberedRun) {
+        let runs = &mut self.shards[shard].runs;
+        runs.insert(runs.partition_point(|run| run.first_piece.is_none() && run.number <= new.number), new);
         // A merge that is under way must now keep its deletions: they may stand against these rows.
         if let Some(merging) = self.merging.as_mut().filter(|merging| merging.shard == shard) {
             merging.has_oldest = false;
         }
-        Ok(())
     }
 
     /// The run that adopted rows last. No other one grows again: its filter has no room for that.
@@ -92,10 +99,16 @@ impl DiskRows {
         Arc::get_mut(&mut runs.rfind(|run| run.first_piece.is_none() && run.number == number)?.run)
     }
 
-    /// No more rows are adopted. All runs get numbers of this subtask, in their order.
+    /// No more rows are adopted. If all came in whole runs, these keep their numbers, and no checkpoint has
+    /// to write them again. Else all runs get new numbers, in their order.
     pub(crate) fn end_adoption(&mut self) {
         self.growing_run().into_iter().for_each(KeyRun::shrink);
         self.growing = None;
+        let kept = |run: &NumberedRun| run.first_piece.or(run.old_first_piece);
+        if self.shards.iter().flat_map(|shard| &shard.runs).all(|run| kept(run).is_some()) {
+            let runs = self.shards.iter_mut().flat_map(|shard| &mut shard.runs);
+            return runs.for_each(|run| run.first_piece = kept(run));
+        }
         for shard in 0..self.shards.len() {
             for NumberedRun { run, .. } in std::mem::take(&mut self.shards[shard].runs) {
                 let numbered = self.numbered(run);

@@ -82,6 +82,17 @@ impl KeyFilter {
         KeyFilter { words: vec![0; blocks * BLOCK_WORDS], all_bytes }
     }
 
+    /// The filter that had these [words](KeyFilter::words).
+    pub(super) fn of_words(words: Vec<u64>, stores: &StateStores) -> Self {
+        let all_bytes = Arc::clone(stores.filter_bytes());
+        all_bytes.fetch_add(size_of_val(&words[..]), Relaxed);
+        KeyFilter { words, all_bytes }
+    }
+
+    pub(super) fn words(&self) -> &[u64] {
+        &self.words
+    }
+
     /// Reads the blocks of some keys, so that their cache misses overlap.
     #[inline]
     pub(super) fn prefetch(&self, keys: impl Iterator<Item = FilterBits>) {

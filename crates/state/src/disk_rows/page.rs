@@ -8,7 +8,7 @@
 //!          its key and of its rest
 //! bytes    per row its key, then its rest: the columns after the key
 //! ```
-//! The format lives as long as the process: it is scratch.
+//! The format is scratch: only the binary that wrote a page reads it.
 
 use weir_core::key_hash::mix;
 

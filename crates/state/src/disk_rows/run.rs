@@ -11,8 +11,9 @@ use arrow_buffer::ScalarBuffer;
 
 use super::filter::{FilterBits, KeyFilter};
 use super::page::{Page, PageRow, PageWriter};
+use super::whole::{put_words, take_words};
 use crate::store::StateFile;
-use crate::{Result, StateStores};
+use crate::{Result, StateError, StateStores};
 
 /// A page is closed at this size. One look-up reads one page. **Units**: bytes.
 const PAGE_BYTES: usize = if cfg!(test) { 100 } else { 2048 };
@@ -49,6 +50,14 @@ impl Pages {
     fn new(stores: &StateStores, rows_max: usize, end: i64) -> Self {
         let filter = KeyFilter::for_keys(rows_max, stores);
         Pages { firsts: Vec::new(), offsets: Vec::new(), filter, row_count: 0, last: 0, end }
+    }
+
+    /// Takes what [`KeyRun::write_pages`] has written from the front.
+    pub(super) fn read(bytes: &mut &[u8], stores: &StateStores) -> Option<Self> {
+        let [row_count, last, end] = take_words(bytes)?.try_into().ok()?;
+        let (firsts, offsets) = (take_words(bytes)?, take_words(bytes)?);
+        let filter = KeyFilter::of_words(take_words(bytes)?, stores);
+        Some(Pages { firsts, offsets, filter, row_count: row_count as usize, last, end: end as i64 })
     }
 
     /// Whether a row with this hash begins a new page. Rows with the same hash are on one page, so that a
@@ -204,6 +213,25 @@ impl KeyRun {
         self.pages.shrink();
     }
 
+    pub(super) fn file(&self) -> &Arc<dyn StateFile> {
+        &self.file
+    }
+
+    /// Appends what memory holds of it.
+    pub(super) fn write_pages(&self, bytes: &mut Vec<u8>) {
+        let Pages { firsts, offsets, filter, row_count, last, end } = &self.pages;
+        for words in [&[*row_count as u64, *last, *end as u64][..], firsts, offsets, filter.words()] {
+            put_words(words, bytes);
+        }
+    }
+
+    /// Reads the last page. **Errors**: the file is another one, or was cut off.
+    pub(super) fn check_end(&self) -> Result<()> {
+        let pages = self.read(self.page_count().saturating_sub(1)..self.page_count())?;
+        let first = pages.first().map(|page| page.hash(0));
+        if first == self.pages.firsts.last().copied() { Ok(()) } else { Err(StateError::Damaged) }
+    }
+
     pub(super) fn last_hash(&self) -> u64 {
         self.pages.last
     }
@@ -262,7 +290,7 @@ impl KeyRun {
             if let Some(page_index) = page_index {
                 self.read_bytes(page_index..page_index + 1, &mut bytes)?;
             }
-            let page = if page_index.is_some() { Some(Page::read(bytes.as_slice())?) } else { None };
+            let page = if page_index.is_some() { Some(self.page(bytes.as_slice())?) } else { None };
             while let Some((_, hash, number)) = wanted.next_if(|next| next.0 == page_index) {
                 if let Some(after_key) = page.as_ref().and_then(|page| page.find(hash, key(number))) {
                     hit(number, after_key);
@@ -275,7 +303,11 @@ impl KeyRun {
     fn read_bytes(&self, pages: Range<usize>, into: &mut Vec<u8>) -> Result<()> {
         let (start, end) = (self.pages.offsets[pages.start], self.pages.offsets[pages.end]);
         into.resize((end - start) as usize, 0);
-        Ok(self.file.read_at(start, into)?)
+        Ok(self.file.read_at(start, into).inspect_err(|_| self.file.report_damage())?)
+    }
+
+    fn page<B: AsRef<[u8]>>(&self, bytes: B) -> Result<Page<B>> {
+        Page::read(bytes).inspect_err(|_| self.file.report_damage())
     }
 
     /// Where the pages end that are read at once from `start` on.
@@ -295,7 +327,7 @@ impl KeyRun {
         let offsets = &self.pages.offsets[pages.start..=pages.end];
         let page = |bounds: &[u64]| {
             let [start, end] = [bounds[0], bounds[1]].map(|at| (at - offsets[0]) as usize);
-            Page::read(bytes.slice(start, end - start))
+            self.page(bytes.slice(start, end - start))
         };
         offsets.windows(2).map(page).collect()
     }

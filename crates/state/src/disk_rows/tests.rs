@@ -70,13 +70,13 @@ impl Table {
         let is_expired =
             |columns: &[ArrayRef], row: usize| columns[0].as_primitive::<Int64Type>().value(row) <= now;
         let dropped = DroppedRows { is_expired: &is_expired, is_deletion: None };
-        self.disk.compact(now, &dropped).expect("the store is there");
+        self.disk.compact(now, &dropped, usize::MAX).expect("the store is there");
     }
 
     /// The rows of a checkpoint: the greatest number per key.
     fn frozen(&self) -> BTreeMap<i64, i64> {
         let mut rows: BTreeMap<i64, i64> = BTreeMap::new();
-        for batch in self.disk.frozen().iter().flat_map(|piece| piece.batches().expect("it is there")) {
+        for batch in self.disk.frozen(None).iter().flat_map(|piece| piece.batches().expect("it is there")) {
             let column = |column: usize| batch.column(column).as_primitive::<Int64Type>().values().to_vec();
             for (key, value) in column(1).into_iter().zip(column(2)) {
                 let greatest = rows.entry(key).or_insert(value);

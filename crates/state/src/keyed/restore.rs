@@ -1,7 +1,7 @@
 //! How keyed state takes the rows of a checkpoint. They go back to where they were ([`Origin`]):
 //!
 //! ```text
-//! from a run     to a run on this disk, as they come
+//! from a run     to a run on this disk, as they come; a run that is still there is taken as it is
 //! from a block   to a block of cold keys, as far as there is room; else as from memory
 //! from memory    to the end of the columns; the index of the keys is built once, when it is first needed
 //! any other      key by key: what is kept of the key is loaded, and the newer of both wins
@@ -17,7 +17,7 @@ use super::{KeyedAccess, KeyedColumns, KeyedMemory};
 use crate::disk_rows::AdoptedRows;
 use crate::layout::StateRows;
 use crate::origin::Origin;
-use crate::{Result, consecutive};
+use crate::{OfferedRun, Result, consecutive};
 
 /// How far the restore is. State without a checkpoint begins in the same way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -74,6 +74,10 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     ///
     /// **Errors**: keys that cannot be hashed.
     pub fn adopt(&mut self, rows: &StateRows) -> Result<bool> {
+        if let Some(offered) = &rows.offered {
+            self.adopt_whole(offered);
+            return Ok(true);
+        }
         let (Restore::ByOrigin, Some(Origin::Run(origin))) = (self.state.restore, rows.origin) else {
             return Ok(false);
         };
@@ -93,6 +97,17 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
             self.go_on(Restore::ByKey);
         }
         Ok(adopted.is_ok())
+    }
+
+    /// Takes a run if it can. Else nothing changes, and the rows of the run come later.
+    fn adopt_whole(&mut self, offered: &OfferedRun) {
+        if self.state.restore == Restore::ByOrigin
+            && self.columns.newest_version().is_some()
+            && let Some(unseen) = self.state.disk.adopt_whole(offered)
+        {
+            self.state.has_deletions |= unseen.has_deletions;
+            self.columns.adopt_version(unseen.newest_version);
+        }
     }
 
     /// The columns and the number of the rows that have not expired. The others must not get on disk: a job

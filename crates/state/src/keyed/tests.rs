@@ -1,7 +1,7 @@
 //! Tests of `keyed.rs`: counts per key against a map, with keys that go to disk and are removed, checkpoints
 //! that are read late, and restores.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 
 use arrow_array::cast::AsArray;
@@ -12,11 +12,13 @@ use proptest::prelude::*;
 use weir_core::KeyGroupRange;
 
 use super::*;
-use crate::StepSizes;
 use crate::disk_rows::tests::limited_stores;
 use crate::layout::{Column, RestoredTables, StateRows};
+use crate::{FrozenPiece, OfferedRun, StateTable, StepSizes};
 
 mod cold;
+#[cfg(feature = "rocksdb")]
+mod kept;
 
 /// How often a key came. The fifth time is final.
 #[derive(Default)]
@@ -81,6 +83,14 @@ impl KeyedColumns for Counts {
     fn adopt(&mut self, columns: &[ArrayRef]) -> Option<i64> {
         self.newest = self.newest.max(greatest(&columns[0]));
         Some(FOREVER).filter(|_| !self.refuses)
+    }
+
+    fn newest_version(&self) -> Option<i64> {
+        Some(self.newest)
+    }
+
+    fn adopt_version(&mut self, newest: i64) {
+        self.newest = self.newest.max(newest);
     }
 
     fn size_bytes(&self) -> usize {
@@ -173,6 +183,8 @@ struct Way {
     /// The bits of the batches after which memory is used up.
     spills: u64,
     trouble: Option<(usize, Trouble)>,
+    /// The bits of the runs that are still on the disk.
+    kept: u64,
 }
 
 /// What happens to one batch.
@@ -186,8 +198,11 @@ enum Trouble {
 fn way() -> impl Strategy<Value = Way> {
     let places = prop_oneof![Just(Vec::new()), prop::collection::vec(any::<u8>(), 1..20)];
     let trouble = prop::sample::select(vec![Trouble::NoOrigin, Trouble::Refused, Trouble::FullDisk]);
-    (places, 0u8..3, prop_oneof![Just(0), any::<u64>()], prop::option::weighted(0.4, (0usize..6, trouble)))
-        .prop_map(|(places, fewer_shards, spills, trouble)| Way { places, fewer_shards, spills, trouble })
+    let (bits, trouble) =
+        (|| prop_oneof![Just(0), any::<u64>()], prop::option::weighted(0.4, (0usize..6, trouble)));
+    (places, prop_oneof![Just(0), 0u8..3], bits(), trouble, prop_oneof![bits(), Just(u64::MAX)]).prop_map(
+        |(places, fewer_shards, spills, trouble, kept)| Way { places, fewer_shards, spills, trouble, kept },
+    )
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -205,15 +220,54 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// Whether the state takes a run.
+fn takes(state: &mut KeyedState<Counts>, run: &OfferedRun) -> bool {
+    let table = StateTable { offered: Some(run.clone()), ..state.layout().table(Vec::new()) };
+    for rows in RestoredTables::new(vec![table]).take(state.layout()).expect("it fits") {
+        state.open().restore(&rows).expect("the store can be read");
+    }
+    run.is_taken()
+}
+
 /// A new state with the rows of a checkpoint.
 fn restored(table: FrozenTable, way: &Way) -> KeyedState<Counts> {
+    restored_with_pieces(table, way).0
+}
+
+/// The rows of pieces that were written, by their numbers.
+type Written = BTreeMap<u64, FrozenPiece>;
+
+/// The next checkpoint, which has those of `written` in place of its pieces with these numbers.
+fn freeze_after(state: &mut KeyedState<Counts>, written: &Written) -> FrozenTable {
+    let mut table = state.open().freeze().expect("it can be copied");
+    for piece in &mut table.pieces {
+        if let Some(known) = piece.number().and_then(|number| written.get(&number)) {
+            assert_eq!(known.batches().expect("it is there"), piece.batches().expect("it is there"));
+            *piece = known.clone();
+        }
+    }
+    table
+}
+
+/// As [`restored`], and the pieces of the runs that it has taken.
+fn restored_with_pieces(mut table: FrozenTable, way: &Way) -> (KeyedState<Counts>, Written) {
+    let all = table.pieces.clone();
+    let shards = StepSizes::TINY.shards - way.fewer_shards;
+    let (stores, is_full) = limited_stores(StepSizes { shards, ..StepSizes::TINY });
+    let (mut restored, mut are_taken) = (state_in(stores.clone()), BTreeMap::new());
+    table.pieces.retain(|piece| {
+        let (Some(run), is_kept) = (piece.run(), way.kept >> (are_taken.len() % 64) & 1 == 1) else {
+            return true;
+        };
+        let offer = || is_kept && takes(&mut restored, &run.offer(&stores).expect("it is whole"));
+        !*are_taken.entry(Arc::as_ptr(run)).or_insert_with(offer)
+    });
+    let taken = all.into_iter().filter(|piece| piece.run().is_some_and(|run| are_taken[&Arc::as_ptr(run)]));
+    let written = taken.filter_map(|piece| Some((piece.number()?, piece))).collect();
     let batches = table.resolve().expect("it is there").batches;
     let places = way.places.iter().copied().cycle().chain(std::iter::repeat(0));
     let mut batches: Vec<(u8, RecordBatch)> = places.zip(batches).collect();
     batches.sort_by_key(|(place, _)| *place);
-    let shards = StepSizes::TINY.shards - way.fewer_shards;
-    let (stores, is_full) = limited_stores(StepSizes { shards, ..StepSizes::TINY });
-    let mut restored = state_in(stores);
     for (at, (_, mut batch)) in batches.into_iter().enumerate() {
         let has = |trouble: Trouble| way.trouble == Some((at, trouble));
         if has(Trouble::NoOrigin) {
@@ -232,7 +286,7 @@ fn restored(table: FrozenTable, way: &Way) -> KeyedState<Counts> {
             open.spill().expect("there is room");
         }
     }
-    restored
+    (restored, written)
 }
 
 proptest! {
@@ -241,6 +295,7 @@ proptest! {
     fn counts_are_those_of_a_map(steps in prop::collection::vec(step(), 1..60)) {
         let (mut state, mut model) = (state(), BTreeMap::<i64, i64>::new());
         let mut frozen: Vec<(FrozenTable, BTreeMap<i64, i64>)> = Vec::new();
+        let mut written = Written::new();
         for step in steps {
             match step {
                 Step::Rows(keys) => {
@@ -270,7 +325,7 @@ proptest! {
                 }
                 Step::Spill => state.open().spill().expect("the store is there"),
                 Step::Freeze => {
-                    frozen.push((state.open().freeze().expect("it can be copied"), model.clone()))
+                    frozen.push((freeze_after(&mut state, &written), model.clone()))
                 }
                 Step::Read(index) if !frozen.is_empty() => {
                     let (table, expected) = frozen.swap_remove(index.index(frozen.len()));
@@ -279,12 +334,12 @@ proptest! {
                 Step::Read(_) => {}
                 Step::Restore(way) => {
                     // The writer waits until the call is over.
-                    let table = state.open().freeze().expect("it can be copied");
-                    state = restored(table, &way);
+                    let table = freeze_after(&mut state, &written);
+                    (state, written) = restored_with_pieces(table, &way);
                 }
             }
         }
-        frozen.push((state.open().freeze().expect("it can be copied"), model));
+        frozen.push((freeze_after(&mut state, &written), model));
         drop(state);
         for (table, expected) in frozen {
             prop_assert_eq!(read(table), expected);
@@ -342,6 +397,23 @@ fn rows_go_back_to_where_they_were() {
     assert_eq!(origins(&mut restored), origins(&mut state), "the same runs, none of them in pieces");
 }
 
+/// Else the first checkpoint after a restore writes all rows on disk again.
+#[test]
+fn runs_keep_their_numbers_if_all_are_taken_whole() {
+    let mut state = state();
+    restore_from_memory(&mut state, &Vec::from_iter(0..100));
+    state.open().spill_all().expect("the store is there");
+    let known_count = |kept: u64, state: &mut KeyedState<Counts>| {
+        let table = state.open().freeze().expect("it can be copied");
+        let (mut restored, written) = restored_with_pieces(table, &Way { kept, ..Way::default() });
+        let pieces = freeze_after(&mut restored, &written).pieces;
+        let numbers = pieces.iter().filter_map(FrozenPiece::number);
+        (numbers.filter(|number| written.contains_key(number)).count(), written.len())
+    };
+    assert!(matches!(known_count(u64::MAX, &mut state), (known, all) if known == all && all > 3));
+    assert!(matches!(known_count(1, &mut state), (0, 1..)));
+}
+
 /// Deletions are only of use while an older row is on disk.
 #[test]
 fn deletions_leave_nothing_behind() {
@@ -366,7 +438,8 @@ fn deletions_leave_nothing_behind() {
 fn restore_from_memory(state: &mut KeyedState<Counts>, keys: &[i64]) {
     let [keys, ones] = [keys, &vec![1; keys.len()]].map(|values| Arc::clone(batch(values).column(0)));
     let (row_count, columns) = (keys.len(), vec![keys, Arc::clone(&ones), ones]);
-    let rows = StateRows { columns, row_count, had_ignored: false, origin: Some(Origin::Memory) };
+    let rows =
+        StateRows { columns, row_count, had_ignored: false, origin: Some(Origin::Memory), offered: None };
     state.open().restore(&rows).expect("the store is there");
 }
 
@@ -383,6 +456,35 @@ fn runs_that_a_restore_spills_are_merged() {
     let mut runs: Vec<_> = table.batches.iter().map(|rows| Origin::of(rows.schema_ref())).collect();
     runs.dedup();
     assert!(runs.len() <= 10 * state.disk().shard_count(), "{} runs", runs.len());
+}
+
+/// A spill of a gigabyte once stopped the stream for as long as it took to merge eight more.
+#[test]
+fn rows_after_a_spill_do_its_merges_and_outlive_a_full_disk() {
+    let (stores, is_full) = limited_stores(StepSizes::TINY);
+    let mut state = state_in(stores);
+    let run_count = |state: &mut KeyedState<Counts>| {
+        let pieces = state.open().freeze().expect("it can be copied").pieces;
+        BTreeSet::from_iter(pieces.iter().filter_map(|piece| piece.run().map(Arc::as_ptr))).len()
+    };
+    let spill = |state: &mut KeyedState<Counts>| {
+        let mut open = state.open();
+        open.load(&batch(&Vec::from_iter(0..300))).expect("the store is there");
+        open.columns.newest += 1;
+        open.keys.ids().to_vec().into_iter().for_each(|id| open.columns.set(id, 1));
+        open.spill_all().expect("there is room");
+    };
+    let shards = state.disk().shard_count();
+    spill(&mut state);
+    spill(&mut state);
+    state.open().load(&batch(&[1])).expect("the store is there");
+    assert_eq!(run_count(&mut state), 2 * shards, "neither the spill nor one row does all the work");
+    (0..50).for_each(|_| state.open().load(&batch(&[1])).expect("the store is there"));
+    assert_eq!(run_count(&mut state), shards);
+    spill(&mut state);
+    is_full.store(true, Relaxed);
+    state.open().load(&batch(&Vec::from_iter(0..300))).expect("it needs no room");
+    assert_eq!(run_count(&mut state), 2 * shards);
 }
 
 #[test]

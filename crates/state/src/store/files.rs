@@ -2,6 +2,7 @@
 //! index of their own. `MemoryStore` has them in memory, `RocksStore` on disk (`disk.rs`). Files do not know
 //! what is in them.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -14,6 +15,14 @@ pub trait StateFile: Send + Sync {
 
     /// Fills `into` with the bytes from `at` on. **Errors**: also when there are fewer.
     fn read_at(&self, at: u64, into: &mut [u8]) -> Result<()>;
+
+    /// Gives the file a second name, under which it stays when it is dropped. Only files on disk can.
+    fn link(&self, _path: &Path) -> std::io::Result<()> {
+        Err(std::io::ErrorKind::Unsupported.into())
+    }
+
+    /// Its reader did not get back what was written.
+    fn report_damage(&self) {}
 }
 
 impl std::fmt::Debug for dyn StateFile {

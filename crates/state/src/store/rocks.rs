@@ -3,6 +3,7 @@
 //! again and again.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, DataBlockIndexType, IteratorMode,
@@ -10,10 +11,12 @@ use rocksdb::{
 };
 
 use super::disk::Directory;
-use super::{Entries, Result, StateFile, StateStore, StateStoreError};
+use super::{Entries, KeptRuns, Result, StateFile, StateStore, StateStoreError};
 
 /// The directory of its files, below its own directory.
 const FILES: &str = "files";
+/// That of its [`KeptRuns`], which a new store leaves as it is.
+const KEPT: &str = "kept";
 
 /// Values of this size or more go to blob files. **Units**: bytes.
 const BLOB_BYTES_MIN: u64 = 4 << 10;
@@ -51,13 +54,18 @@ impl RocksStore {
         let mut write = WriteOptions::default();
         write.disable_wal(true);
         // Only now is it certain that no other process uses these files.
-        let files = Directory::open(directory.join(FILES))?;
+        let files = Directory::open(directory.join(FILES), kept_runs(directory))?;
         Ok(RocksStore { db, files, place, write })
     }
 
     fn failed(&self, doing: &'static str) -> impl Fn(rocksdb::Error) -> StateStoreError + '_ {
         move |error| StateStoreError { place: self.place.clone(), doing, reason: error.into_string() }
     }
+}
+
+/// The kept runs of the store in a directory. Looking at them does not open it.
+pub(super) fn kept_runs(directory: &Path) -> Option<KeptRuns> {
+    KeptRuns::new(directory.join(KEPT))
 }
 
 fn options(memory: usize) -> Options {
@@ -97,7 +105,8 @@ impl StateStore for RocksStore {
     fn put(&self, entries: &Entries) -> Result<()> {
         let mut batch = WriteBatch::default();
         entries.iter().for_each(|(key, value)| batch.put(key, value));
-        self.db.write_opt(batch, &self.write).map_err(self.failed("write"))
+        let written = self.db.write_opt(batch, &self.write).map_err(self.failed("write"));
+        written.inspect_err(|_| self.files.make_room())
     }
 
     fn get(&self, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
@@ -141,6 +150,10 @@ impl StateStore for RocksStore {
 
     fn file(&self) -> Result<Box<dyn StateFile>> {
         self.files.file()
+    }
+
+    fn linked(&self, link: &Path) -> Result<Arc<dyn StateFile>> {
+        self.files.linked(link)
     }
 
     fn size_bytes(&self) -> u64 {
