@@ -22,6 +22,8 @@ pub struct ClusterOptions {
     pub environment: Vec<(String, String)>,
     /// Three coordinators instead of one.
     pub is_replicated: bool,
+    /// Workers have one slot instead of two.
+    pub has_no_spare_slots: bool,
     /// Further arguments of coordinators.
     pub coordinator: &'static [&'static str],
     /// Further arguments of workers.
@@ -113,8 +115,9 @@ impl Cluster {
     /// **Errors**: it does not come up.
     pub fn start_worker(&mut self, name: &str) -> anyhow::Result<()> {
         let address = self.addresses.join(",");
+        let slots = if self.options.has_no_spare_slots { "1" } else { "2" };
         let arguments =
-            [&["worker", "--coordinator", &address, "--slots", "2"], self.options.worker].concat();
+            [&["worker", "--coordinator", &address, "--slots", slots], self.options.worker].concat();
         let mut worker = self.spawn(&arguments, name)?;
         let stdout = worker.stdout.take().context("a worker has no output")?;
         self.workers.push(worker);

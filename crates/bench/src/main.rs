@@ -41,8 +41,12 @@ struct Arguments {
     #[arg(long, value_name = "MB", requires = "recovery")]
     state_mb: Option<u64>,
     /// With --recovery: the operator that has the state, instead of a window.
-    #[arg(long, requires = "recovery", value_parser = ["last_by_key", "group_aggregate", "join"])]
+    #[arg(long, requires = "recovery")]
+    #[arg(value_parser = ["last_by_key", "group_aggregate", "join", "whole_rows"])]
     state: Option<String>,
+    /// With --state-mb: the worker is started again at once, and its tasks come back to its disk.
+    #[arg(long, requires = "state_mb")]
+    returns: bool,
     /// Only measures the peak memory of a worker that is given so many MiB: while jobs with far more state
     /// run, take checkpoints and are restored. With --kafka: on two workers, with Kafka and files.
     #[arg(long, value_name = "MIB", num_args = 0..=1, default_missing_value = "256")]
@@ -119,8 +123,9 @@ fn main() -> anyhow::Result<()> {
         return sql::SqlBench { weir, out, runs, shrink, peer, flink, columns, is_long: long }.measure(&only);
     }
     if arguments.recovery {
-        let Arguments { weir, out, only, runs, state_mb, state, .. } = arguments;
-        return recovery::measure(&weir, &out, &only, runs, (state_mb, state.as_deref()));
+        let Arguments { weir, out, only, runs, state_mb, state, returns, .. } = arguments;
+        let state = recovery::OtherState { mb: state_mb, kind: state.as_deref(), returns };
+        return recovery::measure(&weir, &out, &only, runs, state);
     }
     if let Some(memory_mib) = arguments.memory {
         let Arguments { weir, out, only, shrink, kafka, .. } = arguments;

@@ -30,8 +30,8 @@ const CAUGHT_UP_MS: i64 = 100;
 /// A key has 28 bytes in a checkpoint.
 const KEYS_PER_MB: u64 = 36_000;
 /// The same for other kinds of state.
-const OTHER_KEYS_PER_MB: [(&str, u64); 3] =
-    [("last_by_key", 41_000), ("join", 18_000), ("group_aggregate", 56_000)];
+const OTHER_KEYS_PER_MB: [(&str, u64); 4] =
+    [("last_by_key", 41_000), ("join", 18_000), ("group_aggregate", 56_000), ("whole_rows", 2_140)];
 /// The time of the first event of the stream. The first result does not tell it: one subtask may be a second
 /// ahead of the other.
 const FIRST_EVENT_MS: i64 = 1_700_000_000_000;
@@ -46,6 +46,8 @@ const WATCHED: Duration = Duration::from_millis(3500);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Loss {
     Worker(Signal),
+    /// It is killed, and started again at once with its directory.
+    WorkerForAMoment,
     Leader(Signal),
     /// They are killed, and started again after this time.
     AllCoordinators(Duration),
@@ -96,6 +98,13 @@ const SIZED: RecoveryCase = RecoveryCase {
     worker: &["--memory", "4GiB"],
     goal: "pause 6 s with 10 GB",
     ..KILLED
+};
+/// No other slot is free, so the tasks of the worker come back to it.
+const SIZED_RETURNING: RecoveryCase = RecoveryCase {
+    name: "worker killed and started",
+    loss: Loss::WorkerForAMoment,
+    worker: &["--memory", "2GiB"],
+    ..SIZED
 };
 
 const CASES: [RecoveryCase; 10] = [
@@ -157,6 +166,16 @@ pub struct RecoveryResult {
     restarts: u64,
 }
 
+/// Another state than that of the usual cases.
+pub struct OtherState<'a> {
+    /// Only a killed worker is measured, with so many MB.
+    pub mb: Option<u64>,
+    /// Names the job instead of that with a window.
+    pub kind: Option<&'a str>,
+    /// The killed worker is started again.
+    pub returns: bool,
+}
+
 /// Measures all cases whose names contain `only`, or only a killed worker with so much state. Prints the
 /// results and writes them as JSON.
 ///
@@ -166,7 +185,7 @@ pub fn measure(
     out: &Path,
     only: &str,
     runs: Option<usize>,
-    (state_mb, state): (Option<u64>, Option<&str>),
+    OtherState { mb: state_mb, kind: state, returns }: OtherState<'_>,
 ) -> anyhow::Result<()> {
     let print = |[name, runs, state, restarts, goal]: [&str; 5], times: [&str; 4]| {
         let times = times.map(|time| format!("{time:>14}")).concat();
@@ -174,8 +193,9 @@ pub fn measure(
     };
     let times =
         |times: Option<[f64; 2]>| times.map_or("-".to_owned(), |[p50, p99]| format!("{p50:.2} / {p99:.2}"));
+    let sized = if returns { SIZED_RETURNING } else { SIZED };
     let cases: Vec<RecoveryCase> = match state_mb {
-        Some(state_mb) => vec![RecoveryCase { keys: state_mb.max(1) * KEYS_PER_MB, ..SIZED }],
+        Some(state_mb) => vec![RecoveryCase { keys: state_mb.max(1) * KEYS_PER_MB, ..sized }],
         None => CASES.into_iter().filter(|case| case.name.contains(only)).collect(),
     };
     eprintln!("==> recovery: {RECORDS_PER_S} records per second, three coordinators, two workers; p50 / p99");
@@ -233,7 +253,14 @@ struct RecoveryRun {
 fn play(weir: &Path, directory: &Path, case: &RecoveryCase, run: usize) -> anyhow::Result<RecoveryRun> {
     let _ = std::fs::remove_dir_all(directory);
     let RecoveryCase { coordinator, worker, .. } = *case;
-    let options = ClusterOptions { is_replicated: true, coordinator, worker, environment: Vec::new() };
+    let has_no_spare_slots = case.loss == Loss::WorkerForAMoment;
+    let options = ClusterOptions {
+        is_replicated: true,
+        has_no_spare_slots,
+        coordinator,
+        worker,
+        environment: Vec::new(),
+    };
     let mut cluster = Cluster::start(weir, directory, options)?;
     let (job, mut results) = start_job(&cluster, case.job, case.keys)?;
     // A different moment between two checkpoints in each run.
@@ -241,18 +268,8 @@ fn play(weir: &Path, directory: &Path, case: &RecoveryCase, run: usize) -> anyho
     let until = Instant::now() + moment;
     results.read_until(&cluster.lines, |_, now| now >= until)?;
     let state_bytes = size_of(&cluster.checkpoints());
-    let (victims, signal): (Vec<&Child>, _) = match case.loss {
-        Loss::Worker(signal) => (vec![&cluster.workers[run % 2]], signal),
-        Loss::Leader(signal) => (vec![cluster.leader()?], signal),
-        Loss::AllCoordinators(_) => (cluster.coordinators.iter().collect(), Signal::SIGKILL),
-    };
-    let failed_at = Instant::now();
-    victims.iter().try_for_each(|victim| kill(Pid::from_raw(victim.id() as i32), signal))?;
-    if let Loss::AllCoordinators(away) = case.loss {
-        std::thread::sleep(away);
-        cluster.start_coordinators()?;
-    }
-    let (pause, control) = if matches!(case.loss, Loss::Worker(_)) {
+    let failed_at = lose(&mut cluster, case.loss, run)?;
+    let (pause, control) = if matches!(case.loss, Loss::Worker(_) | Loss::WorkerForAMoment) {
         let pause = results.until_new(&cluster.lines)? - failed_at;
         results.longest_pause = Duration::ZERO;
         (pause, None)
@@ -284,6 +301,30 @@ fn play(weir: &Path, directory: &Path, case: &RecoveryCase, run: usize) -> anyho
         std::fs::remove_dir_all(entry.path()).context("remove the state")?;
     }
     Ok(RecoveryRun { pause, lag, caught_up, control, state_bytes, restarts })
+}
+
+/// Returns when the loss began.
+fn lose(cluster: &mut Cluster, loss: Loss, run: usize) -> anyhow::Result<Instant> {
+    let (victims, signal): (Vec<&Child>, _) = match loss {
+        Loss::Worker(signal) => (vec![&cluster.workers[run % 2]], signal),
+        Loss::WorkerForAMoment => (vec![&cluster.workers[run % 2]], Signal::SIGKILL),
+        Loss::Leader(signal) => (vec![cluster.leader()?], signal),
+        Loss::AllCoordinators(_) => (cluster.coordinators.iter().collect(), Signal::SIGKILL),
+    };
+    let failed_at = Instant::now();
+    victims.iter().try_for_each(|victim| kill(Pid::from_raw(victim.id() as i32), signal))?;
+    match loss {
+        Loss::AllCoordinators(away) => {
+            std::thread::sleep(away);
+            cluster.start_coordinators()?;
+        }
+        Loss::WorkerForAMoment => {
+            cluster.workers[run % 2].wait()?;
+            cluster.start_worker(&format!("worker-{}", run % 2 + 1))?;
+        }
+        Loss::Worker(_) | Loss::Leader(_) => {}
+    }
+    Ok(failed_at)
 }
 
 /// When a result came, and its lag plus a constant. **Units**: milliseconds.
