@@ -1,5 +1,5 @@
 # As recovery_group_aggregate.yaml, with all of the last auction of each key as state: some 500 bytes.
-# When all keys have come, one record in 53 is of any key, and the others are of 100,000. If all were of any key, the disk would not keep up.
+# When all keys have come, one record in 53 is of any key, and the others are of 100,000.
 name: recovery
 parameters: {events: null, keys: null, pace: null, since_ms: null}
 operators:

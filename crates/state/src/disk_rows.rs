@@ -57,7 +57,7 @@ const PUT_STEP: (usize, usize) = if cfg!(test) { STEP } else { (1024, 128 << 10)
 /// Rows of one piece of a checkpoint, about.
 const PIECE_ROWS: usize = if cfg!(test) { 7 } else { BATCH_ROWS };
 /// Rows that are merged at most per row that was written, and per row of the stream after that. A shard can
-/// have millions of rows: merged at the spill, they stopped the stream for many seconds.
+/// have millions of rows: merged at the spill, they would all stop the stream at once.
 pub(crate) const MERGED_PER_ROW: usize = 8;
 
 /// Rows by key.

@@ -458,7 +458,7 @@ fn runs_that_a_restore_spills_are_merged() {
     assert!(runs.len() <= 10 * state.disk().shard_count(), "{} runs", runs.len());
 }
 
-/// A spill of a gigabyte once stopped the stream for as long as it took to merge eight more.
+/// The stream once waited at a spill until up to eight times its rows were merged.
 #[test]
 fn rows_after_a_spill_do_its_merges_and_outlive_a_full_disk() {
     let (stores, is_full) = limited_stores(StepSizes::TINY);
