@@ -5,6 +5,7 @@
 pub mod agent;
 pub mod config;
 pub mod crash_report;
+pub mod disk;
 pub mod error;
 pub mod http;
 pub mod memory;

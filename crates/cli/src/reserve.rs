@@ -12,6 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use weir_core::random::{Random, SplitMix64};
+use weir_worker::disk::free_bytes;
 
 /// Its name in the data directory.
 const NAME: &str = "reserve";
@@ -71,12 +72,6 @@ fn renew(path: &Path, free_bytes: u64) -> io::Result<()> {
     let written = blocks.try_for_each(|_| file.write_all(block.as_flattened()));
     // A quota does not show in the free bytes, and the log needs what is left of it.
     written.or_else(|error| file.set_len(length).and(Err(error)))
-}
-
-#[allow(clippy::useless_conversion, reason = "the types differ between systems")]
-fn free_bytes(directory: &Path) -> io::Result<u64> {
-    let disk = nix::sys::statvfs::statvfs(directory)?;
-    Ok(u64::from(disk.blocks_available()).saturating_mul(disk.fragment_size().into()))
 }
 
 #[cfg(test)]

@@ -21,6 +21,8 @@ use weir_graph::{JobPlan, PlannedOperator};
 use weir_state::{KeptRuns, WholeRun};
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::disk::free_bytes;
+
 /// Runs go when their job had no task on the worker at two looks in a row, which are so far apart.
 pub const ABANDONED_AFTER: Duration = Duration::from_secs(5 * 60);
 
@@ -158,11 +160,7 @@ impl JobRuns {
 
     /// Removes the runs of all jobs unless the disk has so much room. **Units**: bytes.
     pub fn make_room(&self, bytes: u64) {
-        let disk = nix::sys::statvfs::statvfs(self.kept.directory());
-        #[allow(clippy::useless_conversion, reason = "the types differ between systems")]
-        let free =
-            disk.map(|disk| u64::from(disk.blocks_available()).saturating_mul(disk.fragment_size().into()));
-        if free.is_ok_and(|free| free < bytes) {
+        if free_bytes(self.kept.directory()).is_ok_and(|free| free < bytes) {
             self.kept.clear();
         }
     }

@@ -1,0 +1,13 @@
+//! How much room a disk has. `snapshot` asks before kept runs give way, and the binary for its reserve.
+
+use std::io;
+use std::path::Path;
+
+/// What this process may still write to the disk of a directory. **Units**: bytes.
+///
+/// **Errors**: the directory is not there.
+#[allow(clippy::useless_conversion, reason = "the types differ between systems")]
+pub fn free_bytes(directory: &Path) -> io::Result<u64> {
+    let disk = nix::sys::statvfs::statvfs(directory)?;
+    Ok(u64::from(disk.blocks_available()).saturating_mul(disk.fragment_size().into()))
+}
