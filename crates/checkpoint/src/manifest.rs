@@ -229,6 +229,11 @@ impl SectionRef {
     pub fn intersects(&self, start: u32, end: u32) -> bool {
         self.first_key_group < end && start <= self.last_key_group
     }
+
+    /// Whether `next` begins where this section ends, so that one request can read both.
+    pub fn is_followed_by(&self, next: &SectionRef) -> bool {
+        self.offset.checked_add(self.length) == Some(next.offset) && self.object == next.object
+    }
 }
 
 /// A reference to an object of a store.

@@ -140,6 +140,18 @@ async fn objects_come_back(name: &str, store: &dyn CheckpointStore) {
         let payload = store.get_section(section).await.expect(name);
         assert_eq!(payload, bytes(700 * index, index as u64), "{name}: section {index}");
     }
+    // Another object with the same layout: its third section begins where our second one ends.
+    let (theirs, others) = object("b/data/y");
+    store.put_new("b/data/y", theirs).await.expect(name);
+    let all = [sections, others].concat();
+    for wanted in [&[][..], &[0, 1, 2, 3], &[1, 2], &[0, 1, 3], &[3, 2, 2, 3], &[0, 1, 6, 7]] {
+        let sections: Vec<SectionRef> = wanted.iter().map(|index| all[*index].clone()).collect();
+        let expected: Vec<Bytes> = sections.iter().map(|of| bytes(700 * of.rows as usize, of.rows)).collect();
+        assert_eq!(store.get_sections(&sections).await.expect(name), expected, "{name}: {wanted:?}");
+    }
+    store.delete("b/data/y").await.expect(name);
+    let of_both = store.get_sections(&[all[1].clone(), all[6].clone()]).await;
+    assert_eq!(of_both.expect_err(name).code(), "checkpoint-not-found", "{name}");
 }
 
 fn object(path: &str) -> (Bytes, Vec<SectionRef>) {
@@ -218,9 +230,12 @@ async fn damage_is_named(subject: &Subject) {
     ];
     for (what, damaged, code) in cases {
         subject.tampered.replace(path, damaged.map(Bytes::from));
-        for error in
-            [store.get(&object).await.expect_err(what), store.get_section(last).await.expect_err(what)]
-        {
+        let errors = [
+            store.get(&object).await.expect_err(what),
+            store.get_section(last).await.expect_err(what),
+            store.get_sections(&sections).await.expect_err(what),
+        ];
+        for error in errors {
             assert_eq!(error.code(), code, "{name}, {what}: {error}");
             assert!(error.to_string().contains(path), "{name}, {what}: {error}");
         }
@@ -232,6 +247,8 @@ async fn damage_is_named(subject: &Subject) {
     assert_eq!(store.get_section(&other).await.expect_err(name).code(), "checkpoint-checksum", "{name}");
     let outside = SectionRef { offset: u64::MAX - 1, ..last.clone() };
     assert_eq!(store.get_section(&outside).await.expect_err(name).code(), "checkpoint-malformed", "{name}");
+    let too_long = [sections[2].clone(), SectionRef { length: last.length + 1, ..last.clone() }];
+    assert_eq!(store.get_sections(&too_long).await.expect_err(name).code(), "checkpoint-malformed", "{name}");
     let huge = ObjectRef { length: u64::MAX, ..object.clone() };
     assert_eq!(store.get(&huge).await.expect_err(name).code(), "checkpoint-torn", "{name}");
 }

@@ -468,3 +468,24 @@ async fn proxies_of_the_environment_do_not_catch_loopback() {
     let output = command.env_remove("no_proxy").output().expect("a test can run itself");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn neighbouring_sections_are_one_request_and_damage_repeats_it() {
+    let server = S3Server::start().await;
+    let proxy = FaultProxy::start(server.address()).await;
+    let patient = StoreOptions { request_timeout: CALL_DEADLINE, ..options(&server, &proxy) };
+    let (store, mut writer) = (open_with(&patient, 1), StateObjectWriter::new());
+    let payloads: Vec<Bytes> = (0..5).map(|seed| bytes(600, seed)).collect();
+    for payload in &payloads {
+        let header = SectionHeader { table: "t".to_owned(), rows: 1, first_key_group: 0, last_key_group: 0 };
+        writer.append(header, payload).expect("it is good");
+    }
+    let (whole, sections) = writer.finish("a/data/x");
+    store.put_new("a/data/x", whole).await.expect("nothing is in its way");
+    let before = proxy.seen("GET");
+    assert_eq!(store.get_sections(&sections).await.expect("they are there"), payloads);
+    assert_eq!(proxy.seen("GET") - before, 1);
+    proxy.next("GET", [Fault::FlipAnswerBit(8 * 1500)]);
+    assert_eq!(store.get_sections(&sections).await.expect("hurt once"), payloads);
+    assert_eq!(proxy.seen("GET") - before, 3);
+}

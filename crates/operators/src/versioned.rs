@@ -29,11 +29,12 @@ use weir_state::layout::{Column, Layout, RestoredTables};
 use weir_state::{KeyIds, KeyedColumns, KeyedState};
 
 use crate::kept_rows::aging::Aging;
+use crate::window::accumulator::resize;
 
 /// The time of keys that came before the first watermark and have none of their own.
 const UNDATED: i64 = i64::MAX;
-/// The place of a key that is not in the list of dirty keys.
-const CLEAN: u32 = u32::MAX;
+/// The place of a key that is not in the list of dirty keys. Others count from 1.
+const CLEAN: u32 = 0;
 /// A key that one of the last so many batches had would soon have to be read from disk again.
 const HOT_BATCHES: i64 = 8;
 
@@ -119,12 +120,12 @@ impl<C: Contents> Versioned<C> {
     #[inline]
     pub(crate) fn mark_dirty(&mut self, id: u32) -> bool {
         if id as usize >= self.places.len() {
-            self.places.resize(self.versions.len(), CLEAN);
+            resize(&mut self.places, self.versions.len());
         }
         let is_clean = self.places[id as usize] == CLEAN;
         if is_clean {
-            self.places[id as usize] = self.dirty.len() as u32;
             self.dirty.push(id);
+            self.places[id as usize] = self.dirty.len() as u32;
         }
         is_clean
     }
@@ -180,7 +181,7 @@ impl<C: Contents> KeyedColumns for Versioned<C> {
         let places: Vec<u32> = ids.iter().map(|id| self.place_of(*id)).collect();
         let mut dirty = self.dirty.clone();
         for (new, place) in (0u32..).zip(&places).filter(|(_, place)| **place != CLEAN) {
-            dirty[*place as usize] = new;
+            dirty[*place as usize - 1] = new;
         }
         let mut aging = self.aging.as_ref().map(|aging| aging.select(ids));
         if let Some(aging) = &mut aging {

@@ -93,17 +93,16 @@ impl LocalCopies {
         }
     }
 
-    async fn section(&self, section: &SectionRef) -> Option<Bytes> {
-        match self.files.get_section(section).await {
-            Ok(bytes) => Some(bytes),
+    /// The payloads of some sections of one object.
+    async fn sections(&self, sections: &[SectionRef]) -> Option<Vec<Bytes>> {
+        match self.files.get_sections(sections).await {
+            Ok(payloads) => Some(payloads),
             Err(CheckpointError::NotFound { .. }) => None,
             Err(error) => {
                 tracing::warn!("a local copy is not used, the store has the same: {error}");
-                if let Err(error) = self.files.delete(&section.object.path).await {
-                    tracing::debug!(
-                        path = section.object.path,
-                        "a damaged local copy cannot be removed: {error}"
-                    );
+                let path = &sections.first()?.object.path;
+                if let Err(error) = self.files.delete(path).await {
+                    tracing::debug!(path, "a damaged local copy cannot be removed: {error}");
                 }
                 None
             }
@@ -154,6 +153,21 @@ impl CopiedStore {
     ) -> Self {
         CopiedStore { store, copies, restored }
     }
+
+    /// The payloads of some sections of one object.
+    async fn sections(&self, sections: &[SectionRef]) -> Result<Vec<Bytes>, CheckpointError> {
+        let bytes_of = |payloads: &[Bytes]| payloads.iter().map(Bytes::len).sum::<usize>();
+        if let Some(copies) = &self.copies
+            && let Some(payloads) = copies.sections(sections).await
+        {
+            self.restored.count_copied(bytes_of(&payloads));
+            return Ok(payloads);
+        }
+        let payloads = self.store.get_sections(sections).await?;
+        crate::http::count_restored(crate::http::RestoredFrom::Store, bytes_of(&payloads));
+        self.restored.stored.fetch_add(bytes_of(&payloads) as u64, Relaxed);
+        Ok(payloads)
+    }
 }
 
 #[async_trait]
@@ -167,16 +181,15 @@ impl CheckpointStore for CopiedStore {
     }
 
     async fn get_section(&self, section: &SectionRef) -> Result<Bytes, CheckpointError> {
-        if let Some(copies) = &self.copies
-            && let Some(bytes) = copies.section(section).await
-        {
-            self.restored.count_copied(bytes.len());
-            return Ok(bytes);
+        Ok(self.sections(std::slice::from_ref(section)).await?.remove(0))
+    }
+
+    async fn get_sections(&self, sections: &[SectionRef]) -> Result<Vec<Bytes>, CheckpointError> {
+        let mut payloads = Vec::with_capacity(sections.len());
+        for of_object in sections.chunk_by(|one, next| one.object == next.object) {
+            payloads.extend(self.sections(of_object).await?);
         }
-        let bytes = self.store.get_section(section).await?;
-        crate::http::count_restored(crate::http::RestoredFrom::Store, bytes.len());
-        self.restored.stored.fetch_add(bytes.len() as u64, Relaxed);
-        Ok(bytes)
+        Ok(payloads)
     }
 
     async fn get_small(&self, path: &str) -> Result<Bytes, CheckpointError> {
@@ -279,6 +292,16 @@ mod tests {
             write(&whole[..at]);
             assert_eq!(bench.read(&section).await.as_deref(), Some(&b"rows"[..]), "torn at {at}");
         }
+    }
+
+    #[tokio::test]
+    async fn each_object_is_read_where_it_is_whole() {
+        let bench = bench();
+        let sections = [bench.write(&path(1, "a"), "rows").await, bench.write(&path(1, "b"), "others").await];
+        bench.memory.damage(&path(1, "a"), None);
+        std::fs::write(bench.directory.path().join(path(1, "b")), "torn").expect("it can be written");
+        assert_eq!(bench.store.get_sections(&sections).await.expect("each is somewhere"), ["rows", "others"]);
+        assert_eq!(bench.store.restored.report(), v1::RestoredState { copied_bytes: 4, stored_bytes: 6 });
     }
 
     #[tokio::test]

@@ -21,7 +21,7 @@ use weir_state::StateScope;
 use weir_state::state_table::KEY_GROUP_COLUMN;
 
 use super::objects::{SectionPosition, StateObjects};
-use super::packed;
+use super::packed::{self, PackedRows};
 use crate::error::TaskError;
 
 /// Size of a section without its rows, about. **Units**: bytes.
@@ -88,8 +88,27 @@ pub fn read(
     scope: StateScope,
     range: KeyGroupRange,
 ) -> Result<Option<RecordBatch>, TaskError> {
+    unpack(table, read_packed(table, payload)?, scope, range)
+}
+
+/// The first half of [`read`], which checks the rows and makes them no larger.
+///
+/// **Errors**: as [`read`].
+pub fn read_packed(table: &str, payload: &Bytes) -> Result<Option<PackedRows>, TaskError> {
+    packed::read(payload).map_err(|error| encoding(table, &error))
+}
+
+/// The second half of [`read`].
+///
+/// **Errors**: as [`read`].
+pub fn unpack(
+    table: &str,
+    rows: Option<PackedRows>,
+    scope: StateScope,
+    range: KeyGroupRange,
+) -> Result<Option<RecordBatch>, TaskError> {
     let failed = |error: ArrowError| encoding(table, &error);
-    let Some(rows) = packed::read(payload).map_err(failed)? else { return Ok(None) };
+    let Some(rows) = rows.map(PackedRows::unpack).transpose().map_err(failed)? else { return Ok(None) };
     if scope == StateScope::Shared {
         return Ok(Some(rows));
     }
@@ -210,6 +229,7 @@ mod tests {
             let (_, payload) =
                 read_object(&bytes, "x").expect("it is whole").into_iter().next().expect("one");
             let rows = packed::read(&payload).expect("it can be read").expect("it has rows");
+            let rows = rows.unpack().expect("its frame fits");
             assert_eq!(numbers(&rows), [0, 1, 0, 1]);
             rows.schema_ref().metadata().get("origin").cloned()
         };

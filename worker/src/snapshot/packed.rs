@@ -67,31 +67,48 @@ pub fn write(rows: &RecordBatch, to: &mut Vec<u8>) -> Result<(), ArrowError> {
     write_stream(&RecordBatch::try_new_with_options(Arc::new(schema), columns, &options)?, to)
 }
 
+/// Rows as a section has them. They take about as much memory as the section.
+pub struct PackedRows {
+    /// Absent if no column is packed.
+    frame: Option<RecordBatch>,
+    rows: RecordBatch,
+}
+
 /// The rows of a payload; `None` when it has none.
 ///
 /// **Errors**: bytes that [`write`] has not written.
-pub fn read(payload: &Bytes) -> Result<Option<RecordBatch>, ArrowError> {
+pub fn read(payload: &Bytes) -> Result<Option<PackedRows>, ArrowError> {
     let mut rest = Buffer::from(payload.clone());
     let Some(first) = read_stream(&mut rest)? else { return Ok(None) };
     if rest.is_empty() {
-        return Ok(Some(first));
+        return Ok(Some(PackedRows { frame: None, rows: first }));
     }
     let rows = read_stream(&mut rest)?.ok_or_else(|| wrong("a frame without rows"))?;
     if first.num_rows() != 1 || !rest.is_empty() {
         return Err(wrong("a frame of several rows, or more than rows after it"));
     }
-    let (mut fields, mut columns) = (rows.schema_ref().fields().to_vec(), rows.columns().to_vec());
-    for (field, least) in first.schema_ref().fields().iter().zip(first.columns()) {
-        let index = field.name().parse::<usize>().ok().filter(|index| *index < columns.len());
-        let index = index.ok_or_else(|| wrong("a frame for a column that is not there"))?;
-        columns[index] = unpack(least, &columns[index])?;
-        let (data_type, is_nullable) = (field.data_type().clone(), field.is_nullable());
-        fields[index] =
-            Arc::new(fields[index].as_ref().clone().with_data_type(data_type).with_nullable(is_nullable));
+    Ok(Some(PackedRows { frame: Some(first), rows }))
+}
+
+impl PackedRows {
+    /// The rows as they were written.
+    ///
+    /// **Errors**: a frame that does not fit its rows.
+    pub fn unpack(self) -> Result<RecordBatch, ArrowError> {
+        let PackedRows { frame: Some(frame), rows } = self else { return Ok(self.rows) };
+        let (mut fields, mut columns) = (rows.schema_ref().fields().to_vec(), rows.columns().to_vec());
+        for (field, least) in frame.schema_ref().fields().iter().zip(frame.columns()) {
+            let index = field.name().parse::<usize>().ok().filter(|index| *index < columns.len());
+            let index = index.ok_or_else(|| wrong("a frame for a column that is not there"))?;
+            columns[index] = unpack(least, &columns[index])?;
+            let (data_type, is_nullable) = (field.data_type().clone(), field.is_nullable());
+            fields[index] =
+                Arc::new(fields[index].as_ref().clone().with_data_type(data_type).with_nullable(is_nullable));
+        }
+        let schema = Schema::new_with_metadata(fields, rows.schema_ref().metadata().clone());
+        let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
+        RecordBatch::try_new_with_options(Arc::new(schema), columns, &options)
     }
-    let schema = Schema::new_with_metadata(fields, rows.schema_ref().metadata().clone());
-    let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
-    RecordBatch::try_new_with_options(Arc::new(schema), columns, &options).map(Some)
 }
 
 fn write_stream(rows: &RecordBatch, to: &mut Vec<u8>) -> Result<(), ArrowError> {

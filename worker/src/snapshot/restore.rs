@@ -3,6 +3,8 @@
 //! of the object; nothing is skipped.
 //!
 //! Keyed rows of operators are restored one section after the other, so that state may be larger than memory.
+//! Neighbours among these sections are fetched with one request. They wait packed, and the task unpacks each
+//! when it takes it: rows that were unpacked ahead had left the processor's cache by then.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,19 +18,37 @@ use weir_core::{EventTime, KeyGroupRange, OperatorUid, SubtaskIndex};
 use weir_operator_api::SinkState;
 use weir_state::{StateScope, StateTable};
 
+use super::packed::PackedRows;
 use super::{encode, in_flight};
 use crate::error::{DEPLOY_INVALID, TaskError};
 use crate::input::in_flight::RestoredChannel;
 
-/// Sections of one task that are fetched in parallel.
+/// Requests of one task that are under way at once.
 pub(super) const FETCHES: usize = 4;
-/// For so much memory of its own, a task fetches one more section of keyed rows ahead. **Units**: bytes.
+/// For so much memory of its own, a task makes one more request for keyed rows ahead. **Units**: bytes.
 const BUDGET_PER_FETCH: usize = 128 << 20;
+/// A request takes further sections up to one part in this many of the memory of its task.
+const REQUEST_PART: usize = 128;
+/// And up to the size of the largest sections. **Units**: bytes.
+const REQUEST_BYTES_MAX: usize = 2 << 20;
 
-/// Sections of keyed rows that each task of a job fetches ahead. With few, the processor and the disk wait
-/// for each other. No budget counts them, and all tasks may be on one worker.
-pub fn fetches_for(budget_bytes: usize, task_count: usize) -> usize {
-    (FETCHES + budget_bytes / task_count.max(1) / BUDGET_PER_FETCH).min(3 * FETCHES)
+/// How far a task fetches keyed rows ahead.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Fetches {
+    /// Requests that are under way, or whose rows wait.
+    pub count: usize,
+    /// Most bytes of one that has several sections.
+    pub bytes: usize,
+}
+
+/// The fetches of each task of a job. With few, the processor and the disk wait for each other. No budget
+/// counts them, and all tasks may be on one worker.
+pub fn fetches_for(budget_bytes: usize, task_count: usize) -> Fetches {
+    let own_bytes = budget_bytes / task_count.max(1);
+    Fetches {
+        count: (FETCHES + own_bytes / BUDGET_PER_FETCH).min(3 * FETCHES),
+        bytes: (own_bytes / REQUEST_PART).min(REQUEST_BYTES_MAX),
+    }
 }
 
 /// The state that one operator restores at once.
@@ -85,10 +105,10 @@ pub struct SectionReader {
     pub store: Arc<dyn CheckpointStore>,
     /// The key groups of the task.
     pub range: KeyGroupRange,
-    /// The threads that fetch and decode.
+    /// The threads that fetch and check.
     pub control: Handle,
-    /// Sections that are fetched in parallel.
-    pub fetches: usize,
+    /// How far it reads ahead.
+    pub fetches: Fetches,
 }
 
 /// Fetches the state that is restored at once, and lists the sections of keyed rows that follow.
@@ -131,48 +151,74 @@ pub async fn begin(
 
 impl SectionReader {
     /// Streams the keyed rows, section by section. Some sections are fetched ahead.
+    ///
+    /// **Errors**: one may stand for several sections, so the stream is of no use after it.
     /// **Cancel safety**: dropping the stream ends the fetches.
     pub fn keyed_rows(
         self,
-        sections: Vec<KeyedSection>,
-    ) -> impl Stream<Item = Result<(OperatorUid, StateTable), TaskError>> {
+        sections: &[KeyedSection],
+    ) -> impl Stream<Item = Result<(OperatorUid, StateTable), TaskError>> + use<> {
         let SectionReader { store, range, control, fetches } = self;
-        let fetched =
-            stream::iter(sections).map(move |KeyedSection { operator, table, version, section }| {
-                let store = Arc::clone(&store);
-                let fetching = async move { fetch_rows(&store, &table, version, section, range).await };
-                let fetching = AbortOnDropHandle::new(control.spawn(fetching));
-                async move {
-                    let rows = match fetching.await {
-                        Ok(rows) => rows,
-                        Err(error) => match error.try_into_panic() {
-                            Ok(payload) => Err(TaskError::panic(payload.as_ref())),
-                            Err(_) => Err(TaskError::external(
-                                crate::error::OPEN_TIMEOUT,
-                                "the worker is shutting down",
-                            )),
-                        },
-                    };
-                    match rows {
-                        Ok(table) => Ok((operator, table)),
-                        Err(error) => Err(TaskError { operator: Some(operator), ..error }),
+        let fetched = stream::iter(requests(sections, fetches.bytes)).map(move |request| {
+            let operator = request[0].operator.clone();
+            let fetching = AbortOnDropHandle::new(control.spawn(fetch_packed(Arc::clone(&store), request)));
+            async move {
+                let rows = fetching.await.unwrap_or_else(|error| match error.try_into_panic() {
+                    Ok(payload) => Err(TaskError::panic(payload.as_ref())),
+                    Err(_) => {
+                        Err(TaskError::external(crate::error::OPEN_TIMEOUT, "the worker is shutting down"))
                     }
-                }
-            });
-        fetched.buffered(fetches)
+                });
+                let rows = rows.map_err(|error| TaskError { operator: Some(operator), ..error })?;
+                Ok::<_, TaskError>(stream::iter(rows).map(move |(keyed, rows)| unpack(keyed, rows, range)))
+            }
+        });
+        fetched.buffered(fetches.count).try_flatten()
     }
 }
 
-async fn fetch_rows(
-    store: &Arc<dyn CheckpointStore>,
-    table: &str,
-    version: u32,
-    section: SectionRef,
+/// Cuts sections into those of one request: neighbours of one table with at most so many bytes, or one alone.
+fn requests(sections: &[KeyedSection], bytes_max: usize) -> Vec<Vec<KeyedSection>> {
+    let mut requests: Vec<Vec<KeyedSection>> = Vec::new();
+    for next in sections {
+        let takes_next = |request: &&mut Vec<KeyedSection>| {
+            let (first, last) = (&request[0], &request[request.len() - 1]);
+            last.section.is_followed_by(&next.section)
+                && (&last.operator, &last.table) == (&next.operator, &next.table)
+                && (next.section.offset - first.section.offset).saturating_add(next.section.length)
+                    <= bytes_max as u64
+        };
+        match requests.last_mut().filter(takes_next) {
+            Some(request) => request.push(next.clone()),
+            None => requests.push(vec![next.clone()]),
+        }
+    }
+    requests
+}
+
+async fn fetch_packed(
+    store: Arc<dyn CheckpointStore>,
+    request: Vec<KeyedSection>,
+) -> Result<Vec<(KeyedSection, Option<PackedRows>)>, TaskError> {
+    let sections: Vec<SectionRef> = request.iter().map(|keyed| keyed.section.clone()).collect();
+    let payloads = store.get_sections(&sections).await.map_err(|error| encode::of_store(&error))?;
+    let read = |(keyed, payload): (KeyedSection, _)| {
+        encode::read_packed(&keyed.table, &payload).map(|rows| (keyed, rows))
+    };
+    request.into_iter().zip(payloads).map(read).collect()
+}
+
+fn unpack(
+    KeyedSection { operator, table, version, .. }: KeyedSection,
+    rows: Option<PackedRows>,
     range: KeyGroupRange,
-) -> Result<StateTable, TaskError> {
-    let payload = store.get_section(&section).await.map_err(|error| encode::of_store(&error))?;
-    let rows = encode::read(table, &payload, StateScope::Keyed, range)?;
-    Ok(StateTable::new(table, version, StateScope::Keyed, rows.into_iter().collect()))
+) -> Result<(OperatorUid, StateTable), TaskError> {
+    match encode::unpack(&table, rows, StateScope::Keyed, range) {
+        Ok(rows) => {
+            Ok((operator, StateTable::new(table, version, StateScope::Keyed, rows.into_iter().collect())))
+        }
+        Err(error) => Err(TaskError { operator: Some(operator), ..error }),
+    }
 }
 
 async fn fetch_operator(
@@ -267,11 +313,4 @@ fn merge(tables: &mut Vec<StateTable>, table: StateTable) {
 }
 
 #[cfg(test)]
-mod tests {
-    #[test]
-    fn only_tasks_with_much_memory_fetch_further_ahead() {
-        let fetches = [(96 << 20, 1), (4 << 30, 64), (4 << 30, 4)]
-            .map(|(bytes, tasks)| super::fetches_for(bytes, tasks));
-        assert_eq!(fetches, [4, 4, 12]);
-    }
-}
+mod tests;

@@ -104,8 +104,7 @@ impl KeyedRestore {
     /// **Cancel safety**: loses nothing.
     pub async fn next(&mut self) -> Result<Option<(OperatorUid, StateTable)>, TaskError> {
         let KeyedRestore { unread, reader, fetching } = self;
-        let rows =
-            fetching.get_or_insert_with(|| reader.clone().keyed_rows(unread.sections().to_vec()).boxed());
+        let rows = fetching.get_or_insert_with(|| reader.clone().keyed_rows(unread.sections()).boxed());
         let next = rows.next().await.transpose().inspect_err(|_| *fetching = None)?;
         unread.read_count += usize::from(next.is_some());
         Ok(next)

@@ -24,7 +24,7 @@ use crate::snapshot::buffers::ObjectBuffers;
 use crate::snapshot::copies::{CopiedStore, LocalCopies};
 use crate::snapshot::objects::StateObjects;
 use crate::snapshot::packed;
-use crate::snapshot::restore::{KeyedSection, SectionReader};
+use crate::snapshot::restore::{KeyedSection, SectionReader, fetches_for};
 use crate::snapshot::unread::KeyedRestore;
 use crate::task::chain::{Chain, NodeBody};
 use crate::task::runner::{SPILL_AGAIN, TaskRunner};
@@ -126,8 +126,8 @@ impl Restoring {
             });
         }
         let copied = CopiedStore::new(Arc::new(store.clone()), has_copies.then_some(copies), Arc::default());
-        let range = KeyGroupRange { start: 0, end: 1 };
-        let reader = SectionReader { store: Arc::new(copied), range, control: Handle::current(), fetches: 4 };
+        let (range, fetches) = (KeyGroupRange { start: 0, end: 1 }, fetches_for(0, 1));
+        let reader = SectionReader { store: Arc::new(copied), range, control: Handle::current(), fetches };
         let rows = KeyedRestore::new(sections, reader);
         Restoring { runner, clock, held, budget, store, objects, rows, _copies: directory }
     }

@@ -182,6 +182,10 @@ impl CheckpointStore for LocalCheckpoints {
         verified::read_section(self, section).await
     }
 
+    async fn get_sections(&self, sections: &[SectionRef]) -> Result<Vec<Bytes>> {
+        verified::read_sections(self, sections).await
+    }
+
     async fn get_small(&self, path: &str) -> Result<Bytes> {
         layout::check_path(path)?;
         let name = path.to_owned();

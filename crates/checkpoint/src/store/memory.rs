@@ -101,6 +101,10 @@ impl CheckpointStore for MemoryCheckpoints {
         verified::read_section(self, section).await
     }
 
+    async fn get_sections(&self, sections: &[SectionRef]) -> Result<Vec<Bytes>> {
+        verified::read_sections(self, sections).await
+    }
+
     async fn get_small(&self, path: &str) -> Result<Bytes> {
         let bytes = self.find(path)?;
         verified::check_small(bytes.len() as u64, MANIFEST_BYTES_MAX, || self.place(path))?;

@@ -319,6 +319,10 @@ impl CheckpointStore for ObjectStoreCheckpoints {
         verified::read_section(self, section).await
     }
 
+    async fn get_sections(&self, sections: &[SectionRef]) -> Result<Vec<Bytes>> {
+        verified::read_sections(self, sections).await
+    }
+
     async fn get_small(&self, path: &str) -> Result<Bytes> {
         let (key, place) = (self.key(path)?, self.place(path));
         let (key, place) = (&key, place.as_str());

@@ -73,23 +73,41 @@ async fn read_once(reader: &dyn RangeReader, object: &ObjectRef, range_bytes: u6
 
 /// Reads one section and returns its payload. Damaged bytes are read again.
 pub(crate) async fn read_section(reader: &dyn RangeReader, section: &SectionRef) -> Result<Bytes> {
-    let object = &section.object;
-    layout::check_path(&object.path)?;
-    let end = section.offset.checked_add(section.length);
-    if end.is_none_or(|end| end > object.length) {
-        let reason =
-            format!("a section at byte {} of {} bytes does not fit it", section.offset, section.length);
-        return Err(CheckpointError::Malformed { place: reader.place(&object.path), reason });
+    Ok(read_neighbours(reader, std::slice::from_ref(section)).await?.remove(0))
+}
+
+/// Reads sections and returns their payloads. Those that follow each other are one range.
+pub(crate) async fn read_sections(reader: &dyn RangeReader, sections: &[SectionRef]) -> Result<Vec<Bytes>> {
+    let mut payloads = Vec::with_capacity(sections.len());
+    for neighbours in sections.chunk_by(SectionRef::is_followed_by) {
+        payloads.extend(read_neighbours(reader, neighbours).await?);
     }
+    Ok(payloads)
+}
+
+/// Reads at least one section, each of which follows the one before. Damaged bytes are read again.
+async fn read_neighbours(reader: &dyn RangeReader, sections: &[SectionRef]) -> Result<Vec<Bytes>> {
+    let (first, last) = (&sections[0], &sections[sections.len() - 1]);
+    let object = &first.object;
+    layout::check_path(&object.path)?;
+    let place = reader.place(&object.path);
+    let Some(end) = last.offset.checked_add(last.length).filter(|end| *end <= object.length) else {
+        let reason = format!("a section at byte {} of {} bytes does not fit it", last.offset, last.length);
+        return Err(CheckpointError::Malformed { place, reason });
+    };
+    let open = |mut bytes: Bytes| {
+        let mut payloads = Vec::with_capacity(sections.len());
+        for section in sections {
+            let own = bytes.split_to(bytes.len().min(section.length as usize));
+            payloads.push(state_object::open_section(section, own, &place)?.1);
+        }
+        Ok(payloads)
+    };
     let mut read = 1;
     loop {
-        let outcome = match reader.read_range(object, section.offset, section.length).await {
-            Ok(bytes) => state_object::open_section(section, bytes, &reader.place(&object.path)),
-            Err(error) => Err(error),
-        };
-        match outcome {
+        match reader.read_range(object, first.offset, end - first.offset).await.and_then(open) {
             Err(error) if error.is_damage() && read < READS_MAX => again(&error, &mut read),
-            outcome => return outcome.map(|(_, payload)| payload),
+            outcome => return outcome,
         }
     }
 }

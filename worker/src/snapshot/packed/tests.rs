@@ -28,8 +28,10 @@ fn written(rows: &RecordBatch) -> Vec<u8> {
 
 /// Sections begin at any address.
 fn read(bytes: &[u8]) -> Result<Option<RecordBatch>, ArrowError> {
-    let [aligned, odd] =
-        [16, 3].map(|start| super::read(&Bytes::from([&vec![0; start], bytes].concat()).slice(start..)));
+    let [aligned, odd] = [16, 3].map(|start| {
+        let rows = super::read(&Bytes::from([&vec![0; start], bytes].concat()).slice(start..))?;
+        rows.map(PackedRows::unpack).transpose()
+    });
     assert_eq!(aligned.as_ref().ok(), odd.as_ref().ok());
     odd
 }
