@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
 use weir_bench::cluster::{Cluster, ClusterOptions};
-use weir_bench::system::peak_mb;
+use weir_bench::system::{ProcessorTime, peak_mb};
 use weir_bench::webhook::Webhook;
 
 use crate::bank::Bank;
@@ -89,6 +89,8 @@ pub struct Run<'r> {
     pub lead_time: Duration,
     /// How many transactions were decided when a worker was killed.
     pub killed_after: Option<usize>,
+    /// Readings of the machine, some ten per second, with their times since the start of the run.
+    pub readings: Vec<(Duration, ProcessorTime)>,
 }
 
 fn say(text: &str) {
@@ -186,6 +188,7 @@ fn run<'r>(
     std::thread::scope(|scope| {
         let follower =
             scope.spawn(|| decisions::follow(surroundings, progress, count, start).inspect_err(|_| end()));
+        let reader = scope.spawn(|| read_machine(progress, start));
         let director = scope.spawn(|| {
             let killed_after = direct(options, job, processes, progress, count);
             end();
@@ -198,8 +201,19 @@ fn run<'r>(
         let killed_after = director.join().map_err(|_| anyhow!("the director has panicked"))?;
         let decided = follower.join().map_err(|_| anyhow!("the reader of decisions has panicked"))??;
         let (killed_after, sent) = (killed_after?, sent?);
-        Ok(Run { options, truth, decided, lead_time: sent.began - start, sent, killed_after })
+        let readings = reader.join().map_err(|_| anyhow!("the reader of the machine has panicked"))?;
+        Ok(Run { options, truth, decided, lead_time: sent.began - start, sent, killed_after, readings })
     })
+}
+
+/// Reads the time of the processors until the run has ended.
+fn read_machine(progress: &Progress, start: Instant) -> Vec<(Duration, ProcessorTime)> {
+    let mut readings = Vec::new();
+    while !progress.has_ended.load(Relaxed) {
+        readings.extend(ProcessorTime::now().map(|time| (start.elapsed(), time)));
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    readings
 }
 
 /// Says how it goes, and does what happens on the way. Returns how much was decided before the kill.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::ops::Range;
+use std::time::Duration;
 
 use anyhow::ensure;
 use weir_bench::webhook::Alerts;
@@ -112,15 +113,33 @@ fn percentiles(run: &Run<'_>, ids: Range<usize>) -> [f64; 3] {
     })
 }
 
-/// The latencies of each tenth of a second. They show whether slow decisions come with checkpoints.
+/// How much of the processors was idle, and how much their host took away, while some transactions were due.
+///
+/// **Units**: percent; NaN where the system does not tell.
+fn idle_and_stolen(run: &Run<'_>, ids: Range<usize>) -> [f64; 2] {
+    let reading_after = |id: usize| {
+        let due = run.lead_time + Duration::from_secs_f64(id as f64 / run.options.rate as f64);
+        run.readings.partition_point(|(at, _)| *at <= due)
+    };
+    let last = reading_after(ids.end).min(run.readings.len().saturating_sub(1));
+    match run.readings.get(reading_after(ids.start).saturating_sub(1)..=last) {
+        Some([(_, earlier), .., (_, later)]) => later.idle_and_stolen_since(*earlier),
+        _ => [f64::NAN; 2],
+    }
+}
+
+/// The latencies of each tenth of a second. They show whether slow decisions come with checkpoints, or with a
+/// machine that has no time.
 pub fn latencies_csv(run: &Run<'_>) -> String {
     let (rate, count) = (run.options.rate as usize, run.decided.len());
     let step = rate.div_ceil(10);
     let rows = (0..count).step_by(step).map(|first| {
-        let [p50, p99, most] = percentiles(run, first..count.min(first + step));
-        format!("{:.1},{p50:.1},{p99:.1},{most:.1}\n", first as f64 / rate as f64)
+        let (ids, second) = (first..count.min(first + step), first as f64 / rate as f64);
+        let ([p50, p99, most], [idle, stolen]) = (percentiles(run, ids.clone()), idle_and_stolen(run, ids));
+        format!("{second:.1},{p50:.1},{p99:.1},{most:.1},{idle:.0},{stolen:.0}\n")
     });
-    std::iter::once("second,p50_ms,p99_ms,most_ms\n".to_owned()).chain(rows).collect()
+    let header = "second,p50_ms,p99_ms,most_ms,idle_percent,stolen_percent\n".to_owned();
+    std::iter::once(header).chain(rows).collect()
 }
 
 fn latencies(run: &Run<'_>) -> Vec<Line> {
@@ -137,7 +156,10 @@ fn latencies(run: &Run<'_>) -> Vec<Line> {
     let (p99, text) = figures(first..calm);
     let wanted = if run.options.untimed { "not judged".into() } else { format!("goal: p99 below {goal} ms") };
     let text = format!("Kafka to Kafka at {rate} per second, {delivery}: {text}; {wanted}");
-    let mut lines = vec![(p99 < goal || run.options.untimed, text)];
+    let [idle, stolen] = idle_and_stolen(run, first..calm);
+    let machine =
+        format!("meanwhile the processors were {idle:.0} % idle, and their host took {stolen:.1} %");
+    let mut lines = vec![(p99 < goal || run.options.untimed, text), (true, machine)];
     lines.extend(run.killed_after.map(|_| (true, format!("from the kill on: {}", figures(calm..count).1))));
     lines
 }
