@@ -8,7 +8,8 @@
 //!
 //! Large blocks are in huge pages of 2 MiB, where the kernel grants them (`madvise` or `always` in
 //! `/sys/kernel/mm/transparent_hugepage/enabled`). Clearing those takes a quarter of the time, and finding
-//! keys in them is faster. The last part of a block that does not fill a huge page has small ones.
+//! keys in them is faster. A block takes whole huge pages of addresses: only then does Linux put it at the
+//! start of one, also when it moves. Elsewhere a move splits its pages into small ones.
 //!
 //! A large block goes back to the system when it is freed, so that the process is as large as what it holds.
 
@@ -94,6 +95,14 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for LargeBlocks<A> {
 mod system {
     use std::ptr::null_mut;
 
+    /// **Units**: bytes.
+    const HUGE_PAGE: usize = 2 << 20;
+
+    /// The addresses that a block takes. No layout is so large that this overflows.
+    fn mapped(size: usize) -> usize {
+        size.next_multiple_of(HUGE_PAGE)
+    }
+
     fn or_null(block: *mut libc::c_void) -> *mut u8 {
         if block == libc::MAP_FAILED { null_mut() } else { block.cast() }
     }
@@ -104,9 +113,9 @@ mod system {
         // SAFETY: the kernel chooses an address that nothing uses, and advice changes no content. Without
         // huge pages the block has small ones.
         unsafe {
-            let block = libc::mmap(null_mut(), size, access, kind, -1, 0);
+            let block = libc::mmap(null_mut(), mapped(size), access, kind, -1, 0);
             if block != libc::MAP_FAILED {
-                libc::madvise(block, size, libc::MADV_HUGEPAGE);
+                libc::madvise(block, mapped(size), libc::MADV_HUGEPAGE);
             }
             or_null(block)
         }
@@ -118,7 +127,7 @@ mod system {
     /// It is a block of this size from this file.
     pub(super) unsafe fn unmap(block: *mut u8, size: usize) {
         // SAFETY: the caller's promise. It can only fail for another address.
-        unsafe { libc::munmap(block.cast(), size) };
+        unsafe { libc::munmap(block.cast(), mapped(size)) };
     }
 
     /// Gives a block another size, and maybe another address; null when there is no memory, and the block is
@@ -128,7 +137,7 @@ mod system {
     /// As [`unmap`].
     pub(super) unsafe fn remap(block: *mut u8, size: usize, new_size: usize) -> *mut u8 {
         // SAFETY: the caller's promise.
-        or_null(unsafe { libc::mremap(block.cast(), size, new_size, libc::MREMAP_MAYMOVE) })
+        or_null(unsafe { libc::mremap(block.cast(), mapped(size), mapped(new_size), libc::MREMAP_MAYMOVE) })
     }
 }
 
@@ -202,6 +211,32 @@ mod tests {
             assert!(moved.iter().all(|is_there| *is_there), "nothing was copied");
             assert!(new.iter().all(|is_there| !is_there), "memory that nobody has used costs nothing");
             memory.dealloc(block, layout(100 * LARGE));
+        }
+    }
+
+    /// Linux aligns such blocks since 6.7. Older ones only show that the block has these addresses.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn large_block_takes_whole_huge_pages_at_any_size() {
+        const HUGE_PAGE: usize = 2 << 20;
+        let memory = LargeBlocks(System);
+        let layout = |size| Layout::from_size_align(size, 8).expect("a small alignment");
+        // SAFETY: as above.
+        unsafe {
+            // Without the kernel's help, the first and the last of these neighbours are not both aligned.
+            let sizes = [HUGE_PAGE, HUGE_PAGE + 4096, HUGE_PAGE];
+            let kind = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
+            let probes =
+                sizes.map(|size| libc::mmap(std::ptr::null_mut(), size, libc::PROT_NONE, kind, -1, 0));
+            let is_aligning = [0, 2].iter().all(|at| probes[*at].addr().is_multiple_of(HUGE_PAGE));
+            probes.into_iter().zip(sizes).for_each(|(probe, size)| _ = libc::munmap(probe, size));
+            let (mut block, mut size) = (memory.alloc(layout(LARGE + 1)), LARGE + 1);
+            for _ in 0..8 {
+                assert!(!is_aligning || block.addr().is_multiple_of(HUGE_PAGE), "{size}");
+                block.add(size.next_multiple_of(HUGE_PAGE) - 1).write(1);
+                (block, size) = (memory.realloc(block, layout(size), 2 * size + 4097), 2 * size + 4097);
+            }
+            memory.dealloc(block, layout(size));
         }
     }
 
