@@ -12,6 +12,8 @@
 const SLOTS_MIN: usize = 64;
 /// So many slots stay in the cache of a core.
 const REGION_SLOTS: usize = if cfg!(test) { 128 } else { 64 * 1024 };
+/// Pairs of entries with one hash that are compared together.
+const TWINS_AT_ONCE: usize = 64;
 /// An odd number of cache lines.
 const STAGGER_SLOTS: usize = 9 * 8;
 
@@ -127,7 +129,9 @@ impl SlotIndex {
         index.grow(slots_for(index.len));
         let (shift, size) = (index.shift, REGION_SLOTS.min(index.slots.len()));
         let home = |slot: u64| ((slot >> 32) as u32 >> shift) as usize;
-        let is_same = |a: u64, b: u64| a >> 32 == b >> 32 && are_equal(id_of(a), id_of(b));
+        // Entries with one hash are compared many at a time, so that the cache misses for their keys overlap.
+        let mut twins: Vec<(u32, u32)> = Vec::new();
+        let has_equal = |twins: &mut Vec<_>| twins.drain(..).fold(false, |any, (a, b)| any | are_equal(a, b));
         // `left` are those that their region has no room for.
         let (mut counts, mut left) = (vec![0; index.slots.len() / size], Vec::new());
         // Regions fill at one pace. Begun at their first slots, they would share a few sets of the cache.
@@ -150,9 +154,13 @@ impl SlotIndex {
             marks.begin(size);
             for slot in own.drain(..) {
                 let home = home(slot) & (size - 1);
-                let mut passed = region[home..].iter().take_while(|other| **other != 0);
-                if marks.may_repeat((slot >> 32) as usize) && passed.any(|other| is_same(*other, slot)) {
-                    return None;
+                if marks.may_repeat((slot >> 32) as usize) {
+                    let passed = region[home..].iter().take_while(|other| **other != 0);
+                    let same = passed.filter(|other| **other >> 32 == slot >> 32);
+                    twins.extend(same.map(|other| (id_of(*other), id_of(slot))));
+                    if twins.len() >= TWINS_AT_ONCE && has_equal(&mut twins) {
+                        return None;
+                    }
                 }
                 match marks.take_free(home).and_then(|free| region.get_mut(free)) {
                     Some(free) => *free = slot,
@@ -165,7 +173,7 @@ impl SlotIndex {
             let id = id_of(slot);
             index.find_or_insert(slot >> 32, |other| are_equal(other, id), || id) == id
         };
-        left.into_iter().all(is_new).then_some(index)
+        (!has_equal(&mut twins) && left.into_iter().all(is_new)).then_some(index)
     }
 
     /// Grows in place, so that a large index is never in memory twice. From the last slot on, each entry
