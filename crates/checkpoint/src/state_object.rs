@@ -206,7 +206,8 @@ pub fn open_section(reference: &SectionRef, bytes: Bytes, place: &str) -> Result
     Ok((header, payload))
 }
 
-/// Reads and verifies all sections of an object. For tools and tests; restores read single sections.
+/// Reads and verifies all sections of an object. For tools and tests; restores read the sections that they
+/// need.
 ///
 /// **Errors**: as [`open_section`].
 pub fn read_object(bytes: &Bytes, place: &str) -> Result<Vec<(SectionHeader, Bytes)>> {

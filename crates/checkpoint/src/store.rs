@@ -70,16 +70,10 @@ pub trait CheckpointStore: Send + Sync + Debug {
     async fn get_section(&self, section: &SectionRef) -> Result<Bytes>;
 
     /// Reads the payloads of several sections and verifies them. Stores read those that
-    /// [follow each other](SectionRef::is_followed_by) with one request, and their payloads share a buffer.
+    /// [follow each other](SectionRef::is_followed_by) with one request. Each payload has memory of its own.
     ///
     /// **Shapes**: one payload per section, in order. **Errors**: as [`CheckpointStore::get_section`].
-    async fn get_sections(&self, sections: &[SectionRef]) -> Result<Vec<Bytes>> {
-        let mut payloads = Vec::with_capacity(sections.len());
-        for section in sections {
-            payloads.push(self.get_section(section).await?);
-        }
-        Ok(payloads)
-    }
+    async fn get_sections(&self, sections: &[SectionRef]) -> Result<Vec<Bytes>>;
 
     /// Reads a whole object of unknown length and checksum: a manifest, which has its own checksum. At most
     /// [`crate::manifest::MANIFEST_BYTES_MAX`] and a line.

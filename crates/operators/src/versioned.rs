@@ -29,7 +29,6 @@ use weir_state::layout::{Column, Layout, RestoredTables};
 use weir_state::{KeyIds, KeyedColumns, KeyedState};
 
 use crate::kept_rows::aging::Aging;
-use crate::window::accumulator::resize;
 
 /// The time of keys that came before the first watermark and have none of their own.
 const UNDATED: i64 = i64::MAX;
@@ -120,7 +119,11 @@ impl<C: Contents> Versioned<C> {
     #[inline]
     pub(crate) fn mark_dirty(&mut self, id: u32) -> bool {
         if id as usize >= self.places.len() {
-            resize(&mut self.places, self.versions.len());
+            // After a restore there are millions, and new zeros cost nothing before they are used.
+            match self.places.is_empty() {
+                true => self.places = vec![CLEAN; self.versions.len()],
+                false => self.places.resize(self.versions.len(), CLEAN),
+            }
         }
         let is_clean = self.places[id as usize] == CLEAN;
         if is_clean {

@@ -112,6 +112,11 @@ impl CheckpointStore for Store {
         self.ask(("get", &section.object.path), async move |objects, _| objects.get_section(&own).await).await
     }
 
+    async fn get_sections(&self, sections: &[SectionRef]) -> Result<Vec<Bytes>> {
+        let (own, path) = (sections.to_vec(), sections.first().map_or("", |first| &first.object.path));
+        self.ask(("get", path), async move |objects, _| objects.get_sections(&own).await).await
+    }
+
     async fn get_small(&self, path: &str) -> Result<Bytes> {
         self.ask(("get", path), async |objects, path| objects.get_small(&path).await).await
     }

@@ -91,7 +91,7 @@ pub fn read(
     unpack(table, read_packed(table, payload)?, scope, range)
 }
 
-/// The first half of [`read`], which checks the rows and makes them no larger.
+/// The first half of [`read`], which checks the rows and leaves them packed.
 ///
 /// **Errors**: as [`read`].
 pub fn read_packed(table: &str, payload: &Bytes) -> Result<Option<PackedRows>, TaskError> {
@@ -114,7 +114,8 @@ pub fn unpack(
     }
     let groups = key_groups(table, &rows)?;
     let is_own = |group: &u32| (range.start..range.end).contains(group);
-    if groups.values().iter().filter(|group| is_own(group)).count() == rows.num_rows() {
+    // Without a branch, so that many are looked at in one instruction.
+    if groups.values().iter().fold(true, |all, group| all & (range.start <= *group) & (*group < range.end)) {
         return Ok(Some(rows));
     }
     let own: UInt32Array =

@@ -67,7 +67,7 @@ pub fn write(rows: &RecordBatch, to: &mut Vec<u8>) -> Result<(), ArrowError> {
     write_stream(&RecordBatch::try_new_with_options(Arc::new(schema), columns, &options)?, to)
 }
 
-/// Rows as a section has them. They take about as much memory as the section.
+/// Rows as a section has them. They take its memory, and that of columns which are not aligned in it.
 pub struct PackedRows {
     /// Absent if no column is packed.
     frame: Option<RecordBatch>,

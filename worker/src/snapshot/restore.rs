@@ -1,4 +1,4 @@
-//! Fetches the state that a task restores, on the control threads: the store verifies it, and rows of other
+//! Fetches the state that a task restores, on the control threads, where the store verifies it. Rows of other
 //! key groups are dropped. `task/build.rs` calls it. A missing or damaged object fails the task with the name
 //! of the object; nothing is skipped.
 //!
@@ -18,6 +18,7 @@ use weir_core::{EventTime, KeyGroupRange, OperatorUid, SubtaskIndex};
 use weir_operator_api::SinkState;
 use weir_state::{StateScope, StateTable};
 
+use super::objects::SECTION_BYTES_MAX;
 use super::packed::PackedRows;
 use super::{encode, in_flight};
 use crate::error::{DEPLOY_INVALID, TaskError};
@@ -27,10 +28,9 @@ use crate::input::in_flight::RestoredChannel;
 pub(super) const FETCHES: usize = 4;
 /// For so much memory of its own, a task makes one more request for keyed rows ahead. **Units**: bytes.
 const BUDGET_PER_FETCH: usize = 128 << 20;
-/// A request takes further sections up to one part in this many of the memory of its task.
+/// A request takes further sections up to one part in this many of the memory of its task, and up to the
+/// size of the largest section.
 const REQUEST_PART: usize = 128;
-/// And up to the size of the largest sections. **Units**: bytes.
-const REQUEST_BYTES_MAX: usize = 2 << 20;
 
 /// How far a task fetches keyed rows ahead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,7 +47,7 @@ pub fn fetches_for(budget_bytes: usize, task_count: usize) -> Fetches {
     let own_bytes = budget_bytes / task_count.max(1);
     Fetches {
         count: (FETCHES + own_bytes / BUDGET_PER_FETCH).min(3 * FETCHES),
-        bytes: (own_bytes / REQUEST_PART).min(REQUEST_BYTES_MAX),
+        bytes: (own_bytes / REQUEST_PART).min(SECTION_BYTES_MAX),
     }
 }
 
@@ -96,6 +96,28 @@ pub struct KeyedSection {
     pub version: u32,
     /// Where they are.
     pub section: SectionRef,
+}
+
+/// The rows of such a section, as they wait for their operator.
+pub struct FetchedSection {
+    keyed: KeyedSection,
+    rows: Option<PackedRows>,
+    range: KeyGroupRange,
+}
+
+impl FetchedSection {
+    /// The rows of the task's key groups, and whose they are.
+    ///
+    /// **Errors**: rows that were not packed by Weir.
+    pub fn unpack(self) -> Result<(OperatorUid, StateTable), TaskError> {
+        let KeyedSection { operator, table, version, .. } = self.keyed;
+        match encode::unpack(&table, self.rows, StateScope::Keyed, self.range) {
+            Ok(rows) => {
+                Ok((operator, StateTable::new(table, version, StateScope::Keyed, rows.into_iter().collect())))
+            }
+            Err(error) => Err(TaskError { operator: Some(operator), ..error }),
+        }
+    }
 }
 
 /// Where a task reads its sections.
@@ -157,11 +179,12 @@ impl SectionReader {
     pub fn keyed_rows(
         self,
         sections: &[KeyedSection],
-    ) -> impl Stream<Item = Result<(OperatorUid, StateTable), TaskError>> + use<> {
+    ) -> impl Stream<Item = Result<FetchedSection, TaskError>> + use<> {
         let SectionReader { store, range, control, fetches } = self;
         let fetched = stream::iter(requests(sections, fetches.bytes)).map(move |request| {
             let operator = request[0].operator.clone();
-            let fetching = AbortOnDropHandle::new(control.spawn(fetch_packed(Arc::clone(&store), request)));
+            let fetching = control.spawn(fetch_request(Arc::clone(&store), request, range));
+            let fetching = AbortOnDropHandle::new(fetching);
             async move {
                 let rows = fetching.await.unwrap_or_else(|error| match error.try_into_panic() {
                     Ok(payload) => Err(TaskError::panic(payload.as_ref())),
@@ -170,7 +193,7 @@ impl SectionReader {
                     }
                 });
                 let rows = rows.map_err(|error| TaskError { operator: Some(operator), ..error })?;
-                Ok::<_, TaskError>(stream::iter(rows).map(move |(keyed, rows)| unpack(keyed, rows, range)))
+                Ok::<_, TaskError>(stream::iter(rows).map(Ok))
             }
         });
         fetched.buffered(fetches.count).try_flatten()
@@ -196,29 +219,18 @@ fn requests(sections: &[KeyedSection], bytes_max: usize) -> Vec<Vec<KeyedSection
     requests
 }
 
-async fn fetch_packed(
+async fn fetch_request(
     store: Arc<dyn CheckpointStore>,
     request: Vec<KeyedSection>,
-) -> Result<Vec<(KeyedSection, Option<PackedRows>)>, TaskError> {
+    range: KeyGroupRange,
+) -> Result<Vec<FetchedSection>, TaskError> {
     let sections: Vec<SectionRef> = request.iter().map(|keyed| keyed.section.clone()).collect();
     let payloads = store.get_sections(&sections).await.map_err(|error| encode::of_store(&error))?;
+    assert_eq!(payloads.len(), sections.len(), "a store gives a payload for each section");
     let read = |(keyed, payload): (KeyedSection, _)| {
-        encode::read_packed(&keyed.table, &payload).map(|rows| (keyed, rows))
+        encode::read_packed(&keyed.table, &payload).map(|rows| FetchedSection { keyed, rows, range })
     };
     request.into_iter().zip(payloads).map(read).collect()
-}
-
-fn unpack(
-    KeyedSection { operator, table, version, .. }: KeyedSection,
-    rows: Option<PackedRows>,
-    range: KeyGroupRange,
-) -> Result<(OperatorUid, StateTable), TaskError> {
-    match encode::unpack(&table, rows, StateScope::Keyed, range) {
-        Ok(rows) => {
-            Ok((operator, StateTable::new(table, version, StateScope::Keyed, rows.into_iter().collect())))
-        }
-        Err(error) => Err(TaskError { operator: Some(operator), ..error }),
-    }
 }
 
 async fn fetch_operator(

@@ -21,11 +21,10 @@ use weir_checkpoint::retention::ObjectOwner;
 use weir_checkpoint::state_object::SectionHeader;
 use weir_checkpoint::{CheckpointError, CheckpointStore, SectionRef, TaskState};
 use weir_core::{KeyGroupRange, OperatorUid};
-use weir_state::StateTable;
 
 use super::encode::of_store;
 use super::objects::{SectionPosition, StateObjects};
-use super::restore::{FETCHES, KeyedSection, SectionReader};
+use super::restore::{FETCHES, FetchedSection, KeyedSection, SectionReader};
 use crate::error::TaskError;
 
 /// Sections whose rows no operator has got yet; cheap to clone.
@@ -42,7 +41,7 @@ pub struct KeyedRestore {
     unread: UnreadSections,
     reader: SectionReader,
     /// The rows of the unread sections, of which a few are fetched ahead.
-    fetching: Option<BoxStream<'static, Result<(OperatorUid, StateTable), TaskError>>>,
+    fetching: Option<BoxStream<'static, Result<FetchedSection, TaskError>>>,
 }
 
 impl KeyedRestore {
@@ -102,7 +101,7 @@ impl KeyedRestore {
     ///
     /// **Errors**: an object that is missing, damaged or unreadable, by name.
     /// **Cancel safety**: loses nothing.
-    pub async fn next(&mut self) -> Result<Option<(OperatorUid, StateTable)>, TaskError> {
+    pub async fn next(&mut self) -> Result<Option<FetchedSection>, TaskError> {
         let KeyedRestore { unread, reader, fetching } = self;
         let rows = fetching.get_or_insert_with(|| reader.clone().keyed_rows(unread.sections()).boxed());
         let next = rows.next().await.transpose().inspect_err(|_| *fetching = None)?;

@@ -7,12 +7,13 @@
 use std::sync::Arc;
 
 use weir_checkpoint::retention::ObjectOwner;
-use weir_core::{EventTime, OperatorUid};
-use weir_state::{MemoryBudget, StateTable};
+use weir_core::EventTime;
+use weir_state::MemoryBudget;
 
 use super::counters::TaskActivity;
 use super::runner::TaskRunner;
 use crate::error::TaskError;
+use crate::snapshot::restore::FetchedSection;
 use crate::snapshot::unread::{KeyedRestore, UnreadSections};
 use crate::snapshot::upload::STORE_BACKOFF;
 
@@ -28,7 +29,7 @@ const STORE_AWAY: &str = "checkpoint-store-unreachable";
 const REFUSALS_MAX: u32 = 5;
 
 /// The rows of the next section; `None` after the last.
-pub type Fetched = Result<Option<(OperatorUid, StateTable)>, TaskError>;
+pub type Fetched = Result<Option<FetchedSection>, TaskError>;
 
 /// Keyed rows of the head operator that are still in the checkpoint.
 pub struct UnreadState {
@@ -94,12 +95,17 @@ impl TaskRunner {
     /// Restores a section; `false` if none is left.
     async fn restore_next(&mut self, rows: &mut KeyedRestore) -> Result<bool, TaskError> {
         let fetched = self.counters.watch(TaskActivity::BackPressured, rows.next()).await?;
-        let Some((operator, table)) = fetched else { return Ok(false) };
+        let Some(section) = fetched else { return Ok(false) };
         self.wait_for_disk().await?;
-        self.restore_rows(&operator, table)?;
+        self.restore_section(section)?;
         // Tasks share threads; others get their turn.
         tokio::task::yield_now().await;
         Ok(true)
+    }
+
+    fn restore_section(&mut self, section: FetchedSection) -> Result<(), TaskError> {
+        let (operator, table) = section.unpack()?;
+        self.restore_rows(&operator, table)
     }
 
     /// Restores what the head operator needs for this watermark. Waits for a store that is away: a restart
@@ -137,7 +143,7 @@ impl TaskRunner {
     /// **Errors**: state that is lost or damaged. A store that is away only delays the rest.
     pub(super) async fn restore_fetched(&mut self, fetched: Fetched) -> Result<(), TaskError> {
         match fetched {
-            Ok(Some((operator, table))) => self.restore_rows(&operator, table)?,
+            Ok(Some(section)) => self.restore_section(section)?,
             Ok(None) => self.unread = None,
             Err(error) if error.code.starts_with(STORE_CODES) => {
                 tracing::warn!("the rest of the state is restored after the next checkpoint: {error}");

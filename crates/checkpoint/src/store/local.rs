@@ -32,6 +32,11 @@ use crate::{CheckpointError, Result, layout};
 const DIRECT_BYTES_MIN: usize = 1 << 20;
 /// Smaller ranges are read through the page cache. **Units**: bytes.
 const DIRECT_RANGE_BYTES_MIN: usize = 64 << 10;
+/// Larger ranges are read into huge pages. A disk takes a buffer piece by piece, and a virtual one was
+/// several times as fast with one piece as with hundreds. **Units**: bytes.
+const HUGE_RANGE_BYTES_MIN: usize = 1 << 20;
+/// A block of this size has huge pages of its own in `weir`. What is not read into costs nothing.
+const HUGE_BUFFER_BYTES: usize = 8 << 20;
 /// Linux's flag to bypass the page cache.
 const DIRECT: Option<i32> = if cfg!(not(target_os = "linux")) {
     None
@@ -320,7 +325,8 @@ fn read_past_cache(place: &Path, start: u64, length: usize) -> Option<Bytes> {
     let file = OpenOptions::new().read(true).custom_flags(flag).open(place).ok()?;
     let before = (start % ALIGNMENT as u64) as usize;
     let blocks = (before + length).next_multiple_of(ALIGNMENT);
-    let mut buffer: Vec<u8> = Vec::with_capacity(blocks + ALIGNMENT);
+    let room = (blocks + ALIGNMENT).max(if length >= HUGE_RANGE_BYTES_MIN { HUGE_BUFFER_BYTES } else { 0 });
+    let mut buffer: Vec<u8> = Vec::with_capacity(room);
     let aligned = buffer.as_ptr().align_offset(ALIGNMENT);
     buffer.resize(aligned, 0);
     let read = append_from(&file, start - before as u64, blocks, &mut buffer)?;

@@ -1,6 +1,7 @@
 //! A store in memory, for tests and simulation. It passes the same contract tests as the others.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use async_trait::async_trait;
@@ -20,11 +21,17 @@ pub struct MemoryCheckpoints {
     url: Arc<str>,
     objects: Arc<Mutex<BTreeMap<String, (Bytes, i64)>>>,
     clock: Option<Arc<dyn Clock>>,
+    read_count: Arc<AtomicUsize>,
 }
 
 impl Default for MemoryCheckpoints {
     fn default() -> Self {
-        MemoryCheckpoints { url: URL.into(), objects: Arc::default(), clock: None }
+        MemoryCheckpoints {
+            url: URL.into(),
+            objects: Arc::default(),
+            clock: None,
+            read_count: Arc::default(),
+        }
     }
 }
 
@@ -53,12 +60,18 @@ impl MemoryCheckpoints {
         };
     }
 
+    /// How many requests for bytes it has had.
+    pub fn read_count(&self) -> usize {
+        self.read_count.load(Relaxed)
+    }
+
     fn objects(&self) -> MutexGuard<'_, BTreeMap<String, (Bytes, i64)>> {
         self.objects.lock().expect("no holder of the lock panics")
     }
 
     fn find(&self, path: &str) -> Result<Bytes> {
         layout::check_path(path)?;
+        self.read_count.fetch_add(1, Relaxed);
         let found = self.objects().get(path).map(|(bytes, _)| bytes.clone());
         found.ok_or_else(|| CheckpointError::NotFound { place: self.place(path) })
     }

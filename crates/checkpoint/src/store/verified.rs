@@ -99,7 +99,8 @@ async fn read_neighbours(reader: &dyn RangeReader, sections: &[SectionRef]) -> R
         let mut payloads = Vec::with_capacity(sections.len());
         for section in sections {
             let own = bytes.split_to(bytes.len().min(section.length as usize));
-            payloads.push(state_object::open_section(section, own, &place)?.1);
+            // Operators keep some columns as they come. These would hold on to the whole buffer, uncounted.
+            payloads.push(Bytes::copy_from_slice(&state_object::open_section(section, own, &place)?.1));
         }
         Ok(payloads)
     };

@@ -2,11 +2,12 @@
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use arrow_array::{ArrayRef, Int64Array};
+use arrow_array::{ArrayRef, Int64Array, StringArray};
 use weir_checkpoint::state_object::SectionHeader;
 use weir_checkpoint::{MemoryCheckpoints, StateObjectWriter};
 
 use super::*;
+use crate::snapshot::copies::CopiedStore;
 use crate::snapshot::packed;
 use crate::snapshot::unread::KeyedRestore;
 
@@ -19,7 +20,9 @@ fn object(path: &str, first: i64, owners: &[(&str, &str)]) -> (bytes::Bytes, Vec
     for (start, (_, table)) in (first..).step_by(ROWS as usize).zip(owners) {
         let numbers: ArrayRef = Arc::new(Int64Array::from_iter_values(start..start + ROWS));
         let groups = (0..ROWS as u32).map(|row| row % 2).collect();
-        let rows = StateTable::keyed(*table, 1, groups, vec![("n", numbers)]).expect("one length");
+        let texts: ArrayRef = Arc::new(StringArray::from(vec!["text"; ROWS as usize]));
+        let columns = vec![("n", numbers), ("text", texts)];
+        let rows = StateTable::keyed(*table, 1, groups, columns).expect("one length");
         let mut payload = Vec::new();
         packed::write(&rows.batches[0], &mut payload).expect("plain rows");
         let table = (*table).to_owned();
@@ -48,6 +51,15 @@ fn numbers(table: &StateTable) -> Vec<i64> {
         .flat_map(|rows| rows.column(1).as_primitive::<Int64Type>().values())
         .copied()
         .collect()
+}
+
+async fn all_rows(reader: SectionReader, sections: &[KeyedSection]) -> Vec<(OperatorUid, StateTable)> {
+    let tables = reader.keyed_rows(sections).map(|section| section?.unpack());
+    tables.try_collect().await.expect("they are whole")
+}
+
+fn first_number(section: FetchedSection) -> i64 {
+    numbers(&section.unpack().expect("it is whole").1)[0]
 }
 
 #[test]
@@ -86,7 +98,7 @@ async fn own_rows_come_section_by_section_whatever_a_request_takes() {
         sections.extend(own);
     }
     for bytes in [0, 2 * sections[0].section.length as usize, usize::MAX] {
-        let tables: Vec<_> = reader(&store, bytes).keyed_rows(&sections).try_collect().await.expect("whole");
+        let tables = all_rows(reader(&store, bytes), &sections).await;
         assert_eq!(tables.len(), sections.len());
         for ((operator, table), (first, keyed)) in tables.iter().zip((0..).zip(&sections)) {
             assert_eq!((operator, &table.name), (&keyed.operator, &keyed.table));
@@ -101,15 +113,32 @@ async fn restore_goes_on_in_the_middle_of_a_request_and_after_one_that_has_faile
     let (store, (bytes, sections)) = (MemoryCheckpoints::new(), object("a", 0, &[("o", "t"); 4]));
     store.put_new("a", bytes.clone()).await.expect("stored");
     let (mut rows, mut firsts) = (KeyedRestore::new(sections, reader(&store, usize::MAX)), Vec::new());
-    firsts.push(numbers(&rows.next().await.expect("whole").expect("one of four").1)[0]);
+    firsts.push(first_number(rows.next().await.expect("whole").expect("one of four")));
     rows.forget_fetched();
     store.damage("a", None);
-    let error = rows.next().await.expect_err("the object is gone");
+    let error = rows.next().await.map(drop).expect_err("the object is gone");
     assert_eq!((error.code, error.operator), ("checkpoint-not-found", Some("o".into())));
     assert_eq!(rows.unread().sections().len(), 3);
     store.damage("a", Some(bytes));
-    while let Some((_, table)) = rows.next().await.expect("it is back") {
-        firsts.push(numbers(&table)[0]);
+    while let Some(section) = rows.next().await.expect("it is back") {
+        firsts.push(first_number(section));
     }
     assert_eq!(firsts, [0, 1, 2, 3].map(|section| section * ROWS + 1));
+}
+
+#[tokio::test]
+async fn neighbours_are_one_read_of_the_store_and_their_rows_do_not_hold_on_to_it() {
+    let (store, (bytes, sections)) = (MemoryCheckpoints::new(), object("a", 0, &[("o", "t"); 4]));
+    store.put_new("a", bytes.clone()).await.expect("stored");
+    let reader = SectionReader {
+        store: Arc::new(CopiedStore::new(Arc::new(store.clone()), None, Arc::default())),
+        range: KeyGroupRange { start: 0, end: 2 },
+        ..reader(&store, usize::MAX)
+    };
+    let tables = all_rows(reader, &sections).await;
+    assert_eq!((tables.len(), store.read_count()), (4, 1));
+    for (_, table) in tables {
+        let texts = table.batches[0].column(2).as_string::<i32>().value_data();
+        assert!(!bytes.as_ptr_range().contains(&texts.as_ptr()));
+    }
 }
