@@ -8,15 +8,15 @@
 //!
 //! Large blocks are in huge pages of 2 MiB, where the kernel grants them (`madvise` or `always` in
 //! `/sys/kernel/mm/transparent_hugepage/enabled`). Clearing those takes a quarter of the time, and finding
-//! keys in them is faster. A block takes whole huge pages of addresses: only then does Linux put it at the
-//! start of one, also when it moves. Elsewhere a move splits its pages into small ones.
+//! keys in them is faster. The last part of a block that does not fill a huge page has small ones. A block
+//! begins where a huge page does, also after a move: at any other address the kernel would split its pages.
 //!
 //! A large block goes back to the system when it is freed, so that the process is as large as what it holds.
 
 use std::alloc::{GlobalAlloc, Layout};
 
 /// Blocks of this size or more are large. Smaller ones come and go with batches, and would cost a call of the
-/// system each time. **Units**: bytes.
+/// system each time. The store in a directory asks for as much to get huge pages. **Units**: bytes.
 const LARGE: usize = if cfg!(test) { 256 << 10 } else { 8 << 20 };
 
 /// An allocator that leaves all blocks but the large ones to `A`.
@@ -95,49 +95,76 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for LargeBlocks<A> {
 mod system {
     use std::ptr::null_mut;
 
-    /// **Units**: bytes.
-    const HUGE_PAGE: usize = 2 << 20;
-
-    /// The addresses that a block takes. No layout is so large that this overflows.
-    fn mapped(size: usize) -> usize {
-        size.next_multiple_of(HUGE_PAGE)
-    }
-
     fn or_null(block: *mut libc::c_void) -> *mut u8 {
         if block == libc::MAP_FAILED { null_mut() } else { block.cast() }
     }
 
+    /// **Units**: bytes.
+    pub(super) const HUGE_PAGE: usize = 2 << 20;
+
+    /// New pages of zeros that begin where a huge page does; null when there is no memory.
+    fn map_aligned(size: usize, access: libc::c_int) -> *mut u8 {
+        // No layout is so large that this overflows.
+        let size = size.next_multiple_of(page_bytes());
+        let kind = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
+        // SAFETY: the kernel chooses addresses that nothing uses, and only some of those are given back.
+        unsafe {
+            let all = or_null(libc::mmap(null_mut(), size + HUGE_PAGE, access, kind, -1, 0));
+            if all.is_null() {
+                return all;
+            }
+            let before = all.addr().next_multiple_of(HUGE_PAGE) - all.addr();
+            if before > 0 {
+                unmap(all, before);
+            }
+            unmap(all.add(before + size), HUGE_PAGE - before);
+            all.add(before)
+        }
+    }
+
+    fn page_bytes() -> usize {
+        // SAFETY: it reads a number, which Linux always has.
+        unsafe { libc::sysconf(libc::_SC_PAGESIZE) as usize }
+    }
+
     /// A new block of zeros; null when there is no memory.
     pub(super) fn map(size: usize) -> *mut u8 {
-        let (access, kind) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
-        // SAFETY: the kernel chooses an address that nothing uses, and advice changes no content. Without
-        // huge pages the block has small ones.
-        unsafe {
-            let block = libc::mmap(null_mut(), mapped(size), access, kind, -1, 0);
-            if block != libc::MAP_FAILED {
-                libc::madvise(block, mapped(size), libc::MADV_HUGEPAGE);
-            }
-            or_null(block)
+        let block = map_aligned(size, libc::PROT_READ | libc::PROT_WRITE);
+        if !block.is_null() {
+            // SAFETY: advice changes no content. Without huge pages the block has small ones.
+            unsafe { libc::madvise(block.cast(), size, libc::MADV_HUGEPAGE) };
         }
+        block
     }
 
     /// Frees a block.
     ///
     /// # Safety
-    /// It is a block of this size from this file.
+    /// It has this size, was mapped in this file, and nothing uses it any more.
     pub(super) unsafe fn unmap(block: *mut u8, size: usize) {
         // SAFETY: the caller's promise. It can only fail for another address.
-        unsafe { libc::munmap(block.cast(), mapped(size)) };
+        unsafe { libc::munmap(block.cast(), size) };
     }
 
     /// Gives a block another size, and maybe another address; null when there is no memory, and the block is
     /// as it was.
     ///
     /// # Safety
-    /// As [`unmap`].
+    /// It is a block of this size from [`map`] or from here.
     pub(super) unsafe fn remap(block: *mut u8, size: usize, new_size: usize) -> *mut u8 {
         // SAFETY: the caller's promise.
-        or_null(unsafe { libc::mremap(block.cast(), mapped(size), mapped(new_size), libc::MREMAP_MAYMOVE) })
+        let in_place = or_null(unsafe { libc::mremap(block.cast(), size, new_size, 0) });
+        if !in_place.is_null() {
+            return in_place;
+        }
+        let room = map_aligned(new_size, libc::PROT_NONE);
+        if room.is_null() {
+            return room;
+        }
+        let how = libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED;
+        // SAFETY: the block replaces only addresses that were just taken for it. If that fails they are left
+        // alone, and cost no memory: the kernel may have freed them, and given them to another thread.
+        or_null(unsafe { libc::mremap(block.cast(), size, new_size, how, room) })
     }
 }
 
@@ -214,27 +241,20 @@ mod tests {
         }
     }
 
-    /// Linux aligns such blocks since 6.7. Older ones only show that the block has these addresses.
     #[cfg(target_os = "linux")]
     #[test]
-    fn large_block_takes_whole_huge_pages_at_any_size() {
-        const HUGE_PAGE: usize = 2 << 20;
+    fn large_block_begins_with_a_huge_page_at_any_size() {
         let memory = LargeBlocks(System);
         let layout = |size| Layout::from_size_align(size, 8).expect("a small alignment");
+        let is_aligned = |block: *mut u8| !block.is_null() && block.addr().is_multiple_of(system::HUGE_PAGE);
         // SAFETY: as above.
         unsafe {
-            // Without the kernel's help, the first and the last of these neighbours are not both aligned.
-            let sizes = [HUGE_PAGE, HUGE_PAGE + 4096, HUGE_PAGE];
-            let kind = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
-            let probes =
-                sizes.map(|size| libc::mmap(std::ptr::null_mut(), size, libc::PROT_NONE, kind, -1, 0));
-            let is_aligning = [0, 2].iter().all(|at| probes[*at].addr().is_multiple_of(HUGE_PAGE));
-            probes.into_iter().zip(sizes).for_each(|(probe, size)| _ = libc::munmap(probe, size));
             let (mut block, mut size) = (memory.alloc(layout(LARGE + 1)), LARGE + 1);
-            for _ in 0..8 {
-                assert!(!is_aligning || block.addr().is_multiple_of(HUGE_PAGE), "{size}");
-                block.add(size.next_multiple_of(HUGE_PAGE) - 1).write(1);
-                (block, size) = (memory.realloc(block, layout(size), 2 * size + 4097), 2 * size + 4097);
+            assert!(is_aligned(block));
+            for new_size in [2, 9, 3, 40, 200, 1].map(|times| times * LARGE + 4097) {
+                (block, size) = (memory.realloc(block, layout(size), new_size), new_size);
+                assert!(is_aligned(block), "{size}");
+                block.add(size - 1).write(1);
             }
             memory.dealloc(block, layout(size));
         }
