@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::process::{Child, Stdio};
 use std::sync::atomic::Ordering::Relaxed;
@@ -190,9 +191,11 @@ fn run<'r>(
             scope.spawn(|| decisions::follow(surroundings, progress, count, start).inspect_err(|_| end()));
         let reader = scope.spawn(|| read_machine(progress, start));
         let director = scope.spawn(|| {
-            let killed_after = direct(options, job, processes, progress, count);
+            let direct = AssertUnwindSafe(|| direct(options, job, processes, progress, count));
+            let killed_after = catch_unwind(direct);
+            // Also after a panic: the other threads wait for it.
             end();
-            killed_after
+            killed_after.unwrap_or_else(|panic| resume_unwind(panic))
         });
         let sent =
             Feed::begin(truth, progress, surroundings).and_then(|feed| feed.send(options.rate, &holds));
