@@ -10,6 +10,7 @@ mod local;
 mod memory;
 mod options;
 mod outcome;
+mod read_buffers;
 mod remote;
 mod verified;
 
@@ -70,7 +71,8 @@ pub trait CheckpointStore: Send + Sync + Debug {
     async fn get_section(&self, section: &SectionRef) -> Result<Bytes>;
 
     /// Reads the payloads of several sections and verifies them. Stores read those that
-    /// [follow each other](SectionRef::is_followed_by) with one request. Each payload has memory of its own.
+    /// [follow each other](SectionRef::is_followed_by) with one request. Each payload is copied to memory of
+    /// its own.
     ///
     /// **Shapes**: one payload per section, in order. **Errors**: as [`CheckpointStore::get_section`].
     async fn get_sections(&self, sections: &[SectionRef]) -> Result<Vec<Bytes>>;

@@ -21,6 +21,7 @@ use futures::future::{Either, select};
 use tokio::sync::Semaphore;
 use weir_core::{Clock, Random};
 
+use super::read_buffers::{ReadBuffer, ReadBuffers};
 use super::verified::{self, RangeReader};
 use super::{CheckpointStore, ListedObject, StoreOptions, address, check, store_url_error, unix_ms};
 use crate::error::from_io;
@@ -32,11 +33,8 @@ use crate::{CheckpointError, Result, layout};
 const DIRECT_BYTES_MIN: usize = 1 << 20;
 /// Smaller ranges are read through the page cache. **Units**: bytes.
 const DIRECT_RANGE_BYTES_MIN: usize = 64 << 10;
-/// Larger ranges are read into huge pages. A disk takes a buffer piece by piece, and a virtual one was
-/// several times as fast with one piece as with hundreds. **Units**: bytes.
-const HUGE_RANGE_BYTES_MIN: usize = 1 << 20;
-/// A block of this size has huge pages of its own in `weir`. What is not read into costs nothing.
-const HUGE_BUFFER_BYTES: usize = 8 << 20;
+/// Larger ranges of a restore go into [`ReadBuffers`]. **Units**: bytes.
+const HUGE_RANGE_BYTES_MIN: u64 = 1 << 20;
 /// Linux's flag to bypass the page cache.
 const DIRECT: Option<i32> = if cfg!(not(target_os = "linux")) {
     None
@@ -59,6 +57,7 @@ pub struct LocalCheckpoints {
     /// Large objects are likely to be in the page cache.
     is_cached: bool,
     permits: Arc<Semaphore>,
+    buffers: ReadBuffers,
     clock: Arc<dyn Clock>,
     random: Mutex<Box<dyn Random>>,
 }
@@ -92,6 +91,7 @@ impl LocalCheckpoints {
             range_bytes: options.range_bytes,
             is_cached: false,
             permits: Arc::new(Semaphore::new(options.requests_in_flight_max.max(1))),
+            buffers: ReadBuffers::default(),
             clock,
             random: Mutex::new(random),
         })
@@ -134,15 +134,9 @@ impl LocalCheckpoints {
             }
         }
     }
-}
 
-#[async_trait]
-impl RangeReader for LocalCheckpoints {
-    fn place(&self, path: &str) -> String {
-        self.root.join(path).display().to_string()
-    }
-
-    async fn read_range(&self, object: &ObjectRef, start: u64, length: u64) -> Result<Bytes> {
+    /// Reads a range; into this buffer, if it goes past the page cache.
+    async fn read(&self, object: &ObjectRef, start: u64, length: u64, buffer: ReadBuffer) -> Result<Bytes> {
         // Small objects were written through the page cache.
         let is_cached = self.is_cached || object.length < DIRECT_BYTES_MIN as u64;
         let object = object.clone();
@@ -155,7 +149,7 @@ impl RangeReader for LocalCheckpoints {
             if there != object.length {
                 return Err(verified::torn(place.display().to_string(), object.length, there));
             }
-            if !is_cached && let Some(bytes) = read_past_cache(&place, start, length as usize) {
+            if !is_cached && let Some(bytes) = read_past_cache(&place, start, length as usize, buffer) {
                 return Ok(bytes);
             }
             let mut bytes = vec![0; length as usize];
@@ -163,6 +157,23 @@ impl RangeReader for LocalCheckpoints {
             Ok(Bytes::from(bytes))
         })
         .await
+    }
+}
+
+#[async_trait]
+impl RangeReader for LocalCheckpoints {
+    fn place(&self, path: &str) -> String {
+        self.root.join(path).display().to_string()
+    }
+
+    async fn read_range(&self, object: &ObjectRef, start: u64, length: u64) -> Result<Bytes> {
+        self.read(object, start, length, ReadBuffer::default()).await
+    }
+
+    async fn read_briefly(&self, object: &ObjectRef, start: u64, length: u64) -> Result<Bytes> {
+        let buffer =
+            if length >= HUGE_RANGE_BYTES_MIN { self.buffers.buffer() } else { ReadBuffer::default() };
+        self.read(object, start, length, buffer).await
     }
 }
 
@@ -320,17 +331,17 @@ fn write_past_cache(place: &Path, bytes: &Bytes) -> io::Result<usize> {
 /// Reads the blocks around a large range without the page cache. They were written past it and are read once,
 /// and filling it takes ten times as much CPU time as reading. `None` if that does not work for any reason:
 /// the ordinary read that follows has the bytes or the error.
-fn read_past_cache(place: &Path, start: u64, length: usize) -> Option<Bytes> {
+fn read_past_cache(place: &Path, start: u64, length: usize, mut buffer: ReadBuffer) -> Option<Bytes> {
     let flag = DIRECT.filter(|_| length >= DIRECT_RANGE_BYTES_MIN)?;
     let file = OpenOptions::new().read(true).custom_flags(flag).open(place).ok()?;
     let before = (start % ALIGNMENT as u64) as usize;
     let blocks = (before + length).next_multiple_of(ALIGNMENT);
-    let room = (blocks + ALIGNMENT).max(if length >= HUGE_RANGE_BYTES_MIN { HUGE_BUFFER_BYTES } else { 0 });
-    let mut buffer: Vec<u8> = Vec::with_capacity(room);
-    let aligned = buffer.as_ptr().align_offset(ALIGNMENT);
-    buffer.resize(aligned, 0);
-    let read = append_from(&file, start - before as u64, blocks, &mut buffer)?;
-    (read >= before + length).then(|| Bytes::from(buffer).slice(aligned + before..aligned + before + length))
+    let bytes = buffer.with_room(blocks + ALIGNMENT);
+    let aligned = bytes.as_ptr().align_offset(ALIGNMENT);
+    bytes.resize(aligned, 0);
+    let read = append_from(&file, start - before as u64, blocks, bytes)?;
+    let first = aligned + before;
+    (read >= before + length).then(|| Bytes::from_owner(buffer).slice(first..first + length))
 }
 
 /// Reads at most `length` bytes into the room that a buffer has. Returns how many.
@@ -396,12 +407,17 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a test may make a file");
         let bytes: Vec<u8> = (0..200_001u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
         fs::write(file.path(), &bytes).expect("there is room");
-        let is_supported = read_past_cache(file.path(), 0, DIRECT_RANGE_BYTES_MIN).is_some();
+        let read = |start: usize, length, buffer| read_past_cache(file.path(), start as u64, length, buffer);
+        let is_supported = read(0, DIRECT_RANGE_BYTES_MIN, ReadBuffer::default()).is_some();
+        let buffers = ReadBuffers::default();
+        let _other_read = buffers.buffer();
         for range in [0..200_001, 1..131_072, 4095..131_073, 4096..100_000, 100_003..200_001] {
-            let found = read_past_cache(file.path(), range.start as u64, range.len());
-            assert!(found.as_deref() == is_supported.then(|| &bytes[range.clone()]), "{range:?}");
+            for buffer in [ReadBuffer::default(), buffers.buffer()] {
+                let found = read(range.start, range.len(), buffer);
+                assert!(found.as_deref() == is_supported.then(|| &bytes[range.clone()]), "{range:?}");
+            }
         }
-        assert!(read_past_cache(file.path(), 100_003, 99_999).is_none(), "one byte beyond the end");
+        assert!(read(100_003, 99_999, buffers.buffer()).is_none(), "one byte beyond the end");
     }
 
     /// Carries b7 of the failure list: a file is complete, whether or not it bypassed the page cache.

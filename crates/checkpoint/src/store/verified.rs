@@ -26,6 +26,11 @@ pub(crate) trait RangeReader: Send + Sync {
     ///
     /// **Errors**: `Torn` when the object or the answer has another length.
     async fn read_range(&self, object: &ObjectRef, start: u64, length: u64) -> Result<Bytes>;
+
+    /// The same for bytes that are dropped at once, so that their buffer may be larger than they are.
+    async fn read_briefly(&self, object: &ObjectRef, start: u64, length: u64) -> Result<Bytes> {
+        self.read_range(object, start, length).await
+    }
 }
 
 /// Reads a whole object in ranges of `range_bytes` and verifies it. Damaged bytes are read again.
@@ -73,20 +78,32 @@ async fn read_once(reader: &dyn RangeReader, object: &ObjectRef, range_bytes: u6
 
 /// Reads one section and returns its payload. Damaged bytes are read again.
 pub(crate) async fn read_section(reader: &dyn RangeReader, section: &SectionRef) -> Result<Bytes> {
-    Ok(read_neighbours(reader, std::slice::from_ref(section)).await?.remove(0))
+    Ok(read_neighbours(reader, std::slice::from_ref(section), Payloads::InBuffer).await?.remove(0))
 }
 
 /// Reads sections and returns their payloads. Those that follow each other are one range.
 pub(crate) async fn read_sections(reader: &dyn RangeReader, sections: &[SectionRef]) -> Result<Vec<Bytes>> {
     let mut payloads = Vec::with_capacity(sections.len());
     for neighbours in sections.chunk_by(SectionRef::is_followed_by) {
-        payloads.extend(read_neighbours(reader, neighbours).await?);
+        payloads.extend(read_neighbours(reader, neighbours, Payloads::Copied).await?);
     }
     Ok(payloads)
 }
 
+/// Where the payloads of a read are.
+#[derive(Clone, Copy)]
+enum Payloads {
+    InBuffer,
+    /// Operators keep some columns as they come. These would hold on to the whole buffer, uncounted.
+    Copied,
+}
+
 /// Reads at least one section, each of which follows the one before. Damaged bytes are read again.
-async fn read_neighbours(reader: &dyn RangeReader, sections: &[SectionRef]) -> Result<Vec<Bytes>> {
+async fn read_neighbours(
+    reader: &dyn RangeReader,
+    sections: &[SectionRef],
+    wanted: Payloads,
+) -> Result<Vec<Bytes>> {
     let (first, last) = (&sections[0], &sections[sections.len() - 1]);
     let object = &first.object;
     layout::check_path(&object.path)?;
@@ -99,14 +116,21 @@ async fn read_neighbours(reader: &dyn RangeReader, sections: &[SectionRef]) -> R
         let mut payloads = Vec::with_capacity(sections.len());
         for section in sections {
             let own = bytes.split_to(bytes.len().min(section.length as usize));
-            // Operators keep some columns as they come. These would hold on to the whole buffer, uncounted.
-            payloads.push(Bytes::copy_from_slice(&state_object::open_section(section, own, &place)?.1));
+            let (_, payload) = state_object::open_section(section, own, &place)?;
+            payloads.push(match wanted {
+                Payloads::InBuffer => payload,
+                Payloads::Copied => Bytes::copy_from_slice(&payload),
+            });
         }
         Ok(payloads)
     };
     let mut read = 1;
     loop {
-        match reader.read_range(object, first.offset, end - first.offset).await.and_then(open) {
+        let reading = match wanted {
+            Payloads::InBuffer => reader.read_range(object, first.offset, end - first.offset),
+            Payloads::Copied => reader.read_briefly(object, first.offset, end - first.offset),
+        };
+        match reading.await.and_then(open) {
             Err(error) if error.is_damage() && read < READS_MAX => again(&error, &mut read),
             outcome => return outcome,
         }

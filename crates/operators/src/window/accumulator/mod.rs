@@ -187,7 +187,7 @@ impl Call {
 }
 
 /// Makes room for groups. New memory comes from the system as zeros and is not touched before it is used.
-pub(crate) fn resize<T: Clone + Default>(values: &mut Vec<T>, groups: usize) {
+fn resize<T: Clone + Default>(values: &mut Vec<T>, groups: usize) {
     if values.capacity() == 0 {
         *values = vec![T::default(); groups];
     } else {
