@@ -99,7 +99,7 @@ mod system {
         if block == libc::MAP_FAILED { null_mut() } else { block.cast() }
     }
 
-    /// **Units**: bytes.
+    /// That of systems whose small pages have 4 KiB; others gain nothing by it. **Units**: bytes.
     pub(super) const HUGE_PAGE: usize = 2 << 20;
 
     /// New pages of zeros that begin where a huge page does; null when there is no memory.
@@ -142,7 +142,7 @@ mod system {
     /// # Safety
     /// It has this size, was mapped in this file, and nothing uses it any more.
     pub(super) unsafe fn unmap(block: *mut u8, size: usize) {
-        // SAFETY: the caller's promise. It can only fail for another address.
+        // SAFETY: the caller's promise. If the process has too many mappings it fails, and the pages stay.
         unsafe { libc::munmap(block.cast(), size) };
     }
 
@@ -159,7 +159,8 @@ mod system {
         }
         let room = map_aligned(new_size, libc::PROT_NONE);
         if room.is_null() {
-            return room;
+            // SAFETY: the caller's promise. This needs fewer addresses, where they are limited.
+            return or_null(unsafe { libc::mremap(block.cast(), size, new_size, libc::MREMAP_MAYMOVE) });
         }
         let how = libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED;
         // SAFETY: the block replaces only addresses that were just taken for it. If that fails they are left

@@ -181,6 +181,7 @@ impl CheckpointStore for CopiedStore {
     }
 
     async fn get_section(&self, section: &SectionRef) -> Result<Bytes, CheckpointError> {
+        // As one of several, so that the payload has memory of its own: an operator may keep a part of it.
         Ok(self.sections(std::slice::from_ref(section)).await?.remove(0))
     }
 

@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::process::{Child, Stdio};
 use std::sync::atomic::Ordering::Relaxed;
@@ -174,6 +173,15 @@ fn shape(
     (shape, own.chain(options.definitions.iter().cloned()).collect())
 }
 
+/// Ends the run with the thread that holds it, also by a panic. The other threads would wait for ever.
+struct EndsRun<'p>(&'p Progress);
+
+impl Drop for EndsRun<'_> {
+    fn drop(&mut self) {
+        self.0.has_ended.store(true, Relaxed);
+    }
+}
+
 /// Feeds the job until every transaction is decided, or nothing comes any more.
 fn run<'r>(
     options: &'r RunOptions,
@@ -185,21 +193,20 @@ fn run<'r>(
     let (progress, count, start) = (&Progress::default(), truth.stream.len(), Instant::now());
     // Nobody measures how soon files grow, so there the bank waits for its changes, on any machine.
     let holds = if options.kafka.is_none() && !options.steady { vec![count / 4, count / 2] } else { vec![] };
-    let end = || progress.has_ended.store(true, Relaxed);
     std::thread::scope(|scope| {
-        let follower =
-            scope.spawn(|| decisions::follow(surroundings, progress, count, start).inspect_err(|_| end()));
+        let _ends = EndsRun(progress);
+        let follower = scope.spawn(|| {
+            let _ends = EndsRun(progress);
+            decisions::follow(surroundings, progress, count, start)
+        });
         let reader = scope.spawn(|| read_machine(progress, start));
         let director = scope.spawn(|| {
-            let direct = AssertUnwindSafe(|| direct(options, job, processes, progress, count));
-            let killed_after = catch_unwind(direct);
-            // Also after a panic: the other threads wait for it.
-            end();
-            killed_after.unwrap_or_else(|panic| resume_unwind(panic))
+            let _ends = EndsRun(progress);
+            direct(options, job, processes, progress, count)
         });
         let sent =
             Feed::begin(truth, progress, surroundings).and_then(|feed| feed.send(options.rate, &holds));
-        let sent = sent.inspect_err(|_| end());
+        let sent = sent.inspect_err(|_| progress.has_ended.store(true, Relaxed));
         // Their errors first: the feed only notices that the run has ended.
         let killed_after = director.join().map_err(|_| anyhow!("the director has panicked"))?;
         let decided = follower.join().map_err(|_| anyhow!("the reader of decisions has panicked"))??;

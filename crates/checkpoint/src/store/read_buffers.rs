@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 /// A block of this size gets huge pages from the allocator of `weir`. Only those that are read into take
 /// memory. **Units**: bytes.
 const BUFFER_BYTES: usize = 8 << 20;
+/// Most buffers that wait for a read. One that hangs keeps them.
+const SPARES_MAX: usize = 4;
 
 type Spares = Mutex<Vec<Vec<u8>>>;
 
@@ -61,7 +63,10 @@ impl AsRef<[u8]> for ReadBuffer {
 impl Drop for ReadBuffer {
     fn drop(&mut self) {
         if let Some(spares) = self.spares.as_ref().filter(|_| self.bytes.capacity() == BUFFER_BYTES) {
-            locked(spares).push(std::mem::take(&mut self.bytes));
+            let mut spares = locked(spares);
+            if spares.len() < SPARES_MAX {
+                spares.push(std::mem::take(&mut self.bytes));
+            }
         }
     }
 }
@@ -84,6 +89,10 @@ mod tests {
         assert!(huge.with_room(2 * BUFFER_BYTES).capacity() >= 2 * BUFFER_BYTES);
         drop((huge, buffers.buffer()));
         assert_eq!(spare_count(), Some(0), "neither a larger buffer nor an unused one is kept");
+        let mut many: Vec<ReadBuffer> = (0..2 * SPARES_MAX).map(|_| buffers.buffer()).collect();
+        many.iter_mut().for_each(|buffer| _ = buffer.with_room(10));
+        drop(many);
+        assert_eq!(spare_count(), Some(SPARES_MAX));
         drop(second);
         assert_eq!(spare_count(), None);
     }

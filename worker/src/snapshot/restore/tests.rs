@@ -22,7 +22,7 @@ fn object(path: &str, first: i64, owners: &[(&str, &str)]) -> (bytes::Bytes, Vec
         let groups = (0..ROWS as u32).map(|row| row % 2).collect();
         let texts: ArrayRef = Arc::new(StringArray::from(vec!["text"; ROWS as usize]));
         let columns = vec![("n", numbers), ("text", texts)];
-        let rows = StateTable::keyed(*table, 1, groups, columns).expect("one length");
+        let rows = StateTable::keyed(table, 1, groups, columns).expect("one length");
         let mut payload = Vec::new();
         packed::write(&rows.batches[0], &mut payload).expect("plain rows");
         let table = (*table).to_owned();
