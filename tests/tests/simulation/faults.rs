@@ -188,6 +188,7 @@ impl Faults {
             }
         }
         let mut waiting = world(|world| {
+            world.was_paused = std::mem::take(&mut world.paused);
             world.paused = self.hosts.iter().copied().filter(|host| lasts(Damage::Paused(host))).collect();
             std::mem::take(&mut world.waiting)
         });

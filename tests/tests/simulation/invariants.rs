@@ -84,13 +84,14 @@ pub struct Writer {
 pub struct OpenWriter(Writer);
 
 impl OpenWriter {
-    /// A subtask has ended before it runs again, unless its process is paused: that cannot notice that its
-    /// lease is over. Other subtasks may run on.
+    /// A subtask has ended before it runs again, unless its process is paused or just wakes: that cannot
+    /// have noticed that its lease is over. Other subtasks may run on.
     pub fn new(context: &SinkContext) -> Self {
         world(|world| {
             let subtask = (context.job, context.uid.clone(), context.subtask);
             let own = Writer { host: world.host(), subtask, token: context.token };
-            let runs = |other: &&Writer| other.subtask == own.subtask && !world.paused.contains(other.host);
+            let sleeps = |host| world.paused.contains(host) || world.was_paused.contains(host);
+            let runs = |other: &&Writer| other.subtask == own.subtask && !sleeps(other.host);
             if let Some(older) = world.seen.writers.iter().filter(runs).find(|other| other.token < own.token)
             {
                 world.violate(Invariant::OneWriterPerSubtask, format!("{own:?} begins beside {older:?}"));

@@ -44,6 +44,8 @@ const ONCE_FAILED: &[(Kind, u64)] = &[
     (Kind::Mixed, 86),
     // A coordinator that was added ended because another one had lost its disk.
     (Kind::Mixed, 249),
+    // Of the simulation itself: a worker counted as running in the tick in which it woke, before its turn.
+    (Kind::Mixed, 305),
 ];
 
 fn variable(name: &str) -> Option<String> {

@@ -41,6 +41,9 @@ pub struct World {
     pub up: BTreeSet<Host>,
     /// Hosts whose process is paused.
     pub paused: BTreeSet<Host>,
+    /// Those that were in the tick before. One that wakes has its first turn in this tick, maybe after
+    /// others.
+    pub was_paused: BTreeSet<Host>,
     /// Hosts to crash at the end of this tick, and how long they are down.
     pub dying: Vec<(Host, Duration)>,
     /// From where to where messages are lost.
