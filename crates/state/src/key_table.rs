@@ -411,18 +411,18 @@ impl KeyTable {
 
     #[cold]
     fn build_index(&mut self) {
-        let hashes = || (0..self.entries.id_bound).map(|id| self.hash_of(id));
+        let (count, hash_of) = (self.id_bound(), |id| self.hash_of(id));
         let are_equal = |a, b| self.compare(a, b).is_eq();
         let index = match &self.keys {
             // None of them is null.
             Keys::Words(words) => {
-                SlotIndex::of_hashes(words.values.iter().map(|word| mix(*word as u64)), are_equal)
+                SlotIndex::of_hashes(count, |id| mix(words.values[id as usize] as u64), are_equal)
             }
-            _ => SlotIndex::of_hashes(hashes(), are_equal),
+            _ => SlotIndex::of_hashes(count, hash_of, are_equal),
         };
         let has_key_twice = index.is_none();
         // Not all callers can fail. Until one does, every entry must be there to be removed.
-        let index = index.or_else(|| SlotIndex::of_hashes(hashes(), |_, _| false));
+        let index = index.or_else(|| SlotIndex::of_hashes(count, hash_of, |_, _| false));
         self.entries.index = index.expect("no entries are equal");
         (self.entries.is_unindexed, self.entries.has_key_twice) = (false, has_key_twice);
     }

@@ -8,14 +8,10 @@
 //!
 //! **Source**: Knuth, The Art of Computer Programming 3, 6.4, algorithms L and R.
 
+mod build;
+
 /// Slots of the smallest index that is not empty: 64 slots are four cache lines.
 const SLOTS_MIN: usize = 64;
-/// So many slots stay in the cache of a core.
-const REGION_SLOTS: usize = if cfg!(test) { 128 } else { 64 * 1024 };
-/// Pairs of entries with one hash that are compared together.
-const TWINS_AT_ONCE: usize = 64;
-/// An odd number of cache lines.
-const STAGGER_SLOTS: usize = 9 * 8;
 
 /// An index of ids by hash. Ids are dense and below `u32::MAX`. The caller decides whether keys are equal.
 #[derive(Clone, Debug, Default)]
@@ -40,44 +36,6 @@ fn id_of(slot: u64) -> u32 {
 
 fn slots_for(count: usize) -> usize {
     (count * 10 / 7 + 1).next_power_of_two().max(SLOTS_MIN)
-}
-
-/// What a region holds while it is filled, as bits. Looking at its slots one by one takes a branch that
-/// cannot be foreseen for every entry.
-#[derive(Default)]
-struct RegionMarks {
-    used: Vec<u64>,
-    /// By the low bits of hashes; eight for each slot.
-    hashes: Vec<u8>,
-}
-
-impl RegionMarks {
-    /// An empty region of so many slots, a power of two.
-    fn begin(&mut self, size: usize) {
-        (self.used, self.hashes) = (vec![0; size.div_ceil(64)], vec![0; size]);
-    }
-
-    /// Notes a hash. Whether it may have come before; `false` is certain.
-    #[inline]
-    fn may_repeat(&mut self, hash: usize) -> bool {
-        let (at, bit) = ((hash / 8) & (self.hashes.len() - 1), 1 << (hash % 8));
-        let before = self.hashes[at];
-        self.hashes[at] |= bit;
-        before & bit != 0
-    }
-
-    /// The first free slot from `home` on, which is used from now on. It may lie behind the region.
-    #[inline]
-    fn take_free(&mut self, home: usize) -> Option<usize> {
-        let mut at = home / 64;
-        let mut free = !self.used[at] & (u64::MAX << (home % 64));
-        while free == 0 {
-            at += 1;
-            free = !*self.used.get(at)?;
-        }
-        self.used[at] |= free & free.wrapping_neg();
-        Some(at * 64 + free.trailing_zeros() as usize)
-    }
 }
 
 impl SlotIndex {
@@ -115,65 +73,6 @@ impl SlotIndex {
     /// Bytes of an index of so many entries.
     pub(crate) fn bytes_for(count: usize) -> usize {
         slots_for(count) * size_of::<u64>()
-    }
-
-    /// The index of the ids from 0 on, with these hashes. `None` if two of them are equal.
-    ///
-    /// One by one, each entry would wait for a cache line. So they are first put side by side in the region
-    /// of their homes, which writes few places of memory in order, and then spread region by region.
-    pub(crate) fn of_hashes(
-        hashes: impl ExactSizeIterator<Item = u64>,
-        are_equal: impl Fn(u32, u32) -> bool,
-    ) -> Option<Self> {
-        let mut index = SlotIndex { len: hashes.len(), ..SlotIndex::default() };
-        index.grow(slots_for(index.len));
-        let (shift, size) = (index.shift, REGION_SLOTS.min(index.slots.len()));
-        let home = |slot: u64| ((slot >> 32) as u32 >> shift) as usize;
-        // Entries with one hash are compared many at a time, so that the cache misses for their keys overlap.
-        let mut twins: Vec<(u32, u32)> = Vec::new();
-        let has_equal = |twins: &mut Vec<_>| twins.drain(..).fold(false, |any, (a, b)| any | are_equal(a, b));
-        // `left` are those that their region has no room for.
-        let (mut counts, mut left) = (vec![0; index.slots.len() / size], Vec::new());
-        // Regions fill at one pace. Begun at their first slots, they would share a few sets of the cache.
-        let place = |region: usize, count: usize| (region * STAGGER_SLOTS + count) & (size - 1);
-        for slot in (0..).zip(hashes).map(|(id, hash)| word(hash, id)) {
-            let region = home(slot) >> size.ilog2();
-            if counts[region] < size {
-                index.slots[region * size + place(region, counts[region])] = slot;
-                counts[region] += 1;
-            } else {
-                left.push(slot);
-            }
-        }
-        let (mut own, mut marks) = (Vec::with_capacity(size), RegionMarks::default());
-        for (number, (region, count)) in index.slots.chunks_mut(size).zip(counts).enumerate() {
-            let (wrapped, first) = region.split_at(place(number, 0));
-            own.extend_from_slice(&first[..count.min(first.len())]);
-            own.extend_from_slice(&wrapped[..count.saturating_sub(first.len())]);
-            region.fill(0);
-            marks.begin(size);
-            for slot in own.drain(..) {
-                let home = home(slot) & (size - 1);
-                if marks.may_repeat((slot >> 32) as usize) {
-                    let passed = region[home..].iter().take_while(|other| **other != 0);
-                    let same = passed.filter(|other| **other >> 32 == slot >> 32);
-                    twins.extend(same.map(|other| (id_of(*other), id_of(slot))));
-                    if twins.len() >= TWINS_AT_ONCE && has_equal(&mut twins) {
-                        return None;
-                    }
-                }
-                match marks.take_free(home).and_then(|free| region.get_mut(free)) {
-                    Some(free) => *free = slot,
-                    None => left.push(slot),
-                }
-            }
-        }
-        index.len -= left.len();
-        let is_new = |slot: u64| {
-            let id = id_of(slot);
-            index.find_or_insert(slot >> 32, |other| are_equal(other, id), || id) == id
-        };
-        (!has_equal(&mut twins) && left.into_iter().all(is_new)).then_some(index)
     }
 
     /// Grows in place, so that a large index is never in memory twice. From the last slot on, each entry
@@ -338,28 +237,6 @@ mod tests {
     use std::collections::BTreeMap;
 
     proptest! {
-        /// Also where hashes have few bits, so that regions overflow and runs wrap around the end.
-        #[test]
-        fn index_that_is_built_at_once_finds_all_and_notices_a_key_twice(
-            count in 1u64..200, bits in 1u32..33, high in any::<u32>(), twice in any::<prop::sample::Index>(),
-        ) {
-            let hash = |key: &u64| (weir_core::key_hash::mix(*key) << (32 - bits)) ^ u64::from(high);
-            let build = |keys: &[u64]| {
-                SlotIndex::of_hashes(keys.iter().map(hash), |a, b| keys[a as usize] == keys[b as usize])
-            };
-            let mut keys: Vec<u64> = (0..count).collect();
-            let mut index = build(&keys).expect("the keys differ");
-            prop_assert_eq!(index.len(), keys.len());
-            prop_assert_eq!(index.size_bytes(), SlotIndex::bytes_for(keys.len()));
-            for key in &keys {
-                prop_assert_eq!(index.find(hash(key), |id| u64::from(id) == *key), Some(*key as u32));
-                prop_assert!(index.remove(hash(key), *key as u32));
-            }
-            prop_assert_eq!(index.ids().count(), 0);
-            keys.push(*twice.get(&keys));
-            prop_assert!(build(&keys).is_none());
-        }
-
         /// Few keys and hashes with few bits: long runs that wrap around the end, and many removals.
         #[test]
         fn index_agrees_with_a_map(
