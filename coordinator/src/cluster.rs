@@ -194,10 +194,17 @@ impl Cluster {
     }
 
     /// Requests `needed` slots, which are granted together. The receiver gets a link for each slot.
-    pub(crate) fn request_slots(&self, job: JobId, needed: u32) -> oneshot::Receiver<Vec<WorkerLink>> {
+    /// See [`SlotLedger::prefer`] for `preferred`.
+    pub(crate) fn request_slots(
+        &self,
+        job: JobId,
+        needed: u32,
+        preferred: BTreeMap<WorkerId, u32>,
+    ) -> oneshot::Receiver<Vec<WorkerLink>> {
         let (tx, rx) = oneshot::channel();
         let mut state = self.inner.state.lock();
         state.awaiting.insert(job, tx);
+        state.ledger.prefer(job, preferred);
         let grants = state.ledger.request(job, needed);
         state.hand_out(grants);
         rx

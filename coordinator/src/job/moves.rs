@@ -5,6 +5,7 @@
 //! stopped. Where the next slots are is decided at that moment, so workers that are to be emptied meanwhile
 //! get none, and the job moves once.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -17,7 +18,11 @@ use super::master::Master;
 use super::orders::CheckpointRequest;
 use super::state::{TaskKey, TaskState};
 use crate::recovery::incidents::Incident;
+use crate::schedule::assign::slots_taken;
 use crate::timeline::{EventKind, event};
+
+/// A job with less state is read in a moment, and is spread over all workers at a restart. **Units**: bytes.
+const STAYING_BYTES_MIN: u64 = 8 << 20;
 
 /// Pause before another checkpoint for a move, if one has failed.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -87,7 +92,18 @@ impl Master {
         if self.granted.take().is_some() {
             self.context.cluster.release_slots(self.id);
         }
-        self.granted = Some(self.context.cluster.request_slots(self.id, needed));
+        self.granted = Some(self.context.cluster.request_slots(self.id, needed, self.slots_with_state()));
+    }
+
+    /// The slots of the last attempt, if their workers may have enough of its state to be worth an uneven
+    /// spread.
+    fn slots_with_state(&self) -> BTreeMap<WorkerId, u32> {
+        let is_large =
+            self.point.as_ref().is_some_and(|point| point.manifest.state_bytes() >= STAYING_BYTES_MIN);
+        match is_large && self.job.plan.options.checkpoints.keeps_local_copies {
+            true => slots_taken(&self.placed_before),
+            false => BTreeMap::new(),
+        }
     }
 
     /// Counters have come: tells the cluster of workers on which tasks are much slower than elsewhere.

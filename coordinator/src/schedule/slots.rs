@@ -102,6 +102,8 @@ pub struct SlotLedger {
     /// Slots that jobs hold on workers that have not registered yet.
     expected: BTreeMap<WorkerId, BTreeMap<JobId, u32>>,
     waiting: Vec<(JobId, u32)>,
+    /// Slots that jobs which wait would like best: their state may still be there.
+    preferred: BTreeMap<JobId, BTreeMap<WorkerId, u32>>,
 }
 
 impl SlotLedger {
@@ -139,6 +141,11 @@ impl SlotLedger {
         self.serve()
     }
 
+    /// The next request of a job gets these slots, as far as they are free then.
+    pub fn prefer(&mut self, job: JobId, slots: BTreeMap<WorkerId, u32>) {
+        self.preferred.insert(job, slots);
+    }
+
     /// Gives a running job `needed` free slots for those on `lost` workers, at once or not at all: two jobs
     /// that waited while they hold slots could wait for each other.
     pub fn replace(&mut self, job: JobId, lost: &BTreeSet<WorkerId>, needed: u32) -> Option<Vec<WorkerId>> {
@@ -162,6 +169,7 @@ impl SlotLedger {
     }
 
     fn forget(&mut self, job: JobId) {
+        self.preferred.remove(&job);
         self.waiting.retain(|(waiting, _)| *waiting != job);
         self.expected.retain(|_, held| {
             held.remove(&job);
@@ -332,17 +340,25 @@ impl SlotLedger {
 
     /// The slots of a job after its move: its own on workers that stay, and others for the rest.
     fn next_slots(&self, job: JobId) -> Option<Vec<WorkerId>> {
-        let needed = self.held_by(job);
-        let mut free = self.offered(job, &[]);
-        let mut next = Vec::with_capacity(needed as usize);
+        let held = |worker: &WorkerId| self.workers.get(worker)?.held.get(&job).copied();
+        self.choose(self.held_by(job), self.offered(job, &[]), held)
+    }
+
+    /// Chooses among `free` slots, first so many as are `wanted` on each worker that stays.
+    fn choose(
+        &self,
+        needed: u32,
+        mut free: BTreeMap<WorkerId, u32>,
+        wanted: impl Fn(&WorkerId) -> Option<u32>,
+    ) -> Option<Vec<WorkerId>> {
+        let mut chosen = Vec::with_capacity(needed as usize);
         for (worker, free) in free.iter_mut().filter(|(worker, _)| !self.last.contains(worker)) {
-            let own = self.workers.get(worker).and_then(|slots| slots.held.get(&job)).copied();
-            let kept = own.unwrap_or(0).min(*free);
+            let kept = wanted(worker).unwrap_or(0).min(*free).min(needed - chosen.len() as u32);
             *free -= kept;
-            next.extend(vec![worker.clone(); kept as usize]);
+            chosen.extend(vec![worker.clone(); kept as usize]);
         }
-        next.extend(choose_slots(needed - next.len() as u32, &free, &self.last)?);
-        Some(next)
+        chosen.extend(choose_slots(needed - chosen.len() as u32, &free, &self.last)?);
+        Some(chosen)
     }
 
     /// Slots that a job can have on each worker: free ones, and its own where others get none. Jobs `behind`
@@ -372,8 +388,9 @@ impl SlotLedger {
         let mut index = 0;
         while let Some((job, needed)) = self.waiting.get(index).copied() {
             let free = self.offered(job, &self.waiting[index + 1..]);
-            match choose_slots(needed, &free, &self.last) {
+            match self.choose(needed, free, |worker| self.preferred.get(&job)?.get(worker).copied()) {
                 Some(slots) => {
+                    self.preferred.remove(&job);
                     self.waiting.remove(index);
                     for worker in self.workers.values_mut() {
                         worker.reserved.remove(&job);
@@ -416,6 +433,18 @@ mod tests {
         assert!(ledger.request(JobId(3), 1).is_empty(), "a later job does not overtake");
         assert_eq!(jobs(&ledger.release(JobId(1))), [2, 3]);
         assert_eq!((ledger.free(), ledger.total()), (1, 4));
+    }
+
+    /// Idle workers once got all tasks of a job, also those whose state was still on their worker.
+    #[test]
+    fn job_gets_the_slots_that_it_prefers_where_they_are_free() {
+        let mut ledger = SlotLedger::default();
+        ["a", "b", "c", "d"].into_iter().for_each(|worker| _ = ledger.add_worker(worker.into(), 2));
+        ledger.set_access(&"d".into(), SlotAccess::Draining);
+        ledger.prefer(JobId(1), [("c".into(), 3), ("d".into(), 1), ("lost".into(), 1)].into());
+        assert_eq!(ledger.request(JobId(1), 3)[0].slots, ["c".into(), "c".into(), "a".into()]);
+        ledger.release(JobId(1));
+        assert_eq!(ledger.request(JobId(1), 2)[0].slots, ["a".into(), "b".into()]);
     }
 
     #[test]
