@@ -68,7 +68,8 @@ async fn lost_worker_is_told_from_its_detection_to_the_next_output() {
     let mut next = FakeWorker::attach(&served, "b", 1).await;
     let again = next.deploy().await;
     served.clock.advance(Duration::from_millis(400));
-    let restored = Some(v1::RestoredState { copied_bytes: 3_000_000, stored_bytes: 1_000_000 });
+    let restored =
+        Some(v1::RestoredState { copied_bytes: 3_000_000, stored_bytes: 1_000_000, rolled_back_bytes: 0 });
     next.report(v1::TaskStateChanged {
         restored,
         ..change(&again, &again.tasks[0], TaskState::Initializing)

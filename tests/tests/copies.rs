@@ -128,3 +128,55 @@ fn worker_that_is_started_again_neither_reads_nor_writes_its_rows_on_disk() {
 fn rows_on_disk_are_written_again_when_the_store_has_lost_them() {
     assert_eq!(objects_of_first_checkpoint(true).1, 0);
 }
+
+/// 1.8 million keys come at once. Then each slow row comes twice: with one of those keys, and with a new one.
+const OLD_AND_NEW_KEYS: &str = r#"
+name: old and new keys
+config:
+  execution.checkpointing.interval: 10 min
+  restart-strategy.exponential-delay.initial-backoff: 50 ms
+operators:
+  - {uid: all, kind: nexmark, table: auction, events: 30000000}
+  - {uid: slow, kind: nexmark, table: auction, events: 30000000, pace: 30000}
+  - {uid: old, kind: project, input: slow, columns: [id AS k, dateTime]}
+  - {uid: new, kind: project, input: slow, columns: [0 - id AS k, dateTime]}
+  - {uid: keys, kind: project, input: all, columns: [id AS k, dateTime]}
+  - {uid: both, kind: union, inputs: [keys, old, new]}
+  - {uid: times, kind: watermark, input: both, column: dateTime}
+  - {uid: first, kind: first_by_key, input: times, key: [k], processing_time: true}
+  - {uid: out, kind: hash, input: first}
+"#;
+
+/// The tasks end because their worker hears of no coordinator. Only its memory still has their state.
+#[test]
+fn tasks_that_stay_on_their_worker_go_back_to_their_checkpoint_in_memory() {
+    let directory = tempfile::tempdir().expect("a directory for the job");
+    let job = directory.path().join("job.yaml");
+    std::fs::write(&job, OLD_AND_NEW_KEYS).expect("the job can be written");
+    let mut cluster = Cluster::with(1, 2, ClusterOptions::default());
+    let id = cluster.submit(&[&job.display().to_string(), "-p", "2"], &[]);
+    cluster.wait_for(&id, "Records    1,8");
+    cluster.wait_for(&id, "Tasks      6 of 8 running");
+    succeed(cluster.client(&["checkpoint", &id]));
+    let is_large = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() > 1 << 20);
+    let tables = Vec::from_iter(cluster.files_with("/data/").into_iter().filter(is_large));
+    assert!(!tables.is_empty());
+    // Small tables are at the other end, or in other objects.
+    for path in tables {
+        let mut bytes = std::fs::read(&path).expect("it is there");
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        std::fs::write(path, bytes).expect("it can be written");
+    }
+    cluster.restart_coordinator_after(Duration::from_secs(4));
+    eventually("it runs again", || succeed(cluster.client(&["events", &id])).contains("ran again"));
+    let events = succeed(cluster.client(&["events", &id]));
+    assert!(events.contains("MB rolled back in memory"), "{events}");
+    std::thread::sleep(Duration::from_secs(1));
+    succeed(cluster.client(&["stop", "--drain", &id]));
+    let info = cluster.wait_for_any(&id, &["State      FINISHED", "State      FAILED"]);
+    // An old key that was lost counts twice, and a new one that has stayed does not count.
+    let records = info.lines().find_map(|line| line.strip_prefix("Records")?.split_whitespace().next());
+    let records = records.expect("it says how many were read").replace(',', "");
+    assert!(info.contains(&format!("hash_inserts {records}")), "{info}");
+}

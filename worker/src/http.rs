@@ -102,6 +102,8 @@ pub fn record_memory(used: usize, limit: usize, on_disk: u64) {
 /// Where restored state was read from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RestoredFrom {
+    /// The table that the last run of the task has left.
+    Memory,
     /// The worker's own disk.
     LocalCopy,
     /// The checkpoint store.
@@ -111,6 +113,7 @@ pub enum RestoredFrom {
 /// Counts restored state. **Units**: bytes.
 pub fn count_restored(from: RestoredFrom, bytes: usize) {
     let from = match from {
+        RestoredFrom::Memory => "memory",
         RestoredFrom::LocalCopy => "copy",
         RestoredFrom::Store => "store",
     };

@@ -315,23 +315,26 @@ impl Master {
         let (sum, one) = (&mut self.story.restored, restored.unwrap_or_default());
         sum.copied_bytes = sum.copied_bytes.saturating_add(one.copied_bytes);
         sum.stored_bytes = sum.stored_bytes.saturating_add(one.stored_bytes);
+        sum.rolled_back_bytes = sum.rolled_back_bytes.saturating_add(one.rolled_back_bytes);
     }
 
     pub(super) fn tell_restored(&mut self, now: Duration) {
         let Some(checkpoint_id) = self.point.as_ref().map(|point| point.manifest.checkpoint.0) else {
             return;
         };
-        let RestoredState { copied_bytes, stored_bytes } = self.story.restored;
-        let state = match (copied_bytes, stored_bytes) {
-            (0, 0) => "positions and counters, no other state".to_owned(),
-            (0, stored) => format!("{} from the checkpoint store", bytes(stored)),
-            (copied, 0) => format!("{} from copies on the workers' disks", bytes(copied)),
-            (copied, stored) => format!(
-                "{}, of it {} from copies on the workers' disks and {} from the checkpoint store",
-                bytes(copied.saturating_add(stored)),
-                bytes(copied),
-                bytes(stored)
-            ),
+        let RestoredState { copied_bytes, stored_bytes, rolled_back_bytes } = self.story.restored;
+        let all = [
+            (rolled_back_bytes, "rolled back in memory"),
+            (copied_bytes, "from copies on the workers' disks"),
+            (stored_bytes, "from the checkpoint store"),
+        ];
+        let parts =
+            all.iter().filter(|part| part.0 > 0).map(|(count, how)| format!("{} {how}", bytes(*count)));
+        let sum = bytes(all.iter().fold(0, |sum, part| part.0.saturating_add(sum)));
+        let state = match &Vec::from_iter(parts)[..] {
+            [] => "positions and counters, no other state".to_owned(),
+            [one] => one.clone(),
+            [first @ .., last] => format!("{sum}, of it {} and {last}", first.join(", ")),
         };
         let took = millis(now.saturating_sub(self.story.deployed_at));
         let text =

@@ -65,6 +65,8 @@ pub const FASTEST_CHANNEL_COUNTS: &str = "fastest-channel-counts";
 pub const SILENT_SPLIT_IGNORED: &str = "silent-split-ignored";
 /// Watermarks begin anew after a restart.
 pub const WATERMARK_NOT_RESTORED: &str = "watermark-not-restored";
+/// A table that outlives its task keeps what has changed since the checkpoint.
+pub const ROLLBACK_UNDOES_NOTHING: &str = "rollback-undoes-nothing";
 /// A file sink forgets which parts it has shown when a subtask ends, before that is confirmed.
 pub const SHOWN_PARTS_FORGOTTEN: &str = "shown-parts-forgotten";
 /// A stop without drain fires the open windows.

@@ -18,7 +18,7 @@ use arrow_select::filter::filter_record_batch;
 use weir_core::{EventTime, KeyGroupRange};
 use weir_operator_api::{OperatorContext, Result};
 use weir_state::layout::{Column, Layout, RestoredTables};
-use weir_state::{FrozenTable, StateScope, StateTable};
+use weir_state::{FrozenTable, Offer, StateScope, StateTable};
 
 /// Up to which time keys are forgotten.
 pub(crate) struct Forgotten {
@@ -74,7 +74,7 @@ impl Forgotten {
     /// The tables of a checkpoint without the rows of forgotten keys. Its own comes with the first call.
     ///
     /// A run that is offered whole cannot be sifted. So it only stays where the operator has forgotten as
-    /// much by its restored watermark, and has said so before this call.
+    /// much by its restored watermark, and has said so before this call. Memory has no forgotten keys.
     pub(crate) fn sift(&mut self, tables: Vec<StateTable>) -> Result<RestoredTables> {
         self.sift_tables(tables).map(RestoredTables::new)
     }
@@ -95,7 +95,8 @@ impl Forgotten {
         let KeyGroupRange { start, end } = self.key_groups;
         for table in others.iter_mut().filter(|table| table.scope == StateScope::Keyed) {
             let mut own = self.restored.iter().take(end as usize).skip(start as usize);
-            table.offered.take_if(|_| own.any(|until| *until > self.until.unwrap_or(i64::MIN)));
+            let is_behind = own.any(|until| *until > self.until.unwrap_or(i64::MIN));
+            table.offered.take_if(|offer| is_behind && matches!(offer, Offer::Run(_)));
             table.batches.iter_mut().try_for_each(|batch| self.sift_rows(batch))?;
         }
         Ok(others)

@@ -314,6 +314,13 @@ impl RowColumns {
 }
 
 impl KeyedColumns for RowColumns {
+    const ROLLS_BACK: bool = true;
+
+    fn roll_back(&mut self, restored: &Self) {
+        self.newest = self.newest.max(restored.newest);
+        self.aging.iter_mut().for_each(|aging| aging.watermark = restored.now());
+    }
+
     fn resize(&mut self, bound: usize) {
         self.versions.resize(bound, 0);
         self.aging.iter_mut().for_each(|aging| aging.resize(bound));

@@ -74,6 +74,12 @@ struct Newest {
 }
 
 impl KeyedColumns for Newest {
+    const ROLLS_BACK: bool = true;
+
+    fn roll_back(&mut self, restored: &Self) {
+        self.forgetting.iter_mut().for_each(|forgetting| forgetting.watermark = restored.now());
+    }
+
     fn resize(&mut self, bound: usize) {
         self.order.resize(bound);
         self.forgetting.iter_mut().for_each(|forgetting| forgetting.resize(bound));

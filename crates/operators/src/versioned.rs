@@ -57,6 +57,9 @@ pub(crate) trait Contents: Send + Sized + 'static {
     /// Fills empty keys, each given once, with what [`Contents::copy`] gave.
     fn restore(&mut self, ids: &[u32], columns: &[ArrayRef]) -> weir_state::Result<()>;
 
+    /// They go to the next run of their task: forgets what [`Contents::restore`] would not know.
+    fn roll_back(&mut self) {}
+
     /// Bytes of memory held.
     fn size_bytes(&self) -> usize;
 
@@ -163,6 +166,15 @@ fn is_ahead(time: i64, aging: &Aging) -> bool {
 }
 
 impl<C: Contents> KeyedColumns for Versioned<C> {
+    const ROLLS_BACK: bool = true;
+
+    fn roll_back(&mut self, restored: &Self) {
+        self.mark_all_clean();
+        self.newest = self.newest.max(restored.newest);
+        self.aging.iter_mut().for_each(|aging| aging.watermark = restored.now());
+        self.contents.roll_back();
+    }
+
     fn resize(&mut self, bound: usize) {
         self.versions.resize(bound, 0);
         self.aging.iter_mut().for_each(|aging| aging.resize(bound));

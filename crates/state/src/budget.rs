@@ -248,6 +248,11 @@ impl MemoryShare {
         self.budget.pause()
     }
 
+    /// Whether the worker holds more than its limit.
+    pub fn is_exceeded(&self) -> bool {
+        self.budget.used() > self.budget.limit
+    }
+
     /// Whether this task is to put state on disk now.
     pub fn must_spill(&self) -> bool {
         let budget = &self.budget;

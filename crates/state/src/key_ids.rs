@@ -240,6 +240,13 @@ impl KeyIds {
         }
     }
 
+    /// The keys that entries lie [within](KeyIds::within) are in another table from now on.
+    pub(crate) fn forget_other_table(&mut self) {
+        if let Table::Nested(nested) = &mut self.table {
+            nested.forget_other_table();
+        }
+    }
+
     /// Lets the index grow at once to what so many keys need.
     pub(crate) fn make_room(&mut self, count: usize) {
         match &mut self.table {

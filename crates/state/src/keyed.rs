@@ -28,12 +28,14 @@ use crate::key_store::WordKeys;
 use crate::layout::Layout;
 use crate::origin::Origin;
 use crate::shared::{CopiedRows, TableRows};
-use crate::{FrozenTable, KeyIds, Result, SharedMemory, StateError, StateStores};
+use crate::{FrozenPiece, FrozenTable, KeyIds, Result, SharedMemory, StateError, StateStores};
 
 mod cold;
 mod restore;
+mod rollback;
 
 use restore::Restore;
+use rollback::UndoWriter;
 
 /// Which keys a subtask owns, and where state goes that memory does not hold.
 #[derive(Clone, Debug)]
@@ -52,6 +54,16 @@ pub type CopiedColumns = Box<dyn FnOnce() -> Result<Vec<ArrayRef>> + Send>;
 /// What is kept of keys, by their ids. The table of a checkpoint has a row per key: the columns of the key,
 /// then these.
 pub trait KeyedColumns: Send + Sized + 'static {
+    /// Whether the columns may go to the next run of their task, with [`KeyedColumns::roll_back`]. All that
+    /// is kept of a key must then be in its row or follow from it, and its operator must not have to see the
+    /// rows that it restores.
+    const ROLLS_BACK: bool = false;
+
+    /// These columns of an earlier task take the place of `restored`, which have no key. Takes from them
+    /// whatever is not kept by key, such as the watermark. Then the keys that have changed since the barrier
+    /// are removed, and restored from their earlier rows.
+    fn roll_back(&mut self, _restored: &Self) {}
+
     /// Makes room for the ids below `bound`. Nothing is kept of new ids.
     fn resize(&mut self, bound: usize);
 
@@ -203,6 +215,12 @@ pub struct KeyedState<C: KeyedColumns> {
     restore: Restore,
     /// There may be deletions, in memory or on disk.
     has_deletions: bool,
+    /// Only while somebody may want the table as it was at a barrier.
+    undo: Option<UndoWriter>,
+    /// So many barriers begin no undo log.
+    undo_pause: u8,
+    /// A call has begun and not ended. After a panic it stays so.
+    is_open: bool,
 }
 
 /// Keyed state during a call of its operator.
@@ -227,6 +245,9 @@ impl<C: KeyedColumns> KeyedState<C> {
             memory_bytes: 0,
             restore: Restore::ByOrigin,
             has_deletions: false,
+            undo: None,
+            undo_pause: 0,
+            is_open: false,
         })
     }
 
@@ -242,6 +263,7 @@ impl<C: KeyedColumns> KeyedState<C> {
     #[inline]
     pub fn open(&mut self) -> KeyedAccess<'_, C> {
         self.memory.acquire();
+        self.is_open = true;
         KeyedAccess { state: self }
     }
 
@@ -283,6 +305,7 @@ impl<C: KeyedColumns> Drop for KeyedAccess<'_, C> {
         // What a panic left half done must not get into a checkpoint.
         if !std::thread::panicking() {
             self.state.memory.release();
+            self.state.is_open = false;
         }
     }
 }
@@ -389,7 +412,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         }
         let KeyedMemory { keys, columns, .. } = &mut *self.state.memory;
         columns.resize(keys.id_bound());
-        if self.state.memory.is_watched() {
+        if self.state.memory.is_watched() || self.state.undo.is_some() {
             let ids = self.keys.ids().to_vec();
             self.before_change(&ids)?;
         }
@@ -417,6 +440,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     /// **Errors**: rows that cannot be copied for a checkpoint.
     #[inline]
     pub fn before_change(&mut self, ids: &[u32]) -> Result<()> {
+        self.note_for_undo(ids);
         if self.state.memory.is_watched() {
             self.state.memory.before_change(ids.iter().copied())
         } else {
@@ -477,6 +501,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         let selected = self.select(ids);
         // Memory with a key twice stays as it is, so that the next rows report it.
         if !self.keys.has_key_twice() && selected.keys.len() == ids.len() {
+            self.give_up_undo();
             self.state.memory.replace(selected);
         }
     }
@@ -582,10 +607,11 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
             }))
         };
         let mut table = self.freeze_rows(&Arc::clone(&self.state.layout), copy)?;
+        let rollback = self.begin_undo().map(|point| FrozenPiece::Rollback(point, table.pieces.len()));
         let cold = self.state.cold.iter().flat_map(ColdRows::frozen);
         let unseen = |newest_version| UnseenRows { newest_version, has_deletions: self.state.has_deletions };
         let runs = self.state.disk.frozen(self.columns.newest_version().map(unseen));
-        table.pieces.splice(0..0, runs.into_iter().chain(cold));
+        table.pieces.splice(0..0, runs.into_iter().chain(cold).chain(rollback));
         Ok(table)
     }
 

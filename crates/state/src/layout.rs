@@ -19,7 +19,7 @@ use weir_core::widening::is_widening;
 
 use crate::origin::Origin;
 use crate::state_table::KEY_GROUP_COLUMN;
-use crate::{OfferedRun, Result, StateError, StateScope, StateTable};
+use crate::{Offer, Result, StateError, StateScope, StateTable};
 
 /// Rows of one batch of a snapshot. This bounds what one Arrow array of text has to hold.
 pub const BATCH_ROWS: usize = 128 * 1024;
@@ -198,7 +198,7 @@ pub struct StateRows {
     /// Where they were at the barrier, if that is known and the table has not changed.
     pub(crate) origin: Option<Origin>,
     /// See [`StateTable::offered`]. There are no rows then.
-    pub(crate) offered: Option<OfferedRun>,
+    pub(crate) offered: Option<Offer>,
 }
 
 /// A keyed table of whole rows of an input, with some columns of the operator first.

@@ -8,6 +8,7 @@
 //!   SharedMemory  a checkpoint reads the memory while the stream goes on
 //!   DiskRows      what memory does not hold, found by key
 //!   ColdRows      the same for keys that the stream has left behind, read back block by block
+//!   RollbackPoint the memory outlives its task, and goes back to a barrier
 //! RowRun          what memory does not hold of windows, read by key group
 //! TaggedRows      what memory does not hold of rows without an index, read by their numbers
 //! Layout          the tables of checkpoints, and which changes of a job they allow
@@ -47,6 +48,7 @@ mod origin;
 mod repeats;
 mod settled;
 mod sizes;
+mod undo_log;
 mod word_rows;
 
 pub use budget::{
@@ -67,6 +69,7 @@ pub use shared::{SharedMemory, TableRows};
 pub use sizes::{StepSizes, grown_bytes, steps};
 pub use slot_index::SlotIndex;
 pub use sorted_lists::SortedLists;
-pub use state_table::{FrozenPiece, FrozenTable, StateScope, StateTable};
+pub use state_table::{FrozenPiece, FrozenTable, Offer, StateScope, StateTable};
 pub use store::{KeptRuns, StateSpace, StateStoreError, StateStores};
+pub use undo_log::RollbackPoint;
 pub use word_rows::WordRows;

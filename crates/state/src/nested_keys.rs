@@ -187,6 +187,11 @@ impl NestedKeys {
         Ok(())
     }
 
+    /// [`NestedKeys::intern_within`] gets another table from now on.
+    pub(crate) fn forget_other_table(&mut self) {
+        self.outer.forget_own_ids();
+    }
+
     fn intern_pairs(&mut self, outer: &[u32], inner: &[u32], ids: &mut Vec<u32>) {
         let word = |(outer, inner): (&u32, &u32)| (i64::from(*outer) << 32) | i64::from(*inner);
         self.entries.intern_words(&outer.iter().zip(inner).map(word).collect::<Vec<_>>(), ids);

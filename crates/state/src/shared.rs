@@ -306,6 +306,27 @@ impl<M: Send + 'static> SharedMemory<M> {
         }
     }
 
+    /// Moves the memory, with those who read it, to the result. Nothing may be called here afterwards.
+    pub(crate) fn leave(&mut self) -> Self {
+        let (own, handover) = (self.own.take(), std::mem::replace(&mut self.handover, Handover::empty()));
+        SharedMemory {
+            own,
+            handover,
+            sizes: self.sizes,
+            copied_bytes: self.copied_bytes.clone(),
+            changes: None,
+        }
+    }
+
+    /// The memory alone. Writers that still read it get an error.
+    pub(crate) fn into_memory(mut self) -> M {
+        let mut state = self.handover.state.lock();
+        let shared = self.own.take().or_else(|| state.shared.take());
+        state.is_broken = true;
+        self.handover.is_released.notify_all();
+        shared.expect("the operator has it, or has released it").memory
+    }
+
     /// The rows of one table of a checkpoint, as they are now. All ids are below `bound`.
     ///
     /// **Errors**: rows that cannot be copied.

@@ -42,6 +42,10 @@ pub struct StepSizes {
     pub cold_overlap_max: usize,
     /// Rows in all of them together.
     pub cold_rows_max: usize,
+    /// A smaller table is read from its checkpoint in a moment, and keeps no rows to be rolled back.
+    pub rollback_bytes_min: usize,
+    /// Those rows may take so many percent of the bytes of their table. More take about as long as reading.
+    pub undo_percent: usize,
 }
 
 impl StepSizes {
@@ -63,6 +67,8 @@ impl StepSizes {
         cold_blocks_max: 4096,
         cold_overlap_max: 32,
         cold_rows_max: 16 << 20,
+        rollback_bytes_min: 16 << 20,
+        undo_percent: 12,
     };
 
     /// For tests.
@@ -83,6 +89,8 @@ impl StepSizes {
         cold_blocks_max: 12,
         cold_overlap_max: 4,
         cold_rows_max: 20,
+        rollback_bytes_min: 0,
+        undo_percent: 5000,
     };
 
     /// Cuts entries into steps that are copied at once.

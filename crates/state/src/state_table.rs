@@ -9,7 +9,7 @@ use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::{ArrowError, DataType, Field, Schema};
 use parking_lot::Mutex;
 
-use crate::{OfferedRun, WholeRun};
+use crate::{OfferedRun, RollbackPoint, WholeRun};
 
 /// Name of the first column of every keyed table: the key group of the row, UInt32, not null.
 pub const KEY_GROUP_COLUMN: &str = "key_group";
@@ -35,8 +35,27 @@ pub struct StateTable {
     /// The rows, in no order. All batches have the same columns. The metadata of their schemas may differ,
     /// and holds for the rows of that batch only.
     pub batches: Vec<RecordBatch>,
-    /// In a restore: a run that is still on this disk. If the operator does not take it, its rows follow.
-    pub offered: Option<OfferedRun>,
+    /// In a restore: rows that the worker still has. If the operator does not take them, they follow.
+    pub offered: Option<Offer>,
+}
+
+/// What a table may take in the place of rows of its checkpoint. Clones are the same offer.
+#[derive(Clone, Debug)]
+pub enum Offer {
+    /// A run that is still on this disk.
+    Run(OfferedRun),
+    /// The memory of the task that wrote the checkpoint.
+    Table(RollbackPoint),
+}
+
+impl Offer {
+    /// Whether a table has the rows now.
+    pub fn is_taken(&self) -> bool {
+        match self {
+            Offer::Run(run) => run.is_taken(),
+            Offer::Table(point) => point.is_taken(),
+        }
+    }
 }
 
 impl StateTable {
@@ -121,6 +140,8 @@ pub enum FrozenPiece {
     OfRun(u64, LaterBatches, Arc<WholeRun>),
     /// As [`FrozenPiece::Once`], with a number as [`FrozenPiece::Numbered`] has it.
     NumberedOnce(u64, Arc<Mutex<Option<FrozenBatches>>>),
+    /// No rows, but the way back to those of so many pieces, which follow it and end the table.
+    Rollback(RollbackPoint, usize),
 }
 
 /// Puts frozen rows together.
@@ -136,6 +157,7 @@ impl std::fmt::Debug for FrozenPiece {
             FrozenPiece::Ready(rows) => f.debug_tuple("Ready").field(&rows.num_rows()).finish(),
             FrozenPiece::Once(_) => f.write_str("Once"),
             FrozenPiece::Later(_) => f.write_str("Later"),
+            FrozenPiece::Rollback(..) => f.write_str("Rollback"),
             FrozenPiece::Numbered(number, _)
             | FrozenPiece::NumberedBatches(number, _)
             | FrozenPiece::OfRun(number, ..)
@@ -168,6 +190,7 @@ impl FrozenPiece {
                 Err(error) => Box::new(std::iter::once(Err(error))),
             },
             FrozenPiece::NumberedBatches(_, batches) | FrozenPiece::OfRun(_, batches, _) => batches(),
+            FrozenPiece::Rollback(..) => Box::new(std::iter::empty()),
         }
     }
 
@@ -185,7 +208,10 @@ impl FrozenPiece {
             | FrozenPiece::NumberedBatches(number, _)
             | FrozenPiece::OfRun(number, ..)
             | FrozenPiece::NumberedOnce(number, _) => Some(*number),
-            FrozenPiece::Ready(_) | FrozenPiece::Once(_) | FrozenPiece::Later(_) => None,
+            FrozenPiece::Ready(_)
+            | FrozenPiece::Once(_)
+            | FrozenPiece::Later(_)
+            | FrozenPiece::Rollback(..) => None,
         }
     }
 
@@ -220,6 +246,16 @@ impl From<StateTable> for FrozenTable {
 }
 
 impl FrozenTable {
+    /// The way back to its last pieces, if there is one, and the place of the piece that says so.
+    pub fn rollback(&self) -> Option<(usize, RollbackPoint)> {
+        self.pieces.iter().enumerate().find_map(|(at, piece)| match piece {
+            FrozenPiece::Rollback(point, count) if at + 1 + count == self.pieces.len() => {
+                Some((at, point.clone()))
+            }
+            _ => None,
+        })
+    }
+
     /// The whole table, put together.
     ///
     /// **Errors**: as [`FrozenPiece::rows`].

@@ -8,7 +8,8 @@
 //! order must be equal too.
 //!
 //! In one of three runs the old subtasks have to spill their state to disk again and again. In another one
-//! checkpoints are written so slowly that several exist at once, and none of them may change.
+//! checkpoints are written so slowly that several exist at once, and none of them may change. Tables
+//! that can be rolled back also run on after the checkpoint, and go to the new subtasks (`rollback.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,12 +24,14 @@ use weir_core::key_hash::hash_columns;
 use weir_core::{Batch, EventTime, KeyGroup, KeyGroupRange, OutputTag, SplitIndex, SubtaskIndex};
 use weir_operator_api::{Operator, OperatorContext, SplitEvent};
 use weir_state::state_table::{FrozenBatches, KEY_GROUP_COLUMN};
-use weir_state::{FrozenPiece, FrozenTable, StateScope, StateStores, StateTable};
+use weir_state::{FrozenPiece, FrozenTable, Offer, StateScope, StateStores, StateTable};
 
 use crate::clock::FakeClock;
 use crate::recorder::{Recorded, tag_name};
 use crate::rows::print_rows;
 use crate::script::{Event, Runner};
+
+mod rollback;
 
 /// Rows per batch of restored tables: few, so that every table has several batches.
 const BATCH_ROWS: usize = 3;
@@ -104,6 +107,9 @@ impl RestoreCheck<'_> {
     ) {
         let stress = [Stress::None, Stress::Spilling, Stress::SlowCheckpoints][position % 3];
         self.check_restore(events, expected, (position, stress, Origins::Kept), parallelism);
+        if parallelism.0 == parallelism.1 {
+            self.check_rollback(events, expected, position, parallelism.0);
+        }
         if parallelism.0 == parallelism.1 && stress != Stress::SlowCheckpoints {
             self.check_restore(
                 events,
@@ -443,19 +449,37 @@ impl<'a> Subtasks<'a> {
                 }
             }
         }
-        let floor = self.channels.iter().map(|channel| channel.watermark).min().unwrap_or(EventTime::MIN);
-        new.channels.iter_mut().for_each(|channel| channel.watermark = floor);
-        (new.live_splits, new.watermark) = (self.live_splits, self.watermark);
-        for split in new.live_splits.clone() {
-            new.owner(split).split(SplitEvent::Added(split));
+        new.go_on(&Progress::of(&self), flushed.watermark);
+        new
+    }
+
+    /// Tells restored subtasks what the engine knows besides their state.
+    fn go_on(&mut self, progress: &Progress, watermark: EventTime) {
+        self.channels.iter_mut().for_each(|channel| channel.watermark = progress.floor);
+        (self.live_splits, self.watermark) = (progress.live_splits.clone(), watermark);
+        for split in self.live_splits.clone() {
+            self.owner(split).split(SplitEvent::Added(split));
         }
         if let RowDistribution::BySplit = self.check.distribution {
-            new.runners.iter_mut().for_each(|runner| runner.split(SplitEvent::Waited { waited_us: 0 }));
+            self.runners.iter_mut().for_each(|runner| runner.split(SplitEvent::Waited { waited_us: 0 }));
         }
-        let restored = new.collect();
+        let restored = self.collect();
         assert!(restored.rows.is_empty(), "a restore may only emit watermarks: {restored:?}");
-        assert_eq!(restored.watermark, flushed.watermark, "a restore must not change the watermark");
-        new
+        assert_eq!(restored.watermark, watermark, "a restore must not change the watermark");
+    }
+}
+
+/// How far subtasks were at a barrier.
+struct Progress {
+    /// The least of their watermarks.
+    floor: EventTime,
+    live_splits: BTreeSet<SplitIndex>,
+}
+
+impl Progress {
+    fn of(subtasks: &Subtasks<'_>) -> Self {
+        let floor = subtasks.channels.iter().map(|channel| channel.watermark).min().unwrap_or(EventTime::MIN);
+        Progress { floor, live_splits: subtasks.live_splits.clone() }
     }
 }
 
@@ -463,7 +487,7 @@ impl<'a> Subtasks<'a> {
 pub fn take_runs(table: &mut FrozenTable, stores: &StateStores) -> Vec<StateTable> {
     let pieces: Vec<FrozenPiece> = table.pieces.extract_if(.., |piece| piece.run().is_some()).collect();
     let of_run = |pieces: &[FrozenPiece]| {
-        let offered = pieces[0].run().map(|run| run.offer(stores).expect("the run is whole"));
+        let offered = pieces[0].run().map(|run| Offer::Run(run.offer(stores).expect("the run is whole")));
         let rows = FrozenTable { name: table.name.clone(), pieces: pieces.to_vec(), ..*table }.resolve();
         StateTable { offered, ..rows.expect("frozen state can be read") }
     };

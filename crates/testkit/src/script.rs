@@ -107,6 +107,8 @@ pub struct Runner {
     operator: Box<dyn Operator>,
     inputs: Vec<SchemaRef>,
     clock: Arc<FakeClock>,
+    /// The operator is not resumed: its task is cancelled after the next call.
+    pub(crate) is_cancelled: bool,
     /// The recorded output of the operator.
     pub recorder: Recorder,
 }
@@ -116,7 +118,7 @@ impl Runner {
     /// schema.
     pub fn new(operator: Box<dyn Operator>, context: &OperatorContext, clock: Arc<FakeClock>) -> Self {
         let recorder = Recorder::expecting(Arc::clone(&context.output));
-        Runner { operator, inputs: context.inputs.clone(), clock, recorder }
+        Runner { operator, inputs: context.inputs.clone(), clock, is_cancelled: false, recorder }
     }
 
     /// Runs a script and returns its transcript.
@@ -196,7 +198,7 @@ impl Runner {
 
     fn finish(&mut self, mut progress: Progress) {
         for _ in 0..RESUMES_MAX {
-            if progress == Progress::Done {
+            if progress == Progress::Done || self.is_cancelled {
                 return;
             }
             self.recorder.more();

@@ -22,7 +22,7 @@ const PART_LOST: Symptom = (Invariant::EndsAsOrdered, "[sink-part-lost]");
 const NEVER_ENDS: Symptom = (Invariant::Liveness, "the job is Finished");
 
 /// The area of each bug, and the kind of scenario in which it is looked for.
-pub const BUGS: [(&str, &str, Kind, Symptom); 29] = [
+pub const BUGS: [(&str, &str, Kind, Symptom); 30] = [
     ("replicated log", ACKNOWLEDGED_BEFORE_SYNC, Kind::Blackouts, (Invariant::OneLeaderPerTerm, "")),
     ("fencing", LEASE_NEVER_ENDS, Kind::Isolation, TWO_WRITERS),
     ("fencing", LOST_WITHIN_LEASE, Kind::Isolation, TWO_WRITERS),
@@ -39,6 +39,7 @@ pub const BUGS: [(&str, &str, Kind, Symptom); 29] = [
     ("checkpoint commit", SAVEPOINT_NOT_PINNED, Kind::Savepoint, PART_LOST),
     ("restore", KEY_GROUP_OFF_BY_ONE, Kind::Rescales, WRONG_ROWS),
     ("restore", KEYED_STATE_NOT_RESTORED, Kind::Rescales, WRONG_ROWS),
+    ("restore", ROLLBACK_UNDOES_NOTHING, Kind::Crashes, WRONG_ROWS),
     ("adoption", MISSING_TASKS_ADOPTED, Kind::PowerCuts, NEVER_ENDS),
     ("adoption", ADOPTED_OUTPUT_SKIPPED, Kind::Adoptions, WRONG_ROWS),
     ("adoption", CHECKPOINT_IDS_REUSED, Kind::Adoptions, (Invariant::CheckpointIdsNeverBack, "")),

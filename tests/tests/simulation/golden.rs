@@ -44,14 +44,21 @@ const FROM_FILES: &str = r#"
     schema: [id BIGINT, at BIGINT]"#;
 const FROM_TOPIC: &str = "
   - {uid: rows, kind: topic_source}";
-const COUNTS: &str = "
+const TIMES: &str = "
   - uid: times
     kind: watermark
     input: rows
     column: time
     time: from_epoch_millis(at)
-    max_out_of_orderness: 0 s
-  - {uid: keys, kind: project, input: times, columns: [time, id, id % 13 AS key]}
+    max_out_of_orderness: 0 s";
+const ALL_ROWS: &str = "
+  - {uid: keys, kind: project, input: times, columns: [time, id, id % 13 AS key]}";
+/// Both rows of a pair are in one window.
+const FIRST_OF_PAIRS: &str = "
+  - {uid: pairs, kind: project, input: times, columns: [time, id - id % 2 AS id]}
+  - {uid: firsts, kind: first_by_key, input: pairs, key: [id], processing_time: true}
+  - {uid: keys, kind: project, input: firsts, columns: [time, id, id % 13 AS key]}";
+const COUNTS: &str = "
   - uid: counts
     kind: window
     input: keys
@@ -82,18 +89,21 @@ pub enum Job {
     /// Copies five partitions into a topic and a directory of parts. It has no exchange, so no subtask
     /// depends on another.
     Forward,
+    /// As [`Job::Windows`], with the first of each two rows only. Its table of keys is rolled back in memory.
+    Pairs,
 }
 
 impl Job {
     /// All of them.
-    pub const ALL: [Job; 3] = [Job::Files, Job::Windows, Job::Forward];
+    pub const ALL: [Job; 4] = [Job::Files, Job::Windows, Job::Forward, Job::Pairs];
 
     /// The job, whose files lie below a directory; `restarts` is its strategy. Settings that must not change
     /// its results are drawn.
     pub fn document(self, directory: &Path, parallelism: u32, restarts: &str) -> SubmittedJob {
         let text = match self {
-            Job::Files => [HEAD, FROM_FILES, ROWS_TO_PARTS, COUNTS, COUNTS_TO_FILE].concat(),
-            Job::Windows => [HEAD, FROM_TOPIC, COUNTS, COUNTS_TO_TOPIC].concat(),
+            Job::Files => [HEAD, FROM_FILES, ROWS_TO_PARTS, TIMES, ALL_ROWS, COUNTS, COUNTS_TO_FILE].concat(),
+            Job::Windows => [HEAD, FROM_TOPIC, TIMES, ALL_ROWS, COUNTS, COUNTS_TO_TOPIC].concat(),
+            Job::Pairs => [HEAD, FROM_TOPIC, TIMES, FIRST_OF_PAIRS, COUNTS, COUNTS_TO_TOPIC].concat(),
             Job::Forward => [HEAD, FROM_TOPIC, ROWS_TO_PARTS, ROWS_TO_TOPIC].concat(),
         };
         let given = [
@@ -114,7 +124,8 @@ impl Job {
             Job::Files => {
                 same("the directory of parts", &parts(directory), &rows).and(is_file_whole(directory))
             }
-            Job::Windows => same("the topic", &topic(), &counts_expected()),
+            Job::Windows => same("the topic", &topic(), &counts_expected(1)),
+            Job::Pairs => same("the topic", &topic(), &counts_expected(2)),
             Job::Forward => are_forwarded(directory, &rows),
         }
     }
@@ -124,7 +135,7 @@ impl Job {
     pub fn is_whole_up_to(self, directory: &Path, savepoint: &Manifest) -> Checked {
         match self {
             Job::Forward => are_forwarded(directory, &rows_expected(source::ids_before(savepoint))),
-            Job::Files | Job::Windows => Ok(()),
+            Job::Files | Job::Windows | Job::Pairs => Ok(()),
         }
     }
 }
@@ -157,9 +168,10 @@ fn rows_expected(ids: impl IntoIterator<Item = i64>) -> Vec<String> {
     sorted(ids.into_iter().map(|id| format!("{id},{}", at_ms(id))).collect())
 }
 
-fn counts_expected() -> Vec<String> {
+/// Of the ids that are multiples of `step`.
+fn counts_expected(step: usize) -> Vec<String> {
     let mut counts: BTreeMap<(i64, i64), (i64, i64)> = BTreeMap::new();
-    for id in 0..ROWS {
+    for id in (0..ROWS).step_by(step) {
         let (n, total) = counts.entry((at_ms(id) / 1000 * 1000, id % 13)).or_default();
         (*n, *total) = (*n + 1, *total + id);
     }
@@ -224,7 +236,7 @@ fn same(what: &str, found: &[String], expected: &[String]) -> Checked {
 pub fn is_file_whole(directory: &Path) -> Checked {
     let shown = Some(directory.join("whole.csv")).filter(|path| path.exists());
     let path = shown.unwrap_or_else(|| directory.join(TAKEN).join("whole.csv"));
-    same("the whole file", &lines_of(&[path]), &counts_expected())
+    same("the whole file", &lines_of(&[path]), &counts_expected(1))
 }
 
 /// The job was cancelled: what it has shown is right, as far as it goes, and its end is not there.

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use weir_core::{Barrier, CheckpointId, Clock, Passage, SplitIndex, VertexId, WorkerId};
-use weir_graph::{Edge, JobPlan};
+use weir_graph::{Edge, JobPlan, Vertex};
 use weir_operator_api::{OperatorMetrics, Split};
 use weir_proto::v1::worker_message::Message;
 use weir_proto::v1::{self, TaskState};
@@ -34,6 +34,7 @@ use crate::input::gate::ChannelInput;
 use crate::input::{Gate, GateSender, OvertakeTimer};
 use crate::output::{EdgeWriter, Partitioner, WriterOptions};
 use crate::snapshot::kept_runs::{JobRuns, plan_hash};
+use crate::snapshot::rollback::PointOwner;
 use crate::snapshot::throttle::CpuShare;
 use crate::snapshot::{Checkpointing, TriggerOrder};
 use crate::task::counters::OperatorCounters;
@@ -185,8 +186,7 @@ impl Attempts {
         if let Some(key) = deployment.key.inbox() {
             self.worker.inbox.insert(key, inbox);
         }
-        let (start, started) = watch::channel(false);
-        let (stop, stopped) = watch::channel(None);
+        let ((start, started), (stop, stopped)) = (watch::channel(false), watch::channel(None));
         let mut attempt = Attempt {
             plan: Arc::clone(&deployment.plan),
             cancels: deployment.tasks.iter().map(|task| (*task, cancel.child_token())).collect(),
@@ -201,24 +201,25 @@ impl Attempts {
             tasks: TaskTracker::new(),
             last_reports: LastReports::default(),
         };
+        let (job, plan) = (deployment.key.job, deployment.plan_of_copies());
         let mut region_sources = SourceWatermarks::by_region(&deployment.plan);
         for (task, gate) in gates {
-            let counters = counters_of(&deployment.plan, task, &self.worker);
-            attempt.counters.insert(task, Arc::clone(&counters));
+            attempt.counters.insert(task, counters_of(&deployment.plan, task, &self.worker));
             let reported = ReportedTask { attempt: deployment.key, task };
-            let vertex = &deployment.plan.vertices[task.vertex.index()].name;
+            let Vertex { name: vertex, parallelism, .. } = &deployment.plan.vertices[task.vertex.index()];
             let (answers, (restore, restored)) = (TaskTracker::new(), restores.remove(&task).unzip());
             let history = restored.clone().unwrap_or_default().history;
+            let owner = plan.map(|plan| PointOwner { job, plan, parallelism: *parallelism, task });
+            let rollback = self.worker.points.begin(owner);
             let snapshots = attempt.checkpointing_of(task).map(|checkpointing| {
-                let (worker, reporter) = (self.worker.clone(), self.reporter.clone());
-                let (vertex, answers) = (vertex.clone(), answers.clone());
-                let own =
-                    TaskSnapshots { worker, reporter, reported, vertex, checkpointing, history, answers };
-                Arc::new(own) as Arc<dyn SnapshotHandler>
+                let (points, answers) = (rollback.0.clone(), answers.clone());
+                let own = TaskSnapshots::new((&self.worker, &self.reporter), reported, vertex, checkpointing);
+                Arc::new(TaskSnapshots { history, points, answers, ..own }) as Arc<dyn SnapshotHandler>
             });
+            let no_timer = || Arc::new(OvertakeTimer::new(clock.clone(), None));
             let parts = TaskParts {
                 environment: self.worker.environment.clone(),
-                job: deployment.key.job,
+                job,
                 token: deployment.key.own_token(),
                 restarted_within: deployment.key.region_attempt.map(|_| deployment.key.token),
                 plan: Arc::clone(&deployment.plan),
@@ -227,14 +228,13 @@ impl Attempts {
                 region_sources: region_sources(task),
                 gate,
                 writers: writers.remove(&task).unwrap_or_default(),
-                counters,
+                counters: Arc::clone(&attempt.counters[&task]),
                 snapshots,
                 checkpointing: attempt.checkpointing_of(task),
-                overtake_timer: overtake_timers
-                    .remove(&task)
-                    .unwrap_or_else(|| Arc::new(OvertakeTimer::new(clock.clone(), None))),
+                overtake_timer: overtake_timers.remove(&task).unwrap_or_else(no_timer),
                 restore,
                 restored,
+                rollback,
                 suspect_guards: deployment.suspect_guards.get(&task.vertex).cloned().unwrap_or_default(),
             };
             let (orders, ordered) = mpsc::channel(ORDERS_MAX);
@@ -255,9 +255,8 @@ impl Attempts {
         let Some(setup) = &deployment.checkpoints else { return Ok(None) };
         let (owner, clock) =
             ((deployment.key.job, deployment.key.token), self.worker.environment.clock.clone());
-        let kept = self.worker.environment.stores.kept().filter(|_| setup.keeps_local_copies);
-        let runs =
-            kept.map(|kept| JobRuns::new(kept.clone(), deployment.key.job, plan_hash(&deployment.plan)));
+        let kept = self.worker.environment.stores.kept().zip(deployment.plan_of_copies());
+        let runs = kept.map(|(kept, plan)| JobRuns::new(kept.clone(), deployment.key.job, plan));
         let mut checkpointing = Checkpointing::new(owner, setup, self.worker.stores.clone(), clock, cancel)?
             .with_cpu_share(CpuShare::of(&deployment.plan.options.checkpoints))
             .with_runs(runs);
@@ -386,12 +385,9 @@ impl Attempts {
                 continue;
             }
             let reported = ReportedTask { attempt: key, task: *task };
-            let vertex = attempt.plan.vertices[task.vertex.index()].name.clone();
-            let (worker, reporter) = (self.worker.clone(), self.reporter.clone());
-            let (checkpointing, history, answers) =
-                (checkpointing.clone(), Arc::default(), TaskTracker::new());
-            let snapshots =
-                TaskSnapshots { worker, reporter, reported, vertex, checkpointing, history, answers };
+            let (own, vertex) =
+                ((&self.worker, &self.reporter), &attempt.plan.vertices[task.vertex.index()].name);
+            let snapshots = TaskSnapshots::new(own, reported, vertex, checkpointing.clone());
             snapshots.declined(
                 checkpoint,
                 TaskError::external(SOURCE_BUSY, "the source has not handled its earlier orders yet"),
@@ -598,6 +594,11 @@ fn read_splits(splits: Vec<v1::Split>) -> Result<Vec<Split>, ConvertError> {
 }
 
 impl Deployment {
+    /// The hash of its plan, if its state may stay on the worker for a restore.
+    fn plan_of_copies(&self) -> Option<u64> {
+        self.checkpoints.as_ref().filter(|setup| setup.keeps_local_copies).map(|_| plan_hash(&self.plan))
+    }
+
     fn for_each_task<T>(
         &self,
         mut make: impl FnMut(TaskKey) -> Result<T, TaskError>,

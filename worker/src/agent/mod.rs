@@ -24,7 +24,8 @@ use weir_core::{Clock, Random, WorkerId};
 use weir_operator_api::Registry;
 use weir_proto::net::{Listener, Network};
 use weir_proto::peer::only_nodes;
-use weir_state::{MemoryBudget, StateStores};
+use weir_state::store::MemoryStore;
+use weir_state::{MemoryBudget, StateStores, StepSizes};
 
 pub(crate) use self::attempt::Attempts;
 use self::lease::Lease;
@@ -40,6 +41,7 @@ use crate::seed::Seeds;
 use crate::snapshot::CheckpointStores;
 use crate::snapshot::buffers::ObjectBuffers;
 use crate::snapshot::copies::LocalCopies;
+use crate::snapshot::rollback::RollbackPoints;
 use crate::task::build::Environment;
 use crate::{http, memory};
 
@@ -48,6 +50,10 @@ const THREADS_END: Duration = Duration::from_secs(2);
 
 /// Time between two checks whether a coordinator has taken this worker.
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Simulated jobs have a few keys, and their tables are rolled back as large ones are.
+const SIMULATED_SIZES: StepSizes =
+    StepSizes { rollback_bytes_min: 0, undo_percent: 5000, ..StepSizes::USUAL };
 
 /// What the parts of a worker share; cheap to clone.
 #[derive(Clone)]
@@ -64,6 +70,8 @@ pub(crate) struct Worker {
     pub(crate) spawned: TaskTracker,
     /// Checkpoint stores.
     pub(crate) stores: CheckpointStores,
+    /// Checkpoints to which the tables of its tasks can go back in memory.
+    pub(crate) points: RollbackPoints,
     /// Publications under way.
     pub(crate) publications: publish::Publications,
     /// How long it may go on without a coordinator.
@@ -174,7 +182,7 @@ fn assemble(config: &WorkerConfig, registry: Registry, clock: Arc<dyn Clock>, da
     let (stores, state) = match &config.simulated {
         Some(simulated) => (
             CheckpointStores::new(Arc::clone(&simulated.open_store), seeds.clone()),
-            StateStores::in_memory(),
+            StateStores::of_sizes(|| Ok(Arc::new(MemoryStore::default())), SIMULATED_SIZES),
         ),
         None => {
             let state = StateStores::on_disk(config.data_dir.join("state"), memory.store);
@@ -198,6 +206,7 @@ fn assemble(config: &WorkerConfig, registry: Registry, clock: Arc<dyn Clock>, da
             budget: MemoryBudget::with_copies(memory.tables, state.copied_bytes()),
             stores: state,
         },
+        points: RollbackPoints::default(),
         inbox: Inbox::default(),
         transport: Arc::new(TonicTransport(Arc::clone(&config.network))),
         network: Arc::clone(&config.network),

@@ -18,6 +18,7 @@ use crate::error::{DEPLOY_INVALID, TaskError};
 use crate::snapshot::encode::of_store;
 use crate::snapshot::kept_runs::{ABANDONED_AFTER, AbandonedRuns};
 use crate::snapshot::reuse::CheckpointHistory;
+use crate::snapshot::rollback::TaskPoints;
 use crate::snapshot::{Checkpointing, TaskSnapshot};
 use crate::task::local_runs::RestoreRecord;
 use crate::task::runner::SnapshotHandler;
@@ -33,6 +34,8 @@ pub(crate) struct TaskSnapshots {
     pub(crate) checkpointing: Checkpointing,
     /// What earlier checkpoints of the task wrote.
     pub(crate) history: Arc<Mutex<CheckpointHistory>>,
+    /// To which of them its tables can go back in memory.
+    pub(crate) points: TaskPoints,
     /// Answers on their way. The end of the task is reported after them: the coordinator concludes from an
     /// end without an answer that the task has not seen the barrier.
     pub(crate) answers: TaskTracker,
@@ -42,7 +45,7 @@ impl SnapshotHandler for TaskSnapshots {
     fn snapshot_taken(&self, snapshot: TaskSnapshot) {
         let checkpoint = snapshot.checkpoint;
         let (checkpointing, reporter) = (self.checkpointing.clone(), self.reporter.clone());
-        let history = Arc::clone(&self.history);
+        let (history, points) = (Arc::clone(&self.history), self.points.clone());
         let passed = snapshot.passed.iter().map(suspects).collect();
         let (acknowledged, declining) = (self.acknowledged(checkpoint, passed), self.declining(checkpoint));
         let work = async move {
@@ -50,7 +53,13 @@ impl SnapshotHandler for TaskSnapshots {
                 // The checkpoint was aborted, or the attempt has ended.
                 None => return,
                 Some(Ok(written)) => match written.state.encode() {
-                    Ok(state) => acknowledged(state.to_vec(), written.stats),
+                    Ok(state) => {
+                        written
+                            .memories
+                            .into_iter()
+                            .for_each(|own| points.written((checkpoint, written.base), own));
+                        acknowledged(state.to_vec(), written.stats)
+                    }
                     Err(error) => declining(of_store(&error)),
                 },
                 Some(Err(error)) => declining(error),
@@ -69,6 +78,18 @@ impl SnapshotHandler for TaskSnapshots {
 }
 
 impl TaskSnapshots {
+    /// For a task without earlier checkpoints, whose answers nobody waits for.
+    pub(super) fn new(
+        (worker, reporter): (&Worker, &Reporter),
+        reported: ReportedTask,
+        vertex: &str,
+        checkpointing: Checkpointing,
+    ) -> Self {
+        let (worker, reporter, vertex) = (worker.clone(), reporter.clone(), vertex.to_owned());
+        let (history, points, answers) = (Arc::default(), TaskPoints::default(), TaskTracker::new());
+        TaskSnapshots { worker, reporter, reported, vertex, checkpointing, history, points, answers }
+    }
+
     fn acknowledged(
         &self,
         checkpoint: CheckpointId,
@@ -133,7 +154,7 @@ pub(super) fn read_restores(
     Ok(restores)
 }
 
-/// Looks for [`AbandonedRuns`] now and then.
+/// Looks for [`AbandonedRuns`] now and then, and frees tables whose tasks do not come back.
 #[derive(Default)]
 pub(crate) struct RunSweeper {
     due_at: Duration,
@@ -144,6 +165,10 @@ impl RunSweeper {
     /// `live` are the jobs that have tasks on the worker.
     pub(crate) fn look_if_due(&mut self, worker: &Worker, live: impl Iterator<Item = JobId>) {
         let now = worker.environment.clock.monotonic();
+        if worker.points.has_expired(now) {
+            let points = worker.points.clone();
+            worker.spawned.spawn(weir_blocking::spawn(move || points.drop_expired(now)));
+        }
         let Some(kept) = worker.environment.stores.kept().filter(|_| now >= self.due_at).cloned() else {
             return;
         };

@@ -115,6 +115,7 @@ impl LocalCopies {
 pub struct RestoredBytes {
     copied: AtomicU64,
     stored: AtomicU64,
+    rolled_back: AtomicU64,
 }
 
 impl RestoredBytes {
@@ -124,10 +125,16 @@ impl RestoredBytes {
         self.copied.fetch_add(bytes as u64, Relaxed);
     }
 
+    /// The rows of sections of so many bytes were still in memory.
+    pub fn count_rolled_back(&self, bytes: usize) {
+        crate::http::count_restored(crate::http::RestoredFrom::Memory, bytes);
+        self.rolled_back.fetch_add(bytes as u64, Relaxed);
+    }
+
     /// The counts so far, as protobuf.
     pub fn report(&self) -> v1::RestoredState {
         let (copied_bytes, stored_bytes) = (self.copied.load(Relaxed), self.stored.load(Relaxed));
-        v1::RestoredState { copied_bytes, stored_bytes }
+        v1::RestoredState { copied_bytes, stored_bytes, rolled_back_bytes: self.rolled_back.load(Relaxed) }
     }
 }
 
@@ -270,7 +277,7 @@ mod tests {
         let section = bench.write(&path(1, "b"), "other rows").await;
         std::fs::remove_file(bench.directory.path().join(path(1, "b"))).expect("it is there");
         assert_eq!(bench.read(&section).await.as_deref(), Some(&b"other rows"[..]));
-        let counted = v1::RestoredState { copied_bytes: 4, stored_bytes: 10 };
+        let counted = v1::RestoredState { copied_bytes: 4, stored_bytes: 10, rolled_back_bytes: 0 };
         assert_eq!(bench.store.restored.report(), counted);
     }
 
@@ -302,7 +309,10 @@ mod tests {
         bench.memory.damage(&path(1, "a"), None);
         std::fs::write(bench.directory.path().join(path(1, "b")), "torn").expect("it can be written");
         assert_eq!(bench.store.get_sections(&sections).await.expect("each is somewhere"), ["rows", "others"]);
-        assert_eq!(bench.store.restored.report(), v1::RestoredState { copied_bytes: 4, stored_bytes: 6 });
+        assert_eq!(
+            bench.store.restored.report(),
+            v1::RestoredState { copied_bytes: 4, stored_bytes: 6, rolled_back_bytes: 0 }
+        );
     }
 
     #[tokio::test]

@@ -12,6 +12,7 @@ pub mod objects;
 pub mod packed;
 pub mod restore;
 pub mod reuse;
+pub mod rollback;
 pub mod sink_log;
 pub mod stores;
 pub mod take;

@@ -85,7 +85,8 @@ impl KeyedRestore {
         self.take(|_| place.next().is_some_and(|place| places.contains(&place)));
     }
 
-    fn take(&mut self, is_taken: impl FnMut(&KeyedSection) -> bool) -> Self {
+    /// Takes out the sections that pass.
+    pub fn take(&mut self, is_taken: impl FnMut(&KeyedSection) -> bool) -> Self {
         let (taken, kept): (Vec<_>, Vec<_>) = self.unread.sections().iter().cloned().partition(is_taken);
         *self = KeyedRestore::new(kept, self.reader.clone());
         KeyedRestore::new(taken, self.reader.clone())

@@ -26,7 +26,7 @@ use weir_core::{Backoff, CheckpointId, Clock, FencingToken, JobId, OperatorUid, 
 use weir_operator_api::OperatorError;
 use weir_proto::v1;
 use weir_state::state_table::FreezeError;
-use weir_state::{FrozenTable, StateScope, WholeRun};
+use weir_state::{FrozenTable, RollbackPoint, StateScope, WholeRun};
 
 use super::copies::{CopiedStore, LocalCopies, RestoredBytes};
 use super::encode::{append, of_store};
@@ -34,6 +34,7 @@ use super::in_flight;
 use super::kept_runs::{JobRuns, WrittenRun};
 use super::objects::{FullObject, SectionPosition, StateObjects};
 use super::reuse::{CheckpointHistory, WrittenPieces};
+use super::rollback::WrittenMemory;
 use super::sink_log::UnpublishedOutput;
 use super::stores::CheckpointStores;
 use super::take::{OperatorSnapshot, TaskSnapshot};
@@ -105,6 +106,10 @@ pub struct WrittenSnapshot {
     pub state: TaskState,
     /// What it cost.
     pub stats: v1::CheckpointStats,
+    /// The newest completed checkpoint when it was ordered.
+    pub base: CheckpointId,
+    /// Tables that can go back to it in memory; `None` for a savepoint.
+    pub memories: Option<Vec<WrittenMemory>>,
 }
 
 impl Checkpointing {
@@ -340,8 +345,9 @@ impl Checkpointing {
         let EncodedTask { operators, in_flight_bytes } = encoded??;
         stats.in_flight_bytes = in_flight_bytes;
         stats.write_us = micros(uploaded_at.saturating_sub(began)).saturating_sub(stats.upload_us);
-        let (mut pieces, mut runs) = (WrittenPieces::new(), Vec::new());
-        let operators = operators.into_iter().map(|own| own.finish(&sections, &mut pieces, &mut runs));
+        let (mut pieces, mut runs, mut memories) = (WrittenPieces::new(), Vec::new(), Vec::new());
+        let operators =
+            operators.into_iter().map(|own| own.finish(&sections, &mut pieces, &mut runs, &mut memories));
         let operators = operators.collect::<Result<_, _>>()?;
         let mut state = TaskState { operators };
         self.unread_for(&order, unread, &mut stats).await?.add_to(&mut state)?;
@@ -354,7 +360,7 @@ impl Checkpointing {
             self.on_runs(move |kept| kept.keep((checkpoint, order.base), &runs)).await;
         }
         reached(fail_point::UPLOADED).await;
-        Ok(WrittenSnapshot { state, stats })
+        Ok(WrittenSnapshot { state, stats, base: order.base, memories: (!is_savepoint).then_some(memories) })
     }
 
     /// The rows that the checkpoint of this order need not write. A savepoint refers to no earlier objects.
@@ -518,12 +524,14 @@ struct EncodedPiece {
 enum PieceLocation {
     /// Sections of an earlier checkpoint.
     Known(Vec<SectionRef>),
+    /// None. The point stands for all later pieces of the table.
+    Rollback(RollbackPoint),
     /// Sections in the new objects.
     New(Vec<SectionPosition>),
 }
 
 impl EncodedOperator {
-    /// Fills in the references to sections, and records those of numbered rows and of runs.
+    /// Fills in the references to sections, and records those of numbered rows, runs and memories.
     ///
     /// **Errors**: a section that was not uploaded. Without it the checkpoint would lose its rows.
     fn finish(
@@ -531,11 +539,17 @@ impl EncodedOperator {
         sections: &[Vec<SectionRef>],
         written: &mut WrittenPieces,
         runs: &mut Vec<WrittenRun>,
+        memories: &mut Vec<WrittenMemory>,
     ) -> Result<OperatorTaskState, TaskError> {
         let at_position = |position| section_at(sections, position);
         for (table, pieces) in self.state.state.tables.iter_mut().zip(self.pieces) {
+            let mut rollback = None;
             for EncodedPiece { number, run, location } in pieces {
                 let references = match location {
+                    PieceLocation::Rollback(point) => {
+                        rollback = Some((point, table.sections.len()));
+                        continue;
+                    }
                     PieceLocation::Known(references) => references,
                     PieceLocation::New(positions) => {
                         positions.into_iter().map(at_position).collect::<Result<_, _>>()?
@@ -551,6 +565,12 @@ impl EncodedOperator {
                 }
                 table.sections.extend(references);
             }
+            memories.extend(rollback.map(|(point, first)| WrittenMemory {
+                operator: self.state.uid.clone(),
+                table: table.name.clone(),
+                sections: table.sections[first..].to_vec(),
+                point,
+            }));
         }
         for (channel, number) in self.state.state.channels.iter_mut().zip(self.channels) {
             channel.section = number.map(at_position).transpose()?;
@@ -623,12 +643,18 @@ fn encode_table(
     known: &WrittenPieces,
     objects: &mut StateObjects,
 ) -> Result<Vec<EncodedPiece>, TaskError> {
+    let mut rollback = table.rollback();
     // Taken out, so that the memory of rows is freed as soon as they are encoded.
     let frozen = std::mem::take(&mut table.pieces);
     let table = &*table;
     let mut pieces = Vec::with_capacity(frozen.len());
     let (mut loose, mut loose_bytes) = (Vec::new(), 0);
-    for piece in frozen {
+    for (at, piece) in frozen.into_iter().enumerate() {
+        // Rows from before it must not share a section with those that it stands for.
+        if let Some((_, point)) = rollback.take_if(|(place, _)| *place == at && loose.is_empty()) {
+            pieces.push(EncodedPiece { number: None, run: None, location: PieceLocation::Rollback(point) });
+            continue;
+        }
         let (number, run) = (piece.number(), piece.run().cloned());
         let earlier = number.and_then(|number| known.get(&(uid.clone(), table.name.clone(), number)));
         if let Some(earlier) = earlier {

@@ -41,6 +41,7 @@ use crate::output::EdgeWriter;
 use crate::snapshot::Checkpointing;
 use crate::snapshot::input_end;
 use crate::snapshot::restore::{self, KeyedRows, RestoredTask, SectionReader};
+use crate::snapshot::rollback::{LeftPoints, TaskPoints, WrittenMemory};
 use crate::snapshot::sink_log::SinkLog;
 use crate::snapshot::unread::KeyedRestore;
 use crate::task_key::TaskKey;
@@ -114,6 +115,8 @@ pub struct TaskParts {
     pub restore: Option<(TaskState, Arc<dyn CheckpointStore>)>,
     /// Where it notes what it has restored of that.
     pub restored: Option<RestoreRecord>,
+    /// Where it keeps its ways back, and the tables that its last run has left.
+    pub rollback: (TaskPoints, LeftPoints),
     /// Guards of operators with suspect rows, by their index in the chain.
     pub suspect_guards: Vec<(usize, SuspectGuard)>,
 }
@@ -148,6 +151,8 @@ pub struct TaskRestore {
     at_once: RestoredTask,
     rows: Option<KeyedRestore>,
     local: Option<LocalRuns>,
+    left: Vec<WrittenMemory>,
+    record: RestoreRecord,
     /// Whose objects may stay unread for now.
     owner: Option<ObjectOwner>,
     budget: Arc<MemoryBudget>,
@@ -165,7 +170,7 @@ impl TaskRestore {
         if let Some(owner) = self.owner {
             runner.leave_unread(&mut rows, owner, self.budget).await?;
         }
-        runner.restore_all(&mut rows).await
+        runner.restore_with(rows, self.left, &self.record).await
     }
 }
 
@@ -233,9 +238,11 @@ impl TaskParts {
     /// Fetches the state that is restored at once, on the control threads.
     async fn begin_restore(&mut self, planned: &[PlannedOperator]) -> Result<TaskRestore, TaskError> {
         let budget = Arc::clone(&self.environment.budget);
+        let record = self.restored.clone().unwrap_or_default();
+        let left = std::mem::take(&mut self.rollback.1).of(record.checkpoint);
         let Some((state, store)) = self.restore.take() else {
             let at_once = RestoredTask::new();
-            return Ok(TaskRestore { at_once, rows: None, local: None, owner: None, budget });
+            return Ok(TaskRestore { at_once, rows: None, local: None, left, record, owner: None, budget });
         };
         let groups = self.plan.options.key_group_count;
         let mut range = KeyGroupRange::of_subtask(self.key.subtask.0, self.vertex().parallelism, groups);
@@ -263,7 +270,7 @@ impl TaskParts {
         let runs = self.checkpointing.as_ref().and_then(Checkpointing::runs).zip(self.restored.take());
         let stores = self.environment.stores.clone();
         let local = runs.map(|(runs, record)| LocalRuns { runs, stores, record });
-        Ok(TaskRestore { at_once, rows: Some(rows), local, owner, budget })
+        Ok(TaskRestore { at_once, rows: Some(rows), local, left, record, owner, budget })
     }
 
     async fn open(
@@ -443,6 +450,7 @@ impl TaskParts {
             memory: self.environment.budget.share(),
             frozen: Weak::new(),
             unread: None,
+            points: self.rollback.0,
             spill_after: Duration::ZERO,
             overtake_timer: self.overtake_timer,
             is_cutting: false,

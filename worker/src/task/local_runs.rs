@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use weir_checkpoint::retention::ObjectOwner;
 use weir_core::CheckpointId;
-use weir_state::{StateScope, StateStores, StateTable};
+use weir_state::{Offer, StateScope, StateStores, StateTable};
 
 use super::runner::TaskRunner;
 use crate::error::TaskError;
@@ -90,7 +90,8 @@ impl LocalRuns {
             |error: &_| tracing::info!("a kept run is not used, the checkpoint has the same: {error}");
         let Ok((run, note)) = self.stores.offer(name).inspect_err(unusable) else { return Ok(None) };
         let table = StateTable::new(&first.table, first.version, StateScope::Keyed, Vec::new());
-        runner.restore_rows(&first.operator, StateTable { offered: Some(run.clone()), ..table })?;
+        runner
+            .restore_rows(&first.operator, StateTable { offered: Some(Offer::Run(run.clone())), ..table })?;
         Ok(run.is_taken().then_some(note))
     }
 }

@@ -10,6 +10,7 @@ mod listening;
 pub mod local_runs;
 pub mod operator_task;
 pub mod orders;
+mod rollback;
 pub mod runner;
 mod source_pace;
 pub mod source_task;

@@ -20,6 +20,7 @@ use super::unread_state::UnreadState;
 use crate::error::TaskError;
 use crate::input::{InFlightElements, OvertakeTimer};
 use crate::output::EdgeWriter;
+use crate::snapshot::rollback::TaskPoints;
 use crate::snapshot::sink_log::UnpublishedOutput;
 use crate::snapshot::{OperatorSnapshot, TaskSnapshot, input_end};
 
@@ -97,6 +98,8 @@ pub struct TaskRunner {
     pub frozen: Weak<FrozenShare>,
     /// Restored state that is still in its checkpoint.
     pub unread: Option<UnreadState>,
+    /// The checkpoints to which its tables can go back in memory.
+    pub points: TaskPoints,
     /// State is not spilled before this time.
     pub spill_after: Duration,
     /// Says when a barrier has waited long enough, so that the task sends without credit.
@@ -284,10 +287,18 @@ impl TaskRunner {
         if now >= self.state_due {
             self.state_due = now + STATE_INTERVAL;
             self.measure_state();
-            if self.memory.must_spill() && now >= self.spill_after {
+            if self.is_short(MemoryShare::must_spill) && now >= self.spill_after {
                 self.spill(now);
             }
         }
+    }
+
+    /// Whether the task must spill, when all that is only kept for a faster restore is gone.
+    fn is_short(&self, must_spill: fn(&MemoryShare) -> bool) -> bool {
+        if self.memory.is_exceeded() {
+            self.points.give_way();
+        }
+        must_spill(&self.memory)
     }
 
     /// Restores more rows of an operator's state, and spills them when memory is used up.
@@ -300,7 +311,7 @@ impl TaskRunner {
     fn spill_restored(&mut self) {
         self.measure_state();
         let now = self.clock.monotonic();
-        if self.memory.must_spill_restoring() && now >= self.spill_after {
+        if self.is_short(MemoryShare::must_spill_restoring) && now >= self.spill_after {
             self.spill(now);
         }
     }
@@ -479,6 +490,7 @@ impl TaskRunner {
     /// A checkpoint is committed, with all output that was prepared up to it.
     pub fn completed(&mut self, checkpoint: CheckpointId) {
         self.resume_restore();
+        self.points.completed(checkpoint);
         self.completed_count += 1;
         if self.completed_count == CLEAN_CHECKPOINTS {
             self.chain.trust();

@@ -22,6 +22,7 @@ use crate::exchange::ChannelSender;
 use crate::input::Gate;
 use crate::input::gate::ChannelInput;
 use crate::output::{Partitioner, WriterOptions};
+use crate::snapshot::rollback::tests::OneTask;
 use crate::task::chain::NodeBody;
 use crate::task::{AfterBarrier, TaskOrder, operator_task};
 
@@ -190,6 +191,7 @@ fn task() -> TestTask {
         memory: MemoryBudget::unlimited().share(),
         frozen: Weak::new(),
         unread: None,
+        points: Default::default(),
         spill_after: Duration::ZERO,
         overtake_timer: Arc::new(OvertakeTimer::new(Arc::clone(&shared), Some(Duration::from_millis(100)))),
         is_cutting: false,
@@ -626,4 +628,15 @@ async fn barrier_overtakes_no_broadcast() {
     broadcast.push(StreamElement::EndOfInput, 1);
     waits(&mut running).await;
     assert_eq!(taken(), ["input 0", "barrier", "input 0"]);
+}
+
+#[tokio::test]
+async fn tables_that_wait_for_a_restart_go_when_memory_is_used_up() {
+    for (limit, stays) in [(1 << 20, true), (1, false)] {
+        let (mut runner, left) = (task().runner, OneTask::with(&[(1, 0)]).ended(true));
+        runner.memory = MemoryBudget::with_copies(limit, left.stores.copied_bytes()).share();
+        runner.points = left.own.clone();
+        runner.send_output().await.expect("there is none");
+        assert_eq!(left.holds_memory(), stays);
+    }
 }

@@ -9,6 +9,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
+use weir_core::{ErrorDomain, OperatorUid};
 
 use super::build::{BuildError, BuiltTask, TaskInput, TaskParts, TaskRestore};
 use super::orders::TaskOrder;
@@ -63,13 +64,15 @@ pub async fn supervise(
     mut orders: mpsc::Receiver<TaskOrder>,
     reached: impl Fn(Milestone) -> BoxFuture<'static, ()>,
 ) -> Outcome {
-    let cancel = signals.cancel.clone();
+    let (cancel, points) = (signals.cancel.clone(), parts.rollback.0.clone());
+    let clock = parts.environment.clock.clone();
+    let end = |are_sound| points.end(clock.monotonic(), are_sound);
     let opened = AssertUnwindSafe(parts.build(&cancel)).catch_unwind().await;
-    let BuiltTask { mut runner, mut head, restoring } = match opened {
-        Ok(Ok(built)) => built,
-        Ok(Err(BuildError::Canceled)) => return Outcome::Canceled,
-        Ok(Err(BuildError::Failed(error))) => return Outcome::Failed(error),
-        Err(payload) => return Outcome::Failed(TaskError::panic(payload.as_ref())),
+    let opened = opened.unwrap_or_else(|payload| Err(TaskError::panic(payload.as_ref()).into()));
+    let BuiltTask { mut runner, mut head, restoring } = match opened.inspect_err(|_| end(false)) {
+        Ok(built) => built,
+        Err(BuildError::Canceled) => return Outcome::Canceled,
+        Err(BuildError::Failed(error)) => return Outcome::Failed(error),
     };
     let running = run(&mut runner, &mut head, restoring, (&mut signals, &mut orders), &reached);
     let ran = tokio::select! {
@@ -79,12 +82,29 @@ pub async fn supervise(
     };
     let outcome = match ran {
         None => Outcome::Canceled,
-        Some(Ok(Ok(prepared))) => return Outcome::Finished(prepared),
+        Some(Ok(Ok(prepared))) => Outcome::Finished(prepared),
         Some(Ok(Err(error))) => Outcome::Failed(error),
         Some(Err(payload)) => Outcome::Failed(runner.chain.blame(TaskError::panic(payload.as_ref()))),
     };
-    runner.abort().await;
+    end(leaves_tables(&outcome, |uid| runner.chain.has_operator(uid)));
+    if !matches!(outcome, Outcome::Finished(_)) {
+        runner.abort().await;
+    }
+    // Tables that are left count by themselves. Counted twice, they would make other tasks spill.
+    runner.memory.set(0);
     outcome
+}
+
+/// Whether the next run of the task may have its tables. An operator that has failed may have left them half
+/// changed, and a mistake of Weir may have come from them: a restart has to cure that.
+fn leaves_tables(outcome: &Outcome, is_operator: impl Fn(&OperatorUid) -> bool) -> bool {
+    match outcome {
+        Outcome::Canceled => true,
+        Outcome::Failed(TaskError { domain: ErrorDomain::External, operator, .. }) => {
+            !operator.as_ref().is_some_and(is_operator)
+        }
+        Outcome::Failed(_) | Outcome::Finished(_) => false,
+    }
 }
 
 async fn run(
@@ -118,4 +138,22 @@ async fn run(
         head.splits = splits;
     }
     Ok(prepared)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::EXCHANGE_LOST;
+
+    #[test]
+    fn tables_are_only_left_when_the_cause_is_outside_of_the_operators() {
+        let leaves = |error: TaskError, operator: Option<&str>| {
+            let error = TaskError { operator: operator.map(OperatorUid::from), ..error };
+            leaves_tables(&Outcome::Failed(error), |uid| uid.as_str() == "counts")
+        };
+        let external = || TaskError::external(EXCHANGE_LOST, "it is gone");
+        assert!(leaves(external(), None) && leaves(external(), Some("sink")));
+        assert!(!leaves(external(), Some("counts")) && !leaves(TaskError::panic(&"why"), None));
+        assert!(!leaves_tables(&Outcome::Finished(FinishedTask::default()), |_| true));
+    }
 }

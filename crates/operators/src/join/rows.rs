@@ -425,6 +425,15 @@ impl JoinRows {
 }
 
 impl KeyedColumns for JoinRows {
+    const ROLLS_BACK: bool = true;
+
+    fn roll_back(&mut self, restored: &Self) {
+        self.version = self.version.max(restored.version);
+        (self.is_restoring, self.silent_expiry) = (restored.is_restoring, restored.silent_expiry);
+        // Parked timers were in the store of the earlier task.
+        self.times.iter_mut().for_each(|times| times.parked_due = NEVER);
+    }
+
     fn resize(&mut self, bound: usize) {
         // Outdated timers may name any id that there has been.
         self.keys.resize(bound.max(self.keys.len()), UNKNOWN);

@@ -184,6 +184,12 @@ impl Forgetting {
 
 /// Keys of which nothing is kept but this time. `quality` and `first_by_key` by arrival use it.
 impl KeyedColumns for Forgetting {
+    const ROLLS_BACK: bool = true;
+
+    fn roll_back(&mut self, restored: &Self) {
+        self.watermark = restored.watermark;
+    }
+
     fn resize(&mut self, bound: usize) {
         self.resize(bound);
     }

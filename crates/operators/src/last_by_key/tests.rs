@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use weir_core::{Batch, EventTime, OutputTag};
 use weir_graph::descriptor::LastByKey;
 use weir_graph::row_schema;
-use weir_state::{StateScope, StateStores};
+use weir_state::{Offer, StateScope, StateStores, StateTable};
 use weir_testkit::restore_check::{offer_runs, take_runs};
 use weir_testkit::{Runner, context, read_rows, schema};
 
@@ -228,4 +228,21 @@ fn run_with_forgotten_keys_is_only_taken_where_they_stay_forgotten() {
         offer_runs(&mut runner_with(&[], Some(10_000_000)), (shared, runs), EventTime(watermark)).is_empty()
     });
     assert_eq!(are_taken, [true, false, false]);
+}
+
+/// A restore has the least watermark of all subtasks. One that was ahead has forgotten more than that says.
+#[test]
+fn table_is_rolled_back_also_when_another_subtask_was_behind() {
+    let [mut old, mut new] = [(); 2].map(|()| runner_with(&[], Some(10_000_000)));
+    old.run("rows a 1 10 | b 2 95\nwm 100");
+    let mut tables = old.frozen();
+    let (keyed, behind) = (tables.remove(0), EventTime(99_000_000));
+    let (_, point) = keyed.rollback().expect("it has a key");
+    drop(old);
+    let shared = tables.into_iter().map(|table| table.resolve().expect("it is there"));
+    new.restore(shared.collect(), behind).expect("it fits");
+    let offer = StateTable::new(keyed.name, keyed.version, keyed.scope, Vec::new());
+    new.restore(vec![StateTable { offered: Some(Offer::Table(point.clone())), ..offer }], behind)
+        .expect("it fits");
+    assert!(point.is_taken());
 }

@@ -254,6 +254,11 @@ impl Contents for Partitions {
         Ok(())
     }
 
+    /// The outage must not count against the rows that would end a conflict.
+    fn roll_back(&mut self) {
+        self.conflicts.values_mut().for_each(|since| *since = None);
+    }
+
     fn size_bytes(&self) -> usize {
         let conflicts = self.conflicts.len() * size_of::<(u32, Option<Duration>)>();
         self.rows.size_bytes() + self.thresholds.capacity() * size_of::<u128>() + conflicts

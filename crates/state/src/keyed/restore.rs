@@ -4,6 +4,7 @@
 //! from a run     to a run on this disk, as they come; a run that is still there is taken as it is
 //! from a block   to a block of cold keys, as far as there is room; else as from memory
 //! from memory    to the end of the columns; the index of the keys is built once, when it is first needed
+//!                (a table that is still there is rolled back instead: `rollback.rs`)
 //! any other      key by key: what is kept of the key is loaded, and the newer of both wins
 //! ```
 //! The last way is right for all rows, and the others only as long as no row has taken it. So it is taken
@@ -17,7 +18,7 @@ use super::{KeyedAccess, KeyedColumns, KeyedMemory};
 use crate::disk_rows::AdoptedRows;
 use crate::layout::StateRows;
 use crate::origin::Origin;
-use crate::{OfferedRun, Result, consecutive};
+use crate::{Offer, OfferedRun, Result, consecutive};
 
 /// How far the restore is. State without a checkpoint begins in the same way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,7 +76,10 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     /// **Errors**: keys that cannot be hashed.
     pub fn adopt(&mut self, rows: &StateRows) -> Result<bool> {
         if let Some(offered) = &rows.offered {
-            self.adopt_whole(offered);
+            match offered {
+                Offer::Run(run) => self.adopt_whole(run),
+                Offer::Table(point) => self.roll_back(point)?,
+            }
             return Ok(true);
         }
         let (Restore::ByOrigin, Some(Origin::Run(origin))) = (self.state.restore, rows.origin) else {

@@ -14,11 +14,12 @@ use weir_core::KeyGroupRange;
 use super::*;
 use crate::disk_rows::tests::limited_stores;
 use crate::layout::{Column, RestoredTables, StateRows};
-use crate::{FrozenPiece, OfferedRun, StateTable, StepSizes};
+use crate::{FrozenPiece, Offer, OfferedRun, StateTable, StepSizes};
 
 mod cold;
 #[cfg(feature = "rocksdb")]
 mod kept;
+mod rollback;
 
 /// How often a key came. The fifth time is final.
 #[derive(Default)]
@@ -40,6 +41,8 @@ impl Counts {
 }
 
 impl KeyedColumns for Counts {
+    const ROLLS_BACK: bool = true;
+
     fn resize(&mut self, bound: usize) {
         self.counts.resize(bound, 0);
         self.versions.resize(bound, 0);
@@ -222,7 +225,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// Whether the state takes a run.
 fn takes(state: &mut KeyedState<Counts>, run: &OfferedRun) -> bool {
-    let table = StateTable { offered: Some(run.clone()), ..state.layout().table(Vec::new()) };
+    let table = StateTable { offered: Some(Offer::Run(run.clone())), ..state.layout().table(Vec::new()) };
     for rows in RestoredTables::new(vec![table]).take(state.layout()).expect("it fits") {
         state.open().restore(&rows).expect("the store can be read");
     }

@@ -59,6 +59,11 @@ impl Chain {
         Ok(())
     }
 
+    /// Whether this names one of its operators, and not a source or sink.
+    pub fn has_operator(&self, uid: &OperatorUid) -> bool {
+        self.nodes.iter().any(|node| node.uid == *uid && matches!(node.body, NodeBody::Operator(_)))
+    }
+
     /// The head operator with the first watermark for which it needs its keyed rows, if they can wait.
     pub fn restore_deadline(&self) -> Option<(&OperatorUid, EventTime)> {
         let NodeBody::Operator(Some(operator)) = &self.nodes[0].body else { return None };
