@@ -147,17 +147,35 @@ operators:
   - {uid: out, kind: hash, input: first}
 "#;
 
-/// The tasks end because their worker hears of no coordinator. Only its memory still has their state.
-#[test]
-fn tasks_that_stay_on_their_worker_go_back_to_their_checkpoint_in_memory() {
+/// Submits that job, and takes a checkpoint when it has its many keys.
+fn with_many_keys(cluster: &Cluster) -> String {
     let directory = tempfile::tempdir().expect("a directory for the job");
     let job = directory.path().join("job.yaml");
     std::fs::write(&job, OLD_AND_NEW_KEYS).expect("the job can be written");
-    let mut cluster = Cluster::with(1, 2, ClusterOptions::default());
     let id = cluster.submit(&[&job.display().to_string(), "-p", "2"], &[]);
     cluster.wait_for(&id, "Records    1,8");
     cluster.wait_for(&id, "Tasks      6 of 8 running");
     succeed(cluster.client(&["checkpoint", &id]));
+    id
+}
+
+/// Idle workers once got all tasks, and the one that had survived none.
+#[test]
+fn only_the_tasks_of_a_killed_worker_read_their_state() {
+    let mut cluster = Cluster::with(2, 1, ClusterOptions::patient());
+    let id = with_many_keys(&cluster);
+    (0..2).for_each(|_| cluster.add_worker(2));
+    // Meanwhile they register, and new keys come.
+    std::thread::sleep(Duration::from_secs(2));
+    cluster.workers[0].signal(Signal::SIGKILL);
+    rolls_back_and_counts_each_key_once(&cluster, &id);
+}
+
+/// The tasks end because their worker hears of no coordinator. Only its memory still has their state.
+#[test]
+fn tasks_that_stay_on_their_worker_go_back_to_their_checkpoint_in_memory() {
+    let mut cluster = Cluster::with(1, 2, ClusterOptions::default());
+    let id = with_many_keys(&cluster);
     let is_large = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() > 1 << 20);
     let tables = Vec::from_iter(cluster.files_with("/data/").into_iter().filter(is_large));
     assert!(!tables.is_empty());
@@ -169,12 +187,16 @@ fn tasks_that_stay_on_their_worker_go_back_to_their_checkpoint_in_memory() {
         std::fs::write(path, bytes).expect("it can be written");
     }
     cluster.restart_coordinator_after(Duration::from_secs(4));
-    eventually("it runs again", || succeed(cluster.client(&["events", &id])).contains("ran again"));
-    let events = succeed(cluster.client(&["events", &id]));
+    rolls_back_and_counts_each_key_once(&cluster, &id);
+}
+
+fn rolls_back_and_counts_each_key_once(cluster: &Cluster, id: &str) {
+    eventually("it runs again", || succeed(cluster.client(&["events", id])).contains("ran again"));
+    let events = succeed(cluster.client(&["events", id]));
     assert!(events.contains("MB rolled back in memory"), "{events}");
     std::thread::sleep(Duration::from_secs(1));
-    succeed(cluster.client(&["stop", "--drain", &id]));
-    let info = cluster.wait_for_any(&id, &["State      FINISHED", "State      FAILED"]);
+    succeed(cluster.client(&["stop", "--drain", id]));
+    let info = cluster.wait_for_any(id, &["State      FINISHED", "State      FAILED"]);
     // An old key that was lost counts twice, and a new one that has stayed does not count.
     let records = info.lines().find_map(|line| line.strip_prefix("Records")?.split_whitespace().next());
     let records = records.expect("it says how many were read").replace(',', "");

@@ -5,7 +5,7 @@
 //! stopped. Where the next slots are is decided at that moment, so workers that are to be emptied meanwhile
 //! get none, and the job moves once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -18,7 +18,7 @@ use super::master::Master;
 use super::orders::CheckpointRequest;
 use super::state::{TaskKey, TaskState};
 use crate::recovery::incidents::Incident;
-use crate::schedule::assign::slots_taken;
+use crate::schedule::assign::preferred_slots;
 use crate::timeline::{EventKind, event};
 
 /// A job with less state is read in a moment, and is spread over all workers at a restart. **Units**: bytes.
@@ -39,6 +39,8 @@ pub(super) struct Move {
     is_begun: bool,
     /// How many slots the job has been given for its next attempt already.
     granted: u32,
+    /// Workers that may be the cause of the failures since the last request for slots.
+    suspects: BTreeSet<WorkerId>,
 }
 
 impl Master {
@@ -92,16 +94,18 @@ impl Master {
         if self.granted.take().is_some() {
             self.context.cluster.release_slots(self.id);
         }
-        self.granted = Some(self.context.cluster.request_slots(self.id, needed, self.slots_with_state()));
+        let preferred = self.slots_with_state(needed);
+        self.granted = Some(self.context.cluster.request_slots(self.id, needed, preferred));
     }
 
     /// The slots of the last attempt, if their workers may have enough of its state to be worth an uneven
     /// spread.
-    fn slots_with_state(&self) -> BTreeMap<WorkerId, u32> {
+    fn slots_with_state(&mut self, needed: u32) -> BTreeMap<WorkerId, u32> {
+        let suspects = std::mem::take(&mut self.moving.suspects);
         let is_large =
             self.point.as_ref().is_some_and(|point| point.manifest.state_bytes() >= STAYING_BYTES_MIN);
         match is_large && self.job.plan.options.checkpoints.keeps_local_copies {
-            true => slots_taken(&self.placed_before),
+            true => preferred_slots(&self.placed_before, needed, &suspects),
             false => BTreeMap::new(),
         }
     }
@@ -119,6 +123,7 @@ impl Master {
         let is_own = cause.domain == ErrorDomain::User.to_string()
             || cause.may_be_one_record
             || OF_OTHERS.contains(&cause.code.as_str());
+        self.moving.suspects.extend((!is_own).then(|| worker.clone()));
         let runs_elsewhere = |(other, place): (&TaskKey, &WorkerId)| {
             let is_running = self.lifecycle.task_state(*other) == Some(TaskState::Running);
             other.vertex == task.vertex && place != worker && is_running

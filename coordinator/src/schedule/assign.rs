@@ -71,6 +71,19 @@ pub fn slots_taken(placement: &BTreeMap<TaskKey, WorkerId>) -> BTreeMap<WorkerId
     taken
 }
 
+/// The slots that a job with much state would like again. None at another parallelism: little of that state
+/// is of use then. And none on `suspects`: a worker is only found sick when the job also runs on others.
+pub fn preferred_slots(
+    before: &BTreeMap<TaskKey, WorkerId>,
+    needed: u32,
+    suspects: &BTreeSet<WorkerId>,
+) -> BTreeMap<WorkerId, u32> {
+    let mut slots = slots_taken(before);
+    let is_same_size = slots.values().sum::<u32>() == needed;
+    slots.retain(|worker, _| is_same_size && !suspects.contains(worker));
+    slots
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -102,6 +115,14 @@ mod tests {
     fn slots_are_spread_over_equal_workers() {
         let chosen = choose_slots(4, &free(&[2, 2, 2]), &BTreeSet::new()).expect("six slots");
         assert_eq!(chosen, ["w0".into(), "w1".into(), "w2".into(), "w0".into()]);
+    }
+
+    #[test]
+    fn slots_are_not_preferred_on_a_suspect_or_at_another_parallelism() {
+        let before = place(&plan(&[3, 2]), &["w0".into(), "w0".into(), "w1".into()], &BTreeMap::new());
+        assert_eq!(preferred_slots(&before, 3, &BTreeSet::new()), free(&[2, 1]));
+        assert_eq!(preferred_slots(&before, 3, &["w1".into()].into()), free(&[2]));
+        assert_eq!(preferred_slots(&before, 2, &BTreeSet::new()), free(&[]));
     }
 
     #[test]

@@ -73,8 +73,9 @@ impl Forgotten {
 
     /// The tables of a checkpoint without the rows of forgotten keys. Its own comes with the first call.
     ///
-    /// A run that is offered whole cannot be sifted. So it only stays where the operator has forgotten as
-    /// much by its restored watermark, and has said so before this call. Memory has no forgotten keys.
+    /// What is offered whole cannot be sifted. So a run only stays where the operator has forgotten as much
+    /// by its restored watermark, and has said so before this call. For a table from memory any watermark
+    /// will do that is a time: it has what the old task had, and time goes on from there.
     pub(crate) fn sift(&mut self, tables: Vec<StateTable>) -> Result<RestoredTables> {
         self.sift_tables(tables).map(RestoredTables::new)
     }
@@ -96,7 +97,9 @@ impl Forgotten {
         for table in others.iter_mut().filter(|table| table.scope == StateScope::Keyed) {
             let mut own = self.restored.iter().take(end as usize).skip(start as usize);
             let is_behind = own.any(|until| *until > self.until.unwrap_or(i64::MIN));
-            table.offered.take_if(|offer| is_behind && matches!(offer, Offer::Run(_)));
+            table
+                .offered
+                .take_if(|offer| is_behind && (self.until.is_none() || matches!(offer, Offer::Run(_))));
             table.batches.iter_mut().try_for_each(|batch| self.sift_rows(batch))?;
         }
         Ok(others)

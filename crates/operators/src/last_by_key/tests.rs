@@ -231,12 +231,17 @@ fn run_with_forgotten_keys_is_only_taken_where_they_stay_forgotten() {
 }
 
 /// A restore has the least watermark of all subtasks. One that was ahead has forgotten more than that says.
+/// After the end of the input no watermark would forget the rest.
 #[test]
 fn table_is_rolled_back_also_when_another_subtask_was_behind() {
+    assert_eq!([EventTime(99_000_000), EventTime::MAX].map(is_rolled_back_at), [true, false]);
+}
+
+fn is_rolled_back_at(behind: EventTime) -> bool {
     let [mut old, mut new] = [(); 2].map(|()| runner_with(&[], Some(10_000_000)));
     old.run("rows a 1 10 | b 2 95\nwm 100");
     let mut tables = old.frozen();
-    let (keyed, behind) = (tables.remove(0), EventTime(99_000_000));
+    let keyed = tables.remove(0);
     let (_, point) = keyed.rollback().expect("it has a key");
     drop(old);
     let shared = tables.into_iter().map(|table| table.resolve().expect("it is there"));
@@ -244,5 +249,5 @@ fn table_is_rolled_back_also_when_another_subtask_was_behind() {
     let offer = StateTable::new(keyed.name, keyed.version, keyed.scope, Vec::new());
     new.restore(vec![StateTable { offered: Some(Offer::Table(point.clone())), ..offer }], behind)
         .expect("it fits");
-    assert!(point.is_taken());
+    point.is_taken()
 }
