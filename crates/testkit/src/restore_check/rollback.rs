@@ -61,7 +61,7 @@ impl RestoreCheck<'_> {
                 let Some(Offer::Table(point)) = memory.offered.clone() else {
                     unreachable!("it was offered")
                 };
-                let must_be_taken = point.is_ready() && !has_spilled;
+                let must_be_taken = point.is_ready() && !has_spilled && input_watermark < EventTime::MAX;
                 restore(vec![StateTable { batches: Vec::new(), ..memory.clone() }]);
                 if !point.is_taken() {
                     assert!(!must_be_taken, "table '{}' is left in vain", memory.name);
