@@ -33,6 +33,8 @@ use crate::script::{Event, Runner};
 
 mod rollback;
 
+pub use rollback::roll_back;
+
 /// Rows per batch of restored tables: few, so that every table has several batches.
 const BATCH_ROWS: usize = 3;
 

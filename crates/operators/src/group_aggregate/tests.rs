@@ -412,3 +412,17 @@ fn total_that_was_emitted_is_not_replaced_after_two_restores() {
     second.restore(first.snapshot(), weir_core::EventTime::MIN).expect("it is the same operator");
     assert!(!second.run("wm max").contains("main"));
 }
+
+/// The values remember which ids their groups had. Groups that are read have others.
+#[test]
+fn distinct_values_that_are_rolled_back_stay_with_groups_that_are_read() {
+    let planned =
+        operator(APPENDING, "kind: group_aggregate, key: [k], aggregates: ['count(DISTINCT v) AS d']");
+    let (mut old, mut new) = (runner(&planned, 100), runner(&planned, 100));
+    let rows = format!("rows {}", Vec::from_iter((0..9).map(|key| format!("k{key} {key} 1"))).join(" | "));
+    old.run(&rows);
+    let values = old.snapshot().swap_remove(1).name;
+    assert!(weir_testkit::restore_check::roll_back(old, "", &mut new, weir_core::EventTime::MIN, &values));
+    let found = new.run(&format!("{rows}\nend"));
+    assert!(!found.contains("main"), "{found}");
+}

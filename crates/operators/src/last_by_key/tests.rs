@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use weir_core::{Batch, EventTime, OutputTag};
 use weir_graph::descriptor::LastByKey;
 use weir_graph::row_schema;
-use weir_state::{Offer, StateScope, StateStores, StateTable};
-use weir_testkit::restore_check::{offer_runs, take_runs};
+use weir_state::{StateScope, StateStores};
+use weir_testkit::restore_check::{offer_runs, roll_back, take_runs};
 use weir_testkit::{Runner, context, read_rows, schema};
 
 use crate::cut_runs::{KeyedCase, RandomRow, runs, word};
@@ -234,20 +234,10 @@ fn run_with_forgotten_keys_is_only_taken_where_they_stay_forgotten() {
 /// After the end of the input no watermark would forget the rest.
 #[test]
 fn table_is_rolled_back_also_when_another_subtask_was_behind() {
-    assert_eq!([EventTime(99_000_000), EventTime::MAX].map(is_rolled_back_at), [true, false]);
-}
-
-fn is_rolled_back_at(behind: EventTime) -> bool {
-    let [mut old, mut new] = [(); 2].map(|()| runner_with(&[], Some(10_000_000)));
-    old.run("rows a 1 10 | b 2 95\nwm 100");
-    let mut tables = old.frozen();
-    let keyed = tables.remove(0);
-    let (_, point) = keyed.rollback().expect("it has a key");
-    drop(old);
-    let shared = tables.into_iter().map(|table| table.resolve().expect("it is there"));
-    new.restore(shared.collect(), behind).expect("it fits");
-    let offer = StateTable::new(keyed.name, keyed.version, keyed.scope, Vec::new());
-    new.restore(vec![StateTable { offered: Some(Offer::Table(point.clone())), ..offer }], behind)
-        .expect("it fits");
-    point.is_taken()
+    let are_taken = [EventTime(99_000_000), EventTime::MAX].map(|watermark| {
+        let [mut old, mut new] = [(); 2].map(|()| runner_with(&[], Some(10_000_000)));
+        old.run("rows a 1 10 | b 2 95\nwm 100");
+        roll_back(old, "", &mut new, watermark, "newest")
+    });
+    assert_eq!(are_taken, [true, false]);
 }

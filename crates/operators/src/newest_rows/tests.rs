@@ -210,3 +210,12 @@ fn print_timed(input: usize, row: RandomRow) -> String {
     let (row, _) = plain.rsplit_once(' ').expect("the kind comes last");
     format!("{row} {time}us")
 }
+
+#[test]
+fn rows_that_come_again_after_a_rollback_are_not_late_by_the_watermark_of_the_old_task() {
+    let [mut old, mut new] = [(); 2].map(|()| forgetting(TIMED, 100, Some(10_000_000)));
+    old.run("rows a 1 100 0\nwm 5");
+    assert!(weir_testkit::restore_check::roll_back(old, "wm 50", &mut new, EventTime(5_000_000), "rows"));
+    new.run("rows b 2 6 0");
+    assert_eq!(again(&mut new).len(), 2);
+}

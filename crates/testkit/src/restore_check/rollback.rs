@@ -8,13 +8,29 @@ use weir_core::{EventTime, KeyGroupRange};
 use weir_state::{FrozenTable, Offer, StateTable};
 
 use super::{Outcome, Progress, RestoreCheck, Stress, Subtasks, name, restore_calls};
-use crate::script::Event;
+use crate::script::{Event, Runner};
 
 /// Takes the pieces out of a table that can be rolled back. They become a table with both rows and offer.
 fn take_memory(table: &mut FrozenTable) -> Option<StateTable> {
     let (place, point) = table.rollback()?;
     let rows = FrozenTable { name: table.name.clone(), pieces: table.pieces.split_off(place), ..*table };
     Some(StateTable { offered: Some(Offer::Table(point)), ..rows.resolve().expect("it can be read") })
+}
+
+/// Takes a checkpoint of the only subtask, lets it run a script, and restores `new` at a watermark. Table
+/// `name` is offered, and all others are read. Whether it was taken; if not, its rows are missing.
+pub fn roll_back(mut old: Runner, script: &str, new: &mut Runner, watermark: EventTime, name: &str) -> bool {
+    let mut tables = old.frozen();
+    let memory = tables.iter_mut().find(|table| table.name == name).and_then(take_memory);
+    let offer = StateTable { batches: Vec::new(), ..memory.expect("it can be rolled back") };
+    let stored = Vec::from_iter(tables.into_iter().map(|table| table.resolve().expect("it can be read")));
+    old.run(script);
+    drop(old);
+    let calls = restore_calls(&stored, KeyGroupRange { start: 0, end: u32::MAX });
+    for tables in calls.into_iter().chain([vec![offer.clone()]]) {
+        new.restore(tables, watermark).expect("restore succeeds");
+    }
+    offer.offered.is_some_and(|offer| offer.is_taken())
 }
 
 fn last_watermark(events: &[Event]) -> EventTime {
@@ -57,7 +73,14 @@ impl RestoreCheck<'_> {
             let owned = KeyGroupRange::of_subtask(subtask, count, self.context.key_group_count);
             let mut restore = |tables| runner.restore(tables, input_watermark).expect("restore succeeds");
             restore_calls(&stored, owned).into_iter().for_each(&mut restore);
-            for memory in memories {
+            let is_mixed = memories.len() > 1 && position % 8 < 2;
+            for (at, memory) in memories.into_iter().enumerate() {
+                // One table of an operator may be read, and have other ids then, while another is rolled back.
+                if is_mixed && at == 0 {
+                    let rows = StateTable { offered: None, ..memory };
+                    restore_calls(&[rows], owned).into_iter().for_each(&mut restore);
+                    continue;
+                }
                 let Some(Offer::Table(point)) = memory.offered.clone() else {
                     unreachable!("it was offered")
                 };
