@@ -75,7 +75,8 @@ impl RestoreCheck<'_> {
             restore_calls(&stored, owned).into_iter().for_each(&mut restore);
             let is_mixed = memories.len() > 1 && position % 8 < 2;
             for (at, memory) in memories.into_iter().enumerate() {
-                // One table of an operator may be read, and have other ids then, while another is rolled back.
+                // One table of an operator may be read, and have other ids then, while another is rolled
+                // back.
                 if is_mixed && at == 0 {
                     let rows = StateTable { offered: None, ..memory };
                     restore_calls(&[rows], owned).into_iter().for_each(&mut restore);
