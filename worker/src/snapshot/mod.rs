@@ -16,6 +16,8 @@ pub mod rollback;
 pub mod sink_log;
 pub mod stores;
 pub mod take;
+#[cfg(test)]
+mod test_columns;
 pub mod throttle;
 pub mod unread;
 pub mod upload;

@@ -6,44 +6,11 @@ use weir_checkpoint::ObjectRef;
 use weir_core::{KeyGroupRange, VertexId};
 use weir_graph::config::JobOptions;
 use weir_graph::plan::{Phase, PlannedRole, Vertex};
-use weir_state::keyed::CopiedColumns;
 use weir_state::layout::{Column, Layout};
-use weir_state::{KeyIds, KeyedColumns, KeyedContext, KeyedState, Result, StateStores};
+use weir_state::{KeyIds, KeyedContext, KeyedState, StateStores};
 
 use super::*;
-
-/// Keys with nothing else.
-struct Seen;
-
-impl KeyedColumns for Seen {
-    fn resize(&mut self, _: usize) {}
-
-    fn holds(&self, _: u32) -> bool {
-        true
-    }
-
-    fn remove(&mut self, _: u32) {}
-
-    fn select(&self, _: &[u32]) -> Self {
-        Seen
-    }
-
-    fn copy(&self, _: &[u32]) -> Result<CopiedColumns> {
-        Ok(Box::new(|| Ok(Vec::new())))
-    }
-
-    fn restore(&mut self, _: &[u32], _: &[ArrayRef]) -> Result<()> {
-        Ok(())
-    }
-
-    fn newest_version(&self) -> Option<i64> {
-        Some(0)
-    }
-
-    fn size_bytes(&self) -> usize {
-        0
-    }
-}
+use crate::snapshot::test_columns::Seen;
 
 /// A store with one run.
 struct Disk {

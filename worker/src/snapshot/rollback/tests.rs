@@ -6,47 +6,14 @@ use arrow_schema::DataType;
 use tokio_util::sync::CancellationToken;
 use weir_core::{AttemptNumber, EventTime, FencingToken, KeyGroupRange, SubtaskIndex, VertexId};
 use weir_proto::v1;
-use weir_state::keyed::CopiedColumns;
 use weir_state::layout::{Column, Layout};
-use weir_state::{
-    FrozenTable, KeyIds, KeyedColumns, KeyedContext, KeyedState, MemoryBudget, Result, StateStores,
-};
+use weir_state::{FrozenTable, KeyIds, KeyedContext, KeyedState, MemoryBudget, StateStores};
 use weir_testkit::FakeClock;
 
 use super::*;
 use crate::seed::Seeds;
+use crate::snapshot::test_columns::Seen;
 use crate::snapshot::{CheckpointStores, Checkpointing, OperatorSnapshot, TaskSnapshot, TriggerOrder};
-
-/// Keys with nothing else.
-struct Seen;
-
-impl KeyedColumns for Seen {
-    const ROLLS_BACK: bool = true;
-
-    fn resize(&mut self, _: usize) {}
-
-    fn holds(&self, _: u32) -> bool {
-        true
-    }
-
-    fn remove(&mut self, _: u32) {}
-
-    fn select(&self, _: &[u32]) -> Self {
-        Seen
-    }
-
-    fn copy(&self, _: &[u32]) -> Result<CopiedColumns> {
-        Ok(Box::new(|| Ok(Vec::new())))
-    }
-
-    fn restore(&mut self, _: &[u32], _: &[ArrayRef]) -> Result<()> {
-        Ok(())
-    }
-
-    fn size_bytes(&self) -> usize {
-        0
-    }
-}
 
 const OWNER: PointOwner = PointOwner {
     job: JobId(1),
