@@ -267,7 +267,7 @@ impl MemoryShare {
     /// as much as the first, which had the whole budget.
     pub fn must_spill_restoring(&self) -> bool {
         let least = SPILL_BYTES_MIN.max(self.budget.limit / SPILL_PART_MIN);
-        self.must_spill() || self.budget.used() > self.budget.limit && self.own >= least
+        self.must_spill() || self.is_exceeded() && self.own >= least
     }
 }
 
