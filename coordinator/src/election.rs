@@ -10,7 +10,7 @@ use metrics::gauge;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use weir_core::Clock;
+use weir_core::{Clock, metric};
 use weir_raft::{Handle, LogFiles, Node, NodeError, NodeOptions, Status};
 
 use crate::data_dir::{earlier_term, log_dir};
@@ -42,11 +42,11 @@ async fn show(mut status: watch::Receiver<Status>, clock: &dyn Clock) -> Infalli
         let others = now.progress.iter().filter(|(id, _)| **id != now.id).map(|(_, progress)| progress);
         let silent = others.clone().filter(|progress| !progress.is_active).count();
         let lag = others.map(|progress| now.last_index.saturating_sub(progress.matched_index)).max();
-        gauge!("weir_coordinator_isLeader").set(f64::from(u8::from(now.is_leading)));
-        gauge!("weir_coordinator_leaderTerm").set(now.term as f64);
+        gauge!(metric::IS_LEADER).set(f64::from(u8::from(now.is_leading)));
+        gauge!(metric::LEADER_TERM).set(now.term as f64);
         // Only the leader knows.
-        gauge!("weir_coordinator_numSilentCoordinators").set(silent as f64);
-        gauge!("weir_coordinator_logLagMax").set(lag.unwrap_or(0) as f64);
+        gauge!(metric::SILENT_COORDINATORS).set(silent as f64);
+        gauge!(metric::LOG_LAG_MAX).set(lag.unwrap_or(0) as f64);
         tokio::select! {
             changed = status.changed() => if changed.is_err() {
                 // The node has ended, and this coordinator with it.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use metrics::{Gauge, gauge};
-use weir_core::JobId;
+use weir_core::{JobId, metric};
 use weir_proto::v1::WorkerState;
 
 use crate::checkpoint::history::CheckpointHistory;
@@ -28,22 +28,22 @@ impl Gauges {
     /// Looks at cluster and jobs.
     pub(crate) fn update(&mut self, cluster: &Cluster, table: &JobTable) {
         let details = cluster.details();
-        gauge!("weir_coordinator_numRegisteredTaskManagers").set(details.workers.len() as f64);
+        gauge!(metric::WORKERS).set(details.workers.len() as f64);
         let cordoned = details.workers.iter().filter(|worker| worker.state() != WorkerState::Active).count();
-        gauge!("weir_coordinator_numCordonedWorkers").set(cordoned as f64);
-        gauge!("weir_coordinator_taskSlotsTotal").set(f64::from(details.slots_total));
-        gauge!("weir_coordinator_taskSlotsAvailable").set(f64::from(details.slots_available));
-        gauge!("weir_coordinator_numRunningJobs").set(table.running_count() as f64);
+        gauge!(metric::CORDONED_WORKERS).set(cordoned as f64);
+        gauge!(metric::SLOTS_TOTAL).set(f64::from(details.slots_total));
+        gauge!(metric::SLOTS_AVAILABLE).set(f64::from(details.slots_available));
+        gauge!(metric::RUNNING_JOBS).set(table.running_count() as f64);
         let mut live = BTreeMap::new();
         for (id, handle) in table.all_live() {
             let record = handle.record.lock();
             let (name, state) = (record.name().to_owned(), record.state());
             let labels = [("job_id", id.to_string()), ("job_name", name.clone())];
-            gauge!("weir_job_numRestarts", &labels).set(f64::from(record.restart_count()));
+            gauge!(metric::RESTARTS, &labels).set(f64::from(record.restart_count()));
             show_checkpoints(&record.history, &labels);
             if let Some(budget) = record.error_budget() {
-                gauge!("weir_job_badRecordsPercent", &labels).set(budget.bad_percent);
-                gauge!("weir_job_isErrorBudgetSpent", &labels)
+                gauge!(metric::BAD_RECORDS_PERCENT, &labels).set(budget.bad_percent);
+                gauge!(metric::IS_ERROR_BUDGET_SPENT, &labels)
                     .set(f64::from(u8::from(!budget.alarm.is_empty())));
             }
             drop(record);
@@ -77,7 +77,7 @@ impl Drop for Gauges {
     fn drop(&mut self) {
         for (id, ShownJob { name, state }) in &self.shown {
             let labels = [("job_id", id.to_string()), ("job_name", name.clone())];
-            gauge!("weir_job_lastCompletedCheckpointId", &labels).set(0.0);
+            gauge!(metric::LAST_CHECKPOINT_ID, &labels).set(0.0);
             state_gauge(*id, name, *state).set(0.0);
         }
     }
@@ -86,17 +86,17 @@ impl Drop for Gauges {
 fn state_gauge(id: JobId, name: &str, state: JobState) -> Gauge {
     let labels =
         [("job_id", id.to_string()), ("job_name", name.to_owned()), ("state", state.name().to_owned())];
-    gauge!("weir_job_state", &labels)
+    gauge!(metric::JOB_STATE, &labels)
 }
 
 /// Duration in milliseconds and size in bytes, as Flink has them.
 fn show_checkpoints(history: &CheckpointHistory, labels: &[(&'static str, String); 2]) {
     let overview = history.overview();
-    gauge!("weir_job_numberOfCompletedCheckpoints", labels).set(overview.completed_count as f64);
-    gauge!("weir_job_numberOfFailedCheckpoints", labels).set(overview.failed_count as f64);
+    gauge!(metric::COMPLETED_CHECKPOINTS, labels).set(overview.completed_count as f64);
+    gauge!(metric::FAILED_CHECKPOINTS, labels).set(overview.failed_count as f64);
     if let Some(last) = history.last_completed() {
-        gauge!("weir_job_lastCompletedCheckpointId", labels).set(last.checkpoint_id as f64);
-        gauge!("weir_job_lastCheckpointDuration", labels).set(last.duration_us as f64 / 1000.0);
-        gauge!("weir_job_lastCheckpointSize", labels).set(last.bytes as f64);
+        gauge!(metric::LAST_CHECKPOINT_ID, labels).set(last.checkpoint_id as f64);
+        gauge!(metric::LAST_CHECKPOINT_DURATION, labels).set(last.duration_us as f64 / 1000.0);
+        gauge!(metric::LAST_CHECKPOINT_SIZE, labels).set(last.bytes as f64);
     }
 }

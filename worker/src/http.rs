@@ -12,7 +12,7 @@ use axum::routing::get;
 use metrics::Label;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 use metrics_util::MetricKindMask;
-use weir_core::JobId;
+use weir_core::{JobId, metric};
 use weir_proto::net::Listener;
 use weir_proto::v1::{OperatorMetrics, TaskMetrics};
 
@@ -94,9 +94,9 @@ pub struct Scope<'a> {
 
 /// Records the size of the state of all tasks. **Units**: bytes.
 pub fn record_memory(used: usize, limit: usize, on_disk: u64) {
-    metrics::gauge!("weir_worker_stateMemoryUsedBytes").set(used as f64);
-    metrics::gauge!("weir_worker_stateMemoryMaxBytes").set(limit as f64);
-    metrics::gauge!("weir_worker_stateOnDiskBytes").set(on_disk as f64);
+    metrics::gauge!(metric::STATE_MEMORY_USED).set(used as f64);
+    metrics::gauge!(metric::STATE_MEMORY_MAX).set(limit as f64);
+    metrics::gauge!(metric::STATE_ON_DISK).set(on_disk as f64);
 }
 
 /// Where restored state was read from.
@@ -117,7 +117,7 @@ pub fn count_restored(from: RestoredFrom, bytes: usize) {
         RestoredFrom::LocalCopy => "copy",
         RestoredFrom::Store => "store",
     };
-    metrics::counter!("weir_worker_restoredBytes", "from" => from).increment(bytes as u64);
+    metrics::counter!(metric::RESTORED_BYTES, "from" => from).increment(bytes as u64);
 }
 
 /// Records the counters of one task under Flink's names.
@@ -133,14 +133,14 @@ pub fn record(scope: Scope<'_>, counters: &TaskMetrics) {
         ("vertex", scope.vertex.to_owned()),
         ("subtask", subtask.clone()),
     ];
-    metrics::gauge!("weir_task_attemptNumber", &labels).set(scope.attempt.0);
+    metrics::gauge!(metric::ATTEMPT_NUMBER, &labels).set(scope.attempt.0);
     if scope.has_begun {
         let counted = of_attempt(&labels);
-        metrics::counter!("weir_task_busyTimeMs", &counted).absolute(counters.busy_ms);
-        metrics::counter!("weir_task_idleTimeMs", &counted).absolute(counters.idle_ms);
-        metrics::counter!("weir_task_backPressuredTimeMs", &counted).absolute(counters.back_pressured_ms);
+        metrics::counter!(metric::BUSY_TIME, &counted).absolute(counters.busy_ms);
+        metrics::counter!(metric::IDLE_TIME, &counted).absolute(counters.idle_ms);
+        metrics::counter!(metric::BACK_PRESSURED_TIME, &counted).absolute(counters.back_pressured_ms);
     }
-    metrics::gauge!("weir_task_stateBytes", &labels).set(counters.state_bytes as f64);
+    metrics::gauge!(metric::STATE_BYTES, &labels).set(counters.state_bytes as f64);
     for operator in &counters.operators {
         let labels = [
             ("job", job.clone()),
@@ -153,8 +153,8 @@ pub fn record(scope: Scope<'_>, counters: &TaskMetrics) {
             record_counts(operator, &of_attempt(&labels));
         }
         let watermarks = [
-            ("weir_task_operator_currentInputWatermark", operator.watermark_in_unix_us),
-            ("weir_task_operator_currentOutputWatermark", operator.watermark_out_unix_us),
+            (metric::INPUT_WATERMARK, operator.watermark_in_unix_us),
+            (metric::OUTPUT_WATERMARK, operator.watermark_out_unix_us),
         ];
         for (name, watermark_us) in watermarks {
             // Milliseconds, as in Flink.
@@ -163,18 +163,19 @@ pub fn record(scope: Scope<'_>, counters: &TaskMetrics) {
         for gauge in &operator.gauges {
             let own = gauge.labels.iter().map(|(name, value)| Label::new(name.clone(), value.clone()));
             let labels: Vec<Label> = labels.iter().map(Label::from).chain(own).collect();
-            metrics::gauge!(format!("weir_task_operator_{}", gauge.name), labels).set(gauge.value);
+            let name = format!("{}{}", metric::OPERATOR_PREFIX, gauge.name);
+            metrics::gauge!(name, labels).set(gauge.value);
         }
     }
 }
 
 fn record_counts(operator: &OperatorMetrics, labels: &[(&'static str, String)]) {
-    metrics::counter!("weir_task_operator_numRecordsIn", labels).absolute(operator.records_in);
-    metrics::counter!("weir_task_operator_numRecordsOut", labels).absolute(operator.records_out);
-    metrics::counter!("weir_task_operator_numBytesIn", labels).absolute(operator.bytes_in);
-    metrics::counter!("weir_task_operator_numBytesOut", labels).absolute(operator.bytes_out);
-    metrics::counter!("weir_task_operator_numLateRecords", labels).absolute(operator.late_records);
-    metrics::counter!("weir_task_operator_numBadRecords", labels).absolute(operator.bad_records);
+    metrics::counter!(metric::RECORDS_IN, labels).absolute(operator.records_in);
+    metrics::counter!(metric::RECORDS_OUT, labels).absolute(operator.records_out);
+    metrics::counter!(metric::BYTES_IN, labels).absolute(operator.bytes_in);
+    metrics::counter!(metric::BYTES_OUT, labels).absolute(operator.bytes_out);
+    metrics::counter!(metric::LATE_RECORDS, labels).absolute(operator.late_records);
+    metrics::counter!(metric::BAD_RECORDS, labels).absolute(operator.bad_records);
 }
 
 #[cfg(test)]

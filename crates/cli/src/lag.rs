@@ -1,6 +1,7 @@
 //! How far the sources of a job are behind, as a line for each, however many partitions it has (pure).
 //! `report` shows it.
 
+use weir_core::metric;
 use weir_proto::v1;
 
 use crate::output::{duration_ms, number};
@@ -54,12 +55,12 @@ impl<'j> SourceLag<'j> {
         let mut lag = SourceLag::default();
         for gauge in operator.gauges.iter().filter(|gauge| gauge.value.is_finite()) {
             let greatest = match gauge.name.as_str() {
-                "recordsLag" => {
+                metric::RECORDS_LAG => {
                     lag.partition_count += 1;
                     lag.records += gauge.value;
                     &mut lag.most
                 }
-                "recordsLagMs" => &mut lag.oldest,
+                metric::RECORDS_LAG_MS => &mut lag.oldest,
                 _ => continue,
             };
             if gauge.value > greatest.map_or(0.0, |known| known.value) {

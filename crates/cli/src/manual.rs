@@ -29,6 +29,9 @@ pub fn pages(directory: &Path) -> anyhow::Result<()> {
 }
 
 #[cfg(test)]
+mod reference_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

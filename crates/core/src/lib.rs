@@ -15,6 +15,7 @@ pub mod fail_point;
 pub mod ids;
 pub mod key_group;
 pub mod key_hash;
+pub mod metric;
 pub mod planted;
 pub mod provenance;
 pub mod quantity;

@@ -25,7 +25,7 @@ pub struct Key {
     pub name: &'static str,
     /// Default, as a user would write it.
     pub default: &'static str,
-    /// What it does, one line.
+    /// Its description in `docs/reference/configuration.md`, which is generated from it: Markdown.
     pub doc: &'static str,
 }
 
@@ -55,24 +55,26 @@ const GENERAL: &[Key] = &[
     Key {
         name: "parallelism.default",
         default: "1",
-        doc: "Subtasks of each operator that sets no parallelism (1 to 1024).",
+        doc: "Subtasks of each operator that sets no `parallelism` (1 to 1024). `-p N` sets this key.",
     },
     Key {
         name: "pipeline.max-parallelism",
         default: "128",
-        doc: "Key groups: the most subtasks a keyed operator can ever have (1 to 32768). Cannot change while \
-              the job has state.",
+        doc: "Number of key groups, and so the most subtasks that a keyed operator can ever have (1 to \
+              32768). It cannot change while the job has state.",
     },
     Key {
         name: "pipeline.auto-watermark-interval",
         default: "200 ms",
-        doc: "How often splits are checked for idleness. With 0, rows are late as if a watermark followed \
-              every row.",
+        doc: "How often splits are checked for idleness (from 1 ms). Watermarks follow every batch \
+              regardless. With `0`, rows are late exactly as if a watermark followed every row.",
     },
     Key {
         name: "execution.buffer-timeout.interval",
         default: "5 ms",
-        doc: "Longest time rows wait for their batch to fill; 0 sends rows at once.",
+        doc: "Longest time that rows wait for their batch to fill. `0` sends rows at once, which costs a \
+              busy stream more CPU. A task that is behind merges the small batches in its input, unless a \
+              watermark follows every row.",
     },
     Key {
         name: "execution.batch.target-rows",
@@ -82,17 +84,19 @@ const GENERAL: &[Key] = &[
     Key {
         name: "execution.exchange.credit-bytes",
         default: "1048576",
-        doc: "Bytes in flight per channel before the sender waits (1 to 1 GiB). One batch always passes.",
+        doc: "Bytes in flight per channel before the sender waits (1 to 1 GiB). One batch always passes, \
+              whatever its size.",
     },
     Key {
         name: "slot.request.timeout",
         default: "5 min",
-        doc: "How long a job waits for free slots before it fails.",
+        doc: "How long a job waits for free slots. Then a new job fails with `no-slots`; a job that has \
+              run before follows its restart strategy.",
     },
     Key {
         name: PROVENANCE,
         default: "true",
-        doc: "Whether dead letters of operators and sinks have the record that the row was made of.",
+        doc: "Whether dead letters from operators and sinks include the source record of the failed row.",
     },
 ];
 
@@ -166,7 +170,7 @@ impl JobOptions {
         problems.extend(wrong);
         problems.extend(unknown.into_iter().map(|problem| Problem {
             nearest: nearest(&problem.field, KEYS.iter().map(|key| key.name)),
-            reason: "unknown configuration key; docs/operating/configuration.md lists them".to_owned(),
+            reason: "unknown configuration key; docs/reference/configuration.md lists them".to_owned(),
             ..problem
         }));
         options

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, Fields, Schema, SchemaRef};
-use weir_core::{OutputTag, Settings, VertexId};
+use weir_core::{OutputTag, Settings, VertexId, metric};
 
 use crate::plan::{JobPlan, PlannedOperator, PlannedRole};
 
@@ -38,9 +38,9 @@ pub const REFUSED: &str = "bad-record-rule-refused";
 /// The code of a rule that failed too often or was too slow.
 pub const SWITCHED_OFF: &str = "bad-record-rule-switched-off";
 /// The gauge that is 1 for a version that a subtask evaluates.
-pub const IS_RUNNING: &str = "ruleIsRunning";
+pub const IS_RUNNING: &str = metric::RULE_IS_RUNNING;
 /// The gauge that is 1 for a version that counts, and that a subtask does not evaluate.
-pub const IS_SWITCHED_OFF: &str = "ruleIsSwitchedOff";
+pub const IS_SWITCHED_OFF: &str = metric::RULE_IS_SWITCHED_OFF;
 
 /// The values of `difference` on the shadow output: which versions of a rule fired for an event.
 pub const DIFFERENCES: [&str; 3] = ["both", "shadow_only", "active_only"];

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
+use weir_core::metric;
 
 /// Name of the figure that the chain keeps of each operator: bad records of this attempt, with the label
 /// `code`. The coordinator judges the error budget of a job by it.
-pub const BAD_BY_CODE: &str = "numBadRecordsByCode";
+pub const BAD_BY_CODE: &str = metric::BAD_RECORDS_BY_CODE;
 
 /// Counters of one operator instance. Within an attempt they never decrease, and the watermarks neither.
 #[derive(Debug)]
@@ -55,7 +56,10 @@ pub struct Gauges {
 
 impl Gauges {
     /// Sets a figure. Takes a lock, so not for each record.
+    ///
+    /// **Panics**: in debug builds, when [`weir_core::metric`] does not declare it with these labels.
     pub fn set(&self, metric: &'static str, labels: &[(&'static str, &str)], value: f64) {
+        debug_assert!(metric::is_operator_gauge(metric, labels), "undeclared gauge {metric} {labels:?}");
         let labels = labels.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
         self.values.lock().insert(GaugeName { metric, labels }, value);
     }

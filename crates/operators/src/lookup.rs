@@ -12,7 +12,7 @@ use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
 use arrow_select::take::take;
 use weir_core::batch::CHANGE_COLUMN;
-use weir_core::{Batch, ChangeKind, Clock};
+use weir_core::{Batch, ChangeKind, Clock, metric};
 use weir_graph::descriptor::JoinType;
 use weir_graph::join::{pair_schema, visible};
 use weir_operator_api::lookup::{LookupContext, LookupTable};
@@ -207,8 +207,8 @@ impl Operator for Lookup {
             self.requests.push(ids.to_vec(), keys);
         }
         self.counts = [self.counts[0] + keys.len(), self.counts[1] + missing.len()];
-        self.gauges.set("numLookupRows", &[], self.counts[0] as f64);
-        self.gauges.set("numLookupKeysAsked", &[], self.counts[1] as f64);
+        self.gauges.set(metric::LOOKUP_ROWS, &[], self.counts[0] as f64);
+        self.gauges.set(metric::LOOKUP_KEYS_ASKED, &[], self.counts[1] as f64);
         let widest = widest_row(&batch.records);
         self.current = Some(CurrentBatch { batch, keys, widest, row: 0, offset: 0, has_partner: false });
         self.resume(out)

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow_array::RecordBatch;
-use weir_core::{Batch, ChangeKind, Clock, EventTime};
+use weir_core::{Batch, ChangeKind, Clock, EventTime, metric};
 use weir_graph::updating::Folding;
 use weir_operator_api::{Gauges, Operator, OperatorContext, Output, Progress, Result};
 use weir_state::expiry::TOUCHED;
@@ -157,7 +157,7 @@ impl<F: Folded> MiniBatch<F> {
             let (count, has_more) = self.folded.forget_some(self.watermark.0)?;
             if count > 0 {
                 self.expired_count += count;
-                self.gauges.set("keysExpired", &[], self.expired_count as f64);
+                self.gauges.set(metric::KEYS_EXPIRED, &[], self.expired_count as f64);
             }
             if has_more {
                 return Ok(Progress::More);

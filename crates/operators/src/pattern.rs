@@ -33,7 +33,7 @@ use arrow_array::{RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
 use arrow_select::take::{take, take_record_batch};
 use weir_core::key_hash::hash_columns;
-use weir_core::{Batch, EventTime, OutputTag};
+use weir_core::{Batch, EventTime, OutputTag, metric};
 use weir_graph::pattern::{Pattern, RowsPerMatch, Variables};
 use weir_operator_api::{Gauges, Operator, OperatorContext, Output, Progress, Result};
 use weir_state::{FrozenTable, KeyIds, KeyedColumns, KeyedMemory, KeyedState, StateTable};
@@ -265,7 +265,7 @@ impl PatternOperator {
         self.found.reset(rows_max, &self.program);
         self.matcher.search(partitions, &mut self.busy, &context, &mut self.found)?;
         if self.found.expired_count > expired_count {
-            self.gauges.set("partialMatchesExpired", &[], self.found.expired_count as f64);
+            self.gauges.set(metric::PARTIAL_MATCHES_EXPIRED, &[], self.found.expired_count as f64);
         }
         if self.found.findings.is_empty() {
             return Ok(());

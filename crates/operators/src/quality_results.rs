@@ -13,7 +13,7 @@ use arrow_array::types::{Int64Type, TimestampMicrosecondType};
 use arrow_array::{Array, ArrayRef, Int64Array, StringArray};
 use arrow_schema::DataType;
 use weir_core::batch::{EventTimeArray, event_time_type};
-use weir_core::{Batch, EventTime};
+use weir_core::{Batch, EventTime, metric};
 use weir_graph::WindowSpec;
 use weir_graph::quality::{Check, Quality, Rule};
 use weir_graph::window_schema::{WINDOW_END, WINDOW_START};
@@ -122,7 +122,7 @@ impl QualityResults {
         }
         if is_late && rule.is_none() {
             self.late += count;
-            self.gauges.set("recordsLate", &[], self.late as f64);
+            self.gauges.set(metric::RECORDS_LATE, &[], self.late as f64);
         }
     }
 
@@ -186,7 +186,7 @@ impl QualityResults {
             let Some(judgement) = judge(rule, window.rows, *failures, past) else { continue };
             let Judgement { message, .. } = &judgement;
             let labels = [("rule", rule.name.as_str()), ("severity", rule.severity.name())];
-            self.gauges.set("isAlert", &labels, f64::from(u8::from(message.is_some())));
+            self.gauges.set(metric::IS_ALERT, &labels, f64::from(u8::from(message.is_some())));
             results.push(rule, bounds, window.rows, judgement);
         }
     }

@@ -24,7 +24,7 @@ use std::time::Duration;
 use arrow_array::cast::AsArray;
 use arrow_array::{RecordBatch, StringArray};
 use arrow_schema::{DataType, SchemaRef};
-use weir_core::{Batch, Clock, EventTime, OutputTag};
+use weir_core::{Batch, Clock, EventTime, OutputTag, metric};
 use weir_graph::rules::{
     REFUSED, RULE_INPUT, Rule, RuleBook, Rules, appended, shadow_fields, switch_off_notice,
 };
@@ -188,7 +188,7 @@ impl RulesOperator {
             self.running.push(running);
         }
         before.values().for_each(|replaced| replaced.hide(&self.gauges));
-        self.gauges.set("rulesRevision", &[], self.book.revision() as f64);
+        self.gauges.set(metric::RULES_REVISION, &[], self.book.revision() as f64);
     }
 
     /// Decides on the next events of the current batch.

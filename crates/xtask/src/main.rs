@@ -9,6 +9,8 @@ use anyhow::{Context, bail};
 mod circles;
 mod columns;
 mod layers;
+mod markdown;
+mod pages;
 mod texts;
 
 fn main() -> ExitCode {
@@ -40,6 +42,7 @@ fn run() -> anyhow::Result<Vec<String>> {
     findings.extend(circles::check(root, &files)?);
     findings.extend(texts::check(root, &files)?);
     findings.extend(texts::check_error_pages(root, &files)?);
+    findings.extend(pages::check(root, &files));
     findings.sort();
     Ok(findings)
 }

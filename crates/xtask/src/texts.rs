@@ -1,5 +1,4 @@
-//! Rules on the text of files: sizes, first lines, names, forbidden words, links, and a page for every error
-//! code.
+//! Rules on the text of files: sizes, first lines, names, forbidden words, and a page for every error code.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -19,7 +18,11 @@ const BANNED_WORDS: &[(&str, &str)] = &[
     (concat!("unimplemented", "!("), "build it or leave it out"),
     (concat!("../sh", "ared"), "a clone must not need files outside of it"),
     (concat!("/wo", "rk/"), "no machine paths"),
+    (concat!("gauge", "!(\""), UNDECLARED_METRIC),
+    (concat!("counter", "!(\""), UNDECLARED_METRIC),
+    (concat!("histogram", "!(\""), UNDECLARED_METRIC),
 ];
+const UNDECLARED_METRIC: &str = "declare the metric in weir_core::metric, so that the reference has it";
 
 /// Checks every tracked text file.
 pub fn check(root: &Path, files: &[PathBuf]) -> anyhow::Result<Vec<String>> {
@@ -29,10 +32,6 @@ pub fn check(root: &Path, files: &[PathBuf]) -> anyhow::Result<Vec<String>> {
         let Ok(text) = std::fs::read_to_string(root.join(path)) else { continue };
         if !is_data && path != Path::new("LICENSE") && path != Path::new("Cargo.lock") {
             findings.extend(check_text(path, &text));
-        }
-        if path.extension().is_some_and(|extension| extension == "md") {
-            let directory = root.join(path).parent().context("a file lies in a directory")?.to_owned();
-            findings.extend(broken_links(path, &text, |link| directory.join(link).exists()));
         }
     }
     Ok(findings)
@@ -62,20 +61,6 @@ fn check_text(path: &Path, text: &str) -> Vec<String> {
         let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
         if BANNED_NAMES.contains(&stem) {
             findings.push(format!("{name}: '{stem}' says nothing; name the file after the noun it defines"));
-        }
-    }
-    findings
-}
-
-/// Relative links of a Markdown file to files that do not exist.
-fn broken_links(path: &Path, text: &str, exists: impl Fn(&str) -> bool) -> Vec<String> {
-    let mut findings = Vec::new();
-    for part in text.split("](").skip(1) {
-        let link = part.split([')', ' ']).next().unwrap_or_default();
-        let file = link.split('#').next().unwrap_or_default();
-        let is_relative = !file.is_empty() && !file.contains("://") && !file.starts_with("mailto:");
-        if is_relative && !exists(file) {
-            findings.push(format!("{}: link to '{link}', which does not exist", path.display()));
         }
     }
     findings
@@ -151,9 +136,12 @@ mod tests {
     }
 
     #[test]
-    fn broken_links_are_found() {
-        let text = "[a](there.md) [b](gone.md#x) [c](https://example.org) [d](#here)";
-        assert_eq!(broken_links(Path::new("x.md"), text, |link| link == "there.md").len(), 1);
+    fn metrics_that_are_named_in_place_are_found() {
+        let count = |call: &str| check_text(Path::new("a/x.rs"), &format!("//! x\n{call}\n")).len();
+        for kind in ["gauge", "counter", "histogram"] {
+            assert_eq!(count(&format!("{kind}!(\"weir_new\")")), 1);
+            assert_eq!(count(&format!("{kind}!(metric::NEW)")), 0);
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use rustls::pki_types::UnixTime;
+use weir_core::metric;
 
 use super::credentials::date;
 use super::{Tls, now};
@@ -21,7 +22,7 @@ impl Tls {
         let (clock, mut warned) = (&self.shared.clock, None::<Duration>);
         loop {
             let (from, until) = self.shared.credentials().await.validity;
-            metrics::gauge!("weir_tls_certificateExpiryUnixSeconds").set(until.as_secs() as f64);
+            metrics::gauge!(metric::CERTIFICATE_EXPIRY).set(until.as_secs() as f64);
             let (name, at) = (self.shared.files.certificate.display(), clock.monotonic());
             let is_silent = warned.is_none_or(|warned| at.saturating_sub(warned) >= WARNED_AGAIN);
             match now(clock).current_time().and_then(|now| left(from, until, now)) {

@@ -1,6 +1,7 @@
 //! The output of `weir rules` (pure). A running job and a back-test are shown by the same gauges, so their
 //! numbers mean the same.
 
+use weir_core::metric;
 use weir_graph::rules::{DIFFERENCES, IS_RUNNING, IS_SWITCHED_OFF, Mode, Rule, RuleBook, RulePattern};
 use weir_proto::v1;
 
@@ -46,7 +47,7 @@ impl Figures {
     /// Whether the check has refused this version, and no other with its number.
     pub fn is_refused(&self, rule: &Rule) -> bool {
         let has_run = [IS_RUNNING, IS_SWITCHED_OFF].iter().any(|metric| self.sum(metric, rule, None) > 0);
-        self.sum("ruleIsRefused", rule, None) > 0 && !has_run
+        self.sum(metric::RULE_IS_REFUSED, rule, None) > 0 && !has_run
     }
 
     fn state(&self, rule: &Rule) -> String {
@@ -90,7 +91,7 @@ pub fn rules(book: &RuleBook, figures: Option<&Figures>) -> String {
     for rule in book.versions() {
         let mut cells = names(rule);
         if let Some(figures) = figures {
-            let counts = ["ruleRecords", "ruleFiredRecords", "ruleFailedRecords"];
+            let counts = [metric::RULE_RECORDS, metric::RULE_FIRED_RECORDS, metric::RULE_FAILED_RECORDS];
             cells.push(figures.state(rule));
             cells.extend(counts.map(|metric| number(figures.sum(metric, rule, None))));
         }
@@ -113,8 +114,10 @@ fn shadows(book: &RuleBook, figures: &Figures) -> String {
     ]);
     for rule in &shadows {
         let mut cells = vec![rule.id.clone(), rule.version.to_string()];
-        cells.push(number(figures.sum("ruleRecords", rule, None)));
-        cells.extend(DIFFERENCES.map(|which| number(figures.sum("ruleShadowRecords", rule, Some(which)))));
+        cells.push(number(figures.sum(metric::RULE_RECORDS, rule, None)));
+        cells.extend(
+            DIFFERENCES.map(|which| number(figures.sum(metric::RULE_SHADOW_RECORDS, rule, Some(which)))),
+        );
         table.row(cells);
     }
     if shadows.is_empty() { String::new() } else { format!("\n{}", table.text()) }

@@ -9,7 +9,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use weir_core::random::{Random, SplitMix64};
-use weir_core::{Clock, OperatorUid};
+use weir_core::{Clock, OperatorUid, metric};
 use weir_operator_api::{BufferShare, Gauges};
 
 use crate::http::client::Client;
@@ -153,8 +153,8 @@ fn heard(sink: &OperatorUid, is_failing: &mut bool, answer: &Answer) {
 
 fn show(gauges: &Gauges, queue: &SharedQueue, latency_ms: f64) {
     let (circuit, open, bytes) = queue.with(|queue| (queue.circuit().gauge(), queue.open(), queue.bytes()));
-    gauges.set("circuitState", &[], circuit);
-    gauges.set("requestsBuffered", &[], open as f64);
-    gauges.set("requestsBufferedBytes", &[], bytes as f64);
-    gauges.set("requestLatencyMs", &[], latency_ms);
+    gauges.set(metric::CIRCUIT_STATE, &[], circuit);
+    gauges.set(metric::REQUESTS_BUFFERED, &[], open as f64);
+    gauges.set(metric::REQUESTS_BUFFERED_BYTES, &[], bytes as f64);
+    gauges.set(metric::REQUEST_LATENCY, &[], latency_ms);
 }

@@ -19,7 +19,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaError;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use tokio::task::AbortHandle;
-use weir_core::{Clock, SplitIndex};
+use weir_core::{Clock, SplitIndex, metric};
 use weir_operator_api::Gauges;
 
 use crate::kafka::client::{Logged, TIMEOUT, said};
@@ -145,14 +145,14 @@ fn show(known: &mut ReadPartition, end: Option<i64>, now_ms: i64, gauges: &Gauge
     let labels = [("topic", known.topic.as_str()), ("partition", partition.as_str())];
     let records = end.map(|end| known.unread(end));
     if let Some(records) = records {
-        gauges.set("recordsLag", &labels, records as f64);
+        gauges.set(metric::RECORDS_LAG, &labels, records as f64);
     }
     if records == Some(0) {
         known.caught_up_ms = Some(now_ms);
     }
     // Also while the brokers do not answer: the time goes on.
     if let Some(lag_ms) = known.behind_ms(now_ms) {
-        gauges.set("recordsLagMs", &labels, lag_ms as f64);
+        gauges.set(metric::RECORDS_LAG_MS, &labels, lag_ms as f64);
     }
 }
 

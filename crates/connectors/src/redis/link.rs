@@ -14,8 +14,8 @@ use redis::aio::MultiplexedConnection;
 use redis::{
     AsyncConnectionConfig, Client, Cmd, ErrorKind, IntoConnectionInfo, RedisError, TlsCertificates, Value,
 };
-use weir_core::Clock;
 use weir_core::backoff::Backoff;
+use weir_core::{Clock, metric};
 use weir_operator_api::{Gauges, OperatorError, Result};
 
 use crate::redis::scripts;
@@ -30,8 +30,6 @@ const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::
 const DOUBLINGS_MAX: u32 = 4;
 /// How often the log says that the job still waits.
 const SAID_AGAIN: Duration = Duration::from_secs(30);
-/// Since when the sink waits for Redis; 0 when it does not.
-const WAITING: &str = "redisWaitingMs";
 
 /// A connection that is made again when it breaks.
 pub struct Link {
@@ -111,7 +109,7 @@ impl Link {
             );
             self.waiting = Some((since, now));
         }
-        self.gauges.set(WAITING, &[], (now.saturating_sub(since).as_millis() as f64).max(1.0));
+        self.gauges.set(metric::REDIS_WAITING, &[], (now.saturating_sub(since).as_millis() as f64).max(1.0));
         self.failures = self.failures.saturating_add(1);
         self.expiries = if error.is_timeout() { DOUBLINGS_MAX.min(self.expiries + 1) } else { 0 };
         // Any spread will do: it only keeps the subtasks of a job apart.
@@ -124,7 +122,7 @@ impl Link {
         if let Some((since, _)) = self.waiting.take() {
             let waited = self.clock.monotonic().saturating_sub(since);
             tracing::info!(?waited, "Redis at {} takes writes again", self.name);
-            self.gauges.set(WAITING, &[], 0.0);
+            self.gauges.set(metric::REDIS_WAITING, &[], 0.0);
         }
     }
 

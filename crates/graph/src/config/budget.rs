@@ -24,14 +24,19 @@ pub(super) const KEYS: &[Key] = &[
     Key {
         name: SHARE,
         default: NONE,
-        doc: "Share of the records that may be bad, like '1 %'; none for any number.",
+        doc: "The error budget: the share of records that may be bad (`0 %` to `100 %`). `none` allows any \
+              number.",
     },
-    Key { name: WINDOW, default: "10 min", doc: "The time over which the share is measured." },
-    Key { name: THEN, default: ALARM, doc: "What happens when more are bad: alarm, or fail the job." },
+    Key { name: WINDOW, default: "10 min", doc: "The time over which the share is measured (from 1 s)." },
+    Key {
+        name: THEN,
+        default: ALARM,
+        doc: "What happens when the budget is exceeded: `alarm` reports it, `fail` fails the job.",
+    },
     Key {
         name: LEAST,
         default: "10",
-        doc: "Fewer bad records within the window are never too many (1 to 1,000,000,000).",
+        doc: "Fewer bad records than this within the window never exceed the budget (1 to 1,000,000,000).",
     },
 ];
 

@@ -35,61 +35,78 @@ pub(super) const KEYS: &[Key] = &[
     Key {
         name: INTERVAL,
         default: "10 s",
-        doc: "Time between two checkpoints; 0 turns periodic checkpoints off.",
+        doc: "Time between two checkpoints. `0` turns periodic checkpoints off; savepoints still work.",
     },
-    Key { name: TIMEOUT, default: "10 min", doc: "Longest time a checkpoint may take before it fails." },
+    Key {
+        name: TIMEOUT,
+        default: "10 min",
+        doc: "Longest time that a checkpoint may take before it fails (above 0).",
+    },
     Key {
         name: MIN_PAUSE,
         default: "0 s",
-        doc: "Shortest time from the end of a checkpoint to the next one.",
+        doc: "Shortest time from the end of a checkpoint to the start of the next. Savepoints ignore it.",
     },
     Key {
         name: TOLERABLE,
         default: UNLIMITED,
-        doc: "Checkpoints that may fail in a row before the job fails; by default failed checkpoints never \
-              fail the job.",
+        doc: "Checkpoints that may fail in a row before the job fails (from 0).",
     },
     Key {
         name: DIR,
         default: "",
-        doc: "Where checkpoints are stored: a directory that all workers share, or s3://bucket/prefix. \
-              Default: the coordinator's data directory, which only workers on the same machine can use.",
+        doc: "Where checkpoints are stored: a directory that all coordinators and workers share, as a path \
+              or `file:///directory`, or `s3://bucket/prefix`. Default: the coordinator's \
+              `--checkpoint-dir`, or else `checkpoints` in its data directory, which only workers on the \
+              same machine can use.",
     },
     Key {
         name: SAVEPOINT_DIR,
         default: "",
-        doc: "Where savepoints are stored when the command names no directory.",
+        doc: "Where savepoints are stored when the command names no directory: a path or URL.",
     },
     Key { name: NUM_RETAINED, default: "1", doc: "Completed checkpoints that are kept (1 to 1000)." },
     Key {
         name: RETENTION,
         default: "RETAIN_ON_CANCELLATION",
-        doc: "What is kept of a job that was cancelled or failed. A finished job keeps no checkpoint.",
+        doc: "Which jobs keep their checkpoints: canceled and failed ones (`RETAIN_ON_CANCELLATION`), only \
+              failed ones (`DELETE_ON_CANCELLATION`), or none (`NO_EXTERNALIZED_CHECKPOINTS`). A finished \
+              job never does, and `weir local run` only if `execution.checkpointing.dir` is set. `weir \
+              savepoint --dispose PATH` removes a retained checkpoint or a savepoint.",
     },
     Key {
         name: ALIGNED_TIMEOUT,
         default: "100 ms",
-        doc: "How long barriers may wait before they overtake in-flight rows, which are then part of the \
-              checkpoint; 0 waits for ever.",
+        doc: "How long a barrier waits before it overtakes in-flight rows, which are then stored with the \
+              checkpoint. With `0` barriers always align. Savepoints always align.",
     },
     Key {
         name: LOCAL_COPIES,
         default: "true",
-        doc: "Workers keep copies of what they upload to S3, and their files of rows by key. Tasks that \
-              restart on the same worker use them.",
+        doc: "Whether workers keep state for fast restarts: copies of what they upload to S3, their files \
+              of keyed state, and undo data in memory. Costs disk space of once or twice the state, and up \
+              to 12 % more memory for tables. A job with 8 MiB of state or more then restarts in the slots \
+              that it had.",
     },
     Key {
         name: CPU_SHARE,
         default: UNLIMITED,
-        doc: "Share of one core, like '20 %', with which a worker encodes a checkpoint of the job. Less \
-              delays rows less, and the checkpoint more.",
+        doc: "Share of one core that a worker may use to encode a checkpoint of the job (`1 %` to `10000 \
+              %`). On busy cores a limit lowers the latency of rows, but delays checkpoints and so \
+              exactly-once output. The limit is lifted after 90 % of the checkpoint interval, and whenever \
+              the worker has no free checkpoint buffer. A savepoint is not limited, but waits for the \
+              checkpoint in progress.",
     },
-    Key { name: S3_ENDPOINT, default: "", doc: "Address of an S3 server other than Amazon's." },
-    Key { name: S3_REGION, default: "", doc: "Region of the bucket; AWS_REGION or us-east-1 when empty." },
+    Key { name: S3_ENDPOINT, default: "", doc: "URL of an S3 server other than Amazon's." },
+    Key {
+        name: S3_REGION,
+        default: "",
+        doc: "Region of the bucket. Default: `AWS_REGION`, or else `us-east-1`.",
+    },
     Key {
         name: S3_PATH_STYLE,
         default: "false",
-        doc: "Put the bucket name into the path, as most other servers require.",
+        doc: "Put the bucket name into the path, as most servers other than Amazon's require.",
     },
     Key { name: S3_ALLOW_HTTP, default: "false", doc: "Allow an endpoint on another machine without TLS." },
 ];

@@ -31,19 +31,34 @@ const EXPONENTIAL: &str = "exponential-delay";
 
 /// Keys of restart strategies.
 pub(super) const KEYS: &[Key] = &[
-    Key { name: FAILOVER, default: REGION, doc: "Which tasks restart after a failure: region or full." },
-    Key { name: TYPE, default: EXPONENTIAL, doc: "none, fixed-delay, failure-rate or exponential-delay." },
+    Key {
+        name: FAILOVER,
+        default: REGION,
+        doc: "Which tasks restart after a failure. `region`: only those that exchange rows with a failed \
+              task, where that is safe and free slots replace the lost ones. `full`: all tasks.",
+    },
+    Key {
+        name: TYPE,
+        default: EXPONENTIAL,
+        doc: "`none`, `fixed-delay`, `failure-rate` or `exponential-delay`. A failure that no restart can \
+              heal, such as a missing file or an overflow, fails the job under every strategy.",
+    },
     Key { name: FIXED_ATTEMPTS, default: "1", doc: "Restarts before the job fails." },
     Key { name: FIXED_DELAY, default: "1 s", doc: "Pause before a restart." },
     Key { name: RATE_MAX, default: "1", doc: "Failures within the interval that the job survives." },
     Key { name: RATE_INTERVAL, default: "1 min", doc: "The interval in which failures are counted." },
     Key { name: RATE_DELAY, default: "1 s", doc: "Pause before a restart." },
-    Key { name: EXP_INITIAL, default: "1 s", doc: "Pause before the first restart." },
-    Key { name: EXP_MAX, default: "1 min", doc: "Longest pause." },
+    Key {
+        name: EXP_INITIAL,
+        default: "1 s",
+        doc: "Pause before the first restart. A job that loses a worker after a minute without failures \
+              restarts at once.",
+    },
+    Key { name: EXP_MAX, default: "1 min", doc: "Longest pause; at least `initial-backoff`." },
     Key {
         name: EXP_MULTIPLIER,
         default: "1.5",
-        doc: "Factor by which the pause grows with each failure (from 1).",
+        doc: "Factor by which the pause grows with each failure (1 to 1000).",
     },
     Key {
         name: EXP_RESET,
@@ -53,12 +68,13 @@ pub(super) const KEYS: &[Key] = &[
     Key {
         name: EXP_JITTER,
         default: "0.1",
-        doc: "Share by which a pause is randomly longer or shorter (0 to 1).",
+        doc: "Share by which a pause is randomly longer or shorter (0 to 1), so that jobs that failed \
+              together do not restart together.",
     },
     Key {
         name: EXP_ATTEMPTS,
         default: "unlimited",
-        doc: "Restarts without such a quiet time before the job fails.",
+        doc: "Restarts without a reset of the pause before the job fails.",
     },
 ];
 

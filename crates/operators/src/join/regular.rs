@@ -19,7 +19,7 @@ use arrow_array::Int64Array;
 use arrow_schema::DataType;
 use weir_core::batch::{event_time_index, is_changing};
 use weir_core::planted::planted;
-use weir_core::{Batch, ChangeKind, EventTime};
+use weir_core::{Batch, ChangeKind, EventTime, metric};
 use weir_graph::descriptor::JoinType;
 use weir_graph::join::{Join, LEFT, RIGHT, SIDES};
 use weir_operator_api::{Gauges, Operator, OperatorContext, Output, Progress, Result};
@@ -375,7 +375,7 @@ impl IndexedJoin for RegularJoin {
     fn count_expired(&mut self, side: usize, count: usize) {
         if count > 0 {
             self.expired[side] += count;
-            self.gauges.set("numExpiredRows", &[("side", SIDES[side])], self.expired[side] as f64);
+            self.gauges.set(metric::EXPIRED_ROWS, &[("side", SIDES[side])], self.expired[side] as f64);
         }
     }
 }

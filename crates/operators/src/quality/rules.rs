@@ -7,6 +7,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::{Array, BooleanArray, RecordBatch};
 use arrow_buffer::{BooleanBuffer, BooleanBufferBuilder};
 use arrow_schema::SchemaRef;
+use weir_core::metric;
 use weir_expr::Expression;
 use weir_graph::quality::{Check, OnFailure, Rule, Severity};
 use weir_operator_api::{Gauges, OperatorError, Result};
@@ -67,7 +68,7 @@ impl CheckedRule {
             return;
         }
         let labels = [("rule", self.name.as_str()), ("severity", self.severity.name())];
-        gauges.set("recordsFailed", &labels, self.failures as f64);
+        gauges.set(metric::RECORDS_FAILED, &labels, self.failures as f64);
     }
 }
 

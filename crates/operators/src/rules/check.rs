@@ -11,7 +11,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::{RecordBatch, StringArray};
 use arrow_schema::{DataType, SchemaRef};
 use arrow_select::concat::concat_batches;
-use weir_core::{Batch, Clock, EventTime};
+use weir_core::{Batch, Clock, EventTime, metric};
 use weir_graph::rules::{Addition, Mode, RULE_INPUT, Rule, RuleBook, Rules, rule_column};
 use weir_operator_api::{Gauges, Operator, OperatorContext, OperatorError, Output, Progress, Result};
 use weir_state::StateTable;
@@ -66,7 +66,7 @@ impl Check {
         if self.was_refused(id, version) {
             return;
         }
-        self.gauges.set("ruleIsRefused", &[("rule", id), ("version", version)], 1.0);
+        self.gauges.set(metric::RULE_IS_REFUSED, &[("rule", id), ("version", version)], 1.0);
         self.refused.push_back((id.to_owned(), version.to_owned()));
         for (id, version) in self.refused.drain(..self.refused.len().saturating_sub(REFUSED_MAX)) {
             self.gauges.remove(&[("rule", &id), ("version", &version)]);

@@ -6,7 +6,7 @@ use std::ops::Range;
 use arrow_array::RecordBatch;
 use arrow_buffer::BooleanBuffer;
 use arrow_schema::SchemaRef;
-use weir_core::{Batch, Clock};
+use weir_core::{Batch, Clock, metric};
 use weir_graph::pattern::Variables;
 use weir_graph::rules::{DIFFERENCES, IS_RUNNING, IS_SWITCHED_OFF, Mode, Rule, Rules, SWITCHED_OFF};
 use weir_operator_api::{BadRecord, Gauges};
@@ -201,14 +201,18 @@ impl Running {
         let figures = [
             (IS_RUNNING, 1 - is_off),
             (IS_SWITCHED_OFF, is_off),
-            ("ruleRecords", self.row_count),
-            ("ruleFiredRecords", self.fired_count),
-            ("ruleFailedRecords", self.failure_count),
+            (metric::RULE_RECORDS, self.row_count),
+            (metric::RULE_FIRED_RECORDS, self.fired_count),
+            (metric::RULE_FAILED_RECORDS, self.failure_count),
         ];
         figures.into_iter().for_each(|(metric, value)| gauges.set(metric, &[rule, version], value as f64));
         for (difference, count) in DIFFERENCES.into_iter().zip(self.differences).filter(|_| self.is_shadow())
         {
-            gauges.set("ruleShadowRecords", &[rule, version, ("difference", difference)], count as f64);
+            gauges.set(
+                metric::RULE_SHADOW_RECORDS,
+                &[rule, version, ("difference", difference)],
+                count as f64,
+            );
         }
     }
 

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use weir_core::backoff::Backoff;
-use weir_core::{Clock, OperatorUid};
+use weir_core::{Clock, OperatorUid, metric};
 use weir_operator_api::{Gauges, OperatorError, ReaderContext, Result, Stall};
 
 use super::baseline::Baseline;
@@ -192,7 +192,7 @@ impl<F: WriterFormat> Writers<F> {
             let refused = self.known.values().filter(|writer| !matches!(writer, Writer::Readable(_)));
             // Under one name, good keys would end the alarm about values.
             let labels: &[_] = if self.search.is_of_keys { &[("part", "key")] } else { &[] };
-            self.search.gauges.set("refusedSchemas", labels, refused.count() as f64);
+            self.search.gauges.set(metric::REFUSED_SCHEMAS, labels, refused.count() as f64);
         }
     }
 
@@ -260,14 +260,14 @@ impl<F: WriterFormat> Search<F> {
                     let pause = BACKOFF.pause(failures, self.draw);
                     let source = &self.uid;
                     tracing::warn!(%source, "{error}. The source waits, and asks again in {pause:?}");
-                    self.gauges.set("schemaRegistryWaitMs", &[], waited().as_millis().max(1) as f64);
+                    self.gauges.set(metric::SCHEMA_REGISTRY_WAIT, &[], waited().as_millis().max(1) as f64);
                     self.clock.sleep(pause).await;
                 }
                 answered => {
                     if failures > 0 {
                         let source = &self.uid;
                         tracing::info!(%source, "the schema registry answers again, after {:?}", waited());
-                        self.gauges.set("schemaRegistryWaitMs", &[], 0.0);
+                        self.gauges.set(metric::SCHEMA_REGISTRY_WAIT, &[], 0.0);
                     }
                     return answered;
                 }

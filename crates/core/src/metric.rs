@@ -1,0 +1,252 @@
+//! Every metric that Weir exports, declared once: name, type, labels and meaning. Whoever records a metric
+//! takes its name from here, and `docs/reference/metrics.md` is generated from [`GROUPS`]. It must not know
+//! how metrics are recorded or served.
+
+/// A metric's type in Prometheus.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    /// Never falls within a series.
+    Counter,
+    /// May rise and fall.
+    Gauge,
+}
+
+/// One metric.
+#[derive(Clone, Copy, Debug)]
+pub struct Metric {
+    /// Its name, after the prefix of its group.
+    pub name: &'static str,
+    /// Its type.
+    pub kind: Kind,
+    /// The labels that it may have besides those of its group.
+    pub labels: &'static [&'static str],
+    /// What it means, in Markdown.
+    pub doc: &'static str,
+}
+
+/// Metrics with the same origin.
+#[derive(Clone, Copy, Debug)]
+pub struct Group {
+    /// Its heading in the reference.
+    pub title: &'static str,
+    /// What the worker puts before names that reach it without their scope; otherwise empty.
+    pub prefix: &'static str,
+    /// The labels of all its metrics.
+    pub labels: &'static [&'static str],
+    /// Its metrics.
+    pub metrics: &'static [Metric],
+}
+
+/// What the worker puts before the names of the gauges that connectors and operators set.
+pub const OPERATOR_PREFIX: &str = "weir_task_operator_";
+
+const TASK_LABELS: &[&str] = &["job", "job_name", "vertex", "subtask"];
+const OPERATOR_LABELS: &[&str] = &["job", "job_name", "vertex", "operator", "subtask"];
+
+/// Whether a connector or operator may set a gauge of this name with these labels.
+pub fn is_operator_gauge(name: &str, labels: &[(&str, &str)]) -> bool {
+    let groups = GROUPS.iter().filter(|group| group.prefix == OPERATOR_PREFIX);
+    let declared = groups.flat_map(|group| group.metrics).find(|metric| metric.name == name);
+    declared.is_some_and(|metric| labels.iter().all(|(label, _)| metric.labels.contains(label)))
+}
+
+/// Makes a constant with the name of each metric, and its entry in [`GROUPS`]. The doc comment serves both.
+macro_rules! declare {
+    ($(
+        $title:literal, $prefix:expr, $shared:expr => {$(
+            $(#[doc = $doc:literal])+
+            $constant:ident = $kind:ident($name:literal $(, $label:literal)*);
+        )+}
+    )+) => {
+        $($(
+            $(#[doc = $doc])+
+            pub const $constant: &str = $name;
+        )+)+
+
+        /// All metrics, in the order of the reference.
+        pub const GROUPS: &[Group] = &[$(
+            Group {
+                title: $title,
+                prefix: $prefix,
+                labels: $shared,
+                metrics: &[$(
+                    Metric { name: $name, kind: Kind::$kind, labels: &[$($label),*], doc: concat!($($doc),+) }
+                ),+],
+            }
+        ),+];
+    };
+}
+
+declare! {
+    "Coordinators", "", &[] => {
+        /// 1 on the coordinator that leads, 0 on the others.
+        IS_LEADER = Gauge("weir_coordinator_isLeader");
+        /// The election term that this coordinator knows. It rises with each election.
+        LEADER_TERM = Gauge("weir_coordinator_leaderTerm");
+        /// Coordinators that do not answer the leader. Only the leader's value is meaningful.
+        SILENT_COORDINATORS = Gauge("weir_coordinator_numSilentCoordinators");
+        /// Log entries that the slowest follower lacks. Only the leader's value is meaningful.
+        LOG_LAG_MAX = Gauge("weir_coordinator_logLagMax");
+        /// Registered workers. Exported by the leader.
+        WORKERS = Gauge("weir_coordinator_numRegisteredTaskManagers");
+        /// Workers that get no new tasks, because they are cordoned or drained. Exported by the leader.
+        CORDONED_WORKERS = Gauge("weir_coordinator_numCordonedWorkers");
+        /// Slots of the cluster. Exported by the leader.
+        SLOTS_TOTAL = Gauge("weir_coordinator_taskSlotsTotal");
+        /// Free slots of the cluster. Exported by the leader.
+        SLOTS_AVAILABLE = Gauge("weir_coordinator_taskSlotsAvailable");
+        /// Running jobs. Exported by the leader.
+        RUNNING_JOBS = Gauge("weir_coordinator_numRunningJobs");
+    }
+    "Jobs", "", &["job_id", "job_name"] => {
+        /// 1 for the job's current state, such as `RUNNING` or `FAILED`; 0 for a state that it has left.
+        JOB_STATE = Gauge("weir_job_state", "state");
+        /// Restarts after failures, over the life of the job.
+        RESTARTS = Gauge("weir_job_numRestarts");
+        /// Completed checkpoints.
+        COMPLETED_CHECKPOINTS = Gauge("weir_job_numberOfCompletedCheckpoints");
+        /// Failed checkpoints.
+        FAILED_CHECKPOINTS = Gauge("weir_job_numberOfFailedCheckpoints");
+        /// Number of the last completed checkpoint. It becomes 0 on a coordinator that stops leading.
+        LAST_CHECKPOINT_ID = Gauge("weir_job_lastCompletedCheckpointId");
+        /// Duration of the last completed checkpoint, in milliseconds.
+        LAST_CHECKPOINT_DURATION = Gauge("weir_job_lastCheckpointDuration");
+        /// Size of the last completed checkpoint, in bytes.
+        LAST_CHECKPOINT_SIZE = Gauge("weir_job_lastCheckpointSize");
+        /// Percentage of bad records within the window of the error budget. Only for jobs with a budget.
+        BAD_RECORDS_PERCENT = Gauge("weir_job_badRecordsPercent");
+        /// 1 while the error budget is exceeded, otherwise 0. Only for jobs with a budget.
+        IS_ERROR_BUDGET_SPENT = Gauge("weir_job_isErrorBudgetSpent");
+    }
+    "Workers", "", &[] => {
+        /// Bytes of memory that count against the worker's share for state.
+        STATE_MEMORY_USED = Gauge("weir_worker_stateMemoryUsedBytes");
+        /// The worker's share of memory for state, in bytes. State beyond it spills to disk.
+        STATE_MEMORY_MAX = Gauge("weir_worker_stateMemoryMaxBytes");
+        /// Bytes of state on the worker's disk.
+        STATE_ON_DISK = Gauge("weir_worker_stateOnDiskBytes");
+        /// Bytes of restored state, by origin: `memory`, `copy` (the worker's disk) or `store`.
+        RESTORED_BYTES = Counter("weir_worker_restoredBytes", "from");
+    }
+    "Tasks", "", TASK_LABELS => {
+        /// The attempt that the task belongs to. It rises with each restart.
+        ATTEMPT_NUMBER = Gauge("weir_task_attemptNumber");
+        /// Milliseconds that the task has spent processing.
+        BUSY_TIME = Counter("weir_task_busyTimeMs", "attempt");
+        /// Milliseconds that the task has waited for input.
+        IDLE_TIME = Counter("weir_task_idleTimeMs", "attempt");
+        /// Milliseconds that the task has been held up by backpressure.
+        BACK_PRESSURED_TIME = Counter("weir_task_backPressuredTimeMs", "attempt");
+        /// Bytes of the task's state in memory.
+        STATE_BYTES = Gauge("weir_task_stateBytes");
+    }
+    "All operators", "", OPERATOR_LABELS => {
+        /// Rows received.
+        RECORDS_IN = Counter("weir_task_operator_numRecordsIn", "attempt");
+        /// Rows emitted through the main output.
+        RECORDS_OUT = Counter("weir_task_operator_numRecordsOut", "attempt");
+        /// Bytes received.
+        BYTES_IN = Counter("weir_task_operator_numBytesIn", "attempt");
+        /// Bytes emitted through the main output.
+        BYTES_OUT = Counter("weir_task_operator_numBytesOut", "attempt");
+        /// Rows that arrived after their window had closed.
+        LATE_RECORDS = Counter("weir_task_operator_numLateRecords", "attempt");
+        /// Records that could not be processed.
+        BAD_RECORDS = Counter("weir_task_operator_numBadRecords", "attempt");
+        /// The last watermark received, in Unix milliseconds. Far below zero before the first.
+        INPUT_WATERMARK = Gauge("weir_task_operator_currentInputWatermark");
+        /// The last watermark emitted, in Unix milliseconds. Far below zero before the first.
+        OUTPUT_WATERMARK = Gauge("weir_task_operator_currentOutputWatermark");
+    }
+    "Connectors", OPERATOR_PREFIX, OPERATOR_LABELS => {
+        /// `kafka_source`: unread records of a partition, without those of open transactions.
+        RECORDS_LAG = Gauge("recordsLag", "topic", "partition");
+        /// `kafka_source`: how old the oldest unread record can be, in milliseconds, judged by record
+        /// timestamps. It also grows while the brokers do not answer.
+        RECORDS_LAG_MS = Gauge("recordsLagMs", "topic", "partition");
+        /// Sources with a schema registry: writer schemas that the source cannot read. Schemas of keys have
+        /// `part="key"`; those of values have no such label.
+        REFUSED_SCHEMAS = Gauge("refusedSchemas", "part");
+        /// Sources with a schema registry: milliseconds of the current wait for the registry, or 0.
+        SCHEMA_REGISTRY_WAIT = Gauge("schemaRegistryWaitMs");
+        /// `redis_sink`: milliseconds of the current wait for Redis, or 0.
+        REDIS_WAITING = Gauge("redisWaitingMs");
+        /// `http_sink`: the circuit breaker is closed (0), half open (1) or open (2).
+        CIRCUIT_STATE = Gauge("circuitState");
+        /// `http_sink`: requests that are neither delivered nor rejected.
+        REQUESTS_BUFFERED = Gauge("requestsBuffered");
+        /// `http_sink`: bytes of buffered requests.
+        REQUESTS_BUFFERED_BYTES = Gauge("requestsBufferedBytes");
+        /// `http_sink`: moving average of the request latency, in milliseconds.
+        REQUEST_LATENCY = Gauge("requestLatencyMs");
+    }
+    "Particular operators", OPERATOR_PREFIX, OPERATOR_LABELS => {
+        /// Any operator with bad records: their number in this attempt, by error code.
+        BAD_RECORDS_BY_CODE = Gauge("numBadRecordsByCode", "code");
+        /// `group_aggregate`, `top_n`: keys that have expired in memory. Keys on disk are not counted.
+        KEYS_EXPIRED = Gauge("keysExpired");
+        /// `join`: expired rows that were removed from memory, for the `left` and the `right` input.
+        EXPIRED_ROWS = Gauge("numExpiredRows", "side");
+        /// `lookup`: rows received.
+        LOOKUP_ROWS = Gauge("numLookupRows");
+        /// `lookup`: keys that missed the cache and were requested from the table.
+        LOOKUP_KEYS_ASKED = Gauge("numLookupKeysAsked");
+        /// `pattern`: partial matches that have expired in memory.
+        PARTIAL_MATCHES_EXPIRED = Gauge("partialMatchesExpired");
+        /// `quality`: rows that violated the rule.
+        RECORDS_FAILED = Gauge("recordsFailed", "rule", "severity");
+        /// `quality`, as `<uid>~results`: 1 if the rule raised an alert for the last window, otherwise 0.
+        IS_ALERT = Gauge("isAlert", "rule", "severity");
+        /// `quality`, as `<uid>~results`: rows that arrived after all their windows had closed.
+        RECORDS_LATE = Gauge("recordsLate");
+        /// `rules`: the revision of the rule set in force.
+        RULES_REVISION = Gauge("rulesRevision");
+        /// `rules`: 1 while the subtask evaluates this version of the rule.
+        RULE_IS_RUNNING = Gauge("ruleIsRunning", "rule", "version");
+        /// `rules`: 1 if this version of the rule is switched off.
+        RULE_IS_SWITCHED_OFF = Gauge("ruleIsSwitchedOff", "rule", "version");
+        /// `rules`, as `<uid>~check`: 1 if this version of the rule was rejected.
+        RULE_IS_REFUSED = Gauge("ruleIsRefused", "rule", "version");
+        /// `rules`: events for which the rule was evaluated.
+        RULE_RECORDS = Gauge("ruleRecords", "rule", "version");
+        /// `rules`: events for which the rule fired.
+        RULE_FIRED_RECORDS = Gauge("ruleFiredRecords", "rule", "version");
+        /// `rules`: events for which the rule's evaluation failed.
+        RULE_FAILED_RECORDS = Gauge("ruleFailedRecords", "rule", "version");
+        /// `rules`: events by which versions fired, for a shadow version: `both`, `shadow_only` or
+        /// `active_only`.
+        RULE_SHADOW_RECORDS = Gauge("ruleShadowRecords", "rule", "version", "difference");
+    }
+    "TLS", "", &[] => {
+        /// When the certificate of this process or its authority expires, in Unix seconds.
+        CERTIFICATE_EXPIRY = Gauge("weir_tls_certificateExpiryUnixSeconds");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn no_name_is_declared_twice() {
+        let mut seen = BTreeSet::new();
+        for group in GROUPS {
+            for metric in group.metrics {
+                let name = format!("{}{}", group.prefix, metric.name);
+                assert!(name.starts_with("weir_"), "{name}");
+                assert!(seen.insert(name), "{}", metric.name);
+            }
+        }
+    }
+
+    #[test]
+    fn operators_may_set_only_declared_gauges_and_labels() {
+        assert!(is_operator_gauge(REFUSED_SCHEMAS, &[]));
+        assert!(is_operator_gauge(REFUSED_SCHEMAS, &[("part", "key")]));
+        assert!(!is_operator_gauge(REFUSED_SCHEMAS, &[("topic", "bids")]));
+        assert!(!is_operator_gauge("undeclared", &[]));
+        assert!(!is_operator_gauge(IS_LEADER, &[]));
+    }
+}
