@@ -13,7 +13,7 @@ COPY . .
 # symbols for debuggers, nearly half of its size, and keeps the names of functions, which say where it has crashed.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/weir/target \
-    cargo build --release --locked -p weir-cli \
+    cargo build --release --locked -p weir-cli --features static-openssl \
  && strip --strip-debug -o /usr/local/bin/weir target/release/weir
 
 FROM debian:bookworm-slim

@@ -20,11 +20,13 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use prost::Message;
 use raft::eraftpb::{Entry, HardState, Snapshot};
+use raft_prost::Message;
 use weir_core::planted::{self, planted};
 use weir_durable::UNFINISHED;
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::record::Record;
 
 /// First lines. The number is the version; a program reads its own and older ones.
 const LOG_LINE: &[u8; 16] = b"weir-raft-log 1\n";
@@ -85,15 +87,6 @@ pub struct LogFiles {
     lock: Arc<File>,
     /// What this process has put into `writer`.
     writer: String,
-}
-
-/// One write of the log.
-#[derive(Clone, PartialEq, Message)]
-struct Record {
-    #[prost(message, optional, tag = "1")]
-    hard_state: Option<HardState>,
-    #[prost(message, repeated, tag = "2")]
-    entries: Vec<Entry>,
 }
 
 impl LogFiles {

@@ -175,7 +175,7 @@ impl Handle {
     /// Takes a message of another member, encoded, which is reached at `sender_address`: a member that was
     /// away may not know those that were added meanwhile. Drops a message that this version does not know.
     pub async fn receive(&self, sender_address: &str, message: &[u8]) {
-        match <Message as prost::Message>::decode(message) {
+        match <Message as raft_prost::Message>::decode(message) {
             Ok(message) if is_known(&message) && message.to == self.id => {
                 let (sender_address, message) = (sender_address.to_owned(), Box::new(message));
                 // After its end a node takes nothing.
@@ -196,7 +196,7 @@ impl Handle {
 
 /// The raft crate panics on kinds that it does not know, and trusts those that are for the own member.
 fn is_known(message: &Message) -> bool {
-    let is_of_others = MessageType::try_from(message.msg_type).is_ok_and(|kind| {
+    let is_of_others = MessageType::from_i32(message.msg_type).is_some_and(|kind| {
         use MessageType::*;
         // Only a leader asks whether it leads, and asks itself.
         let is_read = matches!(kind, MsgReadIndex | MsgReadIndexResp);
@@ -204,7 +204,7 @@ fn is_known(message: &Message) -> bool {
             matches!(kind, MsgHup | MsgBeat | MsgPropose | MsgUnreachable | MsgSnapStatus | MsgCheckQuorum);
         !is_read && !is_own
     });
-    is_of_others && message.entries.iter().all(|entry| EntryType::try_from(entry.entry_type).is_ok())
+    is_of_others && message.entries.iter().all(|entry| EntryType::is_valid(entry.entry_type))
 }
 
 #[cfg(test)]
@@ -234,7 +234,7 @@ mod tests {
             context: b"c".into(),
             ..Message::default()
         };
-        let bytes = prost::Message::encode_to_vec(&message);
+        let bytes = raft_prost::Message::encode_to_vec(&message);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let golden = "0803100118022003280430053a090801100218032201644006\
                       4a120a0173120d0a070a0201021201031004180550015807620163";

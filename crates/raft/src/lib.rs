@@ -13,6 +13,7 @@ mod handle;
 mod membership;
 mod node;
 mod output;
+mod record;
 mod storage;
 mod table;
 

@@ -152,8 +152,6 @@ impl<D: Disk> Node<D> {
             max_uncommitted_size: 4 * crate::handle::COMMAND_BYTES_MAX as u64,
             ..Config::default()
         };
-        let mut random = SplitMix64::new(options.seed);
-        rand::seed(random.next_u64());
         let raw = RawNode::new(&config, storage, &logger()).map_err(io::Error::other)?;
         let (requests_tx, requests) = mpsc::channel(REQUESTS_MAX);
         let (status, status_rx) = watch::channel(Status { id: options.id, ..Status::default() });
@@ -166,7 +164,7 @@ impl<D: Disk> Node<D> {
             disk: Some(disk),
             clock,
             tick,
-            random,
+            random: SplitMix64::new(options.seed),
             send,
             senders: BTreeMap::new(),
             requests,
@@ -196,7 +194,7 @@ impl<D: Disk> Node<D> {
         }
         if self.raw.raft.prs().conf().to_conf_state().voters == [self.options.id] {
             // There is nobody to wait for.
-            let _ = self.seeded().campaign();
+            let _ = self.raw.campaign();
         }
         loop {
             if let Err(error) = self.turn().await {
@@ -230,16 +228,20 @@ impl<D: Disk> Node<D> {
         self.keep_log_short().await
     }
 
-    /// The raft crate, which draws election timeouts from a seed of this thread.
-    fn seeded(&mut self) -> &mut RawNode<LogStorage> {
-        rand::seed(self.random.next_u64());
-        &mut self.raw
+    /// Replaces the raft crate's unseeded election timeout, so that a simulation replays its elections. The
+    /// crate draws only when it restarts its timer, and reads the timeout only in a tick.
+    fn draw_election_timeout(&mut self) {
+        if self.raw.raft.election_elapsed == 0 {
+            let jitter = self.random.below(ELECTION_TICKS as u64) as usize;
+            self.raw.raft.set_randomized_election_timeout(ELECTION_TICKS + jitter);
+        }
     }
 
     fn ticked(&mut self) {
         std::mem::take(&mut self.delayed).into_iter().for_each(|request| self.take(request));
         self.tick = self.clock.sleep(self.options.election_timeout / ELECTION_TICKS as u32);
-        self.seeded().tick();
+        self.draw_election_timeout();
+        self.raw.tick();
         if self.raw.raft.state == StateRole::Leader {
             self.listen();
             self.watch_members();
@@ -317,7 +319,7 @@ impl<D: Disk> Node<D> {
             }
             Request::Received { sender_address, message } => {
                 self.senders.insert(message.from, sender_address);
-                if let Err(error) = self.seeded().step(*message) {
+                if let Err(error) = self.raw.step(*message) {
                     tracing::debug!(%error, "ignored a message of another member");
                 }
             }
@@ -476,7 +478,7 @@ impl<D: Disk> Node<D> {
             let address = member_address(&table, message.to);
             match address.or_else(|| self.senders.get(&message.to).cloned()) {
                 Some(address) => {
-                    (self.send)(message.to, &address, prost::Message::encode_to_vec(&message));
+                    (self.send)(message.to, &address, raft_prost::Message::encode_to_vec(&message));
                 }
                 None => tracing::debug!(to = message.to, "a member without an address"),
             }
@@ -504,7 +506,7 @@ impl<D: Disk> Node<D> {
     }
 
     async fn apply(&mut self, entries: Vec<Entry>) -> Result<(), NodeError> {
-        let unreadable = |error: prost::DecodeError| NodeError::Unreadable(error.to_string());
+        let unreadable = |error: raft_prost::DecodeError| NodeError::Unreadable(error.to_string());
         for entry in entries {
             let waiting = self.waiting.remove(&entry.index);
             let mut conf_state = None;
@@ -526,7 +528,8 @@ impl<D: Disk> Node<D> {
                     Ok(table.apply(&command)?)
                 }
                 EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
-                    let change: ConfChangeV2 = prost::Message::decode(&entry.data[..]).map_err(unreadable)?;
+                    let change: ConfChangeV2 =
+                        raft_prost::Message::decode(&entry.data[..]).map_err(unreadable)?;
                     self.remember_commit(entry.index).await?;
                     let members = self.raw.apply_conf_change(&change);
                     let members = members.map_err(|error| NodeError::Unreadable(error.to_string()))?;

@@ -194,7 +194,7 @@ impl Cluster {
                 let from = if to == 1 { 2 } else { 1 };
                 let mut message = Message { from, to, term, commit: 1 << 40, ..Message::default() };
                 message.set_msg_type(kind);
-                handle.receive(&format!("host:{from}"), &prost::Message::encode_to_vec(&message)).await;
+                handle.receive(&format!("host:{from}"), &raft_prost::Message::encode_to_vec(&message)).await;
             }
         }
     }
