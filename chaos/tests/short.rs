@@ -28,6 +28,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn e12_e13_results_survive_every_kind_of_fault() {
     // A test build on a shared machine may get no processor for seconds.
     let (output, report) = run(&["scenarios/smoke", "--lease", "6 s", "--at-once", "2"]);
@@ -49,6 +50,7 @@ fn e12_e13_results_survive_every_kind_of_fault() {
 
 /// The smoke scenarios have namespaces where the machine allows them. This has none, as for most users.
 #[test]
+#[ignore = "make test-long"]
 fn network_is_broken_through_proxies_where_there_are_no_namespaces() {
     // With this seed the leader is cut off for more than six seconds.
     let faults = ["--faults", "partition-leader,reset", "--seed", "26"];
@@ -88,6 +90,7 @@ fn own_job_is_compared_with_its_undisturbed_run() {
 
 /// There is one version here, so the old program is a script that writes down for whom it was started.
 #[test]
+#[ignore = "make test-long"]
 fn upgrade_replaces_the_program_of_each_node_once() {
     let directory = tempfile::tempdir().expect("a directory");
     let (old, starts) = (directory.path().join("old-weir"), directory.path().join("starts"));

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use crate::{command, run};
 
-/// Pause between two commands.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+/// Pause between two commands. Each takes 40 ms of a core in a test build.
+pub(crate) const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 /// Runs client commands against one coordinator.
 #[derive(Clone, Debug)]

@@ -139,7 +139,7 @@ impl Coordinators {
             let answer = self.user().run(&["coordinators"]);
             match &answer {
                 Ok(text) if is_wanted(text) => return text.clone(),
-                _ if started.elapsed() < TIMEOUT => std::thread::sleep(Duration::from_millis(20)),
+                _ if started.elapsed() < TIMEOUT => std::thread::sleep(crate::client::ASK_AGAIN),
                 _ => panic!("{what} does not come: {answer:?}"),
             }
         }

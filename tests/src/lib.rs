@@ -330,7 +330,7 @@ impl Cluster {
                 return text;
             }
             assert!(started.elapsed() < TIMEOUT, "{wanted:?} does not come:\n{text}");
-            std::thread::sleep(Duration::from_millis(50));
+            std::thread::sleep(client::ASK_AGAIN);
         }
     }
 

@@ -169,12 +169,12 @@ pub struct Target {
 /// A job file and its parameters.
 #[derive(Args, Debug)]
 pub struct JobFile {
-    /// The job: YAML or JSON (docs/job-graph.md).
+    /// The job: YAML or JSON (docs/jobs/job-file.md).
     pub file: PathBuf,
     /// Subtasks of each operator that sets no parallelism: sets parallelism.default.
     #[arg(short = 'p', long, value_name = "N", value_parser = parallelism())]
     pub parallelism: Option<u32>,
-    /// Fills ${name} in the job file, or sets a configuration key (docs/operating/configuration.md).
+    /// Fills ${name} in the job file, or sets a configuration key (docs/reference/configuration.md).
     #[arg(short = 'D', value_name = "NAME=VALUE", value_parser = definition)]
     pub definitions: Vec<(String, String)>,
 }

@@ -65,7 +65,7 @@ async fn change(
 ) -> anyhow::Result<()> {
     let job = RulesJob::find(choice).await?;
     let store = Store::of(&job.job, job.operator())?.with_context(|| {
-        format!("'{}' has no second input by which rules could come (docs/rules.md)", job.operator().uid)
+        format!("'{}' has no second input by which rules could come (docs/jobs/rules.md)", job.operator().uid)
     })?;
     // Before the history is read, so that no other command takes the same version meanwhile.
     let writer = store.writer()?;

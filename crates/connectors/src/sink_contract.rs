@@ -659,7 +659,7 @@ pub(crate) fn run<T>(work: impl Future<Output = T>) -> T {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(weir_testkit::cases(200))]
     #[test]
     fn counting_sinks_count_each_row_once(script in script(25), parallelism in 1usize..4, again: bool) {
         run(async {

@@ -1,6 +1,6 @@
 //! Bugs that tests plant, to see that the crash tests would find them. The code asks at the places where the
-//! real bug would be, at most once per batch. `tests/tests/planted.rs` names one to the processes that it
-//! starts, the simulation (`tests/tests/simulation`) to its own thread. A release build has none of them:
+//! real bug would be, at most once per batch. `tests/tests/suite/planted.rs` names one to the processes that
+//! it starts, the simulation (`tests/tests/simulation`) to its own thread. A release build has none of them:
 //! [`planted`] is constant there, and the compiler removes what it guards.
 
 /// The environment variable that names the bug.

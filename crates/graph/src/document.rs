@@ -37,7 +37,7 @@ pub fn read(text: &str, given: &BTreeMap<String, String>, file_name: &str) -> Re
     let mut root = match tree::read(text, file_name, &mut problems) {
         Some(Value::Map(root)) => root,
         Some(Value::Null) => {
-            return Err(vec![problem(file_name, "is empty; docs/job-graph.md has an example")]);
+            return Err(vec![problem(file_name, "is empty; docs/jobs/job-file.md has an example")]);
         }
         Some(other) => {
             let reason = format!("expected a map with {}, found {}", FIELDS.join(", "), other.kind());

@@ -1,4 +1,4 @@
-//! The limits of a submitted job, in one place; `docs/job-graph.md` lists them.
+//! The limits of a submitted job, in one place; `docs/reference/limits.md` lists them.
 
 /// Most operators in a job.
 pub const OPERATORS_MAX: usize = 1_000;

@@ -348,7 +348,7 @@ fn row_moves_with_its_key_in_the_sink() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(192))]
+    #![proptest_config(weir_testkit::cases(192))]
     #[test]
     fn result_is_that_of_the_newest_rows(
         batches in prop::collection::vec(

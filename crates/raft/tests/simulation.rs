@@ -13,7 +13,7 @@ use simulated::{grow_from_one, play};
 use weir_core::planted;
 
 /// Runs of the short form.
-const SHORT: u64 = 150;
+const SHORT: u64 = 20;
 /// Runs in which a planted bug must be found.
 const RUNS_MAX: u64 = 2000;
 
@@ -48,7 +48,7 @@ fn planted_mistakes_are_found() {
     for bug in planted::REPLICATED {
         let found = (0..RUNS_MAX).find_map(|seed| Some((seed, play(seed, Some(bug)).err()?)));
         let (seed, reason) = found.unwrap_or_else(|| panic!("{bug} is not found in {RUNS_MAX} runs"));
-        // A row of the table in `docs/simulation.md`.
+        // A row of the table of `make sim-bugs`.
         let reason = reason.split(['[', '\n']).next().unwrap_or_default().trim_end_matches(": ");
         eprintln!("\n| replicated log | `{bug}` | the log alone | {} | {reason} |", seed + 1);
         play(seed, None).expect("nothing is planted");

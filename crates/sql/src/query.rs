@@ -2,7 +2,7 @@
 //! statements, sinks, or the options of connectors.
 //!
 //! A query is read ([`parse`]), its names are resolved ([`bind`]) into a logical plan ([`plan`]), and the
-//! plan is written as operators ([`emit`]). `docs/sql.md` says which query becomes which operator.
+//! plan is written as operators ([`emit`]). `docs/sql/queries.md` says which query becomes which operator.
 
 mod ast;
 mod bind;

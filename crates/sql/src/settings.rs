@@ -149,7 +149,7 @@ pub fn with_unit(duration: &str) -> String {
 fn known(key: &str, at: Position) -> Result<(&str, Takes)> {
     let key = keys::newest_name(key);
     let takes = keys::takes(key).ok_or_else(|| {
-        let reason = format!("there is no key '{key}'; docs/sql-tables.md lists them");
+        let reason = format!("there is no key '{key}'; docs/sql/tables.md lists them");
         SqlProblem::new(at, reason).near(key, keys::names())
     })?;
     Ok((key, takes))

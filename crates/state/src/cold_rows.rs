@@ -1,5 +1,5 @@
 //! Rows of keys that the stream has left behind, on disk as they were in memory: unsorted, in columns, and
-//! without an index (decision 41). `keyed/cold.rs` moves them here and back. It does not know what they mean.
+//! without an index. `keyed/cold.rs` moves them here and back. It does not know what they mean.
 //!
 //! ```text
 //! position   the value of a key in one of its columns, such as an id or a time; a null is none

@@ -1,5 +1,5 @@
 //! Where rows of a keyed table were at the barrier (pure). [`crate::KeyedState`] writes it into the schema of
-//! their batch, and restores faster with it (decision 38).
+//! their batch, and restores faster with it.
 //!
 //! Part of the format of checkpoints, but only a hint: rows without it restore too. So whoever puts batches
 //! of different origins together must drop it, as the worker does when it encodes a table.

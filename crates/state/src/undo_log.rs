@@ -1,5 +1,5 @@
 //! The rows that keys had at the last barriers, so that a table which outlives its task goes back to one of
-//! them in memory (decision 44). `keyed/rollback.rs` writes and reads the log. It does not know checkpoints:
+//! them in memory. `keyed/rollback.rs` writes and reads the log. It does not know checkpoints:
 //! whoever may still need a barrier holds its [`RollbackPoint`].
 //!
 //! ```text

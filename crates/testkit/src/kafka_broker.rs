@@ -582,6 +582,8 @@ fn java() -> Command {
     let jars = tools.unwrap_or_else(home).join(format!("kafka-{VERSION}"));
     assert!(jars.is_dir(), "Kafka is not in {}. {INSTALL}", jars.display());
     let mut command = Command::new("java");
+    // Java ignores an archive that is missing or does not fit.
+    command.arg(format!("-XX:SharedArchiveFile={}.jsa", jars.display()));
     command.args(JVM).arg("-cp").arg(jars.join("*"));
     command
 }

@@ -8,6 +8,7 @@
 
 pub mod clock;
 pub mod fault_proxy;
+pub mod form;
 pub mod kafka_broker;
 pub mod kafka_proxy;
 pub mod recorder;
@@ -22,6 +23,7 @@ pub mod sink_log;
 
 pub use clock::FakeClock;
 pub use fault_proxy::{Fault, FaultProxy};
+pub use form::{cases, quick_or_long};
 pub use kafka_broker::KafkaBroker;
 pub use kafka_proxy::KafkaProxy;
 pub use recorder::{Recorded, Recorder};

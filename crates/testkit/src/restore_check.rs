@@ -59,14 +59,16 @@ pub struct RestoreCheck<'a> {
 
 impl RestoreCheck<'_> {
     /// Restores before every event and after the last, from every parallelism of `from` to every one of `to`.
+    /// The quick form takes these pairs of parallelisms in turn, one for each event.
     pub fn check_everywhere(&self, events: &[Event], from: &[u32], to: &[u32]) {
         let uninterrupted = self.uninterrupted_run(events);
-        for before in from {
-            self.check_under_stress(events, &uninterrupted, *before);
-            for position in 0..=events.len() {
-                for after in to {
-                    self.check_restores(events, &uninterrupted, position, (*before, *after));
-                }
+        from.iter().for_each(|before| self.check_under_stress(events, &uninterrupted, *before));
+        let pairs: Vec<_> = from.iter().flat_map(|before| to.iter().map(|after| (*before, *after))).collect();
+        for position in 0..=events.len() {
+            // The stress goes by the position too, so each round begins one pair later.
+            let turn = (position + position / pairs.len()) % pairs.len();
+            for pair in crate::quick_or_long(&pairs[turn..=turn], &pairs) {
+                self.check_restores(events, &uninterrupted, position, *pair);
             }
         }
     }

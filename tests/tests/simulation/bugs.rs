@@ -65,10 +65,11 @@ pub const BUGS: [(&str, &str, Kind, Symptom); 30] = [
     ("orders", SUBMITTED_TWICE, Kind::Submission, (Invariant::OneJobPerSubmission, "")),
 ];
 
-/// Prints the rows of the table in `docs/simulation.md`.
+/// Prints the rows of the table of `make sim-bugs`.
 #[test]
 fn planted_mistakes_are_found() {
-    let rows = on_all_cores(&BUGS, |&(area, bug, kind, (invariant, words))| {
+    let bugs: Vec<_> = BUGS.into_iter().rev().step_by(weir_testkit::quick_or_long(10, 1)).rev().collect();
+    let rows = on_all_cores(&bugs, |&(area, bug, kind, (invariant, words))| {
         let mut runs = (0..SEEDS_MAX).map(|seed| Run { kind, seed, bug: Some(bug) });
         let found = runs.find_map(|run| {
             let violation = play(run).violation?;

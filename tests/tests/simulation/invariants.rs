@@ -13,7 +13,7 @@ use weir_operator_api::{CommittedCut, SinkContext};
 use crate::golden::WHOLE;
 use crate::world::{Host, World, world};
 
-/// See `docs/simulation.md`.
+/// See `docs/internals/testing.md`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Invariant {
     ExactOutput,

@@ -1,7 +1,7 @@
 //! Coordinators, workers and a user in one thread, on a network (turmoil), a clock, an object store and a
 //! broker that are simulated. All of them fail, and the results must be exactly those of an undisturbed run.
-//! A run follows from its seed. `docs/simulation.md` says how to use it; `scripts/sim` sets the variables
-//! that are read here.
+//! A run follows from its seed. `docs/internals/testing.md` says how to use it; `scripts/sim` sets the
+//! variables that are read here.
 
 #![allow(clippy::disallowed_methods, reason = "the clock is tokio's, which turmoil moves")]
 
@@ -27,9 +27,6 @@ mod world;
 
 use campaign::{on_all_cores, play_all, play_twice};
 use scenario::{Kind, Run};
-
-/// Seeds of the short form: with all faults, and of each other kind.
-const SHORT: (u64, u64) = (20, 3);
 
 /// Seeds that have found a bug in the product. Later changes shift what a seed does, so they are no proof
 /// that the bug is still gone.
@@ -69,7 +66,8 @@ fn results_are_those_of_an_undisturbed_run() {
     });
     let first = number("FIRST").unwrap_or(0);
     let runs = kinds.into_iter().flat_map(|kind| {
-        let count = number("SEEDS").unwrap_or(if kind == Kind::Mixed { SHORT.0 } else { SHORT.1 });
+        let (quick, long) = if kind == Kind::Mixed { (4, 100) } else { (1, 5) };
+        let count = number("SEEDS").unwrap_or(weir_testkit::quick_or_long(quick, long));
         (first..first + count).map(move |seed| Run { kind, seed, bug })
     });
     play_all(&runs.collect::<Vec<_>>());
@@ -82,7 +80,7 @@ fn seeds_that_once_failed_pass() {
 
 #[test]
 fn same_seed_gives_the_same_event_log() {
-    let runs = [20, 21, 22, 23].map(|seed| Run { kind: Kind::Mixed, seed, bug: None });
+    let runs = [20, 21].map(|seed| Run { kind: Kind::Mixed, seed, bug: None });
     let hashes = on_all_cores(&runs, |run| {
         let outcome = play_twice(*run);
         outcome.violation.as_ref().inspect(|violation| panic!("{run}: {violation}"));

@@ -257,7 +257,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(400))]
+        #![proptest_config(weir_testkit::cases(400))]
         /// Hostile frames: bytes flipped and cut anywhere give rows or an error, never a panic.
         #[test]
         fn broken_frames_are_errors(at in 0usize..2000, value in any::<u8>(), cut in 0usize..4000) {

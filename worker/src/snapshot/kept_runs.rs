@@ -1,5 +1,5 @@
-//! Which runs of keyed state stay on the worker's disk, and which sections of a checkpoint each stands for
-//! (decision 43). `upload` keeps them, and a task that restores looks for them.
+//! Which runs of keyed state stay on the worker's disk, and which sections of a checkpoint each stands for.
+//! `upload` keeps them, and a task that restores looks for them.
 //!
 //! ```text
 //! JOB_PLAN_FIRST_COUNT_ALL    hashes of the plan, of the first section, and of all COUNT of them

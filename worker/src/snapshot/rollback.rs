@@ -1,5 +1,5 @@
 //! Which tables of a task can go back to which of its checkpoints in memory, and which sections each stands
-//! for (decision 44). `agent` records them and hands them to the task's next run on this worker. It does not
+//! for. `agent` records them and hands them to the task's next run on this worker. It does not
 //! know what a table holds.
 //!
 //! They are a cache: holding a point costs memory, and dropping one costs a slower restore. So the points of

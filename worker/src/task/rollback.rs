@@ -1,5 +1,5 @@
 //! Gives the operators of a task the tables that its last run on this worker has left, in the place of the
-//! sections with the same rows (decision 44). `build` calls it for the end of a restore. A section is left
+//! sections with the same rows. `build` calls it for the end of a restore. A section is left
 //! out only when an operator has taken its table.
 
 use weir_state::{Offer, StateScope, StateTable};

@@ -122,7 +122,7 @@ fn of_job(job: &SubmittedJob) -> anyhow::Result<Vec<LetterPlace>> {
     if places.is_empty() {
         bail!(
             "job '{}' writes its dead letters nowhere that this command reads: give it `dead_letters` with a \
-             kafka_sink, file_sink or append_sink (docs/job-graph.md), or name files with --letters",
+             kafka_sink, file_sink or append_sink (docs/jobs/dead-letters.md), or name files with --letters",
             job.name
         );
     }

@@ -47,7 +47,7 @@ impl RulesJob {
             match (0..job.operators.len()).filter(|at| is_meant(&job.operators[*at])).collect::<Vec<_>>()[..]
             {
                 [index] => index,
-                [] => bail!("job '{}' has no such operator of kind '{RULES}' (docs/rules.md)", job.name),
+                [] => bail!("job '{}' has no such operator of kind '{RULES}' (docs/jobs/rules.md)", job.name),
                 _ => bail!("job '{}' has several rules operators: name one with --operator", job.name),
             };
         let figures = details.map(|details| Figures::of(&details, &job.operators[index].uid));

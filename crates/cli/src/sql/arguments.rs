@@ -20,7 +20,7 @@ pub struct SqlOptions {
     /// Run this script first: tables, views and settings.
     #[arg(short = 'i', long, value_name = "FILE")]
     pub init: Option<PathBuf>,
-    /// Fills ${name} in the statements, or sets a configuration key (docs/operating/configuration.md).
+    /// Fills ${name} in the statements, or sets a configuration key (docs/reference/configuration.md).
     #[arg(short = 'D', value_name = "NAME=VALUE", value_parser = definition)]
     pub definitions: Vec<(String, String)>,
     /// Subtasks of each operator: sets parallelism.default.

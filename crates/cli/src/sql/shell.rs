@@ -26,7 +26,7 @@ Statements end with a semicolon, and may have several lines.
   EXECUTE STATEMENT SET BEGIN ... END;             run several INSERTs as one job
   EXPLAIN SELECT ...;                              show the plan and the state that it will keep
   SHOW TABLES;  SHOW VIEWS;  DESCRIBE t;  DROP TABLE t;  DROP VIEW v;
-  SET;  SET 'key' = 'value';  RESET 'key';         see docs/sql-shell.md for the keys
+  SET;  SET 'key' = 'value';  RESET 'key';         see docs/sql/shell.md for the keys
   SHOW JOBS;  STOP JOB 'id' [WITH DRAIN];
   HELP  CLEAR  QUIT
 

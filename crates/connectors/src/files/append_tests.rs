@@ -54,7 +54,7 @@ fn small_cuts(count: usize) -> Vec<SinkStep> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(150))]
+    #![proptest_config(weir_testkit::cases(150))]
     #[test]
     fn a5_a7_a8_a11_a12_growing_files_hold_each_row_once(
         script in script(25),

@@ -38,7 +38,7 @@ fn write(path: &Path, blocks: &[usize], codec: Codec) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(40))]
+    #![proptest_config(weir_testkit::cases(40))]
     /// `n` is NOT NULL: each eleventh record is bad.
     #[test]
     fn restored_readers_continue_where_the_old_ones_stopped(

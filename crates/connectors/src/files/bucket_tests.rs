@@ -70,7 +70,7 @@ fn run<T>(work: impl Future<Output = T>) -> T {
 }
 
 fn runner(cases: u32) -> TestRunner {
-    TestRunner::new(ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() })
+    TestRunner::new(ProptestConfig { failure_persistence: None, ..weir_testkit::cases(cases) })
 }
 
 #[test]

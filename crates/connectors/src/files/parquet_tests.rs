@@ -52,7 +52,7 @@ fn read_file(path: &Path, more: &[(&str, Value)]) -> Result<SourceOutput, (&'sta
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(30))]
+    #![proptest_config(weir_testkit::cases(30))]
     /// Each eleventh row has no `n`, which is NOT NULL, and each seventh has one that is too large.
     #[test]
     fn restored_readers_continue_where_the_old_ones_stopped(

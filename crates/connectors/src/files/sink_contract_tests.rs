@@ -108,7 +108,7 @@ pub(super) fn sorted(rows: &[i64]) -> Vec<i64> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(150))]
+    #![proptest_config(weir_testkit::cases(150))]
     #[test]
     fn a5_a7_a8_a11_a12_directory_shows_each_row_once_and_only_what_is_published(
         script in script(25),
@@ -415,7 +415,7 @@ pub(super) async fn cancelled(
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(100))]
+    #![proptest_config(weir_testkit::cases(100))]
     #[test]
     fn cancelled_jobs_leave_only_what_a_kept_checkpoint_needs(
         script in script(20),
@@ -464,7 +464,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(150))]
+    #![proptest_config(weir_testkit::cases(150))]
     /// A restart from an older checkpoint once removed the parts that a savepoint needed.
     #[test]
     fn savepoint_is_safe_until_its_owner_disposes_of_it(

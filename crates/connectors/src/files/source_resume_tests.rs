@@ -69,7 +69,7 @@ fn attempt() -> impl Strategy<Value = ReadAttempt> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(120))]
+    #![proptest_config(weir_testkit::cases(120))]
     #[test]
     fn restored_readers_continue_where_the_old_ones_stopped(
         format in prop_oneof![Just("json"), Just("csv"), Just("quoted")],
@@ -117,7 +117,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(40))]
+    #![proptest_config(weir_testkit::cases(40))]
     /// Nothing is read of a raw line, so only those that are too long are bad.
     #[test]
     fn raw_lines_come_as_they_are_after_any_restore(

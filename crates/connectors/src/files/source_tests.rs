@@ -354,7 +354,7 @@ fn all_wrong_settings_are_reported_at_once() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(40))]
+    #![proptest_config(weir_testkit::cases(40))]
     #[test]
     fn any_cut_gives_each_record_once(
         texts in proptest::collection::vec("[a-z]{0,40}", 0..40),

@@ -30,7 +30,7 @@ fn attempt() -> impl Strategy<Value = ReadAttempt> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(60))]
+    #![proptest_config(weir_testkit::cases(60))]
     #[test]
     fn restored_readers_continue_where_the_old_ones_stopped(
         (seed, trucks, minutes) in (0i64..1_000, 1i64..60, 1i64..150),

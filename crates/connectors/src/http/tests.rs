@@ -170,7 +170,7 @@ fn distinct(received: &[Received]) -> Vec<(i64, i64)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(25))]
+    #![proptest_config(weir_testkit::cases(25))]
     /// Failure a13. Whatever fails, the webhook gets every row; with the columns of the key named, it can
     /// tell each repetition, and requests of a key come in order.
     #[test]

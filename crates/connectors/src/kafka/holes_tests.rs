@@ -1,5 +1,5 @@
 //! What else can make a sink lose or repeat records, one case after the other against a real broker.
-//! `docs/protocols/kafka-sink.md` lists all cases; `schedule_tests` has those of the network.
+//! `docs/internals/protocols/kafka-sink.md` lists all cases; `schedule_tests` has those of the network.
 
 use std::fmt;
 use std::sync::Arc;
@@ -104,6 +104,7 @@ fn h2_two_jobs_from_one_savepoint_do_not_disturb_each_other() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn h6_h7_h9_h11_h12_h13_h15_h16_what_happens_around_a_transaction() {
     let broker = Arc::new(KafkaBroker::start());
     tokio_run(async {

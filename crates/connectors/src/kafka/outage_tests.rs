@@ -83,6 +83,7 @@ fn play(clients: &Arc<KafkaBroker>, broken: &Arc<KafkaBroker>, outage: Outage) {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn a6_a12_broker_is_killed_beside_a_commit() {
     let broker = Arc::new(KafkaBroker::start());
     play(&broker, &broker, Outage::Killed);
@@ -96,6 +97,7 @@ fn a1_broker_is_frozen_for_longer_than_a_transaction_may_last() {
 
 /// The partitions of the broker that dies go to the other one, and return when it is back.
 #[test]
+#[ignore = "make test-long"]
 fn a6_partitions_change_their_leader_beside_a_commit() {
     let [stays, dies] = KafkaBroker::start_pair().map(Arc::new);
     play(&stays, &dies, Outage::Killed);
@@ -104,6 +106,7 @@ fn a6_partitions_change_their_leader_beside_a_commit() {
 /// The run book "A marker cannot be read". Nobody can make a broker forget the end of a transaction, so an
 /// open one of another producer holds the marker here. To clients both look the same.
 #[test]
+#[ignore = "make test-long"]
 fn run_book_a_marker_cannot_be_read() {
     let broker = Arc::new(KafkaBroker::start());
     tokio_run(async {

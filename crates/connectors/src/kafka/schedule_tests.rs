@@ -55,7 +55,7 @@ fn play(broker: &KafkaBroker, seed: u64, cuts: usize, mistake: Option<&'static s
 #[allow(clippy::disallowed_methods, reason = "a real broker lives on the real clock")]
 fn a1_a2_a3_a4_a5_a7_a12_h1_h3_h4_h5_h10_each_number_is_seen_once_whatever_the_network_does() {
     let first = number("WEIR_KAFKA_SEED").unwrap_or(1);
-    let cuts = number("WEIR_KAFKA_CUTS").map_or(CUTS, |cuts| cuts as usize);
+    let cuts = number("WEIR_KAFKA_CUTS").map_or(weir_testkit::quick_or_long(2, CUTS), |cuts| cuts as usize);
     let proxy = KafkaProxy::start(first);
     let broker = KafkaBroker::start_behind(&proxy);
     let began = Instant::now();
@@ -80,6 +80,7 @@ fn a1_a2_a3_a4_a5_a7_a12_h1_h3_h4_h5_h10_each_number_is_seen_once_whatever_the_n
 
 #[test]
 #[allow(clippy::disallowed_methods, reason = "a real broker lives on the real clock")]
+#[ignore = "make test-long"]
 fn each_planted_mistake_is_found() {
     let seed = number("WEIR_KAFKA_SEED").unwrap_or(1);
     let proxy = KafkaProxy::start(seed);

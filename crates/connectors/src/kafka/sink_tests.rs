@@ -257,6 +257,7 @@ fn h8_what_does_not_suit_is_refused_and_what_is_risky_is_said() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn h14_topics_that_can_lose_what_was_acknowledged_are_named_at_submission() {
     let [broker, _second] = KafkaBroker::start_pair();
     tokio_run(async {
@@ -276,6 +277,7 @@ fn h14_topics_that_can_lose_what_was_acknowledged_are_named_at_submission() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn h8_missing_rights_are_named_at_submission() {
     let broker = KafkaBroker::start_with_rights();
     tokio_run(async {

@@ -192,6 +192,7 @@ fn d7_d8_h17_what_is_lost_stops_the_job_with_its_place() {
 /// The partition is longer again than what was read of it, so only the leader epoch tells. A restored reader
 /// once went on in the new records without a word.
 #[test]
+#[ignore = "make test-long"]
 fn d7_end_that_was_cut_off_and_written_anew_is_noticed() {
     let broker = KafkaBroker::start();
     tokio_run(async {

@@ -1,7 +1,7 @@
 //! The contract tests of both ends of Kafka, against a real broker.
 
 use proptest::prelude::*;
-use proptest::test_runner::{Config, TestRunner};
+use proptest::test_runner::TestRunner;
 use rdkafka::producer::Producer;
 use weir_core::Value;
 use weir_operator_api::{SourceFactory, Split};
@@ -45,7 +45,7 @@ fn sorted(rows: &[i64]) -> Vec<i64> {
 fn a2_a4_a5_a7_a8_a11_a12_topic_holds_each_row_once() {
     let broker = KafkaBroker::start();
     let number = std::cell::Cell::new(0);
-    let mut runner = TestRunner::new(Config { cases: 8, ..Config::default() });
+    let mut runner = TestRunner::new(weir_testkit::cases(8));
     let steps = (script(14), 1usize..4, any::<bool>());
     let ran = runner.run(&steps, |(script, parallelism, again)| {
         let topic = format!("rows-{}", number.replace(number.get() + 1));

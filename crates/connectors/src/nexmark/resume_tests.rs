@@ -37,7 +37,7 @@ fn attempt() -> impl Strategy<Value = ReadAttempt> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(60))]
+    #![proptest_config(weir_testkit::cases(60))]
     #[test]
     fn restored_readers_continue_where_the_old_ones_stopped(
         table in prop_oneof![Just("person"), Just("auction"), Just("bid")],

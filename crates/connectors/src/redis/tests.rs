@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use proptest::test_runner::{Config, TestRunner};
+use proptest::test_runner::TestRunner;
 use weir_core::batch::AGAIN_KEY;
 use weir_core::{Batch, Settings, SinkInput, SubtaskIndex, Value};
 use weir_operator_api::{
@@ -216,7 +216,7 @@ fn e12_no_row_replaces_a_newer_one() {
     let server = RedisServer::start();
     let map = settings(&server, &["HSET truck:{id} v {v}", "ZADD all {v} {id}"]);
     let batches = prop::collection::vec((prop::collection::vec((0u8..4, 0i64..20), 1..9), 0u8..6), 1..9);
-    let ran = TestRunner::new(Config { cases: 20, ..Config::default() }).run(&batches, |batches| {
+    let ran = TestRunner::new(weir_testkit::cases(20)).run(&batches, |batches| {
         server.command(&["FLUSHALL"]);
         tokio_run(async {
             let (mut newest, mut attempt, mut value) = (BTreeMap::new(), 1, 0i64);
@@ -463,7 +463,7 @@ fn a3_a4_a7_a8_a11_a12_a13_increments_are_applied_once() {
     let map = settings(&server.borrow(), &COUNTERS);
     let steps = (script(14), script(8), any::<bool>(), 0u8..4);
     let ran =
-        TestRunner::new(Config { cases: 20, ..Config::default() }).run(&steps, |(one, two, again, loss)| {
+        TestRunner::new(weir_testkit::cases(20)).run(&steps, |(one, two, again, loss)| {
             server.borrow().command(&["FLUSHALL"]);
             let old = server.borrow().copy_data();
             tokio_run(async {

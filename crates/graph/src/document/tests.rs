@@ -156,7 +156,7 @@ fn syntax_errors_have_line_and_column() {
         "",
         &[],
         expect![[r#"
-        job.yaml: is empty; docs/job-graph.md has an example
+        job.yaml: is empty; docs/jobs/job-file.md has an example
     "#]],
     );
     check(

@@ -173,7 +173,7 @@ fn results_leave_in_pieces() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(weir_testkit::cases(96))]
     /// Rows in any order and batches, with watermarks that are true: a silence follows a row exactly when no
     /// row of its key comes within the timeout after it, and the watermark has reached the end of the
     /// silence.

@@ -7,7 +7,7 @@ use crate::cut_runs::runs;
 use crate::updating_runs::*;
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(weir_testkit::cases(24))]
 
     #[test]
     fn rows_that_are_left_leave_at_the_end(batches in batches()) {
@@ -17,7 +17,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(6))]
+    #![proptest_config(weir_testkit::cases(6))]
 
     #[test]
     fn runs_go_on_wherever_they_are_cut(run in runs(1, print_updating)) {

@@ -112,7 +112,7 @@ fn results_leave_in_pieces() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(weir_testkit::cases(64))]
     /// Rows in any order and batches, with watermarks that are true: always the same first rows.
     #[test]
     fn first_rows_do_not_depend_on_arrival(

@@ -84,7 +84,7 @@ fn long_arrays_leave_in_pieces() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(weir_testkit::cases(64))]
     #[test]
     fn elements_are_those_of_the_arrays(
         arrays in prop::collection::vec(prop::option::of(prop::collection::vec(0u8..9, 0..6)), 1..12),

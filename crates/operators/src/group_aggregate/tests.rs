@@ -49,7 +49,7 @@ fn by_key(rows: &[Row]) -> BTreeMap<String, Vec<&Row>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(40))]
+    #![proptest_config(weir_testkit::cases(40))]
 
     #[test]
     fn results_are_those_of_the_rows_that_are_there(
@@ -72,7 +72,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(16))]
+    #![proptest_config(weir_testkit::cases(16))]
 
     #[test]
     fn runs_go_on_wherever_they_are_cut(

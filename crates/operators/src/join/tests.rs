@@ -206,7 +206,7 @@ fn check_watermarks(output: &weir_testkit::Recorder) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(100))]
+    #![proptest_config(weir_testkit::cases(100))]
 
     #[test]
     fn changes_add_up_to_the_join_of_the_rows_that_are_left(

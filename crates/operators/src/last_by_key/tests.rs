@@ -95,7 +95,7 @@ fn order_can_be_any_columns_and_nulls_are_oldest() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(weir_testkit::cases(64))]
     /// After every batch the upserts add up to the newest row of each key. On a tie the later one wins.
     #[test]
     fn upserts_add_up_to_the_newest_rows(

@@ -141,7 +141,7 @@ impl Harness {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(100))]
+    #![proptest_config(weir_testkit::cases(100))]
     #[test]
     fn rows_get_the_rows_of_their_keys_in_order(
         batches in vec(vec((prop::option::of(0u8..9), 0i64..4), 1..12), 2..7),

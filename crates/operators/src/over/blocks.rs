@@ -293,7 +293,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(30))]
+        #![proptest_config(weir_testkit::cases(30))]
         /// Each step adds a value to the queue of a key, of which only the newest ones stay.
         #[test]
         fn queues_keep_their_entries_while_blocks_move_and_leave_no_holes(

@@ -302,7 +302,7 @@ fn print_row(_input: usize, (key, value, time): RandomRow) -> String {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(60))]
+    #![proptest_config(weir_testkit::cases(60))]
     /// Rows in any order and batches, with true watermarks, spills and a time to live.
     #[test]
     fn results_are_those_of_frames_computed_anew(
@@ -341,7 +341,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(16))]
+    #![proptest_config(weir_testkit::cases(16))]
     #[test]
     fn restore_at_another_parallelism_changes_nothing(
         run in runs(1, |input, (key, value, time)| print_row(input, (key, value, time / 4 * 4))),

@@ -226,7 +226,7 @@ fn c1_seen_keys_survive_restores_everywhere() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(weir_testkit::cases(64))]
     #[test]
     fn c1_seen_keys_survive_restores_of_random_runs(run in runs(1, row)) {
         with_cuts(|case| case.check_at(&run));

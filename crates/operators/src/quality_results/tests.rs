@@ -149,7 +149,7 @@ fn c1_counts_and_past_windows_survive_restores_everywhere() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(weir_testkit::cases(64))]
     /// However rows are spread over subtasks, in whatever batches and with checkpoints between them, the
     /// results are those of a single subtask that gets all rows at once.
     #[test]

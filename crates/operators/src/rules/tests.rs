@@ -338,7 +338,7 @@ fn restored_subtasks_have_the_rules_of_all() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(40))]
+    #![proptest_config(weir_testkit::cases(40))]
     /// Of the versions that are no shadows and are valid for the time of an event, the greatest decides.
     #[test]
     fn decisions_do_not_depend_on_the_order_of_versions(

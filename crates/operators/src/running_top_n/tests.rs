@@ -88,7 +88,7 @@ impl Ranking {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(weir_testkit::cases(256))]
 
     #[test]
     fn results_are_the_best_of_the_rows_that_are_there(batches in batches(), ranking in rankings()) {
@@ -97,7 +97,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(40))]
+    #![proptest_config(weir_testkit::cases(40))]
 
     #[test]
     fn runs_go_on_wherever_they_are_cut(

@@ -201,7 +201,7 @@ fn window() -> impl Strategy<Value = WindowSpec> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    #![proptest_config(weir_testkit::cases(128))]
 
     /// All changes are at whole quarters of an hour, so the least time behind a watermark is at one of them.
     #[test]

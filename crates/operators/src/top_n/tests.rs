@@ -144,7 +144,7 @@ fn rows_compete_within_their_partition() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(weir_testkit::cases(64))]
     /// The result is that of sorting all rows of a window, however they come in batches and wherever the
     /// thresholds are.
     #[test]

@@ -270,7 +270,7 @@ fn lateness(per_row: bool, batches: &[&[i64]]) -> (Vec<Option<i64>>, usize) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(weir_testkit::cases(64))]
     #[test]
     fn per_row_makes_rows_late_as_batches_of_one_row_do(
         jitters in prop::collection::vec(0i64..10, 1..40),

@@ -318,7 +318,7 @@ fn side() -> impl Strategy<Value = Vec<Row>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(weir_testkit::cases(96))]
     #[test]
     fn join_gives_the_pairs_of_the_definition(
         left in side(),

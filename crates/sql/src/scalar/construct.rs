@@ -114,7 +114,7 @@ fn predicate(expr: &Expr, scope: &mut dyn Scope, zone: &str) -> Result<Scalar> {
             refuse("Flink's SQL has no AT TIME ZONE; use CONVERT_TZ or table.local-time-zone")
         }
         Expr::Cast { .. } => refuse("a cast is written CAST(value AS type)"),
-        other => refuse(format!("'{other}' is no expression that Weir knows; see docs/sql-functions.md")),
+        other => refuse(format!("'{other}' is no expression that Weir knows; see docs/sql/functions.md")),
     }
 }
 

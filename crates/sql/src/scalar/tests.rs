@@ -297,7 +297,7 @@ fn constant_intervals_are_known_by_their_length() {
 
 #[test]
 fn every_function_is_on_its_page() {
-    let page = include_str!("../../../../docs/sql-functions.md");
+    let page = include_str!("../../../../docs/sql/functions.md");
     let words: BTreeSet<_> = page.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').collect();
     let missing: Vec<_> = function_names().into_iter().filter(|name| !words.contains(name)).collect();
     assert_eq!(missing, Vec::<&str>::new());

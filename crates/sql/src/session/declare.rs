@@ -53,7 +53,7 @@ pub(super) fn create_function(name: &Name) -> Result<Step> {
     let text = &name.text;
     if !scalar::function_names().contains(&text.to_uppercase().as_str()) {
         let reason =
-            format!("functions cannot be loaded, and '{text}' is not built in; see docs/sql-functions.md");
+            format!("functions cannot be loaded, and '{text}' is not built in; see docs/sql/functions.md");
         return Err(SqlProblem::new(name.position, reason));
     }
     let warning = format!("'{text}' is the function that is built in: no code is loaded");

@@ -194,6 +194,6 @@ fn state(operator: &PlannedOperator) -> Option<String> {
         "changelog" | "newest_rows" | "upsert_by_key" => {
             format!("the rows of each key {}, {live}", said("key"))
         }
-        other => format!("see docs/operators/{other}.md"),
+        other => format!("see docs/jobs/operators/{other}.md"),
     })
 }

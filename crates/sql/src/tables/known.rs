@@ -347,7 +347,7 @@ fn unknown(table: &Table, key: &str, known: &[(String, Takes)]) -> SqlProblem {
         names.extend(physical(table).map(|column| name.replace('*', &column.name)));
     }
     let reason =
-        format!("the connector '{}' has no such option; docs/sql-tables.md lists them", connector(table));
+        format!("the connector '{}' has no such option; docs/connectors lists them", connector(table));
     let mut problem = wrong(table, key, reason).near(key, names.iter().map(String::as_str));
     // Which names a family has is not known here, so only the family is suggested.
     let families = usable().filter_map(|name| name.strip_suffix(".*"));

@@ -180,6 +180,7 @@ fn check_with_busy_key(query: &str, expected: &[&str]) {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn distinct_row_that_keeps_coming_is_not_forgotten_by_its_reader() {
     let keys = [
         "SELECT DISTINCT k FROM t0",

@@ -1,6 +1,6 @@
 //! Random queries over random small tables, computed by Weir's planner and operators and by SQLite. Both must
 //! give the same rows. A seed decides the query, the rows and the timing. How it works, and what it leaves
-//! out: `docs/decisions/0034-differential-tests.md`.
+//! out: `docs/internals/decisions/0034-differential-tests.md`.
 //!
 //! ```text
 //! WEIR_DIFFERENTIAL_SEEDS=10000 cargo test -p weir-sql --test differential     more seeds
@@ -32,7 +32,6 @@ use crate::queries::{COLUMNS, Query};
 use crate::reference::Reference;
 use crate::tables::{Arrival, Needs, Row, Tables};
 
-const SEEDS_DEFAULT: u64 = 500;
 /// So many failures are printed in full. Of all others one line is.
 const REPORTS_MAX: usize = 3;
 
@@ -122,7 +121,7 @@ fn variable(name: &str, default: u64) -> u64 {
 #[test]
 fn random_queries_give_the_rows_of_a_batch_engine() {
     let first = variable("WEIR_DIFFERENTIAL_FIRST", 0);
-    let seeds = first..first + variable("WEIR_DIFFERENTIAL_SEEDS", SEEDS_DEFAULT);
+    let seeds = first..first + variable("WEIR_DIFFERENTIAL_SEEDS", weir_testkit::quick_or_long(100, 2000));
     println!("seeds {seeds:?}");
     let (mut failed, mut with_rows) = (Vec::new(), 0);
     let mut passed = std::env::var_os("WEIR_DIFFERENTIAL_CASES")

@@ -1,4 +1,4 @@
-//! Lets a large table outlive its task, and go back to a barrier in the next one (decision 44). `keyed.rs`
+//! Lets a large table outlive its task, and go back to a barrier in the next one. `keyed.rs`
 //! tells it of barriers and changes, and a restore offers a [`RollbackPoint`] in the place of the rows that
 //! were in memory. It does not know whether the task has ended in good order: then nobody keeps the point.
 //!

@@ -1,5 +1,5 @@
 //! Runs that outlive their task and its process, so that a task which comes back to this disk need not read
-//! them from its checkpoint (decision 43). The worker names them, and says which are still of use.
+//! them from its checkpoint. The worker names them, and says which are still of use.
 //!
 //! ```text
 //! NAME.rows    a second name of the run's file: it takes no room while the task has the run

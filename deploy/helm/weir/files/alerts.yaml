@@ -30,32 +30,32 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The job {{ $labels.job_name }} has failed: weir info {{ $labels.job_id }} says why"
-          runbook: docs/operating/jobs.md
+          runbook: docs/operating/runbooks/jobs.md
       - alert: WeirJobRestarts
         expr: delta(weir_job_numRestarts[15m]) >= 3
         labels: {severity: warning}
         annotations:
           summary: "The job {{ $labels.job_name }} restarts again and again: weir info {{ $labels.job_id }} says why"
-          runbook: docs/operating/jobs.md
+          runbook: docs/operating/runbooks/jobs.md
       - alert: WeirJobWaitsForSlots
         expr: weir_job_state{state="CREATED"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The job {{ $labels.job_name }} waits for workers with free slots"
-          runbook: docs/operating/jobs.md
+          runbook: docs/operating/runbooks/jobs.md
       - alert: WeirCheckpointsFail
         expr: delta(weir_job_numberOfFailedCheckpoints[10m]) > 0 and delta(weir_job_numberOfCompletedCheckpoints[10m]) == 0
         labels: {severity: critical}
         annotations:
           summary: "The job {{ $labels.job_name }} has completed no checkpoint for ten minutes: it shows no new output"
-          runbook: docs/operating/jobs.md
+          runbook: docs/operating/runbooks/jobs.md
       - alert: WeirErrorBudgetSpent
         expr: weir_job_isErrorBudgetSpent == 1
         labels: {severity: warning}
         annotations:
           summary: "Too many records of the job {{ $labels.job_name }} are bad"
-          runbook: docs/operating/dead-letters.md
+          runbook: docs/jobs/dead-letters.md
       - alert: WeirRuleSwitchedOff
         expr: max by (namespace, job_name, operator, rule, version) (weir_task_operator_ruleIsSwitchedOff) == 1
         labels: {severity: critical}
@@ -74,7 +74,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.operator }} of the job {{ $labels.job_name }} is more than five minutes behind Kafka"
-          runbook: docs/operating/kafka.md
+          runbook: docs/operating/runbooks/kafka.md
       - alert: WeirStateExceedsMemory
         expr: weir_worker_stateMemoryUsedBytes > 1.1 * weir_worker_stateMemoryMaxBytes
         for: 10m

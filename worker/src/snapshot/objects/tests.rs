@@ -75,7 +75,7 @@ async fn upload(
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(weir_testkit::cases(48))]
     /// Carries c3 of the failure list: tasks that share few buffers all end, also when some uploaders stop,
     /// and all buffers return to the pool.
     #[test]

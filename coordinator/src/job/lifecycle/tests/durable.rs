@@ -290,7 +290,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
+    #![proptest_config(weir_testkit::cases(2000))]
 
     /// Carries a8 of the failure list: the final output is committed whole or not at all, whatever comes.
     #[test]

@@ -98,7 +98,7 @@ fn late_row_is_late_once_its_key_is_forgotten() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(weir_testkit::cases(96))]
     /// Rows in any order and batches, with watermarks that are true: a row is first exactly when its key had
     /// none in the time to live before it.
     #[test]

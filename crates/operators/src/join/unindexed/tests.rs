@@ -96,7 +96,7 @@ fn scripts() -> impl Strategy<Value = Vec<String>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(100))]
+    #![proptest_config(weir_testkit::cases(100))]
 
     /// Also with spills, slow checkpoints and another parallelism, and from the state of that join.
     #[test]

@@ -100,7 +100,7 @@ fn another_time_may_be_what_rows_are_ordered_by() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(weir_testkit::cases(256))]
     /// Against a map that forgets nothing: how a row is treated depends only on the rows of its key, not on
     /// watermarks.
     #[test]

@@ -376,7 +376,7 @@ fn streams(len: std::ops::Range<usize>) -> impl Strategy<Value = (Vec<Event>, St
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(100))]
+    #![proptest_config(weir_testkit::cases(100))]
     #[test]
     fn matches_are_those_of_backtracking(
         settings in settings(),
@@ -404,7 +404,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(weir_testkit::cases(64))]
     /// Short streams seldom stay in a loop for long enough that a run guesses.
     #[test]
     fn long_loops_are_those_of_backtracking(

@@ -173,7 +173,7 @@ fn rule_of(parts: &[Part], within: i64) -> String {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(100))]
+    #![proptest_config(weir_testkit::cases(100))]
     #[test]
     fn pattern_fires_where_some_run_of_events_matches(
         parts in prop::collection::vec(([0usize..3, 0usize..3], 0usize..3, 0usize..3), 1..4),

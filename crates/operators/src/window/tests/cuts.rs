@@ -266,7 +266,7 @@ fn events_of(steps: &[Step]) -> Vec<Event> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(weir_testkit::cases(200))]
     /// Carries c4 and c6.
     #[test]
     fn c6_random_runs_go_on_wherever_they_are_cut(

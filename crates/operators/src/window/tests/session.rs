@@ -122,7 +122,7 @@ impl Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(600))]
+    #![proptest_config(weir_testkit::cases(600))]
     #[test]
     fn sessions_fire_once_with_all_their_rows(
         gap in 1i64..20,
@@ -203,7 +203,7 @@ impl StateStore for FullNowAndThen {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
+    #![proptest_config(weir_testkit::cases(2000))]
     /// Results do not depend on when sessions go to disk, or on whether the disk takes them. Nothing stays on
     /// disk.
     #[test]

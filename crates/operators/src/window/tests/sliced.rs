@@ -79,7 +79,7 @@ impl Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(400))]
+    #![proptest_config(weir_testkit::cases(400))]
     #[test]
     fn windows_fire_once_with_all_their_rows(
         window in spec(),
@@ -158,7 +158,7 @@ fn strains() -> impl Strategy<Value = Vec<Strain>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1500))]
+    #![proptest_config(weir_testkit::cases(1500))]
     /// Late rows update results, and new keys are inserted. This does not depend on the parts of a slice:
     /// layers that checkpoints hold for a while, layers that are being merged, runs on disk.
     #[test]
@@ -213,7 +213,7 @@ fn restore_some(runner: &mut Runner, unread: &mut Vec<StateTable>, count: usize,
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(500))]
+    #![proptest_config(weir_testkit::cases(500))]
     /// Groups that are in no table yet are fired, spilled, and part of the next checkpoint like all others.
     #[test]
     fn restored_groups_count_once_through_further_restarts(
@@ -245,7 +245,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(weir_testkit::cases(200))]
     #[test]
     fn restored_groups_may_come_at_any_time_before_the_deadline(
         window in spec(),

@@ -70,7 +70,7 @@ fn deliver(sender: &mut Sender, receiver: &mut Runner) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(400))]
+    #![proptest_config(weir_testkit::cases(400))]
     #[test]
     fn two_phases_agree_with_one(
         window in window(),

@@ -1,0 +1,15 @@
+//! The coordinator with scripted workers and users. One program, because each takes long to build.
+
+mod adoption;
+mod checkpoints;
+mod discovery;
+mod doors;
+mod drains;
+mod error_budget;
+mod events;
+mod jobs;
+mod killers;
+mod promises;
+mod savepoints;
+mod sink_slots;
+mod support;

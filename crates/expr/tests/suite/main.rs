@@ -1,0 +1,7 @@
+//! Expressions from their text to their values. One program, because each takes long to build.
+
+mod coercions;
+mod errors;
+mod exactness;
+mod growth;
+mod values;

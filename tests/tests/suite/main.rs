@@ -1,0 +1,35 @@
+//! The `weir` binary as real processes. One program, because each takes long to build.
+
+mod buckets;
+mod cancel;
+mod cluster;
+mod coordinators;
+mod copies;
+mod crash;
+mod dead_letters;
+mod events;
+mod growing;
+mod kafka;
+mod kafka_on_call;
+mod killers;
+mod limits;
+mod memory;
+mod migration;
+mod nexmark;
+mod outage;
+mod planted;
+mod poison;
+mod positions;
+mod production;
+mod quality;
+mod redis;
+mod run_books;
+mod savepoints;
+mod sql;
+mod state_ttl;
+mod tls;
+mod topologies;
+mod tutorial;
+mod unaligned;
+mod upgrade;
+mod webhooks;
