@@ -1,6 +1,6 @@
 # The commands of the project; each installs what it needs and says what it does. README.md explains them.
 SHELL := /bin/bash
-.PHONY: demo demo-kafka fraud fraud-kafka test bench crash sql sim sim-bugs chaos dist verify fmt
+.PHONY: demo demo-kafka fraud fraud-kafka test test-long bench crash sql sim sim-bugs chaos dist verify fmt
 
 # The main job on the real position reports, in an embedded cluster, with something to look at at the end.
 demo:
@@ -22,10 +22,15 @@ fraud-kafka:
 	@scripts/setup
 	@scripts/fraud-kafka $(ARGS)
 
-# Everything that must hold.
+# Format, clippy, house rules, and the quick form of every kind of test (ARGS=window:: for some tests alone).
 test:
 	@scripts/setup
-	@scripts/test
+	@scripts/test $(ARGS)
+
+# The long forms: large memory, matrices, many seeds, packages in empty roots, deployment checks (ARGS as above).
+test-long:
+	@scripts/setup
+	@scripts/test-long $(ARGS)
 
 # Throughput, memory and latency, as a table and as JSON (target/bench/results.json).
 bench:
@@ -63,7 +68,7 @@ chaos:
 	@scripts/setup
 	@scripts/chaos $(ARGS)
 
-# What a change must pass before review: format, clippy, tidy, tests, licences and advisories.
+# `make test`, and the licences and sources of the dependencies.
 verify:
 	@scripts/setup
 	@scripts/verify
