@@ -1,7 +1,6 @@
 //! Checkpoints and restarts as clients and workers see them, over loopback, with workers that only speak the
 //! protocol.
 
-
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

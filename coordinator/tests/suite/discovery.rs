@@ -1,6 +1,5 @@
 //! Splits that are discovered while a job runs, with fake workers.
 
-
 use std::time::Duration;
 
 use crate::support::*;

@@ -1,6 +1,5 @@
 //! What the coordinator refuses at its doors, and what every gRPC client may rely on.
 
-
 use std::sync::Arc;
 
 use crate::support::*;

@@ -1,7 +1,6 @@
 //! Workers that are cordoned, drained or asked to end, as clients and workers see them, over loopback, with
 //! workers that only speak the protocol.
 
-
 use std::future::Future;
 use std::time::Duration;
 

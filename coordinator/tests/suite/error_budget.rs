@@ -1,6 +1,5 @@
 //! The error budget of a job as clients and workers see it, with a worker that only speaks the protocol.
 
-
 use std::time::Duration;
 
 use crate::support::*;

@@ -1,6 +1,5 @@
 //! The timeline of a job, as somebody on call reads it: with fake workers, over loopback.
 
-
 use std::time::Duration;
 
 use crate::support::*;

@@ -1,7 +1,6 @@
 //! The lifecycle of jobs as clients and workers see them, over loopback, with workers that only speak the
 //! protocol.
 
-
 use std::time::Duration;
 
 use crate::support::*;

@@ -1,6 +1,5 @@
 //! A job that kills its workers, as the coordinator sees it: workers go, and those that come say who did it.
 
-
 use std::time::Duration;
 
 use crate::support::*;

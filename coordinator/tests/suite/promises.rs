@@ -1,7 +1,6 @@
 //! Promises of the coordinator, and failures after them: the committed end of a job, accepted orders of
 //! users, a coordinator that no longer leads. With fake workers.
 
-
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,7 +1,6 @@
 //! Savepoints, stops and rescales as clients and workers see them, over loopback, with workers that only
 //! speak the protocol.
 
-
 use std::path::Path;
 use std::time::Duration;
 

@@ -1,6 +1,5 @@
 //! Sinks with slots as their workers see them: fenced before a new attempt runs, and given every cut.
 
-
 use std::time::Duration;
 
 use crate::support::*;

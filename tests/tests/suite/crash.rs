@@ -22,7 +22,8 @@ fn number(name: &str) -> Option<u64> {
 #[test]
 fn results_survive_crashes() {
     let first = number("WEIR_CRASH_FIRST").unwrap_or(0);
-    let end = first + number("WEIR_CRASH_RUNS").unwrap_or(Fault::ALL.len() as u64 * weir_testkit::quick_or_long(1, 3));
+    let end = first
+        + number("WEIR_CRASH_RUNS").unwrap_or(Fault::ALL.len() as u64 * weir_testkit::quick_or_long(1, 3));
     let next = AtomicU64::new(first);
     let (summary, failures) = (Mutex::new(Summary::default()), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {

@@ -184,7 +184,10 @@ fn a1_a2_a7_a12_each_record_is_seen_once_whatever_dies() {
     let id = submit(&cluster, &broker, &checkpoints, &[]);
     // Otherwise the input has records twice when the broker is killed.
     let producer = broker.producer(&[("enable.idempotence", "true")]);
-    let (seed, kills) = (number("WEIR_KAFKA_SEED").unwrap_or(1), number("WEIR_KAFKA_KILLS").unwrap_or(weir_testkit::quick_or_long(2, KILLS)));
+    let (seed, kills) = (
+        number("WEIR_KAFKA_SEED").unwrap_or(1),
+        number("WEIR_KAFKA_KILLS").unwrap_or(weir_testkit::quick_or_long(2, KILLS)),
+    );
     let (mut random, mut killed, mut rounds) = (SplitMix64::new(seed), 0, 0);
     while killed < kills {
         produce(&producer, rounds);

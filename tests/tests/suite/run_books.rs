@@ -214,8 +214,11 @@ fn store_that_comes_back_publishes_all_that_has_waited() {
 
 #[test]
 fn job_whose_store_has_lost_its_data_is_saved_by_a_savepoint() {
-    let on_call =
-        OnCall::reads("runbooks/store.md", "Its data is gone", &["execution.checkpointing.dir: 'HERE/store'"]);
+    let on_call = OnCall::reads(
+        "runbooks/store.md",
+        "Its data is gone",
+        &["execution.checkpointing.dir: 'HERE/store'"],
+    );
     let cluster = cluster(1, 2);
     let (user, job) = (cluster.user(), on_call.begins(&cluster.user()));
     fs::rename(on_call.at("store"), on_call.at("gone")).expect("take the store away");

@@ -41,7 +41,9 @@ fn check_all(names: &[String], check: impl Fn(&str, Mode) -> Result<(), String> 
         let is_chosen = |mode: &Mode| match &modes {
             Some(modes) => modes.split(',').any(|name| name == "all" || name == mode.to_string()),
             // A disturbed run takes seconds, so the quick form has only some of them.
-            None if weir_testkit::quick_or_long(number % 15 != 2, false) => *mode == Mode::straight([1, 3][number % 2]),
+            None if weir_testkit::quick_or_long(number % 15 != 2, false) => {
+                *mode == Mode::straight([1, 3][number % 2])
+            }
             None => *mode == Mode::of_number(number),
         };
         assert!(Mode::ALL.iter().any(is_chosen), "WEIR_SQL_MODES names no mode");

@@ -1,6 +1,5 @@
 //! Whole workers under a coordinator that the test plays: jobs that finish, fail, stop and are cancelled.
 
-
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 

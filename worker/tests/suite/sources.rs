@@ -1,7 +1,6 @@
 //! Tests of what the engine does for sources, on whole workers with a test coordinator: idle splits,
 //! confirmed positions, and splits that are found while the job runs.
 
-
 use crate::support::checkpoints::{Job, Taken};
 use crate::support::cluster::{Cluster, patiently, token};
 use crate::support::plans::{Step, plan_of};

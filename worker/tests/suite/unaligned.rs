@@ -1,7 +1,6 @@
 //! Unaligned checkpoints, on whole workers with a test coordinator: they complete under backpressure on every
 //! kind of edge, and an attempt that restores from one has exactly the output of an uninterrupted run.
 
-
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 

@@ -1,7 +1,6 @@
 //! Whole workers whose tasks run before they have read their state: every restored row counts once, through
 //! further restarts, other parallelisms, savepoints and a store that fails.
 
-
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 

@@ -12,8 +12,8 @@ use weir_operator_api::Registry;
 use weir_proto::v1::{self, JobState};
 use weir_testkit::clock::FakeClock;
 
-use crate::support::*;
 use super::{nothing, running};
+use crate::support::*;
 
 thread_local! {
     /// The directory that is taken over, and what it held after each sync.

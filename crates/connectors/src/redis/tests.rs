@@ -462,40 +462,37 @@ fn a3_a4_a7_a8_a11_a12_a13_increments_are_applied_once() {
     let server = RefCell::new(RedisServer::start());
     let map = settings(&server.borrow(), &COUNTERS);
     let steps = (script(14), script(8), any::<bool>(), 0u8..4);
-    let ran =
-        TestRunner::new(weir_testkit::cases(20)).run(&steps, |(one, two, again, loss)| {
-            server.borrow().command(&["FLUSHALL"]);
-            let old = server.borrow().copy_data();
-            tokio_run(async {
-                let mut harness = SinkHarness::open(&RedisSink, map.clone(), 1).await;
-                let exact = |harness: &SinkHarness<'_>| {
-                    assert_counted(&server.borrow(), &harness.covered[..harness.published_rows]);
-                };
-                harness.run(&one, exact).await;
-                // There is always something to lose.
-                let publish = SinkStep::Publish { twice: true };
-                let write = SinkStep::Write { subtask: 0, rows: 6 };
-                harness.run(&[write, SinkStep::Checkpoint { completes: true }, publish], exact).await;
-                // Redis loses all, or goes back to an earlier state. Once the next checkpoint is published,
-                // and one more, all is exact again.
-                match loss {
-                    0 => _ = server.borrow().command(&["FLUSHALL"]),
-                    1 => server.borrow_mut().restore(&old),
-                    _ => {}
-                }
-                // The fence may be lost too. A publisher that wakes up then writes totals that are soon
-                // corrected.
-                let is_lost = loss < 2;
-                let two: Vec<SinkStep> = two
-                    .into_iter()
-                    .filter(|step| !is_lost || !matches!(step, SinkStep::Zombie { .. }))
-                    .collect();
-                harness.run(&two, |_| {}).await;
-                harness.end(again).await;
-                assert_counted(&server.borrow(), &harness.covered);
-            });
-            Ok(())
+    let ran = TestRunner::new(weir_testkit::cases(20)).run(&steps, |(one, two, again, loss)| {
+        server.borrow().command(&["FLUSHALL"]);
+        let old = server.borrow().copy_data();
+        tokio_run(async {
+            let mut harness = SinkHarness::open(&RedisSink, map.clone(), 1).await;
+            let exact = |harness: &SinkHarness<'_>| {
+                assert_counted(&server.borrow(), &harness.covered[..harness.published_rows]);
+            };
+            harness.run(&one, exact).await;
+            // There is always something to lose.
+            let publish = SinkStep::Publish { twice: true };
+            let write = SinkStep::Write { subtask: 0, rows: 6 };
+            harness.run(&[write, SinkStep::Checkpoint { completes: true }, publish], exact).await;
+            // Redis loses all, or goes back to an earlier state. Once the next checkpoint is published,
+            // and one more, all is exact again.
+            match loss {
+                0 => _ = server.borrow().command(&["FLUSHALL"]),
+                1 => server.borrow_mut().restore(&old),
+                _ => {}
+            }
+            // The fence may be lost too. A publisher that wakes up then writes totals that are soon
+            // corrected.
+            let is_lost = loss < 2;
+            let two: Vec<SinkStep> =
+                two.into_iter().filter(|step| !is_lost || !matches!(step, SinkStep::Zombie { .. })).collect();
+            harness.run(&two, |_| {}).await;
+            harness.end(again).await;
+            assert_counted(&server.borrow(), &harness.covered);
         });
+        Ok(())
+    });
     ran.expect("every script keeps the contract");
 }
 
