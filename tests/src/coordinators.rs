@@ -1,7 +1,6 @@
 //! Several coordinators and some workers as processes of their own. Coordinators can be killed, frozen,
 //! started again, and lose their disks.
 
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Instant;
@@ -35,11 +34,7 @@ impl Coordinators {
         environment: Vec<(String, String)>,
     ) -> Coordinators {
         // Each must know the addresses of all before the first one starts.
-        let free: Vec<TcpListener> =
-            (0..coordinators).map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port")).collect();
-        let address = |listener: &TcpListener| listener.local_addr().expect("it is bound").to_string();
-        let addresses = free.iter().map(address).collect();
-        drop(free);
+        let addresses = (0..coordinators).map(|_| weir_testkit::reserved_address().to_string()).collect();
         let directory = tempfile::tempdir().expect("a directory for the cluster");
         let mut cluster =
             Coordinators { coordinators: Vec::new(), workers: Vec::new(), addresses, directory, environment };
@@ -71,8 +66,7 @@ impl Coordinators {
 
     /// Starts one more coordinator, whose `--peers` names itself and the first ones.
     pub fn add_coordinator(&mut self) {
-        let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-        self.addresses.push(free.expect("a free port").to_string());
+        self.addresses.push(weir_testkit::reserved_address().to_string());
         self.coordinators.push(Some(self.start_one(self.addresses.len() - 1)));
     }
 

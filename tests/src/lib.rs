@@ -101,7 +101,7 @@ pub fn fail(command: Command) -> String {
 fn log_of_next() -> Stdio {
     static STARTED: AtomicUsize = AtomicUsize::new(0);
     let Some(directory) = std::env::var_os("WEIR_TEST_LOGS") else { return Stdio::null() };
-    let name = format!("{:04}.log", STARTED.fetch_add(1, Relaxed));
+    let name = format!("{}-{:04}.log", std::process::id(), STARTED.fetch_add(1, Relaxed));
     File::create(Path::new(&directory).join(name)).expect("the directory for logs is there").into()
 }
 
@@ -234,7 +234,8 @@ impl Cluster {
     pub fn with(worker_count: usize, slots: u32, options: ClusterOptions) -> Cluster {
         let directory = tempfile::tempdir().expect("a directory for the cluster");
         let data = directory.path().join("coordinator").display().to_string();
-        let coordinator = Process::start(options.coordinator("127.0.0.1:0", &data));
+        let address = weir_testkit::reserved_address().to_string();
+        let coordinator = Process::start(options.coordinator(&address, &data));
         let mut cluster = Cluster { workers: Vec::new(), coordinator, directory, options };
         for _ in 0..worker_count {
             cluster.add_worker(slots);

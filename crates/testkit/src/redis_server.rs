@@ -3,7 +3,7 @@
 //! that need it fail without it.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -40,9 +40,7 @@ impl RedisServer {
     /// As [`RedisServer::start`], with further options: `["--requirepass", "secret"]`.
     pub fn start_with(options: &[&str]) -> RedisServer {
         for _ in 0..STARTS_MAX {
-            let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has free ports");
-            let address = listener.local_addr().expect("a bound socket has an address");
-            drop(listener);
+            let address = crate::reserved_address();
             let directory = TempDir::new().expect("a test may make a temporary directory");
             let options = options.iter().map(|option| (*option).to_owned()).collect();
             let mut server = RedisServer { directory, address, options, child: None };

@@ -4,7 +4,7 @@
 //! installs the program; tests that need it fail without it.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -37,9 +37,7 @@ impl RegistryServer {
         let program = directory.join(format!("apicurio-registry-app-{VERSION}-runner.jar"));
         assert!(program.is_file(), "the schema registry is not in {}. {INSTALL}", directory.display());
         for _ in 0..STARTS_MAX {
-            let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has free ports");
-            let address = listener.local_addr().expect("a bound socket has an address");
-            drop(listener);
+            let address = crate::reserved_address();
             let mut command = Command::new("java");
             command.args([
                 "-Xmx256m",

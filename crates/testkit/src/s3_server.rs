@@ -1,7 +1,7 @@
 //! An S3 server for one test: versitygw with a temporary directory, on a free loopback port.
 //! `scripts/services install s3` installs the program; tests that need it fail without it.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -42,12 +42,12 @@ impl S3Server {
     pub async fn start() -> S3Server {
         let directory = TempDir::new().expect("a test may make a temporary directory");
         std::fs::create_dir(directory.path().join(BUCKET)).expect("the directory is new");
-        let mut server = S3Server { directory, address: free_address(), child: None };
+        let mut server = S3Server { directory, address: crate::reserved_address(), child: None };
         for _ in 0..STARTS_MAX {
             if server.try_start().await {
                 return server;
             }
-            server.address = free_address();
+            server.address = crate::reserved_address();
         }
         panic!("versitygw did not start {STARTS_MAX} times on a free port");
     }
@@ -134,11 +134,6 @@ fn program() -> PathBuf {
     let tools = std::env::var_os("WEIR_TOOLS").map(PathBuf::from);
     let home = || PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache/weir-tools");
     tools.unwrap_or_else(home).join(format!("versitygw-{VERSION}"))
-}
-
-fn free_address() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
-    listener.local_addr().expect("a bound socket has an address")
 }
 
 /// Whether an HTTP server answers. Any answer will do, also a refusal because the request has no signature.

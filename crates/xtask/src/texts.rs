@@ -11,7 +11,7 @@ const LINES_MAX: usize = 800;
 const BANNED_NAMES: &[&str] = &["util", "utils", "common", "helpers", "misc", "base", "impl", "types"];
 /// Split so that this file does not find itself.
 const BANNED_WORDS: &[(&str, &str)] = &[
-    (concat!("#[", "ignore"), "a test that does not run is no test"),
+    (concat!("#[", "ignore"), "a test that does not run is no test, unless its reason is `make test-long`"),
     (concat!("#[should_", "panic"), "assert the error instead"),
     (concat!("FIX", "ME"), "fix it before it is merged"),
     (concat!("todo", "!("), "build it or leave it out"),
@@ -22,6 +22,7 @@ const BANNED_WORDS: &[(&str, &str)] = &[
     (concat!("counter", "!(\""), UNDECLARED_METRIC),
     (concat!("histogram", "!(\""), UNDECLARED_METRIC),
 ];
+const LONG_TEST: &str = concat!("#[", "ignore = \"make test-long\"]");
 const UNDECLARED_METRIC: &str = "declare the metric in weir_core::metric, so that the reference has it";
 
 /// Checks every tracked text file.
@@ -41,6 +42,7 @@ fn check_text(path: &Path, text: &str) -> Vec<String> {
     let mut findings = Vec::new();
     let name = path.display();
     for (number, line) in text.lines().enumerate() {
+        let line = line.replace(LONG_TEST, "");
         for (word, reason) in BANNED_WORDS.iter().filter(|(word, _)| line.contains(word)) {
             findings.push(format!("{name}:{}: '{word}': {reason}", number + 1));
         }

@@ -80,7 +80,8 @@ fn seeds_that_once_failed_pass() {
 
 #[test]
 fn same_seed_gives_the_same_event_log() {
-    let runs = [20, 21].map(|seed| Run { kind: Kind::Mixed, seed, bug: None });
+    let seeds = 20..weir_testkit::quick_or_long(22, 24);
+    let runs: Vec<_> = seeds.map(|seed| Run { kind: Kind::Mixed, seed, bug: None }).collect();
     let hashes = on_all_cores(&runs, |run| {
         let outcome = play_twice(*run);
         outcome.violation.as_ref().inspect(|violation| panic!("{run}: {violation}"));

@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
@@ -150,7 +150,7 @@ fn refused_job_lists_all_problems_and_exits_with_failure() {
 #[test]
 fn local_run_serves_metrics() {
     let job = endless();
-    let address = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port");
+    let address = weir_testkit::reserved_address();
     let run = command(&["local", "run", &job.file, "--http", &address.to_string()]);
     let (mut running, started) = (Process::spawn(defining(run, &[("output", &job.output)])), Instant::now());
     running.first_line = format!("http://{address}");

@@ -3,7 +3,6 @@
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 
 use std::fs::File;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -195,8 +194,7 @@ fn single_coordinator_grows_to_three_and_no_task_restarts() {
 
     // The others reach it by a name that it does not know itself.
     let first = cluster.coordinator.address().replace("127.0.0.1", "localhost");
-    let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    let [second, third] = free.map(|free| free.local_addr().expect("it is bound").to_string());
+    let [second, third] = [(); 2].map(|()| weir_testkit::reserved_address().to_string());
     let peers = [&*first, &second, &third];
     let (astray, log) = join(2, &peers, directory.path(), "/elsewhere");
     until_logged(&log, &format!("give it --checkpoint-dir {checkpoints}"), 1);
@@ -234,7 +232,7 @@ fn single_coordinator_grows_to_three_and_no_task_restarts() {
 #[test]
 fn coordinator_with_the_checkpoints_in_its_directory_lets_nobody_in() {
     let (cluster, directory) = (Cluster::start(0, 0), tempfile::tempdir().expect("a directory"));
-    let free = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port");
+    let free = weir_testkit::reserved_address();
     let peers = [cluster.coordinator.address(), free.to_string()];
     let (_second, log) = join(2, &[&peers[0], &peers[1]], directory.path(), "/shared");
     until_logged(&log, "the leader has the checkpoints in its own data directory", 1);

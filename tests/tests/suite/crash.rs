@@ -1,8 +1,8 @@
 //! Jobs under which something is broken while they run: the results must be those of an undisturbed run, to
 //! the row.
 //!
-//! Each fault comes once, and three times in the long form; `WEIR_CRASH_RUNS` sets how many runs are made (`make crash` makes many). A
-//! failure names its run, which `WEIR_CRASH_FIRST` repeats.
+//! Each fault comes once, and three times in the long form; `WEIR_CRASH_RUNS` sets how many runs are made
+//! (`make crash` makes many). A failure names its run, which `WEIR_CRASH_FIRST` repeats.
 
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 

@@ -144,7 +144,8 @@ impl MarkerGroup {
         if is_held_back {
             error.message += &format!(
                 "; if the brokers answer otherwise, the one that coordinates the consumer group '{}' holds \
-                 it back: restart that broker (docs/operating/runbooks/kafka.md, \"A marker cannot be read\")",
+                 it back: restart that broker (docs/operating/runbooks/kafka.md, \
+                 \"A marker cannot be read\")",
                 self.name
             );
         }
