@@ -152,6 +152,19 @@ pub(super) struct Counting {
     writer: Box<dyn SinkWriter>,
     pub(super) clock: FakeClock,
     checkpoint: u64,
+    /// Whether each cut repeats the confirmed output before it, whose pieces are deleted.
+    repeats_confirmed: bool,
+}
+
+/// A piece that retention has deleted.
+#[derive(Debug)]
+struct Deleted;
+
+#[async_trait]
+impl OutputPiece for Deleted {
+    async fn read(&self) -> Result<Bytes> {
+        Err(weir_operator_api::OperatorError::internal("the piece does not exist"))
+    }
 }
 
 impl Counting {
@@ -168,7 +181,7 @@ impl Counting {
         let clock = FakeClock::default();
         let context = SinkContext { clock: Arc::new(clock.clone()), restored, ..context(&map, 1) };
         let writer = RedisSink.writer(context).await.expect("opens");
-        Counting { map, server: Arc::clone(server), writer, clock, checkpoint: 0 }
+        Counting { map, server: Arc::clone(server), writer, clock, checkpoint: 0, repeats_confirmed: false }
     }
 
     pub(super) async fn write(&mut self, rows: &[i64]) {
@@ -219,8 +232,13 @@ impl Counting {
             pieces,
         };
         let cut = CommittedCut { incarnation, attempt: token, checkpoint };
+        let confirmed = self.repeats_confirmed.then(|| Committable {
+            checkpoint: committer.published,
+            pieces: vec![Arc::new(Deleted)],
+            ..output.clone()
+        });
         let mut committer = RedisSink.committer(committer).await.expect("opens");
-        committer.publish(&cut, vec![output]).await.expect("publishes");
+        committer.publish(&cut, confirmed.into_iter().chain([output]).collect()).await.expect("publishes");
         count
     }
 }
@@ -255,6 +273,22 @@ fn a7_redis_may_fall_back_between_any_two_calls_of_a_publication() {
         }
     }
     assert!(trap > 3, "one for each counter");
+}
+
+#[test]
+fn empty_redis_gets_its_counters_back_without_the_pieces_of_confirmed_output() {
+    let server = Arc::new(Mutex::new(RedisServer::start()));
+    tokio_run(async {
+        let mut sink = Counting::open(&server, &COUNTERS).await;
+        sink.write(&[0, 1, 2]).await;
+        sink.publish(usize::MAX, None).await;
+        sink.repeats_confirmed = true;
+        sink.write(&[3, 4]).await;
+        // The checkpoint is taken before the loss, and published after it.
+        sink.publish(0, Some(Event::Command(&["FLUSHALL"]))).await;
+        sink.publish(usize::MAX, None).await;
+        assert_counted(&server.lock().expect("nobody panics with it"), &[0, 1, 2, 3, 4]);
+    });
 }
 
 /// A key lives as long as its youngest counter, and so do the totals that bring it back.

@@ -137,7 +137,10 @@ impl CounterCommitter {
         (origin, committables): (&Origin, &[Committable]),
     ) -> Result<bool> {
         let mut after = self.claim(&origin.home()).await?;
-        let has_done = after;
+        // A cut repeats output whose publication was confirmed meanwhile, and whose pieces may be deleted. If
+        // Redis has lost that output, the gap makes the next checkpoint bring all totals.
+        let has_done =
+            if cut.incarnation == self.owner() { after.max(self.context.published) } else { after };
         for committable in committables.iter().filter(|committable| committable.checkpoint > has_done) {
             let (pieces, is_whole) = (&committable.pieces, is_whole(&committable.description));
             let checkpoint = committable.checkpoint;
