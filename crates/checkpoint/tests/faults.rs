@@ -94,32 +94,34 @@ async fn the_outcome_of_every_put_is_found_out_whatever_is_lost() {
             }
         }
     }
-    let runs = scenarios.into_iter().map(|(index, put, look, is_taken)| {
-        let (server, direct) = (&server, Arc::clone(&direct));
-        async move {
-            let what = format!("put meets {put:?}, look {look:?}, taken: {is_taken}");
-            let proxy = FaultProxy::start(server.address()).await;
-            proxy.next("PUT", [put]);
-            proxy.next("GET", look);
-            let store = open_with(&options(server, &proxy), index);
-            let path = format!("chk-{index}/manifest");
-            let (ours, rival) = (bytes(300, 2 * index), bytes(300, 2 * index + 1));
-            if is_taken {
-                direct.put_new(&path, rival.clone()).await.expect("nothing is in its way");
-            }
-            let outcome = store.put_new(&path, ours.clone()).await;
-            let there = direct.get_small(&path).await.expect("one of the two has won");
-            match outcome {
-                Ok(_) => assert!(!is_taken && there == ours, "{what}"),
-                Err(error) => {
-                    assert!(is_taken && there == rival, "{what}: {}", weir_core::error::report(&error));
-                    assert_eq!(error.code(), "checkpoint-already-exists", "{what}");
-                    assert!(error.to_string().contains(&path), "{what}: {error}");
+    let runs = scenarios.into_iter().step_by(weir_testkit::quick_or_long(3, 1)).map(
+        |(index, put, look, is_taken)| {
+            let (server, direct) = (&server, Arc::clone(&direct));
+            async move {
+                let what = format!("put meets {put:?}, look {look:?}, taken: {is_taken}");
+                let proxy = FaultProxy::start(server.address()).await;
+                proxy.next("PUT", [put]);
+                proxy.next("GET", look);
+                let store = open_with(&options(server, &proxy), index);
+                let path = format!("chk-{index}/manifest");
+                let (ours, rival) = (bytes(300, 2 * index), bytes(300, 2 * index + 1));
+                if is_taken {
+                    direct.put_new(&path, rival.clone()).await.expect("nothing is in its way");
                 }
+                let outcome = store.put_new(&path, ours.clone()).await;
+                let there = direct.get_small(&path).await.expect("one of the two has won");
+                match outcome {
+                    Ok(_) => assert!(!is_taken && there == ours, "{what}"),
+                    Err(error) => {
+                        assert!(is_taken && there == rival, "{what}: {}", weir_core::error::report(&error));
+                        assert_eq!(error.code(), "checkpoint-already-exists", "{what}");
+                        assert!(error.to_string().contains(&path), "{what}: {error}");
+                    }
+                }
+                assert!(proxy.seen("PUT") >= 1);
             }
-            assert!(proxy.seen("PUT") >= 1);
-        }
-    });
+        },
+    );
     stream::iter(runs).buffer_unordered(AT_ONCE).collect::<Vec<()>>().await;
 }
 

@@ -74,6 +74,7 @@ fn results_are_those_of_an_undisturbed_run() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn seeds_that_once_failed_pass() {
     play_all(&ONCE_FAILED.iter().map(|&(kind, seed)| Run { kind, seed, bug: None }).collect::<Vec<_>>());
 }

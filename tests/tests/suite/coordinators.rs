@@ -76,6 +76,7 @@ fn leader_dies_and_no_task_restarts() {
 
 /// A frozen leader believes that it leads when it wakes.
 #[test]
+#[ignore = "make test-long"]
 fn leader_freezes_and_no_task_restarts() {
     let cluster = Coordinators::start(3, 2, 1);
     let job = cluster.submit(&["examples/nexmark/q5.yaml", "-p", "2"], &PACED);
@@ -130,6 +131,7 @@ fn worker_that_knows_one_coordinator_finds_the_leader() {
 
 /// It has learned the others from the one that it was given, which dies.
 #[test]
+#[ignore = "make test-long"]
 fn worker_that_knows_one_coordinator_outlives_it() {
     let mut cluster = Coordinators::start(3, 0, 0);
     let leader = cluster.leader();
@@ -177,6 +179,7 @@ const LEASE: &str = "20 s";
 
 /// A coordinator without `--peers` is a cluster of one. Others join it, and go on when it dies.
 #[test]
+#[ignore = "make test-long"]
 fn single_coordinator_grows_to_three_and_no_task_restarts() {
     let directory = tempfile::tempdir().expect("a directory");
     let checkpoints = directory.path().join("checkpoints").display().to_string();

@@ -119,6 +119,7 @@ fn objects_of_first_checkpoint(loses_objects: bool) -> (usize, usize) {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn worker_that_is_started_again_neither_reads_nor_writes_its_rows_on_disk() {
     let (all, named_again) = objects_of_first_checkpoint(false);
     assert!(3 * named_again > all, "{named_again} of {all}");

@@ -1,8 +1,8 @@
 //! Jobs under which something is broken while they run: the results must be those of an undisturbed run, to
 //! the row.
 //!
-//! Each fault comes once, and three times in the long form; `WEIR_CRASH_RUNS` sets how many runs are made
-//! (`make crash` makes many). A failure names its run, which `WEIR_CRASH_FIRST` repeats.
+//! The quick form makes three runs, and the long form has each fault three times. `WEIR_CRASH_RUNS` sets the
+//! number (`make crash` makes many). A failure names its run, which `WEIR_CRASH_FIRST` repeats.
 
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 
@@ -23,7 +23,7 @@ fn number(name: &str) -> Option<u64> {
 fn results_survive_crashes() {
     let first = number("WEIR_CRASH_FIRST").unwrap_or(0);
     let end = first
-        + number("WEIR_CRASH_RUNS").unwrap_or(Fault::ALL.len() as u64 * weir_testkit::quick_or_long(1, 3));
+        + number("WEIR_CRASH_RUNS").unwrap_or(weir_testkit::quick_or_long(3, 3 * Fault::ALL.len() as u64));
     let next = AtomicU64::new(first);
     let (summary, failures) = (Mutex::new(Summary::default()), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {

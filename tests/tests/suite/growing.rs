@@ -150,9 +150,12 @@ fn killed_worker_restarts_its_region_while_the_other_runs_on() {
     assert_eq!(events.matches("all 2 tasks").count(), 1, "only at the start");
     assert!(info.contains(&format!("hash_inserts {ROWS}")));
     assert_eq!(job.rows(), all());
-    // Also hidden ones, of which none may be left.
-    let parts = files_below(Path::new(&job.at("out-parts")));
-    let text: String = parts.iter().map(|part| std::fs::read_to_string(part).expect("reads")).collect();
+    let parts = || files_below(Path::new(&job.at("out-parts")));
+    // The sweep follows the end of the job.
+    let is_hidden =
+        |part: &std::path::PathBuf| part.file_name().is_some_and(|name| name.as_encoded_bytes()[0] == b'.');
+    weir_tests::eventually("no hidden file is left", || !parts().iter().any(is_hidden));
+    let text: String = parts().iter().map(|part| std::fs::read_to_string(part).expect("reads")).collect();
     let mut rows: Vec<usize> = text.lines().map(|id| id.parse().expect("a number")).collect();
     rows.sort_unstable();
     assert_eq!(rows, all());

@@ -206,6 +206,7 @@ fn a1_a2_a7_a12_each_record_is_seen_once_whatever_dies() {
 /// Output waits in checkpoints for its commit. Without a store there is neither, so readers see nothing new
 /// until it is back, and then each record once. A worker dies meanwhile, so that the job also restores.
 #[test]
+#[ignore = "make test-long"]
 fn a7_each_record_is_seen_once_after_the_checkpoint_store_was_gone() {
     let broker = KafkaBroker::start();
     let runtime = create_topics(&broker);
@@ -277,6 +278,7 @@ fn a1_a6_each_record_is_seen_once_when_brokers_freeze_and_partitions_change_thei
 /// The new job gives checkpoint ids that the old one has published. What came after the savepoint is
 /// published again, as its user has asked for: once, and all of it.
 #[test]
+#[ignore = "make test-long"]
 fn h1_job_from_an_older_savepoint_publishes_everything_after_it_once() {
     let broker = KafkaBroker::start();
     create_topics(&broker);

@@ -56,6 +56,7 @@ const GONE: &str = "checkpoint-not-found";
 const SHARING: Job = Job::ManyKeys { events: 3_000_000 };
 
 #[test]
+#[ignore = "make test-long"]
 fn shared_object_deleted_early_is_found() {
     check(planted::SHARED_OBJECT_DELETED_EARLY, (SHARING, Fault::KillWorker), 2, GONE);
 }

@@ -71,10 +71,11 @@ fn lines() -> String {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn results_are_exact_at_every_parallelism() {
     let workspace = Workspace::new();
     for job in JOBS {
-        for parallelism in weir_testkit::quick_or_long(&["1"][..], &["1", "2", "4"]) {
+        for parallelism in ["1", "2", "4"] {
             workspace.check(job, parallelism, INPUT, &[]);
         }
     }

@@ -1,9 +1,9 @@
 //! SQL as a user runs it: the scripts of `testdata/sql` and NEXMark's queries give Flink's results, whatever
 //! happens to their jobs; results reach a client; and `SubmitSql` works.
 //!
-//! Each script runs in one of six modes, by its place in the list. `WEIR_SQL_MODES` names others (`all`, or
-//! some like `kills-3,straight-1`), and `WEIR_SQL_SCRIPTS` the beginnings of the names of the scripts that
-//! run (`02,q4.`). `make sql` runs them all in all modes.
+//! Each script runs in one of six modes, by its place in the list; the quick form takes every fourth script.
+//! `WEIR_SQL_MODES` names others (`all`, or some like `kills-3,straight-1`), and `WEIR_SQL_SCRIPTS` the
+//! beginnings of the names of the scripts that run (`02,q4.`). `make sql` runs them all in all modes.
 
 #![allow(clippy::print_stdout, reason = "`make sql` shows each result")]
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
@@ -91,7 +91,8 @@ fn scripts_give_the_results_of_flink() {
     };
     let paces: Vec<Pace> = files_below(&data).iter().map(|file| pace(file)).collect();
     let index = rows::records(&read("testdata/sql/index.csv"));
-    let names: Vec<String> = index[1..].iter().filter_map(|record| record[0].clone()).collect();
+    let listed = index[1..].iter().step_by(weir_testkit::quick_or_long(4, 1));
+    let names: Vec<String> = listed.filter_map(|record| record[0].clone()).collect();
     check_all(&names, |name, mode| {
         let entry = index.iter().find(|record| record[0].as_deref() == Some(name)).expect("it is listed");
         let types = entry[4].as_deref().unwrap_or_default();

@@ -54,6 +54,7 @@ fn deadline() -> Instant {
 /// Everybody changes from the certificates of one authority to those of another, while a job runs; as
 /// docs/operating/tls.md says.
 #[test]
+#[ignore = "make test-long"]
 fn authority_is_replaced_while_a_job_runs() {
     let own = tempfile::tempdir().expect("a directory");
     let read = |name: &str| std::fs::read(root().join("testdata/tls").join(name)).expect("it is there");

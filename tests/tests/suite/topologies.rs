@@ -99,7 +99,7 @@ fn run(file: &Path, summary: &Path, small: bool) -> serde_json::Value {
 #[test]
 fn c3_random_jobs_end_with_the_smallest_buffers() {
     let directory = tempfile::tempdir().expect("a directory for the jobs");
-    for seed in 0..30 {
+    for seed in 0..weir_testkit::quick_or_long(3, 30) {
         let file = directory.path().join("job.yaml");
         let text = random_job(seed);
         std::fs::write(&file, &text).expect("write the job");

@@ -40,7 +40,8 @@ fn check(query: &str, parallelism: &str) {
 /// As [`check`]; what goes on is another job, which has the same result.
 fn check_changed(query: &str, job: &str, then: &str, parallelism: &str) {
     let cluster = Cluster::start(2, 2);
-    let mut definitions = vec![("events", "3000000"), ("rate", "1000")];
+    let mut definitions =
+        vec![("events", weir_testkit::quick_or_long("600000", "3000000")), ("rate", "1000")];
     definitions.extend(SETTINGS);
     let straight = cluster.submit(&[job, "-p", "3"], &definitions);
     let expected = result(&cluster.wait_for(&straight, "State      FINISHED"));
@@ -54,7 +55,7 @@ fn check_changed(query: &str, job: &str, then: &str, parallelism: &str) {
             if found.is_some() || info.contains("State      FINISHED") {
                 break (info, found);
             }
-            std::thread::sleep(Duration::from_millis(5));
+            std::thread::sleep(Duration::from_millis(50));
         };
         // Too late, when the job has finished meanwhile: it keeps no checkpoint.
         let is_cancelled =
@@ -73,6 +74,7 @@ fn check_changed(query: &str, job: &str, then: &str, parallelism: &str) {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn job_goes_on_from_what_barriers_overtook() {
     check("q5", "3");
     check("q11", "3");
@@ -82,14 +84,17 @@ fn job_goes_on_from_what_barriers_overtook() {
 /// on.
 #[test]
 fn c2_job_goes_on_from_what_barriers_overtook_at_another_parallelism() {
-    check("q5", "2");
-    check("q11", "4");
-    check("q5", "1");
+    let cases = [("q11", "4"), ("q5", "2"), ("q5", "1")];
+    cases
+        .into_iter()
+        .take(weir_testkit::quick_or_long(1, 3))
+        .for_each(|(query, parallelism)| check(query, parallelism));
 }
 
 /// What is in flight has the columns of the job as it was: it is settled before the job goes on with other
 /// columns.
 #[test]
+#[ignore = "make test-long"]
 fn job_goes_on_from_what_barriers_overtook_with_one_more_aggregate() {
     let job = weir_tests::root().join("examples/nexmark/q11.yaml");
     let text = std::fs::read_to_string(&job).expect("the query");

@@ -202,7 +202,9 @@ fn publish_faults() -> Vec<Vec<Fault>> {
 #[test]
 fn b10_lost_answers_at_publishing_show_each_row_once() {
     let server = run(S3Server::start());
-    for (number, faults) in publish_faults().into_iter().enumerate() {
+    for (number, faults) in
+        publish_faults().into_iter().enumerate().step_by(weir_testkit::quick_or_long(4, 1))
+    {
         for name in ["", "out.json"] {
             run(async {
                 let proxy = FaultProxy::start(server.address()).await;

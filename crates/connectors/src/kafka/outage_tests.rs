@@ -90,6 +90,7 @@ fn a6_a12_broker_is_killed_beside_a_commit() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn a1_broker_is_frozen_for_longer_than_a_transaction_may_last() {
     let broker = Arc::new(KafkaBroker::start());
     play(&broker, &broker, Outage::Frozen);
