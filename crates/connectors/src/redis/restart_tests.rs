@@ -36,6 +36,26 @@ fn e12_removals_after_a_restart_reach_later_entries() {
     });
 }
 
+#[test]
+fn checkpoint_notices_a_server_that_was_down_and_comes_back_empty_while_no_row_comes() {
+    let mut server = RedisServer::start();
+    let map = settings(&server, &["HSET truck:{id} v {v}"]);
+    tokio_run(async {
+        // Its clock stands still, so no pause follows the look that fails.
+        let clock = Arc::new(weir_testkit::FakeClock::default());
+        let context = SinkContext { input: schema(CHANGING), clock, ..context(&map, 1) };
+        let mut sink = Subtask { writer: RedisSink.writer(context).await.expect("opens"), columns: CHANGING };
+        sink.write("a 1 5 0").await;
+        sink.write_again("a 1 5 0").await;
+        server.kill();
+        sink.checkpoint().await;
+        server.start_empty();
+        sink.checkpoint().await;
+        assert!(sink.write_again("a 1 5 0").await, "it asks for its rows");
+        assert_eq!(keys(&server), ["truck:a"]);
+    });
+}
+
 /// Trucks change docks. The one that leaves last must not take the other with it.
 #[test]
 fn removals_leave_the_rows_of_others_in_shared_places() {

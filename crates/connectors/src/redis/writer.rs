@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use redis::{Cmd, RedisError, Value as Answer, from_redis_value};
@@ -33,6 +34,9 @@ const NEWEST: &str = "newest";
 /// How often a checkpoint asks whether Redis has everything. The first time may only find that the
 /// connection is gone.
 const LOOKS: u32 = 2;
+/// After a look without an answer, the next one waits so many times as long as it took. So a server that
+/// hangs delays few checkpoints.
+const LOOK_PAUSE_FACTOR: u32 = 10;
 
 /// A token as text that sorts like it.
 pub fn token_text(token: FencingToken) -> String {
@@ -59,6 +63,8 @@ pub struct RedisWriter {
     expected: Vec<(String, u64)>,
     /// Whether the next call can follow the last one.
     is_open: bool,
+    /// Before this monotonic time no checkpoint asks a server that has not answered.
+    look_after: Duration,
     /// Whether Redis keeps anything of a row. Messages cannot be lost.
     keeps: bool,
     /// Rows were lost, and the engine does not know yet.
@@ -94,6 +100,7 @@ impl RedisWriter {
             number: 0,
             expected: context.restored.iter().map(own).zip(saved.numbers).collect(),
             is_open: false,
+            look_after: Duration::ZERO,
             keeps,
             has_lost_rows: false,
             is_incomplete: false,
@@ -208,23 +215,25 @@ impl RedisWriter {
     }
 
     /// Finds out whether Redis still has everything that it has answered. At a checkpoint nobody waits for a
-    /// server that is down: the next row does, or the next attempt. At the end there is no next one.
+    /// server that is down: a later checkpoint asks again, since no row may come. At the end there is none.
     async fn look(&mut self, cut: SinkCut) -> Result<()> {
         if cut == SinkCut::End {
             self.is_open = false;
             return self.reopen().await;
         }
+        let began = self.clock.monotonic();
+        if !self.is_open && began < self.look_after {
+            return Ok(());
+        }
         for _ in 0..LOOKS {
-            if !self.is_open {
-                return Ok(());
-            }
             let call = self.opening();
             if let Ok(answers) = self.link.try_ask(&[call]).await? {
                 self.opened(answers)?;
                 return if self.owes_removals { self.remove_again().await } else { Ok(()) };
             }
         }
-        self.is_open = false;
+        let now = self.clock.monotonic();
+        (self.is_open, self.look_after) = (false, now + (now - began) * LOOK_PAUSE_FACTOR);
         Ok(())
     }
 }
