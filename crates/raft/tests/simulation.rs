@@ -44,6 +44,7 @@ fn same_seed_plays_the_same_run() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn planted_mistakes_are_found() {
     for bug in planted::REPLICATED {
         let found = (0..RUNS_MAX).find_map(|seed| Some((seed, play(seed, Some(bug)).err()?)));

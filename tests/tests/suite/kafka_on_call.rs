@@ -275,6 +275,7 @@ fn run_book_a_broker_is_down() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn run_book_offsets_are_lost() {
     let book = RunBook::read("runbooks/kafka.md", "Offsets are lost");
     let mut scene = Scene::new(PLAIN);
@@ -322,6 +323,7 @@ fn output_of_a_job_without_checkpoints_is_seen() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn run_book_the_schema_registry_does_not_answer() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.expect("a runtime");
