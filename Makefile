@@ -1,6 +1,6 @@
 # The commands of the project; each installs what it needs and says what it does. README.md explains them.
 SHELL := /bin/bash
-.PHONY: demo demo-kafka fraud fraud-kafka logistics delay-prediction test test-long bench crash sql sim sim-bugs fuzz chaos dist verify fmt
+.PHONY: demo demo-kafka fraud fraud-kafka logistics delay-prediction test test-long bench bench-flink crash sql sim sim-bugs fuzz chaos dist verify fmt
 
 # A local cluster with trucks on a map in the browser, a killed worker, and a verdict (ARGS="--trucks 10000").
 demo:
@@ -46,6 +46,11 @@ test-long:
 bench:
 	@scripts/setup
 	@scripts/bench $(ARGS)
+
+# The same SQL on Weir and on Flink: equal results, then CPU, time and memory (target/bench/flink.md; ARGS="--only q5").
+bench-flink:
+	@scripts/setup
+	@scripts/bench-flink $(ARGS)
 
 # Breaks something under running jobs, again and again (RUNS=162), compares their results, and ends with a table.
 crash:

@@ -11,6 +11,7 @@ use weir_bench::{cluster, kafka, truck_records};
 
 mod beside;
 mod flink;
+mod growth;
 mod latency;
 mod live;
 mod measure;
@@ -56,21 +57,24 @@ struct Arguments {
     /// several texts, with commas between them; or `fraud`, for the pattern queries and the scripts.
     #[arg(long)]
     sql: bool,
+    /// Only measures how the rate of NEXMark's queries with much state changes from 4 to 40 million events.
+    /// --only takes their names, with commas between them. Needs 10 GB of memory, and as much disk.
+    #[arg(long, conflicts_with_all = ["sql", "kafka", "recovery", "memory", "tables"])]
+    growth: bool,
     /// Only measures the connectors for PostgreSQL and Delta, each beside its baseline, on the server that
     /// `scripts/services` has started here. Drops its schema, publication and slots named weir_bench.
     #[arg(long, value_name = "HOST:PORT")]
     #[arg(conflicts_with_all = ["sql", "kafka", "recovery", "memory", "beside"])]
     tables: Option<String>,
-    /// With --sql, --kafka or --tables: runs Flink after each job, by the harness in this directory.
-    #[arg(long, value_name = "DIR")]
+    /// With --tables: Flink is the baseline of upserts. With --sql or --kafka: afterwards runs the suite
+    /// `generator` or `trucks` of scripts/bench-flink. A directory is accepted, and not needed.
+    #[arg(long, value_name = "DIR", num_args = 0..=1, default_missing_value = ".")]
     flink: Option<PathBuf>,
-    /// With --sql: the columns to measure. Weir: a in memory, b with checkpoints, c in 256 MiB. Flink: d on
-    /// the heap, e on RocksDB. Weir with as many checkpoints as e: f in as much memory, g in 256 MiB.
-    /// E instead of e gives the RocksDB of Flink 256 MiB too.
-    #[arg(long, default_value = "abcdef")]
+    /// With --sql: the columns to measure: a in memory, b with checkpoints, c in 256 MiB. Other letters are
+    /// ignored.
+    #[arg(long, default_value = "abc")]
     columns: String,
-    /// With --sql: NEXMark has ten times the events, and f and g a checkpoint every 10 s, as Flink has, or
-    /// so often that there are four. That takes Flink up to a quarter of an hour for a query.
+    /// With --sql: NEXMark has ten times the events.
     #[arg(long, requires = "sql")]
     long: bool,
     /// Divides the size of every scenario, for a quick test.
@@ -83,6 +87,9 @@ struct Arguments {
     /// begin with weir-bench.
     #[arg(long, value_name = "HOST:PORT")]
     kafka: Option<String>,
+    /// With --kafka: only writes so many reports of trucks into the topic weir-bench-trucks-COUNT.
+    #[arg(long, value_name = "COUNT", requires = "kafka")]
+    fill: Option<u64>,
     /// Runs the truck-tracking job as in production instead, on the broker of --kafka, and compares all that
     /// it gives with the truth. Uses a database of Redis, which it empties.
     #[arg(long, value_name = "REDIS-URL", requires = "kafka")]
@@ -121,17 +128,26 @@ const PAIRS: usize = 7;
 fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
     std::fs::create_dir_all(&arguments.out).with_context(|| format!("create {}", arguments.out.display()))?;
+    if let Some((count, brokers)) = arguments.fill.zip(arguments.kafka.as_ref()) {
+        return kafka::Topics::new(brokers).trucks(count).map(drop);
+    }
     eprintln!("==> {}", weir_bench::system::processors());
     let peer = arguments.peer.as_deref().map(report::read_peer).transpose()?.unwrap_or_default();
     if arguments.sql {
         let Arguments { weir, out, only, runs, shrink, flink, columns, long, .. } = arguments;
         let runs = runs.unwrap_or(3);
-        return sql::SqlBench { weir, out, runs, shrink, peer, flink, columns, is_long: long }.measure(&only);
+        let bench = sql::SqlBench { weir, out, runs, shrink, peer, columns, is_long: long };
+        bench.measure(&only)?;
+        return flink.map_or(Ok(()), |_| flink::compare("generator", &bench.weir, &bench.out, runs, shrink));
+    }
+    if arguments.growth {
+        let Arguments { weir, beside, out, only, runs, shrink, .. } = arguments;
+        return growth::GrowthBench { weir, beside, out, runs: runs.unwrap_or(3), shrink }.measure(&only);
     }
     if let Some(postgres) = arguments.tables {
         let Arguments { weir, out, only, runs, shrink, flink, .. } = arguments;
-        let runs = runs.unwrap_or(3);
-        return tables::TableBench { weir, out, postgres, flink, runs, shrink }.measure(&only);
+        let (runs, has_flink) = (runs.unwrap_or(3), flink.is_some());
+        return tables::TableBench { weir, out, postgres, has_flink, runs, shrink }.measure(&only);
     }
     if arguments.recovery {
         let Arguments { weir, out, only, runs, state_mb, state, returns, .. } = arguments;
@@ -163,10 +179,9 @@ fn main() -> anyhow::Result<()> {
     measure_scenarios(arguments, peer)
 }
 
-fn measure_scenarios(arguments: Arguments, mut peer: BTreeMap<String, f64>) -> anyhow::Result<()> {
+fn measure_scenarios(arguments: Arguments, peer: BTreeMap<String, f64>) -> anyhow::Result<()> {
     let topics = arguments.kafka.as_deref().map(kafka::Topics::new);
     ensure!(arguments.flink.is_none() || topics.is_some(), "--flink needs --sql, --kafka or --tables");
-    let flink = arguments.flink.map(|harness| flink::Flink::install(&harness, &arguments.out)).transpose()?;
     let bench = measure::Bench { weir: arguments.weir.clone(), out: arguments.out.clone(), topics };
     let other = arguments.beside.map(|weir| measure::Bench { weir, out: bench.out.clone(), topics: None });
     let (mut results, mut comparisons) = (Vec::new(), Vec::new());
@@ -191,10 +206,6 @@ fn measure_scenarios(arguments: Arguments, mut peer: BTreeMap<String, f64>) -> a
             continue;
         }
         results.push(bench.measure(&scenario, input.as_deref(), arguments.runs.unwrap_or(3))?);
-        if let Some((flink, topics)) = flink.as_ref().zip(bench.topics.as_ref()) {
-            let rate = flink.topic(scenario.name, topics, scenario.events)?;
-            peer.extend(rate.map(|rate| (scenario.name.to_string(), rate)));
-        }
     }
     if other.is_some() {
         return report::write(&comparisons, &arguments.out.join("beside.json"));
@@ -203,5 +214,7 @@ fn measure_scenarios(arguments: Arguments, mut peer: BTreeMap<String, f64>) -> a
     if let Some(topics) = &bench.topics {
         latency::measure(&bench.weir, topics, &arguments.only)?;
     }
-    report::write(&results, &arguments.out.join("results.json"))
+    report::write(&results, &arguments.out.join("results.json"))?;
+    let (runs, shrink) = (arguments.runs.unwrap_or(3), arguments.shrink);
+    arguments.flink.map_or(Ok(()), |_| flink::compare("trucks", &bench.weir, &bench.out, runs, shrink))
 }

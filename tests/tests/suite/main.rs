@@ -1,5 +1,6 @@
 //! The `weir` binary as real processes. One program, because each takes long to build.
 
+mod bench_flink;
 mod buckets;
 mod calls;
 mod cancel;

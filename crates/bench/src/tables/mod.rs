@@ -15,7 +15,6 @@ use anyhow::Context;
 use serde::Serialize;
 
 use crate::beside::in_turn;
-use crate::flink::Flink;
 use crate::measure::median;
 use crate::report;
 use database::Database;
@@ -31,8 +30,8 @@ pub struct TableBench {
     pub out: PathBuf,
     /// `HOST:PORT` of the PostgreSQL of `scripts/services`.
     pub postgres: String,
-    /// The harness of Flink. Without it, upserts have no baseline.
-    pub flink: Option<PathBuf>,
+    /// Whether Flink is run. Without it, upserts have no baseline.
+    pub has_flink: bool,
     /// Pairs of runs.
     pub runs: usize,
     /// Divides the number of rows.
@@ -107,10 +106,6 @@ impl TableBench {
 
     fn database(&self) -> anyhow::Result<Database> {
         Database::open(&self.postgres)
-    }
-
-    fn install_flink(&self) -> anyhow::Result<Option<Flink>> {
-        self.flink.as_ref().map(|harness| Flink::install(harness, &self.out)).transpose()
     }
 
     /// Runs Weir and its baseline in turn. Each gives its seconds; returns the rates of both.

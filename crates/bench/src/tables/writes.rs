@@ -8,6 +8,7 @@ use anyhow::{Context, ensure};
 use super::database::{COLUMNS, Database, PASSWORD, keys, orders};
 use super::script::{Script, timed};
 use super::{Figures, Speed, TableBench, check, empty};
+use crate::flink;
 
 const APPENDED_ROWS: u64 = 3_000_000;
 /// Each is inserted and then updated, too far apart for a buffer to fold the two.
@@ -61,16 +62,16 @@ pub fn upserts(bench: &TableBench, directory: &Path) -> anyhow::Result<Figures> 
             || Ok(Script::start(&bench.weir, directory, &into("orders"), &["-p2"])?.until_end()?.seconds);
         checked(&database, KEY, &expected, run)
     };
-    let (weir, baseline) = match bench.install_flink()? {
-        Some(flink) => bench.rates(rows, weir, || {
+    let (weir, baseline) = if bench.has_flink {
+        let [warm, measured] = ["warm", "orders"].map(|table| into(table).replace("${password}", PASSWORD));
+        bench.rates(rows, weir, || {
             database.create("warm", KEY)?;
             database.sql(DISCARD)?;
-            checked(&database, KEY, &expected, || flink.upserts([&into("warm"), &into("orders")], PASSWORD))
-        })?,
-        None => {
-            let rates = (0..bench.runs.max(1)).map(|_| Ok(rows as f64 / weir()?));
-            (rates.collect::<anyhow::Result<_>>()?, Vec::new())
-        }
+            checked(&database, KEY, &expected, || flink::seconds([&warm, &measured], directory))
+        })?
+    } else {
+        let rates = (0..bench.runs.max(1)).map(|_| Ok(rows as f64 / weir()?));
+        (rates.collect::<anyhow::Result<_>>()?, Vec::new())
     };
     let baseline_name = "Flink".to_owned();
     Ok(Figures::Speed(Speed { rows, unit: "second", weir, baseline_name, baseline, targets: [1.0, 3.0] }))
