@@ -12,6 +12,36 @@ use crate::key_columns::KeyColumns;
 use crate::native::RawMessage;
 use crate::source_settings::MetadataField;
 
+/// A fetch ends with so many bytes of values: no more than the smallest reservation has for it.
+pub const FETCH_BYTES: usize = 1 << 20;
+
+/// A message, where its client has it.
+pub trait Message<'m>: Copy {
+    /// Its offset.
+    fn offset(self) -> i64;
+    /// The value; `None` for a tombstone.
+    fn payload(self) -> Option<&'m [u8]>;
+    /// The key, if it has one.
+    fn key(self) -> Option<&'m [u8]>;
+    /// Its headers, in order.
+    fn headers(self) -> MessageHeaders;
+    /// When it was produced. **Units**: milliseconds since 1970.
+    fn timestamp_ms(self) -> Option<i64>;
+    /// The epoch of the partition's leader when it was written; -1 where the broker does not say.
+    fn leader_epoch(self) -> i32;
+}
+
+/// What is kept of each message.
+#[derive(Clone, Copy)]
+pub struct Wanted<'s> {
+    /// What is wanted besides its value.
+    pub metadata: &'s [MetadataField],
+    /// How values are put together.
+    pub framing: Framing,
+    /// Only where keys give columns.
+    pub keys: Option<&'s KeyColumns>,
+}
+
 /// Where a partition is read from.
 #[derive(Clone, Debug)]
 pub struct PartitionStart {
@@ -147,7 +177,24 @@ impl Collected {
 
     /// The size of all values, and of the keys that give columns.
     pub fn bytes(&self) -> usize {
-        self.runs.iter().map(|run| run.lines.len() + run.key_lines.len()).sum()
+        self.runs.iter().map(FetchedRun::bytes).sum()
+    }
+
+    /// The number of messages.
+    pub fn count(&self) -> usize {
+        self.runs.iter().map(|run| run.messages.len()).sum()
+    }
+
+    /// Adds an empty run of a partition that has none.
+    pub fn begin(&mut self, partition: &PartitionStart, wanted: Wanted<'_>) -> &mut FetchedRun {
+        let at = self.runs.len();
+        self.runs.push(FetchedRun {
+            framing: wanted.framing,
+            lines: self.spare.pop().unwrap_or_default(),
+            is_finished: false,
+            ..FetchedRun::ended(partition)
+        });
+        &mut self.runs[at]
     }
 
     /// Adds a message to the run of its partition. `places` remembers where partitions are in the list.
@@ -155,7 +202,7 @@ impl Collected {
         &mut self,
         message: RawMessage<'_>,
         (partitions, places): (&[PartitionStart], &mut BTreeMap<(usize, i32), usize>),
-        (metadata, framing, keys): (&[MetadataField], Framing, Option<&KeyColumns>),
+        wanted: Wanted<'_>,
     ) {
         let error = message.error();
         let from = (message.topic_number(), message.partition());
@@ -176,15 +223,7 @@ impl Collected {
                 let partition = &partitions[place];
                 let known = self.runs.iter().position(|run| run.split == partition.split);
                 let run = known.unwrap_or_else(|| {
-                    self.runs.push(FetchedRun {
-                        split: partition.split,
-                        framing,
-                        lines: self.spare.pop().unwrap_or_default(),
-                        next: partition.next,
-                        epoch: partition.epoch,
-                        seen: partition.next,
-                        ..FetchedRun::default()
-                    });
+                    self.begin(partition, wanted);
                     self.runs.len() - 1
                 });
                 self.last = Some((from, run));
@@ -210,7 +249,7 @@ impl Collected {
                 run.is_finished = true
             }
             None => {
-                run.add(message, metadata, keys);
+                run.add(message, wanted);
                 run.is_at_end = false;
                 run.is_finished = end.is_some_and(|end| run.next >= end);
             }
@@ -248,7 +287,14 @@ impl FetchedRun {
         }
     }
 
-    fn add(&mut self, message: RawMessage<'_>, metadata: &[MetadataField], keys: Option<&KeyColumns>) {
+    /// The size of its values, and of the keys that give columns.
+    pub fn bytes(&self) -> usize {
+        self.lines.len() + self.key_lines.len()
+    }
+
+    /// Adds the next message of its partition.
+    #[inline]
+    pub fn add<'m>(&mut self, message: impl Message<'m>, Wanted { metadata, keys, .. }: Wanted<'_>) {
         let (at, value) = (self.lines.len(), message.payload());
         if let Some(keys) = keys.filter(|keys| keys.reads_key(value))
             && let Some(key) = message.key()

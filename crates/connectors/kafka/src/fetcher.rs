@@ -1,6 +1,9 @@
 //! Fetches the messages of the partitions of one subtask. `reader` runs it on threads that may block, one
 //! fetch ahead. The values of a partition are put together as the decoders read them.
 //!
+//! All partitions are fetched by `direct`, or all by librdkafka. Each change between the two is like a restore:
+//! a new client goes on from the positions of what was handed out.
+//!
 //! librdkafka is silent when a topic is deleted, and when it was created again with more records it reads on
 //! in the new data. So the ids of topics are compared again and again.
 
@@ -8,17 +11,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use parking_lot::Mutex;
+use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use weir_core::{Clock, SplitIndex};
 use weir_formats::messages::Framing;
 use weir_operator_api::{OperatorError, Reservation, Result};
 
-use crate::client::{Logged, REFUSED, TIMEOUT, TOPIC, failed};
+use crate::client::{Connection, EndsElsewhere, Logged, REFUSED, TIMEOUT, TOPIC, failed};
 use crate::density::Density;
-use crate::fetched::{Collected, FetchedRun, PartitionError, PartitionStart, is_damage};
+use crate::direct::{Attempts, Direct, DirectOptions, DirectSettings, Unserved};
+use crate::fetched::{Collected, FETCH_BYTES, FetchedRun, PartitionError, PartitionStart, Wanted, is_damage};
 use crate::key_columns::KeyColumns;
+use crate::lag::CurrentConsumer;
 use crate::memory::QueueLimits;
 use crate::native::{self, MessageQueue};
 use crate::source_settings::{MetadataField, SourceSettings};
@@ -36,8 +42,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 const FIRST_WAIT: Duration = Duration::from_millis(100);
 /// Messages that are taken from librdkafka at a time: few enough to stay in the cache until they are freed.
 const CHUNK_MESSAGES: usize = 256;
-/// A fetch ends with so many bytes of values: no more than the smallest reservation has for it.
-const FETCH_BYTES: usize = 1 << 20;
+/// So long a partition that goes on waits for the request of silent ones on its broker.
+const BROKER_WAIT_MS: i32 = 100;
 /// How often the ids of topics are compared.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A topic must be missing so often before it counts as deleted.
@@ -69,7 +75,15 @@ impl FetchChanges {
 
 /// Reads the assigned partitions.
 pub struct Fetcher {
+    client: ClientSettings,
     queue: MessageQueue<Logged>,
+    /// The client of `queue`.
+    consumer: Arc<CurrentConsumer>,
+    /// While it is there, the client has no partitions, and only asks and commits.
+    direct: Option<Direct>,
+    /// `None` where only librdkafka serves the connection.
+    direct_settings: Option<DirectSettings>,
+    attempts: Attempts,
     partitions: Vec<PartitionStart>,
     /// By the number of its topic and its own: the place in `partitions`.
     places: BTreeMap<(usize, i32), usize>,
@@ -82,7 +96,6 @@ pub struct Fetcher {
     framing: Framing,
     key_columns: Option<KeyColumns>,
     skips_lost_records: bool,
-    group: Option<String>,
     /// Whether the user was told that the group is refused.
     is_group_refused: bool,
     batch_rows: usize,
@@ -111,36 +124,69 @@ pub struct FetchOptions {
     pub clock: Arc<dyn Clock>,
 }
 
-impl Fetcher {
-    /// Connects, and assigns no partition yet.
-    ///
-    /// **Errors**: a secret is missing, or librdkafka refuses a property.
-    pub fn new(settings: &SourceSettings, options: FetchOptions) -> Result<Fetcher> {
-        let isolation = if settings.is_uncommitted_read { "read_uncommitted" } else { "read_committed" };
-        let [records, kilobytes] = QueueLimits::of_reader(options.memory.bytes()).as_properties();
+/// What a client of librdkafka is made of.
+struct ClientSettings {
+    connection: Connection,
+    group: Option<String>,
+    is_uncommitted_read: bool,
+    limits: QueueLimits,
+}
+
+impl ClientSettings {
+    fn open(&self) -> Result<MessageQueue<Logged>> {
+        let isolation = if self.is_uncommitted_read { "read_uncommitted" } else { "read_committed" };
+        let ([records, kilobytes], wait_ms) = (self.limits.as_properties(), BROKER_WAIT_MS.to_string());
         let defaults = [
             // A reader that is faster than the network would otherwise wait for a second.
             ("fetch.queue.backoff.ms", "2"),
-            // So long a partition that goes on waits for the request of silent ones on its broker.
-            ("fetch.wait.max.ms", "100"),
+            ("fetch.wait.max.ms", wait_ms.as_str()),
             ("check.crcs", "true"),
             ("queued.min.messages", records.as_str()),
             ("queued.max.messages.kbytes", kilobytes.as_str()),
         ];
         let owned = [
             // Never looked up, and committed only for people and tools.
-            ("group.id", settings.group.as_deref().unwrap_or("weir")),
+            ("group.id", self.group.as_deref().unwrap_or("weir")),
             ("enable.auto.commit", "false"),
             ("enable.auto.offset.store", "false"),
             ("auto.offset.reset", "error"),
             ("enable.partition.eof", "true"),
             ("isolation.level", isolation),
         ];
-        settings.connection.check_names()?;
-        let consumer = settings.connection.consumer(&defaults, &owned)?;
-        let queue = MessageQueue::new(consumer, CHUNK_MESSAGES);
+        self.connection.check_names()?;
+        let queue = MessageQueue::new(self.connection.consumer(&defaults, &owned)?, CHUNK_MESSAGES);
+        queue.ok_or_else(|| OperatorError::internal("a consumer has no queue"))
+    }
+}
+
+impl Fetcher {
+    /// Connects, and assigns no partition yet.
+    ///
+    /// **Errors**: a secret is missing, or librdkafka refuses a property.
+    pub fn new(settings: &SourceSettings, options: FetchOptions) -> Result<Fetcher> {
+        let limits = QueueLimits::of_reader(options.memory.bytes());
+        let client = ClientSettings {
+            connection: settings.connection.clone(),
+            group: settings.group.clone(),
+            is_uncommitted_read: settings.is_uncommitted_read,
+            limits,
+        };
+        let direct_settings =
+            DirectOptions::of(&settings.connection, BROKER_WAIT_MS).map(|known| DirectSettings {
+                options: known,
+                is_uncommitted_read: settings.is_uncommitted_read,
+                answer_bytes: limits.bytes,
+                batch_rows: options.batch_rows,
+                flush_interval: options.flush_interval,
+            });
+        let queue = client.open()?;
         Ok(Fetcher {
-            queue: queue.ok_or_else(|| OperatorError::internal("a consumer has no queue"))?,
+            consumer: Arc::new(Mutex::new(Arc::clone(queue.consumer()))),
+            queue,
+            client,
+            direct: None,
+            direct_settings,
+            attempts: Attempts::default(),
             partitions: Vec::new(),
             places: BTreeMap::new(),
             held: BTreeSet::new(),
@@ -151,7 +197,6 @@ impl Fetcher {
             framing: settings.format.framing(),
             key_columns: settings.keys.clone(),
             skips_lost_records: settings.skips_lost_records,
-            group: settings.group.clone(),
             is_group_refused: false,
             batch_rows: options.batch_rows,
             flush_interval: options.flush_interval,
@@ -166,8 +211,14 @@ impl Fetcher {
     }
 
     /// The client.
-    pub fn consumer(&self) -> &Arc<BaseConsumer<Logged>> {
-        self.queue.consumer()
+    pub fn consumer(&self) -> &Arc<CurrentConsumer> {
+        &self.consumer
+    }
+
+    /// Whether it fetches without librdkafka now.
+    #[cfg(test)]
+    pub fn is_direct(&self) -> bool {
+        self.direct.is_some()
     }
 
     /// Carries out what the reader wants, then fetches: nothing, or messages of some partitions.
@@ -179,8 +230,8 @@ impl Fetcher {
         self.apply(changes)?;
         self.check_connections()?;
         collected.runs.extend(self.check_topics()?);
-        let count = self.collect(&mut collected);
-        self.density.on_fetched(count, self.clock.monotonic());
+        let served = self.collect(&mut collected);
+        self.density.on_fetched(collected.count(), self.clock.monotonic());
         let Collected { runs, errors, .. } = collected;
         for run in &runs {
             if let Some(partition) = self.partitions.iter_mut().find(|known| known.split == run.split) {
@@ -192,13 +243,62 @@ impl Fetcher {
         self.pause(&finished);
         self.finished.extend(finished);
         errors.into_iter().try_for_each(|error| self.handle(error))?;
-        self.take_turns(&runs)?;
+        match served {
+            Err(reason) => self.leave_direct(&reason)?,
+            Ok(()) if self.direct.is_some() => {}
+            Ok(()) if self.attempts.is_due(self.clock.monotonic()) && self.enter_direct() => {
+                self.renew_client()?
+            }
+            Ok(()) => self.take_turns(&runs)?,
+        }
         Ok(runs)
+    }
+
+    /// Connects to the leaders of all partitions that have not ended. `None` if there is nothing to try.
+    fn open_direct(&self) -> Option<Result<Direct, Unserved>> {
+        let open = self.partitions.iter().filter(|known| !self.finished.contains(&known.split));
+        let settings = self.direct_settings.as_ref().filter(|_| open.clone().next().is_some())?;
+        Some(Direct::open(settings, open, Arc::clone(&self.clock)))
+    }
+
+    /// Tries to fetch directly. Returns whether it does.
+    fn enter_direct(&mut self) -> bool {
+        match self.open_direct() {
+            Some(Ok(direct)) => self.direct = Some(direct),
+            Some(Err(reason)) => self.note_unserved(&reason),
+            None => {}
+        }
+        self.direct.is_some()
+    }
+
+    fn note_unserved(&mut self, reason: &Unserved) {
+        tracing::info!("librdkafka fetches for a while, which takes more CPU: {reason}");
+        self.attempts.on_failure(self.clock.monotonic());
+    }
+
+    /// Hands the partitions to librdkafka, which recovers or reports. The next fetch assigns them.
+    fn leave_direct(&mut self, reason: &Unserved) -> Result<()> {
+        self.note_unserved(reason);
+        self.direct = None;
+        let open = self.partitions.extract_if(.., |known| !self.finished.contains(&known.split));
+        self.waiting.extend(open);
+        self.renew_client()
+    }
+
+    /// Forgets what the client has fetched. Only a new one checks positions reliably: see `assign`.
+    fn renew_client(&mut self) -> Result<()> {
+        let old = std::mem::replace(&mut self.queue, self.client.open()?);
+        *self.consumer.lock() = Arc::clone(self.queue.consumer());
+        drop(EndsElsewhere::new(old));
+        (self.places, self.turns, self.paused) = (BTreeMap::new(), Turns::default(), self.held.clone());
+        Ok(())
     }
 
     /// Partitions whose records wait for their turn or for the brokers, so that their silence says nothing.
     pub fn backlogged(&self) -> impl Iterator<Item = SplitIndex> {
-        self.turns.backlogged().chain(self.waiting.iter().map(|start| start.split))
+        let direct =
+            self.direct.iter().flat_map(Direct::backlogged).filter(|split| !self.held.contains(split));
+        direct.chain(self.turns.backlogged()).chain(self.waiting.iter().map(|start| start.split))
     }
 
     fn take_turns(&mut self, runs: &[FetchedRun]) -> Result<()> {
@@ -219,7 +319,7 @@ impl Fetcher {
         let released = self.paused.difference(&paused).filter(|split| !self.finished.contains(split));
         let released: BTreeSet<SplitIndex> = released.copied().collect();
         self.pause(&paused.difference(&self.paused).copied().collect());
-        if !released.is_empty() {
+        if !released.is_empty() && self.direct.is_none() {
             let resumed = self.queue.consumer().resume(&self.listed(&released));
             resumed.map_err(|error| failed("go on reading partitions", error))?;
         }
@@ -227,31 +327,37 @@ impl Fetcher {
         Ok(())
     }
 
-    /// Takes messages until the fetch is full, or no more come in time. Returns how many.
-    fn collect(&mut self, collected: &mut Collected) -> usize {
-        let Fetcher { queue, partitions, places, metadata, framing, key_columns, .. } = self;
-        let (partitions, options) =
-            (partitions.as_slice(), (metadata.as_slice(), *framing, key_columns.as_ref()));
+    /// Takes messages until the fetch is full, or no more come in time.
+    fn collect(&mut self, collected: &mut Collected) -> Result<(), Unserved> {
+        let Fetcher { queue, partitions, places, .. } = self;
+        let wanted =
+            Wanted { metadata: &self.metadata, framing: self.framing, keys: self.key_columns.as_ref() };
         let mut take = |collected: &mut Collected, count, wait| {
-            queue.fetch(count, wait, |message| collected.take(message, (partitions, &mut *places), options))
+            queue.fetch(count, wait, |message| collected.take(message, (partitions, &mut *places), wanted))
         };
+        if let Some(direct) = &mut self.direct {
+            // Errors of the consumer group.
+            take(collected, CHUNK_MESSAGES, Duration::ZERO);
+            return direct.fetch(collected, wanted, (&self.held, self.density.is_dense(), FIRST_WAIT));
+        }
         // librdkafka waits until all have come that are asked for, so the first message is awaited alone.
         let mut count = take(collected, 1, FIRST_WAIT);
         let patience = if self.density.is_dense() { self.flush_interval } else { Duration::ZERO };
         let until = self.clock.monotonic() + patience;
         while (1..self.batch_rows).contains(&count) && collected.bytes() < FETCH_BYTES {
-            let wanted = (self.batch_rows - count).min(CHUNK_MESSAGES);
-            let came = take(collected, wanted, until.saturating_sub(self.clock.monotonic()));
+            let asked = (self.batch_rows - count).min(CHUNK_MESSAGES);
+            let came = take(collected, asked, until.saturating_sub(self.clock.monotonic()));
             count += came;
-            if came < wanted {
+            if came < asked {
                 break;
             }
         }
-        count
+        Ok(())
     }
 
     fn apply(&mut self, changes: FetchChanges) -> Result<()> {
-        if !changes.committed.is_empty() && self.group.is_some() {
+        // A commit on its way would delay the start of the partitions that wait: see `assign`.
+        if !changes.committed.is_empty() && self.client.group.is_some() && self.waiting.is_empty() {
             self.commit(&changes.committed);
         }
         if let Some(held) = changes.held {
@@ -276,8 +382,17 @@ impl Fetcher {
         }
         let added = std::mem::take(&mut self.waiting);
         let splits: BTreeSet<SplitIndex> = added.iter().map(|start| start.split).collect();
+        let may_enter = self.partitions.is_empty() && self.attempts.is_due(self.clock.monotonic());
         self.partitions.extend(added);
-        self.assign(&splits)
+        if self.direct.is_none() {
+            return if may_enter && self.enter_direct() { Ok(()) } else { self.assign(&splits) };
+        }
+        // The new partitions may have other leaders.
+        match self.open_direct().transpose() {
+            Ok(direct) => self.direct = direct,
+            Err(reason) => self.leave_direct(&reason)?,
+        }
+        Ok(())
     }
 
     /// Shows the progress in the consumer group.
@@ -297,6 +412,7 @@ impl Fetcher {
     /// Stops fetching for some partitions. What was fetched of them and not taken is fetched again later.
     fn pause(&self, splits: &BTreeSet<SplitIndex>) {
         if !splits.is_empty()
+            && self.direct.is_none()
             && let Err(error) = self.queue.consumer().pause(&self.listed(splits))
         {
             // Then they fill the memory of the client up to its limit.
@@ -328,7 +444,7 @@ impl Fetcher {
         if epochs.iter().any(|epoch| *epoch >= 0) {
             let unchecked = |error| failed("check the positions in the partitions", error);
             let sought = self.queue.consumer().seek_partitions(list, TIMEOUT).map_err(unchecked)?;
-            // Only restored positions have epochs. They are assigned first, so no commit or stop delays their
+            // Positions with epochs are the first that a client is assigned, so no commit or stop delays their
             // start: one that is not being fetched has failed already, and its report is in the queue.
             let mut errors = sought.elements().into_iter().filter_map(|answer| answer.error().err());
             if let Some(error) = errors.find(|error| error.rdkafka_error_code() != Some(Code::State)) {
@@ -367,7 +483,7 @@ impl Fetcher {
         }
         if is_one_of(&[Code::GroupAuthorizationFailed]) {
             // librdkafka looks for the coordinator also of the group that only stands in for none.
-            if let Some(group) = &self.group
+            if let Some(group) = &self.client.group
                 && !std::mem::replace(&mut self.is_group_refused, true)
             {
                 tracing::warn!("the right READ on the group '{group}' is missing, so it shows no offsets");
@@ -534,7 +650,7 @@ mod tests {
 
     use super::*;
     use crate::memory::READER_BYTES;
-    use crate::tests::{source, tokio_run};
+    use crate::tests::{by_library, source, tokio_run};
 
     /// librdkafka reports a lost position once, and fetches the partition no more. A pause purges its queue,
     /// but only up to a mark that it has put at the head. Otherwise the loss would never be told.
@@ -545,7 +661,7 @@ mod tests {
             broker.create_topic("in", 1).await;
             broker.produce("in", &[(0, "k", Some("{}")); 10]);
             broker.delete_records("in", 0, 5).await;
-            let settings = SourceSettings::of_checked(&"in".into(), &source(&broker, "in", &[]));
+            let settings = SourceSettings::of_checked(&"in".into(), &source(&broker, "in", &[by_library()]));
             let (clock, split) = (Arc::new(SystemClock::default()), SplitIndex(0));
             let memory = MemoryBudget::unlimited().reserve(READER_BYTES);
             let options = FetchOptions { batch_rows: 100, flush_interval: Duration::ZERO, memory, clock };
@@ -555,7 +671,7 @@ mod tests {
                 PartitionStart { split, topic, topic_id: None, partition: 0, next: 2, epoch: 0, end: None };
             fetcher.apply(FetchChanges { added: vec![start], ..FetchChanges::default() }).expect("assigns");
             // A partition that has been stopped refuses a seek.
-            while fetcher.consumer().seek("in", 0, Offset::Offset(2), TIMEOUT).is_ok() {
+            while fetcher.queue.consumer().seek("in", 0, Offset::Offset(2), TIMEOUT).is_ok() {
                 fetcher.clock.sleep(Duration::from_millis(200)).await;
             }
             for held in [[split].into(), BTreeSet::new()] {

@@ -27,6 +27,9 @@ use crate::client::{Logged, TIMEOUT, said};
 /// How often the brokers are asked.
 const INTERVAL: Duration = Duration::from_secs(5);
 
+/// The client of a reader, which is replaced now and then.
+pub type CurrentConsumer = Mutex<Arc<BaseConsumer<Logged>>>;
+
 /// Watches the partitions of one reader until it is dropped.
 pub struct LagWatch {
     partitions: Arc<Mutex<BTreeMap<SplitIndex, ReadPartition>>>,
@@ -52,7 +55,7 @@ pub struct ReadPartition {
 
 impl LagWatch {
     /// Starts to watch. Call it where tokio runs.
-    pub fn start(consumer: &Arc<BaseConsumer<Logged>>, gauges: Gauges, clock: Arc<dyn Clock>) -> LagWatch {
+    pub fn start(consumer: &Arc<CurrentConsumer>, gauges: Gauges, clock: Arc<dyn Clock>) -> LagWatch {
         let partitions = Arc::default();
         let task = tokio::spawn(watch(Arc::downgrade(consumer), Arc::clone(&partitions), gauges, clock));
         LagWatch { partitions, task: task.abort_handle() }
@@ -85,7 +88,7 @@ impl Drop for LagWatch {
 }
 
 async fn watch(
-    consumer: Weak<BaseConsumer<Logged>>,
+    consumer: Weak<CurrentConsumer>,
     partitions: Arc<Mutex<BTreeMap<SplitIndex, ReadPartition>>>,
     gauges: Gauges,
     clock: Arc<dyn Clock>,
@@ -96,7 +99,8 @@ async fn watch(
         let consumer = consumer.clone();
         // The client may end with this call, which can take long.
         let asked = tokio::task::spawn_blocking(move || {
-            let ends = consumer.upgrade().map(|consumer| ends(&consumer, &known));
+            let consumer = consumer.upgrade().map(|current| Arc::clone(&current.lock()));
+            let ends = consumer.map(|consumer| ends(&consumer, &known));
             ends.map(|ends| known.iter().map(|(split, _)| *split).zip(ends).collect::<Vec<_>>())
         });
         let Ok(Some(ends)) = asked.await else { return };

@@ -9,6 +9,7 @@
 //! fetched     the messages of one fetch, by partition (worker)
 //! density     is it worth waiting for more messages? (worker)
 //! turns       which partitions rest, so that others are fetched too? (worker)
+//! direct      plain brokers -> messages without librdkafka, while all goes well (worker)
 //! fetcher     brokers -> messages of each partition, on a thread of its own (worker)
 //! reader      messages -> rows, with an offset per partition (worker)
 //! key_columns keys -> columns (worker)
@@ -36,6 +37,7 @@ mod at_once;
 mod change_events;
 mod client;
 mod density;
+mod direct;
 mod envelope;
 mod fetched;
 mod fetcher;

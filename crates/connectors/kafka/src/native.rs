@@ -21,6 +21,7 @@ use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::producer::{BaseProducer, Producer, ProducerContext};
 use rdkafka::topic_partition_list::TopicPartitionList;
 
+use crate::fetched::Message;
 use crate::login::Token;
 
 /// The queue with the messages of all assigned partitions of a consumer.
@@ -173,27 +174,26 @@ impl<'m> RawMessage<'m> {
         // SAFETY: the message is alive.
         unsafe { (*self.message).partition }
     }
+}
 
-    /// Its offset. At the end of a partition: that of the next message.
-    pub fn offset(self) -> i64 {
+impl<'m> Message<'m> for RawMessage<'m> {
+    /// At the end of a partition: that of the next message.
+    fn offset(self) -> i64 {
         // SAFETY: the message is alive.
         unsafe { (*self.message).offset }
     }
 
-    /// The value; `None` for a tombstone.
-    pub fn payload(self) -> Option<&'m [u8]> {
+    fn payload(self) -> Option<&'m [u8]> {
         // SAFETY: the message is alive.
         unsafe { bytes((*self.message).payload.cast(), (*self.message).len) }
     }
 
-    /// The key, if it has one.
-    pub fn key(self) -> Option<&'m [u8]> {
+    fn key(self) -> Option<&'m [u8]> {
         // SAFETY: the message is alive.
         unsafe { bytes((*self.message).key.cast(), (*self.message).key_len) }
     }
 
-    /// Its headers, in order.
-    pub fn headers(self) -> Vec<(String, Option<Vec<u8>>)> {
+    fn headers(self) -> Vec<(String, Option<Vec<u8>>)> {
         let mut headers = ptr::null_mut();
         // SAFETY: the headers belong to the message, which is alive, and so do their names and values.
         unsafe {
@@ -210,15 +210,13 @@ impl<'m> RawMessage<'m> {
         }
     }
 
-    /// When it was produced. **Units**: milliseconds since 1970.
-    pub fn timestamp_ms(self) -> Option<i64> {
+    fn timestamp_ms(self) -> Option<i64> {
         // SAFETY: the message is alive; the kind of the timestamp may be left out.
         let time = unsafe { native::rd_kafka_message_timestamp(self.message, ptr::null_mut()) };
         (time >= 0).then_some(time)
     }
 
-    /// The epoch of the partition's leader when it was written; -1 where the broker does not say.
-    pub fn leader_epoch(self) -> i32 {
+    fn leader_epoch(self) -> i32 {
         // SAFETY: the message is alive.
         unsafe { native::rd_kafka_message_leader_epoch(self.message) }
     }

@@ -13,7 +13,7 @@ use weir_testkit::kafka_broker::{Record, WAIT, send};
 use weir_testkit::source_contract::{SettingsMap, SourceOutput, context, lines, read};
 
 use crate::KafkaSource;
-use crate::tests::{read_all, source, splits, tokio_run};
+use crate::tests::{by_library, read_all, source, splits, tokio_run};
 
 /// Waits for something that another thread does.
 async fn until(mut is_so: impl FnMut() -> bool) {
@@ -113,9 +113,12 @@ fn d9_ranges_end_also_where_transactions_end() {
             (offsets(10), 4),
             (offsets(12), 4),
         ] {
-            let output = read_all(&source(&broker, "in", &[("end", end.clone())])).await;
-            assert_eq!(output.rows.values().map(Vec::len).sum::<usize>(), count, "up to {end}");
-            assert_eq!(output.finished.len(), 1);
+            let settings = [("end", end.clone()), by_library()];
+            for settings in [&settings[..1], &settings] {
+                let output = read_all(&source(&broker, "in", settings)).await;
+                assert_eq!(output.rows.values().map(Vec::len).sum::<usize>(), count, "{settings:?}");
+                assert_eq!(output.finished.len(), 1);
+            }
         }
         // A query once missed the output of the job before it, whose commit the partition did not show yet.
         producer.begin_transaction().expect("begins");

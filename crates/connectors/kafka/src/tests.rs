@@ -85,6 +85,11 @@ pub(super) fn source(broker: &KafkaBroker, topic: &str, more: &[(&str, Value)]) 
     settings(broker, topic, &[&[("schema", schema)], more].concat())
 }
 
+/// A setting with which only librdkafka fetches, as it does with TLS or a login.
+pub(super) fn by_library() -> (&'static str, Value) {
+    ("properties", Value::from([("socket.keepalive.enable", "true".into())]))
+}
+
 pub(super) async fn splits(map: &SettingsMap) -> Vec<Split> {
     KafkaSource.enumerate(&"in".into(), map, 1).await.expect("the topic is there")
 }
@@ -135,6 +140,12 @@ fn d9_source_gives_each_committed_record_once_after_any_restore() {
             attempts.map(|(parallelism, batch_rows, events)| ReadAttempt { parallelism, batch_rows, events });
         let output = check(&KafkaSource, &map, splits(&map).await, None, &attempts).await;
         assert_eq!(output.rows.values().map(Vec::len).collect::<Vec<_>>(), [300, 300], "the third has none");
+        let mut other = map.clone();
+        other.extend([by_library()].map(|(name, value)| (name.to_owned(), value)));
+        assert_eq!(
+            check(&KafkaSource, &other, splits(&other).await, None, &attempts).await.rows,
+            output.rows
+        );
         let first = &output.rows.values().next().expect("rows")[0];
         assert_eq!(first, "0,n0,0,k,2023-11-14T22:13:20Z");
         let bad: Vec<_> = output.bad.iter().map(|bad| (bad.code, bad.original.as_deref())).collect();
