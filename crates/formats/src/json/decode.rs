@@ -463,6 +463,12 @@ fn timestamp(bytes: &[u8], at: usize) -> ScanResult<(i64, usize)> {
     {
         return Ok((time, at + 26));
     }
+    // SQL's have no Z.
+    if let Some([b'"', content @ .., b'"']) = chunk::<25>(bytes, at)
+        && let Some(time) = text::read_timestamp(content)
+    {
+        return Ok((time, at + 25));
+    }
     other_timestamp(bytes, at)
 }
 

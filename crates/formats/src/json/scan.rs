@@ -72,9 +72,13 @@ pub(super) fn string_end(bytes: &[u8], mut at: usize) -> ScanResult<QuotedText> 
         while let Some(chunk) = chunk(bytes, at).map(|chunk| u8x16::from_array(*chunk)) {
             let is = |byte: u8| chunk.simd_eq(u8x16::splat(byte));
             let is_control = chunk.min(u8x16::splat(0x1f)).simd_eq(chunk);
-            let marks = (is(b'"') | is(b'\\') | is_control).to_bitmask();
-            if marks != 0 {
-                at += marks.trailing_zeros() as usize;
+            let (quotes, others) = (is(b'"').to_bitmask(), (is(b'\\') | is_control).to_bitmask());
+            if quotes | others != 0 {
+                at += (quotes | others).trailing_zeros() as usize;
+                // All bits up to the first mark.
+                if others & (quotes ^ quotes.wrapping_sub(1)) == 0 {
+                    return Ok(QuotedText { end: at, has_escapes });
+                }
                 break;
             }
             at += size_of::<u8x16>();
@@ -196,6 +200,33 @@ fn digits(bytes: &[u8], mut at: usize, mut value: u64) -> (u64, usize) {
 /// **Errors**: not a number in JSON's grammar.
 #[inline(always)]
 pub(super) fn number_end(bytes: &[u8], start: usize) -> ScanResult<usize> {
+    match chunk(bytes, start).and_then(short_number_len) {
+        Some(len) => Ok(start + len),
+        None => any_number_end(bytes, start),
+    }
+}
+
+/// The length of a number without an exponent that ends within some bytes. No branch depends on its sign or
+/// its length, which differ from line to line. `None` for all else.
+#[inline(always)]
+fn short_number_len(bytes: &[u8; 16]) -> Option<usize> {
+    let chunk = u8x16::from_array(*bytes);
+    let (is, values) =
+        (|byte: u8| chunk.simd_eq(u8x16::splat(byte)).to_bitmask(), chunk - u8x16::splat(b'0'));
+    let digits = values.min(u8x16::splat(9)).simd_eq(values).to_bitmask();
+    // Each has one bit, for a byte. Adding a bit to a run of digits carries it to the byte after them.
+    let first = 1 + (is(b'-') & 1);
+    let after_whole = (digits + first) & !digits;
+    let fraction = (after_whole & is(b'.')) << 1;
+    let end = if fraction == 0 { after_whole } else { (digits + fraction) & !digits };
+    let leading_zeros = first & is(b'0') & digits >> 1;
+    let exponents = (chunk | u8x16::splat(0x20)).simd_eq(u8x16::splat(b'e')).to_bitmask();
+    let faults = (first | fraction) & !digits | leading_zeros | end & (exponents | !0xFFFF);
+    (faults == 0).then_some(end.trailing_zeros() as usize)
+}
+
+#[inline(never)]
+fn any_number_end(bytes: &[u8], start: usize) -> ScanResult<usize> {
     let first = start + usize::from(byte(bytes, start) == b'-');
     let (_, mut at) = digits(bytes, first, 0);
     if at == first {
@@ -283,7 +314,7 @@ const EXACT_TENS: [f64; 23] = [
 /// rounds once, and the result is correctly rounded.
 ///
 /// **Source**: W. D. Clinger, "How to Read Floating Point Numbers Accurately", 1990.
-#[inline]
+#[inline(always)]
 pub(super) fn float(bytes: &[u8], start: usize) -> ScanResult<(f64, usize)> {
     let negative = byte(bytes, start) == b'-';
     let first = start + usize::from(negative);
@@ -458,6 +489,23 @@ mod tests {
                 }
                 Err(_) => prop_assert!(expected.is_infinite()),
             }
+        }
+
+        #[test]
+        fn short_numbers_end_where_any_number_does(
+            text in "-?(0|[0-9]{0,16})(\\.[0-9]{0,9})?[-+.eE0-9/:,}]{0,2}",
+        ) {
+            let line = format!("{text:<16}");
+            let end = any_number_end(line.as_bytes(), 0).ok();
+            let is_short = |end: &usize| *end < 16 && !line[..*end].contains(['e', 'E']);
+            prop_assert_eq!(chunk(line.as_bytes(), 0).and_then(short_number_len), end.filter(is_short));
+        }
+
+        #[test]
+        fn first_quote_without_a_backslash_ends_a_string(text in r#"([a-z]{0,9}(\\["n\\])?){0,5}"#) {
+            let line = format!("{text}\",\"\\n{:16}\n", "");
+            let found = string_end(line.as_bytes(), 0).map(|quoted| (quoted.end, quoted.has_escapes));
+            prop_assert_eq!(found, Ok((text.len(), text.contains('\\'))));
         }
 
         #[test]

@@ -7,6 +7,8 @@
 //! It must not judge a line. It stops before the first one that differs in any way, and leaves that to the
 //! decoder. So results and messages do not depend on which lines were read here.
 
+use wide::u8x16;
+
 use super::super::field_order::Expected;
 use super::super::scan::{byte, chunk, skip_space, skip_value};
 use super::{Decoder, value};
@@ -81,16 +83,32 @@ impl Decoder {
 
     /// Notes where the lines after the first begin. Returns how many whole lines may be objects.
     fn find_lines(&self, bytes: &[u8], starts: &mut [usize]) -> usize {
-        let mut count = 0;
-        for end in memchr::memchr_iter(b'\n', &bytes[..bytes.len().min(GROUP_BYTES)]).take(starts.len() - 1) {
-            if bytes[starts[count]] != b'{' || end - starts[count] > self.line_bytes_max {
-                break;
+        let (mut count, mut all) = (0, u8x16::ZERO);
+        // One pass finds line ends and bytes that are not ASCII. Lines that end in the last few bytes are left
+        // to the decoder.
+        let (blocks, _) = bytes[..bytes.len().min(GROUP_BYTES)].as_chunks::<64>();
+        'blocks: for (number, block) in blocks.iter().enumerate() {
+            let mut ends = 0;
+            for (at, chunk) in block.as_chunks().0.iter().enumerate() {
+                let chunk = u8x16::from_array(*chunk);
+                ends |= u64::from(chunk.simd_eq(u8x16::splat(b'\n')).to_bitmask()) << (16 * at);
+                all |= chunk;
             }
-            count += 1;
-            starts[count] = end + 1;
+            while ends != 0 {
+                let end = 64 * number + ends.trailing_zeros() as usize;
+                if count + 1 == starts.len()
+                    || bytes[starts[count]] != b'{'
+                    || end - starts[count] > self.line_bytes_max
+                {
+                    break 'blocks;
+                }
+                count += 1;
+                starts[count] = end + 1;
+                ends &= ends - 1;
+            }
         }
-        let lines = &bytes[..starts[count]];
-        if lines.is_ascii() || std::str::from_utf8(lines).is_ok() { count } else { 0 }
+        let is_ascii = all.to_bitmask() == 0;
+        if is_ascii || std::str::from_utf8(&bytes[..starts[count]]).is_ok() { count } else { 0 }
     }
 
     /// Adds the values of the first lines to the columns. Returns of how many.
