@@ -6,7 +6,8 @@
 //! figures are as old as a heartbeat, so a task may wait for a moment without need, but two tasks never wait
 //! for each other: the next heartbeats tell both how far the other is by then.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weir_core::{EventTime, FencingToken, JobId, SubtaskIndex, VertexId, WorkerId};
@@ -16,13 +17,29 @@ use weir_proto::v1;
 /// A task of a group.
 type TaskName = (VertexId, SubtaskIndex);
 
-/// The groups of all jobs.
+/// A group: its job and its name.
+type GroupName = (JobId, String);
+type MemberName = (GroupName, TaskName);
+
+/// The groups of all jobs. A heartbeat touches only the tasks of its own worker.
 #[derive(Debug)]
 pub struct AlignmentGroups {
     /// A worker that is silent for this long is not waited for.
     silence_max: Duration,
-    members: BTreeMap<(JobId, String, TaskName), Member>,
+    groups: BTreeMap<GroupName, Group>,
+    /// The last heartbeat of each worker with tasks in groups: when it came, and those tasks.
+    heartbeats: BTreeMap<WorkerId, (Duration, Vec<MemberName>)>,
 }
+
+#[derive(Debug, Default)]
+struct Group {
+    members: BTreeMap<TaskName, Member>,
+    /// The members of the newest attempt first, and among them those with the least watermarks.
+    ranks: BTreeSet<Rank>,
+}
+
+/// Attempt, whether the task is idle, watermark, and task.
+type Rank = (Reverse<FencingToken>, bool, Option<EventTime>, TaskName);
 
 #[derive(Clone, Debug)]
 struct Member {
@@ -31,13 +48,12 @@ struct Member {
     region_attempt: u32,
     /// `None` if nobody has to wait for it.
     watermark: Option<EventTime>,
-    heard_at: Duration,
 }
 
 impl AlignmentGroups {
     /// No groups yet.
     pub fn new(silence_max: Duration) -> Self {
-        AlignmentGroups { silence_max, members: BTreeMap::new() }
+        AlignmentGroups { silence_max, groups: BTreeMap::new(), heartbeats: BTreeMap::new() }
     }
 
     /// Takes the heartbeat of a worker. Returns how far the others are, for each of its tasks that is in a
@@ -48,59 +64,80 @@ impl AlignmentGroups {
         reports: &[v1::TaskReport],
         now: Duration,
     ) -> Vec<v1::AlignedTask> {
-        let silence_max = self.silence_max;
         // What a worker does not mention any more has ended.
-        self.members.retain(|_, member| {
-            member.worker != *worker && now.saturating_sub(member.heard_at) < silence_max
-        });
-        let mut asking = Vec::new();
+        self.forget(worker);
+        let silent =
+            self.heartbeats.iter().filter(|(_, (at, _))| now.saturating_sub(*at) >= self.silence_max);
+        for silent in silent.map(|(worker, _)| worker.clone()).collect::<Vec<_>>() {
+            self.forget(&silent);
+        }
+        let (mut names, mut asking) = (Vec::new(), Vec::new());
         for report in reports {
             let Some(alignment) = &report.alignment else { continue };
             let token = token_from_proto(report.token.clone());
             let (Ok((job, token)), Ok(task)) = (token, task_from_proto(report.task)) else { continue };
             let region_attempt = report.token.as_ref().map_or(0, |token| token.region_attempt);
-            let member = Member {
-                worker: worker.clone(),
-                token,
-                region_attempt,
-                watermark: alignment.watermark_unix_us.map(EventTime),
-                heard_at: now,
-            };
-            let name = (job, alignment.group.clone(), task);
-            // An old attempt, or a task that was replaced, may still be ending elsewhere.
-            let is_no_newer = |known: &Member| (known.token, known.region_attempt) <= (token, region_attempt);
-            if self.members.get(&name).is_none_or(is_no_newer) {
-                self.members.insert(name.clone(), member);
-            }
-            asking.push((name, report));
+            let watermark = alignment.watermark_unix_us.map(EventTime);
+            let member = Member { worker: worker.clone(), token, region_attempt, watermark };
+            let group = (job, alignment.group.clone());
+            self.groups.entry(group.clone()).or_default().insert(task, member);
+            names.push((group, task));
+            asking.push(report);
         }
-        let mut leaders = BTreeMap::new();
-        let mut answers = Vec::with_capacity(asking.len());
-        for ((job, group, task), report) in asking {
-            let least =
-                leaders.entry((job, group)).or_insert_with_key(|(job, group)| self.least(*job, group));
-            let others = least.iter().find(|(_, name)| *name != task);
-            answers.push(v1::AlignedTask {
-                token: report.token.clone(),
-                task: report.task,
-                others_unix_us: others.map(|(watermark, _)| watermark.0),
-            });
+        let answer = |((group, task), report): (&MemberName, &v1::TaskReport)| v1::AlignedTask {
+            token: report.token.clone(),
+            task: report.task,
+            others_unix_us: self.groups[group].least_but(*task).map(|watermark| watermark.0),
+        };
+        let answers = names.iter().zip(asking).map(answer).collect();
+        if !names.is_empty() {
+            self.heartbeats.insert(worker.clone(), (now, names));
         }
         answers
     }
 
-    /// The two tasks of a group with the least watermarks: one of them is another one, whoever asks.
-    fn least(&self, job: JobId, group: &str) -> Vec<(EventTime, TaskName)> {
-        let first = (job, group.to_owned(), (VertexId(0), SubtaskIndex(0)));
-        let members = self.members.range(first..);
-        let members = members.take_while(|((of, name, _), _)| *of == job && name == group);
-        let Some(newest) = members.clone().map(|(_, member)| member.token).max() else { return Vec::new() };
-        let newest = members.filter(|(_, member)| member.token == newest);
-        let mut least: Vec<_> =
-            newest.filter_map(|((.., task), member)| Some((member.watermark?, *task))).collect();
-        least.sort_unstable();
-        least.truncate(2);
-        least
+    /// Removes the tasks of a worker, except those that another worker has taken over.
+    fn forget(&mut self, worker: &WorkerId) {
+        for (name, task) in self.heartbeats.remove(worker).into_iter().flat_map(|(_, names)| names) {
+            let Some(group) = self.groups.get_mut(&name) else { continue };
+            if group.members.get(&task).is_some_and(|member| member.worker == *worker) {
+                group.remove(task);
+            }
+            if group.members.is_empty() {
+                self.groups.remove(&name);
+            }
+        }
+    }
+}
+
+impl Group {
+    fn insert(&mut self, task: TaskName, member: Member) {
+        // An old attempt, or a task that was replaced, may still be ending elsewhere.
+        let age = |member: &Member| (member.token, member.region_attempt);
+        if self.members.get(&task).is_none_or(|known| age(known) <= age(&member)) {
+            self.remove(task);
+            self.ranks.insert(member.rank(task));
+            self.members.insert(task, member);
+        }
+    }
+
+    fn remove(&mut self, task: TaskName) {
+        if let Some(member) = self.members.remove(&task) {
+            self.ranks.remove(&member.rank(task));
+        }
+    }
+
+    /// The least watermark among the other tasks of the newest attempt.
+    fn least_but(&self, task: TaskName) -> Option<EventTime> {
+        let (newest, ..) = self.ranks.first()?;
+        let (attempt, _, watermark, _) = self.ranks.iter().find(|(.., other)| *other != task)?;
+        watermark.filter(|_| attempt == newest)
+    }
+}
+
+impl Member {
+    fn rank(&self, task: TaskName) -> Rank {
+        (Reverse(self.token), self.watermark.is_none(), self.watermark, task)
     }
 }
 

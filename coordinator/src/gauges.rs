@@ -91,9 +91,8 @@ fn state_gauge(id: JobId, name: &str, state: JobState) -> Gauge {
 
 /// Duration in milliseconds and size in bytes, as Flink has them.
 fn show_checkpoints(history: &CheckpointHistory, labels: &[(&'static str, String); 2]) {
-    let overview = history.overview();
-    gauge!(metric::COMPLETED_CHECKPOINTS, labels).set(overview.completed_count as f64);
-    gauge!(metric::FAILED_CHECKPOINTS, labels).set(overview.failed_count as f64);
+    gauge!(metric::COMPLETED_CHECKPOINTS, labels).set(history.completed_count() as f64);
+    gauge!(metric::FAILED_CHECKPOINTS, labels).set(history.failed_count() as f64);
     if let Some(last) = history.last_completed() {
         gauge!(metric::LAST_CHECKPOINT_ID, labels).set(last.checkpoint_id as f64);
         gauge!(metric::LAST_CHECKPOINT_DURATION, labels).set(last.duration_us as f64 / 1000.0);

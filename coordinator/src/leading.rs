@@ -30,9 +30,12 @@ use crate::pins::Pins;
 use crate::service::guarded::Guarded;
 use crate::service::tokens::TokenService;
 use crate::service::worker_facing::WorkerFacing;
+use crate::worker_link::Probes;
 
 /// Most bytes of one message of a worker: counters of all its tasks, committables of one.
 const WORKER_MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Gauges are updated less often with more jobs: once a second with a thousand.
+const GAUGES_PAUSE_PER_JOB: Duration = Duration::from_millis(1);
 /// How long masters may take to end when another coordinator leads.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -94,7 +97,7 @@ impl Equipment {
             stores: self.stores.clone(),
             registry: self.registry.clone(),
             functions: config.functions.clone(),
-            network: Arc::clone(&config.network),
+            probes: Probes::new(Arc::clone(&config.network), Arc::clone(&clock)),
             clock,
             timeouts: StepTimeouts {
                 deploy: config.deploy_timeout,
@@ -166,12 +169,16 @@ pub(crate) async fn lead(
 
 /// Removes lost workers and updates the gauges and samples, for ever.
 async fn watch_over(context: &CoordinatorContext, interval: Duration) {
-    let mut gauges = Gauges::default();
+    let (mut gauges, mut gauges_due_at) = (Gauges::default(), Duration::ZERO);
     loop {
         context.cluster.remove_lost_workers();
-        gauges.update(&context.cluster, &context.table);
+        let (live, now) = (context.table.all_live(), context.clock.monotonic());
+        if now >= gauges_due_at {
+            gauges.update(&context.cluster, &context.table);
+            gauges_due_at = now + GAUGES_PAUSE_PER_JOB * live.len() as u32;
+        }
         let now_unix_ms = context.clock.wall_unix_us() / 1000;
-        context.table.all_live().iter().for_each(|(_, job)| job.record.lock().sample(now_unix_ms));
+        live.iter().for_each(|(_, job)| job.record.lock().sample(now_unix_ms));
         context.clock.sleep(interval.min(context.cluster.until_next_loss())).await;
     }
 }

@@ -5,11 +5,13 @@
 //! them, so a broken stream loses nothing (`weir_proto::session`). Sending never waits. The number of kept
 //! orders is bounded, and a worker that does not take its orders is lost.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::Stream;
+use futures::future::{BoxFuture, Shared, WeakShared};
+use futures::{FutureExt, Stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -24,8 +26,8 @@ use weir_proto::v1::{
 
 /// How many orders a worker may leave untaken. It gets about three per job, and for each checkpoint two and
 /// one per sink. With every heartbeat it confirms what it has taken, so a worker that still reads stays far
-/// below this.
-pub(crate) const ORDERS_MAX: usize = 4096;
+/// below this, also when a job in each of its 1,024 slots is adopted at once.
+pub(crate) const ORDERS_MAX: usize = 16 * 1024;
 
 /// Timeout of one connection to a worker's data address.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -250,10 +252,46 @@ impl Inner {
     }
 }
 
-/// Completes when the data address of a worker refuses connections: its machine is there, and its process is
-/// not. So a killed worker is lost at once, and not after the heartbeat timeout. Any other answer means
-/// nothing. Sends no data. **Cancel safety**: safe.
-pub(crate) async fn until_gone(data_address: String, network: Arc<dyn Network>, clock: Arc<dyn Clock>) {
+type Probe = BoxFuture<'static, ()>;
+/// By worker and data address: the next process at an address is another worker.
+type RunningProbes = BTreeMap<(WorkerId, String), WeakShared<Probe>>;
+
+/// Probes the data addresses of workers; cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Probes {
+    network: Arc<dyn Network>,
+    clock: Arc<dyn Clock>,
+    running: Arc<Mutex<RunningProbes>>,
+}
+
+impl Probes {
+    /// Nothing is probed yet.
+    pub(crate) fn new(network: Arc<dyn Network>, clock: Arc<dyn Clock>) -> Self {
+        Probes { network, clock, running: Arc::default() }
+    }
+
+    /// Completes when the data address of a worker refuses connections: its machine is there, and its process
+    /// is not. So a killed worker is lost at once, and not after the heartbeat timeout. Any other answer
+    /// means nothing. Sends no data. **Cancel safety**: safe.
+    pub(crate) fn until_gone(&self, data_address: &str) -> Probe {
+        until_refused(data_address.to_owned(), Arc::clone(&self.network), Arc::clone(&self.clock)).boxed()
+    }
+
+    /// The same by one probe for all jobs, which ends when none waits for it. A new leader would otherwise
+    /// open a connection for every job on the worker, twenty times a second.
+    pub(crate) fn shared(&self, worker: &WorkerId, data_address: &str) -> Shared<Probe> {
+        let (mut running, key) = (self.running.lock(), (worker.clone(), data_address.to_owned()));
+        if let Some(probe) = running.get(&key).and_then(WeakShared::upgrade) {
+            return probe;
+        }
+        running.retain(|_, probe| probe.upgrade().is_some());
+        let probe = self.until_gone(data_address).shared();
+        running.extend(probe.downgrade().map(|weak| (key, weak)));
+        probe
+    }
+}
+
+async fn until_refused(data_address: String, network: Arc<dyn Network>, clock: Arc<dyn Clock>) {
     loop {
         let connected = tokio::select! {
             connected = network.connect(data_address.clone()) => connected.err(),

@@ -159,6 +159,7 @@ fn check_cut(source: &OperatorState) -> Result<(), String> {
 /// Checks that each subtask has reported the positions of exactly its own splits, and adds finished splits.
 fn place_splits(source: &mut OperatorState, splits: &SourceSplits) -> Result<(), String> {
     let uid = source.uid.clone();
+    let mut found = splits.found_by_owner();
     let (mut claimed, is_inherited) = (BTreeSet::new(), splits.inherited());
     for (share, subtask) in splits.shares(source.parallelism).iter().zip(&mut source.subtasks) {
         let index = subtask.subtask_index;
@@ -173,7 +174,7 @@ fn place_splits(source: &mut OperatorState, splits: &SourceSplits) -> Result<(),
             };
             subtask.splits.push(SplitState { description: split.description.clone(), ..state });
         }
-        for found in splits.found.iter().filter(|found| found.owner == index) {
+        for found in found.remove(&index).unwrap_or_default() {
             match reported.remove(&found.split.index) {
                 Some(state) => subtask.splits.push(state),
                 None if found.is_taken => {

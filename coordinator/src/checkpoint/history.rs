@@ -90,6 +90,11 @@ impl CheckpointHistory {
         self.swept_count += count as u64;
     }
 
+    /// Number of completed checkpoints.
+    pub(crate) fn completed_count(&self) -> u64 {
+        self.completed_count
+    }
+
     /// Number of failed checkpoints.
     pub(crate) fn failed_count(&self) -> u64 {
         self.failed_count

@@ -4,12 +4,18 @@
 
 use std::sync::Arc;
 
+use futures::{StreamExt, TryStreamExt};
+use weir_checkpoint::layout::ObjectName;
 use weir_checkpoint::retention::{CompletedCheckpoint, ObjectOwner, OrphanSweep, deletable, orphans};
 use weir_checkpoint::{CheckpointError, CheckpointStore, layout, read_manifest};
 use weir_core::CheckpointId;
 use weir_core::fail_point::{self, reached};
 
 use crate::meta::CompletedPointer;
+
+/// Deletions that one job has under way. Each subtask writes objects for every checkpoint, so one deletion at
+/// a time falls behind a wide job for good.
+const DELETIONS_MAX: usize = 32;
 
 /// A checkpoint in the metadata, with or without the list of its objects.
 #[derive(Clone, Debug)]
@@ -44,9 +50,31 @@ pub(crate) async fn delete_dropped(
             Err(error) => return Err(error),
         }
     }
-    for path in deletable(owner, &kept, &gone) {
-        store.delete(&path).await?;
-        reached(fail_point::REMOVED).await;
+    delete_from(&store, deletable(owner, &kept, &gone)).await
+}
+
+async fn delete_from(store: &Arc<dyn CheckpointStore>, paths: Vec<String>) -> Result<(), CheckpointError> {
+    let store = Arc::clone(store);
+    let delete = move |path: String| {
+        let store = Arc::clone(&store);
+        async move {
+            store.delete(&path).await?;
+            reached(fail_point::REMOVED).await;
+            Ok(())
+        }
+    };
+    delete_all(paths, delete).await
+}
+
+/// Deletes all manifests before any other object, so that none refers to an object that is gone.
+async fn delete_all<F: Future<Output = Result<(), CheckpointError>>>(
+    paths: Vec<String>,
+    delete: impl Fn(String) -> F,
+) -> Result<(), CheckpointError> {
+    let is_object = |path: &String| matches!(layout::parse(path), Some(ObjectName::StateObject { .. }));
+    let (objects, manifests): (Vec<_>, Vec<_>) = paths.into_iter().partition(is_object);
+    for paths in [manifests, objects] {
+        futures::stream::iter(paths).map(Ok).try_for_each_concurrent(DELETIONS_MAX, &delete).await?;
     }
     Ok(())
 }
@@ -81,11 +109,9 @@ pub(crate) async fn sweep(
     }
     let listed = store.list(&layout::incarnation_prefix(owner.job, owner.incarnation)).await?;
     let left_over = orphans(owner, &listed, &kept, &sweep);
-    for path in &left_over {
-        store.delete(path).await?;
-        reached(fail_point::REMOVED).await;
-    }
-    Ok(left_over.len())
+    let count = left_over.len();
+    delete_from(&store, left_over).await?;
+    Ok(count)
 }
 
 async fn read(
@@ -103,4 +129,34 @@ async fn read(
 /// The ids of pointers.
 pub(crate) fn ids(pointers: &[CompletedPointer]) -> Vec<CheckpointId> {
     pointers.iter().map(|pointer| pointer.checkpoint).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use weir_checkpoint::Incarnation;
+    use weir_core::random::SplitMix64;
+    use weir_core::{FencingToken, JobId};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn objects_are_deleted_side_by_side_after_their_manifest() {
+        let (job, incarnation, mut random) = (JobId(1), Incarnation(2), SplitMix64::new(0));
+        let object = |_| layout::state_object(job, incarnation, FencingToken::default(), &mut random);
+        let mut paths: Vec<String> = (0..100).map(object).collect();
+        paths.push(layout::checkpoint_manifest(job, incarnation, CheckpointId(3)));
+        let (begun, ended, most) = (&Cell::new(0), &Cell::new(0), &Cell::new(0));
+        let delete = |path: String| async move {
+            assert_eq!(path.ends_with(layout::MANIFEST), ended.get() == 0, "{path}");
+            begun.set(begun.get() + 1);
+            most.set(most.get().max(begun.get() - ended.get()));
+            tokio::task::yield_now().await;
+            ended.set(ended.get() + 1);
+            Ok(())
+        };
+        delete_all(paths, delete).await.expect("nothing fails");
+        assert_eq!((ended.get(), most.get()), (101, DELETIONS_MAX));
+    }
 }

@@ -8,8 +8,23 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use weir_graph::JobPlan;
+
 /// How many requests of users may wait; more are refused.
 pub const WAITING_MAX: usize = 16;
+/// Most channels of a job whose barriers may overtake. A manifest then lists every channel, with about 750
+/// bytes if it has rows in flight, and could outgrow its limit at every checkpoint under backpressure.
+const OVERTAKING_CHANNELS_MAX: usize = 256 * 256;
+
+/// Whether the barriers of a job may overtake rows.
+pub(crate) fn may_overtake(plan: &JobPlan) -> bool {
+    let channels = plan.edges.iter().map(|edge| {
+        let [senders, receivers] =
+            [edge.source, edge.target].map(|end| plan.vertices[end.index()].parallelism);
+        senders as usize * edge.receivers(0, senders, receivers).len()
+    });
+    channels.sum::<usize>() <= OVERTAKING_CHANNELS_MAX
+}
 
 /// A checkpoint that is due.
 #[derive(Clone, PartialEq, Eq, Debug)]

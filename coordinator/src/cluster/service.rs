@@ -91,6 +91,11 @@ impl Cluster {
         self.inner.state.lock().ledger.jobs_to_move()
     }
 
+    /// Whether this job is one of them.
+    pub(crate) fn has_to_move(&self, job: JobId) -> bool {
+        self.inner.state.lock().ledger.has_to_move(job)
+    }
+
     /// Reserves the next slots of a job; `false` if it stays where it is.
     pub(crate) fn begin_move(&self, job: JobId) -> bool {
         self.inner.state.lock().ledger.begin_move(job)
@@ -146,8 +151,7 @@ impl Cluster {
     pub(crate) fn sick_workers(&self) -> Vec<SickWorker> {
         let now = self.inner.clock.monotonic();
         let state = self.inner.state.lock();
-        let homes = state.members.values().map(|member| member.home().to_owned()).collect();
-        let sick = state.incidents.sick(&homes, now);
+        let sick = state.sick(now);
         let found = state.members.iter().filter_map(|(worker, member)| {
             let sickness = sick.get(member.home())?.clone();
             Some(SickWorker { home: member.home().to_owned(), worker: worker.clone(), sickness })
@@ -233,10 +237,14 @@ fn shown(cordon: &Cordon) -> WorkerDetails {
 }
 
 impl State {
+    /// The sick workers, by home.
+    fn sick(&self, now: std::time::Duration) -> BTreeMap<String, Sickness> {
+        self.incidents.sick(&self.members.values().map(RegisteredWorker::home).collect::<BTreeSet<_>>(), now)
+    }
+
     /// Opens and closes workers by what is known now.
     pub(super) fn judge_workers(&mut self, now: std::time::Duration, now_unix_ms: i64) {
-        let homes = self.members.values().map(|member| member.home().to_owned()).collect();
-        let sick = self.incidents.sick(&homes, now);
+        let sick = self.sick(now);
         let mut grants = Vec::new();
         for (worker, member) in &self.members {
             let cordon = self.cordons.of(member.home(), worker, now_unix_ms);

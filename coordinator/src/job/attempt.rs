@@ -1,7 +1,7 @@
 //! The current attempt of a job: its token, where its tasks are, the sessions of their workers, and the final
 //! state of finished tasks. Commands for all its workers go out from here, with its token.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use weir_checkpoint::{Manifest, TaskState as KeptState};
@@ -108,10 +108,10 @@ impl Attempt {
 
     /// Sends the trigger to the workers that have a task for which `is_running` holds.
     pub(super) fn trigger(&self, order: &v1::TriggerCheckpoint, is_running: impl Fn(TaskKey) -> bool) {
-        for (worker, link) in &self.links {
-            if self.placement.iter().any(|(task, place)| place == worker && is_running(*task)) {
-                link.trigger_checkpoint(order.clone());
-            }
+        let running = self.placement.iter().filter(|(task, _)| is_running(**task));
+        let workers: BTreeSet<&WorkerId> = running.map(|(_, worker)| worker).collect();
+        for link in workers.into_iter().filter_map(|worker| self.links.get(worker)) {
+            link.trigger_checkpoint(order.clone());
         }
     }
 

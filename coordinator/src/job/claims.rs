@@ -80,6 +80,11 @@ impl OutputClaims {
         problems
     }
 
+    /// Whether two jobs claim a common location.
+    pub(crate) fn collide_with(&self, held: &OutputClaims) -> bool {
+        self.0.values().any(|own| held.0.values().any(|theirs| own.collides(theirs)))
+    }
+
     /// The first location that a job cannot have because `holder` has claimed it.
     pub(crate) fn conflict_with(&self, held: &OutputClaims, holder: &ClaimHolder) -> Option<OutputConflict> {
         let pairs = self.0.iter().flat_map(|own| held.0.iter().map(move |theirs| (own, theirs)));

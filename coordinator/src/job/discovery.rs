@@ -277,11 +277,10 @@ impl Discovery {
             Err(error) => tracing::warn!(source = %uid, "cannot discover new splits: {}", error.reason),
         }
         let split_count = (splits.open.len() + splits.finished.len() + splits.found.len()) as u32;
-        let untaken: Vec<_> = splits.found.iter().filter(|found| !found.is_taken).cloned().collect();
-        for subtask in 0..vertex.parallelism {
-            let own = untaken.iter().filter(|found| found.owner.0 == subtask);
+        for (subtask, own) in splits.found_by_owner() {
+            let own = own.into_iter().filter(|found| !found.is_taken);
             let own: Vec<_> = own.map(|found| wire::split(&found.split)).collect();
-            let task = TaskKey::new(vertex.id.0, subtask);
+            let task = TaskKey { vertex: vertex.id, subtask };
             if let (false, Some(link)) = (own.is_empty(), attempt.link_of(task)) {
                 let (task, operator) = (Some(task.into()), uid.0.clone());
                 let assignment = v1::SplitAssignment { task, operator, split_count, splits: own };

@@ -30,7 +30,6 @@ use tokio_util::sync::CancellationToken;
 use weir_core::planted::{self, planted};
 use weir_core::{AttemptNumber, CheckpointId, Clock, ErrorDomain, FencingToken, JobId, WorkerId};
 use weir_operator_api::Registry;
-use weir_proto::net::Network;
 use weir_proto::v1;
 
 use self::adopt::TaskSearch;
@@ -65,7 +64,7 @@ use crate::recovery::pace::Pace;
 use crate::recovery::poison::PoisonRecords;
 use crate::recovery::strategy::Restarts;
 use crate::splits::enumerate::SplitListing;
-use crate::worker_link::{Drain, WorkerLink};
+use crate::worker_link::{Drain, Probes, WorkerLink};
 
 /// Messages that a master's mailbox can hold.
 pub(crate) const MAILBOX_MAX: usize = 1024;
@@ -140,8 +139,8 @@ pub(crate) struct CoordinatorContext {
     pub(crate) registry: Registry,
     /// The functions that jobs may call.
     pub(crate) functions: weir_expr::Functions,
-    /// Connects to workers.
-    pub(crate) network: Arc<dyn Network>,
+    /// Finds out whether the processes of workers are gone.
+    pub(crate) probes: Probes,
     /// The clock.
     pub(crate) clock: Arc<dyn Clock>,
     /// Timeouts for the steps of a job.
@@ -211,6 +210,8 @@ pub(crate) struct Master {
     pace: Pace,
     switched_off: SwitchedOff,
     story: Story,
+    /// Counters of tasks that have come since those of the whole job were judged.
+    unjudged_count: usize,
 }
 
 /// What the master of a job starts with.
@@ -269,6 +270,7 @@ impl Master {
             budget: options.budget.map(BudgetWatch::new),
             rejections: RejectionWatch::default(),
             pace: Pace::default(),
+            unjudged_count: 0,
             switched_off: SwitchedOff::default(),
             job: Plans::new(job, context.registry.clone()),
             context,

@@ -239,7 +239,7 @@ impl JobRecord {
         let record = |task: &TaskKey| self.vertices.get(task.vertex.index())?.tasks.get(task.subtask.index());
         let tasks = tasks.iter().filter_map(record);
         let all = tasks.flat_map(|task| &task.metrics.operators);
-        let wanted = all.filter(|operator| operators.contains(&OperatorUid(operator.operator.clone())));
+        let wanted = all.filter(|operator| operators.iter().any(|uid| uid.0 == operator.operator));
         counters::total(wanted.map(|operator| operator.records_in))
     }
 

@@ -349,7 +349,8 @@ impl State {
     /// Another job than `own` that has claimed one of these locations.
     fn conflict(&self, own: Option<JobId>, claims: &OutputClaims) -> Option<OutputConflict> {
         // A job that is being archived has published all its output.
-        let live = self.live.iter().filter(|(_, job)| !job.record.lock().has_released_output());
+        let live = self.live.iter().filter(|(_, job)| claims.collide_with(&job.claims));
+        let live = live.filter(|(_, job)| !job.record.lock().has_released_output());
         let live = live.filter(|(other, _)| Some(**other) != own);
         let mut live = live.map(|(id, job)| (&job.claims, job.holder(*id)));
         live.find_map(|(held, holder)| claims.conflict_with(held, &holder)).or_else(|| {

@@ -94,17 +94,17 @@ impl Incidents {
     }
 
     /// The sick ones among these workers.
-    pub fn sick(&self, workers: &BTreeSet<String>, now: Duration) -> BTreeMap<String, Sickness> {
-        let points = |worker: &String| self.of(worker, now).map(|incident| weight(&incident)).sum::<u32>();
-        let all: BTreeMap<&String, u32> = workers.iter().map(|worker| (worker, points(worker))).collect();
-        let is_sick = |worker: &String, points: u32| {
-            let mut others: Vec<u32> =
-                all.iter().filter(|(other, _)| **other != worker).map(|(_, points)| *points).collect();
-            others.sort_unstable();
-            points >= POINTS_MAX && others.get(others.len() / 2).is_some_and(|usual| points > 2 * usual)
-        };
-        let sick = all.iter().filter(|(worker, points)| is_sick(worker, **points));
-        sick.map(|(worker, points)| ((*worker).clone(), self.sickness(worker, *points, now))).collect()
+    pub fn sick(&self, workers: &BTreeSet<impl AsRef<str>>, now: Duration) -> BTreeMap<String, Sickness> {
+        let counting = self.counting(now);
+        let of = |worker: &str| counting.get(worker).map_or(&[][..], Vec::as_slice);
+        let all = workers.iter().map(|worker| worker.as_ref());
+        let mut all: Vec<(u32, &str)> =
+            all.map(|worker| (of(worker).iter().map(weight).sum(), worker)).collect();
+        all.sort_unstable();
+        // For a worker that is worse than this, it is the median of the others.
+        let usual = all.get(all.len().saturating_sub(1) / 2).map_or(0, |(points, _)| *points);
+        let sick = all.into_iter().filter(|(points, _)| *points >= POINTS_MAX && *points > 2 * usual);
+        sick.map(|(points, worker)| (worker.to_owned(), self.sickness(worker, points, of(worker)))).collect()
     }
 
     /// Jobs avoid this worker until then. What has happened so far does not count again.
@@ -122,8 +122,8 @@ impl Incidents {
         (*times, *over) = (times.saturating_add(1), until);
     }
 
-    fn sickness(&self, worker: &str, points: u32, now: Duration) -> Sickness {
-        let count = |is_it: fn(&Incident) -> bool| self.of(worker, now).filter(is_it).count();
+    fn sickness(&self, worker: &str, points: u32, incidents: &[Incident]) -> Sickness {
+        let count = |is_it: fn(&Incident) -> bool| incidents.iter().copied().filter(is_it).count();
         let parts = [
             (count(|incident| *incident == Incident::Lost), "lost"),
             (
@@ -144,23 +144,25 @@ impl Incidents {
         Sickness { points, reason, avoided_for }
     }
 
-    /// What counts against a worker now.
-    fn of(&self, worker: &str, now: Duration) -> impl Iterator<Item = Incident> {
-        let fails_elsewhere = |job: JobId| {
-            let is_elsewhere = |(_, other, incident): &(_, String, _)| {
-                other != worker && *incident == Incident::TaskFailed(job)
-            };
-            let was_elsewhere = |((of, other), until): (&(JobId, String), &Duration)| {
-                *of == job && other != worker && now < *until
-            };
-            self.recent.iter().any(is_elsewhere) || self.judged.iter().any(was_elsewhere)
-        };
-        let counts = |(at, of, incident): &&(Duration, String, Incident)| {
-            // Last, because it looks at all incidents, and the cluster is locked meanwhile.
-            let is_shared = || matches!(incident, Incident::TaskFailed(job) if fails_elsewhere(*job));
-            of == worker && now.saturating_sub(*at) < COUNTS_FOR && !is_shared()
-        };
-        self.recent.iter().filter(counts).map(|(_, _, incident)| *incident).collect::<Vec<_>>().into_iter()
+    /// What counts against each worker now. The failures of a job that also fails elsewhere do not.
+    fn counting(&self, now: Duration) -> BTreeMap<&str, Vec<Incident>> {
+        let mut failed_on: BTreeMap<JobId, BTreeSet<&str>> = BTreeMap::new();
+        for (_, worker, incident) in &self.recent {
+            if let Incident::TaskFailed(job) = incident {
+                failed_on.entry(*job).or_default().insert(worker);
+            }
+        }
+        for ((job, worker), _) in self.judged.iter().filter(|(_, until)| now < **until) {
+            failed_on.entry(*job).or_default().insert(worker);
+        }
+        let mut counting: BTreeMap<&str, Vec<Incident>> = BTreeMap::new();
+        for (at, worker, incident) in &self.recent {
+            let is_shared = matches!(incident, Incident::TaskFailed(job) if failed_on[job].len() > 1);
+            if now.saturating_sub(*at) < COUNTS_FOR && !is_shared {
+                counting.entry(worker).or_default().push(*incident);
+            }
+        }
+        counting
     }
 }
 

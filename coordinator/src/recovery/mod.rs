@@ -2,6 +2,7 @@
 
 pub(crate) mod adoption_check;
 pub mod detector;
+mod heirs;
 pub mod incidents;
 pub mod pace;
 pub mod plan;

@@ -20,6 +20,8 @@ pub(super) const PERIOD: Duration = Duration::from_secs(30);
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10 * 60);
 /// A slow task needs more than this multiple of the time of others. Healthy machines differ by less.
 const SLOWER_BY: u128 = 4;
+/// A task is compared with this many subtasks that follow it, so that the work is linear in the parallelism.
+const SIBLINGS_MAX: usize = 64;
 /// A checkpoint counts as so many bytes more, one object: small ones take the latency of the store.
 const CHECKPOINT_BYTES: u64 = 32 << 20;
 
@@ -133,7 +135,8 @@ impl Pace {
             let matters = Duration::from_millis(own.time_ms) >= period / 2;
             let Some(worker) = placement.get(&task).filter(|_| matters) else { continue };
             let subtask = |index| (work, TaskKey::new(task.vertex.0, index));
-            let siblings = efforts.range(subtask(0)..=subtask(u32::MAX));
+            let later = efforts.range((work, task)..=subtask(u32::MAX));
+            let siblings = later.chain(efforts.range(subtask(0)..(work, task))).take(SIBLINGS_MAX);
             let elsewhere = siblings.filter(|((_, other), _)| placement.get(other) != Some(worker));
             let faster = elsewhere.clone().filter(|(_, other)| other.outpaces(*own)).count();
             if 2 * faster > elsewhere.count() {

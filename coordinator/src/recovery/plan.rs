@@ -3,7 +3,7 @@
 //! ```text
 //! keyed rows     the subtask that owns their key groups       (c4: one owner)
 //! splits         assigned again, each to one subtask, with its position (finished ones to nobody)
-//! shared rows    every subtask, which takes what is its own
+//! shared rows    every subtask, which takes what is its own (`heirs.rs` leaves out what none can miss)
 //! sink states    every subtask, with the number of the giver  (c5: it decides what to take)
 //! watermarks     with the key groups, else the least of all   (what has fired stays fired, late stays late)
 //! counters       their sum, to subtask 0
@@ -17,14 +17,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weir_checkpoint::{
     ChannelState, INPUT_END_TABLE, Manifest, OperatorState, OperatorTaskState, SplitState, SubtaskState,
-    TableScope, TableState, TaskState,
+    TaskState,
 };
-use weir_core::{Changes, CheckpointId, KeyGroupRange, OperatorUid, Problem, SubtaskIndex};
+use weir_core::{Changes, CheckpointId, OperatorUid, Problem, SubtaskIndex};
 use weir_graph::descriptor::{CHANGELOG, LAST_ROWS};
 use weir_graph::plan::PlannedRole;
-use weir_graph::{JobPlan, Phase, PlannedOperator};
+use weir_graph::{JobPlan, Phase, PlannedOperator, Vertex};
 use weir_operator_api::Split;
 
+use super::heirs::{Heir, Sharing, SplitMoves, heirs};
 use super::watermarks::Watermarks;
 use crate::checkpoint::complete::{is_local, local_uid, state_uid};
 use crate::splits::source::SourceSplits;
@@ -62,12 +63,7 @@ pub fn restore(
     let states: BTreeMap<&OperatorUid, &OperatorState> =
         manifest.operators.iter().map(|operator| (&operator.uid, operator)).collect();
     let mut problems = problems(manifest, plan, &states, unclaimed);
-    if !fits(manifest, plan) {
-        let reason = "the checkpoint has rows in flight and was taken with other tasks or edges; run the job \
-                      as it was and take a savepoint";
-        let (operator, field) = (String::new(), "fromSavepoint".to_owned());
-        problems.push(Problem { operator, field, reason: reason.to_owned(), nearest: None });
-    }
+    problems.extend((!fits(manifest, plan)).then(in_flight_problem));
     if !problems.is_empty() {
         return Err(problems);
     }
@@ -75,6 +71,7 @@ pub fn restore(
     let mut restored =
         RestoredState { checkpoint: manifest.checkpoint, splits: BTreeMap::new(), tasks: BTreeMap::new() };
     for vertex in &plan.vertices {
+        let mut moves = None;
         for operator in &vertex.operators {
             let uid = state_uid(operator);
             let of_sink = rows_of_sink(operator, &states);
@@ -82,26 +79,33 @@ pub fn restore(
                 // The part before an exchange is new, because the exchange is new. It gets the watermark of
                 // its other part.
                 let other = states.get(&operator.uid).copied().filter(|_| operator.phase == Phase::Local);
-                if let Some(watermarks) = other.map(Watermarks::before) {
-                    for subtask in 0..vertex.parallelism {
-                        let state = watermarks.state(SubtaskIndex(subtask));
-                        restored.give(TaskKey::new(vertex.id.0, subtask), operator, vec![state]);
-                    }
-                }
+                other.inspect(|other| restored.give_all(vertex, operator, &Watermarks::before(other)));
                 continue;
             };
             let splits = source_splits(state, is_unaligned);
             let shares = splits.shares(vertex.parallelism);
-            let is_timed_by_key = operator.timed_keys().is_some();
-            for (subtask, share) in (0..vertex.parallelism).zip(shares) {
-                let range = KeyGroupRange::of_subtask(subtask, vertex.parallelism, manifest.key_group_count);
+            let is_timed_by_key = operator.timed_keys().is_some() && Watermarks::are_kept_by_key_group(state);
+            let (least, has_ended) =
+                (Watermarks::least(state), state.subtasks.iter().all(|old| old.has_ended));
+            let sharing = match operator.role {
+                PlannedRole::Operator if of_sink.is_none() => Sharing::Sets(moves.as_ref()),
+                _ => Sharing::Opaque,
+            };
+            let heirs = heirs(state, (vertex.parallelism, manifest.key_group_count), sharing);
+            for ((subtask, share), Heir { range, parts }) in (0..vertex.parallelism).zip(&shares).zip(heirs) {
                 let own = state.subtasks.get(subtask as usize).filter(|_| is_unaligned);
                 let watermarks = match own {
                     Some(own) => Watermarks::own(own),
                     None if is_timed_by_key => Watermarks::of_range(state, range, manifest.key_group_count),
-                    None => Watermarks::least(state),
+                    None => least.clone(),
                 };
-                let mut parts = parts(state, range, &watermarks);
+                let part = |(old, tables): (&SubtaskState, _)| SubtaskState {
+                    has_ended,
+                    tables,
+                    sink_states: old.sink_states.clone(),
+                    ..watermarks.state(old.subtask_index)
+                };
+                let mut parts: Vec<SubtaskState> = parts.into_iter().map(part).collect();
                 if let Some(first) = parts.first_mut() {
                     first.ahead = watermarks.ahead;
                     // Rows in flight to a sink go to the operator that keeps its rows now.
@@ -115,6 +119,7 @@ pub fn restore(
                 restored.give(TaskKey::new(vertex.id.0, subtask), operator, parts);
             }
             if operator.role == PlannedRole::Source {
+                moves = Some(SplitMoves::new(state, &shares));
                 restored.splits.insert(operator.uid.clone(), splits);
             }
         }
@@ -172,11 +177,28 @@ pub fn check(
 }
 
 impl RestoredState {
+    fn give_all(&mut self, vertex: &Vertex, operator: &PlannedOperator, watermarks: &Watermarks) {
+        for subtask in 0..vertex.parallelism {
+            self.give(
+                TaskKey::new(vertex.id.0, subtask),
+                operator,
+                vec![watermarks.state(SubtaskIndex(subtask))],
+            );
+        }
+    }
+
     fn give(&mut self, task: TaskKey, operator: &PlannedOperator, parts: Vec<SubtaskState>) {
         let operators = &mut self.tasks.entry(task).or_default().operators;
         operators
             .extend(parts.into_iter().map(|state| OperatorTaskState { uid: operator.uid.clone(), state }));
     }
+}
+
+fn in_flight_problem() -> Problem {
+    let reason = "the checkpoint has rows in flight and was taken with other tasks or edges; run the job as \
+                  it was and take a savepoint";
+    let (operator, field) = (String::new(), "fromSavepoint".to_owned());
+    Problem { operator, field, reason: reason.to_owned(), nearest: None }
 }
 
 fn problems(
@@ -268,36 +290,6 @@ fn has_state(operator: &OperatorState) -> bool {
         let is_empty = !has_table && subtask.splits.is_empty() && subtask.sink_states.is_empty();
         !is_empty || !subtask.committables.is_empty()
     })
-}
-
-/// The parts of old subtasks that a subtask with these key groups restores; at least one, for watermarks and
-/// counters.
-fn parts(operator: &OperatorState, range: KeyGroupRange, watermarks: &Watermarks) -> Vec<SubtaskState> {
-    let has_ended = operator.subtasks.iter().all(|old| old.has_ended);
-    let part = |old: &SubtaskState| SubtaskState {
-        has_ended,
-        tables: old.tables.iter().filter_map(|table| cut(table, range)).collect(),
-        sink_states: old.sink_states.clone(),
-        ..watermarks.state(old.subtask_index)
-    };
-    let mut parts: Vec<SubtaskState> = operator.subtasks.iter().map(part).collect();
-    let spare =
-        parts.iter().position(|part| !(part.tables.is_empty() && part.sink_states.is_empty())).unwrap_or(0);
-    let mut index = 0;
-    parts.retain(|part| {
-        index += 1;
-        index - 1 == spare || !(part.tables.is_empty() && part.sink_states.is_empty())
-    });
-    parts
-}
-
-fn cut(table: &TableState, range: KeyGroupRange) -> Option<TableState> {
-    let is_own = |section: &&weir_checkpoint::SectionRef| match table.scope {
-        TableScope::Shared => true,
-        TableScope::Keyed => section.intersects(range.start, range.end),
-    };
-    let sections: Vec<_> = table.sections.iter().filter(is_own).cloned().collect();
-    (!sections.is_empty()).then(|| TableState { sections, ..table.clone() })
 }
 
 fn source_splits(operator: &OperatorState, is_unaligned: bool) -> SourceSplits {

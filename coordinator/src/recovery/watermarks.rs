@@ -9,6 +9,7 @@ use weir_core::planted::{self, planted};
 use weir_core::{EventTime, KeyGroup, KeyGroupRange, SubtaskIndex};
 
 /// The watermarks of one operator in one subtask.
+#[derive(Clone)]
 pub(super) struct Watermarks {
     input: EventTime,
     output: EventTime,
@@ -43,13 +44,15 @@ impl Watermarks {
         Watermarks::new(least, least, Vec::new())
     }
 
-    /// For the subtask that owns `range` of the job's `count` key groups.
-    pub(super) fn of_range(operator: &OperatorState, range: KeyGroupRange, count: u32) -> Self {
-        // The end of the input is no time, and holds for the whole operator or not at all.
+    /// Whether key groups keep their own. The end of the input is no time, and holds for the whole operator
+    /// or not at all.
+    pub(super) fn are_kept_by_key_group(operator: &OperatorState) -> bool {
         let has_end = operator.subtasks.iter().any(|old| old.watermark_in == EventTime::MAX);
-        if has_end || planted(planted::LEAST_WATERMARK_RESTORED) {
-            return Watermarks::least(operator);
-        }
+        !has_end && !planted(planted::LEAST_WATERMARK_RESTORED)
+    }
+
+    /// For the subtask that owns `range` of the job's `count` key groups, if they keep their own.
+    pub(super) fn of_range(operator: &OperatorState, range: KeyGroupRange, count: u32) -> Self {
         let owner =
             |group| &operator.subtasks[KeyGroup(group as u16).subtask(operator.parallelism, count) as usize];
         let groups = range.start..range.end;

@@ -4,7 +4,8 @@
 //! worker that has most left (ties: the smaller id), which spreads a job evenly and fills unequal workers
 //! evenly. **Source**: as Flink's default slot sharing group with `cluster.evenly-spread-out-slots`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
 use weir_core::WorkerId;
 use weir_graph::JobPlan;
@@ -22,12 +23,13 @@ pub fn choose_slots(
     if available < u64::from(needed) {
         return None;
     }
-    let mut left = free.clone();
+    let left = free.iter().filter(|(_, slots)| **slots > 0);
+    let mut left: BinaryHeap<_> =
+        left.map(|(worker, slots)| (!last.contains(worker), *slots, Reverse(worker))).collect();
     let mut chosen = Vec::with_capacity(needed as usize);
     for _ in 0..needed {
-        let rank = |worker: &WorkerId, slots: u32| (slots > 0, !last.contains(worker), slots);
-        let (worker, slots) = left.iter_mut().rev().max_by_key(|(worker, slots)| rank(worker, **slots))?;
-        *slots -= 1;
+        let (stays, slots, Reverse(worker)) = left.pop()?;
+        left.extend((slots > 1).then_some((stays, slots - 1, Reverse(worker))));
         chosen.push(worker.clone());
     }
     Some(chosen)
@@ -50,15 +52,15 @@ pub fn place(
 ) -> BTreeMap<TaskKey, WorkerId> {
     let home: BTreeMap<usize, &WorkerId> =
         before.iter().map(|(task, worker)| (task.subtask.index(), worker)).collect();
-    let mut left: Vec<&WorkerId> = slots.iter().collect();
+    let mut places: BTreeMap<&WorkerId, VecDeque<usize>> = BTreeMap::new();
+    slots.iter().enumerate().for_each(|(at, worker)| places.entry(worker).or_default().push_back(at));
+    let mut left: Vec<Option<&WorkerId>> = slots.iter().map(Some).collect();
     let mut given: Vec<Option<&WorkerId>> = vec![None; slots.len()];
     for (subtask, slot) in given.iter_mut().enumerate() {
-        let Some(worker) = home.get(&subtask) else { continue };
-        if let Some(at) = left.iter().position(|free| free == worker) {
-            *slot = Some(left.remove(at));
-        }
+        let at = home.get(&subtask).and_then(|worker| places.get_mut(worker)?.pop_front());
+        *slot = at.and_then(|at| left[at].take());
     }
-    let mut left = left.into_iter();
+    let mut left = left.into_iter().flatten();
     given.iter_mut().filter(|slot| slot.is_none()).for_each(|slot| *slot = left.next());
     tasks(plan).filter_map(|task| Some((task, (*given.get(task.subtask.index())?)?.clone()))).collect()
 }

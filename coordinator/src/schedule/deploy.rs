@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use prost::Message;
 use weir_core::{OperatorUid, WorkerId};
 use weir_graph::JobPlan;
 use weir_graph::plan::PlannedRole;
@@ -11,6 +12,9 @@ use crate::recovery::poison::SuspectRows;
 use crate::splits::source::SourceSplits;
 use crate::states::TaskKey;
 use crate::wire;
+
+/// Largest order to deploy. Workers read messages of up to 64 MiB, and the envelope needs a few bytes.
+const ORDER_BYTES_MAX: usize = (64 << 20) - 1024;
 
 /// What is deployed, independent of the placement.
 pub(crate) struct Deployment<'a> {
@@ -65,6 +69,22 @@ pub(crate) fn orders(
     orders
 }
 
+/// Checks that workers can read these orders. One that cannot would break its stream at the order again and
+/// again, and get no order of any other job.
+///
+/// **Errors**: which is too large, and what helps.
+pub(crate) fn check_sizes(orders: &BTreeMap<WorkerId, v1::Deploy>) -> Result<(), String> {
+    match orders.iter().find(|(_, order)| order.encoded_len() > ORDER_BYTES_MAX) {
+        None => Ok(()),
+        Some((worker, order)) => Err(format!(
+            "the order to deploy {} tasks on {worker} has {} bytes, and {ORDER_BYTES_MAX} are allowed: \
+             spread the job over more workers, or lower its parallelism",
+            order.tasks.len(),
+            order.encoded_len()
+        )),
+    }
+}
+
 fn careful(rows: &SuspectRows) -> v1::CarefulOperator {
     let row = |(row, set_aside): &(u64, u32)| v1::SuspectRow { row: *row, set_aside: *set_aside };
     v1::CarefulOperator {
@@ -93,4 +113,19 @@ fn assignments(deployable: &Deployment<'_>) -> Vec<(TaskKey, v1::SplitAssignment
         }
     }
     assignments
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn order_that_no_worker_can_read_is_refused() {
+        let check = |bytes: usize| {
+            let restores = vec![v1::TaskRestore { state: vec![0; bytes], ..v1::TaskRestore::default() }];
+            check_sizes(&[("w".into(), v1::Deploy { restores, ..v1::Deploy::default() })].into())
+        };
+        assert_eq!(check(63 << 20), Ok(()));
+        assert!(check(64 << 20).is_err_and(|why| why.contains("on w has 67108874 bytes")));
+    }
 }

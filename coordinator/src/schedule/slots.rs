@@ -61,6 +61,8 @@ impl fmt::Display for Shortage {
 struct WorkerSlots {
     total: u32,
     held: BTreeMap<JobId, u32>,
+    /// The sum of `held`, so that a request need not look at every job.
+    held_count: u32,
     /// What jobs will hold when they have moved, and what is kept for those that wait after a move.
     reserved: BTreeMap<JobId, u32>,
 }
@@ -68,15 +70,16 @@ struct WorkerSlots {
 impl WorkerSlots {
     /// Slots for `job`, which gives up its own; for `None`: for a job that has none here.
     fn free(&self, job: Option<JobId>) -> u32 {
-        self.left_by(|other| Some(other) != job)
+        self.free_despite(job, |_| false)
     }
 
-    /// Slots that these jobs leave.
-    fn left_by(&self, is_one: impl Fn(JobId) -> bool) -> u32 {
-        let jobs: BTreeSet<&JobId> = self.held.keys().chain(self.reserved.keys()).collect();
-        let taken = jobs.into_iter().filter(|job| is_one(**job)).map(|job| self.own(*job)).sum();
+    /// The same, where the reservations of some other jobs do not count.
+    fn free_despite(&self, job: Option<JobId>, is_ignored: impl Fn(JobId) -> bool) -> u32 {
+        let held = |job: &JobId| self.held.get(job).copied().unwrap_or(0);
+        let reserved = self.reserved.iter().filter(|(other, _)| Some(**other) != job && !is_ignored(**other));
+        let reserved: u32 = reserved.map(|(other, count)| count.saturating_sub(held(other))).sum();
         // A worker may return with fewer slots than its tasks use.
-        self.total.saturating_sub(taken)
+        self.total.saturating_sub(self.held_count - job.as_ref().map_or(0, held) + reserved)
     }
 
     /// Slots that a job holds or will hold.
@@ -86,7 +89,7 @@ impl WorkerSlots {
     }
 
     fn forget(&mut self, job: JobId) {
-        self.held.remove(&job);
+        self.held_count -= self.held.remove(&job).unwrap_or(0);
         self.reserved.remove(&job);
     }
 }
@@ -111,7 +114,8 @@ impl SlotLedger {
     pub fn add_worker(&mut self, worker: WorkerId, total: u32) -> Vec<SlotGrant> {
         // They stay expected until the job releases them: the worker may register twice before that.
         let held = self.expected.get(&worker).cloned().unwrap_or_default();
-        self.workers.insert(worker, WorkerSlots { total, held, reserved: BTreeMap::new() });
+        let held_count = held.values().sum();
+        self.workers.insert(worker, WorkerSlots { total, held, held_count, reserved: BTreeMap::new() });
         self.serve()
     }
 
@@ -216,7 +220,13 @@ impl SlotLedger {
     pub fn jobs_to_move(&self) -> Vec<JobId> {
         let jobs: BTreeSet<JobId> =
             self.emptied().flat_map(|(_, slots)| slots.held.keys()).copied().collect();
-        jobs.into_iter().filter(|job| self.must_leave(*job) || self.next_slots(*job).is_some()).collect()
+        jobs.into_iter().filter(|job| self.has_to_move(*job)).collect()
+    }
+
+    /// Whether a job is among [`SlotLedger::jobs_to_move`].
+    pub fn has_to_move(&self, job: JobId) -> bool {
+        self.emptied().any(|(_, slots)| slots.held.contains_key(&job))
+            && (self.must_leave(job) || self.next_slots(job).is_some())
     }
 
     /// Reserves slots for a job that has to move; `false` if it stays where it is. Its tasks may be stopped
@@ -355,7 +365,7 @@ impl SlotLedger {
         for (worker, free) in free.iter_mut().filter(|(worker, _)| !self.last.contains(worker)) {
             let kept = wanted(worker).unwrap_or(0).min(*free).min(needed - chosen.len() as u32);
             *free -= kept;
-            chosen.extend(vec![worker.clone(); kept as usize]);
+            chosen.extend(std::iter::repeat_n(worker, kept as usize).cloned());
         }
         chosen.extend(choose_slots(needed - chosen.len() as u32, &free, &self.last)?);
         Some(chosen)
@@ -364,43 +374,45 @@ impl SlotLedger {
     /// Slots that a job can have on each worker: free ones, and its own where others get none. Jobs `behind`
     /// it keep nothing from it, or two that wait could hold each other up.
     fn offered(&self, job: JobId, behind: &[(JobId, u32)]) -> BTreeMap<WorkerId, u32> {
-        let counts = |other: JobId| other != job && behind.iter().all(|(behind, _)| *behind != other);
+        let is_behind = |other: JobId| behind.iter().any(|(behind, _)| *behind == other);
         let staying = self.workers.iter().filter(|(worker, _)| self.access(worker) <= SlotAccess::Cordoned);
         let offer = |(worker, slots): (&WorkerId, &WorkerSlots)| {
             let own = if self.access(worker) == SlotAccess::Open { u32::MAX } else { slots.own(job) };
-            (worker.clone(), slots.left_by(counts).min(own))
+            (worker.clone(), slots.free_despite(Some(job), is_behind).min(own))
         };
         staying.map(offer).collect()
     }
 
-    /// Slots that a job could have if it were alone.
-    fn within_reach(&self, job: JobId) -> u32 {
-        let of = |(worker, slots): (&WorkerId, &WorkerSlots)| match self.access(worker) {
-            SlotAccess::Open => slots.total,
-            SlotAccess::Cordoned => slots.own(job),
-            SlotAccess::Draining | SlotAccess::Leaving => 0,
-        };
-        self.workers.iter().map(of).sum()
+    /// Tells how many slots a job could have if it were alone.
+    fn reach(&self) -> impl Fn(JobId) -> u32 {
+        let open: u32 = self.open().map(|(_, slots)| slots.total).sum();
+        let cordoned = self.access.iter().filter(|(_, access)| **access == SlotAccess::Cordoned);
+        let cordoned: Vec<&WorkerSlots> =
+            cordoned.filter_map(|(worker, _)| self.workers.get(worker)).collect();
+        move |job| open + cordoned.iter().map(|slots| slots.own(job)).sum::<u32>()
+    }
+
+    /// The place of the first waiting job, from `start` on, that the cluster is large enough for.
+    fn next_in_line(&self, start: usize) -> Option<usize> {
+        let reach = self.reach();
+        (start..self.waiting.len()).find(|index| self.waiting[*index].1 <= reach(self.waiting[*index].0))
     }
 
     fn serve(&mut self) -> Vec<SlotGrant> {
-        let mut grants = Vec::new();
-        let mut index = 0;
-        while let Some((job, needed)) = self.waiting.get(index).copied() {
+        let (mut grants, mut start) = (Vec::new(), 0);
+        while let Some(index) = self.next_in_line(start) {
+            let (job, needed) = self.waiting[index];
             let free = self.offered(job, &self.waiting[index + 1..]);
-            match self.choose(needed, free, |worker| self.preferred.get(&job)?.get(worker).copied()) {
-                Some(slots) => {
-                    self.preferred.remove(&job);
-                    self.waiting.remove(index);
-                    for worker in self.workers.values_mut() {
-                        worker.reserved.remove(&job);
-                    }
-                    self.hold(job, &slots);
-                    grants.push(SlotGrant { job, slots });
-                }
-                None if needed > self.within_reach(job) => index += 1,
-                None => break,
+            let preferred = |worker: &WorkerId| self.preferred.get(&job)?.get(worker).copied();
+            let Some(slots) = self.choose(needed, free, preferred) else { break };
+            self.preferred.remove(&job);
+            self.waiting.remove(index);
+            for worker in self.workers.values_mut() {
+                worker.reserved.remove(&job);
             }
+            self.hold(job, &slots);
+            grants.push(SlotGrant { job, slots });
+            start = index;
         }
         grants
     }
@@ -409,6 +421,7 @@ impl SlotLedger {
         for worker in slots {
             if let Some(worker) = self.workers.get_mut(worker) {
                 *worker.held.entry(job).or_default() += 1;
+                worker.held_count += 1;
             }
         }
     }
@@ -715,10 +728,11 @@ mod tests {
                     granted.push(grant.job.0);
                 }
                 for worker in ledger.workers.values() {
-                    prop_assert!(worker.held.values().sum::<u32>() <= worker.total);
+                    prop_assert_eq!(worker.held.values().sum::<u32>(), worker.held_count);
+                    prop_assert!(worker.held_count <= worker.total);
                 }
                 let first_fitting =
-                    ledger.waiting.iter().find(|(job, needed)| *needed <= ledger.within_reach(*job));
+                    ledger.waiting.iter().find(|(job, needed)| *needed <= ledger.reach()(*job));
                 prop_assert!(
                     first_fitting.is_none_or(|(_, needed)| *needed > ledger.free()),
                     "nobody waits in vain"

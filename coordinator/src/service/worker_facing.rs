@@ -27,7 +27,7 @@ use crate::cluster::AttachedSession;
 use crate::config::CoordinatorConfig;
 use crate::job::master::{CoordinatorContext, JobMessage};
 use crate::job::state::TaskKey;
-use crate::worker_link::{SessionInfo, WorkerLink, until_gone};
+use crate::worker_link::{SessionInfo, WorkerLink};
 
 /// Most slots one worker may offer.
 const SLOTS_MAX: u32 = 1024;
@@ -251,12 +251,7 @@ impl WorkerFacing {
             let why = listen(reports, heard, || self.still_leads(), |it| self.take(&session, it)).await;
             tracing::info!(worker = %link.worker(), why, "the connection to a worker has ended");
             self.context.cluster.disconnected(link);
-            until_gone(
-                link.data_address().to_owned(),
-                Arc::clone(&self.context.network),
-                Arc::clone(&self.context.clock),
-            )
-            .await;
+            self.context.probes.until_gone(link.data_address()).await;
             self.context.cluster.nobody_listens(link);
         };
         tokio::select! {

@@ -117,11 +117,14 @@ impl SourceSplits {
     pub fn taken(&mut self, source: &OperatorState) {
         let is_inherited = self.inherited();
         self.may_be_more = false;
+        let mut places: BTreeMap<SplitIndex, usize> =
+            self.found.iter().enumerate().map(|(at, found)| (found.split.index, at)).collect();
         for subtask in &source.subtasks {
             for held in &subtask.splits {
-                if let Some(found) = self.found.iter_mut().find(|found| found.split.index == held.index) {
-                    found.is_taken = true;
+                if let Some(at) = places.get(&held.index) {
+                    self.found[*at].is_taken = true;
                 } else if is_inherited(held.index) {
+                    places.insert(held.index, self.found.len());
                     let split =
                         Split { index: held.index, description: held.description.clone(), position: None };
                     self.found.push(FoundSplit { owner: subtask.subtask_index, split, is_taken: true });
@@ -136,10 +139,20 @@ impl SourceSplits {
             return vec![self.open.clone(); parallelism as usize];
         }
         let Some(owners) = &self.owners else { return deal(&self.open, parallelism) };
-        let owner_of = |split: &Split| owners.get(&split.index).copied();
-        let own =
-            |subtask| self.open.iter().filter(move |split| owner_of(split) == Some(SubtaskIndex(subtask)));
-        (0..parallelism).map(|subtask| own(subtask).cloned().collect()).collect()
+        let mut shares = vec![Vec::new(); parallelism as usize];
+        for split in &self.open {
+            if let Some(share) = owners.get(&split.index).and_then(|owner| shares.get_mut(owner.index())) {
+                share.push(split.clone());
+            }
+        }
+        shares
+    }
+
+    /// The discovered splits of each subtask that has some, in order.
+    pub(crate) fn found_by_owner(&self) -> BTreeMap<SubtaskIndex, Vec<&FoundSplit>> {
+        let mut by_owner: BTreeMap<SubtaskIndex, Vec<&FoundSplit>> = BTreeMap::new();
+        self.found.iter().for_each(|found| by_owner.entry(found.owner).or_default().push(found));
+        by_owner
     }
 }
 

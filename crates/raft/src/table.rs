@@ -24,6 +24,8 @@ const COMMAND_VERSION: u32 = 1;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Table {
     values: BTreeMap<String, Bytes>,
+    /// Kept as a sum, because the node asks for it after every batch of requests.
+    size_bytes: usize,
 }
 
 /// Changes that are made together, or not at all.
@@ -122,7 +124,7 @@ impl Table {
 
     /// Bytes of all keys and values.
     pub fn size_bytes(&self) -> usize {
-        self.values.iter().map(|(key, value)| key.len() + value.len()).sum()
+        self.size_bytes
     }
 
     /// The change that leads from the present value of `key` to `next`; `None` removes it.
@@ -150,10 +152,13 @@ impl Table {
             next.push(change.next(present.map(|value| value.as_ref()).unwrap_or_default())?);
         }
         for (change, next) in command.changes.iter().zip(next) {
-            match next {
-                Some(value) => drop(self.values.insert(change.key.clone(), value)),
-                None => drop(self.values.remove(&change.key)),
-            }
+            let size = |value: Option<&Bytes>| value.map_or(0, |value| change.key.len() + value.len());
+            self.size_bytes += size(next.as_ref());
+            let before = match next {
+                Some(value) => self.values.insert(change.key.clone(), value),
+                None => self.values.remove(&change.key),
+            };
+            self.size_bytes -= size(before.as_ref());
         }
         Ok(Effect::Changed)
     }
@@ -169,7 +174,10 @@ impl Table {
     pub fn decode(bytes: Bytes) -> Result<Table, String> {
         let body = TableBody::decode(bytes).map_err(|error| error.to_string())?;
         match body.version {
-            1..=TABLE_VERSION => Ok(Table { values: body.values }),
+            1..=TABLE_VERSION => {
+                let size_bytes = body.values.iter().map(|(key, value)| key.len() + value.len()).sum();
+                Ok(Table { values: body.values, size_bytes })
+            }
             newer => {
                 Err(format!("a later version wrote it: {newer}, this program reads up to {TABLE_VERSION}"))
             }

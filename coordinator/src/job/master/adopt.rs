@@ -37,7 +37,7 @@ use crate::meta::{AcceptedOrder, PlacedAttempt};
 use crate::recovery::adoption_check::{AdoptionCheck, AdoptionState};
 use crate::schedule::assign;
 use crate::splits::kept;
-use crate::worker_link::{WorkerLink, until_gone};
+use crate::worker_link::WorkerLink;
 
 /// Pause before another try to read the last checkpoint.
 const READ_PAUSE: Duration = Duration::from_secs(1);
@@ -111,12 +111,12 @@ impl Master {
         let search_is_over = CancellationToken::new();
         for worker in adoption_check.awaited() {
             let Some(address) = placed.addresses.get(worker).cloned() else { continue };
-            let (worker, clock) = (worker.clone(), Arc::clone(&self.context.clock));
-            let (jobs_live, network) = (self.context.jobs_live.clone(), Arc::clone(&self.context.network));
+            let (worker, probes) = (worker.clone(), self.context.probes.clone());
+            let jobs_live = self.context.jobs_live.clone();
             self.watch_in_background(&search_is_over, async move {
                 // Registrations of workers are handled only then.
                 jobs_live.cancelled().await;
-                until_gone(address, network, clock).await;
+                probes.shared(&worker, &address).await;
                 BackgroundResult::TasksMissing(Some(worker))
             });
         }

@@ -27,7 +27,7 @@ use super::events::tasks;
 use crate::checkpoint::complete::{ManifestHeading, committables, manifest};
 use crate::checkpoint::failure::CheckpointFailure;
 use crate::checkpoint::pending::{PendingCheckpoint, PendingStep, TaskAnswer};
-use crate::checkpoint::trigger::DueCheckpoint;
+use crate::checkpoint::trigger::{DueCheckpoint, may_overtake};
 use crate::job::background::{BackgroundResult, Continuation};
 use crate::job::checkpointing::CheckpointPhase;
 use crate::job::lifecycle::{Event, Stage};
@@ -114,7 +114,9 @@ impl Master {
             savepoint_directory: savepoint.as_ref().map(|store| store.url().to_owned()).unwrap_or_default(),
             after_barrier: after_barrier(request.as_ref()).into(),
             base_checkpoint_id: self.ledger.durable().latest().map_or(0, |latest| latest.checkpoint.0),
-            is_aligned: savepoint.is_some() || matches!(request, Some(CheckpointRequest::Rescale(..))),
+            is_aligned: savepoint.is_some()
+                || !may_overtake(&self.job.plan)
+                || matches!(request, Some(CheckpointRequest::Rescale(..))),
         };
         tracing::debug!(%checkpoint, savepoint = order.savepoint_directory, "checkpoint begins");
         self.record.lock().history.begin(checkpoint.0, savepoint.is_some(), self.wall_unix_us() / 1000);

@@ -333,7 +333,16 @@ impl Master {
             restores: &restores,
             suspect_rows: &self.poison.suspect_rows(),
         };
-        for (worker, order) in deploy::orders(&deployable, placement, &addresses(self.attempt.links())) {
+        let orders = deploy::orders(&deployable, placement, &addresses(self.attempt.links()));
+        if let Err(why) = deploy::check_sizes(&orders) {
+            // Not final: more workers may have registered by the next attempt.
+            return self.happened(Event::Broken(self.failure(
+                "deploy-too-large",
+                ErrorDomain::External,
+                why,
+            )));
+        }
+        for (worker, order) in orders {
             if let Some(link) = self.attempt.link(&worker) {
                 link.deploy(order);
             }

@@ -83,8 +83,13 @@ impl Master {
     /// Adds an event to the timeline.
     pub(super) fn tell(&mut self, event: JobEvent) {
         let (at_unix_ms, attempt) = (self.wall_unix_us() / 1000, self.attempt.token().attempt.0);
-        self.ledger.record_later(Command::Happened(JobEvent { at_unix_ms, attempt, ..event }));
+        self.persist_soon(Command::Happened(JobEvent { at_unix_ms, attempt, ..event }));
         self.record.lock().timeline = self.ledger.next().timeline.clone();
+    }
+
+    /// Records a change that is written with the next one, or after [`WRITE_PAUSE`].
+    pub(super) fn persist_soon(&mut self, command: Command) {
+        self.ledger.record_later(command);
         if !std::mem::replace(&mut self.story.is_write_due, true) {
             self.background.after(WRITE_PAUSE, BackgroundResult::EventsDue);
         }

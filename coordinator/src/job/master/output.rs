@@ -239,6 +239,8 @@ impl Master {
         let writer = writer.and_then(|task| {
             self.attempt.placement().get(&task).or_else(|| self.attempt.placed_before().get(&task))
         });
+        // Without output, a worker of the job: otherwise one worker would publish for all idle jobs.
+        let writer = writer.or_else(|| self.attempt.placement().get(&TaskKey::new(vertex as u32, 0)));
         let Some(link) = self.context.cluster.some_worker(writer) else {
             // Tries again until the stage times out. A restarted coordinator once carried out a cancel before
             // the first worker had registered, and all hidden output of the job stayed.

@@ -262,7 +262,7 @@ impl Master {
             return Err(Obstacle::WorkerClosed);
         }
         // Not for a drain that waits for room: the job would give up its slots, and get none.
-        if self.context.cluster.jobs_to_move().contains(&self.id) {
+        if self.context.cluster.has_to_move(self.id) {
             return Err(Obstacle::WorkerEmptied);
         }
         let slots: BTreeSet<_> = lost.keys().map(|task| task.subtask).collect();

@@ -19,6 +19,12 @@ use crate::timeline::{EventKind, event};
 
 /// Failures that another worker has caused.
 const OF_OTHERS: [&str; 3] = ["worker-lost", "exchange-lost", "task-canceled"];
+/// To judge the counters of a job reads those of all its tasks. So it is done at most this often per round
+/// of heartbeats, and not for each worker.
+const JUDGEMENTS_PER_ROUND: usize = 16;
+/// In a job with more tasks, the end of one waits for the next write of the metadata. Each write encodes the
+/// final states of all, and until then the worker keeps the report for the next leader.
+const PROMPT_TASKS_MAX: usize = 16;
 
 impl Master {
     pub(super) fn task_changed(&mut self, worker: WorkerId, change: v1::TaskStateChanged) {
@@ -110,7 +116,10 @@ impl Master {
         let state = kept.encode().map_err(|error| report(&error))?;
         let left =
             FinalState { state, is_whole, metrics: change.metrics.clone(), totals: change.totals.clone() };
-        self.persist(None, Command::TaskFinished { task, left });
+        match self.lifecycle.task_count() {
+            ..=PROMPT_TASKS_MAX => self.persist(None, Command::TaskFinished { task, left }),
+            _ => self.persist_soon(Command::TaskFinished { task, left }),
+        }
         self.attempt.finished(task, kept, is_whole);
         Ok(())
     }
@@ -151,6 +160,7 @@ impl Master {
 
     /// Takes counters of running tasks. Those of ended tasks came with their last report, and are newer.
     pub(super) fn count(&mut self, counts: Vec<(TaskKey, v1::TaskMetrics)>) {
+        self.unjudged_count += counts.len();
         for (task, metrics) in counts {
             if self.lifecycle.task_state(task) == Some(TaskState::Running) {
                 self.pace.counted(task, &metrics);
@@ -162,6 +172,10 @@ impl Master {
                 self.record.lock().set_metrics(task, metrics);
             }
         }
+        if self.unjudged_count * JUDGEMENTS_PER_ROUND < self.lifecycle.count(TaskState::Running) {
+            return;
+        }
+        self.unjudged_count = 0;
         self.tell_rows();
         self.suspect_slow_workers();
         self.judge_budget(None);

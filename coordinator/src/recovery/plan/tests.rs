@@ -1,11 +1,12 @@
 //! Restores at any parallelism, against what every record and every split must find: exactly one owner.
 
 use proptest::prelude::*;
-use weir_checkpoint::{CheckpointKind, Incarnation, ObjectRef, SectionRef};
+use weir_checkpoint::{CheckpointKind, Incarnation, ObjectRef, SectionRef, TableScope, TableState};
 use weir_core::{
-    AttemptNumber, EdgeId, EventTime, FencingToken, JobId, KeyGroup, SplitIndex, Value, VertexId,
+    AttemptNumber, EdgeId, EventTime, FencingToken, JobId, KeyGroup, KeyGroupRange, SplitIndex, Value,
+    VertexId,
 };
-use weir_graph::{Edge, JobOptions, Partitioning, Vertex};
+use weir_graph::{Edge, JobOptions, Partitioning};
 
 use super::*;
 
@@ -417,4 +418,40 @@ fn c2_other_tasks_do_not_take_what_is_in_flight() {
         assert_eq!(known, BTreeSet::from(["in".into()]));
     }
     assert!(fits(&super::tests::manifest(&plan(2, 2), &[]), &plan(3, 1)), "nothing is in flight");
+}
+
+/// Subtasks 0 to 2 have read splits 0 to 2, and split 0 is finished.
+#[test]
+fn watermarks_follow_their_splits_and_equal_shared_tables_are_restored_once() {
+    let timed = |parallelism| {
+        let mut plan = plan(parallelism, 3);
+        plan.vertices[0]
+            .operators
+            .insert(1, operator("times", "watermark", PlannedRole::Operator, Phase::Whole));
+        plan
+    };
+    let mut manifest = manifest(&timed(3), &[(None, true), (None, false), (None, false)]);
+    for operator in manifest.operators.iter_mut().filter(|of| ["times", "out"].contains(&of.uid.as_str())) {
+        for (old, ended) in operator.subtasks.iter_mut().zip([7, 8, 8]) {
+            let rows = |checksum| vec![SectionRef { checksum, ..section(0, 0, old.subtask_index.0.into()) }];
+            let [splits, ended] = [100 + u128::from(old.subtask_index.0), ended].map(rows);
+            old.tables =
+                vec![table("splits", TableScope::Shared, splits), table("ended", TableScope::Shared, ended)];
+        }
+    }
+    let contents = |parallelism, (vertex, subtask), uid| -> Vec<u128> {
+        let restored =
+            restore(&manifest, &timed(parallelism), UnclaimedState::Refused).expect("the same job");
+        let sections = of(&restored, vertex, subtask, uid).into_iter().flat_map(SubtaskState::sections);
+        sections.map(|section| section.checksum).collect()
+    };
+    assert_eq!(contents(3, (0, 0), "times"), [7, 101, 8]);
+    assert_eq!(contents(3, (0, 1), "times"), [7, 8, 102]);
+    assert_eq!(
+        contents(3, (0, 2), "times"),
+        [100, 7, 101, 8, 102],
+        "without a split it needs the least of all"
+    );
+    assert_eq!(contents(1, (0, 0), "times"), [7, 101, 8, 102]);
+    assert_eq!(contents(3, (1, 0), "out"), [100, 7, 101, 8, 102, 8], "a sink gets everything");
 }
