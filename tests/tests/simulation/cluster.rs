@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use turmoil::Sim;
@@ -26,6 +27,7 @@ use crate::file_sink::{FileSink, Loader};
 use crate::hook::HookSink;
 use crate::invariants::{Invariant, Violation};
 use crate::machine::{HostClock, Kernel, SimulatedNetwork, awake};
+use crate::scale::IdleSource;
 use crate::scenario::{COORDINATORS, Kind, PORT, Run, Scenario, USER, address};
 use crate::source::TopicSource;
 use crate::user::User;
@@ -33,11 +35,11 @@ use crate::world::{Host, World, below, world};
 use crate::{events, external, store};
 
 /// Each host runs for so long before the next has its turn. Messages arrive at the beginning of a turn.
-const TICK: Duration = Duration::from_millis(10);
+pub const TICK: Duration = Duration::from_millis(10);
 /// So long after the last fault the job has ended, and the cluster is whole.
 const LIVENESS: Duration = Duration::from_secs(45);
 /// Stack of the thread that runs everything: as much as tasks have in a worker.
-const STACK_BYTES: usize = 64 << 20;
+pub const STACK_BYTES: usize = 64 << 20;
 
 /// What has happened in a run.
 pub struct Outcome {
@@ -65,9 +67,7 @@ pub fn play(run: Run) -> Outcome {
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
         planted::plant_here(run.bug);
         weir_blocking::inline_here();
-        // A disk needs longer to sync a file than a simulated second takes.
-        let scratch = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-        let scratch = scratch.expect("make a directory for the run");
+        let scratch = scratch();
         play_here(&Scenario::draw(run), scratch.path());
         let World { events, counts, now, violation, .. } = world(std::mem::take);
         let directory = scratch.path().display().to_string();
@@ -77,15 +77,26 @@ pub fn play(run: Run) -> Outcome {
     thread.expect("a thread").join().unwrap_or_else(|_| panic!("the simulation itself panicked: {run}"))
 }
 
-fn play_here(scenario: &Scenario, directory: &Path) {
-    let mut sim = turmoil::Builder::new()
+/// The directory of a run. A disk needs longer to sync a file than a simulated second takes.
+pub fn scratch() -> TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("make a directory for the run")
+}
+
+/// A simulation without hosts.
+pub fn builder() -> turmoil::Builder {
+    let mut builder = turmoil::Builder::new();
+    builder
         .rng_seed(below(u64::MAX))
         .tick_duration(TICK)
         .simulation_duration(Duration::MAX)
         .min_message_latency(Duration::ZERO)
         .max_message_latency(Duration::ZERO)
-        .tcp_capacity(4096)
-        .build();
+        .tcp_capacity(4096);
+    builder
+}
+
+fn play_here(scenario: &Scenario, directory: &Path) {
+    let mut sim = builder().build();
     world(|world| world.log(format!("{scenario:?}")));
     world(|world| world.disks = Disks::new(directory, scenario.hosts()));
     weir_durable::watch_syncs_here(|path| world(|world| world.disks.synced(path)));
@@ -166,8 +177,8 @@ async fn machine(host: Host, scenario: Scenario, data_dir: PathBuf) -> turmoil::
         tokio::spawn(watch_threads());
         awake(host).await;
         let ended = match COORDINATORS.contains(&host) {
-            true => Box::pin(coordinator(host, &scenario, data_dir)).await,
-            false => Box::pin(worker(host, &scenario, data_dir)).await,
+            true => Box::pin(coordinator(host, scenario.coordinators, data_dir)).await,
+            false => Box::pin(worker((host, PORT), scenario.coordinators, scenario.slots, data_dir)).await,
         };
         world(|world| {
             if !world.removed.contains(host) {
@@ -192,17 +203,18 @@ async fn watch_threads() {
 fn registry() -> Registry {
     let registry = weir_connectors::registry();
     let inner = Arc::clone(registry.sink("file_sink").expect("there are file sinks"));
-    registry.with_sink(FileSink { inner }).with_sink(TopicSink).with_sink(HookSink).with_source(TopicSource)
+    let registry = registry.with_source(TopicSource).with_source(IdleSource);
+    registry.with_sink(FileSink { inner }).with_sink(TopicSink).with_sink(HookSink)
 }
 
-async fn coordinator(host: Host, scenario: &Scenario, data_dir: PathBuf) -> turmoil::Result {
+/// The process of a coordinator, in a cluster that begins with the `first` ones.
+pub async fn coordinator(host: Host, first: &[Host], data_dir: PathBuf) -> turmoil::Result {
     let mut config = CoordinatorConfig::new(([127, 0, 0, 1], PORT).into(), data_dir);
-    if scenario.coordinators.len() > 1 {
+    if first.len() > 1 {
         let numbered = || (1..).zip(COORDINATORS);
         let (id, _) = numbered().find(|(_, known)| *known == host).expect("it is a coordinator");
         // All know the added one from their next start on.
-        let is_known =
-            |peer: Host| scenario.coordinators.contains(&peer) || world(|world| world.wanted.contains(peer));
+        let is_known = |peer: Host| first.contains(&peer) || world(|world| world.wanted.contains(peer));
         let peers = numbered().filter(|(_, peer)| is_known(peer));
         config.replication =
             Some(Replication::new(id, peers.map(|(id, peer)| (id, address(peer))).collect()));
@@ -215,11 +227,17 @@ async fn coordinator(host: Host, scenario: &Scenario, data_dir: PathBuf) -> turm
     Ok(bound.serve(CancellationToken::new()).await?)
 }
 
-async fn worker(host: Host, scenario: &Scenario, data_dir: PathBuf) -> turmoil::Result {
-    let coordinators: Vec<String> = scenario.coordinators.iter().copied().map(address).collect();
-    let mut config = WorkerConfig::new(coordinators.join(","), scenario.slots, data_dir);
-    config.listen = ([127, 0, 0, 1], PORT).into();
-    config.advertise = Some(address(host));
+/// The process of a worker.
+pub async fn worker(
+    (host, port): (Host, u16),
+    coordinators: &[Host],
+    slots: u32,
+    data_dir: PathBuf,
+) -> turmoil::Result {
+    let coordinators: Vec<String> = coordinators.iter().copied().map(address).collect();
+    let mut config = WorkerConfig::new(coordinators.join(","), slots, data_dir);
+    config.listen = ([127, 0, 0, 1], port).into();
+    config.advertise = Some(format!("{host}:{port}"));
     // The default depends on the machine.
     config.memory_bytes = 1 << 30;
     config.network = Arc::new(SimulatedNetwork(host));

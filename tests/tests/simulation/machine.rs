@@ -19,6 +19,7 @@ use turmoil::net::{TcpListener, TcpStream};
 use weir_core::Clock;
 use weir_proto::net::{Connection, Listener, Network};
 
+use crate::meter;
 use crate::scenario::host_at;
 use crate::world::{Host, World, world};
 
@@ -210,7 +211,9 @@ impl AsyncRead for Socket {
 
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_stream(cx)).poll_write(cx, bytes)
+        let written = ready!(ready!(self.poll_stream(cx)).poll_write(cx, bytes))?;
+        meter::sent(self.host, self.peer, written);
+        Poll::Ready(Ok(written))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -15,6 +15,7 @@ use weir_checkpoint::{
 
 use crate::external::{System, request};
 use crate::machine::{EPOCH_UNIX_US, ExternalClock};
+use crate::meter;
 use crate::world::world;
 
 /// Where checkpoints are kept.
@@ -93,11 +94,11 @@ impl CheckpointStore for Store {
             if world(|world| world.stores.refuses_manifests) {
                 return Err(self.unreachable("put", path));
             }
-            let manifest = Manifest::decode(&bytes, path)?;
+            let manifest = meter::uncounted(|| Manifest::decode(&bytes, path))?;
             if path == layout::MANIFEST {
                 world(|world| world.stores.savepoints.insert(self.url().to_owned(), manifest.clone()));
             }
-            world(|world| world.manifest_sent(manifest));
+            meter::uncounted(|| world(|world| world.manifest_sent(manifest)));
         }
         self.ask(("put", path), async move |objects, path| objects.create(&path, bytes).await).await
     }
