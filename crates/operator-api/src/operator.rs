@@ -213,6 +213,13 @@ pub trait Operator: Send {
         Ok(())
     }
 
+    /// Asked before [`Operator::spill`], again and again while memory is used up: moves some megabytes of the
+    /// oldest state to the state store, and returns whether it did. For state that costs no more to write and
+    /// to find when it leaves in small parts.
+    fn spill_oldest(&mut self) -> Result<bool> {
+        Ok(false)
+    }
+
     /// Restores the state of a checkpoint, before any input. Much state comes in several calls: the first has
     /// all shared tables, and each has some rows of the keyed ones. [`Operator::spill`] may be called in
     /// between. Keyed tables contain exactly the rows of this subtask's key groups, whichever subtask had

@@ -436,6 +436,15 @@ impl Chain {
         result
     }
 
+    /// Has the first operator that can do so spill a small part of its state. Whether one did. An error is
+    /// left to [`Chain::spill`], which meets it again.
+    pub fn spill_oldest(&mut self) -> bool {
+        self.nodes.iter_mut().any(|node| match &mut node.body {
+            NodeBody::Operator(Some(operator)) => operator.spill_oldest().unwrap_or(false),
+            _ => false,
+        })
+    }
+
     fn check(&mut self) -> Result<(), TaskError> {
         self.error.take().map_or(Ok(()), Err)
     }

@@ -251,6 +251,10 @@ impl Operator for Ranges {
         self.operators().try_for_each(|operator| operator.spill())
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        self.operators().try_fold(false, |has_spilled, operator| Ok(operator.spill_oldest()? || has_spilled))
+    }
+
     /// No offer is taken: it may hold rows of several instances. Its rows follow.
     fn restore(&mut self, mut tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         tables.iter_mut().for_each(|table| table.offered = None);

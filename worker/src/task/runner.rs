@@ -295,10 +295,24 @@ impl TaskRunner {
         if now >= self.state_due {
             self.state_due = now + STATE_INTERVAL;
             self.measure_state();
-            if self.is_short(MemoryShare::must_spill) && now >= self.spill_after {
+            if self.is_short(MemoryShare::must_spill) && now >= self.spill_after && !self.spill_oldest() {
                 self.spill(now);
             }
         }
+    }
+
+    /// Spills state that can leave in small parts, and no more of it than must. Whether that is enough for
+    /// now. New rows take the pages that it frees; after a spill of gigabytes the system has to clear others.
+    fn spill_oldest(&mut self) -> bool {
+        while self.chain.spill_oldest() {
+            self.measure_state();
+            // What leaves counts until the checkpoint that reads it is written, so more would not help.
+            let can_wait = self.frozen.strong_count() > 0 && self.memory.pause().is_none();
+            if can_wait || !self.memory.must_spill() {
+                return true;
+            }
+        }
+        false
     }
 
     /// Whether the task must spill, when all that is only kept for a faster restore is gone.

@@ -33,6 +33,9 @@ mod unread;
 #[path = "acceptance_tests.rs"]
 mod acceptance;
 
+#[path = "spill_tests.rs"]
+mod spill;
+
 /// What the outside system does, and what a sink was told.
 #[derive(Debug, Default)]
 struct Outside {

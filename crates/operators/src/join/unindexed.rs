@@ -179,6 +179,11 @@ impl<J: IndexedJoin> UnindexedJoin<J> {
         self.blocks[side].rows_of(records.columns(), times, self.inputs[side].comparable(records))
     }
 
+    /// Of the indexed rows, and of the others.
+    fn bytes_in_memory(&self) -> (usize, usize) {
+        (self.indexed.state_bytes(), self.blocks.iter().map(Blocks::spillable_bytes).sum())
+    }
+
     /// Goes on with the scan when the indexed join is done.
     fn go_on(&mut self, indexed: Progress, out: &mut dyn Output) -> Result<Progress> {
         self.is_indexed_busy = indexed == Progress::More;
@@ -229,12 +234,22 @@ impl<J: IndexedJoin> Operator for UnindexedJoin<J> {
 
     /// Blocks go first: they are written as they are, and seldom read.
     fn spill(&mut self) -> Result<()> {
-        let indexed = self.indexed.state_bytes();
-        let unindexed: usize = self.blocks.iter().map(Blocks::spillable_bytes).sum();
+        let (indexed, unindexed) = self.bytes_in_memory();
         if unindexed >= indexed / SPILLED_PART_MIN {
             self.blocks.iter_mut().try_for_each(Blocks::spill)?;
         }
         if indexed >= unindexed { self.indexed.spill() } else { Ok(()) }
+    }
+
+    /// The side with more bytes is mostly the one that is looked through less often.
+    fn spill_oldest(&mut self) -> Result<bool> {
+        let (indexed, unindexed) = self.bytes_in_memory();
+        if unindexed <= indexed / SPILLED_PART_MIN {
+            return Ok(false);
+        }
+        let [left, right] = &mut self.blocks;
+        let larger = if left.spillable_bytes() >= right.spillable_bytes() { left } else { right };
+        larger.spill_oldest().map(|()| true)
     }
 
     fn restore(&mut self, mut tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {

@@ -240,7 +240,7 @@ pub(super) struct Blocks {
     has_due: bool,
     /// So many of the next rows are indexed at once.
     to_index: usize,
-    /// One call reads blocks of about so many bytes, to index them or to free their expired rows.
+    /// One call takes blocks of about so many bytes, to index or spill them, or to free their expired rows.
     bytes_at_once: usize,
 }
 
@@ -432,6 +432,9 @@ impl Blocks {
         let (before, [timed, timeless]) = (self.row_count, &mut self.forgotten);
         timed.pass(EventTime(aging.watermark), aging.ttl);
         timeless.pass(EventTime(aging.watermark), aging.ttl.filter(|_| aging.is_expired(NO_TIME)));
+        if aging.ttl.is_none() {
+            return Ok(0);
+        }
         // The least time may be that of a row without one, which is as old as the first watermark.
         let is_over =
             |times: &RangeInclusive<i64>| aging.is_expired(*times.end()) && aging.is_expired(*times.start());
@@ -446,7 +449,19 @@ impl Blocks {
 
     /// Writes all blocks to disk. After an error each is still in one of the two places.
     pub(super) fn spill(&mut self) -> Result<()> {
+        self.spill_down_to(0)
+    }
+
+    /// The same for as many of the oldest as one call may write.
+    pub(super) fn spill_oldest(&mut self) -> Result<()> {
+        self.spill_down_to(self.bytes_in_memory.saturating_sub(self.bytes_at_once))
+    }
+
+    fn spill_down_to(&mut self, bytes: usize) -> Result<()> {
         for block in &mut self.blocks {
+            if self.bytes_in_memory <= bytes {
+                break;
+            }
             let Place::Memory(rows) = &block.place else { continue };
             let packed = self.format.codec.pack(&rows.0.columns()[1..], block.len)?;
             block.place = Place::Disk(self.writer.write(rows.tags(), |row| packed.get(row))?);

@@ -167,6 +167,23 @@ fn block_keeps_its_number_on_disk_and_frees_its_memory() {
 }
 
 #[test]
+fn blocks_go_to_disk_one_step_at_a_time_and_are_still_found() {
+    let case = Case::new(Inner, FOREVER);
+    let (mut runner, key) = (case.runner(), "x".repeat(100_000));
+    // The oldest block is the largest.
+    for (value, long) in [(1, 2), (2, 1), (3, 0)] {
+        let rows = (0..4).map(|at| format!("{} {value} 0", if at < long { key.as_str() } else { "short" }));
+        runner.run(&format!("rows {}", rows.collect::<Vec<_>>().join(" | ")));
+    }
+    let mut held = vec![runner.operator().state_bytes() / 100_000];
+    while runner.operator().spill_oldest().expect("the store is there") {
+        held.push(runner.operator().state_bytes() / 100_000);
+    }
+    assert_eq!(held, [3, 1, 0, 0]);
+    assert_eq!(runner.run("rows@1 short 0 0").matches("main short ").count(), 9);
+}
+
+#[test]
 fn rows_come_back_with_other_columns_and_can_be_taken_back_then() {
     let mut case = case(FOREVER);
     case.columns[LEFT] = "k INT, a INT".to_owned();

@@ -1,0 +1,118 @@
+//! Tests of how much state a runner spills when its memory is used up.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use weir_core::Batch;
+use weir_graph::PlannedOperator;
+use weir_graph::plan::PlannedRole;
+use weir_operator_api::{Operator, OperatorError, Output, Progress, Result};
+use weir_state::MemoryBudget;
+use weir_testkit::FakeClock;
+
+use super::{TestTask, planned, task};
+use crate::task::chain::{Chain, NodeBody};
+use crate::task::runner::{SPILL_AGAIN, STATE_INTERVAL, TaskRunner};
+
+const MIB: usize = 1 << 20;
+/// **Units**: MiB, as in [`Held`].
+const BUDGET: usize = 100;
+
+#[derive(Default)]
+struct Held {
+    /// State that can leave a MiB at a time, and other state.
+    in_parts: usize,
+    whole: usize,
+    written: usize,
+    is_disk_full: bool,
+}
+
+struct Holder(Arc<Mutex<Held>>);
+
+impl Operator for Holder {
+    fn process(&mut self, _: usize, _: Batch, _: &mut dyn Output) -> Result<Progress> {
+        Ok(Progress::Done)
+    }
+
+    fn spill(&mut self) -> Result<()> {
+        while self.spill_oldest()? {}
+        let held = &mut *self.0.lock();
+        held.written += std::mem::take(&mut held.whole);
+        Ok(())
+    }
+
+    fn spill_oldest(&mut self) -> Result<bool> {
+        let held = &mut *self.0.lock();
+        if held.is_disk_full {
+            return Err(OperatorError::internal("the disk is full"));
+        }
+        let part = held.in_parts.min(1);
+        (held.in_parts, held.written) = (held.in_parts - part, held.written + part);
+        Ok(part > 0)
+    }
+
+    fn state_bytes(&self) -> usize {
+        let held = self.0.lock();
+        (held.in_parts + held.whole) * MIB
+    }
+}
+
+struct Spilling {
+    runner: TaskRunner,
+    clock: FakeClock,
+    held: Arc<Mutex<Held>>,
+}
+
+impl Spilling {
+    fn new(held: Held) -> Spilling {
+        let (TestTask { mut runner, clock, .. }, held) = (task(), Arc::new(Mutex::new(held)));
+        let plan = [PlannedOperator { role: PlannedRole::Operator, ..planned("join", Vec::new()) }];
+        let body = NodeBody::Operator(Some(Box::new(Holder(Arc::clone(&held)))));
+        runner.chain = Chain::new(&plan, vec![(body, Arc::default())], Arc::clone(&runner.clock), 0);
+        (runner.sinks, runner.memory) = (Vec::new(), MemoryBudget::new(BUDGET * MIB).share());
+        Spilling { runner, clock, held }
+    }
+
+    /// Adds state that can leave in parts. Returns how much has been written when the task has looked at it.
+    fn grow(&mut self, by: usize) -> usize {
+        self.held.lock().in_parts += by;
+        self.clock.advance(STATE_INTERVAL);
+        self.runner.look_at_state();
+        self.held.lock().written
+    }
+}
+
+#[tokio::test]
+async fn no_more_is_written_than_exceeds_the_budget() {
+    let mut task = Spilling::new(Held { whole: 10, ..Held::default() });
+    for step in 1..100_usize {
+        assert_eq!(task.grow(7), (10 + 7 * step).saturating_sub(BUDGET));
+    }
+    assert!(!task.runner.memory.is_much_unspillable(), "sources would give way to each other");
+}
+
+#[tokio::test]
+async fn other_state_follows_when_the_parts_are_not_enough() {
+    let mut task = Spilling::new(Held { whole: BUDGET + 1, ..Held::default() });
+    assert_eq!(task.grow(3), BUDGET + 4);
+}
+
+#[tokio::test]
+async fn checkpoint_does_not_drain_the_state_before_sources_slow_down() {
+    let mut task = Spilling::new(Held::default());
+    assert_eq!(task.grow(BUDGET), 0);
+    let frozen = Arc::new(task.runner.memory.frozen());
+    task.runner.frozen = Arc::downgrade(&frozen);
+    assert_eq!([2, 2].map(|by| task.grow(by)), [1, 2]);
+    assert!(task.grow(BUDGET / 10) > BUDGET);
+}
+
+#[tokio::test]
+async fn full_disk_pauses_spilling_in_parts_too() {
+    let mut task = Spilling::new(Held { is_disk_full: true, ..Held::default() });
+    assert_eq!(task.grow(BUDGET + 5), 0);
+    task.held.lock().is_disk_full = false;
+    assert_eq!(task.grow(0), 0);
+    task.clock.advance(SPILL_AGAIN);
+    assert_eq!(task.grow(0), 5);
+}
