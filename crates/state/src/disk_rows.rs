@@ -32,8 +32,6 @@ use crate::{ByteSlices, FrozenPiece, KeyedContext, Result, StateError, StateSpac
 mod adopt;
 mod filter;
 mod page;
-#[cfg(feature = "rocksdb")]
-mod rocks;
 mod run;
 mod values;
 mod whole;
@@ -81,9 +79,6 @@ pub struct DiskRows {
     merging: Option<RunningMerge>,
     /// The shard and the number of the run that adopted rows last.
     growing: Option<(usize, u64)>,
-    /// Has all rows instead, in the trial.
-    #[cfg(feature = "rocksdb")]
-    rocks: Option<rocks::RocksRows>,
 }
 
 /// Rows as bytes and back.
@@ -293,18 +288,15 @@ impl DiskRows {
         let (from, to) = (first_hash(context.key_groups.start), first_hash(context.key_groups.end));
         let start = |shard: u8| (from + (to - from) * u128::from(shard) / u128::from(shards)) as u64;
         let starts: Vec<u64> = (1..shards).map(start).collect();
-        let format = Arc::new(Format {
-            layout: layout.clone(),
-            key_group_count: count,
-            keys: RowCodec::new(&Schema::new(keys.to_vec()))?,
-            after_key: if after_key.is_empty() { None } else { Some(ValueCodec::new(after_key)?) },
-        });
         Ok(DiskRows {
             stores: context.stores.clone(),
             shape: DiskRows::shape(layout, context.key_groups, &starts),
-            #[cfg(feature = "rocksdb")]
-            rocks: rocks::RocksRows::chosen(&context.stores, &format),
-            format,
+            format: Arc::new(Format {
+                layout: layout.clone(),
+                key_group_count: count,
+                keys: RowCodec::new(&Schema::new(keys.to_vec()))?,
+                after_key: if after_key.is_empty() { None } else { Some(ValueCodec::new(after_key)?) },
+            }),
             starts,
             shards: (0..shards).map(|_| Shard::default()).collect(),
             next_piece: 0,
@@ -324,10 +316,6 @@ impl DiskRows {
     /// Whether nothing is on disk.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        #[cfg(feature = "rocksdb")]
-        if let Some(rocks) = &self.rocks {
-            return rocks.is_empty();
-        }
         self.shards.iter().all(|shard| shard.runs.is_empty())
     }
 
@@ -338,10 +326,6 @@ impl DiskRows {
 
     /// Whether a key with this hash may have a row on disk; `false` is certain.
     pub fn may_hold(&self, hash: u64) -> bool {
-        #[cfg(feature = "rocksdb")]
-        if let Some(rocks) = &self.rocks {
-            return rocks.may_hold(hash);
-        }
         let bits = FilterBits::of(hash);
         self.shards[self.shard_of(hash)].runs.iter().any(|run| run.run.may_hold(hash, bits))
     }
@@ -359,10 +343,6 @@ impl DiskRows {
         size_of: impl Fn(u32) -> usize,
         end: i64,
     ) -> Result<()> {
-        #[cfg(feature = "rocksdb")]
-        if let Some(rocks) = &mut self.rocks {
-            return rocks.put(keys, ids, after_key, size_of, end);
-        }
         // Memory is used up, so only the hashes of one shard are held at a time.
         let mut shards = Vec::with_capacity(ids.len());
         for ids in ids.chunks(PUT_STEP.0) {
@@ -437,10 +417,6 @@ impl DiskRows {
     ///
     /// **Errors**: the store cannot read.
     pub fn find(&self, keys: &KeyIds, ids: impl Iterator<Item = u32>) -> Result<Vec<FoundRows>> {
-        #[cfg(feature = "rocksdb")]
-        if let Some(rocks) = &self.rocks {
-            return rocks.find(keys, ids.collect());
-        }
         let mut wanted = self.wanted(keys, ids.collect());
         if wanted.is_empty() {
             return Ok(Vec::new());
@@ -522,10 +498,6 @@ impl DiskRows {
 
     /// Forgets runs of which all rows have expired at `now`.
     pub fn drop_expired(&mut self, now: i64) {
-        #[cfg(feature = "rocksdb")]
-        if let Some(rocks) = &self.rocks {
-            rocks.set_now(now);
-        }
         if now < FOREVER {
             self.shards.iter_mut().for_each(|shard| shard.runs.retain(|run| run.run.end() > now));
             self.merging = self.merging.take().filter(|merging| merging.end > now);
@@ -611,11 +583,7 @@ impl DiskRows {
     ///
     /// **Errors**: the store cannot read.
     pub fn scan(&self, shard: usize) -> Result<RowScan> {
-        Ok(RowScan {
-            merge: Merge::new(self.shards[shard].runs.iter().map(|run| Arc::clone(&run.run)))?,
-            #[cfg(feature = "rocksdb")]
-            rocks: self.rocks.as_ref().filter(|_| shard == 0).and_then(|rocks| rocks.scan().map(Box::new)),
-        })
+        Ok(RowScan { merge: Merge::new(self.shards[shard].runs.iter().map(|run| Arc::clone(&run.run)))? })
     }
 
     /// A new space in the same store.
@@ -638,10 +606,6 @@ impl DiskRows {
     /// All rows as pieces of a checkpoint. The pieces keep them on disk until they are written. With
     /// `unseen` they also give their runs as they are.
     pub(crate) fn frozen(&self, unseen: Option<UnseenRows>) -> Vec<FrozenPiece> {
-        #[cfg(feature = "rocksdb")]
-        if let Some(rocks) = &self.rocks {
-            return rocks.frozen().into_iter().collect();
-        }
         let mut pieces = Vec::new();
         for NumberedRun { run, number, first_piece, .. } in self.shards.iter().flat_map(|shard| &shard.runs) {
             let first_piece = first_piece.expect("adoption ends before a barrier");
@@ -675,10 +639,6 @@ impl DiskRows {
 
     /// Bytes of memory held, roughly.
     pub fn size_bytes(&self) -> usize {
-        #[cfg(feature = "rocksdb")]
-        if let Some(rocks) = &self.rocks {
-            return rocks.size_bytes();
-        }
         let runs = self.shards.iter().flat_map(|shard| &shard.runs);
         runs.map(|run| size_of::<NumberedRun>() + run.run.size_bytes()).sum()
     }
@@ -687,8 +647,6 @@ impl DiskRows {
 /// Reads rows on disk, some at a time.
 pub struct RowScan {
     merge: Merge,
-    #[cfg(feature = "rocksdb")]
-    rocks: Option<Box<rocks::RocksScan>>,
 }
 
 impl RowScan {
@@ -697,10 +655,6 @@ impl RowScan {
     ///
     /// **Errors**: the store cannot read; those of `take`.
     pub fn step(&mut self, count: usize, mut take: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<bool> {
-        #[cfg(feature = "rocksdb")]
-        if let Some(rocks) = &mut self.rocks {
-            return rocks.step(count, take);
-        }
         self.merge.step((count, STEP.1), |row| take(row.key, row.after_key))
     }
 }

@@ -90,8 +90,7 @@ impl<C: KeyedColumns> KeyedState<C> {
     ///
     /// **Errors**: columns that cannot be encoded.
     pub fn allow_cold_keys(&mut self) -> Result<()> {
-        let is_allowed = std::env::var_os("WEIR_TRIAL_NO_COLD").is_none();
-        let column = self.open().keys.last_word_column().filter(|_| is_allowed);
+        let column = self.open().keys.last_word_column();
         let cold = |column: usize| ColdRows::new(&self.context.stores, self.layout.schema(), column);
         self.cold = column.map(cold).transpose()?;
         Ok(())
