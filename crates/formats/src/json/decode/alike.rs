@@ -84,8 +84,8 @@ impl Decoder {
     /// Notes where the lines after the first begin. Returns how many whole lines may be objects.
     fn find_lines(&self, bytes: &[u8], starts: &mut [usize]) -> usize {
         let (mut count, mut all) = (0, u8x16::ZERO);
-        // One pass finds line ends and bytes that are not ASCII. Lines that end in the last few bytes are left
-        // to the decoder.
+        // One pass finds line ends and bytes that are not ASCII. Lines that end in the last few bytes are
+        // left to the decoder.
         let (blocks, _) = bytes[..bytes.len().min(GROUP_BYTES)].as_chunks::<64>();
         'blocks: for (number, block) in blocks.iter().enumerate() {
             let mut ends = 0;
