@@ -4,6 +4,7 @@
 //! Allocators keep freed pages for the next blocks, and a huge page is all there when one byte of it is
 //! used. Both make jobs faster, and together they took 150 MiB that no budget saw. So both are allowed until
 //! the process comes near its memory. There, freed pages go back to the system, and new pages are small.
+//! A small process has no huge pages either: each of its threads would clear some that it hardly uses.
 //!
 //! Between two looks mimalloc reuses freed pages, 4 MiB at a time, also for one small block that lives long.
 //! No later look gets the rest of them back. So a process that has reached its memory keeps no freed pages at
@@ -18,6 +19,11 @@ const NEAR_PART: u64 = 4;
 /// With less memory a process has no huge pages at all: at a restore, its threads took too many of them
 /// before it came near. **Units**: bytes.
 const HUGE_PAGES_FROM: u64 = 512 << 20;
+/// The size from which a process gets huge pages. Before, they doubled that of a job from Kafka, and added
+/// 0.3 CPU-seconds to its start. **Units**: bytes.
+const LARGE_PROCESS: u64 = 256 << 20;
+/// Longest time between two looks at a process that waits for huge pages.
+const SMALL_PAUSE_MS: u64 = 100;
 /// How fast a process grows at most, about. The further it is from its memory, the rarer the looks.
 const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
 /// Growth after which freed pages are given back again.
@@ -31,18 +37,16 @@ const PAUSE_MS: (u64, u64) = (20, 1000);
 pub fn start(memory_bytes: Option<u64>) -> std::io::Result<()> {
     let memory_bytes = memory_bytes.unwrap_or_else(weir_worker::memory::default_bytes);
     let near = memory_bytes - memory_bytes / NEAR_PART;
-    if memory_bytes < HUGE_PAGES_FROM {
-        system::allow_huge_pages(false);
-    }
+    let may_have_huge_pages = memory_bytes >= HUGE_PAGES_FROM && system::has_huge_pages();
+    system::allow_huge_pages(false);
     let watch = move || {
-        let may_have_huge_pages = system::has_huge_pages();
         let (mut resident, mut kept) = (0, 0u64);
         let usual_delay_ms = system::release_delay_ms();
         loop {
             // Unknown while the process can open no more files.
             resident = weir_worker::memory::resident_bytes().unwrap_or(resident);
             if may_have_huge_pages {
-                system::allow_huge_pages(resident < near);
+                system::allow_huge_pages((LARGE_PROCESS..near).contains(&resident));
             }
             // A full worker that does not grow has little to give back, and asking locks the allocators.
             kept = kept.min(resident);
@@ -56,7 +60,8 @@ pub fn start(memory_bytes: Option<u64>) -> std::io::Result<()> {
                 system::set_release_delay_ms(usual_delay_ms);
             }
             let pause_ms = near.saturating_sub(resident) / GROWTH_BYTES_PER_MS;
-            std::thread::sleep(Duration::from_millis(pause_ms.clamp(PAUSE_MS.0, PAUSE_MS.1)));
+            let longest_ms = if resident < LARGE_PROCESS { SMALL_PAUSE_MS } else { PAUSE_MS.1 };
+            std::thread::sleep(Duration::from_millis(pause_ms.clamp(PAUSE_MS.0, longest_ms)));
         }
     };
     std::thread::Builder::new().name("weir-trim".to_owned()).spawn(watch).map(drop)
