@@ -61,22 +61,29 @@ public final class Harness {
     }
 
     /**
-     * Answers with the bytes of the old generation that were never in use since the request `reset`, which frees
-     * what earlier jobs have left.
+     * Answers with the bytes of the old generation that the job since the request `reset` has not needed. These
+     * include what earlier jobs have left beyond the least that was ever seen.
      */
     private static Service taskManager(String directory) {
         String[] arguments = {"--configDir", directory};
         new Thread(() -> TaskManagerRunner.runTaskManagerProcessSecurely(arguments)).start();
         MemoryPoolMXBean old = ManagementFactory.getMemoryPoolMXBeans().stream()
                 .filter(pool -> pool.getName().equals("PS Old Gen")).findAny().orElseThrow();
-        return request -> {
-            if (request.equals("reset")) {
-                System.gc();
-                ObjectName commands = new ObjectName("com.sun.management:type=DiagnosticCommand");
-                ManagementFactory.getPlatformMBeanServer().invoke(commands, "systemTrimNativeHeap", null, null);
-                old.resetPeakUsage();
+        return new Service() {
+            long least = Long.MAX_VALUE, left;
+
+            @Override
+            public long answer(String request) throws Exception {
+                if (request.equals("reset")) {
+                    System.gc();
+                    ObjectName commands = new ObjectName("com.sun.management:type=DiagnosticCommand");
+                    ManagementFactory.getPlatformMBeanServer().invoke(commands, "systemTrimNativeHeap", null, null);
+                    old.resetPeakUsage();
+                    least = Math.min(least, old.getUsage().getUsed());
+                    left = old.getUsage().getUsed() - least;
+                }
+                return old.getUsage().getCommitted() - old.getPeakUsage().getUsed() + left;
             }
-            return old.getUsage().getCommitted() - old.getPeakUsage().getUsed();
         };
     }
 }

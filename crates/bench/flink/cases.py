@@ -28,7 +28,7 @@ KEYS = {
 # Among rows that tie in a ranking an engine may choose any, so they agree only in these columns.
 RANKED = {"q18": ("auction", "bidder", "dateTime"), "q19": ("auction", "rn", "price")}
 # Flink is faster with mini-batches in these.
-MINI_BATCHED = {"q15", "q16", "q17"}
+MINI_BATCHED = {"q15", "q17"}
 # Flink's Kafka client is faster with these than with its defaults. Weir runs with its defaults.
 FLINK_CONSUMER = {
     "properties.max.poll.records": "2000",
@@ -169,8 +169,8 @@ def trucks(reports: int) -> list[Case]:
 
 def all_cases() -> list[Case]:
     return [
-        *(nexmark("nexmark", query, 2_000_000) for query in QUERIES),
-        *trucks(4_000_000),
-        *(nexmark("generator", query, 4_000_000, (15, 30)) for query in ("q4", "q5", "q11", "q20")),
-        *(nexmark("generator", query, 4_000_000, (8, 20)) for query in ("q16", "q19")),
+        *(nexmark("nexmark", query, 1_000_000) for query in QUERIES),
+        *trucks(2_000_000),
+        *(nexmark("generator", query, 2_000_000, (15, 30)) for query in ("q4", "q5", "q11", "q20")),
+        *(nexmark("generator", query, 2_000_000, (8, 20)) for query in ("q16", "q19")),
     ]

@@ -32,6 +32,10 @@ class Run:
     # Of Flink's JIT compiler. It is not part of `cpu_s`, since a job that runs for long hardly pays for it.
     compiler_cpu_s: float = 0
 
+    @property
+    def all_cpu_s(self) -> float:
+        return self.cpu_s + self.compiler_cpu_s
+
 
 def free_port() -> int:
     """A port of the loopback interface that is free, as is the next one."""

@@ -85,6 +85,7 @@ def markdown(results: list[Result], setup: str) -> str:
         lines += header(f"Geometric mean of {len(headline)} queries", "Weir to Flink", "Floor", "Goal", "Verdict")
         lines += [
             f"| Records per CPU-second | {rate:.1f} | {verdict(RATE_TARGETS, lambda target: rate >= target)} |",
+            f"| The same if Flink's JIT compiler counts | {mean_ratio(headline, 'all_cpu_s'):.1f} | | | |",
             f"| Peak memory | {memory:.2f} | {verdict(MEMORY_TARGETS, lambda target: memory <= target)} |",
             f"| Wall time | {1 / mean_ratio(headline, 'wall_s'):.2f} | | | |",
         ]

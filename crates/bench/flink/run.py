@@ -111,7 +111,7 @@ def arguments() -> tuple[argparse.Namespace, list[Case]]:
     add("--only", help="suites, queries or cases, with commas between them: trucks,q5,generator/q19")
     add("--runs", type=positive, default=3, help="pairs of runs (3)")
     add("--size", type=float, default=1, metavar="FACTOR", help="multiplies the number of records (1)")
-    add("--heap", type=positive, default=4096, metavar="MIB", help="Flink's heap (4096)")
+    add("--heap", type=positive, default=3072, metavar="MIB", help="Flink's heap (3072)")
     add("--rocksdb", type=positive, metavar="MIB", help="Flink keeps its state in RocksDB, with so much memory")
     add("--memory", type=positive, metavar="MIB", help="Weir's --memory (that of --rocksdb, or else of --heap)")
     add("--script", type=Path, nargs="+", help="only runs these scripts on Flink, and prints a line of JSON for each")
