@@ -92,6 +92,8 @@ pub struct Fetcher {
     /// Those that are held, or rest.
     paused: BTreeSet<SplitIndex>,
     finished: BTreeSet<SplitIndex>,
+    /// The greatest [`FetchedRun::seen`] of each partition.
+    seen: BTreeMap<SplitIndex, i64>,
     metadata: Vec<MetadataField>,
     framing: Framing,
     key_columns: Option<KeyColumns>,
@@ -175,7 +177,8 @@ impl Fetcher {
             DirectOptions::of(&settings.connection, BROKER_WAIT_MS).map(|known| DirectSettings {
                 options: known,
                 is_uncommitted_read: settings.is_uncommitted_read,
-                answer_bytes: limits.bytes,
+                // Whole shares, or the partition that is named last would always get the small rest.
+                answer_bytes: (limits.bytes / FETCH_BYTES).max(1) * FETCH_BYTES,
                 batch_rows: options.batch_rows,
                 flush_interval: options.flush_interval,
             });
@@ -193,6 +196,7 @@ impl Fetcher {
             turns: Turns::default(),
             paused: BTreeSet::new(),
             finished: BTreeSet::new(),
+            seen: BTreeMap::new(),
             metadata: settings.fetched_metadata(),
             framing: settings.format.framing(),
             key_columns: settings.keys.clone(),
@@ -237,6 +241,8 @@ impl Fetcher {
             if let Some(partition) = self.partitions.iter_mut().find(|known| known.split == run.split) {
                 (partition.next, partition.epoch) = (run.next, run.epoch);
             }
+            let seen = self.seen.entry(run.split).or_default();
+            *seen = run.seen.max(*seen);
         }
         let finished: BTreeSet<SplitIndex> =
             runs.iter().filter(|run| run.is_finished).map(|run| run.split).collect();
@@ -377,6 +383,9 @@ impl Fetcher {
             }
             Err(error) => {
                 tracing::warn!("the brokers cannot be asked for their topics yet: {error}");
+                // librdkafka asks the broker that was named as controller, which can be a dead one. A client
+                // without partitions would hear of another only after minutes.
+                let _ = self.queue.consumer().fetch_metadata(Some(&self.waiting[0].topic), CHECK_TIMEOUT);
                 return Ok(());
             }
         }
@@ -536,7 +545,12 @@ impl Fetcher {
         let known =
             self.partitions.iter_mut().find(|known| (&*known.topic, known.partition) == (topic, partition));
         let Some(known) = known else { return Ok(()) };
-        let next = known.next;
+        let (split, next) = (known.split, known.next);
+        // Only ends of transactions and aborted records are gone, and a client before this one has passed them.
+        if self.seen.remove(&split).is_some_and(|seen| next < low && low <= seen) {
+            (known.next, known.epoch) = (low, -1);
+            return self.read_again(split);
+        }
         let cut = cut_at(text).unwrap_or(high).min(high);
         let what = match () {
             () if next < low => format!("records {next} to {} were deleted before they were read", low - 1),
@@ -551,7 +565,6 @@ impl Fetcher {
         let goes_on = next.min(cut).max(low);
         tracing::error!("{message}; the job goes on at {goes_on}");
         (known.next, known.epoch) = (goes_on, -1);
-        let split = known.split;
         self.read_again(split)
     }
 
@@ -571,7 +584,8 @@ impl Fetcher {
     /// Compares the ids of the topics with those that they had when their partitions were found. Returns the
     /// end of partitions whose topic is gone, if the user wants to go on without lost records.
     fn check_topics(&mut self) -> Result<Vec<FetchedRun>> {
-        if self.clock.monotonic().saturating_sub(self.checked_at) < CHECK_INTERVAL {
+        // Direct fetches name topics by their ids.
+        if self.direct.is_some() || self.clock.monotonic().saturating_sub(self.checked_at) < CHECK_INTERVAL {
             return Ok(Vec::new());
         }
         let found = self.topic_ids(self.partitions.iter());

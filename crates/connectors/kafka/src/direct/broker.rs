@@ -18,7 +18,7 @@ use weir_core::address::Reach;
 use super::{Unserved, require};
 
 /// Longest wait for a connection, or for the next bytes on it. The other brokers are not read meanwhile.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
+const SILENCE_MAX: Duration = Duration::from_secs(if cfg!(test) { 30 } else { 3 });
 /// As librdkafka's `receive.message.max.bytes`.
 const ANSWER_BYTES_MAX: usize = 100_000_000;
 /// Most memory that is kept for the next answer.

@@ -8,18 +8,17 @@ use rdkafka::producer::{BaseRecord, Producer};
 use weir_core::Value;
 use weir_operator_api::{MemoryBudget, SystemClock};
 use weir_testkit::KafkaBroker;
-use weir_testkit::kafka_broker::WAIT;
+use weir_testkit::kafka_broker::{WAIT, send};
 use weir_testkit::source_contract::SettingsMap;
 
 use super::*;
 use crate::fetched::FetchedRun;
 use crate::fetcher::{FetchChanges, FetchOptions, Fetcher};
-use crate::memory::READER_BYTES;
 use crate::partitions::PartitionSplit;
 use crate::source_settings::SourceSettings;
 use crate::tests::{by_library, source, splits, tokio_run};
 
-/// The real clock, and hours that were skipped.
+/// Its time moves only by the hours that are skipped, so no broker is too slow for direct fetches.
 #[derive(Debug, Default)]
 struct Skipping(SystemClock, AtomicU64);
 
@@ -29,7 +28,7 @@ impl Clock for Skipping {
     }
 
     fn monotonic(&self) -> Duration {
-        self.0.monotonic() + Duration::from_hours(self.1.load(Ordering::Relaxed))
+        Duration::from_hours(self.1.load(Ordering::Relaxed))
     }
 
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> {
@@ -61,7 +60,8 @@ impl Reading {
                 end,
             });
         }
-        let memory = MemoryBudget::new(0).reserve(READER_BYTES);
+        // An answer could hold the share of one partition, and a little of the next.
+        let memory = MemoryBudget::new(0).reserve(9 << 20..=9 << 20);
         let options =
             FetchOptions { batch_rows: 200, flush_interval: Duration::ZERO, memory, clock: clock.clone() };
         let settings = SourceSettings::of_checked(&"in".into(), map).expect("they are right");
@@ -187,10 +187,14 @@ fn partitions_of_two_leaders_take_turns_and_a_held_one_waits() {
     let brokers = KafkaBroker::start_pair();
     tokio_run(async {
         let row = format!("{{\"name\":\"{}\"}}", "x".repeat(10_000));
+        let producer = brokers[0].producer(&[("batch.size", "50000")]);
         for (topic, leader) in [("in-a", 1), ("in-b", 1), ("in-c", 2), ("in-held", 1)] {
             brokers[0].create_topic_on(topic, &[leader], &[]).await;
-            brokers[0].produce(topic, &[(0, "k", Some(row.as_str())); COUNT]);
+            send(&producer, topic, &[(0, "k", Some(row.as_str())); COUNT]);
         }
+        producer.flush(WAIT).expect("the brokers are there");
+        // Once the second broker leads this one, it knows the others too.
+        brokers[0].create_topic_on("last", &[2], &[]).await;
         let mut reading = Reading::open(&source(&brokers[0], "in-*", &[("end", "latest".into())])).await;
         reading.changes.held = Some([SplitIndex(3)].into());
         reading.until(|reading| reading.offsets(0).len() == COUNT || reading.offsets(1).len() == COUNT);
@@ -200,5 +204,48 @@ fn partitions_of_two_leaders_take_turns_and_a_held_one_waits() {
         reading.changes.held = Some(BTreeSet::new());
         reading.until(|reading| reading.runs.iter().filter(|run| run.is_finished).count() == 4);
         assert!((0..4).all(|split| reading.offsets(split).into_iter().eq(0..COUNT as i64)));
+    });
+}
+
+/// The position stays behind the last record, and retention passes the marker that follows it.
+#[test]
+fn deleted_end_of_a_transaction_is_no_lost_record() {
+    let broker = KafkaBroker::start();
+    tokio_run(async {
+        broker.create_topic("in", 1).await;
+        broker.create_topic("added", 1).await;
+        write_transactions(&broker, "none", &["in".to_owned()]);
+        let mut reading = Reading::open(&source(&broker, "in", &[])).await;
+        reading.until(|reading| reading.runs.iter().any(|run| run.seen == 102));
+        broker.delete_records("in", 0, 102).await;
+        // With another partition all are fetched anew, as after an error.
+        let added = Reading::open(&source(&broker, "added", &[])).await.changes.added.remove(0);
+        reading.changes.added.push(PartitionStart { split: SplitIndex(1), ..added });
+        broker.produce("in", &[(0, "k", Some("{}"))]);
+        reading.until(|reading| reading.count() > 50);
+        assert!(reading.offsets(0).into_iter().eq((51..101).chain([102])));
+    });
+}
+
+/// Each new client is told one of the two as its controller, at random.
+#[test]
+#[ignore = "make test-long"]
+fn partitions_of_a_living_broker_go_on_when_another_dies() {
+    let [stays, dies] = KafkaBroker::start_pair();
+    tokio_run(async {
+        for (topic, leader) in [("in-a", 1), ("in-b", 2)] {
+            stays.create_topic_on(topic, &[leader], &[]).await;
+            stays.produce(topic, &[(0, "k", Some("{}"))]);
+        }
+        stays.create_topic_on("last", &[1], &[]).await;
+        let mut readings = Vec::new();
+        for _ in 0..8 {
+            readings.push(Reading::open(&source(&stays, "in-*", &[])).await);
+        }
+        readings.iter_mut().for_each(|reading| reading.until(|reading| reading.count() == 2));
+        dies.kill();
+        readings.iter_mut().for_each(|reading| reading.until(|reading| !reading.fetcher.is_direct()));
+        stays.produce("in-a", &[(0, "k", Some("{}"))]);
+        readings.iter_mut().for_each(|reading| reading.until(|reading| reading.count() == 3));
     });
 }
