@@ -1,8 +1,8 @@
 //! Fetches the messages of the partitions of one subtask. `reader` runs it on threads that may block, one
 //! fetch ahead. The values of a partition are put together as the decoders read them.
 //!
-//! All partitions are fetched by `direct`, or all by librdkafka. Each change between the two is like a restore:
-//! a new client goes on from the positions of what was handed out.
+//! All partitions are fetched by `direct`, or all by librdkafka. Each change between the two is like a
+//! restore: a new client goes on from the positions of what was handed out.
 //!
 //! librdkafka is silent when a topic is deleted, and when it was created again with more records it reads on
 //! in the new data. So the ids of topics are compared again and again.
@@ -453,8 +453,8 @@ impl Fetcher {
         if epochs.iter().any(|epoch| *epoch >= 0) {
             let unchecked = |error| failed("check the positions in the partitions", error);
             let sought = self.queue.consumer().seek_partitions(list, TIMEOUT).map_err(unchecked)?;
-            // Positions with epochs are the first that a client is assigned, so no commit or stop delays their
-            // start: one that is not being fetched has failed already, and its report is in the queue.
+            // Positions with epochs are the first that a client is assigned, so no commit or stop delays
+            // their start: one that is not being fetched has failed already, and its report is in the queue.
             let mut errors = sought.elements().into_iter().filter_map(|answer| answer.error().err());
             if let Some(error) = errors.find(|error| error.rdkafka_error_code() != Some(Code::State)) {
                 return Err(unchecked(error));
@@ -546,7 +546,7 @@ impl Fetcher {
             self.partitions.iter_mut().find(|known| (&*known.topic, known.partition) == (topic, partition));
         let Some(known) = known else { return Ok(()) };
         let (split, next) = (known.split, known.next);
-        // Only ends of transactions and aborted records are gone, and a client before this one has passed them.
+        // Only ends of transactions and aborted records are gone, and an earlier client has passed them.
         if self.seen.remove(&split).is_some_and(|seen| next < low && low <= seen) {
             (known.next, known.epoch) = (low, -1);
             return self.read_again(split);

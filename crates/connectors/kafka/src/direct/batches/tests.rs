@@ -82,7 +82,8 @@ proptest! {
         let (first, second) = records.split_at(records.len() / 2);
         let (whole, bytes) = (encoded(first).len(), [encoded(first), encoded(second)].concat());
         let from = from.index(first.len());
-        for (length, until) in [(whole + cut.index(bytes.len() - whole), first.len()), (bytes.len(), records.len())] {
+        let cut = whole + cut.index(bytes.len() - whole);
+        for (length, until) in [(cut, first.len()), (bytes.len(), records.len())] {
             let found = read(&bytes[..length], first[from].offset, &[], true).expect("they are right");
             let wanted = records[from..until].iter().map(expected).collect::<Vec<_>>();
             prop_assert_eq!(found, (wanted, records[until - 1].offset + 1));
