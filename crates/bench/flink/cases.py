@@ -171,6 +171,6 @@ def all_cases() -> list[Case]:
     return [
         *(nexmark("nexmark", query, 1_000_000) for query in QUERIES),
         *trucks(2_000_000),
-        *(nexmark("generator", query, 2_000_000, (15, 30)) for query in ("q4", "q5", "q11", "q20")),
-        *(nexmark("generator", query, 2_000_000, (8, 20)) for query in ("q16", "q19")),
+        *(nexmark("generator", query, 4_000_000, (15, 30)) for query in ("q4", "q5", "q11", "q20")),
+        *(nexmark("generator", query, 4_000_000, (8, 20)) for query in ("q16", "q19")),
     ]
