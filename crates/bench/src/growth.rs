@@ -67,7 +67,7 @@ impl GrowthBench {
         let mut results = Vec::new();
         for query in QUERIES.into_iter().filter(|query| wanted.is_empty() || wanted.contains(query)) {
             // The host of a virtual machine may take free pages back. They then cost twenty times as much as
-            // those that a run has just left, so every run that counts follows a large one.
+            // those that a run has just left, so every pair follows a large run.
             self.rate(&self.weir, query, FACTOR, INTERVALS[0])?;
             for interval in INTERVALS {
                 for growth in self.growths(query, interval)? {

@@ -48,7 +48,7 @@ const TRANSACTIONS: u64 = 119_173;
 /// Copies of them: 100,000 cards.
 const COPIES: u64 = 50;
 /// Memory of the process, and time between checkpoints. Runs take about a second: with the default of 10 s
-/// they would have no checkpoint. In the last, state that does not fit goes to RocksDB.
+/// they would have no checkpoint. In the last, state that does not fit goes to disk.
 const MODES: [(&str, &str); 3] = [("8GiB", "0 s"), ("8GiB", "250 ms"), ("256MiB", "250 ms")];
 /// With so many times the events, state is far larger than the small memory.
 const LONG_FACTOR: u64 = 10;

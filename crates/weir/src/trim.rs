@@ -19,8 +19,8 @@ const NEAR_PART: u64 = 4;
 /// With less memory a process has no huge pages at all: at a restore, its threads took too many of them
 /// before it came near. **Units**: bytes.
 const HUGE_PAGES_FROM: u64 = 512 << 20;
-/// The size from which a process gets huge pages. Before, they doubled that of a job from Kafka, and added
-/// 0.3 CPU-seconds to its start. **Units**: bytes.
+/// The size from which a process gets huge pages. They would double the size of a small job from Kafka,
+/// and add 0.3 CPU-seconds to its start. **Units**: bytes.
 const LARGE_PROCESS: u64 = 256 << 20;
 /// Longest time between two looks at a process that waits for huge pages.
 const SMALL_PAUSE_MS: u64 = 100;
