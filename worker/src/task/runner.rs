@@ -304,11 +304,15 @@ impl TaskRunner {
     /// Spills state that can leave in small parts, and no more of it than must. Whether that is enough for
     /// now. New rows take the pages that it frees; after a spill of gigabytes the system has to clear others.
     fn spill_oldest(&mut self) -> bool {
+        // Sources are slowed down already. An idle task does not spill, so beside a large one this task
+        // would stop at the average again and again, and they would stay slow.
+        if self.memory.pause().is_some() {
+            return false;
+        }
         while self.chain.spill_oldest() {
             self.measure_state();
             // What leaves counts until the checkpoint that reads it is written, so more would not help.
-            let can_wait = self.frozen.strong_count() > 0 && self.memory.pause().is_none();
-            if can_wait || !self.memory.must_spill() {
+            if self.frozen.strong_count() > 0 || !self.memory.must_spill() {
                 return true;
             }
         }

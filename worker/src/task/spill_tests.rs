@@ -108,6 +108,16 @@ async fn checkpoint_does_not_drain_the_state_before_sources_slow_down() {
 }
 
 #[tokio::test]
+async fn large_idle_task_does_not_keep_sources_slow() {
+    let (mut task, budget) = (Spilling::new(Held::default()), MemoryBudget::new(BUDGET * MIB));
+    let mut idle = budget.share();
+    idle.set(70 * MIB);
+    task.runner.memory = budget.share();
+    assert_eq!([69, 2].map(|by| task.grow(by)), [0, 71]);
+    assert_eq!(budget.pause(), None);
+}
+
+#[tokio::test]
 async fn full_disk_pauses_spilling_in_parts_too() {
     let mut task = Spilling::new(Held { is_disk_full: true, ..Held::default() });
     assert_eq!(task.grow(BUDGET + 5), 0);
