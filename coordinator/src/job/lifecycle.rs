@@ -111,6 +111,8 @@ pub enum Event {
     /// The attempt has failed for another reason: too many failed checkpoints, an end that cannot be
     /// committed.
     Broken(Failure),
+    /// The tasks that were to be deployed have not been sent, so no worker will report their end.
+    NotDeployed(Failure),
     /// Some regions restart, while the job stays in [`Stage::Running`].
     Regions(RegionEvent),
     /// A user cancels the job.
@@ -154,7 +156,7 @@ pub enum Action {
     RequestSlots,
     /// Publish the output of the restored checkpoint; answered by `Republished` or `PublishFailed`.
     Republish,
-    /// Send every task to its worker.
+    /// Send every task to its worker; `NotDeployed` if that is not possible.
     Deploy,
     /// Start all tasks.
     Start,
@@ -379,6 +381,7 @@ impl Lifecycle {
             // workers was once ended here, and its last checkpoint was never published.
             Event::Broken(_) if self.stage == Stage::Recovering => false,
             Event::Broken(failure) => self.fail(failure, moment, r),
+            Event::NotDeployed(failure) => self.not_deployed(failure, moment, r),
             Event::Regions(event) => self.on_regions(event, moment, r),
             Event::CancelRequested => self.end_by(Ending::Canceled, r),
             Event::EndAbandoned => self.end_abandoned(r),
@@ -493,6 +496,13 @@ impl Lifecycle {
         let tasks: Vec<TaskKey> = self.tasks.keys().copied().collect();
         tasks.into_iter().for_each(|task| self.set(task, TaskState::Deploying, reaction));
         true
+    }
+
+    fn not_deployed(&mut self, failure: Failure, moment: EventContext, reaction: &mut Reaction) -> bool {
+        let unsent = self.tasks.iter().filter(|(_, task)| task.state == TaskState::Deploying);
+        let unsent: Vec<TaskKey> = unsent.map(|(key, _)| *key).collect();
+        unsent.iter().for_each(|task| self.set(*task, TaskState::Canceled, reaction));
+        !unsent.is_empty() && self.fail(failure, moment, reaction)
     }
 
     fn task_changed(

@@ -91,6 +91,15 @@ fn job_walks_from_acceptance_to_finish() {
 }
 
 #[test]
+fn nobody_waits_for_the_end_of_tasks_that_were_not_sent() {
+    let mut job = new_job(1);
+    play(&mut job, to_deployed());
+    let lines = play(&mut job, [Event::NotDeployed(failure("deploy-too-large"))]);
+    assert_eq!(lines, ["RESTARTING [CancelTasks, ReleaseSlots]"]);
+    assert_eq!(job.stage(), Stage::BackingOff);
+}
+
+#[test]
 fn first_failure_is_kept_and_others_are_stopped() {
     let mut job = running_job(0);
     let [first, second] = [tasks()[1], tasks()[2]];
@@ -423,6 +432,7 @@ fn any_event() -> impl Strategy<Value = Event> {
             failure: failure("lost"),
         }),
         1 => Just(Event::Broken(failure("broken"))),
+        1 => Just(Event::NotDeployed(failure("unsent"))),
         1 => Just(Event::CancelRequested),
         1 => Just(Event::EndAbandoned),
         1 => Just(Event::SuspendRequested),

@@ -322,7 +322,10 @@ impl Master {
         };
         let restores = match self.restore.to_wire() {
             Ok(restores) => restores,
-            Err(error) => return self.broken(&error),
+            Err(error) => {
+                let failure = self.failure(error.code(), error.domain(), report(&error));
+                return self.happened(Event::NotDeployed(failure));
+            }
         };
         let deployable = deploy::Deployment {
             plan: &self.job.plan,
@@ -336,11 +339,8 @@ impl Master {
         let orders = deploy::orders(&deployable, placement, &addresses(self.attempt.links()));
         if let Err(why) = deploy::check_sizes(&orders) {
             // Not final: more workers may have registered by the next attempt.
-            return self.happened(Event::Broken(self.failure(
-                "deploy-too-large",
-                ErrorDomain::External,
-                why,
-            )));
+            let failure = self.failure("deploy-too-large", ErrorDomain::External, why);
+            return self.happened(Event::NotDeployed(failure));
         }
         for (worker, order) in orders {
             if let Some(link) = self.attempt.link(&worker) {
