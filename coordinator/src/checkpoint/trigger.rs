@@ -14,7 +14,7 @@ use weir_graph::JobPlan;
 pub const WAITING_MAX: usize = 16;
 /// Most channels of a job whose barriers may overtake. A manifest then lists every channel, with about 750
 /// bytes if it has rows in flight, and could outgrow its limit at every checkpoint under backpressure.
-const OVERTAKING_CHANNELS_MAX: usize = 256 * 256;
+pub(crate) const OVERTAKING_CHANNELS_MAX: usize = 256 * 256;
 
 /// Whether the barriers of a job may overtake rows.
 pub(crate) fn may_overtake(plan: &JobPlan) -> bool {

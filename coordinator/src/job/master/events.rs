@@ -13,6 +13,7 @@ use weir_proto::v1::{Failure, JobEvent, RestoredState};
 
 use super::Master;
 use crate::checkpoint::failure::{CheckpointFailure, task_name};
+use crate::checkpoint::trigger::{OVERTAKING_CHANNELS_MAX, may_overtake};
 use crate::job::attempt::Placement;
 use crate::job::background::BackgroundResult;
 use crate::job::counters;
@@ -296,7 +297,10 @@ impl Master {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
-        let text = format!("{} went to {}{more}", tasks(placement.len()), named.join(", "));
+        let mut text = format!("{} went to {}{more}", tasks(placement.len()), named.join(", "));
+        if !may_overtake(&self.job.plan) {
+            text += &format!("; with over {OVERTAKING_CHANNELS_MAX} channels, all checkpoints are aligned");
+        }
         self.tell(event(EventKind::Scheduled, text));
     }
 

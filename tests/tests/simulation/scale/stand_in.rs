@@ -31,7 +31,7 @@ const ORDER_BYTES_MAX: usize = 64 << 20;
 /// After an order to stop, the subtasks of a vertex finish one by one within this time.
 const STOP_SPAN: Duration = Duration::from_secs(2);
 /// With a greater parallelism, the channels of a keyed exchange do not fit in a manifest.
-const OVERTAKING_PARALLELISM_MAX: u32 = 256;
+pub const OVERTAKING_PARALLELISM_MAX: u32 = 256;
 
 struct Task {
     id: v1::TaskId,

@@ -13,6 +13,7 @@ use weir_proto::net::{self, Network};
 use weir_proto::v1::job_service_client::JobServiceClient;
 use weir_proto::{leader, v1};
 
+use super::stand_in::OVERTAKING_PARALLELISM_MAX;
 use super::{FLEET, MEMBERS, Phase, Shape, VICTIM};
 use crate::machine::{ExternalClock, SimulatedNetwork};
 use crate::meter;
@@ -87,6 +88,8 @@ pub async fn run(shape: Shape, directory: &Path) -> Vec<Phase> {
     .await;
     let wide = user.jobs.last().expect("it was submitted").clone();
     user.check_all_run().await;
+    let is_told = format!("{:?}", user.known[&wide].timeline).contains("all checkpoints are aligned");
+    assert_eq!(is_told, shape.parallelism > OVERTAKING_PARALLELISM_MAX);
 
     let running = phase("run", 2000, async {
         let listed = user.client.list_vitals(v1::ListJobsRequest {}).await.expect("list the jobs");
