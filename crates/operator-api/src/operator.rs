@@ -223,8 +223,9 @@ pub trait Operator: Send {
     /// Restores the state of a checkpoint, before any input. Much state comes in several calls: the first has
     /// all shared tables, and each has some rows of the keyed ones. [`Operator::spill`] may be called in
     /// between. Keyed tables contain exactly the rows of this subtask's key groups, whichever subtask had
-    /// them; shared tables contain the rows of all subtasks. `watermark` is the input watermark at the
-    /// barrier, the minimum over subtasks. What it had closed is closed and does not fire again.
+    /// them; shared tables contain the rows of all subtasks, and equal tables only once. `watermark` is the
+    /// input watermark at the barrier, the minimum over subtasks. What it had closed is closed and does not
+    /// fire again.
     ///
     /// **Errors**: a table, version or schema that this operator cannot read.
     fn restore(&mut self, tables: Vec<StateTable>, _watermark: EventTime) -> Result<()> {

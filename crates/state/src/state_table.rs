@@ -19,7 +19,8 @@ pub const KEY_GROUP_COLUMN: &str = "key_group";
 pub enum StateScope {
     /// The subtask that owns the row's key group; the first column is [`KEY_GROUP_COLUMN`].
     Keyed,
-    /// Every subtask gets the rows of all subtasks and takes its own (state of splits).
+    /// Every subtask gets the rows of all subtasks and takes its own (state of splits). An operator gets
+    /// equal tables of several subtasks only once.
     Shared,
 }
 
