@@ -48,22 +48,34 @@ impl TimestampPattern {
     }
 
     fn texts(self, times: &TimestampMicrosecondArray) -> ArrayRef {
-        let (mut texts, mut text) = (StringBuilder::with_capacity(times.len(), 24 * times.len()), Vec::new());
+        let mut texts = StringBuilder::with_capacity(times.len(), 24 * times.len());
+        let (mut text, mut written) = (String::new(), Vec::new());
+        // Neighbours often share their second, and so the beginning of their text.
+        let (mut last_second, mut second_len) = (None, 0);
         for time in times {
             let Some(time) = time else {
                 texts.append_null();
                 continue;
             };
             let micros = time.rem_euclid(1_000_000);
-            text.clear();
-            write_timestamp(time.saturating_sub(micros), TimeStyle::Rfc3339, &mut text);
-            text.retain(|byte| *byte != b'Z');
-            text.iter_mut().filter(|byte| **byte == b'T').for_each(|byte| *byte = self.between);
-            text.extend((self.digits > 0).then_some(b'.'));
-            let digit = |place: u32| b'0' + (micros * 1000 / 10i64.pow(8 - place) % 10) as u8;
-            text.extend((0..self.digits as u32).map(digit));
-            text.extend(self.has_zone.then_some(b'Z'));
-            texts.append_value(String::from_utf8_lossy(&text));
+            let second = time.saturating_sub(micros);
+            if last_second.replace(second) != Some(second) {
+                written.clear();
+                write_timestamp(second, TimeStyle::Rfc3339, &mut written);
+                let spelled = |byte: &u8| char::from(if *byte == b'T' { self.between } else { *byte });
+                text.clear();
+                text.extend(written.iter().filter(|byte| **byte != b'Z').map(spelled));
+                text.extend((self.digits > 0).then_some('.'));
+                second_len = text.len();
+            }
+            text.truncate(second_len);
+            let mut rest = micros;
+            for _ in 0..self.digits {
+                text.push(char::from(b'0' + (rest / 100_000) as u8));
+                rest = rest % 100_000 * 10;
+            }
+            text.extend(self.has_zone.then_some('Z'));
+            texts.append_value(&text);
         }
         Arc::new(texts.finish())
     }
@@ -197,6 +209,22 @@ mod tests {
     use super::*;
     use crate::schema::columns;
     use crate::{Decode, DecodePosition};
+
+    #[test]
+    fn timestamps_of_one_second_keep_their_own_fractions() {
+        let pattern = TimestampPattern::parse("yyyy-MM-dd HH:mm:ss.SSSSSSSZ").expect("it is one");
+        let times = [Some(1_123_456), Some(1_000_009), None, Some(1_900_000), Some(2_000_000), Some(-1)];
+        let texts = pattern.texts(&times.into_iter().collect());
+        let expected = [
+            Some("1970-01-01 00:00:01.1234560Z"),
+            Some("1970-01-01 00:00:01.0000090Z"),
+            None,
+            Some("1970-01-01 00:00:01.9000000Z"),
+            Some("1970-01-01 00:00:02.0000000Z"),
+            Some("1969-12-31 23:59:59.9999990Z"),
+        ];
+        assert_eq!(texts.as_string::<i32>().iter().collect::<Vec<_>>(), expected);
+    }
 
     #[test]
     fn timestamps_nulls_and_items_are_spelled_as_the_settings_say() {

@@ -11,6 +11,9 @@ use weir_core::data_type::map_value;
 
 use crate::text::{TextColumn, TimeStyle, list_range};
 
+/// Room for a number, or for the quotes of a text.
+const USUAL_VALUE_BYTES: usize = 10;
+
 /// Writes rows of one schema as JSON lines.
 pub struct JsonRows {
     /// Per column: `{"name":` or `,"name":`.
@@ -34,8 +37,9 @@ impl JsonRows {
     /// **Errors**: a column type that cannot be written as text.
     pub fn write(&self, rows: &RecordBatch, out: &mut Vec<u8>) -> Result<(), ArrowError> {
         let columns = rows.columns().iter().map(TextColumn::new).collect::<Result<Vec<_>, _>>()?;
-        // No line is shorter than its keys.
-        out.reserve(rows.num_rows() * self.keys.iter().map(Vec::len).sum::<usize>());
+        // Growing would copy the lines again.
+        let beside_texts: usize = self.keys.iter().map(|key| key.len() + USUAL_VALUE_BYTES).sum();
+        out.reserve(rows.num_rows() * beside_texts + columns.iter().map(text_bytes).sum::<usize>());
         for row in 0..rows.num_rows() {
             if columns.is_empty() {
                 out.push(b'{');
@@ -48,6 +52,13 @@ impl JsonRows {
         }
         Ok(())
     }
+}
+
+/// The size of all values of a column of texts; 0 for other columns.
+fn text_bytes(column: &TextColumn) -> usize {
+    let TextColumn::Text(texts) = column else { return 0 };
+    let offsets = texts.value_offsets();
+    (offsets[texts.len()] - offsets[0]) as usize
 }
 
 /// Appends one value as JSON.
@@ -119,8 +130,12 @@ fn write_map(entries: &TextColumn, range: std::ops::Range<usize>, out: &mut Vec<
 pub fn write_quoted(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
     let bytes = text.as_bytes();
+    let is_escaped = |byte: u8| (byte < 0x20) | (byte == b'"') | (byte == b'\\');
+    // Few texts have escapes. A loop without an early exit checks many bytes at once.
+    let has_escapes = bytes.iter().fold(false, |any, byte| any | is_escaped(*byte));
+    let searched = if has_escapes { bytes } else { &[] };
     let mut written = 0;
-    for (at, byte) in bytes.iter().enumerate().filter(|(_, byte)| matches!(byte, b'"' | b'\\' | 0..=0x1f)) {
+    for (at, byte) in searched.iter().enumerate().filter(|(_, byte)| is_escaped(**byte)) {
         out.extend_from_slice(&bytes[written..at]);
         written = at + 1;
         match byte {

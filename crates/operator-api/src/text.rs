@@ -400,6 +400,7 @@ impl TextColumn {
     }
 
     /// Whether the value of a row is null.
+    #[inline]
     pub fn is_null(&self, row: usize) -> bool {
         match self {
             TextColumn::Boolean(array) => array.is_null(row),

@@ -302,13 +302,18 @@ impl SinkWriter for KafkaWriter {
     async fn write(&mut self, batch: Batch) -> Result<Vec<BadRecord>> {
         let named = self.settings.envelope.last_partition(&batch.records);
         self.partition_count = self.partitions.for_batch(named).await;
+        let piece_bytes = piece_bytes(self.context.memory.limit());
+        if self.buffer.is_empty() && !self.pieces.is_empty() {
+            // A stream that has filled a piece fills the next one too, and growing would copy it.
+            self.buffer.reserve_exact(piece_bytes + piece_bytes / 2);
+        }
         let bad = self.add(&batch)?;
         if let Some(at_once) = &self.at_once {
             let records = std::mem::take(&mut self.buffer);
             at_once.send(records).await?;
         } else {
             self.memory.set(self.buffer.capacity());
-            if self.buffer.len() >= piece_bytes(self.context.memory.limit()) {
+            if self.buffer.len() >= piece_bytes {
                 self.write_ahead().await?;
             }
         }
