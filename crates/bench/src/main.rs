@@ -70,8 +70,8 @@ struct Arguments {
     /// `generator` or `trucks` of scripts/bench-flink. A directory is accepted, and not needed.
     #[arg(long, value_name = "DIR", num_args = 0..=1, default_missing_value = ".")]
     flink: Option<PathBuf>,
-    /// With --sql: the columns to measure: a in memory, b with checkpoints, c in 256 MiB. Other letters are
-    /// ignored.
+    /// With --sql: the columns to measure: a in memory, b with checkpoints, c in 256 MiB. Other letters give
+    /// a warning.
     #[arg(long, default_value = "abc")]
     columns: String,
     /// With --sql: NEXMark has ten times the events.
@@ -136,6 +136,9 @@ fn main() -> anyhow::Result<()> {
     if arguments.sql {
         let Arguments { weir, out, only, runs, shrink, flink, columns, long, .. } = arguments;
         let runs = runs.unwrap_or(3);
+        if columns.contains(|letter| !('a'..='c').contains(&letter)) {
+            eprintln!("warning: --columns measures only a, b and c; `make bench-flink` compares with Flink");
+        }
         let bench = sql::SqlBench { weir, out, runs, shrink, peer, columns, is_long: long };
         bench.measure(&only)?;
         return flink.map_or(Ok(()), |_| flink::compare("generator", &bench.weir, &bench.out, runs, shrink));
