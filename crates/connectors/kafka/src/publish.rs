@@ -24,10 +24,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use weir_core::planted::{self, planted};
-use weir_core::{CheckpointId, Incarnation, RetryHint, SubtaskIndex, Value};
-use weir_operator_api::{CommitContext, Committable, CommittedCut, OperatorError, Result, SinkCommitter};
+use weir_core::{CheckpointId, Clock, Incarnation, RetryHint, SubtaskIndex, Value};
+use weir_operator_api::{
+    CommitContext, Committable, CommittedCut, OperatorError, Result, SinkCommitter, SystemClock,
+};
 
-use crate::client::{REFUSED, TOPIC};
+use crate::client::{REFUSED, TOPIC, UNREACHABLE};
 use crate::kept::{self, KeptClient};
 use crate::marker::{Marker, MarkerGroup, MarkerPlace};
 use crate::preflight;
@@ -261,12 +263,25 @@ impl KafkaCommitter {
         sender.begin()?;
         sender.send_all(output, &self.context).await.map_err(|error| sender.cause_of(error))?;
         for (place, marker) in markers {
-            let (place, sender) = (place.clone(), sender.clone());
-            blocking(move || place.write(&sender, &marker)).await?;
+            self.write_marker(sender.clone(), place.clone(), marker).await?;
         }
         self.context.control.advance()?;
         let sender = sender.clone();
         blocking(move || sender.commit()).await
+    }
+
+    /// librdkafka does not keep the timeout of this call: after a broker has restarted, a producer can wait
+    /// for minutes without asking anybody. One that is given up never commits, and the next shuts it out.
+    async fn write_marker(&self, sender: Sender, place: MarkerPlace, marker: Marker) -> Result<()> {
+        // librdkafka lives on the real clock. It gets the time to tell a reason of its own.
+        let (clock, patience) = (SystemClock::default(), self.settings.timeout * 3 / 2);
+        tokio::select! {
+            written = blocking(move || place.write(&sender, &marker)) => written,
+            () = clock.sleep(patience) => {
+                let message = format!("cannot write a marker: there is no answer after {patience:?}");
+                Err(OperatorError::external(UNREACHABLE, message))
+            }
+        }
     }
 
     /// Publishes a cut, with the client that is kept from the one before, and keeps one for the next.
