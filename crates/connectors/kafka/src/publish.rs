@@ -270,8 +270,8 @@ impl KafkaCommitter {
         blocking(move || sender.commit()).await
     }
 
-    /// librdkafka does not keep the timeout of this call: after a broker has restarted, a producer can wait
-    /// for minutes without asking anybody. One that is given up never commits, and the next shuts it out.
+    /// librdkafka does not keep the timeout of this call: after an outage it can wait for minutes for a
+    /// broker that it has dropped. A producer that is given up never commits, and the next shuts it out.
     async fn write_marker(&self, sender: Sender, place: MarkerPlace, marker: Marker) -> Result<()> {
         // librdkafka lives on the real clock. It gets the time to tell a reason of its own.
         let (clock, patience) = (SystemClock::default(), self.settings.timeout * 3 / 2);
@@ -279,6 +279,7 @@ impl KafkaCommitter {
             written = blocking(move || place.write(&sender, &marker)) => written,
             () = clock.sleep(patience) => {
                 let message = format!("cannot write a marker: there is no answer after {patience:?}");
+                tracing::warn!("a producer is given up: {message}");
                 Err(OperatorError::external(UNREACHABLE, message))
             }
         }

@@ -336,6 +336,9 @@ impl SinkWriter for KafkaWriter {
             at_once.settled().await?;
             return Ok(PreparedOutput::default());
         }
+        // The log counts only the bytes of a piece, and not the room that was reserved for it.
+        self.buffer.shrink_to_fit();
+        self.memory.set(self.buffer.capacity());
         if !self.buffer.is_empty() {
             self.write_ahead().await?;
         }
