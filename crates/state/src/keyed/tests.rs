@@ -254,7 +254,15 @@ fn freeze_after(state: &mut KeyedState<Counts>, written: &Written) -> FrozenTabl
 
 /// As [`restored`], and the pieces of the runs that it has taken.
 fn restored_with_pieces(mut table: FrozenTable, way: &Way) -> (KeyedState<Counts>, Written) {
-    let all = table.pieces.clone();
+    // Rows in memory come only once, and a restore that fails begins again.
+    let repeatable = |piece: &FrozenPiece| match piece {
+        FrozenPiece::Once(_) | FrozenPiece::NumberedOnce(..) => {
+            piece.batches().expect("it is there").into_iter().map(FrozenPiece::Ready).collect()
+        }
+        _ => vec![piece.clone()],
+    };
+    table.pieces = table.pieces.iter().flat_map(repeatable).collect();
+    let (all, again) = (table.pieces.clone(), table.clone());
     let shards = StepSizes::TINY.shards - way.fewer_shards;
     let (stores, is_full) = limited_stores(StepSizes { shards, ..StepSizes::TINY });
     let (mut restored, mut are_taken) = (state_in(stores.clone()), BTreeMap::new());
@@ -277,12 +285,18 @@ fn restored_with_pieces(mut table: FrozenTable, way: &Way) -> (KeyedState<Counts
             let schema = Arc::new(Schema::new(batch.schema().fields().clone()));
             batch = RecordBatch::try_new(schema, batch.columns().to_vec()).expect("the columns are the same");
         }
-        let layout = restored.layout().clone();
+        let (layout, has_cold_keys) = (restored.layout().clone(), restored.has_cold_keys());
         let mut open = restored.open();
         open.columns.refuses = has(Trouble::Refused);
         is_full.store(has(Trouble::FullDisk), Relaxed);
         for rows in RestoredTables::new(vec![layout.table(vec![batch])]).take(&layout).expect("it fits") {
-            open.restore(&rows).expect("the store can be read");
+            match open.restore(&rows) {
+                // Cold keys that are read back may have to go to runs, so a full disk fails their task.
+                Err(StateError::Store(_)) if has_cold_keys && has(Trouble::FullDisk) => {
+                    return restored_with_pieces(again, &Way { trouble: None, ..way.clone() });
+                }
+                outcome => outcome.expect("the store can be read"),
+            }
         }
         is_full.store(false, Relaxed);
         if way.spills >> (at % 64) & 1 == 1 {
