@@ -88,7 +88,7 @@ chaos:
 	@scripts/setup
 	@scripts/chaos $(ARGS)
 
-# `make test`, and the licences and sources of the dependencies.
+# `make test`, the licences and sources of the dependencies, and the Rust API against the last release.
 verify:
 	@scripts/setup
 	@scripts/verify
