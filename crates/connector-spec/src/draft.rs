@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use weir_core::Value;
 
-use crate::time_zone::{LOCAL_COLUMNS, TIME_ZONE};
+use crate::time_zone::{LOCAL_COLUMNS, TIME_ZONE, ZONE_IS_IMPLIED};
 use crate::{Column, Groups, Kind, Result, SqlTable, SqlType, Takes};
 
 /// The operators of a table that `weir.<role>.<setting>` can name.
@@ -98,11 +98,15 @@ impl<'a> Draft<'a> {
         }
         let (table, groups) = (self.table, self.kind.settings);
         let declares = |setting| groups.iter().any(|group| group.contains(&setting));
+        let is_given = self.settings.contains_key(TIME_ZONE.name)
+            || table.under("weir.").iter().any(|(key, ..)| key.ends_with(TIME_ZONE.name));
         if declares(TIME_ZONE) && zone != "UTC" {
             self.settings.entry(TIME_ZONE.name.to_owned()).or_insert_with(|| text(zone));
+            if declares(ZONE_IS_IMPLIED) && !is_given {
+                self.set(ZONE_IS_IMPLIED.name, Value::Bool(true));
+            }
         }
-        let has_zone = self.settings.contains_key(TIME_ZONE.name)
-            || table.under("weir.").iter().any(|(key, ..)| key.ends_with(TIME_ZONE.name));
+        let has_zone = is_given || self.settings.contains_key(TIME_ZONE.name);
         let local = table.columns.iter().filter(|column| is_local(&column.sql_type));
         let names: Vec<&String> = local.map(|column| &column.name).collect();
         if declares(LOCAL_COLUMNS) && has_zone && !names.is_empty() {

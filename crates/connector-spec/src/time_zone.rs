@@ -22,6 +22,13 @@ pub const LOCAL_COLUMNS: Setting = setting(
     "The timestamps of the job that are local times, and not instants. SQL takes its `TIMESTAMP` columns.",
 );
 
+/// A kind that declares this setting too is told when its zone is only that of the session.
+pub const ZONE_IS_IMPLIED: Setting = setting(
+    "time_zone_is_implied",
+    Takes::Boolean,
+    "Lets a restored job that used UTC keep it. SQL sets it with the session's zone.",
+);
+
 const SECOND: i64 = 1_000_000;
 const DAY: i64 = 86_400 * SECOND;
 

@@ -1,7 +1,7 @@
 //! Converts between instants and local times, where a job has one and its database the other. *Pure*.
 
 use weir_connector_spec::Setting;
-use weir_connector_spec::time_zone::{LOCAL_COLUMNS, TIME_ZONE, TimeZone};
+use weir_connector_spec::time_zone::{LOCAL_COLUMNS, TIME_ZONE, TimeZone, ZONE_IS_IMPLIED};
 use weir_core::Settings;
 
 /// 0001-01-01 00:00:00, which stands for `-infinity`. **Units**: microseconds.
@@ -26,10 +26,12 @@ impl Default for LocalTimes {
 
 impl LocalTimes {
     /// The settings that a kind declares for them.
-    pub const SETTINGS: &[Setting] = &[TIME_ZONE, LOCAL_COLUMNS];
+    pub const SETTINGS: &[Setting] = &[TIME_ZONE, ZONE_IS_IMPLIED, LOCAL_COLUMNS];
 
     /// Reads those settings.
     pub fn read(settings: &Settings<'_>) -> LocalTimes {
+        // Only the coordinator acts on it.
+        settings.boolean(ZONE_IS_IMPLIED.name);
         let columns = settings.texts(LOCAL_COLUMNS.name).unwrap_or_default();
         LocalTimes { zone: TimeZone::read(settings), columns }
     }

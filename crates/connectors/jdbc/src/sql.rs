@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use weir_connector_spec::time_zone::ZONE_IS_IMPLIED;
 use weir_connector_spec::{Accepts, Draft, PlainRules, Result, Scan, SqlTable, TableRules, text, texts};
 
 use crate::address::Url;
@@ -16,6 +17,7 @@ pub struct JdbcTables;
 fn set_zone_of_url(draft: &mut Draft<'_>) {
     if let Some(zone) = draft.table.option("url").and_then(|url| Url::parse(url).ok()?.zone) {
         draft.set_time_zone(&zone);
+        draft.settings.remove(ZONE_IS_IMPLIED.name);
     }
 }
 
