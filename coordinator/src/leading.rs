@@ -99,6 +99,7 @@ impl Equipment {
             registry: self.registry.clone(),
             functions: config.functions.clone(),
             probes: Probes::new(Arc::clone(&config.network), Arc::clone(&clock)),
+            network: Arc::clone(&config.network),
             clock,
             timeouts: StepTimeouts {
                 deploy: config.deploy_timeout,

@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 use weir_core::planted::{self, planted};
 use weir_core::{AttemptNumber, CheckpointId, Clock, ErrorDomain, FencingToken, JobId, WorkerId};
 use weir_operator_api::Registry;
+use weir_proto::net::Network;
 use weir_proto::v1;
 
 use self::adopt::TaskSearch;
@@ -141,6 +142,8 @@ pub(crate) struct CoordinatorContext {
     pub(crate) functions: weir_expr::Functions,
     /// Finds out whether the processes of workers are gone.
     pub(crate) probes: Probes,
+    /// Reaches the other coordinators.
+    pub(crate) network: Arc<dyn Network>,
     /// The clock.
     pub(crate) clock: Arc<dyn Clock>,
     /// Timeouts for the steps of a job.

@@ -74,7 +74,7 @@ impl Own {
 pub(crate) const NUMBERS: MemberId = 1000;
 /// How long another coordinator may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same for its version, before this one takes part. Without an answer it does.
+/// The same for its version. Without an answer, it is taken to fit.
 const VERSION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A number in the log that no coordinator ever had, with the last digits of `number`. Only the leader of
@@ -132,22 +132,32 @@ pub(crate) async fn check_versions(
     network: &Arc<dyn Network>,
     clock: &Arc<dyn Clock>,
 ) -> Result<(), CoordinatorError> {
-    let others = replication.peers.iter().filter(|(id, _)| **id != replication.id);
-    let answers = others.map(|(id, address)| async move {
-        let details = tokio::select! {
-            (_, details) = leader::ask(address.clone(), network) => details.ok(),
-            () = clock.sleep(VERSION_TIMEOUT) => None,
-        };
-        details.map(|details| (id, details.version))
-    });
-    for (id, version) in futures::future::join_all(answers).await.into_iter().flatten() {
+    let mut others = replication.peers.clone();
+    others.remove(&replication.id);
+    for (who, version) in versions(others, network, clock).await {
         // The first version that took part says nothing.
         if !version.is_empty() {
-            let checked = version::check(&format!("coordinator {id}"), &version);
+            let checked = version::check(&who, &version);
             checked.map_err(|error| CoordinatorError::Peers { reason: error.to_string() })?;
         }
     }
     Ok(())
+}
+
+/// The names and versions of the coordinators at these addresses, as far as they answer.
+pub(crate) async fn versions(
+    addresses: BTreeMap<MemberId, String>,
+    network: &Arc<dyn Network>,
+    clock: &Arc<dyn Clock>,
+) -> Vec<(String, String)> {
+    let answers = addresses.into_iter().map(|(id, address)| async move {
+        let details = tokio::select! {
+            (_, details) = leader::ask(address, network) => details.ok(),
+            () = clock.sleep(VERSION_TIMEOUT) => None,
+        };
+        details.map(|details| (format!("coordinator {}", id % NUMBERS), details.version))
+    });
+    futures::future::join_all(answers).await.into_iter().flatten().collect()
 }
 
 /// Asks the coordinator that has followed furthest to lead, if this one does; whether there is one.

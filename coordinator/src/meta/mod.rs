@@ -239,6 +239,11 @@ pub(crate) trait MetaLog: Send + Sync + Debug {
         false
     }
 
+    /// Their addresses.
+    fn others(&self) -> BTreeMap<weir_raft::MemberId, String> {
+        BTreeMap::new()
+    }
+
     /// Whether no other coordinator had begun to lead before this was asked. Does not return while nobody can
     /// tell.
     async fn leads(&self) -> Result<(), NotDurable> {

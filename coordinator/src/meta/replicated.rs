@@ -8,6 +8,7 @@
 //! A write either is committed or belongs to a leadership that is over. So its outcome is never unknown to a
 //! leader, and only the next one knows what became of the last writes of the one before.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +19,7 @@ use prost::Message;
 use weir_core::JobId;
 use weir_core::fail_point::{self, reached};
 use weir_proto::v1::JobDetails;
-use weir_raft::{Change, Command, Effect, Handle, NotChanged, Table};
+use weir_raft::{Change, Command, Effect, Handle, MemberId, NotChanged, Table};
 
 use super::files::{from_value, to_value};
 use super::{ClusterValue, JobMeta, MetaLog, NotDurable};
@@ -171,6 +172,12 @@ impl MetaLog for ReplicatedMeta {
 
     fn has_others(&self) -> bool {
         !self.log.status().borrow().is_alone()
+    }
+
+    fn others(&self) -> BTreeMap<MemberId, String> {
+        let mut members = self.log.read(weir_raft::members);
+        members.remove(&self.log.id());
+        members
     }
 
     async fn leads(&self) -> Result<(), NotDurable> {

@@ -6,6 +6,7 @@ use weir_core::Problem;
 use weir_core::error::report;
 use weir_proto::{convert, v1};
 
+use super::upgrade;
 use crate::job::launch::{self, NotLaunched};
 use crate::job::master::CoordinatorContext;
 use crate::job::request_key::RequestKey;
@@ -39,7 +40,14 @@ pub(super) async fn check(
     context: &CoordinatorContext,
 ) -> Result<Verdict<CheckedJob>, Status> {
     let (graph, request) = read(request)?;
-    Ok(match prepare(graph, request, context).await {
+    let mut prepared = prepare(graph, request, context).await;
+    if let Ok((job, _)) = &prepared {
+        let problems = upgrade::problems(&job.graph, context).await;
+        if !problems.is_empty() {
+            prepared = Err(problems);
+        }
+    }
+    Ok(match prepared {
         Ok((mut job, found)) => {
             if let Some((origin, point)) = &found {
                 let repeats = repeated_output(&job, (origin, &point.manifest), key, context);
@@ -62,6 +70,7 @@ pub(super) async fn verdicts(
             if let Some((origin, point)) = &found {
                 judgement.risks.extend(repeated_output(&job, (origin, &point.manifest), None, context));
             }
+            judgement.problems.extend(upgrade::problems(&job.graph, context).await);
             (judgement.verdicts, judgement.problems, judgement.risks)
         }
         Err(problems) => (Vec::new(), problems, Vec::new()),

@@ -9,7 +9,7 @@ use weir_core::{Clock, Problem};
 use weir_graph::SubmittedJob;
 use weir_operator_api::SystemClock;
 use weir_proto::convert::{job_to_proto, problem_from_proto};
-use weir_proto::{leader, v1};
+use weir_proto::{VERSION, leader, v1};
 
 use crate::connection::{Client, connect, refused, signed};
 use crate::jobs;
@@ -93,7 +93,15 @@ pub async fn submit(address: &str, submission: v1::SubmitJobRequest) -> anyhow::
             Sent::WithoutKey => client.submit_job(signed(submission.clone())).await,
         };
         let status = match answer {
-            Ok(answer) => return Ok((client, accepted(answer.into_inner())?)),
+            Ok(answer) => {
+                let mut answer = answer.into_inner();
+                if answer.problems.iter().any(is_unknown_setting)
+                    && let Ok(cluster) = client.get_cluster(v1::GetClusterRequest {}).await
+                {
+                    name_other_version(&mut answer.problems, &cluster.get_ref().version);
+                }
+                return Ok((client, accepted(answer)?));
+            }
             Err(status) => status,
         };
         match sent.next(status.code()) {
@@ -108,6 +116,21 @@ pub async fn submit(address: &str, submission: v1::SubmitJobRequest) -> anyhow::
             }
             _ => return Err(refused(&status)),
         }
+    }
+}
+
+fn is_unknown_setting(problem: &v1::Problem) -> bool {
+    problem.reason.starts_with("unknown field")
+}
+
+/// SQL is planned by the client, so an older leader can refuse a setting that the user has never written.
+fn name_other_version(problems: &mut [v1::Problem], theirs: &str) {
+    for problem in problems.iter_mut().filter(|problem| theirs != VERSION && is_unknown_setting(problem)) {
+        problem.reason = format!(
+            "{}. The cluster has version {theirs}, and this client {VERSION}: if the setting is new, finish \
+             the upgrade, or use the cluster's version of the client",
+            problem.reason
+        );
     }
 }
 
@@ -147,6 +170,18 @@ pub(crate) fn is_unanswered(code: Code) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn setting_that_a_cluster_of_another_version_lacks_is_explained() {
+        let unknown = "unknown field; known here: url";
+        for (reason, version, is_explained) in
+            [(unknown, "0.1.0", true), (unknown, VERSION, false), ("expected a text", "0.1.0", false)]
+        {
+            let mut problems = [v1::Problem { reason: reason.to_owned(), ..Default::default() }];
+            name_other_version(&mut problems, version);
+            assert_eq!(problems[0].reason.contains("finish the upgrade"), is_explained, "{problems:?}");
+        }
+    }
 
     /// A leader without `SubmitJobOnce` cannot recognise a repeated request, and would start a second job.
     #[test]
