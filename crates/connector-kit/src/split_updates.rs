@@ -14,6 +14,7 @@ const KEYS_KEPT: usize = 32_768;
 /// An update that changes its key, or whose new row a filter drops, has no second half. So a key is forgotten
 /// at the second checkpoint after it, or after many others.
 #[derive(Debug, Default)]
+#[non_exhaustive]
 pub struct SplitUpdates {
     newer: BTreeSet<u64>,
     older: BTreeSet<u64>,
