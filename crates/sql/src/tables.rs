@@ -63,13 +63,6 @@ pub fn names_one_file(path: &str) -> bool {
     weir_connector_spec::path::names_one_file(path)
 }
 
-/// The one file that a `file_sink` writes.
-#[deprecated(note = "use `TableRules::replaced_file`")]
-pub fn single_file(operator: &weir_graph::SubmittedOperator) -> Option<&str> {
-    let path = operator.settings.get("path")?.as_text()?;
-    (operator.kind == "file_sink" && weir_connector_spec::path::names_one_file(path)).then_some(path)
-}
-
 /// Whether reading the table comes to an end.
 pub fn is_bounded(table: &Table) -> bool {
     scan(&declared(table)).is_bounded
@@ -199,27 +192,4 @@ pub fn is_secret_option(key: &str, value: &str, is_webhook: bool) -> bool {
     let has_sign = |text: &str| SIGNS.iter().any(|sign| text.contains(sign));
     let is_map_with_sign = value.starts_with('{') && has_sign(&value.to_lowercase());
     !is_reference(value) && (is_address || has_sign(&name) || is_map_with_sign)
-}
-
-#[cfg(test)]
-mod tests {
-    use weir_core::Value;
-    use weir_graph::SubmittedOperator;
-
-    #[test]
-    #[allow(deprecated, reason = "programs of an earlier release use it")]
-    fn single_file_is_that_of_a_file_sink() {
-        for (kind, path, is_single) in
-            [("file_sink", "a.csv", true), ("file_sink", "a/", false), ("file_source", "a.csv", false)]
-        {
-            let operator = SubmittedOperator {
-                uid: "a".to_owned(),
-                kind: kind.to_owned(),
-                parallelism: None,
-                inputs: Vec::new(),
-                settings: [("path".to_owned(), Value::from(path))].into(),
-            };
-            assert_eq!(super::single_file(&operator), is_single.then_some(path));
-        }
-    }
 }
