@@ -247,7 +247,11 @@ class Evaluation(unittest.TestCase):
         noon = dt.datetime(2025, 10, 26, 12)
         self.assertEqual(minutes(None, noon), (["12:00"], []))
         self.assertEqual(minutes("GMT+05:30", noon, noon.replace(tzinfo=dt.timezone.utc)), (["06:30", "12:00"], []))
-        self.assertEqual(minutes("Europe/Paris", noon, noon.replace(hour=2)), (["11:00"], [1]))
+        repeated, skipped = noon.replace(hour=2), dt.datetime(2025, 3, 30, 2, 30)
+        self.assertEqual(
+            minutes("Europe/Paris", noon, repeated, repeated.replace(fold=1), skipped),
+            (["11:00", "00:00", "01:00", "01:30"], []),
+        )
         self.assertRaisesRegex(_bundle.Refused, "tzdata", minutes, "Mars/Gale", noon)
 
 

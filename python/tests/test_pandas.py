@@ -35,6 +35,18 @@ class Pandas(unittest.TestCase):
             columns, _, failures = evaluate(of_series(function, result_type), column)
             self.assertEqual((columns[0][0], failures), (first, {}))
 
+    def test_nulls_of_pandas_are_null_in_every_type(self):
+        for name in ["BIGINT", "DOUBLE", "BOOLEAN", "STRING", "DECIMAL(3)", "DATE", "TIMESTAMP(3)", "ROW<a INT>"]:
+            with self.subTest(name):
+                plain = udf([pd.NA, pd.NaT].__getitem__, "INT", name)
+                nested = udf(lambda _: [pd.NA, pd.NaT], "INT", f"ARRAY<{name}>")
+                self.assertEqual(evaluate(plain, pa.array([0, 1]))[0], [[None, None]])
+                self.assertEqual(evaluate(nested, pa.array([0]))[0], [[[None, None]]])
+
+    def test_midnight_is_a_date(self):
+        f = of_series(lambda day: pd.to_datetime(day) + pd.Timedelta("1D"), "DATE")
+        self.assertEqual(evaluate(f, pa.array([dt.date(2024, 2, 28), None]))[0], [[dt.date(2024, 2, 29), None]])
+
     def test_matrix_is_a_column_of_arrays(self):
         f = of_series(lambda x: x.to_numpy()[:, None] * [1, 2], "ARRAY<INT>")
         self.assertEqual(evaluate(f, pa.array([1, 2]))[0], [[[1, 2], [2, 4]]])

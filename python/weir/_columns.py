@@ -10,6 +10,7 @@ import functools
 import itertools
 import numbers
 import struct
+import sys
 import zoneinfo
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
@@ -123,6 +124,17 @@ def to_arguments(of: SqlType, column: pa.Array) -> Iterable[Any]:
 
 def to_column(of: SqlType, values: list[Any]) -> pa.Array:
     """A column of values. Raises if one does not fit the type, whatever the others are."""
+    try:
+        return _column(of, values)
+    except Exception:
+        # The nulls of pandas fit no type, so other columns need not pay for the search.
+        nulls = {id(getattr(sys.modules.get("pandas"), name, None)) for name in ("NA", "NaT")} - {id(None)}
+        if nulls.isdisjoint(map(id, values)):
+            raise
+    return _column(of, [None if id(value) in nulls else value for value in values])
+
+
+def _column(of: SqlType, values: list[Any]) -> pa.Array:
     if of.kind in NUMBERS:
         return _numbers(of, values)
     if of.kind == "ROW":
@@ -221,6 +233,9 @@ def _decimal(of: SqlType, value: Any) -> decimal.Decimal:
 def _temporal(of: SqlType, value: Any) -> Any:
     """pyarrow would also take numbers, and drop the time of a `datetime` to make a date."""
     if of.kind == "DATE":
+        # pandas holds dates as midnights.
+        if isinstance(value, datetime.datetime) and value.time() == datetime.time.min:
+            return value.date()
         if isinstance(value, datetime.datetime) or not isinstance(value, datetime.date):
             raise TypeError("expected a date")
         return value
@@ -228,9 +243,8 @@ def _temporal(of: SqlType, value: Any) -> Any:
     if not isinstance(value, expected):
         raise TypeError(f"expected a {expected.__name__}")
     if of.zone and value.tzinfo is None:
-        value = value.replace(tzinfo=_zone(of.zone))
-        if value.replace(fold=0).utcoffset() > value.replace(fold=1).utcoffset():
-            raise ValueError(f"it occurs twice in the time zone {of.zone}; declare the parameters as TIMESTAMP_LTZ")
+        # Its `fold` places a repeated or skipped time. Not `replace`, for which pandas has rules of its own.
+        value = datetime.datetime.combine(value.date(), value.time(), _zone(of.zone))
     excess = value.microsecond % 10 ** max(0, 6 - of.numbers[0])
     return value.replace(microsecond=value.microsecond - excess) if excess else value
 
