@@ -11,6 +11,9 @@ use weir_graph::time_zone::TimeZone;
 use weir_proto::v1;
 use weir_sql::{Column, SqlType};
 
+/// A key of a map that is NULL, as in Flink.
+const NULL_KEY: &str = "null";
+
 /// The JDBC driver wants `JSON`, and the SQL client `PLAIN_TEXT`.
 #[derive(Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
@@ -30,7 +33,6 @@ pub(super) fn column(column: &Column) -> Value {
 
 fn logical_type(of: &SqlType) -> Value {
     let (name, mut more) = match of {
-        SqlType::Null => ("NULL", json!({})),
         SqlType::Boolean => ("BOOLEAN", json!({})),
         SqlType::TinyInt => ("TINYINT", json!({})),
         SqlType::SmallInt => ("SMALLINT", json!({})),
@@ -39,7 +41,8 @@ fn logical_type(of: &SqlType) -> Value {
         SqlType::Float => ("FLOAT", json!({})),
         SqlType::Double => ("DOUBLE", json!({})),
         SqlType::Decimal(precision, scale) => ("DECIMAL", json!({"precision": precision, "scale": scale})),
-        SqlType::String | SqlType::Variant => ("VARCHAR", json!({"length": i32::MAX})),
+        // Flink's JDBC driver cannot read a result with the type NULL.
+        SqlType::String | SqlType::Variant | SqlType::Null => ("VARCHAR", json!({"length": i32::MAX})),
         SqlType::Bytes | SqlType::Bitmap => ("VARBINARY", json!({"length": i32::MAX})),
         SqlType::Date => ("DATE", json!({})),
         SqlType::Time(digits) => ("TIME_WITHOUT_TIME_ZONE", json!({"precision": digits})),
@@ -83,7 +86,7 @@ fn typed(sent: &Value, of: &SqlType) -> Value {
     match (sent, of, of.entry()) {
         (Value::Array(entries), _, Some((String, value))) => entries
             .iter()
-            .map(|entry| (entry[0].as_str().unwrap_or_default(), typed(&entry[1], value)))
+            .map(|entry| (entry[0].as_str().unwrap_or(NULL_KEY), typed(&entry[1], value)))
             .collect(),
         (Value::Array(_), _, Some((key, value))) => typed(sent, &SqlType::entries(key, value)),
         (Value::Array(items), Array(item), _) => items.iter().map(|one| typed(one, item)).collect(),
@@ -91,10 +94,9 @@ fn typed(sent: &Value, of: &SqlType) -> Value {
             values.iter().zip(fields).map(|(one, (name, of))| (name.as_str(), typed(one, of))).collect()
         }
         // A decimal stays text, which keeps all its digits. So do NaN and the infinities.
-        (Value::String(_), Decimal(..) | String | Variant | Date | Time(_) | TimestampLtz(_), _) => {
-            sent.clone()
-        }
-        (Value::String(text), Timestamp(_), _) => json!(text.trim_end_matches('Z')),
+        (Value::String(_), Decimal(..) | String | Variant | Time(_), _) => sent.clone(),
+        (Value::String(text), Timestamp(_), _) => json!(with_whole_year(text.trim_end_matches('Z'))),
+        (Value::String(text), Date | TimestampLtz(_), _) => json!(with_whole_year(text)),
         (Value::String(text), Bytes | Bitmap, _) => {
             let bytes = (0..text.len() / 2)
                 .filter_map(|at| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok());
@@ -109,6 +111,12 @@ fn typed(sent: &Value, of: &SqlType) -> Value {
         (Value::String(text), ..) => serde_json::from_str(text).unwrap_or_else(|_| sent.clone()),
         _ => sent.clone(),
     }
+}
+
+/// Java reads a negative year only with four digits or more.
+fn with_whole_year(text: &str) -> String {
+    let negative = text.strip_prefix('-').and_then(|rest| rest.split_once('-'));
+    negative.map_or_else(|| text.to_owned(), |(year, rest)| format!("-{year:0>4}-{rest}"))
 }
 
 fn plain(sent: &Value, of: &SqlType, zone: TimeZone) -> String {
@@ -136,6 +144,14 @@ fn plain(sent: &Value, of: &SqlType, zone: TimeZone) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nulls_and_negative_years_are_written_as_the_jdbc_driver_reads_them() {
+        assert_eq!(logical_type(&SqlType::Null)["type"], "VARCHAR");
+        let map = SqlType::map(&SqlType::String, &SqlType::Int);
+        assert_eq!(typed(&json!([[null, "1"], ["", "2"]]), &map), json!({"null": 1, "": 2}));
+        assert_eq!(typed(&json!("-2-01-23T01:23:45Z"), &SqlType::Timestamp(0)), "-0002-01-23T01:23:45");
+    }
 
     #[test]
     fn values_have_their_types_or_flinks_text() {
