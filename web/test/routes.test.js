@@ -208,6 +208,36 @@ describe("routes", () => {
     }
   });
 
+  it("tells a session in rows what its inserts and unbounded queries leave out", async () => {
+    writeFileSync(join(files, "tolls.json"), '{"n": 10}\nno toll\n');
+    const session = `/v2/sessions/${(await cluster.json("POST", "/v2/sessions", {})).sessionHandle}`;
+    const execute = async (statement) => `${session}/operations/${(await cluster.json("POST", `${session}/statements`, { statement })).operationHandle}`;
+    const rows = async (operation) => (await cluster.json("GET", `${operation}/result/0`)).results.data.map(({ fields }) => fields);
+    const warnings = async () => rows(await execute("-- anything lost?\nshow warnings;\n"));
+    const table = (name, option) => `CREATE TABLE ${name} (n INT) WITH ('connector' = 'filesystem', 'path' = '${files}/tolls.json', 'format' = 'json', ${option});`;
+    await execute(`${table("once", "'json.ignore-parse-errors' = 'false'")} ${table("endless", "'source.monitor-interval' = '1 s'")}
+      CREATE TABLE nowhere (n INT) WITH ('connector' = 'blackhole')`);
+    assert.deepEqual(await warnings(), []);
+    const leftOut = /^1 bad and 0 late records.*tolls.json:2/;
+    for (const statement of ["INSERT INTO nowhere SELECT n FROM once", "SELECT n FROM endless WHERE n < 0"]) {
+      const operation = await execute(statement);
+      const { jobID } = await cluster.json("GET", `${operation}/result/0`);
+      await eventually("it is listed", async () => (await warnings()).some(([id, text]) => id === jobID && leftOut.test(text)));
+      await cluster.json("DELETE", `${operation}/close`);
+    }
+    assert.match((await warnings()).join(), /does not fail the job/);
+
+    const awaited = async (statement, status) => {
+      const operation = await execute(`SET 'table.dml-sync' = 'true'; ${statement}`);
+      await eventually(`it is ${status}`, async () => (await cluster.json("GET", `${operation}/status`)).status === status);
+      return operation;
+    };
+    assert.equal((await rows(await awaited("INSERT INTO nowhere VALUES (1)", "FINISHED")))[0].length, 1);
+    assert.match((await rows(await awaited("INSERT INTO nowhere SELECT n FROM once", "FINISHED")))[0][1], leftOut);
+    await awaited("SET 'dead-letters.fail-on-first' = 'true'; INSERT INTO nowhere SELECT n FROM once", "ERROR");
+    await cluster.json("DELETE", session);
+  });
+
   it("shows what the dead-letter sink of a failed job has written", async () => {
     writeFileSync(join(files, "orders.json"), '{"k": 1}\n' + "wrong\n".repeat(20));
     const failed = await cluster.run(`name: orders

@@ -2,6 +2,7 @@
 //! clients show no such field, so their bounded queries fail where Flink's would (pure).
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use serde::Serialize;
 use weir_graph::config::BUDGET_KEYS;
@@ -26,6 +27,14 @@ impl LeftOut {
         let v1::JobDetails { late_records, bad_records, .. } = *job;
         let reason = job.dropped_reason.clone();
         (late_records > 0 || bad_records > 0).then_some(LeftOut { late_records, bad_records, reason })
+    }
+}
+
+impl fmt::Display for LeftOut {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let LeftOut { late_records, bad_records, reason } = self;
+        write!(f, "{bad_records} bad and {late_records} late records were left out")?;
+        if reason.is_empty() { Ok(()) } else { write!(f, ", most often {reason}") }
     }
 }
 

@@ -8,6 +8,7 @@ mod protocol;
 mod query;
 mod rows;
 mod sessions;
+mod show_warnings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

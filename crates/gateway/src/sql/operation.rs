@@ -22,8 +22,8 @@ const AWAIT_PAUSE: Duration = Duration::from_millis(200);
 /// Where the next page comes from.
 enum Source {
     Rows(Vec<v1::ResultRow>),
-    /// The same, once the job has finished.
-    Awaited(Vec<v1::ResultRow>),
+    /// The job of an `INSERT`, whose row follows when it has finished.
+    Awaited,
     Query(Query),
     Ended,
     Canceled,
@@ -45,7 +45,7 @@ pub(super) struct Operation {
 }
 
 impl Operation {
-    fn of_texts(columns: Vec<String>, rows: Vec<Vec<String>>) -> Operation {
+    pub(super) fn of_texts(columns: Vec<String>, rows: Vec<Vec<String>>) -> Operation {
         let row = |texts: Vec<String>| v1::ResultRow {
             change: v1::RowChange::Insert.into(),
             values: texts.into_iter().map(|text| v1::ResultValue { text, is_null: false }).collect(),
@@ -94,19 +94,38 @@ impl Operation {
             Some(Outcome::Query(query)) => Operation::of_query(query),
             Some(Outcome::Job { job_id, is_awaited }) => {
                 let started = Operation::of_text("job id", job_id.clone());
-                let source = match started.source {
-                    Source::Rows(rows) if is_awaited => Source::Awaited(rows),
-                    source => source,
-                };
+                let source = if is_awaited { Source::Awaited } else { started.source };
                 Operation { source, job_id: Some(job_id), ..started }
             }
         }
     }
 
+    /// Ends the wait for an `INSERT` if its job has ended.
+    pub(super) async fn follow_job(&mut self, cluster: &Cluster) -> Result<()> {
+        let (Source::Awaited, Some(job_id)) = (&self.source, self.job_id.clone()) else { return Ok(()) };
+        let job = cluster.job(&job_id).await?;
+        match has_finished(&job) {
+            Ok(false) => {}
+            Ok(true) => {
+                let left_out = LeftOut::of(&job);
+                let (mut columns, mut row) = (vec!["job id".to_owned()], vec![job_id.clone()]);
+                // No error: the other rows are written, and a client that tried again would double them.
+                if let Some(left_out) = &left_out {
+                    columns.push("warning".to_owned());
+                    row.push(left_out.to_string());
+                }
+                *self =
+                    Operation { job_id: Some(job_id), left_out, ..Operation::of_texts(columns, vec![row]) };
+            }
+            Err(error) => self.source = Source::Failed(error),
+        }
+        Ok(())
+    }
+
     /// Its state, by Flink's name.
     pub(super) fn status(&self) -> &'static str {
         match self.source {
-            Source::Awaited(_) => "RUNNING",
+            Source::Awaited => "RUNNING",
             // In Flink, a query is finished once its rows can be fetched.
             Source::Rows(_) | Source::Query(_) | Source::Ended => "FINISHED",
             Source::Canceled => "CANCELED",
@@ -115,7 +134,7 @@ impl Operation {
     }
 
     pub(super) fn is_running(&self) -> bool {
-        matches!(self.source, Source::Query(_) | Source::Awaited(_))
+        matches!(self.source, Source::Query(_) | Source::Awaited)
     }
 
     /// Ends a query. The job of an `INSERT` runs on.
@@ -167,15 +186,11 @@ impl Operation {
 
     /// Returns whether there is a new page.
     async fn advance(&mut self, cluster: &Cluster) -> Result<bool> {
+        self.follow_job(cluster).await?;
         let rows = match &mut self.source {
-            Source::Awaited(rows) => {
-                let job = cluster.job(self.job_id.as_deref().unwrap_or_default()).await?;
-                self.left_out = LeftOut::of(&job);
-                if !has_finished(&job)? {
-                    cluster.gateway.config.clock.sleep(AWAIT_PAUSE).await;
-                    return Ok(false);
-                }
-                Some(std::mem::take(rows))
+            Source::Awaited => {
+                cluster.gateway.config.clock.sleep(AWAIT_PAUSE).await;
+                return Ok(false);
             }
             Source::Rows(rows) => Some(std::mem::take(rows)),
             Source::Query(query) => match query.next().await {

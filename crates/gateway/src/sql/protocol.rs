@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use axum::http::StatusCode;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -11,7 +12,7 @@ use weir_sql::{SessionSettings, Step};
 use super::operation::Operation;
 use super::query::Query;
 use super::rows::RowFormat;
-use super::{declare, run};
+use super::{declare, run, show_warnings};
 use crate::error::{ApiError, Result};
 use crate::flink::FLINK_VERSION;
 use crate::route::{Call, Json, Needs, Nothing, Route, VIEW};
@@ -128,6 +129,10 @@ async fn execute(call: Call, Statement { statement, execution_config }: Statemen
     let session = call.gateway().sessions.of(&call)?;
     let mut declared = session.declared.lock().await;
     session.make_room()?;
+    if show_warnings::is_asked(&statement) {
+        let operation = session.warnings.show(&call.cluster).await?;
+        return Ok(Json(json!({"operationHandle": session.add(operation)?})));
+    }
     let mut keys = execution_config.unwrap_or_default();
     keys.retain(|key, _| SessionSettings::is_key(key));
     let before: BTreeMap<_, _> =
@@ -137,7 +142,9 @@ async fn execute(call: Call, Statement { statement, execution_config }: Statemen
     let run = run(&call, &mut next, statement, keys).await;
     next.restore_settings(&before);
     *declared = next;
-    Ok(Json(json!({"operationHandle": session.add(Operation::of_run(run?))?})))
+    let run = run?;
+    session.warnings.record(&run);
+    Ok(Json(json!({"operationHandle": session.add(Operation::of_run(run))?})))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -165,7 +172,12 @@ async fn complete(call: Call, of_query: Unfinished) -> Answer {
 
 async fn status(call: Call, _: Nothing) -> Answer {
     let operation = call.gateway().sessions.of(&call)?.operation(call.segment("operation"))?;
-    Ok(Json(json!({"status": operation.lock().await.status()})))
+    let mut operation = operation.lock().await;
+    match operation.follow_job(&call.cluster).await {
+        // During a change of the leader, the last known state holds.
+        Err(error) if error.status != StatusCode::SERVICE_UNAVAILABLE => Err(error),
+        _ => Ok(Json(json!({"status": operation.status()}))),
+    }
 }
 
 async fn cancel(call: Call, _: Nothing) -> Answer {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::operation::Operation;
+use super::show_warnings::Warnings;
 use crate::error::{ApiError, Result};
 use crate::route::Call;
 use crate::{Gateway, random_id};
@@ -27,6 +28,7 @@ pub(super) struct OpenSession {
     pub(super) properties: BTreeMap<String, String>,
     /// Held while a statement runs, so that they run one after another.
     pub(super) declared: tokio::sync::Mutex<weir_sql::Session>,
+    pub(super) warnings: Warnings,
     /// Oldest first.
     operations: Mutex<Vec<(String, SharedOperation)>>,
 }
@@ -84,8 +86,9 @@ impl Sessions {
         idle_timeout: Duration,
     ) -> Result<(String, Arc<OpenSession>)> {
         let (declared, operations) = (declared.into(), Mutex::default());
+        let (owner, warnings) = (owner(call), Warnings::default());
         let session =
-            Arc::new(OpenSession { owner: owner(call), idle_timeout, properties, declared, operations });
+            Arc::new(OpenSession { owner, idle_timeout, properties, declared, warnings, operations });
         let (handle, mut sessions) = (handle()?, self.0.lock());
         if sessions.len() >= SESSIONS_MAX {
             return Err(ApiError::too_many(format!(
