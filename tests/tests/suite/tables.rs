@@ -105,4 +105,5 @@ fn select_from_changes_leaves_no_slot() {
     cluster.workers[0].signal(Signal::SIGKILL);
     query.kill().and_then(|()| query.wait()).expect("the client ends");
     eventually("no slot is left", || database.psql("SELECT count(*) FROM pg_replication_slots") == "0");
+    eventually("no publication is left", || database.psql("SELECT count(*) FROM pg_publication") == "0");
 }

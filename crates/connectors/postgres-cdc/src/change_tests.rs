@@ -208,7 +208,7 @@ async fn g10_partition_that_is_created_empty_is_followed_and_watched() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g10_new_partition_whose_rows_are_not_all_in_the_log_stops_the_job() {
-    let database = server(&[]);
+    let database = server(&["max_replication_slots=20"]);
     let filled = "CREATE TABLE $_new (id int NOT NULL, n int); INSERT INTO $_new VALUES (11, 1)";
     let attach = "ALTER TABLE $ ATTACH PARTITION $_new FOR VALUES FROM (10) TO (20)";
     let full = "ALTER TABLE $_new REPLICA IDENTITY FULL";
@@ -221,7 +221,9 @@ async fn g10_new_partition_whose_rows_are_not_all_in_the_log_stops_the_job() {
         (format!("{nested}; {insert}; COMMIT; {attach}"), "attached"),
         (format!("{BORN}; ALTER TABLE $ DETACH PARTITION $_new; {insert}; {attach}"), "attached"),
         (format!("{BORN}; {insert}; COMMIT; TRUNCATE $_new"), "truncated"),
-        // Only the log knows of these two.
+        // Only the log knows of the rest.
+        (format!("{BORN}; {insert}; TRUNCATE $_new"), "may have truncated"),
+        (format!("BEGIN; SAVEPOINT s; {BORN}; {insert}; TRUNCATE $_new; COMMIT"), "may have truncated"),
         (format!("{BORN}; {insert}; COMMIT; DROP TABLE $_new"), "lost a partition"),
         (
             format!("{BORN}; {insert}; ALTER TABLE $_new REPLICA IDENTITY DEFAULT; DELETE FROM $; {full}"),

@@ -2,23 +2,23 @@
 //! attempt has emitted. The status goes to the server beside that, so backpressure does not silence it.
 //!
 //! A doubt about the table pauses the changes while the table is scanned. When they have reached the point of
-//! that scan, the position must have its checksum, or without one, its sampled rows.
+//! that scan, the position must have its checksum.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
-use weir_operator_api::{Result, Stall};
+use weir_operator_api::{Gauges, Result, Stall};
 use weir_postgres::{quote, unreachable};
 
 use crate::checksum::Checksum;
 use crate::decoder::{Change, Decoder, Event};
 use crate::emit::emit;
-use crate::guard::{self, Guard};
+use crate::guard::{self, Fact, Guard};
 use crate::identity::{Doubt, Identity};
-use crate::inspect::{Followed, ask_about_keys};
+use crate::inspect::{CHANGED, Followed, ask_about_keys};
 use crate::output::Output;
 use crate::position::{Lsn, Timeline};
-use crate::sample::Sample;
+use crate::settings::SourceSettings;
 use crate::wire::{Dialer, Incoming, Outgoing, Wire, malformed};
 use crate::{pgoutput, reselect, slot, snapshot, storage};
 
@@ -35,49 +35,61 @@ pub struct Stream<'a> {
     pub confirmed: watch::Receiver<(Option<Timeline>, Lsn)>,
     /// Is on until the stream has begun, and while it pauses.
     pub stall: &'a Stall,
+    pub gauges: &'a Gauges,
 }
 
 /// A scan of the table that waits for the changes to reach it.
 struct Scan {
     checksum: Checksum,
-    sample: Sample,
     lsn: Lsn,
     /// The doubts from before it, which it settles.
     doubts: Vec<Doubt>,
 }
 
+/// Asks for the transactions that were committed at or after a point.
+pub async fn start(wire: &mut Wire, settings: &SourceSettings, from: Lsn) -> Result<()> {
+    let (slot, publication) = (quote(&settings.slot), quote(&settings.publication));
+    let options = format!("proto_version '1', publication_names '{publication}'");
+    wire.command(&format!("START_REPLICATION SLOT {slot} LOGICAL {from} ({options})")).await.map(drop)
+}
+
+/// Tells the server what it may forget. Runs until it fails.
+pub async fn report(
+    mut outgoing: Outgoing,
+    dialer: &Dialer,
+    mut confirmed: watch::Receiver<(Option<Timeline>, Lsn)>,
+    timeline: Option<Timeline>,
+) -> Result<()> {
+    let clock = &dialer.clock;
+    loop {
+        // A checkpoint may still have the position from before a failover.
+        let (of, lsn) = *confirmed.borrow_and_update();
+        let lsn = if of == timeline { lsn } else { Lsn::default() };
+        let status = |out: &mut _| {
+            pgoutput::write_status(lsn, clock.wall_unix_us(), out);
+            Ok(())
+        };
+        outgoing.send(status).await?;
+        tokio::select! {
+            Ok(()) = confirmed.changed() => {}
+            () = clock.sleep(STATUS_INTERVAL) => {}
+        }
+    }
+}
+
 impl Stream<'_> {
     /// Runs until it fails.
     pub async fn run(&self, mut wire: Wire, output: &mut Output) -> Result<()> {
-        let (settings, start) = (&*self.dialer.settings, output.position.lsn);
-        let check = || self.dialer.in_time(slot::check(self.guard.client, settings, Some(start)));
+        let (settings, from) = (&*self.dialer.settings, output.position.lsn);
+        let check = || self.dialer.in_time(slot::check(self.guard.client, settings, Some(from)));
         check().await?;
-        let (slot, publication) = (quote(&settings.slot), quote(&settings.publication));
-        let options = format!("proto_version '1', publication_names '{publication}'");
-        wire.command(&format!("START_REPLICATION SLOT {slot} LOGICAL {start} ({options})")).await?;
+        start(&mut wire, settings, from).await?;
         // Only now can nobody else move the slot.
         check().await?;
         self.stall.set(false);
         let (Wire { incoming, outgoing, .. }, timeline) = (wire, output.position.timeline);
-        tokio::try_join!(self.receive(incoming, output), self.report(outgoing, timeline)).map(drop)
-    }
-
-    async fn report(&self, mut outgoing: Outgoing, timeline: Option<Timeline>) -> Result<()> {
-        let (clock, mut confirmed) = (&self.dialer.clock, self.confirmed.clone());
-        loop {
-            // A checkpoint may still have the position from before a failover.
-            let (of, lsn) = *confirmed.borrow_and_update();
-            let lsn = if of == timeline { lsn } else { Lsn::default() };
-            let status = |out: &mut _| {
-                pgoutput::write_status(lsn, clock.wall_unix_us(), out);
-                Ok(())
-            };
-            outgoing.send(status).await?;
-            tokio::select! {
-                Ok(()) = confirmed.changed() => {}
-                () = clock.sleep(STATUS_INTERVAL) => {}
-            }
-        }
+        let reports = report(outgoing, self.dialer, self.confirmed.clone(), timeline);
+        tokio::try_join!(self.receive(incoming, output), reports).map(drop)
     }
 
     async fn receive(&self, mut incoming: Incoming, output: &mut Output) -> Result<()> {
@@ -130,6 +142,9 @@ impl Stream<'_> {
                 }
                 Event::Told(transaction, fact) => {
                     self.guard.check(fact, Some(transaction.id)).await?;
+                    if matches!(fact, Fact::Truncation) {
+                        output.position.depend_on(transaction.commit, transaction.time_unix_us);
+                    }
                     self.scan_if_in_doubt(scan, output).await?;
                 }
                 Event::Passed(lsn) => output.position.pass(*lsn),
@@ -145,41 +160,37 @@ impl Stream<'_> {
             let sum = output.position.checksum.as_ref().and_then(|own| own.of_column(name));
             sum.is_none() && settings.fields.find(name).is_some()
         };
-        if let Some(doubt) = doubts.iter().find(|of| !of.is_routine && of.column.as_ref().is_some_and(lacks))
-        {
-            return Err(guard::unverifiable(settings, doubt));
-        }
-        let is_sampled = !output.position.sample.is_empty() && doubts.iter().any(|of| of.column.is_some());
-        if !is_sampled && !self.guard.known.lock().is_summed {
-            for Doubt { what, .. } in self.guard.known.lock().doubts.drain(..doubts.len()) {
-                tracing::warn!("the table {} {what}; the job has no checksum, and goes on", settings.table);
+        let is_summed = self.guard.known.lock().is_summed;
+        for doubt in doubts.iter().filter(|of| !is_summed || of.column.as_ref().is_some_and(lacks)) {
+            if !doubt.is_routine {
+                return Err(guard::unverifiable(settings, doubt));
             }
+            self.gauges.warn(CHANGED, &guard::unverified(settings, doubt));
+        }
+        if !is_summed {
+            self.guard.known.lock().doubts.drain(..doubts.len());
             return Ok(());
         }
         tracing::warn!("the table {} {}; its changes wait while it is scanned", settings.table, first.what);
         output.flush().await?;
         self.stall.set(true);
-        let (checksum, sample, lsn) = snapshot::checksum(self.followed, self.guard, &output.position).await?;
+        let (checksum, lsn) = snapshot::checksum(self.followed, self.guard, &output.position).await?;
         self.stall.set(false);
-        *scan = Some(Scan { checksum, sample, lsn, doubts });
+        *scan = Some(Scan { checksum, lsn, doubts });
         Ok(())
     }
 
     fn compare(&self, scan: Scan, output: &mut Output) -> Result<()> {
         let (settings, position) = (&*self.dialer.settings, &mut output.position);
-        let is_summed = self.guard.known.lock().is_summed;
-        let is_kept = |name: &String| {
-            let may_be_gone = settings.ignores_truncate || !self.followed.identity.key.contains(name);
-            position.sample.agrees_with(&scan.sample, name, may_be_gone)
-        };
-        if is_summed && !position.checksum.as_ref().is_some_and(|own| own.agrees_with(&scan.checksum))
-            || !scan.doubts.iter().filter_map(|doubt| doubt.column.as_ref()).all(is_kept)
-        {
+        if !self.guard.known.lock().is_summed {
+            // An ignored truncation has outdated the checksum since the scan, so the doubts stay.
+            return Ok(());
+        }
+        if !position.checksum.as_ref().is_some_and(|own| own.agrees_with(&scan.checksum)) {
             return Err(guard::confirmed(settings, &scan.doubts));
         }
-        let rows = if is_summed { "rows" } else { "sampled rows" };
-        tracing::info!("the job's {rows} equal those of the table {} at {}", settings.table, scan.lsn);
-        position.checksum = is_summed.then_some(scan.checksum);
+        tracing::info!("the job's rows equal those of the table {} at {}", settings.table, scan.lsn);
+        position.checksum = Some(scan.checksum);
         self.guard.known.lock().doubts.drain(..scan.doubts.len());
         Ok(())
     }

@@ -31,11 +31,6 @@ impl Checksum {
         Checksum { keys: self.keys, columns: columns.collect() }
     }
 
-    /// The sum of the keys.
-    pub fn of_keys(&self) -> u64 {
-        self.keys
-    }
-
     /// The sum of a column, if it is known.
     pub fn of_column(&self, name: &str) -> Option<u64> {
         self.columns.iter().find(|(known, _)| known == name)?.1
@@ -83,7 +78,7 @@ impl Checksum {
 }
 
 /// The hash of a row's primary key.
-pub fn key_hash(row: &Row, fields: &Fields) -> u64 {
+fn key_hash(row: &Row, fields: &Fields) -> u64 {
     row[fields.len()..].iter().flatten().fold(0, |seed, value| xxh3_64_with_seed(value, seed))
 }
 

@@ -10,7 +10,6 @@ use weir_operator_api::{BadRecord, OperatorError, Result};
 use crate::decoder::{Change, Transaction};
 use crate::inspect::CHANGED;
 use crate::output::Output;
-use crate::position::Lsn;
 use crate::settings::SourceSettings;
 use crate::wire::Row;
 
@@ -20,7 +19,7 @@ const KEPT_BYTES_MAX: usize = 1 << 20;
 
 /// Emits the rows of a change and then its bad records, as far as the position is not past them.
 pub async fn emit(change: &Change, settings: &SourceSettings, output: &mut Output) -> Result<()> {
-    let Transaction { commit, change_count, .. } = change.transaction;
+    let Transaction { commit, time_unix_us, change_count, .. } = change.transaction;
     let (done, with_rows) = (output.position.steps_done(commit), 2 * change_count + 1);
     if done > with_rows {
         return Ok(());
@@ -38,7 +37,7 @@ pub async fn emit(change: &Change, settings: &SourceSettings, output: &mut Outpu
         change.old.iter().for_each(|row| output.position.sum(row, settings, -1));
         change.new.iter().for_each(|row| output.position.sum(row, settings, 1));
     }
-    output.position.reach = output.position.reach.max(Lsn(commit.0 + 1));
+    output.position.depend_on(commit, time_unix_us);
     output.position.open = Some((commit, with_rows + u64::from(bad.is_empty())));
     if !bad.is_empty() {
         return output.reject(bad, |position| position.open = Some((commit, with_rows + 1))).await;

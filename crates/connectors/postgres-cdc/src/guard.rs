@@ -1,5 +1,6 @@
 //! Watches the catalog for what changes rows without logging them, and decides what follows from each
-//! [`Doubt`]: the settings let it pass, it waits for a comparison with a scan, or it stops the job.
+//! [`Doubt`]: the settings let it pass, it waits for a comparison with a scan, or it stops the job. Without a
+//! checksum to compare, a routine one becomes a warning.
 //!
 //! A new partition is noted before any of its rows is emitted, and checkpoints store it. So its end is
 //! noticed too, even if no regular look at the catalog falls into its life.
@@ -67,6 +68,15 @@ pub fn unverifiable(settings: &SourceSettings, doubt: &Doubt) -> OperatorError {
     OperatorError::user(CHANGED, message)
 }
 
+/// The warning for a routine doubt that no checksum can settle.
+pub fn unverified(settings: &SourceSettings, doubt: &Doubt) -> String {
+    format!(
+        "the table {} {}, and the job has no checksum to tell whether rows have changed outside the log; if \
+         some have, as by USING or SET UNLOGGED, submit the job without its state",
+        settings.table, doubt.what
+    )
+}
+
 /// The error for doubts that the checksum has confirmed.
 pub fn confirmed(settings: &SourceSettings, doubts: &[Doubt]) -> OperatorError {
     let what: Vec<&str> = doubts.iter().map(|doubt| doubt.what.as_str()).collect();
@@ -90,25 +100,34 @@ impl Guard<'_> {
     pub async fn look(&self) -> Result<Followed> {
         let (_turn, settings) = (self.turn.lock().await, &*self.dialer.settings);
         let followed = self.dialer.in_time(inspect(self.client, settings)).await?;
-        let was = self.known.lock().clone();
-        followed.check_same(&was.identity, settings)?;
+        let was = self.known.lock().identity.clone();
+        followed.check_same(&was, settings)?;
         let doubts = self.dialer.in_time(self.doubts(&followed, &was)).await?;
         self.note(doubts, Some(&followed.identity))?;
         Ok(followed)
     }
 
-    async fn doubts(&self, followed: &Followed, known: &Known) -> Result<Vec<Doubt>> {
-        let (now, was, table) = (&followed.identity, &known.identity, &followed.table);
+    async fn doubts(&self, followed: &Followed, was: &Identity) -> Result<Vec<Doubt>> {
+        let (now, table) = (&followed.identity, &followed.table);
         let is_rewritten =
             now.is_restamped(was, "file") && !storage::has_older_row(self.client, table, was).await?;
         let mut doubts = now.doubts_since(was, is_rewritten);
+        // The doubt about a column explains new files.
+        let is_explained = doubts.iter().any(|of| of.column.is_some());
+        let (own, mut rewritten) = (table.oid.to_string(), now.rewritten_partitions(was));
         // The log has `TRUNCATE`, and the server refuses `SET UNLOGGED` for a table that a publication lists.
         if is_rewritten && !followed.publication.lists_table {
             if storage::was_reloaded(self.client, table).await? {
                 doubts.push(Doubt::of_rows("was unlogged for a time"));
-            } else if known.is_summed && doubts.is_empty() {
-                doubts.push(Doubt::of_removal("was truncated, rewritten, or unlogged for a time"));
+            } else if !is_explained {
+                doubts.push(Doubt::of_removal("was truncated, rewritten, or unlogged for a time").routine());
+                rewritten.push(&own);
             }
+        }
+        // Only an empty file proves that rows were merely removed.
+        let is_ignored = self.dialer.settings.ignores_truncate && !is_explained && !rewritten.is_empty();
+        if is_ignored && !storage::are_empty(self.client, &rewritten).await? {
+            doubts.push(Doubt::of_rows("has rows that were reloaded, rewritten, or unlogged").routine());
         }
         let new: Vec<&String> =
             now.partitions.keys().filter(|id| !was.partitions.contains_key(*id)).collect();
@@ -142,7 +161,7 @@ impl Guard<'_> {
     ///
     /// **Errors**: those of [`Guard::look`].
     pub async fn check(&self, fact: &Fact, transaction: Option<u32>) -> Result<()> {
-        if self.doubt_about(fact).is_none() {
+        if self.doubt_about(fact, transaction).is_none() {
             return Ok(());
         }
         if !matches!(fact, Fact::Truncation) {
@@ -158,14 +177,19 @@ impl Guard<'_> {
                 return Ok(());
             }
         }
-        self.note(Vec::from_iter(self.doubt_about(fact)), None)
+        self.note(Vec::from_iter(self.doubt_about(fact, transaction)), None)
     }
 
-    fn doubt_about(&self, fact: &Fact) -> Option<Doubt> {
+    fn doubt_about(&self, fact: &Fact, transaction: Option<u32>) -> Option<Doubt> {
         let known = self.known.lock();
         let Identity { partitions, types, .. } = &known.identity;
         match fact {
-            Fact::Partition(id) => (!partitions.contains_key(id)).then(|| Doubt::of_removal(LOST_PARTITION)),
+            Fact::Partition(id) if !partitions.contains_key(id) => Some(Doubt::of_removal(LOST_PARTITION)),
+            // There, `TRUNCATE` keeps the file and leaves no trace.
+            Fact::Partition(id) => known.identity.may_have_created(transaction?, id).then(|| {
+                let what = "has a partition that one transaction created, filled and may have truncated";
+                Doubt::of_removal(what).routine()
+            }),
             Fact::Type { column, signature } => {
                 let now = types.get(column).filter(|now| !is_same_type(now, signature))?;
                 Some(Doubt::of_column(

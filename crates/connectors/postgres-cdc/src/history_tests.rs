@@ -1,4 +1,4 @@
-//! Failovers, and state that Weir 0.1 has stored.
+//! Failovers, restored images, and state that Weir 0.1 has stored.
 
 use bytes::Bytes;
 use weir_core::{RetryHint, Value};
@@ -147,4 +147,42 @@ async fn state_of_the_first_release_goes_on_with_its_values_and_its_partitions()
     job.settings = given;
     database.psql("DROP TABLE late");
     assert_changed(&mut job, "lost a partition").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_image_stops_the_jobs_whose_table_has_another_history() {
+    let (mut database, mut jobs) = (server(&[]), Vec::new());
+    for table in ["lost", "missed", "intact", "copied"] {
+        create(&database, table, "n int");
+        let mut job = Job::started(&database, &settings(&database, table, &["id INT"], 1)).await;
+        job.restore(&job.checkpoint());
+        jobs.push(job);
+    }
+    let data = database.psql("INSERT INTO intact VALUES (1); SHOW data_directory");
+    let image = format!("{data}.image");
+    database.kill();
+    assert!(std::process::Command::new("cp").arg("-a").args([&data, &image]).status().unwrap().success());
+    database.start_again();
+    let fill = |bytes: u32| format!("SELECT pg_logical_emit_message(true, 'fill', repeat('x', {bytes}))");
+    database.psql(&format!("INSERT INTO lost VALUES (1); INSERT INTO copied VALUES (1); {}", fill(500_000)));
+    // This one has the lost row from a snapshot.
+    jobs[3] = Job::submit(&settings(&database, "copied", &["id INT"], 1)).await.unwrap();
+    for job in &mut jobs {
+        job.catch_up(&database).await;
+        job.restore(&job.checkpoint());
+    }
+    database.kill();
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(&image, &data).unwrap();
+    database.start_again();
+    database.psql("INSERT INTO missed VALUES (1)");
+    database.psql(&format!("{}; INSERT INTO intact VALUES (2)", fill(2_000_000)));
+    for job in &mut jobs[..2] {
+        let error = job.failure().await;
+        assert_eq!((error.code, error.retry), (LOST, RetryHint::GiveUp), "{error}");
+        assert!(error.message.contains("restored image"), "{error}");
+    }
+    jobs[2].catch_up(&database).await;
+    assert_eq!(jobs[2].seen.changes, ["+I 1", "+I 2"]);
+    assert_changed(&mut jobs[3], "restarted or restored").await;
 }

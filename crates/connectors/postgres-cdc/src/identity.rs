@@ -41,6 +41,7 @@ pub struct Identity {
     /// | Key | Text |
     /// |---|---|
     /// | `file` | the id of the table's file |
+    /// | `started` | when the server was started |
     /// | `horizon` | the oldest transaction that was open |
     /// | `publication` | the versions of the catalog's rows by which it is published |
     /// | `column NAME` | the transaction that last altered it |
@@ -59,7 +60,7 @@ pub struct Doubt {
     pub column: Option<String>,
     /// Whether it looks like a truncation, which a job may ignore.
     pub is_removal: bool,
-    /// Whether everyday statements cause it. A job without a checksum goes on, unless its sample differs.
+    /// Whether everyday statements cause it. A job without a checksum goes on with a warning.
     pub is_routine: bool,
 }
 
@@ -123,6 +124,11 @@ impl Doubt {
         Doubt { is_removal: true, ..Doubt::of_rows(what) }
     }
 
+    /// The same as one that everyday statements cause.
+    pub fn routine(self) -> Doubt {
+        Doubt { is_routine: true, ..self }
+    }
+
     /// One about a column, whose name ends the text.
     pub fn of_column(what: &str, name: &str, is_routine: bool) -> Doubt {
         let what = format!("{what} the column '{name}'");
@@ -136,17 +142,25 @@ impl Identity {
         self.stamps.get(key).zip(was.stamps.get(key)).is_some_and(|(now, was)| now != was)
     }
 
-    /// Whether a partition has another file than it had, or than its first, which has the partition's id.
-    pub fn has_rewritten_partition(&self, was: &Identity) -> bool {
-        self.partitions
-            .iter()
-            .any(|(id, file)| file != NO_FILE && file != was.partitions.get(id).unwrap_or(id))
+    /// The partitions with another file than they had, or than their first, which has the partition's id.
+    pub fn rewritten_partitions(&self, was: &Identity) -> Vec<&String> {
+        let files = self.partitions.iter().filter(|(_, file)| *file != NO_FILE);
+        files.filter(|&(id, file)| file != was.partitions.get(id).unwrap_or(id)).map(|(id, _)| id).collect()
+    }
+
+    /// Whether a partition may have been created by a transaction, or by one of its subtransactions.
+    pub fn may_have_created(&self, transaction: u32, partition: &str) -> bool {
+        /// Subtransactions have later ids. A bound keeps out those from before the ids wrapped around.
+        const LATER_MAX: u32 = 1 << 24;
+        let creator =
+            self.stamps.get(&format!("partition {partition}")).and_then(|id| id.parse::<u32>().ok());
+        creator.is_some_and(|creator| creator.wrapping_sub(transaction) < LATER_MAX)
     }
 
     /// The doubts that follow from the two alone. `is_rewritten` says whether a table without partitions may
     /// have got new rows with a new file.
     pub fn doubts_since(&self, was: &Identity, is_rewritten: bool) -> Vec<Doubt> {
-        let (mut doubts, has_rewritten_partition) = (Vec::new(), self.has_rewritten_partition(was));
+        let (mut doubts, has_rewritten_partition) = (Vec::new(), !self.rewritten_partitions(was).is_empty());
         // A new type rewrites every partition.
         let is_kept =
             |(id, file): (&String, &String)| file != NO_FILE && was.partitions.get(id) == Some(file);
@@ -174,7 +188,7 @@ impl Identity {
             doubts.push(match key.splitn(3, ' ').collect::<Vec<_>>()[..] {
                 ["publication"] => Doubt::of_rows("may have been outside its publication, which was altered"),
                 // Options that leave changes out stop the job at any look while they hold.
-                ["options"] => Doubt { is_routine: true, ..Doubt::of_rows("is in an altered publication") },
+                ["options"] => Doubt::of_rows("is in an altered publication").routine(),
                 ["partition", _] => Doubt::of_rows("has a partition that was detached and attached again"),
                 ["label", _, name] => {
                     Doubt::of_column("has other labels or fields in the type of", name, false)

@@ -4,11 +4,12 @@
 //! ```text
 //! options     the connector's description, and its SQL tables
 //! settings    the settings of the source
-//! position    what checkpoints store, with `identity`, `checksum`, `sample` and `stored`
+//! position    what checkpoints store, with `identity`, `checksum` and `stored`
 //! inspect     can this table be followed? With `storage` and `publication`
 //! guard       has it changed outside its log?
 //! slot        the replication slot: who may use it, and whether it has all changes
 //! timeline    does the server's log contain what was read?
+//! replay      the same within one timeline
 //! wire        a connection that gets values as text, also for replication
 //! pgoutput    the messages of logical replication
 //! decoder     messages -> changes of the declared columns
@@ -34,8 +35,8 @@ mod pgoutput;
 mod position;
 mod publication;
 mod reader;
+mod replay;
 mod reselect;
-mod sample;
 mod settings;
 mod slot;
 mod snapshot;

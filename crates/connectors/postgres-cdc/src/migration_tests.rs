@@ -36,6 +36,12 @@ async fn assert_follows(job: &mut Job, database: &PostgresServer, migrations: &[
     }
 }
 
+async fn assert_warns(job: &mut Job, database: &PostgresServer, reason: &str) {
+    job.catch_up(database).await;
+    let warnings = job.gauges.warnings();
+    assert!(warnings.iter().any(|(_, text)| text.contains(reason)), "{reason}: {warnings:?}");
+}
+
 const PLAIN_ROWS: &str = "SELECT id, n::numeric(20, 2), m FROM t";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -51,6 +57,7 @@ async fn migration_that_keeps_the_rows_is_followed() {
         "ALTER TABLE t SET UNLOGGED; ALTER TABLE t SET LOGGED",
     ];
     assert_follows(&mut job, &database, &migrations, PLAIN_ROWS).await;
+    assert!(job.gauges.warnings().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,9 +93,10 @@ async fn statement_that_changes_rows_outside_the_log_stops_the_job() {
         job.restore(&before);
         job.settings = with(&job.settings, &[("changelog_mode", "upsert")]);
         match reason {
-            // Only a checksum tells this from a new owner.
-            "altered publication" => {}
-            "rewritten with a change of" => assert_changed(&mut job, "rows differ").await,
+            // Only a checksum tells these from a new owner, or a new constraint.
+            "altered publication" | "rewritten with a change of" => {
+                assert_warns(&mut job, &database, reason).await
+            }
             _ => assert_changed(&mut job, "no checksum").await,
         }
     }
@@ -98,8 +106,9 @@ async fn statement_that_changes_rows_outside_the_log_stops_the_job() {
 async fn job_without_a_checksum_follows_what_is_harmless_and_may_trust_the_rest() {
     let database = server(&[]);
     let mut job = stopped(&database, "t", PLAIN, "upsert").await;
+    assert_follows(&mut job, &database, &["VACUUM FULL t"], PLAIN_ROWS).await;
+    assert!(job.gauges.warnings().is_empty());
     let migrations = [
-        "VACUUM FULL t",
         "ALTER TABLE t ALTER unread TYPE int8",
         "ALTER TYPE t_mood ADD VALUE 'new'; ALTER TABLE t ALTER n SET NOT NULL",
         "CREATE TABLE other (id int); ALTER PUBLICATION t ADD TABLE other",
@@ -195,12 +204,20 @@ async fn rows_whose_updates_were_refused_are_bounded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sample_finds_a_conversion_behind_a_wider_type() {
+async fn job_without_a_checksum_warns_of_what_looks_like_a_harmless_migration() {
     let database = server(&[]);
-    for column in ["id", "n"] {
-        let mut job = stopped(&database, column, PLAIN, "upsert").await;
-        database.psql(&"ALTER TABLE $ ALTER $ TYPE int8 USING $ * 1000".replace('$', column));
-        assert_changed(&mut job, "rows differ").await;
+    let unlogged = "ALTER TABLE $ SET UNLOGGED; INSERT INTO $ VALUES (9); ALTER TABLE $ SET LOGGED";
+    let cases = [
+        (PLAIN, "ALTER TABLE $ ALTER n TYPE int8 USING nullif(n, 7)".to_owned(), "another type"),
+        (PLAIN, format!("{unlogged}, ALTER unread TYPE int8"), "unlogged"),
+        (PARTITIONED, unlogged.replace('$', "$_old"), "unlogged"),
+    ];
+    for (number, (setup, statements, reason)) in cases.into_iter().enumerate() {
+        let table = format!("t{number}");
+        let mut job = stopped(&database, &table, setup, "upsert").await;
+        job.settings = with(&job.settings, &[("truncate", "ignore")]);
+        database.psql(&statements.replace('$', &table));
+        assert_warns(&mut job, &database, reason).await;
     }
 }
 

@@ -18,7 +18,6 @@ use weir_operator_api::{OperatorError, Result};
 
 use crate::checksum::Checksum;
 use crate::identity::{Identity, Known};
-use crate::sample::Sample;
 use crate::settings::SourceSettings;
 use crate::stored::{count, field, items, list, map, of_list, of_map, optional, text};
 use crate::wire::Row;
@@ -67,10 +66,10 @@ pub struct Position {
     pub timeline: Option<Timeline>,
     /// No emitted row depends on the log from here on. `lsn` also passes the changes of other tables.
     pub reach: Lsn,
+    /// The time of the commit just before `reach`, if a change has set that.
+    pub reach_unix_us: Option<i64>,
     /// That of all rows so far, good and bad, if the job has seen all and gets old rows.
     pub checksum: Option<Checksum>,
-    /// Some of the rows so far, for when there is no checksum.
-    pub sample: Sample,
     /// How many rows of the table were never emitted, because they are bad records.
     pub absent_count: u64,
     /// The emitted rows whose updates were bad records: their values by column, without nulls.
@@ -133,14 +132,17 @@ impl Position {
         }
     }
 
-    /// Adds a row to the checksum and the sample `count` times.
+    /// Adds a row to the checksum `count` times.
     pub fn sum(&mut self, row: &Row, settings: &SourceSettings, count: i64) {
         if let Some(checksum) = &mut self.checksum {
             checksum.add(row, &settings.fields, count);
         }
-        // A trusted migration could outdate it.
-        if !settings.trusts_migrations {
-            self.sample.add(row, &settings.fields, count);
+    }
+
+    /// Notes that the job has read a change of this transaction.
+    pub fn depend_on(&mut self, commit: Lsn, time_unix_us: i64) {
+        if commit >= self.reach {
+            (self.reach, self.reach_unix_us) = (Lsn(commit.0 + 1), Some(time_unix_us));
         }
     }
 
@@ -186,8 +188,8 @@ impl Position {
             ("lsn", self.lsn.to_value()),
             ("timeline", self.timeline.map_or(Value::Null, timeline)),
             ("reach", self.reach.to_value()),
+            ("reach_unix_us", self.reach_unix_us.map_or(Value::Null, |time| Value::Text(time.to_string()))),
             ("checksum", self.checksum.as_ref().map_or(Value::Null, Checksum::to_value)),
-            ("sample", self.sample.to_value()),
             ("absent_count", Value::Integer(self.absent_count as i64)),
             ("kept", Value::List(kept.collect())),
             ("known", self.known.as_deref().map_or(Value::Null, Known::to_value)),
@@ -221,12 +223,12 @@ impl Position {
                 .chain(open.map(|(commit, _)| Lsn(commit.0.saturating_add(1))));
             Some(Position {
                 reach: optional(value, "reach", Lsn::of_value)?.unwrap_or(points.fold(lsn, Lsn::max)),
+                reach_unix_us: optional(value, "reach_unix_us", |of| of.as_text()?.parse::<i64>().ok())?,
                 lsn,
                 open,
                 segments,
                 timeline: optional(value, "timeline", timeline)?,
                 checksum: optional(value, "checksum", Checksum::of_value)?,
-                sample: optional(value, "sample", Sample::of_value)?.unwrap_or_default(),
                 absent_count: optional(value, "absent_count", count)?.unwrap_or_default(),
                 kept: Arc::new(
                     optional(value, "kept", |all| items(all, kept))?.into_iter().flatten().collect(),

@@ -21,14 +21,13 @@ use weir_postgres::values::RowDecoder;
 use crate::changes::Stream;
 use crate::checksum::Checksum;
 use crate::guard::{Guard, SharedKnown};
-use crate::identity::Known;
+use crate::identity::{Doubt, Known};
 use crate::inspect::{Followed, connect, inspect};
 use crate::output::{Output, QUEUED_STEPS_MAX, ROWS, Step};
 use crate::position::{Lsn, Position, Submission, Timeline};
-use crate::sample::Sample;
 use crate::settings::{SourceSettings, Start};
 use crate::wire::{Dialer, Mode, Wire};
-use crate::{slot, snapshot, timeline};
+use crate::{replay, slot, snapshot, timeline};
 
 /// The split that holds the watermark back.
 pub const HOLD: SplitIndex = SplitIndex(1);
@@ -85,10 +84,12 @@ impl CdcReader {
         let known = position.as_mut().map(|at| restore(at, &submission, &settings));
         let known = SharedKnown::new(known.unwrap_or_default());
         if settings.is_slot_temporary {
-            settings.slot = format!(
-                "weir_temporary_{}",
-                submission.token.replace(|mark: char| !mark.is_ascii_hexdigit(), "")
-            );
+            let digits = submission.token.replace(|mark: char| !mark.is_ascii_hexdigit(), "");
+            settings.slot = format!("{}{digits}", slot::TEMPORARY);
+            // A table that was not published is so only for this reader.
+            if !submission.identity.stamps.contains_key("publication") {
+                settings.publication.clone_from(&settings.slot);
+            }
         }
         // Weir 0.1, which stored no stamps, refused inexact values. Such rows must not be retracted.
         let decoder = match submission.identity.stamps.is_empty() && !settings.is_upsert {
@@ -139,9 +140,6 @@ fn restore(position: &mut Position, submission: &Submission, settings: &SourceSe
         identity.partitions.extend(new_partitions.into_iter().map(|id| (id.clone(), id)));
         Known { identity, ..Known::default() }
     });
-    if settings.trusts_migrations {
-        position.sample = Sample::default();
-    }
     let checksum = position.checksum.take().filter(|_| known.is_summed && settings.needs_old_rows);
     position.checksum = checksum.map(|checksum| checksum.for_fields(&settings.fields));
     Known { is_summed: position.checksum.is_some(), ..known }
@@ -267,17 +265,23 @@ impl Follower {
                 Some(wire) => wire,
                 None => timeline::open(dialer, &output.position).await?,
             };
-            let (submitted, stall) = (&self.submission.identity, &self.stall);
-            let stream = Stream { dialer, submitted, followed: &followed, guard: &guard, confirmed, stall };
+            let (submitted, stall, gauges) = (&self.submission.identity, &self.stall, &self.gauges);
+            let stream =
+                Stream { dialer, submitted, followed: &followed, guard: &guard, confirmed, stall, gauges };
             stream.run(wire, &mut output).await
         };
         tokio::try_join!(read, self.watch(&guard, &membership)).map(drop)
     }
 
     /// Takes the slot for a job that has no rows yet, so that nothing before now can be in doubt.
-    async fn begin(&self, guard: &Guard<'_>, followed: Followed) -> Result<(Followed, Wire, Position)> {
+    async fn begin(&self, guard: &Guard<'_>, mut followed: Followed) -> Result<(Followed, Wire, Position)> {
         let (dialer, client, settings) = (&self.dialer, guard.client, &*self.dialer.settings);
         dialer.in_time(slot::take(client, dialer)).await?;
+        if settings.is_slot_temporary && settings.publication == settings.slot {
+            slot::drop_publication_later(dialer).await?;
+            // That of an earlier attempt may have been dropped since the first look.
+            followed = dialer.in_time(inspect(client, settings)).await?;
+        }
         let followed = slot::publish(client, dialer, followed).await?;
         let mut wire = dialer.open(Mode::Replication).await?;
         let mut position = slot::create(client, dialer, &mut wire, &followed, &self.submission.slot).await?;
@@ -298,13 +302,20 @@ impl Follower {
         let (dialer, client, settings) = (&self.dialer, guard.client, &*self.dialer.settings);
         let history = timeline::history(&mut dialer.open(Mode::Replication).await?).await?;
         timeline::follow(&mut position, &history, settings)?;
-        dialer.in_time(slot::check(client, settings, Some(position.lsn))).await?;
+        let state = dialer.in_time(slot::check(client, settings, Some(position.lsn))).await?;
         followed.check_published(&position.membership, settings)?;
         if position.absent_count > 0 && !settings.is_upsert {
             followed.check_declared(&self.known.lock().identity, settings)?;
         }
+        // A snapshot does not tell its transactions, so `replay` cannot look for them.
+        let is_unproven = position.reach_unix_us.is_none() && state.confirmed < position.reach;
+        if is_unproven && followed.identity.is_restamped(&self.known.lock().identity, "started") {
+            let what = "is on a server that was restarted or restored as the job began";
+            self.known.lock().doubts.push(Doubt::of_rows(what).routine());
+        }
         let followed = guard.look().await?;
         dialer.in_time(slot::take(client, dialer)).await?;
+        replay::check(client, dialer, followed.table.oid, &position).await?;
         Ok((followed, timeline::open(dialer, &position).await?, position))
     }
 

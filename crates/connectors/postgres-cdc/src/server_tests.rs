@@ -80,3 +80,23 @@ async fn table_with_a_generated_column_stays_writable() {
     job.catch_up(&database).await;
     assert_eq!(job.seen.changes, ["+I 1,2", "+U 1,3"]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn temporary_slot_takes_its_publication_along() {
+    let database = server(&[]);
+    create(&database, "t", "n int");
+    // As a restart of the server leaves one.
+    database.psql(&format!("CREATE PUBLICATION weir_temporary_{:032}", 0));
+    let given = settings(&database, "t", &["id INT"], 1);
+    let temporary = with(&given, &[("temporary_slot", "true")]);
+    let first = Job::started(&database, &temporary).await;
+    let mut second = Job::started(&database, &temporary).await;
+    let _job = Job::started(&database, &given).await;
+    drop(first);
+    until(&database, "SELECT count(*) = 2 FROM pg_publication").await;
+    database.psql("INSERT INTO t VALUES (1)");
+    second.catch_up(&database).await;
+    assert_eq!(second.seen.changes, ["+I 1"]);
+    drop(second);
+    until(&database, "SELECT array_agg(pubname) = '{t}' FROM pg_publication").await;
+}

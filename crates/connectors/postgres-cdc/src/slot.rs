@@ -8,6 +8,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use postgres_protocol::message::frontend;
 use tokio_postgres::Client;
 use weir_operator_api::{OperatorError, Result};
 use weir_postgres::{failure, quote, unreachable};
@@ -15,12 +16,14 @@ use weir_postgres::{failure, quote, unreachable};
 use crate::inspect::{Followed, ask, ask_one, inspect, not_ready};
 use crate::position::{Lsn, Position};
 use crate::settings::{SourceSettings, Start};
-use crate::wire::{Dialer, Wire, malformed};
+use crate::wire::{Dialer, Mode, Wire, malformed};
 
 /// Error code of a slot that lacks changes which the job needs.
 pub const LOST: &str = "postgres-cdc-slot-lost";
 /// Error code of a slot that another reader has.
 pub const IN_USE: &str = "postgres-cdc-slot-in-use";
+/// How the name of a temporary slot begins, and that of a publication which ends with it.
+pub const TEMPORARY: &str = "weir_temporary_";
 
 /// The first half of the key of advisory locks: "WEIR" in ASCII.
 const LOCK_CLASS: i32 = 0x5745_4952;
@@ -201,6 +204,33 @@ async fn wait_until_free(client: &Client, dialer: &Dialer) -> Result<()> {
     }
 }
 
+/// Makes the server drop the temporary publication when the reader has lost its lock, even by a kill. The
+/// statement outlives its connection, and commits as it waits, so that it holds back no vacuum. It also drops
+/// those that a restart of the server has left.
+pub async fn drop_publication_later(dialer: &Dialer) -> Result<()> {
+    let quiet = "SET client_min_messages = error;
+        SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'client_connection_check_interval'";
+    let slot = &dialer.settings.slot;
+    let wait_and_drop = format!(
+        "DO $$ DECLARE ended text; BEGIN
+            WHILE NOT pg_try_advisory_xact_lock({LOCK_CLASS}, hashtext('{slot}')) LOOP
+                PERFORM pg_sleep(0.5); COMMIT;
+            END LOOP;
+            FOR ended IN SELECT pubname FROM pg_publication
+                WHERE pubname ~ '^{TEMPORARY}[0-9a-f]{{32}}$' AND pg_has_role(pubowner, 'USAGE')
+            LOOP
+                IF pg_try_advisory_xact_lock({LOCK_CLASS}, hashtext(ended)) THEN
+                    EXECUTE format('DROP PUBLICATION IF EXISTS %I', ended);
+                END IF;
+            END LOOP;
+            COMMIT;
+        END $$"
+    );
+    let mut wire = dialer.open(Mode::Queries).await?;
+    wire.command(quiet).await?;
+    wire.outgoing.send(|out| frontend::query(&wait_and_drop, out)).await
+}
+
 /// Publishes the table unless it is published. This comes before the slot, since the server decodes each
 /// change with the catalog of its time.
 pub async fn publish(client: &Client, dialer: &Dialer, mut followed: Followed) -> Result<Followed> {
@@ -248,7 +278,7 @@ pub async fn create(
         Start::Latest | Start::Committed => state.confirmed,
     };
     let membership = followed.publication.membership.clone().unwrap_or_default();
-    Ok(Position { lsn, membership, timeline, ..Position::default() })
+    Ok(Position { lsn, reach: lsn, membership, timeline, ..Position::default() })
 }
 
 /// Marks the slot for standbys, if the settings ask for that.

@@ -10,7 +10,6 @@ use crate::guard::{Fact, Guard};
 use crate::inspect::Followed;
 use crate::output::Output;
 use crate::position::{Lsn, Position};
-use crate::sample::Sample;
 use crate::settings::Start;
 use crate::wire::{Dialer, Mode, Row, Wire, malformed};
 use crate::{slot, timeline};
@@ -52,23 +51,22 @@ pub async fn read(followed: &Followed, guard: &Guard<'_>, output: &mut Output) -
     Ok(())
 }
 
-/// Scans the table. Returns its checksum, its rows for the position's sample, and their point in the log.
+/// Scans the table. Returns its checksum, and its point in the log.
 pub async fn checksum(
     followed: &Followed,
     guard: &Guard<'_>,
     position: &Position,
-) -> Result<(Checksum, Sample, Lsn)> {
+) -> Result<(Checksum, Lsn)> {
     let ((mut wire, lsn), fields) = (begin(followed, guard, position).await?, &guard.dialer.settings.fields);
-    let (mut checksum, mut sample) = (Checksum::empty(fields), position.sample.emptied(fields));
+    let mut checksum = Checksum::empty(fields);
     wire.query(&format!("SELECT {} FROM {} t", list(&followed.columns), followed.only()), &[]).await?;
     while let Some(row) = wire.next_row().await? {
         if row.len() != followed.columns.len() {
             return Err(malformed());
         }
         checksum.add(&row, fields, 1);
-        sample.fill(&row, fields);
     }
-    Ok((checksum, sample, lsn))
+    Ok((checksum, lsn))
 }
 
 /// Columns of the table `t`, for a query.

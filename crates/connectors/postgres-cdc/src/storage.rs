@@ -41,6 +41,7 @@ const STAMPS: &str = "
         FROM within JOIN pg_type USING (oid))
     SELECT 'file', relfilenode::text FROM pg_class WHERE oid = $1
     UNION ALL SELECT 'horizon', (pg_snapshot_xmin(pg_current_snapshot())::text::int8 % 4294967296)::text
+    UNION ALL SELECT 'started', extract(epoch FROM pg_postmaster_start_time())::text
     UNION ALL SELECT 'column ' || attname, altered_by FROM read
     UNION ALL SELECT concat_ws(' ', 'label', e.oid, attname), enumlabel::text
         FROM within JOIN pg_enum e ON enumtypid = within.oid
@@ -83,7 +84,7 @@ pub async fn inspect(
     Ok(rows.iter().filter(|row| row.get("is_born")).map(|row| row.get(0)).collect())
 }
 
-/// Whether these partitions have no pages, and so not even deleted rows.
+/// Whether these tables have no pages, and so not even deleted rows.
 pub async fn are_empty(client: &Client, ids: &[&String]) -> Result<bool> {
     let sql = "SELECT FROM unnest($1::text[]::oid[]) id WHERE pg_relation_size(id) IS DISTINCT FROM 0";
     Ok(ask(client, sql, &[&ids]).await?.is_empty())
@@ -131,7 +132,7 @@ pub async fn first_values(
 ) -> Result<BTreeMap<String, Option<String>>> {
     let id = table.oid.to_string();
     let is_rewritten = match table.kind {
-        'p' => now.has_rewritten_partition(submitted),
+        'p' => !now.rewritten_partitions(submitted).is_empty(),
         _ => now.stamps.get("file") != submitted.stamps.get("file").or(Some(&id)),
     };
     let ids: Vec<&String> = now.partitions.keys().chain([&id]).collect();

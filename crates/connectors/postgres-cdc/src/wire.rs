@@ -207,11 +207,14 @@ impl Wire {
 
 fn data_row(mut body: Bytes) -> Option<Row> {
     let count = body.try_get_u16().ok()?;
-    let value = |_| match body.try_get_i32().ok()? {
-        -1 => Some(None),
-        len => take_bytes(&mut body, len).map(Some),
-    };
-    (0..count).map(value).collect()
+    let mut row = Row::with_capacity(usize::from(count));
+    for _ in 0..count {
+        row.push(match body.try_get_i32().ok()? {
+            -1 => None,
+            len => Some(take_bytes(&mut body, len)?),
+        });
+    }
+    Some(row)
 }
 
 impl Incoming {
@@ -253,7 +256,8 @@ impl Incoming {
         if *is_patient { read.await } else { dialer.in_time(read).await }
     }
 
-    async fn message(&mut self) -> Result<(u8, Bytes)> {
+    /// Waits for the next message.
+    pub async fn message(&mut self) -> Result<(u8, Bytes)> {
         loop {
             match self.buffered()? {
                 Some(message) => return Ok(message),
