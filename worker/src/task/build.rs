@@ -440,7 +440,9 @@ impl TaskParts {
                 }
                 OpenedOperator::Writer(writer) => {
                     let uid = planned[node].uid.clone();
-                    sinks.push(TaskSink { uid, writer, node, prepared: None, uncommitted: VecDeque::new() });
+                    // Sinks may go on with the delivery of restored rows, also when no new ones come.
+                    let (due, uncommitted) = (Some(self.environment.clock.monotonic()), VecDeque::new());
+                    sinks.push(TaskSink { uid, writer, node, due, prepared: None, uncommitted });
                     NodeBody::Sink(sinks.len() - 1)
                 }
             };
@@ -453,8 +455,6 @@ impl TaskParts {
             writers: self.writers,
             counters: self.counters,
             flush_interval: self.plan.options.flush_interval,
-            // Sinks may go on with the delivery of restored rows, also when no new ones come.
-            sinks_due: Some(clock.monotonic()),
             state_due: clock.monotonic(),
             snapshots: self.snapshots,
             freeze: Duration::ZERO,

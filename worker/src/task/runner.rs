@@ -46,6 +46,8 @@ pub struct TaskSink {
     pub writer: Box<dyn SinkWriter>,
     /// Its index in the chain.
     pub node: usize,
+    /// When it is flushed next; `None` if it has no new rows.
+    pub due: Option<Duration>,
     /// What it prepared for the current checkpoint.
     pub prepared: Option<PreparedOutput>,
     /// What it prepared since the last checkpoint that is known to be committed.
@@ -84,8 +86,6 @@ pub struct TaskRunner {
     pub clock: Arc<dyn Clock>,
     /// Longest time that a row waits before it is sent on, and that a sink waits before it is flushed.
     pub flush_interval: Duration,
-    /// When the sinks are flushed next; `None` if they have no new rows.
-    pub sinks_due: Option<Duration>,
     /// When the size of the state is measured next.
     pub state_due: Duration,
     /// Takes the snapshots; absent when the job has no checkpoints.
@@ -285,11 +285,11 @@ impl TaskRunner {
 
     /// Passes rows to a sink. Returns those that it refuses.
     async fn write(&mut self, sink: usize, batch: Batch) -> Result<Vec<BadRecord>, TaskError> {
-        let TaskSink { uid, writer, node, .. } = &mut self.sinks[sink];
+        let TaskSink { uid, writer, node, due, .. } = &mut self.sinks[sink];
         self.chain.sink_begins(*node, &batch);
         let rows = batch.num_rows();
         let written = self.counters.watch_operator(*node, writer.write(batch)).await;
-        self.sinks_due = Some(self.clock.monotonic() + self.flush_interval);
+        *due = Some(self.clock.monotonic() + self.flush_interval);
         let bad = written.map_err(|error| self.chain.blame(TaskError::of_operator(uid, &error)))?;
         self.chain.sink_wrote();
         if bad.len() < rows && self.has_delivered(sink) != Some(false) {
@@ -395,7 +395,11 @@ impl TaskRunner {
 
     /// When [`TaskRunner::flush_due`] has to be called next.
     pub fn deadline(&self) -> Option<Duration> {
-        self.edges_due().into_iter().chain(self.sinks_due).chain(self.chain.wake_at()).min()
+        self.edges_due().into_iter().chain(self.sinks_due()).chain(self.chain.wake_at()).min()
+    }
+
+    fn sinks_due(&self) -> Option<Duration> {
+        self.sinks.iter().filter_map(|sink| sink.due).min()
     }
 
     fn edges_due(&self) -> Option<Duration> {
@@ -418,9 +422,8 @@ impl TaskRunner {
             return Ok(());
         }
         self.flush_edges().await?;
-        if self.sinks_due.is_some_and(|due| due <= now) {
-            self.sinks_due = None;
-            self.flush_sinks().await?;
+        if self.sinks_due().is_some_and(|due| due <= now) {
+            self.flush_sinks(now).await?;
         }
         if self.chain.wake_at().is_some_and(|wake_at| wake_at <= now) {
             self.chain.wake(now)?;
@@ -429,19 +432,20 @@ impl TaskRunner {
         Ok(())
     }
 
-    async fn flush_sinks(&mut self) -> Result<(), TaskError> {
-        let mut is_under_way = false;
+    async fn flush_sinks(&mut self, now: Duration) -> Result<(), TaskError> {
         for sink in 0..self.sinks.len() {
-            let TaskSink { uid, writer, node, .. } = &mut self.sinks[sink];
+            let TaskSink { uid, writer, node, due, .. } = &mut self.sinks[sink];
+            if due.take_if(|due| *due <= now).is_none() {
+                continue;
+            }
             let flushed = self.counters.watch_operator(*node, writer.flush()).await;
             flushed.map_err(|error| TaskError::of_operator(uid, &error))?;
             // Before the refused records are taken: a row may be refused at any moment.
-            is_under_way |= writer.background().is_some_and(|background| background.is_under_way());
+            if writer.background().is_some_and(|background| background.is_under_way()) {
+                *due = Some(self.clock.monotonic() + self.flush_interval.max(REFUSED_INTERVAL));
+            }
             self.take_refused(sink)?;
             self.replace_lost_rows(sink)?;
-        }
-        if is_under_way {
-            self.sinks_due = Some(self.clock.monotonic() + self.flush_interval.max(REFUSED_INTERVAL));
         }
         self.send_output().await
     }

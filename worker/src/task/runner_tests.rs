@@ -192,6 +192,7 @@ fn task() -> TestTask {
         uid: plan[node].uid.clone(),
         writer: Box::new(writer.clone()),
         node,
+        due: Some(Duration::ZERO),
         prepared: None,
         uncommitted: VecDeque::new(),
     };
@@ -201,7 +202,6 @@ fn task() -> TestTask {
         writers: BTreeMap::new(),
         counters: Arc::new(TaskCounters::new(Arc::clone(&shared), Vec::new())),
         flush_interval: Duration::from_millis(5),
-        sinks_due: Some(Duration::ZERO),
         state_due: Duration::ZERO,
         snapshots: Some(Arc::new(NoSnapshots)),
         freeze: Duration::ZERO,
@@ -259,6 +259,17 @@ async fn dead_letters_come_out_when_no_rows_follow_and_after_a_restore() {
         task.runner.flush_due().await.expect("flushes");
     }
     assert_eq!(task.runner.deadline(), None, "nothing is under way");
+}
+
+#[tokio::test]
+async fn busy_sink_does_not_put_off_the_flush_of_another() {
+    let mut task = task();
+    task.runner.write(0, rows(1)).await.expect("writes");
+    task.alerts.change(|outside| (outside.under_way, outside.refused) = (0, 1));
+    task.clock.advance(task.runner.flush_interval);
+    task.runner.write(1, rows(7)).await.expect("writes");
+    task.runner.flush_due().await.expect("flushes");
+    assert_eq!(task.letters.said(), ["7 rows", "1 rows"]);
 }
 
 #[tokio::test]
