@@ -16,13 +16,17 @@ const RELEASE_BEFORE: &str = "0.1.";
 /// The settings that it lacks, by the kind of an operator, a lookup table or a function.
 const NEW_SETTINGS: &[(&str, &[&str])] = &[
     ("call", &["keep_results", "same_results_as"]),
-    ("delta_sink", &["ignore_rollbacks", "map_columns", "time_zone", "zoneless_columns"]),
+    (
+        "delta_sink",
+        &["ignore_refused_updates", "ignore_rollbacks", "map_columns", "time_zone", "zoneless_columns"],
+    ),
     ("delta_source", &["time_ordered", "time_zone"]),
     ("iceberg_sink", &["database_is_implied", "ignore_rollbacks", "map_columns", "upsert_enabled"]),
     ("iceberg_source", &["database_is_implied", "time_ordered"]),
     ("jdbc", &["local_columns", "time_zone"]),
-    ("jdbc_sink", &["ignore_replacement", "local_columns", "ordered", "time_zone"]),
+    ("jdbc_sink", &["ignore_refused_updates", "ignore_replacement", "local_columns", "ordered", "time_zone"]),
     ("jdbc_source", &["filtering", "ignore_replacement", "local_columns", "needed_rows", "time_zone"]),
+    ("kafka_sink", &["ignore_refused_updates"]),
     ("lookup", &["keep_results"]),
     (
         "postgres_cdc_source",

@@ -1,10 +1,23 @@
 //! A refused update deletes nothing. A sink that still holds the first half of the update takes it back. One
-//! that has passed it on as a deletion cannot, and stops the job. *Pure*.
+//! that has passed it on as a deletion cannot, and stops the job. One that cannot tell warns. *Pure*.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use weir_operator_api::{OperatorError, Result};
+use weir_connector_spec::{Setting, Takes, setting};
+use weir_core::{Changes, Settings};
+use weir_operator_api::{Gauges, OperatorError, Result, SinkContext};
+
+/// The setting that turns the stop into a warning. A sink declares and checks it with its others.
+pub const IGNORE_REFUSED_UPDATES: Setting = setting(
+    "ignore_refused_updates",
+    Takes::Boolean,
+    "Goes on with a warning if the old row of a refused update is already deleted.",
+)
+.or("false")
+.in_sql();
+
+const CODE: &str = "update-refused";
 
 /// How many keys are remembered at least. Twice as many take about a megabyte.
 const KEYS_KEPT: usize = 32_768;
@@ -12,15 +25,30 @@ const KEYS_KEPT: usize = 32_768;
 /// The keys whose last change is a `-U` that the sink has passed on as a deletion.
 ///
 /// An update that changes its key, or whose new row a filter drops, has no second half. So a key is forgotten
-/// at the second checkpoint after it, or after many others.
+/// at the second checkpoint after it, after many others, and at a restart.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct SplitUpdates {
     newer: BTreeSet<u64>,
     older: BTreeSet<u64>,
+    /// Whether the updates of the input have first halves.
+    has_halves: bool,
+    is_ignored: bool,
+    gauges: Gauges,
 }
 
 impl SplitUpdates {
+    /// Those of a writer that opens.
+    pub fn new(context: &SinkContext) -> SplitUpdates {
+        let is_ignored = Settings::new("", &context.settings).boolean(IGNORE_REFUSED_UPDATES.name);
+        SplitUpdates {
+            has_halves: matches!(Changes::of(&context.input), Changes::Full { .. }),
+            is_ignored: is_ignored.unwrap_or(false),
+            gauges: context.gauges.clone(),
+            ..SplitUpdates::default()
+        }
+    }
+
     /// The `-U` of a key can no longer be taken back.
     pub fn passed_on(&mut self, key: &[u8]) {
         if self.newer.len() >= KEYS_KEPT {
@@ -29,29 +57,31 @@ impl SplitUpdates {
         self.newer.insert(hash(key));
     }
 
-    /// Whether no key is remembered, so that a sink need not work out the keys of its rows.
-    pub fn is_empty(&self) -> bool {
-        self.newer.is_empty() && self.older.is_empty()
-    }
-
     /// The sink has taken a later change of a key.
     pub fn accepted(&mut self, key: &[u8]) {
         self.forget(key);
     }
 
-    /// The sink refuses the `+U` of a key, for a reason.
+    /// The sink refuses the `+U` of a key, for a reason, and holds no `-U` to take back.
     ///
-    /// **Errors**: `update-refused` if the old row is deleted.
+    /// **Errors**: `update-refused` if the old row is known to be deleted.
     pub fn refused(&mut self, key: &[u8], reason: &str) -> Result<()> {
-        if !self.forget(key) {
-            return Ok(());
+        if self.forget(key) && !self.is_ignored {
+            let message = format!(
+                "the new row of an update is refused, and the deletion of its old row is already passed on: \
+                 {reason}. Make the target take the row, correct it in the job, or set \
+                 'ignore-refused-updates' = 'true' (in YAML 'ignore_refused_updates'), and start from the \
+                 last checkpoint"
+            );
+            return Err(OperatorError::user(CODE, message));
         }
-        let message = format!(
-            "the new row of an update is refused, and the deletion of its old row is already passed on: \
-             {reason}. Make the target take the row, or correct it in the job, and start from the last \
-             checkpoint"
-        );
-        Err(OperatorError::user("update-refused", message))
+        // The `-U` may be forgotten, or have had another key. But a filter may have dropped it, so no stop.
+        if self.has_halves {
+            let text = "the new row of an update is refused, and its old row, if the target had one, is \
+                        deleted: see the dead letters of the sink, and update those rows again";
+            self.gauges.warn(CODE, text);
+        }
+        Ok(())
     }
 
     /// To be called at each checkpoint.
@@ -60,7 +90,7 @@ impl SplitUpdates {
     }
 
     fn forget(&mut self, key: &[u8]) -> bool {
-        if self.is_empty() {
+        if self.newer.is_empty() && self.older.is_empty() {
             return false;
         }
         let hash = hash(key);
@@ -91,6 +121,19 @@ mod tests {
         assert!(updates.refused(b"b", "too long").is_ok());
         updates.age();
         assert!(updates.refused(b"c", "too long").is_ok());
+    }
+
+    #[test]
+    fn deletion_that_is_ignored_or_forgotten_is_a_warning() {
+        let warnings = |mut updates: SplitUpdates, deleted: &[u8]| {
+            updates.passed_on(deleted);
+            updates.refused(b"a", "too long").expect("the job goes on");
+            updates.gauges.warnings().len()
+        };
+        let full = || SplitUpdates { has_halves: true, ..SplitUpdates::default() };
+        assert_eq!(warnings(SplitUpdates { is_ignored: true, ..full() }, b"a"), 1);
+        assert_eq!(warnings(full(), b"b"), 1);
+        assert_eq!(warnings(SplitUpdates::default(), b"b"), 0);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The connector `delta`, with all its settings and options, and how a SQL table becomes settings.
 
+use weir_connector_kit::split_updates::IGNORE_REFUSED_UPDATES;
 use weir_connector_spec::Takes::{
     Boolean, Choice, Duration, Ignored, Integer, Refused, Structure, Text, Texts,
 };
@@ -78,6 +79,7 @@ const WRITING: &[Setting] = &[
     )
     .or("false")
     .in_sql(),
+    IGNORE_REFUSED_UPDATES,
     setting("maintenance", Boolean, "Merges small files, and deletes versions that have expired.")
         .or("true")
         .in_sql(),

@@ -52,7 +52,7 @@ struct Gathered {
     rows: RecordBatch,
     /// What each row does; empty if all are written.
     changes: Vec<Change>,
-    /// Why its only row is refused, if it is.
+    /// Why its only row is refused, if that is a `+U`.
     refusal: Option<String>,
 }
 
@@ -136,7 +136,7 @@ impl DeltaWriter {
             saved_count: 0,
             has_overwritten: false,
             has_written: target::saved_id(&context.restored, &version.store.name).is_some(),
-            split: SplitUpdates::default(),
+            split: SplitUpdates::new(context),
         };
         match saved_overwrite(settings, &context.restored)? {
             Some(Some(saved)) => writer.resume(version, saved)?,
@@ -210,11 +210,15 @@ impl DeltaWriter {
         match self.layout.converted(batch, Change::of_rows(batch)) {
             Ok(gathered) => self.keep(gathered),
             Err(reason) if count == 1 => {
+                let is_update =
+                    batch.changes().is_some_and(|of| of.value(0) == ChangeKind::UpdateAfter as i8);
                 if !self.layout.key.is_empty()
                     && let Ok(key) = self.layout.converted(batch, vec![Change::Refused])
                 {
                     self.gathered_bytes += reason.len();
-                    self.keep(Gathered { refusal: Some(reason.clone()), ..key });
+                    self.keep(Gathered { refusal: is_update.then(|| reason.clone()), ..key });
+                } else if is_update {
+                    self.split.refused(&[], &reason)?;
                 }
                 let row = batch.records.project(&self.layout.inputs)?;
                 let mut line = Vec::new();
@@ -400,14 +404,15 @@ impl Layout {
         if !self.key.is_empty() {
             let keys = comparable(gathered, &self.key)?;
             let key = |(batch, row): &RowPlace| keys[*batch].row(*row);
-            for place in &places {
+            places.sort_unstable_by(|one, two| key(one).cmp(&key(two)).then(two.cmp(one)));
+            for (index, place) in places.iter().enumerate().rev() {
+                let is_first_half = |of: &RowPlace| change(of) == Change::Retract && key(of) == key(place);
                 match &gathered[place.0].refusal {
-                    _ if split.is_empty() => break,
+                    Some(_) if places.get(index + 1).is_some_and(is_first_half) => {}
                     Some(reason) => split.refused(key(place).as_ref(), reason)?,
                     None => split.accepted(key(place).as_ref()),
                 }
             }
-            places.sort_unstable_by(|one, two| key(one).cmp(&key(two)).then(two.cmp(one)));
             let mut later: Option<RowPlace> = None;
             places.retain(|place| match (change(place), later.replace(*place)) {
                 (Change::Retract, Some(later)) => {

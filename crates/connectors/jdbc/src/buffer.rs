@@ -109,12 +109,11 @@ impl Buffer {
         self.row_count += 1;
     }
 
-    /// The new row of a key is refused, so its old row stays.
-    pub fn cancel_retraction(&mut self, key: &[u8]) {
-        if let Some(last) = self.changes.get_mut(key) {
-            self.open_update_count -= usize::from(std::mem::take(&mut last.is_first_half));
-            last.retracted = None;
-        }
+    /// The new row of a key is refused, so its old row stays. Returns whether it had the retraction.
+    pub fn cancel_retraction(&mut self, key: &[u8]) -> bool {
+        let Some(last) = self.changes.get_mut(key) else { return false };
+        self.open_update_count -= usize::from(std::mem::take(&mut last.is_first_half));
+        last.retracted.take().is_some()
     }
 
     /// The keys whose last change is the first half of an update.

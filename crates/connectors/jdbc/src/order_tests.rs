@@ -17,6 +17,7 @@ use crate::tests::{Database, error_of, on_all};
 on_all!(
     changes_that_were_valid_in_their_order_are_applied,
     upsert_leaves_other_keys_alone,
+    submission_warns_of_rejected_updates,
     upsert_keeps_a_key_of_any_type,
     sinks_wait_for_each_other_at_a_foreign_key
 );
@@ -159,4 +160,14 @@ async fn sinks_wait_for_each_other_at_a_foreign_key(database: Database) {
         database.sql("SELECT * FROM orders ORDER BY k; SELECT COUNT(*) FROM weir_rejects"),
         "1|2\n2|2\n1"
     );
+}
+
+async fn submission_warns_of_rejected_updates(database: Database) {
+    database.sql("CREATE TABLE t (k INT PRIMARY KEY)");
+    let (factory, input) = (JdbcSink::default(), weir_testkit::rules::updating("k INT"));
+    for rejects in ["false", "true"] {
+        let settings = database.settings("t", &[("key", "k"), ("rejects", rejects)]);
+        let risks = factory.preflight_with_input(&settings, &input).await.expect("the table fits");
+        assert_eq!(risks.concat().contains("without a row"), rejects == "true", "{risks:?}");
+    }
 }

@@ -1,6 +1,7 @@
 //! Compares a sink with its table. What is missing is refused with the statement that adds it.
 
 use arrow_schema::{Fields, Schema};
+use weir_core::Changes;
 use weir_core::batch::is_changing;
 use weir_operator_api::Result;
 use weir_postgres::{UNREACHABLE, refused};
@@ -67,7 +68,15 @@ pub async fn check_sink(settings: &SinkSettings, input: &Schema) -> Result<Vec<S
             target.table.quoted
         )
     });
-    Ok(risks.chain(single).collect())
+    // Rows are set aside when they are published, where the halves of updates are no longer known.
+    let split = (settings.rejects && matches!(Changes::of(input), Changes::Full { .. })).then(|| {
+        format!(
+            "an update that goes to weir_rejects leaves its key without a row in {} if its halves arrive \
+             apart. Without 'sink.rejects' (in YAML 'rejects') the job stops instead",
+            target.table.quoted
+        )
+    });
+    Ok(risks.chain(single).chain(split).collect())
 }
 
 /// The columns that a sink writes, if the table is fit for that.

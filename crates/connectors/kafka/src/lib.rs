@@ -18,6 +18,7 @@
 //! change_events records of databases -> any number of rows; tombstones -> deletions (worker)
 //! lag         how far a reader is behind (worker)
 //! sink        rows -> records, written ahead into the checkpoint (worker)
+//! updates     deletions that a refused update must not cause (worker)
 //! partition_count  how many partitions the topic of a sink has (worker)
 //! envelope    columns -> time, partition and headers of a record (worker)
 //! headers     headers <-> columns (worker)
@@ -72,6 +73,7 @@ mod table;
 mod topic_ids;
 pub mod transactions;
 mod turns;
+mod updates;
 
 #[cfg(test)]
 mod bytes_tests;

@@ -1,5 +1,6 @@
 //! The connectors `kafka` and `upsert-kafka`, with all their settings, options and metadata.
 
+use weir_connector_kit::split_updates::IGNORE_REFUSED_UPDATES;
 use weir_connector_spec::Takes::{
     Boolean, Choice, Duration, Ignored, Integer, Refused, Structure, Text, Texts,
 };
@@ -89,6 +90,7 @@ const WRITING: &[Setting] = &[
     setting("not_in_value", Texts, "Columns to leave out of the value, besides `partition` and `headers`."),
     setting("fold_updates", Boolean, "Omits a tombstone that directly precedes a value of its key.")
         .or("false"),
+    IGNORE_REFUSED_UPDATES,
     // Each checkpoint costs each slot a transaction of some milliseconds.
     setting("slots", Integer(1, 256), "The maximum parallelism of an exactly-once sink.").or("8"),
     // The default is that of brokers; the maximum is a little less than librdkafka can send.

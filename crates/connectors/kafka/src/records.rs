@@ -95,6 +95,12 @@ pub fn write(record: OutputRecord<'_>, piece: &mut Vec<u8>) {
     piece.extend_from_slice(record.headers);
 }
 
+/// Appends the records of one piece to another. Both are made by [`write()`], or empty.
+pub fn append(more: &[u8], piece: &mut Vec<u8>) {
+    let start = usize::from(!piece.is_empty());
+    piece.extend_from_slice(more.get(start..).unwrap_or_default());
+}
+
 /// Calls `take` with each record of a piece, from an offset on that an earlier call gave (or 0), until it
 /// says that it does not take one. Returns where that one begins, or the length of the piece.
 ///
@@ -141,7 +147,8 @@ pub fn partition_of(key: &[u8], partition_count: i32) -> i32 {
     (murmur2(key) & 0x7fff_ffff) as i32 % partition_count.max(1)
 }
 
-fn murmur2(data: &[u8]) -> u32 {
+/// A hash that is the same in every version.
+pub fn murmur2(data: &[u8]) -> u32 {
     const M: u32 = 0x5bd1_e995;
     let mut hash = 0x9747_b28c ^ data.len() as u32;
     let (words, rest) = data.as_chunks::<4>();

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
-use weir_core::Value;
-use weir_testkit::KafkaBroker;
+use weir_core::{Batch, Value};
+use weir_operator_api::{SinkContext, SinkCut, SinkFactory, SinkState};
 use weir_testkit::rules::{
     FaultySetup, History, Migration, Outcome, RefusedUpdate, SinkCheck, SourceCheck, Values, updating,
 };
+use weir_testkit::sink_contract::context;
+use weir_testkit::{KafkaBroker, read_rows};
 
 use crate::tests::settings;
 use crate::{KafkaSink, KafkaSource};
@@ -133,6 +135,40 @@ async fn update_that_is_too_long() -> RefusedUpdate {
     check(std::slice::from_ref(&upsert), &format!("-U 1 a | +I 2 {long} | +U 1 {long}")).await;
     check(&[("format", "debezium-json".into())], &update).await;
     check(&[upsert, ("fold_updates", true.into())], &update).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_update_writes_no_event_and_the_next_one_deletes_the_old_row() {
+    let (broker, long) = (with_topic(KafkaBroker::start()).await, "x".repeat(200));
+    let more = [
+        ("format", "debezium-json".into()),
+        ("delivery", "at_least_once".into()),
+        ("key", "k".into()),
+        ("max_record_bytes", Value::Integer(100)),
+    ];
+    let input = updating("k BIGINT, v STRING");
+    let mut context = SinkContext { input, ..context(&settings(&broker, "t", &more), 1) };
+    let attempts = [
+        (["1 a 0 | 1 a 1".to_owned(), format!("1 {long} 2")], 1),
+        ([format!("1 {long} 1"), "1 b 2 | 1 b 1".to_owned()], 0),
+    ];
+    for (batches, bad_count) in attempts {
+        let (mut writer, mut bad) = (KafkaSink.writer(context.clone()).await.expect("opens"), Vec::new());
+        for rows in batches {
+            bad.extend(writer.write(Batch::new(read_rows(&context.input, &rows), 0)).await.expect("goes on"));
+        }
+        assert_eq!(bad.len(), bad_count);
+        let tables = writer.prepare(SinkCut::End).await.expect("delivers").tables;
+        context.restored = vec![SinkState { subtask: context.subtask, values: Vec::new(), tables }];
+    }
+    let events = Vec::from_iter(broker.committed("t", 1).into_values().flatten().map(|(_, value)| value));
+    let expected = [
+        r#"{"before":null,"after":{"k":1,"v":"a"},"op":"c"}"#,
+        r#"{"before":{"k":1,"v":"a"},"after":null,"op":"d"}"#,
+        r#"{"before":null,"after":{"k":1,"v":"b"},"op":"c"}"#,
+        r#"{"before":{"k":1,"v":"b"},"after":null,"op":"d"}"#,
+    ];
+    assert_eq!(events, expected);
 }
 
 async fn no_right_to_write() -> FaultySetup {

@@ -22,8 +22,8 @@ use std::sync::Arc;
 use arrow_array::{RecordBatch, RecordBatchOptions};
 use arrow_schema::{Schema, SchemaRef};
 use async_trait::async_trait;
-use weir_connector_kit::split_updates::SplitUpdates;
 use weir_core::batch::{CHANGE_COLUMN, ChangeKind};
+use weir_core::key_hash::hash_columns;
 use weir_core::{Batch, Settings, Value};
 use weir_formats::messages::{EncodeMessages, Messages};
 use weir_formats::{Encode, json};
@@ -40,9 +40,10 @@ use crate::memory::piece_bytes;
 use crate::partition_count::{self, PartitionCount};
 use crate::preflight;
 use crate::publish::{KafkaCommitter, PlainCommitter, description};
-use crate::records::{self, OutputRecord, partition_of};
+use crate::records::{OutputRecord, partition_of};
 use crate::sender::blocking;
 use crate::sink_settings::{Delivery, SinkSettings};
+use crate::updates::{Change, Updates};
 
 /// Makes sinks that write to Kafka.
 #[derive(Clone, Copy, Debug, Default)]
@@ -104,13 +105,13 @@ impl SinkFactory for KafkaSink {
             rows: RowEncoder::new(&context.input, &settings).await?,
             memory: context.memory.buffer(),
             partitions: PartitionCount::new(partition_count, &settings, producer, clock),
+            updates: Updates::new(&context)?,
             context,
             settings,
             partition_count,
             next_partition: 0,
             buffer: Vec::new(),
             pieces: Vec::new(),
-            split_updates: SplitUpdates::default(),
             at_once,
         }))
     }
@@ -200,12 +201,12 @@ struct KafkaWriter {
     next_partition: i32,
     /// Records that are not in the write-ahead log yet.
     buffer: Vec<u8>,
-    /// The memory of `buffer`.
+    /// The memory of `buffer` and `updates`.
     memory: BufferShare,
     pieces: Vec<Arc<dyn OutputPiece>>,
     /// Sends at once; `None` when records are written ahead.
     at_once: Option<AtOnce>,
-    split_updates: SplitUpdates,
+    updates: Updates,
 }
 
 impl KafkaWriter {
@@ -213,7 +214,7 @@ impl KafkaWriter {
         let records = std::mem::take(&mut self.buffer);
         self.pieces.push(self.context.log.append(records.into()).await?);
         // From now on the log counts the memory.
-        self.memory.set(0);
+        self.memory.set(self.updates.size_bytes());
         Ok(())
     }
 
@@ -229,21 +230,20 @@ impl KafkaWriter {
         let has_changes = self.settings.format.has_changes();
         let without_key = if has_changes { 0 } else { self.next_partition };
         self.next_partition = (without_key + 1) % self.partition_count;
-        let (mut bad, mut event, mut tombstone_at) = (Vec::new(), Vec::new(), None::<usize>);
+        let (mut bad, mut event) = (Vec::new(), Vec::new());
         for row in 0..batch.num_rows() {
-            let mut value = values.next().unwrap_or_default();
-            let key = keys.next().flatten();
-            let change = changes.and_then(|changes| ChangeKind::from_i8(changes.value(row)));
-            let is_gone = matches!(change, Some(ChangeKind::UpdateBefore | ChangeKind::Delete));
-            let is_replaced = is_gone && key.is_some() && keys.peek() == Some(&key);
-            let (update_at, key_bytes) = (tombstone_at.take(), key.unwrap_or_default());
-            if is_replaced && self.settings.folds_updates {
+            let (plain, key) = (values.next().unwrap_or_default(), keys.next().flatten());
+            let kind =
+                changes.and_then(|of| ChangeKind::from_i8(of.value(row))).unwrap_or(ChangeKind::Insert);
+            let (mut value, is_gone) = (plain, !kind.is_addition());
+            if self.settings.folds_updates && is_gone && key.is_some() && keys.peek() == Some(&key) {
+                self.updates.open(key.unwrap_or_default(), &mut self.buffer);
                 continue;
             }
             let mut time_ms = envelopes.time_ms(row);
             if has_changes {
                 event.clear();
-                json::write_event(change.unwrap_or(ChangeKind::Insert), value, &mut event);
+                json::write_event(kind, value, &mut event);
                 value = &event;
                 // A topic may no longer take the time that the row had when it came.
                 time_ms = time_ms.filter(|_| !is_gone);
@@ -263,29 +263,36 @@ impl KafkaWriter {
                 Some(reason) => Some((NO_RECORD, reason.clone())),
                 None => self.refusal(record, now_ms),
             };
+            let time_ms = time_ms.map_or(record.time_ms, |time| time.max(TIME_MIN_MS));
+            let change = Change { kind, row: plain, record: OutputRecord { time_ms, ..record } };
+            if is_gone && self.updates.retract(change, refusal.is_some(), &mut self.buffer)? {
+                continue;
+            }
             let Some(refusal) = refusal else {
-                if change != Some(ChangeKind::UpdateBefore) {
-                    self.split_updates.accepted(key_bytes);
-                } else if is_replaced && !has_changes {
-                    tombstone_at = Some(self.buffer.len());
-                } else {
-                    // No later event would retract an old row that stayed, so an event is never taken back.
-                    self.split_updates.passed_on(key_bytes);
-                }
-                let time_ms = time_ms.map_or(record.time_ms, |time| time.max(TIME_MIN_MS));
-                records::write(OutputRecord { time_ms, ..record }, &mut self.buffer);
+                self.updates.add(change.record, &mut self.buffer);
                 continue;
             };
-            if change == Some(ChangeKind::UpdateAfter) {
-                self.split_updates.refused(key_bytes, &refusal.1)?;
+            if !is_gone {
+                let key_hash = key.filter(|_| has_changes).map(|_| self.key_hash(batch, row)).transpose()?;
+                self.updates.refuse(change, key_hash, &refusal.1, &mut self.buffer)?;
             }
-            // An update that is refused leaves the old row.
-            self.buffer.truncate(update_at.unwrap_or(usize::MAX));
             let json = refused.map(|_| as_json(&batch.records, row)).transpose()?;
             let text = json.as_deref().map_or(value, <[u8]>::trim_ascii_end);
             bad.push(BadRecord::of_row(refusal, Some(text), batch.source_record(row)));
         }
         Ok(bad)
+    }
+
+    /// The hash by which a row has come to this subtask.
+    fn key_hash(&self, batch: &Batch, row: usize) -> Result<u64> {
+        let columns = self.settings.key.iter().filter_map(|name| batch.records.column_by_name(name));
+        let mut hashes = Vec::new();
+        hash_columns(&Vec::from_iter(columns.map(|column| column.slice(row, 1))), &mut hashes)?;
+        Ok(hashes[0])
+    }
+
+    fn count_memory(&mut self) {
+        self.memory.set(self.buffer.capacity() + self.updates.size_bytes());
     }
 
     /// Why the brokers would not take a record, and with it its whole checkpoint. The tombstone of a row
@@ -328,20 +335,21 @@ impl SinkWriter for KafkaWriter {
         if let Some(at_once) = &self.at_once {
             let records = std::mem::take(&mut self.buffer);
             at_once.send(records).await?;
-        } else {
-            self.memory.set(self.buffer.capacity());
-            if self.buffer.len() >= piece_bytes {
-                self.write_ahead().await?;
-            }
+        }
+        self.count_memory();
+        if self.buffer.len() >= piece_bytes {
+            self.write_ahead().await?;
         }
         Ok(bad)
     }
 
     async fn flush(&mut self) -> Result<()> {
-        match &self.at_once {
-            Some(at_once) => at_once.check().await,
-            None => Ok(()),
+        let Some(at_once) = &self.at_once else { return Ok(()) };
+        self.updates.pass_on(&mut self.buffer);
+        if self.buffer.is_empty() {
+            return at_once.check().await;
         }
+        at_once.send(std::mem::take(&mut self.buffer)).await
     }
 
     fn background(&mut self) -> Option<&mut dyn BackgroundDelivery> {
@@ -349,21 +357,22 @@ impl SinkWriter for KafkaWriter {
     }
 
     async fn prepare(&mut self, _cut: SinkCut) -> Result<PreparedOutput> {
-        self.split_updates.age();
+        let tables = self.updates.cut(&mut self.buffer)?;
+        self.flush().await?;
         if let Some(at_once) = &mut self.at_once {
             at_once.settled().await?;
-            return Ok(PreparedOutput::default());
+            return Ok(PreparedOutput { tables, ..PreparedOutput::default() });
         }
         // The log counts only the bytes of a piece, and not the room that was reserved for it.
         self.buffer.shrink_to_fit();
-        self.memory.set(self.buffer.capacity());
+        self.count_memory();
         if !self.buffer.is_empty() {
             self.write_ahead().await?;
         }
         let pieces = std::mem::take(&mut self.pieces);
         let item = PreparedItem { description: description(&self.settings.topic), pieces };
         let items = if item.pieces.is_empty() { Vec::new() } else { vec![item] };
-        Ok(PreparedOutput { items, ..PreparedOutput::default() })
+        Ok(PreparedOutput { items, tables, ..PreparedOutput::default() })
     }
 
     async fn abort(&mut self) {
