@@ -4,7 +4,7 @@
 //! ```text
 //! an addition                     goes to the operator; its results are kept, also if it has none or is bad
 //! the retraction of a known row   gets the kept results, and the operator never sees it
-//! any other retraction            goes to the operator: its row has expired, or came before the job did
+//! any other retraction            goes to the operator, with a warning: its row has expired, or came before
 //! ```
 //! The operator gets its rows with a number in front, by which their results are told apart.
 
@@ -19,13 +19,13 @@ use arrow_buffer::OffsetBuffer;
 use arrow_schema::{DataType, Field, Schema, SchemaRef, SortOptions};
 use arrow_select::concat::{concat, concat_batches};
 use arrow_select::take::take_arrays;
-use weir_core::batch::CHANGE_COLUMN;
+use weir_core::batch::{CHANGE_COLUMN, is_changing};
 use weir_core::widening::fits;
 use weir_core::{Batch, ChangeKind, EventTime, OutputTag};
 use weir_graph::OperatorKind;
 use weir_graph::call::kept::KeptResults;
 use weir_operator_api::capability::Request;
-use weir_operator_api::{BadRecord, Operator, OperatorContext, Output, Progress, Result, SplitEvent};
+use weir_operator_api::{BadRecord, Gauges, Operator, OperatorContext, Output, Progress, Result, SplitEvent};
 use weir_state::expiry::TOUCHED;
 use weir_state::{ByteSlices, FrozenTable, KeyIds, KeyedMemory, StateTable};
 
@@ -37,6 +37,15 @@ use crate::mini_batch::signs;
 use crate::sorted_rows::{RowFormat, SortedRows, TieOrder};
 use crate::versioned::{TableKeys, VersionedState};
 
+/// The code of the warning that retractions are computed again.
+const NOT_KEPT: &str = "results-not-kept";
+const UNKNOWN_ROW: &str = "a row without kept results is retracted, so they are computed again, and the \
+    result is wrong if they differ: the row has outlived 'state_ttl' or is older than the kept results; use \
+    a longer TTL, or start the job without state";
+const OLD_JOB: &str = "the job comes from Weir 0.1, so it calls the function again for retractions, and \
+    its result is wrong if the function varies or fails only sometimes: submit it again without state, or, \
+    if it does neither, with 'keep_results: false' (in SQL, 'table.exec.keep-results')";
+
 /// The operator that `create` builds, within a keeper of its results if the plan has one.
 pub(crate) fn around(
     kind: &OperatorKind,
@@ -44,7 +53,14 @@ pub(crate) fn around(
     create: impl FnOnce(&OperatorContext) -> Result<Box<dyn Operator>>,
 ) -> Result<Box<dyn Operator>> {
     let (input, output) = (&context.inputs[0], &context.output);
-    let Some(kept) = KeptResults::of(kind, input) else { return create(context) };
+    let Some(kept) = KeptResults::of(kind, input) else {
+        // A lookup that keeps nothing reads a table that cannot change.
+        if is_changing(input) && matches!(kind, OperatorKind::Call(call) if call.keeping.is_wanted.is_none())
+        {
+            context.gauges.warn(NOT_KEPT, OLD_JOB);
+        }
+        return create(context);
+    };
     let inner =
         OperatorContext { inputs: vec![numbered(input)], output: numbered(output), ..context.clone() };
     let places =
@@ -82,6 +98,7 @@ pub(crate) fn around(
         collected,
         output: Arc::clone(output),
         batch_rows: context.batch_rows,
+        gauges: context.gauges.clone(),
         stage: Stage::Idle,
     }))
 }
@@ -147,6 +164,7 @@ struct Keeper {
     collected_schema: SchemaRef,
     output: SchemaRef,
     batch_rows: usize,
+    gauges: Gauges,
     stage: Stage,
 }
 
@@ -189,6 +207,7 @@ impl Keeper {
         columns.touch(&ids, columns.newest() + 1, batch.event_times());
         let (mut owners, mut taken) = (Vec::from_iter(0..ids.len()), ByteSlices::default());
         let mut added: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        let mut has_unknown_row = false;
         for (row, sign) in signs(&batch).into_iter().enumerate() {
             let (id, order) = (ids[row], orders.get(row));
             if sign > 0 {
@@ -198,7 +217,12 @@ impl Keeper {
             } else if let Some(entry) = columns.contents.take_first(id, order) {
                 owners[row] = ids.len() + taken.len();
                 taken.push(&entry);
+            } else {
+                has_unknown_row = true;
             }
+        }
+        if has_unknown_row {
+            self.gauges.warn(NOT_KEPT, UNKNOWN_ROW);
         }
         let staying = added.into_values().flatten().collect();
         Ok(Question { batch, ids, owners, taken, staying, answers: Vec::new() })

@@ -36,6 +36,8 @@ impl Operator for Fickle {
 struct Case {
     is_keyed: bool,
     ttl: Option<&'static str>,
+    is_of_old_job: bool,
+    gauges: Gauges,
     calls: Arc<AtomicI32>,
 }
 
@@ -50,13 +52,13 @@ impl Case {
         let settings = [
             ("function", Value::from([("kind", Value::from("fickle"))])),
             ("arguments", Value::List(vec!["a".into()])),
-            ("keep_results", Value::Bool(true)),
         ];
         let settings = settings.into_iter().chain(self.ttl.map(|ttl| ("state_ttl", ttl.into())));
+        let settings = settings.chain((!self.is_of_old_job).then_some(("keep_results", Value::Bool(true))));
         let settings = settings.map(|(name, value)| (name.to_owned(), value)).collect();
         let kind = OperatorKind::read_planned("call", "op", &settings).expect("they are right");
         let (context, clock) = context(vec![input], output);
-        let context = OperatorContext { batch_rows: 3, ..context };
+        let context = OperatorContext { batch_rows: 3, gauges: self.gauges.clone(), ..context };
         let operator = around(&kind, &context, |inner| {
             Ok(Box::new(Fickle { calls: Arc::clone(&self.calls), output: Arc::clone(&inner.output) }))
         });
@@ -117,6 +119,7 @@ proptest! {
         prop_assert!(table.values().all(|count| *count == 0), "{emitted:?}");
         prop_assert_eq!(emitted.len() as i32, (1..=added).map(|n| 2 * (n % 3)).sum::<i32>());
         prop_assert_eq!(case.calls.load(Ordering::Relaxed), added);
+        prop_assert!(case.gauges.warnings().is_empty());
     }
 }
 
@@ -132,8 +135,26 @@ fn row_is_found_by_its_key_and_arguments_also_when_they_are_wider() {
 }
 
 #[test]
-fn expired_row_is_computed_again() {
-    let mut runner = Case { ttl: Some("10 s"), ..Case::default() }.runner("a INT");
+fn expired_row_is_computed_again_with_a_warning() {
+    let case = Case { ttl: Some("10 s"), ..Case::default() };
+    let mut runner = case.runner("a INT");
     runner.run("wm 1\nrows 7 0\nwm 8\nrows 8 0 | 9 0\nwm 12");
     assert_eq!(changes(&mut runner, "rows 7 3 | 8 3"), ["-D 7 4", "-D 8 2", "-D 8 2"]);
+    assert_eq!(case.gauges.warnings(), [(NOT_KEPT, UNKNOWN_ROW.to_owned())]);
+}
+
+#[test]
+fn call_of_an_old_job_warns_that_it_keeps_nothing() {
+    let case = Case { is_of_old_job: true, ..Case::default() };
+    case.runner("a INT");
+    assert_eq!(case.gauges.warnings(), [(NOT_KEPT, OLD_JOB.to_owned())]);
+}
+
+#[test]
+fn row_that_an_update_makes_bad_leaves_the_result_until_it_is_good_again() {
+    let calls = Arc::new(AtomicI32::new(1));
+    let mut runner = Case { is_keyed: true, calls, ..Case::default() }.runner("k INT, a INT");
+    assert_eq!(changes(&mut runner, "rows 1 5 0"), ["+I 1 5 2"; 2]);
+    assert_eq!(changes(&mut runner, "rows 1 5 1 | 1 6 2"), ["-U 1 5 2"; 2]);
+    assert_eq!(changes(&mut runner, "rows 1 6 1 | 1 7 2"), ["+U 1 7 4"]);
 }

@@ -79,3 +79,13 @@ fn updates_keep_their_kind() {
     "#]]
     .assert_eq(&runner.run("rows 1 x 0 | 2 x 2"));
 }
+
+#[test]
+fn row_that_an_update_makes_bad_leaves_the_result_until_it_is_good_again() {
+    let [input, output] = ["b STRING", "n BIGINT"].map(|of| format!("{of}, __weir_change TINYINT NOT NULL"));
+    let mut runner = runner(&["CAST(b AS BIGINT) AS n"], &input, &output);
+    let transcript = runner.run("rows 5 0\nrows 5 1 | x 2\nrows x 1 | 7 2");
+    let rows = transcript.lines().filter_map(|line| line.strip_prefix("  main "));
+    assert_eq!(Vec::from_iter(rows.filter(|row| row.starts_with(['+', '-']))), ["+I 5", "-U 5", "+U 7"]);
+    assert_eq!(transcript.matches("bad-record-expression").count(), 1, "{transcript}");
+}
