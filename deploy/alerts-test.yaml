@@ -114,3 +114,15 @@ tests:
               summary: "The job orders has dropped records: weir info 1 says more"
               runbook: docs/operating/runbooks/jobs.md
       - {alertname: WeirResultIncomplete, eval_time: 13m}
+  - interval: 1m
+    input_series:
+      - {series: 'weir_job_finding{job_id="1", job_name="orders", finding="warning"}', values: 0 1+0x1 stale}
+    alert_rule_test:
+      - alertname: WeirJobWarns
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job_id: "1", job_name: orders, finding: warning, severity: warning}
+            exp_annotations:
+              summary: "The job orders may have wrong rows: weir events 1 says more"
+              runbook: docs/operating/events.md
+      - {alertname: WeirJobWarns, eval_time: 13m}

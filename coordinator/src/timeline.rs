@@ -83,6 +83,8 @@ pub(crate) enum EventKind {
     RecordSetAside,
     /// A rule failed too often or was too slow.
     RuleSwitchedOff,
+    /// A connector or operator cannot rule out that rows are wrong or missing, and goes on.
+    Warning,
     /// Too many records are bad.
     ErrorBudgetSpent,
     /// No more than are allowed.
@@ -127,6 +129,7 @@ impl EventKind {
             EventKind::PublicationResumed => "publication-resumed",
             EventKind::RecordSetAside => "record-set-aside",
             EventKind::RuleSwitchedOff => "rule-switched-off",
+            EventKind::Warning => "warning",
             EventKind::ErrorBudgetSpent => "error-budget-spent",
             EventKind::ErrorBudgetKept => "error-budget-kept",
             EventKind::Finished => "finished",

@@ -302,7 +302,7 @@ impl JobRecord {
         let (sources, dropping) = (chosen(|of| &of.is_source), chosen(|of| &of.drops_bad_records));
         let has_failed = matches!(self.state, JobState::Failing | JobState::Failed);
         let findings = match self.state.is_final() {
-            true => self.watch.final_findings(&vertices),
+            true => self.watch.final_findings(&vertices, &self.timeline),
             false => self.watch.findings().to_vec(),
         };
         JobDetails {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::support::*;
 use weir_graph::rules;
-use weir_operator_api::metrics::BAD_BY_CODE;
+use weir_operator_api::metrics::{BAD_BY_CODE, WARNING};
 use weir_proto::v1::coordinator_message::Message as Order;
 use weir_proto::v1::worker_message::Message as Report;
 use weir_proto::v1::{self, JobState, TaskState};
@@ -118,5 +118,29 @@ async fn wrong_rules_spend_no_budget_and_one_that_is_off_is_told_to_all() {
     assert_eq!(details.error_budget.expect("a budget").bad_records, 0);
     let events = details.timeline.expect("a timeline").events;
     assert_eq!(events.iter().filter(|event| event.kind == "rule-switched-off").count(), 1);
+    served.kill();
+}
+
+#[tokio::test]
+async fn warning_of_an_operator_is_told_once_and_becomes_a_finding() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut served = Served::start_mortal(dir.path()).await;
+    let mut worker = FakeWorker::attach(&served, "a", 1).await;
+    let id = served.submit(job_with(1, 1, &[])).await;
+    let deploy = worker.run_alone().await;
+    served.until_state(&id, JobState::Running, nothing).await;
+    for (sequence, (code, text)) in (1..).zip([("a", "first"), ("a", "again"), ("b", "last")]) {
+        let (mut metrics, labels) = (counted(1), [(code.to_owned(), text.to_owned())].into());
+        metrics.operators[0].gauges.push(v1::Gauge { name: WARNING.to_owned(), labels, value: 1.0 });
+        heartbeat(&worker, &deploy, sequence, metrics).await;
+    }
+    let is_found = |details: &v1::JobDetails| {
+        let mut findings = details.vitals.iter().flat_map(|vitals| &vitals.findings);
+        findings.any(|found| found.kind == "warning" && found.text.ends_with("last"))
+    };
+    let tick = |clock: &FakeClock| clock.advance(Duration::from_millis(100));
+    let events = served.until(&id, is_found, tick).await.timeline.expect("a timeline").events;
+    let told = events.iter().filter(|event| event.kind == "warning").map(|event| event.text.as_str());
+    assert_eq!(Vec::from_iter(told), ["`in` warns: first", "`in` warns: last"]);
     served.kill();
 }

@@ -6,8 +6,8 @@
 //! publishes what is missing.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, Clock, FencingToken, Incarnation, JobId, OperatorUid, SubtaskIndex, Value};
@@ -114,6 +114,7 @@ pub struct CommitControl {
 struct ControlState {
     steps: AtomicU64,
     is_cancelled: AtomicBool,
+    warning: OnceLock<String>,
     lease: Option<Box<dyn CommitLease>>,
 }
 
@@ -142,6 +143,16 @@ impl CommitControl {
             true => Err(OperatorError::external("sink-io", "publishing was cancelled")),
             false => Ok(()),
         }
+    }
+
+    /// Warns as [`Gauges::warn`](crate::Gauges::warn) does. Only the first text of an order counts.
+    pub fn warn(&self, text: &str) {
+        self.inner.warning.get_or_init(|| text.to_owned());
+    }
+
+    /// What the committer has warned of.
+    pub fn warning(&self) -> Option<&str> {
+        self.inner.warning.get().map(String::as_str)
     }
 
     /// How often the committer has reported progress.

@@ -15,6 +15,12 @@ use crate::BadRecord;
 /// `code`. The coordinator judges the error budget of a job by it.
 pub const BAD_BY_CODE: &str = metric::BAD_RECORDS_BY_CODE;
 
+/// Name of the figure that carries a [warning](Gauges::warn) to the coordinator. Its one label has the code
+/// as its name and the text as its value. It is not exported as a metric.
+pub const WARNING: &str = "warning";
+/// Longest text of a warning: it is part of every heartbeat. **Units**: characters.
+const WARNING_MAX: usize = 600;
+
 /// Longest message of a [`BadReason`]: it is part of every heartbeat. **Units**: characters.
 const MESSAGE_MAX: usize = 300;
 
@@ -80,9 +86,27 @@ impl Gauges {
     ///
     /// **Panics**: in debug builds, when [`weir_core::metric`] does not declare it with these labels.
     pub fn set(&self, metric: &'static str, labels: &[(&'static str, &str)], value: f64) {
-        debug_assert!(metric::is_operator_gauge(metric, labels), "undeclared gauge {metric} {labels:?}");
+        debug_assert!(
+            metric == WARNING || metric::is_operator_gauge(metric, labels),
+            "undeclared gauge {metric} {labels:?}"
+        );
         let labels = labels.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
         self.values.lock().insert(GaugeName { metric, labels }, value);
+    }
+
+    /// Puts a warning into the events and the health of the job, which goes on. Only the first text of a code
+    /// counts. Viewers read it, so it quotes no row and no secret. Takes a lock.
+    pub fn warn(&self, code: &'static str, text: &str) {
+        if self.warnings().iter().all(|(known, _)| *known != code) {
+            let text: String = text.chars().take(WARNING_MAX).collect();
+            self.set(WARNING, &[(code, text.as_str())], 1.0);
+        }
+    }
+
+    /// The code and the text of each warning.
+    pub fn warnings(&self) -> Vec<(&'static str, String)> {
+        let values = self.values.lock();
+        values.keys().filter(|name| name.metric == WARNING).flat_map(|name| name.labels.clone()).collect()
     }
 
     /// Removes all figures that have these labels: what they belong to is gone.

@@ -123,6 +123,10 @@ async fn publish_with_progress(
             () = stopped.cancelled() => return Err(lease_ended()),
             // The committer may be the first to notice. That is no failure of its sink.
             published = &mut carrying_out => {
+                if let Some(warning) = control.0.warning().map(str::to_owned) {
+                    let progress = v1::Published { is_underway: true, warning, ..answer.clone() };
+                    reporter.send(Message::Published(progress)).await;
+                }
                 return published.map_err(|error| if stopped.is_cancelled() { lease_ended() } else { error });
             }
             () = clock.sleep(PROGRESS_INTERVAL) => {

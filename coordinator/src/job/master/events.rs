@@ -58,6 +58,8 @@ pub(super) struct Story {
     publish_failure: String,
     is_output_late: bool,
     are_checkpoints_failing: bool,
+    /// The warnings that were told: their operator and subject, and in which attempt last.
+    warned: BTreeMap<(String, String), u32>,
     /// The last attempt has failed, and the tasks are not placed again yet.
     has_failed: bool,
 }
@@ -87,6 +89,16 @@ impl Master {
         let (at_unix_ms, attempt) = (self.wall_unix_us() / 1000, self.attempt.token().attempt.0);
         self.persist_soon(Command::Happened(JobEvent { at_unix_ms, attempt, ..event }));
         self.record.lock().timeline = self.ledger.next().timeline.clone();
+    }
+
+    /// Tells a warning of an operator, once for each subject and attempt.
+    pub(super) fn tell_warning(&mut self, operator: &str, subject: &str, text: &str) {
+        let attempt = self.attempt.token().attempt.0;
+        if self.story.warned.insert((operator.to_owned(), subject.to_owned()), attempt) != Some(attempt) {
+            let text = format!("`{operator}` warns: {text}").replace(char::is_control, " ");
+            tracing::warn!("{text}");
+            self.tell(event(EventKind::Warning, text));
+        }
     }
 
     /// Records a change that is written with the next one, or after [`WRITE_PAUSE`].

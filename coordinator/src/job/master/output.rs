@@ -290,6 +290,9 @@ impl Master {
 
     /// A worker has published or discarded the output of a sink, or failed, or reports progress.
     pub(super) fn published(&mut self, worker: &WorkerId, answer: v1::Published) {
+        if !answer.warning.is_empty() {
+            self.tell_warning(&answer.operator, &answer.warning, &answer.warning);
+        }
         if answer.is_underway {
             self.failover.publication_progressed(self.now());
             return self.extend_deadline();

@@ -3,6 +3,7 @@
 use weir_checkpoint::{OperatorTaskState, SubtaskState, TaskState as KeptState};
 use weir_core::error::report;
 use weir_core::{ErrorDomain, VertexId, WorkerId};
+use weir_operator_api::metrics::WARNING;
 use weir_proto::v1::{self, Failure};
 
 use super::Master;
@@ -70,6 +71,7 @@ impl Master {
         if let Some(metrics) = &change.metrics {
             self.count_bad(task, metrics);
             self.watch_rules(task, metrics);
+            self.tell_warnings(metrics);
         }
         self.count_last(task, state, change.metrics, change.totals);
         self.judge_budget(Some(state));
@@ -170,6 +172,7 @@ impl Master {
             if self.lifecycle.task_state(task).is_some_and(|state| !state.is_final()) {
                 self.count_bad(task, &metrics);
                 self.watch_rules(task, &metrics);
+                self.tell_warnings(&metrics);
                 self.record.lock().set_metrics(task, metrics);
             }
         }
@@ -181,6 +184,15 @@ impl Master {
         self.suspect_slow_workers();
         self.judge_budget(None);
         self.fail_if_all_rejected();
+    }
+
+    fn tell_warnings(&mut self, metrics: &v1::TaskMetrics) {
+        for operator in &metrics.operators {
+            let warnings = operator.gauges.iter().filter(|gauge| gauge.name == WARNING);
+            for (code, text) in warnings.flat_map(|gauge| &gauge.labels) {
+                self.tell_warning(&operator.operator, code, text);
+            }
+        }
     }
 
     fn watch_rules(&mut self, task: TaskKey, metrics: &v1::TaskMetrics) {

@@ -15,7 +15,7 @@ type Diagnosis = (Health, String);
 pub(super) fn diagnose(job: &JobDetails, vitals: &Vitals, now_unix_ms: i64) -> Diagnosis {
     let found = |kind: Kind| vitals.findings.iter().find(|found| found.kind == kind.word());
     if let Some((health, text)) = of_end(job) {
-        return match found(Kind::IncompleteResult) {
+        return match found(Kind::IncompleteResult).or_else(|| found(Kind::Warning)) {
             Some(found) if health == Health::Bad => (health, format!("{text}; {}", found.text)),
             Some(found) => (Health::Warning, format!("{text}, but {}", found.text)),
             None => (health, with_counts(text, job)),

@@ -14,6 +14,7 @@ pub(super) enum Kind {
     HeldWatermark,
     IncompleteResult,
     Bottleneck,
+    Warning,
 }
 
 impl Kind {
@@ -27,6 +28,7 @@ impl Kind {
             Kind::HeldWatermark => "held-watermark",
             Kind::IncompleteResult => "incomplete-result",
             Kind::Bottleneck => "bottleneck",
+            Kind::Warning => "warning",
         }
     }
 

@@ -9,7 +9,10 @@ use super::finding::Kind;
 use super::holds::Holds;
 use super::losses::Losses;
 use super::{bottleneck, delivery, figures};
-use crate::timeline::Timeline;
+use crate::timeline::{EventKind, Timeline};
+
+/// Nothing ends a warning, so a running job is healthy again after this time.
+const WARNING_MS: i64 = 86_400_000;
 
 /// What is remembered of a job from one look to the next.
 #[derive(Debug)]
@@ -64,6 +67,7 @@ impl Watch {
             self.holds.look(vertices, now_unix_ms),
             bottleneck::of_pace(vertices, figures(vertices).lag_ms),
             self.losses.of_result(vertices).filter(|_| self.losses.has_dropped_much(vertices)),
+            warning_since(timeline, now_unix_ms - WARNING_MS),
         ];
         self.findings = all.into_iter().flatten().collect();
     }
@@ -74,7 +78,16 @@ impl Watch {
     }
 
     /// What stays wrong after the job has ended. It is archived with the job.
-    pub(in crate::job) fn final_findings(&self, vertices: &[VertexDetails]) -> Vec<JobFinding> {
-        Vec::from_iter(self.losses.of_result(vertices))
+    pub(in crate::job) fn final_findings(
+        &self,
+        vertices: &[VertexDetails],
+        timeline: &Timeline,
+    ) -> Vec<JobFinding> {
+        self.losses.of_result(vertices).into_iter().chain(warning_since(timeline, i64::MIN)).collect()
     }
+}
+
+fn warning_since(timeline: &Timeline, unix_ms: i64) -> Option<JobFinding> {
+    let warning = timeline.newest(EventKind::Warning).filter(|event| event.at_unix_ms >= unix_ms)?;
+    Some(Kind::Warning.found(warning.text.clone()))
 }

@@ -92,6 +92,12 @@ groups:
         annotations:
           summary: "The job {{ $labels.job_name }} has dropped records: weir info {{ $labels.job_id }} says more"
           runbook: docs/operating/runbooks/jobs.md
+      - alert: WeirJobWarns
+        expr: max_over_time(weir_job_finding{finding="warning"}[10m]) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The job {{ $labels.job_name }} may have wrong rows: weir events {{ $labels.job_id }} says more"
+          runbook: docs/operating/events.md
       - alert: WeirCheckpointsFail
         expr: delta(weir_job_numberOfFailedCheckpoints[10m]) > 0 and delta(weir_job_numberOfCompletedCheckpoints[10m]) == 0
         labels: {severity: critical}
