@@ -103,6 +103,19 @@ pub fn read_time(time: &[u8]) -> Option<i64> {
     text::read_timestamp(&whole)
 }
 
+/// Reads a decimal number, rounded half up to `scale`. Further digits do not make it a value of another type,
+/// so this holds for every [`Conversion`].
+///
+/// **Errors**: the reason, when it is no number or too large.
+pub fn read_rounded(number: &[u8], precision: u8, scale: u8) -> Result<i128, &'static str> {
+    text::read_decimal(number, precision, scale).or_else(|reason| {
+        let word = std::str::from_utf8(number).map_err(|_| reason)?;
+        let rounded = scaled(word, scale, Rounding::HalfUp).ok_or(reason)?;
+        let fitting = rounded.filter(|number| number.abs() < 10i128.pow(u32::from(precision)));
+        fitting.ok_or("the number has more digits than the DECIMAL's precision")
+    })
+}
+
 /// A number without its fraction, if it is one and not huge.
 pub fn whole_part(number: &[u8]) -> Option<i128> {
     scaled(std::str::from_utf8(number).ok()?, 0, Rounding::Down)?
@@ -203,6 +216,16 @@ mod tests {
             bad: [5]
         "#]]
         .assert_eq(&(with(Conversion::Flink, None) + &with(Conversion::FlinkOrNull, Some(""))));
+    }
+
+    #[test]
+    fn decimals_are_rounded_without_a_conversion() {
+        let schema = columns(&["d DECIMAL(4,2)", "a ARRAY<DECIMAL(4,2)>"]);
+        let text = r#"{"d":0.35000000000000004,"a":["-1.005",0.666666666666666666666666666666666666666666]}
+            {"d":99.995}
+            {"d":"1.005x"}"#;
+        let decoder = json::Decoder::new(schema, 1000).expect("types fit");
+        assert_eq!(read(decoder, text), "{\"d\":0.35,\"a\":[-1.01,0.67]}\nbad: [2, 3]\n");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use arrow_buffer::i256;
 use weir_operator_api::text;
 
 use crate::column::ColumnBuilder;
-use crate::convert::Conversion;
+use crate::convert::read_rounded;
 
 /// A number that a column has no room for.
 pub const TOO_LARGE: &str = "the number is too large for its type";
@@ -117,10 +117,7 @@ pub fn spelled(value: &[u8], column: &mut ColumnBuilder) -> Read<()> {
             times.push(crate::convert::read_time(local).ok_or("the text is no time like 06:30:00")?);
         }
         ColumnBuilder::Decimal(numbers, precision, scale) => {
-            match text::read_decimal(value, *precision, *scale) {
-                Ok(number) => numbers.push(number),
-                Err(reason) => Conversion::FlinkNeverNull.push(column, value).then_some(()).ok_or(reason)?,
-            }
+            numbers.push(read_rounded(value, *precision, *scale)?);
         }
         _ => return Err("the column takes no texts".to_owned()),
     }

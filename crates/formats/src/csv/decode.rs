@@ -512,7 +512,7 @@ fn push_text(column: &mut ColumnBuilder, raw: &[u8]) -> Pushed {
         ColumnBuilder::Float32(numbers) => numbers.push(parse_float(raw)?),
         ColumnBuilder::Float64(numbers) => numbers.push(parse_float(raw)?),
         ColumnBuilder::Decimal(numbers, precision, scale) => {
-            numbers.push(text::read_decimal(raw.trim_ascii(), *precision, *scale)?);
+            numbers.push(crate::convert::read_rounded(raw.trim_ascii(), *precision, *scale)?);
         }
         ColumnBuilder::Text(texts) => texts.push(raw),
         ColumnBuilder::Date(numbers) => {
@@ -597,7 +597,7 @@ mod tests {
         check(
             &[("b", "BIGINT"), ("a", "STRING"), ("t", "TIMESTAMP"), ("d", "DECIMAL(6,2)"), ("f", "DOUBLE")],
             "a,extra,b,f,d,t\r\nx,,1,1e2,1.5,2018-08-01T05:00:00Z\n\
-             \"q\"\"uo\nte\",, 2 ,38000,7,1000\r\n\n,,,,,\n\"\",,3,,,\nfew,fields\nx,,one,,,\nx,,1,,1.234,\n\
+             \"q\"\"uo\nte\",, 2 ,38000,7,1000\r\n\n,,,,,\n\"\",,3,,,\nfew,fields\nx,,one,,,\nx,,1,,1.235,\n\
              \"a\"b,,,,,\n\"open,,4,,,\nlast,,5,0.1,,",
             expect![[r#"
                 b,a,t,d,f
@@ -606,10 +606,10 @@ mod tests {
                 te",1970-01-01T00:00:01Z,7.00,38000.0
                 ,,,,
                 3,"",,,
+                1,x,,1.24,
                 5,last,,,0.1
                 bad line 8: 2 fields where 6 are expected
                 bad line 9: column 'b' (BIGINT): expected a whole number that fits the type, found 'one'
-                bad line 10: column 'd' (DECIMAL(6,2)): the number has more fraction digits than the DECIMAL's scale, found '1.234'
                 bad line 11: text follows the closing quote of a field
                 bad line 12: a quoted field is not closed
             "#]],

@@ -11,7 +11,7 @@
 //! - A missing field or `null` is null, and an error if the column is `NOT NULL`. The user may want missing
 //!   fields refused. If a field is repeated, the last one counts.
 //! - Values are not converted between types: `"1"` is not a number, `1.0` is not a whole number, and `1` is
-//!   not a string. There are three exceptions. DECIMAL accepts numbers and strings, exactly. TIMESTAMP
+//!   not a string. There are three exceptions. DECIMAL accepts numbers and strings, rounded. TIMESTAMP
 //!   accepts RFC 3339 strings and whole numbers (epoch milliseconds). FLOAT and DOUBLE accept `"NaN"`,
 //!   `"Infinity"` and `"-Infinity"`.
 //! - With a [`Conversion`], a value that does not fit gets a second try by Flink's rules.
@@ -514,7 +514,7 @@ fn decimal(bytes: &[u8], at: usize, precision: u8, scale: u8) -> ScanResult<(i12
         let end = number_end(bytes, at)?;
         (&bytes[at..end], end)
     };
-    match text::read_decimal(content, precision, scale) {
+    match crate::convert::read_rounded(content, precision, scale) {
         Ok(number) => Ok((number, end)),
         Err(reason) => fault(reason, at),
     }

@@ -126,7 +126,7 @@ fn every_type_is_read() {
             "\"r\":{\"y\":[{\"z\":\"a\"},null,{}],\"x\":1,\"x\":2}}\n",
             "{\"b\":false,\"f\":\"NaN\",\"d\":\"-0.001\",\"t\":\"2018-08-01T05:00:00Z\",",
             "\"a\":[],\"r\":null}\n",
-            "{\"b\":1}\n{\"f\":1e39}\n{\"d\":0.0001}\n{\"day\":\"2018-13-01\"}\n{\"t\":253402300800000}\n",
+            "{\"b\":1}\n{\"f\":1e39}\n{\"d\":1e7}\n{\"day\":\"2018-13-01\"}\n{\"t\":253402300800000}\n",
             "{\"a\":[1,2,\"x\"],\"b\":true}\n{\"r\":{\"x\":1,\"y\":[{\"z\":\"kept?\"},{\"z\":1}]}}\n\
              {\"r\":{}}\n",
         ),
@@ -136,7 +136,7 @@ fn every_type_is_read() {
             {"b":null,"f":null,"d":null,"day":null,"t":null,"a":null,"r":{"x":null,"y":null}}
             bad line 3: column 'b' (BOOLEAN), byte 6: expected true or false
             bad line 4: column 'f' (FLOAT), byte 6: the number is too large for its type
-            bad line 5: column 'd' (DECIMAL(10,3)), byte 6: the number has more fraction digits than the DECIMAL's scale
+            bad line 5: column 'd' (DECIMAL(10,3)), byte 6: the number has more digits than the DECIMAL's precision
             bad line 6: column 'day' (DATE), byte 8: expected a date like "2018-08-01"
             bad line 7: column 't' (TIMESTAMP(6)), byte 6: the timestamp is no valid time of the years 1 to 9999
             bad line 8: column 'a' (ARRAY<BIGINT>), byte 11: expected a whole number

@@ -61,10 +61,7 @@ impl ValueReader<'_> {
     }
 
     fn plain(self, column: &mut ColumnBuilder, json: &[u8], at: usize) -> Read<()> {
-        // The database has accepted the value, so further digits are no sign of a wrong record.
-        let is_rounded = self.conversion.is_exact() && matches!(column, ColumnBuilder::Decimal(..));
-        let conversion = if is_rounded { Conversion::FlinkNeverNull } else { self.conversion };
-        inner_value(column, json, at, conversion).map(drop).map_err(reason)
+        inner_value(column, json, at, self.conversion).map(drop).map_err(reason)
     }
 
     fn value(self, column: &mut ColumnBuilder, at: usize, meaning: &Meaning) -> Read<()> {
