@@ -43,7 +43,7 @@ use crate::pins::{self, Pins};
 use crate::private;
 use crate::sink_settings::SinkSettings;
 use crate::sink_state::{FilePart, part_path};
-use crate::staged::{StagedFile, warn_if_taken};
+use crate::staged::{StagedFile, warn_if_taken, warn_of_doubt};
 use crate::staged_upload::StagedUpload;
 use crate::storage::{OutputStorage, OutputStorages};
 
@@ -193,6 +193,7 @@ fn publish(
     for (directory, names) in &mut parts {
         *names = pins::record_begun(&storages.of(directory)?, directory, (mark, names))?;
     }
+    let mut known = KnownPins::new();
     for (commit, is_confirmed) in commits {
         storages.control.advance()?;
         let shown = match commit {
@@ -217,8 +218,11 @@ fn publish(
         if !was_shown || storages.of(target)?.size(target)?.is_some() {
             return Err(error);
         }
-        let path = target.display();
-        tracing::warn!("'{path}' is gone: it was published before, and its reader has taken it");
+        if !*is_confirmed && pins_of(directory, &storages.of(directory)?, &mut known)?.is_in_doubt(name) {
+            warn_of_doubt(target, &storages.control);
+        } else {
+            tracing::info!("'{}' is gone: it was published, and its reader has taken it", target.display());
+        }
     }
     for (directory, names) in parts {
         let storage = storages.of(directory)?;
@@ -325,7 +329,7 @@ fn publish_file(whole: &JoinedFile, mark: &str, storages: &mut OutputStorages) -
         [only]
             if pins.has_begun(mark, &only.name) && storage.size(&directory.join(&only.name))?.is_none() =>
         {
-            warn_if_taken(&target, &directory.join(&only.name));
+            warn_if_taken(&target, &storages.control);
             true
         }
         _ => pins.has_begun(mark, &version_of(whole)),

@@ -117,6 +117,23 @@ impl Pins {
         })
     }
 
+    /// Whether a part that is gone may never have been shown: it was still hidden when its job ended, or that
+    /// job is not swept, and its last publication has this part or no later one of the subtask.
+    pub fn is_in_doubt(&self, name: &str) -> bool {
+        let is_last = |(file, begun): (&String, &BTreeSet<String>)| -> Option<bool> {
+            let mark = file.strip_prefix('.')?.strip_suffix(PUBLISHING)?;
+            let read = |name: &str| match read_hidden(mark, name) {
+                Some(HiddenFileKind::Part(part)) => Some(part),
+                _ => read_upload(mark, name),
+            };
+            let part = read(name)?;
+            let mut others = begun.iter().map(String::as_str).filter_map(read);
+            Some(begun.contains(name) || !others.any(|other| other.subtask == part.subtask && other > part))
+        };
+        self.orphans.values().any(|names| names.contains(name))
+            || self.publishing.iter().any(|record| is_last(record) == Some(true))
+    }
+
     /// Whether the job of this mark has finished with all these files.
     pub fn are_orphans(&self, mark: &str, names: &BTreeSet<String>) -> bool {
         self.orphans.get(&orphans_name(mark)).is_some_and(|known| names.is_subset(known))

@@ -11,6 +11,7 @@ use arrow_array::types::Int64Type;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
 use proptest::prelude::*;
 use weir_core::Value;
+use weir_operator_api::CommitControl;
 use weir_testkit::sink_contract::{AttemptEnd, SinkHarness, SinkStep, run, script};
 use weir_testkit::source_contract::SettingsMap;
 
@@ -584,6 +585,29 @@ fn readers_may_take_the_last_output_before_it_is_confirmed() {
             }
         });
         assert_eq!((names(directory.path()).1, notes(directory.path())), (vec![], vec![]), "nothing is left");
+    }
+}
+
+#[test]
+fn hidden_file_that_is_removed_during_its_publication_gives_a_warning() {
+    for file in ["", "out.csv"] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (path, disk) = (directory.path(), crate::storage::OutputStorage::Disk);
+        let map = settings(&path.join(file), &[("format", "csv".into())]);
+        run(async {
+            let mut harness = SinkHarness::open(&SINK, map.clone(), 1).await;
+            harness.run(&[SinkStep::Write { subtask: 0, rows: 2 }], |_| {}).await;
+            let (output, control) = (harness.prepare_end().await, CommitControl::default());
+            let (hidden, context) = (names(path).1.remove(0), weir_testkit::sink_contract::context(&map, 1));
+            let mark = crate::names::mark_of(context.job, &context.uid);
+            // All that a publisher leaves which dies before the rename.
+            crate::pins::replace_begun(&disk, path, (&mark, &[hidden.clone()].into())).expect("writes");
+            fs::remove_file(path.join(&hidden)).expect("removes");
+            harness.publish_under(&control, &output).await.expect("a reader may have taken it");
+            assert!(control.warning().is_some_and(|text| text.contains("rows are lost")), "'{file}'");
+            harness.sweep_finished().await;
+            assert!(!crate::pins::Pins::read(&disk, path).expect("reads").is_in_doubt(&hidden));
+        });
     }
 }
 

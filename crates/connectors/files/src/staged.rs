@@ -86,7 +86,7 @@ impl<'a> StagedFile<'a> {
                 if !is_noted()? {
                     return Err(withdrawn());
                 }
-                warn_if_taken(&target, &hidden);
+                warn_if_taken(&target, control);
             }
             Err(error) => {
                 if is_noted()? && hidden.exists() {
@@ -107,15 +107,22 @@ impl<'a> StagedFile<'a> {
 }
 
 /// A hidden file is gone, and counts as shown. Nothing can confirm that if its target is gone too.
-pub fn warn_if_taken(target: &Path, hidden: &Path) {
+pub fn warn_if_taken(target: &Path, control: &CommitControl) {
     if !target.is_file() {
-        tracing::warn!(
-            "'{}' is gone and counts as published: its reader has taken it, or somebody has removed '{}' \
-             and its rows are lost",
-            target.display(),
-            hidden.display()
-        );
+        warn_of_doubt(target, control);
     }
+}
+
+/// A file that was shown and taken leaves the same traces as one that was removed while it was hidden. The
+/// first is ordinary, so the job goes on.
+pub fn warn_of_doubt(target: &Path, control: &CommitControl) {
+    let text = format!(
+        "'{}' is gone after an unconfirmed publication. Check that a reader has taken it: otherwise its \
+         hidden file or upload was removed, and its rows are lost. The worker's log names all such files",
+        target.display()
+    );
+    tracing::warn!("{text}");
+    control.warn(&text);
 }
 
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
