@@ -10,6 +10,7 @@ use weir_core::{OperatorUid, WorkerId};
 use weir_proto::v1;
 
 use super::checkpointing::CheckpointPhase;
+use super::counters::RECORDS_IN;
 use super::outbox::{CommittedOutput, END, Outbox, OutboxStep};
 use super::plans::Plans;
 use super::publication::{Publication, PublicationStep};
@@ -39,10 +40,17 @@ impl Publishing {
         self.push_also_to(Vec::new(), checkpoint, manifest, job);
     }
 
-    /// The same for the manifest that an attempt restores, which some sinks check even without output.
+    /// The same for the manifest that an attempt restores, which some sinks check even without output, if
+    /// they have ever had rows.
     pub(super) fn push_restored(&mut self, checkpoint: u64, manifest: Option<&Manifest>, job: &Plans) {
         let sinks = job.sinks_where(|factory, _| factory.is_some_and(|of| of.checks_restored_cut()));
-        self.push_also_to(sinks.collect(), checkpoint, manifest, job);
+        let had_rows = |sink: &OperatorUid| {
+            let saved = manifest.iter().flat_map(|of| &of.operators).filter(|of| of.uid == *sink);
+            saved
+                .flat_map(|of| &of.subtasks)
+                .any(|of| of.counters.get(RECORDS_IN).is_some_and(|rows| *rows > 0))
+        };
+        self.push_also_to(sinks.filter(had_rows).collect(), checkpoint, manifest, job);
     }
 
     fn push_also_to(

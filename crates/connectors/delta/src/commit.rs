@@ -8,6 +8,9 @@
 //! Markers are `txn` actions whose ids begin with the incarnation and the sink. Each attempt has its own,
 //! because a savepoint may hold output that its job dropped when it went back to an earlier checkpoint. Two
 //! more say which cut came last, to notice a coordinator that has forgotten it.
+//!
+//! A job from a savepoint also records its *base*: the last version with rows of the jobs before it. Until it
+//! has rows of its own, which a restore would remove first, only the base shows that a restore has cost rows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 use weir_connector_kit::guard::RESTORE_PATH;
 use weir_core::{AttemptNumber, CheckpointId, FencingToken};
-use weir_operator_api::{CommitContext, Committable, CommittedCut, OperatorError, Result};
+use weir_operator_api::{CommitContext, Committable, CommittedCut, OperatorError, Result, target};
 
 use crate::action::{APPEND, DataFile, Effect, transaction};
 use crate::columns::extends;
@@ -132,12 +135,70 @@ impl Publication<'_> {
         if self.cut.incarnation != self.context.incarnation
             && let Some(history) = &mut self.history
             && let Some(version) = Version::newest(self.store)?
-            && let Some(undone) = history.first_undone(&version, &id, &self.context.control)?
-            && self.cut.misses(undone as u64, committables.iter().map(|of| of.checkpoint.0))
         {
-            return Err(rolled_back(self.store));
+            if let Some(undone) = history.first_undone(&version, &id, &self.context.control)?
+                && self.cut.misses(undone as u64, committables.iter().map(|of| of.checkpoint.0))
+            {
+                return Err(rolled_back(self.store));
+            }
+            self.check_base(&version)?;
         }
         Ok(())
+    }
+
+    /// Checks that the table has the rows of the jobs before that of the cut.
+    fn check_base(&mut self, version: &Version) -> Result<()> {
+        match self.base(version)? {
+            None | Some(0) => Ok(()),
+            Some(base) => self.last_published(version, base).map(drop),
+        }
+    }
+
+    fn base(&self, version: &Version) -> Result<Option<u64>> {
+        Ok(version.transaction(&format!("{}/base", self.name()))?.map(|base| base as u64))
+    }
+
+    /// The last version with output of the cut's job up to the cut, or else its base.
+    fn last_published(&mut self, version: &Version, base: u64) -> Result<u64> {
+        let (prefix, checkpoint) = (format!("{}/", self.name()), self.cut.checkpoint.0);
+        let Some(history) = &mut self.history else { return Ok(base) };
+        let is_meant = |id: &str, position: i64| {
+            let is_of_attempt = id.strip_prefix(prefix.as_str()).is_some_and(|rest| rest.contains('.'));
+            is_of_attempt && (position as u64 >> SUBTASK_BITS) <= checkpoint
+        };
+        history.last_since(version, base, is_meant, &self.context.control)
+    }
+
+    /// Records the base of a job that starts from this cut, once its output is published.
+    pub fn record_base(&mut self, has_output: bool) -> Result<()> {
+        let context = self.context;
+        if self.cut.incarnation == context.incarnation || self.history.is_none() {
+            return Ok(());
+        }
+        let id = format!("weir/{}/{}/base", context.incarnation, context.sink);
+        let (last, table) =
+            (format!("{}/checkpoint", self.name()), format!("the Delta table '{}'", self.store.name));
+        for _ in 0..TRIES_MAX {
+            context.control.advance()?;
+            let version = match Version::newest(self.store)? {
+                Some(of) if has_output || of.transaction(&last)?.is_some() || self.base(&of)?.is_some() => of,
+                _ => {
+                    context.control.warn(&target::unmarked(&table));
+                    return Ok(());
+                }
+            };
+            let earlier = self.base(&version)?.unwrap_or(0);
+            let base = self.last_published(&version, earlier)? as i64;
+            if version.transaction(&id)? == Some(base) {
+                return Ok(());
+            }
+            version.check_writable()?;
+            let (now_ms, actions) = (context.clock.wall_unix_us() / 1000, [transaction(&id, base)]);
+            if version::commit(self.store, version.number() + 1, (APPEND, now_ms), &actions)? {
+                return Ok(());
+            }
+        }
+        Err(contended(self.store))
     }
 
     /// Publishes what is not published yet. Returns when the oldest file of the cut was written.
@@ -233,6 +294,9 @@ impl Publication<'_> {
             let (checkpoint, false) = self.marker(version, &ids[1])? else {
                 return Err(rolled_back(self.store));
             };
+            if checkpoint.is_none() {
+                self.check_base(version)?;
+            }
             let last = version.transaction(&ids[0])?.zip(checkpoint);
             let last = last.map(|(attempt, checkpoint)| CommittedCut {
                 attempt: FencingToken { term: attempt as u64 >> 32, attempt: AttemptNumber(attempt as u32) },

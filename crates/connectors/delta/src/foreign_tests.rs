@@ -2,6 +2,7 @@
 
 use serde_json::{Value as Json, json};
 use weir_core::{RetryHint, Value};
+use weir_operator_api::SinkFactory;
 use weir_testkit::schema;
 
 use crate::damage_tests::clean_up;
@@ -69,8 +70,37 @@ async fn savepoint_publishes_again_what_a_restore_removed() {
         careless.job(3, &input).await.publish(&later).await.expect("goes on");
         for _ in 0..2 {
             new.publish(&savepoint).await.expect("publishes");
-            assert_eq!((table.rows().concat().as_str(), table.version().number()), ("01", 7));
+            assert_eq!((table.rows().concat().as_str(), table.version().number()), ("01", 9));
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_that_removes_rows_of_an_earlier_job_stops_its_successors() {
+    let (table, input) = (Table::new(), schema("n BIGINT"));
+    let mut first = table.job(1, &input).await;
+    first.commit("1").await;
+    first.commit("2").await;
+    let savepoint = first.cut().await;
+    first.commit("3").await;
+    let (mut second, mut third) = (table.job(2, &input).await, table.job(3, &input).await);
+    second.publish(&savepoint).await.expect("starts");
+    let quiet = second.cut().await;
+    table.python("DeltaTable(path).restore(2)");
+    third.publish(&quiet).await.expect("only rows after the savepoint were removed");
+    table.python("DeltaTable(path).restore(1)");
+    let (own, fourth) = (third.prepare("4").await, table.job(4, &input).await);
+    for (job, cut) in [(&third, &own), (&fourth, &own), (&fourth, &quiet)] {
+        assert_fails(job.publish(cut).await, "sink-marker-lost", "was restored");
+    }
+    table.python("DeltaTable(path).restore(2)");
+    third.publish(&own).await.expect("the rows are back");
+    assert_eq!(table.python("print(*query('select n from t'))"), "1 2 4");
+    for (table, warns) in [(&table, false), (&Table::new(), true)] {
+        let context = table.job(5, &input).await.context();
+        let mut committer = table.sink().committer(context.clone()).await.expect("opens");
+        committer.publish(&quiet.0, Vec::new()).await.expect("goes on");
+        assert_eq!(context.control.warning().is_some(), warns);
     }
 }
 

@@ -16,8 +16,8 @@ use crate::version::{Version, actions, commit_path};
 
 /// What a commit means for markers.
 enum Commit {
-    /// It sets the `txn` actions with these ids.
-    Marks(Vec<String>),
+    /// It sets the `txn` actions with these ids to these values.
+    Marks(BTreeMap<String, i64>),
     /// It restores this version, if that can be told.
     Restores(Option<u64>),
     Expired,
@@ -30,6 +30,40 @@ pub struct History {
 }
 
 impl History {
+    fn commit(&mut self, store: &Store, number: u64, control: &CommitControl) -> Result<&Commit> {
+        control.advance()?;
+        Ok(match self.commits.entry(number) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(read(store, number, control)?),
+        })
+    }
+
+    /// The last version after `floor` that is not undone and sets a `txn` action that `is_meant`, or else
+    /// `floor`.
+    ///
+    /// **Errors**: `sink-marker-lost` if the search finds that a restore has undone `floor`.
+    pub fn last_since(
+        &mut self,
+        newest: &Version,
+        floor: u64,
+        is_meant: impl Fn(&str, i64) -> bool,
+        control: &CommitControl,
+    ) -> Result<u64> {
+        let mut number = newest.number();
+        while number > floor {
+            number = match self.commit(&newest.store, number, control)? {
+                Commit::Marks(ids) if ids.iter().any(|(id, value)| is_meant(id, *value)) => {
+                    return Ok(number);
+                }
+                Commit::Marks(_) => number - 1,
+                Commit::Restores(Some(target)) if (floor..number).contains(target) => *target,
+                Commit::Restores(_) => return Err(rolled_back(&newest.store)),
+                Commit::Expired => break,
+            };
+        }
+        Ok(floor)
+    }
+
     /// The version whose `txn` action with this id tells what `newest` has.
     ///
     /// **Errors**: `sink-marker-lost` if that version has expired.
@@ -37,13 +71,8 @@ impl History {
         let (store, mut deciding) = (&newest.store, newest.number());
         let mut next = Some(deciding);
         while let Some(number) = next {
-            control.advance()?;
-            let commit = match self.commits.entry(number) {
-                Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(new) => new.insert(read(store, number, control)?),
-            };
-            next = match commit {
-                Commit::Marks(ids) if ids.iter().all(|other| other != id) => number.checked_sub(1),
+            next = match self.commit(store, number, control)? {
+                Commit::Marks(ids) if !ids.contains_key(id) => number.checked_sub(1),
                 Commit::Restores(target) => {
                     deciding = target.filter(|target| *target < number).ok_or_else(|| rolled_back(store))?;
                     Some(deciding)
@@ -68,7 +97,7 @@ impl History {
         for number in self.deciding(newest, id, control)?.number() + 1..=newest.number() {
             control.advance()?;
             if let Commit::Marks(ids) = read(&newest.store, number, control)?
-                && ids.iter().any(|other| other == id)
+                && ids.contains_key(id)
             {
                 return newest.clone().back_to(number)?.transaction(id);
             }
@@ -89,7 +118,7 @@ pub fn rolled_back(store: &Store) -> OperatorError {
 
 fn read(store: &Store, number: u64, control: &CommitControl) -> Result<Commit> {
     let Some(text) = store.read(&commit_path(number))? else { return Ok(Commit::Expired) };
-    let mut ids = Vec::new();
+    let mut ids = BTreeMap::new();
     for action in actions(store, number, &text) {
         let action = action?;
         if let Some(about) = action.commit_info.filter(|about| about["operation"] == "RESTORE") {
@@ -102,7 +131,9 @@ fn read(store: &Store, number: u64, control: &CommitControl) -> Result<Commit> {
                 None => last_with_same_files(store, number, control)?,
             }));
         }
-        ids.extend(action.txn.and_then(|txn| txn["appId"].as_str().map(str::to_owned)));
+        ids.extend(
+            action.txn.and_then(|txn| txn["appId"].as_str().map(str::to_owned).zip(txn["version"].as_i64())),
+        );
     }
     Ok(Commit::Marks(ids))
 }

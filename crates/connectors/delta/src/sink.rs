@@ -219,10 +219,15 @@ impl DeltaCommitter {
         let history = (!settings.ignores_rollbacks).then(History::default);
         let mut publication = Publication { store: &store, context, cut, history };
         publication.check_savepoint(committables)?;
-        if committables.is_empty() {
-            return Ok(());
+        let written_ms = match committables.is_empty() {
+            true => None,
+            false => Some(publication.run(committables, &mut remembered.index)?),
+        };
+        // An overwrite publishes nothing before its end.
+        if settings.overwrite.is_none() {
+            publication.record_base(written_ms.is_some())?;
         }
-        let written_ms = publication.run(committables, &mut remembered.index)?;
+        let Some(written_ms) = written_ms else { return Ok(()) };
         if let Err(error) =
             maintenance::run(&store, &settings, context, written_ms, &mut remembered.cleaned_ms)
         {

@@ -20,6 +20,7 @@ use weir_core::{Incarnation, OperatorUid};
 use weir_operator_api::{CommitContext, Committable, CommittedCut, OperatorError, Result, SinkCommitter};
 use weir_s3::S3Environment;
 
+use crate::base_snapshot::{self, Base};
 use crate::catalog::{Catalog, TRIES_MAX, Table};
 use crate::data_file::WrittenFile;
 use crate::error::{CATALOG, incompatible, restore};
@@ -89,7 +90,12 @@ impl SinkCommitter for IcebergCommitter {
                     (catalog, until)
                 }
             };
-            match self.commit(&catalog, &settings, cut, &all).await {
+            let mut outcome = self.commit(&catalog, &settings, cut, &all).await;
+            if outcome.is_ok() && cut.incarnation != context.incarnation && !settings.ignores_rollbacks {
+                outcome =
+                    base_snapshot::record(&catalog, &settings.access.name.to_string(), context, cut).await;
+            }
+            match outcome {
                 // Its token may have been revoked.
                 Err(error) if is_kept && error.code == CATALOG => {}
                 outcome => {
@@ -180,11 +186,22 @@ impl IcebergCommitter {
         all: &'o [(Place, Output)],
     ) -> Result<Vec<&'o Output>> {
         let (undone, is_own) = (marker.follow_rollback(table)?, cut.incarnation == self.context.incarnation);
+        let base = Base::of(table, &self.context, cut).filter(|_| marker.is_empty());
         // Only a job that has gone back too, to a savepoint, writes the removed rows again.
         if undone.is_some_and(|undone| is_own || cut.misses(undone, all.iter().map(|(place, _)| place.0)))
+            || base.and_then(|base| base.snapshot).is_some_and(|name| marker::is_rolled_back(table, name))
             || marker.lacks_snapshot() && self.has_left_main(table, store, all).await?
         {
             return Err(marker::rolled_back(table));
+        }
+        let is_unnamed = marker.lacks_snapshot() || base.is_some_and(|base| base.snapshot.is_none());
+        if is_unnamed && let Some(suspect) = suspects(table).first() {
+            self.context.control.warn(&format!(
+                "a rollback has removed snapshot {} from {}, and the release that wrote it does not say for \
+                 which job. If it had rows from before this job's checkpoint, start from an older savepoint",
+                suspect.snapshot_id(),
+                table.name
+            ));
         }
         let outputs = marker.advance((table, &self.context, cut), all);
         outputs.map_err(|error| if undone.is_some() { marker::rolled_back(table) } else { error })
@@ -194,14 +211,7 @@ impl IcebergCommitter {
     async fn has_left_main(&self, table: &Table, store: &Store, all: &[(Place, Output)]) -> Result<bool> {
         let files = all.iter().flat_map(|(_, output)| output.placed_files());
         let paths = BTreeSet::from_iter(files.map(|(directory, file)| file.path(directory)));
-        let lineage = BTreeSet::from_iter(table.lineage().map(|snapshot| snapshot.snapshot_id()));
-        let is_suspect = |of: &&SnapshotRef| {
-            !lineage.contains(&of.snapshot_id())
-                && snapshot::is_own(of)
-                && snapshot::noted(of, UNDO_KEY).is_none()
-                && marker::is_rolled_back(table, (of.snapshot_id(), of.sequence_number()))
-        };
-        for suspect in Vec::from_iter(table.metadata.snapshots().filter(is_suspect)) {
+        for suspect in suspects(table) {
             self.context.control.advance()?;
             let mut manifests = snapshot::manifests(table, store, suspect).await?.unwrap_or_default();
             manifests.retain(|listed| listed.added_snapshot_id == suspect.snapshot_id());
@@ -234,6 +244,20 @@ impl IcebergCommitter {
         };
         stream::iter(files).map(check).buffer_unordered(CHECKS_AT_ONCE).try_collect().await
     }
+}
+
+/// The snapshots of an earlier release that were rolled back, oldest first.
+fn suspects(table: &Table) -> Vec<&SnapshotRef> {
+    let lineage = BTreeSet::from_iter(table.lineage().map(|snapshot| snapshot.snapshot_id()));
+    let is_suspect = |of: &&SnapshotRef| {
+        !lineage.contains(&of.snapshot_id())
+            && snapshot::is_own(of)
+            && snapshot::noted(of, UNDO_KEY).is_none()
+            && marker::is_rolled_back(table, (of.snapshot_id(), of.sequence_number()))
+    };
+    let mut suspects = Vec::from_iter(table.metadata.snapshots().filter(is_suspect));
+    suspects.sort_by_key(|of| of.sequence_number());
+    suspects
 }
 
 /// Files stay valid when columns or partitions change, as long as a manifest says what they were written for.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use iceberg::spec::{Manifest, ManifestFile};
 use serde_json::{Value as Json, json};
 use weir_core::RetryHint;
-use weir_operator_api::{CommitContext, SinkFactory};
+use weir_operator_api::{CommitContext, CommittedCut, SinkFactory};
 use weir_testkit::{FakeClock, Fault, FaultProxy, IcebergCatalog, schema};
 
 use crate::store::Store;
@@ -20,6 +20,7 @@ async fn changes_by_others_cost_no_row_or_stop_the_job() {
     let catalog = IcebergCatalog::start();
     let table = |name| TestTable::new(&catalog, name);
     savepoint_publishes_again_what_a_rollback_removed(&table("back")).await;
+    rollback_of_an_earlier_job_stops_its_successors(&table("chain"), &table("other")).await;
     marker_of_the_earlier_release_is_read(&table("released")).await;
     replaced_columns_keep_their_values(&catalog, &table("replaced")).await;
     table_that_asks_for_upserts_is_refused(&table("upserts")).await;
@@ -59,6 +60,39 @@ async fn savepoint_publishes_again_what_a_rollback_removed(table: &TestTable) {
     assert_eq!(table.rows(N).await, ["0", "1", "2"]);
 }
 
+/// What a job warns of that starts from this cut without output.
+async fn warning(table: &TestTable, cut: &CommittedCut) -> String {
+    let context = table.job(8, &schema(N)).await.context();
+    let mut committer = table.sink().committer(context.clone()).await.expect("opens");
+    committer.publish(cut, Vec::new()).await.expect("goes on");
+    context.control.warning().unwrap_or_default().to_owned()
+}
+
+async fn rollback_of_an_earlier_job_stops_its_successors(table: &TestTable, other: &TestTable) {
+    let input = schema(N);
+    let mut first = table.job(1, &input).await;
+    first.commit("1").await;
+    let before = current(table).await;
+    first.commit("2").await;
+    let (then, savepoint) = (current(table).await, first.prepare("").await);
+    first.commit("3").await;
+    let (mut second, mut third) = (table.job(2, &input).await, table.job(3, &input).await);
+    second.publish(&savepoint).await.expect("starts");
+    let quiet = second.prepare("").await;
+    table.roll_back(then).await;
+    third.publish(&quiet).await.expect("only rows after the savepoint were removed");
+    table.roll_back(before).await;
+    let (own, fourth) = (third.prepare("4").await, table.job(4, &input).await);
+    for (job, cut) in [(&third, &own), (&fourth, &own), (&fourth, &quiet)] {
+        assert_fails(job.publish(cut).await, "sink-marker-lost", "was rolled back");
+    }
+    table.roll_back(then).await;
+    third.publish(&own).await.expect("the rows are back");
+    assert_eq!(table.rows(N).await, ["1", "2", "4"]);
+    assert_eq!(warning(table, &quiet.0).await, "");
+    assert!(warning(other, &quiet.0).await.contains("has no record"));
+}
+
 async fn marker_of_the_earlier_release_is_read(table: &TestTable) {
     let mut old = table.job(1, &schema(N)).await;
     old.commit("0").await;
@@ -78,7 +112,9 @@ async fn marker_of_the_earlier_release_is_read(table: &TestTable) {
     table.set_properties(json!({ key: r#"{"format":1,"last":[[1,1],2],"reached":{"1.1":[2,0]}}"# })).await;
     let new = table.job(2, &schema(N)).await;
     assert_fails(new.publish(&savepoint).await, "sink-marker-lost", "was rolled back");
+    assert!(warning(table, &savepoint.0).await.contains("a rollback has removed"));
     table.roll_back(Some(last.snapshot_id())).await;
+    assert_eq!(warning(table, &savepoint.0).await, "");
     new.publish(&savepoint).await.expect("is published");
     old.commit("2").await;
     assert_eq!(table.rows(N).await, ["0", "1", "2"]);

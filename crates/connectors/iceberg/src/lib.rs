@@ -8,6 +8,7 @@ pub mod options;
 mod settings;
 
 mod avro_header;
+mod base_snapshot;
 mod catalog;
 mod columns;
 mod error;

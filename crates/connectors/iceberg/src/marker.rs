@@ -25,7 +25,7 @@ pub type Attempt = (u64, u32);
 /// A checkpoint and a subtask. The output of an attempt is published in this order.
 pub type Place = (u64, u32);
 /// The id and the sequence number of a snapshot.
-type SnapshotName = (i64, i64);
+pub type SnapshotName = (i64, i64);
 
 pub fn attempt_of(token: FencingToken) -> Attempt {
     (token.term, token.attempt.0)
@@ -75,20 +75,38 @@ impl Marker {
     /// **Errors**: permanent; one of them has expired.
     pub fn follow_rollback(&mut self, table: &Table) -> Result<Option<u64>> {
         let mut undone = None;
-        while let Some((id, sequence)) = self.snapshot.filter(|name| is_rolled_back(table, *name)) {
-            let note = table.metadata.snapshot_by_id(id).and_then(|snapshot| noted(snapshot, UNDO_KEY));
-            let undo = note.and_then(|note| serde_json::from_str::<Undo>(note).ok());
-            let undo = undo.filter(|undo| undo.snapshot.is_none_or(|(_, earlier)| earlier < sequence));
-            let undo = undo.ok_or_else(|| rolled_back(table))?;
-            let places = undo.reached.keys().filter_map(|attempt| self.reached.get(attempt));
-            undone = Some(places.max().map_or(0, |(checkpoint, _)| *checkpoint));
-            for (attempt, place) in undo.reached {
-                self.reached.remove(&attempt);
-                self.reached.extend(place.map(|place| (attempt, place)));
-            }
-            self.snapshot = undo.snapshot;
+        while self.snapshot.is_some_and(|name| is_rolled_back(table, name)) {
+            undone = Some(self.step_back(table).ok_or_else(|| rolled_back(table))?);
         }
         Ok(undone)
+    }
+
+    /// Goes back behind its snapshot, unless that has expired. Returns the checkpoint that it had published.
+    fn step_back(&mut self, table: &Table) -> Option<u64> {
+        let (id, sequence) = self.snapshot?;
+        let undo = serde_json::from_str::<Undo>(noted(table.metadata.snapshot_by_id(id)?, UNDO_KEY)?).ok();
+        let undo = undo.filter(|undo| undo.snapshot.is_none_or(|(_, earlier)| earlier < sequence))?;
+        let places = undo.reached.keys().filter_map(|attempt| self.reached.get(attempt));
+        let checkpoint = places.max().map_or(0, |(checkpoint, _)| *checkpoint);
+        for (attempt, place) in undo.reached {
+            self.reached.remove(&attempt);
+            self.reached.extend(place.map(|place| (attempt, place)));
+        }
+        self.snapshot = undo.snapshot;
+        Some(checkpoint)
+    }
+
+    /// The last snapshot with output up to a checkpoint, if it has one and can tell.
+    pub fn snapshot_at(mut self, table: &Table, checkpoint: u64) -> Option<SnapshotName> {
+        while self.reached.values().any(|(reached, _)| *reached > checkpoint) {
+            self.step_back(table)?;
+        }
+        self.snapshot
+    }
+
+    /// Whether it calls no output published.
+    pub fn is_empty(&self) -> bool {
+        self.reached.is_empty()
     }
 
     /// Whether it calls output published, and does not say by which snapshot.
