@@ -226,7 +226,7 @@ pub trait SinkFactory: Send + Sync {
     }
 
     /// Whether the committer gets the cut of a savepoint that the job starts from also if that has no output
-    /// for it. It can then check that the output before the cut is still there.
+    /// for it, provided that the sink has had rows. It can then check that those are still there.
     fn checks_restored_cut(&self) -> bool {
         false
     }
