@@ -2,6 +2,7 @@
 //! statement only by [`Dialect::quote`], and values only as parameters.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -123,6 +124,10 @@ pub trait Session: Send {
 
     /// The names of the tables that a table refers to, or else of those that refer to it.
     async fn relatives(&mut self, table: &Table, are_parents: bool) -> Result<Vec<String>>;
+
+    /// Ids of the storage of a table, or of some of its partitions, which a `TRUNCATE` changes. Empty if the
+    /// user may not see them.
+    async fn storage(&mut self, table: &Table) -> Result<BTreeMap<String, String>>;
 
     /// Begins a durable transaction in UTC. It waits for a lock for at most the `timeout` of its server, and
     /// ends, with its locks, when it is silent for that long.

@@ -3,11 +3,9 @@
 
 use weir_core::Value;
 use weir_operator_api::Result;
-use weir_postgres::{UNREACHABLE, refused};
+use weir_postgres::refused;
 
 use crate::address::Address;
-use crate::dialect::Statement;
-use crate::link::Link;
 use crate::table::Table;
 
 /// The field of a description that has the identity. Those of 0.1 lack it.
@@ -41,32 +39,15 @@ pub fn described_id<'v>(description: &'v Value, address: &Address, table: &Table
 impl History {
     /// **Errors**: the id shows that the table was replaced.
     pub fn check(&self, table: &Table, known: Option<&str>) -> Result<()> {
-        if table.keeps_id && self.differs(table, known) { self.stop(table) } else { Ok(()) }
+        let is_other = table.keeps_id && !self.is_ignored && known.is_some_and(|id| id != table.id);
+        if is_other { self.stop(table, "was replaced by another table of that name") } else { Ok(()) }
     }
 
-    /// The same at a restore. An id that migrations change too counts if the table is empty.
-    pub async fn check_restored(&self, link: &mut Link, table: &Table, known: Option<&str>) -> Result<()> {
-        self.check(table, known)?;
-        if !self.differs(table, known) {
-            return Ok(());
-        }
-        let sql = format!("SELECT 'row' FROM {} LIMIT 1", table.quoted);
-        match link.rows(Statement { sql, values: Vec::new() }).await {
-            Ok(rows) if rows.is_empty() => self.stop(table),
-            Err(error) if error.code == UNREACHABLE => Err(error),
-            // A sink that appends needs no right to read.
-            _ => Ok(()),
-        }
-    }
-
-    fn differs(&self, table: &Table, known: Option<&str>) -> bool {
-        !self.is_ignored && known.is_some_and(|id| id != table.id)
-    }
-
-    fn stop(&self, table: &Table) -> Result<()> {
+    /// The error for a table to which something has happened.
+    pub fn stop(&self, table: &Table, what: &str) -> Result<()> {
         Err(refused(format!(
-            "{} was replaced by another table of that name, so {}. Start the job anew, or go on from its \
-             last checkpoint with 'ignore-replacement' = 'true' (in YAML 'ignore_replacement')",
+            "{} {what}, so {}. Start the job anew, or go on from its last checkpoint with \
+             'ignore-replacement' = 'true' (in YAML 'ignore_replacement')",
             table.quoted, self.loss
         )))
     }

@@ -15,6 +15,8 @@
 //! own_table          creates that table, and the one of markers
 //! marker, publish    exactly once: one transaction for each slot and checkpoint
 //! idle               connections between those transactions
+//! history, sample    whether a table was replaced or truncated
+//! watch              the sink's regular look at that
 //! lookup             keys -> rows
 //! source, scan       pages of a table
 //! filter             the conditions that a scan hands to the database
@@ -40,11 +42,13 @@ mod piece;
 mod postgres;
 mod preflight;
 mod publish;
+mod sample;
 mod scan;
 mod sink;
 mod source;
 mod sql;
 mod table;
+mod watch;
 mod writer;
 
 #[cfg(test)]
@@ -55,6 +59,8 @@ mod order_tests;
 mod read_tests;
 #[cfg(test)]
 mod rules_tests;
+#[cfg(test)]
+mod sample_tests;
 #[cfg(test)]
 mod session_tests;
 #[cfg(test)]

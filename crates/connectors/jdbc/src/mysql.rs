@@ -2,6 +2,7 @@
 //! would print it, so that one decoder serves both.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use arrow_schema::DataType;
@@ -13,7 +14,7 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, DriverError, Error, IoError, OptsBuilder, SslOpts, Value};
 use weir_connector_spec::time_zone::TimeZone;
 use weir_operator_api::{OperatorError, Result};
-use weir_postgres::{Server, SslMode, TableName, refused, unreachable};
+use weir_postgres::{Server, SslMode, TableName, UNREACHABLE, refused, unreachable};
 
 use crate::dialect::{CONSTRAINT, Cause, Dialect, Parameter, Row, Session, Statement, list};
 use crate::encode::hexadecimal;
@@ -449,6 +450,25 @@ impl Session for MySqlSession {
         let named = [table.name.schema.as_deref().unwrap_or_default(), table.name.name.as_str()];
         let rows = self.ask(if are_parents { PARENTS } else { CHILDREN }, &named).await?;
         Ok(rows.into_iter().flatten().flatten().collect())
+    }
+
+    /// MySQL and MariaDB each have one of the two views, which need the right `PROCESS`.
+    async fn storage(&mut self, table: &Table) -> Result<BTreeMap<String, String>> {
+        let name = format!("{}/{}", table.name.schema.as_deref().unwrap_or_default(), table.name.name);
+        for view in ["innodb_tables", "innodb_sys_tables"] {
+            let sql = format!(
+                "SELECT name, table_id FROM information_schema.{view}
+                 WHERE CAST(SUBSTRING_INDEX(name, '#', 1) AS BINARY) = ? ORDER BY name DESC LIMIT 100"
+            );
+            match self.ask(&sql, &[name.as_str()]).await {
+                Ok(rows) => {
+                    return Ok(rows.iter().filter_map(|row| row[0].clone().zip(row[1].clone())).collect());
+                }
+                Err(error) if error.code == UNREACHABLE => return Err(error),
+                Err(_) => {}
+            }
+        }
+        Ok(BTreeMap::new())
     }
 
     async fn begin(&mut self) -> Result<()> {

@@ -1,5 +1,6 @@
 //! The connector `jdbc`, with all its settings and options.
 
+use weir_connector_kit::split_updates::IGNORE_REFUSED_UPDATES;
 use weir_connector_spec::Takes::{Boolean, Choice, Duration, Ignored, Integer, Refused, Text, Texts};
 use weir_connector_spec::{Connector, Kind, NEEDED_ROWS, Setting, option, setting};
 use weir_formats::options::SCHEMA;
@@ -46,14 +47,18 @@ const WRITING: &[Setting] = &[
     setting("rejects", Boolean, "Whether rows that break a constraint go to the table `weir_rejects`.")
         .sql("sink.rejects")
         .or("false"),
+    IGNORE_REFUSED_UPDATES,
     setting("ordered", Boolean, "Whether one subtask writes all changes; by default if the table needs it.")
         .sql("sink.ordered"),
 ];
 
-const HISTORY: &[Setting] =
-    &[setting("ignore_replacement", Boolean, "Goes on although another table has taken the name.")
-        .or("false")
-        .in_sql()];
+const HISTORY: &[Setting] = &[setting(
+    "ignore_replacement",
+    Boolean,
+    "Neither stops nor warns if the table is replaced or truncated.",
+)
+.or("false")
+.in_sql()];
 
 const ANY: weir_connector_spec::Takes = Integer(i64::MIN, i64::MAX);
 

@@ -4,6 +4,7 @@
 //! No setting and no prepared statement outlives its transaction: a pooler may give the session to others.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -43,6 +44,10 @@ const TRAITS: &str = "
         EXISTS (SELECT FROM pg_index WHERE indrelid = $1
             AND (indisexclusion OR indisunique AND (indpred IS NOT NULL OR indexprs IS NOT NULL)))
     FROM pg_class WHERE oid = $1";
+const STORAGE: &str = "
+    SELECT oid::text, relfilenode::text FROM pg_class c
+    WHERE oid = ANY(ARRAY(SELECT relid::oid FROM pg_partition_tree($1::regclass)) || $1::regclass::oid)
+    ORDER BY c.oid DESC LIMIT 100";
 const RELATIVES: &str = "
     SELECT relname::text FROM pg_constraint, pg_class c
     WHERE c.oid = CASE WHEN $2 THEN confrelid ELSE conrelid END
@@ -352,6 +357,11 @@ impl Session for PostgresSession {
             .query_typed(RELATIVES, &[(&table.quoted, Type::TEXT), (&are_parents, Type::BOOL)])
             .await;
         Ok(rows.map_err(|error| self.failed(error))?.iter().map(|row| row.get(0)).collect())
+    }
+
+    async fn storage(&mut self, table: &Table) -> Result<BTreeMap<String, String>> {
+        let rows = self.client.query_typed(STORAGE, &[(&table.quoted, Type::TEXT)]).await;
+        Ok(rows.map_err(|error| self.failed(error))?.iter().map(|row| (row.get(0), row.get(1))).collect())
     }
 
     async fn begin(&mut self) -> Result<()> {

@@ -152,22 +152,6 @@ async fn lost_commits() -> History {
         .await
 }
 
-/// The time of creation has whole seconds.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn mysql_table_counts_as_replaced_if_it_is_new_and_empty() {
-    let database = Database::MariaDb(MariaDbServer::start());
-    database.sql("CREATE TABLE t (k INT PRIMARY KEY)");
-    for (change, outcome) in [
-        ("ALTER TABLE t MODIFY k BIGINT", Outcome::GoesOn(&["1", "2"])),
-        ("DROP TABLE t; CREATE TABLE t (k INT PRIMARY KEY)", Outcome::Stops("was replaced")),
-    ] {
-        let change = async || drop(database.sql(&format!("DO SLEEP(1.1); {change}")));
-        sink(&JdbcSink::default(), &database, "k INT", &[("delivery", "at_least_once")])
-            .history("+I 1", change, "+I 2", outcome)
-            .await;
-    }
-}
-
 async fn values_that_sql_lacks() -> Values {
     let database = Database::MariaDb(MariaDbServer::start());
     database.sql("CREATE TABLE t (d DATE, s DATETIME); INSERT INTO t VALUES ('0000-00-00', '0000-00-00')");

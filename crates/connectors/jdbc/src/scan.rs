@@ -4,7 +4,7 @@
 //!
 //! Checkpoints keep these formats:
 //! ```text
-//! description   {version: 1, table, key: [names], range: [] or [column, first, last], identity}
+//! description   {version: 1, table, key: [names], range: [] or [column, first, last], identity, sample}
 //! position      the values of the key as texts; without a key "<rows> <hash>" as the only text,
 //!               followed by " filtered" if the database has applied conditions
 //! ```
@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use weir_connector_spec::texts;
 use weir_core::{Batch, SplitIndex, Value};
 use weir_operator_api::{
-    BufferShare, OperatorError, ReaderContext, Result, SourceEvent, Split, SplitPosition,
+    BufferShare, Gauges, OperatorError, ReaderContext, Result, SourceEvent, Split, SplitPosition,
 };
 use weir_postgres::refused;
 use weir_postgres::values::RowDecoder;
@@ -31,10 +31,12 @@ use crate::filter::Filter;
 use crate::history::{IDENTITY, described_id};
 use crate::link::{Link, in_time};
 use crate::piece::read_texts;
+use crate::sample::{Change, Sample, TRUNCATED};
 use crate::source::SourceSettings;
 use crate::table::{Column, Holds, Table, Target};
 
 const VERSION: i64 = 1;
+const SAMPLE: &str = "sample";
 const FILTERED: &str = " filtered";
 /// A batch ends when its values have this size.
 const BATCH_BYTES: usize = 2 << 20;
@@ -57,7 +59,7 @@ pub struct Part {
 
 impl Part {
     /// Its form in checkpoints. The bounds are texts, since a number may pass through a float.
-    pub fn description(&self, identity: Value) -> Value {
+    pub fn description(&self, identity: Value, sample: &Sample) -> Value {
         let range =
             self.range.iter().flat_map(|of| [of.column.clone(), of.first.to_string(), of.last.to_string()]);
         let (table, key) = (self.table.as_str().into(), texts(&self.key));
@@ -67,6 +69,7 @@ impl Part {
             ("key", key),
             ("range", texts(range)),
             (IDENTITY, identity),
+            (SAMPLE, sample.text().as_str().into()),
         ])
     }
 
@@ -156,16 +159,21 @@ impl Scanner {
         }
         let mut link = Link::open(&self.settings.address).await?;
         let table = link.table(&self.settings.address).await?;
-        for split in std::mem::take(&mut self.context.splits) {
-            // The hash of a scan without a key says more than the identity.
-            let has_key = !Part::read(&split.description, &self.settings.address)?.key.is_empty();
-            let known = described_id(&split.description, &self.settings.address, &table).filter(|_| has_key);
-            self.settings.history().check_restored(&mut link, &table, known).await?;
-            self.read(&mut link, &table, &split).await?;
+        let splits = std::mem::take(&mut self.context.splits);
+        // All splits have the same key and identity. The hash of a scan without a key says more than that.
+        let first = &splits[0].description;
+        let is_watched =
+            !Part::read(first, &self.settings.address)?.key.is_empty() && !self.settings.history().is_ignored;
+        let known = described_id(first, &self.settings.address, &table);
+        let mut sample = Sample::read(known.and_then(|_| first.as_map()?.get(SAMPLE)?.as_text()));
+        if is_watched {
+            check(&mut link, &self.settings, &self.context.gauges, known, &mut sample).await?;
+        }
+        for (index, split) in splits.iter().enumerate() {
+            self.read(&mut link, &table, split).await?;
             // Each page names the table anew.
-            if known.is_some() && table.keeps_id {
-                let now = link.table(&self.settings.address).await?;
-                self.settings.history().check(&now, known)?;
+            if is_watched && index + 1 == splits.len() {
+                check(&mut link, &self.settings, &self.context.gauges, known, &mut sample).await?;
             }
             let position = SplitPosition { split: split.index, position: None, is_finished: true };
             self.send(SourceEvent::SplitFinished(split.index), position).await?;
@@ -247,6 +255,32 @@ impl Scanner {
             .await
             .map_err(|_| OperatorError::internal("the reader is gone"))
     }
+}
+
+/// Stops at a table that was replaced or emptied. One that was refilled with the same keys looks like one
+/// that was rebuilt, so both give a warning.
+async fn check(
+    link: &mut Link,
+    settings: &SourceSettings,
+    gauges: &Gauges,
+    known: Option<&str>,
+    sample: &mut Sample,
+) -> Result<()> {
+    let table = link.table(&settings.address).await?;
+    settings.history().check(&table, known)?;
+    let what = match sample.renew(link, &table).await? {
+        Change::None => return Ok(()),
+        Change::Emptied => return settings.history().stop(&table, "was truncated or replaced"),
+        Change::Deleted => "has lost many rows",
+        Change::Rebuilt | Change::Doubtful => "was rewritten",
+    };
+    let text = format!(
+        "{} {what} during its scan: if it was truncated or replaced, the result may lack rows or mix old \
+         and new ones, so run the job again",
+        table.quoted
+    );
+    gauges.warn(TRUNCATED, &text);
+    Ok(())
 }
 
 fn position(split: SplitIndex, last: &[String]) -> SplitPosition {

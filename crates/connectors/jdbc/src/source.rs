@@ -23,6 +23,7 @@ use crate::dialect::Statement;
 use crate::history::{History, identity};
 use crate::link::Link;
 use crate::options::SOURCE;
+use crate::sample::{PATIENCE, Sample};
 use crate::scan::{Part, Range, Scanner, Step};
 use crate::table::Holds;
 
@@ -46,7 +47,7 @@ pub struct SourceSettings {
 impl SourceSettings {
     /// The check that the table is still the same.
     pub fn history(&self) -> History {
-        let loss = "the scan would mix the rows of both";
+        let loss = "the scan would mix old and new rows";
         History { is_ignored: self.ignores_replacement, loss }
     }
 
@@ -143,12 +144,17 @@ impl SourceFactory for JdbcSource {
             target.columns.push(column.clone());
         }
         link.check_rights(&target, &["SELECT"]).await?;
+        let mut sample = Sample::default();
+        if !table.page_key.is_empty() {
+            // Without it, the reader takes the first sample.
+            _ = tokio::time::timeout(PATIENCE, sample.renew_and_close(link, &table)).await;
+        }
         let ranges = if ranges.is_empty() { vec![None] } else { ranges.into_iter().map(Some).collect() };
         let split = |(index, range)| {
             let part = Part { table: address.table.to_string(), key: table.page_key.clone(), range };
             Split {
                 index: SplitIndex(index),
-                description: part.description(identity(&address, &table)),
+                description: part.description(identity(&address, &table), &sample),
                 position: None,
             }
         };

@@ -9,7 +9,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use weir_connector_kit::split_updates::SplitUpdates;
 use weir_core::{Batch, ChangeKind};
-use weir_operator_api::target::{save, saved_id};
 use weir_operator_api::{
     BadRecord, BufferShare, CommitControl, JsonRows, OutputPiece, PreparedItem, PreparedOutput, Result,
     SinkContext, SinkCut, SinkWriter,
@@ -18,13 +17,14 @@ use weir_operator_api::{
 use crate::apply::{Applier, Patience, Try};
 use crate::buffer::{Buffer, Order};
 use crate::encode::{Digits, Encoder, Style};
-use crate::history::{identity, place};
+use crate::history::identity;
 use crate::link::{Link, Retries};
 use crate::own_table::REJECTS;
 use crate::piece::{Changes, description};
 use crate::preflight;
 use crate::sink::{SinkSettings, written};
 use crate::table::{Target, names};
+use crate::watch::Watch;
 
 /// Error code of a row that a table cannot hold, or a declared type.
 pub const BAD_RECORD: &str = "bad-record-jdbc";
@@ -48,8 +48,7 @@ pub struct Writer {
     /// Whether the last row was the first half of an update.
     is_within_update: bool,
     split: SplitUpdates,
-    /// Whether the table has rows of the job to lose.
-    has_written: bool,
+    watch: Watch,
     /// At least once: whether rows were committed since the last cut.
     has_committed: bool,
     written_ahead: Vec<Arc<dyn OutputPiece>>,
@@ -65,9 +64,7 @@ impl Writer {
         let fields = written(&context.input);
         let mut link = Link::open(&settings.address).await?;
         let target = preflight::target(&mut link, &settings, &fields).await?;
-        let known = saved_id(&context.restored, &place(&settings.address, &target.table));
-        let has_written = known.is_some();
-        settings.history().check_restored(&mut link, &target.table, known).await?;
+        let watch = Watch::open(link, &target.table, &settings, &context).await?;
         if settings.is_ordered.is_none() && context.parallelism > 1 && target.merges_keys() {
             tracing::warn!(
                 table = target.table.quoted,
@@ -77,6 +74,7 @@ impl Writer {
         Ok(Writer {
             buffer: Buffer::new(order(&settings, &target)),
             memory: context.memory.buffer(),
+            split: SplitUpdates::new(&context),
             settings,
             context,
             fields,
@@ -84,8 +82,7 @@ impl Writer {
             since: Duration::ZERO,
             waiting_since: None,
             is_within_update: false,
-            split: SplitUpdates::default(),
-            has_written,
+            watch,
             has_committed: false,
             written_ahead: Vec::new(),
             idle: None,
@@ -149,11 +146,11 @@ impl Writer {
             };
             if let Err(reason) = printed {
                 let Some(bad) = &mut bad else { return Ok((row, true)) };
-                if kind == Some(ChangeKind::UpdateAfter) {
+                let keeps_old_row = self.buffer.cancel_retraction(&key);
+                if kind == Some(ChangeKind::UpdateAfter) && !keeps_old_row {
                     self.split.refused(&key, &reason)?;
                 }
                 bad.push(refusal(batch, row, reason)?);
-                self.buffer.cancel_retraction(&key);
             } else {
                 self.split.accepted(&key);
             }
@@ -200,7 +197,8 @@ impl Writer {
     async fn hand_on(&mut self) -> Result<()> {
         self.memory.set(2 * self.buffer.size_bytes());
         self.waiting_since = None;
-        self.has_written |= self.buffer.row_count > 0;
+        self.watch.look(None, &self.settings, &self.context).await;
+        self.watch.has_written |= self.buffer.row_count > 0;
         self.buffer.open_updates().for_each(|key| self.split.passed_on(key));
         let empty = Buffer::new(order(&self.settings, &self.target));
         let pieces = std::mem::replace(&mut self.buffer, empty).into_pieces();
@@ -301,7 +299,10 @@ impl SinkWriter for Writer {
         if self.settings.slots.is_none() { self.hand_on().await } else { Ok(()) }
     }
 
-    async fn prepare(&mut self, _cut: SinkCut) -> Result<PreparedOutput> {
+    async fn prepare(&mut self, cut: SinkCut) -> Result<PreparedOutput> {
+        if cut == SinkCut::End && self.watch.has_written {
+            self.watch.due = Duration::ZERO;
+        }
         self.hand_on().await?;
         self.split.age();
         // Exactly once, it is the publisher that notices a replaced table.
@@ -315,9 +316,7 @@ impl SinkWriter for Writer {
             let description = description(&names(&self.fields), &self.settings.key, identity, has_zone);
             prepared.items.push(PreparedItem { description, pieces });
         }
-        if self.has_written {
-            prepared.tables.push(save(&place(address, table), &table.id)?);
-        }
+        prepared.tables.extend(self.watch.save(table, &self.settings)?);
         Ok(prepared)
     }
 

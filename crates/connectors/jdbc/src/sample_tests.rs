@@ -1,0 +1,92 @@
+//! Tables that are truncated, replaced or rebuilt under a sink or a scan.
+
+use std::sync::Arc;
+
+use weir_connector_spec::texts;
+use weir_core::{Batch, CheckpointId, SubtaskIndex};
+use weir_operator_api::{Gauges, SinkContext, SinkCut, SinkFactory, SinkState, SourceFactory};
+use weir_testkit::source_contract::{self, SourceOutput};
+use weir_testkit::{FakeClock, read_rows, schema, sink_contract};
+
+use crate::tests::{Database, on_all};
+use crate::watch::INTERVAL;
+use crate::{JdbcSink, JdbcSource};
+
+on_all!(sink_warns_of_lost_rows_and_not_of_a_rebuild, resumed_scan_notices_a_refilled_table);
+
+const FRESH: &str =
+    "DROP TABLE IF EXISTS t; CREATE TABLE t (k INT PRIMARY KEY); INSERT INTO t VALUES (1), (2), (3)";
+
+/// The number of warnings of a sink that runs during a change, and of one that is restored after it.
+async fn sink_warnings(database: &Database, change: &str, more: &[(&str, &str)]) -> [usize; 2] {
+    database.sql(FRESH);
+    let settings = database.settings("t", &[&[("delivery", "at_least_once")], more].concat());
+    let (factory, clock) = (JdbcSink::default(), FakeClock::default());
+    let context = |gauges: &Gauges, restored| SinkContext {
+        input: schema("k INT"),
+        clock: Arc::new(clock.clone()),
+        gauges: gauges.clone(),
+        restored,
+        ..sink_contract::context(&settings, 1)
+    };
+    let gauges = [Gauges::default(), Gauges::default()];
+    let mut writer = factory.writer(context(&gauges[0], Vec::new())).await.unwrap();
+    writer.write(Batch::new(read_rows(&schema("k INT"), "4"), 0)).await.unwrap();
+    let saved = writer.prepare(SinkCut::Checkpoint(CheckpointId(1))).await.unwrap();
+    database.sql(change);
+    clock.advance(INTERVAL);
+    writer.prepare(SinkCut::Checkpoint(CheckpointId(2))).await.unwrap();
+    let state = SinkState { subtask: SubtaskIndex(0), values: saved.values, tables: saved.tables };
+    factory.writer(context(&gauges[1], vec![state])).await.unwrap();
+    gauges.map(|gauges| gauges.warnings().len())
+}
+
+async fn sink_warns_of_lost_rows_and_not_of_a_rebuild(database: Database) {
+    for (change, count) in [
+        ("TRUNCATE t; INSERT INTO t VALUES (1)", 1),
+        ("DELETE FROM t", 0),
+        (database.pick("CLUSTER t USING t_pkey", "OPTIMIZE TABLE t"), 0),
+        (database.pick("ALTER TABLE t ALTER k TYPE BIGINT", "ALTER TABLE t MODIFY k BIGINT"), 0),
+    ] {
+        assert_eq!(sink_warnings(&database, change, &[]).await, [count; 2], "{change}");
+    }
+    assert_eq!(sink_warnings(&database, "TRUNCATE t", &[("ignore_replacement", "true")]).await, [0; 2]);
+
+    database.sql(database.pick(
+        "CREATE USER job PASSWORD 'test-secret'; ALTER DEFAULT PRIVILEGES GRANT INSERT ON TABLES TO job",
+        "CREATE USER job@'127.0.0.1' IDENTIFIED BY 'test-secret'; GRANT ALL ON weir.* TO job@'127.0.0.1'",
+    ));
+    assert_eq!(sink_warnings(&database, "TRUNCATE t", &[("user", "job")]).await, [1; 2], "with few rights");
+
+    if database.pick(false, true) {
+        for (copied, count) in [("TRUE", 0), ("k < 3", 1)] {
+            let swap = format!(
+                "CREATE TABLE n LIKE t; INSERT INTO n SELECT * FROM t WHERE {copied};
+                 DROP TABLE t; RENAME TABLE n TO t"
+            );
+            assert_eq!(sink_warnings(&database, &swap, &[]).await, [count; 2], "{swap}");
+        }
+    }
+}
+
+async fn resumed_scan_notices_a_refilled_table(database: Database) {
+    for (change, is_ignored, stops, warning_count) in [
+        ("TRUNCATE t; INSERT INTO t VALUES (7)", "false", true, 0),
+        ("TRUNCATE t; INSERT INTO t VALUES (7)", "true", false, 0),
+        ("TRUNCATE t; INSERT INTO t VALUES (1), (2), (3)", "false", false, 1),
+        (database.pick("CLUSTER t USING t_pkey", "OPTIMIZE TABLE t"), "false", false, 1),
+        ("DELETE FROM t", "false", false, 0),
+    ] {
+        database.sql(FRESH);
+        let settings = database.settings("t", &[("schema", "k INT"), ("ignore_replacement", is_ignored)]);
+        let mut splits = JdbcSource.enumerate(&"in".into(), &settings, 1).await.unwrap();
+        splits[0].position = Some(texts(["1"]));
+        database.sql(change);
+        let context = source_contract::context(&settings, splits, 1, 30);
+        let gauges = context.gauges.clone();
+        let mut reader = JdbcSource.reader(context).await.unwrap();
+        let read = source_contract::read(reader.as_mut(), usize::MAX, &mut SourceOutput::default()).await;
+        let is_named = read.err().map(|error| error.message.contains("was truncated"));
+        assert_eq!((is_named, gauges.warnings().len()), (stops.then_some(true), warning_count), "{change}");
+    }
+}
