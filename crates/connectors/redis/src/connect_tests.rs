@@ -78,6 +78,21 @@ fn missing_right_ends_the_job_and_makes_no_dead_letter() {
 }
 
 #[test]
+fn lookup_outlasts_the_rotation_of_its_password() {
+    let server = RedisServer::start_with(&["--requirepass", "new"]);
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let password = format!("${{file:{}}}", file.path().display());
+    let table = table(&with(&settings(&server, &[]), &[("password", &password)]), "truck:{a}:{b}", "hash");
+    tokio_run(async {
+        std::fs::write(file.path(), "old").expect("writes");
+        let error = counts(table.as_ref(), "x y").await.expect_err("the worker has the old password");
+        assert!(error.retry != RetryHint::GiveUp && error.message.contains("the password"), "{error}");
+        std::fs::write(file.path(), "new").expect("writes");
+        assert_eq!(counts(table.as_ref(), "x y").await.expect("it logs in"), [0]);
+    });
+}
+
+#[test]
 fn rights_of_the_manual_are_enough() {
     let page = include_str!("../../../../docs/errors/redis-refused.md");
     let of_sink = page.split("- A sink needs").nth(1).and_then(|rest| rest.split("\n- ").next());
@@ -273,7 +288,7 @@ fn sentinels_lead_sink_and_lookup_to_the_replica_that_takes_over() {
     wait_until("the Sentinel knows the replica", || known().contains("master-link-status ok"));
     let sink_settings = settings(&primary, &["HSET truck:{id}:y v {v}"]);
     let mut map = with(&sink_settings, &[("url", "redis://Main"), ("sentinels", &sentinel.url())]);
-    tokio_run(assert_refused(&map, "check the user and the password"));
+    assert_ends_job(&tokio_run(write_row(&map)).expect_err("no password"), "check the user and the password");
     // One of them never answers.
     let silent = TcpListener::bind("127.0.0.1:0").expect("listens");
     let urls = [format!("redis://{}", silent.local_addr().expect("has an address")), sentinel.url()];
@@ -431,7 +446,7 @@ fn password_that_changes_on_the_server_first_restarts_the_job_until_the_worker_h
             assert_eq!(error.retry, RetryHint::RestartFromCheckpoint, "{error}");
             assert!(!error.message.contains("HUSH"), "{error}");
         }
-        assert_refused(&map, "check the user and the password").await;
+        assert_ends_job(&write_row(&map).await.expect_err("a new job"), "check the user and the password");
         std::fs::write(&file, "new").expect("writes");
         Subtask::open(&map, ROWS, 3, Vec::new()).await.write("a 1 1").await;
     });

@@ -12,6 +12,7 @@
 //! operations     the list of operations that a script gets
 //! render         rows -> operations
 //! removals       the last of those that remove, to repeat them after a loss
+//! inherited      counts of removals by earlier jobs and subtasks
 //! writer         writes rows at once; finds out when Redis has lost some
 //! counters       adds rows up, written ahead into the checkpoint
 //! increments     the format of that
@@ -27,6 +28,7 @@ mod connect;
 mod counters;
 mod failure;
 mod increments;
+mod inherited;
 mod link;
 mod lookup;
 mod operations;

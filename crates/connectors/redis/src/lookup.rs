@@ -219,7 +219,9 @@ impl RedisTable {
         let owners: Vec<_> =
             splits.iter().map(|(row, _)| [&names[*row], OWNER.as_bytes()].concat()).collect();
         let mut values = self.get(names, &owners).await.map_err(|failure| match failure {
-            Failure::Login(error) | Failure::Lasting(error) => error,
+            // The password may be in rotation, and each connection reads it again.
+            Failure::Login(error) => OperatorError::external(error.code, error.message),
+            Failure::Lasting(error) => error,
             Failure::Passing(error) => {
                 let message = format!("Redis at {} does not answer", shown(&self.address.url));
                 OperatorError::external("lookup-unavailable", message).because(error)

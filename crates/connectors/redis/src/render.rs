@@ -35,6 +35,22 @@ pub struct Call {
     pub rows: Vec<u32>,
     /// How many removals of the subtask are done with this call.
     pub removed_count: u64,
+    /// The operations that write a row whose old entry, in another place, is removed before.
+    pub moves: Vec<usize>,
+    /// Whether it removes the old entry of a row whose new place is null.
+    pub has_move_to_null: bool,
+}
+
+impl Call {
+    fn new() -> Call {
+        Call {
+            operations: Operations::new(),
+            rows: Vec::new(),
+            removed_count: 0,
+            moves: Vec::new(),
+            has_move_to_null: false,
+        }
+    }
 }
 
 /// Fills templates in.
@@ -76,7 +92,7 @@ impl Renderer {
         let mut calls: Vec<Call> = Vec::new();
         for (index, (number, operation)) in removed.kept().enumerate() {
             if index % self.rows_per_call == 0 {
-                calls.push(Call { operations: Operations::new(), rows: Vec::new(), removed_count: 0 });
+                calls.push(Call::new());
             }
             if let Some(call) = calls.last_mut() {
                 call.operations.add(operation);
@@ -108,7 +124,7 @@ impl Renderer {
             let mut end = batch.num_rows().min(start + self.rows_per_call);
             // What a row replaces or takes back stays with it.
             end += usize::from(rows.is_pair(end - 1) || rows.has_cause(end - 1));
-            let mut call = Call { operations: Operations::new(), rows: Vec::new(), removed_count: 0 };
+            let mut call = Call::new();
             for (at, command) in self.commands.iter().enumerate() {
                 let command = (command, self.is_own[at], &self.places[at]);
                 rows.add(command, start..end, (&mut call, &mut *removed), &mut missing);
@@ -235,7 +251,7 @@ impl Rows<'_> {
         let mut row = rows.start;
         while row < rows.end {
             let change = self.change(row);
-            let mut replaced = None;
+            let (mut replaced, operation_count) = (None, call.rows.len());
             if self.is_pair(row) {
                 match self.is_same_place((command, place), row, row + 1) {
                     true => replaced = Some(self.time(row)),
@@ -268,9 +284,11 @@ impl Rows<'_> {
                     remove((row, time), Some(GONE_MS), call);
                 } else if self.write(command, row, (life, replaced), &mut written) {
                     self.guard((command, place), row, None, &mut written);
+                    call.moves.extend(Some(call.rows.len()).filter(|count| *count > operation_count));
                     call.operations.add(&written);
                     call.rows.push(row as u32);
                 } else {
+                    call.has_move_to_null |= call.rows.len() > operation_count;
                     missing.insert(row);
                 }
             }

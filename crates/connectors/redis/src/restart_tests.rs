@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use weir_core::{Changes, RowKeys, SubtaskIndex, Value};
+use weir_core::{Changes, JobId, RowKeys, SubtaskIndex, Value};
 use weir_operator_api::{SinkContext, SinkFactory, SinkState, SystemClock};
 use weir_testkit::sink_contract::context;
 use weir_testkit::source_contract::SettingsMap;
@@ -280,5 +280,55 @@ fn removals_that_redis_has_lost_are_repeated_after_a_restore_or_stop_the_job() {
         server.start_empty();
         assert!(Subtask::open(&map, CHANGING, 4, saved).await.write_again("b 1 1 0").await);
         assert_eq!(keys(&server), ["truck:b"]);
+    });
+}
+
+#[test]
+fn lost_removals_of_an_earlier_job_or_a_removed_subtask_stop_the_job() {
+    for (job, subtask) in
+        [(JobId(1), SubtaskIndex(0)), (context(&SettingsMap::new(), 1).job, SubtaskIndex(1))]
+    {
+        let mut server = RedisServer::start();
+        let map = settings(&server, &["SET truck:{id} {v}"]);
+        tokio_run(async {
+            let earlier = SinkContext { job, subtask, input: schema(CHANGING), ..context(&map, 1) };
+            let mut sink =
+                Subtask { writer: RedisSink.writer(earlier).await.expect("opens"), columns: CHANGING };
+            sink.write("a 1 1 0").await;
+            let older = server.copy_data();
+            sink.write("a 1 1 3").await;
+            let mut saved = sink.checkpoint().await;
+            saved[0].subtask = subtask;
+            let mut sink = Subtask::open(&map, CHANGING, 2, saved).await;
+            let saved = sink.checkpoint().await;
+
+            server.restore(&older);
+            let running = sink.try_write("b 2 2 0").await.expect_err("truck:a is back");
+            let restored = Subtask::try_open(&map, CHANGING, 3, saved.clone()).await.err().expect("it stays");
+            let tally = format!("weir:removals:{job}:out");
+            for error in [running, restored] {
+                assert!(error.code == "redis-lost-rows" && error.message.contains(&tally), "{error}");
+            }
+            server.command(&["DEL", "truck:a", &tally]);
+            assert!(Subtask::open(&map, CHANGING, 4, saved).await.write_again("b 2 2 0").await);
+            assert_eq!(keys(&server), ["truck:b"]);
+        });
+    }
+}
+
+#[test]
+fn refused_update_warns_if_it_has_left_its_old_place() {
+    let server = RedisServer::start();
+    let map = settings(&server, &["GEOADD at:{id} 0 {v} truck"]);
+    tokio_run(async {
+        for (new, bad_count, warning_count) in [("a 95", 1, 0), ("b 1", 0, 0), ("b 95", 1, 1), ("- 1", 1, 1)]
+        {
+            let context = SinkContext { input: schema(CHANGING), ..context(&map, 1) };
+            let gauges = context.gauges.clone();
+            let mut sink =
+                Subtask { writer: RedisSink.writer(context).await.expect("opens"), columns: CHANGING };
+            let bad = sink.try_write(&format!("a 1 1 0 | a 1 1 1 | {new} 1 2")).await.expect("writes");
+            assert_eq!((bad.len(), gauges.warnings().len()), (bad_count, warning_count), "{new}");
+        }
     });
 }

@@ -457,5 +457,8 @@ end
 
 run()
 call('HSET', home, own, number)
-call('HSET', KEYS[2], own, ARGV[6])
+-- A replay must not lower the count: a job that starts from a savepoint would take that for a loss.
+if tonumber(call('HGET', KEYS[2], own) or -1) < tonumber(ARGV[6]) then
+  call('HSET', KEYS[2], own, ARGV[6])
+end
 return answer

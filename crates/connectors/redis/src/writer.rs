@@ -8,7 +8,7 @@
 //! After a call without an answer nobody knows what is still on its way. The writer then takes the server
 //! over again, which makes all numbers useless that it has sent, and sends the same rows with new ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,13 +16,14 @@ use async_trait::async_trait;
 use redis::{Cmd, RedisError, Value as Answer, from_redis_value};
 use weir_core::{Batch, Clock, FencingToken, Value};
 use weir_operator_api::{
-    BadRecord, BufferShare, OperatorError, PreparedOutput, Result, SinkContext, SinkCut, SinkState,
+    BadRecord, BufferShare, Gauges, OperatorError, PreparedOutput, Result, SinkContext, SinkCut, SinkState,
     SinkWriter,
 };
 
 use crate::command::Command;
 use crate::connect::Believe;
 use crate::failure::REFUSED;
+use crate::inherited::{INHERITED_MAX, Inherited, tally};
 use crate::link::Link;
 use crate::removals::Removals;
 use crate::render::{Call, Renderer, TAKEN};
@@ -36,6 +37,7 @@ const NEWEST: &str = "newest";
 const REMOVED: &str = "removed";
 const FORGOTTEN: &str = "forgotten";
 const HOME: &str = "home";
+const INHERITED: &str = "inherited";
 
 const LOST_ROWS: &str = "redis-lost-rows";
 
@@ -88,6 +90,9 @@ pub struct RedisWriter {
     removed: Removals,
     /// How many of them Redis has answered.
     confirmed_count: u64,
+    /// Only the first subtask watches them.
+    inherited: Vec<Inherited>,
+    gauges: Gauges,
     clock: Arc<dyn Clock>,
     /// What calls take while they are on their way.
     memory: BufferShare,
@@ -102,12 +107,13 @@ impl RedisWriter {
         let saved = Saved::read(&context.restored);
         let keeps = settings.commands.iter().any(Command::is_kept);
         let home = format!("weir:{}:{}", context.job, context.uid);
-        let removed = restored_removals(context, &home)?;
+        let inherited = inherited(context, &home);
+        let removed = restored_removals(context, &home, &inherited)?;
         let mut writer = RedisWriter {
             link: Link::of_writer(settings.address, context),
             renderer: Renderer::new(settings.commands, &context.input, settings.pipeline),
+            tally: tally(&home),
             home,
-            tally: format!("weir:removals:{}:{}", context.job, context.uid),
             token: token_text(context.token),
             own: format!("n{}", context.subtask.0),
             life: saved.life,
@@ -123,11 +129,13 @@ impl RedisWriter {
             newest: saved.newest,
             confirmed_count: removed.count(),
             removed,
+            inherited: if keeps && context.subtask.0 == 0 { inherited } else { Vec::new() },
+            gauges: context.gauges.clone(),
             clock: Arc::clone(&context.clock),
             memory: context.memory.buffer(),
         };
-        let call = writer.opening();
-        if let Ok(answers) = writer.link.try_ask(&[call]).await? {
+        let calls = writer.opening();
+        if let Ok(answers) = writer.link.try_ask(&calls).await? {
             writer.opened(answers)?;
             // The rows that are lost come before any other.
             writer.is_incomplete = false;
@@ -135,14 +143,17 @@ impl RedisWriter {
         Ok(writer)
     }
 
-    fn opening(&self) -> Cmd {
+    fn opening(&self) -> Vec<Cmd> {
         let mut call = scripts::call(&scripts::OPEN, &[&self.home, &self.tally]);
         call.arg(&self.token).arg(&self.life).arg(&self.own).arg(self.number).arg(u8::from(self.has_asked));
         self.expected.iter().for_each(|(field, number)| _ = call.arg(field).arg(*number));
-        call
+        let count =
+            |of: &Inherited| redis::cmd("HGET").arg(tally(&of.home)).arg(format!("n{}", of.subtask)).take();
+        std::iter::once(call).chain(self.inherited.iter().map(count)).collect()
     }
 
-    fn opened(&mut self, answers: Vec<Answer>) -> Result<()> {
+    fn opened(&mut self, mut answers: Vec<Answer>) -> Result<()> {
+        let inherited_counts = answers.split_off(1);
         let words: Vec<String> = one(answers).and_then(read)?;
         let [outcome, life, number, mode, removed_count] = words.as_slice() else {
             return Err(self.fenced());
@@ -152,8 +163,13 @@ impl RedisWriter {
                            them all";
             return Err(OperatorError::user(REFUSED, message));
         }
-        if self.keeps && outcome == "lost" {
-            removed_count.parse().map_or(Ok(()), |count| self.check_removals(count))?;
+        let is_lost = self.keeps && outcome == "lost";
+        // Data from before this job has none of its removals.
+        let is_old = |(of, count): (&Inherited, &Answer)| of.home != self.home && *count != Answer::Nil;
+        let has_old_data = self.inherited.iter().zip(&inherited_counts).any(is_old);
+        let own_count = removed_count.parse::<u64>().ok().or(has_old_data.then_some(0));
+        self.check_removals(own_count.filter(|_| is_lost), inherited_counts)?;
+        if is_lost {
             if self.has_asked {
                 tracing::warn!("Redis has lost rows: '{}' writes all of them again", self.home);
             }
@@ -167,16 +183,25 @@ impl RedisWriter {
         Ok(())
     }
 
-    /// Checks that all removals can be repeated that Redis, which has so many, has lost.
-    fn check_removals(&self, count: u64) -> Result<()> {
-        let beyond = self.confirmed_count.min(self.removed.forgotten()).saturating_sub(count);
+    /// Checks that all removals can be repeated that Redis, which has these counts, has lost. Without a
+    /// count it has no entries of that subtask either.
+    fn check_removals(&self, own: Option<u64>, inherited: Vec<Answer>) -> Result<()> {
+        let lost = |needed: u64, count: Option<u64>| count.map_or(0, |count| needed.saturating_sub(count));
+        let mut beyond = lost(self.confirmed_count.min(self.removed.forgotten()), own);
+        let mut tallies = BTreeSet::from([self.tally.clone()]);
+        for (of, answer) in self.inherited.iter().zip(inherited) {
+            let count = lost(of.count, read(answer)?);
+            beyond += count;
+            tallies.extend((count > 0).then(|| tally(&of.home)));
+        }
         if beyond == 0 {
             return Ok(());
         }
         let message = format!(
-            "Redis has come back with older data, and has lost more deletions than the sink can repeat, so \
-             up to {beyond} deleted entries of this subtask are there again: delete the keys that the sink \
-             writes, and start the job from its last checkpoint"
+            "Redis has come back with older data, and has lost deletions that the sink cannot repeat (about \
+             {beyond}), so deleted entries may be there again: delete the keys that the sink writes \
+             and '{}', and start the job from its last checkpoint or savepoint",
+            Vec::from_iter(tallies).join("', '")
         );
         Err(OperatorError::external(LOST_ROWS, message).permanent())
     }
@@ -187,8 +212,8 @@ impl RedisWriter {
             if self.is_open {
                 self.remove_again().await?;
             } else {
-                let call = self.opening();
-                let answers = self.link.ask(&[call]).await?;
+                let calls = self.opening();
+                let answers = self.link.ask(&calls).await?;
                 self.opened(answers)?;
             }
         }
@@ -200,6 +225,13 @@ impl RedisWriter {
         // From the first one, if it does not have them all: it may have lost some again.
         self.owes_removals = self.send(&calls, &mut Vec::new()).await? < calls.len();
         Ok(())
+    }
+
+    /// The old entry cannot stay: later changes of its row name only the new place, so none would remove it.
+    fn warn_of_refused_move(&self) {
+        let text = "an update has moved a row to a key or member that cannot be written, so Redis has \
+                    neither its old entry nor the new one: see the dead letters for the row and the reason";
+        self.gauges.warn("redis-move-refused", text);
     }
 
     fn fenced(&self) -> OperatorError {
@@ -235,6 +267,12 @@ impl RedisWriter {
                 let operation: usize = read(operation)?;
                 let row = call.rows.get(operation).copied().unwrap_or_default();
                 refused.push((row, read(reason)?));
+                if call.moves.contains(&operation) {
+                    self.warn_of_refused_move();
+                }
+            }
+            if call.has_move_to_null {
+                self.warn_of_refused_move();
             }
             done += 1;
             self.confirmed_count = self.confirmed_count.max(call.removed_count);
@@ -262,8 +300,8 @@ impl RedisWriter {
             return Ok(());
         }
         for _ in 0..LOOKS {
-            let call = self.opening();
-            if let Ok(answers) = self.link.try_ask(&[call]).await? {
+            let calls = self.opening();
+            if let Ok(answers) = self.link.try_ask(&calls).await? {
                 self.opened(answers)?;
                 return if self.owes_removals { self.remove_again().await } else { Ok(()) };
             }
@@ -325,6 +363,7 @@ impl SinkWriter for RedisWriter {
             (NEWEST, Value::Integer(self.newest)),
             (REMOVED, Value::Integer(self.removed.count().cast_signed())),
             (FORGOTTEN, Value::Integer(self.removed.forgotten().cast_signed())),
+            (INHERITED, Value::List(self.inherited.iter().map(Inherited::save).collect())),
             (HOME, self.home.as_str().into()),
         ]);
         Ok(PreparedOutput { items: Vec::new(), values: vec![state], tables: self.removed.save()? })
@@ -335,12 +374,13 @@ impl SinkWriter for RedisWriter {
 
 /// The removals of this subtask in this job. Another job may have other commands, and after a rescale a
 /// repeated removal could hit what another subtask has written since.
-fn restored_removals(context: &SinkContext, home: &str) -> Result<Removals> {
+fn restored_removals(context: &SinkContext, home: &str, inherited: &[Inherited]) -> Result<Removals> {
     let state = context.restored.iter().find(|state| state.subtask == context.subtask);
     let get = |name: &str| state?.values.first()?.as_map()?.get(name);
     match (state, get(REMOVED)) {
         (Some(state), Some(Value::Integer(count))) if get(HOME).and_then(Value::as_text) == Some(home) => {
-            let is_rescaled = context.restored.len() != context.parallelism as usize;
+            let is_rescaled =
+                context.restarted_within.is_none() && context.restored.len() != context.parallelism as usize;
             let count = count.unsigned_abs();
             match get(FORGOTTEN) {
                 Some(Value::Integer(forgotten)) if !is_rescaled => {
@@ -349,8 +389,36 @@ fn restored_removals(context: &SinkContext, home: &str) -> Result<Removals> {
                 _ => Removals::restore(count, count, &[]),
             }
         }
-        _ => Ok(Removals::default()),
+        _ => {
+            // A subtask that a rescale brings back goes on with its count in Redis.
+            let own = inherited.iter().rfind(|of| of.home == home && of.subtask == context.subtask.0);
+            let count = own.map_or(0, |of| of.count);
+            Removals::restore(count, count, &[])
+        }
     }
+}
+
+/// The counts of the subtasks that are no more, oldest first.
+fn inherited(context: &SinkContext, home: &str) -> Vec<Inherited> {
+    let (mut all, mut newer) = (Vec::new(), Vec::new());
+    for state in &context.restored {
+        let Some(fields) = state.values.first().and_then(Value::as_map) else { continue };
+        if let Some(Value::List(older)) = fields.get(INHERITED) {
+            all.extend(older.iter().filter_map(Inherited::read));
+        }
+        if let Some(&Value::Integer(count)) = fields.get(REMOVED)
+            && let Some(theirs) = fields.get(HOME).and_then(Value::as_text)
+            && (theirs != home || state.subtask.0 >= context.parallelism)
+        {
+            newer.push(Inherited {
+                home: theirs.to_owned(),
+                subtask: state.subtask.0,
+                count: count.unsigned_abs(),
+            });
+        }
+    }
+    all.append(&mut newer);
+    all.split_off(all.len().saturating_sub(INHERITED_MAX))
 }
 
 /// What the subtasks saved at the last checkpoint.
