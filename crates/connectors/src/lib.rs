@@ -19,6 +19,9 @@ pub use weir_connector_redis as redis;
 pub use weir_formats as format;
 
 #[cfg(test)]
+#[cfg(all(feature = "jdbc", feature = "postgres-cdc"))]
+mod database_values_tests;
+#[cfg(test)]
 mod description_tests;
 #[cfg(test)]
 mod lookup_contract;
