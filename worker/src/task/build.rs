@@ -455,6 +455,7 @@ impl TaskParts {
             writers: self.writers,
             counters: self.counters,
             flush_interval: self.plan.options.flush_interval,
+            sinks_quiet_at: Duration::ZERO,
             state_due: clock.monotonic(),
             snapshots: self.snapshots,
             freeze: Duration::ZERO,

@@ -33,6 +33,8 @@ const DISK_WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// How often a sink that delivers in the background is asked for refused records when no rows come.
 const REFUSED_INTERVAL: Duration = Duration::from_millis(100);
+/// How long rows for the other sinks of its task put off the flush of a sink, at most.
+const FLUSH_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Checkpoints after which no row is suspect any more. The rows that killed the last attempt come before
 /// them, unless this attempt is slow; the coordinator forgets its suspects after as many.
@@ -46,7 +48,7 @@ pub struct TaskSink {
     pub writer: Box<dyn SinkWriter>,
     /// Its index in the chain.
     pub node: usize,
-    /// When it is flushed next; `None` if it has no new rows.
+    /// When it is flushed next, at the earliest; `None` if it has no new rows.
     pub due: Option<Duration>,
     /// What it prepared for the current checkpoint.
     pub prepared: Option<PreparedOutput>,
@@ -86,6 +88,8 @@ pub struct TaskRunner {
     pub clock: Arc<dyn Clock>,
     /// Longest time that a row waits before it is sent on, and that a sink waits before it is flushed.
     pub flush_interval: Duration,
+    /// When no sink has had rows for a flush interval.
+    pub sinks_quiet_at: Duration,
     /// When the size of the state is measured next.
     pub state_due: Duration,
     /// Takes the snapshots; absent when the job has no checkpoints.
@@ -289,7 +293,8 @@ impl TaskRunner {
         self.chain.sink_begins(*node, &batch);
         let rows = batch.num_rows();
         let written = self.counters.watch_operator(*node, writer.write(batch)).await;
-        *due = Some(self.clock.monotonic() + self.flush_interval);
+        self.sinks_quiet_at = self.clock.monotonic() + self.flush_interval;
+        *due = Some(self.sinks_quiet_at);
         let bad = written.map_err(|error| self.chain.blame(TaskError::of_operator(uid, &error)))?;
         self.chain.sink_wrote();
         if bad.len() < rows && self.has_delivered(sink) != Some(false) {
@@ -399,7 +404,12 @@ impl TaskRunner {
     }
 
     fn sinks_due(&self) -> Option<Duration> {
-        self.sinks.iter().filter_map(|sink| sink.due).min()
+        self.sinks.iter().filter_map(|sink| self.flush_time(sink)).min()
+    }
+
+    /// The time that another sink takes is no pause of the input. A flush then would split updates.
+    fn flush_time(&self, sink: &TaskSink) -> Option<Duration> {
+        sink.due.map(|due| self.sinks_quiet_at.clamp(due, due + FLUSH_DELAY_MAX))
     }
 
     fn edges_due(&self) -> Option<Duration> {
@@ -434,10 +444,11 @@ impl TaskRunner {
 
     async fn flush_sinks(&mut self, now: Duration) -> Result<(), TaskError> {
         for sink in 0..self.sinks.len() {
-            let TaskSink { uid, writer, node, due, .. } = &mut self.sinks[sink];
-            if due.take_if(|due| *due <= now).is_none() {
+            if self.flush_time(&self.sinks[sink]).is_none_or(|time| time > now) {
                 continue;
             }
+            let TaskSink { uid, writer, node, due, .. } = &mut self.sinks[sink];
+            *due = None;
             let flushed = self.counters.watch_operator(*node, writer.flush()).await;
             flushed.map_err(|error| TaskError::of_operator(uid, &error))?;
             // Before the refused records are taken: a row may be refused at any moment.

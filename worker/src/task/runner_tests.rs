@@ -202,6 +202,7 @@ fn task() -> TestTask {
         writers: BTreeMap::new(),
         counters: Arc::new(TaskCounters::new(Arc::clone(&shared), Vec::new())),
         flush_interval: Duration::from_millis(5),
+        sinks_quiet_at: Duration::ZERO,
         state_due: Duration::ZERO,
         snapshots: Some(Arc::new(NoSnapshots)),
         freeze: Duration::ZERO,
@@ -262,11 +263,15 @@ async fn dead_letters_come_out_when_no_rows_follow_and_after_a_restore() {
 }
 
 #[tokio::test]
-async fn busy_sink_does_not_put_off_the_flush_of_another() {
+async fn busy_sink_puts_off_the_flush_of_another_but_not_for_ever() {
     let mut task = task();
     task.runner.write(0, rows(1)).await.expect("writes");
     task.alerts.change(|outside| (outside.under_way, outside.refused) = (0, 1));
     task.clock.advance(task.runner.flush_interval);
+    task.runner.write(1, rows(7)).await.expect("writes");
+    task.runner.flush_due().await.expect("flushes");
+    assert_eq!(task.letters.said(), ["7 rows"], "the input has not paused");
+    task.clock.advance(FLUSH_DELAY_MAX);
     task.runner.write(1, rows(7)).await.expect("writes");
     task.runner.flush_due().await.expect("flushes");
     assert_eq!(task.letters.said(), ["7 rows", "1 rows"]);
