@@ -105,7 +105,7 @@ impl SinkFactory for KafkaSink {
             rows: RowEncoder::new(&context.input, &settings).await?,
             memory: context.memory.buffer(),
             partitions: PartitionCount::new(partition_count, &settings, producer, clock),
-            updates: Updates::new(&context)?,
+            updates: Updates::new(&context, &settings.key)?,
             context,
             settings,
             partition_count,

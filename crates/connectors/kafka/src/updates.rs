@@ -11,7 +11,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{UInt32Type, UInt64Type};
 use arrow_array::{ArrayRef, BinaryArray, RecordBatch, UInt32Array, UInt64Array};
 use weir_connector_kit::split_updates::SplitUpdates;
-use weir_core::{ChangeKind, KeyGroup};
+use weir_core::{ChangeKind, Changes, KeyGroup};
 use weir_operator_api::{OperatorError, Result, SinkContext, StateScope, StateTable};
 
 use crate::records::{self, OutputRecord, murmur2};
@@ -42,6 +42,8 @@ pub struct Change<'r> {
 /// The updates of one subtask that are not complete.
 pub struct Updates {
     split: SplitUpdates,
+    /// Whether a key has at most one row.
+    is_unique: bool,
     /// Whether the last row was a `-U`, of `open_key`.
     is_open: bool,
     open_key: Vec<u8>,
@@ -54,10 +56,11 @@ pub struct Updates {
 
 impl Updates {
     /// Restores the withheld deletions of the subtask's keys.
-    pub fn new(context: &SinkContext) -> Result<Updates> {
+    pub fn new(context: &SinkContext, key: &[String]) -> Result<Updates> {
         let (is_open, open_key, held, withheld, withheld_bytes) = Default::default();
         let split = SplitUpdates::new(context);
-        let mut updates = Updates { split, is_open, open_key, held, withheld, withheld_bytes };
+        let is_unique = Changes::of(&context.input).keys().is_some_and(|keys| keys.is_unique_by(key));
+        let mut updates = Updates { split, is_unique, is_open, open_key, held, withheld, withheld_bytes };
         let tables = context.restored.iter().flat_map(|state| &state.tables);
         for rows in tables.filter(|table| table.name == TABLE).flat_map(|table| &table.batches) {
             let damaged = || OperatorError::user("sink-state", format!("the state '{TABLE}' is damaged"));
@@ -108,7 +111,9 @@ impl Updates {
         };
         if let Some(piece) = &withheld {
             records::read(piece, 0, |old| {
-                records::write(OutputRecord { value: old.value, headers: old.headers, ..record }, out);
+                // A job that is changed to upserts writes a tombstone.
+                let value = record.value.and(old.value);
+                records::write(OutputRecord { value, headers: old.headers, ..record }, out);
                 Ok(true)
             })?;
         } else if !is_refused {
@@ -171,8 +176,9 @@ impl Updates {
     fn take_withheld(&mut self, change: Change<'_>, is_refused: bool) -> Option<Vec<u8>> {
         let key = change.record.key?;
         let (all, row_hash) = (self.withheld.get_mut(key)?, murmur2(change.row));
-        // A changed job may spell the refused row differently.
-        let place = all.iter().position(|of| of.row_hash == row_hash).or(is_refused.then_some(0))?;
+        // A changed job may have corrected the refused row.
+        let fallback = (is_refused || self.is_unique).then_some(0);
+        let place = all.iter().position(|of| of.row_hash == row_hash).or(fallback)?;
         let piece = all.remove(place).piece;
         if all.is_empty() {
             self.withheld.remove(key);
@@ -217,7 +223,7 @@ fn read(rows: &RecordBatch) -> Option<Vec<Withheld>> {
 
 #[cfg(test)]
 mod tests {
-    use weir_core::{KeyGroupRange, SubtaskIndex};
+    use weir_core::{KeyGroupRange, RowKeys, SubtaskIndex};
     use weir_operator_api::SinkState;
     use weir_testkit::sink_contract::context;
 
@@ -225,7 +231,8 @@ mod tests {
 
     /// Runs changes of one key up to a cut, whose state it leaves in `context`. Capital rows are refused.
     fn run(context: &mut SinkContext, changes: &str) -> String {
-        let (mut updates, mut buffer) = (Updates::new(context).expect("its own state"), Vec::new());
+        let mut updates = Updates::new(context, &["k".to_owned()]).expect("its own state");
+        let mut buffer = Vec::new();
         for text in changes.split(' ') {
             let (symbol, row) = text.split_at(2);
             let kind = (0..4).filter_map(ChangeKind::from_i8).find(|kind| kind.symbol() == symbol);
@@ -257,6 +264,16 @@ mod tests {
         let mut other = SinkContext { key_groups: KeyGroupRange { start: 1, end: 2 }, ..own.clone() };
         assert_eq!(run(&mut other, "-DC"), "");
         assert_eq!(run(&mut own, "-UC +Ud -Ud"), "-Ua +Ud -Ud");
+        assert!(own.restored[0].tables.is_empty());
+    }
+
+    #[test]
+    fn old_row_is_deleted_when_a_changed_job_has_corrected_the_refused_one() {
+        let changes = Changes::Full { keys: RowKeys::one(&["k".to_owned()]) };
+        let input = changes.annotate(&weir_testkit::rules::updating("k STRING"));
+        let mut own = SinkContext { input, ..context(&BTreeMap::new(), 1) };
+        assert_eq!(run(&mut own, "+Ia -Ua +UB"), "+Ia");
+        assert_eq!(run(&mut own, "-Ub +Uc"), "-Ua +Uc");
         assert!(own.restored[0].tables.is_empty());
     }
 }
