@@ -15,7 +15,7 @@ use crate::decoder::{Change, Decoder, Event};
 use crate::emit::emit;
 use crate::guard::{self, Fact, Guard};
 use crate::identity::{Doubt, Identity};
-use crate::inspect::{CHANGED, Followed, ask_about_keys};
+use crate::inspect::{Followed, ask_about_keys};
 use crate::output::Output;
 use crate::position::{Lsn, Timeline};
 use crate::settings::SourceSettings;
@@ -165,7 +165,15 @@ impl Stream<'_> {
             if !doubt.is_routine {
                 return Err(guard::unverifiable(settings, doubt));
             }
-            self.gauges.warn(CHANGED, &guard::unverified(settings, doubt));
+            // Only the first text of a code shows, and a new partition must not hide a conversion.
+            let code = match doubt {
+                Doubt { column: Some(_), .. } => "postgres-cdc-unverified-column",
+                Doubt { is_removal: true, .. } => "postgres-cdc-unverified-removal",
+                _ => "postgres-cdc-unverified-rows",
+            };
+            let text = guard::unverified(settings, doubt);
+            tracing::warn!("{text}");
+            self.gauges.warn(code, &text);
         }
         if !is_summed {
             self.guard.known.lock().doubts.drain(..doubts.len());

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio_postgres::Client;
 use weir_operator_api::{OperatorError, Result};
 
-use crate::identity::{Doubt, Identity, Known, LOST_PARTITION, is_as_wide, is_same_type};
+use crate::identity::{Doubt, Identity, Known, LOST_PARTITION, is_same_type};
 use crate::inspect::{CHANGED, Followed, ask, inspect};
 use crate::settings::SourceSettings;
 use crate::storage;
@@ -168,11 +168,7 @@ impl Guard<'_> {
             self.wait_for(transaction.as_slice()).await?;
             self.look().await?;
             let known = self.known.lock();
-            let covers = |of: &Doubt| {
-                known.is_summed
-                    || matches!(fact, Fact::Type { column, .. } if of.column.as_ref() == Some(column))
-            };
-            if known.doubts.iter().any(covers) {
+            if known.is_summed && !known.doubts.is_empty() {
                 // The comparison that is due covers this too.
                 return Ok(());
             }
@@ -191,12 +187,8 @@ impl Guard<'_> {
                 Doubt::of_removal(what).routine()
             }),
             Fact::Type { column, signature } => {
-                let now = types.get(column).filter(|now| !is_same_type(now, signature))?;
-                Some(Doubt::of_column(
-                    "was written with another type for",
-                    column,
-                    is_as_wide(now, signature),
-                ))
+                let is_other = !is_same_type(types.get(column)?, signature);
+                is_other.then(|| Doubt::of_column("was written with another type for", column, false))
             }
             Fact::Truncation => Some(Doubt::of_removal("was truncated")),
         }

@@ -92,19 +92,6 @@ pub fn is_same_type(one: &str, other: &str) -> bool {
     one.split('/').next() == other.split('/').next()
 }
 
-/// Whether the type with the signature `now` is that of `was`, or a number that keeps all its decimals.
-pub fn is_as_wide(now: &str, was: &str) -> bool {
-    let scale = |signature: &str| match signature.split_once('/')? {
-        // The three integers.
-        ("20" | "21" | "23", _) => Some(0),
-        ("1700", "-1") => Some(i32::MAX),
-        // The modifier of `numeric`, less 4, ends with the scale as 11 signed bits.
-        ("1700", modifier) => Some((modifier.parse::<i32>().ok()?.wrapping_sub(4) << 21) >> 21),
-        _ => None,
-    };
-    now == was || scale(now).zip(scale(was)).is_some_and(|(now, was)| now >= was)
-}
-
 /// The keys that both have, with different values.
 pub fn differing<'a>(
     now: &'a BTreeMap<String, String>,
@@ -168,13 +155,11 @@ impl Identity {
         for (name, now) in &self.types {
             let Some(before) = was.types.get(name) else { continue };
             if !is_same_type(now, before) || now != before && was.stamps.is_empty() {
-                doubts.push(Doubt::of_column("has another type for", name, is_as_wide(now, before)));
+                doubts.push(Doubt::of_column("has another type for", name, false));
             } else if is_rewritten && self.is_restamped(was, &format!("column {name}")) {
-                doubts.push(Doubt::of_column(
-                    "was rewritten with a change of",
-                    name,
-                    is_as_wide(now, before),
-                ));
+                // A new constraint or default beside `pg_repack` leaves this trace too.
+                let is_routine = now == before && !has_rewritten_partition;
+                doubts.push(Doubt::of_column("was rewritten with a change of", name, is_routine));
             }
         }
         // The doubt about a column explains the new files, and its comparison covers all rows.

@@ -117,17 +117,18 @@ async fn job_without_a_checksum_follows_what_is_harmless_and_may_trust_the_rest(
         // As after `pg_repack`, all rows are new, and older than their file.
         "UPDATE t SET n = n; COMMIT; CLUSTER t USING t_pkey",
         "INSERT INTO t SELECT i, i FROM generate_series(100, 200) i",
-        "UPDATE t SET n = 7 WHERE id % 2 = 0; DELETE FROM t WHERE id % 3 = 0;
-         ALTER TABLE t ALTER id TYPE int8, ALTER n TYPE int8; UPDATE t SET n = 5e9 WHERE id % 5 = 0",
-        "ALTER TABLE t ALTER n TYPE numeric(16, 3)",
     ];
     assert_follows(&mut job, &database, &migrations, PLAIN_ROWS).await;
-    database.psql("ALTER TABLE t ALTER n TYPE numeric(12, 2)");
+    database.psql(
+        "UPDATE t SET n = 7 WHERE id % 2 = 0; DELETE FROM t WHERE id % 3 = 0;
+         ALTER TABLE t ALTER id TYPE int8, ALTER n TYPE numeric(12, 2)",
+    );
     assert_changed(&mut job, "set 'migrations' to 'trust'").await;
     job.restore(&job.checkpoint());
-    for (migrations, next) in
-        [("trust", "UPDATE t SET n = 1"), ("verify", "ALTER TABLE t ALTER n TYPE numeric(14, 2)")]
-    {
+    for (migrations, next) in [
+        ("trust", "UPDATE t SET n = 5e9 WHERE id % 5 = 0"),
+        ("verify", "ALTER TABLE t ALTER n TYPE numeric(14, 2)"),
+    ] {
         job.settings = with(&job.settings, &[("migrations", migrations)]);
         assert_follows(&mut job, &database, &[next], PLAIN_ROWS).await;
     }
@@ -204,11 +205,26 @@ async fn rows_whose_updates_were_refused_are_bounded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn job_without_a_checksum_stops_at_what_may_be_a_conversion() {
+    let database = server(&[]);
+    let and_back = "int8 USING n * 100; INSERT INTO $ VALUES (2); ALTER TABLE $ ALTER n TYPE int";
+    let cases = [(PLAIN, "int8 USING n * 100"), (PLAIN, and_back), (PARTITIONED, "int USING n * 100")];
+    for (number, (setup, conversion)) in cases.into_iter().enumerate() {
+        let table = format!("t{number}");
+        let mut job = stopped(&database, &table, setup, "upsert").await;
+        database.psql(&format!("ALTER TABLE $ ALTER n TYPE {conversion}").replace('$', &table));
+        assert_changed(&mut job, "the column 'n', and the job has no checksum").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn job_without_a_checksum_warns_of_what_looks_like_a_harmless_migration() {
     let database = server(&[]);
+    let converted = "ALTER TABLE $ ALTER n TYPE int USING n * 2";
     let unlogged = "ALTER TABLE $ SET UNLOGGED; INSERT INTO $ VALUES (9); ALTER TABLE $ SET LOGGED";
     let cases = [
-        (PLAIN, "ALTER TABLE $ ALTER n TYPE int8 USING nullif(n, 7)".to_owned(), "another type"),
+        // The warning about the column must not hide the other.
+        (PLAIN, format!("{converted}; ALTER PUBLICATION $ SET (publish_via_partition_root)"), "publication"),
         (PLAIN, format!("{unlogged}, ALTER unread TYPE int8"), "unlogged"),
         (PARTITIONED, unlogged.replace('$', "$_old"), "unlogged"),
     ];
