@@ -29,7 +29,7 @@ Statements end with a semicolon, and may have several lines.
   SHOW TABLES;  SHOW VIEWS;  DESCRIBE t;  DROP TABLE t;  DROP VIEW v;
   CREATE DATABASE d;  USE d;  ALTER TABLE t ...;   see docs/sql/catalogs.md
   USE CATALOG cluster;                             declare for all sessions of a cluster, and for good
-  SET;  SET 'key' = 'value';  RESET 'key';         see docs/sql/shell.md for the keys
+  SET;  SET 'key' = 'value';  RESET 'key';         see docs/sql/tables.md for the keys
   SHOW JOBS;  STOP JOB 'id' [WITH DRAIN];
   HELP  CLEAR  QUIT
 
