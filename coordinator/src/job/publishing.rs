@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weir_checkpoint::Manifest;
+use weir_checkpoint::{Manifest, SubtaskState};
 use weir_core::{OperatorUid, WorkerId};
+use weir_operator_api::target::TARGET_TABLE;
 use weir_proto::v1;
 
 use super::checkpointing::CheckpointPhase;
@@ -43,14 +44,21 @@ impl Publishing {
     /// The same for the manifest that an attempt restores, which some sinks check even without output, if
     /// they have ever had rows.
     pub(super) fn push_restored(&mut self, checkpoint: u64, manifest: Option<&Manifest>, job: &Plans) {
-        let sinks = job.sinks_where(|factory, _| factory.is_some_and(|of| of.checks_restored_cut()));
-        let had_rows = |sink: &OperatorUid| {
-            let saved = manifest.iter().flat_map(|of| &of.operators).filter(|of| of.uid == *sink);
-            saved
-                .flat_map(|of| &of.subtasks)
-                .any(|of| of.counters.get(RECORDS_IN).is_some_and(|rows| *rows > 0))
-        };
-        self.push_also_to(sinks.filter(had_rows).collect(), checkpoint, manifest, job);
+        let sinks = manifest.map(|manifest| checking_sinks(manifest, job));
+        self.push_also_to(sinks.unwrap_or_default(), checkpoint, manifest, job);
+    }
+
+    /// Queues a restored cut that is published, without output, for the sinks whose state does not identify
+    /// their table, as in an earlier release. Only their markers can show that it was replaced.
+    pub(super) fn push_published(&mut self, manifest: &Manifest, job: &Plans) {
+        let mut sinks = checking_sinks(manifest, job);
+        sinks.retain(|sink| {
+            saved(manifest, sink).iter().flat_map(|of| &of.tables).all(|of| of.name != TARGET_TABLE)
+        });
+        if !sinks.is_empty() {
+            let by_sink = sinks.into_iter().map(|sink| (sink, Vec::new())).collect();
+            self.outbox.push(manifest.checkpoint.0, CommittedOutput { cut: cut_of(manifest), by_sink });
+        }
     }
 
     fn push_also_to(
@@ -187,6 +195,17 @@ impl Publishing {
         let discarded = self.discards.iter_mut().flat_map(|discards| discards.worker_lost(worker));
         self.outbox.worker_lost(worker).into_iter().chain(discarded).collect()
     }
+}
+
+/// The sinks that check a restored cut, and have had rows before it.
+fn checking_sinks(manifest: &Manifest, job: &Plans) -> Vec<OperatorUid> {
+    let sinks = job.sinks_where(|factory, _| factory.is_some_and(|of| of.checks_restored_cut()));
+    let had_rows = |of: &SubtaskState| of.counters.get(RECORDS_IN).is_some_and(|rows| *rows > 0);
+    sinks.filter(|sink| saved(manifest, sink).iter().any(had_rows)).collect()
+}
+
+fn saved<'a>(manifest: &'a Manifest, sink: &OperatorUid) -> &'a [SubtaskState] {
+    manifest.operators.iter().find(|of| of.uid == *sink).map(|of| of.subtasks.as_slice()).unwrap_or_default()
 }
 
 /// The reply to a user who gives up this output.

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use crate::support::*;
+use weir_checkpoint::{TableScope, TableState};
 use weir_core::Value;
+use weir_operator_api::target::TARGET_TABLE;
 use weir_proto::v1::worker_message::Message as Report;
 use weir_proto::v1::{self, JobState, TaskState};
 use weir_testkit::clock::FakeClock;
@@ -75,6 +77,50 @@ async fn every_slot_is_fenced_before_tasks_of_an_attempt_run() {
     };
     assert_eq!((next.published_checkpoint_id, next.incarnation), (2, again.incarnation));
     served.kill();
+}
+
+#[tokio::test]
+async fn published_cut_comes_again_if_the_sink_had_rows_and_saved_no_target() {
+    for (rows, table, comes_again) in [(1, "other", true), (1, TARGET_TABLE, false), (0, "other", false)] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut served = Served::start_mortal(dir.path()).await;
+        let mut worker = FakeWorker::attach(&served, "a", 1).await;
+        let id = served.submit(job_with_slots()).await;
+        let order = fence(&mut worker, 1).await;
+        worker.answer(&order, None).await;
+        let deploy = worker.run_alone().await;
+        served.until_state(&id, JobState::Running, nothing).await;
+        served.clock.advance(Duration::from_secs(10));
+        let (checkpoint, task) = (worker.trigger().await.checkpoint_id, &deploy.tasks[0]);
+        let mut state = kept(&deploy, task, checkpoint, &[]);
+        let (sink, name) = (&mut state.operators[1].state, table.to_owned());
+        sink.counters.insert("records-in".to_owned(), rows);
+        sink.tables.push(TableState { name, version: 1, scope: TableScope::Shared, sections: Vec::new() });
+        let mut answer = acknowledgement(&deploy, task, checkpoint);
+        answer.state = state.encode().expect("right").to_vec();
+        worker.send(Report::CheckpointAcknowledged(answer)).await;
+        let first = worker.publish().await;
+        worker.answer(&first, None).await;
+        worker.completed().await;
+        let mut failed = change(&deploy, task, TaskState::Failed);
+        failed.failure = Some(failure("task-panic", "internal"));
+        worker.report(failed).await;
+        worker.cancel().await;
+        let order = tokio::select! {
+            order = fence(&mut worker, 2) => order,
+            _ = served.until(&id, |_| false, |clock| clock.advance(Duration::from_millis(1))) => {
+                panic!("not fenced")
+            }
+        };
+        worker.answer(&order, None).await;
+        if comes_again {
+            let again = worker.publish().await;
+            assert_eq!((&again.cut, again.published_checkpoint_id), (&first.cut, checkpoint));
+            worker.answer(&again, None).await;
+        }
+        worker.run_alone().await;
+        served.kill();
+    }
 }
 
 #[tokio::test]

@@ -62,6 +62,11 @@ pub struct CommitContext {
 }
 
 impl CommitContext {
+    /// Whether a cut is that of an earlier attempt or of another incarnation.
+    pub fn is_restored(&self, cut: &CommittedCut) -> bool {
+        cut.incarnation != self.incarnation || cut.attempt != self.token
+    }
+
     /// The part of a cut's output that is not published yet, according to the marker found in the sink slot.
     /// When the marker is at this cut or beyond, the publisher leaves it as it is: a publisher that was
     /// frozen would set it back, and the output after it would be published again.

@@ -225,8 +225,9 @@ pub trait SinkFactory: Send + Sync {
         false
     }
 
-    /// Whether the committer gets the cut of a savepoint that the job starts from also if that has no output
-    /// for it, provided that the sink has had rows. It can then check that those are still there.
+    /// Whether the committer gets a restored cut also without output, provided that the sink has had rows. It
+    /// can then check that those are still there. A published cut comes again only if the sink has saved no
+    /// [target](crate::target).
     fn checks_restored_cut(&self) -> bool {
         false
     }

@@ -35,10 +35,10 @@ pub fn replaced(table: &str) -> OperatorError {
     OperatorError::external("sink-marker-lost", message).permanent()
 }
 
-/// The warning of a sink that had rows before its savepoint, and finds no marker of them in its table.
+/// The warning of a sink that had rows before its checkpoint, and finds no marker of them in its table.
 pub fn unmarked(table: &str) -> String {
     format!(
-        "{table} has no record of the rows that the sink took before its savepoint. If the table was \
-         replaced or the sink wrote elsewhere, they are missing: start the job without the savepoint"
+        "{table} has no record of the rows that the sink took before its checkpoint. If the table was \
+         replaced or the sink wrote elsewhere, they are missing: start the job without its checkpoint"
     )
 }

@@ -178,6 +178,10 @@ impl Master {
         self.record.lock().set_restored(restored.0);
         if restored > self.ledger.durable().published && !planted(planted::RESTORED_OUTPUT_SKIPPED) {
             self.publishing.push_restored(restored.0, self.restore.manifest(), &self.job);
+        } else if let Some(manifest) = self.restore.manifest()
+            && manifest.incarnation == self.ledger.durable().incarnation
+        {
+            self.publishing.push_published(manifest, &self.job);
         }
         self.happened(Event::StateFound(assign::tasks(&self.job.plan).collect()));
         self.stop_killer();

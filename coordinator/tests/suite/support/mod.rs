@@ -141,6 +141,10 @@ impl SinkFactory for FakeSink {
         Some(OutputLocation { address, is_exclusive: true })
     }
 
+    fn checks_restored_cut(&self) -> bool {
+        true
+    }
+
     fn restarts_by_subtask(&self) -> bool {
         true
     }

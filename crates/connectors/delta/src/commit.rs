@@ -169,10 +169,12 @@ impl Publication<'_> {
         history.last_since(version, base, is_meant, &self.context.control)
     }
 
-    /// Records the base of a job that starts from this cut, once its output is published.
+    /// Records the base of a job that starts from this cut, once its output is published. Warns if the table
+    /// has no marker of a restored cut, also of the job's own.
     pub fn record_base(&mut self, has_output: bool) -> Result<()> {
         let context = self.context;
-        if self.cut.incarnation == context.incarnation || self.history.is_none() {
+        let is_own = self.cut.incarnation == context.incarnation;
+        if is_own && has_output || self.history.is_none() {
             return Ok(());
         }
         let id = format!("weir/{}/{}/base", context.incarnation, context.sink);
@@ -187,6 +189,9 @@ impl Publication<'_> {
                     return Ok(());
                 }
             };
+            if is_own {
+                return Ok(());
+            }
             let earlier = self.base(&version)?.unwrap_or(0);
             let base = self.last_published(&version, earlier)? as i64;
             if version.transaction(&id)? == Some(base) {

@@ -97,10 +97,15 @@ async fn restore_that_removes_rows_of_an_earlier_job_stops_its_successors() {
     third.publish(&own).await.expect("the rows are back");
     assert_eq!(table.python("print(*query('select n from t'))"), "1 2 4");
     for (table, warns) in [(&table, false), (&Table::new(), true)] {
-        let context = table.job(5, &input).await.context();
-        let mut committer = table.sink().committer(context.clone()).await.expect("opens");
-        committer.publish(&quiet.0, Vec::new()).await.expect("goes on");
-        assert_eq!(context.control.warning().is_some(), warns);
+        // A new job, and the next attempt of the job of the cut.
+        for (incarnation, cut) in [(5, &quiet), (2, &quiet), (1, &savepoint)] {
+            let mut job = table.job(incarnation, &input).await;
+            job.restart().await;
+            let context = job.context();
+            let mut committer = table.sink().committer(context.clone()).await.expect("opens");
+            committer.publish(&cut.0, Vec::new()).await.expect("goes on");
+            assert_eq!(context.control.warning().is_some(), warns, "{incarnation}");
+        }
     }
 }
 

@@ -192,7 +192,7 @@ struct DeltaCommitter {
 impl SinkCommitter for DeltaCommitter {
     async fn publish(&mut self, cut: &CommittedCut, committables: Vec<Committable>) -> Result<()> {
         let (own, cut) = (self.clone(), *cut);
-        let published = match committables.is_empty() && cut.incarnation == self.context.incarnation {
+        let published = match committables.is_empty() && !self.context.is_restored(&cut) {
             true => Ok(()),
             false => {
                 finished(weir_blocking::spawn(move || own.publish_and_maintain(cut, &committables))).await

@@ -29,6 +29,7 @@ fn key(context: &CommitContext, cut: &CommittedCut) -> String {
 }
 
 /// Records the base of a job that starts from this cut, once its output is published to the table `name`.
+/// Warns if that has no marker of a restored cut, also of the job's own.
 pub async fn record(
     catalog: &Catalog,
     name: &str,
@@ -45,6 +46,9 @@ pub async fn record(
             context.control.warn(&target::unmarked(name));
             return Ok(());
         };
+        if cut.incarnation == context.incarnation {
+            return Ok(());
+        }
         let mut marker = Marker::of(&table, context, cut)?;
         marker.follow_rollback(&table)?;
         let earlier = Base::of(&table, context, cut).and_then(|base| base.snapshot);

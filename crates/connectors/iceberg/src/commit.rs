@@ -70,7 +70,7 @@ pub struct IcebergCommitter {
 #[async_trait]
 impl SinkCommitter for IcebergCommitter {
     async fn publish(&mut self, cut: &CommittedCut, committables: Vec<Committable>) -> Result<()> {
-        if committables.is_empty() && cut.incarnation == self.context.incarnation {
+        if committables.is_empty() && !self.context.is_restored(cut) {
             return Ok(());
         }
         let placed = |of: &Committable| Ok(((of.checkpoint.0, of.subtask.0), restore(&of.description)?));
@@ -91,7 +91,8 @@ impl SinkCommitter for IcebergCommitter {
                 }
             };
             let mut outcome = self.commit(&catalog, &settings, cut, &all).await;
-            if outcome.is_ok() && cut.incarnation != context.incarnation && !settings.ignores_rollbacks {
+            let is_checked = all.is_empty() || cut.incarnation != context.incarnation;
+            if outcome.is_ok() && is_checked && !settings.ignores_rollbacks {
                 outcome =
                     base_snapshot::record(&catalog, &settings.access.name.to_string(), context, cut).await;
             }

@@ -60,9 +60,11 @@ async fn savepoint_publishes_again_what_a_rollback_removed(table: &TestTable) {
     assert_eq!(table.rows(N).await, ["0", "1", "2"]);
 }
 
-/// What a job warns of that starts from this cut without output.
-async fn warning(table: &TestTable, cut: &CommittedCut) -> String {
-    let context = table.job(8, &schema(N)).await.context();
+/// What a job warns of that restarts from this cut without output.
+async fn warning(table: &TestTable, incarnation: u128, cut: &CommittedCut) -> String {
+    let mut job = table.job(incarnation, &schema(N)).await;
+    job.restart().await;
+    let context = job.context();
     let mut committer = table.sink().committer(context.clone()).await.expect("opens");
     committer.publish(cut, Vec::new()).await.expect("goes on");
     context.control.warning().unwrap_or_default().to_owned()
@@ -89,8 +91,10 @@ async fn rollback_of_an_earlier_job_stops_its_successors(table: &TestTable, othe
     table.roll_back(then).await;
     third.publish(&own).await.expect("the rows are back");
     assert_eq!(table.rows(N).await, ["1", "2", "4"]);
-    assert_eq!(warning(table, &quiet.0).await, "");
-    assert!(warning(other, &quiet.0).await.contains("has no record"));
+    for (incarnation, cut) in [(8, &quiet), (2, &quiet), (3, &own)] {
+        assert_eq!(warning(table, incarnation, &cut.0).await, "");
+        assert!(warning(other, incarnation, &cut.0).await.contains("has no record"));
+    }
 }
 
 async fn marker_of_the_earlier_release_is_read(table: &TestTable) {
@@ -112,9 +116,9 @@ async fn marker_of_the_earlier_release_is_read(table: &TestTable) {
     table.set_properties(json!({ key: r#"{"format":1,"last":[[1,1],2],"reached":{"1.1":[2,0]}}"# })).await;
     let new = table.job(2, &schema(N)).await;
     assert_fails(new.publish(&savepoint).await, "sink-marker-lost", "was rolled back");
-    assert!(warning(table, &savepoint.0).await.contains("a rollback has removed"));
+    assert!(warning(table, 8, &savepoint.0).await.contains("a rollback has removed"));
     table.roll_back(Some(last.snapshot_id())).await;
-    assert_eq!(warning(table, &savepoint.0).await, "");
+    assert_eq!(warning(table, 8, &savepoint.0).await, "");
     new.publish(&savepoint).await.expect("is published");
     old.commit("2").await;
     assert_eq!(table.rows(N).await, ["0", "1", "2"]);
