@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use metrics::{Gauge, gauge};
 use weir_core::{JobId, metric};
-use weir_proto::v1::WorkerState;
+use weir_proto::v1::{JobDetails, WorkerState};
 
 use crate::checkpoint::history::CheckpointHistory;
 use crate::cluster::Cluster;
@@ -58,11 +58,15 @@ impl Gauges {
         let gone: Vec<(JobId, String)> = gone.map(|(id, shown)| (*id, shown.name.clone())).collect();
         for (id, name) in gone {
             let ended = table.details(id).unwrap_or_default();
-            let findings = ended.vitals.unwrap_or_default().findings.into_iter();
-            self.show_findings(id, &name, &Vec::from_iter(findings.map(|found| found.kind)));
+            self.show_findings(id, &name, &findings_of(&ended));
             let state = ended.summary.map(|summary| summary.state());
             let state = JobState::ALL.into_iter().find(|known| Some((*known).into()) == state);
             self.show(id, &name, state.unwrap_or(JobState::Finished));
+        }
+        // A job can begin and end between two looks.
+        for (id, ended) in table.take_just_ended() {
+            let name = ended.summary.as_ref().map_or("", |summary| summary.name.as_str());
+            self.show_findings(id, name, &findings_of(&ended));
         }
         self.shown = live;
     }
@@ -96,6 +100,10 @@ impl Drop for Gauges {
             state_gauge(*id, name, *state).set(0.0);
         }
     }
+}
+
+fn findings_of(job: &JobDetails) -> Vec<String> {
+    job.vitals.iter().flat_map(|vitals| &vitals.findings).map(|found| found.kind.clone()).collect()
 }
 
 fn state_gauge(id: JobId, name: &str, state: JobState) -> Gauge {

@@ -206,7 +206,7 @@ class Client:
     def wait(self, job_id: str, timeout_seconds: float | None = None) -> Job:
         """Waits until a job has finished. Raises `JobFailed` if it ends otherwise, or `TimeoutError`.
 
-        Logs a warning if the result is incomplete.
+        Logs a warning if the result is incomplete, or if a step has warned.
         """
         began = time.monotonic()
         for job in self.watch(job_id):
@@ -216,6 +216,9 @@ class Client:
             raise JobFailed(job)
         if job.left_out:
             logging.getLogger(__name__).warning("job %s has left out %s", job.id, job.left_out)
+        for finding in (job.details.get("vitals") or {}).get("findings", []):
+            if finding["kind"] == "warning":
+                logging.getLogger(__name__).warning("job %s: %s", job.id, finding["text"])
         return job
 
     def cancel(self, job_id: str) -> None:

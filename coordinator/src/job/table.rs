@@ -73,6 +73,8 @@ struct State {
     uncleared: BTreeSet<JobId>,
     /// Jobs that have not started, and whose metadata may have been written.
     in_doubt: BTreeSet<JobId>,
+    /// Jobs that have ended since the metrics were last updated.
+    just_ended: Vec<(JobId, Arc<JobDetails>)>,
 }
 
 /// Why a job is not accepted.
@@ -236,6 +238,7 @@ impl JobTable {
                 let holder = ClaimHolder { has_unpublished_output, ..job.holder(id) };
                 state.unpublished.insert(id, (job.claims.clone(), holder));
             }
+            state.just_ended.extend(details.clone().map(|details| (id, details)));
             state.ended.extend(details.map(|details| (id, details)));
             (handle, state.take_surplus())
         };
@@ -282,6 +285,11 @@ impl JobTable {
         if let Some(handle) = self.inner.state.lock().live.remove(&id) {
             handle.ended.cancel();
         }
+    }
+
+    /// The jobs that have ended since the last call.
+    pub(crate) fn take_just_ended(&self) -> Vec<(JobId, Arc<JobDetails>)> {
+        std::mem::take(&mut self.inner.state.lock().just_ended)
     }
 
     /// An ended job.

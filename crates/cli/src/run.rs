@@ -235,10 +235,17 @@ async fn follow(
     }
 }
 
+/// Prints the last warning of a job's steps.
+pub(crate) fn print_warning(job: &v1::JobDetails) {
+    let findings = job.vitals.iter().flat_map(|vitals| &vitals.findings);
+    findings.filter(|found| found.kind == "warning").for_each(|found| warning(&found.text));
+}
+
 /// Prints the results of a job that has ended.
 ///
 /// **Errors**: the job did not finish.
 pub(crate) fn print_outcome(job: &v1::JobDetails, summary_file: Option<&Path>) -> anyhow::Result<()> {
+    print_warning(job);
     if let Some(path) = summary_file {
         let text = format!("{:#}\n", summary::json(job));
         std::fs::write(path, text).with_context(|| format!("write the summary '{}'", path.display()))?;

@@ -157,6 +157,8 @@ os._exit(0)";
             python::run(CHANGE, &[&catalog.uri(), &catalog.directory().join("delta"), &step]);
             let said = fail(cluster.client(&["sql", "-p", "2", "-s", &savepoint, "-e", &script]));
             assert!(said.contains(step), "{said}");
+            // The committer warns just before the writer ends the job.
+            assert_eq!(said.contains("has no record of the rows"), step != undone, "{said}");
         }
     }
 }

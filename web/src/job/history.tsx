@@ -59,7 +59,7 @@ export function Checkpoints({ job }: { job: Job }): JSX.Element {
 
 function tone(kind: string): Health {
   if (/fail|lost|crash|gives-up|spent/.test(kind)) return "BAD";
-  if (/restart|waiting|refused|delayed|not-|unknown|aside|off/.test(kind)) return "WARNING";
+  if (/restart|waiting|refused|delayed|not-|unknown|aside|off|warning/.test(kind)) return "WARNING";
   return /running|resumed|restored|finished|back|kept|adopted|savepoint/.test(kind) ? "GOOD" : "ENDED";
 }
 

@@ -17,7 +17,7 @@ use crate::client::{self, Client};
 use crate::output::{number, warning};
 use crate::progress::dropped;
 use crate::report::is_terminal;
-use crate::run::print_outcome;
+use crate::run::{print_outcome, print_warning};
 use crate::signals::Signals;
 
 /// Pause between two questions about a job that begins or ends.
@@ -88,7 +88,8 @@ pub(super) async fn show(
     if !matches!(end, Ok(End::Broken(_))) {
         // The rows that were shown of a cancelled query can have gaps too.
         let job = if ended.is_some() { ended.clone() } else { query.ended(END_TIMEOUT).await };
-        if let Some(job) = job.filter(|job| job.failure.is_none() && job.late_records + job.bad_records > 0) {
+        let job = job.filter(|job| job.failure.is_none()).inspect(print_warning);
+        if let Some(job) = job.filter(|job| job.late_records + job.bad_records > 0) {
             let (late, bad) = (number(job.late_records), number(job.bad_records));
             warning(&format!("Left out: {late} late and {bad} bad records{}.", dropped(&job)));
         }
