@@ -232,8 +232,8 @@ describe("routes", () => {
       await eventually(`it is ${status}`, async () => (await cluster.json("GET", `${operation}/status`)).status === status);
       return operation;
     };
-    assert.equal((await rows(await awaited("INSERT INTO nowhere VALUES (1)", "FINISHED")))[0].length, 1);
-    assert.match((await rows(await awaited("INSERT INTO nowhere SELECT n FROM once", "FINISHED")))[0][1], leftOut);
+    const page = await cluster.json("GET", `${await awaited("INSERT INTO nowhere SELECT n FROM once", "FINISHED")}/result/0`);
+    assert.deepEqual([page.results.data[0].fields, page.leftOut.badRecords], [[page.jobID], 1]);
     await awaited("SET 'dead-letters.fail-on-first' = 'true'; INSERT INTO nowhere SELECT n FROM once", "ERROR");
     await cluster.json("DELETE", session);
   });

@@ -107,15 +107,9 @@ impl Operation {
         match has_finished(&job) {
             Ok(false) => {}
             Ok(true) => {
-                let left_out = LeftOut::of(&job);
-                let (mut columns, mut row) = (vec!["job id".to_owned()], vec![job_id.clone()]);
-                // No error: the other rows are written, and a client that tried again would double them.
-                if let Some(left_out) = &left_out {
-                    columns.push("warning".to_owned());
-                    row.push(left_out.to_string());
-                }
-                *self =
-                    Operation { job_id: Some(job_id), left_out, ..Operation::of_texts(columns, vec![row]) };
+                // Left-out records are no error: a client that tried again would double the other rows.
+                self.left_out = LeftOut::of(&job);
+                self.source = Operation::of_text("job id", job_id).source;
             }
             Err(error) => self.source = Source::Failed(error),
         }
