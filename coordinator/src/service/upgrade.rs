@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use weir_connector_spec::NEEDED_ROWS;
 use weir_core::{Problem, Value};
 use weir_proto::convert;
 use weir_proto::v1::{self, WorkerState};
@@ -13,9 +14,10 @@ use crate::members;
 /// How the versions of the release before begin. Older ones cannot be part of the cluster.
 const RELEASE_BEFORE: &str = "0.1.";
 
-/// The settings that it lacks, by the kind of an operator, a lookup table or a function.
+/// The settings that it lacks, by the kind of an operator, a lookup table or a function. `name=value` is a
+/// new value of an old setting. A test checks those of connectors.
 const NEW_SETTINGS: &[(&str, &[&str])] = &[
-    ("call", &["keep_results", "same_results_as"]),
+    ("call", &["has_unknown_rows", "keep_results", "same_results_as", "state_ttl"]),
     (
         "delta_sink",
         &["ignore_refused_updates", "ignore_rollbacks", "map_columns", "time_zone", "zoneless_columns"],
@@ -23,11 +25,31 @@ const NEW_SETTINGS: &[(&str, &[&str])] = &[
     ("delta_source", &["time_ordered", "time_zone"]),
     ("iceberg_sink", &["database_is_implied", "ignore_rollbacks", "map_columns", "upsert_enabled"]),
     ("iceberg_source", &["database_is_implied", "time_ordered"]),
-    ("jdbc", &["local_columns", "time_zone"]),
-    ("jdbc_sink", &["ignore_refused_updates", "ignore_replacement", "local_columns", "ordered", "time_zone"]),
-    ("jdbc_source", &["filtering", "ignore_replacement", "local_columns", "needed_rows", "time_zone"]),
+    ("jdbc", &["local_columns", "time_zone", "time_zone_is_implied"]),
+    (
+        "jdbc_sink",
+        &[
+            "ignore_refused_updates",
+            "ignore_replacement",
+            "local_columns",
+            "ordered",
+            "time_zone",
+            "time_zone_is_implied",
+        ],
+    ),
+    (
+        "jdbc_source",
+        &[
+            "filtering",
+            "ignore_replacement",
+            "local_columns",
+            "needed_rows",
+            "time_zone",
+            "time_zone_is_implied",
+        ],
+    ),
     ("kafka_sink", &["ignore_refused_updates"]),
-    ("lookup", &["keep_results"]),
+    ("lookup", &["has_unknown_rows", "keep_results", "state_ttl"]),
     (
         "postgres_cdc_source",
         &[
@@ -35,15 +57,32 @@ const NEW_SETTINGS: &[(&str, &[&str])] = &[
             "local_columns",
             "migrations",
             "slot_failover",
+            "start=snapshot",
             "temporary_slot",
             "time_zone",
+            "time_zone_is_implied",
         ],
     ),
-    ("python", &["time_zone"]),
+    ("python", &["installed_sha256", "time_zone"]),
 ];
 
 /// How the configuration keys begin that it lacks.
 const NEW_KEYS: &[&str] = &["dead-letters.fail-on-first", "dead-letters.keep."];
+
+/// The job without the conditions that are pushed into its sources, if the cluster has an older process. They
+/// only save work.
+pub(super) async fn without_new_hints(graph: v1::JobGraph, context: &CoordinatorContext) -> v1::JobGraph {
+    let Some(plain) = without_hints(&graph) else { return graph };
+    if older_process(context).await.is_some() { plain } else { graph }
+}
+
+/// `None` if it has none.
+fn without_hints(graph: &v1::JobGraph) -> Option<v1::JobGraph> {
+    let mut plain = graph.clone();
+    let sources = plain.operators.iter_mut().filter(|of| is_new(&of.kind, NEEDED_ROWS.name));
+    let hint_count = sources.filter_map(|of| of.settings.as_mut()?.fields.remove(NEEDED_ROWS.name)).count();
+    (hint_count > 0).then_some(plain)
+}
 
 /// A problem for each new setting of the job, if the cluster has an older process.
 pub(super) async fn problems(graph: &v1::JobGraph, context: &CoordinatorContext) -> Vec<Problem> {
@@ -67,10 +106,14 @@ pub(super) async fn problems(graph: &v1::JobGraph, context: &CoordinatorContext)
     found.into_iter().map(problem).collect()
 }
 
+fn is_new(kind: &str, setting: &str) -> bool {
+    NEW_SETTINGS.iter().any(|(of, names)| *of == kind && names.contains(&setting))
+}
+
 fn new_settings(kind: &str, settings: &BTreeMap<String, Value>) -> Vec<String> {
     let mut found = Vec::new();
     for (name, value) in settings {
-        if NEW_SETTINGS.iter().any(|(of, names)| *of == kind && names.contains(&name.as_str())) {
+        if is_new(kind, name) || value.as_text().is_some_and(|text| is_new(kind, &format!("{name}={text}"))) {
             found.push(name.clone());
         } else if let Value::Map(inner) = value
             && let Some(kind) = inner.get("kind").and_then(Value::as_text)
@@ -94,7 +137,70 @@ async fn older_process(context: &CoordinatorContext) -> Option<(String, String)>
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+    use std::path::Path;
+
     use super::*;
+
+    /// The directory of the release before in `testdata/upgrade`.
+    const RECORDED: &str = "d57dafc1";
+
+    /// The settings on a generated page of the manual, as `kind name` and `kind name=value`.
+    fn documented(page: &str) -> BTreeSet<String> {
+        let (mut kind, mut all) = ("config", BTreeSet::new());
+        for line in page.lines() {
+            let quoted: Vec<&str> = line.split('`').skip(1).step_by(2).collect();
+            let Some(&name) = quoted.first() else { continue };
+            if line.starts_with("### ") {
+                kind = name;
+            } else if line.starts_with("As above") {
+                all.extend(quoted.iter().map(|name| format!("{kind} {name}")));
+            } else if line.starts_with("| `") {
+                all.insert(format!("{kind} {name}"));
+                let choices = line.split(" | ").filter_map(|cell| cell.strip_prefix("one of "));
+                all.extend(choices.flat_map(|of| of.split(", ")).map(|of| format!("{kind} {name}={of}")));
+            }
+        }
+        all
+    }
+
+    #[test]
+    fn lists_have_just_the_settings_that_the_release_before_lacks() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let page = |name: &str| std::fs::read_to_string(root.join("docs/reference").join(name)).unwrap();
+        let record = |release: &str| root.join("testdata/upgrade").join(release).join("settings.txt");
+        let mut now = documented(&page("connectors.md"));
+        now.extend(documented(&page("configuration.md")));
+        assert!(now.contains("delta_source mode=batch"), "the pages have another layout");
+        if let Ok(release) = std::env::var("WEIR_RECORD_RELEASE") {
+            std::fs::write(record(&release), Vec::from_iter(now.clone()).join("\n") + "\n").unwrap();
+        }
+        let before = std::fs::read_to_string(record(RECORDED)).unwrap();
+        now.retain(|entry| {
+            let (kind, setting) = entry.split_once(' ').unwrap();
+            let name = setting.split('=').next().unwrap();
+            let is_new_key = NEW_KEYS.iter().any(|new| name.starts_with(new));
+            let is_listed = is_new_key || is_new(kind, name) || is_new(kind, setting);
+            is_listed == before.lines().any(|line| line == entry)
+        });
+        assert!(now.is_empty(), "correct NEW_SETTINGS or NEW_KEYS for {now:#?}");
+    }
+
+    #[test]
+    fn hint_is_dropped_and_a_new_value_is_found() {
+        let job = |kind: &str| {
+            let settings = BTreeMap::from([(NEEDED_ROWS.name.to_owned(), Value::List(Vec::new()))]);
+            let settings = Some(convert::map_to_struct(&settings));
+            let operators = vec![v1::Operator { kind: kind.to_owned(), settings, ..Default::default() }];
+            v1::JobGraph { operators, ..Default::default() }
+        };
+        assert_eq!(without_hints(&without_hints(&job("jdbc_source")).unwrap()), None);
+        assert_eq!(without_hints(&job("own_source")), None);
+        for (start, count) in [("initial", 0), ("snapshot", 1)] {
+            let settings = BTreeMap::from([("start".to_owned(), Value::from(start))]);
+            assert_eq!(new_settings("postgres_cdc_source", &settings).len(), count);
+        }
+    }
 
     #[test]
     fn lists_are_those_of_this_release() {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use tonic::Code;
+use weir_connector_spec::NEEDED_ROWS;
 use weir_core::{Clock, Problem};
 use weir_graph::SubmittedJob;
 use weir_operator_api::SystemClock;
@@ -81,24 +82,28 @@ pub async fn check(address: &str, submission: v1::SubmitJobRequest) -> anyhow::R
 /// the same request: the key in it keeps that from starting a second job.
 ///
 /// **Errors**: [`RefusedJob`] with all its problems, or no answer.
-pub async fn submit(address: &str, submission: v1::SubmitJobRequest) -> anyhow::Result<(Client, Accepted)> {
+pub async fn submit(
+    address: &str,
+    mut submission: v1::SubmitJobRequest,
+) -> anyhow::Result<(Client, Accepted)> {
     let (key, clock) = (new_key(), SystemClock::default());
-    let request = v1::SubmitJobOnceRequest { key, submission: Some(submission.clone()) };
     let (has_others, began) = (leader::addresses(address).len() > 1, clock.monotonic());
     let mut client = connect(address).await?;
     let mut sent = Sent::First;
     loop {
         let answer = match sent {
-            Sent::First | Sent::Again => client.submit_job_once(signed(request.clone())).await,
+            Sent::First | Sent::Again => {
+                let request =
+                    v1::SubmitJobOnceRequest { key: key.clone(), submission: Some(submission.clone()) };
+                client.submit_job_once(signed(request)).await
+            }
             Sent::WithoutKey => client.submit_job(signed(submission.clone())).await,
         };
         let status = match answer {
             Ok(answer) => {
                 let mut answer = answer.into_inner();
-                if answer.problems.iter().any(is_unknown_setting)
-                    && let Ok(cluster) = client.get_cluster(v1::GetClusterRequest {}).await
-                {
-                    name_other_version(&mut answer.problems, &cluster.get_ref().version);
+                if adapt_to_leader(&mut client, &mut submission, &mut answer.problems).await {
+                    continue;
                 }
                 return Ok((client, accepted(answer)?));
             }
@@ -119,11 +124,40 @@ pub async fn submit(address: &str, submission: v1::SubmitJobRequest) -> anyhow::
     }
 }
 
+/// SQL is planned by the client, so an older leader can refuse a setting that the user has never written.
+/// Returns whether the submission has changed and is to be sent again; otherwise explains such problems.
+#[doc(hidden)]
+pub async fn adapt_to_leader(
+    client: &mut Client,
+    submission: &mut v1::SubmitJobRequest,
+    problems: &mut [v1::Problem],
+) -> bool {
+    if drop_unknown_hints(submission, problems) {
+        return true;
+    }
+    if problems.iter().any(is_unknown_setting)
+        && let Ok(cluster) = client.get_cluster(v1::GetClusterRequest {}).await
+    {
+        name_other_version(problems, &cluster.get_ref().version);
+    }
+    false
+}
+
+/// Whether it had any. A source without its conditions reads more rows, and the result is the same.
+fn drop_unknown_hints(submission: &mut v1::SubmitJobRequest, problems: &[v1::Problem]) -> bool {
+    let mut has_changed = false;
+    for problem in problems.iter().filter(|of| of.field == NEEDED_ROWS.name && is_unknown_setting(of)) {
+        let mut operators = submission.job.iter_mut().flat_map(|job| &mut job.operators);
+        let settings = operators.find(|of| of.uid == problem.operator).and_then(|of| of.settings.as_mut());
+        has_changed |= settings.and_then(|of| of.fields.remove(NEEDED_ROWS.name)).is_some();
+    }
+    has_changed
+}
+
 fn is_unknown_setting(problem: &v1::Problem) -> bool {
     problem.reason.starts_with("unknown field")
 }
 
-/// SQL is planned by the client, so an older leader can refuse a setting that the user has never written.
 fn name_other_version(problems: &mut [v1::Problem], theirs: &str) {
     for problem in problems.iter_mut().filter(|problem| theirs != VERSION && is_unknown_setting(problem)) {
         problem.reason = format!(
@@ -170,6 +204,21 @@ pub(crate) fn is_unanswered(code: Code) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_hint_is_dropped_for_an_older_leader_and_only_once() {
+        for (field, is_hint) in [("needed_rows", true), ("time_zone", false)] {
+            let settings = std::collections::BTreeMap::from([(field.to_owned(), true.into())]);
+            let settings = Some(weir_proto::convert::map_to_struct(&settings));
+            let operators = vec![v1::Operator { uid: "t".to_owned(), settings, ..Default::default() }];
+            let job = Some(v1::JobGraph { operators, ..Default::default() });
+            let mut submission = v1::SubmitJobRequest { job, ..Default::default() };
+            let [operator, field, reason] = ["t", field, "unknown field"].map(str::to_owned);
+            let problems = [v1::Problem { operator, field, reason, ..Default::default() }];
+            assert_eq!(drop_unknown_hints(&mut submission, &problems), is_hint);
+            assert!(!drop_unknown_hints(&mut submission, &problems));
+        }
+    }
 
     #[test]
     fn setting_that_a_cluster_of_another_version_lacks_is_explained() {
