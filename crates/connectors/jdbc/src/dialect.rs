@@ -87,6 +87,9 @@ pub trait Dialect: Send + Sync {
     /// What makes the defaults and triggers of the open transaction use a zone, at an instant.
     fn zone_setting(&self, zone: TimeZone, now_us: i64) -> String;
 
+    /// What makes the server end the longer queries of the open transaction. MySQL keeps it for the session.
+    fn query_limit(&self, seconds: u32) -> String;
+
     /// What follows the columns when the sink creates one of its own tables.
     fn table_options(&self) -> &'static str;
 

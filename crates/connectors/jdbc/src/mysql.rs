@@ -117,6 +117,12 @@ impl Dialect for MySql {
         format!("SET time_zone = '{sign}{:02}:{:02}'", minutes.abs() / 60, minutes.abs() % 60)
     }
 
+    fn query_limit(&self, seconds: u32) -> String {
+        format!(
+            "SET /*M!100101 max_statement_time = {seconds} */ /*!50708 max_execution_time = {seconds}000 */"
+        )
+    }
+
     fn table_options(&self) -> &'static str {
         " ENGINE = InnoDB CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
     }

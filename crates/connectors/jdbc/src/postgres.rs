@@ -107,6 +107,10 @@ impl Dialect for Postgres {
         }
     }
 
+    fn query_limit(&self, seconds: u32) -> String {
+        format!("SET LOCAL statement_timeout = {seconds}000")
+    }
+
     fn table_options(&self) -> &'static str {
         ""
     }

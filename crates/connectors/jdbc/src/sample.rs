@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use arrow_schema::DataType;
 use weir_operator_api::Result;
+use weir_postgres::UNREACHABLE;
 
 use crate::dialect::{Statement, list};
 use crate::link::{Link, in_time};
@@ -17,11 +18,14 @@ use crate::table::{Column, Holds, Table, Target};
 pub const TRUNCATED: &str = "table-truncated";
 /// How long a submission or a sink waits for a sample. A migration may lock the table for hours.
 pub const PATIENCE: Duration = Duration::from_secs(5);
+/// The server's limit for each of their queries, which would else outlive the caller. They read the whole
+/// table if its index has another order, or row security hides most rows.
+const QUERY_SECONDS: u32 = 2;
 /// How many keys are taken from each end. Retention deletes the lowest, so those are the minority.
 const ENDS: [(&str, usize); 2] = [("ASC", 4), ("DESC", 5)];
 
 /// A table at one time. The default knows nothing, so no table differs from it.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Sample {
     storage: BTreeMap<String, String>,
     key_columns: String,
@@ -56,14 +60,28 @@ impl Sample {
         serde_json::json!([self.storage, self.key_columns, self.keys]).to_string()
     }
 
-    /// As [`Sample::renew`], for a caller that may give up. A transaction limits how long the server then
-    /// waits for a lock. It leaves short timeouts in a session of MySQL, so the connection is used up.
+    /// As [`Sample::renew`], for a caller that may give up. If the keys cannot be read in time, it compares
+    /// only the storage. It leaves short timeouts in a session of MySQL, so the connection is used up.
     pub async fn renew_and_close(&mut self, mut link: Link, table: &Table) -> Result<Change> {
-        link.begin().await?;
-        let change = self.renew(&mut link, table).await?;
-        // Closing ends the transaction too, but with a complaint in the server's log.
-        _ = link.run("ROLLBACK").await;
+        if let Ok(change) = self.renew_briefly(&mut link, table).await {
+            return Ok(change);
+        }
+        let mut keyless = Sample { storage: self.storage.clone(), ..Sample::default() };
+        let table = Table { page_key: Vec::new(), ..table.clone() };
+        let change = keyless.renew_briefly(&mut link, &table).await?;
+        self.storage = keyless.storage;
         Ok(change)
+    }
+
+    async fn renew_briefly(&mut self, link: &mut Link, table: &Table) -> Result<Change> {
+        let (limit, mut renewed) = (link.dialect.query_limit(QUERY_SECONDS), self.clone());
+        link.begin().await?;
+        link.run(&limit).await?;
+        let change = renewed.renew(link, table).await;
+        link.run("ROLLBACK").await?;
+        // Only after the last wait, or a caller that gives up would never learn of the change.
+        *self = renewed;
+        change
     }
 
     /// Compares the table with this sample, and replaces the sample. **Cancel safety**: changes nothing.
@@ -79,12 +97,14 @@ impl Sample {
             _ => format!("{} {}", column.name, column.printed_as),
         });
         let is_comparable = is_readable && key_columns == self.key_columns && !self.keys.is_empty();
-        let left = if is_comparable { Some(self.count_left(link, &key).await?) } else { None };
+        let left = if is_comparable { self.count_left(link, &key).await? } else { None };
 
         let is_hidden = storage.is_empty();
+        let differs = |part: &str, id: &str| self.storage.get(part).map(|old| old != id);
+        // Partitions come and go without harm. The id comes last: on MySQL, a new column changes it.
+        let of_parts = storage.iter().filter_map(|(part, id)| differs(part, id)).max();
+        let is_new = of_parts.or(differs("", &table.id)) == Some(true);
         storage.insert(String::new(), table.id.clone());
-        // Partitions come and go without harm.
-        let is_new = storage.iter().any(|(part, id)| self.storage.get(part).is_some_and(|old| old != id));
         let change = match (is_new, left) {
             (true, Some(0)) => Change::Emptied,
             (true, Some(left)) if left >= self.keys.len() => Change::Rebuilt,
@@ -96,7 +116,8 @@ impl Sample {
         Ok(change)
     }
 
-    async fn count_left(&self, link: &mut Link, key: &Target) -> Result<usize> {
+    /// `None` if the database refuses a key, as after the renaming of an enum's label.
+    async fn count_left(&self, link: &mut Link, key: &Target) -> Result<Option<usize>> {
         let (dialect, mut values) = (link.dialect, Vec::new());
         let any = list(&self.keys, " OR ", |known| {
             list(key.columns.iter().zip(known), " AND ", |(column, value)| {
@@ -105,7 +126,10 @@ impl Sample {
             })
         });
         let sql = format!("SELECT 'row' FROM {} t WHERE {any}", key.table.quoted);
-        Ok(link.rows(Statement { sql, values }).await?.len())
+        match link.rows(Statement { sql, values }).await {
+            Err(error) if error.code == UNREACHABLE => Err(error),
+            rows => Ok(rows.ok().map(|rows| rows.len())),
+        }
     }
 }
 

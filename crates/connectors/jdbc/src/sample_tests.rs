@@ -66,6 +66,11 @@ async fn sink_warns_of_lost_rows_and_not_of_a_rebuild(database: Database) {
             );
             assert_eq!(sink_warnings(&database, &swap, &[]).await, [count; 2], "{swap}");
         }
+    } else {
+        let slow = "TRUNCATE t; INSERT INTO t VALUES (1); GRANT SELECT ON t TO job;
+            ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY slow ON t USING (pg_sleep(99)::text = '')";
+        assert_eq!(sink_warnings(&database, slow, &[("user", "job")]).await, [1; 2], "with slow keys");
+        assert_eq!(database.sql("SELECT COUNT(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"), "0");
     }
 }
 
@@ -76,6 +81,12 @@ async fn resumed_scan_notices_a_refilled_table(database: Database) {
         ("TRUNCATE t; INSERT INTO t VALUES (1), (2), (3)", "false", false, 1),
         (database.pick("CLUSTER t USING t_pkey", "OPTIMIZE TABLE t"), "false", false, 1),
         ("DELETE FROM t", "false", false, 0),
+        (
+            database.pick("ALTER TABLE t ADD v INT", "DO SLEEP(1.1); ALTER TABLE t ADD v INT"),
+            "false",
+            false,
+            0,
+        ),
     ] {
         database.sql(FRESH);
         let settings = database.settings("t", &[("schema", "k INT"), ("ignore_replacement", is_ignored)]);
@@ -89,4 +100,21 @@ async fn resumed_scan_notices_a_refilled_table(database: Database) {
         let is_named = read.err().map(|error| error.message.contains("was truncated"));
         assert_eq!((is_named, gauges.warnings().len()), (stops.then_some(true), warning_count), "{change}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn scan_outlasts_a_renamed_label() {
+    let database = Database::Postgres(weir_testkit::PostgresServer::start());
+    database.sql(
+        "CREATE TYPE e AS ENUM ('a', 'b'); CREATE TABLE t (k e PRIMARY KEY);
+         INSERT INTO t VALUES ('a'), ('b')",
+    );
+    let settings = database.settings("t", &[("schema", "k STRING")]);
+    let mut splits = JdbcSource.enumerate(&"in".into(), &settings, 1).await.unwrap();
+    splits[0].position = Some(texts(["a"]));
+    database.sql("ALTER TYPE e RENAME VALUE 'b' TO 'c'");
+    let mut reader = JdbcSource.reader(source_contract::context(&settings, splits, 1, 30)).await.unwrap();
+    let mut output = SourceOutput::default();
+    source_contract::read(reader.as_mut(), usize::MAX, &mut output).await.unwrap();
+    assert_eq!(output.rows.into_values().flatten().collect::<Vec<_>>(), ["c"]);
 }

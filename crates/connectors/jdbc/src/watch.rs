@@ -14,7 +14,7 @@ use crate::sample::{Change, PATIENCE, Sample, TRUNCATED};
 use crate::sink::SinkSettings;
 use crate::table::Table;
 
-/// The time between two samples, each of which takes a connection.
+/// The least time between two samples, each of which takes a connection.
 pub const INTERVAL: Duration = Duration::from_secs(60);
 
 /// What a subtask knows of the past of its table.
@@ -51,7 +51,6 @@ impl Watch {
         if now < self.due || settings.history().is_ignored {
             return;
         }
-        self.due = now + INTERVAL;
         let renewing = async {
             let mut link = match link {
                 Some(link) => link,
@@ -60,7 +59,10 @@ impl Watch {
             let table = link.table(address).await?;
             self.sample.renew_and_close(link, &table).await
         };
-        let what = match tokio::time::timeout(PATIENCE, renewing).await {
+        let change = tokio::time::timeout(PATIENCE, renewing).await;
+        // Rows wait meanwhile, so samples get at most a hundredth of the time.
+        self.due = now + INTERVAL.max(context.clock.monotonic().saturating_sub(now).min(PATIENCE) * 100);
+        let what = match change {
             Ok(Ok(Change::Emptied)) => "was truncated or replaced",
             Ok(Ok(Change::Doubtful)) => "was truncated, replaced or rebuilt",
             // With any other input, the sink may have deleted the rows itself.
