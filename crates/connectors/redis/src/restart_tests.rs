@@ -317,6 +317,34 @@ fn lost_removals_of_an_earlier_job_or_a_removed_subtask_stop_the_job() {
 }
 
 #[test]
+fn job_goes_on_without_the_keys_that_its_error_names() {
+    let mut server = RedisServer::start();
+    let map = settings(&server, &["SET truck:{id} {v}"]);
+    tokio_run(async {
+        let earlier = SinkContext { job: JobId(1), input: schema(CHANGING), ..context(&map, 1) };
+        let mut sink = Subtask { writer: RedisSink.writer(earlier).await.expect("opens"), columns: CHANGING };
+        sink.write("a 1 1 0").await;
+        let older = server.copy_data();
+        let mut sink = Subtask::open(&map, CHANGING, 2, sink.checkpoint().await).await;
+        sink.write("a 1 1 3").await;
+        let saved = sink.checkpoint().await;
+        server.restore(&older);
+
+        let rescaled = || SinkContext {
+            parallelism: 2,
+            restored: saved.clone(),
+            input: schema(CHANGING),
+            ..context(&map, 3)
+        };
+        let error = RedisSink.writer(rescaled()).await.err().expect("truck:a is back");
+        for key in error.message.split('\'').skip(1).step_by(2) {
+            server.command(&["DEL", "truck:a", key]);
+        }
+        assert!(RedisSink.writer(rescaled()).await.is_ok(), "{error}");
+    });
+}
+
+#[test]
 fn refused_update_warns_if_it_has_left_its_old_place() {
     let server = RedisServer::start();
     let map = settings(&server, &["GEOADD at:{id} 0 {v} truck"]);

@@ -190,9 +190,10 @@ impl RedisWriter {
         let mut beyond = lost(self.confirmed_count.min(self.removed.forgotten()), own);
         let mut tallies = BTreeSet::from([self.tally.clone()]);
         for (of, answer) in self.inherited.iter().zip(inherited) {
-            let count = lost(of.count, read(answer)?);
-            beyond += count;
-            tallies.extend((count > 0).then(|| tally(&of.home)));
+            let count: Option<u64> = read(answer)?;
+            beyond += lost(of.count, count);
+            // Any that stays would be taken for old data again.
+            tallies.extend(count.map(|_| tally(&of.home)));
         }
         if beyond == 0 {
             return Ok(());
