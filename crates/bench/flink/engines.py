@@ -1,6 +1,7 @@
 """Runs a script on Weir or on Flink, and measures the process that does the work."""
 
 import json
+import math
 import os
 import select
 import shutil
@@ -8,7 +9,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -92,6 +93,10 @@ class Weir:
         return Run(usage.ru_utime + usage.ru_stime, wall_s, peak, checkpoints)
 
 
+class OverLimitError(Exception):
+    """Flink has used the CPU time that it was given. Its job still runs."""
+
+
 class Java:
     """A process of Harness.java."""
 
@@ -106,12 +111,17 @@ class Java:
                 command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, bufsize=0
             )
 
-    def ask(self, request: str) -> int:
+    def ask(self, request: str, meanwhile: Callable[[], None] = lambda: None) -> int:
         assert self.process.stdin and self.process.stdout
         with suppress(BrokenPipeError):
             self.process.stdin.write(f"{request}\n".encode())
-        while select.select([self.process.stdout], [], [], PATIENCE_S)[0] and (line := self.process.stdout.readline()):
-            if line.startswith(b"answer "):
+        deadline = time.monotonic() + PATIENCE_S
+        while time.monotonic() < deadline:
+            if not select.select([self.process.stdout], [], [], 1)[0]:
+                meanwhile()
+            elif not (line := self.process.stdout.readline()):
+                break
+            elif line.startswith(b"answer "):
                 return int(line.split()[1])
         causes = [line for line in self.log.read_text().splitlines() if line.startswith("Caused by")]
         sys.exit("\n".join([f"Flink has failed or does not answer: see {self.log}", *causes[-1:]]))
@@ -127,7 +137,7 @@ class Flink:
     task_manager: Java
     directory: Path
 
-    def run(self, script: str) -> Run:
+    def run(self, script: str, limit_cpu_s: float = math.inf) -> Run:
         """Counts only the TaskManager, while the job runs."""
         path, pid = self.directory / "flink.sql", self.task_manager.process.pid
         path.write_text(script)
@@ -135,12 +145,21 @@ class Flink:
         # Sets the peak back to the present size.
         Path(f"/proc/{pid}/clear_refs").write_text("5")
         before, logged = self.cpu_times(), self.job_manager.log.stat().st_size
-        wall_s = self.job_manager.ask(str(path)) / 1000
-        total, compiler = (now - then for now, then in zip(self.cpu_times(), before, strict=True))
+
+        def used() -> tuple[float, float]:
+            total, compiler = (now - then for now, then in zip(self.cpu_times(), before, strict=True))
+            return total - compiler, compiler
+
+        def check_limit() -> None:
+            if limit_cpu_s < math.inf and used()[0] > limit_cpu_s:
+                raise OverLimitError
+
+        wall_s = self.job_manager.ask(str(path), check_limit) / 1000
+        own, compiler = used()
         # The whole heap is resident from the start. What the job has left untouched does not count.
         peak = peak_mib(pid) - self.task_manager.ask("unused") / 2**20
         checkpoints = self.job_manager.log.read_bytes()[logged:].count(b"Completed checkpoint")
-        return Run(total - compiler, wall_s, peak, checkpoints, compiler)
+        return Run(own, wall_s, peak, checkpoints, compiler)
 
     def cpu_times(self) -> tuple[float, float]:
         """Of the TaskManager, and of its JIT compiler."""

@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import math
 import os
 import re
 import shutil
@@ -12,16 +13,16 @@ import time
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from functools import cached_property, partial
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from statistics import mean, median
 from threading import Event, Thread
 from typing import TypeVar
 
-from engines import ROOT, Flink, Run, Weir, flink_cluster
+from engines import ROOT, Flink, OverLimitError, Run, Weir, flink_cluster
 from increments import new_bytes
 from workloads import BACKFILL, IN_MEMORY, LARGE_KEYS, ON_DISK, Workload, remaining
 
@@ -68,13 +69,8 @@ def growth(path: Path) -> Iterator[dict[int, float]]:
 class Bench:
     options: argparse.Namespace
     directory: Path
-    stack: ExitStack
     # Of the first run of each workload.
     samples: dict[Workload, Counter[str]] = field(default_factory=dict)
-
-    @cached_property
-    def flink(self) -> Flink:
-        return self.stack.enter_context(flink_cluster(self.directory, FLINK_HEAP_MIB, self.options.memory))
 
     def interval(self, usual_s: int) -> dict[str, str]:
         return {"execution.checkpointing.interval": f"{self.options.interval or usual_s} s"}
@@ -100,10 +96,10 @@ class Bench:
             sys.exit(f"Checkpoints have failed, so the run does not count: see {self.directory}")
         return self.check(label, workload, run, (self.directory / "weir.log").read_text(), more)
 
-    def on_flink(self, label: str, workload: Workload) -> Run:
-        log = self.flink.task_manager.log
+    def on_flink(self, flink: Flink, label: str, workload: Workload, limit_cpu_s: float = math.inf) -> Run:
+        log = flink.task_manager.log
         logged = log.stat().st_size
-        run = self.flink.run(workload.script(self.interval(10), is_flink=True))
+        run = flink.run(workload.script(self.interval(10), is_flink=True), limit_cpu_s)
         return self.check(label, workload, run, log.read_bytes()[logged:].decode())
 
     def spilling(self, workload: Workload) -> Run:
@@ -131,8 +127,18 @@ class Bench:
         return self.rates(own, other, 0.9, 1)
 
     def against_flink(self, workload: Workload) -> str:
-        self.on_flink("warm-up", workload.scaled(min(1, WARM_UP_EVENTS / workload.events)))
-        return self.rates(partial(self.spilling, workload), partial(self.on_flink, "flink", workload), 3, 8)
+        limit, runs = self.options.flink_limit or math.inf, list[Run]()
+
+        def own() -> Run:
+            runs.append(self.spilling(workload))
+            return runs[-1]
+
+        with flink_cluster(self.directory, FLINK_HEAP_MIB, self.options.memory) as flink:
+            self.on_flink(flink, "warm-up", workload.scaled(min(1, WARM_UP_EVENTS / workload.events)))
+            try:
+                return self.rates(own, lambda: self.on_flink(flink, "flink", workload, limit * runs[-1].cpu_s), 3, 8)
+            except OverLimitError:
+                return f"more than {limit:g} times the rate per CPU-second; floor 3, goal 8: Flink was stopped"
 
     def with_ttl(self, workload: Workload) -> str:
         settings = self.interval(10) | {"table.exec.state.ttl": "1 d"}
@@ -231,10 +237,11 @@ def arguments() -> argparse.Namespace:
     )
     add("--interval", type=int, metavar="SECONDS", help="between checkpoints (10, and 1 in the suite memory)")
     add("--rounds", type=int, default=50, help="of changes in the suite checkpoint (50)")
+    add("--flink-limit", type=float, metavar="TIMES", help="ends a case when Flink has used so many times Weir's CPU")
     options = parser.parse_args()
-    for name in "pairs", "scale", "memory", "interval", "rounds":
+    for name in "pairs", "scale", "memory", "interval", "rounds", "flink_limit":
         if (value := getattr(options, name)) is not None and not 0 < value < 1e6:
-            parser.error(f"--{name} must be above 0, and below a million")
+            parser.error(f"--{name.replace('_', '-')} must be above 0, and below a million")
     for binary in options.weir, options.baseline, options.weir_bench:
         if binary and not binary.is_file():
             parser.error(f"there is no file {binary}")
@@ -262,13 +269,12 @@ def main() -> None:
     options = arguments()
     # Stops the servers on the way out.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("Terminated."))
-    with ExitStack() as stack:
-        bench = Bench(options, options.out / "state-work", stack)
-        cases = bench.cases()
-        names = selected(list(cases), options)
-        shutil.rmtree(bench.directory, ignore_errors=True)
-        bench.directory.mkdir(parents=True)
-        results = stack.enter_context((options.out / "state.txt").open("a", buffering=1))
+    bench = Bench(options, options.out / "state-work")
+    cases = bench.cases()
+    names = selected(list(cases), options)
+    shutil.rmtree(bench.directory, ignore_errors=True)
+    bench.directory.mkdir(parents=True)
+    with (options.out / "state.txt").open("a", buffering=1) as results:
         print("#", *sys.argv[1:], file=results)
         for name in names:
             say(name)
