@@ -68,6 +68,12 @@ pub fn main_with(engine: Engine) -> ! {
     main()
 }
 
+/// The `--memory` of whichever command has one.
+fn memory_of(matches: &ArgMatches) -> Option<u64> {
+    let mut commands = std::iter::successors(Some(matches), |of| of.subcommand().map(|(_, own)| own));
+    commands.find_map(|of| of.try_get_one("memory").ok()?.copied())
+}
+
 /// Reads the arguments, runs the command, and prints errors on standard error.
 pub fn main() -> ! {
     let matches = Arguments::command().get_matches();
@@ -78,6 +84,7 @@ pub fn main() -> ! {
     let arguments = arguments.unwrap_or_else(|error| error.exit());
     let failure =
         if matches!(arguments.command, Command::Diff(_)) { EXIT_TROUBLE } else { libc::EXIT_FAILURE };
+    weir::trim::prepare(memory_of(&matches));
     let result = logging::install(&arguments).and_then(|()| {
         let runtime = tokio::runtime::Runtime::new()?;
         if !arguments.command.has_own_cluster() {

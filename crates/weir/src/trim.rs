@@ -19,6 +19,8 @@ const NEAR_PART: u64 = 4;
 /// With less memory a process has no huge pages at all: at a restore, its threads took too many of them
 /// before it came near. **Units**: bytes.
 const HUGE_PAGES_FROM: u64 = 512 << 20;
+/// With less memory, all threads share one heap of the C library. **Units**: bytes.
+const OWN_HEAPS_FROM: u64 = 512 << 20;
 /// The size from which a process gets huge pages. They would double the size of a small job from Kafka,
 /// and add 0.3 CPU-seconds to its start. **Units**: bytes.
 const LARGE_PROCESS: u64 = 256 << 20;
@@ -30,6 +32,16 @@ const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
 const GROWN_BYTES: u64 = 1 << 20;
 /// Least and longest time between two looks.
 const PAUSE_MS: (u64, u64) = (20, 1000);
+
+/// Lets the threads of a small process share a heap. Tasks move between threads, and the heap of each would
+/// grow to the size of RocksDB's cache. It must be called before threads are started.
+///
+/// **Units**: bytes; the default of a worker when absent.
+pub fn prepare(memory_bytes: Option<u64>) {
+    if memory_bytes.unwrap_or_else(weir_worker::memory::default_bytes) < OWN_HEAPS_FROM {
+        system::share_one_heap();
+    }
+}
 
 /// Watches this process until it ends. Does nothing where the system does not tell its size.
 ///
@@ -113,6 +125,14 @@ mod system {
         unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, is_disabled, UNUSED, UNUSED, UNUSED) };
     }
 
+    pub(super) fn share_one_heap() {
+        // SAFETY: it sets a limit for the heaps that are made from now on.
+        #[cfg(target_env = "gnu")]
+        unsafe {
+            libc::mallopt(libc::M_ARENA_MAX, 1);
+        }
+    }
+
     /// Those of mimalloc, and those of the C library, from which RocksDB and librdkafka allocate.
     pub(super) fn release_free_pages() {
         // SAFETY: any thread may call them at any time, and they touch no block that is in use.
@@ -131,6 +151,8 @@ mod system {
     }
 
     pub(super) fn allow_huge_pages(_is_allowed: bool) {}
+
+    pub(super) fn share_one_heap() {}
 
     pub(super) fn release_free_pages() {}
 
@@ -153,6 +175,25 @@ mod tests {
         assert!(is_released(system::release_free_pages));
         system::set_release_delay_ms(0);
         assert!(is_released(|| ()));
+    }
+
+    #[test]
+    fn threads_of_a_small_process_get_no_heaps_of_their_own() {
+        const THREADS: usize = 8;
+        super::prepare(Some(256 << 20));
+        let all_alive = std::sync::Barrier::new(THREADS);
+        let heap_of_thread = || {
+            // SAFETY: the block is not used.
+            let block = unsafe { libc::malloc(2048) };
+            all_alive.wait();
+            // Each heap begins at a multiple of 64 MiB.
+            std::hint::black_box(block).addr() >> 26
+        };
+        let heaps: std::collections::BTreeSet<usize> = std::thread::scope(|scope| {
+            let threads = [(); THREADS].map(|()| scope.spawn(heap_of_thread));
+            threads.map(|thread| thread.join().expect("it ends")).into()
+        });
+        assert!(heaps.len() < THREADS, "{heaps:?}");
     }
 
     fn is_released(after_free: fn()) -> bool {
