@@ -13,7 +13,7 @@ mod partitions;
 mod short_lists;
 mod tails;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use arrow_schema::SchemaRef;
 use weir_core::batch::is_changing;
 use weir_core::{Batch, ChangeKind, Clock, EventTime};
 use weir_graph::updating::{self, OnConflict, Rank, Ties};
-use weir_operator_api::{Gauges, Operator, OperatorContext, OperatorError, Output, Result};
+use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Result};
 use weir_state::keyed::KeyedAccess;
 use weir_state::layout::RestoredTables;
 use weir_state::{FrozenTable, Growth, KeyIds, KeyedMemory, steps};
@@ -56,13 +56,10 @@ const WAIT_PER_ROW: Duration = Duration::from_micros(2);
 /// How long two rows may have the same key under `on_conflict: error`. A row and the retraction of the one
 /// that it replaces may come by different channels, so for a while both are there.
 const CONFLICT_PATIENCE: Duration = Duration::from_secs(60);
-const KEY_EXPIRED: &str = "key-expired";
-const KEY_EXPIRED_TEXT: &str = "a row was retracted after its key had expired, so the key is deleted unless \
-    it gets a new row. If several rows can have the same key, choose a longer TTL";
 
 /// Builds `top_n` of one subtask.
 pub fn create(top: &updating::TopN, context: &OperatorContext) -> Result<Box<dyn Operator>> {
-    build(top, keeping_of(context), UnknownKeys::Reported, context)
+    build(top, keeping_of(context), ExpiredKeys::Reported, context)
 }
 
 /// Builds `upsert_by_key` of one subtask.
@@ -71,26 +68,24 @@ pub fn create_upsert(upsert: &updating::UpsertByKey, context: &OperatorContext) 
         OnConflict::Error => Keeping::AllAndConflicts,
         OnConflict::First | OnConflict::Newest => keeping_of(context),
     };
-    // Full changes must not retract a row that may never have been emitted.
-    let may_delete = upsert.folding.state_ttl.is_some() && !upsert.folding.retracts;
-    // Where rows may share a key, the sink can hold another one, which is still valid.
-    let deletes = may_delete && upsert.on_conflict == OnConflict::Error;
+    // A reader of full changes would keep the expired row beside the new one.
+    let replaces = upsert.folding.state_ttl.is_some() && !upsert.folding.retracts;
     build(
         &upsert.as_top_n(),
         keeping,
-        if deletes { UnknownKeys::Deleted } else { UnknownKeys::Reported },
+        if replaces { ExpiredKeys::Replaced } else { ExpiredKeys::Reported },
         context,
     )
 }
 
-/// What becomes of a retraction whose partition had no row at the last flush.
+/// What becomes of a retraction whose partition is not there. The input dates its keys by rows, which can be
+/// any time ahead of the watermark, so it may keep a key that has expired here.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum UnknownKeys {
+enum ExpiredKeys {
     /// A bad record.
     Reported,
-    /// A deletion, unless the key gets a row. The input dates its keys by rows, which can be any time ahead
-    /// of the watermark, so it may keep a key that has expired here.
-    Deleted,
+    /// Nothing, if its batch gives the key a new row: that replaces the old one in the sink.
+    Replaced,
 }
 
 fn keeping_of(context: &OperatorContext) -> Keeping {
@@ -100,7 +95,7 @@ fn keeping_of(context: &OperatorContext) -> Keeping {
 fn build(
     top: &updating::TopN,
     keeping: Keeping,
-    unknown_keys: UnknownKeys,
+    expired_keys: ExpiredKeys,
     context: &OperatorContext,
 ) -> Result<Box<dyn Operator>> {
     let input = &context.inputs[0];
@@ -112,16 +107,16 @@ fn build(
     let format = RowFormat::ordered_by(input, &top.order_by, ties)?;
     let format = Arc::new(if keeping == Keeping::Best { format.without_retractions() } else { format });
     if keeping == Keeping::Best && top.rank == Rank::RowNumber && (1..=SHORT_RANKS_MAX).contains(&top.end()) {
-        return build_over(ShortLists::new(Arc::clone(&format), top), format, top, unknown_keys, context);
+        return build_over(ShortLists::new(Arc::clone(&format), top), format, top, expired_keys, context);
     }
-    build_over(Partitions::new(Arc::clone(&format), top, keeping), format, top, unknown_keys, context)
+    build_over(Partitions::new(Arc::clone(&format), top, keeping), format, top, expired_keys, context)
 }
 
 fn build_over(
     lists: impl Lists,
     format: Arc<RowFormat>,
     top: &updating::TopN,
-    unknown_keys: UnknownKeys,
+    expired_keys: ExpiredKeys,
     context: &OperatorContext,
 ) -> Result<Box<dyn Operator>> {
     let input = &context.inputs[0];
@@ -141,8 +136,8 @@ fn build_over(
         has_rank: top.rank_column.is_some(),
         is_finished: false,
         retracts: top.folding.retracts,
-        unknown_keys,
-        gauges: context.gauges.clone(),
+        expired_keys,
+        has_replacements: false,
         output: context.output.clone(),
         batch_rows: context.batch_rows.max(1),
         clock: Arc::clone(&context.clock),
@@ -214,8 +209,9 @@ struct RunningTopN<L: Lists> {
     is_finished: bool,
     /// Whether the row in a place is taken back before it is replaced.
     retracts: bool,
-    unknown_keys: UnknownKeys,
-    gauges: Gauges,
+    expired_keys: ExpiredKeys,
+    /// Rows that replace expired ones must be emitted before they can be retracted, or the old ones would stay.
+    has_replacements: bool,
     output: SchemaRef,
     batch_rows: usize,
     clock: Arc<dyn Clock>,
@@ -231,8 +227,6 @@ struct ShownRows {
     rows: Vec<(i64, Range<usize>)>,
     /// The rows of each partition.
     partitions: Vec<Range<usize>>,
-    /// By the place of a partition that showed nothing, the bytes of a row that it showed before it expired.
-    expired: BTreeMap<usize, Range<usize>>,
     /// The most rows, and the most bytes, of one partition.
     rows_max: usize,
     bytes_max: usize,
@@ -248,20 +242,6 @@ impl ShownRows {
         self.partitions.push(first..self.rows.len());
         self.rows_max = self.rows_max.max(self.rows.len() - first);
         self.bytes_max = self.bytes_max.max(self.bytes.len() - start);
-    }
-
-    /// Notes a retracted row as expired if its partition showed nothing. Returns whether it did.
-    fn note_expired(&mut self, place: usize, row: &[u8]) -> bool {
-        let was_empty = self.partitions[place].is_empty();
-        if was_empty {
-            self.expired.insert(place, self.bytes.len()..self.bytes.len() + row.len());
-            self.bytes.extend_from_slice(row);
-        }
-        was_empty
-    }
-
-    fn expired(&self, place: usize) -> Option<Ranked<'_>> {
-        self.expired.get(&place).map(|bytes| (0, &self.bytes[bytes.clone()]))
     }
 
     fn get(&self, place: usize) -> impl Iterator<Item = Ranked<'_>> {
@@ -339,9 +319,6 @@ impl<L: Lists> RunningTopN<L> {
             old.extend(self.shown.get(self.flushed).map(|(rank, row)| (seen(rank), row)));
             new.clear();
             new.extend(partitions.shown(*id).map(|(rank, row)| (seen(rank), row)));
-            if new.is_empty() {
-                old.extend(self.shown.expired(self.flushed));
-            }
             if self.is_upsert {
                 upserts(&old, &new, (self.repeats, self.retracts), &mut changes);
             } else {
@@ -410,18 +387,15 @@ impl<L: Lists> Folded for RunningTopN<L> {
         let mut state = self.state.open();
         state.load(&batch.records)?;
         let KeyedMemory { keys, columns, .. } = &mut *state;
+        let was_absent = (self.expired_keys == ExpiredKeys::Replaced)
+            .then(|| Vec::from_iter(keys.ids().iter().map(|id| columns.version(*id) <= 0)));
         columns.touch(keys.ids(), columns.newest() + 1, batch.event_times());
         let rows = self.format.rows_of(batch.records.columns());
         let mut unmatched = L::apply(&mut state, &rows, &signs(&batch), &mut self.shown, &mut self.tails)?;
-        if self.unknown_keys == UnknownKeys::Deleted && !unmatched.is_empty() {
-            let (encoded, shown) = (self.format.codec.encode_columns(&rows)?, &mut self.shown);
-            unmatched.retain(|row| {
-                let place = state.columns.dirty_place(state.keys.ids()[*row as usize]);
-                !place.is_some_and(|place| shown.note_expired(place, encoded.row(*row as usize)))
-            });
-            if !shown.expired.is_empty() {
-                self.gauges.warn(KEY_EXPIRED, KEY_EXPIRED_TEXT);
-            }
+        if let Some(was_absent) = was_absent {
+            let (count, lists, ids) = (unmatched.len(), &state.columns.contents, state.keys.ids());
+            unmatched.retain(|row| !was_absent[*row as usize] || lists.is_empty(ids[*row as usize]));
+            self.has_replacements |= unmatched.len() < count;
         }
         drop(state);
         report_unmatched(&batch, unmatched, out)
@@ -429,7 +403,9 @@ impl<L: Lists> Folded for RunningTopN<L> {
 
     fn is_full(&mut self) -> bool {
         let ShownRows { bytes, partitions, rows_max, bytes_max, .. } = &self.shown;
-        partitions.len() >= DIRTY_MAX.max(*rows_max) || bytes.len() > SHOWN_BYTES_MAX.max(HOT_MAX * bytes_max)
+        self.has_replacements
+            || partitions.len() >= DIRTY_MAX.max(*rows_max)
+            || bytes.len() > SHOWN_BYTES_MAX.max(HOT_MAX * bytes_max)
     }
 
     fn least_interval(&self) -> Duration {
@@ -442,7 +418,7 @@ impl<L: Lists> Folded for RunningTopN<L> {
         if !self.ready.is_empty() || self.gather()? {
             return Ok(self.ready.pop_front().or_else(|| Some(RecordBatch::new_empty(self.output.clone()))));
         }
-        (self.shown, self.flushed) = (ShownRows::default(), 0);
+        (self.shown, self.flushed, self.has_replacements) = (ShownRows::default(), 0, false);
         self.state.open().columns.mark_all_clean();
         self.state.open().shrink();
         self.check_conflicts()?;

@@ -151,11 +151,6 @@ impl<C: Contents> Versioned<C> {
         &self.dirty
     }
 
-    /// Where a key is among the dirty ones.
-    pub(crate) fn dirty_place(&self, id: u32) -> Option<usize> {
-        (self.place_of(id) as usize).checked_sub(1)
-    }
-
     /// Makes all keys clean.
     pub(crate) fn mark_all_clean(&mut self) {
         self.dirty.drain(..).for_each(|id| self.places[id as usize] = CLEAN);

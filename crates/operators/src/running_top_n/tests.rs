@@ -185,28 +185,22 @@ fn key_of_a_sink_goes_to_the_row_that_is_left() {
 }
 
 #[test]
-fn retraction_deletes_the_key_of_a_sink_that_has_expired() {
-    for spills in [false, true] {
-        let mut runner = runner(&operator(UPDATING, "kind: upsert_by_key, key: [k], state_ttl: 10 s"), 100);
-        runner.run("rows a 1 1 0 | b 1 1 0 | c 1 1 0\nclock 1\nwm 20");
-        let mut found = runner.run("rows a 1 1 3 | b 1 1 1 | c 2 1 2 | c 1 1 1");
-        if spills {
-            runner.operator().spill().expect("the store is there");
-        }
-        found += &runner.run("rows b 1 1 2\nclock 1");
+fn update_of_an_expired_key_replaces_its_row_in_the_sink_and_is_no_bad_record() {
+    for rule in ["first", "newest", "error"] {
+        let settings = format!("kind: upsert_by_key, key: [k], on_conflict: {rule}, state_ttl: 10 s");
+        let mut runner = runner(&operator(UPDATING, &settings), 100);
+        runner.run("rows a 1 1 0 | b 1 1 0\nclock 1\nwm 20\nwm 40");
+        let found = runner.run("rows a 1 1 1 | a 2 1 2\nrows a 2 1 3\nclock 1");
         let emitted = Vec::from_iter(found.lines().filter_map(|line| line.strip_prefix("  main ")));
-        assert!(
-            emitted.ends_with(&["-D a 1 1", "+I b 1 1", "+I c 2 1"]) && !found.contains("bad"),
-            "{found}"
-        );
-        let found = runner.run("rows c 9 1 3\nclock 1");
-        assert!(found.contains("bad-record-retraction") && !found.contains("-D"), "{found}");
+        assert!(emitted == ["+I a 2 1", "-D a 2 1"] && !found.contains("bad"), "{found}");
+        let found = runner.run("rows b 2 1 0\nrows b 9 1 1 | b 3 1 2");
+        assert!(found.contains("bad-record-retraction"), "the key has a row that may be the one: {found}");
     }
 }
 
 #[test]
 fn retraction_of_a_hidden_row_leaves_the_expired_key_in_the_sink() {
-    for (rule, hidden) in [("first", 2), ("newest", 1)] {
+    for (rule, hidden) in [("first", 2), ("newest", 1), ("error", 1)] {
         let settings = format!("kind: upsert_by_key, key: [k], on_conflict: {rule}, state_ttl: 10 s");
         let mut runner = runner(&operator(UPDATING, &settings), 100);
         runner.run("rows a 1 1 0 | a 2 1 0\nclock 1\nwm 20\nwm 40");
