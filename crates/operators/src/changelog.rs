@@ -120,6 +120,10 @@ impl Operator for Changelog {
         self.kept.spill()
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        self.kept.spill_oldest()
+    }
+
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         let tables = self.marks.restore(tables)?;
         self.pass(watermark);

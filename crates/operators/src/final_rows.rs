@@ -189,6 +189,10 @@ impl Operator for FinalRows {
         Ok(self.state.open().spill()?)
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        Ok(self.state.open().spill_oldest()?)
+    }
+
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         self.has_last_watermark |= watermark == EventTime::MAX;
         let mut tables = RestoredTables::new(tables);

@@ -107,7 +107,7 @@ impl GeofenceOperator {
             self.fences.update(self.switch.kept.book())?;
         }
         if self.growth.must_spill_between_steps(self.state.size_bytes(), self.state.has_spilled()) {
-            self.growth.note_spill(self.state.open().spill());
+            self.growth.note_spill(self.state.open().spill())?;
         }
         if self.judge_positions(out)? || self.serve_timers(out)? {
             return Ok(Progress::More);
@@ -248,6 +248,10 @@ impl Operator for GeofenceOperator {
     fn spill(&mut self) -> Result<()> {
         self.feed.buffer.spill()?;
         Ok(self.state.open().spill()?)
+    }
+
+    fn spill_oldest(&mut self) -> Result<bool> {
+        Ok(self.state.open().spill_oldest()?)
     }
 
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {

@@ -304,6 +304,15 @@ impl Folded for GroupAggregate {
         Ok(self.state.open().spill()?)
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        for set in &mut self.sets {
+            if set.state.open().spill_oldest()? {
+                return Ok(true);
+            }
+        }
+        Ok(self.state.open().spill_oldest()?)
+    }
+
     fn restore(&mut self, tables: &mut RestoredTables, watermark: EventTime) -> Result<()> {
         self.was_finished |= !tables.take(&finished_layout())?.is_empty();
         self.state.restore(tables, watermark)?;

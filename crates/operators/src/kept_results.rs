@@ -372,6 +372,10 @@ impl Operator for Keeper {
         Ok(self.state.open().spill()?)
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        Ok(self.operator.spill_oldest()? || self.state.open().spill_oldest()?)
+    }
+
     fn restore(&mut self, mut tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         let schema = self.state.keyed.layout().schema();
         tables.iter_mut().flat_map(|table| &mut table.batches).try_for_each(|rows| widen(rows, schema))?;

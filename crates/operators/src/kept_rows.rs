@@ -264,6 +264,10 @@ impl KeptRows {
         Ok(self.state.open().spill()?)
     }
 
+    pub(crate) fn spill_oldest(&mut self) -> Result<bool> {
+        Ok(self.state.open().spill_oldest()?)
+    }
+
     /// Its state, for callers that read all of it.
     pub(crate) fn state(&self) -> &KeyedState<RowColumns> {
         &self.state

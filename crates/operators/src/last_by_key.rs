@@ -257,6 +257,10 @@ impl Operator for LastByKey {
         Ok(self.state.open().spill()?)
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        Ok(self.state.open().spill_oldest()?)
+    }
+
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         self.forgotten.pass(watermark, self.ttl_us);
         let mut restored = self.forgotten.sift(tables)?;

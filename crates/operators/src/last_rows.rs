@@ -219,6 +219,10 @@ impl Operator for LastRows {
         self.kept.spill()
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        self.kept.spill_oldest()
+    }
+
     fn restore(&mut self, mut tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         self.has_last_watermark |= watermark == EventTime::MAX;
         let is_sink_table = |table: &StateTable| {

@@ -61,6 +61,8 @@ pub(crate) trait Folded: Send + 'static {
 
     fn spill(&mut self) -> Result<()>;
 
+    fn spill_oldest(&mut self) -> Result<bool>;
+
     fn restore(&mut self, tables: &mut RestoredTables, watermark: EventTime) -> Result<()>;
 
     fn state_bytes(&self) -> usize;
@@ -230,6 +232,10 @@ impl<F: Folded> Operator for MiniBatch<F> {
 
     fn spill(&mut self) -> Result<()> {
         self.folded.spill()
+    }
+
+    fn spill_oldest(&mut self) -> Result<bool> {
+        self.folded.spill_oldest()
     }
 
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {

@@ -130,6 +130,10 @@ impl Operator for NewestRows {
         self.kept.spill()
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        self.kept.spill_oldest()
+    }
+
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         if watermark < EventTime::MAX {
             self.kept.pass(watermark.0);

@@ -160,7 +160,7 @@ impl OverOperator {
         let Some(batch) = waiting.pop(self.watermark)? else { return Ok(()) };
         // No peers wait here, so the ids of keys may change.
         if self.growth.must_spill_between_steps(self.state.size_bytes(), self.state.has_spilled()) {
-            self.growth.note_spill(self.state.open().spill());
+            self.growth.note_spill(self.state.open().spill())?;
         }
         let times = waiting.times(&batch.records);
         let last = EventTime(*times.last().ok_or_else(|| OperatorError::internal("an empty batch waited"))?);
@@ -244,6 +244,10 @@ impl Operator for OverOperator {
     fn spill(&mut self) -> Result<()> {
         self.state.open().spill()?;
         self.waiting.as_mut().map_or(Ok(()), TimeOrder::spill)
+    }
+
+    fn spill_oldest(&mut self) -> Result<bool> {
+        Ok(self.state.open().spill_oldest()?)
     }
 
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {

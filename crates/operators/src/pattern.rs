@@ -139,7 +139,7 @@ impl PatternOperator {
     /// Touches the keys whose time has come, or else those of the next rows. Whether there were any of these.
     fn find_work(&mut self) -> Result<bool> {
         if self.growth.must_spill_between_steps(self.state.size_bytes(), self.state.has_spilled()) {
-            self.growth.note_spill(self.state.open().spill());
+            self.growth.note_spill(self.state.open().spill())?;
         }
         if !self.feed.buffer.is_due(self.watermark) {
             self.clock = self.watermark.0;
@@ -381,6 +381,10 @@ impl Operator for PatternOperator {
     fn spill(&mut self) -> Result<()> {
         self.feed.buffer.spill()?;
         Ok(self.state.open().spill()?)
+    }
+
+    fn spill_oldest(&mut self) -> Result<bool> {
+        Ok(self.state.open().spill_oldest()?)
     }
 
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {

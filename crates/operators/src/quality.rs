@@ -175,6 +175,10 @@ impl Operator for QualityRules {
         self.seen.iter_mut().try_for_each(|(seen, _)| seen.spill())
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        self.seen.iter_mut().try_fold(false, |has_spilled, (seen, _)| Ok(has_spilled || seen.spill_oldest()?))
+    }
+
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         self.counts.iter_mut().for_each(|counts| counts.restore(watermark));
         let mut restored = RestoredTables::new(tables);

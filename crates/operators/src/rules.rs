@@ -248,6 +248,10 @@ impl Operator for RulesOperator {
         self.partials.as_mut().map_or(Ok(()), Partials::spill)
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        self.partials.as_mut().map_or(Ok(false), Partials::spill_oldest)
+    }
+
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         if self.partials.is_some() && EventTime::MIN < watermark && watermark < EventTime::MAX {
             self.forgotten.up_to(watermark.0);

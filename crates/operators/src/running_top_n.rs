@@ -448,6 +448,10 @@ impl<L: Lists> Folded for RunningTopN<L> {
         Ok(())
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        Ok(self.state.open().spill_oldest()?)
+    }
+
     fn restore(&mut self, tables: &mut RestoredTables, watermark: EventTime) -> Result<()> {
         for rows in tables.take(self.tails.entries.layout())? {
             self.tails.entries.restore(&rows, i64::MIN)?;

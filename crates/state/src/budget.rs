@@ -89,10 +89,14 @@ impl MemoryBudget {
         self.frozen.load(Relaxed) + self.copied.get() + self.buffered.load(Relaxed)
     }
 
-    /// How long a source waits before it reads its next batch. Reservations do not count: they may be empty,
-    /// and no pause frees them.
+    /// What is held without reservations: they may be empty, and no pause frees them.
+    pub(crate) fn filled(&self) -> usize {
+        self.used.load(Relaxed) + self.on_its_way_out()
+    }
+
+    /// How long a source waits before it reads its next batch.
     pub fn pause(&self) -> Option<Duration> {
-        pause(self.used.load(Relaxed) + self.on_its_way_out(), self.limit)
+        pause(self.filled(), self.limit)
     }
 
     /// A share of the budget for one task, at first empty.
@@ -183,7 +187,7 @@ impl CopiedBytes {
 #[derive(Debug)]
 pub struct CopiedShare {
     total: Arc<AtomicUsize>,
-    bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 impl Drop for CopiedShare {

@@ -2,9 +2,8 @@
 //! watermark may load all keys, and one call may write any number of entries.
 
 use std::fmt::Display;
-use std::sync::Arc;
 
-use crate::{MemoryBudget, StateStores};
+use crate::StateStores;
 
 /// Less growth is never worth a spill, however small the steps are. **Units**: bytes.
 const GROWN_MIN: usize = 2 << 10;
@@ -14,26 +13,31 @@ const UNSEEN_PART: usize = 8;
 
 /// How much some state has grown during the current input.
 pub struct Growth {
-    budget: Option<Arc<MemoryBudget>>,
+    stores: StateStores,
     grown_min: usize,
     /// The size at the first look after a reset. So what every step needs does not count, and a hot key is
     /// not spilled again and again.
     before: Option<usize>,
+    /// The same, but failed spills do not reset it. Only a look within a step sets it.
+    reported: Option<usize>,
+    /// The size at the last look.
+    bytes: usize,
 }
 
 impl Growth {
     /// For state that spills to this store.
     pub fn new(stores: &StateStores) -> Self {
         let grown_min = stores.sizes().bytes_at_once.saturating_mul(2).max(GROWN_MIN);
-        Growth { budget: stores.budget(), grown_min, before: None }
+        Growth { stores: stores.clone(), grown_min, before: None, reported: None, bytes: 0 }
     }
 
     fn grown(&mut self, bytes: usize) -> usize {
+        self.bytes = bytes;
         bytes.saturating_sub(*self.before.get_or_insert(bytes))
     }
 
     fn free(&self) -> Option<usize> {
-        self.budget.as_ref().map(|budget| budget.limit().saturating_sub(budget.used()))
+        self.stores.budget().map(|budget| budget.limit().saturating_sub(budget.used()))
     }
 
     /// Whether state of this size must spill between two steps, where its task reports to the budget.
@@ -44,28 +48,49 @@ impl Growth {
 
     /// Whether state of this size must spill in the middle of a step.
     pub fn must_spill_within_step(&mut self, bytes: usize) -> bool {
+        self.reported.get_or_insert(bytes);
         let grown = self.grown(bytes);
         grown > self.grown_min && grown > self.free().unwrap_or(0) / UNSEEN_PART
     }
 
     /// Counts anew after a spill. The input goes on if that has failed: the task reports a full disk when it
     /// has to spill itself.
-    pub fn note_spill(&mut self, result: Result<(), impl Display>) {
-        if let Err(error) = result {
-            tracing::warn!("state stays in memory: {error}");
+    ///
+    /// **Errors**: that of the spill, once memory is half over its budget and no cache is left on the disk.
+    /// Slower sources do not slow one input down, so it would grow until the process is killed.
+    pub fn note_spill<E: Display>(&mut self, result: Result<(), E>) -> Result<(), E> {
+        let Err(error) = result else {
+            self.reset();
+            return Ok(());
+        };
+        self.before = None;
+        if !self.stores.free_disk() && self.is_far_over_budget() {
+            return Err(error);
         }
-        self.reset();
+        tracing::warn!("state stays in memory: {error}");
+        Ok(())
+    }
+
+    fn is_far_over_budget(&self) -> bool {
+        let unseen = self.reported.map_or(0, |reported| self.bytes.saturating_sub(reported));
+        let budget = self.stores.budget();
+        budget.is_some_and(|budget| (budget.filled() + unseen).max(self.bytes) / 3 > budget.limit() / 2)
     }
 
     /// Counts anew, because the task has its chance to spill.
     pub fn reset(&mut self) {
-        self.before = None;
+        (self.before, self.reported) = (None, None);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
     use super::*;
+    use crate::MemoryBudget;
+
+    const FULL: Result<(), &str> = Err("the disk is full");
 
     #[test]
     fn state_spills_only_when_it_has_grown_and_memory_is_short() {
@@ -74,11 +99,31 @@ mod tests {
         let mut growth = Growth::new(&stores);
         let within = [50, 150, 151].map(|mib| growth.must_spill_within_step(mib << 20));
         assert_eq!(within, [false, false, true]);
-        assert!(!growth.must_spill_between_steps(700 << 20, true));
+        growth.reset();
+        task.set(700 << 20);
+        assert_eq!([0, 700].map(|mib| growth.must_spill_between_steps(mib << 20, true)), [false; 2]);
         task.set(801 << 20);
         assert!(growth.must_spill_between_steps(700 << 20, false));
-        growth.note_spill(Err("the disk is full"));
+        assert_eq!(growth.note_spill(FULL), Ok(()));
         let between = [700, 716, 717].map(|mib| growth.must_spill_between_steps(mib << 20, false));
         assert_eq!(between, [false, false, true]);
+    }
+
+    #[test]
+    fn full_disk_fails_a_step_far_over_the_budget_when_no_cache_is_left() {
+        let (budget, has_cache) = (MemoryBudget::new(800 << 20), AtomicBool::new(true));
+        let mut others = budget.share();
+        others.set(1100 << 20);
+        let _empty = budget.reserve(400 << 20..=400 << 20);
+        let stores = StateStores::in_memory().with_budget(budget);
+        let fail_at = |growth: &mut Growth, mib: usize| {
+            growth.must_spill_within_step(mib << 20);
+            growth.note_spill(FULL)
+        };
+        let mut growth = Growth::new(&stores);
+        assert_eq!([0, 60, 120].map(|mib| fail_at(&mut growth, mib)), [Ok(()), Ok(()), FULL]);
+        let mut growth = Growth::new(&stores.with_caches(move || has_cache.swap(false, Relaxed)));
+        growth.must_spill_within_step(0);
+        assert_eq!([120, 140].map(|mib| fail_at(&mut growth, mib)), [Ok(()), FULL]);
     }
 }

@@ -32,6 +32,7 @@ use crate::{FrozenPiece, FrozenTable, KeyIds, Result, SharedMemory, StateError, 
 
 mod restore;
 mod rollback;
+mod spill;
 
 use restore::Restore;
 use rollback::UndoWriter;
@@ -189,6 +190,8 @@ pub struct KeyedMemory<C> {
     pub columns: C,
     /// Keys whose final rows are on disk.
     on_disk: IdSet,
+    /// The id at which the next part of a spill begins; 0 before the first.
+    next_spilled: u32,
     /// Per key a row of the current batch, for operators that choose one; [`NO_ROW`] between batches.
     pub row_of_key: Vec<u32>,
 }
@@ -304,7 +307,7 @@ impl<C: KeyedColumns> Drop for KeyedAccess<'_, C> {
 
 impl<C: KeyedColumns> KeyedMemory<C> {
     fn new(keys: KeyIds, columns: C, on_disk: IdSet) -> Self {
-        KeyedMemory { keys, columns, on_disk, row_of_key: Vec::new() }
+        KeyedMemory { keys, columns, on_disk, next_spilled: 0, row_of_key: Vec::new() }
     }
 
     fn size_bytes(&self) -> usize {
@@ -563,65 +566,6 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         }
     }
 
-    /// Writes keys to disk if that frees enough memory.
-    ///
-    /// **Errors**: the store cannot write; nothing is lost then.
-    pub fn spill(&mut self) -> Result<()> {
-        if self.is_worth_spilling() { self.spill_all() } else { Ok(()) }
-    }
-
-    pub(crate) fn is_worth_spilling(&self) -> bool {
-        let (bytes, held) = (self.size_bytes(), self.keys.len());
-        let leaving = held.saturating_sub(self.columns.unspillable_max());
-        let bytes_min = self.state.disk.size_bytes() / self.state.context.stores.sizes().worth_part;
-        leaving > 0 && leaving >= held / WORTH_PART && bytes >= bytes_min
-    }
-
-    /// Writes all keys to disk that may go there.
-    ///
-    /// **Errors**: as [`KeyedAccess::spill`].
-    pub fn spill_all(&mut self) -> Result<()> {
-        self.spill_sorted(|_| {})
-    }
-
-    /// The same for a caller that can sort ids by their stored keys. A large key group then becomes one file,
-    /// instead of several that overlap.
-    pub(crate) fn spill_sorted(&mut self, sort: impl FnOnce(&mut [u32])) -> Result<()> {
-        // Without key columns there is one key.
-        if self.keys.columns().is_empty() {
-            return Ok(());
-        }
-        self.expire_on_disk();
-        let (memory, disk) = (&*self.state.memory, &mut self.state.disk);
-        let columns = &memory.columns;
-        let can_leave = |id: &u32| columns.has_row(*id) && columns.can_spill(*id);
-        // Memory is used up, so there is one long list of ids at a time.
-        let mut written: Vec<u32> =
-            memory.held_ids().filter(|id| can_leave(id) && memory.has_own_row(*id)).collect();
-        sort(&mut written);
-        disk.put(memory, written)?;
-        let (leaving, staying): (Vec<u32>, Vec<u32>) = memory.held_ids().partition(can_leave);
-        self.evict(leaving, &staying)
-    }
-
-    /// Forgets keys whose rows have been written. `staying` are all others.
-    fn evict(&mut self, leaving: Vec<u32>, staying: &[u32]) -> Result<()> {
-        // A new table for the keys that stay is a copy of them. Memory that is used up has no room for that
-        // when most keys stay. Nor may a hot key with long lists be copied whenever some small ones leave.
-        // Free ids count as leaving: the room of a burst would otherwise stay in the budget for ever.
-        let bytes_of = |ids: &[u32]| ids.iter().map(|id| self.bytes_of(*id)).sum::<usize>();
-        let staying_bytes = bytes_of(staying);
-        if 2 * staying.len() > self.keys.id_bound()
-            || (staying_bytes > LONG_BYTES && staying_bytes > bytes_of(&leaving))
-        {
-            self.before_change(&leaving)?;
-            leaving.into_iter().for_each(|id| self.forget(id));
-        } else {
-            self.keep_only(staying)
-        }
-        Ok(())
-    }
-
     /// The table of a checkpoint, as it is now. A key that came back from disk may be in it twice; the newer
     /// row wins.
     ///
@@ -672,8 +616,8 @@ fn table_rows<C: KeyedColumns>(
     TableRows { size_of: Box::new(size_of), copy: Box::new(copy) }
 }
 
-/// Writing keys to disk is worth it when they are at least one part in this many of all keys in memory.
-const WORTH_PART: usize = 16;
+/// Keys whose cache misses overlap when they are removed.
+const REMOVED_AT_ONCE: usize = 256;
 /// Keys with more bytes take longer to copy than a batch takes.
 pub const LONG_BYTES: usize = 1 << 20;
 

@@ -104,7 +104,7 @@ struct TableCopies {
 /// A copy that counts in the memory budget until it is a batch of the writer.
 struct CountedCopy {
     rows: CopiedRows,
-    _share: CopiedShare,
+    share: CopiedShare,
 }
 
 /// Where the memory is between two calls of the operator.
@@ -158,7 +158,7 @@ impl<M> Reader<M> {
     ) -> Result<CountedCopy> {
         let rows =
             (self.rows.copy)(memory, ids).inspect_err(|_| self.copies.is_broken.store(true, Relaxed))?;
-        Ok(CountedCopy { rows, _share: copied_bytes.add(bytes) })
+        Ok(CountedCopy { rows, share: copied_bytes.add(bytes) })
     }
 
     /// Copies the next entries without a mark; `None` when all have one.
@@ -266,6 +266,14 @@ impl<M: Send + 'static> SharedMemory<M> {
     #[inline]
     pub fn is_read(&self) -> bool {
         self.own.as_ref().is_none_or(|own| !own.readers.is_empty())
+    }
+
+    /// Bytes of the copies that writers have not taken yet.
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        let of = |reader: &Reader<M>| {
+            reader.copies.waiting.lock().iter().map(|copy| copy.share.bytes).sum::<usize>()
+        };
+        self.own.as_ref().expect(ACQUIRED).readers.iter().map(of).sum()
     }
 
     /// The operator is about to change these entries: copies those that a writer still needs.

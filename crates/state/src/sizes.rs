@@ -22,6 +22,8 @@ pub struct StepSizes {
     pub forgotten_at_once: usize,
     /// Keys that are sorted at once.
     pub sorted_at_once: usize,
+    /// Keys and bytes that go to disk at once while the stream waits. Smaller parts are compacted more often.
+    pub spilled_at_once: (usize, usize),
     /// With fewer ids than this, free ones are not worth a smaller table.
     pub sparse_min: usize,
     /// A filter of spilled keys serves about a key per byte. Each may have this many bytes.
@@ -50,6 +52,7 @@ impl StepSizes {
         copied_bytes_at_once: 1 << 20,
         forgotten_at_once: 16 * 1024,
         sorted_at_once: 64 * 1024,
+        spilled_at_once: (512 * 1024, 64 << 20),
         sparse_min: 16 * 1024,
         filter_bytes: 2 << 20,
         all_filter_bytes: 0,
@@ -68,6 +71,7 @@ impl StepSizes {
         copied_bytes_at_once: 60,
         forgotten_at_once: 3,
         sorted_at_once: 3,
+        spilled_at_once: (2, 200),
         sparse_min: 8,
         filter_bytes: 256,
         all_filter_bytes: 0,

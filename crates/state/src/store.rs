@@ -156,6 +156,7 @@ pub struct StateStores {
     table_options: Arc<str>,
     splits_keys: bool,
     budget: Option<Arc<MemoryBudget>>,
+    free_disk: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
 }
 
 struct Inner {
@@ -192,7 +193,13 @@ impl StateStores {
             copied_bytes: CopiedBytes::default(),
             filter_bytes: Arc::default(),
         };
-        StateStores { inner: Arc::new(inner), splits_keys: true, table_options: Arc::default(), budget: None }
+        StateStores {
+            inner: Arc::new(inner),
+            splits_keys: true,
+            table_options: Arc::default(),
+            budget: None,
+            free_disk: None,
+        }
     }
 
     /// The same store for a job whose keyed tables have this option string of RocksDB, on top of the
@@ -212,6 +219,16 @@ impl StateStores {
     #[must_use]
     pub fn with_budget(self, budget: Arc<MemoryBudget>) -> Self {
         StateStores { budget: Some(budget), ..self }
+    }
+
+    /// The same store, with a way to drop caches from a full disk. The call returns whether there were any.
+    #[must_use]
+    pub fn with_caches(self, free_disk: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        StateStores { free_disk: Some(Arc::new(free_disk)), ..self }
+    }
+
+    pub(crate) fn free_disk(&self) -> bool {
+        self.free_disk.as_ref().is_some_and(|free| free())
     }
 
     pub(crate) fn budget(&self) -> Option<Arc<MemoryBudget>> {

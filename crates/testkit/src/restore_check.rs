@@ -111,8 +111,10 @@ impl RestoreCheck<'_> {
             subtasks.feed(event);
             for (runner, writer) in subtasks.runners.iter_mut().zip(&mut subtasks.writers) {
                 // Layers need keys in memory, so spills are rare here.
-                if at % 8 == 7 {
-                    runner.operator().spill().expect("spill succeeds");
+                match at % 8 {
+                    3 => _ = runner.operator().spill_oldest().expect("spill succeeds"),
+                    7 => runner.operator().spill().expect("spill succeeds"),
+                    _ => {}
                 }
                 writer.check(runner);
             }
@@ -357,6 +359,8 @@ impl<'a> Subtasks<'a> {
             }
             if self.stress == Stress::Spilling || self.stress == Stress::Both && is_spill_due {
                 runner.operator().spill().expect("spill succeeds");
+            } else if self.stress == Stress::Both {
+                runner.operator().spill_oldest().expect("spill succeeds");
             }
         }
     }

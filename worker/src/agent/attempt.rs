@@ -600,6 +600,8 @@ impl Deployment {
         let mut environment = worker.environment.clone();
         environment.stores = environment.stores.tuned(&self.plan.options.rocksdb.option_string());
         environment.stores = environment.stores.with_budget(Arc::clone(&environment.budget));
+        let points = worker.points.clone();
+        environment.stores = environment.stores.with_caches(move || points.free_disk());
         if self.checkpoints.as_ref().is_some_and(|setup| !setup.may_split_keys) {
             environment.stores = environment.stores.with_whole_keys();
         }

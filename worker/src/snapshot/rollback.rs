@@ -152,6 +152,11 @@ impl RollbackPoints {
         self.runs.lock().retain(|_, run| run.try_lock().is_none_or(|run| !run.is_over(now)));
     }
 
+    /// The disk is full: drops the generations of all tasks. Whether there were any.
+    pub fn free_disk(&self) -> bool {
+        self.drop_all(KeptState::is_on_disk)
+    }
+
     /// Drops some points of all tasks. Whether there were any.
     fn drop_all(&self, is_dropped: fn(&KeptState) -> bool) -> bool {
         let _freeing = self.freeing.lock();
@@ -218,9 +223,9 @@ impl TaskPoints {
         }
     }
 
-    /// The disk is full: drops the generations of all tasks of the worker. Whether there were any.
+    /// See [`RollbackPoints::free_disk`].
     pub fn free_disk(&self) -> bool {
-        self.all.drop_all(KeptState::is_on_disk)
+        self.all.free_disk()
     }
 
     fn change(&self, change: impl FnOnce(&mut RunPoints)) {

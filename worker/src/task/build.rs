@@ -459,6 +459,7 @@ impl TaskParts {
             unread: None,
             points: self.rollback.0,
             spill_after: Duration::ZERO,
+            spilling: None,
             overtake_timer: self.overtake_timer,
             is_cutting: false,
             completed_count: 0,

@@ -458,7 +458,7 @@ impl Chain {
     /// Has the first operator that can do so spill a small part of its state. Whether one did. An error is
     /// left to [`Chain::spill`], which meets it again.
     pub fn spill_oldest(&mut self) -> bool {
-        self.nodes.iter_mut().any(|node| match &mut node.body {
+        self.nodes.iter_mut().filter(|node| node.unfinished.is_none()).any(|node| match &mut node.body {
             NodeBody::Operator(Some(operator)) => operator.spill_oldest().unwrap_or(false),
             _ => false,
         })

@@ -26,6 +26,8 @@ use crate::snapshot::{OperatorSnapshot, TaskSnapshot, input_end};
 
 /// How often the size of the state is measured.
 const STATE_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a task takes input between two parts of a spill.
+const INPUT_TURN: Duration = Duration::from_millis(5);
 /// After the state store has failed, state stays in memory for this time before the next try.
 const SPILL_AGAIN: Duration = Duration::from_secs(10);
 /// How long a restore waits for a full disk.
@@ -74,6 +76,16 @@ pub struct FinishedTask {
     pub operators: Vec<OperatorSnapshot>,
 }
 
+/// How far a spill in parts has to go.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SpillGoal {
+    /// Until the budget asks for no more.
+    Enough,
+    /// Sources are slowed down already. An idle task does not spill, so beside a large one this task would
+    /// stop at the average again and again, and they would stay slow.
+    All,
+}
+
 /// The chain of a task with everything it writes to.
 pub struct TaskRunner {
     /// The operators.
@@ -106,6 +118,8 @@ pub struct TaskRunner {
     pub points: TaskPoints,
     /// State is not spilled before this time.
     pub spill_after: Duration,
+    /// The spill that goes on at `state_due`, also without input.
+    pub spilling: Option<SpillGoal>,
     /// Says when a barrier has waited long enough, so that the task sends without credit.
     pub overtake_timer: Arc<OvertakeTimer>,
     /// A barrier is passing through the chain.
@@ -150,8 +164,8 @@ impl TaskRunner {
             // The operators behind one that emits for long may keep each row.
             let now = self.clock.monotonic();
             if now >= *looks_at.get_or_insert(now + STATE_INTERVAL) && self.chain.is_unfinished() {
-                looks_at = Some(now + STATE_INTERVAL);
-                self.spill_if(MemoryShare::must_spill)?;
+                self.spill_some(now)?;
+                looks_at = Some(self.state_due);
             }
             // Other tasks get the thread in between, also when ten million windows fire at once.
             tokio::task::yield_now().await;
@@ -311,32 +325,33 @@ impl TaskRunner {
 
     fn look_at_state(&mut self) -> Result<(), TaskError> {
         let now = self.clock.monotonic();
-        if now >= self.state_due {
-            self.state_due = now + STATE_INTERVAL;
-            self.measure_state();
-            if self.is_short(MemoryShare::must_spill) && now >= self.spill_after && !self.spill_oldest() {
-                self.spill(now)?;
-            }
-        }
-        Ok(())
+        if now >= self.state_due { self.spill_some(now) } else { Ok(()) }
     }
 
-    /// Spills state that can leave in small parts, and no more of it than must. Whether that is enough for
-    /// now. New rows take the pages that it frees; after a spill of gigabytes the system has to clear others.
-    fn spill_oldest(&mut self) -> bool {
-        // Sources are slowed down already. An idle task does not spill, so beside a large one this task
-        // would stop at the average again and again, and they would stay slow.
-        if self.memory.pause().is_some() {
-            return false;
+    /// Spills parts of the state, if it must, and then what cannot leave in parts. New rows take the pages that
+    /// a part frees; after a spill of gigabytes the system has to clear others.
+    fn spill_some(&mut self, now: Duration) -> Result<(), TaskError> {
+        self.state_due = now + STATE_INTERVAL;
+        self.measure_state();
+        let was_all = self.spilling.take() == Some(SpillGoal::All);
+        if !(self.is_short(MemoryShare::must_spill) || was_all) || now < self.spill_after {
+            return Ok(());
         }
+        let goal = if was_all || self.memory.pause().is_some() { SpillGoal::All } else { SpillGoal::Enough };
         while self.chain.spill_oldest() {
             self.measure_state();
-            // What leaves counts until the checkpoint that reads it is written, so more would not help.
-            if self.frozen.strong_count() > 0 || !self.memory.must_spill() {
-                return true;
+            if goal == SpillGoal::Enough && !self.memory.must_spill() {
+                return Ok(());
+            }
+            // What leaves counts until the checkpoint that reads it is written, so more would not help now.
+            let waits = goal == SpillGoal::Enough && self.frozen.strong_count() > 0;
+            let later = self.clock.monotonic();
+            if waits || later >= self.state_due {
+                (self.spilling, self.state_due) = (Some(goal), self.state_due.max(later + INPUT_TURN));
+                return Ok(());
             }
         }
-        false
+        self.spill(now)
     }
 
     /// Whether the task must spill, when all that is only kept for a faster restore is gone.
@@ -350,13 +365,13 @@ impl TaskRunner {
     /// Restores more rows of an operator's state, and spills them when memory is used up.
     pub fn restore_rows(&mut self, operator: &OperatorUid, table: StateTable) -> Result<(), TaskError> {
         self.chain.restore_rows(operator, table)?;
-        self.spill_if(MemoryShare::must_spill_restoring)
+        self.spill_restored()
     }
 
-    fn spill_if(&mut self, must_spill: fn(&MemoryShare) -> bool) -> Result<(), TaskError> {
+    fn spill_restored(&mut self) -> Result<(), TaskError> {
         self.measure_state();
         let now = self.clock.monotonic();
-        if self.is_short(must_spill) && now >= self.spill_after {
+        if self.is_short(MemoryShare::must_spill_restoring) && now >= self.spill_after {
             self.spill(now)?;
         }
         Ok(())
@@ -378,7 +393,7 @@ impl TaskRunner {
             if self.clock.monotonic() >= gives_up_at {
                 self.chain.spill()?;
             }
-            self.spill_if(MemoryShare::must_spill_restoring)?;
+            self.spill_restored()?;
         }
         Ok(())
     }
@@ -444,7 +459,14 @@ impl TaskRunner {
 
     /// When [`TaskRunner::flush_due`] has to be called next.
     pub fn deadline(&self) -> Option<Duration> {
-        self.edges_due().into_iter().chain(self.sinks_due()).chain(self.chain.wake_at()).min()
+        [self.edges_due(), self.sinks_due(), self.chain.wake_at(), self.spill_due()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    fn spill_due(&self) -> Option<Duration> {
+        self.spilling.map(|_| self.state_due)
     }
 
     fn sinks_due(&self) -> Option<Duration> {
@@ -469,7 +491,7 @@ impl TaskRunner {
         Ok(())
     }
 
-    /// Sends rows that have waited long enough, and wakes operators whose time has come.
+    /// Sends rows that have waited long enough, wakes operators whose time has come, and goes on with a spill.
     pub async fn flush_due(&mut self) -> Result<(), TaskError> {
         let now = self.clock.monotonic();
         if self.deadline().is_none_or(|deadline| deadline > now) {
@@ -482,6 +504,9 @@ impl TaskRunner {
         if self.chain.wake_at().is_some_and(|wake_at| wake_at <= now) {
             self.chain.wake(now)?;
             self.send_output().await?;
+        }
+        if self.spill_due().is_some_and(|due| due <= now) {
+            self.look_at_state()?;
         }
         Ok(())
     }

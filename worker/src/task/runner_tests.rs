@@ -214,6 +214,7 @@ fn task() -> TestTask {
         unread: None,
         points: Default::default(),
         spill_after: Duration::ZERO,
+        spilling: None,
         overtake_timer: Arc::new(OvertakeTimer::new(Arc::clone(&shared), Some(Duration::from_millis(100)))),
         is_cutting: false,
         completed_count: 0,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use weir_core::Batch;
+use weir_core::{Batch, Clock};
 use weir_graph::plan::PlannedRole;
 use weir_graph::{PlannedOperator, Route, Target};
 use weir_operator_api::{Operator, OperatorError, OperatorMetrics, Output, OutputTag, Progress, Result};
@@ -26,6 +26,8 @@ struct Held {
     in_parts: usize,
     whole: usize,
     written: usize,
+    /// It moves while a part is written.
+    slow_disk: Option<FakeClock>,
     is_disk_full: bool,
     has_no_disk: bool,
 }
@@ -54,6 +56,7 @@ impl Operator for Holder {
         }
         let part = held.in_parts.min(1);
         (held.in_parts, held.written) = (held.in_parts - part, held.written + part);
+        held.slow_disk.iter().for_each(|clock| clock.advance(STATE_INTERVAL / 2));
         Ok(part > 0)
     }
 
@@ -112,6 +115,7 @@ async fn checkpoint_does_not_drain_the_state_before_sources_slow_down() {
     let frozen = Arc::new(task.runner.memory.frozen());
     task.runner.frozen = Arc::downgrade(&frozen);
     assert_eq!([2, 2].map(|by| task.grow(by)), [1, 2]);
+    assert!(task.runner.deadline().is_some(), "it goes on without input");
     assert!(task.grow(BUDGET / 10) > BUDGET);
 }
 
@@ -123,6 +127,23 @@ async fn large_idle_task_does_not_keep_sources_slow() {
     task.runner.memory = budget.share();
     assert_eq!([69, 2].map(|by| task.grow(by)), [0, 71]);
     assert_eq!(budget.pause(), None);
+}
+
+#[tokio::test]
+async fn long_spill_leaves_time_for_input_and_ends_without_any() {
+    for (bytes, written) in [(BUDGET + 7, 7), (2 * BUDGET, 2 * BUDGET)] {
+        let mut task = Spilling::new(Held::default());
+        task.held.lock().slow_disk = Some(task.clock.clone());
+        assert_eq!(task.grow(bytes), 2);
+        while let Some(deadline) = task.runner.deadline() {
+            let before = task.held.lock().written;
+            assert!(deadline > task.clock.monotonic(), "input has no turn");
+            task.clock.advance(deadline - task.clock.monotonic());
+            task.runner.flush_due().await.expect("the task goes on");
+            assert!(task.held.lock().written <= before + 2);
+        }
+        assert_eq!(task.held.lock().written, written);
+    }
 }
 
 #[tokio::test]

@@ -445,6 +445,10 @@ impl Operator for FirstBySession {
         Ok(self.state.open().spill()?)
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        Ok(self.state.open().spill_oldest()?)
+    }
+
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         let mut restored = RestoredTables::new(tables);
         self.state.open().columns.watermark = watermark;

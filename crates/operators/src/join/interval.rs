@@ -259,6 +259,10 @@ impl Operator for IntervalJoin {
         self.store.spill()
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        self.store.spill_oldest()
+    }
+
     fn restore(&mut self, mut tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         self.watermark = watermark;
         self.store.take_times(&mut tables)?;

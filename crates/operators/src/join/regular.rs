@@ -547,6 +547,10 @@ impl Operator for RegularJoin {
         self.store.spill()
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        self.store.spill_oldest()
+    }
+
     fn restore(&mut self, mut tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         arrivals::restore(&mut self.arrivals, &mut tables)?;
         self.has_left_tombstones |= tables.extract_if(.., |table| table.name == TOMBSTONES_TABLE).count() > 0;

@@ -335,10 +335,13 @@ impl JoinRows {
         }
     }
 
+    pub(super) fn bytes_of_all(&self) -> usize {
+        self.keys.iter().map(|facts| facts.bytes).sum()
+    }
+
     /// Large keys that were used lately, in order. A key is read and written as a whole: one that comes back
     /// with the next batch would cost all its rows each time, and free nothing.
-    pub(super) fn hot_keys(&self, key_count: usize) -> Vec<u32> {
-        let bytes: usize = self.keys.iter().map(|facts| facts.bytes).sum();
+    pub(super) fn hot_keys(&self, (key_count, bytes): (usize, usize)) -> Vec<u32> {
         let least = (LARGE_TIMES_MEAN * bytes / key_count.max(1)).max(1);
         let large = (0u32..).zip(&self.keys).filter(|(_, facts)| facts.bytes >= least);
         let heat = |facts: &KeyFacts| facts.bytes / (self.version - facts.version + 1) as usize;

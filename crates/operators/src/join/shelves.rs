@@ -96,8 +96,9 @@ impl Shelves {
     pub(super) fn spill(&mut self) -> Result<()> {
         let written = self.tables.iter_mut().try_for_each(OrderedEntries::spill);
         self.is_disk_full = written.is_err();
+        written?;
         self.growth.reset();
-        Ok(written?)
+        Ok(())
     }
 
     /// All of a shelf.
@@ -132,7 +133,7 @@ impl Shelves {
         let bytes = self.size_bytes();
         if self.growth.must_spill_within_step(bytes) {
             let spilled = self.spill();
-            self.growth.note_spill(spilled);
+            self.growth.note_spill(spilled)?;
         }
         shift_counts(&mut added, -(of.shift + of.gain));
         let removed = removed.iter().map(|row| Change::Delete(&row.name));

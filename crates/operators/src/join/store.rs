@@ -44,6 +44,8 @@ pub(super) struct JoinStore {
     pub(super) cutoffs: Cutoffs,
     /// By the keys that timers have loaded.
     growth: Growth,
+    /// Its keys and bytes when the current spill began. Hot keys may take a share of these.
+    before_parts: Option<(usize, usize)>,
     sizes: StepSizes,
 }
 
@@ -90,6 +92,7 @@ impl JoinStore {
             time_table: Layout::shared("time", vec![Column::new("time", DataType::Int64)]),
             cutoffs: Cutoffs::new(context.key_groups),
             growth: Growth::new(&context.stores),
+            before_parts: None,
             sizes: context.stores.sizes(),
         })
     }
@@ -195,7 +198,7 @@ impl JoinStore {
         }
         if self.growth.must_spill_between_steps(self.state.size_bytes(), self.state.has_spilled()) {
             let spilled = self.spill();
-            self.growth.note_spill(spilled);
+            self.growth.note_spill(spilled)?;
         }
         Ok(self.state.open().load_due(0, now, count)?.is_some())
     }
@@ -227,7 +230,9 @@ impl JoinStore {
     pub(super) fn spill(&mut self) -> Result<()> {
         self.shelves.spill()?;
         let mut state = self.state.open();
-        let (hot, bytes) = (state.columns.hot_keys(state.keys.len()), self.sizes.large_key_bytes);
+        let held =
+            self.before_parts.take().unwrap_or_else(|| (state.keys.len(), state.columns.bytes_of_all()));
+        let (hot, bytes) = (state.columns.hot_keys(held), self.sizes.large_key_bytes);
         let is_large = |key: &u32| state.columns.bytes_of(*key) > bytes && hot.binary_search(key).is_err();
         let large: Vec<u32> = state.held_ids().filter(is_large).collect();
         for key in large {
@@ -245,6 +250,15 @@ impl JoinStore {
         let written = state.spill();
         state.columns.staying = Vec::new();
         Ok(written?)
+    }
+
+    pub(super) fn spill_oldest(&mut self) -> Result<bool> {
+        let mut state = self.state.open();
+        self.before_parts.get_or_insert_with(|| (state.keys.len(), state.columns.bytes_of_all()));
+        let has_spilled = state.spill_oldest()?;
+        // No call of `spill` need follow.
+        self.before_parts.take_if(|before| !has_spilled && before.0 <= state.keys.len());
+        Ok(has_spilled)
     }
 
     /// The tables of a checkpoint, with a time that the operator gets back from [`JoinStore::take_times`].

@@ -303,6 +303,10 @@ impl Operator for TemporalJoin {
         self.store.spill()
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        self.store.spill_oldest()
+    }
+
     fn restore(&mut self, mut tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         // The end of an earlier input is no time: a job that goes on may have more rows.
         // The time of a subtask that is further would make the rows late that are in flight to this one.

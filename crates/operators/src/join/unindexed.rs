@@ -252,7 +252,7 @@ impl<J: IndexedJoin> Operator for UnindexedJoin<J> {
     fn spill_oldest(&mut self) -> Result<bool> {
         let (indexed, unindexed) = self.bytes_in_memory();
         if unindexed <= indexed / SPILLED_PART_MIN {
-            return Ok(false);
+            return self.indexed.spill_oldest();
         }
         let [left, right] = &mut self.blocks;
         let larger = if left.spillable_bytes() >= right.spillable_bytes() { left } else { right };

@@ -177,6 +177,26 @@ fn keys_that_one_watermark_releases_spill_when_memory_is_used_up() {
     assert!(short < free / 2, "{short} of {free} bytes");
 }
 
+#[test]
+fn watermark_whose_keys_fit_neither_memory_nor_disk_fails() {
+    let (over, output) = planned(&["sum(v) AS s; range 10 s".to_owned()], &[], &schema(INPUT));
+    let (mut context, clock) = context(vec![schema(INPUT)], output);
+    let full =
+        || weir_state::StateStoreError { place: "d".to_owned(), doing: "write", reason: "full".to_owned() };
+    let stores = weir_state::StateStores::of_sizes(move || Err(full()), context.stores.sizes());
+    context.stores = stores.with_budget(weir_state::MemoryBudget::new(0));
+    context.batch_rows = 4;
+    let mut runner = Runner::new(super::create(&over, &context).expect("it was planned"), &context, clock);
+    let rows = Vec::from_iter((0..200).map(|at| format!("{at:k>1000} {at} {at}us")));
+    runner.run(&format!("rows {}", rows.join(" | ")));
+    let (operator, mut out) = (runner.operator(), weir_testkit::Recorder::default());
+    let mut progress = operator.on_watermark(EventTime(1_000_000), &mut out);
+    while matches!(progress, Ok(weir_operator_api::Progress::More)) {
+        progress = operator.resume(&mut out);
+    }
+    assert_eq!(progress.err().map(|error| error.code), Some("state-store"));
+}
+
 /// A million cards have to fit 1.5 GB.
 #[test]
 fn card_with_three_rows_a_day_for_a_week_takes_less_than_1500_bytes() {

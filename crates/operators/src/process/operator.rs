@@ -279,7 +279,7 @@ impl<F: ProcessFunction> ProcessOperator<F> {
             return Ok(self.done(out));
         }
         let Some(mut work) = self.work.take() else {
-            self.spill_woken_keys();
+            self.spill_woken_keys()?;
             return Ok(Progress::More);
         };
         if self.outputs.is_empty() {
@@ -300,7 +300,7 @@ impl<F: ProcessFunction> ProcessOperator<F> {
         if self.firing.is_none() {
             return Ok(self.done(out));
         }
-        self.spill_woken_keys();
+        self.spill_woken_keys()?;
         Ok(Progress::More)
     }
 
@@ -312,12 +312,13 @@ impl<F: ProcessFunction> ProcessOperator<F> {
     }
 
     /// One watermark may wake all keys on disk, and the task does not spill before it is passed on.
-    fn spill_woken_keys(&mut self) {
+    fn spill_woken_keys(&mut self) -> Result<()> {
         let bytes = self.state_bytes();
         if self.growth.must_spill_between_steps(bytes, self.state.keyed.has_spilled()) {
             let spilled = self.spill();
-            self.growth.note_spill(spilled);
+            self.growth.note_spill(spilled)?;
         }
+        Ok(())
     }
 
     fn done(&mut self, out: &mut dyn Output) -> Progress {
@@ -393,6 +394,10 @@ impl<F: ProcessFunction> Operator for ProcessOperator<F> {
     fn spill(&mut self) -> Result<()> {
         self.state.open().spill()?;
         Ok(self.tables.all.iter_mut().try_for_each(|table| table.entries.spill())?)
+    }
+
+    fn spill_oldest(&mut self) -> Result<bool> {
+        Ok(self.state.open().spill_oldest()?)
     }
 
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {

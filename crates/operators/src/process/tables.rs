@@ -117,7 +117,7 @@ impl Table {
         });
         self.counted_bytes = self.entries.size_bytes().min(self.counted_bytes + written.sum::<usize>());
         if self.growth.must_spill_within_step(self.counted_bytes) {
-            self.growth.note_spill(self.entries.spill());
+            self.growth.note_spill(self.entries.spill())?;
         }
         Ok(())
     }

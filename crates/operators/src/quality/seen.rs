@@ -113,6 +113,10 @@ impl SeenKeys {
         Ok(self.state.open().spill()?)
     }
 
+    pub(super) fn spill_oldest(&mut self) -> Result<bool> {
+        Ok(self.state.open().spill_oldest()?)
+    }
+
     pub(super) fn restore(&mut self, restored: &mut RestoredTables, watermark: EventTime) -> Result<()> {
         let tables = restored.take(self.state.layout())?;
         let mut state = self.state.open();

@@ -120,6 +120,10 @@ impl Partials {
         Ok(self.state.open().spill()?)
     }
 
+    pub(super) fn spill_oldest(&mut self) -> Result<bool> {
+        Ok(self.state.open().spill_oldest()?)
+    }
+
     pub(super) fn restore(&mut self, tables: &mut RestoredTables, watermark: EventTime) -> Result<()> {
         self.state.open().columns.watermark = watermark.0;
         for rows in tables.take(self.state.layout())? {

@@ -152,6 +152,10 @@ impl Operator for ChangeTime {
         Ok(self.state.open().spill()?)
     }
 
+    fn spill_oldest(&mut self) -> Result<bool> {
+        Ok(self.state.open().spill_oldest()?)
+    }
+
     fn restore(&mut self, tables: Vec<StateTable>, watermark: EventTime) -> Result<()> {
         self.forgotten.pass(watermark, self.ttl_us);
         let mut tables = self.forgotten.sift(tables)?;

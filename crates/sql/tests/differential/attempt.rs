@@ -289,6 +289,9 @@ impl Attempt {
                 0..=7 => runner.pass_time(Duration::from_secs(1)),
                 8 => drop(runner.snapshot()),
                 9..=11 if self.may_spill => runner.operator().spill().map_err(|error| report(&error))?,
+                12..=14 if self.may_spill => {
+                    _ = runner.operator().spill_oldest().map_err(|error| report(&error))?
+                }
                 _ => {}
             }
         }

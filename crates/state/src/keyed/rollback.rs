@@ -13,7 +13,7 @@ use arrow_select::take::take_arrays;
 use weir_core::KeyGroupRange;
 use weir_core::planted::{self, planted};
 
-use super::{KeyedAccess, KeyedColumns, KeyedMemory, KeyedState, Restore};
+use super::{KeyedAccess, KeyedColumns, KeyedMemory, KeyedState, REMOVED_AT_ONCE, Restore};
 use crate::id_set::IdSet;
 use crate::layout::Layout;
 use crate::undo_log::{EarlierRows, UndoInterval, UndoLog};
@@ -21,8 +21,6 @@ use crate::{CopiedShare, Result, RollbackPoint, SharedMemory, StateStores};
 
 /// Barriers without a log after one has overflowed. Where most keys change, every one would, for nothing.
 const BARRIERS_AFTER_OVERFLOW: u8 = 7;
-/// Keys whose cache misses overlap when they are removed.
-const REMOVED_AT_ONCE: usize = 256;
 
 /// Notes the changes of a table since its last barrier.
 pub(super) struct UndoWriter {

@@ -41,6 +41,8 @@ struct Counts {
     refuses: bool,
     meaning: Meaning,
     now: i64,
+    /// Keys from this id on cannot spill.
+    pinned_from: Option<u32>,
 }
 
 const FINAL: i64 = 5;
@@ -111,6 +113,10 @@ impl KeyedColumns for Counts {
 
     fn size_bytes(&self) -> usize {
         2 * self.counts.capacity() * size_of::<i64>()
+    }
+
+    fn can_spill(&self, id: u32) -> bool {
+        self.pinned_from.is_none_or(|first| id < first)
     }
 
     fn is_final(&self, id: u32) -> bool {
@@ -208,6 +214,7 @@ enum Step {
     Blind(Vec<i64>),
     Remove(i64),
     Spill,
+    SpillPart,
     Freeze,
     Checkpoint,
     Read(prop::sample::Index),
@@ -251,7 +258,8 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (15i64..30).prop_map(|key| Step::Rows(vec![key])),
         1 => keys().prop_map(Step::Blind),
         4 => (0i64..25).prop_map(Step::Remove),
-        5 => Just(Step::Spill),
+        4 => Just(Step::Spill),
+        5 => Just(Step::SpillPart),
         2 => Just(Step::Freeze),
         3 => Just(Step::Checkpoint),
         3 => any::<prop::sample::Index>().prop_map(Step::Read),
@@ -343,6 +351,7 @@ proptest! {
                     model.remove(&key);
                 }
                 Step::Spill => state.open().spill().expect("the store is there"),
+                Step::SpillPart => _ = state.open().spill_oldest().expect("the store is there"),
                 Step::Freeze => unread.push((frozen(&mut state), model.clone())),
                 Step::Checkpoint => base = base.then(frozen(&mut state)).expect("it is there"),
                 Step::Read(index) if !unread.is_empty() => {

@@ -282,3 +282,37 @@ fn full_disk_stops_only_spills_and_downloads_and_both_can_be_tried_again() -> Re
     assert_eq!(newest_counts(rows_of(&files.finish()?[0])), all(0..20, 1));
     Ok(())
 }
+
+#[test]
+fn table_goes_to_disk_in_parts_and_does_not_grow_meanwhile() {
+    let mut state = state();
+    set(&mut state, all(0..40, 1));
+    let mut next = 40;
+    while state.open().spill_oldest().expect("there is room") {
+        set(&mut state, [(next, 2)]);
+        next += 1;
+        let open = state.open();
+        assert_eq!((open.keys.len() as i64, open.keys.id_bound()), (80 - next, 40));
+    }
+    assert_eq!(next, 79, "only less than a part is left");
+    assert_eq!(found(&mut state), all(0..40, 1).into_iter().chain(all(40..next, 2)).collect());
+}
+
+#[test]
+fn memory_is_given_back_also_if_the_parts_leave_no_key() {
+    let mut state = state();
+    set(&mut state, all(0..40, 1));
+    while state.open().spill_oldest().expect("there is room") {}
+    state.open().spill().expect("there is room");
+    assert_eq!(state.open().keys.id_bound(), 0);
+}
+
+#[test]
+fn parts_are_copied_for_a_slow_checkpoint_only_up_to_a_limit() {
+    let mut state = state();
+    set(&mut state, all(0..40, 1));
+    let table = frozen(&mut state);
+    let part_count = (0..).take_while(|_| state.open().spill_oldest().expect("there is room")).count();
+    assert_eq!((part_count, read(table)), (2, all(0..40, 1)));
+    assert!(state.open().spill_oldest().expect("there is room"));
+}

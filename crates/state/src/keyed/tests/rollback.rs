@@ -189,7 +189,9 @@ fn keys_that_went_to_disk_beside_many_that_stayed_come_back() {
     let stores = stores_with(0, 5000);
     let mut state = with_keys(&stores, 100);
     let (counts, point) = (counts_of(&mut state), point_of(&mut state));
-    state.open().evict(Vec::from_iter(0..10), &Vec::from_iter(10..100)).expect("they can be copied");
+    state.open().columns.pinned_from = Some(10);
+    state.open().spill_all().expect("there is room");
+    assert_eq!(state.open().keys.id_bound(), 100);
     drop(state);
     let mut new = state_in(stores);
     assert!(rolls_back(&mut new, &point));
