@@ -50,7 +50,8 @@ pub struct CoordinatorConfig {
     /// How much longer than `lease` a worker may be silent before its tasks are deployed elsewhere, so that
     /// they end first also where clocks run at different speeds. Default 0.09 s.
     pub lease_margin: Duration,
-    /// Longest time from sending tasks to their workers until all of them run. Default 60 s.
+    /// Longest time from sending tasks to their workers until all of them run. It starts again whenever
+    /// one has restored more of its state. Default 60 s.
     pub deploy_timeout: Duration,
     /// Longest time to wait for tasks to stop. After it the job continues without their answers.
     /// Default 10 s.

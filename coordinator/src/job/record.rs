@@ -215,6 +215,11 @@ impl JobRecord {
         }
     }
 
+    /// As the task has last reported them.
+    pub(crate) fn restore_steps(&mut self, task: TaskKey) -> u64 {
+        self.task(task).map_or(0, |record| record.metrics.restore_steps)
+    }
+
     /// Replaces the counters of a task, unless they have no operators or others than planned.
     pub(crate) fn set_metrics(&mut self, task: TaskKey, metrics: TaskMetrics) {
         let Some(record) = self.task(task) else { return };

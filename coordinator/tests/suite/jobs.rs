@@ -256,6 +256,20 @@ async fn job_without_slots_fails_after_its_timeout() {
 }
 
 #[tokio::test]
+async fn deployment_times_out_only_when_its_restore_stands_still() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut served = Served::start_with(dir.path(), |config| config.lease = Duration::from_secs(3600)).await;
+    let mut worker = FakeWorker::attach(&served, "a", 1).await;
+    let id = served.submit(job(1, 1)).await;
+    let deploy = worker.restores_until_it_is_stuck(&mut served, &id).await;
+    worker.report_all(&deploy, TaskState::Canceled).await;
+    let cause = |job: &v1::JobDetails| job.failure.clone().or(job.last_restart_cause.clone());
+    let job = served.until(&id, |job| cause(job).is_some(), nothing).await;
+    assert_eq!(cause(&job).expect("a failure").code, "deploy-timeout");
+    served.ended().await;
+}
+
+#[tokio::test]
 async fn stop_reaches_the_workers_of_a_running_job_only() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut served = Served::start(dir.path()).await;

@@ -237,6 +237,7 @@ impl TaskParts {
     async fn begin_restore(&mut self, planned: &[PlannedOperator]) -> Result<TaskRestore, TaskError> {
         let budget = Arc::clone(&self.environment.budget);
         let record = self.restored.clone().unwrap_or_default();
+        self.counters.follow_restore(&record.bytes);
         let left = std::mem::take(&mut self.rollback.1).of(record.checkpoint);
         let plans = self.checkpointing.as_ref().map(Checkpointing::plans).unwrap_or_default();
         let mut native =

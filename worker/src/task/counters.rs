@@ -15,6 +15,8 @@ use weir_operator_api::OperatorMetrics;
 use weir_operator_api::metrics::{BadReason, GaugeName};
 use weir_proto::v1;
 
+use crate::snapshot::copies::RestoredBytes;
+
 /// What a task is doing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
@@ -119,6 +121,9 @@ pub struct TaskCounters {
     since_us: AtomicU64,
     has_begun: AtomicBool,
     waits: Mutex<Waits>,
+    restore_steps: AtomicU64,
+    /// Each byte that the restore has read counts as a step.
+    restored: OnceLock<Arc<RestoredBytes>>,
     /// Bytes of operator state, roughly.
     pub state_bytes: AtomicU64,
     /// Per operator, in chain order.
@@ -136,6 +141,8 @@ impl TaskCounters {
             since_us: AtomicU64::new(0),
             has_begun: AtomicBool::new(false),
             waits: Mutex::default(),
+            restore_steps: AtomicU64::new(0),
+            restored: OnceLock::new(),
             state_bytes: AtomicU64::new(0),
             operators,
             alignment: SharedAlignment::default(),
@@ -185,6 +192,16 @@ impl TaskCounters {
     pub async fn watch_operator<F: Future>(&self, node: usize, future: F) -> F::Output {
         let _wait = self.wait_for(node);
         self.watch(TaskActivity::BackPressured, future).await
+    }
+
+    /// The restore counts here what it reads.
+    pub fn follow_restore(&self, bytes: &Arc<RestoredBytes>) {
+        self.restored.get_or_init(|| Arc::clone(bytes));
+    }
+
+    /// The restore has made progress, or waits for a limited time. Only then does its deployment go on.
+    pub fn count_restore_step(&self) {
+        self.restore_steps.fetch_add(1, Relaxed);
     }
 
     /// Says how long the oldest row of a sink has been under way.
@@ -237,12 +254,14 @@ impl TaskCounters {
             let running_us = if which == activity { running_us } else { 0 };
             (self.spent_us[which].load(Relaxed) + running_us) / 1000
         };
+        let read = self.restored.get().map(|bytes| bytes.report()).unwrap_or_default();
         v1::TaskMetrics {
             busy_ms: spent_ms(0),
             idle_ms: spent_ms(1),
             back_pressured_ms: spent_ms(2),
             operators: self.operator_snapshots(),
             state_bytes: self.state_bytes.load(Relaxed),
+            restore_steps: self.restore_steps.load(Relaxed) + read.copied_bytes + read.stored_bytes,
         }
     }
 }

@@ -369,6 +369,7 @@ impl TaskRunner {
     }
 
     fn spill_restored(&mut self) -> Result<(), TaskError> {
+        self.counters.count_restore_step();
         self.measure_state();
         let now = self.clock.monotonic();
         if self.is_short(MemoryShare::must_spill_restoring) && now >= self.spill_after {
@@ -410,6 +411,7 @@ impl TaskRunner {
             if error.code != STATE_STORE || error.is_final || self.clock.monotonic() >= gives_up_at {
                 return Err(error);
             }
+            self.counters.count_restore_step();
             if !self.points.free_disk() {
                 self.warn("the restore waits for the disk", &error);
                 self.counters.watch(TaskActivity::BackPressured, self.clock.sleep(SPILL_AGAIN)).await;

@@ -208,10 +208,13 @@ async fn restore_waits_for_a_full_disk_and_the_time_does_not_count_as_busy() {
     task.held.is_disk_full.store(true, Relaxed);
     let (counters, held) = (Arc::clone(&task.runner.counters), &task.held);
     let mut restoring = pin!(task.runner.restore_for(EventTime::MAX));
+    let mut steps = 0;
     for tries in 1..3 {
         waits(&mut restoring).await;
         assert!(held.restored.load(Relaxed) <= ROOM + 2);
         assert_eq!(held.spill_tries.load(Relaxed), tries);
+        let steps_before = std::mem::replace(&mut steps, counters.snapshot().restore_steps);
+        assert!(steps > steps_before, "the deployment would time out");
         task.clock.advance(SPILL_AGAIN);
     }
     held.is_disk_full.store(false, Relaxed);

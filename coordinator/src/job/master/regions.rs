@@ -66,6 +66,13 @@ impl Failover {
         self.progress_at = now;
     }
 
+    /// Regions that are starting may take until then.
+    pub(super) fn extend_start(&mut self, until: Duration) {
+        if let Some(Step::Starting { deadline, .. }) = &mut self.step {
+            *deadline = until;
+        }
+    }
+
     /// Whether this is the first failure of the restart that speaks against the worker.
     pub(super) fn blame(&mut self, worker: &WorkerId) -> bool {
         self.blamed.insert(worker.clone())

@@ -10,7 +10,7 @@ use super::Master;
 use crate::checkpoint::complete::read_output;
 use crate::checkpoint::failure::task_name;
 use crate::job::failure;
-use crate::job::lifecycle::Event;
+use crate::job::lifecycle::{Event, Stage};
 use crate::job::state::{TaskKey, TaskState, reported_state};
 use crate::killers::{KILLS_MAX, KILLS_WITHIN, WorkerKill, is_killer, signal_name};
 use crate::meta::FinalState;
@@ -164,6 +164,11 @@ impl Master {
     pub(super) fn count(&mut self, counts: Vec<(TaskKey, v1::TaskMetrics)>) {
         self.unjudged_count += counts.len();
         for (task, metrics) in counts {
+            if self.lifecycle.task_state(task) == Some(TaskState::Deploying)
+                && metrics.restore_steps > self.record.lock().restore_steps(task)
+            {
+                self.restore_goes_on();
+            }
             if self.lifecycle.task_state(task) == Some(TaskState::Running) {
                 self.pace.counted(task, &metrics);
                 self.rejections.reported(task, self.now());
@@ -184,6 +189,14 @@ impl Master {
         self.suspect_slow_workers();
         self.judge_budget(None);
         self.fail_if_all_rejected();
+    }
+
+    /// A task has restored more of its state, which may have any size. So the timeout starts again.
+    fn restore_goes_on(&mut self) {
+        match self.lifecycle.stage() {
+            Stage::Deploying => self.extend_deadline(),
+            _ => self.failover.extend_start(self.now() + self.context.timeouts.deploy),
+        }
     }
 
     fn tell_warnings(&mut self, metrics: &v1::TaskMetrics) {

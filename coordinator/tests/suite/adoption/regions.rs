@@ -203,6 +203,14 @@ async fn checkpoint_that_the_failed_task_has_answered_is_aborted_and_its_later_r
 }
 
 #[tokio::test]
+async fn region_times_out_only_when_its_restore_stands_still() {
+    let mut job = Job::settled(&[]).await;
+    job.fail_second_alone().await;
+    job.workers[1].restores_until_it_is_stuck(&mut job.served, &job.id).await;
+    job.served.kill();
+}
+
+#[tokio::test]
 async fn region_waits_until_its_committed_output_is_published() {
     let mut job = Job::settled(&[]).await;
     job.ask(false);

@@ -518,6 +518,26 @@ impl FakeWorker {
         self.report_all(&deploy, v1::TaskState::Running).await;
         deploy
     }
+
+    /// Takes a task whose restore goes on for two minutes, and then stands still until it is cancelled.
+    pub async fn restores_until_it_is_stuck(&mut self, served: &mut Served, job: &str) -> v1::Deploy {
+        let deploy = self.deploy().await;
+        // A region is started at once.
+        if deploy.token.as_ref().is_some_and(|token| token.region_attempt > 0) {
+            self.start().await;
+        }
+        for sequence in 1..=11 {
+            served.clock.advance(Duration::from_secs(15));
+            let metrics = Some(v1::TaskMetrics { restore_steps: sequence.min(8), ..counted(sequence) });
+            let (token, task) = (deploy.token.clone(), Some(deploy.tasks[0]));
+            let tasks = vec![v1::TaskReport { token, task, metrics, alignment: None }];
+            self.send(Report::Heartbeat(v1::Heartbeat { sequence, tasks, ..Default::default() })).await;
+            served.until(job, |job| job.source_records == sequence, |_| ()).await;
+        }
+        served.clock.advance(Duration::from_secs(16));
+        self.cancel().await;
+        deploy
+    }
 }
 
 /// The answer that an order was carried out.
