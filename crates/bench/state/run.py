@@ -242,6 +242,8 @@ def arguments() -> argparse.Namespace:
     for name in "pairs", "scale", "memory", "interval", "rounds", "flink_limit":
         if (value := getattr(options, name)) is not None and not 0 < value < 1e6:
             parser.error(f"--{name.replace('_', '-')} must be above 0, and below a million")
+    if options.flink_limit and options.pairs > 1:
+        parser.error("--flink-limit needs --pairs 1: a lower bound has no median with other ratios")
     for binary in options.weir, options.baseline, options.weir_bench:
         if binary and not binary.is_file():
             parser.error(f"there is no file {binary}")
