@@ -214,8 +214,8 @@ pub trait Operator: Send {
     }
 
     /// Asked before [`Operator::spill`], again and again while memory is used up: moves some megabytes of the
-    /// oldest state to the state store, and returns whether it did. The task takes input between the calls, so
-    /// large state does not stop the stream for long. Its memory need not be free before the last part.
+    /// oldest state to the state store, and returns whether it did. The task takes input between the calls,
+    /// so large state does not stop the stream for long. Its memory need not be free before the last part.
     fn spill_oldest(&mut self) -> Result<bool> {
         Ok(false)
     }

@@ -210,7 +210,7 @@ struct RunningTopN<L: Lists> {
     /// Whether the row in a place is taken back before it is replaced.
     retracts: bool,
     expired_keys: ExpiredKeys,
-    /// Rows that replace expired ones must be emitted before they can be retracted, or the old ones would stay.
+    /// Rows that replace expired ones must be emitted before they are retracted, or the old ones would stay.
     has_replacements: bool,
     output: SchemaRef,
     batch_rows: usize,

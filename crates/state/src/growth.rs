@@ -18,8 +18,8 @@ pub struct Growth {
     /// The size at the first look after a reset. So what every step needs does not count, and a hot key is
     /// not spilled again and again.
     before: Option<usize>,
-    /// The same, but failed spills do not reset it. Only a look within a step sets it.
-    reported: Option<usize>,
+    /// What all other state held at the first look within a step. Failed spills do not reset it.
+    others: Option<usize>,
     /// The size at the last look.
     bytes: usize,
 }
@@ -28,7 +28,7 @@ impl Growth {
     /// For state that spills to this store.
     pub fn new(stores: &StateStores) -> Self {
         let grown_min = stores.sizes().bytes_at_once.saturating_mul(2).max(GROWN_MIN);
-        Growth { stores: stores.clone(), grown_min, before: None, reported: None, bytes: 0 }
+        Growth { stores: stores.clone(), grown_min, before: None, others: None, bytes: 0 }
     }
 
     fn grown(&mut self, bytes: usize) -> usize {
@@ -48,7 +48,8 @@ impl Growth {
 
     /// Whether state of this size must spill in the middle of a step.
     pub fn must_spill_within_step(&mut self, bytes: usize) -> bool {
-        self.reported.get_or_insert(bytes);
+        let filled = || self.stores.budget().map_or(0, |budget| budget.filled());
+        self.others.get_or_insert_with(|| filled().saturating_sub(bytes));
         let grown = self.grown(bytes);
         grown > self.grown_min && grown > self.free().unwrap_or(0) / UNSEEN_PART
     }
@@ -72,14 +73,14 @@ impl Growth {
     }
 
     fn is_far_over_budget(&self) -> bool {
-        let unseen = self.reported.map_or(0, |reported| self.bytes.saturating_sub(reported));
-        let budget = self.stores.budget();
-        budget.is_some_and(|budget| (budget.filled() + unseen).max(self.bytes) / 3 > budget.limit() / 2)
+        // The budget has not seen what the current step has added.
+        let now = self.others.unwrap_or(0) + self.bytes;
+        self.stores.budget().is_some_and(|budget| budget.filled().max(now) / 3 > budget.limit() / 2)
     }
 
     /// Counts anew, because the task has its chance to spill.
     pub fn reset(&mut self) {
-        (self.before, self.reported) = (None, None);
+        (self.before, self.others) = (None, None);
     }
 }
 
@@ -107,6 +108,18 @@ mod tests {
         assert_eq!(growth.note_spill(FULL), Ok(()));
         let between = [700, 716, 717].map(|mib| growth.must_spill_between_steps(mib << 20, false));
         assert_eq!(between, [false, false, true]);
+    }
+
+    #[test]
+    fn growth_that_the_budget_has_seen_counts_once() {
+        let budget = MemoryBudget::new(800 << 20);
+        let (mut task, stores) = (budget.share(), StateStores::in_memory().with_budget(budget));
+        let mut growth = Growth::new(&stores);
+        for mib in [200, 700, 1100] {
+            task.set(mib << 20);
+            growth.must_spill_within_step(mib << 20);
+            assert_eq!(growth.note_spill(FULL), Ok(()));
+        }
     }
 
     #[test]

@@ -328,8 +328,8 @@ impl TaskRunner {
         if now >= self.state_due { self.spill_some(now) } else { Ok(()) }
     }
 
-    /// Spills parts of the state, if it must, and then what cannot leave in parts. New rows take the pages that
-    /// a part frees; after a spill of gigabytes the system has to clear others.
+    /// Spills parts of the state, if it must, and then what cannot leave in parts. New rows take the pages
+    /// that a part frees; after a spill of gigabytes the system has to clear others.
     fn spill_some(&mut self, now: Duration) -> Result<(), TaskError> {
         self.state_due = now + STATE_INTERVAL;
         self.measure_state();
@@ -493,7 +493,7 @@ impl TaskRunner {
         Ok(())
     }
 
-    /// Sends rows that have waited long enough, wakes operators whose time has come, and goes on with a spill.
+    /// Sends rows that have waited long enough, wakes operators whose time has come, and continues a spill.
     pub async fn flush_due(&mut self) -> Result<(), TaskError> {
         let now = self.clock.monotonic();
         if self.deadline().is_none_or(|deadline| deadline > now) {

@@ -254,6 +254,7 @@ impl JoinStore {
 
     pub(super) fn spill_oldest(&mut self) -> Result<bool> {
         let mut state = self.state.open();
+        self.before_parts.take_if(|before| before.0 < state.keys.len());
         self.before_parts.get_or_insert_with(|| (state.keys.len(), state.columns.bytes_of_all()));
         let has_spilled = state.spill_oldest()?;
         // No call of `spill` need follow.
