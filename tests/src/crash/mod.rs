@@ -19,8 +19,9 @@ pub use order::Order;
 pub use store::BrokenStore;
 pub use summary::Summary;
 
+pub use order::count;
 use order::{OrderOutcome, RunUser};
-pub(crate) use order::{count, is_in, path_of};
+pub(crate) use order::{is_in, path_of};
 use weir_core::Random;
 use weir_core::random::SplitMix64;
 

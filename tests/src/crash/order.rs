@@ -319,7 +319,7 @@ pub(crate) fn is_in(info: &str, state: &str) -> bool {
 }
 
 /// The number that follows a word at the beginning of a line; 0 when there is none.
-pub(crate) fn count(info: &str, word: &str) -> u64 {
+pub fn count(info: &str, word: &str) -> u64 {
     let line = info.lines().find_map(|line| line.strip_prefix(word)).unwrap_or_default();
     let digits = line.trim_start().split(|letter: char| letter != ',' && !letter.is_ascii_digit()).next();
     digits.unwrap_or_default().replace(',', "").parse().unwrap_or(0)

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use weir_launcher::wrapped;
 use weir_tests::large_state::{self, GROUPS, MEMORY, WINDOWS};
-use weir_tests::{Cluster, ClusterOptions, TIMEOUT, eventually, files_below, succeed};
+use weir_tests::{Cluster, ClusterOptions, TIMEOUT, crash, eventually, files_below, succeed};
 
 /// A cluster without a worker, and where the first one will spill.
 fn cluster() -> (Cluster, PathBuf) {
@@ -154,7 +154,7 @@ fn memory_disk_and_descriptors_stay_flat_under_a_ttl() {
     let (mut cluster, state) = cluster();
     let size = [("events", "30000000"), ("keys", "1000000007")];
     let id = spill(&mut cluster, &format!("{GROUPS}, state_ttl: 3 min"), &size);
-    let (worker, begun, mut samples) = (&cluster.workers[0], Instant::now(), Vec::new());
+    let (worker, begun, mut early, mut late) = (&cluster.workers[0], Instant::now(), Vec::new(), Vec::new());
     let count =
         |of: &str| std::fs::read_dir(format!("/proc/{}/{of}", worker.id())).map_or(0, Iterator::count);
     loop {
@@ -164,14 +164,15 @@ fn memory_disk_and_descriptors_stay_flat_under_a_ttl() {
         }
         assert!(!info.contains("State      FAILED") && begun.elapsed() < 5 * TIMEOUT, "{info}");
         let stored = bytes_below(&cluster.layout.coordinator(0).data);
+        // Two fifths of the input, not of the time: a slow start would hold no full compaction. What grows
+        // with the input is two and a half times as large at the end.
+        let samples = if crash::count(&info, "Records") < 720_000 { &mut early } else { &mut late };
         samples.push([worker.peak_memory_mib(), bytes_below(&state), stored, count("fd") as u64]);
         std::thread::sleep(Duration::from_millis(500));
     }
-    // What grows with the input is two and a half times as large at the end.
-    let (early, late) = samples.split_at(samples.len() * 2 / 5);
     let bounds = [("memory", 120), ("disk", 170), ("checkpoints", 170), ("descriptors", 150)];
     for (at, (what, percent)) in bounds.into_iter().enumerate() {
-        let [early, late] = [early, late].map(|part| part.iter().map(|of| of[at]).max().unwrap_or(0));
-        assert!(early > 0 && late * 100 <= early * percent, "{what}: {early}, then {late}");
+        let [early, late] = [&early, &late].map(|part| part.iter().map(|of| of[at]).max().unwrap_or(0));
+        assert!(early > 0 && late > 0 && late * 100 <= early * percent, "{what}: {early}, then {late}");
     }
 }
