@@ -4,19 +4,26 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: &str = "job admin access control coordinators events exchange live results vitals";
+const FILES: &str =
+    "job admin access control coordinators events exchange functions inspect live named results vitals";
 /// The messages that the gateway's routes below `/api` answer with, as JSON.
-const AS_JSON: &str = "AuditEntry BadReason Caller CheckpointDetails CheckpointOverview ClusterDetails \
-    CoordinatorDetails CoordinatorsDetails CreateTokenResponse EdgeDetails ErrorBudget Failure Gauge \
-    GetSamplesResponse JobDetails JobEvent JobSummary JobTimeline JobVitals ListAuditResponse \
-    ListTokensResponse ListVitalsResponse LiveSink OperatorMetrics Problem Rates RescaleJobResponse Sample \
-    SinkReport StopJobResponse SubtaskDetails TakeCheckpointResponse TaskMetrics Token VertexDetails Vitals \
-    WorkerDetails JobFinding";
+const AS_JSON: &str = "ApplyJobResponse AuditEntry BadReason Caller CheckpointBreakdown CheckpointDetails \
+    CheckpointOverview CheckpointStats ClusterDetails CoordinatorDetails CoordinatorsDetails \
+    CreateTokenResponse DocumentProblem EdgeDetails ErrorBudget Failure Gauge GetSamplesResponse \
+    JobDetails JobDocument JobEvent JobFinding JobOwner JobSummary JobTimeline JobVitals ListAuditResponse \
+    ListNamedJobsResponse ListTokensResponse ListVitalsResponse LiveSink NamedJob OperatorCheckpoint \
+    OperatorMetrics Problem Rates RescaleJobResponse RetainedState Revision Sample Scaling SinkReport \
+    SqlColumn StateVerdict StopJobResponse SubtaskCheckpoint SubtaskDetails TakeCheckpointResponse \
+    TaskCheckpoint TaskMetrics Token VertexDetails Vitals WorkerDetails";
 /// Their fields that are enums, each with the function of `src/json.rs` that writes its name.
-const ENUMS: [(&str, &str); 7] = [
+const ENUMS: &[(&str, &str)] = &[
+    ("ApplyJobResponse.outcome", "apply_outcome"),
     ("Caller.role", "role"),
     ("CheckpointDetails.status", "checkpoint_status"),
     ("JobSummary.state", "job_state"),
+    ("NamedJob.phase", "named_job_phase"),
+    ("Revision.status", "revision_status"),
+    ("StateVerdict.fate", "state_fate"),
     ("SubtaskDetails.state", "task_state"),
     ("Token.role", "role"),
     ("Vitals.health", "health"),

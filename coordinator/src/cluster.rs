@@ -2,6 +2,7 @@
 //! share it through a cheap handle, and no call waits. The decisions are in `recovery/detector.rs` and
 //! `schedule/slots.rs`. Which workers get no tasks is in `cluster/service.rs`.
 
+pub(crate) mod demand;
 pub(crate) mod releases;
 mod service;
 
@@ -47,6 +48,7 @@ struct State {
     cordons: Cordons,
     incidents: Incidents,
     rollout: Rollout,
+    demands: BTreeMap<JobId, demand::Demand>,
     /// Whether another coordinator runs the release before; `None` while one has not said.
     has_older_peer: Option<bool>,
 }
@@ -265,6 +267,23 @@ impl Cluster {
         let mut state = self.inner.state.lock();
         state.awaiting.remove(&job);
         let grants = state.ledger.release(job);
+        state.hand_out(grants);
+    }
+
+    /// See [`SlotLedger::keep`].
+    pub(crate) fn keep_slots(&self, job: JobId) {
+        self.inner.state.lock().ledger.keep(job);
+    }
+
+    /// See [`SlotLedger::pass_on`].
+    pub(crate) fn pass_slots(&self, ended: JobId, successor: JobId) {
+        self.inner.state.lock().ledger.pass_on(ended, successor);
+    }
+
+    /// See [`SlotLedger::keep_no_more`].
+    pub(crate) fn keep_slots_no_more(&self, job: JobId) {
+        let mut state = self.inner.state.lock();
+        let grants = state.ledger.keep_no_more(job);
         state.hand_out(grants);
     }
 

@@ -14,7 +14,7 @@ use crate::error::CoordinatorError;
 use crate::job::archive::Archive;
 use crate::meta::files::MetaFiles;
 use crate::meta::replicated::ReplicatedMeta;
-use crate::meta::{ClusterValue, JobMeta, MetaLog, NotDurable};
+use crate::meta::{JobMeta, MetaLog, NotDurable};
 
 const JOBS: &str = "jobs";
 const ARCHIVE: &str = "archive";
@@ -76,8 +76,8 @@ pub(crate) async fn take_over(data_dir: &Path, meta: &ReplicatedMeta) -> Result<
     let files = MetaFiles::open(data_dir, u64::MAX)?;
     let jobs = files.load().await?;
     let (ended, mut values) = (Archive::open(data_dir)?.load()?, Vec::new());
-    for which in ClusterValue::ALL {
-        values.extend(files.load_value(which).await?.map(|value| (which, value)));
+    for key in files.entry_keys("").await? {
+        values.extend(files.load_entry(&key).await?.map(|value| (key, value)));
     }
     meta.inherit(&jobs, &ended, values).await.map_err(not_kept)?;
     tracing::info!(jobs = jobs.len(), "has taken the jobs from their files into the log");

@@ -11,7 +11,9 @@ use weir_core::Clock;
 use weir_core::planted::{self, planted};
 use weir_operator_api::Registry;
 use weir_proto::v1::access_service_server::AccessServiceServer;
+use weir_proto::v1::inspect_service_server::InspectServiceServer;
 use weir_proto::v1::job_service_server::JobServiceServer;
+use weir_proto::v1::named_job_service_server::NamedJobServiceServer;
 use weir_proto::v1::worker_link_service_server::WorkerLinkServiceServer;
 
 use crate::access::{Access, AuditLog};
@@ -22,13 +24,18 @@ use crate::drains;
 use crate::error::CoordinatorError;
 use crate::gauges::Gauges;
 use crate::job::archive::Archive;
+use crate::job::documents;
 use crate::job::launch;
 use crate::job::letters;
 use crate::job::master::{CoordinatorContext, JobMessage, StepTimeouts};
 use crate::job::table::JobTable;
 use crate::meta::MetaLog;
+use crate::named::Drivers;
+use crate::named_book::Registrar;
 use crate::pins::Pins;
 use crate::service::guarded::Guarded;
+use crate::service::inspect::Inspector;
+use crate::service::named::NamedJobs;
 use crate::service::tokens::TokenService;
 use crate::service::upgrade;
 use crate::service::worker_facing::WorkerFacing;
@@ -47,6 +54,10 @@ pub(crate) struct Doors {
     pub(crate) admin: watch::Sender<Option<(u64, JobServiceServer<Guarded>)>>,
     /// For clients too.
     pub(crate) tokens: watch::Sender<Option<(u64, AccessServiceServer<TokenService>)>>,
+    /// For clients too.
+    pub(crate) named: watch::Sender<Option<(u64, NamedJobServiceServer<NamedJobs>)>>,
+    /// For clients too.
+    pub(crate) inspect: watch::Sender<Option<(u64, InspectServiceServer<Inspector>)>>,
     /// For the services that also answer without a leader.
     pub(crate) access: watch::Sender<Option<Arc<Access>>>,
     /// For workers.
@@ -57,6 +68,8 @@ impl Doors {
     fn close_for_clients(&self) {
         self.admin.send_replace(None);
         self.tokens.send_replace(None);
+        self.named.send_replace(None);
+        self.inspect.send_replace(None);
         self.access.send_replace(None);
     }
 }
@@ -94,6 +107,7 @@ impl Equipment {
         Ok(CoordinatorContext {
             pins: Pins::new(cluster.clone(), Arc::clone(&clock), term),
             table: JobTable::new(cluster.clone(), archive, ended),
+            named: Registrar::new(Arc::clone(&meta)),
             cluster,
             meta,
             stores: self.stores.clone(),
@@ -130,6 +144,7 @@ pub(crate) async fn lead(
     let (meta, audit) = (Arc::clone(&context.meta), AuditLog::new(&config.data_dir));
     let access = Access::load(meta, config.admin_token.as_deref(), audit, Arc::clone(&context.clock)).await?;
     let left = launch::load_jobs(context).await?;
+    context.named.load().await?;
     let access = Arc::new(access);
     doors.access.send_replace(Some(Arc::clone(&access)));
     drains::load(context, config).await;
@@ -143,6 +158,10 @@ pub(crate) async fn lead(
         () = context.deposed.cancelled() => {}
     }
     context.jobs_live.cancel();
+    let drivers = Drivers::start(context, closing.child_token());
+    let named = NamedJobs::served(context, Arc::clone(&access), drivers.clone());
+    doors.named.send_replace(Some((context.term, named)));
+    doors.inspect.send_replace(Some((context.term, Inspector::served(context, Arc::clone(&access)))));
     let tokens = TokenService { access: Arc::clone(&access), table: context.table.clone() };
     doors.tokens.send_replace(Some((context.term, AccessServiceServer::new(tokens))));
     doors.admin.send_replace(Some((context.term, Guarded::served(context, access))));
@@ -150,10 +169,12 @@ pub(crate) async fn lead(
         () = watch_over(context, config.heartbeat_interval / 2) => false,
         () = drains::watch(context, config) => false,
         () = upgrade::watch_peers(context) => false,
+        () = documents::expire(context) => false,
         () = letters::expire(context) => false,
         () = shutdown.cancelled() => false,
         () = context.deposed.cancelled() => true,
     };
+    drivers.stop();
     match is_deposed {
         true => {
             doors.close_for_clients();
@@ -180,6 +201,7 @@ async fn watch_over(context: &CoordinatorContext, interval: Duration) {
         let (live, now) = (context.table.all_live(), context.clock.monotonic());
         if now >= gauges_due_at {
             gauges.update(&context.cluster, &context.table);
+            context.named.update_gauges();
             gauges_due_at = now + GAUGES_PAUSE_PER_JOB * live.len() as u32;
         }
         let now_unix_ms = context.clock.wall_unix_us() / 1000;

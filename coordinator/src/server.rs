@@ -19,7 +19,9 @@ use weir_proto::peer::only_nodes;
 use weir_proto::v1::BeginStage;
 use weir_proto::v1::access_service_server::AccessServiceServer;
 use weir_proto::v1::coordinator_service_server::CoordinatorServiceServer;
+use weir_proto::v1::inspect_service_server::InspectServiceServer;
 use weir_proto::v1::job_service_server::JobServiceServer;
+use weir_proto::v1::named_job_service_server::NamedJobServiceServer;
 use weir_proto::v1::worker_link_service_server::WorkerLinkServiceServer;
 use weir_raft::LogFiles;
 
@@ -39,6 +41,8 @@ use crate::ready::Readiness;
 use crate::service::coordinators::Coordinators;
 use crate::service::gate::{Elsewhere, LedService, Others};
 use crate::service::guarded::Guarded;
+use crate::service::inspect::Inspector;
+use crate::service::named::NamedJobs;
 use crate::service::tokens::TokenService;
 use crate::service::worker_facing::WorkerFacing;
 
@@ -193,7 +197,9 @@ impl BoundCoordinator {
         let _closes_when_dropped = closing.clone().drop_guard();
         let ((admin, led_admin), (workers, led_workers)) = (watch::channel(None), watch::channel(None));
         let ((tokens, led_tokens), (access, led_access)) = (watch::channel(None), watch::channel(None));
-        let (doors, (log, of_member)) = (Doors { admin, tokens, access, workers }, watch::channel(None));
+        let ((named, led_named), (log, of_member)) = (watch::channel(None), watch::channel(None));
+        let (inspect, led_inspect) = watch::channel(None);
+        let doors = Doors { admin, tokens, named, inspect, access, workers };
         let clock = Arc::clone(&equipment.clock);
         let own = |replication: &Replication| Own {
             replication: replication.clone(),
@@ -214,6 +220,8 @@ impl BoundCoordinator {
             Readiness { led: led_admin.clone(), others, clock: clock.clone(), asks: Arc::default() };
         let services = Services {
             tokens: LedService { led: led_tokens, elsewhere: for_clients.clone() },
+            named: LedService { led: led_named, elsewhere: for_clients.clone() },
+            inspect: LedService { led: led_inspect, elsewhere: for_clients.clone() },
             admin: LedService { led: led_admin, elsewhere: for_clients },
             workers: LedService { led: led_workers, elsewhere: for_workers },
             coordinators: Coordinators::new(member, local_addr.to_string(), data_dir.clone(), led_access),
@@ -255,6 +263,8 @@ impl BoundCoordinator {
 struct Services {
     admin: LedService<JobServiceServer<Guarded>>,
     tokens: LedService<AccessServiceServer<TokenService>>,
+    named: LedService<NamedJobServiceServer<NamedJobs>>,
+    inspect: LedService<InspectServiceServer<Inspector>>,
     workers: LedService<WorkerLinkServiceServer<WorkerFacing>>,
     coordinators: Coordinators,
 }
@@ -281,6 +291,8 @@ async fn serve_grpc(
         .add_service(InterceptedService::new(services.coordinators.for_peers(), only_nodes))
         .add_service(services.admin)
         .add_service(services.tokens)
+        .add_service(services.named)
+        .add_service(services.inspect)
         .add_service(InterceptedService::new(services.workers, only_nodes))
         .serve_with_incoming_shutdown(listener.incoming, closing.cancelled_owned())
         .await

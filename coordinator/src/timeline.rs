@@ -208,6 +208,11 @@ impl Timeline {
         })
     }
 
+    /// The path of the last savepoint.
+    pub(crate) fn last_savepoint(&self) -> Option<&str> {
+        Some(self.newest(EventKind::Savepoint)?.text.split_once(": ")?.1)
+    }
+
     /// The failure that led to the last restart.
     pub(crate) fn restart_cause(&self) -> Option<&Failure> {
         self.newest(EventKind::Restarting)?.failure.as_ref()
@@ -231,7 +236,7 @@ impl Timeline {
 }
 
 /// Cuts a text to so many bytes.
-fn shorten(text: &mut String, bytes_max: usize) {
+pub(crate) fn shorten(text: &mut String, bytes_max: usize) {
     if text.len() > bytes_max {
         text.truncate(text.floor_char_boundary(bytes_max.saturating_sub(3)));
         text.push_str("...");

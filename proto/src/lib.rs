@@ -52,6 +52,20 @@ impl v1::TokenRole {
     }
 }
 
+/// The job of this name that has not ended, or else the newest one. `jobs` are newest first.
+///
+/// **Errors**: several have not ended.
+pub fn job_named<'j>(jobs: &'j [v1::JobSummary], name: &str) -> Result<Option<&'j v1::JobSummary>, String> {
+    let mut named = jobs.iter().filter(|job| job.name == name);
+    let mut running = named.clone().filter(|job| job.ended_at_unix_ms == 0);
+    match (running.next(), running.next()) {
+        (Some(_), Some(_)) => {
+            Err(format!("several running jobs are named '{name}': use an id from `weir list`"))
+        }
+        (only, _) => Ok(only.or(named.next())),
+    }
+}
+
 /// The kind of sink whose rows a client reads by `weir.v1.ResultService`.
 pub const RESULT_SINK: &str = "result_sink";
 /// Its setting that makes it send arrays, maps and rows as JSON lists of texts, which a program can take

@@ -71,6 +71,16 @@ impl Checkpointing {
         }
     }
 
+    /// Withdraws a rescale that waits for the answers to its own checkpoint, or to a periodic one before it.
+    pub(super) fn withdraw_rescale(&mut self) -> Option<CheckpointRequest> {
+        let is_rescale = |request: &mut CheckpointRequest| matches!(request, CheckpointRequest::Rescale(..));
+        let is_gathering = self.is_gathering();
+        match &mut self.current.as_mut().filter(|_| is_gathering)?.request {
+            None => self.trigger.withdraw_if(is_rescale),
+            request => request.take_if(is_rescale),
+        }
+    }
+
     pub(super) fn next_id(&self) -> CheckpointId {
         self.next_id
     }
@@ -121,9 +131,9 @@ impl Checkpointing {
         self.current().filter(|current| current.id == id)
     }
 
-    /// Whether the checkpoint in progress is the savepoint of a stop.
+    /// Whether the checkpoint in progress is that of a stop or a hand-over.
     pub(super) fn is_stop(&self) -> bool {
-        matches!(self.current, Some(Checkpoint { request: Some(CheckpointRequest::Stop(..)), .. }))
+        self.current().and_then(|current| current.request.as_ref()).is_some_and(CheckpointRequest::is_stop)
     }
 
     pub(super) fn is_gathering(&self) -> bool {

@@ -16,6 +16,7 @@ use super::failure;
 use super::master::CoordinatorContext;
 use super::submit::plan;
 use crate::checkpoint::retention::{ManifestRef, delete_dropped};
+use crate::job_defaults;
 use crate::meta::CompletedPointer;
 use crate::pins::pinned_sinks;
 
@@ -27,9 +28,15 @@ pub(crate) async fn dispose(
     keys: &BTreeMap<String, String>,
     context: &CoordinatorContext,
 ) -> Result<(), String> {
+    let keys = &job_defaults::completed(keys.clone())?;
     let wrong = |error: CheckpointError| {
         format!("'{path}' cannot be disposed of: {} [{}]", report(&error), error.code())
     };
+    if let Some(name) = context.named.goes_on_from(path) {
+        return Err(format!(
+            "the named job '{name}' goes on from it: `weir delete --purge {name}` gives it up"
+        ));
+    }
     let located = layout::locate(path);
     let store = context.stores.open(&located.store, keys).map_err(wrong)?;
     let manifest = read_manifest(store.as_ref(), &located.manifest).await.map_err(wrong)?;

@@ -65,11 +65,13 @@ pub(crate) enum NotLaunched {
 /// Starts a job that was just prepared. Its metadata is durable before this returns, so a user who knows its
 /// id can rely on it.
 ///
-/// `client` is who submits it. If its `key` has started a job before, that is the answer.
+/// `client` is who submits it. If its `key` has started a job before, that is the answer. It gets the slots
+/// that are kept for its `predecessor`.
 pub(crate) async fn submitted(
     job: PreparedJob,
     found: Option<(Origin, RestorePoint)>,
     (client, key): (&str, Option<RequestKey>),
+    predecessor: Option<JobId>,
     context: &CoordinatorContext,
 ) -> Result<JobId, NotLaunched> {
     let _guard = if key.is_some() { Some(context.table.resume_lock().await) } else { None };
@@ -83,7 +85,7 @@ pub(crate) async fn submitted(
     let draw = || u128::from(context.stores.draw()) << 64 | u128::from(context.stores.draw());
     // Also before the job is written to disk. If the coordinator died in between, the next one would start a
     // job that was refused.
-    context.table.check_claims(&job.claims)?;
+    context.table.check_claims(None, &job.claims)?;
     let id = match key {
         Some(key) => context.table.take_doubted(key).unwrap_or_else(|| key.job_id(context.stores.draw())),
         None => JobId(draw()),
@@ -115,8 +117,12 @@ pub(crate) async fn submitted(
     }
     let mut record = JobRecord::new(id, &job.plan, job.config.clone(), now);
     record.risks = job.risks.iter().map(wire::problem).collect();
+    if let Some(predecessor) = predecessor {
+        context.cluster.pass_slots(predecessor, id);
+    }
     let launched = launch(JobStart { meta, job, point, start_reason: StartReason::New }, record, context, 0);
     if launched.is_err() {
+        context.cluster.keep_slots_no_more(id);
         context.meta.keep(id, None).await.map_err(unknown)?;
     }
     Ok(launched?)
@@ -299,7 +305,9 @@ async fn fail_for_good(meta: &JobMeta, reason: &str, context: &CoordinatorContex
         let failure = Some(failure.clone()).filter(|_| kind == EventKind::GivesUp);
         meta.timeline.push(v1::JobEvent { at_unix_ms: now / 1000, failure, ..event(kind, text) });
     }
-    let name = v1::JobGraph::decode(meta.graph.clone()).map(|graph| graph.name).unwrap_or_default();
+    let v1::JobGraph { name, config, .. } = v1::JobGraph::decode(meta.graph.clone()).unwrap_or_default();
+    let store = config.get("execution.checkpointing.dir").filter(|directory| !directory.is_empty());
+    let retained = meta.retained_state(store.map_or(context.stores.default_dir(), String::as_str));
     let summary = v1::JobSummary {
         job_id: meta.job.to_string(),
         name,
@@ -313,6 +321,7 @@ async fn fail_for_good(meta: &JobMeta, reason: &str, context: &CoordinatorContex
         failure: Some(failure),
         restart_count: meta.restart_count,
         has_unpublished_output: meta.end.is_some(),
+        retained: Some(retained),
         timeline: Some(meta.timeline.after(None)),
         ..v1::JobDetails::default()
     };

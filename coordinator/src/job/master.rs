@@ -19,6 +19,7 @@ mod output;
 mod regions;
 mod reports;
 mod retained;
+mod scaling;
 
 use std::fmt;
 use std::sync::Arc;
@@ -36,6 +37,7 @@ use weir_proto::v1;
 use self::adopt::TaskSearch;
 use self::events::Story;
 use self::regions::Failover;
+use self::scaling::Scaling;
 use super::attempt::Attempt;
 use super::background::{Background, BackgroundResult, Continuation};
 use super::budget::BudgetWatch;
@@ -60,6 +62,7 @@ use crate::cluster::Cluster;
 use crate::meta::command::Command;
 use crate::meta::ledger::Ledger;
 use crate::meta::{AcceptedOrder, JobMeta, MetaLog, NotDurable};
+use crate::named_book::Registrar;
 use crate::pins::Pins;
 use crate::recovery::pace::Pace;
 use crate::recovery::poison::PoisonRecords;
@@ -102,6 +105,8 @@ pub(crate) enum JobMessage {
     Stop(Drain, Reply<()>),
     /// A user stops the job with a savepoint, below this directory or the one in the job's configuration.
     StopWithSavepoint(Option<String>, Drain, Reply<String>),
+    /// The run of a named job ends at a checkpoint, and keeps it. Answered when that is durable.
+    HandOver(Reply<()>),
     /// A user triggers a checkpoint.
     TakeCheckpoint(Reply<TakenCheckpoint>),
     /// A user triggers a savepoint, below this directory or the one in the job's configuration.
@@ -132,6 +137,8 @@ pub(crate) struct CoordinatorContext {
     pub(crate) pins: Pins,
     /// The jobs.
     pub(crate) table: JobTable,
+    /// The named jobs.
+    pub(crate) named: Registrar,
     /// The durable metadata of all jobs.
     pub(crate) meta: Arc<dyn MetaLog>,
     /// Opens checkpoint stores.
@@ -205,12 +212,15 @@ pub(crate) struct Master {
     retention: Retention,
     publishing: Publishing,
     orders: Orders,
+    /// Its sources have ended at its last checkpoint.
+    has_handed_over: bool,
     /// Records that made their task fail.
     poison: PoisonRecords,
     /// Watches how many records are bad, if the job has an error budget.
     budget: Option<BudgetWatch>,
     rejections: RejectionWatch,
     pace: Pace,
+    scaling: Scaling,
     switched_off: SwitchedOff,
     story: Story,
     /// Counters of tasks that have come since those of the whole job were judged.
@@ -269,10 +279,12 @@ impl Master {
             retention: Retention::default(),
             publishing: Publishing::default(),
             orders: Orders::default(),
+            has_handed_over: false,
             poison: PoisonRecords::default(),
             budget: options.budget.map(BudgetWatch::new),
             rejections: RejectionWatch::default(),
             pace: Pace::default(),
+            scaling: Scaling::new(id, context.cluster.clone()),
             unjudged_count: 0,
             switched_off: SwitchedOff::default(),
             job: Plans::new(job, context.registry.clone()),
@@ -293,6 +305,7 @@ impl Master {
             self.happened(Event::Begun);
         }
         while self.lifecycle.stage() != Stage::Over {
+            self.scaling_tick();
             let wakes = [self.deadline, self.checkpoint_wake(), self.output_late_at(), self.regions_wake()];
             let wake_at = wakes.into_iter().flatten().min();
             let remaining = wake_at.map(|at| at.saturating_sub(self.now()));
@@ -344,6 +357,7 @@ impl Master {
             JobMessage::StopWithSavepoint(directory, drain, answer) => {
                 self.ask_stop(directory, drain, answer)
             }
+            JobMessage::HandOver(answer) => self.ask(CheckpointRequest::HandOver(answer)),
             JobMessage::TakeCheckpoint(answer) => self.ask(CheckpointRequest::Checkpoint(answer)),
             JobMessage::TakeSavepoint(directory, answer) => {
                 assert!(!planted(planted::MASTER_PANICS), "a planted panic");
@@ -617,6 +631,7 @@ impl Master {
     /// A write of the metadata has returned: continues with everything that waited for it.
     fn meta_written(&mut self, result: Result<(), NotDurable>) {
         let continuations = self.ledger.wrote(result.is_ok());
+        self.record.lock().retained = self.ledger.durable().retained_state(self.job.store.url());
         if let Err(NotDurable::NotLeading(term)) = result {
             tracing::error!(term, "another coordinator leads: the job is its own now");
             return self.happened(Event::Deposed);

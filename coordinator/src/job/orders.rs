@@ -41,6 +41,9 @@ pub(crate) enum CheckpointRequest {
     Savepoint(String, Reply<TakenCheckpoint>),
     /// A savepoint below a directory, then the end of the job; the reply is its path.
     Stop(String, Drain, Reply<String>),
+    /// A checkpoint behind which the sources end. The job is then canceled, so the checkpoint stays for the
+    /// next run of its named job.
+    HandOver(Reply<()>),
     /// Slots on other workers. Nobody waits for the reply; that there is none any more says that it is
     /// decided.
     Move(Reply<()>),
@@ -49,6 +52,11 @@ pub(crate) enum CheckpointRequest {
 }
 
 impl CheckpointRequest {
+    /// Whether the sources end behind its barrier.
+    pub(crate) fn is_stop(&self) -> bool {
+        matches!(self, CheckpointRequest::Stop(..) | CheckpointRequest::HandOver(_))
+    }
+
     /// The directory below which the savepoint is written.
     pub(crate) fn directory(&self) -> Option<&str> {
         match self {
@@ -56,6 +64,7 @@ impl CheckpointRequest {
                 Some(directory)
             }
             CheckpointRequest::Checkpoint(_)
+            | CheckpointRequest::HandOver(_)
             | CheckpointRequest::Move(_)
             | CheckpointRequest::Rescale(..) => None,
         }
@@ -69,7 +78,7 @@ impl CheckpointRequest {
                 drop(reply.send(Err(why)))
             }
             CheckpointRequest::Stop(_, _, reply) => drop(reply.send(Err(why))),
-            CheckpointRequest::Move(reply) => drop(reply.send(Err(why))),
+            CheckpointRequest::HandOver(reply) | CheckpointRequest::Move(reply) => drop(reply.send(Err(why))),
             CheckpointRequest::Rescale(_, reply) => drop(reply.send(Err(why))),
         }
     }

@@ -63,7 +63,7 @@ async fn ask(
 /// Risks, by operator.
 ///
 /// **Errors**: one problem per sink, lookup table or function that cannot work, or did not answer in time.
-pub(super) async fn preflight(plan: &JobPlan, listing: &SplitListing) -> Result<Vec<Problem>, Vec<Problem>> {
+pub(crate) async fn preflight(plan: &JobPlan, listing: &SplitListing) -> Result<Vec<Problem>, Vec<Problem>> {
     let operators = plan.vertices.iter().flat_map(|vertex| &vertex.operators);
     let answers = join_all(operators.clone().map(|operator| async move {
         let answer = tokio::select! {

@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weir_checkpoint::layout;
 use weir_core::{JobId, OperatorUid, Settings, VertexId, WorkerId};
 use weir_graph::plan::PlannedRole;
 use weir_graph::{JobPlan, OutputTag, PlannedOperator};
 use weir_proto::v1::{
-    ErrorBudget, JobDetails, JobGraph, JobSummary, LiveSink, OperatorMetrics, Problem, SinkReport,
-    SinkTotals, SubtaskDetails, TaskMetrics, VertexDetails, Vitals,
+    ErrorBudget, JobDetails, JobGraph, JobSummary, LiveSink, OperatorMetrics, Problem, RetainedState,
+    SinkReport, SinkTotals, SubtaskDetails, TaskMetrics, VertexDetails, Vitals,
 };
 
 use super::counters;
@@ -71,6 +70,12 @@ pub(crate) struct JobRecord {
     pub(crate) incarnation: String,
     /// The job as submitted.
     pub(crate) graph: JobGraph,
+    /// What another job could go on from.
+    pub(crate) retained: RetainedState,
+    /// It is the run of a revision that may still be rolled back.
+    pub(crate) is_on_probation: bool,
+    /// Under this master, its own plan has had a checkpoint whose output is published.
+    pub(crate) has_published: bool,
 }
 
 impl JobRecord {
@@ -100,6 +105,9 @@ impl JobRecord {
             timeline: Timeline::default(),
             incarnation: String::new(),
             graph: JobGraph::default(),
+            retained: RetainedState::default(),
+            is_on_probation: false,
+            has_published: false,
         }
     }
 
@@ -108,10 +116,9 @@ impl JobRecord {
     /// checkpoint it can be started again.
     pub(crate) fn resume(mut self, meta: &JobMeta, store_url: &str) -> Self {
         self.history = CheckpointHistory::of_counts(meta.completed_count, meta.failed_count);
-        for pointer in &meta.retained {
-            let directory = layout::checkpoint_directory(meta.job, meta.incarnation, pointer.checkpoint);
-            self.history
-                .kept(pointer.checkpoint.0, format!("{}/{directory}", store_url.trim_end_matches('/')));
+        self.retained = meta.retained_state(store_url);
+        for (pointer, path) in meta.retained.iter().zip(&self.retained.checkpoints) {
+            self.history.kept(pointer.checkpoint.0, path.clone());
         }
         self.restart_count = meta.restart_count;
         self
@@ -225,7 +232,7 @@ impl JobRecord {
         let Some(record) = self.task(task) else { return };
         let known = record.metrics.operators.iter().map(|operator| &operator.operator);
         if known.eq(metrics.operators.iter().map(|operator| &operator.operator)) {
-            record.window.add(&metrics);
+            record.window.add(record.state, &metrics);
             record.metrics = metrics;
         } else if !metrics.operators.is_empty() {
             tracing::warn!(?task, "worker counts other operators than planned");
@@ -321,11 +328,17 @@ impl JobRecord {
             dropped_records: counters::total(dropping.iter().map(|operator| operator.bad_records)),
             dropped_reason: most_frequent_reason(&dropping).unwrap_or_default(),
             config: self.config.clone().into_iter().collect(),
-            vitals: Some(Vitals { findings, ..Vitals::default() }),
+            vitals: Some(Vitals {
+                findings,
+                scaling: self.watch.scaling.clone(),
+                cpu_s_per_million_records: self.samples.cost(),
+                ..Vitals::default()
+            }),
             edges: self.edges.iter().map(|edge| edge.details(&vertices)).collect(),
             live_sinks: self.live_sinks.clone(),
             vertices,
             checkpoints: Some(self.history.overview()),
+            retained: Some(self.retained.clone()),
             restart_count: self.restart_count,
             restored_checkpoint_id: self.restored_checkpoint_id,
             last_restart_cause: self.timeline.restart_cause().cloned(),

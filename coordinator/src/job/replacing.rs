@@ -17,7 +17,8 @@ fn operators(plan: &JobPlan, role: PlannedRole) -> impl Iterator<Item = &Planned
     plan.vertices.iter().flat_map(|vertex| &vertex.operators).filter(move |operator| operator.role == role)
 }
 
-fn replacing_sink<'p>(plan: &'p JobPlan, registry: &Registry) -> Option<&'p PlannedOperator> {
+/// The sink that does, if the job has one.
+pub(crate) fn replacing_sink<'p>(plan: &'p JobPlan, registry: &Registry) -> Option<&'p PlannedOperator> {
     operators(plan, PlannedRole::Sink)
         .find(|sink| registry.sink(&sink.kind).is_some_and(|kind| kind.needs_whole_input(&sink.settings)))
 }
@@ -66,11 +67,12 @@ fn with_strict_budget(job: &PreparedJob, registry: &Registry) -> Option<v1::JobG
     Some(graph)
 }
 
-/// The graph with the settings that its sinks add at submission; `None` if they add none.
+/// `graph` with the settings that the sinks of its `job` add at submission; `None` if they add none.
 ///
 /// **Errors**: a sink has failed, or did not answer in time.
-pub(super) async fn with_settings_at_submission(
+pub(crate) async fn with_settings_at_submission(
     job: &PreparedJob,
+    graph: &v1::JobGraph,
     listing: &SplitListing,
 ) -> Result<Option<v1::JobGraph>, Vec<Problem>> {
     let mut changed = with_strict_budget(job, &listing.registry);
@@ -89,7 +91,7 @@ pub(super) async fn with_settings_at_submission(
         if added.is_empty() {
             continue;
         }
-        let graph = changed.get_or_insert_with(|| job.graph.clone());
+        let graph = changed.get_or_insert_with(|| graph.clone());
         if let Some(operator) = graph.operators.iter_mut().find(|operator| operator.uid == sink.uid.0) {
             operator.settings.get_or_insert_default().fields.extend(convert::map_to_struct(&added).fields);
         }

@@ -5,6 +5,7 @@ mod carried;
 mod declarations;
 mod derived_ttl;
 mod functions;
+mod origin;
 mod repeats;
 mod retractions;
 mod state;
@@ -22,10 +23,11 @@ use weir_graph::{JobOptions, JobPlan, SubmittedJob};
 use weir_operator_api::{Split, job_files};
 use weir_proto::{convert, v1};
 
-pub(crate) use self::derived_ttl::wants_derived_ttl;
+pub(crate) use self::derived_ttl::{wants_derived_ttl, with_derived_ttl};
+pub(crate) use self::origin::{adapted, discarded_uid, owner_of};
 pub(crate) use self::repeats::{note_origin, repeated_output};
-pub(crate) use self::state::forget_foreign_watermarks;
-use self::state::{Judgement, judge};
+use self::state::judge;
+pub(crate) use self::state::{Judgement, forget_foreign_watermarks};
 use super::claims::OutputClaims;
 use super::master::CoordinatorContext;
 use super::preflight::preflight;
@@ -35,7 +37,7 @@ use crate::meta::Origin;
 use crate::recovery::plan::UnclaimedState;
 use crate::splits::enumerate::enumerate;
 use crate::splits::positions::restore_warnings;
-use crate::wire;
+use crate::{job_defaults, wire};
 
 /// A job that is checked and planned.
 #[derive(Clone, Debug)]
@@ -65,13 +67,18 @@ impl PreparedJob {
     }
 }
 
-/// The checkpoint or savepoint that a user starts a job from.
+/// The checkpoint or savepoint that a job starts from.
 #[derive(Clone, Debug)]
-pub(crate) struct RestoreRequest {
-    /// Directory of a checkpoint or savepoint.
-    pub(crate) path: String,
-    /// What happens to state that no operator of the job takes.
-    pub(crate) unclaimed: UnclaimedState,
+pub(crate) enum RestoreRequest {
+    /// One that a user names.
+    Path {
+        /// Its directory.
+        path: String,
+        /// What happens to state that no operator of the job takes.
+        unclaimed: UnclaimedState,
+    },
+    /// The state of a named job. It is read already, since a running job soon deletes its checkpoint.
+    Succession(Origin, Arc<Manifest>),
 }
 
 /// The checkpoint or savepoint that an attempt restores.
@@ -98,7 +105,7 @@ pub(crate) async fn prepare(
         return Err(judgement.problems);
     }
     let known = judgement.known;
-    if let Some(graph) = replacing::with_settings_at_submission(&job, &context.listing()).await? {
+    if let Some(graph) = replacing::with_settings_at_submission(&job, &job.graph, &context.listing()).await? {
         job = plan(graph, context).await?;
     }
     job.splits = enumerate(&job.plan, &known, &context.listing()).await?;
@@ -119,9 +126,8 @@ pub(crate) async fn examine(
     wish: Option<RestoreRequest>,
     context: &CoordinatorContext,
 ) -> Result<(PreparedJob, Option<(Origin, RestorePoint)>, Judgement), Vec<Problem>> {
-    let graph =
-        functions::completed(with_defaults(graph, context), &context.registry, context.stores.default_dir())
-            .await?;
+    let graph = v1::JobGraph { config: config_with_defaults(&graph)?.into_iter().collect(), ..graph };
+    let graph = with_functions(with_defaults(graph, context), context).await?;
     let graph = declarations::with_declarations(graph, context).await?;
     let job = plan(graph, context).await?;
     let mut collisions = job.claims.problems();
@@ -133,8 +139,16 @@ pub(crate) async fn examine(
     if !collisions.is_empty() {
         return Err(collisions);
     }
+    // A revision has the models that it was applied with.
+    let keeps_functions = matches!(wish, Some(RestoreRequest::Path { .. }));
     let found = match wish {
-        Some(wish) => Some(find(&job, &wish, context).await?),
+        Some(RestoreRequest::Path { path, unclaimed }) => {
+            Some(find(&job, (&path, unclaimed), context).await?)
+        }
+        Some(RestoreRequest::Succession(origin, manifest)) => {
+            let (store, unclaimed) = (foreign(&origin.store, &job), UnclaimedState::LeftOut);
+            Some((origin, RestorePoint { manifest, store, unclaimed }))
+        }
         None => None,
     };
     let manifest = found.as_ref().map(|(_, point)| &*point.manifest);
@@ -142,18 +156,44 @@ pub(crate) async fn examine(
     let (mut job, retraction_risks) = retractions::secured(job, manifest, context).await?;
     let mut judgement = Judgement::default();
     if let Some((_, point)) = &found {
-        let (graph, mut risks) = functions::restored(&job, &point.manifest, &context.registry);
+        let (graph, mut risks) = match keeps_functions {
+            true => functions::restored(&job, &point.manifest, &context.registry),
+            false => (job.graph.clone(), Vec::new()),
+        };
         let graph = carried::with_earlier_defaults(graph, &point.manifest, &context.registry, &mut risks);
         if graph != job.graph {
             // What it keeps must move into this job's directory of checkpoints.
-            let graph = functions::completed(graph, &context.registry, context.stores.default_dir()).await?;
-            job = plan(graph, context).await?;
+            job = plan(with_functions(graph, context).await?, context).await?;
         }
         judgement = judge(&job, point, context).await;
         judgement.risks.extend(risks);
     }
     judgement.risks.extend(ttl_risks.into_iter().chain(retraction_risks));
     Ok((job, found, judgement))
+}
+
+/// The graph with the code and the models that its client has left open.
+pub(crate) async fn with_functions(
+    graph: v1::JobGraph,
+    context: &CoordinatorContext,
+) -> Result<v1::JobGraph, Vec<Problem>> {
+    // A large model is copied beside the checkpoints, whose place may come from the defaults.
+    let config = graph.config.clone();
+    let graph = v1::JobGraph { config: config_with_defaults(&graph)?.into_iter().collect(), ..graph };
+    let graph = functions::completed(graph, &context.registry, context.stores.default_dir()).await?;
+    Ok(v1::JobGraph { config, ..graph })
+}
+
+fn config_with_defaults(graph: &v1::JobGraph) -> Result<BTreeMap<String, String>, Vec<Problem>> {
+    job_defaults::completed(graph.config.clone().into_iter().collect())
+        .map_err(|reason| whole_job("", reason))
+}
+
+/// The keys with which this job would reach a checkpoint store.
+pub(crate) fn store_keys(graph: &v1::JobGraph) -> Result<BTreeMap<String, String>, Vec<Problem>> {
+    let config =
+        config_with_defaults(graph)?.into_iter().map(|(name, text)| (name, text.as_str().into())).collect();
+    Ok(JobOptions::read(&config, &mut Vec::new()).checkpoints.store)
 }
 
 /// The paths of sources and sinks that jobs may not use. Workers check them again, by their own setting.
@@ -222,22 +262,23 @@ pub(crate) async fn plan(
 /// Reads the manifest that a user named.
 async fn find(
     job: &PreparedJob,
-    wish: &RestoreRequest,
+    (path, unclaimed): (&str, UnclaimedState),
     context: &CoordinatorContext,
 ) -> Result<(Origin, RestorePoint), Vec<Problem>> {
     let wrong = |error: CheckpointError| {
-        let reason = format!("'{}' cannot be restored: {} [{}]", wish.path, report(&error), error.code());
+        let reason = format!("'{path}' cannot be restored: {} [{}]", report(&error), error.code());
         vec![Problem { operator: String::new(), field: "fromSavepoint".to_owned(), reason, nearest: None }]
     };
-    let located = layout::locate(&wish.path);
+    let located = layout::locate(path);
     let store = context.stores.open(&located.store, &job.plan.options.checkpoints.store).map_err(wrong)?;
     let manifest = Arc::new(read_manifest(store.as_ref(), &located.manifest).await.map_err(wrong)?);
     let origin = Origin {
         store: store.url().to_owned(),
         manifest: located.manifest,
-        leaves_out_unclaimed: wish.unclaimed == UnclaimedState::LeftOut,
+        leaves_out_unclaimed: unclaimed == UnclaimedState::LeftOut,
+        ..Origin::default()
     };
-    let point = RestorePoint { manifest, store: foreign(store.url(), job), unclaimed: wish.unclaimed };
+    let point = RestorePoint { manifest, store: foreign(store.url(), job), unclaimed };
     Ok((origin, point))
 }
 
@@ -246,7 +287,8 @@ pub(crate) fn foreign(url: &str, job: &PreparedJob) -> String {
     if url == job.store.url() { String::new() } else { url.to_owned() }
 }
 
-fn whole_job(field: &str, reason: String) -> Vec<Problem> {
+/// A problem of no single operator.
+pub(crate) fn whole_job(field: &str, reason: String) -> Vec<Problem> {
     vec![Problem { operator: String::new(), field: field.to_owned(), reason, nearest: None }]
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
 use weir_core::JobId;
 use weir_proto::v1::{JobDetails, JobEvent, JobEventsResponse, JobSummary};
 
@@ -24,6 +25,9 @@ use crate::timeline::Timeline;
 
 /// How many jobs may run at the same time, including those that wait for slots.
 pub(crate) const LIVE_JOBS_MAX: usize = 1000;
+
+/// Beyond this many, ended queries are forgotten before other jobs, whose savepoints are still looked up.
+const QUERIES_KEPT_MIN: usize = 200;
 
 /// Handle to one running job; cheap to clone.
 #[derive(Clone, Debug)]
@@ -297,13 +301,27 @@ impl JobTable {
         self.inner.state.lock().ended.get(&id).cloned()
     }
 
-    /// Refuses a job that would write to a location of another one.
-    pub(crate) fn check_claims(&self, claims: &OutputClaims) -> Result<(), NotAdmitted> {
+    /// Refuses a job that would write to a location of another one than `own`.
+    pub(crate) fn check_claims(&self, own: Option<JobId>, claims: &OutputClaims) -> Result<(), NotAdmitted> {
         self.inner
             .state
             .lock()
-            .conflict(None, claims)
+            .conflict(own, claims)
             .map_or(Ok(()), |conflict| Err(Box::new(conflict).into()))
+    }
+
+    /// The job with this id or name. A name means the job that has not ended, or else the newest.
+    ///
+    /// **Errors**: it is no id, and no job or several running ones have that name.
+    pub(crate) fn resolve(&self, id_or_name: &str) -> Result<JobId, Status> {
+        let no_id = match id_or_name.parse::<JobId>() {
+            Ok(id) => return Ok(id),
+            Err(error) => error,
+        };
+        let jobs = if id_or_name.is_empty() { Vec::new() } else { self.summaries() };
+        let job = weir_proto::job_named(&jobs, id_or_name).map_err(Status::failed_precondition)?;
+        let id = job.and_then(|job| job.job_id.parse().ok());
+        id.ok_or_else(|| Status::invalid_argument(format!("{no_id}, and no job has that name")))
     }
 
     /// The name of a job, running or ended.
@@ -385,6 +403,8 @@ impl State {
                 |details: &JobDetails| details.summary.as_ref().map_or(0, |job| job.ended_at_unix_ms);
             let done = self.ended.iter().filter(|(_, details)| !details.has_unpublished_output);
             let done = done.filter(|(id, _)| !self.uncleared.contains(id));
+            let has_many_queries = done.clone().filter(|(_, job)| is_query(job)).count() > QUERIES_KEPT_MIN;
+            let done = done.filter(|(_, job)| !has_many_queries || is_query(job));
             let oldest = done.min_by_key(|(_, details)| ended_at(details)).map(|(id, _)| *id);
             let Some(oldest) = oldest else { break };
             self.ended.remove(&oldest);
@@ -392,6 +412,11 @@ impl State {
         }
         surplus
     }
+}
+
+fn is_query(job: &JobDetails) -> bool {
+    let mut operators = job.vertices.iter().flat_map(|vertex| &vertex.metrics).flat_map(|of| &of.operators);
+    operators.any(|operator| operator.kind == weir_proto::RESULT_SINK)
 }
 
 fn log_failure(id: JobId, result: io::Result<()>) {
@@ -417,5 +442,17 @@ mod tests {
         state.uncleared.insert(JobId(2));
         assert_eq!(state.take_surplus(), [JobId(1), JobId(3)]);
         assert!(state.ended.contains_key(&JobId(0)));
+    }
+
+    #[test]
+    fn queries_do_not_push_other_jobs_out() {
+        use weir_proto::v1::{OperatorMetrics, TaskMetrics, VertexDetails};
+        let operators = vec![OperatorMetrics { kind: weir_proto::RESULT_SINK.into(), ..Default::default() }];
+        let metrics = Some(TaskMetrics { operators, ..Default::default() });
+        let vertices = vec![VertexDetails { metrics, ..Default::default() }];
+        let (mut state, query) = (State::default(), Arc::new(JobDetails { vertices, ..Default::default() }));
+        state.ended.insert(JobId(0), Arc::default());
+        state.ended.extend((1..=ENDED_JOBS_MAX as u128).map(|id| (JobId(id), Arc::clone(&query))));
+        assert_eq!(state.take_surplus(), [JobId(1)]);
     }
 }

@@ -25,8 +25,7 @@ use weir_durable::UNFINISHED;
 use weir_proto::v1::{Failure, JobEvent, SinkTotals, TaskMetrics};
 
 use super::{
-    AcceptedOrder, ClusterValue, CompletedPointer, FinalState, JobMeta, MetaLog, NotDurable, Origin,
-    PlacedAttempt,
+    AcceptedOrder, CompletedPointer, FinalState, JobMeta, MetaLog, NotDurable, Origin, PlacedAttempt,
 };
 use crate::data_dir::newer_term;
 use crate::error::CoordinatorError;
@@ -67,13 +66,16 @@ impl MetaFiles {
         self.dir.join(format!("{job}.{EXTENSION}"))
     }
 
-    /// Replaces the file of a value of the cluster.
-    fn write_value(&self, name: &str, bytes: &[u8]) -> Result<(), NotDurable> {
+    /// Replaces or removes the file of an entry.
+    fn write_entry(&self, name: &str, bytes: Option<&[u8]>) -> Result<(), NotDurable> {
         let _writing = self.writing.lock();
         self.leads()?;
         let path = self.dir.join(name);
         let unfinished = self.dir.join(format!("{name}.{}{UNFINISHED}", self.term));
-        let written = weir_durable::replace_with(&path, &unfinished, |file| file.write_all(bytes));
+        let written = match bytes {
+            Some(bytes) => weir_durable::replace_with(&path, &unfinished, |file| file.write_all(bytes)),
+            None => weir_durable::remove(&path),
+        };
         self.at(&path, written)?;
         self.leads()
     }
@@ -159,14 +161,23 @@ impl MetaLog for MetaFiles {
         read.map_err(|error| CoordinatorError::DataDir { path, source: io::Error::other(error) }).flatten()
     }
 
-    async fn keep_value(&self, which: ClusterValue, value: Bytes) -> Result<(), NotDurable> {
-        let files = self.clone();
-        let written = weir_blocking::spawn(move || files.write_value(which.name(), &value)).await;
+    async fn keep_entry(&self, key: &str, value: Option<Bytes>) -> Result<(), NotDurable> {
+        let (files, key) = (self.clone(), key.to_owned());
+        let written = weir_blocking::spawn(move || files.write_entry(&key, value.as_deref())).await;
         written.map_err(|error| NotDurable::Unknown(error.to_string())).flatten()
     }
 
-    async fn load_value(&self, which: ClusterValue) -> Result<Option<Bytes>, CoordinatorError> {
-        let path = self.dir.join(which.name());
+    async fn entry_keys(&self, prefix: &str) -> Result<Vec<String>, CoordinatorError> {
+        let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
+        let keys: io::Result<Vec<String>> = fs::read_dir(&self.dir).and_then(|all| all.map(name).collect());
+        let mut keys = keys.map_err(|source| CoordinatorError::DataDir { path: self.dir.clone(), source })?;
+        keys.retain(|key| key.starts_with(prefix) && !key.ends_with(EXTENSION) && !key.ends_with(UNFINISHED));
+        keys.sort();
+        Ok(keys)
+    }
+
+    async fn load_entry(&self, key: &str) -> Result<Option<Bytes>, CoordinatorError> {
+        let path = self.dir.join(key);
         match fs::read(&path) {
             Ok(bytes) => Ok(Some(bytes.into())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -386,6 +397,11 @@ struct OriginBody {
     manifest: String,
     #[prost(bool, tag = "3")]
     leaves_out_unclaimed: bool,
+    /// Only runs of named jobs have these two, and none starts beside an older program.
+    #[prost(string, repeated, tag = "4")]
+    published_sinks: Vec<String>,
+    #[prost(string, repeated, tag = "5")]
+    discarded: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -441,6 +457,8 @@ fn encode_body(job: &JobMeta) -> Vec<u8> {
         store: origin.store,
         manifest: origin.manifest,
         leaves_out_unclaimed: origin.leaves_out_unclaimed,
+        published_sinks: origin.published_sinks,
+        discarded: origin.discarded,
     });
     let first = JobBody {
         job: job.job.to_string(),
@@ -485,6 +503,8 @@ fn read_body(body: JobBody) -> Result<JobMeta, String> {
         store: origin.store,
         manifest: origin.manifest,
         leaves_out_unclaimed: origin.leaves_out_unclaimed,
+        published_sinks: origin.published_sinks,
+        discarded: origin.discarded,
     });
     Ok(JobMeta {
         job: body.job.parse().map_err(|error: weir_core::ids::JobIdError| error.to_string())?,
@@ -544,6 +564,7 @@ mod tests {
                 store: "file:///sp".to_owned(),
                 manifest: "manifest".to_owned(),
                 leaves_out_unclaimed: true,
+                ..Origin::default()
             }),
             placed: Some(PlacedAttempt {
                 token: FencingToken { term: 3, attempt: AttemptNumber(4) },

@@ -17,9 +17,9 @@ use std::fmt::Debug;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use weir_checkpoint::Incarnation;
+use weir_checkpoint::{Incarnation, layout};
 use weir_core::{CheckpointId, FencingToken, JobId, WorkerId};
-use weir_proto::v1::{SinkTotals, TaskMetrics};
+use weir_proto::v1::{RetainedState, SinkTotals, TaskMetrics};
 
 use crate::error::CoordinatorError;
 use crate::killers::WorkerKill;
@@ -40,7 +40,7 @@ pub(crate) struct CompletedPointer {
 }
 
 /// The checkpoint or savepoint that a user started the job from.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Origin {
     /// The store of the manifest and its objects.
     pub(crate) store: String,
@@ -48,6 +48,10 @@ pub(crate) struct Origin {
     pub(crate) manifest: String,
     /// Whether state that no operator takes is left out.
     pub(crate) leaves_out_unclaimed: bool,
+    /// Sinks whose output in the manifest is published, and must not be offered to them again.
+    pub(crate) published_sinks: Vec<String>,
+    /// Operators that start without the state that the manifest has under their uid.
+    pub(crate) discarded: Vec<String>,
 }
 
 /// What a finished task leaves: state for later checkpoints, and counters for users.
@@ -178,6 +182,20 @@ impl JobMeta {
     pub(crate) fn latest(&self) -> Option<&CompletedPointer> {
         self.retained.iter().max_by_key(|pointer| pointer.checkpoint)
     }
+
+    /// What another job could go on from, in the store at `store_url`.
+    pub(crate) fn retained_state(&self, store_url: &str) -> RetainedState {
+        let path = |pointer: &CompletedPointer| {
+            let directory = layout::checkpoint_directory(self.job, self.incarnation, pointer.checkpoint);
+            format!("{}/{directory}", store_url.trim_end_matches('/'))
+        };
+        let is_stopped = self.end.is_some() && self.placed.as_ref().is_some_and(|placed| placed.is_ending);
+        RetainedState {
+            checkpoints: self.retained.iter().filter(|_| !self.discards_checkpoints).map(path).collect(),
+            is_published: self.latest().is_none_or(|latest| latest.checkpoint <= self.published),
+            savepoint: self.timeline.last_savepoint().filter(|_| is_stopped).unwrap_or_default().to_owned(),
+        }
+    }
 }
 
 /// Why a change is not known to be durable. Nobody may act on it as if it were.
@@ -204,10 +222,6 @@ pub(crate) enum ClusterValue {
 }
 
 impl ClusterValue {
-    /// All of them.
-    pub(crate) const ALL: [ClusterValue; 3] =
-        [ClusterValue::Cordons, ClusterValue::Tokens, ClusterValue::Catalog];
-
     /// The name of its file, and its key in the replicated table.
     fn name(self) -> &'static str {
         match self {
@@ -228,11 +242,24 @@ pub(crate) trait MetaLog: Send + Sync + Debug {
     /// read, by name; nothing is skipped.
     async fn load(&self) -> Result<Vec<JobMeta>, CoordinatorError>;
 
+    /// Writes an entry durably; `None` removes it. Its key is a file name that ends in no known extension.
+    async fn keep_entry(&self, key: &str, value: Option<Bytes>) -> Result<(), NotDurable>;
+
+    /// An entry, if there is one.
+    async fn load_entry(&self, key: &str) -> Result<Option<Bytes>, CoordinatorError>;
+
+    /// The keys of entries that begin with `prefix`, in order.
+    async fn entry_keys(&self, prefix: &str) -> Result<Vec<String>, CoordinatorError>;
+
     /// Writes a value of the cluster durably, encoded.
-    async fn keep_value(&self, which: ClusterValue, value: Bytes) -> Result<(), NotDurable>;
+    async fn keep_value(&self, which: ClusterValue, value: Bytes) -> Result<(), NotDurable> {
+        self.keep_entry(which.name(), Some(value)).await
+    }
 
     /// A value of the cluster, if it was ever written.
-    async fn load_value(&self, which: ClusterValue) -> Result<Option<Bytes>, CoordinatorError>;
+    async fn load_value(&self, which: ClusterValue) -> Result<Option<Bytes>, CoordinatorError> {
+        self.load_entry(which.name()).await
+    }
 
     /// Whether other coordinators keep it, too.
     fn has_others(&self) -> bool {

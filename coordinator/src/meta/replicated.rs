@@ -22,7 +22,7 @@ use weir_proto::v1::JobDetails;
 use weir_raft::{Change, Command, Effect, Handle, MemberId, NotChanged, Table};
 
 use super::files::{from_value, to_value};
-use super::{ClusterValue, JobMeta, MetaLog, NotDurable};
+use super::{JobMeta, MetaLog, NotDurable};
 use crate::error::CoordinatorError;
 
 const JOBS: &str = "job/";
@@ -66,11 +66,11 @@ impl ReplicatedMeta {
         &self,
         jobs: &[JobMeta],
         ended: &[(JobId, JobDetails)],
-        values: Vec<(ClusterValue, Bytes)>,
+        values: Vec<(String, Bytes)>,
     ) -> Result<(), NotDurable> {
         let ended = ended.iter().map(|(job, details)| (format!("{ENDED}{job}"), details.encode_to_vec()));
         let jobs = jobs.iter().map(|job| (format!("{JOBS}{}", job.job), to_value(job)));
-        let values = values.into_iter().map(|(which, value)| (which.name().to_owned(), value.into()));
+        let values = values.into_iter().map(|(key, value)| (key, value.into()));
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for (key, value) in ended.chain(jobs).chain(values) {
             if bytes + value.len() > INHERITED_BYTES {
@@ -162,12 +162,16 @@ impl MetaLog for ReplicatedMeta {
         Ok(jobs)
     }
 
-    async fn keep_value(&self, which: ClusterValue, value: Bytes) -> Result<(), NotDurable> {
-        self.put(which.name().to_owned(), Some(value.into())).await
+    async fn keep_entry(&self, key: &str, value: Option<Bytes>) -> Result<(), NotDurable> {
+        self.put(key.to_owned(), value.map(Vec::from)).await
     }
 
-    async fn load_value(&self, which: ClusterValue) -> Result<Option<Bytes>, CoordinatorError> {
-        Ok(self.log.read(|table| table.get(which.name()).cloned()))
+    async fn entry_keys(&self, prefix: &str) -> Result<Vec<String>, CoordinatorError> {
+        Ok(self.log.read(|table| table.with_prefix(prefix).map(|(key, _)| key.to_owned()).collect()))
+    }
+
+    async fn load_entry(&self, key: &str) -> Result<Option<Bytes>, CoordinatorError> {
+        Ok(self.log.read(|table| table.get(key).cloned()))
     }
 
     fn has_others(&self) -> bool {

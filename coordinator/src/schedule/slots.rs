@@ -111,6 +111,8 @@ pub struct SlotLedger {
     waiting: Vec<(JobId, u32)>,
     /// Slots that jobs which wait would like best: their state may still be there.
     preferred: BTreeMap<JobId, BTreeMap<WorkerId, u32>>,
+    /// Jobs whose slots stay reserved when they are released, for another attempt or for a successor.
+    keeping: BTreeSet<JobId>,
 }
 
 impl SlotLedger {
@@ -166,8 +168,53 @@ impl SlotLedger {
 
     /// A job requests `needed` slots, all together.
     pub fn request(&mut self, job: JobId, needed: u32) -> Vec<SlotGrant> {
-        self.waiting.push((job, needed));
+        let kept = self.kept_for(job);
+        // A job ahead of it might wait for just these slots.
+        let place = if kept.is_empty() { self.waiting.len() } else { 0 };
+        self.waiting.insert(place, (job, needed));
+        if !kept.is_empty() {
+            self.prefer(job, kept);
+        }
         self.serve()
+    }
+
+    /// No other job gets the slots of this one, until [`SlotLedger::keep_no_more`].
+    pub fn keep(&mut self, job: JobId) {
+        self.keeping.insert(job);
+    }
+
+    /// The slots that are kept for an ended job are now kept for its successor.
+    pub fn pass_on(&mut self, ended: JobId, successor: JobId) {
+        let kept = self.kept_for(ended);
+        self.keeping.remove(&ended);
+        self.forget(ended);
+        self.keep(successor);
+        self.reserve(successor, kept);
+    }
+
+    /// Other jobs may get the slots that this one has released.
+    pub fn keep_no_more(&mut self, job: JobId) -> Vec<SlotGrant> {
+        // What a running job has reserved is for its move.
+        if self.keeping.remove(&job) && self.held_by(job) == 0 {
+            self.workers.values_mut().for_each(|worker| worker.forget(job));
+        }
+        self.serve()
+    }
+
+    fn kept_for(&self, job: JobId) -> BTreeMap<WorkerId, u32> {
+        if !self.keeping.contains(&job) {
+            return BTreeMap::new();
+        }
+        let staying = self.workers.iter().filter(|(worker, _)| self.access(worker) <= SlotAccess::Cordoned);
+        staying.map(|(worker, slots)| (worker.clone(), slots.own(job))).filter(|(_, own)| *own > 0).collect()
+    }
+
+    fn reserve(&mut self, job: JobId, slots: impl IntoIterator<Item = (WorkerId, u32)>) {
+        for (worker, count) in slots {
+            if let Some(slots) = self.workers.get_mut(&worker).filter(|_| count > 0) {
+                slots.reserved.insert(job, count);
+            }
+        }
     }
 
     /// The next request of a job gets these slots, as far as they are free then.
@@ -193,7 +240,9 @@ impl SlotLedger {
 
     /// Releases the slots of a job, and withdraws its request.
     pub fn release(&mut self, job: JobId) -> Vec<SlotGrant> {
+        let kept = self.kept_for(job);
         self.forget(job);
+        self.reserve(job, kept);
         self.serve()
     }
 
@@ -298,11 +347,7 @@ impl SlotLedger {
             }
             false => {
                 self.waiting.insert(0, (job, needed));
-                for (worker, count) in kept.into_iter().filter(|(_, count)| *count > 0) {
-                    if let Some(slots) = self.workers.get_mut(&worker) {
-                        slots.reserved.insert(job, count);
-                    }
-                }
+                self.reserve(job, kept);
             }
         }
         grants.extend(self.serve());

@@ -12,8 +12,8 @@ use weir_core::error::report;
 use weir_core::planted::{self, planted};
 use weir_core::{JobId, Problem};
 use weir_graph::limits::PARALLELISM_MAX;
-use weir_proto::v1;
 use weir_proto::v1::job_service_server::JobService;
+use weir_proto::v1::{self, NamedJobPhase};
 
 use super::{sql, submission};
 use crate::access::{Credentials, claimed_name as client_name};
@@ -27,6 +27,7 @@ use crate::job::request_key::RequestKey;
 use crate::job::state::JobState;
 use crate::job::table::JobHandle;
 use crate::job::vitals::vitals;
+use crate::named_book::Book;
 use crate::sql_catalog::CatalogStore;
 use crate::timeline::{EventKind, event};
 use crate::wire;
@@ -228,7 +229,8 @@ impl JobService for AdminService {
         &self,
         request: Request<v1::GetSamplesRequest>,
     ) -> Result<Response<v1::GetSamplesResponse>, Status> {
-        let (id, after) = (job_id(&request.get_ref().job_id)?, request.get_ref().after_unix_ms);
+        let (id, after) =
+            (self.context.table.resolve(&request.get_ref().job_id)?, request.get_ref().after_unix_ms);
         let samples = match self.context.table.live(id) {
             Some(job) => job.record.lock().samples.after(after),
             None => self.details(id).map(|_| Vec::new())?,
@@ -237,7 +239,7 @@ impl JobService for AdminService {
     }
 
     async fn get_job(&self, request: Request<v1::GetJobRequest>) -> Result<Response<v1::JobDetails>, Status> {
-        let id = job_id(&request.get_ref().job_id)?;
+        let id = self.context.table.resolve(&request.get_ref().job_id)?;
         Ok(Response::new(self.details(id)?))
     }
 
@@ -245,7 +247,7 @@ impl JobService for AdminService {
         &self,
         request: Request<v1::GetJobRequest>,
     ) -> Result<Response<v1::JobGraph>, Status> {
-        let handle = self.live(job_id(&request.get_ref().job_id)?)?;
+        let handle = self.live(self.context.table.resolve(&request.get_ref().job_id)?)?;
         let graph = handle.record.lock().graph.clone();
         Ok(Response::new(graph))
     }
@@ -256,7 +258,7 @@ impl JobService for AdminService {
         &self,
         request: Request<v1::GetJobRequest>,
     ) -> Result<Response<Self::ReadDeadLettersStream>, Status> {
-        let id = job_id(&request.get_ref().job_id)?;
+        let id = self.context.table.resolve(&request.get_ref().job_id)?;
         let unreadable = |error: CheckpointError| {
             Status::failed_precondition(format!("the dead letters cannot be read: {}", report(&error)))
         };
@@ -271,7 +273,7 @@ impl JobService for AdminService {
         request: Request<v1::WatchJobRequest>,
     ) -> Result<Response<Self::WatchJobStream>, Status> {
         let request = request.into_inner();
-        let id = job_id(&request.job_id)?;
+        let id = self.context.table.resolve(&request.job_id)?;
         let interval = match request.interval_ms {
             0 => Duration::from_millis(500),
             ms @ 50..=60_000 => Duration::from_millis(u64::from(ms)),
@@ -294,7 +296,7 @@ impl JobService for AdminService {
         request: Request<v1::JobEventsRequest>,
     ) -> Result<Response<Self::JobEventsStream>, Status> {
         let request = request.into_inner();
-        let id = job_id(&request.job_id)?;
+        let id = self.context.table.resolve(&request.job_id)?;
         self.context.table.events(id, None).ok_or_else(|| self.unknown_job(id))?;
         let (tx, rx) = mpsc::channel(1);
         tokio::spawn(events(self.context.clone(), id, request.follow, tx));
@@ -307,7 +309,18 @@ impl JobService for AdminService {
     ) -> Result<Response<v1::CancelJobResponse>, Status> {
         let client = client_name(&request);
         let request = request.into_inner();
-        let id = job_id(&request.job_id)?;
+        let id = self.context.table.resolve(&request.job_id)?;
+        // Otherwise the end of a run that is being cut would start the next.
+        if let Some(book) = self
+            .context
+            .named
+            .of_run(id)
+            .filter(|book| book.phase() == NamedJobPhase::Cutting && !book.is_deleted())
+        {
+            let named = self.context.named.clone();
+            let suspending = tokio::spawn(async move { named.change(&book.name, Book::suspend).await });
+            suspending.await.map_err(|error| Status::unknown(report(&error)))??;
+        }
         let given_up = format!("{client} gives up the output that is not visible yet");
         if request.abandon_output
             && let Some(abandoned) = self.abandon_failed(id).await?
@@ -332,7 +345,7 @@ impl JobService for AdminService {
         &self,
         request: Request<v1::PublishJobRequest>,
     ) -> Result<Response<v1::PublishJobResponse>, Status> {
-        let id = job_id(&request.get_ref().job_id)?;
+        let id = self.context.table.resolve(&request.get_ref().job_id)?;
         let why = match self.details(id)?.has_unpublished_output {
             true if self.publish_again(id).await? => {
                 let text = format!("{} has the final output published again", client_name(&request));
@@ -351,7 +364,7 @@ impl JobService for AdminService {
     ) -> Result<Response<v1::StopJobResponse>, Status> {
         let text = format!("{} stops the job", client_name(&request));
         let request = request.into_inner();
-        let id = job_id(&request.job_id)?;
+        let id = self.context.table.resolve(&request.job_id)?;
         let drain = if request.drain { Drain::Yes } else { Drain::No };
         if request.savepoint {
             let (text, directory) = (format!("{text} with a savepoint"), Some(request.savepoint_directory));
@@ -359,7 +372,11 @@ impl JobService for AdminService {
             let savepoint_path = self.order(id, text, stop).await?;
             return Ok(Response::new(v1::StopJobResponse { savepoint_path }));
         }
-        self.order(id, text, |answer| JobMessage::Stop(drain, answer)).await?;
+        // A plain stop would delete the state of a named job.
+        match drain == Drain::No && self.context.named.of_run(id).is_some() {
+            true => self.order(id, text, JobMessage::HandOver).await?,
+            false => self.order(id, text, |answer| JobMessage::Stop(drain, answer)).await?,
+        }
         Ok(Response::new(v1::StopJobResponse::default()))
     }
 
@@ -369,7 +386,7 @@ impl JobService for AdminService {
     ) -> Result<Response<v1::TakeCheckpointResponse>, Status> {
         let text = format!("{} takes a savepoint", client_name(&request));
         let request = request.into_inner();
-        let id = job_id(&request.job_id)?;
+        let id = self.context.table.resolve(&request.job_id)?;
         let taken = match request.savepoint {
             true => {
                 let take = |answer| JobMessage::TakeSavepoint(Some(request.directory), answer);
@@ -400,7 +417,7 @@ impl JobService for AdminService {
     ) -> Result<Response<v1::RescaleJobResponse>, Status> {
         let client = client_name(&request);
         let request = request.into_inner();
-        let id = job_id(&request.job_id)?;
+        let id = self.context.table.resolve(&request.job_id)?;
         if !(1..=PARALLELISM_MAX).contains(&request.parallelism) {
             let given = request.parallelism;
             return Err(Status::invalid_argument(format!(
@@ -525,10 +542,6 @@ fn refusal(problems: &[Problem]) -> v1::SubmitJobResponse {
     tracing::info!(problems = problems.len(), "job refused");
     let problems = problems.iter().map(wire::problem).collect();
     v1::SubmitJobResponse { problems, ..v1::SubmitJobResponse::default() }
-}
-
-fn job_id(text: &str) -> Result<JobId, Status> {
-    text.parse().map_err(|error: weir_core::ids::JobIdError| Status::invalid_argument(error.to_string()))
 }
 
 fn has_ended(id: JobId, state: &str) -> Status {

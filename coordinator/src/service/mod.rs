@@ -3,9 +3,12 @@
 
 pub(crate) mod admin;
 pub(crate) mod coordinators;
+mod document;
 pub(crate) mod gate;
 pub(crate) mod guarded;
+pub(crate) mod inspect;
 mod listen;
+pub(crate) mod named;
 mod report_queue;
 mod sql;
 mod submission;

@@ -40,6 +40,9 @@ pub(super) async fn check(
     context: &CoordinatorContext,
 ) -> Result<Verdict<CheckedJob>, Status> {
     let (graph, request) = read(request)?;
+    if let Some(taken) = name_conflict(&graph, context) {
+        return Ok(started_earlier(key, context).await.map(CheckedJob::Started).ok_or(vec![taken]));
+    }
     let graph = upgrade::without_new_hints(graph, context).await;
     let graph = if request.is_none() { upgrade::with_derived_ttl(graph, context).await } else { graph };
     let mut prepared = prepare(graph, request, context).await;
@@ -83,13 +86,24 @@ pub(super) async fn verdicts(
     Ok(v1::CheckJobResponse { verdicts, problems, risks })
 }
 
+/// A job beside the named job of its name is nearly always the same script, and would double its rows.
+fn name_conflict(graph: &v1::JobGraph, context: &CoordinatorContext) -> Option<Problem> {
+    let is_query = graph.operators.iter().any(|operator| operator.kind == weir_proto::RESULT_SINK);
+    context.named.book(&graph.name).filter(|book| !is_query && !book.is_deleted())?;
+    let reason = format!(
+        "'{}' is a named job: change it with `weir apply`, delete it first, or choose another name",
+        graph.name
+    );
+    Some(Problem { operator: String::new(), field: "name".to_owned(), reason, nearest: None })
+}
+
 fn read(request: v1::SubmitJobRequest) -> Result<(v1::JobGraph, Option<RestoreRequest>), Status> {
     let graph = request.job.ok_or_else(|| Status::invalid_argument("field 'job' is missing"))?;
     let unclaimed =
         if request.allow_non_restored_state { UnclaimedState::LeftOut } else { UnclaimedState::Refused };
     let request = match request.restore_path {
         path if path.is_empty() => None,
-        path => Some(RestoreRequest { path, unclaimed }),
+        path => Some(RestoreRequest::Path { path, unclaimed }),
     };
     Ok((graph, request))
 }
@@ -114,7 +128,7 @@ pub(super) async fn start(
     };
     let (risks, client, context) = (job.risks.clone(), client.to_owned(), context.clone());
     // In a task of its own: if the client disconnects, the job would be on disk without a master.
-    let launch = async move { launch::submitted(*job, found, (&client, key), &context).await };
+    let launch = async move { launch::submitted(*job, found, (&client, key), None, &context).await };
     let error = match tokio::spawn(launch).await.map_err(|error| Status::unknown(report(&error)))? {
         Ok(id) => return Ok(Ok(StartedJob { job_id: id.to_string(), risks })),
         Err(error) => error,

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use weir_connector_spec::NEEDED_ROWS;
 use weir_core::{Problem, Value};
-use weir_graph::config::{DERIVED_TTL, ENABLED, rocksdb};
+use weir_graph::config::rocksdb;
 use weir_proto::convert;
 use weir_proto::v1::{self, WorkerState};
 
 use crate::cluster::releases::is_older;
 use crate::job::master::CoordinatorContext;
-use crate::job::submit::wants_derived_ttl;
+use crate::job::submit::{self, wants_derived_ttl};
 use crate::members;
 
 /// Pause before the other coordinators are asked for their versions again.
@@ -85,11 +85,11 @@ pub(super) async fn without_new_hints(graph: v1::JobGraph, context: &Coordinator
 }
 
 /// A new job with TTLs for the steps that the planner adds, unless the cluster has an older process.
-pub(super) async fn with_derived_ttl(mut graph: v1::JobGraph, context: &CoordinatorContext) -> v1::JobGraph {
-    if wants_derived_ttl(&graph) && older_process(context).await.is_none() {
-        graph.config.insert(DERIVED_TTL.to_owned(), ENABLED.to_owned());
+pub(super) async fn with_derived_ttl(graph: v1::JobGraph, context: &CoordinatorContext) -> v1::JobGraph {
+    match wants_derived_ttl(&graph) && older_process(context).await.is_none() {
+        true => submit::with_derived_ttl(graph),
+        false => graph,
     }
-    graph
 }
 
 /// `None` if it has none.
@@ -142,7 +142,7 @@ fn new_settings(kind: &str, settings: &BTreeMap<String, Value>) -> Vec<String> {
 }
 
 /// The name and version of one. A worker that is drained gets no tasks, and does not count.
-async fn older_process(context: &CoordinatorContext) -> Option<(String, String)> {
+pub(super) async fn older_process(context: &CoordinatorContext) -> Option<(String, String)> {
     let peers = members::versions(context.meta.others(), &context.network, &context.clock).await;
     let workers = context.cluster.details().workers.into_iter();
     workers

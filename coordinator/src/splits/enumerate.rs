@@ -63,6 +63,21 @@ pub(crate) async fn enumerate(
     if problems.is_empty() { Ok(splits) } else { Err(problems) }
 }
 
+/// Checks that the input of a source is there, without a change to its system.
+///
+/// **Errors**: why it is not, in a sentence.
+pub(crate) async fn check_input(source: &PlannedOperator, listing: &SplitListing) -> Result<(), String> {
+    let Some(factory) = listing.registry.source(&source.kind) else { return Ok(()) };
+    tokio::select! {
+        checked = factory.check_input(&source.uid, &source.settings) => {
+            checked.map_err(|error| format!("{} [{}]", report(&error), error.code))
+        }
+        () = listing.clock.sleep(listing.timeout) => {
+            Err(format!("what it reads did not answer within {}", seconds(listing.timeout)))
+        }
+    }
+}
+
 async fn list(source: &PlannedOperator, parallelism: u32, registry: &Registry) -> Result<Vec<Split>, String> {
     let factory =
         registry.source(&source.kind).ok_or_else(|| format!("there is no source '{}'", source.kind))?;

@@ -48,7 +48,7 @@ pub use keeping::{KeepingDefaults, keeping_defaults};
 pub use lifetimes::short_lifetimes;
 pub use lineage::family_of;
 pub use rewired::rewired;
-pub use verdict::{NEW_UID, NEW_UIDS_BEFORE, Verdict, operators_with_state, verdicts};
+pub use verdict::{LOCATING, NEW_UID, NEW_UIDS_BEFORE, Verdict, operators_with_state, verdicts};
 
 /// Every reason why operators of `new` cannot use the state of the operators with the same uid in `old`.
 ///

@@ -70,6 +70,14 @@ pub trait SourceFactory: Send + Sync {
         parallelism: u32,
     ) -> Result<Vec<Split>>;
 
+    /// Checks that the input is there, beside a job that may read it. A source whose
+    /// [`enumerate`](SourceFactory::enumerate) changes or claims anything must replace this.
+    ///
+    /// **Errors**: as those of `enumerate`. A revision of a named job is refused with this message.
+    async fn check_input(&self, uid: &OperatorUid, settings: &BTreeMap<String, Value>) -> Result<()> {
+        self.enumerate(uid, settings, 1).await.map(drop)
+    }
+
     /// How often to look for new splits while the job runs; `None` when all splits are known at the start. A
     /// source with an interval never ends by itself.
     fn discovery_interval(
@@ -232,6 +240,12 @@ pub trait SinkFactory: Send + Sync {
         false
     }
 
+    /// Whether its system forgets the markers of a job that has ended. The next run of a named job then gets
+    /// no output that is known to be published.
+    fn markers_expire(&self) -> bool {
+        false
+    }
+
     /// Opens a writer in a worker.
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>>;
 
@@ -262,6 +276,11 @@ pub trait SinkFactory: Send + Sync {
     /// Where the sink writes; `None` when other sinks cannot interfere. The settings are checked already. May
     /// look at the disk.
     fn output_location(&self, _settings: &BTreeMap<String, Value>) -> Option<OutputLocation> {
+        None
+    }
+
+    /// What can go wrong when a job with this sink changes its parallelism, and how to avoid it. Pure.
+    fn rescale_risk(&self, _settings: &BTreeMap<String, Value>) -> Option<&'static str> {
         None
     }
 

@@ -23,7 +23,6 @@ use weir_core::{CheckpointId, ErrorDomain, WorkerId};
 use weir_proto::v1::{self, JobEvent};
 
 use super::Master;
-use super::events::tasks;
 use crate::checkpoint::complete::{ManifestHeading, committables, manifest};
 use crate::checkpoint::failure::CheckpointFailure;
 use crate::checkpoint::pending::{PendingCheckpoint, PendingStep, TaskAnswer};
@@ -37,9 +36,7 @@ use crate::job::submit::RestorePoint;
 use crate::meta::command::Command;
 use crate::meta::{AcceptedOrder, CompletedPointer, IDS_RESERVED};
 use crate::pins::{PinnedSink, pinned_sinks};
-use crate::recovery::plan::UnclaimedState;
 use crate::recovery::regions::LastCut;
-use crate::schedule::assign;
 use crate::timeline::{EventKind, event, millis};
 use crate::worker_link::Drain;
 
@@ -102,7 +99,7 @@ impl Master {
                 return request.into_iter().for_each(|request| request.refuse(&report(&error)));
             }
         };
-        if savepoint.is_some() {
+        if savepoint.is_some() || request.as_ref().is_some_and(CheckpointRequest::is_stop) {
             self.failover.cut_taken(LastCut::Savepoint);
         }
         let deadline = now + self.job.plan.options.checkpoints.timeout;
@@ -117,10 +114,13 @@ impl Master {
             may_be_native: self.context.cluster.may_be_native(self.restore.manifest()),
             is_aligned: savepoint.is_some()
                 || !may_overtake(&self.job.plan)
+                // Only the failing revision could process its rows in flight, so no rollback would help.
+                || self.record.lock().is_on_probation
                 || matches!(request, Some(CheckpointRequest::Rescale(..))),
         };
         tracing::debug!(%checkpoint, savepoint = order.savepoint_directory, "checkpoint begins");
         self.record.lock().history.begin(checkpoint.0, savepoint.is_some(), self.wall_unix_us() / 1000);
+        self.record.lock().history.await_tasks(checkpoint.0, &self.job.plan, self.attempt.finals());
         self.checkpointing.begin(pending, request, savepoint, now);
         if self.fails_for_lost_final() {
             return;
@@ -159,7 +159,9 @@ impl Master {
         }
         match KeptState::decode(&answer.state, "answer to a checkpoint") {
             Ok(state) => {
-                self.gather(|pending| pending.acknowledged(task, state, &answer.stats.unwrap_or_default()))
+                let stats = answer.stats.unwrap_or_default();
+                self.record.lock().history.task_answered(&self.job.plan, task, &state, Some(stats));
+                self.gather(|pending| pending.acknowledged(task, state, &stats))
             }
             Err(error) => {
                 let reason =
@@ -186,6 +188,7 @@ impl Master {
             return;
         }
         let state = self.attempt.finals().get(&task).cloned().unwrap_or_default();
+        self.record.lock().history.task_answered(&self.job.plan, task, &state, None);
         self.gather(|pending| pending.finished(task, state));
     }
 
@@ -359,7 +362,7 @@ impl Master {
         if !planted(planted::NOTIFIED_IS_COMMITTED) {
             self.publishing.push(checkpoint.0, Some(&manifest), &self.job);
         }
-        let point = RestorePoint { manifest, store: String::new(), unclaimed: UnclaimedState::Refused };
+        let point = RestorePoint { manifest, store: String::new(), unclaimed: self.unclaimed() };
         self.restore.set_point(Some(point));
         self.drain_outbox();
         self.retain();
@@ -368,17 +371,13 @@ impl Master {
             Some(CheckpointRequest::Checkpoint(reply)) => {
                 let _ = reply.send(Ok(TakenCheckpoint { checkpoint_id: checkpoint.0, path, duration }));
             }
+            Some(CheckpointRequest::HandOver(reply)) => {
+                self.has_handed_over = true;
+                self.cancel(reply);
+            }
             Some(CheckpointRequest::Move(_)) => self.begin_move(),
             Some(CheckpointRequest::Rescale(job, reply)) if self.lifecycle.stage() == Stage::Running => {
-                let (before, after) = (self.lifecycle.task_count(), assign::tasks(&job.plan).count());
-                let text = format!(
-                    "the job goes on with {} instead of {before}, from checkpoint {checkpoint}",
-                    tasks(after)
-                );
-                self.tell(JobEvent { checkpoint_id: checkpoint.0, ..event(EventKind::Rescaling, text) });
-                self.job.rescale(job);
-                self.orders.rescale_begins(checkpoint, now, reply);
-                self.happened(Event::RedeployRequested);
+                self.begin_rescale(checkpoint, job, reply);
             }
             Some(request) => request.refuse("the job's tasks were stopped meanwhile"),
             None => {}
@@ -529,6 +528,8 @@ impl Master {
         // Before the tasks are deployed nobody needs to know.
         if self.lifecycle.stage() >= Stage::Deploying {
             self.attempt.checkpoint_completed(checkpoint);
+            let is_own = self.lifecycle.stage() == Stage::Running && !self.job.is_interim();
+            self.record.lock().has_published |= is_own;
         }
         let manifest = self.restore.manifest().filter(|manifest| manifest.checkpoint.0 == checkpoint);
         let finals = manifest.map(|manifest| self.attempt.forget_published(manifest)).unwrap_or_default();
@@ -540,7 +541,9 @@ fn after_barrier(request: Option<&CheckpointRequest>) -> v1::AfterBarrier {
     match request {
         Some(CheckpointRequest::Stop(..)) if planted(planted::STOP_DRAINS) => v1::AfterBarrier::Drain,
         Some(CheckpointRequest::Stop(_, Drain::Yes, _)) => v1::AfterBarrier::Drain,
-        Some(CheckpointRequest::Stop(_, Drain::No, _)) => v1::AfterBarrier::Stop,
+        Some(CheckpointRequest::Stop(_, Drain::No, _) | CheckpointRequest::HandOver(_)) => {
+            v1::AfterBarrier::Stop
+        }
         _ => v1::AfterBarrier::GoOn,
     }
 }

@@ -18,9 +18,9 @@ use crate::job::discovery::Discovered;
 use crate::job::failure;
 use crate::job::lifecycle::{Event, Stage};
 use crate::job::state::TaskState;
-use crate::job::submit::{PreparedJob, RestorePoint, foreign, plan};
+use crate::job::submit::{PreparedJob, RestorePoint, adapted, foreign, plan};
 use crate::meta::command::Command;
-use crate::meta::{AcceptedOrder, PlacedAttempt};
+use crate::meta::{AcceptedOrder, Origin, PlacedAttempt};
 use crate::recovery::plan::UnclaimedState;
 use crate::schedule::{assign, deploy};
 use crate::splits::enumerate::enumerate;
@@ -89,18 +89,27 @@ impl Master {
         &self,
     ) -> Option<impl Future<Output = Result<RestorePoint, CheckpointError>> + Send + use<>> {
         let meta = self.ledger.durable();
-        let (store, manifest) = match (meta.latest(), &meta.origin) {
-            (Some(latest), _) => (self.job.store.url().to_owned(), latest.manifest.clone()),
-            (None, Some(origin)) => (origin.store.clone(), origin.manifest.clone()),
-            (None, None) => return None,
+        let origin = match meta.latest() {
+            Some(latest) => {
+                let (store, manifest) = (self.job.store.url().to_owned(), latest.manifest.clone());
+                Origin { store, manifest, ..Origin::default() }
+            }
+            None => meta.origin.clone()?,
         };
-        let unclaimed = unclaimed(meta.origin.as_ref().is_some_and(|origin| origin.leaves_out_unclaimed));
-        let (context, job) = (self.context.clone(), self.job.clone());
+        let (context, job, unclaimed) = (self.context.clone(), self.job.clone(), self.unclaimed());
         Some(async move {
-            let store = context.stores.reopen(&store, &job.plan.options.checkpoints.store)?;
-            let manifest = Arc::new(read_manifest(store.as_ref(), &manifest).await?);
+            let store = context.stores.reopen(&origin.store, &job.plan.options.checkpoints.store)?;
+            let manifest = Arc::new(adapted(read_manifest(store.as_ref(), &origin.manifest).await?, &origin));
             Ok(RestorePoint { manifest, store: foreign(store.url(), &job), unclaimed })
         })
+    }
+
+    /// Also holds for the job's own checkpoints: that of an interim plan still has all old state.
+    pub(super) fn unclaimed(&self) -> UnclaimedState {
+        match &self.ledger.durable().origin {
+            Some(origin) if origin.leaves_out_unclaimed => UnclaimedState::LeftOut,
+            _ => UnclaimedState::Refused,
+        }
     }
 
     /// Begins another attempt, and forgets everything about the earlier one.
@@ -377,8 +386,4 @@ impl Master {
         self.persist(None, Command::Restarted);
         self.record.lock().set_restarts(self.ledger.next().restart_count);
     }
-}
-
-fn unclaimed(is_left_out: bool) -> UnclaimedState {
-    if is_left_out { UnclaimedState::LeftOut } else { UnclaimedState::Refused }
 }

@@ -15,6 +15,8 @@ impl Master {
         self.until_no_write_is_in_progress().await;
         if state == JobState::Finished {
             self.tell_sources().await;
+        } else if state == JobState::Canceled && self.has_handed_over {
+            self.tell_sources_of_cut();
         }
         let has_durable_end = self.ledger.durable().end.is_some();
         let remains = self.remains(state).filter(|_| state == JobState::Finished || !has_durable_end);
@@ -22,11 +24,12 @@ impl Master {
         let has_lost_worker = self.record.lock().timeline.newest(EventKind::WorkerLost).is_some();
         let was_disturbed =
             self.start_reason != StartReason::New || self.ledger.durable().attempt > 1 || has_lost_worker;
-        let Master { id, context, mut orders, ledger, .. } = self;
+        let Master { id, context, mut orders, ledger, record, job, .. } = self;
         let (mut meta, continuations) = ledger.into_parts();
         // The next leader cannot work this out: it knows neither the outbox nor what could be read.
         meta.discards_checkpoints =
             state != JobState::Suspended && remains.as_ref().is_some_and(|left| left.retained.is_empty());
+        record.lock().retained = meta.retained_state(job.store.url());
         if state != JobState::Suspended
             && let Err(NotDurable::NotLeading(term)) = context.meta.keep(id, Some(&meta)).await
         {

@@ -69,6 +69,13 @@ impl Master {
         tell_finished(&self.job.plan, splits_of, &self.context.listing())
     }
 
+    /// The same after a hand-over, in the background: the next run need not wait for it.
+    pub(super) fn tell_sources_of_cut(&self) {
+        if let Some(cut) = self.restore.manifest().filter(|_| self.publishing.outbox().is_empty()) {
+            tokio::spawn(tell_finished(&self.job.plan, |uid| splits_in(cut, uid), &self.context.listing()));
+        }
+    }
+
     /// Whether the final output is published, and only the sweep is left.
     pub(super) fn is_end_published(&self) -> bool {
         matches!(self.end_manifest(), Ok(Some(end)) if end.checkpoint <= self.ledger.next().published)

@@ -29,6 +29,14 @@ pub(crate) fn wants_derived_ttl(graph: &v1::JobGraph) -> bool {
         && telling.all(|of| family_of(&of.uid, &of.kind).is_some())
 }
 
+/// The graph of a job that starts without state.
+pub(crate) fn with_derived_ttl(mut graph: v1::JobGraph) -> v1::JobGraph {
+    if wants_derived_ttl(&graph) {
+        graph.config.insert(DERIVED_TTL.to_owned(), ENABLED.to_owned());
+    }
+    graph
+}
+
 /// The job with the choice of the `manifest` that it starts from, and a warning if that leaves state
 /// unbounded which `EXPLAIN` does not mark.
 ///

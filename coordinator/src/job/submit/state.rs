@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weir_checkpoint::{Manifest, TaskState};
 use weir_core::error::report;
 use weir_core::{EventTime, OperatorUid, Problem};
+use weir_graph::JobPlan;
 use weir_graph::plan::PlannedRole;
 use weir_graph::state_change::{Verdict, operators_with_state, rewired, verdicts};
 use weir_operator_api::SinkState;
@@ -25,7 +26,9 @@ use crate::wire;
 #[derive(Default)]
 pub(crate) struct Judgement {
     /// The sources that go on from their positions.
-    pub(super) known: BTreeSet<OperatorUid>,
+    pub(crate) known: BTreeSet<OperatorUid>,
+    /// The plan of the job in the manifest, if that can be planned.
+    pub(crate) before: Option<JobPlan>,
     /// One for each operator with state, in the job or in the manifest.
     pub(crate) verdicts: Vec<v1::StateVerdict>,
     /// What the user must be warned of.
@@ -48,6 +51,7 @@ pub(super) async fn judge(
         Ok(graph) => plan(graph, context).await.map(|before| before.plan),
         Err(problem) => Err(vec![problem]),
     };
+    all.before = before.as_ref().ok().cloned();
     let mut restored = StateFate::Restored;
     // The state may fit all the same: the operators check every table when they restore it.
     if let Err(problems) = &before {

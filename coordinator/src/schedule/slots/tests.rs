@@ -334,3 +334,20 @@ fn job_that_an_older_worker_cannot_restore_waits_alone_and_can_move_there_later(
     assert!(ledger.jobs_on(&"old".into()).is_empty());
     assert_eq!(ledger.shortage_without(&workers(&["new", "newest"])), None);
 }
+
+#[test]
+fn kept_slots_go_to_the_successor_and_not_to_a_job_that_waits() {
+    let (old, waiting, new) = (JobId(1), JobId(2), JobId(3));
+    let mut ledger = SlotLedger::default();
+    ledger.add_worker("w".into(), 2);
+    ledger.request(old, 2);
+    ledger.request(waiting, 1);
+    ledger.keep(old);
+    assert!(ledger.release(old).is_empty());
+    ledger.pass_on(old, new);
+    // Every master begins with that.
+    assert!(ledger.release(new).is_empty());
+    assert_eq!(jobs(&ledger.request(new, 2)), [3]);
+    assert!(ledger.release(new).is_empty());
+    assert_eq!(jobs(&ledger.keep_no_more(new)), [2]);
+}

@@ -132,6 +132,10 @@ impl SinkFactory for KafkaSink {
         Err(OperatorError::user("sink-state", message))
     }
 
+    fn markers_expire(&self) -> bool {
+        true
+    }
+
     fn slots(&self, settings: &BTreeMap<String, Value>) -> Option<u32> {
         let settings = SinkSettings::of_checked(settings).ok()?;
         (settings.delivery == Delivery::ExactlyOnce).then_some(settings.slots)

@@ -42,9 +42,15 @@ impl SourceFactory for PostgresCdcSource {
         settings: &BTreeMap<String, Value>,
         _parallelism: u32,
     ) -> Result<Vec<Split>> {
-        let submission = submit(Arc::new(SourceSettings::of_checked(uid, settings)?)).await?;
+        let submission = submit(Arc::new(SourceSettings::of_checked(uid, settings)?), SlotUse::Claim).await?;
         let hold = Split { index: HOLD, description: "the end of the snapshot".into(), position: None };
         Ok(vec![Split { index: ROWS, description: submission.to_value(), position: None }, hold])
+    }
+
+    /// Leaves the slot alone, which a running job may hold.
+    async fn check_input(&self, uid: &OperatorUid, settings: &BTreeMap<String, Value>) -> Result<()> {
+        let settings = Arc::new(SourceSettings::of_checked(uid, settings)?);
+        submit(settings, SlotUse::None).await.map(drop)
     }
 
     fn check_restore(
@@ -74,7 +80,13 @@ impl SourceFactory for PostgresCdcSource {
     }
 }
 
-async fn submit(settings: Arc<SourceSettings>) -> Result<Submission> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SlotUse {
+    None,
+    Claim,
+}
+
+async fn submit(settings: Arc<SourceSettings>, slot_use: SlotUse) -> Result<Submission> {
     let client = settings.server.connect().await?;
     let mut followed = inspect(&client, &settings).await?;
     let token = ask_one(&client, "SELECT gen_random_uuid()::text", &[]).await?.get(0);
@@ -94,10 +106,12 @@ async fn submit(settings: Arc<SourceSettings>) -> Result<Submission> {
         _ => error,
     })?;
     followed.publication.check_allowed(&client, &settings, &followed.table).await?;
-    slot::check_available(&client, &dialer, &followed).await?;
+    if slot_use == SlotUse::Claim {
+        slot::check_available(&client, &dialer, &followed).await?;
+    }
     // A job with a snapshot creates its slot when it runs, so that a refused job leaves none behind.
     let mut start = None;
-    if settings.start != Start::Initial && !settings.is_slot_temporary {
+    if slot_use == SlotUse::Claim && settings.start != Start::Initial && !settings.is_slot_temporary {
         followed = slot::publish(&client, &dialer, followed).await?;
         start = Some(slot::create(&client, &dialer, &mut wire, &followed, &settings.slot).await?);
     }

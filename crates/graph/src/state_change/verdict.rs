@@ -36,8 +36,8 @@ const UNDO: &str = "undo the change";
 /// After an earlier edit, the recomputed rows can differ from the kept ones. No plan shows such an edit.
 const DROPS_ROWS: &str = "under 'table.exec.state.derived-ttl' it would drop its rows, which could then be \
     retracted with other values ('table.exec.state.changelog-ttl' bounds them without that)";
-/// The settings by which sources say where their data is.
-const LOCATING: [&str; 14] = [
+/// The settings by which connectors say where their data is.
+pub const LOCATING: [&str; 14] = [
     "path",
     "brokers",
     "topic",

@@ -1,0 +1,211 @@
+//! The driver of one named job: looks at its run, takes the next step, and writes down what came of it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::{oneshot, watch};
+use weir_core::{Backoff, JobId};
+use weir_proto::v1::NamedJobPhase as Phase;
+
+use super::runs;
+use super::succession::{Rejection, Succession, examine_revision};
+use crate::job::dispose::dispose;
+use crate::job::failure;
+use crate::job::launch::{self, NotLaunched};
+use crate::job::master::{CoordinatorContext, JobMessage};
+use crate::job::orders::TakenCheckpoint;
+use crate::job::table::NotAdmitted;
+use crate::named_book::{Book, Desired, Event, Step};
+use crate::splits::enumerate::enumerate;
+
+/// Time between two looks at a run that starts or is on probation.
+const WATCH_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause after a step that the store or the metadata has let down, and between two requested checkpoints.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Pauses between the tries to remove a checkpoint.
+const REMOVAL_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
+/// Its tries: for about an hour.
+const REMOVAL_TRIES_MAX: u32 = 64;
+
+type Books = watch::Receiver<Arc<Book>>;
+
+struct Driver {
+    context: CoordinatorContext,
+    name: String,
+    /// The job whose slots are kept for the next run.
+    slots_of: Option<JobId>,
+    /// When a checkpoint was asked for, and its answer.
+    asked: Option<(Duration, oneshot::Receiver<Result<TakenCheckpoint, String>>)>,
+}
+
+/// Drives a job until its book is removed.
+pub(super) async fn drive(books: Books, context: CoordinatorContext) {
+    let name = books.borrow().name.clone();
+    let driver = Driver { context: context.clone(), name, slots_of: None, asked: None };
+    // Side by side, so that a slow store holds up no rollback.
+    futures::future::join(driver.run(books.clone()), remove_obsolete(books, &context)).await;
+}
+
+impl Driver {
+    async fn run(mut self, mut books: Books) {
+        while books.has_changed().is_ok() {
+            let book = Arc::clone(&books.borrow_and_update());
+            let seen = runs::look(&book, &self.context.table);
+            // A job that is left to the next leader seems to be gone.
+            if self.context.table.is_closed() || self.context.deposed.is_cancelled() {
+                break;
+            }
+            let run = book.run_id().and_then(|id| self.context.table.live(id));
+            if let Some(run) = &run {
+                run.record.lock().is_on_probation = book.may_roll_back();
+            }
+            let is_changing = matches!(book.phase(), Phase::Checking | Phase::Cutting | Phase::Starting);
+            let keeps = book.desired() == Desired::Running && (is_changing || book.may_roll_back());
+            self.keep_slots(book.run_id().or(self.slots_of).filter(|_| keeps));
+            let step = book.step(&seen, self.context.clock.wall_unix_us() / 1000);
+            // The run may have ended since the look.
+            let rests = step == Step::Rest && run.is_some() == book.run.is_some();
+            let pause = self.take(step, &book).await;
+            let ended = run.map(|run| run.ended).unwrap_or_default();
+            tokio::select! {
+                biased;
+                _ = books.changed() => {}
+                () = ended.cancelled() => {}
+                () = self.context.clock.sleep(pause), if !rests => {}
+            }
+        }
+        self.keep_slots(None);
+    }
+
+    fn keep_slots(&mut self, job: Option<JobId>) {
+        if job != self.slots_of {
+            let cluster = &self.context.cluster;
+            std::mem::replace(&mut self.slots_of, job)
+                .into_iter()
+                .for_each(|of| cluster.keep_slots_no_more(of));
+            job.into_iter().for_each(|of| cluster.keep_slots(of));
+        }
+    }
+
+    /// Takes a step. Returns when to look again, unless the book changes or the run ends.
+    async fn take(&mut self, step: Step, book: &Book) -> Duration {
+        let taken = match step {
+            Step::Rest | Step::Watch => Ok(None),
+            Step::Record(event) => Ok(Some(event)),
+            Step::Check => self.examine(book).await.map(|_| Some(Event::Cuts(book.target))),
+            Step::Cut(id) => {
+                let cut = runs::cut(id, book, &self.context).await;
+                Ok(cut.err().map(|cause| Event::CutFailed(book.target, cause)))
+            }
+            Step::Cancel(id) => {
+                runs::cancel(id, book.alarm.clone(), &self.context).await;
+                Ok(None)
+            }
+            Step::Start => self.start(book).await,
+            Step::Checkpoint(id) => {
+                self.ask_checkpoint(id);
+                Ok(None)
+            }
+        };
+        let (event, pause) = match taken {
+            Ok(None) => return WATCH_INTERVAL,
+            Ok(Some(event)) => (event, WATCH_INTERVAL),
+            Err(Rejection { problems, may_pass: true, .. }) => {
+                (Event::Delayed(failure::listed(&problems)), RETRY_PAUSE)
+            }
+            Err(Rejection { problems, .. }) => {
+                (Event::Refused(book.target, failure::listed(&problems)), WATCH_INTERVAL)
+            }
+        };
+        record(&self.name, event, &self.context).await.map_or(RETRY_PAUSE, |_| pause)
+    }
+
+    async fn examine(&self, book: &Book) -> Result<Succession, Rejection> {
+        let declared = self.context.named.declaration(&self.name, book.target).await;
+        let graph = declared.map_err(|status| Rejection::of(status.message().to_owned()))?.graph;
+        let revision = book.revision(book.target).cloned().unwrap_or_default();
+        examine_revision(book, &revision, graph, &self.context).await
+    }
+
+    /// Starts a run of the target. Its connectors were checked when it was applied, outside of the pause.
+    async fn start(&mut self, book: &Book) -> Result<Option<Event>, Rejection> {
+        let Succession { mut job, found, judgement, one_way } = self.examine(book).await?;
+        job.splits = enumerate(&job.plan, &judgement.known, &self.context.listing()).await?;
+        job.risks = judgement.risks;
+        let written = record(&self.name, Event::Starts(book.target, one_way), &self.context).await;
+        if written.is_none_or(|book| book.run.is_none()) {
+            return Ok(None);
+        }
+        let by = book.revision(book.target).map_or("", |revision| &revision.shown.applied_by);
+        let (client, key) = (format!("for revision {} by {by}, the leader", book.target), runs::key(book));
+        loop {
+            let sender = (client.as_str(), Some(key));
+            match launch::submitted(job.clone(), found.clone(), sender, self.slots_of, &self.context).await {
+                Ok(id) => {
+                    self.keep_slots(Some(id));
+                    return Ok(Some(Event::Submitted(id)));
+                }
+                Err(NotLaunched::NotAdmitted(NotAdmitted::Closed)) => return Ok(None),
+                Err(NotLaunched::NotAdmitted(why)) => {
+                    record(&self.name, Event::NotSubmitted, &self.context).await;
+                    return Err(Rejection::of(why.to_string()));
+                }
+                // The next leader may find the job, so the run must stay in the book.
+                Err(error) => tracing::warn!(%error, "a run cannot be submitted yet"),
+            }
+            self.context.clock.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn ask_checkpoint(&mut self, id: JobId) {
+        let now = self.context.clock.monotonic();
+        let is_open = self.asked.as_mut().is_some_and(|(at, answer)| {
+            answer.try_recv() == Err(TryRecvError::Empty) || now < *at + RETRY_PAUSE
+        });
+        if let Some(run) =
+            self.context.table.live(id).filter(|run| !is_open && run.record.lock().retained.is_published)
+        {
+            let (reply, answer) = oneshot::channel();
+            self.asked = Some((now, answer));
+            // If the mailbox is full, the next look asks again.
+            let _ = run.mailbox.try_send(JobMessage::TakeCheckpoint(reply));
+        }
+    }
+}
+
+/// Writes an event into the book, and returns that. If it cannot, the same step is taken again.
+async fn record(name: &str, event: Event, context: &CoordinatorContext) -> Option<Book> {
+    let change = |book: &mut Book| {
+        book.on(event);
+        Ok(())
+    };
+    let written = context.named.change(name, change).await;
+    written.inspect_err(|status| tracing::warn!("{}", status.message())).ok()
+}
+
+/// Removes the checkpoints that later ones have replaced.
+async fn remove_obsolete(mut books: Books, context: &CoordinatorContext) {
+    while let Ok(book) = books.wait_for(|book| !book.obsolete.is_empty()).await.map(|book| Arc::clone(&book))
+    {
+        let (checkpoints, mut failures) = (&book.obsolete[0], 0);
+        for path in &checkpoints.paths {
+            while let Err(cause) = dispose(path, &checkpoints.store_keys, context).await {
+                failures += 1;
+                if cause.ends_with("[checkpoint-not-found]") {
+                    break;
+                } else if failures >= REMOVAL_TRIES_MAX {
+                    tracing::warn!(path, cause, "a checkpoint of an earlier run is left behind");
+                    break;
+                }
+                context.clock.sleep(REMOVAL_BACKOFF.longest(failures)).await;
+            }
+        }
+        if record(&book.name, Event::Removed(checkpoints.clone()), context).await.is_none() {
+            context.clock.sleep(RETRY_PAUSE).await;
+        }
+        if books.has_changed().is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Runs named jobs. Each has a driver, which carries out the steps that its book asks for. A revision runs as
+//! an ordinary job, from the checkpoint that the run before it has left.
+
+mod connectors;
+mod driver;
+mod one_way;
+mod runs;
+mod succession;
+
+use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
+
+pub(crate) use self::connectors::check_connectors;
+pub(crate) use self::succession::{Rejection, Succession, examine_revision};
+use crate::job::master::CoordinatorContext;
+
+/// The drivers of one term; cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Drivers {
+    context: CoordinatorContext,
+    stopped: CancellationToken,
+}
+
+impl Drivers {
+    /// Starts one for each book. All jobs must have their masters: a run without one counts as ended.
+    pub(crate) fn start(context: &CoordinatorContext, stopped: CancellationToken) -> Drivers {
+        let drivers = Drivers { context: context.clone(), stopped };
+        context.named.books().iter().for_each(|book| drivers.add(&book.name));
+        drivers
+    }
+
+    /// Starts that of a new book. It ends when the book is removed.
+    pub(crate) fn add(&self, name: &str) {
+        if let Some(books) = self.context.named.follow(name) {
+            let driving = Box::pin(driver::drive(books, self.context.clone()));
+            let driving = driving.instrument(tracing::info_span!("named", name));
+            tokio::spawn(self.stopped.clone().run_until_cancelled_owned(driving));
+        }
+    }
+
+    /// The next leader goes on from the books.
+    pub(crate) fn stop(&self) {
+        self.stopped.cancel();
+    }
+}

@@ -1,0 +1,52 @@
+//! Finds the changes after which the revision before cannot go on from the newest state.
+
+use weir_graph::plan::PlannedRole;
+use weir_graph::state_change::{LOCATING, operators_with_state, verdicts};
+use weir_graph::{Catalog, JobPlan, PlannedOperator};
+
+use crate::catalog::ConnectorCatalog;
+use crate::job::master::CoordinatorContext;
+use crate::job::submit::discarded_uid;
+
+/// The settings by which a source chooses its splits. It forgets its position in those that it loses.
+const CHOOSING: [&str; 3] = ["path", "topic", "topic_pattern"];
+
+/// Why `before` could not take the state back from `after`; empty if it could.
+pub(super) async fn one_way(before: JobPlan, after: JobPlan, context: &CoordinatorContext) -> String {
+    let catalog = ConnectorCatalog::new(context.registry.clone()).with_functions(context.functions.clone());
+    // It types expressions, as planning does.
+    let judging = weir_blocking::spawn(move || obstacle(&before, &after, &catalog).unwrap_or_default());
+    judging.await.unwrap_or_else(|error| format!("checking the way back broke: {error}"))
+}
+
+pub(super) fn operators(plan: &JobPlan, role: PlannedRole) -> impl Iterator<Item = &PlannedOperator> {
+    plan.vertices.iter().flat_map(|vertex| &vertex.operators).filter(move |operator| operator.role == role)
+}
+
+/// The operator of another plan that has this uid and role.
+pub(super) fn counterpart<'p>(of: &PlannedOperator, plan: &'p JobPlan) -> Option<&'p PlannedOperator> {
+    operators(plan, of.role).find(|other| other.uid == of.uid)
+}
+
+fn obstacle(before: &JobPlan, after: &JobPlan, catalog: &dyn Catalog) -> Option<String> {
+    let kept = operators_with_state(after, catalog);
+    if let Some((uid, _)) = operators_with_state(before, catalog).iter().find(|of| !kept.contains(of)) {
+        return Some(format!("'{}' would lack the rows since the change", discarded_uid(uid).unwrap_or(uid)));
+    }
+    let has_moved = |new: &PlannedOperator, names: &[&str]| {
+        let old = counterpart(new, before)?;
+        Some(names.iter().any(|name| old.settings.get(*name) != new.settings.get(*name)))
+    };
+    if let Some(source) =
+        operators(after, PlannedRole::Source).find(|of| has_moved(of, &CHOOSING) != Some(false))
+    {
+        return Some(format!("source '{}' would lose its position, and read rows again", source.uid));
+    }
+    if let Some(sink) = operators(after, PlannedRole::Sink).find(|of| has_moved(of, &LOCATING) == Some(true))
+    {
+        return Some(format!("the old place of '{}' would lack the rows since the change", sink.uid));
+    }
+    let problem = verdicts(after, before, catalog).into_iter().flat_map(|verdict| verdict.problems).next()?;
+    let reason = problem.reason.split("; undo the change").next().unwrap_or_default();
+    Some(format!("'{}' could not take its state back: {reason}", problem.operator))
+}

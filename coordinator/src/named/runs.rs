@@ -1,0 +1,148 @@
+//! Looks at the run of a named job, and ends it.
+
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use weir_core::JobId;
+use weir_proto::v1::{self, CheckpointStatus};
+
+use super::succession::PARALLELISM;
+use crate::job::master::{CoordinatorContext, JobMessage};
+use crate::job::orders::Reply;
+use crate::job::record::JobRecord;
+use crate::job::request_key::RequestKey;
+use crate::job::table::{JobHandle, JobTable};
+use crate::named_book::{Book, Checkpoints, Desired, Ending, RunEnd, RunHealth, Seen};
+use crate::states::JobState;
+use crate::timeline::{EventKind, event};
+
+/// Failures that say nothing about a revision.
+const OF_CLUSTER: [&str; 3] = ["worker-lost", "exchange-lost", "task-canceled"];
+/// How long a cut waits for the tasks to run, as after an election or a lost worker.
+const RESTART_WAIT: Duration = Duration::from_secs(10);
+/// How long it waits for its checkpoint, beyond twice the duration of the last one.
+const CHECKPOINT_WAIT: Duration = Duration::from_secs(60);
+const CUT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The key with which the next run is submitted.
+pub(super) fn key(book: &Book) -> RequestKey {
+    RequestKey::of(&format!("{}\0{}", book.name, book.run_key), &v1::SubmitJobRequest::default())
+}
+
+pub(super) fn look(book: &Book, table: &JobTable) -> Seen {
+    let id = book.run.as_ref().and_then(|_| book.run_id().or_else(|| table.started_by(key(book))));
+    let Some(id) = id else { return Seen::Absent };
+    let live = || table.live(id).map(|run| Seen::Live(id, health(&run.record.lock())));
+    let ended = || Some(Seen::Ended(id, end(&*table.ended_job(id)?)?));
+    // `weir publish` brings an ended job back.
+    live().or_else(ended).or_else(live).unwrap_or(Seen::Absent)
+}
+
+fn in_words(failure: &v1::Failure) -> String {
+    let place = if failure.operator.is_empty() { String::new() } else { format!("'{}': ", failure.operator) };
+    format!("{place}{} [{}]", failure.chain.join(": "), failure.code)
+}
+
+fn checkpoints_fail(record: &JobRecord) -> Option<&v1::JobEvent> {
+    let is_open = record.timeline.is_open(EventKind::CheckpointsFailing, EventKind::CheckpointsBack);
+    record.timeline.newest(EventKind::CheckpointsFailing).filter(|_| is_open)
+}
+
+fn health(record: &JobRecord) -> RunHealth {
+    let timeline = &record.timeline;
+    let restarts = timeline.events().iter().filter(|event| event.kind == EventKind::Restarting.word());
+    let failures = restarts.flat_map(|event| &event.failure).filter(|of| !OF_CLUSTER.contains(&&*of.code));
+    let running_since = timeline.newest(EventKind::Running).or(timeline.events().last());
+    let checkpointed_at = record.history.last_completed().map_or(0, |last| last.triggered_at_unix_ms);
+    RunHealth {
+        running_since: running_since.filter(|_| record.state() == JobState::Running).map(|of| of.at_unix_ms),
+        checkpointed_at: Some(checkpointed_at)
+            .filter(|_| record.has_published && !record.retained.checkpoints.is_empty()),
+        failures: failures.map(in_words).collect(),
+        stall: checkpoints_fail(record)
+            .or(timeline.output_delay())
+            .map(|of| (of.at_unix_ms, of.text.clone())),
+    }
+}
+
+/// `None` if the archive does not say what the job has left.
+fn end(job: &v1::JobDetails) -> Option<RunEnd> {
+    let v1::RetainedState { checkpoints: paths, is_published, savepoint } = job.retained.clone()?;
+    let cause = job.failure.as_ref().map(in_words).unwrap_or_default();
+    let ending = match job.summary.as_ref()?.state() {
+        _ if job.has_unpublished_output => Ending::Unpublished(cause),
+        v1::JobState::Canceled => Ending::Canceled,
+        v1::JobState::Finished if savepoint.is_empty() => Ending::Finished,
+        v1::JobState::Finished => Ending::Stopped(savepoint),
+        _ => Ending::Failed(cause),
+    };
+    let keys = job.config.iter().filter(|(key, value)| key.starts_with("s3.") && !value.is_empty());
+    let store_keys = keys.map(|(key, value)| (key.clone(), value.clone())).collect();
+    let mut latest = job.checkpoints.iter().flat_map(|overview| &overview.latest);
+    let last = latest.find(|checkpoint| checkpoint.status() == CheckpointStatus::Completed);
+    Some(RunEnd {
+        ending,
+        checkpoints: Checkpoints { paths, store_keys },
+        is_published,
+        checkpointed_at: last.map(|last| last.triggered_at_unix_ms).filter(|at| *at > 0),
+        parallelism: job.config.get(PARALLELISM).cloned().unwrap_or_default(),
+    })
+}
+
+/// `None` if the master has ended without an answer.
+async fn ask(run: &JobHandle, message: fn(Reply<()>) -> JobMessage) -> Option<Result<(), String>> {
+    let (reply, answer) = oneshot::channel();
+    run.mailbox.send(message(reply)).await.ok()?;
+    answer.await.ok()
+}
+
+/// Ends a run at a checkpoint behind which its sources stop, so that no sink gets a row twice. One that
+/// cannot take a checkpoint ends at its last, since the next revision may be its cure.
+///
+/// **Errors**: the checkpoint of an upgrade has failed in a healthy run, which goes on.
+pub(super) async fn cut(id: JobId, book: &Book, context: &CoordinatorContext) -> Result<(), String> {
+    let Some(run) = context.table.live(id) else { return Ok(()) };
+    let text = match book.desired() {
+        Desired::Running => format!("the job stops at a checkpoint, for revision {}", book.target),
+        Desired::Suspended => "the job is suspended at a checkpoint".to_owned(),
+        Desired::Deleted | Desired::Purged => "the job is deleted, and stops at a checkpoint".to_owned(),
+    };
+    context.table.tell(id, event(EventKind::Ordered, text)).await;
+    let counts = || {
+        let record = run.record.lock();
+        (record.restart_count(), record.history.failed_count(), checkpoints_fail(&record).is_none())
+    };
+    let last_us = run.record.lock().history.last_completed().map_or(0, |last| last.duration_us);
+    let (patience, began) = (CHECKPOINT_WAIT + Duration::from_micros(last_us) * 2, context.clock.monotonic());
+    while context.clock.monotonic() < began + RESTART_WAIT {
+        let (restarts, failures, was_healthy) = counts();
+        let answer = tokio::select! {
+            biased;
+            answer = ask(&run, JobMessage::HandOver) => answer,
+            () = context.clock.sleep(patience) => break,
+        };
+        let Some(Err(why)) = answer else {
+            run.ended.cancelled().await;
+            return Ok(());
+        };
+        let (restarts_now, failures_now, is_healthy) = counts();
+        if restarts_now == restarts && failures_now > failures && !is_healthy {
+            match was_healthy && book.desired() == Desired::Running {
+                true => return Err(why),
+                false => break,
+            }
+        }
+        context.clock.sleep(CUT_PAUSE).await;
+    }
+    cancel(id, "the job takes no checkpoint now, and ends at its last".to_owned(), context).await;
+    Ok(())
+}
+
+/// Ends a run at its last checkpoint.
+pub(super) async fn cancel(id: JobId, why: String, context: &CoordinatorContext) {
+    let Some(run) = context.table.live(id) else { return };
+    context.table.tell(id, event(EventKind::Ordered, why)).await;
+    // It refuses only if it is finishing by itself.
+    ask(&run, JobMessage::Cancel).await;
+    run.ended.cancelled().await;
+}

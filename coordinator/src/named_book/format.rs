@@ -1,0 +1,170 @@
+//! What is stored of a named job. Numbers of fields are never used again for something else.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message;
+use weir_checkpoint::{CheckpointError, envelope};
+use weir_proto::v1;
+
+const MAGIC: &str = "weir-named";
+const FORMAT_VERSION: u32 = 1;
+
+/// Everything about a named job but the plans and texts of its revisions.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Book {
+    #[prost(string, tag = "1")]
+    pub(crate) name: String,
+    /// Drawn at first, and raised with each run. The next leader recognises the job of a run by it.
+    #[prost(uint64, tag = "2")]
+    pub(crate) run_key: u64,
+    #[prost(enumeration = "Desired", tag = "3")]
+    pub(crate) desired: i32,
+    /// The revision that is to run.
+    #[prost(uint32, tag = "4")]
+    pub(crate) target: u32,
+    /// Oldest first.
+    #[prost(message, repeated, tag = "5")]
+    pub(crate) revisions: Vec<Revision>,
+    /// At most one, so two revisions never run at once.
+    #[prost(message, optional, tag = "6")]
+    pub(crate) run: Option<Run>,
+    #[prost(message, required, tag = "7")]
+    pub(crate) state: State,
+    #[prost(enumeration = "Halt", tag = "8")]
+    pub(crate) halt: i32,
+    /// Checkpoints of earlier runs that are still to be removed.
+    #[prost(message, repeated, tag = "9")]
+    pub(crate) obsolete: Vec<Checkpoints>,
+    /// What needs a person.
+    #[prost(string, tag = "10")]
+    pub(crate) alarm: String,
+    /// Its details, which may quote rows.
+    #[prost(string, tag = "11")]
+    pub(crate) alarm_cause: String,
+    #[prost(message, optional, tag = "12")]
+    pub(crate) owner: Option<v1::JobOwner>,
+    /// The revision of the present or last run.
+    #[prost(uint32, tag = "13")]
+    pub(crate) last_started: u32,
+    /// The last savepoints that it has gone on from. One that stays in a script must not rewind it again.
+    #[prost(string, repeated, tag = "14")]
+    pub(crate) restored_from: Vec<String>,
+}
+
+/// What its user wants of a named job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
+#[repr(i32)]
+pub(crate) enum Desired {
+    Running = 0,
+    Suspended = 1,
+    Deleted = 2,
+    Purged = 3,
+}
+
+/// Why no run starts until a user acts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
+#[repr(i32)]
+pub(crate) enum Halt {
+    No = 0,
+    Failed = 1,
+    Finished = 2,
+}
+
+/// One declaration of the job.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Revision {
+    /// What users see of it.
+    #[prost(message, required, tag = "1")]
+    pub(crate) shown: v1::Revision,
+    /// That of its request.
+    #[prost(string, tag = "2")]
+    pub(crate) key: String,
+    #[prost(string, repeated, tag = "3")]
+    pub(crate) discard: Vec<String>,
+    #[prost(bool, tag = "4")]
+    pub(crate) is_fresh: bool,
+    #[prost(string, tag = "5")]
+    pub(crate) restore_path: String,
+    #[prost(uint64, tag = "6")]
+    pub(crate) probation_ms: u64,
+    /// The revision whose state it has taken over; 0 for none.
+    #[prost(uint32, tag = "7")]
+    pub(crate) previous: u32,
+    /// From then on `is_fresh` and `restore_path` no longer count.
+    #[prost(bool, tag = "8")]
+    pub(crate) has_checkpointed: bool,
+    /// `parallelism.default` as declared; empty if it is not.
+    #[prost(string, tag = "9")]
+    pub(crate) declared_parallelism: String,
+    /// The same at the end of its last run.
+    #[prost(string, tag = "10")]
+    pub(crate) last_parallelism: String,
+}
+
+/// A job that runs a revision.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Run {
+    #[prost(uint32, tag = "1")]
+    pub(crate) revision: u32,
+    /// Empty until it is known to be submitted.
+    #[prost(string, tag = "2")]
+    pub(crate) job_id: String,
+    /// The leader ends it. Without this, its cancellation is a user's.
+    #[prost(bool, tag = "3")]
+    pub(crate) is_cutting: bool,
+    /// When its first checkpoint was seen.
+    #[prost(int64, optional, tag = "4")]
+    pub(crate) checkpointed_at_unix_ms: Option<i64>,
+}
+
+/// What the next run goes on from, unless the present one has a checkpoint.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct State {
+    /// The revision that has written it. While that is 0 and there is no path, the job starts empty.
+    #[prost(uint32, tag = "1")]
+    pub(crate) writer: u32,
+    /// Empty if the writer has left none.
+    #[prost(string, tag = "2")]
+    pub(crate) path: String,
+    /// Whether the output in it is known to be published.
+    #[prost(bool, tag = "3")]
+    pub(crate) is_published: bool,
+    /// What is removed when a later run has a checkpoint. A savepoint belongs to its user.
+    #[prost(message, optional, tag = "4")]
+    pub(crate) owned: Option<Checkpoints>,
+    /// When an upgrade stopped the writer.
+    #[prost(int64, optional, tag = "5")]
+    pub(crate) cut_at_unix_ms: Option<i64>,
+}
+
+/// The checkpoints that a run has left.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Checkpoints {
+    /// Oldest first.
+    #[prost(string, repeated, tag = "1")]
+    pub(crate) paths: Vec<String>,
+    /// How their store is reached.
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub(crate) store_keys: BTreeMap<String, String>,
+}
+
+/// The large part of a revision, which never changes.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Declaration {
+    /// With its code and models.
+    #[prost(message, required, tag = "1")]
+    pub(crate) graph: v1::JobGraph,
+    #[prost(message, required, tag = "2")]
+    pub(crate) document: v1::JobDocument,
+}
+
+pub(super) fn seal(value: &impl Message) -> Bytes {
+    envelope::seal(MAGIC, FORMAT_VERSION, &value.encode_to_vec())
+}
+
+pub(super) fn open<T: Message + Default>(bytes: &[u8], place: &str) -> Result<T, CheckpointError> {
+    let (_, body) = envelope::open(MAGIC, FORMAT_VERSION, bytes, place)?;
+    T::decode(body)
+        .map_err(|error| CheckpointError::Malformed { place: place.to_owned(), reason: error.to_string() })
+}

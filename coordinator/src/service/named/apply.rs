@@ -1,0 +1,277 @@
+//! `ApplyJob`: compares a declaration with what the job has, checks it, and adds it as a revision.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message;
+use tonic::Status;
+use weir_core::{JobId, Problem};
+use weir_proto::v1::{self, ApplyOutcome, NamedJobPhase as Phase};
+
+use super::{NamedJobs, to_its_end};
+use crate::job::replacing::{replacing_sink, with_settings_at_submission};
+use crate::job::submit::{repeated_output, whole_job, with_functions};
+use crate::named::{Rejection, Succession, check_connectors, examine_revision};
+use crate::named_book::{Application, Book, Declaration, Novelty, Revision};
+use crate::service::document::PlannedDocument;
+use crate::service::upgrade::older_process;
+
+const NAME_BYTES_MAX: usize = 128;
+const PROBATION_MS: u64 = 5 * 60 * 1000;
+const PROBATION_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
+/// How long a check waits for a change that is under way, whose state it should see.
+const CHANGE_WAIT: Duration = Duration::from_secs(5);
+const RETENTION: &str = "execution.checkpointing.externalized-checkpoint-retention";
+const RETAIN: &str = "RETAIN_ON_CANCELLATION";
+
+/// An apply or a rollback.
+pub(super) struct Order {
+    /// With the name of the job, and without its document and graph.
+    pub(super) request: v1::ApplyJobRequest,
+    pub(super) document: v1::JobDocument,
+    pub(super) planned: Result<PlannedDocument, Vec<v1::DocumentProblem>>,
+    /// The revision that a rollback repeats.
+    pub(super) copy_of: u32,
+}
+
+/// **Errors**: the first field that is past its limit.
+pub(super) fn check_request(request: &v1::ApplyJobRequest) -> Result<(), String> {
+    let sizes = [
+        ("name", request.name.len(), NAME_BYTES_MAX),
+        ("key", request.key.len(), 64),
+        ("owner.uid", request.owner.as_ref().map_or(0, |owner| owner.uid.len()), 128),
+        ("restore_path", request.restore_path.len(), 4096),
+        ("discard", request.discard.iter().map(|uid| uid.len() + 1).sum(), 16 * 1024),
+    ];
+    match sizes.into_iter().find(|(_, bytes, max)| bytes > max) {
+        Some((field, bytes, max)) => Err(format!("'{field}' has {bytes} bytes; at most {max}")),
+        None if request.probation_ms > Some(PROBATION_MS_MAX) => {
+            Err("a probation takes at most 7 d".to_owned())
+        }
+        None if request.fresh && !request.restore_path.is_empty() => {
+            Err("a job starts either without state or from a savepoint: give one of the two".to_owned())
+        }
+        None => Ok(()),
+    }
+}
+
+/// Names stand in keys, paths and addresses, and wherever an id can.
+pub(super) fn check_name(name: &str) -> Result<(), Vec<v1::DocumentProblem>> {
+    let reason = match name {
+        "" => "the job has no name: SET 'pipeline.name' in the script, or name it in the request".to_owned(),
+        _ if name.parse::<JobId>().is_ok() => format!("'{name}' would be taken for a job id: choose another"),
+        _ if name.len() <= NAME_BYTES_MAX
+            && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) =>
+        {
+            return Ok(());
+        }
+        _ => format!(
+            "'{name}' cannot name an applied job: use up to {NAME_BYTES_MAX} ASCII letters, digits, '.', '_' \
+             and '-', beginning with a letter or digit, in the file or with --name"
+        ),
+    };
+    Err(vec![v1::DocumentProblem { field: "name".to_owned(), reason, ..Default::default() }])
+}
+
+/// Leaders of all versions should agree on this, or the same file would restart its job once.
+fn digest(graph: &v1::JobGraph) -> String {
+    let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
+    for text in BTreeMap::from_iter(&graph.config).into_iter().flat_map(<[&String; 2]>::from) {
+        digest.update(&text.encode_length_delimited_to_vec());
+    }
+    let mut operators = Vec::from_iter(&graph.operators);
+    operators.sort_by_key(|operator| &operator.uid);
+    operators.iter().for_each(|operator| digest.update(&operator.encode_length_delimited_to_vec()));
+    digest.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn application(request: v1::ApplyJobRequest, graph: &v1::JobGraph, shown: v1::Revision) -> Application {
+    let revision = Revision {
+        shown: v1::Revision { status: v1::RevisionStatus::Pending.into(), ..shown },
+        key: request.key,
+        discard: request.discard,
+        is_fresh: request.fresh,
+        restore_path: request.restore_path,
+        probation_ms: request.probation_ms.unwrap_or(PROBATION_MS),
+        declared_parallelism: graph.config.get("parallelism.default").cloned().unwrap_or_default(),
+        ..Revision::default()
+    };
+    let (retries, suspends, owner) = (request.retry, request.suspend, request.owner);
+    Application { revision, retries, suspends, owner, base: request.base_revision }
+}
+
+fn outcome(novelty: Novelty, book: &Book) -> (ApplyOutcome, u32) {
+    match novelty {
+        Novelty::New => (ApplyOutcome::Applied, book.next_number()),
+        Novelty::Known(outcome, number) | Novelty::Repeated(outcome, number) => (outcome, number),
+    }
+}
+
+impl NamedJobs {
+    pub(super) async fn apply(
+        &self,
+        order: Order,
+        caller: v1::Caller,
+    ) -> Result<v1::ApplyJobResponse, Status> {
+        self.confirm_lead().await?;
+        let name = order.request.name.clone();
+        let answer = match self.book_of(&name).is_stale(order.request.owner.as_ref())? {
+            true => v1::ApplyJobResponse { outcome: ApplyOutcome::Stale.into(), ..Default::default() },
+            false => Box::pin(self.answer(order, caller.name.clone())).await?,
+        };
+        let job = self.context.named.book(&name).map(|book| book.shown(caller.role()));
+        Ok(v1::ApplyJobResponse { job, ..answer })
+    }
+
+    /// An empty one for a job that is new.
+    fn book_of(&self, name: &str) -> Arc<Book> {
+        self.context
+            .named
+            .book(name)
+            .unwrap_or_else(|| Arc::new(Book { name: name.to_owned(), ..Book::default() }))
+    }
+
+    async fn answer(&self, order: Order, applied_by: String) -> Result<v1::ApplyJobResponse, Status> {
+        let Order { request, document, planned, copy_of } = order;
+        let mut answer = v1::ApplyJobResponse { outcome: ApplyOutcome::Refused.into(), ..Default::default() };
+        let planned = match planned {
+            Ok(planned) => planned,
+            Err(problems) => return Ok(v1::ApplyJobResponse { problems, ..answer }),
+        };
+        let placed = |problems: &[Problem]| Vec::from_iter(problems.iter().map(|of| planned.placed(of)));
+        let (name, is_dry) = (request.name.clone(), request.dry_run);
+        let mut graph = v1::JobGraph { name: name.clone(), ..planned.graph.clone() };
+        let mut risks = Vec::new();
+        if graph
+            .config
+            .insert(RETENTION.into(), RETAIN.into())
+            .is_some_and(|own| !own.eq_ignore_ascii_case(RETAIN))
+        {
+            risks.extend(whole_job(RETENTION, "it has no effect: a named job keeps its state".to_owned()));
+        }
+        let mut graph = match with_functions(graph, &self.context).await {
+            Ok(graph) => graph,
+            Err(problems) => return Ok(v1::ApplyJobResponse { problems: placed(&problems), ..answer }),
+        };
+        let applied_at_unix_ms = self.context.clock.wall_unix_us() / 1000;
+        let book = self.book_of(&name);
+        let digest = book.revision(copy_of).map_or_else(|| digest(&graph), |of| of.shown.digest.clone());
+        let shown = v1::Revision { digest, applied_by, applied_at_unix_ms, copy_of, ..Default::default() };
+        let has_savepoint = !request.restore_path.is_empty();
+        let mut application = application(request, &graph, shown);
+        let novelty = book.novelty(&mut application)?;
+        if has_savepoint && application.revision.restore_path.is_empty() {
+            let reason =
+                "it is ignored, since the job has gone on from it; `weir delete --purge` forgets that";
+            risks.extend(whole_job("fromSavepoint", reason.to_owned()));
+        }
+        if novelty == Novelty::New {
+            match self.check(&application.revision, &mut graph).await {
+                Ok(Succession { judgement, one_way, .. }) => {
+                    application.revision.shown.one_way.clone_from(&one_way);
+                    (answer.verdicts, answer.one_way) = (judgement.verdicts, one_way);
+                    risks.extend(judgement.risks);
+                }
+                Err(Rejection { problems, verdicts, .. }) => {
+                    let (problems, warnings) = (placed(&problems), placed(&risks));
+                    return Ok(v1::ApplyJobResponse { problems, verdicts, warnings, ..answer });
+                }
+            }
+            if book.owner.is_some() && application.owner.is_none() && !book.is_deleted() {
+                let reason = "a resource declares this job, and its next change replaces this revision";
+                risks.extend(whole_job("", reason.to_owned()));
+            }
+        }
+        let (outcome, revision) = match is_dry {
+            true => outcome(novelty, &book),
+            false => {
+                to_its_end(self.clone().commit(application, novelty, Declaration { graph, document })).await?
+            }
+        };
+        let warnings = [planned.warnings.clone(), placed(&risks)].concat();
+        Ok(v1::ApplyJobResponse { outcome: outcome.into(), revision, warnings, ..answer })
+    }
+
+    /// Everything that can be known of a revision without starting it. Adds to its graph what its sinks
+    /// decide by their systems, so that no later run needs to ask them.
+    async fn check(&self, revision: &Revision, graph: &mut v1::JobGraph) -> Result<Succession, Rejection> {
+        let context = &self.context;
+        if let Some((who, version)) = older_process(context).await {
+            let reason = format!("{who} has version {version}, without named jobs: finish the upgrade first");
+            return Err(Rejection::of(reason));
+        }
+        if let Some(mut books) = context.named.follow(&graph.name) {
+            let is_settled = |book: &Arc<Book>| {
+                !matches!(book.phase(), Phase::Checking | Phase::Cutting | Phase::Starting)
+            };
+            tokio::select! {
+                biased;
+                () = async { drop(books.wait_for(is_settled).await) } => {}
+                () = context.clock.sleep(CHANGE_WAIT) => {}
+            }
+        }
+        let (book, mut revision) = (self.book_of(&graph.name), revision.clone());
+        let namesake = context.table.all_live().into_iter().find(|(_, job)| {
+            let record = job.record.lock();
+            record.name() == graph.name && !record.state().is_final()
+        });
+        if let Some((id, _)) =
+            namesake.filter(|_| book.revisions.is_empty() || book.phase() == Phase::Deleted)
+        {
+            let cure = "stop it with a savepoint and apply with -s, or choose another name";
+            return Err(
+                whole_job("name", format!("job {id} has this name, and was not applied: {cure}")).into()
+            );
+        }
+        revision.shown.number = book.next_number();
+        let mut succession = examine_revision(&book, &revision, graph.clone(), context).await?;
+        let plan = &succession.job.plan;
+        if plan.options.checkpoints.interval.is_none() {
+            let reason =
+                "a named job hands its state over in checkpoints: set an interval above 0".to_owned();
+            return Err(whole_job("execution.checkpointing.interval", reason).into());
+        }
+        if let Some(sink) = replacing_sink(plan, &context.registry) {
+            let cure = "run such a job once, with `weir sql` or `weir run`";
+            return Err(Rejection::of(format!("'{}' replaces rows when its input ends: {cure}", sink.uid)));
+        }
+        if let Some(fixed) = with_settings_at_submission(&succession.job, graph, &context.listing()).await? {
+            succession = examine_revision(&book, &revision, fixed.clone(), context).await?;
+            *graph = fixed;
+        }
+        let mut risks = check_connectors(&succession, context).await?;
+        if let Some((origin, point)) = succession.found.as_ref().filter(|_| !revision.restore_path.is_empty())
+        {
+            risks.extend(repeated_output(&succession.job, (origin, &point.manifest), None, context));
+        }
+        succession.judgement.risks.extend(risks);
+        Ok(succession)
+    }
+
+    /// Writes an application into the book, which may have changed during its check.
+    async fn commit(
+        self,
+        mut application: Application,
+        expected: Novelty,
+        declaration: Declaration,
+    ) -> Result<(ApplyOutcome, u32), Status> {
+        let turn = self.context.named.turn().await;
+        let mut book = Arc::unwrap_or_clone(self.book_of(&declaration.graph.name));
+        let (novelty, is_first) = (book.novelty(&mut application)?, book.revisions.is_empty());
+        if novelty == Novelty::New && expected != Novelty::New {
+            return Err(Status::aborted("another change of the job came first: apply this one again"));
+        }
+        if is_first {
+            book.run_key = self.context.stores.draw();
+        }
+        let outcome = outcome(novelty, &book);
+        book.apply(application, novelty);
+        turn.write(&book, Some(&declaration).filter(|_| novelty == Novelty::New)).await?;
+        if is_first {
+            self.drivers.add(&book.name);
+        }
+        Ok(outcome)
+    }
+}
