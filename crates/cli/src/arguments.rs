@@ -28,7 +28,7 @@ pub const HTTP_DEFAULT: &str = "127.0.0.1:8081";
 /// Weir, a distributed stream processor.
 #[derive(Parser, Debug)]
 #[command(name = "weir", version = env!("WEIR_VERSION"), about, propagate_version = true)]
-#[command(subcommands([crate::state::command()]))]
+#[command(subcommands(crate::further_commands()))]
 pub struct Arguments {
     /// What to do.
     #[command(subcommand)]
@@ -256,7 +256,7 @@ pub struct JobOptions {
     /// Which cluster.
     #[command(flatten)]
     pub target: Target,
-    /// The job's id, or enough of its beginning.
+    /// The job's name, or its id, or enough of the beginning of that.
     pub job: String,
 }
 
@@ -281,7 +281,7 @@ pub struct SavepointOptions {
     /// Which cluster.
     #[command(flatten)]
     pub target: Target,
-    /// The job's id, or enough of its beginning.
+    /// The job's name, or its id, or enough of the beginning of that.
     #[arg(required_unless_present = "dispose")]
     pub job: Option<String>,
     /// Directory or URL for the savepoint. Default: execution.checkpointing.savepoint-dir of the job.
@@ -321,7 +321,7 @@ pub struct TransactionOptions {
     /// The cluster whose jobs are compared.
     #[command(flatten)]
     pub target: Target,
-    /// Only the ids of this job: its id, or enough of its beginning. Its brokers are asked.
+    /// Only the ids of this job: its name or id. Its brokers are asked.
     #[arg(required_unless_present = "brokers")]
     pub job: Option<String>,
     /// The brokers, as HOST:PORT,... Works without a coordinator too.

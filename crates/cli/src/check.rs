@@ -28,17 +28,7 @@ pub(crate) async fn show(
     place: Option<&dyn Fn(&str) -> String>,
 ) -> anyhow::Result<Vec<Problem>> {
     let answer = weir_client::submission::check(address, run::request(job, restore)?).await?;
-    let names = ["OPERATOR", "KIND", "STATE", "REMARKS"];
-    let names = place.map(|_| "PLACE").into_iter().chain(names);
-    let mut table = Table::new(&Vec::from_iter(names.map(|name| (name, Align::Left))));
-    for verdict in &answer.verdicts {
-        let (uid, state) = (&verdict.operator, fate(verdict.fate()).to_owned());
-        let cells = [uid.clone(), verdict.kind.clone(), state, verdict.remarks.join("; ")];
-        table.row(place.map(|place| place(uid)).into_iter().chain(cells).collect());
-    }
-    if !answer.verdicts.is_empty() {
-        line(table.text().trim_end());
-    }
+    print_verdicts(&answer.verdicts, place);
     for risk in answer.risks.into_iter().map(problem_from_proto) {
         warning(&format!("Risk: {risk}"));
     }
@@ -46,6 +36,21 @@ pub(crate) async fn show(
         line("The job can start from this savepoint. Nothing was started.");
     }
     Ok(answer.problems.into_iter().map(problem_from_proto).collect())
+}
+
+/// Prints what becomes of the state of each operator.
+pub(crate) fn print_verdicts(verdicts: &[v1::StateVerdict], place: Option<&dyn Fn(&str) -> String>) {
+    let names = ["OPERATOR", "KIND", "STATE", "REMARKS"];
+    let names = place.map(|_| "PLACE").into_iter().chain(names);
+    let mut table = Table::new(&Vec::from_iter(names.map(|name| (name, Align::Left))));
+    for verdict in verdicts {
+        let (uid, state) = (&verdict.operator, fate(verdict.fate()).to_owned());
+        let cells = [uid.clone(), verdict.kind.clone(), state, verdict.remarks.join("; ")];
+        table.row(place.map(|place| place(uid)).into_iter().chain(cells).collect());
+    }
+    if !verdicts.is_empty() {
+        line(table.text().trim_end());
+    }
 }
 
 fn fate(fate: v1::StateFate) -> &'static str {

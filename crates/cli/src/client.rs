@@ -3,8 +3,11 @@
 pub use weir_client::connection::{Client, channel, connect, refused, signed};
 use weir_client::jobs::{self as api, SAVEPOINT_DIR};
 pub use weir_client::jobs::{absolute_directory, find as find_job, list as jobs};
+use weir_client::named::NamedJobs;
+use weir_proto::v1;
 
 use crate::arguments::{CancelOptions, JobOptions, RescaleOptions, SavepointOptions, StopOptions, Target};
+use crate::named::listing;
 use crate::output::line;
 use crate::report;
 
@@ -12,13 +15,26 @@ use crate::report;
 pub async fn list(options: &Target) -> anyhow::Result<()> {
     let mut client = connect(&options.coordinator).await?;
     line(&report::list(&jobs(&mut client).await?));
+    let named = NamedJobs::connect(&options.coordinator).await?.list().await?;
+    if !named.is_empty() {
+        line(&format!("\n{}", listing::jobs(&named)));
+    }
     Ok(())
 }
 
 /// `weir info`.
 pub async fn info(options: &JobOptions) -> anyhow::Result<()> {
-    let (mut client, job_id) = open(options).await?;
-    line(&report::info(&api::details(&mut client, &job_id).await?));
+    let mut client = connect(&options.target.coordinator).await?;
+    let job_id = find_job(&mut client, &options.job).await;
+    let named = NamedJobs::connect(&options.target.coordinator).await?.list().await?;
+    let is_meant =
+        |job: &&v1::NamedJob| job_id.as_ref().map_or(job.name == options.job, |id| job.job_id == *id);
+    let status = named.iter().find(is_meant).map(listing::status);
+    status.iter().for_each(|status| line(status));
+    // A named job may have had no run yet, or none that the archive still has.
+    if job_id.is_ok() || status.is_none() {
+        line(&report::info(&api::details(&mut client, &job_id?).await?));
+    }
     Ok(())
 }
 
@@ -53,7 +69,12 @@ pub async fn stop(options: &StopOptions) -> anyhow::Result<()> {
     let request =
         api::stop_request(&mut client, &job_id, options.savepoint_path.as_deref(), options.drain).await?;
     if !request.savepoint {
+        let named = NamedJobs::connect(&options.job.target.coordinator).await?.list().await?;
         api::stop(&mut client, request).await?;
+        if let Some(job) = named.iter().find(|job| job.job_id == job_id && !options.drain) {
+            line(&format!("Suspending '{0}' with its state: `weir resume {0}` starts it again.", job.name));
+            return Ok(());
+        }
         line(&format!(
             "Stopping job {job_id} without a savepoint: \
              --savepointPath or {SAVEPOINT_DIR} says where one goes."

@@ -40,6 +40,11 @@ pub async fn run_at(command: DlqCommand, coordinator: &str) -> anyhow::Result<()
     let job_id = jobs::find(&mut client, prefix).await?;
     let job = jobs::details(&mut client, &job_id).await?;
     let kept = KeptLetters::fetch(&mut client, &job_id).await?;
+    let mut earlier = jobs::list(&mut client).await?;
+    earlier.retain(|other| other.name == prefix && other.job_id != job_id);
+    if !earlier.is_empty() {
+        warning(&format!("Earlier runs of '{prefix}' keep their own letters: `weir list` has their ids."));
+    }
     if kept.count < job.dropped_records {
         warning(&format!(
             "Only {} of {} letters are in {}: see 'dead-letters.keep' in docs/jobs/dead-letters.md.",
@@ -62,10 +67,10 @@ async fn run_on(command: DlqCommand, places: &Places) -> anyhow::Result<()> {
     }
 }
 
-/// The id that names the job, or its beginning. A file of that name comes first.
+/// The name or id of the job. A file of that name comes first.
 fn job_id(options: &PlaceOptions) -> Option<&str> {
     let name = options.job.as_ref().filter(|file| options.letters.is_none() && !file.is_file())?.to_str();
-    name.filter(|name| name.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    name.filter(|name| !name.contains('/') && ![".yaml", ".yml", ".json"].iter().any(|of| name.ends_with(of)))
 }
 
 fn places(options: &PlaceOptions) -> anyhow::Result<Places> {

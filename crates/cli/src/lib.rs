@@ -7,6 +7,8 @@ pub mod arguments;
 mod check;
 pub mod client;
 pub mod connectors;
+#[cfg(feature = "kubernetes")]
+mod controller;
 pub mod coordinators;
 mod demo;
 pub mod dlq;
@@ -17,6 +19,7 @@ pub mod job_file;
 pub mod lag;
 pub mod logging;
 pub mod manual;
+mod named;
 pub mod network;
 pub mod output;
 pub mod progress;
@@ -39,7 +42,7 @@ pub mod workers;
 
 use std::sync::OnceLock;
 
-use clap::{ArgMatches, CommandFactory, FromArgMatches};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
 use weir::Engine;
 pub use weir::embedded;
 use weir_coordinator::CoordinatorError;
@@ -68,6 +71,16 @@ pub fn main_with(engine: Engine) -> ! {
     main()
 }
 
+/// The commands that are no variants of [`Command`].
+fn further_commands() -> impl Iterator<Item = clap::Command> {
+    let single = [
+        state::command(),
+        #[cfg(feature = "kubernetes")]
+        controller::command(),
+    ];
+    named::commands().into_iter().chain(single)
+}
+
 /// The `--memory` of whichever command has one.
 fn memory_of(matches: &ArgMatches) -> Option<u64> {
     let mut commands = std::iter::successors(Some(matches), |of| of.subcommand().map(|(_, own)| own));
@@ -77,9 +90,9 @@ fn memory_of(matches: &ArgMatches) -> Option<u64> {
 /// Reads the arguments, runs the command, and prints errors on standard error.
 pub fn main() -> ! {
     let matches = Arguments::command().get_matches();
-    let arguments = match matches.subcommand_matches(state::NAME) {
-        Some(own) => state::common_arguments(own),
-        None => Arguments::from_arg_matches(&matches),
+    let arguments = match matches.subcommand() {
+        Some((name, own)) if !Command::has_subcommand(name) => state::common_arguments(own),
+        _ => Arguments::from_arg_matches(&matches),
     };
     let arguments = arguments.unwrap_or_else(|error| error.exit());
     let failure =
@@ -126,8 +139,12 @@ async fn execute(command: Command, matches: &ArgMatches) -> anyhow::Result<()> {
     if !serves_others {
         weir::kit::secret::trust_jobs();
     }
-    if let Some(own) = matches.subcommand_matches(state::NAME) {
-        return state::run(own).await;
+    match matches.subcommand() {
+        Some((state::NAME, own)) => return state::run(own).await,
+        #[cfg(feature = "kubernetes")]
+        Some((controller::NAME, own)) => return controller::run(own).await,
+        Some((name, _)) if named::has_command(name) => return named::run(matches).await,
+        _ => {}
     }
     match command {
         Command::Coordinator(options) => servers::coordinator(*options).await,

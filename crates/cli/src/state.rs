@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
+use weir_client::named::NamedJobs;
 use weir_client::{connection, jobs};
 use weir_operator_api::OperatorError;
 use weir_proto::v1;
@@ -29,7 +30,7 @@ const KEY_CHARS_MAX: usize = 100;
 struct StateOptions {
     #[command(flatten)]
     target: Target,
-    /// A job's id, for its latest checkpoint; or the directory or URL of a checkpoint or savepoint.
+    /// A job's name or id, for its latest checkpoint; or the path or URL of a checkpoint or savepoint.
     #[arg(value_name = "JOB_OR_PATH")]
     place: String,
     /// Only this operator.
@@ -85,8 +86,12 @@ async fn find_and_read(reader: &StateReader, options: &StateOptions) -> anyhow::
     if let Some(key) = keys.keys().find(|key| !key.starts_with("s3.")) {
         anyhow::bail!("'{key}' is no key of a store: those begin with 's3.'");
     }
-    if Path::new(place).exists() || !place.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+    if Path::new(place).exists() || place.contains('/') {
         return read(reader, &jobs::absolute_directory(place)?, &keys, options).await;
+    }
+    let named = NamedJobs::connect(&options.target.coordinator).await?.list().await?;
+    if let Some(stopped) = named.iter().find(|job| job.name == *place && !job.state_path.is_empty()) {
+        return read(reader, &stopped.state_path, &keys, options).await;
     }
     let mut client = connection::connect(&options.target.coordinator).await?;
     let job_id = jobs::find(&mut client, place).await?;

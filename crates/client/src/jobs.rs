@@ -38,31 +38,30 @@ pub async fn list(client: &mut Client) -> anyhow::Result<Vec<v1::JobSummary>> {
     Ok(answer(client.list_jobs(v1::ListJobsRequest {}).await)?.jobs)
 }
 
-/// The complete id of the job whose id begins with `prefix`.
+/// The complete id of the job that has this name, or whose id begins with it. A name means the job that has
+/// not ended, or else the newest.
 ///
 /// **Errors**: no such job, or more than one.
-pub async fn find(client: &mut Client, prefix: &str) -> anyhow::Result<String> {
-    let prefix = prefix.to_ascii_lowercase();
-    if prefix.is_empty()
-        || prefix.len() > JOB_ID_DIGITS
-        || !prefix.bytes().all(|byte| byte.is_ascii_hexdigit())
-    {
-        bail!(
-            "'{prefix}' is not a job id: expected up to {JOB_ID_DIGITS} hexadecimal digits; \
-             `weir list` shows them"
-        );
-    }
-    if prefix.len() == JOB_ID_DIGITS {
+pub async fn find(client: &mut Client, name_or_id: &str) -> anyhow::Result<String> {
+    let prefix = name_or_id.to_ascii_lowercase();
+    if prefix.len() == JOB_ID_DIGITS && prefix.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(prefix);
     }
-    let found: Vec<_> =
-        list(client).await?.into_iter().filter(|job| job.job_id.starts_with(&prefix)).collect();
+    let jobs = if prefix.is_empty() { Vec::new() } else { list(client).await? };
+    let named = weir_proto::job_named(&jobs, name_or_id).map_err(anyhow::Error::msg)?;
+    // A name like `db` begins some id of a full archive.
+    let begins = |job: &v1::JobSummary| {
+        job.job_id.starts_with(&prefix) && !(named.is_some() && is_terminal(job.state()))
+    };
+    let found = Vec::from_iter(jobs.iter().filter(|job| begins(job) || Some(*job) == named));
     match &found[..] {
         [job] => Ok(job.job_id.clone()),
-        [] => bail!("there is no job whose id begins with '{prefix}'; `weir list` shows them"),
+        [] => bail!(
+            "there is no job whose id begins with '{name_or_id}', or of that name; `weir list` shows them"
+        ),
         several => {
             let ids: Vec<_> = several.iter().map(|job| job.job_id.as_str()).collect();
-            bail!("several jobs begin with '{prefix}': {}", ids.join(", "))
+            bail!("several jobs begin with '{prefix}' or have that name: {}", ids.join(", "))
         }
     }
 }

@@ -4,10 +4,13 @@
 pub mod catalog;
 pub mod connection;
 pub mod dead_letters;
+pub mod documents;
 pub mod jobs;
+pub mod named;
 pub mod results;
 pub mod rules;
 mod source_rows;
+pub mod stop;
 pub mod submission;
 pub mod tokens;
 #[cfg(feature = "kafka")]

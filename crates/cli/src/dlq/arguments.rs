@@ -11,7 +11,7 @@ const COORDINATOR: &str = "coordinator";
 /// `-m`. It is no field of [`PlaceOptions`], which other programs construct.
 fn coordinator_option() -> Arg {
     let option = Arg::new(COORDINATOR).short('m').long(COORDINATOR).value_name("HOST:PORT");
-    option.default_value(COORDINATOR_DEFAULT).help("With a job's id: the address of its coordinator")
+    option.default_value(COORDINATOR_DEFAULT).help("With a job's name or id: the address of its coordinator")
 }
 
 /// The value of `-m` in a whole command line of `weir dlq`.
@@ -37,7 +37,7 @@ pub enum DlqCommand {
 /// Where dead letters are.
 #[derive(Args, Debug)]
 pub struct PlaceOptions {
-    /// The job file, for the letters that its sinks write; or the job's id, for those that no sink takes.
+    /// The job file, for the letters that its sinks write; or the job's name or id, for all others.
     #[arg(required_unless_present = "letters")]
     pub job: Option<PathBuf>,
     /// Fills ${name} in the job file, as for `weir run`.

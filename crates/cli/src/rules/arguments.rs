@@ -64,7 +64,7 @@ pub enum RulesCommand {
 /// Which rules operator of which job.
 #[derive(Args, Debug)]
 pub struct JobChoice {
-    /// The id of a running job, or enough of its beginning; or a job file.
+    /// The name or id of a running job, or a job file.
     pub job: String,
     /// Which cluster.
     #[command(flatten)]
