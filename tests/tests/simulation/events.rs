@@ -55,6 +55,9 @@ impl Subscriber for Recorder {
             if let Some(term) = text.strip_prefix(LEADS).and_then(|term| term.parse().ok()) {
                 world.leads(term);
             }
+            if let Some(rest) = text.strip_prefix("named job changed phase=") {
+                world.phase_begins(rest);
+            }
             // The tasks of a killed process are dropped in any order, and a real one says nothing more.
             if world.up.contains(world.host()) {
                 world.log(text);

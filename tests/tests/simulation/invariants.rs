@@ -24,6 +24,7 @@ pub enum Invariant {
     CheckpointIdsNeverBack,
     OneLeaderPerTerm,
     OneWriterPerSubtask,
+    OneRevisionAtOnce,
     NoOrphans,
     EndsAsOrdered,
     OrdersTakeEffect,
@@ -93,10 +94,15 @@ impl OpenWriter {
             let subtask = (context.job, context.uid.clone(), context.subtask);
             let own = Writer { host: world.host(), subtask, token: context.token };
             let sleeps = |host| world.paused.contains(host) || world.was_paused.contains(host);
+            let is_rival = |other: &Writer| other.subtask.0 != context.job && !sleeps(other.host);
+            let has_rival = world.upgrades.is_some() && world.seen.writers.iter().any(is_rival);
             let runs = |other: &&Writer| other.subtask == own.subtask && !sleeps(other.host);
             if let Some(older) = world.seen.writers.iter().filter(runs).find(|other| other.token < own.token)
             {
                 world.violate(Invariant::OneWriterPerSubtask, format!("{own:?} begins beside {older:?}"));
+            }
+            if has_rival {
+                world.violate(Invariant::OneRevisionAtOnce, format!("{own:?} begins beside another run"));
             }
             if context.uid.as_str() != WHOLE {
                 let newest = world.seen.parallelisms.entry(context.job).or_default();

@@ -26,6 +26,7 @@ mod scenario;
 mod source;
 mod spills;
 mod store;
+mod upgrades;
 mod user;
 mod world;
 

@@ -85,11 +85,13 @@ pub enum Kind {
     LastSteps,
     /// No checkpoint can be written, until the user cancels the job.
     Outage,
+    /// A named job is upgraded, rolled back and suspended. The leader of three is killed in every phase.
+    Upgrades,
 }
 
 impl Kind {
     /// All of them.
-    pub const ALL: [Kind; 22] = {
+    pub const ALL: [Kind; 23] = {
         use Kind::*;
         [
             Mixed,
@@ -114,6 +116,7 @@ impl Kind {
             Submission,
             LastSteps,
             Outage,
+            Upgrades,
         ]
     };
 }
@@ -291,6 +294,12 @@ impl Scenario {
             Kind::LastBarriers => {
                 Scenario { job: Job::Endings, orders: at_times(&[Order::StopAndResume], 3), ..calm }
             }
+            Kind::Upgrades => Scenario {
+                coordinators: &COORDINATORS[..3],
+                job: draw(&[Job::Windows, Job::Forward, Job::Pairs, Job::Endings]),
+                failures: at_places(&fail_point::ALL, below(3)),
+                ..calm
+            },
             Kind::StopHangs => Scenario { job: Job::Endings, ..calm },
             Kind::Idleness => Scenario {
                 job: Job::Idling,

@@ -16,7 +16,7 @@ use weir_operator_api::{
 };
 
 use crate::golden::{ROWS, at_ms};
-use crate::world::ms_below;
+use crate::world::{ms_below, world};
 
 /// Row `id` is in partition `id % PARTITIONS`.
 const PARTITIONS: u32 = 5;
@@ -105,6 +105,9 @@ impl SourceReader for Reader {
             return Ok(SourceEvent::EndOfInput);
         };
         self.clock.sleep(partition.due_at.saturating_sub(self.clock.monotonic())).await;
+        while world(|world| world.upgrades.as_ref().is_some_and(|of| of.rows_written <= partition.next_id)) {
+            self.clock.sleep(Duration::from_millis(100)).await;
+        }
         let ids: Vec<i64> = (partition.next_id..ROWS).step_by(PARTITIONS as usize).take(BATCH_ROWS).collect();
         let Some(last) = ids.last() else {
             partition.is_finished = true;

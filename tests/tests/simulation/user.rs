@@ -67,6 +67,9 @@ impl User {
         until("one leads", |world| !world.seen.leaders.is_empty()).await;
         world(|world| world.wanted.extend(workers));
         world(|world| world.begun_at = Some(world.now).filter(|_| self.scenario.is_troubled_at_once));
+        if self.scenario.kind == Kind::Upgrades {
+            return self.upgrades().await;
+        }
         let id = self.submit("").await?;
         if !self.scenario.is_troubled_at_once {
             self.wait_for(&id, JobState::Running).await?;
@@ -107,6 +110,7 @@ impl User {
             }
             Kind::AbandonOutput => self.abandons_output(&id).await,
             Kind::StopHangs => self.gives_up_a_stop(&id).await,
+            Kind::Upgrades => unreachable!("it submits no job"),
             Kind::Outage => {
                 tokio::time::sleep(ms_below(1000)).await;
                 world(|world| world.stores.refuses_manifests = true);

@@ -16,6 +16,7 @@ use crate::file_sink::FileSinks;
 use crate::hook::Hook;
 use crate::invariants::{Invariant, Seen, Violation};
 use crate::store::Stores;
+use crate::upgrades::Upgrades;
 
 /// The name of a machine, which runs one process.
 pub type Host = &'static str;
@@ -64,6 +65,7 @@ pub struct World {
     pub broker: Broker,
     pub file_sinks: FileSinks,
     pub hook: Hook,
+    pub upgrades: Option<Upgrades>,
     pub seen: Seen,
     /// What the user has waited for last.
     pub awaited: String,

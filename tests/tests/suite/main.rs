@@ -1,10 +1,12 @@
 //! The `weir` binary as real processes. One program, because each takes long to build.
 
+mod apply;
 mod bench_flink;
 mod buckets;
 mod calls;
 mod cancel;
 mod catalog;
+mod clients;
 mod cluster;
 mod coordinators;
 mod copies;
@@ -13,6 +15,7 @@ mod dead_letters;
 mod events;
 mod extension;
 mod growing;
+mod inspect;
 mod jdbc;
 mod kafka;
 mod kafka_on_call;
@@ -38,6 +41,7 @@ mod resume;
 mod run_books;
 mod rust_job;
 mod savepoints;
+mod scaling;
 mod science;
 mod sql;
 mod state;

@@ -1,0 +1,241 @@
+//! The life of a named job: an upgrade, a revision that fails at its start and one that fails later, two
+//! applies at once, and a suspension. Its leader is killed in every phase, and its output stays exact.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use arrow_schema::Schema;
+use async_trait::async_trait;
+use tonic::Status;
+use weir_checkpoint::layout::MANIFEST;
+use weir_core::{Batch, Settings};
+use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::{
+    BadRecord, CommitContext, OperatorError, PreparedOutput, Result, SinkCommitter, SinkContext, SinkCut,
+    SinkFactory, SinkWriter,
+};
+use weir_proto::convert::job_to_proto;
+use weir_proto::v1::named_job_service_client::NamedJobServiceClient as NamedJobs;
+use weir_proto::v1::{self, ApplyOutcome, NamedJobPhase as Phase, RevisionStatus};
+
+use crate::client::PAUSE;
+use crate::invariants::Invariant::OrdersTakeEffect;
+use crate::invariants::{Checked, Violation};
+use crate::user::{User, until};
+use crate::world::{World, below, ms_below, world};
+use crate::{golden, store};
+
+const NAME: &str = "golden";
+const PHASES: [&str; 4] = ["Checking", "Cutting", "Starting", "Probation"];
+/// Rows that the topic gets with each step of the user.
+const STEP_ROWS: i64 = 25;
+
+/// What the scenario controls.
+#[derive(Default)]
+pub struct Upgrades {
+    /// The source finds only rows with smaller ids, so that the job outlives the scenario.
+    pub rows_written: i64,
+    /// The phases in which the leader is still to be killed.
+    deadly: BTreeSet<&'static str>,
+    is_sink_broken: bool,
+}
+
+fn control<T>(access: impl FnOnce(&mut Upgrades) -> T) -> T {
+    world(|world| access(world.upgrades.get_or_insert_default()))
+}
+
+impl World {
+    /// The present host has written down the phase that `text` begins with.
+    pub fn phase_begins(&mut self, text: &str) {
+        let (host, phase) = (self.host(), text.split(' ').next().unwrap_or_default());
+        if !self.upgrades.as_mut().is_some_and(|upgrades| upgrades.deadly.remove(phase)) {
+            return;
+        }
+        self.count(&format!("fault: the leader dies in the phase {phase}"), "");
+        let kill = move || {
+            world(|world| {
+                if world.up.contains(host) && !world.paused.contains(host) {
+                    world.kill(host, ms_below(1500));
+                }
+            })
+        };
+        // A check takes only one request to the store.
+        let delay = if phase == "Checking" { Duration::ZERO } else { ms_below(250) };
+        self.effects.push((self.now + delay, Box::new(kill)));
+    }
+}
+
+fn refused(status: Status) -> Violation {
+    OrdersTakeEffect.broken(format!("the order is refused: {}", status.message()))
+}
+
+fn named() -> v1::NamedJobRequest {
+    v1::NamedJobRequest { name: NAME.to_owned() }
+}
+
+/// Lets more rows in, and has the leader die in each phase with the chance of one in `odds`.
+fn next_step(odds: u64) {
+    world(|world| world.disturb(Duration::ZERO));
+    control(|upgrades| {
+        upgrades.rows_written += STEP_ROWS;
+        upgrades.deadly = PHASES.into_iter().filter(|_| below(odds) == 0).collect();
+    });
+}
+
+impl User {
+    /// Plays [`crate::scenario::Kind::Upgrades`].
+    pub async fn upgrades(&self) -> Checked {
+        next_step(4);
+        let first = self.apply(self.revision(1), 0).await?;
+        self.until_phase(first, Phase::Running).await?;
+        world(|world| world.begun_at = Some(world.now));
+
+        next_step(1);
+        let second = self.apply(self.revision(2), 1000).await?;
+        self.until_phase(second, Phase::Running).await?;
+        until("the leader has died in every phase", |world| {
+            world.upgrades.iter().all(|of| of.deadly.is_empty())
+        })
+        .await;
+
+        for (number, fails_at_once) in [(3, true), (4, false)] {
+            next_step(3);
+            control(|upgrades| upgrades.is_sink_broken = fails_at_once);
+            let mut graph = self.revision(number);
+            let (uid, kind, inputs) = ("brittle".into(), BrittleSink.kind().into(), vec!["rows".into()]);
+            graph.operators.push(v1::Operator { uid, kind, inputs, ..Default::default() });
+            let broken = self.apply(graph, 600_000).await?;
+            if !fails_at_once {
+                self.until_phase(broken, Phase::Probation).await?;
+                next_step(3);
+                tokio::time::sleep(ms_below(2500)).await;
+                control(|upgrades| upgrades.is_sink_broken = true);
+            }
+            let job = self.until_phase(second, Phase::Running).await?;
+            if job.revisions[0].status() != RevisionStatus::Failed || !job.alarm.contains("rolled back") {
+                return Err(OrdersTakeEffect.broken(format!("the rollback is not told: {job:?}")));
+            }
+        }
+
+        next_step(4);
+        let (one, other) = tokio::join!(self.apply(self.revision(5), 0), self.apply(self.revision(6), 0));
+        let newest = one?.max(other?);
+        self.until_phase(newest, Phase::Running).await?;
+
+        next_step(3);
+        self.client
+            .request_on(async |to| NamedJobs::new(to).suspend_job(named()).await)
+            .await
+            .map_err(refused)?;
+        self.until_phase(newest, Phase::Suspended).await?;
+        self.client
+            .request_on(async |to| NamedJobs::new(to).resume_job(named()).await)
+            .await
+            .map_err(refused)?;
+        control(|upgrades| upgrades.rows_written = i64::MAX);
+        self.until_phase(newest, Phase::Finished).await?;
+        self.scenario.job.is_whole(&self.directory)?;
+        self.has_left_nothing().await
+    }
+
+    /// The golden job, with another plan for each number.
+    fn revision(&self, number: u32) -> v1::JobGraph {
+        let job = self.scenario.job.document(&self.directory, self.scenario.parallelism(1), "fixed-delay");
+        let mut graph = job_to_proto(&job);
+        graph.config.insert("slot.request.timeout".to_owned(), format!("{} s", 300 + number));
+        // A cut that fails for a killed worker must be told from one that times out.
+        graph.config.insert("execution.checkpointing.timeout".to_owned(), "30 s".to_owned());
+        graph
+    }
+
+    /// Returns the number of the revision.
+    async fn apply(&self, graph: v1::JobGraph, probation_ms: u64) -> Checked<u32> {
+        let request = v1::ApplyJobRequest {
+            document: Some(v1::JobDocument { language: "yaml".to_owned(), ..Default::default() }),
+            job: Some(graph),
+            probation_ms: Some(probation_ms),
+            key: below(u64::MAX).to_string(),
+            ..Default::default()
+        };
+        world(|world| world.waits_until("a revision is accepted"));
+        loop {
+            let answer =
+                self.client.request_on(async |to| NamedJobs::new(to).apply_job(request.clone()).await);
+            let answer = answer.await.map_err(refused)?;
+            match answer.problems.as_slice() {
+                [] if answer.outcome() != ApplyOutcome::Unchanged => return Ok(answer.revision),
+                [only] if only.reason.contains("start more workers") => tokio::time::sleep(PAUSE).await,
+                _ => return Err(OrdersTakeEffect.broken(format!("the revision is not accepted: {answer:?}"))),
+            }
+        }
+    }
+
+    async fn until_phase(&self, revision: u32, phase: Phase) -> Checked<v1::NamedJob> {
+        world(|world| world.waits_until(format!("revision {revision} is in the phase {phase:?}")));
+        loop {
+            let job =
+                self.client.request_on(async |to| NamedJobs::new(to).get_named_job(named()).await).await;
+            let job = job.map_err(refused)?;
+            if (job.revision, job.phase()) == (revision, phase) {
+                return Ok(job);
+            } else if job.phase() == Phase::Failed || job.target_revision < revision {
+                return Err(OrdersTakeEffect.broken(job.alarm));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    async fn has_left_nothing(&self) -> Checked {
+        world(|world| world.waits_until("the checkpoints of all runs are removed"));
+        let runs = self.client.request(async |mut jobs| jobs.list_jobs(v1::ListJobsRequest {}).await).await;
+        for run in runs.map_err(refused)?.jobs {
+            // An object without a manifest may come from a write that has outlived its process.
+            while store::objects_of(&run.job_id, Duration::MAX)
+                .await
+                .iter()
+                .any(|path| path.ends_with(MANIFEST))
+            {
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+        golden::has_nothing_hidden(&self.directory)
+    }
+}
+
+/// Takes rows without a trace, and fails while the scenario says so.
+pub struct BrittleSink;
+
+#[async_trait]
+impl SinkFactory for BrittleSink {
+    fn kind(&self) -> &'static str {
+        "brittle_sink"
+    }
+
+    fn describe(&self, _: &Settings<'_>, _: &Schema) -> Option<SinkProperties> {
+        Some(SinkProperties::default())
+    }
+
+    async fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>> {
+        Ok(Box::new(BrittleSink))
+    }
+
+    async fn committer(&self, _: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+        Err(OperatorError::internal("it prepares no output"))
+    }
+}
+
+#[async_trait]
+impl SinkWriter for BrittleSink {
+    async fn write(&mut self, _: Batch) -> Result<Vec<BadRecord>> {
+        Ok(Vec::new())
+    }
+
+    async fn prepare(&mut self, _: SinkCut) -> Result<PreparedOutput> {
+        match control(|upgrades| upgrades.is_sink_broken) {
+            true => Err(OperatorError::external("sink-io", "it is broken")),
+            false => Ok(PreparedOutput::default()),
+        }
+    }
+
+    async fn abort(&mut self) {}
+}
