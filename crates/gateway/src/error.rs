@@ -62,7 +62,7 @@ impl From<tonic::Status> for ApiError {
             Code::NotFound => StatusCode::NOT_FOUND,
             Code::InvalidArgument => StatusCode::BAD_REQUEST,
             Code::OutOfRange => StatusCode::PAYLOAD_TOO_LARGE,
-            Code::FailedPrecondition | Code::AlreadyExists => StatusCode::CONFLICT,
+            Code::FailedPrecondition | Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
             Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
             Code::Unavailable | Code::Unknown | Code::Cancelled => StatusCode::SERVICE_UNAVAILABLE,
             Code::Unimplemented => {

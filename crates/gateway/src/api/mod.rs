@@ -1,10 +1,13 @@
 //! Weir's own routes, below `/api`. Most answers are the messages of the gRPC API, with the same field names.
 
 mod access;
+mod catalog;
 mod editor;
 mod fences;
+mod inspect;
 mod jobs;
 mod live;
+mod named;
 mod records;
 
 use serde_json::Value;
@@ -43,6 +46,24 @@ pub(crate) fn routes() -> Vec<Route> {
         R::new("GET /api/jobs/{jobid}/rules", reader("read rules"), "All versions of its rules.",
             records::rules),
         R::new("GET /api/jobs/{jobid}/fences", reader("read fences"), "Its geofences.", fences::fences),
+        R::new("GET /api/jobs/{jobid}/document", operator("read job file"), "Its SQL or job file.",
+            inspect::document),
+        R::new("GET /api/jobs/{jobid}/logs", reader("read logs"), "Its recent log.", inspect::logs),
+        R::new("GET /api/jobs/{jobid}/rows", reader("sample rows"), "A sample of its rows.", inspect::rows),
+        R::new("GET /api/jobs/{jobid}/checkpoints/{checkpoint}", VIEW, "A checkpoint by operator.",
+            inspect::checkpoint),
+        R::new("GET /api/named-jobs", VIEW, "All named jobs, deleted ones too.", named::list),
+        R::new("POST /api/named-jobs", operator("apply"), "Applies a script or job file.", named::apply),
+        R::new("GET /api/named-jobs/{name}", VIEW, "One with its revisions.", named::details),
+        R::new("DELETE /api/named-jobs/{name}", operator("delete"), "Stops and retires it.", named::delete),
+        R::new("GET /api/named-jobs/{name}/revisions/{number}", operator("read revision"),
+            "The text of a revision.", named::revision),
+        R::new("POST /api/named-jobs/{name}/rollback", operator("rollback"),
+            "Applies an earlier revision to the newest state.", named::rollback),
+        R::new("POST /api/named-jobs/{name}/suspend", operator("suspend"), "Suspends it.", named::suspend),
+        R::new("POST /api/named-jobs/{name}/resume", operator("resume"), "Starts it again.", named::resume),
+        R::new("GET /api/sql/catalog", operator("read catalog"), "The cluster's catalog.", catalog::list),
+        R::new("GET /api/sql/catalog/table", operator("read catalog"), "A table or view.", catalog::table),
         R::new("GET /api/sql/words", operator("check"), "Functions and connectors.", editor::words),
         R::new("POST /api/sql/check", operator("check"), "Checks and plans a script.", editor::check_sql),
         R::new("POST /api/sql/run", operator("submit"), "Runs a script.", editor::run_sql),
