@@ -20,7 +20,10 @@ export interface Vitals {
   records_in_per_s: number;
   records_out_per_s: number;
   bottleneck_vertex_id: number | null;
+  scaling: Scaling | null;
+  cpu_s_per_million_records: number | null;
 }
+export interface Scaling { parallelism: number; advised_parallelism: number; reason: string; is_enabled: boolean; hot_key: string; warnings: string[] }
 export interface Rates { busy: number; back_pressured: number; records_in_per_s: number[]; records_out_per_s: number[] }
 export interface Operator {
   operator: string;
@@ -83,6 +86,8 @@ export interface Job extends Plan {
   late_records: number;
   bad_records: number;
   dropped_records: number;
+  has_unpublished_output: boolean;
+  retained: { checkpoints: string[]; savepoint: string } | null;
   risks: { operator: string; reason: string }[];
 }
 export interface Sample {
@@ -93,6 +98,9 @@ export interface Sample {
   busy: number;
   back_pressured: number;
   state_bytes: number;
+  watermark_unix_ms: number | null;
+  late_records_per_s: number;
+  cpu_cores: number | null;
 }
 export interface Worker {
   worker: string;
@@ -109,7 +117,7 @@ export interface Worker {
 export interface Update {
   now_unix_ms: number;
   jobs: { summary: Summary; vitals: Vitals }[];
-  workers: { version: string; workers: Worker[]; absent_workers: Worker[]; slots_total: number; slots_available: number };
+  workers: { version: string; workers: Worker[]; absent_workers: Worker[]; slots_total: number; slots_available: number; workers_wanted: number };
   coordinators: {
     term: number;
     leader_id: number;
@@ -127,6 +135,51 @@ export interface Finding { line: number; column: number; operator: string; field
 export interface StatementResult { text: string; job_id: string | null; columns: string[]; rows: string[][]; result_uri: string | null }
 export interface Verdict { problems: Finding[]; warnings: Finding[]; plans: Plan[]; names: string[]; results: StatementResult[] }
 
+export interface JobDocument { language: string; text: string; parameters: Record<string, string> }
+export type Phase = "CHECKING" | "CUTTING" | "STARTING" | "PROBATION" | "RUNNING" | "SUSPENDED" | "FAILED" | "FINISHED" | "DELETED";
+export interface Revision {
+  number: number;
+  status: string;
+  applied_at_unix_ms: number;
+  applied_by: string;
+  failure: string;
+  one_way: string;
+  job_id: string;
+  copy_of: number;
+  pause_ms: number;
+}
+export interface NamedJob {
+  name: string;
+  phase: Phase;
+  revision: number;
+  target_revision: number;
+  job_id: string;
+  alarm: string;
+  state_path: string;
+  revisions: Revision[];
+  owner: object | null;
+}
+export interface StateVerdict { operator: string; kind: string; fate: string; remarks: string[] }
+export interface Applied {
+  outcome: "APPLIED" | "UNCHANGED" | "REFUSED" | "FAILED_BEFORE" | "STALE";
+  job: NamedJob | null;
+  revision: number;
+  verdicts: StateVerdict[];
+  problems: Finding[];
+  warnings: Finding[];
+  one_way: string;
+}
+
+export const NAMED_JOBS = "/api/named-jobs";
+export const namedPath = (name: string): string => `${NAMED_JOBS}/${encodeURIComponent(name)}`;
+export const revisionPath = (name: string, number: number): string => `${namedPath(name)}/revisions/${number}`;
+
+/** With the same key, an order that is sent again counts once. */
+export const newKey = (): string => crypto.getRandomValues(new Uint32Array(4)).join("-");
+
+/** A path of the gateway as the browser reaches it, since a proxy may serve the page below a prefix. */
+export const address = (path: string): URL => new URL(`.${path}`, location.origin + location.pathname);
+
 /** A refusal, with the gateway's reason. The status is 0 if it did not answer. */
 export class Refusal extends Error {
   constructor(readonly status: number, message: string) {
@@ -137,12 +190,14 @@ export class Refusal extends Error {
 /** The event by which any part of the UI says that its token no longer counts. */
 export const LOGGED_OUT = "weir-logged-out";
 
-export async function request<T>(method: string, path: string, body?: unknown): Promise<T> {
-  const sent = body === undefined ? {} : { body: JSON.stringify(body), headers: { "Content-Type": "application/json" } };
+export async function request<T>(method: string, path: string, body?: unknown, signal?: AbortSignal): Promise<T> {
+  const headers = new Headers(body === undefined ? {} : { "Content-Type": "application/json" });
+  // It becomes the path of the cookie, so that other pages behind the same proxy do not get the token.
+  if (/^\/api\/log(in|out)$/.test(path)) headers.set("X-Forwarded-Prefix", address("/").pathname);
   let response: Response;
   try {
     // With keepalive, a query is closed even when its tab is.
-    response = await fetch(path, { method, keepalive: method === "DELETE", ...sent });
+    response = await fetch(address(path), { method, keepalive: method === "DELETE", headers, body: JSON.stringify(body), signal });
   } catch {
     throw new Refusal(0, "the gateway does not answer");
   }

@@ -38,9 +38,9 @@ export function ClusterPage({ update: { workers, coordinators } }: { update: Upd
   ];
   return (
     <>
-      <div class="title"><h1>Cluster</h1><span class="muted">Weir {workers.version} · <a href="/assets/licences.txt">Licences</a></span></div>
+      <div class="title"><h1>Cluster</h1><span class="muted">Weir {workers.version} · <a href="assets/licences.txt">Licences</a></span></div>
       <Figures all={[
-        ["Workers", count(workers.workers.length)],
+        ["Workers", count(workers.workers.length), workers.workers_wanted ? `${count(workers.workers_wanted)} wanted` : undefined],
         ["Free slots", `${workers.slots_available} of ${workers.slots_total}`],
         ["State in memory", bytes(workers.workers.reduce((sum, worker) => sum + worker.memory_used_bytes, 0))],
         ["Coordinators", count(coordinators.coordinators.length)],

@@ -1,4 +1,5 @@
 // Figures and tables as text.
+import type { Finding } from "./api";
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
@@ -26,6 +27,13 @@ export function duration(ms: number): string {
 /** A time in UTC, as in logs and `weir info`. Watermarks before the first and after the last row are no times. */
 export function time(unixMs: number): string {
   return Math.abs(unixMs) < 2.5e14 && unixMs !== 0 ? new Date(unixMs).toISOString().slice(0, 19).replace("T", " ") : "–";
+}
+
+export const preciseTime = (unixMs: number): string => `${time(unixMs)}.${`${unixMs % 1000}`.padStart(3, "0")}`;
+
+export function finding({ operator, field, reason, nearest }: Finding): string {
+  const place = [operator, field].filter(Boolean).join(", ");
+  return `${place ? `${place}: ${reason}` : sentence(reason)}${nearest ? ` (did you mean '${nearest}'?)` : ""}`;
 }
 
 /** A spreadsheet would run a cell that begins like a formula, so such a cell gets an apostrophe before it. */

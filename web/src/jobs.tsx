@@ -1,37 +1,72 @@
 // All jobs: are they healthy, how far behind are they, and why.
 import type { JSX } from "preact";
 import { useState } from "preact/hooks";
-import { may, type Health, type Update } from "./api";
+import { may, NAMED_JOBS, type NamedJob, type Update } from "./api";
 import { count, duration, rate } from "./format";
-import { Badge, Card, Empty, Figures, Said, Table, useCaller, useTitle } from "./parts";
+import { GRAVEST_FIRST, statusOf, statusOfRun, type Run, type Status } from "./named/status";
+import { Badge, Card, Empty, Figures, Loading, Said, Table, useCaller, useFetch, useTitle } from "./parts";
 
-const GRAVEST_FIRST: Health[] = ["BAD", "WARNING", "GOOD", "ENDED"];
+/** A named job with its last run, or a run by itself. */
+interface Entry extends Status { name: string; isActive: boolean; named?: NamedJob; run?: Run }
+
+function entries(runs: Run[], allNamed: NamedJob[]): Entry[] {
+  const rest = new Map(runs.map((run) => [run.summary.job_id, run]));
+  const ofNamed = allNamed.map((named) => {
+    const run = rest.get(named.job_id);
+    rest.delete(named.job_id);
+    return { ...statusOf(named, run), name: named.name, isActive: !["FINISHED", "DELETED"].includes(named.phase), named, run };
+  });
+  return [...ofNamed, ...[...rest.values()].map((run) => ({ ...statusOfRun(run), name: run.summary.name, isActive: !run.summary.ended_at_unix_ms, run }))];
+}
+
+function begin({ name, named, run, health, state, diagnosis }: Entry): JSX.Element[] {
+  return [
+    <>
+      <a class="name" href={`#/jobs/${named?.name ?? run?.summary.job_id}`}>{name}</a>{" "}
+      {named ? <span class="muted whole">revision {named.revision || named.target_revision}</span> : <code class="muted whole">{run?.summary.job_id.slice(0, 8)}</code>}
+    </>,
+    <Badge health={health}>{state}</Badge>,
+    <span class="long"><Said text={diagnosis} />{named?.alarm && <>. <Said text={named.alarm} /></>}</span>,
+  ];
+}
+
+function pace({ summary, vitals }: Run, now: number): string[] {
+  return [
+    vitals.lag_ms === null ? "–" : duration(vitals.lag_ms),
+    rate(vitals.records_in_per_s),
+    rate(vitals.records_out_per_s),
+    `${summary.running_task_count} / ${summary.task_count}`,
+    duration(now - summary.submitted_at_unix_ms),
+  ];
+}
 
 export function JobsPage({ update }: { update: Update }): JSX.Element {
   useTitle("Jobs");
   const [search, setSearch] = useState("");
-  const { jobs, workers, now_unix_ms: now } = update;
-  const found = jobs.filter(({ summary }) => `${summary.name} ${summary.job_id}`.toLowerCase().includes(search.toLowerCase()));
-  const isActive = (job: Update["jobs"][0]): boolean => job.summary.ended_at_unix_ms === 0;
-  const active = found.filter(isActive).sort((a, b) => GRAVEST_FIRST.indexOf(a.vitals.health) - GRAVEST_FIRST.indexOf(b.vitals.health));
-  const ended = found.filter((job) => !isActive(job));
-  const begin = ({ summary, vitals }: Update["jobs"][0]): JSX.Element[] => [
-    <><a class="name" href={`#/jobs/${summary.job_id}`}>{summary.name}</a> <code class="muted">{summary.job_id.slice(0, 8)}</code></>,
-    <Badge health={vitals.health}>{summary.state}</Badge>,
-    <Said text={vitals.diagnosis} />,
-  ];
-  const ways = may(useCaller(), "OPERATOR") && <><a href="#/sql">Write SQL</a>, <a href="#/submit">submit a job file</a>, or start one with <code>weir run</code>.</>;
-  const running = jobs.filter(isActive);
+  const { data, error } = useFetch<{ jobs: NamedJob[] }>(NAMED_JOBS, 1000);
+  const { workers, now_unix_ms: now } = update;
+  const jobs = entries(update.jobs, data?.jobs ?? []);
+  const startOf = ({ run }: Entry): number => run?.summary.submitted_at_unix_ms ?? Infinity;
+  const lastStarts = new Map(jobs.filter((job) => job.named).map((job) => [job.name, startOf(job)]));
+  const found = jobs.filter(({ name, run }) => `${name} ${run?.summary.job_id ?? ""}`.toLowerCase().includes(search.toLowerCase()));
+  const active = found.filter((job) => job.isActive).sort((a, b) => GRAVEST_FIRST.indexOf(a.health) - GRAVEST_FIRST.indexOf(b.health));
+  const endOf = ({ run }: Entry): number => run?.summary.ended_at_unix_ms ?? 0;
+  // Only a search shows the earlier runs of a named job.
+  const ended = found.filter((job) => !job.isActive && (search || job.named || startOf(job) > (lastStarts.get(job.name) ?? 0))).sort((a, b) => endOf(b) - endOf(a));
+  const ways = may(useCaller(), "OPERATOR") && <><a href="#/sql">Write SQL</a>, <a href="#/submit">submit a job file</a>, or start one with <code>weir apply</code>.</>;
+  const running = jobs.filter((job) => job.isActive);
+  if (!data && !error) return <Loading />;
   return (
     <>
       <div class="title">
         <h1>Jobs</h1>
         <input type="search" aria-label="Search jobs" placeholder="Search by name or id" onInput={(event) => setSearch(event.currentTarget.value)} />
       </div>
+      {error && <div class="notice warning">Named jobs cannot be listed: {error}</div>}
       <Figures all={[
         ["Active jobs", count(running.length)],
-        ["Need attention", count(running.filter(({ vitals }) => ["BAD", "WARNING"].includes(vitals.health)).length)],
-        ["Records in", rate(running.reduce((sum, job) => sum + job.vitals.records_in_per_s, 0))],
+        ["Need attention", count(running.filter(({ health }) => ["BAD", "WARNING"].includes(health)).length)],
+        ["Records in", rate(running.reduce((sum, job) => sum + (job.run?.vitals.records_in_per_s ?? 0), 0))],
         ["Workers", count(workers.workers.length)],
         ["Free slots", `${workers.slots_available} of ${workers.slots_total}`],
       ]} />
@@ -39,11 +74,7 @@ export function JobsPage({ update }: { update: Update }): JSX.Element {
         {active.length === 0 ? <Empty title={search ? "No active job matches" : "No job runs"}>{!search && ways}</Empty> : (
           <Table label="Active jobs" columns={["Job", "State", "Diagnosis", "Lag#", "In#", "Out#", "Tasks#", "Age#"]} rows={active.map((job) => [
             ...begin(job),
-            job.vitals.lag_ms === null ? "–" : duration(job.vitals.lag_ms),
-            rate(job.vitals.records_in_per_s),
-            rate(job.vitals.records_out_per_s),
-            `${job.summary.running_task_count} / ${job.summary.task_count}`,
-            duration(now - job.summary.submitted_at_unix_ms),
+            ...(job.run && !endOf(job) ? pace(job.run, now) : Array(5).fill("–")),
           ])} />
         )}
       </Card>
@@ -51,8 +82,7 @@ export function JobsPage({ update }: { update: Update }): JSX.Element {
         <Card title="Ended">
           <Table label="Ended jobs" columns={["Job", "State", "Outcome", "Ran for#", "Ended#"]} rows={ended.map((job) => [
             ...begin(job),
-            duration(job.summary.ended_at_unix_ms - job.summary.submitted_at_unix_ms),
-            `${duration(now - job.summary.ended_at_unix_ms)} ago`,
+            ...(job.run && endOf(job) ? [duration(endOf(job) - job.run.summary.submitted_at_unix_ms), `${duration(now - endOf(job))} ago`] : ["–", "–"]),
           ])} />
         </Card>
       )}

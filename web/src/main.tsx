@@ -4,6 +4,7 @@ import { render, type JSX } from "preact";
 import { useEffect, useLayoutEffect, useMemo, useState } from "preact/hooks";
 import { AccessPage, Login } from "./access";
 import { LOGGED_OUT, may, request, type Caller, type Refusal, type Role } from "./api";
+import { CatalogPage } from "./catalog";
 import { ClusterPage } from "./cluster";
 import { JobPage } from "./job/page";
 import { JobsPage } from "./jobs";
@@ -15,6 +16,7 @@ const SECTIONS: [path: string, label: string, role: Role][] = [
   ["jobs", "Jobs", "VIEWER"],
   ["cluster", "Cluster", "VIEWER"],
   ["sql", "SQL", "OPERATOR"],
+  ["catalog", "Catalog", "OPERATOR"],
   ["submit", "Submit", "OPERATOR"],
   ["access", "Access", "ADMIN"],
 ];
@@ -44,11 +46,12 @@ function Page({ path, live, caller }: { path: string[]; live: Live; caller: Call
   if (path[0] === "sql") return <Lazy key="sql" load={() => import("./editor/sql")} show={({ SqlPage }) => <SqlPage />} />;
   if (path[0] === "submit") return <Lazy key="submit" load={() => import("./editor/submit")} show={({ SubmitPage }) => <SubmitPage />} />;
   if (path[0] === "access") return <AccessPage />;
-  if (live.refusal) return <><h1>Job</h1><Problem>{live.refusal}</Problem></>;
+  if (path[0] === "catalog") return <CatalogPage />;
+  if (path[0] === "jobs" && path[1]) return <JobPage key={path[1]} idOrName={path[1]} live={live} tab={path.slice(2)} />;
+  if (live.refusal) return <Problem>{live.refusal}</Problem>;
   const { update } = live;
-  if (!update || update.job?.summary.job_id !== (path[0] === "jobs" ? path[1] : undefined)) return <Loading />;
-  if (path[0] === "cluster") return <ClusterPage update={update} />;
-  return update.job ? <JobPage key={path[1]} job={update.job} now={update.now_unix_ms} samples={live.samples} tab={path.slice(2)} /> : <JobsPage update={update} />;
+  if (!update || update.job) return <Loading />;
+  return path[0] === "cluster" ? <ClusterPage update={update} /> : <JobsPage update={update} />;
 }
 
 function Frame({ caller }: { caller: Caller }): JSX.Element {
@@ -56,14 +59,12 @@ function Frame({ caller }: { caller: Caller }): JSX.Element {
   const [live, setLive] = useState<Live>({ update: null, samples: [], outage: null, refusal: null });
   const session = useMemo(() => ({ caller, connection: new Connection(setLive) }), []);
   useEffect(() => () => session.connection.close(), []);
-  const job = path[0] === "jobs" ? path[1] : undefined;
-  useLayoutEffect(() => session.connection.watchJob(job), [job]);
   const other = useTheme() === "dark" ? "light" : "dark";
   const switchTheme = (): void => {
     localStorage.setItem("theme", other);
     applyTheme();
   };
-  const logOut = (): Promise<void> => request("POST", "/api/logout").then(() => location.reload());
+  const logOut = (): Promise<void> => request("POST", "/api/logout").then(() => sessionStorage.clear()).then(() => location.reload());
   return (
     <Session.Provider value={session}>
       <header class="top">
@@ -79,6 +80,9 @@ function Frame({ caller }: { caller: Caller }): JSX.Element {
       </header>
       <main>
         {live.outage && <div class="notice warning" role="alert">{live.outage} What is shown may be out of date.</div>}
+        {live.isPolling && !live.outage && (
+          <div class="notice" role="status">No WebSocket opens, so this page polls and maps stand still. A proxy may not pass on WebSockets, or the gateway has too many open tabs.</div>
+        )}
         <Page path={path} live={live} caller={caller} />
       </main>
     </Session.Provider>

@@ -1,7 +1,7 @@
 // The parts that all pages are made of.
 import { createContext, type ComponentChildren, type JSX } from "preact";
 import { useContext, useEffect, useRef, useState } from "preact/hooks";
-import { request, type Caller, type Health } from "./api";
+import { request, type Caller, type Health, type Refusal } from "./api";
 import { csv, sentence } from "./format";
 import type { Connection } from "./socket";
 
@@ -10,22 +10,27 @@ type Children = { children?: ComponentChildren };
 export const Session = createContext<{ caller: Caller; connection: Connection }>(null!);
 export const useCaller = (): Caller => useContext(Session).caller;
 
+/** The key under which a tab keeps the text of the SQL editor. */
+export const SQL_DRAFT = "SQL script";
+
 export function useTitle(title: string): void {
   useEffect(() => void (document.title = `${title} · Weir`), [title]);
 }
 
-export interface Fetched<T> { data: T | null; error: string | null; reload(): void }
+export interface Fetched<T> { data: T | null; error: string | null; status?: number; reload(): void }
 
 /** Asks for a path, and again after each pause while the tab is visible. `null` asks for nothing. */
 export function useFetch<T>(path: string | null, pauseMs?: number): Fetched<T> {
-  const [state, setState] = useState<{ data: T | null; error: string | null }>({ data: null, error: null });
+  const [state, setState] = useState<Omit<Fetched<T>, "reload">>({ data: null, error: null });
   const [round, setRound] = useState(0);
   useEffect(() => {
     let [isWanted, timer] = [true, 0];
+    // A browser has six connections to a host, and a sample of rows may hold one for long.
+    const leaving = new AbortController();
     const ask = async (isFirst: boolean): Promise<void> => {
       if (path === null) return setState({ data: null, error: null });
       if (isFirst || !document.hidden) {
-        const next = await request<T>("GET", path).then((data) => ({ data, error: null }), (error: Error) => ({ error: error.message }));
+        const next = await request<T>("GET", path, undefined, leaving.signal).then((data) => ({ data, error: null, status: 200 }), ({ message, status }: Refusal) => ({ error: message, status }));
         if (isWanted) setState((before) => ({ ...before, ...next }));
       }
       if (isWanted && pauseMs) timer = setTimeout(() => ask(false), pauseMs);
@@ -33,9 +38,10 @@ export function useFetch<T>(path: string | null, pauseMs?: number): Fetched<T> {
     void ask(true);
     return () => {
       isWanted = false;
+      leaving.abort();
       clearTimeout(timer);
     };
-  }, [path, round]);
+  }, [path, round, pauseMs]);
   return { ...state, reload: () => setRound(round + 1) };
 }
 
@@ -70,8 +76,8 @@ export function Card({ title, aside, children }: { title: string; aside?: Compon
   return <section class="card"><div class="heading"><h2>{title}</h2>{aside && <div class="aside">{aside}</div>}</div>{children}</section>;
 }
 
-export function Figures({ all }: { all: [label: string, value: string][] }): JSX.Element {
-  return <dl class="figures">{all.map(([label, value]) => <div key={label}><dt>{label}</dt><dd>{value}</dd></div>)}</dl>;
+export function Figures({ all }: { all: [label: string, value: string, note?: string][] }): JSX.Element {
+  return <dl class="figures">{all.map(([label, value, note]) => <div key={label}><dt>{label}</dt><dd>{value} {note && <small>{note}</small>}</dd></div>)}</dl>;
 }
 
 export function Meter({ share, tone = "", children }: { share: number; tone?: string } & Children): JSX.Element {
@@ -100,13 +106,14 @@ export function Rows(props: { label: string; columns: string[]; rows: (string | 
   return <div class="rows"><Table label={props.label} columns={columns} rows={props.rows.map((cells, row) => cells.map((text, at) => cell(text, at, row)))} /></div>;
 }
 
+export function save(name: string, extension: string, text: string): void {
+  const href = URL.createObjectURL(new Blob([text], { type: "application/octet-stream" }));
+  Object.assign(document.createElement("a"), { href, download: `${name.replace(/[^\w-]/g, "_")}.${extension}` }).click();
+  URL.revokeObjectURL(href);
+}
+
 export function Download({ name, rows }: { name: string; rows: () => (string | null)[][] }): JSX.Element {
-  const save = (): void => {
-    const href = URL.createObjectURL(new Blob([csv(rows())], { type: "text/csv" }));
-    Object.assign(document.createElement("a"), { href, download: `${name.replace(/[^\w-]/g, "_")}.csv` }).click();
-    URL.revokeObjectURL(href);
-  };
-  return <button onClick={save}>Download CSV</button>;
+  return <button onClick={() => save(name, "csv", csv(rows()))}>Download CSV</button>;
 }
 
 export function Field({ label, hint, children }: { label: string; hint?: string } & Children): JSX.Element {
@@ -119,12 +126,15 @@ interface ConfirmProps extends Children {
   title: string;
   confirm: string;
   isDangerous?: boolean;
+  isWide?: boolean;
+  /** Whether it can be confirmed yet. */
+  isReady?: boolean;
   /** Carries the order out. The dialog shows what it returns, or closes if that is nothing. */
   act(form: FormData): Promise<ComponentChildren | void>;
 }
 
 /** A button whose order has to be confirmed. The dialog shows its outcome, even when the order has ended the job. */
-export function Confirm({ label, title, confirm, isDangerous, act, children, isOffered = true }: ConfirmProps & { isOffered?: boolean }): JSX.Element {
+export function Confirm({ label, title, confirm, isDangerous, isWide, isReady = true, act, children, isOffered = true }: ConfirmProps & { isOffered?: boolean }): JSX.Element {
   const dialog = useRef<HTMLDialogElement>(null);
   const [state, setState] = useState<{ isBusy?: boolean; error?: string; outcome?: ComponentChildren } | null>(null);
   useEffect(() => dialog.current?.showModal(), [state !== null]);
@@ -145,14 +155,14 @@ export function Confirm({ label, title, confirm, isDangerous, act, children, isO
     <>
       {isOffered && <button onClick={() => setState({})}>{label}</button>}
       {state && (
-        <dialog ref={dialog} aria-label={title} onClose={() => setState(null)}>
+        <dialog ref={dialog} class={isWide ? "wide" : undefined} aria-label={title} onClose={() => setState(null)}>
           <form onSubmit={submit}>
             <h2>{title}</h2>
             {state.outcome ? <div class="notice good" role="status">{state.outcome}</div> : children}
             {state.error && <Problem>{state.error}</Problem>}
             <div class="buttons">
               <button type="button" onClick={close}>{state.outcome || state.isBusy ? "Close" : "Back"}</button>
-              {!state.outcome && <button class={isDangerous ? "danger" : "primary"} disabled={state.isBusy}>{state.isBusy ? "Working…" : confirm}</button>}
+              {!state.outcome && <button class={isDangerous ? "danger" : "primary"} disabled={state.isBusy || !isReady}>{state.isBusy ? "Working…" : confirm}</button>}
             </div>
           </form>
         </dialog>

@@ -1,5 +1,5 @@
 // The one WebSocket of a tab. `crates/gateway/src/socket.rs` is the other side.
-import { LOGGED_OUT, request, type Sample, type Update } from "./api";
+import { address, LOGGED_OUT, request, type Job, type Refusal, type Sample, type Update } from "./api";
 
 const RECONNECT_MS = 1000;
 /** Updates come each second, so after this silence what the page shows is old. */
@@ -7,6 +7,7 @@ const SILENT_MS = 4000;
 /** The gateway waits ten seconds for a leader. A longer silence is a broken connection. */
 const BROKEN_MS = 15000;
 const SAMPLES_MAX = 1800;
+const DISCONNECTED = "Disconnected from the cluster. Trying again…";
 
 export interface Page { job?: string; map?: string }
 export interface Legend { statuses: string[]; is_cut: boolean }
@@ -28,6 +29,8 @@ export interface Live {
   outage: string | null;
   /** Why the page cannot be shown. */
   refusal: string | null;
+  /** Whether the gateway answers requests, but no WebSocket opens. */
+  isPolling?: boolean;
 }
 
 interface Message extends Partial<Update> {
@@ -44,6 +47,9 @@ export class Connection {
   private map: MapListener | null = null;
   /** Frames before the page's first legend belong to the page before it. */
   private hasLegend = false;
+  /** Sockets that were lost since one has opened. */
+  private lostCount = 0;
+  private isAsking = false;
   private heardAt = Date.now();
   private readonly watchdog = setInterval(() => this.check(), 1000);
 
@@ -96,9 +102,13 @@ export class Connection {
   }
 
   private connect(): void {
-    const socket = new WebSocket(`${location.origin.replace("http", "ws")}/api/socket`);
+    const socket = new WebSocket(address("/api/socket").href.replace("http", "ws"));
     [this.socket, this.heardAt, socket.binaryType] = [socket, Date.now(), "arraybuffer"];
-    socket.onopen = () => this.watch();
+    socket.onopen = () => {
+      this.lostCount = 0;
+      this.set({ isPolling: false });
+      this.watch();
+    };
     socket.onmessage = ({ data }) => this.socket === socket && this.take(data);
     socket.onclose = () => this.lose(socket);
   }
@@ -107,7 +117,7 @@ export class Connection {
     if (this.socket !== socket) return;
     socket.onclose = null;
     socket.close();
-    this.set({ outage: "Disconnected from the cluster. Trying again…" });
+    if (this.lostCount++ === 0) this.set({ outage: DISCONNECTED });
     setTimeout(async () => {
       // A browser does not tell why a socket was refused. This does, if the token has ended.
       await request("GET", "/api/caller").catch(() => null);
@@ -115,11 +125,37 @@ export class Connection {
     }, RECONNECT_MS);
   }
 
+  /** Asks for what the socket would bring, as behind a proxy that passes on no WebSockets. */
+  private async poll(): Promise<void> {
+    const { number, job: id } = this.page;
+    const get = <T>(path: string): Promise<T> => request<T>("GET", `/api/${path}`, undefined, AbortSignal.timeout(BROKEN_MS));
+    const isWanted = (): boolean => this.lostCount > 0 && number === this.page.number;
+    this.isAsking = true;
+    try {
+      const [workers, coordinators, job, rest] = await Promise.all([
+        get<Update["workers"]>("workers"),
+        get<Update["coordinators"]>("coordinators"),
+        id ? get<Job>(`jobs/${id}`) : null,
+        get<Partial<Update>>(id ? `jobs/${id}/samples?after_unix_ms=${this.live.samples.at(-1)?.at_unix_ms ?? 0}` : "jobs"),
+      ]);
+      if (!isWanted()) return;
+      this.set({ isPolling: true });
+      this.show({ page: number, now_unix_ms: Date.now(), jobs: [], workers, coordinators, job, ...rest });
+    } catch (error) {
+      if (!isWanted()) return;
+      if ((error as Refusal).status) this.show({ page: number, problem: error as Refusal });
+      else this.set({ outage: DISCONNECTED });
+    } finally {
+      this.isAsking = false;
+    }
+  }
+
   private check(): void {
+    if (this.lostCount > 1 && !this.isAsking && !document.hidden) void this.poll();
     const silence = Date.now() - this.heardAt;
     if (!this.socket?.onclose) return;
     if (silence > BROKEN_MS) this.lose(this.socket);
-    else if (silence > SILENT_MS && !this.live.outage) this.set({ outage: "The cluster does not answer. Waiting for it…" });
+    else if (silence > SILENT_MS && !this.live.outage && !this.live.isPolling) this.set({ outage: "The cluster does not answer. Waiting for it…" });
   }
 
   private take(data: string | ArrayBuffer): void {
@@ -139,6 +175,10 @@ export class Connection {
     }
     this.heardAt = Date.now();
     this.send("update");
+    this.show(message);
+  }
+
+  private show(message: Message): void {
     if (message.problem) {
       const { status, message: why } = message.problem;
       return this.set(status < 500 ? { refusal: why, outage: null } : { outage: `The cluster does not answer: ${why}` });

@@ -1,50 +1,23 @@
-// The pages in a real browser, against a real cluster. With SCREENSHOTS, a picture of each goes into that directory.
+// The pages in a real browser, against a real cluster.
 import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, describe, it } from "node:test";
-import axe from "axe-core";
-import { Cluster, ROOT, SMALL_JOB, TIMEOUT_MS, browser, eventually } from "./cluster.js";
-
-const MARKUP = "<img src=x onerror=document.title='hacked'>";
+import { Cluster, ROOT, SMALL_JOB, browser, eventually } from "./cluster.js";
+import { MARKUP, openTab } from "./tab.js";
 
 describe("pages", () => {
-  let cluster, chromium, page, problems;
+  let cluster, chromium, page, see, press, type, order, check;
 
   const open = (path) => page.goto(`${cluster.ui}/#${path}`);
-  const see = (text) => page.getByText(text).first().waitFor();
-  const press = (name, within = page) => within.getByRole("button", { name, exact: true }).first().click();
-  const type = async (text) => {
-    await page.locator(".cm-content").click();
-    await page.keyboard.press("Control+A");
-    await page.keyboard.insertText(text);
-  };
-  /** Gives an order with its dialog. */
-  const order = async (label, confirm, fields = {}) => {
-    await press(label);
-    for (const [name, value] of Object.entries(fields)) await page.getByRole("dialog").getByLabel(name).first().fill(value);
-    await press(confirm, page.getByRole("dialog"));
-  };
-  /** Checks that a page is accessible, and that nothing went wrong on the way to it. */
-  const check = async (name) => {
-    if (process.env.SCREENSHOTS) await page.screenshot({ path: join(process.env.SCREENSHOTS, `${name}.png`), fullPage: true });
-    if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(axe.source);
-    const { violations } = await page.evaluate(() => window.axe.run({ preload: false, resultTypes: ["violations"] }));
-    assert.deepEqual(violations.map(({ id, nodes }) => `${name}: ${id}: ${nodes[0].html} ${nodes[0].failureSummary}`), []);
-    assert.deepEqual(problems.splice(0), []);
-  };
   const drawn = () => page.locator(".vehicles").evaluate((canvas) => {
     const pixels = new Uint32Array(canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height).data.buffer);
     return { count: pixels.filter(Boolean).length, sum: pixels.reduce((sum, pixel, at) => sum + (pixel && at), 0) };
   });
 
   before(async () => {
-    [cluster, chromium, problems] = [...(await Promise.all([Cluster.start({ coordinators: 3, workers: 2 }), browser()])), []];
-    page = await chromium.newPage({ viewport: { width: 1366, height: 768 } });
-    page.setDefaultTimeout(TIMEOUT_MS);
-    page.on("pageerror", (error) => problems.push(error.message));
-    page.on("console", (message) => /Content Security/.test(message.text()) && problems.push(message.text()));
-    page.on("request", (request) => request.url().includes("//127.0.0.1:") || problems.push(request.url()));
+    [cluster, chromium] = await Promise.all([Cluster.start({ coordinators: 3, workers: 2 }), browser()]);
+    ({ page, see, press, type, order, check } = await openTab(chromium));
   });
   after(async () => {
     await chromium.close();
@@ -152,7 +125,7 @@ describe("pages", () => {
     await press("Light theme");
   });
 
-  it("draw the fences of a job, with their holes and names", async () => {
+  it("draw the fences of a job, with their holes and names, towns and a scale", async () => {
     const square = (west, south, size) => [[west, south], [west + size, south], [west + size, south + size], [west, south + size], [west, south]];
     const path = join(cluster.directory, "fences.jsonl");
     // In the open Atlantic, where the map has one colour.
@@ -166,8 +139,9 @@ describe("pages", () => {
     await page.evaluate(() => {
       const { prototype } = window.CanvasRenderingContext2D;
       const { fillText } = prototype;
+      window.texts = new Set();
       prototype.fillText = function (text, ...place) {
-        window.lastText = text;
+        window.texts.add(text);
         fillText.call(this, text, ...place);
       };
     });
@@ -178,10 +152,16 @@ describe("pages", () => {
       return [-22.5, -21, -19.5, -18.5, -17].map((longitude) => Number(at(longitude) !== at(-25))).join("");
     });
     await eventually("both parts are filled, and not the hole", async () => (await filled()) === "10101");
-    assert.deepEqual([await page.evaluate(() => window.lastText), await page.locator("img").count()], [`${MARKUP.slice(0, 40)}…`, 0]);
+    const isWritten = (text) => page.evaluate((text) => window.texts.has(text), text);
+    assert.deepEqual([await isWritten(`${MARKUP.slice(0, 40)}…`), await isWritten("200 km"), await page.locator("img").count()], [true, true, 0]);
     await check("fences");
     await page.getByRole("checkbox", { name: "fences" }).click();
     await eventually("they are hidden", async () => (await filled()) === "00000");
+    await open(`/jobs/${job}/timeline`);
+    await see("Events, newest first");
+    await open(`/jobs/${job}/map?at=48.14,11.58,300000`);
+    await eventually("towns are named", () => isWritten("Dachau"));
+    await check("towns");
     cluster.weir("cancel", job);
   });
 

@@ -8,7 +8,7 @@ import { Cluster, SMALL_JOB, eventually } from "./cluster.js";
 const ROLES = ["nobody", "viewer", "operator", "admin"];
 const PUBLIC = ["/", "/assets/{name}", "/api/openapi.json", "/api/login", "/api/logout"];
 const OF_ADMINS = /^\/api\/(tokens|audit|workers\/)|^\/savepoint-disposal/;
-const WITH_ROWS = /\/live\/|dead-letters|rules|fences|^\/api\/sql|^\/sessions/;
+const WITH_ROWS = /\/live\/|dead-letters|rules|fences|^\/api\/.*\/(document|logs|rows|revisions)\b|^\/api\/sql|^\/sessions/;
 const NO_JOB = "0".repeat(32);
 
 /** The role that a route must take, by the rules of docs/operating/access.md. */
@@ -72,7 +72,7 @@ describe("routes", () => {
     assert.deepEqual((await cluster.http("GET", "/jobs", { token: own })).json.jobs, []);
     assert.ok(!(await cluster.http("GET", "/api/workers", { token: own })).text.includes(job));
     assert.deepEqual([await status("GET", `/api/jobs/${job}/live/trucks`), await status("PATCH", `/jobs/${job}`)], [403, 403]);
-    assert.deepEqual([await status("POST", "/api/jobs", { text: SMALL_JOB }), await status("POST", "/api/sql/run", { text: "SELECT 1" })], [403, 403]);
+    assert.deepEqual([await status("POST", "/api/jobs", { text: SMALL_JOB }), await status("POST", "/api/sql/run", { text: "SET 'pipeline.name' = 'other'; SELECT 1" })], [403, 403]);
     const started = await cluster.http("POST", "/api/jobs", { token: own, body: { text: SMALL_JOB, parameters: { name: "fraud-eu" } } });
     assert.equal(await status("PATCH", `/jobs/${started.json.results[0].job_id}`), 202);
     cluster.token = tokens.viewer;
@@ -88,6 +88,33 @@ describe("routes", () => {
     assert.match(audit, /token viewer .* cancel +small .* refused/);
     assert.match(audit, /no valid token.* refused: no token/);
     assert.ok(!audit.includes(own) && !readFileSync(join(cluster.directory, "coordinator-0.log"), "utf8").includes(own));
+  });
+
+  it("applies, suspends, resumes and deletes a named job, within the names of a token", async () => {
+    const [all, one] = ["/api/named-jobs", "/api/named-jobs/tolls"];
+    const file = { language: "yaml", text: SMALL_JOB, parameters: { name: "tolls" } };
+    const status = async (method, path, body, token) => (await cluster.http(method, path, { body, token })).status;
+    const outcome = async (more) => (await cluster.json("POST", all, { ...file, probation_ms: 0, ...more })).outcome;
+    const reaches = (phase) => eventually(phase, async () => (await cluster.json("GET", one)).phase === phase);
+    assert.deepEqual([await outcome({ dry_run: true }), await status("GET", one)], ["APPLIED", 404]);
+    assert.deepEqual([await outcome(), await outcome(), await outcome({ text: "operators: 1" })], ["APPLIED", "UNCHANGED", "REFUSED"]);
+    await reaches("RUNNING");
+    assert.deepEqual(await cluster.json("GET", `${one}/revisions/1`), file);
+    const stranger = cluster.weir("token", "create", "ferries", "--role", "operator", "--jobs", "ferry-*");
+    assert.deepEqual((await cluster.http("GET", all, { token: stranger })).json.jobs, []);
+    for (const [method, path, body] of [["POST", all, file], ["GET", `${one}/revisions/1`], ["POST", `${one}/suspend`], ["DELETE", one]]) {
+      assert.equal(await status(method, path, body, stranger), 403, `${method} ${path}`);
+    }
+    assert.deepEqual([await status("POST", `${one}/suspend`, { dry_run: true }), await status("GET", `${one}/revisions/last`)], [400, 400]);
+    assert.deepEqual([await status("POST", `${all}?dry_run=true`, file), await status("POST", `${one}/rollback?dry_run=true`)], [400, 400]);
+    await cluster.json("POST", `${one}/suspend`);
+    await reaches("SUSPENDED");
+    assert.equal(await outcome({ text: SMALL_JOB.replace("500 ms", "600 ms"), suspend: true, base_revision: 1 }), "APPLIED");
+    assert.equal(await status("POST", all, { ...file, base_revision: 1 }), 409);
+    await cluster.json("POST", `${one}/resume`);
+    await reaches("RUNNING");
+    await cluster.json("DELETE", `${one}?purge=true`);
+    await eventually("it is gone", async () => (await status("GET", one)) === 404);
   });
 
   it("shows viewers no row that a failure quotes", async () => {
@@ -258,8 +285,9 @@ operators:
     const lacks = (wanted, found, path) => typeof wanted !== "object"
       ? (wanted === found || wanted === "any" ? [] : [`${path}: ${JSON.stringify(found)}`])
       : Object.entries(wanted).flatMap(([name, part]) => lacks(part, found?.[name], `${path}.${name}`));
+    const ids = { JOB: job, VERTEX: "1".padStart(32, "0"), WORKER: (await cluster.json("GET", `/api/jobs/${job}`)).vertices[0].subtasks[0].worker };
     for (const [path, wanted] of Object.entries(recorded)) {
-      const answer = await cluster.json("GET", `/v1${path.replace("JOB", job)}`);
+      const answer = await cluster.json("GET", `/v1${path.replace(/JOB|VERTEX|WORKER/g, (name) => ids[name])}`);
       // A checkpoint in progress has no path yet.
       answer.history &&= answer.history.filter(({ status }) => status === "COMPLETED");
       assert.deepEqual(lacks(wanted, shape(answer), path), []);

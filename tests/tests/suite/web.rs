@@ -42,6 +42,11 @@ fn pages_work_in_a_browser() {
 }
 
 #[test]
+fn console_pages_work_in_a_browser_behind_a_proxy() {
+    node("console.test.js");
+}
+
+#[test]
 fn demo_kills_a_worker_and_loses_nothing() {
     let said = succeed(command(&[
         "demo",

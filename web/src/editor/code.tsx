@@ -9,7 +9,7 @@ import { tags } from "@lezer/highlight";
 import type { JSX } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { request, type Finding, type Verdict } from "../api";
-import { sentence } from "../format";
+import { finding as told } from "../format";
 
 /** After this pause in typing, the text is checked. */
 const CHECK_AFTER_MS = 500;
@@ -48,6 +48,8 @@ export interface Editing {
 interface Options {
   /** Its name for screen readers, and for the draft that the tab keeps. */
   name: string;
+  /** Another name for the draft. */
+  draft?: string;
   initial: string;
   language: Extension;
   locate: Locate;
@@ -56,13 +58,14 @@ interface Options {
   run(): void;
 }
 
-export function useEditor({ name, initial, language, locate, check, run }: Options): Editing {
+export function useEditor({ name, draft = name, initial, language, locate, check, run }: Options): Editing {
   const [place, latestRun] = [useRef<HTMLDivElement>(null), useRef(run)];
   latestRun.current = run;
   const [view, setView] = useState<EditorView | null>(null);
   // A draft may hold passwords, so it ends with the tab.
-  const [text, setText] = useState(sessionStorage.getItem(name) ?? initial);
+  const [text, setText] = useState(sessionStorage.getItem(draft) ?? initial);
   const [verdict, setVerdict] = useState<Verdict | null>(null);
+  const ran = useRef<Verdict | null>(null);
   useEffect(() => {
     const runs = (): boolean => {
       latestRun.current();
@@ -85,11 +88,14 @@ export function useEditor({ name, initial, language, locate, check, run }: Optio
   }, []);
   useEffect(() => {
     let isWanted = true;
+    ran.current = null;
     const timer = setTimeout(async () => {
       const checked = await request<Verdict>("POST", check[0], { text, ...check[1] }).catch((error: Error) => refused(error));
-      if (isWanted) setVerdict(checked);
+      // A run finds more than a check, which may answer after it.
+      if (isWanted) setVerdict(ran.current?.problems.length ? { ...checked, problems: ran.current.problems } : checked);
     }, CHECK_AFTER_MS);
-    if (text.length < 1e6) sessionStorage.setItem(name, text);
+    if (text === initial) sessionStorage.removeItem(draft);
+    else if (text.length < 1e6) sessionStorage.setItem(draft, text);
     return () => {
       isWanted = false;
       clearTimeout(timer);
@@ -104,17 +110,12 @@ export function useEditor({ name, initial, language, locate, check, run }: Optio
     view.dispatch(setDiagnostics(view.state, [...marks(verdict.problems, "error"), ...marks(verdict.warnings, "warning")]));
   }, [view, verdict]);
   const replace = (insert: string): void => view?.dispatch({ changes: { from: 0, to: view.state.doc.length, insert } });
-  return { place, view, text, replace, verdict, setVerdict, locate };
+  return { place, view, text, replace, verdict, locate, setVerdict: (ofRun) => setVerdict((before) => (ran.current = { ...ofRun, plans: before?.plans ?? [] })) };
 }
 
 /** A request that has failed, as a problem of the whole text. */
 export function refused({ message: reason }: Error): Verdict {
   return { problems: [{ line: 0, column: 0, operator: "", field: "", reason, nearest: null }], warnings: [], plans: [], names: [], results: [] };
-}
-
-function told({ operator, field, reason, nearest }: Finding): string {
-  const place = [operator, field].filter(Boolean).join(", ");
-  return `${place ? `${place}: ${reason}` : sentence(reason)}${nearest ? ` (did you mean '${nearest}'?)` : ""}`;
 }
 
 export function Editor({ editing: { place, view, verdict, locate } }: { editing: Editing }): JSX.Element {

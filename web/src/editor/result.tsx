@@ -1,26 +1,27 @@
 // The result of a query: fetches its pages, and applies their changes to a table. The query ends when nobody looks.
 import type { JSX } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import { request, type Refusal, type StatementResult } from "../api";
+import { request, type Job, type Refusal, type StatementResult } from "../api";
 import { count, plural } from "../format";
-import { Badge, Card, Download, Empty, Problem, Rows } from "../parts";
+import { Badge, Card, Download, Empty, Problem, Rows, Said, useFetch } from "../parts";
 
 const [ROWS_KEPT, ROWS_SHOWN] = [10_000, 200];
 const SHOW_EVERY_MS = 250;
 
+type Fields = (string | null)[];
 interface LeftOut { lateRecords: number; badRecords: number; reason: string }
-interface Page { nextResultUri?: string; leftOut?: LeftOut; results?: { data: { kind: string; fields: string[] }[] } }
+interface Page { nextResultUri?: string; leftOut?: LeftOut; results?: { data: { kind: string; fields: Fields }[] } }
 
 /** The rows of a changelog, in the order in which they came. An updated row keeps its place. */
 class ResultTable {
-  readonly rows = new Map<number, string[]>();
+  readonly rows = new Map<number, Fields>();
   droppedCount = 0;
   private readonly places = new Map<string, number[]>();
   private added = 0;
   /** The place of the row that was just retracted, if a new one is to follow. */
   private replaced: number | undefined;
 
-  apply(kind: string, fields: string[]): void {
+  apply(kind: string, fields: Fields): void {
     const isAddition = kind === "INSERT" || kind === "UPDATE_AFTER";
     const replaced = this.replaced;
     this.replaced = undefined;
@@ -42,7 +43,7 @@ class ResultTable {
     this.droppedCount++;
   }
 
-  private forget(fields: string[], take: (places: number[]) => number | undefined): number | undefined {
+  private forget(fields: Fields, take: (places: number[]) => number | undefined): number | undefined {
     const text = JSON.stringify(fields);
     const places = this.places.get(text) ?? [];
     const place = take(places);
@@ -50,7 +51,7 @@ class ResultTable {
     return place;
   }
 
-  list(): string[][] {
+  list(): Fields[] {
     return [...this.rows].filter(([place]) => place !== this.replaced).map(([, row]) => row);
   }
 }
@@ -66,7 +67,7 @@ function Incomplete({ leftOut: { lateRecords, badRecords, reason }, query }: { l
 }
 
 export function QueryResult({ query }: { query: StatementResult }): JSX.Element {
-  const [shown, setShown] = useState<{ rows: string[][]; droppedCount: number }>({ rows: [], droppedCount: 0 });
+  const [shown, setShown] = useState<{ rows: Fields[]; droppedCount: number }>({ rows: [], droppedCount: 0 });
   const [state, setState] = useState<"Running" | "Complete" | "Stopped" | Error>("Running");
   const [leftOut, setLeftOut] = useState<LeftOut>();
   const isRunning = state === "Running";
@@ -76,7 +77,7 @@ export function QueryResult({ query }: { query: StatementResult }): JSX.Element 
     let isWanted = true;
     const show = (): void => setShown({ rows: table.list(), droppedCount: table.droppedCount });
     const read = async (): Promise<void> => {
-      for (let uri = query.result_uri ?? undefined; uri && isWanted; ) {
+      for (let uri = query.result_uri?.replace("=PLAIN_TEXT", "=TEXT_OR_NULL"); uri && isWanted; ) {
         // A page can be fetched again, so a query outlives a change of the leader.
         const page: Page = await request<Page>("GET", uri).catch(async (refusal: Refusal) => {
           if (refusal.status !== 503) throw refusal;
@@ -101,13 +102,16 @@ export function QueryResult({ query }: { query: StatementResult }): JSX.Element 
       close();
     };
   }, [isRunning]);
+  const job = useFetch<Job>(isRunning ? `/api/jobs/${query.job_id}` : null, 1000).data;
+  const trouble = isRunning && job && ["WARNING", "BAD"].includes(job.vitals.health) ? job.vitals : null;
+  const waits = isRunning && (!job || (job.summary.state !== "RUNNING" && !job.summary.ended_at_unix_ms));
   const { rows, droppedCount } = shown;
   const told = `${rows.length > ROWS_SHOWN ? `The last ${ROWS_SHOWN} of ` : ""}${plural(rows.length, "row")}${droppedCount ? `; ${count(droppedCount)} older ones are not kept` : ""}`;
   const aside = (
     <>
       <span class="muted">{told}</span>
-      <Badge health={state instanceof Error ? "BAD" : leftOut ? "WARNING" : isRunning ? "GOOD" : "ENDED"}>
-        {state instanceof Error ? "Failed" : leftOut && state === "Complete" ? "Incomplete" : state}
+      <Badge health={state instanceof Error ? "BAD" : (trouble?.health ?? (leftOut ? "WARNING" : isRunning && !waits ? "GOOD" : "ENDED"))}>
+        {state instanceof Error ? "Failed" : leftOut && state === "Complete" ? "Incomplete" : waits ? "Waiting" : state}
       </Badge>
       <a href={`#/jobs/${query.job_id}`} target="_blank">Open its job</a>
       <Download name="result" rows={() => [query.columns, ...rows]} />
@@ -117,9 +121,10 @@ export function QueryResult({ query }: { query: StatementResult }): JSX.Element 
   return (
     <>
       {state instanceof Error && <Problem>{state.message}</Problem>}
+      {trouble && <div class={`notice ${trouble.health.toLowerCase()}`} role="status"><Said text={trouble.diagnosis} />.</div>}
       {leftOut && <Incomplete leftOut={leftOut} query={query} />}
       <Card title="Result" aside={aside}>
-        {rows.length ? <Rows label="Result" columns={query.columns} rows={rows.slice(-ROWS_SHOWN)} /> : <Empty title={isRunning ? "Waiting for rows…" : "No rows"} />}
+        {rows.length ? <Rows label="Result" columns={query.columns} rows={rows.slice(-ROWS_SHOWN)} /> : <Empty title={waits ? "The query does not run yet" : isRunning ? "Waiting for rows…" : "No rows"} />}
       </Card>
     </>
   );

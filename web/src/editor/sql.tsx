@@ -1,11 +1,13 @@
 // The SQL editor: completion, problems at their lines, the plan as a graph, and results that update.
 import type { Completion, CompletionContext, CompletionResult } from "@codemirror/autocomplete";
 import { SQLDialect, sql } from "@codemirror/lang-sql";
+import type { Extension } from "@codemirror/state";
 import type { JSX } from "preact";
-import { useEffect, useRef, useState } from "preact/hooks";
-import { request, type StatementResult, type Verdict } from "../api";
+import { useRef, useState } from "preact/hooks";
+import { NAMED_JOBS, request, type StatementResult, type Verdict } from "../api";
 import { Graph } from "../job/graph";
-import { Card, Rows, useFetch, useTitle } from "../parts";
+import { Review } from "../named/review";
+import { Card, Rows, SQL_DRAFT, useFetch, useTitle } from "../parts";
 import { Editor, refused, useEditor, type Locate } from "./code";
 import { SCRIPTS } from "./examples";
 import { QueryResult } from "./result";
@@ -24,7 +26,7 @@ const FLINK = SQLDialect.define({
   identifierQuotes: "`",
 });
 
-const locate: Locate = ({ line, column }, text) =>
+export const locate: Locate = ({ line, column }, text) =>
   line < 1 || line > text.lines ? null : Math.min(text.line(line).from + Math.max(column - 1, 0), text.line(line).to);
 
 /** Within quotes, the connectors or the options of the statement's connector; elsewhere names and functions. */
@@ -50,6 +52,20 @@ function complete(context: CompletionContext, words: Words | null, names: string
   return { from: word.from, options };
 }
 
+/** SQL with completion, which learns the names of a script from its checks. */
+export function useSql(): { language: Extension; learn(verdict: Verdict | null): void } {
+  const known = useRef<{ words: Words | null; names: string[] }>({ words: null, names: [] }).current;
+  known.words = useFetch<Words>("/api/sql/words").data;
+  const autocomplete = (context: CompletionContext): CompletionResult | null => complete(context, known.words, known.names);
+  return {
+    language: [sql({ dialect: FLINK, upperCaseKeywords: true }), FLINK.language.data.of({ autocomplete })],
+    // A script is wrong while it is typed, so the names are those of the last right one.
+    learn: (verdict) => void (verdict?.names.length && (known.names = verdict.names)),
+  };
+}
+
+const isSilent = ({ job_id, columns, text }: StatementResult): boolean => !job_id && !columns.length && !text.includes("\n");
+
 function Outcome({ result }: { result: StatementResult }): JSX.Element {
   if (result.result_uri) return <QueryResult key={result.job_id} query={result} />;
   if (result.job_id) return <div class="notice good" role="status">A job was started. <a href={`#/jobs/${result.job_id}`}>Open it</a></div>;
@@ -59,23 +75,20 @@ function Outcome({ result }: { result: StatementResult }): JSX.Element {
 
 export function SqlPage(): JSX.Element {
   useTitle("SQL");
-  const known = useRef<{ words: Words | null; names: string[] }>({ words: null, names: [] });
+  const { language, learn } = useSql();
   const [results, setResults] = useState<StatementResult[] | "running">([]);
   const run = async (): Promise<void> => {
     if (results === "running") return;
     setResults("running");
     const verdict = await request<Verdict>("POST", "/api/sql/run", { text: editing.text }).catch(refused);
-    editing.setVerdict({ ...verdict, plans: editing.verdict?.plans ?? [] });
-    setResults(verdict.results);
+    editing.setVerdict(verdict);
+    setResults(verdict.results.filter((result) => !verdict.problems.length || !isSilent(result)));
   };
-  const autocomplete = (context: CompletionContext): CompletionResult | null => complete(context, known.current.words, known.current.names);
-  const language = [sql({ dialect: FLINK, upperCaseKeywords: true }), FLINK.language.data.of({ autocomplete })];
-  const editing = useEditor({ name: "SQL script", initial: Object.values(SCRIPTS)[0], language, locate, check: ["/api/sql/check", {}], run });
-  known.current.words = useFetch<Words>("/api/sql/words").data;
-  // A script is wrong while it is typed, so the names are those of the last right one.
-  useEffect(() => void (editing.verdict?.names.length && (known.current.names = editing.verdict.names)), [editing.verdict]);
+  const editing = useEditor({ name: SQL_DRAFT, initial: Object.values(SCRIPTS)[0], language, locate, check: ["/api/sql/check", {}], run });
+  learn(editing.verdict);
+  const script = { language: "sql", text: editing.text, parameters: {} };
   const outcomes = results === "running" ? [] : results;
-  const isOnlyDone = outcomes.length > 0 && outcomes.every(({ job_id, columns, text }) => !job_id && !columns.length && !text.includes("\n"));
+  const isOnlyDone = outcomes.length > 0 && outcomes.every(isSilent);
   return (
     <>
       <div class="title">
@@ -86,6 +99,7 @@ export function SqlPage(): JSX.Element {
             <option value="" disabled>Examples</option>
             {Object.keys(SCRIPTS).map((name) => <option>{name}</option>)}
           </select>
+          <Review label="Apply" title="Apply the script as a named job?" confirm="Apply" path={NAMED_JOBS} body={script} after={script} />
           <button class="primary" disabled={results === "running"} onClick={run}>{results === "running" ? "Starting…" : "Run"}</button>
         </div>
       </div>

@@ -2,14 +2,15 @@
 import { yaml } from "@codemirror/lang-yaml";
 import type { JSX } from "preact";
 import { useMemo, useState } from "preact/hooks";
-import { request, type Verdict } from "../api";
+import { NAMED_JOBS, newKey, request, type Verdict } from "../api";
 import { Graph } from "../job/graph";
+import { Review } from "../named/review";
 import { Card, Field, useTitle } from "../parts";
 import { Editor, refused, useEditor, type Locate } from "./code";
 import { JOB_FILE } from "./examples";
 
 /** A problem names an operator and a field, or a line where the text is no YAML. */
-const locate: Locate = ({ operator, field, reason }, text) => {
+export const locate: Locate = ({ operator, field, reason }, text) => {
   const [all, line] = [text.toString(), Number(`${field} ${reason}`.match(/(?:line |job\.yaml:)(\d+)/)?.[1])];
   const uids = [...all.matchAll(/\buid["']?\s*:\s*["']?([\w-]+)/g)];
   const own = uids.findIndex((uid) => uid[1] === operator.split("~")[0]);
@@ -23,7 +24,7 @@ const locate: Locate = ({ operator, field, reason }, text) => {
   return at;
 };
 
-function readParameters(text: string): Record<string, string> {
+export function readParameters(text: string): Record<string, string> {
   return Object.fromEntries(text.split("\n").filter((line) => line.trim()).map((line) => [line.split("=")[0].trim(), line.split("=").slice(1).join("=").trim()]));
 }
 
@@ -32,7 +33,7 @@ export function SubmitPage(): JSX.Element {
   const [[parameters, setParameters], [restorePath, setRestorePath]] = [useState(""), useState("")];
   const [isBusy, setBusy] = useState(false);
   // If the answer is lost, a second try starts no second job.
-  const key = useMemo(() => crypto.getRandomValues(new Uint32Array(4)).join("-"), []);
+  const key = useMemo(newKey, []);
   const run = async (): Promise<void> => {
     setBusy(true);
     const file = { text: editing.text, parameters: readParameters(parameters), restore_path: restorePath.trim(), key };
@@ -43,12 +44,14 @@ export function SubmitPage(): JSX.Element {
   };
   const check: [string, object] = ["/api/check", { parameters: readParameters(parameters) }];
   const editing = useEditor({ name: "Job file", initial: JOB_FILE, language: yaml(), locate, check, run });
+  const declared = { language: "yaml", text: editing.text, parameters: readParameters(parameters) };
   return (
     <>
       <div class="title">
         <h1>Submit a job file</h1>
         <div class="buttons">
           <input type="file" aria-label="Open a job file" accept=".yaml,.yml,.json" onChange={(event) => event.currentTarget.files?.[0]?.text().then(editing.replace)} />
+          <Review label="Apply" title="Apply the file as a named job?" confirm="Apply" path={NAMED_JOBS} body={{ ...declared, restore_path: restorePath.trim() }} after={declared} />
           <button class="primary" disabled={isBusy} onClick={run}>{isBusy ? "Submitting…" : "Submit"}</button>
         </div>
       </div>

@@ -8,10 +8,14 @@ import { time } from "../format";
 import { Card, colour, useTheme } from "../parts";
 
 const HEIGHT = 150;
+const DAY_MS = 86_400_000;
 
-interface Props { title: string; samples: Sample[]; series: [label: string, field: keyof Sample][]; format(value: number): string; max?: number }
+interface Props { title: string; samples: Sample[]; series: [label: string, field: keyof Sample][]; format(value: number): string; max?: number; isTime?: boolean }
 
-export function Chart({ title, samples, series, format, max }: Props): JSX.Element {
+/** Times of day, or dates if they span more than one. */
+const ticksOfTimes = (all: number[]): string[] => all.map((unixMs) => time(unixMs).split(" ")[all.at(-1)! - all[0] > DAY_MS ? 0 : 1] ?? "");
+
+export function Chart({ title, samples, series, format, max, isTime }: Props): JSX.Element {
   const [place, plot] = [useRef<HTMLDivElement>(null), useRef<uPlot | null>(null)];
   const data = (): uPlot.AlignedData => [
     samples.map((sample) => sample.at_unix_ms / 1000),
@@ -25,10 +29,10 @@ export function Chart({ title, samples, series, format, max }: Props): JSX.Eleme
       width: element.clientWidth,
       height: HEIGHT,
       cursor: { drag: { x: false, y: false }, y: false },
-      scales: { y: { range: (_, _least, most) => [0, max ?? (most * 1.1 || 1)] } },
+      scales: { y: { range: (_, least, most) => (isTime ? [least - 2000, most + 2000] : [0, max ?? (most * 1.1 || 1)]) } },
       axes: [
         { ...axis, size: 26, space: 80, grid: { show: false }, values: (_, times) => times.map(clock) },
-        { ...axis, size: 62, grid: { stroke: colour("line"), width: 1 }, values: (_, values) => values.map(format) },
+        { ...axis, size: isTime ? 78 : 62, grid: { stroke: colour("line"), width: 1 }, values: (_, values) => (isTime ? ticksOfTimes(values) : values.map(format)) },
       ],
       series: [
         { label: "Time", value: (_, seconds) => clock(seconds) },

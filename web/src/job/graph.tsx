@@ -2,23 +2,35 @@
 import dagre from "@dagrejs/dagre";
 import type { JSX } from "preact";
 import { useMemo } from "preact/hooks";
-import type { Plan, Vertex } from "../api";
+import type { Edge, Plan, Vertex } from "../api";
 import { percent, rate } from "../format";
 
 const [WIDTH, LINE, FOOT] = [220, 18, 40];
-const OPERATORS_SHOWN = 5;
+const [SHORT_CHAIN, OPERATORS_SHOWN] = [5, 8];
+const MINOR_KINDS = ["project", "key_by", "union", "watermark", "current_watermark", "processing_time", "shift_time"];
 
 type Point = { x: number; y: number };
 
-/** Of a long chain, its ends and its sinks say most. */
+/** Of a long chain, the operators that only reshape or mark rows are left out first. */
 function shown(vertex: Vertex): number[] {
   const all = vertex.roles.map((_, at) => at);
-  const weight = (at: number): number => (at === 0 ? 3 : vertex.roles[at] === "sink" ? 2 : at === all.length - 1 ? 1 : 0);
-  return all.length <= OPERATORS_SHOWN ? all : all.sort((a, b) => weight(b) - weight(a)).slice(0, OPERATORS_SHOWN - 1).sort((a, b) => a - b);
+  if (all.length <= SHORT_CHAIN) return all;
+  const weight = (at: number): number => (at === 0 ? 3 : vertex.roles[at] === "sink" ? 2 : MINOR_KINDS.includes(vertex.metrics.operators[at].kind) ? 0 : 1);
+  return all.filter(weight).sort((a, b) => weight(b) - weight(a)).slice(0, OPERATORS_SHOWN).sort((a, b) => a - b);
 }
 
-const height = (vertex: Vertex): number => Math.min(vertex.roles.length, OPERATORS_SHOWN) * LINE + FOOT;
-const cut = (text: string, length: number): string => (text.length > length ? `${text.slice(0, length - 1)}…` : text);
+const height = (vertex: Vertex): number => Math.min(vertex.roles.length, shown(vertex).length + 1) * LINE + FOOT;
+
+const ruler = document.createElement("canvas").getContext("2d")!;
+let fontFamily: string | undefined;
+
+/** A text, cut to so many pixels in a font of the style sheet, and its width. */
+function fit(text: string, pixels: number, font: string): [string, number] {
+  ruler.font = `${font} ${(fontFamily ??= getComputedStyle(document.body).fontFamily)}`;
+  let cut = text;
+  for (let length = Math.min(text.length, 60); length > 0 && ruler.measureText(cut).width > pixels; length--) cut = `${text.slice(0, length - 1)}…`;
+  return [cut, ruler.measureText(cut).width];
+}
 
 function layOut({ vertices, edges }: Plan): dagre.graphlib.Graph {
   const graph = new dagre.graphlib.Graph({ multigraph: true }).setGraph({ rankdir: "LR", nodesep: 16, ranksep: 30, marginx: 4, marginy: 4 });
@@ -49,10 +61,12 @@ function Box({ vertex, isBottleneck }: { vertex: Vertex; isBottleneck: boolean }
       <rect class="box" width={WIDTH} height={bottom} rx={8} />
       {indexes.map((index, at) => {
         const { operator, kind } = vertex.metrics.operators[index];
+        const isEnd = vertex.roles[index] !== "operator";
+        const [kindShown, kindWidth] = fit(kind, room / 2, "11px");
         return (
           <>
-            <text x={12} y={20 + at * LINE} class={vertex.roles[index] === "operator" ? "" : "end"}>{cut(operator, 30 - Math.min(kind.length, 14))}</text>
-            <text x={WIDTH - 12} y={20 + at * LINE} class="faint" text-anchor="end">{cut(kind, 14)}</text>
+            <text x={12} y={20 + at * LINE} class={isEnd ? "end" : ""}>{fit(operator, room - kindWidth - 8, isEnd ? "650 12px" : "12px")[0]}</text>
+            <text x={WIDTH - 12} y={20 + at * LINE} class="faint" text-anchor="end">{kindShown}</text>
           </>
         );
       })}
@@ -66,7 +80,9 @@ function Box({ vertex, isBottleneck }: { vertex: Vertex; isBottleneck: boolean }
   );
 }
 
-export function Graph({ plan, selected, select, bottleneck }: { plan: Plan; selected?: number; select?(id: number): void; bottleneck?: number | null }): JSX.Element {
+interface Props { plan: Plan; selected?: number; select?(id: number): void; bottleneck?: number | null; linkOf?(edge: Edge): string }
+
+export function Graph({ plan, selected, select, bottleneck, linkOf }: Props): JSX.Element {
   const shape = JSON.stringify([plan.vertices.map(height), plan.edges.map((edge) => [edge.source_vertex_id, edge.target_vertex_id])]);
   const graph = useMemo(() => layOut(plan), [shape]);
   const { width = 0, height: total = 0 } = graph.graph();
@@ -84,6 +100,7 @@ export function Graph({ plan, selected, select, bottleneck }: { plan: Plan; sele
               <polygon points={`${end.x},${end.y} ${end.x - 9},${end.y - 5} ${end.x - 9},${end.y + 5}`} />
               {edge.records_per_s !== null && <text x={x} y={y - 8} text-anchor="middle">{rate(edge.records_per_s)}</text>}
               <text x={x} y={y + 17} class="faint" text-anchor="middle">{isHeld ? `${percent(edge.back_pressured)} held up` : edge.partitioning.toLowerCase()}</text>
+              {linkOf && <a href={linkOf(edge)}><title>Sample the rows on this edge</title><rect x={x - 42} y={y - 23} width={84} height={46} rx={6} /></a>}
             </g>
           );
         })}

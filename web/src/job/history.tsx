@@ -1,7 +1,7 @@
 // What a job has been through: its checkpoints, and the timeline of its failures and recoveries.
 import type { JSX } from "preact";
 import type { Checkpoint, Health, Job } from "../api";
-import { bytes, count, duration, sentence, time } from "../format";
+import { bytes, count, duration, preciseTime, sentence, time } from "../format";
 import { Badge, Card, Empty, Figures, Table } from "../parts";
 
 const PHASES = [
@@ -24,7 +24,7 @@ function Phases({ checkpoint, longest }: { checkpoint: Checkpoint; longest: numb
   );
 }
 
-export function Checkpoints({ job }: { job: Job }): JSX.Element {
+export function Checkpoints({ job, home }: { job: Job; home: string }): JSX.Element {
   const { latest = [], completed_count = 0, failed_count = 0 } = job.checkpoints ?? {};
   const longest = Math.max(1, ...latest.map(total));
   const newest = latest.find(({ status }) => status === "COMPLETED");
@@ -42,7 +42,7 @@ export function Checkpoints({ job }: { job: Job }): JSX.Element {
       <Card title="Last checkpoints" aside={legend}>
         {latest.length === 0 ? <Empty title="The job has taken no checkpoint" /> : (
           <Table label="Checkpoints" columns={["Checkpoint", "Status", "Triggered", "Duration#", "Where the time went", "Longest phase", "Size#", "New#"]} rows={latest.map((one) => [
-            `${one.checkpoint_id}${one.is_savepoint ? " (savepoint)" : ""}`,
+            <a href={`${home}/state/${one.checkpoint_id}`}>{one.checkpoint_id}{one.is_savepoint && " (savepoint)"}</a>,
             <Badge health={one.status === "COMPLETED" ? "GOOD" : one.status === "FAILED" ? "BAD" : "ENDED"}>{one.status.replace("_", " ")}</Badge>,
             <time>{time(one.triggered_at_unix_ms)}</time>,
             duration(one.duration_us / 1000),
@@ -70,7 +70,7 @@ export function Timeline({ job }: { job: Job }): JSX.Element {
       <ol class="timeline">
         {[...events].reverse().map((event) => (
           <li key={event.number}>
-            <time>{time(event.at_unix_ms)}.{`${event.at_unix_ms % 1000}`.padStart(3, "0")}</time>
+            <time>{preciseTime(event.at_unix_ms)}</time>
             <span><Badge health={tone(event.kind)}>{event.kind.replaceAll("-", " ")}</Badge></span>
             <span>{event.text}</span>
           </li>

@@ -1,11 +1,12 @@
 // What flows through a job: figures, the graph, one vertex in detail, and the last hour.
 import type { JSX } from "preact";
 import { useState } from "preact/hooks";
-import type { Job, Sample, Vertex } from "../api";
-import { bytes, count, duration, percent, plural, rate, sentence, time } from "../format";
-import { Card, Figures, Meter, Table } from "../parts";
+import { may, type Job, type Sample, type Scaling, type Vertex } from "../api";
+import { bytes, compact, count, duration, percent, plural, rate, sentence, time } from "../format";
+import { Card, Figures, Meter, Said, Table, useCaller } from "../parts";
 import { Chart } from "./chart";
 import { Graph } from "./graph";
+import { placeOf, placeOfEdge } from "./inspect";
 
 /** How far the busiest subtask is above the mean. */
 function skew(vertex: Vertex): string {
@@ -14,7 +15,8 @@ function skew(vertex: Vertex): string {
   return rates.length > 1 && mean > 0 ? ` · skew ${percent(Math.max(...rates) / mean - 1)}` : "";
 }
 
-function VertexDetails({ vertex }: { vertex: Vertex }): JSX.Element {
+/** `rows` is the address of the samples of rows, if they can be had. */
+function VertexDetails({ vertex, rows }: { vertex: Vertex; rows: string | null }): JSX.Element {
   const of = (rates: number[] | undefined, at: number): string => (rates ? rate(rates[at]) : "–");
   const first = vertex.roles[0] === "source" ? "records_out_per_s" : "records_in_per_s";
   const most = Math.max(1, ...vertex.subtasks.map(({ rates }) => rates?.[first][0] ?? 0));
@@ -22,7 +24,7 @@ function VertexDetails({ vertex }: { vertex: Vertex }): JSX.Element {
     <div class="pair">
       <Card title="Operators of the selected vertex">
         <Table label="Operators" columns={["Operator", "In#", "Out#", "Late#", "Bad#", "Watermark"]} rows={vertex.metrics.operators.map((one, at) => [
-          <>{one.operator} <span class="muted">{one.kind}</span></>,
+          <>{rows ? <a href={`${rows}/${placeOf(vertex, one.operator)}`} title="Sample its rows">{one.operator}</a> : one.operator} <span class="muted">{one.kind}</span></>,
           of(vertex.rates?.records_in_per_s, at),
           of(vertex.rates?.records_out_per_s, at),
           count(one.late_records),
@@ -43,12 +45,25 @@ function VertexDetails({ vertex }: { vertex: Vertex }): JSX.Element {
   );
 }
 
-export function Overview({ job, samples }: { job: Job; samples: Sample[] }): JSX.Element {
+function Advice({ scaling: { parallelism, advised_parallelism: advised, reason, is_enabled, hot_key, warnings } }: { scaling: Scaling }): JSX.Element {
+  return (
+    <div class={advised > parallelism || hot_key ? "notice warning" : "notice"}>
+      <strong>Scaling advice: {advised === parallelism ? `keep parallelism ${parallelism}` : `parallelism ${advised} in place of ${parallelism}`}.</strong>{" "}
+      {[reason, ...warnings].map((text) => <><Said text={text} />. </>)}
+      {hot_key && <>The hot key is <code>{hot_key}</code>. </>}
+      The autoscaler is {is_enabled ? "on" : "off"}.
+    </div>
+  );
+}
+
+export function Overview({ job, samples, now, home }: { job: Job; samples: Sample[]; now: number; home: string }): JSX.Element {
   const [chosen, choose] = useState<number | null>(null);
   const { vitals, vertices } = job;
   const vertex = vertices.find(({ vertex_id }) => vertex_id === (chosen ?? vitals.bottleneck_vertex_id)) ?? vertices[0];
   const checkpoint = job.checkpoints?.latest.find(({ status }) => status === "COMPLETED");
-  const hasLag = samples.some((sample) => sample.lag_ms !== null);
+  const rows = may(useCaller(), "OPERATOR") && !job.summary.ended_at_unix_ms ? `${home}/rows` : null;
+  const has = (field: keyof Sample): boolean => samples.some((sample) => sample[field] !== null);
+  const cost = vitals.cpu_s_per_million_records;
   return (
     <>
       {job.risks.map((risk) => <div class="notice warning">{sentence(`${risk.operator && `${risk.operator}: `}${risk.reason}`)}</div>)}
@@ -57,22 +72,37 @@ export function Overview({ job, samples }: { job: Job; samples: Sample[] }): JSX
         ["Records out", rate(vitals.records_out_per_s)],
         vitals.lag_ms === null ? ["Records read", count(job.source_records)] : ["Lag", duration(vitals.lag_ms)],
         ["Late · bad records", `${count(job.late_records)} · ${count(job.bad_records)}`],
-        ["Last checkpoint", checkpoint ? `${bytes(checkpoint.bytes)} in ${duration(checkpoint.duration_us / 1000)}` : "none"],
+        cost === null ? ["Cost", "–"] : ["Cost", compact(cost), "CPU-s per million records"],
+        // A new leader knows only the ids of earlier checkpoints.
+        !checkpoint?.triggered_at_unix_ms ? ["Last checkpoint", checkpoint ? "before the election" : "none"] : [
+          "Last checkpoint",
+          `${duration(now - checkpoint.triggered_at_unix_ms - checkpoint.duration_us / 1000)} ago`,
+          `${bytes(checkpoint.bytes)} in ${duration(checkpoint.duration_us / 1000)}`,
+        ],
       ]} />
+      {vitals.scaling && <Advice scaling={vitals.scaling} />}
       {vertex && (
         <>
-          <Card title="Graph" aside={<span class="muted">Wide amber edges are backpressured. Select a vertex for its details.</span>}>
-            <Graph plan={job} selected={vertex.vertex_id} select={choose} bottleneck={vitals.bottleneck_vertex_id} />
+          <Card title="Graph" aside={<span class="muted">Wide amber edges are backpressured. Select a vertex for its details{rows && ", or an edge or operator for its rows"}.</span>}>
+            <Graph plan={job} selected={vertex.vertex_id} select={choose} bottleneck={vitals.bottleneck_vertex_id}
+              linkOf={rows ? (edge) => `${rows}/${placeOfEdge(edge)}` : undefined} />
           </Card>
-          <VertexDetails vertex={vertex} />
+          <VertexDetails vertex={vertex} rows={rows} />
         </>
       )}
       {samples.length > 1 && (
         <div class="charts">
-          <Chart title="Records per second" samples={samples} format={rate} series={[["In", "records_in_per_s"], ["Out", "records_out_per_s"]]} />
-          {hasLag && <Chart title="Lag" samples={samples} format={duration} series={[["Lag", "lag_ms"]]} />}
-          <Chart title="Most loaded task" samples={samples} format={percent} max={1} series={[["Busy", "busy"], ["Backpressured", "back_pressured"]]} />
-          <Chart title="State in memory" samples={samples} format={bytes} series={[["State", "state_bytes"]]} />
+          <Chart key="records" title="Records per second" samples={samples} format={rate} series={[["In", "records_in_per_s"], ["Out", "records_out_per_s"]]} />
+          {has("lag_ms") && <Chart key="lag" title="Lag" samples={samples} format={duration} series={[["Lag", "lag_ms"]]} />}
+          {has("watermark_unix_ms") && (
+            <>
+              <Chart key="watermark" title="Watermark" samples={samples} format={time} isTime series={[["Watermark", "watermark_unix_ms"]]} />
+              <Chart key="late" title="Late records" samples={samples} format={rate} series={[["Late", "late_records_per_s"]]} />
+            </>
+          )}
+          {has("cpu_cores") && <Chart key="cpu" title="CPU cores in use" samples={samples} format={compact} series={[["Cores", "cpu_cores"]]} />}
+          <Chart key="most" title="Most loaded task" samples={samples} format={percent} max={1} series={[["Busy", "busy"], ["Backpressured", "back_pressured"]]} />
+          <Chart key="state" title="State in memory" samples={samples} format={bytes} series={[["State", "state_bytes"]]} />
         </div>
       )}
     </>

@@ -19,9 +19,16 @@ const SETTLING_MS = 3000;
 /** For each request the gateway reads the files or topic of the fences. */
 const FENCES_PAUSE_MS = 15_000;
 
-/** The look of each status. It follows from the most frequent names at first, so that the usual status is a plain disc. */
-function looks(statuses: string[], order: string[]): { tone: string; shape: Shape; isUrgent: boolean }[] {
-  const plain = order.filter((name) => !URGENT.test(name));
+/** The look of each status. It follows from its name, so it is the same at each visit. Of two that would look alike, the later name gives way. */
+function looks(statuses: string[]): { tone: string; shape: Shape; isUrgent: boolean }[] {
+  const plain: string[] = [];
+  statuses.filter((name) => !URGENT.test(name)).sort().forEach((name, index) => {
+    // All tones are used before one repeats.
+    const first = index - (index % TONES.length);
+    let at = [...name].reduce((hash, letter) => (hash * 31 + letter.codePointAt(0)!) % 727, 0);
+    while (plain[first + (at % TONES.length)] !== undefined) at++;
+    plain[first + (at % TONES.length)] = name;
+  });
   return statuses.map((name) => {
     const at = plain.indexOf(name);
     return at < 0 ? { tone: "urgent", shape: "triangle", isUrgent: true } : { tone: TONES[at % TONES.length], shape: SHAPES[at % SHAPES.length], isUrgent: false };
@@ -73,7 +80,7 @@ export function MapPage({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elemen
   const [hidden, setHidden] = useState<string[]>([]);
   const [[bounds, setBounds], [search, setSearch]] = [useState(""), useState("")];
   const [selected, setSelected] = useState<string | null>(null);
-  const [order, sought] = [useRef<string[]>([]), useRef<string[] | null>(null)];
+  const sought = useRef<string[] | null>(null);
 
   useEffect(() => {
     const [base, vehicles, ring] = element.current!.children as unknown as [HTMLCanvasElement, HTMLCanvasElement, HTMLElement];
@@ -124,15 +131,13 @@ export function MapPage({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elemen
   }, []);
 
   const counts = surface?.points.counts ?? [];
-  const present = legend.statuses.filter((name, at) => counts[at] > 0 && !order.current.includes(name));
-  order.current.push(...present.sort((a, b) => counts[legend.statuses.indexOf(b)] - counts[legend.statuses.indexOf(a)]));
-  const look = looks(legend.statuses, [...new Set([...order.current, ...legend.statuses])]);
+  const look = looks(legend.statuses);
   const theme = useTheme();
   useEffect(() => {
     if (!surface) return;
     surface.styles = look.map((one, at): Style => ({ ...one, pixel: pixel(colour(one.tone)), isHidden: hidden.includes(legend.statuses[at]) }));
     surface.redraw();
-  }, [surface, legend, hidden, theme, order.current.length]);
+  }, [surface, legend, hidden, theme]);
 
   const hasFences = seesRows && job.vertices.some((vertex) => vertex.metrics.operators.some(({ kind }) => kind === "geofence"));
   const { data: fenced, error: fenceError } = useFetch<Fences>(hasFences ? `/api/jobs/${job.summary.job_id}/fences` : null, FENCES_PAUSE_MS);
@@ -183,7 +188,7 @@ export function MapPage({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elemen
             <canvas /><canvas class="vehicles" /><span class="ring" hidden />
           </div>
           <div class="panel statuses" role="group" aria-label="Statuses">
-            {legend.statuses.map((name, at) => counts[at] > 0 && (
+            {[...legend.statuses.entries()].sort(([, a], [, b]) => a.localeCompare(b)).map(([at, name]) => counts[at] > 0 && (
               <label class="check">
                 <input type="checkbox" checked={!hidden.includes(name)} onChange={() => toggle(name)} />
                 <i class={look[at].shape} style={{ background: `var(--${look[at].tone})` }} />
@@ -208,7 +213,7 @@ export function MapPage({ job, sink }: { job: Job; sink: LiveSink }): JSX.Elemen
         </div>
         {others.length > 0 && <div class="side">{others.map((other) => <Alerts key={other.operator} job={job} sink={other} mapKey={sink.key} find={find} />)}</div>}
       </div>
-      <p class="muted">{AHEAD} Borders: Natural Earth.</p>
+      <p class="muted">{AHEAD} Borders: Natural Earth. Towns: GeoNames, CC BY 4.0.</p>
       {seesRows && (
         <Card title={search ? "Found" : "In view"} aside={<>
           {rows && <span class="muted">{told(rows)}</span>}

@@ -5,6 +5,7 @@ import type { GeometryCollection, Topology } from "topojson-specification";
 import countriesAddress from "world-atlas/countries-50m.json";
 import { colour } from "../parts";
 import { drawFences, type Outline } from "./fences";
+import { drawLandmarks, loadTowns, type Town } from "./landmarks";
 import { Points, type Style } from "./points";
 import { toX, toY, View } from "./view";
 
@@ -14,9 +15,10 @@ interface Ring { places: Float64Array; extent: number[] }
 const KEY_STEP = 80;
 const CLICK_PIXELS_MAX = 4;
 let rings: Promise<Ring[]> | undefined;
+let towns: Promise<Town[]> | undefined;
 
 async function loadRings(): Promise<Ring[]> {
-  const world: Topology<{ countries: GeometryCollection }> = await (await fetch(countriesAddress)).json();
+  const world: Topology<{ countries: GeometryCollection }> = await (await fetch(new URL(countriesAddress, import.meta.url))).json();
   const polygons = feature(world, world.objects.countries).features.flatMap(({ geometry }) =>
     geometry.type === "Polygon" ? [geometry.coordinates] : geometry.type === "MultiPolygon" ? geometry.coordinates : []);
   return polygons.map(([outline]) => {
@@ -39,6 +41,7 @@ export class Surface {
   /** Whether the user has chosen the view. Until then it follows the points. */
   isPlaced = false;
   private rings: Ring[] = [];
+  private towns: Town[] = [];
   private image = new ImageData(1, 1);
   private isBaseOld = true;
   /** Nothing is drawn after this time, until something changes. */
@@ -53,6 +56,7 @@ export class Surface {
   ) {
     // Without the countries the vehicles are still of use.
     (rings ??= loadRings()).then((all) => { this.rings = all; this.redraw(); }, () => (rings = undefined));
+    (towns ??= loadTowns()).then((all) => { this.towns = all; this.redraw(); }, () => (towns = undefined));
     this.resizing.observe(element);
     this.listen();
     let last = performance.now();
@@ -168,6 +172,7 @@ export class Surface {
     [context.fillStyle, context.strokeStyle, context.lineWidth] = [colour("land"), colour("border"), 0.7];
     context.fill();
     context.stroke();
+    drawLandmarks(context, this.view, this.towns);
     drawFences(context, this.view, this.fences);
     this.isBaseOld = false;
   }
