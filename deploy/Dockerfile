@@ -1,9 +1,14 @@
 # syntax=docker/dockerfile:1
 # The image of Weir, for coordinator, workers and commands. In the root of the repository:
 #   docker build -f deploy/Dockerfile -t weir .
-# deploy/README.md says how to run it.
+# `--target full` adds Python and ONNX Runtime. deploy/README.md says how to run it.
 
-FROM rust:1.94-bookworm AS build
+ARG RUST_IMAGE=rust:1.94-bookworm
+ARG BASE_IMAGE=debian:bookworm-slim
+# `prebuilt` compiles nothing, and takes the file `weir` in the root of the context.
+ARG BINARY=build
+
+FROM ${RUST_IMAGE} AS build
 WORKDIR /weir
 # What the C and C++ in our libraries needs; changes seldom.
 COPY scripts/setup scripts/setup
@@ -16,10 +21,16 @@ RUN scripts/web install
 ARG WEIR_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/weir/target \
-    cargo build --release --locked -p weir-cli --features static-openssl \
+    WEIR_REQUIRE_WEB_UI=1 cargo build --release --locked -p weir-cli --features static-openssl \
  && strip --strip-debug -o /usr/local/bin/weir target/release/weir
 
-FROM debian:bookworm-slim
+FROM scratch AS prebuilt
+COPY --chmod=755 weir /usr/local/bin/weir
+
+# hadolint ignore=DL3006
+FROM ${BINARY} AS binary
+
+FROM ${BASE_IMAGE} AS base
 # Certificates of authorities, for S3, webhooks and Kafka with TLS, and openssl, which compose/cluster.yaml uses. The newest ones
 # are right, whatever their version.
 # hadolint ignore=DL3008
@@ -27,11 +38,26 @@ RUN apt-get update \
  && apt-get install -y --no-install-recommends ca-certificates libstdc++6 openssl \
  && rm -rf /var/lib/apt/lists/* \
  && useradd --uid 10001 --home-dir /var/lib/weir --create-home --shell /usr/sbin/nologin weir
-COPY --from=build /usr/local/bin/weir /usr/local/bin/weir
 COPY --chmod=755 deploy/entrypoint /usr/local/bin/weir-entrypoint
-# A number, so that Kubernetes can see that it is not root.
-USER 10001:10001
 # The only directory that Weir writes to, besides /tmp.
 WORKDIR /var/lib/weir
 ENTRYPOINT ["weir-entrypoint"]
 CMD ["--help"]
+
+FROM base AS full
+# ONNX Runtime has the version of scripts/onnx-runtime.
+# hadolint ignore=DL3008
+RUN apt-get update \
+ && apt-get install -y --no-install-recommends python3-venv \
+ && rm -rf /var/lib/apt/lists/* \
+ && python3 -m venv /opt/python \
+ && /opt/python/bin/pip install --no-cache-dir pyarrow==27.0.0 onnxruntime==1.26.0 \
+ && ln -s /opt/python/lib/python3*/site-packages/onnxruntime/capi/libonnxruntime.so.* /usr/local/lib/
+ENV PATH=/opt/python/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+USER 10001:10001
+COPY --from=binary /usr/local/bin/weir /usr/local/bin/weir
+
+FROM base AS slim
+# A number, so that Kubernetes can see that it is not root.
+USER 10001:10001
+COPY --from=binary /usr/local/bin/weir /usr/local/bin/weir

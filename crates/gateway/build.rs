@@ -1,5 +1,6 @@
 //! Bundles the web UI by `scripts/web`, and lists its files for `assets.rs`. Without Node the build goes on
-//! with a warning, and the page says how to get the UI.
+//! with a warning, and the page says how to get the UI. Images and packages set `WEIR_REQUIRE_WEB_UI`,
+//! which makes that an error.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -23,6 +24,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         failed => {
             let why = failed
                 .map_or_else(|error| error.to_string(), |done| String::from_utf8_lossy(&done.stderr).into());
+            if std::env::var_os("WEIR_REQUIRE_WEB_UI").is_some() {
+                return Err(format!("the web UI cannot be bundled: {}", why.trim()).into());
+            }
             println!("cargo::warning=Weir is built without its web UI: {}", why.trim().replace('\n', " "));
             // A file that does not exist makes the next build try again.
             println!("cargo::rerun-if-changed={}", out.join("missing").display());
