@@ -194,11 +194,13 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
         ],
         &["clap"],
     ),
+    ("weir-controller", &["weir-client", "weir-core", "weir-proto"], &[]),
     (
         "weir-cli",
         &[
             "weir",
             "weir-client",
+            "weir-controller",
             "weir-coordinator",
             "weir-core",
             "weir-graph",
