@@ -126,3 +126,17 @@ tests:
               summary: "The job orders may have wrong rows: weir events 1 says more"
               runbook: docs/operating/events.md
       - {alertname: WeirJobWarns, eval_time: 13m}
+  - interval: 1m
+    input_series:
+      - {series: 'weir_named_job_alarm{name="orders", instance="1"}', values: 0 1 1 0}
+      - {series: 'weir_named_job_alarm{name="orders", instance="2"}', values: _ _ 1 0}
+    alert_rule_test:
+      - {alertname: WeirRevisionFailed, eval_time: 0m30s}
+      - alertname: WeirRevisionFailed
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {name: orders, severity: critical}
+            exp_annotations:
+              summary: "The job orders was rolled back or has failed: weir history orders says why"
+              runbook: docs/operating/apply.md#when-a-revision-fails
+      - {alertname: WeirRevisionFailed, eval_time: 3m}

@@ -7,7 +7,7 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []          # [{name: ...}]
 
-# Directory or bucket that all pods reach, like s3://bucket/checkpoints: jobs go on from there.
+# Directory or bucket that all pods reach, like s3://bucket/checkpoints: jobs go on from there. A directory needs `volumes`.
 checkpointDir: ""
 
 # Certificates of the pods, made by cert-manager or by you. One Secret (tls.crt, tls.key, ca.crt) serves all pods; README.md says
@@ -18,9 +18,24 @@ tls:
   certManager:
     issuerRef: {}          # {name: ..., kind: Issuer}; makes the Secret
 
-# Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Not needed where the service account stands for them.
 s3:
+  # Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Not needed where the service account stands for them.
   secretName: ""
+  # A server other than Amazon's, for the jobs that name none. Buckets are then addressed by path.
+  endpoint: ""             # https://minio.example:9000
+  region: ""
+
+# Configuration for the jobs that do not set it. A change applies to later submissions, and to the next start of a named job.
+jobDefaults: {}            # {execution.checkpointing.interval: 30 s}
+
+# Whether jobs may have functions in Python, which can run any program in the pods. Needs the image's target `full`.
+allowPython: false
+
+# More volumes for coordinators and workers.
+volumes: []                # [{name: shared, persistentVolumeClaim: {claimName: weir-shared}}]
+volumeMounts: []           # [{name: shared, mountPath: /shared}]
+# Refuses a checkpointDir outside of them. Turn it off if a post-renderer or webhook mounts that.
+checkVolumes: true
 
 # Secrets that jobs may use, each key as ${file:/run/secrets/jobs/KEY}.
 jobSecrets: []             # [{name: kafka-passwords}]
@@ -31,7 +46,10 @@ jobFiles: []               # [/tmp]
 # Names by which browsers reach the web UI, besides those of the service and localhost: that of an ingress.
 webHosts: []
 
+clusterDomain: cluster.local
+
 serviceAccount:
+  name: ""                 # an account that exists; default: the chart makes one
   annotations: {}          # eks.amazonaws.com/role-arn: ...
 
 # Three go on without one of them, five without two.
@@ -39,6 +57,7 @@ coordinators:
   replicas: 3
   # Never two on one machine. `preferred` lets them start on fewer machines.
   antiAffinity: required
+  # After a change of the size, the chart's notes have the commands that enlarge the volumes.
   storage:
     size: 10Gi
     className: ""          # default: that of the cluster
@@ -47,12 +66,23 @@ coordinators:
     limits: {memory: 1Gi}
   extraArgs: []            # [--lease, 5 s]
   extraEnv: []
+  podAnnotations: {}
+  podLabels: {}
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
 
 workers:
+  # null leaves the number to `kubectl scale`, or to an autoscaler of yours.
   replicas: 3
+  # The controller sets the number to what the jobs need, with a spare. `replicas` is then ignored.
+  autoscaling:
+    enabled: false
+    minReplicas: 2
+    maxReplicas: 10
+    # How long a worker must have been surplus before it is drained and removed. Demand dips during upgrades and elections,
+    # so keep it at some minutes.
+    scaleDownSeconds: 300
   # Subtasks of each operator that one worker can run.
   slots: 4
   # Half of the limit is for state and what else grows; what is more goes to the disk.
@@ -71,6 +101,25 @@ workers:
   surge: 100%
   extraArgs: []
   extraEnv: []
+  podAnnotations: {}
+  podLabels: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+# Runs the WeirJobs of this namespace. Whoever may create one may run jobs.
+controller:
+  enabled: false
+  # It takes rights beyond the namespace. Without them, have files/weirjob.yaml applied for you.
+  installCRD: true
+  # Secret with the key `token`, for a cluster with tokens and without TLS. It needs the role admin to scale workers.
+  tokenSecretName: ""
+  resources:
+    requests: {cpu: 20m, memory: 128Mi}
+    limits: {memory: 256Mi}
+  extraArgs: []
+  podAnnotations: {}
+  podLabels: {}
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""

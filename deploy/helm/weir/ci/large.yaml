@@ -3,6 +3,13 @@ image: {repository: registry.example/weir, tag: 1.2.3, pullSecrets: [{name: regi
 checkpointDir: s3://weir/checkpoints
 tls: {secretName: own-certificates}
 serviceAccount: {annotations: {eks.amazonaws.com/role-arn: "arn:aws:iam::1:role/weir"}}
+s3: {endpoint: "https://minio.example:9000", region: lab}
+jobDefaults: {execution.checkpointing.savepoint-dir: /shared/savepoints}
+volumes: [{name: shared, persistentVolumeClaim: {claimName: shared}}]
+volumeMounts: [{name: shared, mountPath: /shared}]
+allowPython: true
+clusterDomain: corp.example
+controller: {enabled: true, tokenSecretName: controller-token, nodeSelector: {pool: control}}
 coordinators:
   replicas: 5
   storage: {size: 20Gi, className: fast}
@@ -11,7 +18,8 @@ coordinators:
   tolerations: [{key: control, operator: Exists}]
   priorityClassName: high
 workers:
-  replicas: 12
+  autoscaling: {enabled: true, maxReplicas: 12}
+  podAnnotations: {team: data}
   slots: 16
   storage: {size: 500Gi, className: local}
   drainSeconds: 300

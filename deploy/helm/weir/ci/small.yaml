@@ -2,4 +2,5 @@
 checkpointDir: s3://weir/checkpoints
 tls: {enabled: false}
 coordinators: {replicas: 1, antiAffinity: preferred}
+controller: {enabled: true}
 workers: {replicas: 1, surge: 1}

@@ -31,6 +31,12 @@ groups:
         annotations:
           summary: "The job {{ $labels.job_name }} has failed: weir info {{ $labels.job_id }} says why"
           runbook: docs/operating/runbooks/jobs.md
+      - alert: WeirRevisionFailed
+        expr: max by (namespace, job, name) (weir_named_job_alarm) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The job {{ $labels.name }} was rolled back or has failed: weir history {{ $labels.name }} says why"
+          runbook: docs/operating/apply.md#when-a-revision-fails
       - alert: WeirJobRestarts
         expr: delta(weir_job_numRestarts[15m]) >= 3
         labels: {severity: warning}

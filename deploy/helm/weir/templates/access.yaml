@@ -1,5 +1,6 @@
 {{- $name := include "weir.name" . -}}
-# Weir asks nothing of Kubernetes. The account stands for rights elsewhere, like those on a bucket.
+{{- if not .Values.serviceAccount.name }}
+# Coordinators and workers ask nothing of Kubernetes. The account stands for rights elsewhere, like those on a bucket.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -9,6 +10,7 @@ metadata:
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 automountServiceAccountToken: false
+{{- end }}
 {{- if .Values.tls.enabled }}
 {{- with .Values.tls.certManager.issuerRef }}
 ---
@@ -27,7 +29,7 @@ spec:
     - {{ $name }}
     - {{ $name }}.{{ $.Release.Namespace }}
     - {{ $name }}.{{ $.Release.Namespace }}.svc
-    - {{ $name }}.{{ $.Release.Namespace }}.svc.cluster.local
+    - {{ include "weir.serviceHost" $ }}
     - "*.{{ $name }}-coordinators.{{ $.Release.Namespace }}.svc"
     - "*.{{ $name }}-workers.{{ $.Release.Namespace }}.svc"
   usages: [server auth, client auth]

@@ -52,9 +52,7 @@ spec:
     matchLabels: {{- include "weir.selector" . | nindent 6 }}
       app.kubernetes.io/component: coordinator
   template:
-    metadata:
-      labels: {{- include "weir.selector" . | nindent 8 }}
-        app.kubernetes.io/component: coordinator
+    metadata: {{- include "weir.podMetadata" (dict "root" . "component" "coordinator" "own" .Values.coordinators) | nindent 6 }}
     spec:
       {{- include "weir.pod" . | nindent 6 }}
       {{- with include "weir.placement" .Values.coordinators }}
@@ -88,8 +86,11 @@ spec:
             - --data-dir=/var/lib/weir/coordinator
             - --checkpoint-dir={{ required "checkpointDir must name a directory or bucket that all pods reach, like s3://bucket/checkpoints" .Values.checkpointDir }}
             {{- $service := printf "%s.%s" $name .Release.Namespace }}
-            {{- range concat (list $name $service (print $service ".svc") (print $service ".svc.cluster.local")) .Values.webHosts }}
+            {{- range concat (list $name $service (print $service ".svc") (include "weir.serviceHost" .)) .Values.webHosts }}
             - {{ printf "--allow-host=%s" . | quote }}
+            {{- end }}
+            {{- if .Values.allowPython }}
+            - --allow-python
             {{- end }}
             {{- if not .Values.tls.enabled }}
             - --insecure-network
@@ -101,6 +102,9 @@ spec:
             - name: COORDINATOR
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
             {{- include "weir.env" . | nindent 12 }}
+            {{- with include "weir.jobDefaults" . }}
+            - {name: WEIR_JOB_DEFAULTS, value: {{ quote . }}}
+            {{- end }}
             {{- with .Values.coordinators.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -120,7 +124,7 @@ spec:
         {{- with .Values.coordinators.storage.className }}
         storageClassName: {{ . }}
         {{- end }}
-        resources: {requests: {storage: {{ .Values.coordinators.storage.size }}}}
+        resources: {requests: {storage: {{ include "weir.coordinatorStorage" . }}}}
 ---
 # Machines are emptied one coordinator at a time, and only while the others are ready.
 apiVersion: policy/v1

@@ -1,8 +1,5 @@
 {{- $name := include "weir.name" . -}}
-{{- $coordinators := list -}}
-{{- range $number := untilStep 1 (int (add1 .Values.coordinators.replicas)) 1 -}}
-{{- $coordinators = append $coordinators (include "weir.coordinator" (dict "root" $ "number" $number)) -}}
-{{- end -}}
+{{- $replicas := include "weir.workerReplicas" . -}}
 # For metrics.
 apiVersion: v1
 kind: Service
@@ -25,8 +22,13 @@ metadata:
   name: {{ $name }}-worker
   labels: {{- include "weir.labels" . | nindent 4 }}
     app.kubernetes.io/component: worker
+  {{- if not $replicas }}
+  annotations: {weir.stream/replicas: omitted}
+  {{- end }}
 spec:
-  replicas: {{ .Values.workers.replicas }}
+  {{- with $replicas }}
+  replicas: {{ . }}
+  {{- end }}
   # The new workers are there before the old ones leave, so that each job moves once, to one that stays.
   strategy:
     type: RollingUpdate
@@ -38,9 +40,7 @@ spec:
     matchLabels: {{- include "weir.selector" . | nindent 6 }}
       app.kubernetes.io/component: worker
   template:
-    metadata:
-      labels: {{- include "weir.selector" . | nindent 8 }}
-        app.kubernetes.io/component: worker
+    metadata: {{- include "weir.podMetadata" (dict "root" . "component" "worker" "own" .Values.workers) | nindent 6 }}
     spec:
       {{- include "weir.pod" . | nindent 6 }}
       {{- with include "weir.placement" .Values.workers }}
@@ -59,12 +59,15 @@ spec:
           {{- include "weir.container" . | nindent 10 }}
           args:
             - worker
-            - --coordinator={{ join "," $coordinators }}
+            - --coordinator={{ include "weir.coordinators" . }}
             - --listen={{ include "weir.podIP" . }}:6123
             - --http={{ include "weir.podIP" . }}:8081
             - --data-dir=/var/lib/weir/worker
             - --slots={{ .Values.workers.slots }}
             - --drain-timeout={{ .Values.workers.drainSeconds }}s
+            {{- if .Values.allowPython }}
+            - --allow-python
+            {{- end }}
             {{- if not .Values.tls.enabled }}
             - --insecure-network
             {{- end }}
