@@ -8,6 +8,7 @@ pub mod crash_report;
 pub mod disk;
 pub mod error;
 pub mod http;
+pub mod inspect;
 pub mod live;
 pub mod memory;
 

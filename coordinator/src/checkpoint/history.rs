@@ -1,13 +1,23 @@
 //! The checkpoints of a job as users see them: the last ones with their costs, and counts of all. Pure data.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use weir_proto::v1::{CheckpointDetails, CheckpointOverview, CheckpointStats, CheckpointStatus};
+use weir_checkpoint::TaskState;
+use weir_graph::JobPlan;
+use weir_proto::v1::{
+    CheckpointBreakdown, CheckpointDetails, CheckpointOverview, CheckpointStats, CheckpointStatus,
+};
 
+use super::breakdown::Breakdown;
 use super::failure::CheckpointFailure;
+use crate::states::TaskKey;
 
 /// Checkpoints that are remembered.
 const SHOWN_MAX: usize = 100;
+/// Those that are remembered by subtask, however large the job is.
+const BREAKDOWNS_MIN: usize = 3;
+/// More of them are remembered up to this many parts of about 200 bytes.
+const PARTS_MAX: usize = 1000;
 
 /// The checkpoints of one job.
 #[derive(Debug, Default)]
@@ -17,6 +27,7 @@ pub(crate) struct CheckpointHistory {
     swept_count: u64,
     /// Newest first.
     latest: VecDeque<CheckpointDetails>,
+    breakdowns: BTreeMap<u64, Breakdown>,
 }
 
 impl CheckpointHistory {
@@ -46,6 +57,40 @@ impl CheckpointHistory {
             triggered_at_unix_ms: now_unix_ms,
             ..CheckpointDetails::default()
         });
+    }
+
+    /// The checkpoint that has begun waits for the tasks of a plan, except those that have finished.
+    pub(crate) fn await_tasks(
+        &mut self,
+        checkpoint_id: u64,
+        plan: &JobPlan,
+        finals: &BTreeMap<TaskKey, TaskState>,
+    ) {
+        let part_count = self.breakdowns.values().next_back().map_or(0, Breakdown::part_count);
+        while self.breakdowns.len() >= (PARTS_MAX / part_count.max(1)).clamp(BREAKDOWNS_MIN, SHOWN_MAX) {
+            self.breakdowns.pop_first();
+        }
+        self.breakdowns.insert(checkpoint_id, Breakdown::begin(plan, finals));
+    }
+
+    /// A task has acknowledged the checkpoint in progress, or without `stats` has finished.
+    pub(crate) fn task_answered(
+        &mut self,
+        plan: &JobPlan,
+        task: TaskKey,
+        state: &TaskState,
+        stats: Option<CheckpointStats>,
+    ) {
+        let pending = self.latest.front().filter(|of| of.status() == CheckpointStatus::InProgress);
+        if let Some(breakdown) = pending.and_then(|of| self.breakdowns.get_mut(&of.checkpoint_id)) {
+            breakdown.answer(plan, task, state, stats);
+        }
+    }
+
+    /// A checkpoint by operator and subtask, if that is still remembered.
+    pub(crate) fn breakdown(&self, checkpoint_id: u64) -> Option<CheckpointBreakdown> {
+        let details = self.latest.iter().find(|details| details.checkpoint_id == checkpoint_id)?;
+        Some(self.breakdowns.get(&checkpoint_id)?.to_wire(details.clone()))
     }
 
     /// All tasks have answered.

@@ -47,7 +47,8 @@ pub(super) fn outline(job: &v1::JobGraph) -> v1::JobGraph {
     outline
 }
 
-fn checkpoints_of(job: &v1::JobDetails) -> CheckpointOptions {
+/// How the checkpoint store of a job is reached.
+pub(crate) fn checkpoints_of(job: &v1::JobDetails) -> CheckpointOptions {
     let config = job.config.iter().map(|(name, text)| (name.clone(), text.as_str().into())).collect();
     JobOptions::read(&config, &mut Vec::new()).checkpoints
 }

@@ -152,14 +152,17 @@ async fn kill_a_worker(
     processes.start_worker().await
 }
 
-async fn submit(address: &str, job: &str, parameters: Vec<(&str, String)>) -> anyhow::Result<String> {
+async fn submit(address: &str, text: &str, parameters: Vec<(&str, String)>) -> anyhow::Result<String> {
     let mut given: BTreeMap<_, _> =
         parameters.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
     given.insert("parallelism.default".to_owned(), "2".to_owned());
-    let job = weir::document::read(job, &given, "the demo")
+    let job = weir::document::read(text, &given, "the demo")
         .map_err(|problems| submission::RefusedJob { problems })?
         .job;
-    Ok(submission::submit(address, submission::request(&job, None)?).await?.1.job_id)
+    let job_id = submission::submit(address, submission::request(&job, None)?).await?.1.job_id;
+    let document = weir_client::documents::of_job_file(text.to_owned(), given);
+    weir_client::documents::attach(address, &job_id, document).await;
+    Ok(job_id)
 }
 
 async fn finished(client: &mut Client, job_id: &str) -> anyhow::Result<v1::JobDetails> {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, bail};
 use weir_graph::SubmittedJob;
 use weir_graph::document;
+use weir_proto::v1::JobDocument;
 
 use crate::arguments::JobFile;
 use crate::output::{RefusedJob, line};
@@ -14,18 +15,27 @@ use crate::output::{RefusedJob, line};
 /// **Errors**: a file that cannot be read, a name that is given twice, or all problems of the file
 /// ([`RefusedJob`]).
 pub fn read(options: &JobFile) -> anyhow::Result<SubmittedJob> {
+    Ok(read_with_text(options)?.0)
+}
+
+fn read_with_text(options: &JobFile) -> anyhow::Result<(SubmittedJob, JobDocument)> {
     let given = definitions(&options.definitions, options.parallelism)?;
     let name = options.file.display().to_string();
     let text =
         std::fs::read_to_string(&options.file).with_context(|| format!("read the job file '{name}'"))?;
     let document = document::read(&text, &given, &name).map_err(|problems| RefusedJob { problems })?;
-    Ok(document.job)
+    Ok((document.job, weir_client::documents::of_job_file(text, given)))
 }
 
 /// Reads a job file for a submission: with the code and the models of its functions.
 pub async fn complete(options: &JobFile) -> anyhow::Result<SubmittedJob> {
-    let mut job = read(options)?;
-    tokio::task::spawn_blocking(move || crate::engine().complete(&mut job).map(|()| job)).await?
+    Ok(complete_with_text(options).await?.0)
+}
+
+/// As [`complete`], with the file as it was read. A pipe cannot be read twice.
+pub(crate) async fn complete_with_text(options: &JobFile) -> anyhow::Result<(SubmittedJob, JobDocument)> {
+    let (mut job, text) = read_with_text(options)?;
+    tokio::task::spawn_blocking(move || crate::engine().complete(&mut job).map(|()| (job, text))).await?
 }
 
 /// What `-D` and `-p` say, by name.

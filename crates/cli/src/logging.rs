@@ -1,9 +1,13 @@
 //! Logging to standard error, as text or JSON. Standard output is for results.
 
+mod jobs;
+
 use std::io::{IsTerminal, stderr};
 
 use anyhow::Context;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::prelude::*;
+use weir_operator_api::job_log::SPAN_TARGET;
 
 use crate::arguments::{Arguments, LogFormat};
 
@@ -20,16 +24,15 @@ pub fn install(arguments: &Arguments) -> anyhow::Result<()> {
     })?;
     // The kernel logs a store's raw answers, which may repeat a secret. The connector reports them without.
     let filter = filter.add_directive("delta_kernel=off".parse()?);
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(stderr)
-        .with_ansi(stderr().is_terminal());
+    let filter = filter.add_directive(format!("{SPAN_TARGET}=off").parse()?);
+    let log = tracing_subscriber::fmt::layer().with_writer(stderr).with_ansi(stderr().is_terminal());
     // If the log's disk is full, lines are lost. An error about that would also be written to the log, and
     // panic.
     let log = log.log_internal_errors(false);
-    match arguments.log_format {
-        LogFormat::Text => log.init(),
-        LogFormat::Json => log.json().flatten_event(true).init(),
-    }
+    let log = match arguments.log_format {
+        LogFormat::Text => log.boxed(),
+        LogFormat::Json => log.json().flatten_event(true).boxed(),
+    };
+    tracing_subscriber::registry().with(log.with_filter(filter)).with(jobs::layer()).init();
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use tonic::Code;
+use weir_client::documents;
 pub(crate) use weir_client::submission::MAY_BE_ACCEPTED;
 use weir_client::submission::{self, Accepted, LEADER_TIMEOUT, RECONNECT_PAUSE};
 use weir_core::Clock;
@@ -43,14 +44,14 @@ pub(crate) enum OnSignal {
 ///
 /// **Errors**: the job was refused, or did not finish.
 pub async fn remote(options: RunOptions) -> anyhow::Result<()> {
-    let job = job_file::complete(&options.job).await?;
+    let (job, text) = job_file::complete_with_text(&options.job).await?;
     let (client, job_id) = submit_to_leaders(&job, &options.restore, &options.target.coordinator).await?;
+    let signals = (!options.detached).then(Signals::listen);
     line(&format!("Job has been submitted with JobID {job_id}"));
-    if options.detached {
-        return Ok(());
-    }
+    documents::attach(&options.target.coordinator, &job_id, text).await;
+    let Some(signals) = signals else { return Ok(()) };
     let job = (job_id.as_str(), options.target.coordinator.as_str());
-    let ended = follow_leaders(client, job, &mut Signals::listen()?, OnSignal::Leave).await?;
+    let ended = follow_leaders(client, job, &mut signals?, OnSignal::Leave).await?;
     print_outcome(&ended, options.summary.as_deref())
 }
 
@@ -108,15 +109,23 @@ enum LostCoordinator {
 ///
 /// **Errors**: the job was refused or did not finish, or the cluster does not start.
 pub async fn local(options: LocalRunOptions) -> anyhow::Result<()> {
-    let mut job = job_file::complete(&options.job).await?;
+    let (mut job, text) = job_file::complete_with_text(&options.job).await?;
     forget_checkpoints(&mut job);
-    let signals = Signals::listen()?;
+    let mut signals = Signals::listen()?;
     let (mut cluster, _directory) = start_temporary_cluster(options.memory, options.http).await?;
-    let client = cluster.client().await?;
+    let (mut client, address) = (cluster.client().await?, cluster.address.to_string());
+    let running = async {
+        let job_id = submit_in(&mut client, &job, &options.restore, &mut signals).await?;
+        if options.http.is_some() {
+            documents::attach(&address, &job_id, text).await;
+        }
+        follow(&mut client, &job_id, &mut signals, OnSignal::Cancel).await
+    };
     let ended = tokio::select! {
-        ended = run_in(client, &job, &options.restore, signals) => ended,
+        ended = running => ended,
         error = cluster.broken() => Err(error),
     };
+    drop((client, signals));
     let stopped = cluster.stop().await;
     print_outcome(&ended?, options.summary.as_deref())?;
     stopped
@@ -158,12 +167,22 @@ pub(crate) async fn run_in(
     restore: &RestoreOptions,
     mut signals: Signals,
 ) -> anyhow::Result<v1::JobDetails> {
+    let job_id = submit_in(&mut client, job, restore, &mut signals).await?;
+    follow(&mut client, &job_id, &mut signals, OnSignal::Cancel).await
+}
+
+async fn submit_in(
+    client: &mut Client,
+    job: &SubmittedJob,
+    restore: &RestoreOptions,
+    signals: &mut Signals,
+) -> anyhow::Result<String> {
     let submitting = client.submit_job(client::signed(request(job, restore)?));
     let answer = signals.unless("the submission", submitting).await?;
     let job_id =
         shown(submission::accepted(answer.map_err(|status| client::refused(&status))?.into_inner())?);
     tracing::info!(job = job_id, "job has been submitted");
-    follow(&mut client, &job_id, &mut signals, OnSignal::Cancel).await
+    Ok(job_id)
 }
 
 pub(crate) fn request(job: &SubmittedJob, restore: &RestoreOptions) -> anyhow::Result<v1::SubmitJobRequest> {

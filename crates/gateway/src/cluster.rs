@@ -14,6 +14,7 @@ use weir_operator_api::SystemClock;
 use weir_proto::net::{Connection, Listener, Network};
 use weir_proto::v1::access_service_client::AccessServiceClient;
 use weir_proto::v1::coordinator_service_client::CoordinatorServiceClient;
+use weir_proto::v1::named_job_service_client::NamedJobServiceClient;
 use weir_proto::{leader, v1};
 
 use crate::Gateway;
@@ -86,12 +87,16 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    fn channel(&self) -> Result<Authorized> {
+    pub(crate) fn channel(&self) -> Result<Authorized> {
         Ok(self.identity.on(self.gateway.channels.to(COORDINATOR, &self.gateway.config.coordinators)?))
     }
 
     pub(crate) fn jobs(&self) -> Result<Client> {
         Ok(Client::new(self.channel()?).max_decoding_message_size(ANSWER_BYTES_MAX))
+    }
+
+    pub(crate) fn named(&self) -> Result<NamedJobServiceClient<Authorized>> {
+        Ok(NamedJobServiceClient::new(self.channel()?).max_decoding_message_size(ANSWER_BYTES_MAX))
     }
 
     pub(crate) fn access(&self) -> Result<AccessServiceClient<Authorized>> {
@@ -157,6 +162,12 @@ impl Cluster {
             .rescale_job(v1::RescaleJobRequest { job_id: job_id.to_owned(), parallelism })
             .await?
             .into_inner())
+    }
+
+    /// Has the leader keep the text of a job that was just submitted. The job runs without it too.
+    pub(crate) async fn attach(&self, job_id: &str, document: v1::JobDocument) {
+        let connect = || std::future::ready(self.channel().map_err(|error| anyhow::anyhow!(error.message())));
+        weir_client::documents::attach_by(connect, job_id, document).await;
     }
 
     /// Submits a job. The same key and submission start no second one.

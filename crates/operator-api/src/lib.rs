@@ -12,6 +12,8 @@ pub mod connector;
 pub mod dead_letter;
 pub mod error;
 pub mod job_files;
+#[doc(hidden)]
+pub mod job_log;
 pub mod json_rows;
 pub mod lookup;
 pub mod metrics;

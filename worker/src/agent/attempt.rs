@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tracing::Instrument;
 use weir_core::{Barrier, CheckpointId, Clock, Passage, SplitIndex, VertexId, WorkerId};
 use weir_graph::{Edge, JobPlan, Vertex};
 use weir_operator_api::{OperatorMetrics, Split};
@@ -321,7 +322,7 @@ impl Attempts {
         let task = with_crash_label(
             (reported.attempt.job, reported.attempt.own_token()),
             (reported.task, vertex),
-            task,
+            task.instrument(crate::inspect::span(reported.attempt.job)),
         );
         self.worker.data.spawn(attempt.tasks.track_future(task));
     }

@@ -4,6 +4,7 @@
 mod attempt;
 mod coordinators;
 mod fence;
+mod functions;
 mod lease;
 mod leaving;
 mod pin;
@@ -36,6 +37,7 @@ use crate::exchange::transport::{
     CONNECTION_WINDOW_BYTES, HTTP_FRAME_BYTES_MAX, KEEP_ALIVE, STREAM_WINDOW_BYTES,
 };
 use crate::exchange::{Inbox, TonicTransport, Transport};
+use crate::inspect::{self, Taps};
 use crate::live::LiveSink;
 use crate::results::ResultSink;
 use crate::seed::Seeds;
@@ -138,7 +140,7 @@ pub async fn run(
     tracing::info!(worker = %worker.id, data = %addresses.data, slots = config.slots, "worker starts");
     let closed = CancellationToken::new();
     let servers = TaskTracker::new();
-    let readers = (results, live, Arc::clone(&worker.environment.clock));
+    let readers = (results, live, worker.environment.clone());
     servers.spawn(serve_data(data, worker.inbox.clone(), readers, closed.clone()));
     if let Some(web) = web {
         // Not in the server's task, which may begin after the worker is ready: earlier metrics would be lost.
@@ -220,6 +222,7 @@ fn assemble(config: &WorkerConfig, registry: Registry, clock: Arc<dyn Clock>, da
             open_timeout: config.open_timeout,
             budget: MemoryBudget::with_copies(memory.tables, state.copied_bytes()),
             stores: state,
+            taps: Taps::default(),
         },
         points: RollbackPoints::default(),
         inbox: Inbox::default(),
@@ -247,9 +250,10 @@ fn data_threads(count: usize) -> Result<Runtime, WorkerError> {
 async fn serve_data(
     listener: Listener,
     inbox: Inbox,
-    (results, live, clock): (ResultSink, LiveSink, Arc<dyn Clock>),
+    (results, live, environment): (ResultSink, LiveSink, Environment),
     closed: CancellationToken,
 ) {
+    let Environment { registry, taps, clock, .. } = environment;
     let served = tonic::transport::Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -257,8 +261,10 @@ async fn serve_data(
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
         .add_service(InterceptedService::new(inbox.service(), only_nodes))
+        .add_service(InterceptedService::new(functions::Importer::service(registry), only_nodes))
         // Clients may call them: whoever may submit a job can read its sources anyway.
         .add_service(results.service())
+        .add_service(inspect::service(taps, Arc::clone(&clock)))
         .add_service(live.service(clock))
         .serve_with_incoming_shutdown(listener.incoming, closed.cancelled())
         .await;

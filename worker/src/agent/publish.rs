@@ -8,6 +8,7 @@ use futures::FutureExt;
 use futures::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tracing::Instrument;
 use weir_checkpoint::CheckpointStore;
 use weir_checkpoint::output::decode_sections;
 use weir_core::fail_point::{self, reached};
@@ -94,13 +95,14 @@ pub(crate) async fn publish(worker: Worker, reporter: Reporter, order: v1::Publi
         ..v1::Published::default()
     };
     let (token, sink) = (order.token.clone().unwrap_or_default(), order.operator.clone());
-    let publishing = publish_with_progress(&worker, (&reporter, &answer), order);
+    let publishing = publish_with_progress(&worker, (&reporter, &answer), order)
+        .instrument(crate::inspect::span(&token.job_id));
     let published = worker.publications.exclusively((&token, &sink), publishing).await;
     let superseded = || Err(TaskError::external(WORKER_LOST, "a newer attempt of the job publishes"));
     let failure = published.unwrap_or_else(superseded).err().map(|error| {
         let error = TaskError { operator: Some(OperatorUid(sink)), ..error };
         let clock = worker.environment.clock.as_ref();
-        tracing::error!(operator = answer.operator, "publishing failed: {error}");
+        tracing::error!(job = token.job_id, operator = answer.operator, "publishing failed: {error}");
         failure(&error, FailureLocation { worker: &worker.id, vertex: "", subtask_index: 0, clock })
     });
     Message::Published(v1::Published { failure, ..answer })

@@ -121,11 +121,12 @@ impl TaskSnapshots {
     fn declining(&self, checkpoint: CheckpointId) -> impl FnOnce(TaskError) -> Message + Send + use<> {
         let (token, task) = (self.reported.token(), self.reported.task());
         let (worker, vertex) = (self.worker.clone(), self.vertex.clone());
-        let subtask_index = self.reported.task.subtask.0;
+        let (job, subtask_index) = (self.reported.attempt.job, self.reported.task.subtask.0);
         move |error| {
             let clock = worker.environment.clock.as_ref();
             let location = FailureLocation { worker: &worker.id, vertex: &vertex, subtask_index, clock };
             tracing::warn!(
+                %job,
                 checkpoint = checkpoint.0,
                 vertex,
                 subtask_index,

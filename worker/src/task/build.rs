@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use tokio::task::{JoinError, JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
 use weir_checkpoint::{CheckpointStore, TaskState};
 use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, Clock, EdgeId, FencingToken, JobId, KeyGroupRange, OperatorUid};
@@ -37,6 +38,7 @@ use super::source_task::TaskSource;
 use super::suspects::SuspectGuard;
 use crate::error::{DEPLOY_INVALID, OPEN_TIMEOUT, TaskError};
 use crate::input::{Gate, OvertakeTimer};
+use crate::inspect::Taps;
 use crate::output::EdgeWriter;
 use crate::snapshot::Checkpointing;
 use crate::snapshot::input_end;
@@ -81,6 +83,8 @@ pub struct Environment {
     pub budget: Arc<MemoryBudget>,
     /// Stores for state that does not fit into memory.
     pub stores: StateStores,
+    /// Where the rows of tasks are sampled.
+    pub taps: Taps,
 }
 
 /// Everything a task is built from.
@@ -328,7 +332,7 @@ impl TaskParts {
                 )),
             }
         };
-        let mut opening = self.environment.control.spawn(bounded);
+        let mut opening = self.environment.control.spawn(bounded.in_current_span());
         let clock = &self.environment.clock;
         let given_up = async {
             cancel.cancelled().await;
@@ -469,6 +473,7 @@ impl TaskParts {
             clock,
         };
         runner.chain.set_job(&self.plan.name, self.job);
+        runner.chain.set_tap(self.environment.taps.open(self.job, Arc::clone(&self.plan), self.key));
         runner.chain.treat_bad(self.plan.options.letters, self.checkpointing.and_then(|of| of.letters()));
         runner.chain.guard_suspects(self.suspect_guards);
         (runner, head)

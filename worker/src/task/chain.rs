@@ -40,6 +40,7 @@ use self::output::ChainOutput;
 use super::bad_log::BadLog;
 use super::suspects::SuspectGuard;
 use crate::error::TaskError;
+use crate::inspect::Tap;
 use crate::snapshot::OperatorSnapshot;
 use crate::snapshot::take::counters;
 use crate::task_key::Fingerprint;
@@ -178,6 +179,7 @@ pub struct Chain {
     spent: Duration,
     /// The operator that decides which splits are paused.
     aligner: Option<usize>,
+    tap: Option<Arc<Tap>>,
 }
 
 impl Chain {
@@ -210,6 +212,7 @@ impl Chain {
             running,
             spent: Duration::ZERO,
             aligner,
+            tap: None,
         }
     }
 
@@ -562,6 +565,7 @@ impl Chain {
         OperatorMetrics::add(&node.metrics.bytes_in, bytes);
         match node.body {
             NodeBody::Sink(sink) => {
+                self.pass_tap(index, OutputTag::Main, &rows.batch);
                 self.pending.push_back(PendingOutput::Sink { sink, node: index, batch: rows.batch })
             }
             NodeBody::Source => self.output(index).emit(rows.batch),

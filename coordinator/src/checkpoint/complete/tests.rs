@@ -23,7 +23,7 @@ fn operator(uid: &str, role: PlannedRole) -> PlannedOperator {
     }
 }
 
-fn plan() -> JobPlan {
+pub(crate) fn plan() -> JobPlan {
     let operators = vec![operator("in", PlannedRole::Source), operator("out", PlannedRole::Sink)];
     JobPlan {
         name: "job".to_owned(),
@@ -64,7 +64,7 @@ fn splits() -> BTreeMap<OperatorUid, SourceSplits> {
 }
 
 /// The answer of a subtask with positions in these splits and has prepared one part.
-fn answer(subtask: u32, splits: &[u32]) -> TaskAnswer {
+pub(crate) fn answer(subtask: u32, splits: &[u32]) -> TaskAnswer {
     let mut source = SubtaskState::new(SubtaskIndex(subtask));
     let place = |index: &u32| SplitState {
         index: SplitIndex(*index),

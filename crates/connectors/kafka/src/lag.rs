@@ -19,6 +19,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaError;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use tokio::task::AbortHandle;
+use tracing::Instrument;
 use weir_core::{Clock, SplitIndex, metric};
 use weir_operator_api::Gauges;
 
@@ -59,7 +60,9 @@ impl LagWatch {
     /// Starts to watch. Call it where tokio runs.
     pub fn start(consumer: &Arc<CurrentConsumer>, gauges: Gauges, clock: Arc<dyn Clock>) -> LagWatch {
         let partitions = Arc::default();
-        let task = tokio::spawn(watch(Arc::downgrade(consumer), Arc::clone(&partitions), gauges, clock));
+        let task = tokio::spawn(
+            watch(Arc::downgrade(consumer), Arc::clone(&partitions), gauges, clock).in_current_span(),
+        );
         LagWatch { partitions, task: task.abort_handle(), backdated: BTreeSet::new() }
     }
 

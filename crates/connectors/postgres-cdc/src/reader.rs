@@ -11,6 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
+use tracing::Instrument;
 use weir_core::{CheckpointId, SplitIndex, metric};
 use weir_operator_api::{
     Gauges, OperatorError, ReaderContext, Result, SourceEvent, SourceReader, Split, SplitPosition,
@@ -118,7 +119,7 @@ impl CdcReader {
         Ok(CdcReader {
             settings,
             steps,
-            task: tokio::spawn(follower.run(position.clone(), output)),
+            task: tokio::spawn(follower.run(position.clone(), output).in_current_span()),
             may_be_resumed: AtomicBool::new(position.is_some()),
             position,
             submission,

@@ -161,13 +161,16 @@ pub(super) async fn submit(call: Call, file: JobFile) -> Result<Json<Verdict>> {
         Ok(read) => read,
         Err(problems) => return refusal(problems),
     };
-    let JobFile { restore_path, allow_non_restored_state, key, .. } = file;
+    let JobFile { restore_path, allow_non_restored_state, key, text, parameters } = file;
     let submission = v1::SubmitJobRequest {
         job: Some(convert::job_to_proto(&job)),
         restore_path,
         allow_non_restored_state,
     };
     let answer = call.cluster.submit(key.map_or_else(random_id, Ok)?, submission).await?;
+    if answer.problems.is_empty() {
+        call.cluster.attach(&answer.job_id, weir_client::documents::of_job_file(text, parameters)).await;
+    }
     let [problems, warnings] =
         [answer.problems, answer.risks].map(|all| findings(all.into_iter().map(convert::problem_from_proto)));
     let started =
@@ -180,6 +183,9 @@ pub(super) async fn submit(call: Call, file: JobFile) -> Result<Json<Verdict>> {
 pub(super) struct Script {
     /// The statements. Of what they declare or set, only the catalog `cluster` outlives a run.
     text: String,
+    /// Values for `${name}`, and configuration keys.
+    #[serde(default)]
+    parameters: BTreeMap<String, String>,
 }
 
 pub(super) async fn words(call: Call, _: Nothing) -> Result<Json<Value>> {
@@ -194,13 +200,13 @@ pub(super) async fn words(call: Call, _: Nothing) -> Result<Json<Value>> {
 }
 
 pub(super) async fn check_sql(call: Call, script: Script) -> Result<Json<Verdict>> {
-    let (gateway, parameters) = (call.gateway(), BTreeMap::new());
-    let session = sql::with_catalog(&call, &gateway.config.session, &script.text, &parameters).await?;
-    sql::planning(gateway, move |config| checked(&script.text, session, config)).await.map(Json)
+    let gateway = call.gateway();
+    let session = sql::with_catalog(&call, &gateway.config.session, &script.text, &script.parameters).await?;
+    sql::planning(gateway, move |config| checked(&script, session, config)).await.map(Json)
 }
 
-fn checked(script: &str, mut session: Session, config: &GatewayConfig) -> Verdict {
-    let steps = match session.prepare(script, &BTreeMap::new(), config.catalog.as_ref()) {
+fn checked(script: &Script, mut session: Session, config: &GatewayConfig) -> Verdict {
+    let steps = match session.prepare(&script.text, &script.parameters, config.catalog.as_ref()) {
         Ok(steps) => steps,
         Err(problems) => return Verdict { problems: findings(problems), ..Verdict::default() },
     };
@@ -224,7 +230,7 @@ fn checked(script: &str, mut session: Session, config: &GatewayConfig) -> Verdic
 
 pub(super) async fn run_sql(call: Call, script: Script) -> Result<Json<Verdict>> {
     let run =
-        sql::run(&call, &mut call.gateway().config.session.clone(), script.text, BTreeMap::new()).await?;
+        sql::run(&call, &mut call.gateway().config.session.clone(), script.text, script.parameters).await?;
     let mut results = Vec::new();
     for outcome in run.outcomes {
         results.push(match outcome {

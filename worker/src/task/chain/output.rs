@@ -11,6 +11,7 @@ use weir_operator_api::{BadRecord, OperatorMetrics, Output, OutputTag, SplitEven
 
 use super::{Call, Chain, PendingOutput};
 use crate::error::TaskError;
+use crate::inspect::Tap;
 use crate::snapshot::letters::LetterKeeper;
 
 /// A reason may quote its record, and a failure is kept in the metadata.
@@ -27,6 +28,17 @@ impl Chain {
     /// Says whether a bad record fails the task, and who keeps those that no sink takes.
     pub fn treat_bad(&mut self, options: LetterOptions, keeper: Option<Arc<LetterKeeper>>) {
         self.bad_treatment = BadTreatment { is_fatal: options.fails_on_first, keeper };
+    }
+
+    /// Lets people sample its rows.
+    pub(crate) fn set_tap(&mut self, tap: Arc<Tap>) {
+        self.tap = Some(tap);
+    }
+
+    pub(super) fn pass_tap(&self, node: usize, tag: OutputTag, batch: &Batch) {
+        if let Some(tap) = &self.tap {
+            tap.pass(node, tag, batch);
+        }
     }
 }
 
@@ -57,6 +69,7 @@ impl Output for ChainOutput<'_> {
         if rows == 0 {
             return;
         }
+        self.chain.pass_tap(self.node, tag, &batch);
         let node = &self.chain.nodes[self.node];
         let bytes = if node.routes.is_empty() && tag != OutputTag::Main { 0 } else { batch.size_bytes() };
         match tag {
