@@ -18,12 +18,14 @@ use std::io::IsTerminal;
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use weir_sql::{PreparedJob, Session, SessionSettings, Step};
+use weir_client::{documents, jobs, stop};
+use weir_sql::{JobCommand, PreparedJob, Session, SessionSettings, Step};
 
 use self::arguments::SqlOptions;
+pub(crate) use self::catalog::cluster_catalog;
 use self::cluster::SqlCluster;
-use self::transcript::Transcript;
-use crate::arguments::RestoreOptions;
+pub(crate) use self::transcript::Transcript;
+use crate::arguments::{RestoreOptions, Target};
 use crate::output::{RefusedJob, line, warning};
 use crate::run::{MAY_BE_ACCEPTED, OnSignal, follow_leaders, print_outcome};
 use crate::signals::Signals;
@@ -51,7 +53,7 @@ pub async fn run(options: SqlOptions) -> anyhow::Result<()> {
 }
 
 /// The name and the text of a script; `-` is standard input.
-fn read(file: &Path) -> anyhow::Result<(String, String)> {
+pub(crate) fn read(file: &Path) -> anyhow::Result<(String, String)> {
     if file == Path::new("-") {
         let text = std::io::read_to_string(std::io::stdin()).context("read standard input")?;
         return Ok(("standard input".to_owned(), text));
@@ -63,7 +65,7 @@ fn read(file: &Path) -> anyhow::Result<(String, String)> {
 
 /// Refuses a key that is misspelled. Other names that no script has bring only a warning, since the same
 /// parameters may serve many scripts; and none in a shell, whose statements are still to come.
-fn check_definitions(
+pub(crate) fn check_definitions(
     definitions: &[(String, String)],
     init: Option<&(String, String)>,
     script: Option<&(String, String)>,
@@ -78,6 +80,14 @@ fn check_definitions(
         }
     }
     Ok(())
+}
+
+/// What an insert starts from. The flags win over the keys of its session.
+fn restore_of(job: &PreparedJob, flags: &RestoreOptions) -> RestoreOptions {
+    RestoreOptions {
+        from_savepoint: flags.from_savepoint.as_deref().or(job.settings.restore_path()).map(str::to_owned),
+        allow_non_restored_state: flags.allow_non_restored_state || job.settings.ignores_unclaimed_state(),
+    }
 }
 
 /// One session, and the cluster that runs its jobs.
@@ -149,9 +159,10 @@ impl Runner {
                 Step::Text(text) => line(&text),
                 Step::Rows { columns, rows } => line(&grid::table(&columns, &rows)),
                 Step::Insert(job) if self.options.check && restore.from_savepoint.is_some() => {
-                    self.check(&job, restore).await?;
+                    self.check(&job, &restore_of(&job, restore)).await?;
                 }
-                Step::Insert(_) | Step::Select(..) if self.options.check => {}
+                Step::Insert(_) | Step::Select(..) | Step::Command(..) if self.options.check => {}
+                Step::Command(command, _) => self.command(command).await?,
                 Step::Insert(job) => self.insert(job, restore).await?,
                 Step::Select(mut job, result) => {
                     let view = view::View::new(&job, &result)?;
@@ -161,6 +172,26 @@ impl Runner {
                 }
             }
         }
+        Ok(())
+    }
+
+    async fn command(&mut self, command: JobCommand) -> anyhow::Result<()> {
+        let coordinator = self.cluster.address().await?;
+        let JobCommand::Stop { job, savepoint_directory, drain } = command else {
+            return crate::client::list(&Target { coordinator }).await;
+        };
+        let directory = match savepoint_directory {
+            Some(directory) if !directory.is_empty() => Some(jobs::absolute_directory(&directory)?),
+            of_job => of_job,
+        };
+        let mut client = crate::client::connect(&coordinator).await?;
+        let job_id = jobs::find(&mut client, &job).await?;
+        let stopping = stop::stop_job(&mut client, &job_id, directory, drain);
+        match self.signals.unless("the stop, which may go on", stopping).await?? {
+            Some(path) => line(&format!("Savepoint completed. Path: {path}")),
+            None => line(&format!("Job {job_id} has stopped without a savepoint.")),
+        }
+        self.unbounded.retain(|started| *started != job_id);
         Ok(())
     }
 
@@ -191,6 +222,11 @@ impl Runner {
                 self.signals.unless(&format!("the submission; {MAY_BE_ACCEPTED}"), submitting).await?
             }
         };
+        if let (Ok(job_id), Some(script)) = (&submitted, job.script())
+            && (self.options.coordinator.is_some() || self.options.http.is_some())
+        {
+            documents::attach(&self.cluster.address().await?, job_id, documents::of_script(script)).await;
+        }
         submitted.map_err(|error| match error.downcast::<RefusedJob>() {
             Ok(refused) => {
                 let problems: Vec<_> = refused.problems.iter().map(|problem| job.placed(problem)).collect();
@@ -212,7 +248,7 @@ impl Runner {
 
     /// Starts a job. The next statement waits for it if it ends by itself, since it may read its output.
     async fn insert(&mut self, job: PreparedJob, restore: &RestoreOptions) -> anyhow::Result<()> {
-        let job_id = self.submit(&job, restore).await?;
+        let job_id = self.submit(&job, &restore_of(&job, restore)).await?;
         let is_sync = job.settings.get("table.dml-sync").map(|value| value.eq_ignore_ascii_case("true"));
         let waits = is_sync.unwrap_or(job.is_bounded);
         if self.options.coordinator.is_some() || (self.is_shell && !waits) {

@@ -15,7 +15,7 @@ pub mod syntax;
 pub mod tables;
 
 pub use problem::{Position, Result, SqlProblem};
-pub use session::{ClusterCatalog, PreparedJob, ResultStream, Session, Step};
+pub use session::{ClusterCatalog, JobCommand, PreparedJob, ResultStream, Session, Step};
 pub use settings::SessionSettings;
 pub use sql_type::{Column, SqlType};
 pub use weir_connector_spec::{problem, sql_type};

@@ -5,11 +5,13 @@ mod alter;
 mod cluster;
 mod constants;
 mod containers;
+mod declaration;
 mod declare;
 mod explain;
 mod files;
 mod functions;
 mod jobs;
+mod journal;
 mod lifetimes;
 mod like;
 mod models;
@@ -23,12 +25,14 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use weir_graph::{Catalog, SubmittedJob};
 
 pub use self::cluster::ClusterCatalog;
+use self::declaration::Purpose;
 pub use self::files::{FileTable, InferTable};
+pub use self::journal::Journal;
 use self::relations::Relation;
 use crate::catalog::SqlCatalog;
 use crate::problem::{Position, SqlProblem};
 use crate::query::BoundViews;
-use crate::settings::{DEAD_LETTERS, SessionSettings};
+use crate::settings::{DEAD_LETTERS, RESTORE_PATH, SessionSettings};
 use crate::sql_type::Column;
 use crate::syntax::statement::{self, Statement};
 use crate::syntax::table::TableDeclaration;
@@ -59,6 +63,38 @@ pub enum Step {
     Insert(PreparedJob),
     /// To attach a sink to the result of a job, and run it.
     Select(PreparedJob, ResultStream),
+    /// To list or stop jobs, for the statement at this place.
+    Command(JobCommand, Position),
+}
+
+impl Step {
+    /// What its user should know.
+    pub fn warnings(&self) -> Vec<SqlProblem> {
+        match self {
+            Step::Insert(job) | Step::Select(job, _) => job.warnings.clone(),
+            Step::Done(text) => {
+                let reasons = text.lines().filter_map(|line| line.strip_prefix("warning: "));
+                reasons.map(|reason| SqlProblem::new(Position::default(), reason)).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// A statement about the jobs of a cluster.
+#[derive(Clone, Debug)]
+pub enum JobCommand {
+    /// `SHOW JOBS`.
+    Show,
+    /// `STOP JOB`.
+    Stop {
+        /// Its id or its name.
+        job: String,
+        /// With `WITH SAVEPOINT`: the session's directory for savepoints, or an empty one for the job's.
+        savepoint_directory: Option<String>,
+        /// `WITH DRAIN`.
+        drain: bool,
+    },
 }
 
 /// A job that has been checked.
@@ -74,6 +110,8 @@ pub struct PreparedJob {
     pub settings: SessionSettings,
     /// Which place of the script each operator stands for, by uid.
     pub positions: BTreeMap<String, Position>,
+    /// What [`PreparedJob::script`] is made of.
+    pub journal: Journal,
 }
 
 /// The result of a query within its job.
@@ -102,6 +140,7 @@ pub struct Session {
     settings: SessionSettings,
     /// The time zone in which the computed columns of the tables were written.
     zone_of_tables: String,
+    journal: Journal,
 }
 
 /// The work on one script. It changes a copy of the session.
@@ -115,6 +154,7 @@ struct Preparation<'a> {
     /// The settings with which the functions in Python were read for this script.
     loaded_with: Option<BTreeMap<String, weir_core::Value>>,
     steps: Vec<Step>,
+    purpose: Purpose,
 }
 
 impl Session {
@@ -140,6 +180,16 @@ impl Session {
         parameters: &BTreeMap<String, String>,
         connectors: &dyn Catalog,
     ) -> Checked<Vec<Step>> {
+        self.prepare_for(Purpose::Run, script, parameters, connectors)
+    }
+
+    fn prepare_for(
+        &mut self,
+        purpose: Purpose,
+        script: &str,
+        parameters: &BTreeMap<String, String>,
+        connectors: &dyn Catalog,
+    ) -> Checked<Vec<Step>> {
         let tokens = tokenize(script).map_err(|problem| vec![problem])?;
         let mut preparation = Preparation {
             session: self.clone(),
@@ -149,13 +199,19 @@ impl Session {
             bound_views: BoundViews::default(),
             loaded_with: None,
             steps: Vec::new(),
+            purpose,
         };
         preparation.session.catalog.connectors = connectors.descriptions();
         let mut problems = preparation.set_parameters();
         problems.extend(preparation.session.follow_time_zone().err().into_iter().flatten());
+        let mut cursor = journal::Cursor::new(script);
         for tokens in script::statements(&tokens) {
             preparation.session.follow_cluster();
-            for problem in preparation.statement(tokens).err().into_iter().flatten() {
+            let first = preparation.steps.len();
+            let taken = preparation
+                .statement(tokens, cursor.text_of(tokens))
+                .and_then(|()| preparation.check_purpose(first));
+            for problem in taken.err().into_iter().flatten() {
                 let problem = problem.or_at(statement::beginning(tokens));
                 // A problem of a table or a view is met by every statement that uses it.
                 if !problems.contains(&problem) {
@@ -207,13 +263,14 @@ impl Preparation<'_> {
             .collect()
     }
 
-    fn statement(&mut self, tokens: &[TokenWithSpan]) -> Checked<()> {
+    fn statement(&mut self, tokens: &[TokenWithSpan], written: &str) -> Checked<()> {
         // Parameters can add tokens.
         let filled = limits::check(tokens).and_then(|()| script::fill(tokens, self.parameters));
         let filled = filled.and_then(|new| match new.len() == tokens.len() {
             true => Ok(new),
             false => limits::check(&new).map(|()| new),
         });
+        let filled = filled.map(|tokens| self.purpose.renumbered(tokens));
         let tokens = filled.as_deref().unwrap_or(tokens);
         let done = match &filled {
             Err(problem) => Err(vec![problem.clone()]),
@@ -224,7 +281,7 @@ impl Preparation<'_> {
                         self.bound_views = BoundViews::default();
                     }
                     self.reload_functions(&statement);
-                    let taken = self.take(statement);
+                    let taken = self.take_noted(statement, written);
                     taken.map_err(|found| self.with_further_problems(self.with_wrong_options(found), tokens))
                 }),
             }),
@@ -337,6 +394,12 @@ impl Preparation<'_> {
             }
             Statement::Describe(name) => self.session.describe(&name).map_err(one)?,
             Statement::Show(shown, pattern) => self.session.show(&shown, pattern.as_ref()).map_err(one)?,
+            Statement::ShowJobs(position) => Step::Command(JobCommand::Show, position),
+            Statement::StopJob { job, savepoint, drain } => {
+                let directory = self.session.settings.get("execution.checkpointing.savepoint-dir");
+                let savepoint_directory = savepoint.then(|| directory.unwrap_or_default().to_owned());
+                Step::Command(JobCommand::Stop { job: job.text, savepoint_directory, drain }, job.position)
+            }
             Statement::Set(None) => self.session.show_settings(),
             Statement::Set(Some((key, value))) => {
                 let warning = self.session.settings.set(&key.text, &value, key.position).map_err(one)?;
@@ -354,9 +417,21 @@ impl Preparation<'_> {
                 )
             }
         };
-        self.check_files_are_kept(&step).map_err(one)?;
+        self.check_files_are_kept(&step).and_then(|()| self.check_restored_once(&step)).map_err(one)?;
         self.steps.push(step);
         self.session.follow_time_zone()
+    }
+
+    /// Refuses a second job from one savepoint: it would take the first one's positions in their sources.
+    fn check_restored_once(&self, step: &Step) -> crate::Result<()> {
+        fn path(step: &Step) -> Option<&str> {
+            if let Step::Insert(prepared) = step { prepared.settings.restore_path() } else { None }
+        }
+        if path(step).is_none() || self.steps.iter().all(|earlier| path(earlier) != path(step)) {
+            return Ok(());
+        }
+        let reason = format!("an earlier INSERT starts from this savepoint: RESET '{RESTORE_PATH}' after it");
+        Err(SqlProblem::new(Position::default(), reason))
     }
 
     /// Refuses a job that would replace the file that an earlier one of the script has written.

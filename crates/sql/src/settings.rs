@@ -13,8 +13,8 @@ use weir_graph::time_zone::TimeZone;
 use weir_graph::{JobOptions, config};
 
 use crate::problem::{Position, Result, SqlProblem};
-pub(crate) use keys::PYTHON;
 pub use keys::{DEAD_LETTERS, JOB_NAME};
+pub(crate) use keys::{IGNORE_UNCLAIMED, PYTHON, RESTORE_PATH};
 use keys::{MINI_BATCH, MINI_BATCH_LATENCY, STATE_TTL, TIME_ZONE, Takes};
 
 /// The settings of a session, under the newest names of their keys.
@@ -64,6 +64,16 @@ impl SessionSettings {
     /// Whether a row with a null for a column that is `NOT NULL` is left out without being a bad record.
     pub fn drops_null_rows(&self) -> bool {
         self.get(keys::NOT_NULL_ENFORCER) == Some("drop")
+    }
+
+    /// The savepoint or checkpoint that an insert starts from. A query never restores.
+    pub fn restore_path(&self) -> Option<&str> {
+        self.get(RESTORE_PATH).filter(|path| !path.is_empty())
+    }
+
+    /// Whether a restore leaves out the state that no operator takes.
+    pub fn ignores_unclaimed_state(&self) -> bool {
+        self.get(IGNORE_UNCLAIMED) == Some("true")
     }
 
     fn duration_us(&self, key: &str) -> Option<i64> {

@@ -12,6 +12,9 @@ use crate::session::{PreparedJob, ResultStream};
 /// The uid of the sink of a `SELECT`. Those of all other operators have a hyphen.
 pub const RESULT_UID: &str = "result";
 
+/// The name of the job of a `SELECT`, unless the session gives one.
+pub const QUERY_NAME: &str = "query";
+
 /// With a number, the uid of a step before that sink, which says after how many rows the result is complete.
 /// A setting would be refused by coordinators that do not know it, during a rolling upgrade.
 const LIMIT_UID: &str = "result-ends-after-";

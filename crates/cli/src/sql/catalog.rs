@@ -9,19 +9,18 @@ use weir_sql::{ClusterCatalog, Step};
 
 use super::Runner;
 
+/// The catalog of the cluster at this address, or why it cannot be read.
+pub(crate) async fn cluster_catalog(address: &str) -> Result<ClusterCatalog, String> {
+    let read = catalog::read(connect(address).await.map_err(|error| format!("{error:#}"))?).await?;
+    Ok(ClusterCatalog { version: read.version, entries: read.entries.into_iter().collect() })
+}
+
 impl Runner {
     /// Gives the session the catalog as it is now, if the script may use it.
     pub(super) async fn read_catalog(&mut self, script: &str) -> anyhow::Result<()> {
         let is_needed = self.session.needs_cluster_catalog(script, &self.parameters);
         let Some(address) = self.options.coordinator.as_deref().filter(|_| is_needed) else { return Ok(()) };
-        let reading = async {
-            let read = catalog::read(connect(address).await.map_err(|error| format!("{error:#}"))?).await?;
-            Ok::<_, String>(ClusterCatalog {
-                version: read.version,
-                entries: read.entries.into_iter().collect(),
-            })
-        };
-        let read = self.signals.unless("planning", reading).await?;
+        let read = self.signals.unless("planning", cluster_catalog(address)).await?;
         self.session.set_cluster_catalog(read);
         Ok(())
     }

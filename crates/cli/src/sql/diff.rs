@@ -110,6 +110,7 @@ async fn declare(runner: &mut Runner, name: &str, text: &str) -> anyhow::Result<
         match step {
             Step::Done(text) => text.lines().filter(|said| said.starts_with("warning: ")).for_each(warning),
             Step::Text(_) | Step::Rows { .. } => {}
+            Step::Command(..) => bail!("'{name}' lists or stops jobs, which a comparison does not"),
             Step::Insert(_) | Step::Select(..) => bail!(
                 "'{name}' has an INSERT or a query, and a comparison runs none: give it a script that only \
                  declares tables and views, which `weir sql -i` can share"

@@ -1,9 +1,9 @@
 //! The shell of `weir sql`: reads statements from a terminal until a person ends it. No error and no Ctrl-C
-//! ends it. It carries out the few statements that are about the shell or about jobs.
+//! ends it. It carries out the few statements that are about the shell.
 
 use std::io::Write;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::signal::unix::{SignalKind, signal};
@@ -11,8 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Runner;
 use super::editor::{Prompt, Typed};
-use crate::arguments::{JobOptions, RestoreOptions, StopOptions, Target};
-use crate::client;
+use crate::arguments::RestoreOptions;
 use crate::output::{error_text, line, warning};
 use crate::signals::Signals;
 
@@ -30,7 +29,7 @@ Statements end with a semicolon, and may have several lines.
   CREATE DATABASE d;  USE d;  ALTER TABLE t ...;   see docs/sql/catalogs.md
   USE CATALOG cluster;                             declare for all sessions of a cluster, and for good
   SET;  SET 'key' = 'value';  RESET 'key';         see docs/sql/tables.md for the keys
-  SHOW JOBS;  STOP JOB 'id' [WITH DRAIN];
+  SHOW JOBS;  STOP JOB 'id or name' [WITH SAVEPOINT] [WITH DRAIN];
   HELP  CLEAR  QUIT
 
 Tab completes, Up and Ctrl-R search the history.
@@ -63,8 +62,6 @@ pub(super) async fn run(runner: &mut Runner) -> anyhow::Result<()> {
             ["quit" | "exit"] => break,
             ["help"] => writeln!(std::io::stdout(), "{HELP}").context("write"),
             ["clear"] => write!(std::io::stdout(), "\x1b[H\x1b[2J").context("write"),
-            ["show", "jobs"] => show_jobs(runner).await,
-            ["stop", "job", job, ref with @ ..] => stop_job(runner, job.trim_matches('\''), with).await,
             _ => runner.run_script("", &text, &RestoreOptions::default()).await,
         };
         let _ = std::io::stdout().flush();
@@ -87,30 +84,4 @@ fn terminated() -> anyhow::Result<CancellationToken> {
         }
     });
     Ok(terminated)
-}
-
-async fn show_jobs(runner: &mut Runner) -> anyhow::Result<()> {
-    client::list(&Target { coordinator: runner.cluster.address().await? }).await
-}
-
-/// As `weir stop`, which takes a savepoint whenever the job has a directory for it.
-async fn stop_job(runner: &mut Runner, job: &str, with: &[&str]) -> anyhow::Result<()> {
-    let (savepoint_path, rest) = match with {
-        ["with", "savepoint", rest @ ..] => (Some(savepoint_directory(runner)?), rest),
-        rest => (None, rest),
-    };
-    let drain = match rest {
-        [] => false,
-        ["with", "drain"] => true,
-        _ => bail!("expected STOP JOB 'id' [WITH SAVEPOINT] [WITH DRAIN]"),
-    };
-    let target = Target { coordinator: runner.cluster.address().await? };
-    client::stop(&StopOptions { job: JobOptions { target, job: job.to_owned() }, drain, savepoint_path })
-        .await
-}
-
-fn savepoint_directory(runner: &Runner) -> anyhow::Result<String> {
-    const KEY: &str = "execution.checkpointing.savepoint-dir";
-    let set = runner.session.settings().get(KEY);
-    set.map(str::to_owned).with_context(|| format!("say where the savepoint goes: SET '{KEY}' = '...'"))
 }

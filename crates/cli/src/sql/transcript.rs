@@ -14,7 +14,7 @@ use weir_sql::{Position, SqlProblem};
 const CONTEXT_CHARS: usize = 100;
 
 #[derive(Debug, Default)]
-pub(super) struct Transcript {
+pub(crate) struct Transcript {
     /// Without their secrets.
     lines: Vec<String>,
     /// The name of each input, and the number of lines before it.
@@ -23,7 +23,7 @@ pub(super) struct Transcript {
 
 impl Transcript {
     /// Adds an input; what is typed has no name. Returns the text to be planned.
-    pub(super) fn add(&mut self, name: &str, text: &str) -> String {
+    pub(crate) fn add(&mut self, name: &str, text: &str) -> String {
         let (before, text) = (self.lines.len(), text.strip_prefix('\u{feff}').unwrap_or(text));
         self.inputs.push((name.to_owned(), before));
         self.lines
@@ -32,7 +32,7 @@ impl Transcript {
     }
 
     /// The error that lists all problems of an input.
-    pub(super) fn refusal(&self, problems: &[SqlProblem]) -> anyhow::Error {
+    pub(crate) fn refusal(&self, problems: &[SqlProblem]) -> anyhow::Error {
         let shown: Vec<String> = problems.iter().map(|problem| self.show(problem)).collect();
         match &shown[..] {
             [only] => anyhow!("{only}"),
@@ -41,7 +41,7 @@ impl Transcript {
     }
 
     /// A position as people read it, and the number of its line in its input.
-    pub(super) fn place(&self, Position { line, column }: Position) -> Option<(String, String)> {
+    pub(crate) fn place(&self, Position { line, column }: Position) -> Option<(String, String)> {
         let (name, before) = self.inputs.iter().rfind(|(_, before)| *before < line as usize)?;
         let number = (line as usize - before).to_string();
         let place = match name.as_str() {
@@ -52,7 +52,7 @@ impl Transcript {
     }
 
     /// Where a problem is, what it is, and its line with a caret.
-    pub(super) fn show(&self, problem: &SqlProblem) -> String {
+    pub(crate) fn show(&self, problem: &SqlProblem) -> String {
         let reason = SqlProblem { position: Default::default(), ..problem.clone() };
         let (line, column) = (problem.position.line as usize, problem.position.column as usize);
         let text = self.lines.get(line.saturating_sub(1));

@@ -142,6 +142,13 @@ impl Session {
         self.cluster.change = change;
     }
 
+    /// Whether the copy has changed since that was noted last.
+    pub(super) fn has_changed_cluster(&mut self) -> bool {
+        let before = std::mem::take(&mut self.cluster.change);
+        self.note_cluster_change();
+        before != self.cluster.change
+    }
+
     /// Refuses what cannot be done with the cluster's catalog and its databases. Returns the step of a
     /// statement that is done with this.
     pub(super) fn guard_cluster(&mut self, container: &Container, action: &Action) -> Result<Option<Step>> {

@@ -81,7 +81,7 @@ impl Preparation<'_> {
                     is_updating: output.is_updating,
                     rows_max: output.rows_max,
                 });
-                ("query".to_owned(), plan, result)
+                (crate::submission::QUERY_NAME.to_owned(), plan, result)
             }
             Work::Inserts(inserts) => {
                 let mut names: Vec<&str> = inserts.iter().map(|insert| insert.table.text.as_str()).collect();
@@ -121,6 +121,7 @@ impl Preparation<'_> {
             is_bounded,
             settings: settings.clone(),
             positions: builder.positions,
+            journal: Default::default(),
         };
         Ok(PlannedJob { prepared, result, logical: plan.logical, physical })
     }

@@ -4,6 +4,7 @@
 mod catalogs;
 mod cluster;
 mod dialect;
+mod jobs;
 mod models;
 pub(crate) mod python;
 
@@ -159,6 +160,7 @@ fn check(script: &str, expected: Expect) {
             )
         }
         Step::Insert(prepared) | Step::Select(prepared, _) => Some(job_text(&prepared.job)),
+        Step::Command(command, _) => Some(format!("{command:?}")),
     };
     let lines: Vec<String> = match prepare(&mut session, script) {
         Ok(steps) => steps.iter().filter_map(text).collect(),

@@ -8,6 +8,9 @@ use weir_graph::config::{self, rocksdb};
 pub const JOB_NAME: &str = "pipeline.name";
 /// The table that gets the dead letters of jobs.
 pub const DEAD_LETTERS: &str = "dead-letters.table";
+/// The savepoint or checkpoint that inserts start from.
+pub(crate) const RESTORE_PATH: &str = "execution.state-recovery.path";
+pub(crate) const IGNORE_UNCLAIMED: &str = "execution.state-recovery.ignore-unclaimed-state";
 pub(super) const RUNTIME_MODE: &str = "execution.runtime-mode";
 pub(super) const NOT_NULL_ENFORCER: &str = "table.exec.sink.not-null-enforcer";
 pub(super) const TIME_ZONE: &str = "table.local-time-zone";
@@ -49,7 +52,9 @@ pub(super) enum Takes {
 
 const BOOLEAN: Takes = Takes::OneOf(&["true", "false"]);
 
-const OWN: [(&str, Takes); 22] = [
+const OWN: [(&str, Takes); 24] = [
+    (RESTORE_PATH, Takes::Text),
+    (IGNORE_UNCLAIMED, BOOLEAN),
     (JOB_NAME, Takes::Text),
     (DEAD_LETTERS, Takes::Text),
     (TIME_ZONE, Takes::Zone),
@@ -77,8 +82,10 @@ const OWN: [(&str, Takes); 22] = [
 ];
 
 /// Older names of Flink, and the names that they stand for.
-const OLDER: [(&str, &str); 8] = [
+const OLDER: [(&str, &str); 10] = [
     ("execution.buffer-timeout", "execution.buffer-timeout.interval"),
+    ("execution.savepoint.ignore-unclaimed-state", IGNORE_UNCLAIMED),
+    ("execution.savepoint.path", RESTORE_PATH),
     ("execution.type", RUNTIME_MODE),
     ("restart-strategy", "restart-strategy.type"),
     ("s3.path.style.access", "s3.path-style-access"),
@@ -89,15 +96,7 @@ const OLDER: [(&str, &str); 8] = [
 ];
 
 /// Other keys of Flink, by what they begin with.
-const OF_FLINK: [(&[&str], Takes); 11] = [
-    (
-        &["execution.savepoint.path", "execution.state-recovery.path"],
-        Takes::Refused("leave it out, and run the script by `weir sql -s PATH -f job.sql`"),
-    ),
-    (
-        &["execution.savepoint.ignore-unclaimed-state", "execution.state-recovery.ignore-unclaimed-state"],
-        Takes::Refused("leave it out; for 'true' run the script by `weir sql -s PATH -n -f job.sql`"),
-    ),
+const OF_FLINK: [(&[&str], Takes); 9] = [
     (&["s3.access", "s3.secret"], Takes::Refused("credentials come from the environment of the workers")),
     (&["table.exec.emit."], Takes::Refused("a window gives its result once; for earlier ones use CUMULATE")),
     (
@@ -214,6 +213,13 @@ pub(super) fn takes(key: &str) -> Option<Takes> {
         let unknown = Takes::Ignored("docs/reference/configuration.md lists the keys for RocksDB");
         let other = if config::is_key(key) { Takes::Tuning } else { unknown };
         return Some(rocksdb::why_ignored(key).map_or(other, Takes::Ignored));
+    }
+    if let Some(why) = config::autoscaler::why_ignored(key) {
+        return Some(Takes::Ignored(why));
+    }
+    if config::autoscaler::why_refused(key).is_some() {
+        // Only its job knows whether the autoscaler is enabled.
+        return Some(Takes::Text);
     }
     if let Some(known) = config::KEYS.iter().find(|known| known.name == key) {
         return Some(Takes::Job { is_duration: parse_duration(known.default).is_ok() });

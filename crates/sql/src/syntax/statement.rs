@@ -26,11 +26,10 @@ const FIRST_WORDS: [&str; 16] = [
     "EXPLAIN", "DESCRIBE", "SHOW", "SET", "RESET",
 ];
 /// Statements of Flink that there are not, and what to do without them.
-const ABSENT: [(&[&str], &str); 4] = [
+const ABSENT: [(&[&str], &str); 3] = [
     (&["REPLACE"], "DROP the table or view and CREATE it again"),
     (&["UPDATE", "DELETE", "TRUNCATE"], "tables are written by INSERT INTO only"),
     (&["LOAD", "UNLOAD"], "connectors and functions are built in, so leave the statement out"),
-    (&["STOP"], "stop jobs with `weir stop`"),
 ];
 /// What Flink's EXPLAIN can be asked for. Ours always shows all that it has.
 const DETAILS: [&str; 4] = ["ESTIMATED_COST", "CHANGELOG_MODE", "JSON_EXECUTION_PLAN", "PLAN_ADVICE"];
@@ -73,6 +72,17 @@ pub enum Statement {
     Set(Option<(Name, String)>),
     /// `RESET` of one key, or of all.
     Reset(Option<Name>),
+    /// `SHOW JOBS`.
+    ShowJobs(Position),
+    /// `STOP JOB`.
+    StopJob {
+        /// The id or the name of the job.
+        job: Name,
+        /// `WITH SAVEPOINT`.
+        savepoint: bool,
+        /// `WITH DRAIN`.
+        drain: bool,
+    },
 }
 
 impl Statement {
@@ -323,6 +333,9 @@ fn other(reader: &mut Reader<'_>) -> Result<Statement> {
     if let Some(statement) = model::parse(reader)? {
         return Ok(Statement::Model(statement));
     }
+    if reader.eat("STOP") {
+        return stop_job(reader);
+    }
     for (words, cure) in ABSENT {
         if let Some(word) = words.iter().find(|word| reader.sees(word)) {
             return Err(SqlProblem::new(position, format!("{word} is not supported: {cure}")));
@@ -346,6 +359,7 @@ fn other(reader: &mut Reader<'_>) -> Result<Statement> {
             let may_be_missing = reader.eat("IF EXISTS");
             Statement::Drop(Removal { what, path: reader.path()?, is_temporary, may_be_missing })
         }
+        "SHOW" if reader.eat("JOBS") => Statement::ShowJobs(position),
         "SHOW" => show(reader)?,
         _ => {
             // Alone, the word is the name of a table.
@@ -355,6 +369,26 @@ fn other(reader: &mut Reader<'_>) -> Result<Statement> {
         }
     };
     reader.end().map(|()| statement)
+}
+
+fn stop_job(reader: &mut Reader<'_>) -> Result<Statement> {
+    reader.one_of(&["JOB"])?;
+    let job = match reader.peek(0) {
+        // Without quotes, an id or a name can be several tokens.
+        Token::Word(_) | Token::Number(..) if !reader.sees("WITH") => {
+            let (position, rest) = (reader.position(), reader.rest());
+            let tokens = rest.split(|token| !is_significant(token)).find(|run| !run.is_empty());
+            let tokens = tokens.unwrap_or_default();
+            tokens.iter().for_each(|_| reader.parser.advance_token());
+            Name { text: spelled(tokens), position }
+        }
+        _ => reader.text("the id or the name of a job")?,
+    };
+    let (savepoint, drain) = (reader.eat("WITH SAVEPOINT"), reader.eat("WITH DRAIN"));
+    match reader.is_at_end() {
+        true => Ok(Statement::StopJob { job, savepoint, drain }),
+        false => Err(reader.expected("[WITH SAVEPOINT] [WITH DRAIN]")),
+    }
 }
 
 /// What scripts of Flink begin with: jars and functions.

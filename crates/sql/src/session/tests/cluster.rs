@@ -35,6 +35,7 @@ fn shown(session: &mut Session, script: &str) -> String {
         Step::Text(text) => Some(text.clone()),
         Step::Rows { rows, .. } => Some(Vec::from_iter(rows.iter().map(|row| row.join(" "))).join(", ")),
         Step::Insert(prepared) | Step::Select(prepared, _) => Some(format!("{:?}", prepared.job.operators)),
+        Step::Command(..) => None,
     };
     let lines: Vec<String> = match prepare(session, script) {
         Ok(steps) => steps.iter().filter_map(text).collect(),

@@ -289,18 +289,6 @@ SELECT CASE WHEN id > 1 THEN CAST('guarded' AS INT) END FROM clicks;",
 }
 
 #[test]
-fn keys_of_a_restore_name_the_command() {
-    check(
-        "SET 'execution.state-recovery.path' = '/s';
-SET 'execution.savepoint.ignore-unclaimed-state' = 'true';",
-        expect![[r#"
-            line 1, column 5: 'execution.state-recovery.path': it is not supported: leave it out, and run the script by `weir sql -s PATH -f job.sql`
-            line 2, column 5: 'execution.savepoint.ignore-unclaimed-state': it is not supported: leave it out; for 'true' run the script by `weir sql -s PATH -n -f job.sql`
-        "#]],
-    );
-}
-
-#[test]
 fn the_zone_of_a_session_may_have_minutes() {
     let set = |zone: &str| format!("SET 'table.local-time-zone' = '{zone}';\n");
     // The failure shows the wall time that was computed.
