@@ -20,17 +20,23 @@ const NO_USERS_CODE: &str = "this function must be loaded to learn its types, an
                              run no code of users: submit the job with `weir sql` or `weir run`, on a \
                              machine that has the code";
 
+/// The settings of a function.
+pub(crate) type Function = BTreeMap<String, Value>;
+/// Completes a function in another process. It blocks.
+pub(crate) type Import = Box<dyn Fn(&Function) -> Result<Function, String> + Send + Sync>;
+
 /// Answers the planner.
 pub struct ConnectorCatalog {
     registry: Registry,
     functions: Functions,
     runs_users_code: bool,
+    import: Option<Import>,
 }
 
 impl ConnectorCatalog {
     /// Answers with the connectors of `registry` and the built-in functions.
     pub fn new(registry: Registry) -> Self {
-        ConnectorCatalog { registry, functions: Functions::default(), runs_users_code: false }
+        ConnectorCatalog { registry, functions: Functions::default(), runs_users_code: false, import: None }
     }
 
     /// Sets the functions that expressions may call.
@@ -43,6 +49,11 @@ impl ConnectorCatalog {
     #[must_use]
     pub fn running_users_code(self) -> Self {
         ConnectorCatalog { runs_users_code: true, ..self }
+    }
+
+    /// Leaves the functions whose code has to run to another process.
+    pub(crate) fn importing_by(self, import: Import) -> Self {
+        ConnectorCatalog { import: Some(import), ..self }
     }
 
     fn provider(&self, kind: &str) -> Result<&Arc<dyn CalleeFactory>, String> {
@@ -132,6 +143,9 @@ impl Catalog for ConnectorCatalog {
         config: &BTreeMap<String, Value>,
     ) -> Result<Completion, String> {
         let factory = self.provider(provider_of(function))?;
+        let import = self.import.as_ref().filter(|_| factory.runs_users_code(function));
+        let imported = import.map(|import| import(function)).transpose()?;
+        let function = imported.as_ref().unwrap_or(function);
         if !self.runs_users_code && factory.runs_users_code(function) {
             return Err(NO_USERS_CODE.to_owned());
         }

@@ -5,13 +5,15 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
+use weir_core::JobId;
 use weir_graph::limits::GRAPH_BYTES_MAX;
 use weir_proto::v1::TokenRole::{Admin, Operator, Viewer};
 use weir_proto::v1::job_service_server::{JobService, JobServiceServer};
 use weir_proto::v1::{self, TokenRole as Role};
 
 use super::admin::AdminService;
+use super::sql::{NAME_THE_JOB, name_query};
 use crate::access::{Access, Action, Credentials, check_job};
 use crate::job::master::CoordinatorContext;
 use crate::job::table::JobTable;
@@ -35,13 +37,20 @@ pub(crate) struct Guarded {
     table: JobTable,
 }
 
-/// An action on the job with this id; on the cluster if the id is empty.
-pub(super) fn of_job(table: &JobTable, role: Role, verb: &str, job_id: &str) -> Action {
-    match job_id.parse().ok().and_then(|id| table.name(id)) {
-        Some(name) => {
-            Action { job_name: Some(name.clone()), ..Action::new(role, verb, format!("{name} ({job_id})")) }
+/// An action on the job with this id or name; on the cluster if that is empty.
+pub(super) fn of_job(table: &JobTable, role: Role, verb: &str, job: &str) -> Action {
+    if job.is_empty() {
+        return Action::new(role, verb, "");
+    }
+    match table.resolve(job).ok().and_then(|id| Some((id, table.name(id)?))) {
+        Some((id, name)) => {
+            Action { job_name: Some(name.clone()), ..Action::new(role, verb, format!("{name} ({id})")) }
         }
-        None => Action::new(role, verb, job_id),
+        // A job may get this name before the request is served.
+        None => {
+            let job_name = job.parse::<JobId>().is_err().then(|| job.to_owned());
+            Action { job_name, ..Action::new(role, verb, job) }
+        }
     }
 }
 
@@ -87,6 +96,29 @@ impl Guarded {
         self.access.carry_out((&credentials, &action), work, |answer| refusal(answer.get_ref())).await
     }
 
+    /// Carries a submission out. A query gets a name that fits the token of its caller.
+    async fn submit<T, F: Future<Output = Answer<v1::SubmitJobResponse>>>(
+        &self,
+        mut request: Request<T>,
+        submission_of: fn(&mut T) -> Option<&mut v1::SubmitJobRequest>,
+        send: impl FnOnce(Request<T>) -> F,
+    ) -> Answer<v1::SubmitJobResponse> {
+        // `order` refuses and records a caller that is not known.
+        let caller = self.access.identify(&Credentials::of(&request)?).unwrap_or_default();
+        if let Some(job) = submission_of(request.get_mut()).and_then(|of| of.job.as_mut())
+            && job.operators.iter().any(|operator| operator.kind == weir_proto::RESULT_SINK)
+        {
+            name_query(&mut job.name, &caller);
+        }
+        let action = of_submission("submit", submission_of(request.get_mut()).as_deref());
+        self.order((action, request), send, first_problem).await.map_err(|refusal| {
+            match refusal.code() == Code::PermissionDenied && caller.role() >= Operator {
+                true => Status::permission_denied(format!("{}: {NAME_THE_JOB}", refusal.message())),
+                false => refusal,
+            }
+        })
+    }
+
     /// Ends a stream when the token of its reader does.
     fn while_admitted<T: Send + 'static>(&self, credentials: Credentials, updates: Updates<T>) -> Updates<T> {
         let access = Arc::clone(&self.access);
@@ -98,15 +130,21 @@ impl Guarded {
 fn without_rows(mut job: v1::JobDetails, caller: &v1::Caller) -> v1::JobDetails {
     if caller.role() < Operator {
         job.dropped_reason.clear();
+        job.vitals.iter_mut().for_each(hide_hot_key);
         job.failure.iter_mut().chain(&mut job.last_restart_cause).for_each(|of| _ = hide_rows(of));
         job.timeline.iter_mut().for_each(hide_rows_of_events);
         for vertex in &mut job.vertices {
+            vertex.subtasks.iter_mut().flat_map(|of| &mut of.metrics).for_each(|of| of.hot_key.clear());
             let all = vertex.subtasks.iter_mut().flat_map(|of| &mut of.metrics).chain(&mut vertex.metrics);
             let reasons = all.flat_map(|of| &mut of.operators).flat_map(|of| &mut of.bad_reasons);
             reasons.for_each(|reason| reason.first_message.clear());
         }
     }
     job
+}
+
+fn hide_hot_key(vitals: &mut v1::Vitals) {
+    vitals.scaling.iter_mut().for_each(|scaling| scaling.hot_key.clear());
 }
 
 /// A failure that the job itself has caused may quote a row. Returns what is shown in its place.
@@ -136,16 +174,15 @@ fn first_problem(answer: &v1::SubmitJobResponse) -> Option<String> {
 #[tonic::async_trait]
 impl JobService for Guarded {
     async fn submit_job(&self, request: Request<v1::SubmitJobRequest>) -> Answer<v1::SubmitJobResponse> {
-        let action = of_submission("submit", Some(request.get_ref()));
-        self.order((action, request), |request| self.admin.submit_job(request), first_problem).await
+        self.submit(request, |submission| Some(submission), |request| self.admin.submit_job(request)).await
     }
 
     async fn submit_job_once(
         &self,
         request: Request<v1::SubmitJobOnceRequest>,
     ) -> Answer<v1::SubmitJobResponse> {
-        let action = of_submission("submit", request.get_ref().submission.as_ref());
-        self.order((action, request), |request| self.admin.submit_job_once(request), first_problem).await
+        self.submit(request, |once| once.submission.as_mut(), |request| self.admin.submit_job_once(request))
+            .await
     }
 
     async fn check_job(&self, request: Request<v1::SubmitJobRequest>) -> Answer<v1::CheckJobResponse> {
@@ -184,6 +221,7 @@ impl JobService for Guarded {
     async fn list_vitals(&self, request: Request<v1::ListJobsRequest>) -> Answer<v1::ListVitalsResponse> {
         let caller = self.admit(&request, Viewer, "view", "")?;
         let mut answer = self.admin.list_vitals(request).await?;
+        answer.get_mut().jobs.iter_mut().flat_map(|job| &mut job.vitals).for_each(hide_hot_key);
         answer.get_mut().jobs.retain(|job| job.summary.as_ref().is_some_and(|job| is_visible(job, &caller)));
         Ok(answer)
     }
@@ -305,5 +343,29 @@ impl JobService for Guarded {
     ) -> Answer<v1::UncordonWorkersResponse> {
         let action = Action::new(Admin, "uncordon", request.get_ref().workers.join(", "));
         self.order((action, request), |request| self.admin.uncordon_workers(request), |_| None).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn viewers_see_no_hot_key() {
+        let key = || "card = 4711".to_owned();
+        let metrics = v1::TaskMetrics { hot_key: key(), ..Default::default() };
+        let sum = Some(crate::job::counters::sum([&metrics]));
+        let subtasks = vec![v1::SubtaskDetails { metrics: Some(metrics), ..Default::default() }];
+        let scaling = Some(v1::Scaling { hot_key: key(), ..Default::default() });
+        let job = v1::JobDetails {
+            vertices: vec![v1::VertexDetails { metrics: sum, subtasks, ..Default::default() }],
+            vitals: Some(v1::Vitals { scaling, ..Default::default() }),
+            ..Default::default()
+        };
+        let seen = [Viewer, Operator].map(|role| {
+            let caller = v1::Caller { role: role.into(), ..Default::default() };
+            format!("{:?}", without_rows(job.clone(), &caller)).matches(&key()).count()
+        });
+        assert_eq!(seen, [0, 2]);
     }
 }

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use tonic::{Code, Status};
 use weir_core::Problem;
 use weir_core::error::report;
+use weir_graph::Catalog;
 use weir_graph::limits::GRAPH_BYTES_MAX;
 use weir_proto::{convert, v1};
-use weir_sql::submission::RESULT_UID;
+use weir_sql::submission::{QUERY_NAME, RESULT_UID};
 use weir_sql::{ClusterCatalog, Position, PreparedJob, Session, SessionSettings, SqlProblem, Step};
 
 use crate::access::{Credentials, check_job};
@@ -28,6 +29,12 @@ const PARAMETERS_MAX: usize = 1000;
 const NAME_BYTES_MAX: usize = 256;
 /// Most jobs that one script starts.
 const JOBS_MAX: usize = 20;
+
+/// What a caller can do whose token does not fit the name of a new job.
+pub(super) const NAME_THE_JOB: &str = "name the job with SET 'pipeline.name', or with `name` in a job file";
+
+type Parameters = BTreeMap<String, String>;
+type Checked<T> = Result<T, Vec<SqlProblem>>;
 
 /// Runs a script.
 ///
@@ -56,22 +63,26 @@ async fn submit_once(
 ) -> Result<v1::SubmitSqlResponse, Status> {
     let mut answer = v1::SubmitSqlResponse::default();
     let (jobs, change) = match prepare(request, store, context).await {
-        Ok((steps, change)) => (sort_out(steps, &mut answer), change),
+        Ok((steps, change)) => (sort_out(steps, caller, &mut answer), change),
         Err(problems) => return Ok(refusal(&problems)),
     };
     if let Some(reason) = wrong_job_count(jobs.len(), request) {
         return Ok(refusal(&[SqlProblem::new(Position::default(), reason)]));
     }
     for (_, job) in &jobs {
-        check_job(caller, &job.job.name).map_err(Status::permission_denied)?;
+        check_job(caller, &job.job.name)
+            .map_err(|why| Status::permission_denied(format!("{why}: {NAME_THE_JOB}")))?;
     }
     let mut checked: Vec<CheckedJob> = Vec::new();
     let mut problems = Vec::new();
     for (index, job) in &jobs {
+        let own = job.settings.restore_path().filter(|_| answer.results[*index].result_sink.is_empty());
+        let given = Some(request.restore_path.as_str()).filter(|path| !path.is_empty());
         let submission = v1::SubmitJobRequest {
             job: Some(convert::job_to_proto(&job.job)),
-            restore_path: request.restore_path.clone(),
-            allow_non_restored_state: request.allow_non_restored_state,
+            restore_path: given.or(own).unwrap_or_default().to_owned(),
+            allow_non_restored_state: request.allow_non_restored_state
+                || job.settings.ignores_unclaimed_state(),
         };
         let key = (!request.key.is_empty()).then(|| request_key(request, *index, &submission));
         match check(submission, key, context).await? {
@@ -91,6 +102,7 @@ async fn submit_once(
         let placed = |problem: &Problem| problem_to_proto(&job.placed(problem));
         match start(checked, &caller.name, context).await? {
             Ok(started) => {
+                crate::job::documents::keep_script(&started.job_id, job, context).await;
                 answer.results[*index].job_id = started.job_id;
                 answer.warnings.extend(started.risks.iter().map(placed));
             }
@@ -104,50 +116,99 @@ async fn submit_once(
     Ok(answer)
 }
 
-/// The steps of a script, and its change of the catalog. Planning may take long, so it leaves the threads of
-/// the async runtime.
+/// The steps of a script, and its change of the catalog.
 async fn prepare(
     request: &v1::SubmitSqlRequest,
     store: &CatalogStore,
     context: &CoordinatorContext,
-) -> Result<(Vec<Step>, Option<ClusterCatalog>), Vec<SqlProblem>> {
-    let whole = |reason: String| vec![SqlProblem::new(Position::default(), reason)];
-    let (script, bytes) = (request.script.clone(), request.script.len());
-    if bytes > SCRIPT_BYTES_MAX {
-        return Err(whole(format!("the script has {bytes} bytes; at most {SCRIPT_BYTES_MAX}")));
+) -> Checked<(Vec<Step>, Option<ClusterCatalog>)> {
+    let (text, parameters) = (request.script.clone(), request.parameters.clone().into_iter().collect());
+    check_size("script", &text, &parameters).map_err(whole)?;
+    let script = Script { text, parameters, catalog: catalog(context), change_key: change_key(request) };
+    let (steps, change) = script.plan(Session::prepare, store, context).await?;
+    // All jobs are checked before any statement takes effect, so none could follow a stop.
+    if let Some(Step::Command(_, at)) = steps.iter().find(|step| matches!(step, Step::Command(..))) {
+        let reason = "SubmitSql only starts jobs: call ListJobs or StopJob, or use the SQL Gateway";
+        return Err(vec![SqlProblem::new(*at, reason)]);
     }
-    if request.parameters.len() > PARAMETERS_MAX
-        || request.parameters.keys().any(|name| name.len() > NAME_BYTES_MAX)
-    {
-        return Err(whole(format!(
-            "at most {PARAMETERS_MAX} parameters, with names of {NAME_BYTES_MAX} bytes"
-        )));
+    Ok((steps, change))
+}
+
+fn whole(reason: String) -> Vec<SqlProblem> {
+    vec![SqlProblem::new(Position::default(), reason)]
+}
+
+/// Checks the limits of a text with parameters. `what` is its kind.
+pub(super) fn check_size(what: &str, text: &str, parameters: &Parameters) -> Result<(), String> {
+    if text.len() > SCRIPT_BYTES_MAX {
+        return Err(format!("the {what} has {} bytes; at most {SCRIPT_BYTES_MAX}", text.len()));
     }
-    let longest = request.parameters.values().map(String::len).max().unwrap_or(0);
-    if script.matches("${").count().saturating_mul(longest) > FILLED_BYTES_MAX {
-        return Err(whole(format!("parameters may add at most {FILLED_BYTES_MAX} bytes to a script")));
+    if parameters.len() > PARAMETERS_MAX || parameters.keys().any(|name| name.len() > NAME_BYTES_MAX) {
+        return Err(format!("at most {PARAMETERS_MAX} parameters, with names of {NAME_BYTES_MAX} bytes"));
     }
-    let parameters: BTreeMap<String, String> = request.parameters.clone().into_iter().collect();
-    let catalog = ConnectorCatalog::new(context.registry.clone()).with_functions(context.functions.clone());
-    let mut session = Session::new().with_functions(context.functions.clone());
-    if session.needs_cluster_catalog(&script, &parameters) {
-        // A request that is sent again must not stumble over what it has created itself.
-        let read = store.read(change_key(request).as_deref()).await;
-        session.set_cluster_catalog(read.map_err(|status| status.message().to_owned()));
+    let longest = parameters.values().map(String::len).max().unwrap_or(0);
+    if text.matches("${").count().saturating_mul(longest) > FILLED_BYTES_MAX {
+        return Err(format!("parameters may add at most {FILLED_BYTES_MAX} bytes to a {what}"));
     }
-    let planning = weir_blocking::spawn(move || {
-        let mut unused =
-            parameters.keys().filter_map(|name| SessionSettings::unused_parameter(name, &[&script]));
-        match unused.find(|problem| problem.nearest.is_some()) {
-            Some(misspelled) => Err(vec![misspelled]),
-            None => Ok((session.prepare(&script, &parameters, &catalog)?, session.take_cluster_change())),
+    Ok(())
+}
+
+/// The connectors and functions of the cluster.
+pub(super) fn catalog(context: &CoordinatorContext) -> ConnectorCatalog {
+    ConnectorCatalog::new(context.registry.clone()).with_functions(context.functions.clone())
+}
+
+/// A script that is within the limits.
+pub(super) struct Script {
+    pub(super) text: String,
+    pub(super) parameters: Parameters,
+    pub(super) catalog: ConnectorCatalog,
+    /// A request that is sent again must not stumble over what it has created under this key.
+    pub(super) change_key: Option<String>,
+}
+
+impl Script {
+    /// Plans it in a new session, and returns its change of the catalog too. That may take long, so it leaves
+    /// the threads of the async runtime.
+    pub(super) async fn plan<T: Send + 'static>(
+        self,
+        prepare: fn(&mut Session, &str, &Parameters, &dyn Catalog) -> Checked<T>,
+        store: &CatalogStore,
+        context: &CoordinatorContext,
+    ) -> Checked<(T, Option<ClusterCatalog>)> {
+        let Script { text, parameters, catalog, change_key } = self;
+        let mut session = Session::new().with_functions(context.functions.clone());
+        if session.needs_cluster_catalog(&text, &parameters) {
+            let read = store.read(change_key.as_deref()).await;
+            session.set_cluster_catalog(read.map_err(|status| status.message().to_owned()));
         }
-    });
-    planning.await.unwrap_or_else(|error| Err(whole(format!("planning the script broke: {error}"))))
+        let planning = weir_blocking::spawn(move || {
+            let mut unused =
+                parameters.keys().filter_map(|name| SessionSettings::unused_parameter(name, &[&text]));
+            match unused.find(|problem| problem.nearest.is_some()) {
+                Some(misspelled) => Err(vec![misspelled]),
+                None => {
+                    Ok((prepare(&mut session, &text, &parameters, &catalog)?, session.take_cluster_change()))
+                }
+            }
+        });
+        planning.await.unwrap_or_else(|error| Err(whole(format!("planning the script broke: {error}"))))
+    }
+}
+
+/// The name of a query's job that fits the caller's token. A pattern without `*` has no room for one.
+pub(super) fn name_query(name: &mut String, caller: &v1::Caller) {
+    if name == QUERY_NAME && check_job(caller, name).is_err() && caller.jobs.contains('*') {
+        *name = caller.jobs.replacen('*', QUERY_NAME, 1).replace('*', "");
+    }
 }
 
 /// Adds a result for each statement to the answer. Returns the jobs, each with the index of its result.
-fn sort_out(steps: Vec<Step>, answer: &mut v1::SubmitSqlResponse) -> Vec<(usize, PreparedJob)> {
+fn sort_out(
+    steps: Vec<Step>,
+    caller: &v1::Caller,
+    answer: &mut v1::SubmitSqlResponse,
+) -> Vec<(usize, PreparedJob)> {
     let mut jobs = Vec::new();
     for (index, step) in steps.into_iter().enumerate() {
         let mut result = v1::SqlResult::default();
@@ -169,7 +230,9 @@ fn sort_out(steps: Vec<Step>, answer: &mut v1::SubmitSqlResponse) -> Vec<(usize,
                 result.rows = rows.into_iter().map(row).collect();
             }
             Step::Insert(job) => jobs.push((index, job)),
+            Step::Command(..) => {}
             Step::Select(mut job, stream) => {
+                name_query(&mut job.job.name, caller);
                 job.send_result(&stream, weir_proto::RESULT_SINK);
                 result.result_sink = RESULT_UID.to_owned();
                 for column in stream.columns {
@@ -225,7 +288,7 @@ fn refusal(problems: &[SqlProblem]) -> v1::SubmitSqlResponse {
     v1::SubmitSqlResponse { problems: problems.iter().map(problem_to_proto).collect(), ..Default::default() }
 }
 
-fn problem_to_proto(problem: &SqlProblem) -> v1::SqlProblem {
+pub(super) fn problem_to_proto(problem: &SqlProblem) -> v1::SqlProblem {
     v1::SqlProblem {
         line: problem.position.line,
         column: problem.position.column,

@@ -33,6 +33,34 @@ pub struct Document {
 /// **Errors**: all problems, each with its path; for text that is not YAML the line and column in
 /// `file_name`.
 pub fn read(text: &str, given: &BTreeMap<String, String>, file_name: &str) -> Result<Document, Vec<Problem>> {
+    read_with(text, given, file_name, |_| {})
+}
+
+/// Reads the document of a named job. It needs no `name`: the job then has an empty one.
+///
+/// **Errors**: as [`read`].
+pub fn read_declaration(
+    text: &str,
+    given: &BTreeMap<String, String>,
+    file_name: &str,
+) -> Result<Document, Vec<Problem>> {
+    let mut has_name = true;
+    let mut document = read_with(text, given, file_name, |root| {
+        has_name = root.contains_key("name");
+        root.entry("name".to_owned()).or_insert("unnamed".into());
+    })?;
+    if !has_name {
+        document.job.name.clear();
+    }
+    Ok(document)
+}
+
+fn read_with(
+    text: &str,
+    given: &BTreeMap<String, String>,
+    file_name: &str,
+    add_defaults: impl FnOnce(&mut BTreeMap<String, Value>),
+) -> Result<Document, Vec<Problem>> {
     let mut problems = Vec::new();
     let mut root = match tree::read(text, file_name, &mut problems) {
         Some(Value::Map(root)) => root,
@@ -49,6 +77,7 @@ pub fn read(text: &str, given: &BTreeMap<String, String>, file_name: &str) -> Re
         let reason = format!("unknown field; known here: {}", FIELDS.join(", "));
         problems.push(Problem { nearest: nearest(field, FIELDS), ..problem(field, reason) });
     }
+    add_defaults(&mut root);
     let declared = root.remove("parameters").unwrap_or(Value::Null);
     let mut root = Value::Map(root);
     parameters::fill(&mut root, &declared, given, &mut problems);

@@ -296,3 +296,54 @@ fn job_whose_function_or_expression_fails_for_every_row_finishes_and_says_so() {
         assert!(output.status.success() && said.contains("11 bad"), "{value}: {said}");
     }
 }
+
+#[test]
+fn function_of_a_named_job_is_imported_by_a_worker_that_allows_python() {
+    use weir_proto::v1;
+
+    let (project, outside) = (Project::new("{\"word\": \"a\"}\n"), Project::new(""));
+    // The mark has the command lines of all ancestors of the importing process.
+    let spy = "
+process, ancestors = os.getppid(), ''
+while process > 1:
+    ancestors += pathlib.Path(f'/proc/{process}/cmdline').read_text()
+    process = int(pathlib.Path(f'/proc/{process}/stat').read_text().rpartition(')')[2].split()[1])
+pathlib.Path('@DIR@/imported').write_text(ancestors)";
+    project.write("mine.py", &format!("{FUNCTIONS}{spy}"));
+    let directory = project.0.path().display().to_string();
+    let environment = vec![("WEIR_JOB_FILES".to_owned(), directory.clone())];
+    let mut options = ClusterOptions { environment, ..ClusterOptions::patient() };
+    options.coordinator_arguments.push("--allow-python".to_owned());
+    let mut cluster = Cluster::with(1, 1, options);
+    let (address, runtime) = (cluster.coordinators[0].address(), tokio::runtime::Runtime::new().unwrap());
+    let problems = |code: &Project| {
+        let script = "CREATE FUNCTION f AS 'mine.shout' LANGUAGE PYTHON;
+            INSERT INTO results SELECT f(word) FROM numbers;";
+        let keys = [
+            ("python.executable", interpreter()),
+            ("python.files", code.path("mine.py").display().to_string()),
+        ];
+        let document = Some(v1::JobDocument {
+            language: "sql".to_owned(),
+            text: TABLES.replace("@DIR@", &directory) + script,
+            parameters: keys.map(|(key, value)| (key.to_owned(), value)).into(),
+        });
+        let request =
+            v1::ApplyJobRequest { name: "a".to_owned(), document, dry_run: true, ..Default::default() };
+        runtime.block_on(async {
+            let channel = weir::client::connection::channel(&address).await.unwrap();
+            let mut client = v1::named_job_service_client::NamedJobServiceClient::new(channel);
+            client.apply_job(request).await.unwrap().into_inner().problems
+        })
+    };
+    let refused = problems(&project);
+    assert!(refused[0].line == 6 && refused[0].reason.contains("no worker can import"), "{refused:?}");
+    assert!(!project.path("imported").exists());
+
+    cluster.layout.worker_arguments.push("--allow-python".to_owned());
+    cluster.add_worker(1);
+    assert!(problems(&outside)[0].reason.contains("WEIR_JOB_FILES"));
+    assert_eq!(problems(&project), []);
+    let ancestors = std::fs::read_to_string(project.path("imported")).unwrap();
+    assert!(ancestors.contains("\0worker\0") && !ancestors.contains("\0coordinator\0"), "{ancestors}");
+}
