@@ -40,6 +40,11 @@ const PAGES_MAX: usize = 2;
 /// How long a sink waits for a client that has not come yet.
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The same while it has room for its rows: longer than a SQL session may be idle.
+const QUIET_READER_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// How often a sink without rows looks whether its client has gone.
+const READER_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The job and the uid of a sink.
 type SinkName = (String, String);
 
@@ -64,7 +69,8 @@ impl ResultSink {
     fn open(&self, name: SinkName, attempt: FencingToken, clock: Arc<dyn Clock>) -> ResultWriter {
         let (tx, pages) = mpsc::channel(PAGES_MAX);
         self.unread.lock().insert(name.clone(), UnreadResult { attempt, pages });
-        ResultWriter { sinks: self.clone(), name, attempt, tx, clock, nests_as_json: false }
+        let open_since = Some(clock.monotonic());
+        ResultWriter { sinks: self.clone(), name, attempt, tx, clock, nests_as_json: false, open_since }
     }
 }
 
@@ -127,6 +133,17 @@ struct ResultWriter {
     tx: mpsc::Sender<v1::ResultPage>,
     clock: Arc<dyn Clock>,
     nests_as_json: bool,
+    /// When it began, monotonic; `None` once the result is complete.
+    open_since: Option<Duration>,
+}
+
+fn reader_gone() -> OperatorError {
+    OperatorError::user("result-unread", "the client that read the result has gone")
+}
+
+fn no_reader(timeout: Duration) -> OperatorError {
+    let message = format!("no client has asked for the result for {} s", timeout.as_secs());
+    OperatorError::user("result-unread", message)
 }
 
 impl ResultWriter {
@@ -146,15 +163,14 @@ impl ResultWriter {
             () = self.clock.sleep(READER_TIMEOUT) => {}
         }
         if self.withdraw() {
-            let message = format!("no client has asked for the result for {} s", READER_TIMEOUT.as_secs());
-            return Err(OperatorError::user("result-unread", message));
+            return Err(no_reader(READER_TIMEOUT));
         }
         Ok(done.await)
     }
 
     async fn send(&self, page: v1::ResultPage) -> Result<()> {
         let sent = self.wait_for_client(self.tx.send(page)).await?;
-        sent.map_err(|_| OperatorError::user("result-unread", "the client that read the result has gone"))
+        sent.map_err(|_| reader_gone())
     }
 }
 
@@ -188,8 +204,24 @@ impl SinkWriter for ResultWriter {
         Ok(Vec::new())
     }
 
+    fn idle_flush_interval(&self) -> Option<Duration> {
+        self.open_since.map(|_| READER_INTERVAL)
+    }
+
+    /// A client that was killed, or whose token was revoked, cannot cancel its query.
+    async fn flush(&mut self) -> Result<()> {
+        match self.open_since {
+            Some(_) if self.tx.is_closed() => Err(reader_gone()),
+            Some(since) if self.clock.monotonic() >= since + QUIET_READER_TIMEOUT && self.withdraw() => {
+                Err(no_reader(QUIET_READER_TIMEOUT))
+            }
+            _ => Ok(()),
+        }
+    }
+
     async fn prepare(&mut self, cut: SinkCut) -> Result<PreparedOutput> {
         if cut == SinkCut::End {
+            self.open_since = None;
             self.send(v1::ResultPage { rows: Vec::new(), is_last: true }).await?;
             // A short query ends before its client has come.
             self.wait_for_client(self.tx.closed()).await?;
@@ -301,6 +333,22 @@ mod tests {
         let mut writer = open(&sinks, &clock);
         drop(read(&sinks).await.expect("a reader"));
         assert_eq!(writer.write(row()).await.expect_err("it has gone").code, "result-unread");
+    }
+
+    #[tokio::test]
+    async fn job_without_rows_lives_only_as_long_as_its_client() {
+        let (sinks, clock) = (ResultSink::default(), FakeClock::default());
+        let mut writer = open(&sinks, &clock);
+        writer.flush().await.expect("it may still come");
+        clock.advance(QUIET_READER_TIMEOUT);
+        writer.flush().await.expect_err("nobody has come");
+
+        let mut writer = open(&sinks, &clock);
+        let pages = read(&sinks).await.expect("a reader");
+        clock.advance(QUIET_READER_TIMEOUT);
+        writer.flush().await.expect("it waits for rows");
+        drop(pages);
+        assert_eq!(writer.flush().await.expect_err("it has gone").code, "result-unread");
     }
 
     #[tokio::test]

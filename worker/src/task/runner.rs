@@ -294,6 +294,8 @@ impl TaskRunner {
     /// Before the first input: asks the sinks whether their systems still have what the checkpoint counts on.
     pub async fn begin(&mut self) -> Result<(), TaskError> {
         for sink in 0..self.sinks.len() {
+            let TaskSink { writer, due, .. } = &mut self.sinks[sink];
+            *due = due.or(writer.idle_flush_interval().map(|interval| self.clock.monotonic() + interval));
             self.restore_accepted(sink);
             self.note_undelivered(sink);
             self.replace_lost_rows(sink)?;
@@ -519,7 +521,7 @@ impl TaskRunner {
                 continue;
             }
             let TaskSink { uid, writer, node, due, .. } = &mut self.sinks[sink];
-            *due = None;
+            *due = writer.idle_flush_interval().map(|interval| now + interval);
             let flushed = self.counters.watch_operator(*node, writer.flush()).await;
             flushed.map_err(|error| TaskError::of_operator(uid, &error))?;
             // Before the refused records are taken: a row may be refused at any moment.
