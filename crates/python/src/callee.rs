@@ -4,6 +4,7 @@
 //! fewer requests, but would wait for the timeout at every step.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow_array::RecordBatch;
 use arrow_ipc::reader::StreamReader;
@@ -48,6 +49,7 @@ pub(crate) struct PythonCallee {
     is_table: bool,
     clock: Arc<dyn Clock>,
     child: Option<Child>,
+    cpu_time: Duration,
     request_rows: usize,
     /// How many of the next rows were in a request without an answer.
     suspects: usize,
@@ -76,6 +78,7 @@ impl PythonCallee {
             runtime: function.runtime,
             clock: context.clock,
             child: None,
+            cpu_time: Duration::ZERO,
             request_rows: FIRST_REQUEST_ROWS,
             suspects: 0,
             first_crashes: Some(0),
@@ -133,6 +136,8 @@ impl PythonCallee {
             ));
         }
         let returned = reply.and_then(|reply| {
+            let cpu_time = Duration::from_nanos(reply.header["cpu_ns"].as_u64().unwrap_or(0));
+            self.cpu_time = self.cpu_time.saturating_add(cpu_time);
             let decoded = self.decode(&reply, rows.num_rows());
             decoded.map_err(|error| Broken::Wrong(format!("sent a damaged reply ({error})")))
         });
@@ -231,6 +236,10 @@ impl Callee for PythonCallee {
         }
         let (rows, postponed) = (concat_batches(&self.results, &pieces)?, arguments.num_rows() - start);
         Ok(Returned { rows, counts: self.is_table.then_some(counts), failed, postponed })
+    }
+
+    fn cpu_time(&self) -> Duration {
+        self.cpu_time
     }
 }
 

@@ -103,7 +103,8 @@ impl Child {
         command.process_group(0);
         let mut process = weir_blocking::spawn(move || command.spawn()).await??;
         let (output, label) = (pipe::Receiver::from_owned_fd(output.into())?, label.to_owned());
-        let watcher = tokio::spawn(async move { tokio::join!(process.wait(), log(output, &label)) });
+        let watcher = async move { tokio::join!(process.wait(), log(output, &label)) };
+        let watcher = tokio::spawn(tracing::Instrument::in_current_span(watcher));
         ours.set_nonblocking(true)?;
         Ok(Child { socket: BufReader::new(UnixStream::from_std(ours)?), watcher })
     }

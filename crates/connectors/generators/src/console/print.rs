@@ -5,19 +5,20 @@
 //! restored job prints the rows after its checkpoint again (at least once).
 
 use std::io::Write;
+use std::sync::Arc;
 
 use arrow_array::RecordBatch;
 use arrow_schema::Schema;
 use async_trait::async_trait;
 use weir_connector_kit::nothing::NothingToCommit;
 use weir_core::batch::CHANGE_COLUMN;
-use weir_core::{Batch, ChangeKind, Settings, SinkInput};
+use weir_core::{Batch, ChangeKind, Clock, JobId, Settings, SinkInput};
 use weir_formats::text::{TimeStyle, can_write, text_columns};
 use weir_operator_api::connector::SinkProperties;
 use weir_operator_api::sink::SinkCommitter;
 use weir_operator_api::{
     BadRecord, CommitContext, OperatorError, PreparedOutput, Result, SinkContext, SinkCut, SinkFactory,
-    SinkWriter,
+    SinkWriter, job_log,
 };
 
 /// Creates print sinks.
@@ -48,7 +49,7 @@ impl SinkFactory for PrintSink {
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
         let settings = Settings::new(context.uid.as_str(), &context.settings);
         let prefix = prefix(settings.text("label").as_deref(), context.subtask.0, context.parallelism);
-        Ok(Box::new(PrintWriter { prefix }))
+        Ok(Box::new(PrintWriter { prefix, job: context.job, clock: Arc::clone(&context.clock) }))
     }
 
     async fn committer(&self, _context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
@@ -67,6 +68,8 @@ fn prefix(label: Option<&str>, subtask: u32, parallelism: u32) -> String {
 
 struct PrintWriter {
     prefix: String,
+    job: JobId,
+    clock: Arc<dyn Clock>,
 }
 
 /// Writes rows as lines.
@@ -96,8 +99,10 @@ fn lines(prefix: &str, batch: &Batch) -> Result<Vec<u8>> {
 impl SinkWriter for PrintWriter {
     async fn write(&mut self, batch: Batch) -> Result<Vec<BadRecord>> {
         let text = lines(&self.prefix, &batch)?;
+        let (job, now_unix_us) = (self.job, self.clock.wall_unix_us());
         // A terminal or pipe may be slow, and must not block a data thread.
         let written = tokio::task::spawn_blocking(move || {
+            job_log::write(job, now_unix_us, job_log::OUTPUT, String::from_utf8_lossy(&text).lines());
             let mut stdout = std::io::stdout().lock();
             stdout.write_all(&text).and_then(|()| stdout.flush())
         });
@@ -118,8 +123,6 @@ impl SinkWriter for PrintWriter {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use arrow_array::{ArrayRef, Float64Array, Int8Array, Int64Array, StringArray};
     use arrow_schema::{DataType, Field};
     use weir_core::batch::{EventTimeArray, change_field, event_time_type};
