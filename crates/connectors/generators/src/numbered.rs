@@ -181,6 +181,12 @@ impl SourceReader for NumberedReader {
         Ok(SourceEvent::Batch(Batch::of_split(records, split.index, origin_us)))
     }
 
+    fn limit_batch_rows(&mut self, rows: usize) {
+        if self.numbering.rows.is_none() {
+            self.context.batch_rows = rows;
+        }
+    }
+
     fn positions(&self) -> Result<Vec<SplitPosition>> {
         let position = |split: &SplitProgress| SplitPosition {
             split: split.index,

@@ -22,20 +22,62 @@ impl TableRules for DatagenTables {
     /// Makes all sequences, read or not: the shortest one ends the table.
     fn source(&self, draft: &mut Draft<'_>, read: &BTreeSet<&str>) -> Result<()> {
         let (table, columns) = (draft.table, draft.table.columns_to_read(|name| read.contains(name), &[]));
-        let is_sequence = |name: &str| table.option(&format!("fields.{name}.kind")) == Some("sequence");
+        let options = table.under("fields.");
+        let is_sequence = |column: &Column| {
+            let mut sequences = options.iter().filter(|of| of.1.ends_with(".kind") && of.2 == "sequence");
+            sequences.any(|(_, rest, _)| column_of(table, rest) == Some(column))
+        };
         let mut made = table.columns.clone();
-        made.retain(|column| columns.contains(column) || is_sequence(&column.name));
-        for (key, rest, value) in table.under("fields.") {
-            let (name, setting) = rest.rsplit_once('.').unwrap_or((rest, ""));
+        made.retain(|column| columns.contains(column) || is_sequence(column));
+        for (key, rest, value) in options {
+            let (place, setting) = rest.rsplit_once('.').unwrap_or((rest, ""));
+            let column = column_of(table, rest);
+            let name = column.map_or(place, |column| column.name.as_str());
             table.check_column(key, name)?;
             let value = if setting == "max-past" { with_unit(value) } else { value.to_owned() };
+            let (mut path, setting) = (vec!["fields", name], setting.replace('-', "_"));
+            if let Some(column) = column {
+                let parts = place[name.len()..].split('.').skip(1);
+                descend(&column.sql_type, parts, &mut path).map_err(|reason| table.wrong(key, reason))?;
+            }
+            path.push(&setting);
             if made.iter().any(|column| column.name == name) {
-                draft.put(key, &["fields", name, &setting.replace('-', "_")], text(value));
+                draft.put(key, &path, text(value));
             }
         }
         draft.set_schema(made);
         Ok(())
     }
+}
+
+/// The column of the option `fields.<rest>`. Its name may have dots too.
+fn column_of<'a>(table: &'a SqlTable<'_>, rest: &str) -> Option<&'a Column> {
+    let is_within = |of: &&Column| rest.strip_prefix(&of.name).is_some_and(|inner| inner.starts_with('.'));
+    table.columns.iter().copied().filter(is_within).max_by_key(|column| column.name.len())
+}
+
+/// Extends the path of a setting of `datagen` to a part of a nested value. A map is an array of rows there.
+fn descend<'a>(
+    mut of: &SqlType,
+    parts: impl Iterator<Item = &'a str>,
+    path: &mut Vec<&'a str>,
+) -> std::result::Result<(), String> {
+    for part in parts {
+        let (steps, inner) = match (of, part) {
+            (SqlType::Array(item), "element") => (vec![part], Some(&**item)),
+            (SqlType::Map(key, _), "key") | (SqlType::Multiset(key), "element") => {
+                (vec!["element", "fields", "key"], Some(&**key))
+            }
+            (SqlType::Map(_, value), "value") => (vec!["element", "fields", part], Some(&**value)),
+            (SqlType::Row(fields) | SqlType::Structured(_, fields), _) => {
+                (vec!["fields", part], fields.iter().find(|(name, _)| name == part).map(|(_, of)| of))
+            }
+            _ => (Vec::new(), None),
+        };
+        of = inner.ok_or_else(|| format!("{of} has no part '{part}'"))?;
+        path.extend(steps);
+    }
+    Ok(())
 }
 
 /// The rules of `faker`.
@@ -65,10 +107,7 @@ fn put_faker_fields(draft: &mut Draft<'_>, made: &[&Column]) -> Result<()> {
     let table = draft.table;
     for (key, rest, value) in table.under("fields.") {
         let (place, setting) = rest.rsplit_once('.').unwrap_or((rest, ""));
-        // The name of a column may have dots too.
-        let is_within = |name: &&str| rest.strip_prefix(*name).is_some_and(|inner| inner.starts_with('.'));
-        let names = table.columns.iter().map(|column| column.name.as_str());
-        let name = names.filter(is_within).max_by_key(|name| name.len()).unwrap_or(place);
+        let name = column_of(table, rest).map_or(place, |column| column.name.as_str());
         // Scripts keep the expression of a column that they now compute. If its name is only misspelled, the
         // column that was meant lacks one.
         if setting != "expression" {

@@ -1,6 +1,6 @@
 //! The settings of `datagen`. The factory reads them to check them, the reader to use them.
 
-use arrow_schema::{DataType, Field, SchemaRef};
+use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use weir_core::Settings;
 use weir_formats::schema::read_schema;
 
@@ -22,13 +22,29 @@ impl DatagenSettings {
         let mut numbering = Numbering::read(&crate::options::DATAGEN, settings);
         settings.allow("fields");
         let schema = read_schema(settings)?;
-        let rules = read_fields(settings, &schema, |given, field| {
-            given.map(|given| read_rule(given, field)).unwrap_or_default()
-        });
-        let lengths = rules.iter().filter_map(|rule| rule.sequence);
-        numbering.rows =
-            lengths.map(|(start, end)| end.abs_diff(start).saturating_add(1)).chain(numbering.rows).min();
+        let rules = read_rules(settings, &schema);
+        numbering.rows = rules.iter().filter_map(Rule::rows_max).chain(numbering.rows).min();
         Some(DatagenSettings { schema, rules, numbering })
+    }
+}
+
+fn read_rules(settings: &Settings<'_>, schema: &Schema) -> Vec<Rule> {
+    read_fields(settings, schema, |given, field| given.map(|given| read_rule(given, field)).unwrap_or_default())
+}
+
+/// The rules for the fields of a row, or the one for the items of an array.
+fn read_parts(settings: &Settings<'_>, of: &DataType) -> Vec<Rule> {
+    match of {
+        DataType::Struct(fields) => read_rules(settings, &Schema::new(fields.clone())),
+        DataType::List(item) => Vec::from_iter(settings.nested("element").map(|given| {
+            let rule = read_rule(&given, item);
+            settings.absorb(given.finish());
+            if rule.rows_max().is_some() {
+                settings.problem("element", "the items of an array or a map cannot be a sequence");
+            }
+            rule
+        })),
+        _ => Vec::new(),
     }
 }
 
@@ -58,6 +74,7 @@ fn read_rule(settings: &Settings<'_>, field: &Field) -> Rule {
     if field.is_nullable() {
         rule.null_rate = settings.number("null_rate", 0.0..=1.0).unwrap_or(0.0);
     }
+    rule.parts = read_parts(settings, of);
     match of {
         DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => {
             rule.wholes = (settings.integer("min", bounds.clone()), settings.integer("max", bounds));

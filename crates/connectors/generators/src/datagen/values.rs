@@ -25,16 +25,24 @@ pub(super) struct Rule {
     pub(super) null_rate: f64,
     /// How long before the time of its row a timestamp may be.
     pub(super) past_ms_max: u64,
+    /// For each field of a row, or for the items of an array; the default where one is missing.
+    pub(super) parts: Vec<Rule>,
 }
 
 impl Rule {
+    /// The length of its shortest sequence.
+    pub(super) fn rows_max(&self) -> Option<u64> {
+        let own = self.sequence.map(|(start, end)| end.abs_diff(start).saturating_add(1));
+        self.parts.iter().filter_map(Rule::rows_max).chain(own).min()
+    }
+
     /// Adds the value of row `n`, whose time is `time_us`. `seed` is that of the column.
     pub(super) fn push(&self, column: &mut ColumnBuilder, seed: u64, (n, time_us): (u64, i64)) {
         let Some((start, _)) = self.sequence else {
             let mut random = SplitMix64::new(mix(seed ^ mix(n)));
             return match random.unit() < self.null_rate {
                 true => column.push_null(),
-                false => self.push_random(column, &mut random, time_us),
+                false => self.push_random(column, &mut random, (n, time_us)),
             };
         };
         // The settings have checked that the whole sequence fits the type.
@@ -54,7 +62,18 @@ impl Rule {
         }
     }
 
-    fn push_random(&self, column: &mut ColumnBuilder, random: &mut SplitMix64, time_us: i64) {
+    fn push_part(&self, index: usize, column: &mut ColumnBuilder, random: &mut SplitMix64, row: (u64, i64)) {
+        match self.parts.get(index) {
+            None => Rule::default().push_random(column, random, row),
+            Some(part) if part.sequence.is_some() => part.push(column, 0, row),
+            // Without a rate nothing is drawn, so that a restored job goes on with the same values.
+            Some(part) if part.null_rate > 0.0 && random.unit() < part.null_rate => column.push_null(),
+            Some(part) => part.push_random(column, random, row),
+        }
+    }
+
+    fn push_random(&self, column: &mut ColumnBuilder, random: &mut SplitMix64, row: (u64, i64)) {
+        let (_, time_us) = row;
         match column {
             ColumnBuilder::Boolean(booleans) => booleans.push(random.below(2) == 1),
             ColumnBuilder::Int8(numbers) => numbers.push(self.whole(random, i8::MAX.into()) as i8),
@@ -80,12 +99,12 @@ impl Rule {
             }
             ColumnBuilder::List(lists) => {
                 for _ in 0..self.length(random, ARRAY_LENGTH_DEFAULT) {
-                    Rule::default().push_random(&mut lists.items, random, time_us);
+                    self.push_part(0, &mut lists.items, random, row);
                 }
                 lists.close();
             }
             ColumnBuilder::Row(rows) => {
-                rows.columns.iter_mut().for_each(|field| Rule::default().push_random(field, random, time_us));
+                for (index, field) in rows.columns.iter_mut().enumerate() { self.push_part(index, field, random, row); }
                 rows.close();
             }
         }
