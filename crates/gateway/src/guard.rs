@@ -2,6 +2,8 @@
 //! cluster on loopback: `Origin` stops its requests, and `Host` stops a name that was rebound to this
 //! machine.
 
+mod proxies;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -10,6 +12,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use parking_lot::Mutex;
 use weir_client::connection::Identity;
 
+pub(crate) use self::proxies::PROXIES;
 use crate::error::{ApiError, Result};
 use crate::{Exposure, GatewayConfig};
 
@@ -88,12 +91,16 @@ pub(crate) fn cookie(headers: &HeaderMap, token: Option<&str>, exposure: Exposur
     let (secure, end) =
         (if is_https { "; Secure" } else { "" }, if token.is_none() { "; Max-Age=0" } else { "" });
     let (name, token) = (cookie_name(headers), token.unwrap_or_default());
+    let is_plain =
+        |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic() && !b"\";,\\".contains(&byte));
+    // Below the prefix of a proxy, other applications of the host must not get the token.
+    let prefix = text(headers, HeaderName::from_static("x-forwarded-prefix"));
+    let path = prefix.filter(|path| path.starts_with('/') && is_plain(path)).unwrap_or("/");
     let cookie =
-        HeaderValue::try_from(format!("{name}={token}; Path=/; HttpOnly; SameSite=Strict{secure}{end}"));
-    let is_plain = token.bytes().all(|byte| byte.is_ascii_graphic() && !b"\";,\\".contains(&byte));
+        HeaderValue::try_from(format!("{name}={token}; Path={path}; HttpOnly; SameSite=Strict{secure}{end}"));
     cookie
         .ok()
-        .filter(|_| is_plain)
+        .filter(|_| is_plain(token))
         .ok_or_else(|| ApiError::bad_request("the token has letters that no token has"))
 }
 
@@ -122,6 +129,13 @@ pub(crate) fn identity(token: Option<&str>, from: IpAddr, config: &GatewayConfig
         .into_iter()
         .try_fold(identity, Identity::with_token)
         .map_err(|error| ApiError::new(StatusCode::UNAUTHORIZED, error))
+}
+
+/// Whether a token has the form of those that a cluster draws. Nobody guesses their 256 bits.
+pub(crate) fn is_drawn(token: &str) -> bool {
+    token
+        .strip_prefix("weir_")
+        .is_some_and(|rest| rest.len() == 64 && rest.bytes().all(|of| of.is_ascii_hexdigit()))
 }
 
 /// The logins of this minute that have not succeeded, by address.

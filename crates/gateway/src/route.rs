@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -20,6 +20,7 @@ use schemars::r#gen::SchemaGenerator;
 use schemars::schema::Schema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use weir_core::JobId;
 use weir_proto::net::Origin;
 use weir_proto::v1::{self, TokenRole as Role};
 
@@ -70,10 +71,13 @@ pub(crate) struct Call {
     pub(crate) cluster: Cluster,
     /// Empty on a public route.
     pub(crate) caller: v1::Caller,
+    /// The client, also behind a trusted proxy.
     pub(crate) from: IpAddr,
     pub(crate) request: Parts,
     pub(crate) body: Bytes,
     segments: BTreeMap<String, String>,
+    /// The id of the job that the path has by its name.
+    resolved: Option<String>,
 }
 
 impl Call {
@@ -87,7 +91,7 @@ impl Call {
     }
 
     pub(crate) fn job_id(&self) -> &str {
-        self.segment("jobid")
+        self.resolved.as_deref().unwrap_or(self.segment("jobid"))
     }
 
     pub(crate) async fn job(&self) -> Result<v1::JobDetails> {
@@ -205,20 +209,32 @@ impl Route {
                 tracing::debug!(%from, why = refusal.message(), "refuses a request");
             },
         )?;
+        let from = guard::PROXIES.client(from, &request.headers);
         let segments = RawPathParams::from_request_parts(&mut request, &()).await;
         let segments = segments.map_err(|_| ApiError::bad_request("the path is not UTF-8"))?;
         let segments = segments.iter().map(|(name, text)| (name.to_owned(), text.to_owned())).collect();
         let Needs { role, verb, is_recorded } = self.needs;
         let token = guard::token(&request.headers).filter(|_| role != Role::Unspecified);
         let cluster = Cluster { identity: guard::identity(token, from, &gateway.config)?, gateway };
-        let mut call =
-            Call { cluster, caller: v1::Caller::default(), from, request, body: Bytes::new(), segments };
+        let mut call = Call {
+            cluster,
+            caller: v1::Caller::default(),
+            from,
+            request,
+            body: Bytes::new(),
+            segments,
+            resolved: None,
+        };
         let mut bytes_max = PUBLIC_BODY_BYTES_MAX;
         if role != Role::Unspecified {
             let (role, verb, job_id) = (role.into(), verb.to_owned(), call.job_id().to_owned());
             call.caller =
                 call.cluster.authorize(v1::AuthorizeRequest { role, verb, job_id, is_recorded }).await?;
             bytes_max = BODY_BYTES_MAX;
+            // Once, so that all steps of a request mean the same job. Workers know only ids.
+            if !call.job_id().is_empty() && call.job_id().parse::<JobId>().is_err() {
+                call.resolved = call.job().await?.summary.map(|summary| summary.job_id);
+            }
         }
         call.body = read_body(&call, body, bytes_max).await?;
         (self.handler)(call).await
@@ -277,11 +293,13 @@ pub(crate) fn groups() -> [Group; 4] {
         Group { name: "Web UI", prefixes: &[""], routes: assets::routes() },
         Group { name: "Weir", prefixes: &[""], routes: api::routes() },
         Group { name: "Flink REST", prefixes: &["", "/v1"], routes: flink::routes() },
-        Group { name: "SQL Gateway", prefixes: &["", "/v1", "/v2"], routes: sql::routes() },
+        Group { name: "SQL Gateway", prefixes: &["", "/v1", "/v2", "/v3", "/v4"], routes: sql::routes() },
     ]
 }
 
 pub(crate) fn router(gateway: &Arc<Gateway>) -> Router {
+    // A wrong entry is reported at the start.
+    LazyLock::force(&guard::PROXIES);
     let mut router = Router::new();
     for Group { prefixes, routes, .. } in groups() {
         for route in routes.into_iter().map(Arc::new) {

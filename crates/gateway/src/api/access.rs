@@ -20,15 +20,22 @@ pub(super) struct Login {
 
 pub(super) async fn login(call: Call, Login { token }: Login) -> Result<Response> {
     let gateway = call.gateway();
-    gateway.logins.begin(call.from, gateway.now_unix_ms())?;
+    // Users behind a proxy may share an address. The limit guards the tokens that a person has chosen.
+    let over_limit = match gateway.logins.begin(call.from, gateway.now_unix_ms()) {
+        Err(refusal) if !guard::is_drawn(token.trim()) => return Err(refusal),
+        counted => counted.err(),
+    };
     let cookie = guard::cookie(&call.request.headers, Some(token.trim()), gateway.config.exposure)?;
     let cluster = Cluster {
         identity: guard::identity(Some(&token), call.from, &gateway.config)?,
         ..call.cluster.clone()
     };
     let request = v1::AuthorizeRequest { verb: "log in".to_owned(), is_recorded: true, ..Default::default() };
-    let mut response = json(StatusCode::OK, &cluster.authorize(request).await?);
-    gateway.logins.succeeded(call.from);
+    let caller = cluster.authorize(request).await.map_err(|error| over_limit.clone().unwrap_or(error))?;
+    if over_limit.is_none() {
+        gateway.logins.succeeded(call.from);
+    }
+    let mut response = json(StatusCode::OK, &caller);
     response.headers_mut().insert(header::SET_COOKIE, cookie);
     Ok(response)
 }

@@ -49,21 +49,62 @@ pub(super) async fn overview(call: Call, _: Nothing) -> Answer {
     Ok(Json(json!({"jobs": Value::from_iter(call.cluster.summaries().await?.iter().map(job))})))
 }
 
-fn counts<'a>(states: impl Iterator<Item = &'a str> + Clone) -> Value {
+pub(super) fn counts<'a>(states: impl Iterator<Item = &'a str> + Clone) -> Value {
     TASK_STATES
         .split(' ')
         .map(|wanted| (wanted, states.clone().filter(|state| *state == wanted).count()))
         .collect()
 }
 
+pub(super) fn task_state(subtask: &v1::SubtaskDetails) -> &'static str {
+    subtask.state().as_str_name().trim_start_matches("TASK_STATE_")
+}
+
 fn task_states(vertex: &v1::VertexDetails) -> impl Iterator<Item = &'static str> + Clone {
-    vertex.subtasks.iter().map(|subtask| subtask.state().as_str_name().trim_start_matches("TASK_STATE_"))
+    vertex.subtasks.iter().map(task_state)
 }
 
 fn vertex_state(vertex: &v1::VertexDetails) -> &'static str {
-    let has = |wanted: &&str| task_states(vertex).any(|state| state == *wanted);
+    common_state(task_states(vertex))
+}
+
+pub(super) fn common_state(mut states: impl Iterator<Item = &'static str> + Clone) -> &'static str {
+    let has = |wanted: &&str| states.clone().any(|state| state == *wanted);
     let first = ["FAILED", "CANCELING", "CANCELED", "INITIALIZING", "RUNNING"].into_iter().find(has);
-    first.unwrap_or(if task_states(vertex).all(|state| state == "FINISHED") { "FINISHED" } else { "CREATED" })
+    first.unwrap_or(if states.all(|state| state == "FINISHED") { "FINISHED" } else { "CREATED" })
+}
+
+pub(super) fn key_groups(job: &v1::JobDetails) -> i32 {
+    job.config.get("pipeline.max-parallelism").and_then(|count| count.parse().ok()).unwrap_or(-1)
+}
+
+type Counter = fn(&v1::TaskMetrics) -> u64;
+
+/// The counters of a task, by Flink's names.
+pub(super) const COUNTERS: [(&str, Counter); 7] = [
+    ("read-bytes", |task| task.operators.first().map_or(0, |of| of.bytes_in)),
+    ("read-records", |task| task.operators.first().map_or(0, |of| of.records_in)),
+    ("write-bytes", |task| task.operators.last().map_or(0, |of| of.bytes_out)),
+    ("write-records", |task| task.operators.last().map_or(0, |of| of.records_out)),
+    ("accumulated-backpressured-time", |task| task.back_pressured_ms),
+    ("accumulated-idle-time", |task| task.idle_ms),
+    ("accumulated-busy-time", |task| task.busy_ms),
+];
+
+/// Their sums over some tasks.
+pub(super) fn traffic<'a>(tasks: impl IntoIterator<Item = &'a v1::SubtaskDetails> + Clone) -> Value {
+    // An autoscaler must not take the zeros of a task that has not reported for its load.
+    let is_complete =
+        tasks.clone().into_iter().all(|task| task.rates.is_some() || task.state() == v1::TaskState::Finished);
+    let mut sums = json!({});
+    for (name, counter) in COUNTERS {
+        sums[name] = json!(tasks.clone().into_iter().flat_map(|of| &of.metrics).map(counter).sum::<u64>());
+        if !name.ends_with("-time") {
+            sums[format!("{name}-complete")] = json!(is_complete);
+        }
+    }
+    sums["accumulated-busy-time"] = json!(sums["accumulated-busy-time"].as_f64());
+    sums
 }
 
 /// The time of the newest event of a kind.
@@ -83,24 +124,13 @@ pub(super) async fn details(call: Call, _: Nothing) -> Answer {
     if end > 0 {
         timestamps[state_name(of.state())] = json!(end);
     }
-    let key_groups =
-        job.config.get("pipeline.max-parallelism").and_then(|count| count.parse().ok()).unwrap_or(-1);
+    let key_groups = key_groups(&job);
     let vertex = |vertex: &v1::VertexDetails| {
-        let metrics = vertex.metrics.clone().unwrap_or_default();
-        let [first, last] =
-            [metrics.operators.first(), metrics.operators.last()].map(|of| of.cloned().unwrap_or_default());
         json!({
             "id": vertex_id(vertex.vertex_id), "slotSharingGroupId": vertex_id(0), "name": vertex.name,
             "maxParallelism": key_groups, "parallelism": vertex.parallelism, "status": vertex_state(vertex),
             "start-time": start, "end-time": end, "duration": duration, "tasks": counts(task_states(vertex)),
-            "metrics": {
-                "read-bytes": first.bytes_in, "read-bytes-complete": true,
-                "write-bytes": last.bytes_out, "write-bytes-complete": true,
-                "read-records": first.records_in, "read-records-complete": true,
-                "write-records": last.records_out, "write-records-complete": true,
-                "accumulated-backpressured-time": metrics.back_pressured_ms,
-                "accumulated-idle-time": metrics.idle_ms, "accumulated-busy-time": metrics.busy_ms as f64,
-            },
+            "metrics": traffic(&vertex.subtasks),
         })
     };
     Ok(Json(json!({
@@ -137,6 +167,13 @@ fn plan_of(job: &v1::JobDetails) -> Value {
 
 pub(super) async fn plan(call: Call, _: Nothing) -> Answer {
     Ok(Json(json!({"plan": plan_of(&call.job().await?)})))
+}
+
+pub(super) async fn accumulators(call: Call, _: Nothing) -> Answer {
+    call.job().await?;
+    Ok(Json(json!({
+        "job-accumulators": [], "user-task-accumulators": [], "serialized-user-task-accumulators": {},
+    })))
 }
 
 pub(super) async fn status(call: Call, _: Nothing) -> Answer {

@@ -5,20 +5,17 @@ use std::collections::BTreeMap;
 
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde_json::json;
 use weir_client::jobs::is_terminal;
 use weir_core::metric;
 use weir_proto::v1::{self, CheckpointStatus, JobState};
 
 use super::checkpoints::latest;
 use super::jobs::{last_event, summary};
-use super::{Answer, vertex_id};
+use super::vertex_id;
 use crate::error::Result;
-use crate::route::{Call, Json, Nothing};
+use crate::route::{Call, Nothing};
 
-fn job_metrics(job: &v1::JobDetails, now: i64) -> Vec<(&'static str, i64)> {
+pub(super) fn job_metrics(job: &v1::JobDetails, now: i64) -> Vec<(&'static str, i64)> {
     let counts = job.checkpoints.clone().unwrap_or_default();
     let with = |status| latest(job).iter().filter(move |one| one.status() == status);
     let last = |value: fn(&v1::CheckpointDetails) -> u64| {
@@ -55,23 +52,6 @@ fn job_metrics(job: &v1::JobDetails, now: i64) -> Vec<(&'static str, i64)> {
     ]
 }
 
-#[derive(Deserialize, JsonSchema)]
-pub(super) struct Wanted {
-    /// Names of metrics, separated by commas. Without it, all names are listed.
-    get: Option<String>,
-}
-
-pub(super) async fn of_job(call: Call, wanted: Wanted) -> Answer {
-    let all = job_metrics(&call.job().await?, call.gateway().now_unix_ms());
-    Ok(Json(match wanted.get {
-        None => all.iter().map(|(id, _)| json!({"id": id})).collect(),
-        Some(names) => {
-            let found = all.iter().filter(|(id, _)| names.split(',').any(|name| name == *id));
-            found.map(|(id, value)| json!({"id": id, "value": value.to_string()})).collect()
-        }
-    }))
-}
-
 /// The lines of each metric, which Prometheus wants together.
 #[derive(Default)]
 struct Page(BTreeMap<String, String>);
@@ -106,57 +86,72 @@ impl Page {
                 label("tm_id", &subtask.worker),
                 label("host", host),
             ];
-            self.add_task(&(labels.clone() + &more.concat()), subtask);
+            let labels = labels.clone() + &more.concat();
+            for (operator, metrics) in task_metrics(subtask) {
+                match operator.map(|uid| labels.clone() + &label("operator_name", uid)) {
+                    None => self.add("taskmanager_job_task", &labels, metrics),
+                    Some(labels) => self.add("taskmanager_job_task_operator", &labels, metrics),
+                }
+            }
         }
     }
+}
 
-    fn add_task(&mut self, labels: &str, subtask: &v1::SubtaskDetails) {
-        let (Some(metrics), rates) = (&subtask.metrics, subtask.rates.clone().unwrap_or_default()) else {
-            return;
-        };
-        let rate = |rates: &[f64], at: usize| rates.get(at).copied().unwrap_or_default();
-        let watermark = |us: i64| if us == i64::MIN { us as f64 } else { us.div_euclid(1000) as f64 };
-        let input = |at: usize, of: &v1::OperatorMetrics| {
-            [
-                ("numRecordsIn", of.records_in as f64),
-                ("numRecordsInPerSecond", rate(&rates.records_in_per_s, at)),
-                ("numBytesIn", of.bytes_in as f64),
-                ("currentInputWatermark", watermark(of.watermark_in_unix_us)),
-            ]
-        };
-        let output = |at: usize, of: &v1::OperatorMetrics| {
-            let per_second = ("numRecordsOutPerSecond", rate(&rates.records_out_per_s, at));
-            [("numRecordsOut", of.records_out as f64), per_second, ("numBytesOut", of.bytes_out as f64)]
-        };
-        let times = [
-            ("busyTimeMsPerSecond", 1e3 * rates.busy),
-            ("backPressuredTimeMsPerSecond", 1e3 * rates.back_pressured),
-            ("idleTimeMsPerSecond", 1e3 * (1.0 - rates.busy - rates.back_pressured).max(0.0)),
-            ("isBackPressured", f64::from(u8::from(rates.back_pressured > 0.5))),
-            ("accumulateBusyTimeMs", metrics.busy_ms as f64),
-            ("accumulateIdleTimeMs", metrics.idle_ms as f64),
-            ("accumulateBackPressuredTimeMs", metrics.back_pressured_ms as f64),
+type Metrics = Vec<(&'static str, f64)>;
+
+/// The metrics of a task, and then those of each of its operators with their uid.
+pub(super) fn task_metrics(subtask: &v1::SubtaskDetails) -> Vec<(Option<&str>, Metrics)> {
+    let (Some(metrics), rates) = (&subtask.metrics, subtask.rates.clone().unwrap_or_default()) else {
+        return Vec::new();
+    };
+    let rate = |rates: &[f64], at: usize| rates.get(at).copied().unwrap_or_default();
+    let watermark = |us: i64| if us == i64::MIN { us as f64 } else { us.div_euclid(1000) as f64 };
+    let input = |at: usize, of: &v1::OperatorMetrics| {
+        [
+            ("numRecordsIn", of.records_in as f64),
+            ("numRecordsInPerSecond", rate(&rates.records_in_per_s, at)),
+            ("numBytesIn", of.bytes_in as f64),
+            ("currentInputWatermark", watermark(of.watermark_in_unix_us)),
+        ]
+    };
+    let output = |at: usize, of: &v1::OperatorMetrics| {
+        let per_second = ("numRecordsOutPerSecond", rate(&rates.records_out_per_s, at));
+        [("numRecordsOut", of.records_out as f64), per_second, ("numBytesOut", of.bytes_out as f64)]
+    };
+    let times = [
+        ("busyTimeMsPerSecond", 1e3 * rates.busy),
+        ("backPressuredTimeMsPerSecond", 1e3 * rates.back_pressured),
+        ("idleTimeMsPerSecond", 1e3 * (1.0 - rates.busy - rates.back_pressured).max(0.0)),
+        ("isBackPressured", f64::from(u8::from(rates.back_pressured > 0.5))),
+        ("accumulateBusyTimeMs", metrics.busy_ms as f64),
+        ("accumulateIdleTimeMs", metrics.idle_ms as f64),
+        ("accumulateBackPressuredTimeMs", metrics.back_pressured_ms as f64),
+    ];
+    let operators = || metrics.operators.iter().enumerate();
+    let first = operators().next().into_iter().flat_map(|(at, of)| input(at, of));
+    let last = operators().next_back().into_iter().flat_map(|(at, of)| output(at, of));
+    let mut scopes = vec![(None, times.into_iter().chain(first).chain(last).collect())];
+    for (at, of) in operators() {
+        let lags =
+            of.gauges.iter().filter(|gauge| gauge.name == metric::RECORDS_LAG).map(|gauge| gauge.value);
+        let own = [
+            ("currentOutputWatermark", watermark(of.watermark_out_unix_us)),
+            ("numLateRecordsDropped", of.late_records as f64),
         ];
-        let operators = || metrics.operators.iter().enumerate();
-        let first = operators().next().into_iter().flat_map(|(at, of)| input(at, of));
-        let last = operators().next_back().into_iter().flat_map(|(at, of)| output(at, of));
-        self.add("taskmanager_job_task", labels, times.into_iter().chain(first).chain(last));
-        for (at, of) in operators() {
-            let lags =
-                of.gauges.iter().filter(|gauge| gauge.name == metric::RECORDS_LAG).map(|gauge| gauge.value);
-            let own = [
-                ("currentOutputWatermark", watermark(of.watermark_out_unix_us)),
-                ("numLateRecordsDropped", of.late_records as f64),
-            ];
-            let pending = lags.reduce(|sum, lag| sum + lag).map(|sum| ("pendingRecords", sum));
-            let all = input(at, of).into_iter().chain(output(at, of)).chain(own).chain(pending);
-            self.add(
-                "taskmanager_job_task_operator",
-                &(labels.to_owned() + &label("operator_name", &of.operator)),
-                all,
-            );
-        }
+        let pending = lags.reduce(|sum, lag| sum + lag).map(|sum| ("pendingRecords", sum));
+        let all = input(at, of).into_iter().chain(output(at, of)).chain(own).chain(pending);
+        scopes.push((Some(of.operator.as_str()), all.collect()));
     }
+    scopes
+}
+
+pub(super) fn cluster_metrics(jobs: &[v1::JobSummary], cluster: &v1::ClusterDetails) -> Metrics {
+    vec![
+        ("numRunningJobs", jobs.iter().filter(|job| !is_terminal(job.state())).count() as f64),
+        ("numRegisteredTaskManagers", cluster.workers.len() as f64),
+        ("taskSlotsTotal", cluster.slots_total.into()),
+        ("taskSlotsAvailable", cluster.slots_available.into()),
+    ]
 }
 
 /// As in Flink, a value keeps only letters, digits and colons. So it needs no escapes.
@@ -172,13 +167,7 @@ pub(super) async fn prometheus(call: Call, _: Nothing) -> Result<Response> {
     let (mut jobs, cluster) = tokio::try_join!(call.cluster.summaries(), call.cluster.workers())?;
     jobs.retain(|job| !is_terminal(job.state()));
     let mut page = Page::default();
-    let counts = [
-        ("numRunningJobs", jobs.len() as f64),
-        ("numRegisteredTaskManagers", cluster.workers.len() as f64),
-        ("taskSlotsTotal", cluster.slots_total.into()),
-        ("taskSlotsAvailable", cluster.slots_available.into()),
-    ];
-    page.add("jobmanager", "", counts);
+    page.add("jobmanager", "", cluster_metrics(&jobs, &cluster));
     for job in jobs {
         page.add_job(&call.cluster.job(&job.job_id).await?, &cluster.workers, call.gateway().now_unix_ms());
     }

@@ -5,9 +5,11 @@
 mod checkpoints;
 mod cluster;
 mod jobs;
+mod metric_queries;
 mod metrics;
 mod orders;
 mod throwable;
+mod vertices;
 
 use serde_json::Value;
 
@@ -24,10 +26,15 @@ type Answer = Result<Json<Value>>;
 pub(crate) fn routes() -> Vec<Route> {
     use Route as R;
     let (operator, dispose) = (Needs::operator, Needs::admin("dispose"));
-    vec![
+    let mut routes = vec![
         R::new("GET /config", VIEW, "The version and features.", cluster::config),
         R::new("GET /overview", VIEW, "Counts of workers, slots and jobs.", cluster::overview),
         R::new("GET /taskmanagers", VIEW, "The workers.", cluster::workers),
+        R::new("GET /taskmanagers/{worker}", VIEW, "One of them.", cluster::worker),
+        R::new("GET /taskmanagers/{worker}/logs", VIEW, "None: Weir writes no log files.", cluster::logs),
+        R::new("GET /jobmanager/logs", VIEW, "None: Weir writes no log files.", cluster::logs),
+        R::new("GET /jars", VIEW, "None: Weir runs no Java.", cluster::jars),
+        R::new("GET /datasets", VIEW, "None: Weir caches no results.", cluster::datasets),
         R::new("GET /jobmanager/config", VIEW, "The defaults of the configuration keys.", cluster::defaults),
         R::new("GET /metrics/flink", VIEW, "The metrics of all jobs, by Flink's names.", metrics::prometheus),
         R::new("GET /jobs", VIEW, "The ids and states of all jobs.", jobs::ids),
@@ -41,7 +48,9 @@ pub(crate) fn routes() -> Vec<Route> {
         R::new("GET /jobs/{jobid}/exceptions", VIEW, "Its failures.", jobs::exceptions),
         R::new("GET /jobs/{jobid}/config", VIEW, "Its configuration.", jobs::config),
         R::new("GET /jobs/{jobid}/plan", VIEW, "Its vertices and edges.", jobs::plan),
-        R::new("GET /jobs/{jobid}/metrics", VIEW, "Its metrics.", metrics::of_job),
+        R::new("GET /jobs/{jobid}/accumulators", VIEW, "None: Weir has no accumulators.", jobs::accumulators),
+        R::new("PATCH /jobs/{jobid}/rescaling", operator("rescale"), "Begins to rescale.", orders::rescaling),
+        R::new("GET /jobs/{jobid}/rescaling/{trigger}", VIEW, "How far that is.", orders::poll),
         R::new("GET /jobs/{jobid}/resource-requirements", VIEW, "Its parallelism.", jobs::requirements),
         R::new("PUT /jobs/{jobid}/resource-requirements", operator("rescale"), "Rescales.", orders::rescale),
         R::new("GET /jobs/{jobid}/checkpoints", VIEW, "Its last checkpoints.", checkpoints::overview),
@@ -54,7 +63,9 @@ pub(crate) fn routes() -> Vec<Route> {
         R::new("GET /jobs/{jobid}/savepoints/{trigger}", VIEW, "How far either is.", orders::poll),
         R::new("POST /savepoint-disposal", dispose, "Begins to remove a savepoint.", orders::dispose),
         R::new("GET /savepoint-disposal/{trigger}", dispose, "How far that is.", orders::poll),
-    ]
+    ];
+    routes.extend(vertices::routes().into_iter().chain(metric_queries::routes()));
+    routes
 }
 
 /// Flink's ids of vertices have 32 hexadecimal digits.

@@ -27,6 +27,11 @@ pub(crate) struct Triggers(Mutex<BTreeMap<(String, String), Outcome>>);
 /// `None` while the order is under way.
 type Outcome = Option<Result<Value>>;
 
+/// A name may stand for a later job by the time of a poll.
+fn job_as_named(call: &Call) -> String {
+    call.segment("jobid").to_owned()
+}
+
 /// Begins an order, unless one with this trigger has begun.
 fn begin(
     call: &Call,
@@ -37,7 +42,7 @@ fn begin(
     if trigger.len() != 32 || !trigger.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(ApiError::bad_request("'triggerId' must have 32 hexadecimal digits"));
     }
-    let (name, gateway) = ((call.job_id().to_owned(), trigger.clone()), Arc::clone(call.gateway()));
+    let (name, gateway) = ((job_as_named(call), trigger.clone()), Arc::clone(call.gateway()));
     let mut triggers = call.gateway().triggers.0.lock();
     if !triggers.contains_key(&name) {
         if triggers.len() >= TRIGGERS_MAX {
@@ -57,7 +62,7 @@ fn begin(
 }
 
 pub(super) async fn poll(call: Call, _: Nothing) -> Answer {
-    let name = (call.job_id().to_owned(), call.segment("trigger").to_owned());
+    let name = (job_as_named(&call), call.segment("trigger").to_owned());
     let known = call.gateway().triggers.0.lock().get(&name).cloned();
     let unknown = "there is no such trigger: it is older than five minutes, or was sent to another gateway";
     Ok(Json(match known.ok_or_else(|| ApiError::not_found(unknown))? {
@@ -194,6 +199,21 @@ pub(super) async fn rescale(call: Call, wanted: BTreeMap<String, Requirement>) -
         call.cluster.rescale(call.job_id(), parallelism).await?;
     }
     Ok(Json(Nothing {}))
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct Rescaling {
+    parallelism: u32,
+}
+
+pub(super) async fn rescaling(call: Call, Rescaling { parallelism }: Rescaling) -> Answer {
+    let (cluster, job_id) = (call.cluster.clone(), call.job_id().to_owned());
+    call.job().await?;
+    let order = async move { cluster.rescale(&job_id, parallelism).await.map(|_| json!({})) };
+    let mut answer = begin(&call, None, order)?.0;
+    // flink-rest-client reads it under this name.
+    answer["triggerid"] = answer["request-id"].clone();
+    Ok(Json(answer))
 }
 
 /// Why a jar or a Java graph is refused.

@@ -2,6 +2,8 @@
 //! in this process, and their jobs are submitted like any other.
 
 mod catalog;
+mod commands;
+mod dbt;
 mod left_out;
 mod operation;
 mod protocol;
@@ -14,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weir_graph::SubmittedOperator;
 use weir_graph::time_zone::TimeZone;
 use weir_proto::{convert, v1};
 use weir_sql::{Position, PreparedJob, ResultStream, Session, SqlProblem, Step};
@@ -74,7 +77,14 @@ pub(crate) struct Run {
 
 /// Ends the job of a `SELECT` in the sink that [`Query`] reads.
 pub(crate) fn with_result_sink(mut job: PreparedJob, result: &ResultStream) -> PreparedJob {
-    job.send_result(result, weir_proto::RESULT_SINK);
+    let mut result = result.clone();
+    // In batch mode, Flink's clients take each change for a row of the result.
+    if job.settings.is_batch() && job.is_bounded && result.is_updating {
+        let uid = "result-final-rows".to_owned();
+        let (inputs, kind) = (vec![std::mem::replace(&mut result.uid, uid.clone())], "final_rows".to_owned());
+        job.job.operators.push(SubmittedOperator { uid, kind, inputs, ..SubmittedOperator::default() });
+    }
+    job.send_result(&result, weir_proto::RESULT_SINK);
     if let Some(sink) = job.job.operators.last_mut() {
         sink.settings.insert(weir_proto::NESTED_AS_JSON.to_owned(), true.into());
     }
@@ -82,15 +92,7 @@ pub(crate) fn with_result_sink(mut job: PreparedJob, result: &ResultStream) -> P
 }
 
 pub(crate) fn warnings(steps: &[Step]) -> Vec<SqlProblem> {
-    let of = |step: &Step| match step {
-        Step::Insert(job) | Step::Select(job, _) => job.warnings.clone(),
-        Step::Done(text) => {
-            let reasons = text.lines().filter_map(|line| line.strip_prefix("warning: "));
-            reasons.map(|reason| SqlProblem::new(Position::default(), reason)).collect()
-        }
-        _ => Vec::new(),
-    };
-    steps.iter().flat_map(of).collect()
+    steps.iter().flat_map(Step::warnings).collect()
 }
 
 fn check_jobs(steps: &[Step]) -> Result<(), &'static str> {
@@ -118,15 +120,23 @@ pub(crate) async fn run(
             Step::Done(text) => Outcome::Done(text.lines().next().unwrap_or_default().to_owned()),
             Step::Text(text) => Outcome::Text(text),
             Step::Rows { columns, rows } => Outcome::Rows { columns, rows },
-            Step::Insert(job) => {
-                let Some(job_id) = run.submit(call, &job).await? else { break };
+            Step::Command(command, at) => {
+                let Some(outcome) = run.note(commands::carry_out(&call.cluster, command).await, at) else {
+                    break;
+                };
+                outcome
+            }
+            Step::Insert(mut job) => {
+                let path = dbt::prepare_restore(&call.cluster, &script, &mut job).await;
+                let Some(path) = run.note(path, Position::default()) else { break };
+                let Some(job_id) = run.submit(call, &job, path).await? else { break };
                 let is_awaited =
                     job.settings.get("table.dml-sync").is_some_and(|of| of.eq_ignore_ascii_case("true"));
                 Outcome::Job { job_id, is_awaited }
             }
             Step::Select(job, result) => {
                 let job = with_result_sink(job, &result);
-                let Some(job_id) = run.submit(call, &job).await? else { break };
+                let Some(job_id) = run.submit(call, &job, String::new()).await? else { break };
                 let zone = TimeZone::parse(job.settings.time_zone())
                     .ok_or_else(|| ApiError::internal("no time zone"))?;
                 let strict = StrictOperators::of(&job);
@@ -139,22 +149,36 @@ pub(crate) async fn run(
 }
 
 impl Run {
+    /// Records an error as a problem of the script, so that the caller learns of the statements before it.
+    fn note<T>(&mut self, result: Result<T>, at: Position) -> Option<T> {
+        result.map_err(|error| self.problems.push(SqlProblem::new(at, error.message()))).ok()
+    }
+
     /// The id of the job; `None` after recording why it was refused.
-    async fn submit(&mut self, call: &Call, job: &PreparedJob) -> Result<Option<String>> {
-        let submission =
-            v1::SubmitJobRequest { job: Some(convert::job_to_proto(&job.job)), ..Default::default() };
-        let has_started_jobs = self.outcomes.iter().any(|outcome| matches!(outcome, Outcome::Job { .. }));
+    async fn submit(
+        &mut self,
+        call: &Call,
+        job: &PreparedJob,
+        restore_path: String,
+    ) -> Result<Option<String>> {
+        let submission = v1::SubmitJobRequest {
+            job: Some(convert::job_to_proto(&job.job)),
+            restore_path,
+            allow_non_restored_state: job.settings.ignores_unclaimed_state(),
+        };
+        let has_results =
+            self.outcomes.iter().any(|outcome| matches!(outcome, Outcome::Job { .. } | Outcome::Rows { .. }));
         let answer = match call.cluster.submit(random_id()?, submission).await {
-            // The caller must learn of the jobs before it.
-            Err(error) if has_started_jobs => {
-                self.problems.push(SqlProblem::new(Position::default(), error.message()));
-                return Ok(None);
-            }
+            // The caller must learn of the jobs and savepoints before it.
+            Err(error) if has_results => return Ok(self.note(Err(error), Position::default())),
             answer => answer?,
         };
         let placed = |problem| job.placed(&convert::problem_from_proto(problem));
         self.warnings.extend(answer.risks.into_iter().map(placed));
         self.problems.extend(answer.problems.into_iter().map(placed));
+        if let Some(script) = job.script().filter(|_| self.problems.is_empty()) {
+            call.cluster.attach(&answer.job_id, weir_client::documents::of_script(script)).await;
+        }
         Ok(self.problems.is_empty().then_some(answer.job_id))
     }
 }

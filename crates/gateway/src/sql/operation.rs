@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use serde_json::{Value, json};
+use tokio_util::task::AbortOnDropHandle;
 use weir_graph::time_zone::TimeZone;
 use weir_proto::v1;
 use weir_sql::{Column, SqlType};
 
+use super::commands::{SAVEPOINT_PATH, START_TIME};
 use super::left_out::LeftOut;
 use super::query::{Query, has_finished};
 use super::rows::{self, RowFormat};
@@ -21,6 +23,8 @@ const AWAIT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Where the next page comes from.
 enum Source {
+    /// A statement that takes long, like a stop with a savepoint.
+    Pending(AbortOnDropHandle<Result<Operation>>),
     Rows(Vec<v1::ResultRow>),
     /// The job of an `INSERT`, whose row follows when it has finished.
     Awaited,
@@ -44,7 +48,21 @@ pub(super) struct Operation {
     last_rows: Option<Vec<v1::ResultRow>>,
 }
 
+/// A column of `SHOW` or `DESCRIBE`, with the type that it has in Flink.
+fn shown_column(name: String) -> Column {
+    let sql_type = match name.as_str() {
+        "null" => SqlType::Boolean,
+        START_TIME => SqlType::TimestampLtz(3),
+        _ => SqlType::String,
+    };
+    Column { name, sql_type, is_nullable: true }
+}
+
 impl Operation {
+    pub(super) fn pending(statement: AbortOnDropHandle<Result<Operation>>) -> Operation {
+        Operation { source: Source::Pending(statement), ..Operation::of_texts(Vec::new(), Vec::new()) }
+    }
+
     pub(super) fn of_texts(columns: Vec<String>, rows: Vec<Vec<String>>) -> Operation {
         let row = |texts: Vec<String>| v1::ResultRow {
             change: v1::RowChange::Insert.into(),
@@ -52,10 +70,7 @@ impl Operation {
         };
         Operation {
             source: Source::Rows(rows.into_iter().map(row).collect()),
-            columns: columns
-                .into_iter()
-                .map(|name| Column { name, sql_type: SqlType::String, is_nullable: true })
-                .collect(),
+            columns: columns.into_iter().map(shown_column).collect(),
             zone: TimeZone::parse("UTC").expect("UTC is a time zone"),
             job_id: None,
             is_query: false,
@@ -78,10 +93,17 @@ impl Operation {
 
     /// The result of the last statement of a script. As in Flink, a client learns of problems when it
     /// fetches.
-    pub(super) fn of_run(mut run: Run) -> Operation {
+    pub(super) fn of_run(mut run: Run, zone: TimeZone) -> Operation {
         let done = || Operation { has_content: false, ..Operation::of_text("result", "OK".to_owned()) };
         if !run.problems.is_empty() {
-            let errors = run.problems.iter().map(ToString::to_string).collect();
+            let stops = run.outcomes.iter().filter_map(|outcome| match outcome {
+                Outcome::Rows { columns, rows } if *columns == [SAVEPOINT_PATH] => Some(format!(
+                    "before that, a job was stopped with the savepoint {}",
+                    rows.concat().concat()
+                )),
+                _ => None,
+            });
+            let errors = run.problems.iter().map(ToString::to_string).chain(stops).collect();
             return Operation {
                 source: Source::Failed(ApiError { status: StatusCode::BAD_REQUEST, errors }),
                 ..done()
@@ -90,7 +112,7 @@ impl Operation {
         match run.outcomes.pop() {
             None | Some(Outcome::Done(_)) => done(),
             Some(Outcome::Text(text)) => Operation::of_text("result", text),
-            Some(Outcome::Rows { columns, rows }) => Operation::of_texts(columns, rows),
+            Some(Outcome::Rows { columns, rows }) => Operation { zone, ..Operation::of_texts(columns, rows) },
             Some(Outcome::Query(query)) => Operation::of_query(query),
             Some(Outcome::Job { job_id, is_awaited }) => {
                 let started = Operation::of_text("job id", job_id.clone());
@@ -100,8 +122,16 @@ impl Operation {
         }
     }
 
-    /// Ends the wait for an `INSERT` if its job has ended.
+    /// Ends the wait for a statement that is done, and for an `INSERT` whose job has ended.
     pub(super) async fn follow_job(&mut self, cluster: &Cluster) -> Result<()> {
+        if let Source::Pending(statement) = &mut self.source
+            && statement.is_finished()
+        {
+            match statement.await.map_err(ApiError::internal).flatten() {
+                Ok(done) => *self = done,
+                Err(error) => self.source = Source::Failed(error),
+            }
+        }
         let (Source::Awaited, Some(job_id)) = (&self.source, self.job_id.clone()) else { return Ok(()) };
         let job = cluster.job(&job_id).await?;
         match has_finished(&job) {
@@ -119,7 +149,7 @@ impl Operation {
     /// Its state, by Flink's name.
     pub(super) fn status(&self) -> &'static str {
         match self.source {
-            Source::Awaited => "RUNNING",
+            Source::Pending(_) | Source::Awaited => "RUNNING",
             // In Flink, a query is finished once its rows can be fetched.
             Source::Rows(_) | Source::Query(_) | Source::Ended => "FINISHED",
             Source::Canceled => "CANCELED",
@@ -128,7 +158,10 @@ impl Operation {
     }
 
     pub(super) fn is_running(&self) -> bool {
-        matches!(self.source, Source::Query(_) | Source::Awaited)
+        match &self.source {
+            Source::Pending(statement) => !statement.is_finished(),
+            other => matches!(other, Source::Query(_) | Source::Awaited),
+        }
     }
 
     /// Ends a query. The job of an `INSERT` runs on.
@@ -182,7 +215,7 @@ impl Operation {
     async fn advance(&mut self, cluster: &Cluster) -> Result<bool> {
         self.follow_job(cluster).await?;
         let rows = match &mut self.source {
-            Source::Awaited => {
+            Source::Pending(_) | Source::Awaited => {
                 cluster.gateway.config.clock.sleep(AWAIT_PAUSE).await;
                 return Ok(false);
             }

@@ -1,12 +1,16 @@
-//! The routes of Flink's SQL Gateway, versions 1 and 2, for its JDBC driver and SQL client.
+//! The routes of Flink's SQL Gateway, for its SQL client, drivers and dbt. Versions 3 and 4 only add routes
+//! for materialized tables and application clusters, which Weir does not have.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio_util::task::AbortOnDropHandle;
+use weir_graph::time_zone::TimeZone;
 use weir_sql::{SessionSettings, Step};
 
 use super::operation::Operation;
@@ -21,6 +25,8 @@ use crate::route::{Call, Json, Needs, Nothing, Route, VIEW};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The editor asks for rows all the time, so a silent one has gone.
 const EDITOR_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// After this, a statement is answered as running. Drivers wait 30 s for an answer.
+const STATEMENT_WAIT: Duration = Duration::from_secs(15);
 const PROPERTY_BYTES_MAX: usize = 256 << 10;
 const COMPLETIONS_MAX: usize = 200;
 
@@ -48,7 +54,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn versions(_: Call, _: Nothing) -> Answer {
-    Ok(Json(json!({"versions": ["V1", "V2"]})))
+    Ok(Json(json!({"versions": ["V1", "V2", "V3", "V4"]})))
 }
 
 async fn info(_: Call, _: Nothing) -> Answer {
@@ -127,7 +133,7 @@ async fn configure(call: Call, Statement { statement, .. }: Statement) -> Answer
 
 async fn execute(call: Call, Statement { statement, execution_config }: Statement) -> Answer {
     let session = call.gateway().sessions.of(&call)?;
-    let mut declared = session.declared.lock().await;
+    let mut declared = Arc::clone(&session.declared).lock_owned().await;
     session.make_room()?;
     if show_warnings::is_asked(&statement) {
         let operation = session.warnings.show(&call.cluster).await?;
@@ -137,14 +143,23 @@ async fn execute(call: Call, Statement { statement, execution_config }: Statemen
     keys.retain(|key, _| SessionSettings::is_key(key));
     let before: BTreeMap<_, _> =
         keys.keys().map(|key| (key.clone(), declared.settings().get(key).map(str::to_owned))).collect();
-    // On a copy, so that the keys do not stay if the client goes away meanwhile.
-    let mut next = declared.clone();
-    let run = run(&call, &mut next, statement, keys).await;
-    next.restore_settings(&before);
-    *declared = next;
-    let run = run?;
-    session.warnings.record(&run);
-    Ok(Json(json!({"operationHandle": session.add(Operation::of_run(run))?})))
+    let (gateway, own) = (Arc::clone(call.gateway()), Arc::clone(&session));
+    let mut running = AbortOnDropHandle::new(tokio::spawn(async move {
+        // On a copy, so that the keys do not stay if the client goes away meanwhile.
+        let mut next = declared.clone();
+        let run = run(&call, &mut next, statement, keys).await;
+        let zone = TimeZone::parse(next.settings().time_zone());
+        next.restore_settings(&before);
+        *declared = next;
+        let run = run?;
+        own.warnings.record(&run);
+        zone.map(|zone| Operation::of_run(run, zone)).ok_or_else(|| ApiError::internal("no time zone"))
+    }));
+    let operation = match gateway.within(STATEMENT_WAIT, &mut running).await {
+        Some(done) => done.map_err(ApiError::internal)??,
+        None => Operation::pending(running),
+    };
+    Ok(Json(json!({"operationHandle": session.add(operation)?})))
 }
 
 #[derive(Deserialize, JsonSchema)]

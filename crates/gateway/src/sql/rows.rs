@@ -23,6 +23,8 @@ pub(super) enum RowFormat {
     Json,
     #[serde(alias = "plain_text")]
     PlainText,
+    /// As `PLAIN_TEXT`, but a null is null. Flink has no such format.
+    TextOrNull,
 }
 
 pub(super) fn column(column: &Column) -> Value {
@@ -74,7 +76,8 @@ pub(super) fn row(row: &v1::ResultRow, columns: &[Column], format: RowFormat, zo
         match format {
             RowFormat::Json => typed(&sent, sql_type),
             RowFormat::PlainText if value.is_null => json!("<NULL>"),
-            RowFormat::PlainText => json!(plain(&sent, sql_type, zone)),
+            RowFormat::TextOrNull if value.is_null => Value::Null,
+            RowFormat::PlainText | RowFormat::TextOrNull => json!(plain(&sent, sql_type, zone)),
         }
     };
     let kind = row.change().as_str_name().trim_start_matches("ROW_CHANGE_");
@@ -93,6 +96,7 @@ fn typed(sent: &Value, of: &SqlType) -> Value {
         (Value::Array(values), Row(fields) | Structured(_, fields), _) => {
             values.iter().zip(fields).map(|(one, (name, of))| (name.as_str(), typed(one, of))).collect()
         }
+        (Value::String(text), Boolean, _) => json!(text.eq_ignore_ascii_case("true")),
         // A decimal stays text, which keeps all its digits. So do NaN and the infinities.
         (Value::String(_), Decimal(..) | String | Variant | Time(_), _) => sent.clone(),
         (Value::String(text), Timestamp(_), _) => json!(with_whole_year(text.trim_end_matches('Z'))),

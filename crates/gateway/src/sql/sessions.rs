@@ -27,7 +27,7 @@ pub(super) struct OpenSession {
     /// What its client has said at the start. Flink's clients send all their configuration, and want it back.
     pub(super) properties: BTreeMap<String, String>,
     /// Held while a statement runs, so that they run one after another.
-    pub(super) declared: tokio::sync::Mutex<weir_sql::Session>,
+    pub(super) declared: Arc<tokio::sync::Mutex<weir_sql::Session>>,
     pub(super) warnings: Warnings,
     /// Oldest first.
     operations: Mutex<Vec<(String, SharedOperation)>>,
@@ -85,7 +85,7 @@ impl Sessions {
         (declared, properties): (weir_sql::Session, BTreeMap<String, String>),
         idle_timeout: Duration,
     ) -> Result<(String, Arc<OpenSession>)> {
-        let (declared, operations) = (declared.into(), Mutex::default());
+        let (declared, operations) = (Arc::new(declared.into()), Mutex::default());
         let (owner, warnings) = (owner(call), Warnings::default());
         let session =
             Arc::new(OpenSession { owner, idle_timeout, properties, declared, warnings, operations });
