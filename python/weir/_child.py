@@ -11,6 +11,7 @@ import os
 import resource
 import struct
 import sys
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 
@@ -78,6 +79,7 @@ def _serve(evaluator: Evaluator, requests: BinaryIO, replies: BinaryIO) -> None:
     import pyarrow as pa
 
     while length := requests.read(_LENGTH.size):
+        began_ns = time.process_time_ns()
         batch = pa.ipc.open_stream(requests.read(*_LENGTH.unpack(length))).read_next_batch()
         results = evaluator.evaluate(batch)
         rows = pa.RecordBatch.from_arrays(results.columns, [str(index) for index in range(len(results.columns))])
@@ -85,7 +87,8 @@ def _serve(evaluator: Evaluator, requests: BinaryIO, replies: BinaryIO) -> None:
         with pa.ipc.new_stream(encoded, rows.schema) as writer:
             writer.write_batch(rows)
         counts = array.array("I", results.counts or ()).tobytes()
-        _send(replies, {"failed": sorted(results.failures.items())}, encoded.getvalue(), counts)
+        header = {"failed": sorted(results.failures.items()), "cpu_ns": time.process_time_ns() - began_ns}
+        _send(replies, header, encoded.getvalue(), counts)
 
 
 def _send(replies: BinaryIO, header: dict[str, Any], rows: Any = b"", counts: bytes = b"") -> None:

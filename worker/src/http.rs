@@ -162,6 +162,9 @@ pub fn record(scope: Scope<'_>, counters: &TaskMetrics) {
         metrics::counter!(metric::BUSY_TIME, &counted).absolute(counters.busy_ms);
         metrics::counter!(metric::IDLE_TIME, &counted).absolute(counters.idle_ms);
         metrics::counter!(metric::BACK_PRESSURED_TIME, &counted).absolute(counters.back_pressured_ms);
+        metrics::counter!(metric::OPERATOR_WAIT_TIME, &counted).absolute(counters.operator_wait_ms);
+        metrics::counter!(metric::MEMORY_WAIT_TIME, &counted).absolute(counters.memory_wait_ms);
+        metrics::counter!(metric::CPU_TIME, &counted).absolute(counters.cpu_us() / 1000);
     }
     metrics::gauge!(metric::STATE_BYTES, &labels).set(counters.state_bytes as f64);
     for operator in &counters.operators {

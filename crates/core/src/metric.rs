@@ -97,6 +97,10 @@ declare! {
         SLOTS_AVAILABLE = Gauge("weir_coordinator_taskSlotsAvailable");
         /// Running jobs. Exported by the leader.
         RUNNING_JOBS = Gauge("weir_coordinator_numRunningJobs");
+        /// Workers that the jobs need, with one spare; 0 while none is registered. Exported by the leader.
+        WORKERS_WANTED = Gauge("weir_coordinator_numWorkersWanted");
+        /// 1 while a named job needs a person, as after a rollback. Exported by the leader.
+        NAMED_JOB_ALARM = Gauge("weir_named_job_alarm", "name");
     }
     "Jobs", "", &["job_id", "job_name"] => {
         /// 1 for the job's current state, such as `RUNNING` or `FAILED`; 0 for a state that it has left.
@@ -119,6 +123,12 @@ declare! {
         BAD_RECORDS_PERCENT = Gauge("weir_job_badRecordsPercent");
         /// 1 while the error budget is exceeded, otherwise 0. Only for jobs with a budget.
         IS_ERROR_BUDGET_SPENT = Gauge("weir_job_isErrorBudgetSpent");
+        /// The job's `parallelism.default`.
+        PARALLELISM = Gauge("weir_job_parallelism");
+        /// The parallelism that the autoscaler advises, whether it is enabled or not.
+        ADVISED_PARALLELISM = Gauge("weir_job_advisedParallelism");
+        /// CPU-seconds of the job's tasks per million records of its sources, over the last minute.
+        COST = Gauge("weir_job_cpuSecondsPerMillionRecords");
     }
     "Workers", "", &[] => {
         /// Bytes of memory that count against the worker's share for state.
@@ -171,6 +181,12 @@ declare! {
         IDLE_TIME = Counter("weir_task_idleTimeMs", "attempt");
         /// Milliseconds that the task has been held up by backpressure.
         BACK_PRESSURED_TIME = Counter("weir_task_backPressuredTimeMs", "attempt");
+        /// The part of the backpressure in which the task waited for its own functions, lookups and sinks.
+        OPERATOR_WAIT_TIME = Counter("weir_task_operatorWaitTimeMs", "attempt");
+        /// The part of the backpressure in which the task paused because memory was short.
+        MEMORY_WAIT_TIME = Counter("weir_task_memoryWaitTimeMs", "attempt");
+        /// Milliseconds that the task, its functions and its models have been on a processor.
+        CPU_TIME = Counter("weir_task_cpuTimeMs", "attempt");
         /// Bytes of the task's state in memory.
         STATE_BYTES = Gauge("weir_task_stateBytes");
     }
@@ -227,6 +243,8 @@ declare! {
         BAD_RECORDS_BY_CODE = Gauge("numBadRecordsByCode", "code");
         /// Any operator or sink: milliseconds of this attempt in which it worked, or its task waited for it.
         SPENT_TIME = Gauge("spentTimeMs");
+        /// `call`: milliseconds of this attempt that its Python process or model has been on a processor.
+        CALL_CPU_TIME = Gauge("callCpuTimeMs");
         /// `watermark`: the index of the split with the least watermark, or -1.
         SLOWEST_SPLIT = Gauge("slowestSplit");
         /// `watermark`: milliseconds for which the source has waited for that split, or for a new one.

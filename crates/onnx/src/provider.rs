@@ -8,7 +8,7 @@ use arrow_array::RecordBatch;
 use arrow_schema::Schema;
 use async_trait::async_trait;
 use ort::session::RunOptions;
-use weir_core::{Settings, Value};
+use weir_core::{Clock, Settings, Value};
 use weir_operator_api::call::{Callee, CalleeContext, CalleeFactory, CalleeProperties, Completion, Returned};
 use weir_operator_api::{OperatorError, Result};
 
@@ -97,7 +97,8 @@ impl CalleeFactory for Onnx {
 
     fn open(&self, context: CalleeContext) -> Result<Box<dyn Callee>> {
         let settings = Arc::new(ModelSettings::of(&context.settings)?);
-        Ok(Box::new(Model { settings, scorer: None, interrupt: None, size_bytes: 0 }))
+        let (clock, cpu_time) = (context.clock, Duration::ZERO);
+        Ok(Box::new(Model { settings, scorer: None, interrupt: None, size_bytes: 0, clock, cpu_time }))
     }
 }
 
@@ -108,6 +109,8 @@ struct Model {
     scorer: Option<Scorer>,
     interrupt: Option<Arc<RunOptions>>,
     size_bytes: usize,
+    clock: Arc<dyn Clock>,
+    cpu_time: Duration,
 }
 
 #[async_trait]
@@ -123,9 +126,19 @@ impl Callee for Model {
             }
         };
         // A model may take any time, and other tasks share the data thread.
-        let (returned, scorer) = blocking(move || Ok((scorer.score(&arguments)?, scorer))).await?;
+        let clock = Arc::clone(&self.clock);
+        let scoring = blocking(move || {
+            let began = clock.thread_time();
+            Ok((scorer.score(&arguments)?, scorer, clock.thread_time().saturating_sub(began)))
+        });
+        let (returned, scorer, cpu_time) = scoring.await?;
+        self.cpu_time += cpu_time;
         self.scorer = Some(scorer);
         Ok(returned)
+    }
+
+    fn cpu_time(&self) -> Duration {
+        self.cpu_time
     }
 
     fn size_bytes(&self) -> usize {

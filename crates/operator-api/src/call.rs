@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow_array::RecordBatch;
 use arrow_schema::{Schema, SchemaRef};
@@ -135,6 +136,11 @@ pub trait Callee: Send {
     ///
     /// **Errors**: fail the task. **Cancel safety**: not required; the function is dropped with the call.
     async fn call(&mut self, arguments: RecordBatch) -> Result<Returned>;
+
+    /// The processor time that all its calls have taken in other threads and processes.
+    fn cpu_time(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Bytes that it holds in the worker's memory, for the memory budget.
     fn size_bytes(&self) -> usize {

@@ -164,6 +164,11 @@ pub trait SinkWriter: Send {
         Ok(())
     }
 
+    /// How often [`SinkWriter::flush`] is also called while no rows come, for a sink that watches a peer.
+    fn idle_flush_interval(&self) -> Option<std::time::Duration> {
+        None
+    }
+
     /// Whether the outside system has lost rows that it had taken, since this was asked last. The operator
     /// before a sink that takes [`weir_core::SinkInput::NewestRows`] then emits all its rows again, before
     /// any that come later. Asked when the task begins, and after each other call.

@@ -193,6 +193,10 @@ pub trait SourceReader: Send {
         ))
     }
 
+    /// Asks for batches of at most so many rows from now on, because a slow function takes them and barriers
+    /// wait for each batch. A reader whose batches must be the same in every run ignores it.
+    fn limit_batch_rows(&mut self, _rows: usize) {}
+
     /// What the reader sets while it cannot give records that it has. Called once, before the first `next`.
     fn stall(&self) -> Stall {
         Stall::default()

@@ -13,11 +13,11 @@ use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow_schema::SchemaRef;
 use arrow_select::take::take;
 use weir_core::batch::CHANGE_COLUMN;
-use weir_core::{Batch, Settings};
+use weir_core::{Batch, Settings, metric};
 use weir_graph::descriptor::JoinType;
 use weir_operator_api::call::{Callee, CalleeContext, Returned};
 use weir_operator_api::capability::{AsyncResume, Request};
-use weir_operator_api::{Operator, OperatorContext, OperatorError, Output, Progress, Result};
+use weir_operator_api::{Gauges, Operator, OperatorContext, OperatorError, Output, Progress, Result};
 
 use crate::bad_rows::bad_rows;
 use crate::long_rows::{BATCH_BYTES, rows_at_once, widest_row};
@@ -58,6 +58,7 @@ pub fn create(call: &weir_graph::call::Call, context: &OperatorContext) -> Resul
         change: context.inputs[0].index_of(CHANGE_COLUMN).ok(),
         output: Arc::clone(&context.output),
         batch_rows: context.batch_rows.max(1),
+        gauges: context.gauges.clone(),
     }))
 }
 
@@ -79,6 +80,7 @@ struct Call {
     change: Option<usize>,
     output: SchemaRef,
     batch_rows: usize,
+    gauges: Gauges,
 }
 
 /// How far the batch under way has come.
@@ -268,6 +270,7 @@ impl AsyncResume for Call {
         let Stage::Calling(_, _, running) = &mut self.stage else { return Poll::Ready(()) };
         let (callee, returned) = ready!(running.as_mut().poll(context));
         self.callee_bytes = callee.size_bytes();
+        self.gauges.set(metric::CALL_CPU_TIME, &[], callee.cpu_time().as_secs_f64() * 1e3);
         self.callee = Some(callee);
         if let Stage::Calling(given, arguments, _) = std::mem::replace(&mut self.stage, Stage::Idle) {
             self.stage = Stage::Returned(given, arguments, returned);

@@ -93,6 +93,8 @@ pub(crate) async fn keep(
         },
         started_at_unix_ms: worker.environment.clock.wall_unix_us() / 1000,
         restarts_regions: true,
+        // A seed must mean the same on every machine.
+        cores: if config.simulated.is_some() { 0 } else { config.data_threads as u32 },
         ..v1::Register::default()
     };
     let (leaving, end) = (Leaving::default(), CancellationToken::new());

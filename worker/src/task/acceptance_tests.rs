@@ -64,3 +64,29 @@ async fn rows_under_way_and_a_call_that_does_not_return_are_undelivered() {
     task.clock.advance(Duration::from_secs(20));
     assert_eq!(shown(metric::SPENT_TIME), [Some(20_000.0), None], "the wait was given up");
 }
+
+#[tokio::test]
+async fn processor_time_and_each_kind_of_wait_are_counted_apart() {
+    use futures::FutureExt;
+
+    use crate::task::counters::TaskActivity::{AwaitsMemory, BackPressured};
+
+    let (task, metrics) = counted_task();
+    let (counters, pass) = (&task.runner.counters, |ms| task.clock.advance(Duration::from_millis(ms)));
+    counters.restart();
+    counters.count_cpu(Box::pin(async { pass(5) })).await;
+    metrics[0].gauges.set(metric::CALL_CPU_TIME, &[], 2.0);
+    let never = std::future::pending::<()>;
+    let waits = [
+        counters.watch_operator(0, never()).boxed(),
+        counters.watch(AwaitsMemory, never()).boxed(),
+        counters.watch(BackPressured, never()).boxed(),
+    ];
+    for (mut wait, ms) in waits.into_iter().zip([100, 20, 3]) {
+        assert!(counters.count_cpu(&mut wait).now_or_never().is_none());
+        pass(ms);
+    }
+    let shown = counters.snapshot();
+    assert_eq!((shown.operator_wait_ms, shown.memory_wait_ms, shown.back_pressured_ms), (100, 20, 123));
+    assert_eq!(shown.cpu_us, Some(7000));
+}

@@ -1,9 +1,10 @@
 //! Counters of a task: how it spends its time and what its operators have processed. The task writes them,
 //! `agent` reads them at each heartbeat.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64};
 use std::sync::{Arc, OnceLock};
@@ -15,7 +16,16 @@ use weir_operator_api::OperatorMetrics;
 use weir_operator_api::metrics::{BadReason, GaugeName};
 use weir_proto::v1;
 
+use super::hot_key::KeySample;
 use crate::snapshot::copies::RestoredBytes;
+
+/// A shorter poll was on a processor throughout. To ask is a system call, of about a microsecond.
+const SHORT_POLL: Duration = Duration::from_micros(200);
+
+thread_local! {
+/// The processor time of this thread when it was last asked, plus the short polls since.
+static COUNTED_THREAD_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
 
 /// What a task is doing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,6 +37,10 @@ pub enum TaskActivity {
     Idle = 1,
     /// Waiting for room downstream.
     BackPressured = 2,
+    /// Waiting for one of its own functions, lookups or sinks. It is shown as backpressure too.
+    AwaitsOperator = 3,
+    /// Pausing because memory is short. It is shown as backpressure too.
+    AwaitsMemory = 4,
 }
 
 /// Counters of one operator of a chain.
@@ -112,11 +126,14 @@ impl Drop for OperatorWait<'_> {
     }
 }
 
-/// Counters of one task. The three times add up to the time since it started.
+/// Counters of one task. The times of its activities add up to the time since it started.
 #[derive(Debug)]
 pub struct TaskCounters {
     clock: Arc<dyn Clock>,
-    spent_us: [AtomicU64; 3],
+    spent_us: [AtomicU64; 5],
+    cpu_ns: AtomicU64,
+    /// The keys of its input.
+    pub(super) keys: Mutex<KeySample>,
     activity: AtomicU8,
     since_us: AtomicU64,
     has_begun: AtomicBool,
@@ -137,6 +154,8 @@ impl TaskCounters {
     pub fn new(clock: Arc<dyn Clock>, operators: Vec<OperatorCounters>) -> Self {
         let counters = TaskCounters {
             spent_us: Default::default(),
+            cpu_ns: AtomicU64::new(0),
+            keys: Mutex::default(),
             activity: AtomicU8::new(TaskActivity::Busy as u8),
             since_us: AtomicU64::new(0),
             has_begun: AtomicBool::new(false),
@@ -175,7 +194,29 @@ impl TaskCounters {
             self.enter(TaskActivity::Busy);
             let poll = future.as_mut().poll(context);
             if poll.is_pending() {
-                self.enter(waiting);
+                let is_own = waiting == TaskActivity::BackPressured && self.waits.lock().current.is_some();
+                self.enter(if is_own { TaskActivity::AwaitsOperator } else { waiting });
+            }
+            poll
+        })
+        .await
+    }
+
+    /// Runs the task, and counts its processor time once it has begun. Tasks share threads, so busy time also
+    /// has the wait for a thread. **Cancel safety**: that of the future.
+    pub async fn count_cpu<F: Future + Unpin>(&self, mut task: F) -> F::Output {
+        std::future::poll_fn(|context| {
+            let began = self.clock.monotonic();
+            let poll = Pin::new(&mut task).poll(context);
+            let mut took = self.clock.monotonic().saturating_sub(began);
+            if took < SHORT_POLL {
+                COUNTED_THREAD_TIME.set(COUNTED_THREAD_TIME.get() + took);
+            } else {
+                let now = self.clock.thread_time();
+                took = took.min(now.saturating_sub(COUNTED_THREAD_TIME.replace(now)));
+            }
+            if self.has_begun() {
+                self.cpu_ns.fetch_add(took.as_nanos() as u64, Relaxed);
             }
             poll
         })
@@ -229,7 +270,8 @@ impl TaskCounters {
 
     /// Time under backpressure since the task started. Only the task may call it, while it is busy.
     pub fn back_pressured(&self) -> Duration {
-        Duration::from_micros(self.spent_us[TaskActivity::BackPressured as usize].load(Relaxed))
+        let waits = &self.spent_us[TaskActivity::BackPressured as usize..];
+        Duration::from_micros(waits.iter().map(|spent| spent.load(Relaxed)).sum())
     }
 
     /// Resets the times: the task starts to run.
@@ -255,11 +297,20 @@ impl TaskCounters {
             (self.spent_us[which].load(Relaxed) + running_us) / 1000
         };
         let read = self.restored.get().map(|bytes| bytes.report()).unwrap_or_default();
+        let operators = self.operator_snapshots();
+        let calls = operators.iter().flat_map(|of| &of.gauges).filter(|of| of.name == metric::CALL_CPU_TIME);
+        let calls_us = (calls.map(|gauge| gauge.value).sum::<f64>() * 1e3) as u64;
+        let (hot_key, hot_key_percent) = self.keys.lock().hot_key().unwrap_or_default();
         v1::TaskMetrics {
             busy_ms: spent_ms(0),
             idle_ms: spent_ms(1),
-            back_pressured_ms: spent_ms(2),
-            operators: self.operator_snapshots(),
+            back_pressured_ms: spent_ms(2) + spent_ms(3) + spent_ms(4),
+            operator_wait_ms: spent_ms(3),
+            memory_wait_ms: spent_ms(4),
+            cpu_us: Some(calls_us.saturating_add(self.cpu_ns.load(Relaxed) / 1000)),
+            hot_key,
+            hot_key_percent,
+            operators,
             state_bytes: self.state_bytes.load(Relaxed),
             restore_steps: self.restore_steps.load(Relaxed) + read.copied_bytes + read.stored_bytes,
         }

@@ -3,9 +3,11 @@
 
 mod acceptance;
 pub mod bad_log;
+mod batch_limit;
 pub mod build;
 pub mod chain;
 pub mod counters;
+mod hot_key;
 mod last_deliveries;
 mod listening;
 pub mod native;

@@ -184,7 +184,9 @@ impl OperatorLoop<'_> {
         let is_batch = matches!(element, StreamElement::Batch(_));
         let change = match element {
             StreamElement::Batch(batch) => {
-                self.runner.chain.process(self.gate.input_of(channel), batch)?;
+                let input = self.gate.input_of(channel);
+                self.runner.counters.keys.lock().look_at(input, &batch.records, self.runner.clock.as_ref());
+                self.runner.chain.process(input, batch)?;
                 self.runner.send_output().await?;
                 if let Some(barrier) = self.late_cut.take() {
                     self.cut(barrier, None).await?;

@@ -14,6 +14,7 @@ use weir_core::planted::{self, planted};
 use weir_core::{Barrier, EventTime, OperatorUid, Passage, SplitIndex};
 use weir_operator_api::{SourceEvent, SourceReader, Split, SplitEvent, SplitPosition, SplitStart, Stall};
 
+use super::batch_limit::BatchLimit;
 use super::counters::TaskActivity;
 use super::listening::ListeningTime;
 use super::orders::{AfterBarrier, TaskOrder};
@@ -47,6 +48,8 @@ pub struct TaskSource {
     pub held_back: BTreeSet<SplitIndex>,
     /// The reader is not asked for events: all that it reads is ahead, and it cannot pause single splits.
     pub is_paused: bool,
+    /// Sizes its batches, if the chain calls a function.
+    pub(super) batch_limit: Option<BatchLimit>,
     unconfirmed: Unconfirmed,
     pace: SourcePace,
 }
@@ -71,6 +74,7 @@ impl TaskSource {
             watermark_interval: interval,
             held_back,
             is_paused: false,
+            batch_limit: None,
             unconfirmed,
             pace,
         }
@@ -166,7 +170,7 @@ async fn wait_for_turn(runner: &mut TaskRunner, pace: &mut SourcePace) -> Result
     let turn = pace.next_turn(&runner.memory);
     if let Turn::Read(Some(pause)) | Turn::GiveWay(pause) = turn {
         let pause = runner.clock.sleep(pause);
-        runner.counters.watch(TaskActivity::BackPressured, pause).await;
+        runner.counters.watch(TaskActivity::AwaitsMemory, pause).await;
         runner.flush_due().await?;
     }
     Ok(matches!(turn, Turn::Read(_)))
@@ -421,6 +425,9 @@ async fn next(
     (stop, orders): (&mut watch::Receiver<Option<StopMode>>, &mut mpsc::Receiver<TaskOrder>),
     listening: &mut ListeningTime,
 ) -> Result<NextStep, TaskError> {
+    if let Some(limit) = &mut source.batch_limit {
+        source.reader.limit_batch_rows(limit.next_rows());
+    }
     let uid = source.uid.clone();
     let (reader, is_paused) = (&mut source.reader, source.is_paused);
     let can_hold_back = reader.can_hold_back();

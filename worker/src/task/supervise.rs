@@ -11,7 +11,9 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use weir_core::{ErrorDomain, OperatorUid};
 
+use super::batch_limit::BatchLimit;
 use super::build::{BuildError, BuiltTask, TaskInput, TaskParts, TaskRestore};
+use super::hot_key::KeySample;
 use super::orders::TaskOrder;
 use super::runner::{FinishedTask, TaskRunner};
 use super::{operator_task, source_task};
@@ -70,6 +72,9 @@ pub async fn supervise(
     let clock = parts.environment.clock.clone();
     let letters = parts.checkpointing.as_ref().and_then(Checkpointing::letters);
     let end = |are_sound| points.end(clock.monotonic(), are_sound);
+    let counters = parts.counters.clone();
+    *counters.keys.lock() = KeySample::of_inputs(&parts.plan, parts.key.vertex);
+    let batch_limit = BatchLimit::of_task(&parts.plan.options, &counters);
     let opened = AssertUnwindSafe(parts.build(&cancel)).catch_unwind().await;
     let opened = opened.unwrap_or_else(|payload| Err(TaskError::panic(payload.as_ref()).into()));
     let BuiltTask { mut runner, mut head, restoring } = match opened.inspect_err(|_| end(false)) {
@@ -77,7 +82,11 @@ pub async fn supervise(
         Err(BuildError::Canceled) => return Outcome::Canceled,
         Err(BuildError::Failed(error)) => return Outcome::Failed(error),
     };
+    if let TaskInput::Source(source) = &mut head {
+        source.batch_limit = batch_limit;
+    }
     let running = run(&mut runner, &mut head, restoring, (&mut signals, &mut orders), &reached);
+    let running = counters.count_cpu(Box::pin(running));
     let ran = tokio::select! {
         biased;
         () = cancel.cancelled() => None,

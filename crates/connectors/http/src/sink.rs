@@ -18,6 +18,7 @@
 //! | `retry_statuses` | statuses 4xx after which a request is tried again | see `settings` |
 //! | `buffer_bytes` | requests that may wait, per subtask | 16 MiB |
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,11 +27,12 @@ use arrow_schema::Schema;
 use async_trait::async_trait;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
+use tracing::Instrument;
 use weir_connector_kit::guard::hosts;
 use weir_connector_kit::nothing::NothingToCommit;
 use weir_core::address::{AddressGuard, Reach};
 use weir_core::random::SplitMix64;
-use weir_core::{Batch, Provenance, Settings, SinkInput, key_hash};
+use weir_core::{Batch, Provenance, Settings, SinkInput, Value, key_hash};
 use weir_formats::text::can_write;
 use weir_operator_api::connector::SinkProperties;
 use weir_operator_api::{
@@ -72,6 +74,14 @@ impl HttpSink {
 impl SinkFactory for HttpSink {
     fn kind(&self) -> &'static str {
         "http_sink"
+    }
+
+    fn rescale_risk(&self, settings: &BTreeMap<String, Value>) -> Option<&'static str> {
+        let has_key = Settings::new("", settings).texts("idempotency_key").is_some_and(|key| !key.is_empty());
+        (!has_key).then_some(
+            "requests that are repeated after a rescale can have other idempotency keys; set \
+             `idempotency_key`, or in SQL a primary key",
+        )
     }
 
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
@@ -194,7 +204,7 @@ impl HttpWriter {
     /// Begins to send, once the task runs.
     fn begin(&mut self) {
         if let Some(courier) = self.courier.take() {
-            self.sending = Some(self.runtime.spawn(courier.run()));
+            self.sending = Some(self.runtime.spawn(courier.run().in_current_span()));
         }
     }
 

@@ -142,14 +142,14 @@ fn named_format(settings: &Settings<'_>, fields: &Schema) -> ReadFormat {
 
 /// Decodes the keys of one reader.
 pub struct KeyDecoder {
-    keys: KeyColumns,
+    keys: Arc<KeyColumns>,
     /// Of the keys alone.
     pub decoder: Box<dyn Decode>,
 }
 
 /// The keys of the messages of a run.
-pub struct DecodedKeys<'k> {
-    keys: &'k KeyColumns,
+pub struct DecodedKeys {
+    keys: Arc<KeyColumns>,
     rows: RecordBatch,
     /// For each message that has a key which is read: its number, and its row or why it has none.
     of_messages: Vec<(usize, Result<u32, RecordFault>)>,
@@ -162,13 +162,13 @@ impl KeyDecoder {
     /// **Errors**: a secret of the registry is missing; internal ones.
     pub fn new(keys: &KeyColumns, context: &ReaderContext) -> Result<KeyDecoder> {
         let decoder = keys.format.decoder(&keys.fields, context, RECORD_BYTES_MAX)?;
-        Ok(KeyDecoder { keys: keys.clone(), decoder })
+        Ok(KeyDecoder { keys: Arc::new(keys.clone()), decoder })
     }
 
     /// Decodes all keys of a run, for which the decoder was prepared.
     ///
     /// **Errors**: internal ones.
-    pub fn decode(&mut self, run: &FetchedRun) -> Result<DecodedKeys<'_>> {
+    pub fn decode(&mut self, run: &FetchedRun) -> Result<DecodedKeys> {
         let (mut at, mut batches, mut bad) = (DecodePosition::default(), Vec::new(), Vec::new());
         while at.at < run.key_lines.len() {
             let mut more = Vec::new();
@@ -189,7 +189,7 @@ impl KeyDecoder {
         let of_messages = run.key_starts.iter().map(of_message).collect();
         let decoded = concat_batches(&self.keys.fields, &batches)?;
         one_row_each(decoded.num_rows(), rows.start as usize)?;
-        Ok(DecodedKeys { keys: &self.keys, rows: decoded, of_messages })
+        Ok(DecodedKeys { keys: Arc::clone(&self.keys), rows: decoded, of_messages })
     }
 }
 
@@ -200,7 +200,7 @@ fn one_row_each(row_count: usize, message_count: usize) -> Result<()> {
     (row_count == message_count).then_some(()).ok_or_else(wrong)
 }
 
-impl DecodedKeys<'_> {
+impl DecodedKeys {
     /// The rows of some messages, given those of their values. Messages whose keys give none are added to
     /// `faults`.
     ///

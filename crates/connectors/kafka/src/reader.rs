@@ -29,7 +29,7 @@ use crate::change_events::{self, Deletions, Tombstones};
 use crate::fetched::{FetchedRun, PartitionStart, RecordFault, ValueKind};
 use crate::fetcher::{FetchChanges, FetchOptions, Fetcher};
 use crate::headers;
-use crate::key_columns::{KeyDecoder, MessageRows};
+use crate::key_columns::{DecodedKeys, KeyDecoder, MessageRows};
 use crate::lag::{LagWatch, ReadPartition};
 use crate::memory::READER_BYTES;
 use crate::partitions::PartitionSplit;
@@ -58,10 +58,25 @@ pub struct KafkaReader {
     changes: FetchChanges,
     /// What was fetched and not decoded yet.
     runs: VecDeque<FetchedRun>,
+    open: Option<OpenRun>,
     ready: VecDeque<PendingEvent>,
     held: BTreeSet<SplitIndex>,
     partitions: BTreeMap<SplitIndex, PartitionProgress>,
     lag: LagWatch,
+}
+
+/// A run that is decoded in part.
+struct OpenRun {
+    run: FetchedRun,
+    deletions: Deletions,
+    /// The position before it.
+    known: PartitionProgress,
+    keys: Option<DecodedKeys>,
+    at: DecodePosition,
+    /// The first message that is not decoded.
+    first: usize,
+    has_rows: bool,
+    deleted_key: Option<u64>,
 }
 
 /// The position in a partition after what was emitted.
@@ -139,6 +154,7 @@ impl KafkaReader {
             fetching: None,
             changes: FetchChanges::default(),
             runs: VecDeque::new(),
+            open: None,
             ready: VecDeque::new(),
             held: BTreeSet::new(),
             partitions: BTreeMap::new(),
@@ -243,52 +259,70 @@ impl KafkaReader {
         Ok(self.runs.remove(at).map(|run| (run, deletions)))
     }
 
-    fn decode(&mut self, run: FetchedRun, deletions: &Deletions) -> Result<()> {
-        let split = run.split;
-        let Some(known) = self.partitions.get(&split).cloned() else {
-            return Err(OperatorError::internal(format!("split {split} was fetched and is not ours")));
+    fn open_run(&mut self, run: FetchedRun, deletions: Deletions) -> Result<OpenRun> {
+        let Some(known) = self.partitions.get(&run.split).cloned() else {
+            return Err(OperatorError::internal(format!("split {} was fetched and is not ours", run.split)));
         };
         let keys = self.keys.as_mut().map(|keys| keys.decode(&run)).transpose()?;
-        let mut at = DecodePosition::default();
-        let (mut first, mut has_rows, mut deleted_key) = (0, false, known.deleted_key);
-        while first < run.messages.len() {
-            let (mut bad, mut row_counts, rows_max) = (Vec::new(), None, self.context.batch_rows.max(1));
-            if self.settings.format.has_changes() {
-                let decoder = self.decoder.as_mut();
-                row_counts =
-                    Some(change_events::decode(decoder, (&run, first), &mut at, rows_max, &mut bad)?);
-            } else {
-                self.decoder.decode(&run.lines, &mut at, rows_max, &mut bad)?;
-            }
-            let is_last = at.at >= run.lines.len();
-            let end = run.messages.partition_point(|message| message.at < at.at);
-            let end = if is_last { run.messages.len() } else { end };
-            let rows = if self.decoder.rows() > 0 { Some(self.decoder.take()?) } else { None };
-            let next = run.messages.get(end).map_or(run.next, |message| message.offset);
-            let part = RunPart { run: &run, known: &known, messages: first..end };
-            let (mut faults, lines) = part.judge(bad);
-            let rows = match (&keys, row_counts) {
-                (Some(keys), _) => keys.join((&run, first..end), (rows, lines), &mut faults)?,
-                (None, Some(counts)) => deletions.join(first..end, (rows, lines), &counts, &mut faults)?,
-                (None, None) => (rows, lines),
-            };
-            if self.tombstones.is_some() {
-                deleted_key = change_events::deleted_key(self.decoder.as_mut(), &run, end - 1)?;
-            }
-            let bad = part.new_bad_records(faults);
-            if !bad.is_empty() {
-                self.ready.push_back(PendingEvent::Bad { split, bad });
-            }
-            let (rows, lines) = part.new_rows(rows)?;
-            if let Some(rows) = rows {
-                let rows = part.with_metadata(rows, (&self.settings, &lines))?;
-                let provenance = self.context.notes_provenance.then(|| part.provenance(&lines));
-                self.ready.push_back(PendingEvent::Rows { split, rows, provenance });
-                has_rows = true;
-            }
-            self.ready.push_back(PendingEvent::Advanced { split, next, epoch: run.epoch, deleted_key });
-            first = end;
+        let (at, deleted_key) = (DecodePosition::default(), known.deleted_key);
+        Ok(OpenRun { run, deletions, known, keys, at, first: 0, has_rows: false, deleted_key })
+    }
+
+    /// Decodes the next batch of a run.
+    fn decode_part(&mut self, open: &mut OpenRun) -> Result<()> {
+        let (run, split, first, at) = (&open.run, open.run.split, open.first, &mut open.at);
+        let (mut bad, mut row_counts, rows_max) = (Vec::new(), None, self.context.batch_rows.max(1));
+        if self.settings.format.has_changes() {
+            let decoder = self.decoder.as_mut();
+            row_counts = Some(change_events::decode(decoder, (run, first), at, rows_max, &mut bad)?);
+        } else {
+            self.decoder.decode(&run.lines, at, rows_max, &mut bad)?;
         }
+        let is_last = at.at >= run.lines.len();
+        let end = run.messages.partition_point(|message| message.at < at.at);
+        let end = if is_last { run.messages.len() } else { end };
+        let rows = if self.decoder.rows() > 0 { Some(self.decoder.take()?) } else { None };
+        let next = run.messages.get(end).map_or(run.next, |message| message.offset);
+        let part = RunPart { run, known: &open.known, messages: first..end };
+        let (mut faults, lines) = part.judge(bad);
+        let rows = match (&open.keys, row_counts) {
+            (Some(keys), _) => keys.join((run, first..end), (rows, lines), &mut faults)?,
+            (None, Some(counts)) => open.deletions.join(first..end, (rows, lines), &counts, &mut faults)?,
+            (None, None) => (rows, lines),
+        };
+        if self.tombstones.is_some() {
+            open.deleted_key = change_events::deleted_key(self.decoder.as_mut(), run, end - 1)?;
+        }
+        let bad = part.new_bad_records(faults);
+        if !bad.is_empty() {
+            self.ready.push_back(PendingEvent::Bad { split, bad });
+        }
+        let (rows, lines) = part.new_rows(rows)?;
+        if let Some(rows) = rows {
+            let rows = part.with_metadata(rows, (&self.settings, &lines))?;
+            let provenance = self.context.notes_provenance.then(|| part.provenance(&lines));
+            self.ready.push_back(PendingEvent::Rows { split, rows, provenance });
+            open.has_rows = true;
+        }
+        let deleted_key = open.deleted_key;
+        self.ready.push_back(PendingEvent::Advanced { split, next, epoch: run.epoch, deleted_key });
+        open.first = end;
+        Ok(())
+    }
+
+    /// Decodes one batch of a run, and keeps the rest for later: the size of batches may change meanwhile.
+    fn decode(&mut self, mut open: OpenRun) -> Result<()> {
+        if open.first < open.run.messages.len() {
+            self.decode_part(&mut open)?;
+        }
+        if let Some(unread) = open.run.messages.get(open.first) {
+            // A run can last for minutes before a slow function.
+            self.lag.read(open.run.split, unread.offset, None);
+            self.open = Some(open);
+            return Ok(());
+        }
+        let OpenRun { run, has_rows, deleted_key, .. } = open;
+        let split = run.split;
         if !has_rows && !run.messages.is_empty() {
             // Of rows the task knows by itself.
             self.stall.heard(split);
@@ -345,8 +379,9 @@ impl KafkaReader {
 }
 
 fn begin(mut fetcher: Fetcher, changes: FetchChanges) -> Fetching {
+    let span = tracing::Span::current();
     tokio::task::spawn_blocking(move || {
-        let fetched = fetcher.fetch(changes)?;
+        let fetched = span.in_scope(|| fetcher.fetch(changes))?;
         Ok((fetcher, fetched))
     })
 }
@@ -551,13 +586,23 @@ impl SourceReader for KafkaReader {
                     return Ok(event);
                 }
             }
+            if let Some(open) = self.open.take() {
+                self.decode(open)?;
+                continue;
+            }
             if self.settings.end.is_some() && self.partitions.values().all(|known| known.is_finished) {
                 return Ok(SourceEvent::EndOfInput);
             }
             match self.next_run().await? {
-                Some((run, deletions)) => self.decode(run, &deletions)?,
+                Some((run, deletions)) => self.open = Some(self.open_run(run, deletions)?),
                 None => self.fetch().await?,
             }
+        }
+    }
+
+    fn limit_batch_rows(&mut self, rows: usize) {
+        if self.settings.end.is_none() {
+            self.context.batch_rows = rows;
         }
     }
 

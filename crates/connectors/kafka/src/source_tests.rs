@@ -318,3 +318,20 @@ fn headers_are_columns() {
         .assert_eq(&output.rows.into_values().flatten().collect::<Vec<_>>().join("\n"));
     });
 }
+
+#[test]
+fn size_of_batches_changes_within_a_fetch_and_the_position_follows() {
+    let broker = KafkaBroker::start();
+    tokio_run(async {
+        broker.create_topic("in", 1).await;
+        broker.produce("in", &records(&numbered(50)));
+        let map = source(&broker, "in", &[]);
+        let mut reader = open(&map, splits(&map).await).await;
+        for (rows, offset) in [(1, 1), (7, 8), (2, 10)] {
+            reader.limit_batch_rows(rows);
+            let Ok(SourceEvent::Batch(batch)) = reader.next().await else { panic!("rows are left") };
+            let position = reader.positions().expect("it has some").remove(0).position.expect("it has read");
+            assert_eq!((batch.num_rows(), crate::reader::group_offset(&position)), (rows, Some(offset)));
+        }
+    });
+}
