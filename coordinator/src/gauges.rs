@@ -35,6 +35,7 @@ impl Gauges {
         gauge!(metric::CORDONED_WORKERS).set(cordoned as f64);
         gauge!(metric::SLOTS_TOTAL).set(f64::from(details.slots_total));
         gauge!(metric::SLOTS_AVAILABLE).set(f64::from(details.slots_available));
+        gauge!(metric::WORKERS_WANTED).set(f64::from(details.workers_wanted));
         gauge!(metric::RUNNING_JOBS).set(table.running_count() as f64);
         let mut live = BTreeMap::new();
         for (id, handle) in table.all_live() {
@@ -43,6 +44,13 @@ impl Gauges {
             let labels = [("job_id", id.to_string()), ("job_name", name.clone())];
             gauge!(metric::RESTARTS, &labels).set(f64::from(record.restart_count()));
             show_checkpoints(&record.history, &labels);
+            if let Some(scaling) = &record.watch.scaling {
+                gauge!(metric::PARALLELISM, &labels).set(f64::from(scaling.parallelism));
+                gauge!(metric::ADVISED_PARALLELISM, &labels).set(f64::from(scaling.advised_parallelism));
+            }
+            if let Some(cost) = record.samples.cost() {
+                gauge!(metric::COST, &labels).set(cost);
+            }
             if let Some(budget) = record.error_budget() {
                 gauge!(metric::BAD_RECORDS_PERCENT, &labels).set(budget.bad_percent);
                 gauge!(metric::IS_ERROR_BUDGET_SPENT, &labels)

@@ -87,6 +87,11 @@ impl<M> CheckpointTrigger<M> {
         Ok(())
     }
 
+    /// Withdraws the next request, if it meets a condition.
+    pub fn withdraw_if(&mut self, condition: impl FnOnce(&mut M) -> bool) -> Option<M> {
+        self.waiting.pop_front_if(condition)
+    }
+
     /// The checkpoint that begins at `now`, if one is due.
     pub fn begin(&mut self, now: Duration) -> Option<DueCheckpoint<M>> {
         if !self.is_running || self.is_busy {

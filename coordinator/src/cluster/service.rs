@@ -222,6 +222,7 @@ impl Cluster {
             slots_total: state.ledger.total(),
             slots_available: state.ledger.free(),
             absent_workers: gone.map(shown).collect(),
+            workers_wanted: state.workers_wanted(now),
         }
     }
 }

@@ -21,7 +21,11 @@ pub(crate) fn none_yet<'a>(operators: impl IntoIterator<Item = (&'a str, &'a str
 pub(crate) fn sum<'a>(subtasks: impl IntoIterator<Item = &'a TaskMetrics>) -> TaskMetrics {
     let mut subtasks = subtasks.into_iter();
     let mut total = subtasks.next().cloned().unwrap_or_default();
+    (total.hot_key, total.hot_key_percent) = Default::default();
     for subtask in subtasks {
+        total.cpu_us = total.cpu_us.zip(subtask.cpu_us).map(|(sum, more)| sum.saturating_add(more));
+        total.operator_wait_ms = total.operator_wait_ms.saturating_add(subtask.operator_wait_ms);
+        total.memory_wait_ms = total.memory_wait_ms.saturating_add(subtask.memory_wait_ms);
         total.busy_ms = total.busy_ms.saturating_add(subtask.busy_ms);
         total.idle_ms = total.idle_ms.saturating_add(subtask.idle_ms);
         total.back_pressured_ms = total.back_pressured_ms.saturating_add(subtask.back_pressured_ms);

@@ -16,11 +16,11 @@ use prost::Message;
 use tokio::sync::oneshot;
 use weir_checkpoint::Manifest;
 use weir_core::planted::{self, planted};
-use weir_core::{OperatorUid, Problem};
+use weir_core::{OperatorUid, Problem, Value};
 use weir_graph::config::{CHANGELOG_TTL, DERIVED_TTL};
 use weir_graph::plan::{PlannedOperator, PlannedRole};
 use weir_operator_api::{Registry, SinkFactory, Split};
-use weir_proto::v1;
+use weir_proto::{convert, v1};
 
 use super::orders::CheckpointRequest;
 use super::state::TaskKey;
@@ -29,6 +29,9 @@ use crate::checkpoint::failure::task_name;
 use crate::recovery::plan::fits;
 
 const PARALLELISM: &str = "parallelism.default";
+/// The settings that say how a connector reaches its system.
+const CONNECTION: [&str; 8] =
+    ["brokers", "url", "uri", "hostname", "port", "username", "password", "properties"];
 
 /// The plans of one job. Dereferences to the one in force, which changes only while no task runs.
 pub(super) struct Plans {
@@ -87,6 +90,7 @@ impl Plans {
         let mut graph = as_it_was(manifest, self);
         if let Ok(graph) = &mut graph {
             self.keep_slots(graph);
+            take_connections(graph, &self.graph);
         }
         let has_changed = graph.as_ref().is_ok_and(|graph| self.gives_other_rows(graph));
         (has_changed || !fits(manifest, &self.plan)).then_some(graph)
@@ -143,6 +147,12 @@ impl Plans {
         self.operators(PlannedRole::Sink).filter_map(move |sink| Some((sink.uid.clone(), slots(sink)?)))
     }
 
+    /// The sinks for which a rescale is a risk, and which.
+    pub(super) fn rescale_risks(&self) -> Vec<(OperatorUid, &'static str)> {
+        let risk = |sink: &PlannedOperator| self.registry.sink(&sink.kind)?.rescale_risk(&sink.settings);
+        self.operators(PlannedRole::Sink).filter_map(|sink| Some((sink.uid.clone(), risk(sink)?))).collect()
+    }
+
     /// The sinks whose connector meets a condition, in the order of the plan.
     pub(super) fn sinks_where(
         &self,
@@ -172,6 +182,25 @@ pub(super) fn as_it_was(manifest: &Manifest, job: &PreparedJob) -> Result<v1::Jo
     Ok(graph)
 }
 
+/// Operators that differ only in their connection take the present one: the old one may no longer work. If
+/// more has changed, the new address may have no such topic or table.
+fn take_connections(old: &mut v1::JobGraph, present: &v1::JobGraph) {
+    let rest = |operator: &v1::Operator| {
+        let mut settings = convert::struct_to_map(operator.settings.clone()).ok()?;
+        if let Some(Value::Map(lookup)) = settings.get_mut("table") {
+            lookup.retain(|name, _| !CONNECTION.contains(&name.as_str()));
+        }
+        settings.retain(|name, _| !CONNECTION.contains(&name.as_str()));
+        Some(settings)
+    };
+    for before in &mut old.operators {
+        let now = present.operators.iter().find(|now| now.uid == before.uid && now.kind == before.kind);
+        if let Some(now) = now.filter(|now| rest(now) == rest(before)) {
+            before.settings.clone_from(&now.settings);
+        }
+    }
+}
+
 fn reconfigure(old: &mut v1::JobGraph, present: &v1::JobGraph) {
     let shapes_plan = |key: &str| [PARALLELISM, DERIVED_TTL, CHANGELOG_TTL].contains(&key);
     old.config.retain(|key, _| shapes_plan(key));
@@ -182,6 +211,23 @@ fn reconfigure(old: &mut v1::JobGraph, present: &v1::JobGraph) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn old_graph_takes_a_corrected_address_but_not_that_of_another_topic() {
+        let graph = |brokers: &str, topic: &str| {
+            let settings = [("brokers".to_owned(), brokers.into()), ("topic".to_owned(), topic.into())];
+            let settings = Some(convert::map_to_struct(&settings.into()));
+            v1::JobGraph {
+                operators: vec![v1::Operator { settings, ..Default::default() }],
+                ..Default::default()
+            }
+        };
+        for (topic, expected) in [("a", "new"), ("b", "old")] {
+            let mut old = graph("old", "a");
+            take_connections(&mut old, &graph("new", topic));
+            assert_eq!(old, graph(expected, "a"));
+        }
+    }
 
     #[test]
     fn old_graph_keeps_the_keys_that_shape_its_plan() {

@@ -12,5 +12,6 @@ mod killers;
 mod promises;
 mod rejections;
 mod savepoints;
+mod scaling;
 mod sink_slots;
 mod support;

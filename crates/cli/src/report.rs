@@ -43,6 +43,7 @@ pub fn info(job: &v1::JobDetails) -> String {
     if let Some(vitals) = job.vitals.as_ref().filter(|vitals| vitals.health() != v1::Health::Ended) {
         text += &format!("Diagnosis  {}\n", vitals.diagnosis);
     }
+    text += &job.vitals.as_ref().map(scaling_and_cost).unwrap_or_default();
     if job.has_unpublished_output {
         text += "Output     committed and not visible: 'weir publish' tries again, \
                  'weir cancel --abandon-output' gives it up\n";
@@ -84,6 +85,27 @@ pub fn info(job: &v1::JobDetails) -> String {
     text += &job.timeline.as_ref().map(events::last).unwrap_or_default();
     text.push('\n');
     text + &operators(&job.vertices)
+}
+
+/// What the autoscaler advises, and what the job costs.
+fn scaling_and_cost(vitals: &v1::Vitals) -> String {
+    let mut text = String::new();
+    if let Some(scaling) = &vitals.scaling {
+        let advice = match (scaling.parallelism, scaling.advised_parallelism) {
+            (now, advised) if now == advised => format!("stay at {now}"),
+            (now, advised) => format!("go from {now} to {advised}"),
+        };
+        let mode = if scaling.is_enabled { "automatic" } else { "advice only" };
+        text += &format!("Scaling    {advice} ({mode}): {}\n", scaling.reason);
+        if !scaling.hot_key.is_empty() {
+            text += &format!("Hot key    {}\n", scaling.hot_key);
+        }
+        text.extend(scaling.warnings.iter().map(|warning| format!("Risk       {warning}\n")));
+    }
+    if let Some(cost) = vitals.cpu_s_per_million_records {
+        text += &format!("Cost       {cost:.2} CPU-seconds per million records\n");
+    }
+    text
 }
 
 /// How many records are bad, against what the job allows.
@@ -271,6 +293,23 @@ mod tests {
             task_count: 2,
             incarnation: String::new(),
         }
+    }
+
+    #[test]
+    fn advice_is_shown_with_its_hot_key_and_the_cost() {
+        let (reason, hot_key) = ("`sums` is overloaded".to_owned(), "id = 7".to_owned());
+        let scaling = Some(v1::Scaling {
+            parallelism: 2,
+            advised_parallelism: 8,
+            reason,
+            hot_key,
+            ..Default::default()
+        });
+        let vitals = Some(v1::Vitals { scaling, cpu_s_per_million_records: Some(1.5), ..Default::default() });
+        let text = info(&v1::JobDetails { vitals, ..Default::default() });
+        let expected = "Scaling    go from 2 to 8 (advice only): `sums` is overloaded\nHot key    id = 7\n\
+                        Cost       1.50 CPU-seconds per million records\n";
+        assert!(text.contains(expected), "{text}");
     }
 
     #[test]

@@ -10,6 +10,7 @@ use weir_core::{Problem, Settings, Value};
 
 use crate::limits::PARALLELISM_MAX;
 
+pub mod autoscaler;
 mod budget;
 mod checkpointing;
 mod letters;
@@ -44,13 +45,22 @@ const KEY_COUNT: usize = GENERAL.len()
     + budget::KEYS.len()
     + letters::KEYS.len()
     + rocksdb::KEYS.len()
+    + autoscaler::KEYS.len()
     + ttl::KEYS.len();
 
 /// Joins the tables of the modules into one.
 const fn concat_keys() -> [Key; KEY_COUNT] {
     let mut all = [Key { name: "", default: "", doc: "" }; KEY_COUNT];
-    let parts =
-        [GENERAL, checkpointing::KEYS, restart::KEYS, budget::KEYS, letters::KEYS, ttl::KEYS, rocksdb::KEYS];
+    let parts = [
+        GENERAL,
+        checkpointing::KEYS,
+        restart::KEYS,
+        budget::KEYS,
+        letters::KEYS,
+        ttl::KEYS,
+        rocksdb::KEYS,
+        autoscaler::KEYS,
+    ];
     let (mut part, mut count) = (0, 0);
     while part < parts.len() {
         let mut index = 0;
@@ -107,6 +117,14 @@ const GENERAL: &[Key] = &[
               run before follows its restart strategy.",
     },
     Key {
+        name: RESCALE_TIMEOUT,
+        default: "",
+        doc: "How long a rescale waits for its own checkpoint before it [starts from the last \
+              one](../operating/autoscaling.md#rescaling-under-overload). `0` waits on. Unset, it is `0`, \
+              except for a step up of a job whose sinks all publish with checkpoints: then it is the \
+              checkpoint interval, and at least 10 s.",
+    },
+    Key {
         name: PROVENANCE,
         default: "true",
         doc: "Whether dead letters from operators and sinks include the source record of the failed row.",
@@ -114,10 +132,17 @@ const GENERAL: &[Key] = &[
 ];
 
 const PROVENANCE: &str = "dead-letters.provenance";
+const RESCALE_TIMEOUT: &str = "execution.rescale.checkpoint-timeout";
+
+/// The default of `execution.batch.target-rows`.
+pub const BATCH_ROWS_DEFAULT: usize = 8192;
 
 /// Whether `name` is a configuration key.
 pub fn is_key(name: &str) -> bool {
-    KEYS.iter().any(|key| key.name == name) || rocksdb::why_ignored(name).is_some()
+    KEYS.iter().any(|key| key.name == name)
+        || rocksdb::why_ignored(name).is_some()
+        || autoscaler::why_ignored(name).is_some()
+        || autoscaler::why_refused(name).is_some()
 }
 
 /// The options of a job, read and checked.
@@ -151,6 +176,10 @@ pub struct JobOptions {
     pub letters: LetterOptions,
     /// `state.backend.rocksdb.*`.
     pub rocksdb: rocksdb::RocksOptions,
+    /// `job.autoscaler.*`.
+    pub autoscaler: autoscaler::AutoscalerOptions,
+    /// `execution.rescale.checkpoint-timeout`, if it is set.
+    pub rescale_timeout: Option<Duration>,
 }
 
 impl JobOptions {
@@ -173,7 +202,7 @@ impl JobOptions {
             watermark_interval,
             // Rows that wait for their batch to fill overtake the watermarks between them.
             flush_interval: if watermark_interval.is_zero() { Duration::ZERO } else { flush_interval },
-            batch_rows: integer("execution.batch.target-rows", 65_536, 8192) as usize,
+            batch_rows: integer("execution.batch.target-rows", 65_536, BATCH_ROWS_DEFAULT as u32) as usize,
             credit_bytes: integer("execution.exchange.credit-bytes", 1 << 30, 1 << 20) as usize,
             slot_timeout: duration("slot.request.timeout", Duration::from_secs(300)),
             checkpoints: CheckpointOptions::read(&settings),
@@ -183,6 +212,8 @@ impl JobOptions {
             has_provenance: settings.boolean(PROVENANCE).unwrap_or(true),
             letters: LetterOptions::read(&settings),
             rocksdb: rocksdb::RocksOptions::read(&settings),
+            autoscaler: autoscaler::AutoscalerOptions::read(&settings, config.keys()),
+            rescale_timeout: given(&settings, RESCALE_TIMEOUT).and_then(|key| self::duration(&settings, key)),
         };
         config.keys().filter(|key| rocksdb::why_ignored(key).is_some()).for_each(|key| settings.allow(key));
         // Checked here with all keys. Their effect is in the settings of the planned operators.
@@ -204,7 +235,7 @@ impl JobOptions {
     }
 
     /// Writes the options as configuration for workers; reading it again returns the same options, except
-    /// the failover strategy: they do not need it, and older ones refuse a key that they do not know.
+    /// those of failover and scaling: they need none, and older ones refuse a key that they do not know.
     pub fn to_config(&self) -> BTreeMap<String, String> {
         let general = [
             ("parallelism.default", self.parallelism.to_string()),
@@ -230,6 +261,11 @@ fn watermark_interval(settings: &Settings<'_>) -> Duration {
         Duration::ZERO => Duration::ZERO,
         interval => interval.max(Duration::from_millis(1)),
     }
+}
+
+/// The key, if it has a value. Empty text is the default of keys that have none.
+fn given<'k>(settings: &Settings<'_>, key: &'k str) -> Option<&'k str> {
+    settings.get(key).filter(|value| value.as_text() != Some("")).map(|_| key)
 }
 
 /// The duration of a key. Zero is the same in every unit, and needs none.

@@ -148,6 +148,8 @@ pub(super) fn options() -> impl Strategy<Value = JobOptions> {
                 restart,
                 // Workers are not told.
                 failover: weir_graph::config::FailoverStrategy::Region,
+                autoscaler: JobOptions::read(&Default::default(), &mut Vec::new()).autoscaler,
+                rescale_timeout: None,
                 budget,
                 has_provenance: batch_rows % 2 == 0,
                 letters: Default::default(),

@@ -153,9 +153,11 @@ impl Master {
                 let needed = job.plan.slots_needed();
                 let room = self.context.cluster.room_for(self.id);
                 if needed > room {
+                    self.context.cluster.want_slots(self.id, needed);
                     let why = failure::waiting_for(needed, room);
                     return drop(reply.send(Err(format!("the job {why}: start more workers first"))));
                 }
+                self.set_rescale_deadline(job.plan.options.parallelism);
                 self.ask(CheckpointRequest::Rescale(Box::new(job), reply));
             }
         }

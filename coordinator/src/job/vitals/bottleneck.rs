@@ -41,6 +41,15 @@ pub(super) fn bottleneck(vertices: &[VertexDetails]) -> Option<&VertexDetails> {
     last(is_saturated).or_else(|| last(|task| task.busy + task.back_pressured - load(task) >= MOST))
 }
 
+/// An operator as the subject of a sentence.
+pub(in crate::job) fn step_name(uid: &str, kind: &str, role: &str) -> String {
+    match (role, kind) {
+        (SINK, _) => format!("the sink `{uid}`"),
+        (_, "call") => format!("the function of `{uid}`"),
+        _ => format!("`{uid}`"),
+    }
+}
+
 fn blame(vertex: &VertexDetails) -> String {
     let Some((index, task)) = tasks(vertex).find(|(_, task)| is_saturated(task)) else {
         return format!("`{}` waits for memory, its state or the next task", vertex.name);
@@ -48,9 +57,7 @@ fn blame(vertex: &VertexDetails) -> String {
     let all = operators(vertex);
     let slowest = all.iter().zip(&vertex.roles).zip(&task.time_shares).max_by(|a, b| a.1.total_cmp(b.1));
     let step = match (slowest.filter(|(_, share)| **share >= MOST || task.busy < MOST), all) {
-        (Some(((slow, role), _)), _) if role == SINK => format!("the sink `{}`", slow.operator),
-        (Some(((slow, _), _)), _) if slow.kind == "call" => format!("the function of `{}`", slow.operator),
-        (Some(((slow, _), _)), _) => format!("`{}`", slow.operator),
+        (Some(((slow, role), _)), _) => step_name(&slow.operator, &slow.kind, role),
         (None, [first, .., last]) => format!("the chain from `{}` to `{}`", first.operator, last.operator),
         (None, _) => format!("`{}`", vertex.name),
     };

@@ -47,7 +47,7 @@ pub(super) fn cause(failure: Option<&Failure>) -> String {
     }
 }
 
-pub(super) fn span(ms: i64) -> String {
+pub(in crate::job) fn span(ms: i64) -> String {
     match ms.max(0) / 1000 {
         seconds @ ..120 => format!("{seconds} s"),
         seconds @ ..7200 => format!("{} min", seconds / 60),

@@ -18,8 +18,10 @@ use std::collections::VecDeque;
 use weir_core::metric;
 use weir_proto::v1::{JobDetails, OperatorMetrics, Sample, VertexDetails, Vitals};
 
+pub(super) use self::bottleneck::step_name;
 pub(super) use self::delivery::{waits_for_checkpoints, withheld_sinks};
-pub(super) use self::rates::{EdgeRecord, RateWindow, of_vertex};
+pub(super) use self::finding::span;
+pub(super) use self::rates::{EdgeRecord, RateWindow, elapsed_ms, of_vertex, spent_ms};
 pub(super) use self::watch::Watch;
 
 /// Two of `VertexDetails.roles`.
@@ -29,6 +31,8 @@ const SINK: &str = "sink";
 const SAMPLE_INTERVAL_MS: i64 = 2000;
 /// An hour.
 const SAMPLES_MAX: usize = 1800;
+/// A minute.
+const COST_SAMPLES: usize = 30;
 
 /// A job at a glance. Its details come with the findings of its [`Watch`].
 pub(crate) fn vitals(job: &JobDetails, now_unix_ms: i64) -> Vitals {
@@ -39,6 +43,10 @@ pub(crate) fn vitals(job: &JobDetails, now_unix_ms: i64) -> Vitals {
         // An older coordinator has archived it.
         None => Vec::from_iter(losses::incomplete(job.dropped_records, 0)),
     };
+    if let Some(watched) = &job.vitals {
+        vitals.scaling = watched.scaling.clone().filter(|_| !has_ended);
+        vitals.cpu_s_per_million_records = watched.cpu_s_per_million_records;
+    }
     vitals.bottleneck_vertex_id = bottleneck::bottleneck(&job.vertices).map(|vertex| vertex.vertex_id);
     let (health, diagnosis) = diagnosis::diagnose(job, &vitals, now_unix_ms);
     Vitals { health: health.into(), diagnosis, ..vitals }
@@ -76,6 +84,12 @@ fn gauge(operator: &OperatorMetrics, name: &str) -> Option<f64> {
     operator.gauges.iter().find(|gauge| gauge.name == name).map(|gauge| gauge.value)
 }
 
+/// The least watermark, of the operators that have one and whose input has not ended.
+fn watermark_unix_ms(vertices: &[VertexDetails]) -> Option<i64> {
+    let all = vertices.iter().flat_map(operators).map(|operator| operator.watermark_in_unix_us);
+    all.filter(|at| ![i64::MIN, i64::MAX].contains(at)).min().map(|at| at.div_euclid(1000))
+}
+
 /// The last hour of a job.
 #[derive(Debug, Default)]
 pub(crate) struct Samples(VecDeque<Sample>);
@@ -102,7 +116,18 @@ impl Samples {
             busy: rates().map(|of| of.busy).fold(0.0, f64::max),
             back_pressured: rates().map(|of| of.back_pressured).fold(0.0, f64::max),
             state_bytes: state.fold(0, u64::saturating_add),
+            watermark_unix_ms: watermark_unix_ms(vertices),
+            late_records_per_s: rates().fold(0.0, |sum, of| sum + of.late_records_per_s),
+            cpu_cores: rates().try_fold(0.0, |sum, of| Some(sum + of.cpu_cores?)),
         });
+    }
+
+    /// CPU-seconds per million records, over the last minute.
+    pub(crate) fn cost(&self) -> Option<f64> {
+        let recent = || self.0.iter().rev().take(COST_SAMPLES);
+        let cores: f64 = recent().map(|sample| sample.cpu_cores).sum::<Option<f64>>()?;
+        let records: f64 = recent().map(|sample| sample.records_in_per_s).sum();
+        (records > 0.0).then(|| 1e6 * cores / records)
     }
 
     /// Those after a time, oldest first.

@@ -8,6 +8,9 @@ use weir_graph::JobPlan;
 use weir_graph::plan::Target;
 use weir_proto::v1::{EdgeDetails, OperatorMetrics, Rates, TaskMetrics, VertexDetails};
 
+use crate::job::counters;
+use crate::job::state::TaskState;
+
 /// Time between two reports that are kept.
 const STEP_MS: u64 = 1000;
 /// Reports that are kept. They span five seconds.
@@ -22,24 +25,31 @@ struct Report {
     elapsed_ms: u64,
     busy_ms: u64,
     back_pressured_ms: u64,
+    cpu_us: u64,
+    late_records: u64,
     /// Rows into and out of each operator, and its milliseconds.
     records: Vec<[u64; 3]>,
 }
 
-fn spent_ms(operator: &OperatorMetrics) -> u64 {
+fn late_records(metrics: &TaskMetrics) -> u64 {
+    counters::total(metrics.operators.iter().map(|operator| operator.late_records))
+}
+
+pub(in crate::job) fn spent_ms(operator: &OperatorMetrics) -> u64 {
     super::gauge(operator, metric::SPENT_TIME).unwrap_or_default() as u64
 }
 
-fn elapsed_ms(metrics: &TaskMetrics) -> u64 {
+pub(in crate::job) fn elapsed_ms(metrics: &TaskMetrics) -> u64 {
     metrics.busy_ms.saturating_add(metrics.idle_ms).saturating_add(metrics.back_pressured_ms)
 }
 
 impl RateWindow {
     /// The task has reported.
-    pub(in crate::job) fn add(&mut self, metrics: &TaskMetrics) {
+    pub(in crate::job) fn add(&mut self, state: TaskState, metrics: &TaskMetrics) {
         let elapsed_ms = elapsed_ms(metrics);
         // Before it runs, a task may not have restored its counters.
-        if elapsed_ms == 0
+        if state != TaskState::Running
+            || elapsed_ms == 0
             || self.0.back().is_some_and(|last| elapsed_ms.saturating_sub(last.elapsed_ms) < STEP_MS)
         {
             return;
@@ -50,7 +60,8 @@ impl RateWindow {
         let records =
             metrics.operators.iter().map(|of| [of.records_in, of.records_out, spent_ms(of)]).collect();
         let TaskMetrics { busy_ms, back_pressured_ms, .. } = *metrics;
-        self.0.push_back(Report { elapsed_ms, busy_ms, back_pressured_ms, records });
+        let (cpu_us, late_records) = (metrics.cpu_us(), late_records(metrics));
+        self.0.push_back(Report { elapsed_ms, busy_ms, back_pressured_ms, cpu_us, late_records, records });
     }
 
     /// The rates from the oldest report to `now`.
@@ -64,6 +75,8 @@ impl RateWindow {
             back_pressured: per_ms(now.back_pressured_ms, first.back_pressured_ms).min(1.0),
             records_in_per_s: operators().map(|(now, of)| 1e3 * per_ms(now.records_in, of[0])).collect(),
             records_out_per_s: operators().map(|(now, of)| 1e3 * per_ms(now.records_out, of[1])).collect(),
+            cpu_cores: now.cpu_us.map(|cpu_us| per_ms(cpu_us, first.cpu_us) / 1e3),
+            late_records_per_s: 1e3 * per_ms(late_records(now), first.late_records),
             time_shares: operators().map(|(now, of)| per_ms(spent_ms(now), of[2]).min(1.0)).collect(),
         })
     }
@@ -80,6 +93,8 @@ pub(in crate::job) fn of_vertex<'a>(subtasks: impl Iterator<Item = &'a Rates>) -
         Rates {
             busy: all.busy.max(one.busy),
             back_pressured: all.back_pressured.max(one.back_pressured),
+            cpu_cores: all.cpu_cores.zip(one.cpu_cores).map(|(sum, more)| sum + more),
+            late_records_per_s: all.late_records_per_s + one.late_records_per_s,
             ..all
         }
     })
@@ -136,6 +151,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn restored_counts_are_no_burst_of_records() {
+        let report = |busy_ms, records_in| TaskMetrics {
+            busy_ms,
+            cpu_us: Some(busy_ms * 250),
+            operators: vec![OperatorMetrics {
+                records_in,
+                late_records: records_in / 100,
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let mut window = RateWindow::default();
+        window.add(TaskState::Deploying, &report(30, 0));
+        window.add(TaskState::Running, &report(500, 30_200));
+        let rates = window.rates(&report(1500, 30_600)).expect("a second has passed");
+        assert_eq!(
+            (rates.records_in_per_s[0], rates.late_records_per_s, rates.cpu_cores),
+            (400.0, 4.0, Some(0.25))
+        );
+    }
+
+    #[test]
     fn rates_are_those_of_the_last_five_seconds() {
         // It is restored with a million rows, works for ten seconds, and then waits for room.
         let at = |second: u64| TaskMetrics {
@@ -149,7 +186,7 @@ mod tests {
         };
         let mut window = RateWindow::default();
         let mut rates = |second| {
-            window.add(&at(second));
+            window.add(TaskState::Running, &at(second));
             window.rates(&at(second)).map(|of| (of.busy, of.back_pressured, of.records_in_per_s[0]))
         };
         let all: Vec<_> = (1..=15).map(&mut rates).collect();

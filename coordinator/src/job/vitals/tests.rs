@@ -93,3 +93,19 @@ fn two_failed_checkpoints_in_a_row_are_an_alarm() {
     assert_eq!(health(&[InProgress, Failed, Failed, Completed]), Health::Bad);
     assert_eq!(health(&[Failed, Completed, Failed]), Health::Good);
 }
+
+#[test]
+fn samples_have_the_least_watermark_and_give_the_cost_of_the_last_minute() {
+    let mut vertices = [vertex(0, &[("in", "source"), ("window", "operator"), ("out", "sink")], &[CALM])];
+    for (index, at) in [i64::MIN, 9000, 7000].into_iter().enumerate() {
+        operator(&mut vertices[0].metrics, index).watermark_in_unix_us = at;
+    }
+    let mut samples = Samples::default();
+    let costs = [None, Some(2.0), Some(0.5)].map(|cores| {
+        vertices[0].rates.as_mut().expect("it has some").cpu_cores = cores;
+        (0..COST_SAMPLES).for_each(|_| samples.add(&vertices, 1));
+        samples.cost()
+    });
+    assert_eq!(costs, [None, Some(400_000.0), Some(100_000.0)], "of five records a second");
+    assert_eq!(samples.after(0)[0].watermark_unix_ms, Some(7));
+}

@@ -2,7 +2,7 @@
 //! behind the alerts both show these findings, so they agree.
 
 use weir_graph::JobPlan;
-use weir_proto::v1::{JobFinding, VertexDetails};
+use weir_proto::v1::{JobFinding, Scaling, VertexDetails};
 
 use super::failures::Streak;
 use super::finding::Kind;
@@ -22,13 +22,15 @@ pub(crate) struct Watch {
     holds: Holds,
     /// Sinks whose output no checkpoint will publish.
     pub(in crate::job) withheld_sinks: Vec<String>,
+    /// What the autoscaler advises, while the job runs.
+    pub(crate) scaling: Option<Scaling>,
     findings: Vec<JobFinding>,
 }
 
 impl Watch {
     pub(in crate::job) fn new(plan: &JobPlan) -> Self {
         let (streak, losses, holds) = (Streak::default(), Losses::new(plan), Holds::new(plan));
-        Watch { streak, losses, holds, withheld_sinks: Vec::new(), findings: Vec::new() }
+        Watch { streak, losses, holds, withheld_sinks: Vec::new(), scaling: None, findings: Vec::new() }
     }
 
     /// Another attempt begins, maybe with another plan.

@@ -19,6 +19,7 @@ const KEY_SECTIONS: &[(&str, &[&str])] = &[
     ("S3", &["s3."]),
     ("Restarts", &["restart-strategy.", "jobmanager."]),
     ("Dead letters", &["dead-letters."]),
+    ("Autoscaler", &["job.autoscaler."]),
     ("RocksDB", &["state.backend.rocksdb."]),
 ];
 
