@@ -249,9 +249,9 @@ operators:
     assert.equal(await page.getByText("were carried out").count(), 0);
   });
 
-  it("gives a status the same look, whichever is more frequent", async () => {
+  it("gives a status the same look, whichever others there are", async () => {
     const looks = [];
-    for (const statuses of [["loading", "loading", "delivered"], ["delivered", "delivered", "loading"]]) {
+    for (const statuses of [["driving", "driving", "loading"], ["delivered", "delivered", "driving"]]) {
       const path = join(cluster.directory, `${statuses[0]}.csv`);
       writeFileSync(path, `id,lat,lon,status\n${statuses.map((status, at) => `${at},5${at},9,${status}\n`).join("")}`);
       const id = await cluster.run(JSON.stringify({ name: statuses[0], operators: [
@@ -260,7 +260,7 @@ operators:
       ] }));
       await open(`/jobs/${id}/map`);
       await see(`${statuses[0]} 2`);
-      looks.push(await page.locator(".statuses label", { hasText: "loading" }).locator("i").evaluate((mark) => mark.outerHTML));
+      looks.push(await page.locator(".statuses label", { hasText: "driving" }).locator("i").evaluate((mark) => mark.outerHTML));
       await cluster.json("POST", `/api/jobs/${id}/cancel`);
     }
     assert.equal(looks[0], looks[1]);

@@ -9,6 +9,7 @@ import { Card, colour, useTheme } from "../parts";
 
 const HEIGHT = 150;
 const DAY_MS = 86_400_000;
+const TIME_STEPS_MS = [1, 5, 15, 60, 300, 900, 3600, 21_600].map((seconds) => seconds * 1000).concat([1, 5, 30, 100, 365, 3650, 36_500, 3e6].map((days) => days * DAY_MS));
 
 interface Props { title: string; samples: Sample[]; series: [label: string, field: keyof Sample][]; format(value: number): string; max?: number; isTime?: boolean }
 
@@ -32,7 +33,7 @@ export function Chart({ title, samples, series, format, max, isTime }: Props): J
       scales: { y: { range: (_, least, most) => (isTime ? [least - 2000, most + 2000] : [0, max ?? (most * 1.1 || 1)]) } },
       axes: [
         { ...axis, size: 26, space: 80, grid: { show: false }, values: (_, times) => times.map(clock) },
-        { ...axis, size: isTime ? 78 : 62, grid: { stroke: colour("line"), width: 1 }, values: (_, values) => (isTime ? ticksOfTimes(values) : values.map(format)) },
+        { ...axis, size: 62, ...(isTime && { size: 78, space: 16, incrs: TIME_STEPS_MS }), grid: { stroke: colour("line"), width: 1 }, values: (_, values) => (isTime ? ticksOfTimes(values) : values.map(format)) },
       ],
       series: [
         { label: "Time", value: (_, seconds) => clock(seconds) },

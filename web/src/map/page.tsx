@@ -22,7 +22,8 @@ const FENCES_PAUSE_MS = 15_000;
 /** The look of each status. It follows from its name, so it is the same at each visit. Of two that would look alike, the later name gives way. */
 function looks(statuses: string[]): { tone: string; shape: Shape; isUrgent: boolean }[] {
   const plain: string[] = [];
-  statuses.filter((name) => !URGENT.test(name)).sort().forEach((name, index) => {
+  // Every legend has the empty status, mostly unused, so that one chooses last.
+  statuses.filter((name) => name && !URGENT.test(name)).sort().concat("").forEach((name, index) => {
     // All tones are used before one repeats.
     const first = index - (index % TONES.length);
     let at = [...name].reduce((hash, letter) => (hash * 31 + letter.codePointAt(0)!) % 727, 0);
