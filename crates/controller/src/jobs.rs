@@ -13,7 +13,7 @@ use crate::resource::{WeirJob, apply_request, owner, unused_restore_path};
 use crate::status::{ACCEPTED, JobStatus, READY, STABLE, Verdict, listed};
 
 const LOST: &str = "the coordinators no longer know this job, and a start without its state would repeat or \
-                    skip rows: set spec.restorePath to its newest checkpoint, or create the resource anew";
+                    skip rows: set spec.restorePath to its newest checkpoint";
 const DELETING: &str = "the job stops at a checkpoint and publishes it; `weir info` shows what it waits for";
 
 /// The named jobs of a cluster, and their runs.

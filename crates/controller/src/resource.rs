@@ -40,7 +40,7 @@ pub(crate) fn owner(resource: &WeirJob) -> v1::JobOwner {
 /// A path stays in the spec after its use, and coordinators that have lost the job would rewind to it.
 pub(crate) fn unused_restore_path(resource: &WeirJob) -> &str {
     let path = &resource.spec.restore_path;
-    if resource.status.as_ref().is_some_and(|status| status.restored_from == *path) { "" } else { path }
+    if resource.status.as_ref().is_some_and(|status| status.restored_from.contains(path)) { "" } else { path }
 }
 
 /// It has the text and no plan, since planning can run the user's code.

@@ -16,6 +16,7 @@ pub(crate) const READY: &str = "Ready";
 /// The spec's revision has passed its probation.
 pub(crate) const STABLE: &str = "Stable";
 const RETRY: &str = "change the job, or raise spec.retry";
+const RESTORE_PATHS_MAX: usize = 100;
 const MESSAGE_CHARS_MAX: usize = 4096;
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -31,8 +32,8 @@ pub(crate) struct JobStatus {
     alarm: String,
     /// `spec.retry` of that spec.
     pub(crate) retry: i64,
-    /// The last `spec.restorePath` that the job has started from.
-    pub(crate) restored_from: String,
+    /// The last values of `spec.restorePath` that the job has started from.
+    pub(crate) restored_from: Vec<String>,
     conditions: Vec<Condition>,
 }
 
@@ -94,8 +95,9 @@ impl JobStatus {
     }
 
     pub(crate) fn note_start(&mut self, spec: &JobSpec) {
-        if !spec.restore_path.is_empty() {
-            self.restored_from.clone_from(&spec.restore_path);
+        if !spec.restore_path.is_empty() && !self.restored_from.contains(&spec.restore_path) {
+            self.restored_from.insert(0, spec.restore_path.clone());
+            self.restored_from.truncate(RESTORE_PATHS_MAX);
         }
     }
 

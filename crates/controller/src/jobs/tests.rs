@@ -144,6 +144,9 @@ fn job_that_the_cluster_has_lost_does_not_start_without_state() {
     (resource.metadata.generation, resource.spec.restore_path) = (Some(9), "/new".to_owned());
     declare(&resource, &empty, Timestamp::MAX).now_or_never();
     assert_eq!(empty.applied.take()[0].restore_path, "/new");
+    round(&mut resource, &running());
+    resource.spec.restore_path = "/old".to_owned();
+    assert_eq!(apply_request(&resource).restore_path, "");
 }
 
 #[test]

@@ -87,7 +87,7 @@ spec:
                 declaredRevision: {type: integer, format: int32, minimum: 0, description: The revision of the last accepted spec.}
                 jobId: {type: string, description: The id of the present or last run.}
                 statePath: {type: string, description: The checkpoint that a job without a run goes on from.}
-                restoredFrom: {type: string, description: The last restorePath that the job has started from.}
+                restoredFrom: {type: array, items: {type: string}, description: The paths that the job has started from.}
                 alarm: {type: string, description: "What needs a person, like a rollback and its cause."}
                 retry: {type: integer, format: int64, description: The retry of the last accepted spec.}
                 conditions:
