@@ -139,7 +139,7 @@ fn ended_job_starts_again_from_its_text_after_a_change_of_leader() {
     cluster.restart(leader);
     let rest = Rest::of(&cluster.coordinators[(cluster.leader() + 1) % 3], "");
 
-    let (text, parameters) = ([TABLES, INSERT].concat(), json!({"keys": "20", "parallelism.default": "2"}));
+    let (text, parameters) = ([TABLES, INSERT].join("\n"), json!({"keys": "20", "parallelism.default": "2"}));
     let document = json!({"language": "sql", "text": text, "parameters": parameters});
     assert_eq!(rest.get(&format!("jobs/{job}/document")), document);
     assert_eq!(rest.status(&format!("jobs/{job}/rows?vertex_id=0&target_vertex_id=1")), 409);
