@@ -15,10 +15,14 @@ macro_rules! writers {
 }
 
 writers! {
+    apply_outcome: ApplyOutcome, "APPLY_OUTCOME_";
     checkpoint_status: CheckpointStatus, "CHECKPOINT_STATUS_";
     health: Health, "HEALTH_";
     job_state: JobState, "JOB_STATE_";
+    named_job_phase: NamedJobPhase, "NAMED_JOB_PHASE_";
+    revision_status: RevisionStatus, "REVISION_STATUS_";
     role: TokenRole, "TOKEN_ROLE_";
+    state_fate: StateFate, "STATE_FATE_";
     task_state: TaskState, "TASK_STATE_";
     worker_state: WorkerState, "WORKER_STATE_";
 }

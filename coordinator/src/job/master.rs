@@ -49,6 +49,7 @@ use super::orders::{CheckpointRequest, Orders, Reply, RescaleResult, TakenCheckp
 use super::plans::Plans;
 use super::publishing::Publishing;
 use super::record::JobRecord;
+use super::regression::BadShares;
 use super::rejections::RejectionWatch;
 use super::restore::Restore;
 use super::retention::Retention;
@@ -75,6 +76,7 @@ pub(crate) const MAILBOX_MAX: usize = 1024;
 
 /// A mailbox message: what workers and users tell the master of a job.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "the mailbox is bounded, and mostly empty")]
 pub(crate) enum JobMessage {
     /// A worker reports that the state of a task has changed.
     TaskChanged(WorkerId, v1::TaskStateChanged),
@@ -219,6 +221,8 @@ pub(crate) struct Master {
     /// Watches how many records are bad, if the job has an error budget.
     budget: Option<BudgetWatch>,
     rejections: RejectionWatch,
+    /// Those of the checkpoint that this master began with, during a probation.
+    shares_before: Option<BadShares>,
     pace: Pace,
     scaling: Scaling,
     switched_off: SwitchedOff,
@@ -283,6 +287,7 @@ impl Master {
             poison: PoisonRecords::default(),
             budget: options.budget.map(BudgetWatch::new),
             rejections: RejectionWatch::default(),
+            shares_before: None,
             pace: Pace::default(),
             scaling: Scaling::new(id, context.cluster.clone()),
             unjudged_count: 0,

@@ -22,6 +22,7 @@ pub(crate) mod preflight;
 pub mod publication;
 mod publishing;
 pub(crate) mod record;
+mod regression;
 mod rejections;
 mod remains;
 pub(crate) mod replacing;

@@ -9,7 +9,9 @@ use crate::job::master::CoordinatorContext;
 use crate::job::submit::discarded_uid;
 
 /// The settings by which a source chooses its splits. It forgets its position in those that it loses.
-const CHOOSING: [&str; 3] = ["path", "topic", "topic_pattern"];
+const CHOOSING: [&str; 4] = ["path", "table_path", "topic", "topic_pattern"];
+/// With [`LOCATING`], those by which a sink says where it writes.
+const TARGETING: [&str; 2] = ["table_path", "commands"];
 
 /// Why `before` could not take the state back from `after`; empty if it could.
 pub(super) async fn one_way(before: JobPlan, after: JobPlan, context: &CoordinatorContext) -> String {
@@ -42,8 +44,8 @@ fn obstacle(before: &JobPlan, after: &JobPlan, catalog: &dyn Catalog) -> Option<
     {
         return Some(format!("source '{}' would lose its position, and read rows again", source.uid));
     }
-    if let Some(sink) = operators(after, PlannedRole::Sink).find(|of| has_moved(of, &LOCATING) == Some(true))
-    {
+    let places = [&LOCATING[..], &TARGETING].concat();
+    if let Some(sink) = operators(after, PlannedRole::Sink).find(|of| has_moved(of, &places) == Some(true)) {
         return Some(format!("the old place of '{}' would lack the rows since the change", sink.uid));
     }
     let problem = verdicts(after, before, catalog).into_iter().flat_map(|verdict| verdict.problems).next()?;

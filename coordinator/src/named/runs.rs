@@ -39,8 +39,11 @@ pub(super) fn look(book: &Book, table: &JobTable) -> Seen {
 }
 
 fn in_words(failure: &v1::Failure) -> String {
-    let place = if failure.operator.is_empty() { String::new() } else { format!("'{}': ", failure.operator) };
-    format!("{place}{} [{}]", failure.chain.join(": "), failure.code)
+    let (text, place) = (failure.chain.join(": "), format!("'{}'", failure.operator));
+    match failure.operator.is_empty() || text.contains(&place) {
+        true => format!("{text} [{}]", failure.code),
+        false => format!("{place}: {text} [{}]", failure.code),
+    }
 }
 
 fn checkpoints_fail(record: &JobRecord) -> Option<&v1::JobEvent> {

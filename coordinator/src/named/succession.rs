@@ -43,7 +43,7 @@ pub(crate) struct Succession {
 pub(crate) struct Rejection {
     pub(crate) problems: Vec<Problem>,
     pub(crate) verdicts: Vec<v1::StateVerdict>,
-    /// The store has not answered.
+    /// The store has not answered, or slots are missing.
     pub(crate) may_pass: bool,
 }
 
@@ -86,7 +86,8 @@ pub(crate) async fn examine_revision(
                 context.cluster.want_slots(id, needed);
             }
             let reason = format!("the job {}: start more workers first", failure::waiting_for(needed, room));
-            return Err(whole_job(PARALLELISM, reason).into());
+            // A leader that was just elected knows no workers yet.
+            return Err(Rejection { may_pass: true, ..whole_job(PARALLELISM, reason).into() });
         }
     }
     let has_predecessor = book.state.writer > 0 || book.run.is_some();

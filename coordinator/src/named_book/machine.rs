@@ -25,7 +25,7 @@ const FIRST_CHECKPOINT_MS: i64 = 3_000;
 /// Savepoints that a job remembers to have started from.
 const SAVEPOINTS_MAX: usize = 20;
 const CAUSE_BYTES_MAX: usize = 2000;
-const DELAYED: &str = "the job waits for its checkpoint store";
+const DELAYED: &str = "the next run has to wait";
 
 /// What the leader knows of the job of a run.
 #[derive(Clone, Debug)]
@@ -115,7 +115,7 @@ pub(crate) enum Event {
     Cuts(u32),
     /// The checkpoint of the cut for this revision has failed, and the run goes on.
     CutFailed(u32, String),
-    /// The state cannot be read now.
+    /// The target cannot start yet.
     Delayed(String),
     /// This revision cannot start.
     Refused(u32, String),
@@ -330,7 +330,7 @@ impl Book {
             }
             Event::Submitted(id) => {
                 self.run.iter_mut().for_each(|run| run.job_id = id.to_string());
-                self.edit(running, |of| of.shown.job_id = id.to_string());
+                self.edit(running, |of| (of.shown.job_id, of.shown.pause_ms) = (id.to_string(), 0));
                 (self.last_started, self.run_key) = (running, self.run_key.wrapping_add(1));
             }
             Event::NotSubmitted => self.run = None,
@@ -441,15 +441,16 @@ impl Book {
         let is_on_probation = revision.is_some();
         self.mark_failed(number, &cause);
         let fallback = is_on_probation.then(|| self.fallback(self.state.writer));
-        let alarm = match fallback.filter(|fallback| ![0, number].contains(fallback)) {
-            _ if number != self.target => return,
-            Some(fallback) => {
-                self.target = fallback;
-                format!("revision {number} has failed, and is rolled back to revision {fallback}")
-            }
-            None if had_previous => format!("revision {number} has failed, and cannot be rolled back"),
-            None => format!("revision {number} has failed"),
-        };
+        let alarm =
+            match fallback.filter(|fallback| *fallback > 0 && self.status(*fallback) != Status::Failed) {
+                _ if number != self.target => return,
+                Some(fallback) => {
+                    self.target = fallback;
+                    format!("revision {number} has failed, and is rolled back to revision {fallback}")
+                }
+                None if had_previous => format!("revision {number} has failed, and cannot be rolled back"),
+                None => format!("revision {number} has failed"),
+            };
         self.raise(alarm, cause);
     }
 

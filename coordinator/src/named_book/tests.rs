@@ -166,6 +166,10 @@ fn rollback_passes_over_a_revision_that_has_failed() {
     let mut job = Model::running();
     job.apply("b").settle().checkpoint().settle().end(Ending::Failed(String::new())).apply("c");
     assert_eq!(job.settle().restart(3).settle().starts[2..], [(3, 3), (1, 3)]);
+
+    let mut job = Model::running();
+    job.apply("wide").settle().checkpoint().restart(3).settle().apply("wider").settle().restart(3).settle();
+    assert_eq!(job.book.target, 3, "there is no good one to go back to");
 }
 
 #[test]

@@ -110,7 +110,8 @@ mod tests {
         let read = |text: &str| read_job_file(text, &BTreeMap::new(), &catalog);
         let graph = read(r#"{"operators": [{"uid": "a", "kind": "datagen", "rate": 5}]}"#).unwrap();
         assert_eq!(graph.name, "");
-        let named = read("# mine\noperators:\n  - rate: 5\n    kind: datagen\n    uid: a\nname: n\n").unwrap();
+        let named =
+            read("# mine\noperators:\n  - rate: 5\n    kind: datagen\n    uid: a\nname: n\n").unwrap();
         assert_eq!(named, v1::JobGraph { name: "n".to_owned(), ..graph });
         assert!(read("name: n\noperators: ]").unwrap_err()[0].field.starts_with("job.yaml:2:"));
     }

@@ -71,8 +71,11 @@ pub async fn stop(options: &StopOptions) -> anyhow::Result<()> {
     if !request.savepoint {
         let named = NamedJobs::connect(&options.job.target.coordinator).await?.list().await?;
         api::stop(&mut client, request).await?;
-        if let Some(job) = named.iter().find(|job| job.job_id == job_id && !options.drain) {
-            line(&format!("Suspending '{0}' with its state: `weir resume {0}` starts it again.", job.name));
+        if let Some(job) = named.iter().find(|job| job.job_id == job_id) {
+            line(&match options.drain {
+                true => format!("Draining '{}', which finishes and keeps no state.", job.name),
+                false => format!("Suspending '{0}' with its state: `weir resume {0}` starts it.", job.name),
+            });
             return Ok(());
         }
         line(&format!(

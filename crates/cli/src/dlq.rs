@@ -44,8 +44,7 @@ pub async fn run_at(command: DlqCommand, coordinator: &str) -> anyhow::Result<()
     earlier.retain(|other| other.name == prefix && other.job_id != job_id);
     if !earlier.is_empty() {
         warning(&format!("Earlier runs of '{prefix}' keep their own letters: `weir list` has their ids."));
-    }
-    if kept.count < job.dropped_records {
+    } else if kept.count < job.dropped_records {
         warning(&format!(
             "Only {} of {} letters are in {}: see 'dead-letters.keep' in docs/jobs/dead-letters.md.",
             number(kept.count),

@@ -20,7 +20,9 @@ use crate::check;
 use crate::output::{duration_ms, line, warning};
 
 pub(crate) fn commands() -> Vec<clap::Command> {
-    NamedCommand::augment_subcommands(clap::Command::new("weir")).get_subcommands().cloned().collect()
+    let all = NamedCommand::augment_subcommands(clap::Command::new("weir"));
+    // Their own places in the help would mix them with the first of the others.
+    all.get_subcommands().map(|command| command.clone().display_order(None)).collect()
 }
 
 pub(crate) fn has_command(name: &str) -> bool {

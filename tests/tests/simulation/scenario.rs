@@ -294,12 +294,7 @@ impl Scenario {
             Kind::LastBarriers => {
                 Scenario { job: Job::Endings, orders: at_times(&[Order::StopAndResume], 3), ..calm }
             }
-            Kind::Upgrades => Scenario {
-                coordinators: &COORDINATORS[..3],
-                job: draw(&[Job::Windows, Job::Forward, Job::Pairs, Job::Endings]),
-                failures: at_places(&fail_point::ALL, below(3)),
-                ..calm
-            },
+            Kind::Upgrades => Scenario::upgrades(calm),
             Kind::StopHangs => Scenario { job: Job::Endings, ..calm },
             Kind::Idleness => Scenario {
                 job: Job::Idling,
@@ -345,6 +340,15 @@ impl Scenario {
             last_faults: Vec::new(),
             is_troubled_at_once: false,
             loader: None,
+        }
+    }
+
+    fn upgrades(calm: Scenario) -> Scenario {
+        Scenario {
+            coordinators: &COORDINATORS[..3],
+            job: draw(&[Job::Windows, Job::Forward, Job::Pairs, Job::Endings]),
+            failures: at_places(&fail_point::ALL, below(3)),
+            ..calm
         }
     }
 

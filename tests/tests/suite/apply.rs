@@ -1,5 +1,7 @@
 //! `weir apply` and its commands, as a user gives them, between topics and files that others read.
 
+#![allow(clippy::unwrap_used, reason = "the helpers of tests")]
+
 use std::ops::Range;
 use std::path::PathBuf;
 
@@ -28,7 +30,13 @@ operators:
     rate: 300
     schema: [id BIGINT]
     fields: {id: {kind: sequence, start: 0, end: 9999999}}
-  - {uid: keys, kind: project, input: numbers, columns: [id, id AS key]}
+  - uid: times
+    kind: watermark
+    input: numbers
+    column: time
+    time: from_epoch_millis(id)
+    max_out_of_orderness: 0 s
+  - {uid: keys, kind: project, input: times, columns: [time, id, id AS key]}
   - {uid: firsts, kind: first_by_key, input: keys, key: [key], processing_time: true}
   - {uid: ids, kind: project, input: firsts, columns: [id]}
   - {uid: out, kind: file_sink, input: ids, path: OUT, format: csv, header: false}
@@ -160,6 +168,16 @@ fn script_is_upgraded_and_rolled_back_with_each_row_once() {
     site.until("revision 5 has failed, and cannot be rolled back");
     says(site.apply(&[("id INT", "id BIGINT")], &[]), "Revision 6 runs");
     has_rows(400);
+}
+
+#[test]
+fn revision_that_rejects_every_record_is_rolled_back_before_it_drops_one() {
+    let site = Site::new("orders.yaml", &JOB.replace("300 ms", "1 min"));
+    says(site.apply(&[], &[]), "Revision 1 runs");
+    let wrong = ("columns: [id]", "columns: [\"CAST('x' || CAST(id AS STRING) AS BIGINT) AS id\"]");
+    refuses(site.apply(&[wrong], &[]), "is rolled back to revision 1: 'ids': ");
+    says(site.run("suspend orders"), "suspended");
+    assert!(site.exact_rows() > 0);
 }
 
 #[test]

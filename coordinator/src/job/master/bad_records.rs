@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use weir_checkpoint::TaskState as KeptState;
+use weir_checkpoint::{Manifest, TaskState as KeptState};
 use weir_core::ErrorDomain;
 use weir_graph::JobPlan;
 use weir_graph::config::{BudgetAction, costs_data};
@@ -24,6 +24,7 @@ use crate::job::counters;
 use crate::job::failure;
 use crate::job::lifecycle::{Event, Stage};
 use crate::job::orders::CheckpointRequest;
+use crate::job::regression::BadShares;
 use crate::job::rejections::Rejection;
 use crate::job::state::{TaskKey, TaskState};
 use crate::meta::AcceptedOrder;
@@ -143,6 +144,21 @@ impl Master {
             return false;
         }
         let judged = self.rejections.judge(&self.record.lock(), self.now());
+        self.fail_for(judged)
+    }
+
+    /// Fails a revision on probation in place of a checkpoint that would drop most of its records.
+    pub(super) fn fail_if_regressed(&mut self, manifest: &Manifest) -> bool {
+        if self.budget.is_some() || self.job.is_interim() || !self.record.lock().is_on_probation {
+            return false;
+        }
+        let restored = || self.restore.manifest().map(BadShares::of).unwrap_or_default();
+        let judged =
+            BadShares::of(manifest).regression_since(self.shares_before.get_or_insert_with(restored));
+        self.fail_for(judged)
+    }
+
+    fn fail_for(&mut self, judged: Option<Rejection>) -> bool {
         let Some(Rejection { operator, sentence }) = judged else { return false };
         let failure = self.failure(ALL_REJECTED, ErrorDomain::User, sentence);
         self.accepts(Event::Broken(v1::Failure { operator: operator.0, ..failure }))

@@ -229,6 +229,9 @@ impl Master {
             Ok(manifest) => Arc::new(manifest),
             Err(failure) => return self.checkpoint_failed(failure),
         };
+        if self.fail_if_regressed(&manifest) {
+            return;
+        }
         self.discovery.taken(&self.job, &manifest, &self.background);
         if kind == CheckpointKind::Checkpoint {
             return self.write_manifest(manifest);
