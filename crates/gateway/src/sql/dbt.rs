@@ -3,7 +3,7 @@
 //! and write its rows again.
 
 use weir_client::jobs::{is_terminal, state_name};
-use weir_proto::v1::JobState;
+use weir_proto::v1::{JobState, JobSummary};
 use weir_sql::PreparedJob;
 use weir_sql::settings::JOB_NAME;
 
@@ -13,6 +13,8 @@ use crate::error::{ApiError, Result};
 /// What the adapter writes into the statement of such a model.
 const HINT: &str = "/** upgrade_mode('savepoint') */";
 const RETENTION: &str = "execution.checkpointing.externalized-checkpoint-retention";
+/// Ended jobs that a coordinator lists.
+const ENDED_JOBS_MAX: usize = 1000;
 const OTHER_START: &str =
     "to start from another savepoint or none, run it once with upgrade_mode 'stateless'";
 
@@ -28,7 +30,14 @@ pub(super) async fn prepare_restore(
         return Ok(given);
     }
     job.job.config.entry(RETENTION.to_owned()).or_insert("RETAIN_ON_CANCELLATION".into());
-    match last_state(cluster, &job.job.name).await? {
+    let jobs = cluster.summaries().await?;
+    if given.is_empty() && may_be_forgotten(&jobs, &job.job.name) {
+        return Err(ApiError::conflict(format!(
+            "the cluster may have forgotten the last job of the model '{}': {OTHER_START}",
+            job.job.name
+        )));
+    }
+    match last_state(cluster, jobs, &job.job.name).await? {
         // A path in a model's file stays there for all later runs.
         Some(last) if !given.is_empty() && given != last => Err(ApiError::conflict(format!(
             "the model has newer state in {last}: remove execution.savepoint.path, or, {OTHER_START}"
@@ -37,15 +46,21 @@ pub(super) async fn prepare_restore(
     }
 }
 
+/// Whether a model that seems new could have had a job, which a full archive has dropped.
+fn may_be_forgotten(jobs: &[JobSummary], name: &str) -> bool {
+    let ended_count = jobs.iter().filter(|job| is_terminal(job.state())).count();
+    ended_count >= ENDED_JOBS_MAX && jobs.iter().all(|job| job.name != name)
+}
+
 /// The newest state that a job of this name has left; `None` if none has had any.
 ///
 /// **Errors**: such a job still runs, or its state is gone.
-async fn last_state(cluster: &Cluster, name: &str) -> Result<Option<String>> {
+async fn last_state(cluster: &Cluster, jobs: Vec<JobSummary>, name: &str) -> Result<Option<String>> {
     let refused = |why: String| Err(ApiError::conflict(format!("the model '{name}' {why}")));
     let is_gone = || refused(format!("has left no state: {OTHER_START}"));
     // The submission of a job that ended before its first checkpoint. It names the job that it went on from.
     let mut origin: Option<String> = None;
-    for summary in cluster.summaries().await?.into_iter().filter(|job| job.name == name) {
+    for summary in jobs.into_iter().filter(|job| job.name == name) {
         let (job_id, state) = (&summary.job_id, summary.state());
         if !is_terminal(state) || state == JobState::Suspended {
             return refused(format!("is {} as job {job_id}: run dbt again", state_name(state)));
@@ -68,4 +83,18 @@ async fn last_state(cluster: &Cluster, name: &str) -> Result<Option<String>> {
         return if is_newest { Ok(Some(path)) } else { is_gone() };
     }
     if origin.is_some() { is_gone() } else { Ok(None) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_model_is_new_only_while_the_archive_has_room() {
+        let ended =
+            JobSummary { name: "known".into(), state: JobState::Finished.into(), ..Default::default() };
+        let jobs = vec![ended; ENDED_JOBS_MAX];
+        assert!(may_be_forgotten(&jobs, "other"));
+        assert!(!may_be_forgotten(&jobs, "known") && !may_be_forgotten(&jobs[1..], "other"));
+    }
 }
