@@ -38,7 +38,10 @@ impl FunctionService for Importer {
         function.remove("client.executable");
         let factory = self.registry.callees().0.get(provider_of(&function)).cloned();
         let factory = factory.ok_or_else(|| Status::failed_precondition("it has no such functions"))?;
-        factory.preflight(&function).await.map_err(|_| Status::failed_precondition("it does not allow that"))?;
+        factory
+            .preflight(&function)
+            .await
+            .map_err(|_| Status::failed_precondition("it does not allow that"))?;
         let turn = Arc::clone(&self.turns).acquire_owned().await;
         let import = weir_blocking::spawn(move || {
             // The import goes on if the leader gives up, and keeps its turn.

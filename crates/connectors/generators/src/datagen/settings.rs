@@ -29,7 +29,9 @@ impl DatagenSettings {
 }
 
 fn read_rules(settings: &Settings<'_>, schema: &Schema) -> Vec<Rule> {
-    read_fields(settings, schema, |given, field| given.map(|given| read_rule(given, field)).unwrap_or_default())
+    read_fields(settings, schema, |given, field| {
+        given.map(|given| read_rule(given, field)).unwrap_or_default()
+    })
 }
 
 /// The rules for the fields of a row, or the one for the items of an array.

@@ -104,7 +104,9 @@ impl Rule {
                 lists.close();
             }
             ColumnBuilder::Row(rows) => {
-                for (index, field) in rows.columns.iter_mut().enumerate() { self.push_part(index, field, random, row); }
+                for (index, field) in rows.columns.iter_mut().enumerate() {
+                    self.push_part(index, field, random, row);
+                }
                 rows.close();
             }
         }

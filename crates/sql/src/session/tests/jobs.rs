@@ -4,8 +4,9 @@ use expect_test::expect;
 
 use super::*;
 
-const ENDS: &str = "CREATE TABLE g (k INT, t TIMESTAMP(3), twice AS k * 2, WATERMARK FOR t AS t - INTERVAL '1' \
-    SECOND) WITH ('connector' = 'datagen'); CREATE TABLE o (v STRING) WITH ('connector' = 'blackhole');\n";
+const ENDS: &str = "CREATE TABLE g (k INT, t TIMESTAMP(3), twice AS k * 2, WATERMARK FOR t AS t - \
+    INTERVAL '1' SECOND) WITH ('connector' = 'datagen'); \
+    CREATE TABLE o (v STRING) WITH ('connector' = 'blackhole');\n";
 const INSERT: &str = "INSERT INTO o SELECT 'a' FROM g;\n";
 
 fn declared(script: &str) -> Checked<PreparedJob> {
