@@ -74,8 +74,14 @@ const NEW_SETTINGS: &[(&str, &[&str])] = &[
 ];
 
 /// How the configuration keys begin that it lacks.
-const NEW_KEYS: &[&str] =
-    &["dead-letters.fail-on-first", "dead-letters.keep.", "table.exec.state.", rocksdb::PREFIX];
+const NEW_KEYS: &[&str] = &[
+    "dead-letters.fail-on-first",
+    "dead-letters.keep.",
+    "execution.rescale.",
+    "job.autoscaler.",
+    "table.exec.state.",
+    rocksdb::PREFIX,
+];
 
 /// The job without the conditions that are pushed into its sources, and without its keys for RocksDB, if the
 /// cluster has an older process. They only save work.
