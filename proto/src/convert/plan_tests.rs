@@ -98,9 +98,9 @@ fn every_configuration_key_is_spelled() {
     options.checkpoints.store.extend(encryption.map(|(key, value)| (key.to_owned(), value.to_owned())));
     let spelled: Vec<String> = options_to_config(&options).into_keys().collect();
     // Of the restart strategies only the keys of the chosen one are, and workers get no failover strategy
-    // and no key of the planner. Those of RocksDB have no default to spell.
+    // and no key of the planner or of scaling. Those of RocksDB have no default to spell.
     let is_spelled = |name: &str| {
-        !["fixed-delay.", "failure-rate.", "failover-strategy", "-ttl", "rocksdb"]
+        !["fixed-delay.", "failure-rate.", "failover-strategy", "-ttl", "rocksdb", "autoscaler.", "rescale."]
             .iter()
             .any(|part| name.contains(part))
     };
