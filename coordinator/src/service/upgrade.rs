@@ -77,6 +77,7 @@ const NEW_SETTINGS: &[(&str, &[&str])] = &[
 const NEW_KEYS: &[&str] = &[
     "dead-letters.fail-on-first",
     "dead-letters.keep.",
+    "execution.batch.target-time",
     "execution.rescale.",
     "job.autoscaler.",
     "table.exec.state.",

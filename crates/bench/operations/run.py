@@ -73,6 +73,7 @@ def overload(cluster: Cluster, feed: Feed, _: ExitStack) -> Figures:
     python = subprocess.check_output([ROOT / "scripts/python-readers"], text=True).strip()
     feed.rate = 1000
     cluster.apply(f"""{feed.table} {DROPPED}
+        SET 'execution.batch.target-time' = '500 ms';
         SET 'python.files' = 'mine.py';
         SET 'python.executable' = '{python}';
         CREATE TEMPORARY FUNCTION slow AS 'mine.slow' LANGUAGE PYTHON;

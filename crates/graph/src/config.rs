@@ -105,6 +105,12 @@ const GENERAL: &[Key] = &[
         doc: "Target size of batches in sources and exchanges, in rows (1 to 65536).",
     },
     Key {
+        name: BATCH_TIME,
+        default: "",
+        doc: "How long the [functions](../jobs/operators/call.md#output) behind an endless source should \
+              take for one batch. `0` sets no limit. Unset, it is `0`, or `500 ms` with the autoscaler.",
+    },
+    Key {
         name: "execution.exchange.credit-bytes",
         default: "1048576",
         doc: "Bytes in flight per channel before the sender waits (1 to 1 GiB). One batch always passes, \
@@ -121,8 +127,8 @@ const GENERAL: &[Key] = &[
         default: "",
         doc: "How long a rescale waits for its own checkpoint before it [starts from the last \
               one](../operating/autoscaling.md#rescaling-under-overload). `0` waits on. Unset, it is `0`, \
-              except for a step up of a job whose sinks all publish with checkpoints: then it is the \
-              checkpoint interval, and at least 10 s.",
+              except for a step up of an autoscaled job whose sinks all publish with checkpoints: then it is \
+              the checkpoint interval, and at least 10 s.",
     },
     Key {
         name: PROVENANCE,
@@ -133,9 +139,8 @@ const GENERAL: &[Key] = &[
 
 const PROVENANCE: &str = "dead-letters.provenance";
 const RESCALE_TIMEOUT: &str = "execution.rescale.checkpoint-timeout";
-
-/// The default of `execution.batch.target-rows`.
-pub const BATCH_ROWS_DEFAULT: usize = 8192;
+const BATCH_TIME: &str = "execution.batch.target-time";
+const AUTOSCALED_BATCH_TIME: Duration = Duration::from_millis(500);
 
 /// Whether `name` is a configuration key.
 pub fn is_key(name: &str) -> bool {
@@ -158,6 +163,8 @@ pub struct JobOptions {
     pub flush_interval: Duration,
     /// `execution.batch.target-rows`.
     pub batch_rows: usize,
+    /// `execution.batch.target-time`; `None` for no limit.
+    pub batch_time: Option<Duration>,
     /// `execution.exchange.credit-bytes`.
     pub credit_bytes: usize,
     /// `slot.request.timeout`.
@@ -192,6 +199,9 @@ impl JobOptions {
         let duration = |name: &str, default: Duration| duration(&settings, name).unwrap_or(default);
         let watermark_interval = watermark_interval(&settings);
         let flush_interval = duration("execution.buffer-timeout.interval", Duration::from_millis(5));
+        let autoscaler = autoscaler::AutoscalerOptions::read(&settings, config.keys());
+        let batch_time = given(&settings, BATCH_TIME).and_then(|key| self::duration(&settings, key));
+        let batch_time = batch_time.or(autoscaler.is_enabled.then_some(AUTOSCALED_BATCH_TIME));
         let options = JobOptions {
             parallelism: integer("parallelism.default", PARALLELISM_MAX, 1),
             key_group_count: integer(
@@ -202,7 +212,8 @@ impl JobOptions {
             watermark_interval,
             // Rows that wait for their batch to fill overtake the watermarks between them.
             flush_interval: if watermark_interval.is_zero() { Duration::ZERO } else { flush_interval },
-            batch_rows: integer("execution.batch.target-rows", 65_536, BATCH_ROWS_DEFAULT as u32) as usize,
+            batch_rows: integer("execution.batch.target-rows", 65_536, 8192) as usize,
+            batch_time: batch_time.filter(|time| !time.is_zero()),
             credit_bytes: integer("execution.exchange.credit-bytes", 1 << 30, 1 << 20) as usize,
             slot_timeout: duration("slot.request.timeout", Duration::from_secs(300)),
             checkpoints: CheckpointOptions::read(&settings),
@@ -212,7 +223,7 @@ impl JobOptions {
             has_provenance: settings.boolean(PROVENANCE).unwrap_or(true),
             letters: LetterOptions::read(&settings),
             rocksdb: rocksdb::RocksOptions::read(&settings),
-            autoscaler: autoscaler::AutoscalerOptions::read(&settings, config.keys()),
+            autoscaler,
             rescale_timeout: given(&settings, RESCALE_TIMEOUT).and_then(|key| self::duration(&settings, key)),
         };
         config.keys().filter(|key| rocksdb::why_ignored(key).is_some()).for_each(|key| settings.allow(key));
@@ -250,6 +261,7 @@ impl JobOptions {
         let all = all.chain(ErrorBudget::to_config(self.budget.as_ref())).chain(self.letters.to_config());
         // Older workers get a job that does not use the key.
         let all = all.chain((!self.has_provenance).then(|| (PROVENANCE, "false".to_owned())));
+        let all = all.chain(self.batch_time.map(|time| (BATCH_TIME, spelled(time))));
         all.chain(self.rocksdb.to_config()).map(|(name, text)| (name.to_owned(), text)).collect()
     }
 }
@@ -282,6 +294,19 @@ fn spelled(duration: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn batches_are_sized_by_time_only_on_request() {
+        let for_workers = |keys: &[(&str, &str)]| {
+            let config = keys.iter().map(|(key, value)| ((*key).to_owned(), Value::from(*value))).collect();
+            JobOptions::read(&config, &mut Vec::new()).to_config().remove(BATCH_TIME)
+        };
+        let autoscaled = ("job.autoscaler.enabled", "true");
+        assert_eq!(for_workers(&[]), None);
+        assert_eq!(for_workers(&[(BATCH_TIME, "2 ms")]).as_deref(), Some("2000 us"));
+        assert_eq!(for_workers(&[autoscaled]).as_deref(), Some("500000 us"));
+        assert_eq!(for_workers(&[autoscaled, (BATCH_TIME, "0")]), None);
+    }
 
     #[test]
     fn documented_defaults_are_the_defaults() {

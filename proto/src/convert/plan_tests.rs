@@ -94,6 +94,7 @@ fn every_configuration_key_is_spelled() {
         bytes_max: 1 << 20,
         age_max: std::time::Duration::from_secs(60),
     };
+    options.batch_time = Some(std::time::Duration::from_secs(1));
     let encryption = [("s3.sse.type", "sse-kms"), ("s3.sse.kms.key-id", "alias/weir")];
     options.checkpoints.store.extend(encryption.map(|(key, value)| (key.to_owned(), value.to_owned())));
     let spelled: Vec<String> = options_to_config(&options).into_keys().collect();

@@ -150,6 +150,7 @@ pub(super) fn options() -> impl Strategy<Value = JobOptions> {
                 failover: weir_graph::config::FailoverStrategy::Region,
                 autoscaler: JobOptions::read(&Default::default(), &mut Vec::new()).autoscaler,
                 rescale_timeout: None,
+                batch_time: None,
                 budget,
                 has_provenance: batch_rows % 2 == 0,
                 letters: Default::default(),

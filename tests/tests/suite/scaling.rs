@@ -52,7 +52,7 @@ fn start(config: &str, cards: &str, operators: &[&str]) -> (Cluster, String) {
 fn slow_function_delays_no_rescale_and_counts_for_the_cost() {
     let call = format!("uid: slow, input: in, {CALL}");
     let (cluster, job) = start(
-        "execution.checkpointing.interval: 1 s",
+        "execution.checkpointing.interval: 1 s, execution.batch.target-time: 500 ms",
         ONE_CARD,
         &[&call, "uid: out, kind: blackhole, input: slow"],
     );

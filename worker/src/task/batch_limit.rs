@@ -5,13 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use weir_graph::JobOptions;
-use weir_graph::config::BATCH_ROWS_DEFAULT;
 use weir_operator_api::OperatorMetrics;
 
 use super::counters::TaskCounters;
 
-/// How long the calls of one batch should take.
-const TARGET_US: u64 = 500_000;
 /// A function may take long however few rows it gets. A batch may take this many times as long as the
 /// quickest one, so that small batches cost a tenth of the throughput at most.
 const OVERHEAD_FACTOR: u64 = 10;
@@ -25,20 +22,37 @@ pub(super) struct BatchLimit {
     has_called: bool,
     quickest_us: u64,
     rows: u64,
+    rows_max: u64,
+    /// How long the calls of one batch should take.
+    target_us: u64,
 }
 
 impl BatchLimit {
-    /// `None` if the task calls no function, no barriers come, or the user has chosen a size.
+    /// `None` if the task calls no function, or the job has no target time.
     pub(super) fn of_task(options: &JobOptions, counters: &TaskCounters) -> Option<Self> {
         let calls = counters.operators.iter().filter(|operator| operator.kind == "call");
         let calls: Vec<_> = calls.map(|call| Arc::clone(&call.metrics)).collect();
         let source = Arc::clone(&counters.operators.first()?.metrics);
-        let is_wanted = options.checkpoints.interval.is_some() && options.batch_rows == BATCH_ROWS_DEFAULT;
-        (is_wanted && !calls.is_empty()).then(|| BatchLimit::new(source, calls))
+        let (target_us, rows_max) = (options.batch_time?.as_micros() as u64, options.batch_rows as u64);
+        (!calls.is_empty()).then(|| BatchLimit::new(source, calls, target_us, rows_max))
     }
 
-    fn new(source: Arc<OperatorMetrics>, calls: Vec<Arc<OperatorMetrics>>) -> Self {
-        BatchLimit { source, calls, seen: None, has_called: false, quickest_us: u64::MAX, rows: 1 }
+    fn new(
+        source: Arc<OperatorMetrics>,
+        calls: Vec<Arc<OperatorMetrics>>,
+        target_us: u64,
+        rows_max: u64,
+    ) -> Self {
+        BatchLimit {
+            source,
+            calls,
+            seen: None,
+            has_called: false,
+            quickest_us: u64::MAX,
+            rows: 1,
+            rows_max,
+            target_us,
+        }
     }
 
     /// The most rows that the next batch should have, after what became of the last.
@@ -57,8 +71,8 @@ impl BatchLimit {
                 // A single row shows the overhead anew, which may have grown.
                 self.quickest_us = if read == 1 { took_us } else { self.quickest_us.min(took_us) };
             }
-            let target_us = TARGET_US.max(self.quickest_us.saturating_mul(OVERHEAD_FACTOR));
-            let rows_max = self.rows.max(read * GROWTH_MAX).min(BATCH_ROWS_DEFAULT as u64);
+            let target_us = self.target_us.max(self.quickest_us.saturating_mul(OVERHEAD_FACTOR));
+            let rows_max = self.rows.max(read * GROWTH_MAX).min(self.rows_max);
             self.rows = (read.saturating_mul(target_us) / took_us.max(1)).clamp(1, rows_max);
         }
         self.rows as usize
@@ -71,7 +85,7 @@ mod tests {
 
     /// The size that batches reach under backlog, for each of these costs per call and per row in turn.
     fn sizes<const N: usize>(costs_us: [(u64, u64); N]) -> [usize; N] {
-        let mut limit = BatchLimit::new(Arc::default(), vec![Arc::default()]);
+        let mut limit = BatchLimit::new(Arc::default(), vec![Arc::default()], 500_000, 8192);
         costs_us.map(|(per_call, per_row)| {
             for _ in 0..30 {
                 let rows = limit.next_rows() as u64;

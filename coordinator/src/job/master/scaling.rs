@@ -170,8 +170,8 @@ impl Master {
             .all(|sink| waits_for_checkpoints(sink, &self.context.registry));
         let timeout = options.checkpoints.interval.and_then(|interval| {
             // Waiting for less than an interval could lose more work than it saves time.
-            let default =
-                (is_exact && parallelism > options.parallelism).then_some(RESCALE_TIMEOUT.max(interval));
+            let default = (options.autoscaler.is_enabled && is_exact && parallelism > options.parallelism)
+                .then_some(RESCALE_TIMEOUT.max(interval));
             options.rescale_timeout.or(default).filter(|timeout| !timeout.is_zero())
         });
         self.scaling.deadline = timeout.map(|timeout| self.now() + timeout);
