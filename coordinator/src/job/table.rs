@@ -358,6 +358,11 @@ impl JobTable {
         Some(details)
     }
 
+    /// Whether an ended job may have been forgotten.
+    pub(crate) fn is_archive_full(&self) -> bool {
+        self.inner.state.lock().ended.len() >= ENDED_JOBS_MAX
+    }
+
     /// All jobs, newest first.
     pub(crate) fn summaries(&self) -> Vec<JobSummary> {
         let (live, ended) = {

@@ -212,7 +212,8 @@ impl JobService for AdminService {
         &self,
         _: Request<v1::ListJobsRequest>,
     ) -> Result<Response<v1::ListJobsResponse>, Status> {
-        Ok(Response::new(v1::ListJobsResponse { jobs: self.context.table.summaries() }))
+        let (jobs, is_archive_full) = (self.context.table.summaries(), self.context.table.is_archive_full());
+        Ok(Response::new(v1::ListJobsResponse { jobs, is_archive_full }))
     }
 
     async fn list_vitals(

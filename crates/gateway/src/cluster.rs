@@ -118,7 +118,11 @@ impl Cluster {
     }
 
     pub(crate) async fn summaries(&self) -> Result<Vec<v1::JobSummary>> {
-        Ok(self.jobs()?.list_jobs(v1::ListJobsRequest {}).await?.into_inner().jobs)
+        Ok(self.listing().await?.jobs)
+    }
+
+    pub(crate) async fn listing(&self) -> Result<v1::ListJobsResponse> {
+        Ok(self.jobs()?.list_jobs(v1::ListJobsRequest {}).await?.into_inner())
     }
 
     pub(crate) async fn vitals(&self) -> Result<v1::ListVitalsResponse> {

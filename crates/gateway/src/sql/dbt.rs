@@ -3,7 +3,7 @@
 //! and write its rows again.
 
 use weir_client::jobs::{is_terminal, state_name};
-use weir_proto::v1::{JobState, JobSummary};
+use weir_proto::v1::{JobState, JobSummary, ListJobsResponse};
 use weir_sql::PreparedJob;
 use weir_sql::settings::JOB_NAME;
 
@@ -13,8 +13,6 @@ use crate::error::{ApiError, Result};
 /// What the adapter writes into the statement of such a model.
 const HINT: &str = "/** upgrade_mode('savepoint') */";
 const RETENTION: &str = "execution.checkpointing.externalized-checkpoint-retention";
-/// Ended jobs that a coordinator lists.
-const ENDED_JOBS_MAX: usize = 1000;
 const OTHER_START: &str =
     "to start from another savepoint or none, run it once with upgrade_mode 'stateless'";
 
@@ -30,14 +28,14 @@ pub(super) async fn prepare_restore(
         return Ok(given);
     }
     job.job.config.entry(RETENTION.to_owned()).or_insert("RETAIN_ON_CANCELLATION".into());
-    let jobs = cluster.summaries().await?;
-    if given.is_empty() && may_be_forgotten(&jobs, &job.job.name) {
+    let listed = cluster.listing().await?;
+    if given.is_empty() && may_be_forgotten(&listed, &job.job.name) {
         return Err(ApiError::conflict(format!(
             "the cluster may have forgotten the last job of the model '{}': {OTHER_START}",
             job.job.name
         )));
     }
-    match last_state(cluster, jobs, &job.job.name).await? {
+    match last_state(cluster, listed.jobs, &job.job.name).await? {
         // A path in a model's file stays there for all later runs.
         Some(last) if !given.is_empty() && given != last => Err(ApiError::conflict(format!(
             "the model has newer state in {last}: remove execution.savepoint.path, or, {OTHER_START}"
@@ -47,9 +45,8 @@ pub(super) async fn prepare_restore(
 }
 
 /// Whether a model that seems new could have had a job, which a full archive has dropped.
-fn may_be_forgotten(jobs: &[JobSummary], name: &str) -> bool {
-    let ended_count = jobs.iter().filter(|job| is_terminal(job.state())).count();
-    ended_count >= ENDED_JOBS_MAX && jobs.iter().all(|job| job.name != name)
+fn may_be_forgotten(listed: &ListJobsResponse, name: &str) -> bool {
+    listed.is_archive_full && listed.jobs.iter().all(|job| job.name != name)
 }
 
 /// The newest state that a job of this name has left; `None` if none has had any.
@@ -93,8 +90,8 @@ mod tests {
     fn unknown_model_is_new_only_while_the_archive_has_room() {
         let ended =
             JobSummary { name: "known".into(), state: JobState::Finished.into(), ..Default::default() };
-        let jobs = vec![ended; ENDED_JOBS_MAX];
-        assert!(may_be_forgotten(&jobs, "other"));
-        assert!(!may_be_forgotten(&jobs, "known") && !may_be_forgotten(&jobs[1..], "other"));
+        let listed = |is_archive_full| ListJobsResponse { jobs: vec![ended.clone()], is_archive_full };
+        assert!(may_be_forgotten(&listed(true), "other"));
+        assert!(!may_be_forgotten(&listed(true), "known") && !may_be_forgotten(&listed(false), "other"));
     }
 }
