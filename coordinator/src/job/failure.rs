@@ -8,6 +8,9 @@ use weir_proto::v1::Failure;
 use super::state::TaskState;
 use crate::config::seconds;
 
+/// Failures that say nothing about the job, since a lost or failed peer has caused them.
+pub(crate) const OF_CLUSTER: [&str; 3] = ["worker-lost", "exchange-lost", "task-canceled"];
+
 fn failure(code: &str, domain: ErrorDomain, message: String, now_unix_us: i64) -> Failure {
     Failure {
         code: code.to_owned(),

@@ -7,6 +7,7 @@ use weir_core::JobId;
 use weir_proto::v1::{self, CheckpointStatus};
 
 use super::succession::PARALLELISM;
+use crate::job::failure::OF_CLUSTER;
 use crate::job::master::{CoordinatorContext, JobMessage};
 use crate::job::orders::Reply;
 use crate::job::record::JobRecord;
@@ -16,8 +17,6 @@ use crate::named_book::{Book, Checkpoints, Desired, Ending, RunEnd, RunHealth, S
 use crate::states::JobState;
 use crate::timeline::{EventKind, event};
 
-/// Failures that say nothing about a revision.
-const OF_CLUSTER: [&str; 3] = ["worker-lost", "exchange-lost", "task-canceled"];
 /// How long a cut waits for the tasks to run, as after an election or a lost worker.
 const RESTART_WAIT: Duration = Duration::from_secs(10);
 /// How long it waits for its checkpoint, beyond twice the duration of the last one.

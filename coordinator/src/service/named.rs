@@ -42,7 +42,7 @@ fn action(role: Role, verb: &str, name: &str) -> Action {
 }
 
 /// In a task of its own: if the client disconnects, a change would be written and not count.
-async fn to_its_end<T: Send + 'static>(
+pub(super) async fn to_its_end<T: Send + 'static>(
     change: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
     tokio::spawn(change).await.map_err(|error| Status::unknown(report(&error)))?

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
-use weir_core::error::report;
 use weir_proto::v1::access_service_server::AccessService;
 use weir_proto::v1::{self, TokenRole as Role};
 
 use super::guarded::of_job;
+use super::named::to_its_end;
 use crate::access::{Access, Action, Credentials};
 use crate::job::table::JobTable;
 
@@ -23,13 +23,6 @@ impl TokenService {
     fn admit<T>(&self, request: &Request<T>, verb: &str) -> Result<(), Status> {
         self.access.admit(&Credentials::of(request)?, &Action::new(Role::Admin, verb, "")).map(drop)
     }
-}
-
-/// In a task of its own: if the client disconnects, a change would be written and not count.
-async fn to_its_end<T: Send + 'static>(
-    change: impl Future<Output = Result<T, Status>> + Send + 'static,
-) -> Result<Response<T>, Status> {
-    tokio::spawn(change).await.map_err(|error| Status::unknown(report(&error)))?.map(Response::new)
 }
 
 #[tonic::async_trait]
@@ -59,6 +52,7 @@ impl AccessService for TokenService {
             access.carry_out((&by, &action), |_| access.create(request, &by), |_| None).await
         })
         .await
+        .map(Response::new)
     }
 
     async fn list_tokens(
@@ -80,6 +74,7 @@ impl AccessService for TokenService {
             Ok(v1::RevokeTokenResponse {})
         })
         .await
+        .map(Response::new)
     }
 
     async fn list_audit(

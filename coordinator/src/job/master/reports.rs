@@ -18,8 +18,6 @@ use crate::meta::command::Command;
 use crate::recovery::incidents::Incident;
 use crate::timeline::{EventKind, event};
 
-/// Failures that another worker has caused.
-const OF_OTHERS: [&str; 3] = ["worker-lost", "exchange-lost", "task-canceled"];
 /// To judge the counters of a job reads those of all its tasks. So it is done at most this often per round
 /// of heartbeats, and not for each worker.
 const JUDGEMENTS_PER_ROUND: usize = 16;
@@ -227,7 +225,7 @@ impl Master {
     fn suspect_worker(&mut self, task: TaskKey, worker: &WorkerId, cause: &Failure) {
         let is_own = cause.domain == ErrorDomain::User.to_string()
             || cause.may_be_one_record
-            || OF_OTHERS.contains(&cause.code.as_str());
+            || failure::OF_CLUSTER.contains(&cause.code.as_str());
         if is_own {
             return;
         }
