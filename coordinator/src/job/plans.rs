@@ -137,8 +137,7 @@ impl Plans {
     }
 
     pub(super) fn operators(&self, role: PlannedRole) -> impl Iterator<Item = &PlannedOperator> {
-        let operators = self.plan.vertices.iter().flat_map(|vertex| &vertex.operators);
-        operators.filter(move |operator| operator.role == role)
+        self.plan.operators_in(role)
     }
 
     /// The sinks that publish through sink slots, and how many each has.

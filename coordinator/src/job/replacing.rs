@@ -13,13 +13,9 @@ use super::submit::PreparedJob;
 use crate::config::seconds;
 use crate::splits::enumerate::SplitListing;
 
-fn operators(plan: &JobPlan, role: PlannedRole) -> impl Iterator<Item = &PlannedOperator> {
-    plan.vertices.iter().flat_map(|vertex| &vertex.operators).filter(move |operator| operator.role == role)
-}
-
 /// The sink that does, if the job has one.
 pub(crate) fn replacing_sink<'p>(plan: &'p JobPlan, registry: &Registry) -> Option<&'p PlannedOperator> {
-    operators(plan, PlannedRole::Sink)
+    plan.operators_in(PlannedRole::Sink)
         .find(|sink| registry.sink(&sink.kind).is_some_and(|kind| kind.needs_whole_input(&sink.settings)))
 }
 
@@ -38,7 +34,7 @@ pub(super) fn endless_sources(plan: &JobPlan, registry: &Registry) -> Vec<Proble
             .is_some_and(|of| !of.is_bounded)
     };
     let reason = format!("it never ends, and '{}' replaces rows when the job ends: give it an end", sink.uid);
-    let sources = operators(plan, PlannedRole::Source).filter(is_endless);
+    let sources = plan.operators_in(PlannedRole::Source).filter(is_endless);
     sources.map(|source| problem(source, reason.clone())).collect()
 }
 
@@ -76,7 +72,7 @@ pub(crate) async fn with_settings_at_submission(
     listing: &SplitListing,
 ) -> Result<Option<v1::JobGraph>, Vec<Problem>> {
     let mut changed = with_strict_budget(job, &listing.registry);
-    for sink in operators(&job.plan, PlannedRole::Sink) {
+    for sink in job.plan.operators_in(PlannedRole::Sink) {
         let Some(factory) = listing.registry.sink(&sink.kind) else { continue };
         let added = tokio::select! {
             biased;

@@ -4,7 +4,7 @@ use futures::future::join_all;
 use weir_core::Problem;
 use weir_graph::plan::PlannedRole;
 
-use super::one_way::{counterpart, operators};
+use super::one_way::counterpart;
 use super::succession::Succession;
 use crate::job::master::CoordinatorContext;
 use crate::job::preflight::preflight;
@@ -23,7 +23,7 @@ pub(crate) async fn check_connectors(
         Ok(risks) => (risks, Vec::new()),
         Err(problems) => (Vec::new(), problems),
     };
-    let all = Vec::from_iter(operators(&job.plan, PlannedRole::Source));
+    let all = Vec::from_iter(job.plan.operators_in(PlannedRole::Source));
     let checks = Vec::from_iter(all.iter().map(|source| check_input(source, listing)));
     for (source, checked) in all.into_iter().zip(join_all(checks).await) {
         let Err(reason) = checked else { continue };

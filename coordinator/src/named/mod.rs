@@ -3,6 +3,7 @@
 
 mod connectors;
 mod driver;
+mod forgotten;
 mod one_way;
 mod runs;
 mod succession;
@@ -11,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 pub(crate) use self::connectors::check_connectors;
+pub(crate) use self::forgotten::check_forgotten;
 pub(crate) use self::succession::{Rejection, Succession, examine_revision};
 use crate::job::master::CoordinatorContext;
 

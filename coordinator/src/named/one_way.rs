@@ -21,13 +21,9 @@ pub(super) async fn one_way(before: JobPlan, after: JobPlan, context: &Coordinat
     judging.await.unwrap_or_else(|error| format!("checking the way back broke: {error}"))
 }
 
-pub(super) fn operators(plan: &JobPlan, role: PlannedRole) -> impl Iterator<Item = &PlannedOperator> {
-    plan.vertices.iter().flat_map(|vertex| &vertex.operators).filter(move |operator| operator.role == role)
-}
-
 /// The operator of another plan that has this uid and role.
 pub(super) fn counterpart<'p>(of: &PlannedOperator, plan: &'p JobPlan) -> Option<&'p PlannedOperator> {
-    operators(plan, of.role).find(|other| other.uid == of.uid)
+    plan.operators_in(of.role).find(|other| other.uid == of.uid)
 }
 
 fn obstacle(before: &JobPlan, after: &JobPlan, catalog: &dyn Catalog) -> Option<String> {
@@ -40,12 +36,13 @@ fn obstacle(before: &JobPlan, after: &JobPlan, catalog: &dyn Catalog) -> Option<
         Some(names.iter().any(|name| old.settings.get(*name) != new.settings.get(*name)))
     };
     if let Some(source) =
-        operators(after, PlannedRole::Source).find(|of| has_moved(of, &CHOOSING) != Some(false))
+        after.operators_in(PlannedRole::Source).find(|of| has_moved(of, &CHOOSING) != Some(false))
     {
         return Some(format!("source '{}' would lose its position, and read rows again", source.uid));
     }
     let places = [&LOCATING[..], &TARGETING].concat();
-    if let Some(sink) = operators(after, PlannedRole::Sink).find(|of| has_moved(of, &places) == Some(true)) {
+    if let Some(sink) = after.operators_in(PlannedRole::Sink).find(|of| has_moved(of, &places) == Some(true))
+    {
         return Some(format!("the old place of '{}' would lack the rows since the change", sink.uid));
     }
     let problem = verdicts(after, before, catalog).into_iter().flat_map(|verdict| verdict.problems).next()?;

@@ -10,9 +10,10 @@ use weir_core::{Problem, RetryHint, Settings};
 use weir_graph::plan::PlannedRole;
 use weir_graph::state_change::NEW_UID;
 use weir_graph::{JobPlan, PlannedOperator};
+use weir_operator_api::sink::REQUESTS_TABLE;
 use weir_proto::v1::{self, StateFate};
 
-use super::one_way::{counterpart, one_way, operators};
+use super::one_way::{counterpart, one_way};
 use crate::checkpoint::complete::committables;
 use crate::job::failure;
 use crate::job::master::CoordinatorContext;
@@ -128,7 +129,11 @@ fn ending_sources(before: &JobPlan, after: &JobPlan, context: &CoordinatorContex
     };
     let reason = "it had no end and now has one, at which all windows would fire and the state be removed: \
                   undo that, or end the job with `weir stop --drain`";
-    operators(after, PlannedRole::Source).filter(ends).map(|of| about(&of.uid.0, reason.to_owned())).collect()
+    after
+        .operators_in(PlannedRole::Source)
+        .filter(ends)
+        .map(|of| about(&of.uid.0, reason.to_owned()))
+        .collect()
 }
 
 /// The manifest that a revision starts from; `None` if it starts empty.
@@ -239,6 +244,10 @@ async fn take_over(
     }
     let mut unpublished = Vec::from_iter(committables(&manifest).into_keys().map(|sink| sink.0));
     unpublished.retain(|sink| !origin.published_sinks.contains(sink));
+    let waiting = manifest.operators.iter().filter(|operator| {
+        operator.subtasks.iter().flat_map(|of| &of.tables).any(|table| table.name == REQUESTS_TABLE)
+    });
+    unpublished.extend(waiting.map(|sink| sink.uid.0.clone()));
     let is_rollback = revision.shown.number < book.state.writer || is_new && revision.shown.copy_of > 0;
     settle(&mut judgement, &origin, Consent { discard: &revision.discard, is_new, is_rollback, unpublished });
     match judgement.problems.is_empty() {

@@ -191,6 +191,11 @@ impl JobPlan {
         self.vertices.iter().map(|vertex| vertex.parallelism).max().unwrap_or(0)
     }
 
+    /// The operators that have this role.
+    pub fn operators_in(&self, role: PlannedRole) -> impl Iterator<Item = &PlannedOperator> {
+        self.vertices.iter().flat_map(|vertex| &vertex.operators).filter(move |of| of.role == role)
+    }
+
     /// The edges that end in `vertex`.
     pub fn inputs_of(&self, vertex: VertexId) -> impl Iterator<Item = &Edge> {
         self.edges.iter().filter(move |edge| edge.target == vertex)

@@ -24,6 +24,9 @@ use crate::bad_record::BadRecord;
 use crate::commit::CommittedCut;
 use crate::{Gauges, Result};
 
+/// The state in which a sink keeps requests that it has yet to deliver. No rollback drops it unasked.
+pub const REQUESTS_TABLE: &str = "requests";
+
 /// What a sink writer gets when it opens.
 #[derive(Clone, Debug)]
 pub struct SinkContext {

@@ -53,7 +53,9 @@ struct Site {
 
 impl Site {
     fn new(file: &str, text: &str) -> Site {
-        let (cluster, directory) = (Cluster::with(1, 2, ClusterOptions::patient()), TempDir::new().unwrap());
+        let environment = vec![("WEIR_HTTP_SINK_NETWORKS".to_owned(), "127.0.0.1".to_owned())];
+        let options = ClusterOptions { environment, ..ClusterOptions::patient() };
+        let (cluster, directory) = (Cluster::with(1, 2, options), TempDir::new().unwrap());
         let text = text.replace("OUT", &format!("{}/out", directory.path().display()));
         Site { user: cluster.user(), cluster, file: directory.path().join(file), directory, text }
     }
@@ -205,6 +207,44 @@ fn sinks_get_no_row_twice_at_least_once_or_at_a_new_place() {
     {
         assert_eq!(are_first_numbers(rows.iter().map(String::as_str)), count);
     }
+}
+
+#[test]
+fn new_cluster_does_not_start_a_job_empty_beside_its_checkpoints() {
+    let first = Site::new(
+        "orders.yaml",
+        &JOB.replace("config:", "config:\n  execution.checkpointing.dir: OUT-state"),
+    );
+    says(first.apply(&[], &[]), "Revision 1 runs");
+    first.run("suspend orders").unwrap();
+    let (rows, second) = (first.exact_rows(), Site::new("orders.yaml", &first.text));
+    says(second.apply(&[], &["--name", "other", "--dry-run"]), "Nothing was changed");
+    says(second.apply(&[], &["--fresh", "--dry-run"]), "Nothing was changed");
+    let refusal = second.apply(&[], &[]).unwrap_err();
+    let path = refusal.split([' ', ',']).find(|word| word.contains("/chk-")).expect(&refusal);
+    says(second.apply(&[], &["-s", path]), "Revision 1 runs");
+    second.run("suspend orders").unwrap();
+    assert!(first.exact_rows() > rows);
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn rollback_does_not_drop_the_waiting_requests_of_an_added_webhook() {
+    let (site, silent) = (Site::new("orders.yaml", JOB), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    says(site.apply(&[], &[]), "Revision 1 runs");
+    site.run("suspend orders").unwrap();
+    let (hook, first_bad) = (silent.local_addr().unwrap(), site.exact_rows() + 6000);
+    let steps = format!(
+        "  - {{uid: few, kind: filter, input: ids, predicate: id % 100 = 0}}
+  - {{uid: hook, kind: http_sink, input: few, url: 'http://{hook}'}}
+  - {{uid: later, kind: filter, input: ids, predicate: id > {first_bad}}}
+  - {{uid: bad, kind: project, input: later, columns: [\"CAST('x' || CAST(id AS STRING) AS INT) AS id\"]}}
+  - {{uid: none, kind: blackhole, input: bad}}
+  - {{uid: out,"
+    );
+    says(site.apply(&[("  - {uid: out,", &steps)], &[]), "Revision 2 runs");
+    site.until("weir rollback --discard hook");
+    says(site.run("rollback orders --discard hook"), "runs");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use weir_proto::v1::{self, ApplyOutcome, NamedJobPhase as Phase};
 use super::{NamedJobs, to_its_end};
 use crate::job::replacing::{replacing_sink, with_settings_at_submission};
 use crate::job::submit::{repeated_output, whole_job, with_functions};
-use crate::named::{Rejection, Succession, check_connectors, examine_revision};
+use crate::named::{Rejection, Succession, check_connectors, check_forgotten, examine_revision};
 use crate::named_book::{Application, Book, Declaration, Novelty, Revision};
 use crate::service::document::PlannedDocument;
 use crate::service::upgrade::older_process;
@@ -168,7 +168,7 @@ impl NamedJobs {
             risks.extend(whole_job("fromSavepoint", reason.to_owned()));
         }
         if novelty == Novelty::New {
-            match self.check(&application.revision, &mut graph).await {
+            match self.check(&application, &mut graph).await {
                 Ok(Succession { judgement, one_way, .. }) => {
                     application.revision.shown.one_way.clone_from(&one_way);
                     (answer.verdicts, answer.one_way) = (judgement.verdicts, one_way);
@@ -196,7 +196,7 @@ impl NamedJobs {
 
     /// Everything that can be known of a revision without starting it. Adds to its graph what its sinks
     /// decide by their systems, so that no later run needs to ask them.
-    async fn check(&self, revision: &Revision, graph: &mut v1::JobGraph) -> Result<Succession, Rejection> {
+    async fn check(&self, applied: &Application, graph: &mut v1::JobGraph) -> Result<Succession, Rejection> {
         let context = &self.context;
         if let Some((who, version)) = older_process(context).await {
             let reason = format!("{who} has version {version}, without named jobs: finish the upgrade first");
@@ -212,7 +212,7 @@ impl NamedJobs {
                 () = context.clock.sleep(CHANGE_WAIT) => {}
             }
         }
-        let (book, mut revision) = (self.book_of(&graph.name), revision.clone());
+        let (book, mut revision) = (self.book_of(&graph.name), applied.revision.clone());
         let namesake = context.table.all_live().into_iter().find(|(_, job)| {
             let record = job.record.lock();
             record.name() == graph.name && !record.state().is_final()
@@ -242,6 +242,11 @@ impl NamedJobs {
             *graph = fixed;
         }
         let mut risks = check_connectors(&succession, context).await?;
+        // The path in a resource stays there long after the job has gone on from it.
+        let is_chosen = revision.is_fresh || !revision.restore_path.is_empty() && applied.owner.is_none();
+        if book.revisions.is_empty() && !is_chosen {
+            check_forgotten(&succession, context).await?;
+        }
         if let Some((origin, point)) = succession.found.as_ref().filter(|_| !revision.restore_path.is_empty())
         {
             risks.extend(repeated_output(&succession.job, (origin, &point.manifest), None, context));

@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::idempotency::{KeyMaker, Round};
 use crate::queue::Request;
 
-const REQUESTS: &str = "requests";
+const REQUESTS: &str = weir_operator_api::sink::REQUESTS_TABLE;
 const SEEN: &str = "seen";
 /// A column of requests that older versions neither write nor read.
 const PROVENANCE: &str = "provenance";
