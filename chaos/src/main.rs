@@ -2,19 +2,20 @@
 //! 0 when no rule was broken, 1 when one was or a scenario could not be played, and 2 when nothing was.
 
 use std::num::NonZeroUsize;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Args, Parser, Subcommand};
+use weir_chaos::built_in;
+use weir_chaos::cluster::program;
 use weir_chaos::fault::Kind;
 use weir_chaos::ground::{self, Ground, Machine};
-use weir_chaos::own::Own;
-use weir_chaos::report::{Report, Suite, say};
-use weir_chaos::run::{Plan, play};
+use weir_chaos::report::{Report, Suite, command_line, say};
+use weir_chaos::run::Plan;
 use weir_chaos::scenario::Scenario;
-use weir_chaos::workload::Workload;
-use weir_chaos::{html, markdown};
+use weir_chaos::sites::Switch;
 
 /// Breaks clusters of Weir under running jobs, and judges what the jobs leave.
 #[derive(Parser, Debug)]
@@ -37,7 +38,7 @@ struct RunOptions {
     /// A scenario (scenarios/smoke/network) or a directory of them.
     #[arg(default_value = "scenarios/smoke", conflicts_with = "job")]
     scenario: PathBuf,
-    /// Your own job. Its file sinks write into the report's directory instead of where they would.
+    /// Your own job, which `weir chaos` runs.
     #[arg(long, value_name = "FILE")]
     job: Option<PathBuf>,
     /// With --job: a parameter or setting of the job, as for `weir run`.
@@ -86,15 +87,6 @@ fn definition(text: &str) -> Result<(String, String), String> {
     pair.ok_or_else(|| "expected NAME=VALUE".to_owned())
 }
 
-fn program(path: &str) -> Result<PathBuf, String> {
-    let path = Path::new(path).canonicalize().map_err(|error| error.to_string())?;
-    match std::process::Command::new(&path).arg("--version").output() {
-        Ok(output) if output.stdout.starts_with(b"weir ") => Ok(path),
-        Ok(_) => Err("expected a `weir`, and its --version says something else".to_owned()),
-        Err(error) => Err(format!("it cannot be started: {error}")),
-    }
-}
-
 fn main() -> ExitCode {
     let answer = match Arguments::parse().command {
         Command::Faults => {
@@ -111,11 +103,15 @@ fn main() -> ExitCode {
 
 fn run(options: &RunOptions) -> anyhow::Result<ExitCode> {
     // Mistakes in the arguments are found before anything starts.
-    let scenarios = scenarios(options)?;
+    let own = options.job.as_deref().map(|job| own_job(options, job)).transpose()?;
+    let scenarios = if own.is_none() { scenarios(options)? } else { Vec::new() };
     let ground = match ground::enter()? {
         Ok(ground) => ground,
         Err(inner) => return Ok(inner),
     };
+    if let Some(mut weir) = own {
+        return Err(weir.exec()).context("run `weir chaos`");
+    }
     std::fs::create_dir_all(&options.out).with_context(|| format!("make {}", options.out.display()))?;
     let out = options.out.canonicalize().with_context(|| format!("find {}", options.out.display()))?;
     let mut reports = Vec::new();
@@ -134,11 +130,9 @@ fn run(options: &RunOptions) -> anyhow::Result<ExitCode> {
             reports.push(report);
         }
     }
-    let suite = Suite::new(reports);
+    let suite = Suite::new(reports, commit());
     suite.print();
-    write(&out.join("report.json"), &serde_json::to_string(&suite).context("write the report")?)?;
-    write(&out.join("report.html"), &html::page(&suite))?;
-    write(&out.join("report.md"), &markdown::page(&suite, &command_line()))?;
+    suite.write(&out, &command_line("weir-chaos", |word| word))?;
     say(&format!("{}", out.join("report.html").display()));
     Ok(if suite.is_right { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -157,35 +151,47 @@ fn play_one(
     let replay = replay(options, scenario);
     let (bug, old_program) = (options.plant.clone(), options.upgrade_from.as_deref());
     let plan = Plan { scenario, seed: options.seed, directory: &directory, bug, old_program, replay };
-    let mut workload = workload(options, scenario)?;
     // One that cannot be played does not keep the others from being played.
-    let report = play(&plan, workload.as_mut(), &machine);
+    let report = built_in::play(&plan, &machine);
     Ok(report.unwrap_or_else(|why| Report::not_played(&plan, &machine, &why)))
 }
 
-/// How this program was called, for a shell.
-fn command_line() -> String {
-    let words = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
-    let quoted = words.map(|word| if word.contains(' ') { format!(" '{word}'") } else { format!(" {word}") });
-    "weir-chaos".to_owned() + &quoted.collect::<String>()
+/// The revision of the checkout, if it is known.
+fn commit() -> String {
+    let mut git = std::process::Command::new("git");
+    let said = git.args(["rev-parse", "--short", "HEAD"]).current_dir(weir_tests::root()).output();
+    said.map(|said| String::from_utf8_lossy(&said.stdout).trim().to_owned()).unwrap_or_default()
 }
 
-fn write(path: &Path, text: &str) -> anyhow::Result<()> {
-    std::fs::write(path, text).with_context(|| format!("write {}", path.display()))
+/// The same as `weir chaos`, with the defaults and exit codes of this command.
+fn own_job(options: &RunOptions, job: &Path) -> anyhow::Result<std::process::Command> {
+    let kinds = match &options.faults[..] {
+        [] => Kind::ALL.into(),
+        words => Kind::chosen(words).map_err(anyhow::Error::msg)?,
+    };
+    let number = |count: Option<usize>| count.map(|count| count.to_string());
+    let flags = [
+        ("faults", Some(Vec::from_iter(kinds.into_iter().map(Kind::name)).join(","))),
+        ("seed", Some(options.seed.to_string())),
+        ("parallelism", number(options.parallelism.or(Some(2)))),
+        ("together", number(options.together)),
+        ("coordinators", number(options.coordinators)),
+        ("workers", number(options.workers)),
+        ("for", options.lasts.clone()),
+        ("lease", options.lease.clone()),
+    ];
+    let mut weir = std::process::Command::new(weir_tests::weir());
+    weir.args(["chaos", "--for-suite", "-f"]).arg(job).arg("--out").arg(&options.out);
+    weir.args(flags.into_iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value?))));
+    weir.args(options.definitions.iter().map(|(name, value)| format!("-D{name}={value}")));
+    weir.args(options.upgrade_from.iter().flat_map(|old| [Path::new("--upgrade-from"), old]));
+    weir.envs(options.plant.iter().map(|bug| (weir_core::planted::VARIABLE, bug)));
+    Ok(weir)
 }
 
 /// What is to be played, with what the command line changes.
 fn scenarios(options: &RunOptions) -> anyhow::Result<Vec<Scenario>> {
-    let mut scenarios = match &options.job {
-        None => Scenario::load(&options.scenario)?,
-        Some(job) => {
-            let name = job.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-            let about = format!("Your job {}.", job.display());
-            let parallelism = options.parallelism.unwrap_or(2);
-            let workload = "your job".to_owned();
-            vec![Scenario { name, about, workload, parallelism, ..Scenario::default() }]
-        }
-    };
+    let mut scenarios = built_in::scenarios(&options.scenario)?;
     for scenario in &mut scenarios {
         if !options.faults.is_empty() {
             scenario.faults.clone_from(&options.faults);
@@ -198,34 +204,24 @@ fn scenarios(options: &RunOptions) -> anyhow::Result<Vec<Scenario>> {
         let lease = options.lease.clone().filter(|_| scenario.restarts_at_most.is_none());
         scenario.lease = lease.unwrap_or_else(|| scenario.lease.clone());
         scenario.check()?;
-        workload(options, scenario)?;
+        if Switch::of(&scenario.workload).is_none() {
+            built_in::workload(scenario)?;
+        }
     }
     Ok(scenarios)
-}
-
-fn workload(options: &RunOptions, scenario: &Scenario) -> anyhow::Result<Box<dyn Workload>> {
-    match &options.job {
-        Some(job) => Ok(Box::new(Own::read(job, options.definitions.clone())?)),
-        None => scenario.workload(),
-    }
 }
 
 /// The command that plays this scenario again, alone.
 fn replay(options: &RunOptions, scenario: &Scenario) -> String {
     let mut words = vec!["weir-chaos run".to_owned()];
     let path = &options.scenario;
-    words.push(match &options.job {
-        Some(job) => format!("--job {}", job.display()),
-        None if path.ends_with(&scenario.name) || path.is_file() => path.display().to_string(),
-        None => path.join(&scenario.name).display().to_string(),
-    });
-    words.extend(options.definitions.iter().map(|(name, value)| format!("-D '{name}={value}'")));
+    let is_one = path.ends_with(&scenario.name) || path.is_file();
+    words.push(if is_one { path.clone() } else { path.join(&scenario.name) }.display().to_string());
     if !options.faults.is_empty() {
         words.push(format!("--faults {}", options.faults.join(",")));
     }
     words.extend(options.together.iter().map(|count| format!("--together {count}")));
     words.extend(options.lasts.iter().map(|lasts| format!("--for '{lasts}'")));
-    words.extend(options.parallelism.iter().map(|count| format!("-p {count}")));
     words.extend(options.coordinators.iter().map(|count| format!("--coordinators {count}")));
     words.extend(options.workers.iter().map(|count| format!("--workers {count}")));
     words.extend(options.lease.iter().map(|lease| format!("--lease '{lease}'")));

@@ -1,17 +1,19 @@
-//! What a workload is: a job that runs while faults come, and knows what must come out. `run.rs` plays one.
+//! What a workload is: a job that runs while faults come, and knows what must come out.
 
+use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+pub use weir_faults::subject::Outcome;
+use weir_faults::subject::Stage;
 use weir_testkit::KafkaBroker;
 use weir_tests::client::output_of;
 use weir_tests::{Client, defining};
 
 use crate::database::Database;
 use crate::tally::Tally;
-use crate::watch::Watch;
 
 /// Pause between two tries of a command.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -26,33 +28,20 @@ const LOOK_AGAIN: Duration = Duration::from_millis(500);
 pub struct Site<'a> {
     /// Runs commands against the cluster.
     pub user: Client,
-    /// Where it may write.
-    pub directory: &'a Path,
-    /// Settings of its jobs: where checkpoints go, and what the scenario sets.
-    pub settings: Vec<(String, String)>,
-    /// Parallelism of its jobs.
-    pub parallelism: usize,
+    /// The cluster.
+    pub stage: &'a Stage<'a>,
     /// The broker that it shares with the faults.
     pub broker: Option<Arc<KafkaBroker>>,
     /// The system with its tables, which it shares with the faults too.
     pub database: Option<Arc<Database>>,
-    /// What is seen of the cluster.
-    pub watch: Watch,
-    /// The first job is there, so faults may come.
-    pub has_job: &'a AtomicBool,
-    /// No more faults will come, and the last one is over.
-    pub is_quiet: &'a AtomicBool,
-    /// How long everything may take from then on.
-    pub settles_within: Duration,
 }
 
-/// What came out.
-#[derive(Clone, Debug, Default)]
-pub struct Outcome {
-    /// The comparison with the truth; `None` where there is none.
-    pub tally: Option<Tally>,
-    /// What a reader of the report should know.
-    pub notes: Vec<String>,
+impl<'a> Deref for Site<'a> {
+    type Target = Stage<'a>;
+
+    fn deref(&self) -> &Stage<'a> {
+        self.stage
+    }
 }
 
 /// A job, or several, with their truth.
@@ -64,11 +53,6 @@ pub trait Workload: Send {
 }
 
 impl Site<'_> {
-    /// Whether faults are over.
-    pub fn is_quiet(&self) -> bool {
-        self.is_quiet.load(Relaxed)
-    }
-
     /// The system with the tables.
     ///
     /// **Errors**: the scenario has none.

@@ -133,3 +133,11 @@ fn upgrade_replaces_the_program_of_each_node_once() {
     let is_near = |lag: &u64| *lag > 0 && Some(lag * 4) < written;
     assert!(later.iter().any(is_near), "{lags:?} of {written:?}");
 }
+
+#[test]
+#[ignore = "make test-long"]
+fn standby_site_takes_over_and_the_first_site_is_fenced() {
+    let (output, report) = run(&["scenarios/sites", "--lease", "10 s"]);
+    assert!(output.status.success(), "the verdict is wrong");
+    assert_eq!(report["scenarios"].as_array().map(Vec::len), Some(4));
+}

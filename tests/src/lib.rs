@@ -25,7 +25,7 @@ use weir_launcher::{Layout, outliving_full_disk, reserved_address};
 pub use client::Client;
 pub use lake::query_delta;
 pub use run_book::RunBook;
-pub use weir_launcher::{Process, TIMEOUT};
+pub use weir_launcher::{Process, TIMEOUT, files_below};
 
 /// The binary under test, built beside the tests, or beside the program that asks.
 pub fn weir() -> PathBuf {
@@ -354,13 +354,6 @@ pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
 /// Waits until a log has this text so often.
 pub fn until_logged(log: &Path, text: &str, times: usize) {
     eventually(text, || std::fs::read_to_string(log).is_ok_and(|log| log.matches(text).count() >= times));
-}
-
-/// All files below a directory.
-pub fn files_below(directory: &Path) -> Vec<PathBuf> {
-    let Ok(entries) = std::fs::read_dir(directory) else { return Vec::new() };
-    let paths = entries.filter_map(Result::ok).map(|entry| entry.path());
-    paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 
 /// Header and sorted rows of a CSV file: equal for equal results, whatever the order.

@@ -372,6 +372,7 @@ pub enum LocalCommand {
 
 /// Arguments of `weir local` without a job.
 #[derive(Args, Debug)]
+#[command(arg(crate::residency::flag()))]
 pub struct LocalOptions {
     /// Address for clients; port 0 takes a free one.
     #[arg(long, value_name = "HOST:PORT", default_value = COORDINATOR_DEFAULT)]
@@ -429,6 +430,7 @@ pub struct CoordinatorsOptions {
 
 /// Arguments of `weir coordinator`.
 #[derive(Args, Debug)]
+#[command(arg(crate::residency::flag()))]
 pub struct CoordinatorOptions {
     /// Address for clients and workers; port 0 takes a free one.
     #[arg(long, value_name = "HOST:PORT", default_value = COORDINATOR_DEFAULT)]
@@ -559,7 +561,7 @@ pub(crate) fn definition(text: &str) -> Result<(String, String), String> {
     }
 }
 
-fn lease(text: &str) -> Result<Duration, String> {
+pub(crate) fn lease(text: &str) -> Result<Duration, String> {
     let lease = parse_duration(text)?;
     let is_sane = (Duration::from_millis(500)..=Duration::from_secs(86_400)).contains(&lease);
     is_sane.then_some(lease).ok_or_else(|| "expected a duration from 500 ms to one day".to_owned())

@@ -4,6 +4,8 @@
 //! reads arguments, calls `weir` and `weir-client`, and prints answers.
 
 pub mod arguments;
+#[cfg(target_os = "linux")]
+mod chaos;
 mod check;
 pub mod client;
 pub mod connectors;
@@ -25,12 +27,14 @@ pub mod output;
 pub mod progress;
 pub mod report;
 mod reserve;
+mod residency;
 pub mod rules;
 pub mod run;
 pub mod servers;
 pub mod service_manager;
 pub mod signals;
 pub mod sql;
+mod standby;
 mod state;
 pub mod summary;
 pub mod table;
@@ -74,7 +78,10 @@ pub fn main_with(engine: Engine) -> ! {
 /// The commands that are no variants of [`Command`].
 fn further_commands() -> impl Iterator<Item = clap::Command> {
     let single = [
+        standby::command(),
         state::command(),
+        #[cfg(target_os = "linux")]
+        chaos::command(),
         #[cfg(feature = "kubernetes")]
         controller::command(),
     ];
@@ -100,7 +107,7 @@ pub fn main() -> ! {
     weir::trim::prepare(memory_of(&matches));
     let result = logging::install(&arguments).and_then(|()| {
         let runtime = tokio::runtime::Runtime::new()?;
-        if !arguments.command.has_own_cluster() {
+        if !arguments.command.has_own_cluster() && matches.subcommand_name() != Some("chaos") {
             let token = if arguments.command.is_server() {
                 None
             } else {
@@ -136,11 +143,15 @@ async fn execute(command: Command, matches: &ArgMatches) -> anyhow::Result<()> {
         Command::Local(local) => local.command.is_none(),
         _ => false,
     };
+    residency::enforce(matches);
     if !serves_others {
         weir::kit::secret::trust_jobs();
     }
     match matches.subcommand() {
+        Some((standby::NAME, own)) => return standby::run(own).await,
         Some((state::NAME, own)) => return state::run(own).await,
+        #[cfg(target_os = "linux")]
+        Some((chaos::NAME, own)) => return chaos::run(own).await,
         #[cfg(feature = "kubernetes")]
         Some((controller::NAME, own)) => return controller::run(own).await,
         Some((name, _)) if named::has_command(name) => return named::run(matches).await,

@@ -2,7 +2,7 @@
 //! these commands only watch it, and can be interrupted at any time.
 
 mod arguments;
-mod declared;
+pub(crate) mod declared;
 pub(crate) mod listing;
 
 use std::collections::BTreeMap;

@@ -28,6 +28,7 @@ pub fn connectors() -> weir_operator_api::Registry {
 /// `weir coordinator`.
 pub async fn coordinator(options: CoordinatorOptions) -> anyhow::Result<()> {
     weir_coordinator::check_job_defaults().map_err(anyhow::Error::msg)?;
+    weir_coordinator::check_standby().map_err(anyhow::Error::msg)?;
     let shutdown = signals::shutdown()?;
     let mut config = CoordinatorConfig::new(options.listen, &options.data_dir);
     config.checkpoint_dir = options.checkpoint_dir.as_deref().map(client::absolute_directory).transpose()?;
@@ -103,6 +104,8 @@ pub async fn worker(options: WorkerOptions) -> anyhow::Result<()> {
 
 fn engine(allows_python: bool) -> weir::Engine {
     let engine = crate::engine().clone();
+    #[cfg(target_os = "linux")]
+    let engine = crate::chaos::of_server(engine);
     if allows_python { engine.allowing_python() } else { engine }
 }
 

@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{exit, service_manager};
 
 /// Exit code after a signal, as shells use it for SIGINT.
-const EXIT_BY_SIGNAL: i32 = 130;
+pub(crate) const EXIT_BY_SIGNAL: i32 = 130;
 
 /// The two signals that end a process.
 #[derive(Debug)]

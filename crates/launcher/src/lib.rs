@@ -7,6 +7,15 @@ mod cluster;
 pub mod ports;
 mod process;
 
+use std::path::{Path, PathBuf};
+
 pub use cluster::{Cluster, Layout, Server};
 pub use ports::reserved_address;
-pub use process::{Process, TIMEOUT, outliving_full_disk, wrapped};
+pub use process::{Process, TIMEOUT, limit_files, outliving_full_disk, wrapped};
+
+/// All files below a directory.
+pub fn files_below(directory: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = std::fs::read_dir(directory) else { return Vec::new() };
+    let paths = entries.filter_map(Result::ok).map(|entry| entry.path());
+    paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
+}

@@ -156,3 +156,15 @@ pub fn outliving_full_disk(command: &Command) -> Command {
     // An ignored signal stays ignored in the program that the shell becomes.
     wrapped(&["bash", "-c", "trap '' XFSZ; exec \"$0\" \"$@\""], command)
 }
+
+/// Sets how large a file of a process may become. No file may grow: what a full disk does, to this process
+/// alone, without the rights that a file system of one's own needs. The process sees EFBIG where a disk says
+/// ENOSPC.
+///
+/// **Errors**: the process is gone, or `prlimit` (util-linux) is missing.
+pub fn limit_files(process: &Process, bytes: &str) -> Result<(), String> {
+    let limit = [format!("--pid={}", process.id()), format!("--fsize={bytes}:unlimited")];
+    let ran =
+        Command::new("prlimit").args(limit).output().map_err(|error| format!("run prlimit: {error}"))?;
+    if ran.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&ran.stderr).trim().to_owned()) }
+}

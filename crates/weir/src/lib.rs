@@ -60,6 +60,7 @@ pub const ALLOCATOR: Allocator = allocator::LargeBlocks(mimalloc::MiMalloc);
 pub struct Engine {
     registry: Registry,
     functions: Functions,
+    has_exports: bool,
 }
 
 impl Default for Engine {
@@ -73,7 +74,7 @@ impl Default for Engine {
             .with_source(SavepointSource::default())
             .with_connector(&weir_worker::live::CONNECTOR)
             .with_sink(weir_worker::live::LiveSink::default());
-        Engine { registry, functions: Functions::default() }
+        Engine { registry, functions: Functions::default(), has_exports: true }
     }
 }
 
@@ -87,6 +88,18 @@ impl Engine {
     /// job can then run any program.
     pub fn allowing_python(mut self) -> Engine {
         self.registry = self.registry.with_callee(weir_python::Python::allowed());
+        self
+    }
+
+    /// The same, and its coordinators send neither spans nor lineage, whatever the environment says.
+    pub fn without_exports(self) -> Engine {
+        Engine { has_exports: false, ..self }
+    }
+
+    /// The same with other connectors, for `weir chaos`.
+    #[doc(hidden)]
+    pub fn map_registry(mut self, change: impl FnOnce(Registry) -> Registry) -> Engine {
+        self.registry = change(self.registry);
         self
     }
 
@@ -170,7 +183,11 @@ impl Engine {
         clock: Arc<dyn Clock>,
     ) -> Result<BoundCoordinator, CoordinatorError> {
         config.functions = self.functions.clone();
-        Coordinator::bind(config, self.running_registry(None), clock).await
+        let mut bound = Coordinator::bind(config, self.running_registry(None), clock).await?;
+        if self.has_exports {
+            bound.start_exports();
+        }
+        Ok(bound)
     }
 
     /// The configuration of a gateway with these connectors and functions, for loopback. `coordinators` is a
@@ -271,6 +288,6 @@ impl EngineBuilder {
         }
         let functions =
             functions.into_iter().try_fold(Functions::default(), |all, function| all.with(function))?;
-        Ok(Engine { registry, functions })
+        Ok(Engine { registry, functions, has_exports: true })
     }
 }

@@ -1,16 +1,16 @@
 //! What is broken under a job, and how.
 
 use std::fmt;
-use std::process::Command;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
 use weir_core::Random;
 use weir_core::random::SplitMix64;
+use weir_launcher::limit_files;
 
 use super::store::BrokenStore;
-use crate::{Cluster, Process};
+use crate::Cluster;
 
 /// Longer than a coordinator waits for a silent worker.
 const PAUSE: Duration = Duration::from_millis(5500);
@@ -124,18 +124,6 @@ impl Fault {
             }
         }
     }
-}
-
-/// Sets how large a file of a process may become. No file may grow: what a full disk does, to this process
-/// alone, without the rights that a file system of one's own needs. The process sees EFBIG where a disk says
-/// ENOSPC.
-///
-/// **Errors**: the process is gone, or `prlimit` (util-linux) is missing.
-pub fn limit_files(process: &Process, bytes: &str) -> Result<(), String> {
-    let limit = [format!("--pid={}", process.id()), format!("--fsize={bytes}:unlimited")];
-    let ran =
-        Command::new("prlimit").args(limit).output().map_err(|error| format!("run prlimit: {error}"))?;
-    if ran.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&ran.stderr).trim().to_owned()) }
 }
 
 impl fmt::Display for Fault {

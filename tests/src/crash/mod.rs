@@ -13,11 +13,12 @@ use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-pub use fault::{Fault, limit_files};
+pub use fault::Fault;
 pub use job::{Job, Query, totals};
 pub use order::Order;
 pub use store::BrokenStore;
 pub use summary::Summary;
+pub use weir_launcher::limit_files;
 
 pub use order::count;
 use order::{OrderOutcome, RunUser};

@@ -194,6 +194,14 @@ fn job_in_yaml() {
 }
 
 #[test]
+#[ignore = "make test-long"]
+fn prove_your_job() {
+    let mut terminal = Terminal::new();
+    terminal.values.insert("weir chaos", "weir chaos --lease '10 s'".to_owned());
+    terminal.follow("docs/tutorial/6-chaos.md");
+}
+
+#[test]
 fn only_dots_match_other_text() {
     assert!(is_match("job 7 is done", "job ... is ..."));
     assert!(!is_match("job 7 has failed", "job ... is ..."));

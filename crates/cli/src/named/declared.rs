@@ -17,7 +17,7 @@ use crate::{engine, job_file};
 
 /// Finds the operators of a job in its script. A job file names them itself.
 #[derive(Default)]
-pub(super) struct Places(Option<(Transcript, PreparedJob)>);
+pub(crate) struct Places(Option<(Transcript, PreparedJob)>);
 
 fn problem(found: &v1::DocumentProblem) -> Problem {
     let v1::DocumentProblem { operator, field, reason, nearest, .. } = found.clone();
@@ -56,26 +56,8 @@ fn is_job_file(path: &Path) -> bool {
 ///
 /// **Errors**: all problems of the file.
 pub(super) async fn read(options: &ApplyOptions) -> anyhow::Result<(SubmittedJob, v1::JobDocument, Places)> {
-    let parameters = job_file::definitions(&options.definitions, options.parallelism)?;
-    let file = sql::read(&options.file)?;
-    let (mut job, document, places) = if is_job_file(&options.file) {
-        let read = read_declaration(&file.1, &parameters, &file.0);
-        let mut job = read.map_err(|problems| RefusedJob { problems })?.job;
-        let job = tokio::task::spawn_blocking(move || engine().complete(&mut job).map(|()| job)).await??;
-        (job, documents::of_job_file(file.1, parameters), Places(None))
-    } else {
-        sql::check_definitions(&options.definitions, None, Some(&file))?;
-        let (mut session, mut transcript) = (engine().local_session(), Transcript::default());
-        let script = transcript.add(&file.0, &file.1);
-        if session.needs_cluster_catalog(&script, &parameters) {
-            session.set_cluster_catalog(sql::cluster_catalog(&options.target.coordinator).await);
-        }
-        let document = documents::of_script((script.clone(), parameters.clone()));
-        let planning = move || session.prepare_declaration(&script, &parameters, &engine().local_catalog());
-        let job = tokio::task::spawn_blocking(planning).await?.map_err(|all| transcript.refusal(&all))?;
-        job.warnings.iter().for_each(|found| warning(&format!("warning: {}", transcript.show(found))));
-        (job.job.clone(), document, Places(Some((transcript, job))))
-    };
+    let given = (&options.definitions[..], options.parallelism);
+    let (mut job, document, places) = plan(&options.file, given, &options.target.coordinator).await?;
     if let Some(name) = &options.name {
         job.name.clone_from(name);
     } else if job.name.is_empty() {
@@ -85,4 +67,32 @@ pub(super) async fn read(options: &ApplyOptions) -> anyhow::Result<(SubmittedJob
         job.name = stem.to_string_lossy().into_owned();
     }
     Ok((job, document, places))
+}
+
+/// The same for any command, with the values of `-D` and `-p`. The job's name may be empty.
+pub(crate) async fn plan(
+    path: &Path,
+    (definitions, parallelism): (&[(String, String)], Option<u32>),
+    coordinator: &str,
+) -> anyhow::Result<(SubmittedJob, v1::JobDocument, Places)> {
+    let parameters = job_file::definitions(definitions, parallelism)?;
+    let file = sql::read(path)?;
+    Ok(if is_job_file(path) {
+        let read = read_declaration(&file.1, &parameters, &file.0);
+        let mut job = read.map_err(|problems| RefusedJob { problems })?.job;
+        let job = tokio::task::spawn_blocking(move || engine().complete(&mut job).map(|()| job)).await??;
+        (job, documents::of_job_file(file.1, parameters), Places(None))
+    } else {
+        sql::check_definitions(definitions, None, Some(&file))?;
+        let (mut session, mut transcript) = (engine().local_session(), Transcript::default());
+        let script = transcript.add(&file.0, &file.1);
+        if session.needs_cluster_catalog(&script, &parameters) {
+            session.set_cluster_catalog(sql::cluster_catalog(coordinator).await);
+        }
+        let document = documents::of_script((script.clone(), parameters.clone()));
+        let planning = move || session.prepare_declaration(&script, &parameters, &engine().local_catalog());
+        let job = tokio::task::spawn_blocking(planning).await?.map_err(|all| transcript.refusal(&all))?;
+        job.warnings.iter().for_each(|found| warning(&format!("warning: {}", transcript.show(found))));
+        (job.job.clone(), document, Places(Some((transcript, job))))
+    })
 }

@@ -36,6 +36,8 @@ const LAG: Panel = Panel {
     unit: "",
     class: "lag",
 };
+/// Takes the place of the lag, which says nothing where the input is paced.
+const PUBLISHED: Panel = Panel { title: "Rows published by the run under faults", class: "published", ..LAG };
 const AGE: Panel = Panel {
     top: 342.0,
     bottom: 442.0,
@@ -87,6 +89,10 @@ pub fn draw(samples: &[Sample], faults: &[Happened], took_ms: u64) -> String {
 }
 
 fn draw_lag(svg: &mut String, samples: &[Sample], x: &dyn Fn(u64) -> f64) {
+    if samples.iter().any(|sample| sample.published.is_some()) {
+        let last = |bucket: &[Sample]| bucket.last().and_then(|sample| sample.published).unwrap_or(0) as f64;
+        return draw_line(svg, &PUBLISHED, &buckets(samples, last), x);
+    }
     if samples.iter().all(|sample| sample.lag_records.is_none()) {
         let (y, why) =
             ((LAG.top + LAG.bottom) / 2.0, "its input is neither written by this run nor in Kafka");
@@ -190,6 +196,7 @@ mod tests {
             records: 500,
             lag_records: Some(at % 900),
             output_age_ms: at % 7 * 100,
+            published: None,
         };
         let samples: Vec<Sample> = (0..14_400).map(sample).collect();
         let fault = Happened {

@@ -26,6 +26,14 @@ pub struct Tally {
 }
 
 impl Tally {
+    /// The headings of [`Tally::counts`].
+    pub const COUNTS: [&str; 5] = ["Expected", "Found", "Missing", "Extra", "Changed"];
+
+    /// Its figures, for a table of sinks.
+    pub fn counts(&self) -> [u64; 5] {
+        [self.expected, self.found, self.missing, self.doubled, self.wrong]
+    }
+
     /// Whether exactly the expected rows are there.
     pub fn is_right(&self) -> bool {
         self.missing + self.doubled + self.wrong == 0

@@ -5,14 +5,16 @@
 //! business of `weir_launcher`.
 
 use std::net::Ipv4Addr;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use nix::sys::signal::Signal;
-use weir_launcher::{Process, Server, outliving_full_disk, wrapped};
-use weir_tests::Client;
+use nix::sys::prctl::set_pdeathsig;
+use nix::sys::signal::{SigHandler, Signal, signal};
+use weir_launcher::{Process, Server, wrapped};
 
 use crate::ending::{Ending, Exposure};
 use crate::ground::{Ground, Machine};
@@ -24,8 +26,18 @@ use crate::watch;
 const WAIT: Duration = Duration::from_secs(180);
 /// Shortest time between two starts of a node that ends by itself.
 const START_AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// How often a node may end before the cluster is up.
+const STARTS_MAX: usize = 5;
 /// For so long after its end a fault still explains the end of a process.
 const AFTERMATH: Duration = Duration::from_secs(5);
+/// Nodes inherit no variable that begins so: it would tie them to the user's real cluster, collectors or
+/// service manager, or change the log that the checks read.
+const FOREIGN: [&str; 5] = ["WEIR_", "OTEL_", "OPENLINEAGE_", "NOTIFY_SOCKET", "RUST_LOG"];
+/// Except these, which say what jobs may use.
+const INHERITED: [&str; 3] = ["WEIR_JOB_SECRETS", "WEIR_CONNECTOR_NETWORKS", "WEIR_HTTP_SINK_NETWORKS"];
+
+/// Clusters that this process has started on loopback.
+static STARTED: AtomicU32 = AtomicU32::new(0);
 
 /// What a node does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,6 +51,10 @@ pub enum Role {
 /// How the nodes are started.
 #[derive(Clone, Debug)]
 pub struct Layout {
+    /// The program under test.
+    pub program: PathBuf,
+    /// Further arguments of all processes.
+    pub arguments: Vec<String>,
     /// How many coordinators: one, or several by Raft.
     pub coordinators: usize,
     /// How many workers.
@@ -102,6 +118,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts all nodes and waits until the workers are registered. Data and logs go below `directory`.
+    /// A node ends with the thread that has started it, here or in [`Cluster::tend`].
     ///
     /// **Errors**: a node does not come up.
     pub fn start(
@@ -117,7 +134,7 @@ impl Cluster {
             (nodes(&layout, directory, network::address, PORTS[0]), Box::new(Network::start(&ids, seed)?))
         } else {
             // Two runs on one machine's loopback must not meet.
-            let own = std::process::id();
+            let own = std::process::id() + (STARTED.fetch_add(1, Relaxed) << 14);
             let address = |place: u8| Ipv4Addr::new(127, 1 + (own >> 8) as u8 % 250, own as u8, place);
             let addresses: Vec<Ipv4Addr> = (1..=count as u8).map(address).collect();
             (nodes(&layout, directory, address, proxy::PORT), Box::new(Proxies::start(&addresses, seed)?))
@@ -176,13 +193,21 @@ impl Cluster {
         Ok(())
     }
 
+    /// The program under test, or an old one, in the environment of the nodes.
+    pub fn weir(&self, old_program: Option<&Path>) -> Command {
+        let mut weir = Command::new(old_program.unwrap_or(&self.layout.program));
+        for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+            if FOREIGN.iter().any(|start| name.starts_with(start)) && !INHERITED.contains(&&*name) {
+                weir.env_remove(name);
+            }
+        }
+        weir.envs(self.layout.environment.clone());
+        weir
+    }
+
     fn start_node(&self, index: usize) -> anyhow::Result<Process> {
         let node = &self.nodes[index];
-        let mut weir =
-            weir_tests::command_of(&node.old_program.clone().unwrap_or_else(weir_tests::weir), &[]);
-        // Paths in the user's job are meant from here.
-        weir.current_dir(std::env::current_dir().context("find the current directory")?);
-        weir.envs(self.layout.environment.clone());
+        let mut weir = self.weir(node.old_program.as_deref());
         if let Some(library) = &self.faketime {
             let preload = format!("LD_PRELOAD={}", library.display());
             let file = format!("FAKETIME_TIMESTAMP_FILE={}", node.clock.display());
@@ -197,7 +222,7 @@ impl Cluster {
         if let Some(keeper) = self.keepers.get(index) {
             weir = wrapped(&["nsenter", &format!("--net=/proc/{}/ns/net", keeper.id()), "--"], &weir);
         }
-        Process::launch(&mut node.server.command(&outliving_full_disk(&weir))?)
+        Process::launch(tied(node.server.command(&weir)?.args(&self.layout.arguments)))
     }
 
     fn wait_for_workers(&mut self) -> anyhow::Result<()> {
@@ -210,6 +235,11 @@ impl Cluster {
                 .fold(0.0, f64::max);
             if registered as usize >= self.layout.workers {
                 return Ok(());
+            }
+            let ends = |node: &Node| self.endings.iter().filter(|ending| ending.node == node.name).count();
+            if let Some(node) = self.nodes.iter().find(|node| ends(node) >= STARTS_MAX) {
+                let log = std::fs::read_to_string(node.server.log()).unwrap_or_default();
+                bail!("{} does not start: {}", node.name, log.lines().last().unwrap_or_default());
             }
             if begun.elapsed() > WAIT {
                 bail!("only {registered} workers are registered after {WAIT:?}");
@@ -224,11 +254,11 @@ impl Cluster {
         (0..self.nodes.len()).filter(|index| self.nodes[*index].role == role).collect()
     }
 
-    /// A user who knows all coordinators.
-    pub fn user(&self) -> Client {
+    /// The addresses of all coordinators, as clients take them.
+    pub fn coordinators(&self) -> String {
         let coordinators = self.nodes.iter().filter(|node| node.role == Role::Coordinator);
         let addresses = coordinators.map(|node| format!("{}:{}", node.address, PORTS[0]));
-        Client::new(addresses.collect::<Vec<_>>().join(","))
+        addresses.collect::<Vec<_>>().join(",")
     }
 
     /// Kills a node, which stays down until [`Node::is_held`] is false.
@@ -301,6 +331,31 @@ impl Cluster {
             }
         }
         (stubborn, self.endings)
+    }
+}
+
+/// Parses the path of another `weir`.
+///
+/// **Errors**: it is none.
+pub fn program(path: &str) -> Result<PathBuf, String> {
+    let path = Path::new(path).canonicalize().map_err(|error| error.to_string())?;
+    match Command::new(&path).arg("--version").output() {
+        Ok(output) if output.stdout.starts_with(b"weir ") => Ok(path),
+        Ok(_) => Err("expected a `weir`, and its --version says something else".to_owned()),
+        Err(error) => Err(format!("it cannot be started: {error}")),
+    }
+}
+
+/// The process dies with this thread, even while it is frozen. Ctrl-C does not reach it, and a write beyond
+/// the limit of a file's size fails as on a full disk.
+#[allow(unsafe_code, reason = "only the child can ask for these, before it becomes the program")]
+fn tied(command: &mut Command) -> &mut Command {
+    // SAFETY: both are plain system calls, which neither allocate nor lock, and no handler is installed.
+    unsafe {
+        command.process_group(0).pre_exec(|| {
+            signal(Signal::SIGXFSZ, SigHandler::SigIgn)?;
+            Ok(set_pdeathsig(Signal::SIGKILL)?)
+        })
     }
 }
 

@@ -1,5 +1,5 @@
 //! Scenarios: YAML files that say which cluster runs which workload, and what is broken. A directory is a
-//! suite. Called by `main.rs`; `run.rs` plays them.
+//! suite. `run.rs` plays them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,14 +9,7 @@ use anyhow::{Context, anyhow, bail};
 use serde::Deserialize;
 use weir_core::settings::parse_duration;
 
-use crate::bank::{Bank, Between};
-use crate::database::System;
 use crate::fault::Kind;
-use crate::large_state::LargeState;
-use crate::matrix::Matrix;
-use crate::orders::Orders;
-use crate::scan::Scan;
-use crate::workload::Workload;
 
 /// A scenario. What a file leaves out is the default.
 #[derive(Clone, Debug, Deserialize)]
@@ -28,7 +21,7 @@ pub struct Scenario {
     /// One sentence for the report.
     pub about: String,
     /// The job and its truth: `bank`, `bank-kafka`, `bank-redis`, `trucks`, `positions`, `sessions`,
-    /// `hot-items`, `large-state`, `orders-postgres`, or `bank-` or `scan-` with the name of a [`System`].
+    /// `hot-items`, `large-state`, `orders-postgres`, or `bank-` or `scan-` with the name of a system.
     pub workload: String,
     /// Records per second of a bank, or changes per second of orders.
     pub rate: u64,
@@ -101,12 +94,11 @@ impl Default for Scenario {
 }
 
 impl Scenario {
-    /// The scenarios of a file or a directory, by name. A path that is not here is looked for beside the
-    /// suite's own scenarios.
+    /// The scenarios of a file or a directory, by name. A path that is not here is looked for in `home`.
     ///
     /// **Errors**: it is nowhere, or a file is no scenario.
-    pub fn load(path: &Path) -> anyhow::Result<Vec<Scenario>> {
-        let ours = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+    pub fn load(path: &Path, home: &Path) -> anyhow::Result<Vec<Scenario>> {
+        let ours = home.join(path);
         let places = [path.to_owned(), ours.clone(), ours.with_extension("yaml")];
         let found = places.into_iter().find(|place| place.exists());
         let found = found.with_context(|| format!("there is no scenario '{}'", path.display()))?;
@@ -183,60 +175,5 @@ impl Scenario {
     /// **Errors**: it is no duration.
     pub fn recovers_within(&self) -> anyhow::Result<Duration> {
         parse_duration(&self.recovers_within).map_err(|why| anyhow!(why))
-    }
-
-    /// Whether the workload needs a Kafka broker.
-    pub fn has_broker(&self) -> bool {
-        self.workload == "bank-kafka"
-    }
-
-    /// The system in which the workload has its tables.
-    pub fn system(&self) -> Option<System> {
-        System::named(self.workload.split_once('-')?.1)
-    }
-
-    /// The workload.
-    ///
-    /// **Errors**: there is none with this name.
-    pub fn workload(&self) -> anyhow::Result<Box<dyn Workload>> {
-        let bank = |between| Box::new(Bank::new(between, self.rate));
-        Ok(match self.workload.as_str() {
-            "bank" => bank(Between::Files),
-            "bank-kafka" => bank(Between::Kafka),
-            "bank-redis" => bank(Between::Redis),
-            "large-state" => Box::new(LargeState),
-            "orders-postgres" => Box::new(Orders { rate: self.rate }),
-            name if name.starts_with("bank-") && self.system().is_some() => bank(Between::Tables),
-            name if name.starts_with("scan-") && self.system().is_some() => Box::new(Scan::new(self.rate)),
-            name => Box::new(Matrix::named(name).with_context(|| format!("there is no workload '{name}'"))?),
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn all_scenarios_can_be_read() {
-        for suite in ["scenarios/smoke", "scenarios/nightly", "scenarios/figures"] {
-            let scenarios = Scenario::load(Path::new(suite)).expect("a suite");
-            scenarios.iter().for_each(|scenario| _ = scenario.workload().expect("a workload"));
-        }
-        let one = Scenario::load(Path::new("scenarios/smoke/network")).expect("one of a suite");
-        assert_eq!(one.len(), 1);
-        assert!(Scenario::load(Path::new("scenarios/none")).is_err());
-    }
-
-    #[test]
-    fn short_and_long_form_have_every_kind_of_fault() {
-        for suite in ["scenarios/smoke", "scenarios/nightly"] {
-            let scenarios = Scenario::load(Path::new(suite)).expect("a suite");
-            let mut kinds: Vec<Kind> =
-                scenarios.iter().flat_map(|scenario| scenario.kinds().expect("kinds")).collect();
-            kinds.sort();
-            kinds.dedup();
-            assert_eq!(kinds, Kind::ALL, "{suite}");
-        }
     }
 }

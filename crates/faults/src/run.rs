@@ -3,28 +3,24 @@
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use weir_core::planted;
-use weir_testkit::KafkaBroker;
-use weir_tests::crash::BrokenStore;
-use weir_tests::files_below;
+use weir_launcher::files_below;
 
 use crate::cluster::{Cluster, Layout};
-use crate::database::{Database, PASSWORDS};
 use crate::fault::Kind;
 use crate::ground::Machine;
 use crate::inject::{Active, World};
 use crate::report::{Report, Skipped, say};
-use crate::scenario::{Scenario, Store};
+use crate::scenario::Scenario;
 use crate::schedule::{Planned, Schedule};
+use crate::subject::{Nodes, Outcome, Stage, Subject};
 use crate::verdict::{Evidence, Happened, judge, measure_gaps, not_played, restarts};
 use crate::watch::Watch;
-use crate::workload::{Outcome, Site, Workload};
 
 /// Settings of every job: many checkpoints in a short run, and restarts without long pauses.
 const SETTINGS: [(&str, &str); 5] = [
@@ -34,6 +30,8 @@ const SETTINGS: [(&str, &str); 5] = [
     ("restart-strategy.exponential-delay.max-backoff", "1 s"),
     ("slot.request.timeout", "2 min"),
 ];
+/// The file with the events of the jobs, in the directory of a run.
+pub const EVENTS: &str = "events.txt";
 const TICK: Duration = Duration::from_millis(50);
 /// Checkpoints that show that a job has recovered. The first may have been complete before the fault ended.
 const COMPLETED_AGAIN: usize = 2;
@@ -65,33 +63,35 @@ type Playing<'scope> = ScopedJoinHandle<'scope, Result<Outcome, String>>;
 /// Plays a scenario.
 ///
 /// **Errors**: it could not be played; a job that fails is no error but a verdict.
-pub fn play(plan: &Plan<'_>, workload: &mut dyn Workload, machine: &Machine) -> anyhow::Result<Report> {
+pub fn play(plan: &Plan<'_>, subject: &mut dyn Subject, machine: &Machine) -> anyhow::Result<Report> {
     let scenario = plan.scenario;
     let data = plan.directory.join("data");
     std::fs::create_dir_all(&data).with_context(|| format!("make {}", data.display()))?;
     let watch = Watch::new();
-    let mut world = start(plan, machine, &data)?;
+    // First, because it makes the network that the others listen on.
+    let cluster = start(plan, subject.nodes(), machine, &data)?;
+    let (settings, subject) = (settings(scenario, subject.start()?), &*subject);
+    let mut world = World { cluster, subject, machine: machine.clone() };
+    let (kinds, skipped) = possible(&world, scenario.kinds()?);
     let (has_job, is_quiet, is_over) =
         (AtomicBool::new(false), AtomicBool::new(false), AtomicBool::new(false));
-    let site = Site {
-        user: world.cluster.user(),
+    let site = Stage {
+        coordinators: world.cluster.coordinators(),
         directory: &data,
-        settings: settings(scenario, &world),
+        settings,
         parallelism: scenario.parallelism,
-        broker: world.broker.clone(),
-        database: world.database.clone(),
+        kinds: &kinds,
         watch: watch.clone(),
         has_job: &has_job,
         is_quiet: &is_quiet,
         settles_within: scenario.recovers_within()?,
     };
     let nodes: Vec<Ipv4Addr> = world.cluster.nodes.iter().map(|node| node.address).collect();
-    let (kinds, skipped) = possible(&world, scenario.kinds()?);
     let (outcome, faults, diary) = std::thread::scope(|scope| {
         // Otherwise a panic here would wait for them for ever.
         let _end = (EndWith(&is_quiet), EndWith(&is_over));
         let watching = scope.spawn(|| watch.run(&nodes, &is_over));
-        let playing = scope.spawn(|| workload.play(&site));
+        let playing = scope.spawn(|| subject.play(&site));
         let mut director = Director {
             name: &scenario.name,
             world: &mut world,
@@ -110,8 +110,9 @@ pub fn play(plan: &Plan<'_>, workload: &mut dyn Workload, machine: &Machine) -> 
         let _ = watching.join();
         faults.map(|faults| (outcome, faults, std::mem::take(&mut director.diary)))
     })?;
+    ensure!(!subject.is_interrupted(), "a signal has interrupted the run");
     let limit_ms = site.settles_within.as_millis() as u64;
-    let kept = keep_timelines(&site, plan.directory);
+    let kept = keep_timelines(&site, &world.cluster, plan.directory);
     drop(site);
     let mut notes = outcome.as_ref().map(|outcome| outcome.notes.clone()).unwrap_or_default();
     notes.extend(diary.notes.into_iter().chain(kept.err().map(|why| format!("{why:#}"))));
@@ -127,34 +128,37 @@ pub fn play(plan: &Plan<'_>, workload: &mut dyn Workload, machine: &Machine) -> 
     // An upgrade moves tasks from worker to worker.
     let restarts_at_most = scenario.restarts_at_most.filter(|_| plan.old_program.is_none());
     checks.extend(restarts_at_most.map(|most| restarts(seen.restart_count(), most)));
-    if checks.iter().all(|check| check.holds != Some(false)) {
+    if !diary.has_failed_order && checks.iter().all(|check| check.holds != Some(false)) {
         std::fs::remove_dir_all(&data).with_context(|| format!("remove {}", data.display()))?;
     }
     Ok(Report::new(plan, machine, (faults, skipped), (checks, notes), (&seen, watch.now_ms()), evidence))
 }
 
 /// Writes what `weir events` tells of each job, to be read beside the faults.
-fn keep_timelines(site: &Site<'_>, directory: &Path) -> anyhow::Result<()> {
-    let tell =
-        |job: &String| format!("Job {job}\n{}\n", site.user.run(&["events", job]).unwrap_or_else(|why| why));
+fn keep_timelines(site: &Stage<'_>, cluster: &Cluster, directory: &Path) -> anyhow::Result<()> {
+    let tell = |job: &String| {
+        let said = cluster.weir(None).args(["events", "-m", &site.coordinators, job]).output();
+        let said = said.map_or_else(|why| why.to_string().into(), |said| [said.stdout, said.stderr].concat());
+        format!("Job {job}\n{}\n", String::from_utf8_lossy(&said))
+    };
     let (text, path) =
-        (site.watch.seen().restarts.keys().map(tell).collect::<String>(), directory.join("events.txt"));
+        (site.watch.seen().restarts.keys().map(tell).collect::<String>(), directory.join(EVENTS));
     std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))
 }
 
 /// The settings of all jobs of a scenario.
-fn settings(scenario: &Scenario, world: &World) -> Vec<(String, String)> {
+fn settings(scenario: &Scenario, of_subject: Vec<(String, String)>) -> Vec<(String, String)> {
     let mut settings: Vec<(String, String)> =
         SETTINGS.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    settings.extend(world.store.iter().flat_map(BrokenStore::settings));
+    settings.extend(of_subject);
     settings.retain(|(name, _)| !scenario.config.contains_key(name));
     settings.extend(scenario.config.clone());
     settings
 }
 
 /// Ends the nodes, and collects what they have left.
-fn left_by(world: World, data: &Path, outcome: Result<Outcome, String>) -> Evidence {
-    let place = world.store.as_ref().map_or_else(|| data.join("checkpoints"), BrokenStore::objects);
+fn left_by(world: World<'_>, data: &Path, outcome: Result<Outcome, String>) -> Evidence {
+    let place = world.subject.checkpoints().unwrap_or_else(|| data.join("checkpoints"));
     // A job that has not ended still owns its objects.
     let orphans = outcome.is_ok().then(|| orphans(&place));
     let leaders = leaders(data);
@@ -172,36 +176,28 @@ impl Drop for EndWith<'_> {
     }
 }
 
-/// Starts everything that can be broken.
-fn start(plan: &Plan<'_>, machine: &Machine, data: &Path) -> anyhow::Result<World> {
+/// Starts the nodes.
+fn start(plan: &Plan<'_>, nodes: Nodes, machine: &Machine, data: &Path) -> anyhow::Result<Cluster> {
     let scenario = plan.scenario;
     let bug = plan.bug.iter().map(|bug| (planted::VARIABLE.to_owned(), bug.clone()));
-    // Those of the tests' own server, unless the user's job has buckets of its own.
-    let has_own_store = scenario.store == Store::S3 || scenario.system().is_some();
-    let credentials = std::env::vars().filter(|(name, _)| name.starts_with("AWS_") && !has_own_store);
-    let passwords = PASSWORDS.map(|(name, password)| (name.to_owned(), password.to_owned()));
-    let passwords = passwords.into_iter().filter(|_| scenario.system().is_some());
     let layout = Layout {
+        program: nodes.program,
+        arguments: nodes.arguments,
         coordinators: scenario.coordinators,
         workers: scenario.workers,
         slots: scenario.slots,
         lease: scenario.lease()?,
         memory: scenario.memory.clone(),
-        environment: bug.chain(credentials).chain(passwords).collect(),
+        environment: bug.chain(nodes.environment).collect(),
         old_program: plan.old_program.map(Path::to_owned),
         has_own_clocks: scenario.kinds()?.contains(&Kind::ClockJump),
     };
     say(&format!("{}: {} coordinators, {} workers", scenario.name, layout.coordinators, layout.workers));
-    // First, because it makes the network that the others listen on.
-    let cluster = Cluster::start(layout, machine, (data, plan.seed))?;
-    let store = (scenario.store == Store::S3).then(BrokenStore::start);
-    let broker = scenario.has_broker().then(|| Arc::new(KafkaBroker::start()));
-    let database = scenario.system().map(|system| Arc::new(Database::start(system)));
-    Ok(World { cluster, store, broker, database, machine: machine.clone() })
+    Cluster::start(layout, machine, (data, plan.seed))
 }
 
 /// Divides faults into those that can be had here and those that cannot, with the reason.
-fn possible(world: &World, kinds: Vec<Kind>) -> (Vec<Kind>, Vec<Skipped>) {
+fn possible(world: &World<'_>, kinds: Vec<Kind>) -> (Vec<Kind>, Vec<Skipped>) {
     let (mut possible, mut skipped) = (Vec::new(), Vec::new());
     for kind in kinds {
         match world.lacks(kind) {
@@ -216,9 +212,9 @@ fn possible(world: &World, kinds: Vec<Kind>) -> (Vec<Kind>, Vec<Skipped>) {
 }
 
 /// Breaks and mends, and keeps the nodes running.
-struct Director<'a> {
+struct Director<'a, 's> {
     name: &'a str,
-    world: &'a mut World,
+    world: &'a mut World<'s>,
     watch: &'a Watch,
     limit: Duration,
     diary: Diary,
@@ -233,9 +229,11 @@ struct Diary {
     not_taken_back: Vec<String>,
     /// Faults from which the job did not recover in time.
     stuck: Vec<String>,
+    /// The logs tell why.
+    has_failed_order: bool,
 }
 
-impl Director<'_> {
+impl Director<'_, '_> {
     /// Waits until something is so, but not longer than recovery may take; whether it is.
     fn wait(&mut self, mut is_so: impl FnMut(&Watch) -> bool) -> bool {
         // The workload gives up by itself, some time after the limit.
@@ -245,7 +243,7 @@ impl Director<'_> {
     fn wait_for(&mut self, longest: Duration, is_so: &mut dyn FnMut(&Watch) -> bool) -> bool {
         let begun = Instant::now();
         while !is_so(self.watch) {
-            if begun.elapsed() >= longest {
+            if begun.elapsed() >= longest || self.world.subject.is_interrupted() {
                 return false;
             }
             if let Err(why) = self.world.cluster.tend() {
@@ -282,11 +280,16 @@ impl Director<'_> {
             let each_lasts = plan.scenario.each_lasts()?;
             group.iter_mut().for_each(|planned| planned.lasts = each_lasts.unwrap_or(planned.lasts));
             let is_last = lasts.is_none() && drawn == count;
-            let waits = group[0].then_recovers || each_lasts.is_some() || is_last;
+            let subject = self.world.subject;
+            let waits =
+                group[0].then_recovers || each_lasts.is_some() || is_last || subject.recovers_after_each();
             // It waits for a commit, which the other faults could prevent.
             group.sort_by_key(|planned| planned.kind != Kind::LostAnswers);
             faults.extend(self.upgrade_next(playing)?);
             self.wait_for(CALM, &mut |_| playing.is_finished());
+            if !self.wait(|_| playing.is_finished() || subject.is_ready()) || playing.is_finished() {
+                break;
+            }
             let mut held = self.inject(&group);
             self.conclude(&mut held, waits.then_some(playing));
             faults.extend(held);
@@ -323,6 +326,7 @@ impl Director<'_> {
                     held.push((planned.lasts, active, fault));
                 }
                 Err(why) => {
+                    self.diary.has_failed_order |= Kind::ORDERS.contains(&planned.kind);
                     let at = began_ms as f64 / 1000.0;
                     self.diary.notes.push(format!("{kind} did not happen at {at:.1} s: {why}"));
                 }
@@ -358,6 +362,9 @@ impl Director<'_> {
     fn conclude(&mut self, faults: &mut [Happened], playing: Option<&Playing<'_>>) {
         let Some(ended_ms) = faults.iter().map(|fault| fault.ended_ms).max() else { return };
         let recovered = playing.map(|playing| self.recovers(playing));
+        if self.world.subject.is_interrupted() {
+            return;
+        }
         let recovered_ms = recovered.filter(|has| *has).map(|_| self.watch.now_ms() - ended_ms);
         let is_stuck = recovered == Some(false);
         let outcome = match (recovered_ms, is_stuck) {

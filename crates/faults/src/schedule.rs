@@ -79,7 +79,8 @@ fn bounds(kind: Kind) -> (u64, u64) {
         Kind::KillAllCoordinators => (100, 4000),
         Kind::KillBroker | Kind::KillDatabase => (100, 1500),
         Kind::FullDisk | Kind::MemoryPressure => (1000, 3000),
-        Kind::Reset => (100, 1000),
+        Kind::Reset | Kind::StopJob => (100, 1000),
+        Kind::RescaleJob | Kind::UpgradeJob => (0, 1),
         _ => (1000, 7000),
     }
 }

@@ -2,44 +2,35 @@
 //! the direction, how slow) follows from its seed, and from who leads and who has tasks at that moment.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use weir_core::Random;
 use weir_core::random::SplitMix64;
-use weir_launcher::Process;
-use weir_testkit::KafkaBroker;
-use weir_testkit::fault_proxy::Fault;
-use weir_tests::crash::{BrokenStore, limit_files};
+use weir_launcher::{Process, limit_files};
 
 use crate::cluster::{Cluster, Role};
-use crate::database::Database;
 use crate::fault::{Kind, Need};
 use crate::ground::Machine;
 use crate::network::{Link, Links};
 use crate::schedule::Planned;
+use crate::subject::Subject;
 use crate::watch;
 
 /// What a squeezed worker may take in addition to what it has.
 const SQUEEZED_BYTES: u64 = 16 << 20;
 /// How often to ask who leads: on a busy machine an answer may be late.
 const LEADER_QUESTIONS: usize = 5;
-/// How often to try to start a broker; each takes a minute at most.
-const BROKER_STARTS: usize = 3;
 /// How long a kill waits for a compaction, where state has spilled.
 const COMPACTION_WAIT: Duration = Duration::from_secs(30);
 
 /// Everything that can be broken.
-pub struct World {
+pub struct World<'a> {
     /// The nodes.
     pub cluster: Cluster,
-    /// The S3 server of the checkpoints, if they are in one.
-    pub store: Option<BrokenStore>,
-    /// The Kafka broker of the workload, if it has one.
-    pub broker: Option<Arc<KafkaBroker>>,
-    /// The system with the tables of the workload, if it has any.
-    pub database: Option<Arc<Database>>,
+    /// The jobs and their servers.
+    pub subject: &'a dyn Subject,
     /// What the machine has.
     pub machine: Machine,
 }
@@ -50,10 +41,7 @@ enum Undo {
     Wake(usize),
     Links,
     Disk(usize),
-    Store,
-    Broker,
-    Database,
-    Answers,
+    Subject(Kind),
     Clock(usize),
     Memory,
 }
@@ -65,18 +53,19 @@ pub struct Active {
     undo: Undo,
 }
 
-impl World {
+impl World<'_> {
     /// Why a kind of fault cannot be had here; `None` if it can.
     pub fn lacks(&self, kind: Kind) -> Option<String> {
         let coordinators = self.cluster.with_role(Role::Coordinator).len();
         match kind.need()? {
             Need::Coordinators => (coordinators < 2).then(|| "needs several coordinators".to_owned()),
-            Need::Store => self
-                .store
-                .is_none()
-                .then(|| "needs checkpoints in S3 (`store: s3` in the scenario)".to_owned()),
-            Need::Broker => self.broker.is_none().then(|| "needs a workload with Kafka".to_owned()),
-            Need::Database => self.database.is_none().then(|| "needs a workload with tables".to_owned()),
+            Need::Store | Need::Broker | Need::Database | Need::NamedJob => {
+                self.subject.lacks(kind).map(str::to_owned)
+            }
+            Need::Prlimit => {
+                let is_missing = Command::new("prlimit").arg("--version").output().is_err();
+                is_missing.then(|| "needs prlimit: apt-get install util-linux".to_owned())
+            }
             Need::Faketime => {
                 let is_missing = self.machine.faketime.is_none();
                 is_missing.then(|| "needs libfaketime: apt-get install faketime".to_owned())
@@ -135,26 +124,9 @@ impl World {
                 Ok(self.link(planned.kind, victim, &mut random))
             }
             Kind::FullDisk => self.fill_disk(worker),
-            Kind::StoreErrors => self.break_store(&Fault::Status { code: 503, applied: false }, "503"),
-            Kind::StoreSlow => {
-                let delay = Duration::from_millis(100 + random.below(900));
-                self.break_store(&Fault::Delay(delay), &format!("{} ms later", delay.as_millis()))
-            }
-            Kind::StoreGone => self.break_store(&Fault::Reset { applied: false }, "resets"),
-            Kind::KillBroker => {
-                self.broker.as_ref().ok_or("there is no broker")?.kill();
-                Ok(Active { target: "broker".to_owned(), undo: Undo::Broker })
-            }
-            Kind::KillDatabase => {
-                self.database.as_ref().ok_or("there is no database")?.kill();
-                Ok(Active { target: "database".to_owned(), undo: Undo::Database })
-            }
-            Kind::LostAnswers => {
-                self.database.as_ref().ok_or("there is no database")?.lose_answers()?;
-                Ok(Active { target: "database".to_owned(), undo: Undo::Answers })
-            }
             Kind::ClockJump => self.set_clock(&mut random),
             Kind::MemoryPressure => self.squeeze(worker),
+            kind => Ok(Active { target: self.subject.begin(kind, &mut random)?, undo: Undo::Subject(kind) }),
         }
     }
 
@@ -164,7 +136,11 @@ impl World {
         let metrics = watch::fetch(node.address).unwrap_or_default();
         let has_spilled = watch::value(&metrics, weir_core::metric::ROCKSDB_LIVE_SST_FILES_SIZE) > Some(0.0);
         let mut is_compacting = false;
-        while has_spilled && !is_compacting && begun.elapsed() < COMPACTION_WAIT {
+        while has_spilled
+            && !is_compacting
+            && begun.elapsed() < COMPACTION_WAIT
+            && !self.subject.is_interrupted()
+        {
             std::thread::sleep(Duration::from_millis(10));
             is_compacting = node.process.as_ref().is_some_and(compacts);
         }
@@ -230,11 +206,6 @@ impl World {
         Ok(Active { target: node.name.clone(), undo: Undo::Disk(victim) })
     }
 
-    fn break_store(&self, fault: &Fault, how: &str) -> Result<Active, String> {
-        self.store.as_ref().ok_or("there is no store to break")?.always(fault);
-        Ok(Active { target: format!("store: {how}"), undo: Undo::Store })
-    }
-
     fn set_clock(&self, random: &mut SplitMix64) -> Result<Active, String> {
         let victim = random.below(self.cluster.nodes.len() as u64) as usize;
         let seconds = 1 + random.below(600);
@@ -278,16 +249,7 @@ impl World {
                 let process = self.running(*index);
                 return process.map_or(Ok(()), |process| limit_files(process, "unlimited"));
             }
-            Undo::Store => self.store.iter().for_each(|store| store.always(&Fault::None)),
-            Undo::Broker => {
-                let mut starts =
-                    (0..BROKER_STARTS).map(|_| self.broker.as_ref()?.starts_again().then_some(()));
-                return starts
-                    .find_map(|started| started)
-                    .ok_or("the broker does not start again".to_owned());
-            }
-            Undo::Database => self.database.iter().for_each(|database| database.start_again()),
-            Undo::Answers => self.database.iter().for_each(|database| database.answer_again()),
+            Undo::Subject(kind) => return self.subject.end(*kind),
             Undo::Clock(index) => return write_clock(&self.cluster.nodes[*index].clock, "+0s\n"),
             Undo::Memory => {
                 self.cluster.end_squeeze();

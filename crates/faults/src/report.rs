@@ -1,16 +1,22 @@
-//! What a run has shown, as data (`report.json`) and as lines for people. `html.rs` and
+//! What a run has shown, as data (`report.json`) and as lines for people. `html.rs`, `junit.rs` and
 //! `markdown.rs` make pages of it.
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::path::Path;
 
+use anyhow::Context;
 use serde::Serialize;
 
 use crate::ground::{Ground, Machine};
 use crate::run::Plan;
 use crate::tally::Tally;
-use crate::verdict::{Check, Evidence, Happened, percentiles};
+use crate::verdict::{Check, Evidence, Happened, Verdict, percentiles};
 use crate::watch::{Sample, Seen};
+use crate::{html, junit, markdown};
+
+/// The forms of a report.
+pub const FILES: [&str; 4] = ["report.html", "junit.xml", "report.json", "report.md"];
 
 /// A fault that could not be had.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -19,6 +25,17 @@ pub struct Skipped {
     pub kind: &'static str,
     /// What is missing, and how to get it.
     pub why: String,
+}
+
+/// The comparison of one sink of a user's job.
+#[derive(Clone, Debug, Serialize)]
+pub struct Sink {
+    /// Its name in the job.
+    pub name: String,
+    /// How its rows were compared.
+    pub compared: String,
+    /// What that has found.
+    pub records: Tally,
 }
 
 /// One scenario.
@@ -30,6 +47,12 @@ pub struct Report {
     pub about: String,
     /// Whether no rule was broken.
     pub is_right: bool,
+    /// What it has shown.
+    pub verdict: Verdict,
+    /// For a user's job: rows that differ, causes, and what was not proved.
+    pub reasons: Vec<String>,
+    /// The sinks of a user's job.
+    pub sinks: Vec<Sink>,
     /// What everything was drawn from.
     pub seed: u64,
     /// The command that plays it again.
@@ -67,12 +90,16 @@ impl Report {
         let scenario = plan.scenario;
         let ground = match &machine.ground {
             Ground::Namespaces => "each in a network of its own".to_owned(),
-            Ground::Loopback(why) => format!("on loopback through proxies, for want of namespaces ({why})"),
+            Ground::Loopback(why) => format!("on loopback through proxies, without namespaces ({why})"),
         };
+        let is_right = checks.iter().all(|check| check.holds != Some(false));
         Report {
             scenario: scenario.name.clone(),
             about: scenario.about.clone(),
-            is_right: checks.iter().all(|check| check.holds != Some(false)),
+            is_right,
+            verdict: if is_right { Verdict::Right } else { Verdict::Wrong },
+            reasons: Vec::new(),
+            sinks: Vec::new(),
             seed: plan.seed,
             replay: plan.replay.clone(),
             played: format!(
@@ -105,8 +132,8 @@ impl Report {
         )
     }
 
-    /// Shows the verdict.
-    pub fn print(&self) {
+    /// Shows the checks and notes.
+    pub fn print_checks(&self) {
         for check in &self.checks {
             let mark = match check.holds {
                 Some(true) => "ok     ",
@@ -116,6 +143,11 @@ impl Report {
             say(&format!("  {mark}  {}: {}", check.rule, check.found));
         }
         self.notes.iter().for_each(|note| say(&format!("  note     {note}")));
+    }
+
+    /// Shows the verdict.
+    pub fn print(&self) {
+        self.print_checks();
         let (name, seconds) = (&self.scenario, self.took_ms / 1000);
         match self.is_right {
             true => say(&format!("{name}: RIGHT, {} faults in {seconds} s\n", self.faults.len())),
@@ -140,6 +172,8 @@ pub struct Recovery {
 pub struct Suite {
     /// Whether no rule was broken.
     pub is_right: bool,
+    /// The worst of its scenarios.
+    pub verdict: Verdict,
     /// The day on which it ended, in UTC.
     pub date: String,
     /// The revision of the sources, if it is known.
@@ -156,7 +190,7 @@ pub struct Suite {
 
 impl Suite {
     /// Puts the scenarios together.
-    pub fn new(scenarios: Vec<Report>) -> Suite {
+    pub fn new(scenarios: Vec<Report>, commit: String) -> Suite {
         let mut by_kind: BTreeMap<&'static str, Vec<&Happened>> = BTreeMap::new();
         for fault in scenarios.iter().flat_map(|scenario| &scenario.faults) {
             by_kind.entry(fault.kind).or_default().push(fault);
@@ -168,18 +202,28 @@ impl Suite {
             (kind, Recovery { faults: faults.len(), gap_ms, recovered_ms })
         });
         let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
-        let mut git = std::process::Command::new("git");
-        let git = git.args(["rev-parse", "--short", "HEAD"]).current_dir(weir_tests::root()).output();
-        let commit = git.ok().filter(|output| output.status.success());
         Suite {
             is_right: scenarios.iter().all(|scenario| scenario.is_right),
+            verdict: scenarios.iter().map(|scenario| scenario.verdict).max().unwrap_or(Verdict::Right),
             date: chrono::Utc::now().date_naive().to_string(),
-            commit: commit.map_or_else(String::new, |output| text(&output.stdout)),
+            commit,
             processors: std::thread::available_parallelism().map_or(0, usize::from),
             load: load.split(' ').take(3).collect::<Vec<_>>().join(" "),
             recovery: recovery.collect(),
             scenarios,
         }
+    }
+
+    /// Writes its [`FILES`] into a directory. `command` has played it.
+    ///
+    /// **Errors**: one cannot be written.
+    pub fn write(&self, directory: &Path, command: &str) -> anyhow::Result<()> {
+        let json = serde_json::to_string(self).context("write the report")?;
+        let texts = [html::page(self), junit::page(self), json, markdown::page(self, command)];
+        for (path, text) in FILES.map(|name| directory.join(name)).iter().zip(texts) {
+            std::fs::write(path, text).with_context(|| format!("write {}", path.display()))?;
+        }
+        Ok(())
     }
 
     /// How many faults were played in all.
@@ -215,11 +259,24 @@ pub fn seconds(times: Option<[u64; 3]>) -> String {
     all.map_or_else(|| "-".to_owned(), |all| all + " s")
 }
 
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).trim().to_owned()
+/// How this program was called, for a shell, with each argument as it is `shown`.
+pub fn command_line(program: &str, shown: impl Fn(String) -> String) -> String {
+    let words = std::env::args_os().skip(1).map(|word| shown(word.to_string_lossy().into_owned()));
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_-+=.,:/@%".contains(letter);
+    let quoted = words.map(|word| match !word.is_empty() && word.chars().all(is_plain) {
+        true => format!(" {word}"),
+        false => format!(" '{}'", word.replace('\'', "'\\''")),
+    });
+    program.to_owned() + &quoted.collect::<String>()
+}
+
+/// Text without the characters that a terminal would obey, or that XML forbids.
+pub fn printable(text: &str) -> String {
+    let is_odd = |letter: char| letter.is_control() || matches!(letter, '\u{fffe}' | '\u{ffff}');
+    text.replace(|letter| is_odd(letter) && !matches!(letter, '\n' | '\t'), "\u{fffd}")
 }
 
 /// A line on standard output. A reader that has gone is no reason to stop.
 pub fn say(line: &str) {
-    let _ = writeln!(std::io::stdout().lock(), "{line}");
+    let _ = writeln!(std::io::stdout().lock(), "{}", printable(line));
 }

@@ -14,6 +14,35 @@ use crate::watermarks::Watermarks;
 /// How many ends of processes a check names.
 const NAMED_MAX: usize = 5;
 
+/// The rule that is broken when a kind of fault never hit a job.
+pub const ALL_PLAYED: &str = "every kind of fault was played";
+
+/// What a run has shown. The worst is the greatest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Verdict {
+    /// No rule was broken.
+    Right,
+    /// Faults did not hit the job, or no row was compared.
+    Inconclusive,
+    /// The job's result varies without faults too.
+    NotDeterministic,
+    /// A rule was broken.
+    Wrong,
+}
+
+impl Verdict {
+    /// For people.
+    pub fn word(self) -> &'static str {
+        match self {
+            Verdict::Right => "right",
+            Verdict::Inconclusive => "inconclusive",
+            Verdict::NotDeterministic => "not deterministic",
+            Verdict::Wrong => "wrong",
+        }
+    }
+}
+
 /// Something that must hold.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Check {
@@ -108,7 +137,7 @@ pub fn judge(evidence: &Evidence) -> Vec<Check> {
             format!("{} ended because a fault left no choice", evidence.endings.len()),
         ),
         check(
-            "every kind of fault was played",
+            ALL_PLAYED,
             evidence.not_played.iter().map(|kind| format!("{kind} never happened")).collect(),
             "each at least once, unless it is named as skipped".to_owned(),
         ),

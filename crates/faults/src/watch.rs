@@ -40,6 +40,9 @@ pub struct Sample {
     pub lag_records: Option<u64>,
     /// How old the newest completed checkpoint is: readers see output up to there.
     pub output_age_ms: u64,
+    /// Rows that the sinks of a user's job have published under faults so far.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub published: Option<u64>,
 }
 
 /// A checkpoint that a leader showed as its newest.
@@ -178,7 +181,13 @@ impl Seen {
         }
         let newest = self.completed.iter().map(|completed| completed.at_ms).max().unwrap_or(0);
         let lag_records = self.lag.records();
-        self.samples.push(Sample { at_ms, records, lag_records, output_age_ms: at_ms - newest });
+        self.samples.push(Sample {
+            at_ms,
+            records,
+            lag_records,
+            output_age_ms: at_ms - newest,
+            published: None,
+        });
     }
 
     fn add_checkpoints(&mut self, at_ms: u64, text: &str) {

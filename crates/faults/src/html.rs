@@ -1,9 +1,11 @@
-//! The page of a report: one file that needs nothing else, in light and dark (pure). Called by `main.rs`.
+//! The page of a report: one file that needs nothing else, in light and dark (pure).
 
 use std::fmt::Write;
 
 use crate::chart::{draw, family};
-use crate::report::{Report, Suite, seconds};
+use crate::report::{Report, Suite, printable, seconds};
+use crate::tally::Tally;
+use crate::verdict::Verdict;
 
 const STYLE: &str = r#"
 :root{color-scheme:light dark;--ink:#1d2733;--soft:#5c6b7a;--line:#d8dee5;--back:#fff;--card:#f6f8fa;
@@ -12,7 +14,8 @@ const STYLE: &str = r#"
 --right:#4cc38a;--wrong:#ff7a6b;--kill:#ff7a6b;--pause:#f0b04a;--network:#76a6ff;--store:#bb93f5;--machine:#56c5c5}}
 body{margin:0 auto;padding:24px;max-width:1080px;font:15px/1.5 system-ui,sans-serif;color:var(--ink);background:var(--back)}
 h1{font-size:24px;margin:0}h2{font-size:19px;margin:40px 0 4px}p{margin:4px 0}.soft{color:var(--soft)}
-.right{color:var(--right)}.wrong{color:var(--wrong)}
+.right{color:var(--right)}.wrong{color:var(--wrong)}.open{color:var(--pause)}
+li{white-space:pre-wrap;overflow-wrap:anywhere}
 table{border-collapse:collapse;margin:12px 0;width:100%;font-variant-numeric:tabular-nums}
 th{text-align:left;color:var(--soft);font-weight:500}td,th{padding:4px 12px 4px 0;border-bottom:1px solid var(--line);vertical-align:top}
 .number{text-align:right}code{background:var(--card);padding:2px 6px;border-radius:4px;overflow-wrap:anywhere}
@@ -28,34 +31,55 @@ svg text{font:11px system-ui,sans-serif;fill:var(--soft)}svg .title{font-size:12
 details{margin:8px 0}summary{cursor:pointer}
 "#;
 
-/// Text as HTML.
+/// Text as HTML or XML.
 pub fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+    printable(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 /// The whole page.
 pub fn page(suite: &Suite) -> String {
     let faults = suite.fault_count();
-    let (class, word) = verdict(suite.is_right);
+    let (class, word) = verdict(suite.verdict);
     let mut html = format!(
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width\"><title>Chaos: {word}</title>\
          <style>{STYLE}</style>\
          <h1>Chaos: <span class=\"{class}\">{word}</span></h1>\
-         <p class=\"soft\">{faults} faults in {} scenarios; {}, commit {}; {} processors, load {}</p>",
-        suite.scenarios.len(),
+         <p class=\"soft\">{faults} faults; {}, commit {}; {} processors, load {}</p>",
         suite.date,
         escape(&suite.commit),
         suite.processors,
         escape(&suite.load)
     );
-    times(&mut html, suite);
+    // Otherwise it would repeat the list of faults.
+    if suite.scenarios.len() > 1 || faults > suite.recovery.len() {
+        times(&mut html, suite);
+    }
     suite.scenarios.iter().for_each(|report| scenario(&mut html, report));
     html + "</html>\n"
 }
 
-fn verdict(is_right: bool) -> (&'static str, &'static str) {
-    if is_right { ("right", "right") } else { ("wrong", "wrong") }
+fn verdict(verdict: Verdict) -> (&'static str, &'static str) {
+    let is_decided = matches!(verdict, Verdict::Right | Verdict::Wrong);
+    (if is_decided { verdict.word() } else { "open" }, verdict.word())
+}
+
+/// Why a user's job got its verdict, and what each of its sinks had.
+fn findings(html: &mut String, report: &Report) {
+    if !report.reasons.is_empty() {
+        let items: String = report.reasons.iter().map(|why| format!("<li>{}", escape(why))).collect();
+        let _ = write!(html, "<ul>{items}</ul>");
+    }
+    if report.sinks.is_empty() {
+        return;
+    }
+    *html += "<div class=\"scroll\"><table><tr><th>Sink<th>Compared";
+    html.extend(Tally::COUNTS.map(|name| format!("<th class=\"number\">{name}")));
+    for sink in &report.sinks {
+        let _ = write!(html, "<tr><td>{}<td>{}", escape(&sink.name), escape(&sink.compared));
+        html.extend(sink.records.counts().map(|count| format!("<td class=\"number\">{count}")));
+    }
+    *html += "</table></div>";
 }
 
 fn times(html: &mut String, suite: &Suite) {
@@ -76,25 +100,27 @@ fn times(html: &mut String, suite: &Suite) {
 }
 
 fn scenario(html: &mut String, report: &Report) {
-    let (class, word) = verdict(report.is_right);
+    let (class, word) = verdict(report.verdict);
     let _ = write!(
         html,
         "<h2>{}: <span class=\"{class}\">{word}</span></h2><p>{}</p>\
-         <p class=\"soft\">{}; {} s; {} restarts</p>\
+         <p class=\"soft\">{}; {} s; {} restarts; seed {}</p>\
          <p class=\"soft\">Again: <code>{}</code></p>",
         escape(&report.scenario),
         escape(&report.about),
         escape(&report.played),
         report.took_ms / 1000,
         report.restarts,
+        report.seed,
         escape(&report.replay)
     );
+    findings(html, report);
     let _ =
         write!(html, "<div class=\"scroll\">{}</div>", draw(&report.samples, &report.faults, report.took_ms));
     *html += "<div class=\"scroll\"><table><tr><th>Must hold<th><th>Found";
     for check in &report.checks {
         let (class, word) = match check.holds {
-            Some(holds) => verdict(holds),
+            Some(holds) => verdict(if holds { Verdict::Right } else { Verdict::Wrong }),
             None => ("soft", "unknown"),
         };
         let (rule, found) = (check.rule, escape(&check.found));
@@ -104,7 +130,7 @@ fn scenario(html: &mut String, report: &Report) {
     for skipped in &report.skipped {
         let _ = write!(html, "<p><b>Skipped:</b> {}: {}</p>", skipped.kind, escape(&skipped.why));
     }
-    let is_open = if report.faults.len() <= 12 { " open" } else { "" };
+    let is_open = if report.faults.len() <= 30 { " open" } else { "" };
     let _ = write!(
         html,
         "<details{is_open}><summary>{} faults</summary><div class=\"scroll\"><table><tr><th>\

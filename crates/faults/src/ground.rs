@@ -59,6 +59,11 @@ pub fn enter() -> anyhow::Result<Result<Ground, ExitCode>> {
     Ok(Ok(Ground::Loopback(why)))
 }
 
+/// Whether this process descends from one that [`enter`] has put into namespaces.
+pub fn is_inside() -> bool {
+    std::env::var(VARIABLE).is_ok_and(|ground| ground == INSIDE)
+}
+
 /// It dies with this process, and everything in it.
 fn unshare(rights: &[&str]) -> Command {
     let mut command = Command::new("setpriv");

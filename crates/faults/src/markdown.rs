@@ -1,10 +1,11 @@
 //! A report as a short page of Markdown, to be kept beside the sources (pure): when and on what it was
-//! played, what was found, and how much that proves. Called by `main.rs`. The bound keeps a run without a
+//! played, what was found, and how much that proves. The bound keeps a run without a
 //! loss from being read as "nothing is ever lost".
 
 use std::fmt::Write;
 
 use crate::report::{Report, Suite, seconds};
+use crate::verdict::Verdict;
 
 /// How sure the bound is.
 const CONFIDENCE: f64 = 0.95;
@@ -12,7 +13,7 @@ const CONFIDENCE: f64 = 0.95;
 /// The whole page. `command` has played the suite.
 pub fn page(suite: &Suite, command: &str) -> String {
     let faults = suite.fault_count();
-    let verdict = if suite.is_right { "right" } else { "WRONG" };
+    let verdict = if suite.verdict == Verdict::Wrong { "WRONG" } else { suite.verdict.word() };
     let mut text = format!(
         "# Chaos: {faults} faults, {verdict}\n\nPlayed on {} at commit `{}`, on {} processors \
          with a load of {} (1, 5 and 15 minutes):\n\n```sh\n{command}\n```\n\n",
@@ -21,7 +22,7 @@ pub fn page(suite: &Suite, command: &str) -> String {
     let compared =
         suite.scenarios.iter().filter(|report| report.records.as_ref().is_some_and(|all| all.found > 0));
     let judged: usize = compared.map(|report| report.faults.len()).sum();
-    if suite.is_right && judged > 0 {
+    if suite.verdict == Verdict::Right && judged > 0 {
         let _ = writeln!(
             text,
             "No record was lost or doubled in {judged} faults. So the chance that a fault of this mix does \
@@ -91,10 +92,13 @@ mod tests {
             gap_ms: 900,
             recovered_ms: None,
         };
-        Suite::new(vec![Report {
+        let report = Report {
             scenario: "processes".to_owned(),
             about: String::new(),
             is_right: holds != Some(false),
+            verdict: if holds == Some(false) { Verdict::Wrong } else { Verdict::Right },
+            reasons: Vec::new(),
+            sinks: Vec::new(),
             seed: 1,
             replay: String::new(),
             played: String::new(),
@@ -106,7 +110,8 @@ mod tests {
             restarts: 0,
             notes: Vec::new(),
             samples: Vec::new(),
-        }])
+        };
+        Suite::new(vec![report], String::new())
     }
 
     #[test]

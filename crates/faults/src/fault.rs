@@ -31,6 +31,9 @@ pub enum Kind {
     LostAnswers,
     ClockJump,
     MemoryPressure,
+    StopJob,
+    RescaleJob,
+    UpgradeJob,
 }
 
 /// What a fault needs besides the cluster.
@@ -48,6 +51,10 @@ pub enum Need {
     Faketime,
     /// Control groups that this process may make.
     MemoryGroup,
+    /// The program that limits the files of another process.
+    Prlimit,
+    /// A named job.
+    NamedJob,
 }
 
 /// What a fault changes, or relies on, while it lasts.
@@ -68,7 +75,10 @@ enum Part {
 use Kind::*;
 
 impl Kind {
-    /// All of them.
+    /// What an operator does to a job on purpose.
+    pub const ORDERS: [Kind; 3] = [StopJob, RescaleJob, UpgradeJob];
+
+    /// All others.
     pub const ALL: [Kind; 24] = [
         KillWorker,
         KillAllWorkers,
@@ -123,6 +133,9 @@ impl Kind {
             LostAnswers => ("lost-answers", "commits to tables take effect, and get no answer"),
             ClockJump => ("clock-jump", "the clock of a node jumps"),
             MemoryPressure => ("memory-pressure", "a worker gets less memory than it has in use"),
+            StopJob => ("stop-job", "the job is stopped with a savepoint, and resumed"),
+            RescaleJob => ("rescale-job", "the job gets another parallelism"),
+            UpgradeJob => ("upgrade-job", "a new revision of the job is applied"),
         }
     }
 
@@ -145,6 +158,8 @@ impl Kind {
             KillDatabase | LostAnswers => Some(Need::Database),
             ClockJump => Some(Need::Faketime),
             MemoryPressure => Some(Need::MemoryGroup),
+            FullDisk => Some(Need::Prlimit),
+            StopJob | RescaleJob | UpgradeJob => Some(Need::NamedJob),
             _ => None,
         }
     }
@@ -159,6 +174,7 @@ impl Kind {
             KillBroker => &[Part::Broker],
             KillDatabase | LostAnswers => &[Part::Database],
             ClockJump => &[Part::Clocks],
+            StopJob | RescaleJob | UpgradeJob => &[Part::Workers, Part::Coordinators, Part::Links],
         }
     }
 
@@ -168,19 +184,22 @@ impl Kind {
         self.occupies().iter().all(|part| !other.occupies().contains(part))
     }
 
-    /// The kinds that a list names. `kill` names all whose names begin with it, `all` every kind.
+    /// The kinds that a list names. `kill` names all whose names begin with it, `all` every kind but
+    /// the orders.
     ///
     /// **Errors**: a word that names nothing.
     pub fn chosen(words: &[String]) -> Result<Vec<Kind>, String> {
-        let mut chosen = Vec::new();
+        let (mut chosen, known) = (Vec::new(), [&Kind::ALL[..], &Kind::ORDERS].concat());
         for word in words {
             let is_named = |kind: &Kind| {
                 let name = kind.name();
-                word == "all" || name == word || name.starts_with(&format!("{word}-"))
+                (word == "all" && Kind::ALL.contains(kind))
+                    || name == word
+                    || name.starts_with(&format!("{word}-"))
             };
-            let named: Vec<Kind> = Kind::ALL.into_iter().filter(is_named).collect();
+            let named: Vec<Kind> = known.iter().copied().filter(is_named).collect();
             if named.is_empty() {
-                let all = Kind::ALL.map(Kind::name).join(", ");
+                let all = Vec::from_iter(known.iter().map(|kind| kind.name())).join(", ");
                 return Err(format!("there is no fault '{word}'; there are: {all}"));
             }
             chosen.extend(named);

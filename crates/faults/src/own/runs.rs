@@ -1,0 +1,299 @@
+//! The runs of a user's job: one without faults, one with them, and if their rows differ, a second without.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, bail};
+use tokio::runtime::Runtime;
+use weir_client::submission::RefusedJob;
+use weir_core::Random;
+use weir_core::random::SplitMix64;
+use weir_graph::SubmittedJob;
+use weir_proto::v1::JobState;
+use weir_rehearsal::{Outcome as Compared, Rehearsal, Run};
+
+use super::Waiter;
+use super::driver::Driver;
+use super::findings::{Findings, treatments};
+use super::settings::PARALLELISM;
+use crate::fault::{Kind, Need};
+use crate::network::lock;
+use crate::report::say;
+use crate::scenario::Scenario;
+use crate::subject::{Nodes, Outcome, Stage, Subject};
+
+const LOOK_AGAIN: Duration = Duration::from_millis(250);
+/// A little more than a job runs for each fault, so that rows still flow at the last one.
+const PER_FAULT: Duration = Duration::from_secs(7);
+/// The second undisturbed run is paced too, so that its timing differs from the first.
+const CONTROL_LASTS: Duration = Duration::from_secs(5);
+/// An order may meet an election, or a worker that is not back yet.
+const ORDER_TRIES: usize = 3;
+const ORDER_AGAIN: Duration = Duration::from_secs(3);
+
+/// What is known of the job before it runs.
+pub(super) struct Shape {
+    pub(super) is_paced: bool,
+    pub(super) parallelisms: Vec<u32>,
+    /// As [`Findings::asides`].
+    pub(super) asides: Vec<String>,
+}
+
+pub(super) struct Runs<'a> {
+    scenario: &'a Scenario,
+    nodes: Nodes,
+    waiter: Waiter,
+    /// Its threads are in the network of the nodes, which may be a namespace.
+    runtime: Option<Runtime>,
+    shape: Shape,
+    failed_orders: Mutex<Vec<String>>,
+    rehearsal: Mutex<Rehearsal>,
+    /// The job under faults.
+    disturbed: Mutex<Option<Arc<Driver>>>,
+    savepoints: OnceLock<PathBuf>,
+    parallelism: AtomicU32,
+    /// The last one that a rescale gave it besides its own.
+    other_parallelism: AtomicU32,
+    findings: Mutex<Option<anyhow::Result<Findings>>>,
+}
+
+impl<'a> Runs<'a> {
+    pub(super) fn new(
+        rehearsal: Rehearsal,
+        scenario: &'a Scenario,
+        nodes: Nodes,
+        waiter: Waiter,
+        shape: Shape,
+    ) -> Runs<'a> {
+        Runs {
+            scenario,
+            nodes,
+            waiter,
+            runtime: None,
+            shape,
+            failed_orders: Mutex::default(),
+            rehearsal: Mutex::new(rehearsal),
+            disturbed: Mutex::default(),
+            savepoints: OnceLock::new(),
+            parallelism: AtomicU32::new(scenario.parallelism as u32),
+            other_parallelism: AtomicU32::new(scenario.parallelism as u32),
+            findings: Mutex::default(),
+        }
+    }
+
+    /// After the cluster has ended: what was found, and whether the scratch destinations were removed.
+    pub(super) fn finish(self) -> (anyhow::Result<Findings>, anyhow::Result<()>) {
+        let cleaned = self.waiter.runtime.block_on(lock(&self.rehearsal).clean_up());
+        self.runtime.into_iter().for_each(Runtime::shutdown_background);
+        (lock(&self.findings).take().unwrap_or_else(|| Err(anyhow!("the test broke off"))), cleaned)
+    }
+
+    fn job(&self, stage: &Stage<'_>, run: Run, lasting: Option<Duration>) -> anyhow::Result<SubmittedJob> {
+        let mut rehearsal = lock(&self.rehearsal);
+        let known = rehearsal.scratch_places();
+        // Not to be interrupted: a server could create a topic after it was removed.
+        let mut job =
+            self.waiter.runtime.block_on(rehearsal.job(run, lasting.filter(|_| self.shape.is_paced)))?;
+        let made = rehearsal.scratch_places().into_iter().filter(|place| !known.contains(place));
+        made.for_each(|place| say(&format!("  created {place}")));
+        job.name = format!("weir-chaos-{run:?}").to_lowercase();
+        job.config.extend(stage.settings.iter().map(|(key, value)| (key.clone(), value.as_str().into())));
+        job.config.insert(PARALLELISM.to_owned(), i64::from(self.other_parallelism.load(Relaxed)).into());
+        Ok(job)
+    }
+
+    /// Waits until the job has finished, or until `is_over`.
+    ///
+    /// **Errors**: it has failed, or has processed nothing new for `patience`.
+    fn follow(&self, job: &Driver, patience: Duration, is_over: impl Fn() -> bool) -> anyhow::Result<()> {
+        let (mut most, mut moved) = (0, Instant::now());
+        while !is_over() {
+            let trouble = match self.waiter.wait(async { Ok(job.look().await) })? {
+                Ok(look) if look.state == JobState::Finished => break,
+                Ok(look) if look.state == JobState::Failed => bail!("{}", look.trouble),
+                Ok(look) => {
+                    // Rows that are processed again after each restart are no progress.
+                    if look.progress > most {
+                        (most, moved) = (look.progress, Instant::now());
+                    }
+                    look.trouble
+                }
+                Err(why) => format!("{why:#}"),
+            };
+            if moved.elapsed() > patience {
+                bail!("it has made no progress for {} s (--recovers-within). {trouble}", patience.as_secs());
+            }
+            std::thread::sleep(LOOK_AGAIN);
+        }
+        Ok(())
+    }
+
+    fn undisturbed(&self, stage: &Stage<'_>, run: Run, lasting: Option<Duration>) -> anyhow::Result<()> {
+        let job = self.waiter.wait(Driver::submit(&stage.coordinators, self.job(stage, run, lasting)?))?;
+        self.follow(&job, stage.settles_within, || false).context("the job fails without faults")
+    }
+
+    fn start_disturbed(&self, stage: &Stage<'_>) -> anyhow::Result<Arc<Driver>> {
+        let each_once = PER_FAULT * stage.kinds.len() as u32;
+        let lasting = self.scenario.lasts()?.map_or(each_once, |lasts| lasts.saturating_add(PER_FAULT));
+        let job = self.job(stage, Run::Disturbed, Some(lasting))?;
+        let driver = loop {
+            let started = match stage.kinds.iter().any(|kind| Kind::ORDERS.contains(kind)) {
+                true => self.waiter.wait(Driver::declare(&stage.coordinators, job.clone())),
+                false => self.waiter.wait(Driver::submit(&stage.coordinators, job.clone())),
+            };
+            match started {
+                // A repetition starts amid faults.
+                Err(why) if stage.has_job.load(Relaxed) && !stage.is_quiet() && !why.is::<RefusedJob>() => {
+                    std::thread::sleep(LOOK_AGAIN);
+                }
+                started => break Arc::new(started?),
+            }
+        };
+        *lock(&self.disturbed) = Some(Arc::clone(&driver));
+        stage.has_job.store(true, Relaxed);
+        Ok(driver)
+    }
+
+    /// Lets the job run while faults come, and then to its end. Returns why it did not get there.
+    fn outlast(&self, stage: &Stage<'_>, job: &Driver, is_endless: bool) -> anyhow::Result<Option<String>> {
+        let mut ended = self.follow(job, Duration::MAX, || stage.is_quiet());
+        lock(&self.rehearsal).release(Run::Disturbed)?;
+        if is_endless {
+            ended = ended.and_then(|()| self.order(job.stop(None)));
+        }
+        let Err(why) = ended.and_then(|()| self.follow(job, stage.settles_within, || false)) else {
+            return self.order(job.purge()).map(|()| None);
+        };
+        // Input that retention has deleted is no failure of recovery.
+        self.waiter.wait(lock(&self.rehearsal).check_input()).with_context(|| format!("{why:#}"))?;
+        Ok(Some(format!("the job fails under faults: {why:#}")))
+    }
+
+    /// **Errors**: something that says nothing about recovery.
+    fn all(&self, stage: &Stage<'_>) -> anyhow::Result<Findings> {
+        let began_unix_us = chrono::Utc::now().timestamp_micros() - stage.watch.now_ms() as i64 * 1000;
+        let mut found = Findings { began_unix_us, ..Findings::default() };
+        self.savepoints.get_or_init(|| stage.directory.join("savepoints"));
+        let is_endless = lock(&self.rehearsal).is_endless();
+        if !is_endless {
+            say("Running the job without faults.");
+            self.undisturbed(stage, Run::Reference, None)?;
+        }
+        say("Running the job under faults.");
+        loop {
+            found.failure = self.outlast(stage, &*self.start_disturbed(stage)?, is_endless)?;
+            if found.failure.is_some() || is_endless {
+                return Ok(found);
+            }
+            found.published = lock(&self.rehearsal).published(Run::Disturbed)?;
+            found.sinks = self.waiter.wait(lock(&self.rehearsal).compare())?;
+            if found.sinks.iter().any(|sink| !matches!(sink.outcome, Compared::Same)) {
+                break;
+            } else if self.shape.is_paced || stage.is_quiet() {
+                return Ok(found);
+            }
+        }
+        say("The rows differ. Running the job without faults again, to see whether it is deterministic.");
+        self.undisturbed(stage, Run::Control, Some(CONTROL_LASTS))?;
+        found.sinks = self.waiter.wait(lock(&self.rehearsal).compare())?;
+        Ok(found)
+    }
+
+    fn order<T>(&self, order: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        let limit = self.scenario.recovers_within()?;
+        self.waiter.wait(async { tokio::time::timeout(limit, order).await.context("it takes too long")? })
+    }
+
+    fn rescale(&self, job: &Driver, random: &mut SplitMix64) -> anyhow::Result<String> {
+        let (own, from) = (self.scenario.parallelism as u32, self.parallelism.load(Relaxed));
+        let choices = Vec::from_iter(self.shape.parallelisms.iter().filter(|to| **to != from));
+        let to = *choices[random.below(choices.len() as u64) as usize];
+        self.order(job.rescale(to))?;
+        self.parallelism.store(to, Relaxed);
+        if to != own {
+            self.other_parallelism.store(to, Relaxed);
+        }
+        Ok(format!("parallelism {from} to {to}"))
+    }
+}
+
+impl Subject for Runs<'_> {
+    fn nodes(&self) -> Nodes {
+        self.nodes.clone()
+    }
+
+    fn start(&mut self) -> anyhow::Result<Vec<(String, String)>> {
+        self.waiter.runtime = self.runtime.insert(Runtime::new()?).handle().clone();
+        Ok(Vec::new())
+    }
+
+    fn play(&self, stage: &Stage<'_>) -> Result<Outcome, String> {
+        let found = self.all(stage).map(|found| Findings {
+            notes: treatments(&lock(&self.rehearsal)),
+            asides: self.shape.asides.clone(),
+            failed_orders: lock(&self.failed_orders).clone(),
+            ..found
+        });
+        let outcome = found.as_ref().map_err(ToString::to_string).and_then(Findings::outcome);
+        *lock(&self.findings) = Some(found);
+        outcome
+    }
+
+    fn is_ready(&self) -> bool {
+        let Some(job) = lock(&self.disturbed).clone() else { return false };
+        let look = self.waiter.wait(job.look());
+        look.is_ok_and(|look| {
+            look.state == JobState::Running && (look.has_checkpoint || !self.shape.is_paced)
+        })
+    }
+
+    fn recovers_after_each(&self) -> bool {
+        true
+    }
+
+    fn is_interrupted(&self) -> bool {
+        self.waiter.interrupt.is_cancelled()
+    }
+
+    fn lacks(&self, kind: Kind) -> Option<&'static str> {
+        match kind.need()? {
+            _ if kind == Kind::RescaleJob && self.shape.parallelisms.len() < 2 => {
+                Some("the job allows only one parallelism")
+            }
+            Need::NamedJob => (!self.shape.is_paced).then_some("needs `weir chaos`, also in an old program"),
+            Need::Store => Some("the test keeps its checkpoints in a local directory"),
+            _ => Some("the test never disturbs your servers"),
+        }
+    }
+
+    fn begin(&self, kind: Kind, random: &mut SplitMix64) -> Result<String, String> {
+        let job = lock(&self.disturbed).clone().ok_or("no job runs")?;
+        let savepoints = self.savepoints.get().map(PathBuf::as_path);
+        let mut give = || match kind {
+            Kind::StopJob => self.order(job.stop(savepoints)).map(|()| "with a savepoint".to_owned()),
+            Kind::RescaleJob => self.rescale(&job, random),
+            Kind::UpgradeJob => self.order(job.upgrade()).map(|number| format!("to revision {number}")),
+            _ => Err(anyhow!("it is no order")),
+        };
+        let why = match give() {
+            Ok(target) => return Ok(target),
+            Err(why) => format!("{why:#}"),
+        };
+        for _ in (1..ORDER_TRIES).take_while(|_| !self.is_interrupted()) {
+            std::thread::sleep(ORDER_AGAIN);
+            if let Ok(target) = give() {
+                return Ok(format!("{target}, after a try that failed: {why}"));
+            }
+        }
+        lock(&self.failed_orders).push(format!("{kind} failed {ORDER_TRIES} times: {why}"));
+        Err(why)
+    }
+
+    fn end(&self, kind: Kind) -> Result<(), String> {
+        let stopped = lock(&self.disturbed).clone().filter(|_| kind == Kind::StopJob);
+        stopped.map_or(Ok(()), |job| self.order(job.resume()).map_err(|why| format!("{why:#}")))
+    }
+}
