@@ -12,7 +12,10 @@ use weir_core::{OperatorUid, Settings, SinkInput, Value};
 use crate::call::{CalleeFactories, CalleeFactory};
 use crate::commit::CommitContext;
 use crate::lookup::{LookupFactories, LookupFactory};
+use crate::places::Places;
 use crate::process::{ProcessFactories, ProcessFactory};
+use crate::promotion::{Effect, OnMirror, Outlook, PrimarySink, Step};
+use crate::rehearsal::{Reading, RehearsalInput, Scratch, ScratchContext};
 use crate::sink::{SinkCommitter, SinkContext, SinkState, SinkWriter};
 use crate::source::{ReaderContext, SourceReader, Split};
 use crate::{OperatorError, Result};
@@ -49,6 +52,12 @@ pub struct SinkProperties {
 pub trait SourceFactory: Send + Sync {
     /// The kind in a job graph, like `file_source`.
     fn kind(&self) -> &'static str;
+
+    /// Its data sets, and all that it connects to. With `None`, a cluster with a residency list refuses it
+    /// unless its kind is listed. The settings are checked already. Pure.
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        None
+    }
 
     /// Checks the settings and describes the source; `None` after recording problems. Pure: touches no file
     /// or network.
@@ -137,6 +146,20 @@ pub trait SourceFactory: Send + Sync {
         Ok(Vec::new())
     }
 
+    /// Says what a standby site would read after the unfinished splits of a copied checkpoint. For a mirror
+    /// it rewrites them. It changes nothing in the outside system.
+    ///
+    /// **Errors**: the input has moved past these positions, or is a mirror. The job is not promoted.
+    async fn resume_at_standby(
+        &self,
+        _uid: &OperatorUid,
+        _settings: &BTreeMap<String, Value>,
+        _splits: &mut [Split],
+        _on_mirror: OnMirror,
+    ) -> Result<Outlook> {
+        Ok(Outlook::new(Effect::Exact, "it goes on as from a savepoint, if both sites share its input"))
+    }
+
     /// A job with periodic checkpoints has finished at these positions, and its output is published. Its
     /// readers are gone by then, so the coordinator calls this in the place of a last
     /// [`SourceReader::checkpoint_completed`]. The call may be repeated.
@@ -154,6 +177,18 @@ pub trait SourceFactory: Send + Sync {
     /// Whether the settings ask to skip records that cannot be decoded, so that all of them may be bad.
     fn ignores_parse_errors(&self, _settings: &Settings<'_>) -> bool {
         false
+    }
+
+    /// The input as it is now, for `weir chaos`. By default the source is recorded for a while, and hears of
+    /// no checkpoint. One that claims or consumes anything by listing or reading must replace this.
+    async fn rehearsal_input(
+        &self,
+        uid: &OperatorUid,
+        settings: &BTreeMap<String, Value>,
+        parallelism: u32,
+    ) -> Result<RehearsalInput> {
+        let splits = self.enumerate(uid, settings, parallelism).await?;
+        Ok(RehearsalInput { settings: settings.clone(), splits, reading: Reading::Open, note: None })
     }
 
     /// Opens a reader in a worker.
@@ -189,6 +224,12 @@ impl OutputLocation {
 pub trait SinkFactory: Send + Sync {
     /// The kind in a job graph, like `file_sink`.
     fn kind(&self) -> &'static str;
+
+    /// Its data sets, and all that it connects to. With `None`, a cluster with a residency list refuses it
+    /// unless its kind is listed. The settings are checked already. Pure.
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        None
+    }
 
     /// Adds the defaults that differ in a job without checkpoints. The settings are not checked yet. Pure.
     fn add_defaults_without_checkpoints(&self, _settings: &mut BTreeMap<String, Value>) {}
@@ -246,6 +287,14 @@ pub trait SinkFactory: Send + Sync {
         false
     }
 
+    /// Shuts a run of the primary site out for good, and says what it has published after the standby's copy.
+    /// The standby's coordinator calls it at a [promotion](crate::promotion).
+    ///
+    /// **Errors**: the outside system does not answer, or refuses. The job is not promoted.
+    async fn retire(&self, primary: &PrimarySink, _step: Step) -> Result<Outlook> {
+        Ok(primary.unmarked())
+    }
+
     /// Opens a writer in a worker.
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>>;
 
@@ -288,6 +337,13 @@ pub trait SinkFactory: Send + Sync {
     /// checked already, and is not smaller than the sink's greatest parallelism. Pure.
     fn slots(&self, _settings: &BTreeMap<String, Value>) -> Option<u32> {
         None
+    }
+
+    /// Describes a place that stands in for the destination in `weir chaos --scratch`. Pure.
+    ///
+    /// **Errors**: why there is none. The sink's rows are captured then.
+    fn scratch(&self, _context: ScratchContext<'_>) -> Result<Scratch, String> {
+        Err("this kind of sink has no scratch place".to_owned())
     }
 
     /// Opens a committer in a worker; if the sink has slots, for one of them.

@@ -30,6 +30,9 @@ pub struct Share {
     pub count: usize,
     pub follows: bool,
     pub start: Position,
+    /// The version after which a follower ends. Only `weir chaos` sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last: Option<u64>,
 }
 
 /// The next row to read. Checkpoints contain it.
@@ -159,6 +162,9 @@ impl Cursor {
 
     /// Goes on a little. The position is then after what it returns.
     pub fn step(&mut self) -> Result<Found> {
+        if self.share.last.is_some_and(|last| self.position.version > last) {
+            return Ok(Found::End);
+        }
         if self.files.is_none() {
             let all = if self.position.is_whole { Some(self.whole_version()?) } else { self.appended()? };
             let Some(all) = all else { return Ok(Found::Nothing) };

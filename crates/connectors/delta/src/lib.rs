@@ -21,6 +21,7 @@ mod definition;
 mod history;
 mod maintenance;
 mod overwrite;
+mod retire;
 mod sink;
 mod upsert;
 mod writer;
@@ -39,6 +40,7 @@ mod damage_tests;
 mod foreign_tests;
 #[cfg(test)]
 mod overwrite_tests;
+mod rehearsal;
 #[cfg(test)]
 mod rules_tests;
 #[cfg(test)]

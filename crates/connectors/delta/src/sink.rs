@@ -9,7 +9,10 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use weir_core::{Changes, Incarnation, OperatorUid, Settings, SinkInput, Value};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::places::{DataSet, Places};
+use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::sink::SinkState;
+use weir_operator_api::rehearsal::{Scratch, ScratchContext};
 use weir_operator_api::{
     CommitContext, Committable, CommittedCut, OperatorError, Result, SinkCommitter, SinkContext, SinkFactory,
     SinkWriter, target,
@@ -58,6 +61,14 @@ impl DeltaSink {
 impl SinkFactory for DeltaSink {
     fn kind(&self) -> &'static str {
         "delta_sink"
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        let path = settings.required_text("table_path");
+        Some(
+            Places::of([DataSet::of_path(&path)])
+                .reaching("table_path", weir_s3::destination_of(&path, settings)),
+        )
     }
 
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
@@ -143,6 +154,15 @@ impl SinkFactory for DeltaSink {
         Ok(())
     }
 
+    async fn retire(&self, primary: &PrimarySink, step: Step) -> Result<Outlook> {
+        let (primary, environment) = (primary.clone(), self.environment.clone());
+        finished(weir_blocking::spawn(move || {
+            let location = SinkSettings::of(&primary.context.settings).location;
+            crate::retire::retire(&Store::open(&location, environment.as_ref())?, &primary, step)
+        }))
+        .await
+    }
+
     fn checks_restored_cut(&self) -> bool {
         true
     }
@@ -162,6 +182,10 @@ impl SinkFactory for DeltaSink {
             DeltaWriter::new(&version, &settings, &context)
         });
         Ok(Box::new(finished(opened).await?))
+    }
+
+    fn scratch(&self, context: ScratchContext<'_>) -> Result<Scratch, String> {
+        crate::rehearsal::scratch(context)
     }
 
     async fn committer(&self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {

@@ -9,6 +9,8 @@ use async_trait::async_trait;
 use tokio::task::JoinHandle;
 use weir_core::{Batch, Clock, OperatorUid, Settings, SplitIndex, Value};
 use weir_operator_api::connector::SourceProperties;
+use weir_operator_api::places::{DataSet, Places};
+use weir_operator_api::rehearsal::RehearsalInput;
 use weir_operator_api::{
     ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition, SplitStart, Stall,
 };
@@ -38,6 +40,14 @@ impl DeltaSource {
 impl SourceFactory for DeltaSource {
     fn kind(&self) -> &'static str {
         "delta_source"
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        let path = settings.required_text("table_path");
+        Some(
+            Places::of([DataSet::of_path(&path)])
+                .reaching("table_path", weir_s3::destination_of(&path, settings)),
+        )
     }
 
     fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
@@ -84,7 +94,7 @@ impl SourceFactory for DeltaSource {
             let count = if follows { 1 } else { parallelism.max(1) as usize };
             let split = |index: usize| Split {
                 index: SplitIndex(index as u32),
-                description: save(&Share { table: table.to_owned(), index, count, follows, start }),
+                description: save(&Share { table: table.into(), index, count, follows, start, last: None }),
                 position: None,
             };
             Ok((0..count).map(split).collect())
@@ -106,6 +116,15 @@ impl SourceFactory for DeltaSource {
             }
         }
         Ok(())
+    }
+
+    async fn rehearsal_input(
+        &self,
+        uid: &OperatorUid,
+        settings: &BTreeMap<String, Value>,
+        parallelism: u32,
+    ) -> Result<RehearsalInput> {
+        crate::rehearsal::input(self, uid, settings, parallelism).await
     }
 
     async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {

@@ -24,6 +24,9 @@ use weir_formats::csv::CsvHeader;
 use weir_formats::text::can_write;
 use weir_formats::{Encode, csv, json, raw};
 use weir_operator_api::connector::{OutputLocation, SinkProperties};
+use weir_operator_api::places::Places;
+use weir_operator_api::rehearsal::{Scratch, ScratchContext};
+use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::{
     BadRecord, BufferShare, CommitContext, Committable, CommittedCut, OperatorError, OutputPiece,
     PreparedItem, PreparedOutput, Result, SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkWriter,
@@ -112,6 +115,10 @@ impl SinkFactory for AppendSink {
         "append_sink"
     }
 
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
+    }
+
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         let read = AppendSettings::read(settings)?;
         let visible = visible_schema(input);
@@ -166,8 +173,22 @@ impl SinkFactory for AppendSink {
         Some(OutputLocation { address: resolved(&path).display().to_string(), is_exclusive: true })
     }
 
+    async fn retire(&self, primary: &PrimarySink, step: Step) -> Result<Outlook> {
+        let settings = AppendSettings::of(&primary.context.settings)?;
+        let mut worst = AppendLog::retire(primary, &settings.file(0)?, step).await?;
+        for slot in 1..settings.files {
+            let outlook = AppendLog::retire(primary, &settings.file(slot)?, step).await?;
+            worst = std::cmp::max_by_key(outlook, worst, |of| (of.effect, of.is_unfenced));
+        }
+        Ok(worst)
+    }
+
     fn slots(&self, settings: &BTreeMap<String, Value>) -> Option<u32> {
         AppendSettings::of(settings).ok().map(|settings| settings.files)
+    }
+
+    fn scratch(&self, context: ScratchContext<'_>) -> Result<Scratch, String> {
+        crate::rehearsal::scratch(context)
     }
 
     async fn committer(&self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {

@@ -25,7 +25,10 @@ use arrow_schema::Schema;
 use async_trait::async_trait;
 use weir_core::{ErrorDomain, Settings, SinkInput, Value};
 use weir_operator_api::connector::{OutputLocation, SinkProperties};
+use weir_operator_api::places::Places;
+use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::sink::SinkCommitter;
+use weir_operator_api::rehearsal::{Scratch, ScratchContext};
 use weir_operator_api::{
     CommitContext, OperatorError, Result, SinkContext, SinkFactory, SinkState, SinkWriter,
 };
@@ -69,6 +72,10 @@ impl SinkFactory for FileSink {
         "file_sink"
     }
 
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
+    }
+
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         let read = SinkSettings::read(settings)?;
         read.check_input(settings, input);
@@ -110,6 +117,14 @@ impl SinkFactory for FileSink {
         Ok(Box::new(opened.map_err(|error| if is_first { final_if_refused(error) } else { error })?))
     }
 
+    async fn retire(&self, primary: &PrimarySink, step: Step) -> Result<Outlook> {
+        let settings = SinkSettings::read(&Settings::new("", &primary.context.settings))
+            .ok_or_else(|| OperatorError::internal("the settings of a file sink were not checked"))?;
+        let (access, primary) = (self.access(settings.s3.clone()), primary.clone());
+        check_host(&settings, &access).await?;
+        crate::committer::run(move || crate::retire::retire(&settings, access, &primary, step)).await
+    }
+
     fn has_hidden_output(&self) -> bool {
         true
     }
@@ -132,6 +147,10 @@ impl SinkFactory for FileSink {
 
     fn output_location(&self, settings: &BTreeMap<String, Value>) -> Option<OutputLocation> {
         SinkSettings::read(&Settings::new("", settings))?.output_location()
+    }
+
+    fn scratch(&self, context: ScratchContext<'_>) -> Result<Scratch, String> {
+        crate::rehearsal::scratch(context)
     }
 
     async fn committer(&self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {

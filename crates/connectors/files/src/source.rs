@@ -29,6 +29,8 @@ use weir_core::batch::is_changing;
 use weir_core::{OperatorUid, Settings, Value};
 use weir_formats::convert::Conversion;
 use weir_operator_api::connector::SourceProperties;
+use weir_operator_api::places::Places;
+use weir_operator_api::rehearsal::RehearsalInput;
 use weir_operator_api::{OperatorError, ReaderContext, Result, SourceFactory, SourceReader, Split};
 
 use crate::confine::check_split;
@@ -44,6 +46,10 @@ pub struct FileSource;
 impl SourceFactory for FileSource {
     fn kind(&self) -> &'static str {
         "file_source"
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
     }
 
     fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
@@ -113,6 +119,15 @@ impl SourceFactory for FileSource {
 
     fn ignores_parse_errors(&self, settings: &Settings<'_>) -> bool {
         Conversion::read(settings) == Conversion::FlinkOrNull
+    }
+
+    async fn rehearsal_input(
+        &self,
+        uid: &OperatorUid,
+        settings: &BTreeMap<String, Value>,
+        parallelism: u32,
+    ) -> Result<RehearsalInput> {
+        crate::rehearsal::input(uid, settings, parallelism).await
     }
 
     async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {

@@ -7,6 +7,8 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use weir_core::{Batch, Clock, OperatorUid, Settings, SplitIndex, Value};
 use weir_operator_api::connector::SourceProperties;
+use weir_operator_api::places::Places;
+use weir_operator_api::rehearsal::{Reading, RehearsalInput};
 use weir_operator_api::{
     ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition, SplitStart, Stall,
 };
@@ -43,6 +45,10 @@ impl IcebergSource {
 impl SourceFactory for IcebergSource {
     fn kind(&self) -> &'static str {
         "iceberg_source"
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
     }
 
     fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
@@ -86,6 +92,16 @@ impl SourceFactory for IcebergSource {
             position: None,
         };
         Ok((0..count).map(split).collect())
+    }
+
+    async fn rehearsal_input(
+        &self,
+        uid: &OperatorUid,
+        settings: &BTreeMap<String, Value>,
+        parallelism: u32,
+    ) -> Result<RehearsalInput> {
+        let splits = self.enumerate(uid, settings, parallelism).await?;
+        Ok(RehearsalInput { settings: settings.clone(), splits, reading: Reading::Repeatable, note: None })
     }
 
     async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {

@@ -42,6 +42,7 @@ mod piece;
 mod postgres;
 mod preflight;
 mod publish;
+mod retire;
 mod sample;
 mod scan;
 mod sink;
@@ -57,6 +58,7 @@ mod commit_tests;
 mod order_tests;
 #[cfg(test)]
 mod read_tests;
+mod rehearsal;
 #[cfg(test)]
 mod rules_tests;
 #[cfg(test)]

@@ -9,6 +9,9 @@ use weir_core::batch::CHANGE_COLUMN;
 use weir_core::settings::nearest;
 use weir_core::{Changes, Settings, SinkInput, Value};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::places::Places;
+use weir_operator_api::rehearsal::{Scratch, ScratchContext};
+use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::{CommitContext, Result, SinkCommitter, SinkContext, SinkFactory, SinkWriter};
 
 use crate::address::{Address, checked};
@@ -82,6 +85,10 @@ impl SinkFactory for JdbcSink {
         SINK.name
     }
 
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(Address::read(settings)?.places())
+    }
+
     fn add_defaults_without_checkpoints(&self, settings: &mut BTreeMap<String, Value>) {
         settings.entry("delivery".to_owned()).or_insert_with(|| "at_least_once".into());
     }
@@ -137,8 +144,17 @@ impl SinkFactory for JdbcSink {
         Ok(Box::new(Writer::open(checked(&context.settings, SinkSettings::read)?, context).await?))
     }
 
+    async fn retire(&self, primary: &PrimarySink, step: Step) -> Result<Outlook> {
+        crate::retire::retire(checked(&primary.context.settings, SinkSettings::read)?, primary, step).await
+    }
+
     fn slots(&self, settings: &BTreeMap<String, Value>) -> Option<u32> {
         checked(settings, SinkSettings::read).ok()?.slots
+    }
+
+    fn scratch(&self, context: ScratchContext<'_>) -> Result<Scratch, String> {
+        let settings = checked(context.settings, SinkSettings::read).map_err(|error| error.message)?;
+        Ok(crate::rehearsal::scratch(context, settings))
     }
 
     async fn committer(&self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {

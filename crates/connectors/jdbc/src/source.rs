@@ -11,6 +11,8 @@ use tokio::task::JoinSet;
 use weir_connector_spec::NEEDED_ROWS;
 use weir_core::{OperatorUid, Settings, SplitIndex, Value};
 use weir_operator_api::connector::SourceProperties;
+use weir_operator_api::places::Places;
+use weir_operator_api::rehearsal::{Reading, RehearsalInput};
 use weir_operator_api::{
     OperatorError, ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
     SplitStart, Stall,
@@ -117,6 +119,10 @@ impl SourceFactory for JdbcSource {
         SOURCE.name
     }
 
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(Address::read(settings)?.places())
+    }
+
     fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
         let SourceSettings { schema, .. } = SourceSettings::read(settings)?;
         Some(SourceProperties { schema, is_bounded: true, can_project: false, parallelism_max: None })
@@ -191,6 +197,16 @@ impl SourceFactory for JdbcSource {
     ) -> Result<()> {
         let address = checked(settings, SourceSettings::read)?.address;
         splits.iter().try_for_each(|description| Part::read(description, &address).map(drop))
+    }
+
+    async fn rehearsal_input(
+        &self,
+        uid: &OperatorUid,
+        settings: &BTreeMap<String, Value>,
+        parallelism: u32,
+    ) -> Result<RehearsalInput> {
+        let splits = self.enumerate(uid, settings, parallelism).await?;
+        Ok(RehearsalInput { settings: settings.clone(), splits, reading: Reading::Once, note: None })
     }
 
     async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {

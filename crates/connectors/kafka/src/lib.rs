@@ -29,6 +29,9 @@
 //! marker      what was published through a sink slot (worker)
 //! publish     records -> one short transaction per checkpoint, with a marker (worker)
 //! kept        the client that a sink slot keeps between checkpoints (worker)
+//! retire      fences the slots of a primary site (coordinator)
+//! landmarks   records by which a position is found in a mirror (worker)
+//! mirror      where a source goes on at a standby site (coordinator)
 //! replay      records that are written to their topic again (a command)
 //! transactions what the sinks of all jobs have left on a cluster (the command `weir txn`)
 //! native      what the crate `rdkafka` does not offer of librdkafka: the only unsafe code
@@ -50,20 +53,25 @@ mod kept;
 mod key_columns;
 mod keys;
 mod lag;
+mod landmarks;
 mod limits;
 mod login;
 mod marker;
 mod memory;
+mod mirror;
 mod native;
 pub mod options;
 mod partition_count;
 mod partitions;
+mod places;
 mod preflight;
 mod publish;
 mod reader;
 mod records;
+mod rehearsal;
 pub mod replay;
 mod reports;
+mod retire;
 mod sender;
 mod sink;
 mod sink_settings;
@@ -89,6 +97,8 @@ mod history_tests;
 mod holes_tests;
 #[cfg(test)]
 mod kept_tests;
+#[cfg(test)]
+mod mirror_tests;
 #[cfg(test)]
 mod outage_tests;
 #[cfg(test)]

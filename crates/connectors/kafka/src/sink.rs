@@ -28,6 +28,9 @@ use weir_core::{Batch, Settings, Value};
 use weir_formats::messages::{EncodeMessages, Messages};
 use weir_formats::{Encode, json};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::places::Places;
+use weir_operator_api::rehearsal::{Scratch, ScratchContext};
+use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::{
     BackgroundDelivery, BadRecord, BufferShare, CommitContext, OperatorError, OutputPiece, PreparedItem,
     PreparedOutput, Result, SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkState, SinkWriter,
@@ -53,6 +56,10 @@ pub struct KafkaSink;
 impl SinkFactory for KafkaSink {
     fn kind(&self) -> &'static str {
         "kafka_sink"
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
     }
 
     /// Exactly once, nothing would be seen before the job ends. Who names `slots` has asked for that.
@@ -132,6 +139,10 @@ impl SinkFactory for KafkaSink {
         Err(OperatorError::user("sink-state", message))
     }
 
+    async fn retire(&self, primary: &PrimarySink, step: Step) -> Result<Outlook> {
+        crate::retire::retire(primary, step).await
+    }
+
     fn markers_expire(&self) -> bool {
         true
     }
@@ -139,6 +150,10 @@ impl SinkFactory for KafkaSink {
     fn slots(&self, settings: &BTreeMap<String, Value>) -> Option<u32> {
         let settings = SinkSettings::of_checked(settings).ok()?;
         (settings.delivery == Delivery::ExactlyOnce).then_some(settings.slots)
+    }
+
+    fn scratch(&self, context: ScratchContext<'_>) -> Result<Scratch, String> {
+        crate::rehearsal::scratch(context)
     }
 
     async fn committer(&self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {

@@ -24,6 +24,9 @@ use async_trait::async_trait;
 use weir_core::{OperatorUid, Settings, SplitIndex, Value};
 use weir_formats::convert::Conversion;
 use weir_operator_api::connector::SourceProperties;
+use weir_operator_api::places::Places;
+use weir_operator_api::rehearsal::RehearsalInput;
+use weir_operator_api::promotion::{OnMirror, Outlook};
 use weir_operator_api::{ReaderContext, Result, SourceFactory, SourceReader, Split};
 
 use crate::partitions::{PartitionSplit, commit, discover, list};
@@ -39,6 +42,10 @@ pub struct KafkaSource;
 impl SourceFactory for KafkaSource {
     fn kind(&self) -> &'static str {
         "kafka_source"
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
     }
 
     fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
@@ -84,6 +91,16 @@ impl SourceFactory for KafkaSource {
         found.map_err(|error| if error.code == super::client::REFUSED { error.permanent() } else { error })
     }
 
+    async fn resume_at_standby(
+        &self,
+        uid: &OperatorUid,
+        settings: &BTreeMap<String, Value>,
+        splits: &mut [Split],
+        on_mirror: OnMirror,
+    ) -> Result<Outlook> {
+        crate::mirror::resume(SourceSettings::of_checked(uid, settings)?, splits, on_mirror).await
+    }
+
     async fn job_finished(
         &self,
         uid: &OperatorUid,
@@ -101,6 +118,15 @@ impl SourceFactory for KafkaSource {
 
     fn ignores_parse_errors(&self, settings: &Settings<'_>) -> bool {
         Conversion::read(settings) == Conversion::FlinkOrNull
+    }
+
+    async fn rehearsal_input(
+        &self,
+        uid: &OperatorUid,
+        settings: &BTreeMap<String, Value>,
+        _parallelism: u32,
+    ) -> Result<RehearsalInput> {
+        crate::rehearsal::input(uid, settings).await
     }
 
     async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {

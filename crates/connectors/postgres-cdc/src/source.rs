@@ -6,6 +6,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use weir_core::{OperatorUid, Settings, Value};
 use weir_operator_api::connector::SourceProperties;
+use weir_operator_api::places::Places;
+use weir_operator_api::rehearsal::{Reading, RehearsalInput, changed};
+use weir_operator_api::promotion::{OnMirror, Outlook};
 use weir_operator_api::{
     OperatorError, ReaderContext, Result, SourceFactory, SourceReader, Split, SystemClock,
 };
@@ -28,6 +31,11 @@ pub struct PostgresCdcSource;
 impl SourceFactory for PostgresCdcSource {
     fn kind(&self) -> &'static str {
         SOURCE.name
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        let SourceSettings { server, table, .. } = SourceSettings::read(settings)?;
+        Some(server.places("hostname", server.data_set_name(&table)))
     }
 
     fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
@@ -69,6 +77,30 @@ impl SourceFactory for PostgresCdcSource {
             }
         }
         Ok(())
+    }
+
+    async fn rehearsal_input(
+        &self,
+        uid: &OperatorUid,
+        settings: &BTreeMap<String, Value>,
+        parallelism: u32,
+    ) -> Result<RehearsalInput> {
+        // A snapshot needs neither a slot nor a publication.
+        let settings = changed(settings, &[], [("start", "snapshot".into())]);
+        let splits = self.enumerate(uid, &settings, parallelism).await?;
+        let note = Some("It gives the present rows of the table, and no updates or deletions.");
+        Ok(RehearsalInput { settings, splits, reading: Reading::Once, note })
+    }
+
+    async fn resume_at_standby(
+        &self,
+        uid: &OperatorUid,
+        settings: &BTreeMap<String, Value>,
+        splits: &mut [Split],
+        _on_mirror: OnMirror,
+    ) -> Result<Outlook> {
+        let rows = splits.iter().find(|split| split.index == ROWS);
+        slot::outlook(&SourceSettings::of_checked(uid, settings)?, rows).await
     }
 
     async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use weir_connector_kit::guard::hosts::{self, GuardedNames};
 use weir_connector_kit::guard::private;
 use weir_core::address::Reach;
+use weir_core::residency::{self, Destination, Endpoint};
 use weir_operator_api::{OperatorError, Result};
 
 use super::settings::look_up;
@@ -198,6 +199,21 @@ impl Registry {
         self.id_of(&format!("/subjects/{}", encoded(subject)), (subject, kind, schema)).await
     }
 
+    /// Deletes a subject for good, if it exists.
+    ///
+    /// **Errors**: as [`Registry::schema`].
+    pub async fn delete(&self, subject: &str) -> Result<()> {
+        // Only what is marked as deleted can be removed.
+        for query in ["", "?permanent=true"] {
+            let path = format!("/subjects/{}{query}", encoded(subject));
+            let (status, answer) = self.request(Method::DELETE, &path, None).await?;
+            if !status.is_success() && status != StatusCode::NOT_FOUND {
+                return Err(refused(status, &format!("delete '{subject}': {}", said(&answer))));
+            }
+        }
+        Ok(())
+    }
+
     async fn id_of(&self, path: &str, (subject, kind, schema): (&str, SchemaKind, &str)) -> Result<u32> {
         let body = match kind {
             SchemaKind::Protobuf => json!({ "schemaType": "PROTOBUF", "schema": schema }),
@@ -306,7 +322,10 @@ impl Registry {
 fn guarded(urls: &[String]) -> std::result::Result<ClientBuilder, String> {
     let guard = hosts::guard(Reach::Private)?;
     let builder = Client::builder().dns_resolver(Arc::new(GuardedNames(guard.clone())));
-    let check = move |url: &Url| guard.check_number(url.host_str().unwrap_or_default());
+    let check = move |url: &Url| {
+        guard.check_number(url.host_str().unwrap_or_default())?;
+        residency::check(&Destination::server(Endpoint::of_http(url.as_str())))
+    };
     urls.iter().filter_map(|url| Url::parse(url).ok()).try_for_each(|url| check(&url))?;
     Ok(builder.redirect(Policy::custom(move |attempt| match check(attempt.url()) {
         Ok(()) => Policy::default().redirect(attempt),

@@ -8,6 +8,8 @@ use async_trait::async_trait;
 use weir_core::settings::nearest;
 use weir_core::{OperatorUid, Settings, SplitIndex, Value};
 use weir_operator_api::connector::SourceProperties;
+use weir_operator_api::places::Places;
+use weir_operator_api::rehearsal::{Reading, RehearsalInput, changed};
 use weir_operator_api::{OperatorError, ReaderContext, Result, SourceFactory, SourceReader, Split};
 
 use super::columns::{FleetColumn, schema_of};
@@ -195,6 +197,10 @@ impl SourceFactory for FleetSource {
         "fleet"
     }
 
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        Some(Places::default())
+    }
+
     fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
         FleetSettings::read(settings)?;
         Some(SourceProperties {
@@ -220,6 +226,17 @@ impl SourceFactory for FleetSource {
             ]),
         };
         Ok((0..parallelism).map(split).collect())
+    }
+
+    async fn rehearsal_input(
+        &self,
+        uid: &OperatorUid,
+        settings: &BTreeMap<String, Value>,
+        parallelism: u32,
+    ) -> Result<RehearsalInput> {
+        let settings = changed(settings, &["truth_path"], []);
+        let splits = self.enumerate(uid, &settings, parallelism).await?;
+        Ok(RehearsalInput { settings, splits, reading: Reading::Open, note: None })
     }
 
     async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {

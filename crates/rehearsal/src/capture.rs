@@ -1,0 +1,142 @@
+//! The sink that captures rows exactly once. A writer fills one Arrow file per checkpoint, and publishing
+//! renames it. Faults end processes and not the machine, so nothing is synced.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufWriter};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use arrow_ipc::writer::StreamWriter;
+use arrow_schema::Schema;
+use async_trait::async_trait;
+use uuid::Uuid;
+use weir_core::{Batch, Settings, Value};
+use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::{
+    BadRecord, CommitContext, Committable, CommittedCut, PreparedOutput, Registry, Result, SinkCommitter,
+    SinkContext, SinkCut, SinkFactory, SinkWriter,
+};
+
+use crate::stand_in::{self, unusable};
+
+/// The kind of sink that captures rows.
+pub const KIND: &str = "rehearsal_sink";
+
+/// A file with rows.
+#[derive(Clone, Debug)]
+pub struct Part {
+    pub path: PathBuf,
+    pub rows: u64,
+    /// When it was published, if that is known.
+    pub at_unix_us: Option<i64>,
+}
+
+/// The published files in the order in which they were written, which is that of the changes of each key.
+pub fn published(directory: &Path) -> io::Result<Vec<Part>> {
+    let mut parts = BTreeMap::new();
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        let rows = path.to_str().and_then(|name| name.strip_suffix(".arrows")?.rsplit_once('-'));
+        if let Some(rows) = rows.and_then(|(_, rows)| rows.parse().ok()) {
+            // Renaming a file sets this time.
+            let at = fs::metadata(&path)?;
+            let at_unix_us = Some(at.ctime() * 1_000_000 + at.ctime_nsec() / 1000);
+            // By the clock of the file system, because faults move those of the workers.
+            parts.insert((at.modified()?, path.clone()), Part { path, rows, at_unix_us });
+        }
+    }
+    Ok(parts.into_values().collect())
+}
+
+pub struct CaptureSink(pub Registry);
+
+#[async_trait]
+impl SinkFactory for CaptureSink {
+    fn kind(&self) -> &'static str {
+        KIND
+    }
+
+    fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
+        match stand_in::real_kind(settings).as_str() {
+            // It was added, and replaces no sink.
+            "" => Some(SinkProperties::default()),
+            kind => self.0.sink(kind)?.describe(settings, input),
+        }
+    }
+
+    fn restarts_by_subtask(&self) -> bool {
+        true
+    }
+
+    async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
+        Ok(Box::new(Writer { directory: stand_in::own(&context.settings)?, part_count: 0, open: None }))
+    }
+
+    async fn committer(&self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
+        Ok(Box::new(Committer(stand_in::own(&context.settings)?)))
+    }
+}
+
+struct Writer {
+    directory: PathBuf,
+    part_count: u64,
+    open: Option<OpenPart>,
+}
+
+struct OpenPart {
+    name: String,
+    file: StreamWriter<BufWriter<File>>,
+    rows: usize,
+}
+
+#[async_trait]
+impl SinkWriter for Writer {
+    async fn write(&mut self, batch: Batch) -> Result<Vec<BadRecord>> {
+        let part = match &mut self.open {
+            Some(part) => part,
+            None => {
+                self.part_count += 1;
+                let name = format!("{:010}-{}", self.part_count, Uuid::new_v4().simple());
+                let file = File::create_new(self.directory.join(&name)).map_err(unusable)?;
+                let file = StreamWriter::try_new_buffered(file, batch.records.schema_ref())?;
+                self.open.insert(OpenPart { name, file, rows: 0 })
+            }
+        };
+        part.file.write(&batch.records).map_err(unusable)?;
+        part.rows += batch.num_rows();
+        Ok(Vec::new())
+    }
+
+    async fn prepare(&mut self, _cut: SinkCut) -> Result<PreparedOutput> {
+        let mut output = PreparedOutput::default();
+        if let Some(OpenPart { name, mut file, rows }) = self.open.take() {
+            file.finish().and_then(|()| file.flush()).map_err(unusable)?;
+            output.items.push(Value::Text(format!("{name}-{rows}.arrows")).into());
+        }
+        Ok(output)
+    }
+
+    async fn abort(&mut self) {
+        self.open = None;
+    }
+}
+
+struct Committer(PathBuf);
+
+#[async_trait]
+impl SinkCommitter for Committer {
+    async fn publish(&mut self, _cut: &CommittedCut, committables: Vec<Committable>) -> Result<()> {
+        for committable in committables {
+            let name = committable.description.as_text().unwrap_or_default();
+            let (hidden, _) = name.rsplit_once('-').ok_or_else(|| unusable("a part has no name"))?;
+            let target = self.0.join(name);
+            if let Err(error) = fs::rename(self.0.join(hidden), &target)
+                && !target.exists()
+            {
+                return Err(unusable(error));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,258 @@
+//! Fixes the input of a source once for all runs: as its splits, or as a recording.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use serde::{Deserialize, Serialize};
+use weir_core::{Clock, OperatorUid, Settings, SplitIndex, SubtaskIndex, Value};
+use weir_graph::PlannedOperator;
+use weir_operator_api::rehearsal::{Reading, RehearsalInput};
+use weir_operator_api::{
+    Gauges, MemoryBudget, ReaderContext, Registry, SourceEvent, SourceFactory, SourceReader, Split,
+    SystemClock,
+};
+
+use crate::recording::{Recorder, Recording};
+use crate::{Options, SourceSummary};
+
+const MANIFEST: &str = "input.json";
+const BATCH_ROWS: usize = 1024;
+/// Longest wait for a source that has an end.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
+
+/// What the processes of a run read for a source.
+#[derive(Serialize, Deserialize)]
+pub struct Manifest {
+    settings: BTreeMap<String, StoredValue>,
+    splits: Vec<(u32, StoredValue)>,
+    /// `None` if the real connector reads the splits.
+    pub recording: Option<Recording>,
+}
+
+/// A file holds it, because the wire format of settings rounds large integers.
+#[derive(Serialize, Deserialize)]
+enum StoredValue {
+    Null,
+    Bool(bool),
+    Integer(i64),
+    Float(u64),
+    Text(String),
+    List(Vec<StoredValue>),
+    Map(BTreeMap<String, StoredValue>),
+}
+
+fn converted<'a, A, B: From<&'a A>>(map: &'a BTreeMap<String, A>) -> BTreeMap<String, B> {
+    map.iter().map(|(name, value)| (name.clone(), value.into())).collect()
+}
+
+impl From<&Value> for StoredValue {
+    fn from(value: &Value) -> Self {
+        match value {
+            Value::Null => Self::Null,
+            Value::Bool(truth) => Self::Bool(*truth),
+            Value::Integer(number) => Self::Integer(*number),
+            Value::Float(number) => Self::Float(number.to_bits()),
+            Value::Text(text) => Self::Text(text.clone()),
+            Value::List(items) => Self::List(items.iter().map(Self::from).collect()),
+            Value::Map(map) => Self::Map(converted(map)),
+        }
+    }
+}
+
+impl From<&StoredValue> for Value {
+    fn from(value: &StoredValue) -> Self {
+        match value {
+            StoredValue::Null => Self::Null,
+            StoredValue::Bool(truth) => Self::Bool(*truth),
+            StoredValue::Integer(number) => Self::Integer(*number),
+            StoredValue::Float(bits) => Self::Float(f64::from_bits(*bits)),
+            StoredValue::Text(text) => Self::Text(text.clone()),
+            StoredValue::List(items) => Self::List(items.iter().map(Self::from).collect()),
+            StoredValue::Map(map) => Self::Map(converted(map)),
+        }
+    }
+}
+
+impl Manifest {
+    pub fn read(directory: &Path) -> anyhow::Result<Manifest> {
+        Ok(serde_json::from_slice(&fs::read(directory.join(MANIFEST))?)?)
+    }
+
+    pub fn settings(&self) -> BTreeMap<String, Value> {
+        converted(&self.settings)
+    }
+
+    pub fn splits(&self) -> Vec<Split> {
+        let split = |(index, description): &(u32, StoredValue)| Split {
+            index: SplitIndex(*index),
+            description: description.into(),
+            position: None,
+        };
+        self.splits.iter().map(split).collect()
+    }
+}
+
+/// Reads all splits of a source in this process. The source hears of no checkpoint.
+pub struct Scan {
+    reader: Box<dyn SourceReader>,
+    clock: Arc<dyn Clock>,
+    deadline: Option<Duration>,
+    /// Rows and bad records so far.
+    pub records: u64,
+    has_ended: bool,
+}
+
+impl Scan {
+    pub async fn open(
+        factory: &dyn SourceFactory,
+        uid: &OperatorUid,
+        (settings, splits): (&BTreeMap<String, Value>, &[Split]),
+    ) -> anyhow::Result<Scan> {
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
+        let context = ReaderContext {
+            uid: uid.clone(),
+            settings: settings.clone(),
+            subtask: SubtaskIndex(0),
+            parallelism: 1,
+            split_count: u32::try_from(splits.len())?,
+            splits: splits.to_vec(),
+            projection: None,
+            batch_rows: BATCH_ROWS,
+            notes_provenance: false,
+            flush_interval: Duration::from_millis(20),
+            memory: MemoryBudget::unlimited(),
+            clock: Arc::clone(&clock),
+            gauges: Gauges::default(),
+        };
+        let reader = factory.reader(context).await?;
+        Ok(Scan { reader, clock, deadline: None, records: 0, has_ended: false })
+    }
+
+    /// `None` at the end, and at the deadline.
+    pub async fn next(&mut self) -> anyhow::Result<Option<SourceEvent>> {
+        // A reader that never waits must not keep Ctrl-C from being noticed.
+        tokio::task::yield_now().await;
+        let wait = self.deadline.map_or(SILENCE_MAX, |at| at.saturating_sub(self.clock.monotonic()));
+        if wait.is_zero() {
+            return Ok(None);
+        }
+        let event = tokio::select! {
+            event = self.reader.next() => event?,
+            () = self.clock.sleep(wait) => match self.deadline {
+                Some(_) => return Ok(None),
+                None => bail!("it has given nothing for {SILENCE_MAX:?}"),
+            },
+        };
+        match &event {
+            SourceEvent::Batch(batch) => self.records += batch.num_rows() as u64,
+            SourceEvent::Bad(bad) => self.records += bad.len() as u64,
+            SourceEvent::SplitFinished(_) => {}
+            SourceEvent::EndOfInput => self.has_ended = true,
+        }
+        Ok((!self.has_ended).then_some(event))
+    }
+}
+
+/// A source whose input is fixed.
+pub struct FixedSource {
+    pub summary: SourceSummary,
+    pub directory: PathBuf,
+    pub input: RehearsalInput,
+    pub is_endless: bool,
+    /// The connector and the checksum of its rows, if each run reads them with it.
+    rereads: Option<(Arc<dyn SourceFactory>, u64)>,
+}
+
+impl FixedSource {
+    /// Reads the source once, which also counts its records for pacing.
+    pub async fn fix(
+        (source, parallelism): (&PlannedOperator, u32),
+        registry: &Registry,
+        directory: PathBuf,
+        options: &Options,
+    ) -> anyhow::Result<FixedSource> {
+        let factory = Arc::clone(registry.source(&source.kind).context("its kind is unknown")?);
+        let described = factory.describe(&Settings::new("", &source.settings)).context("wrong settings")?;
+        let input = factory.rehearsal_input(&source.uid, &source.settings, parallelism).await?;
+        let (uid, kind) = (source.uid.to_string(), source.kind.clone());
+        if options.old_release_sink.is_some() {
+            let is_endless = !described.is_bounded;
+            if is_endless && input.reading == Reading::Once {
+                bail!("it must be recorded, and an older release cannot replay it");
+            }
+            let summary =
+                SourceSummary { uid, kind, rows: 0, treatment: "read as it is, uncounted".to_owned() };
+            return Ok(FixedSource { summary, directory, input, is_endless, rereads: None });
+        }
+        let mut scan = Scan::open(factory.as_ref(), &source.uid, (&input.settings, &input.splits)).await?;
+        if input.reading == Reading::Open {
+            scan.deadline = Some(scan.clock.monotonic() + options.record_for);
+        }
+        fs::create_dir_all(&directory)?;
+        let mut recorder = Recorder::new(&directory, described.schema, scan.reader.as_ref(), &input.splits)?;
+        let (rows_max, mut sum) = (options.rows_max, 0);
+        while let Some(event) = scan.next().await? {
+            if input.reading == Reading::Repeatable {
+                sum = checksum(sum, &event)?;
+            }
+            let beyond = scan.records.saturating_sub(rows_max);
+            recorder.add(event, beyond as usize)?;
+            if beyond > 0 {
+                break;
+            }
+        }
+        let is_repeatable = input.reading == Reading::Repeatable && !options.records_all;
+        let is_recorded = !(scan.has_ended && is_repeatable);
+        let treatment = match (is_recorded, scan.has_ended) {
+            (false, _) => "read up to its present end".to_owned(),
+            (true, true) => "recorded whole".to_owned(),
+            _ if scan.records > rows_max => "only its beginning is recorded (--max-rows)".to_owned(),
+            _ => format!("recorded for {:?} (--record-for)", options.record_for),
+        };
+        let manifest = Manifest {
+            settings: converted(&input.settings),
+            splits: input.splits.iter().map(|split| (split.index.0, (&split.description).into())).collect(),
+            recording: if is_recorded {
+                Some(recorder.finish()?)
+            } else {
+                recorder.discard().map(|()| None)?
+            },
+        };
+        fs::write(directory.join(MANIFEST), serde_json::to_vec(&manifest)?)?;
+        let summary = SourceSummary { uid, kind, rows: scan.records.min(rows_max), treatment };
+        Ok(FixedSource {
+            summary,
+            directory,
+            input,
+            is_endless: false,
+            rereads: (!is_recorded).then_some((factory, sum)),
+        })
+    }
+
+    /// Compaction, or a file that grows, must not be taken for a failure of recovery.
+    pub async fn check_unchanged(&self) -> anyhow::Result<()> {
+        let Some((factory, expected)) = &self.rereads else { return Ok(()) };
+        let (SourceSummary { uid, rows, .. }, input) = (&self.summary, &self.input);
+        let name = OperatorUid::from(uid.as_str());
+        let mut scan = Scan::open(factory.as_ref(), &name, (&input.settings, &input.splits)).await?;
+        let mut sum = 0;
+        while let Some(event) = scan.next().await? {
+            sum = checksum(sum, &event)?;
+        }
+        anyhow::ensure!(scan.records == *rows, "it had {rows} records, and now has {}", scan.records);
+        anyhow::ensure!(sum == *expected, "its records have other values now");
+        Ok(())
+    }
+}
+
+/// Adds the rows of an event. Their order does not matter.
+fn checksum(sum: u64, event: &SourceEvent) -> anyhow::Result<u64> {
+    let SourceEvent::Batch(batch) = event else { return Ok(sum) };
+    let mut values = Vec::new();
+    batch.records.columns().iter().try_for_each(|column| crate::table::digest(column, &mut values))?;
+    Ok(values.into_iter().fold(sum, u64::wrapping_add))
+}

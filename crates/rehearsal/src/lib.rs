@@ -1,0 +1,99 @@
+//! Makes a production job safe to run several times, and compares what the runs wrote. Sources end where
+//! their input ends now, and sinks are captured or write to scratch places.
+//!
+//! It starts no process and knows no connector. What it needs of one is in
+//! [`weir_operator_api::rehearsal`].
+
+mod capture;
+mod diff;
+mod input;
+mod recording;
+mod rehearsal;
+mod report;
+mod sinks;
+mod source;
+mod stand_in;
+mod suspects;
+mod table;
+mod verdict;
+#[cfg(test)]
+mod verdict_tests;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use weir_operator_api::Registry;
+
+pub use capture::KIND as CAPTURE_KIND;
+pub use rehearsal::Rehearsal;
+pub use report::{
+    Cause, Difference, DifferenceKind, Outcome, Publication, SinkComparison, SinkSummary, SourceSummary,
+};
+
+/// Adds the kinds that rehearsed jobs have. They use local files and other connectors past the guards of a
+/// cluster, so only the processes of a rehearsal may have them.
+pub fn with_kinds(registry: Registry) -> Registry {
+    let (sources, sinks) = (source::StandInSource(registry.clone()), capture::CaptureSink(registry.clone()));
+    registry.with_source(sources).with_sink(sinks)
+}
+
+/// How a job is rehearsed.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// An absolute path that all processes share, for recordings and captured rows.
+    pub directory: PathBuf,
+    /// Whether sinks write to scratch places where they can.
+    pub scratch: bool,
+    /// Columns that are not compared, as `column` or `sink.column`.
+    pub ignored_columns: Vec<String>,
+    /// Of a source with more records, only the first are used.
+    pub rows_max: u64,
+    /// How long a source without a present end is recorded.
+    pub record_for: Duration,
+    /// Whether sources that can be read twice are recorded too.
+    pub records_all: bool,
+    /// For a cluster without [`with_kinds`]: a kind of sink that discards rows. It replaces the sinks that
+    /// cannot write to a local scratch place. Sources are then neither recorded nor paced. With
+    /// [`CAPTURE_KIND`], which the cluster must have, those sinks are compared too.
+    pub old_release_sink: Option<String>,
+}
+
+impl Options {
+    /// The defaults.
+    pub fn new(directory: impl Into<PathBuf>) -> Options {
+        Options {
+            directory: directory.into(),
+            scratch: false,
+            ignored_columns: Vec::new(),
+            rows_max: 1_000_000,
+            record_for: Duration::from_secs(10),
+            records_all: false,
+            old_release_sink: None,
+        }
+    }
+
+    fn directory_of(&self, run: Run) -> PathBuf {
+        self.directory.join(run.name())
+    }
+}
+
+/// A run of the job.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Run {
+    /// Without faults. It gives the expected rows.
+    Reference,
+    /// With faults.
+    Disturbed,
+    /// Without faults again. It shows what differs by itself.
+    Control,
+}
+
+impl Run {
+    fn name(self) -> &'static str {
+        match self {
+            Run::Reference => "reference",
+            Run::Disturbed => "disturbed",
+            Run::Control => "control",
+        }
+    }
+}

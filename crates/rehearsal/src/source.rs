@@ -1,0 +1,194 @@
+//! The source that stands in for the user's: it reads the fixed input at a pace, and keeps completed
+//! checkpoints from the real connector. The readers of a run signal through empty files in its directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
+use weir_core::{CheckpointId, Clock, OperatorUid, Settings, SplitIndex, Value};
+use weir_operator_api::connector::SourceProperties;
+use weir_operator_api::{
+    ReaderContext, Registry, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
+    SplitStart, Stall,
+};
+
+use crate::input::Manifest;
+use crate::recording::Replay;
+use crate::stand_in::{self, unusable};
+
+pub const KIND: &str = "rehearsal_source";
+/// The file that ends the pacing.
+pub const RELEASED: &str = "released";
+/// The directory with a file for each split of a table that was read.
+pub const TABLES: &str = "tables";
+/// The file which says that all tables are in a checkpoint.
+const BEGUN: &str = "begun";
+const POLL: Duration = Duration::from_millis(50);
+
+/// How one run reads a source.
+#[derive(Serialize, Deserialize)]
+pub struct Schedule {
+    pub input: PathBuf,
+    pub run: PathBuf,
+    /// Its number, if it gives rules, fences or versions. Such a table is read before the events, which in
+    /// production came long after it.
+    pub table: Option<usize>,
+    /// The splits of tables that it waits for.
+    pub awaited_splits: usize,
+    pub records_per_second: Option<f64>,
+    pub batch_rows: Option<usize>,
+    pub ends_when_released: bool,
+}
+
+pub struct StandInSource(pub Registry);
+
+impl StandInSource {
+    fn real(&self, settings: &Settings<'_>) -> Option<&Arc<dyn SourceFactory>> {
+        self.0.source(&stand_in::real_kind(settings))
+    }
+}
+
+#[async_trait]
+impl SourceFactory for StandInSource {
+    fn kind(&self) -> &'static str {
+        KIND
+    }
+
+    /// An endless source is still described so: the planner derives no TTL for one that ends.
+    fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
+        self.real(settings)?.describe(settings)
+    }
+
+    fn ignores_parse_errors(&self, settings: &Settings<'_>) -> bool {
+        self.real(settings).is_some_and(|real| real.ignores_parse_errors(settings))
+    }
+
+    async fn enumerate(
+        &self,
+        _uid: &OperatorUid,
+        settings: &BTreeMap<String, Value>,
+        _parallelism: u32,
+    ) -> Result<Vec<Split>> {
+        Ok(Manifest::read(&stand_in::own::<Schedule>(settings)?.input).map_err(unusable)?.splits())
+    }
+
+    async fn reader(&self, mut context: ReaderContext) -> Result<Box<dyn SourceReader>> {
+        let mut schedule: Schedule = stand_in::own(&context.settings)?;
+        let real = self.real(&Settings::new("", &context.settings)).cloned();
+        let manifest = Manifest::read(&schedule.input).map_err(unusable)?;
+        context.settings = manifest.settings();
+        context.batch_rows = context.batch_rows.min(schedule.batch_rows.unwrap_or(usize::MAX));
+        let readers = f64::from(context.parallelism.min(context.split_count).max(1));
+        schedule.records_per_second = schedule.records_per_second.map(|rate| rate / readers);
+        schedule.ends_when_released &= context.subtask.0 == 0;
+        let clock = Arc::clone(&context.clock);
+        let splits = context.splits.iter().map(|split| split.index).collect();
+        let inner = match manifest.recording {
+            Some(recording) => Box::new(Replay::open(&schedule.input, recording, context)?),
+            None => real.ok_or_else(|| unusable("a source is unknown"))?.reader(context).await?,
+        };
+        let due = clock.monotonic();
+        Ok(Box::new(PacedReader { inner, schedule, clock, splits, due, checkpoints: 0, has_ended: false }))
+    }
+}
+
+struct PacedReader {
+    inner: Box<dyn SourceReader>,
+    schedule: Schedule,
+    clock: Arc<dyn Clock>,
+    splits: Vec<SplitIndex>,
+    /// It waits before it reads, since a batch that waited here would be behind the positions.
+    due: Duration,
+    /// Those that have completed since the tables were read.
+    checkpoints: u32,
+    has_ended: bool,
+}
+
+impl PacedReader {
+    fn is_set(&self, signal: &str) -> bool {
+        self.schedule.run.join(signal).exists()
+    }
+
+    fn set(&self, signal: &str) -> Result<()> {
+        fs::write(self.schedule.run.join(signal), "").map_err(unusable)
+    }
+
+    fn has_read(&self, split: SplitIndex) -> Result<()> {
+        self.schedule.table.map_or(Ok(()), |table| self.set(&format!("{TABLES}/{table}-{}", split.0)))
+    }
+
+    async fn wait_for_turn(&mut self) -> Result<()> {
+        while self.schedule.awaited_splits > 0 && !self.is_set(BEGUN) {
+            // The first checkpoint may have begun too early. Rules switch at a barrier.
+            if self.checkpoints >= 2 {
+                self.set(BEGUN)?;
+            }
+            self.clock.sleep(POLL).await;
+        }
+        self.schedule.awaited_splits = 0;
+        while self.clock.monotonic() < self.due && !self.is_set(RELEASED) {
+            self.clock.sleep(self.due.saturating_sub(self.clock.monotonic()).min(POLL)).await;
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl SourceReader for PacedReader {
+    async fn next(&mut self) -> Result<SourceEvent> {
+        if !self.has_ended {
+            self.wait_for_turn().await?;
+            let event = self.inner.next().await?;
+            let records = match &event {
+                SourceEvent::Batch(batch) => batch.num_rows(),
+                SourceEvent::Bad(bad) => bad.len(),
+                SourceEvent::SplitFinished(split) => self.has_read(*split).map(|()| 0)?,
+                SourceEvent::EndOfInput => 0,
+            };
+            if let Some(rate) = self.schedule.records_per_second {
+                // Time that a fault took is not made up for.
+                let from = self.due.max(self.clock.monotonic().saturating_sub(POLL));
+                self.due = from + Duration::from_secs_f64(records as f64 / rate);
+            }
+            self.has_ended = matches!(event, SourceEvent::EndOfInput);
+            if !self.has_ended {
+                return Ok(event);
+            }
+            self.splits.iter().try_for_each(|split| self.has_read(*split))?;
+        }
+        while self.schedule.ends_when_released && !self.is_set(RELEASED) {
+            self.clock.sleep(POLL).await;
+        }
+        Ok(SourceEvent::EndOfInput)
+    }
+
+    fn positions(&self) -> Result<Vec<SplitPosition>> {
+        self.inner.positions()
+    }
+
+    fn stall(&self) -> Stall {
+        self.inner.stall()
+    }
+
+    fn split_start(&self, split: &Split) -> SplitStart {
+        self.inner.split_start(split)
+    }
+
+    fn hold_back(&mut self, splits: &BTreeSet<SplitIndex>) {
+        self.inner.hold_back(splits);
+    }
+
+    fn can_hold_back(&self) -> bool {
+        self.inner.can_hold_back()
+    }
+
+    fn checkpoint_completed(&mut self, _checkpoint: CheckpointId, _positions: &[SplitPosition]) {
+        let Schedule { run, awaited_splits, .. } = &self.schedule;
+        let are_read = || fs::read_dir(run.join(TABLES)).is_ok_and(|read| read.count() >= *awaited_splits);
+        self.checkpoints += u32::from(*awaited_splits > 0 && are_read());
+    }
+}
