@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use prost::Message;
 
 const FILES: &str =
-    "job admin access control coordinators events exchange functions inspect live named results vitals";
+    "job admin access control coordinators events exchange functions inspect live named results standby vitals";
 /// The messages that the gateway's routes below `/api` answer with, as JSON.
 const AS_JSON: &str = "ApplyJobResponse AuditEntry BadReason Caller CheckpointBreakdown CheckpointDetails \
     CheckpointOverview CheckpointStats ClusterDetails CoordinatorDetails CoordinatorsDetails \
+    DataSet DataSetJob ListDataSetsResponse \
     CreateTokenResponse DocumentProblem EdgeDetails ErrorBudget Failure Gauge GetSamplesResponse \
     JobDetails JobDocument JobEvent JobFinding JobOwner JobSummary JobTimeline JobVitals ListAuditResponse \
     ListNamedJobsResponse ListTokensResponse ListVitalsResponse LiveSink NamedJob OperatorCheckpoint \
@@ -49,6 +50,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         configured = configured.field_attribute(format!(".weir.v1.{field}"), named);
     }
     configured = configured.field_attribute(".weir.v1.JobDetails.outline", "#[serde(skip)]");
+    configured = configured.field_attribute(".weir.v1.JobDetails.data_sets", "#[serde(skip)]");
     configured.compile_fds(descriptors)?;
     Ok(())
 }

@@ -23,6 +23,7 @@ use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, ChangeKind, Clock, FencingToken, Settings, SinkInput};
 use weir_operator_api::connector::SinkProperties;
 use weir_operator_api::json_rows::write_quoted;
+use weir_operator_api::places::Places;
 use weir_operator_api::text::{TextColumn, TimeStyle, can_write, list_range, text_columns};
 use weir_operator_api::{
     BadRecord, CommitContext, Committable, CommittedCut, OperatorError, PreparedOutput, Result,
@@ -78,6 +79,10 @@ impl ResultSink {
 impl SinkFactory for ResultSink {
     fn kind(&self) -> &'static str {
         weir_proto::RESULT_SINK
+    }
+
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        Some(Places::default())
     }
 
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {

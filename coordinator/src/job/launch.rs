@@ -17,17 +17,18 @@ use weir_checkpoint::{Incarnation, Manifest};
 use weir_core::error::report;
 use weir_core::planted::{self, planted};
 use weir_core::{ErrorDomain, JobId, WorkerId};
+use weir_operator_api::promotion::SITE_FENCED;
 use weir_proto::convert::token_to_proto;
 use weir_proto::v1;
 
 use super::failure;
 use super::lifecycle::StartReason;
-use super::master::{CoordinatorContext, JobStart, MAILBOX_MAX, Master};
+use super::master::{CoordinatorContext, JobMessage, JobStart, MAILBOX_MAX, Master};
 use super::publishing::abandoned;
 use super::record::JobRecord;
 use super::remains::{clear_inherited, remove_metadata};
 use super::request_key::RequestKey;
-use super::submit::{PreparedJob, RestorePoint, note_origin, plan};
+use super::submit::{PreparedJob, RestorePoint, note_origin, plan_to_run};
 use super::table::{JobHandle, NotAdmitted};
 use super::vitals::withheld_sinks;
 use crate::checkpoint::complete::committables;
@@ -70,6 +71,18 @@ pub(crate) enum NotLaunched {
 pub(crate) async fn submitted(
     job: PreparedJob,
     found: Option<(Origin, RestorePoint)>,
+    sender: (&str, Option<RequestKey>),
+    predecessor: Option<JobId>,
+    context: &CoordinatorContext,
+) -> Result<JobId, NotLaunched> {
+    submitted_as(None, job, found, sender, predecessor, context).await
+}
+
+/// The same for a job whose id and incarnation may have been `announced` to another site.
+pub(crate) async fn submitted_as(
+    announced: Option<(JobId, Incarnation)>,
+    job: PreparedJob,
+    found: Option<(Origin, RestorePoint)>,
     (client, key): (&str, Option<RequestKey>),
     predecessor: Option<JobId>,
     context: &CoordinatorContext,
@@ -90,6 +103,7 @@ pub(crate) async fn submitted(
         Some(key) => context.table.take_doubted(key).unwrap_or_else(|| key.job_id(context.stores.draw())),
         None => JobId(draw()),
     };
+    let (id, incarnation) = announced.unwrap_or_else(|| (id, Incarnation(draw())));
     let unknown = |error| {
         if key.is_some() {
             context.table.doubt(id);
@@ -97,7 +111,7 @@ pub(crate) async fn submitted(
         NotLaunched::Unknown(error)
     };
     let now = context.clock.wall_unix_us();
-    let mut meta = JobMeta::new(id, job.graph_bytes(), Incarnation(draw()), now / 1000);
+    let mut meta = JobMeta::new(id, job.graph_bytes(), incarnation, now / 1000);
     let mut point = None;
     let mut first = event(EventKind::Submitted, format!("{client} submits '{}'", job.plan.name));
     if let Some((origin, found)) = found {
@@ -179,10 +193,13 @@ async fn resume(mut meta: JobMeta, context: &CoordinatorContext, panics: u32) {
     }
     // The end that decided this was not reached.
     meta.discards_checkpoints = false;
+    if let Some(book) = context.named.of_run(id).filter(|book| book.has_moved()) {
+        return fail_with(SITE_FENCED, &meta, &book.tenure.loss, context).await;
+    }
     let graph = v1::JobGraph::decode(meta.graph.clone())
         .map_err(|error| format!("its graph cannot be read: {error}"));
     let planned = match graph {
-        Ok(graph) => plan(graph, context).await.map_err(|problems| failure::listed(&problems)),
+        Ok(graph) => plan_to_run(graph, context).await.map_err(|problems| failure::listed(&problems)),
         Err(reason) => Err(reason),
     };
     match planned {
@@ -202,6 +219,18 @@ async fn resume(mut meta: JobMeta, context: &CoordinatorContext, panics: u32) {
             }
         }
         Err(reason) => fail_for_good(&meta, &reason, context).await,
+    }
+}
+
+/// Ends the run of a named job that has moved to another site. Unlike a cancellation, this neither publishes
+/// nor sweeps its output.
+pub(crate) async fn give_way(id: JobId, context: &CoordinatorContext) {
+    let Some(run) = context.table.live(id) else { return };
+    // The mailbox of a job that is ending may be closed.
+    let _ = run.mailbox.send(JobMessage::Depose).await;
+    run.ended.cancelled().await;
+    if context.table.ended_job(id).is_none() {
+        after_panic(id, context.clone(), 0).await;
     }
 }
 
@@ -289,6 +318,10 @@ async fn after_panic(id: JobId, context: CoordinatorContext, panics: u32) {
 /// is the only record of the output that is still to be published. Its tasks may still run, and keep their
 /// slots until they have been stopped.
 async fn fail_for_good(meta: &JobMeta, reason: &str, context: &CoordinatorContext) {
+    fail_with("restore-refused", meta, reason, context).await;
+}
+
+async fn fail_with(code: &'static str, meta: &JobMeta, reason: &str, context: &CoordinatorContext) {
     let latest = match (&meta.end, meta.latest()) {
         (Some(_), _) => {
             "; its final output is committed, and will be published when the job can continue".to_owned()
@@ -299,7 +332,7 @@ async fn fail_for_good(meta: &JobMeta, reason: &str, context: &CoordinatorContex
     let message = format!("the job cannot continue: {reason}{latest}");
     tracing::error!(job = %meta.job, message, "a job has failed");
     let now = context.clock.wall_unix_us();
-    let failure = failure::of_coordinator("restore-refused", ErrorDomain::User, message.clone(), now);
+    let failure = failure::of_coordinator(code, ErrorDomain::User, message.clone(), now);
     let mut meta = meta.clone();
     for (kind, text) in [(EventKind::GivesUp, message.as_str()), (EventKind::Failed, "the job has ended")] {
         let failure = Some(failure.clone()).filter(|_| kind == EventKind::GivesUp);
@@ -322,6 +355,8 @@ async fn fail_for_good(meta: &JobMeta, reason: &str, context: &CoordinatorContex
         restart_count: meta.restart_count,
         has_unpublished_output: meta.end.is_some(),
         retained: Some(retained),
+        // It says how the store of those checkpoints is reached.
+        config: config.into_iter().collect(),
         timeline: Some(meta.timeline.after(None)),
         ..v1::JobDetails::default()
     };
@@ -361,6 +396,8 @@ fn launch(
     record.incarnation = beginning.meta.incarnation.to_string();
     record.timeline = beginning.meta.timeline.clone();
     record.graph = beginning.job.graph.clone();
+    let data_sets = crate::places::data_sets(&beginning.job.plan, &context.registry);
+    record.data_sets = data_sets.into_iter().map(Into::into).collect();
     record.watch.withheld_sinks = withheld_sinks(&beginning.job.plan, &context.registry);
     let record = Arc::new(Mutex::new(record));
     let (mailbox, messages) = mpsc::channel(MAILBOX_MAX);
@@ -368,6 +405,7 @@ fn launch(
     let handle = JobHandle { record: Arc::clone(&record), mailbox, claims, ended: CancellationToken::new() };
     context.table.admit(id, handle, beginning.start_reason)?;
     let plan = &beginning.job.plan;
+    super::lineage::begin(&beginning.meta, plan, context);
     let span = tracing::info_span!("job", job = %id, name = plan.name);
     span.in_scope(|| tracing::info!(slots = plan.slots_needed(), "job accepted"));
     let master = Master::new(beginning, record, context.clone());

@@ -6,8 +6,8 @@ use weir_core::{JobId, OperatorUid, Settings, VertexId, WorkerId};
 use weir_graph::plan::PlannedRole;
 use weir_graph::{JobPlan, OutputTag, PlannedOperator};
 use weir_proto::v1::{
-    ErrorBudget, JobDetails, JobGraph, JobSummary, LiveSink, OperatorMetrics, Problem, RetainedState,
-    SinkReport, SinkTotals, SubtaskDetails, TaskMetrics, VertexDetails, Vitals,
+    DataSetUse, ErrorBudget, JobDetails, JobGraph, JobSummary, LiveSink, OperatorMetrics, Problem,
+    RetainedState, SinkReport, SinkTotals, SubtaskDetails, TaskMetrics, VertexDetails, Vitals,
 };
 
 use super::counters;
@@ -70,12 +70,18 @@ pub(crate) struct JobRecord {
     pub(crate) incarnation: String,
     /// The job as submitted.
     pub(crate) graph: JobGraph,
+    /// What it reads and writes.
+    pub(crate) data_sets: Vec<DataSetUse>,
     /// What another job could go on from.
     pub(crate) retained: RetainedState,
     /// It is the run of a revision that may still be rolled back.
     pub(crate) is_on_probation: bool,
     /// Under this master, its own plan has had a checkpoint whose output is published.
     pub(crate) has_published: bool,
+    /// The topics that each source reads, if lineage is exported.
+    pub(crate) topics: BTreeMap<OperatorUid, BTreeSet<String>>,
+    /// The checkpoints that are kept for a standby site.
+    pub(crate) copying: super::copying::Copying,
 }
 
 impl JobRecord {
@@ -105,9 +111,12 @@ impl JobRecord {
             timeline: Timeline::default(),
             incarnation: String::new(),
             graph: JobGraph::default(),
+            data_sets: Vec::new(),
             retained: RetainedState::default(),
             is_on_probation: false,
             has_published: false,
+            topics: BTreeMap::new(),
+            copying: Default::default(),
         }
     }
 
@@ -117,6 +126,7 @@ impl JobRecord {
     pub(crate) fn resume(mut self, meta: &JobMeta, store_url: &str) -> Self {
         self.history = CheckpointHistory::of_counts(meta.completed_count, meta.failed_count);
         self.retained = meta.retained_state(store_url);
+        self.copying.offer(meta, store_url);
         for (pointer, path) in meta.retained.iter().zip(&self.retained.checkpoints) {
             self.history.kept(pointer.checkpoint.0, path.clone());
         }

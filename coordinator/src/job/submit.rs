@@ -7,6 +7,7 @@ mod derived_ttl;
 mod functions;
 mod origin;
 mod repeats;
+mod residency;
 mod retractions;
 mod state;
 
@@ -26,6 +27,7 @@ use weir_proto::{convert, v1};
 pub(crate) use self::derived_ttl::{wants_derived_ttl, with_derived_ttl};
 pub(crate) use self::origin::{adapted, discarded_uid, owner_of};
 pub(crate) use self::repeats::{note_origin, repeated_output};
+pub(crate) use self::residency::plan_to_run;
 use self::state::judge;
 pub(crate) use self::state::{Judgement, forget_foreign_watermarks};
 use super::claims::OutputClaims;
@@ -132,6 +134,7 @@ pub(crate) async fn examine(
     let job = plan(graph, context).await?;
     let mut collisions = job.claims.problems();
     collisions.extend(foreign_files(&job.plan, context));
+    collisions.extend(residency::problems(&job.plan, context));
     collisions.extend(replacing::endless_sources(&job.plan, &context.registry));
     if let Some(Err(error)) = job.plan.options.checkpoints.dir.as_ref().map(|url| context.stores.check(url)) {
         collisions.extend(whole_job("execution.checkpointing.dir", report(&error)));
@@ -272,6 +275,7 @@ async fn find(
     let located = layout::locate(path);
     let store = context.stores.open(&located.store, &job.plan.options.checkpoints.store).map_err(wrong)?;
     let manifest = Arc::new(read_manifest(store.as_ref(), &located.manifest).await.map_err(wrong)?);
+    weir_checkpoint::store::check_objects(store.as_ref(), &manifest).await.map_err(wrong)?;
     let origin = Origin {
         store: store.url().to_owned(),
         manifest: located.manifest,

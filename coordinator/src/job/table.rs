@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use weir_core::JobId;
-use weir_proto::v1::{JobDetails, JobEvent, JobEventsResponse, JobSummary};
+use weir_proto::v1::{DataSetUse, JobDetails, JobEvent, JobEventsResponse, JobSummary};
 
 use super::archive::{Archive, ENDED_JOBS_MAX};
 use super::claims::{ClaimHolder, OutputClaims, OutputConflict};
@@ -203,6 +203,9 @@ impl JobTable {
     pub(crate) async fn archive(&self, id: JobId) -> (Option<Arc<JobDetails>>, bool) {
         let Some(handle) = self.live(id) else { return (None, false) };
         let mut details = handle.record.lock().details();
+        if !is_query(&details) {
+            details.data_sets.clone_from(&handle.record.lock().data_sets);
+        }
         if letters::may_have_any(&details) {
             details.outline = Some(letters::outline(&handle.record.lock().graph));
         }
@@ -338,9 +341,10 @@ impl JobTable {
             let state = self.inner.state.lock();
             match state.live.get(&id) {
                 Some(handle) => handle.clone(),
-                // The settings in its outline are not for viewers.
+                // The settings in its outline and the addresses of its data sets are not for viewers.
                 None => {
-                    return Some(JobDetails { outline: None, ..JobDetails::clone(state.ended.get(&id)?) });
+                    let archived = JobDetails::clone(state.ended.get(&id)?);
+                    return Some(JobDetails { outline: None, data_sets: Vec::new(), ..archived });
                 }
             }
         };
@@ -361,6 +365,12 @@ impl JobTable {
     /// Whether an ended job may have been forgotten.
     pub(crate) fn is_archive_full(&self) -> bool {
         self.inner.state.lock().ended.len() >= ENDED_JOBS_MAX
+    }
+
+    /// What a job reads and writes. Nothing is kept of a query that has ended.
+    pub(crate) fn data_sets(&self, id: JobId) -> Option<Vec<DataSetUse>> {
+        let of_live = self.live(id).map(|job| job.record.lock().data_sets.clone());
+        of_live.or_else(|| Some(self.ended_job(id)?.data_sets.clone()))
     }
 
     /// All jobs, newest first.

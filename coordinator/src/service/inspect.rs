@@ -1,4 +1,4 @@
-//! The service that shows a job's text, its checkpoints by operator, and the leader's log of it.
+//! The service that shows a job's text, checkpoints by operator and data sets, and the leader's log of it.
 
 use std::sync::Arc;
 
@@ -13,10 +13,11 @@ use weir_proto::v1::inspect_service_server::{InspectService, InspectServiceServe
 use weir_proto::v1::{self, CheckpointStatus, TokenRole as Role};
 
 use super::guarded::of_job;
-use crate::access::{Access, Credentials};
+use crate::access::{Access, Credentials, check_job};
 use crate::checkpoint::breakdown::Breakdown;
 use crate::job::master::CoordinatorContext;
 use crate::job::{documents, letters};
+use crate::places::listing;
 
 /// Later, whoever sends a job's text is not its submitter.
 const ATTACH_WITHIN_MS: i64 = 5 * 60 * 1000;
@@ -126,6 +127,26 @@ impl InspectService for Inspector {
                 Err(Status::failed_precondition(format!("its manifest cannot be read: {}", error.code())))
             }
         }
+    }
+
+    async fn list_data_sets(
+        &self,
+        request: Request<v1::ListDataSetsRequest>,
+    ) -> Answer<v1::ListDataSetsResponse> {
+        // Namespaces are addresses, which viewers see neither in the catalog nor in job files.
+        let (table, verb) = (&self.context.table, "read data sets");
+        let caller = self.access.admit(&Credentials::of(&request)?, &of_job(table, Operator, verb, ""))?;
+        let job_id = match request.get_ref().job_id.as_str() {
+            "" => String::new(),
+            job => self.admit(&request, Operator, verb, job)?.to_string(),
+        };
+        let request = v1::ListDataSetsRequest { job_id, ..request.into_inner() };
+        let visible = table.summaries().into_iter().filter(|job| check_job(&caller, &job.name).is_ok());
+        let with_uses =
+            |job: v1::JobSummary| table.data_sets(job.job_id.parse().ok()?).map(|uses| (job, uses));
+        let jobs = Vec::from_iter(visible.filter_map(with_uses));
+        let listed = weir_blocking::spawn(move || listing::list(&jobs, &request)).await;
+        listed.map(Response::new).map_err(|error| Status::internal(error.to_string()))
     }
 
     async fn get_leader_log(&self, request: Request<v1::GetJobRequest>) -> Answer<v1::ProcessLog> {

@@ -33,6 +33,7 @@ impl HostOptions {
 
 /// Arguments of `weir gateway`.
 #[derive(Args, Debug)]
+#[command(arg(crate::residency::flag()))]
 pub struct GatewayOptions {
     /// Which cluster.
     #[command(flatten)]

@@ -104,7 +104,7 @@ pub fn number(host: &str) -> Option<IpAddr> {
     fits.then(|| Ipv4Addr::from_bits(bits()).into())
 }
 
-fn network(text: &str) -> Option<(IpAddr, u8)> {
+pub(crate) fn network(text: &str) -> Option<(IpAddr, u8)> {
     let (address, length) =
         text.split_once('/').map_or((text, None), |(address, length)| (address, Some(length)));
     let address: IpAddr = address.parse().ok()?;
@@ -113,7 +113,7 @@ fn network(text: &str) -> Option<(IpAddr, u8)> {
     (length <= most).then_some((address, length))
 }
 
-fn is_within(address: IpAddr, network: IpAddr, length: u8) -> bool {
+pub(crate) fn is_within(address: IpAddr, network: IpAddr, length: u8) -> bool {
     let same = |one: u128, other: u128, bits: u8| {
         length == 0 || (one ^ other).checked_shr(u32::from(bits - length)).unwrap_or(0) == 0
     };

@@ -21,6 +21,7 @@ pub mod planted;
 pub mod provenance;
 pub mod quantity;
 pub mod random;
+pub mod residency;
 pub mod settings;
 pub mod time;
 pub mod value;

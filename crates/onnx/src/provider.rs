@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use ort::session::RunOptions;
 use weir_core::{Clock, Settings, Value};
 use weir_operator_api::call::{Callee, CalleeContext, CalleeFactory, CalleeProperties, Completion, Returned};
+use weir_operator_api::places::Places;
 use weir_operator_api::{OperatorError, Result};
 
 use crate::scorer::Scorer;
@@ -27,6 +28,15 @@ pub struct Onnx;
 impl CalleeFactory for Onnx {
     fn kind(&self) -> &'static str {
         "onnx"
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        // A small model is part of the job. The copy of a large one lies with the checkpoints.
+        let origin = ModelSettings::read(settings)?.resolved?.origin;
+        Some(
+            Places::default()
+                .reaching("path", origin.and_then(|path| weir_s3::destination_of(&path, settings))),
+        )
     }
 
     fn complete(
@@ -93,6 +103,12 @@ impl CalleeFactory for Onnx {
     async fn preflight(&self, settings: &BTreeMap<String, Value>) -> Result<Vec<String>> {
         let settings = ModelSettings::of(settings)?;
         Ok(Vec::from_iter(blocking(move || content::keep_copy(&settings)).await?))
+    }
+
+    fn kept_file(&self, settings: &BTreeMap<String, Value>) -> Result<Option<(String, Vec<u8>)>> {
+        let settings = ModelSettings::of(settings)?;
+        let large = settings.resolved.as_ref().filter(|resolved| resolved.content.is_none());
+        large.map(|resolved| Ok((resolved.copy_path(), content::load(&settings)?))).transpose()
     }
 
     fn open(&self, context: CalleeContext) -> Result<Box<dyn Callee>> {

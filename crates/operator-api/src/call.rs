@@ -15,6 +15,7 @@ pub use weir_connector_spec::call::{Completion, Signature};
 use weir_core::{Clock, OperatorUid, Settings, SubtaskIndex, Value};
 
 use crate::Result;
+use crate::places::Places;
 
 /// The properties of a function with given settings.
 #[derive(Clone, Debug)]
@@ -75,6 +76,12 @@ pub trait CalleeFactory: Send + Sync {
     /// The provider's name, like `python`.
     fn kind(&self) -> &'static str;
 
+    /// Its data sets, and all that it connects to. With `None`, a cluster with a residency list refuses it
+    /// unless its kind is listed. The settings are checked already. Pure.
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        None
+    }
+
     /// Whether [`CalleeFactory::complete`] would run code of the user for these settings, which it never does
     /// for complete ones. Then only the user's own client calls it. Pure.
     fn runs_users_code(&self, _settings: &BTreeMap<String, Value>) -> bool {
@@ -113,6 +120,12 @@ pub trait CalleeFactory: Send + Sync {
     /// in the coordinator, and must not run users' code.
     async fn preflight(&self, _settings: &BTreeMap<String, Value>) -> Result<Vec<String>> {
         Ok(Vec::new())
+    }
+
+    /// The file that the function keeps in the job's directory of checkpoints, if it has one: its path there,
+    /// which names its content, and its bytes. A standby site gets a copy. May block.
+    fn kept_file(&self, _settings: &BTreeMap<String, Value>) -> Result<Option<(String, Vec<u8>)>> {
+        Ok(None)
     }
 
     /// Makes a function in a worker. It touches nothing outside before it is called.

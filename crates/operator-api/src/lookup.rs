@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use weir_core::{Clock, OperatorUid, Settings, SubtaskIndex, Value};
 use weir_state::KeyIds;
 
+use crate::places::Places;
 use crate::{BadRecord, Result};
 
 /// The properties of a lookup table with given settings.
@@ -56,6 +57,12 @@ pub struct FoundRows {
 pub trait LookupFactory: Send + Sync {
     /// The kind in the setting `table`, like `redis`.
     fn kind(&self) -> &'static str;
+
+    /// Its data sets, and all that it connects to. With `None`, a cluster with a residency list refuses it
+    /// unless its kind is listed. The settings are checked already. Pure.
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        None
+    }
 
     /// Checks the settings, and whether rows can be found by the columns `key`; `None` after recording
     /// problems. The caller checks that these columns exist. Pure.

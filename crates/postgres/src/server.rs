@@ -9,8 +9,9 @@ use weir_connector_kit::guard::private;
 use weir_connector_kit::secret;
 use weir_core::address::Reach;
 use weir_operator_api::Result;
+use weir_operator_api::places::{DataSet, Destination, Endpoint, Places};
 
-use crate::{refused, unreachable};
+use crate::{TableName, refused, unreachable};
 
 /// Whether a connection is encrypted, and what is checked. The modes are those of libpq.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -99,6 +100,20 @@ impl Server {
             private::read_key(path).map_err(failed)
         };
         self.root_certificate.as_deref().map(read).transpose()
+    }
+
+    /// A table of this server as a data set. `setting` names the server.
+    pub fn places(&self, setting: &str, (scheme, name): (&str, String)) -> Places {
+        // In brackets, a port or a path within the host is not taken for one.
+        let endpoint = Endpoint::parse(&format!("[{}]", self.bare_host()), self.port);
+        Places::of([DataSet::at(scheme, endpoint.as_ref(), name)])
+            .reaching(setting, [Destination::server(endpoint)])
+    }
+
+    /// The scheme and the name of a table of PostgreSQL. Jobs may spell one table in either case.
+    pub fn data_set_name(&self, table: &TableName) -> (&'static str, String) {
+        let table = format!("{}.{}", table.schema.as_deref().unwrap_or("public"), table.name);
+        ("postgres", format!("{}.{}", self.database, table.to_ascii_lowercase()))
     }
 
     /// The host without the brackets of an IPv6 address.

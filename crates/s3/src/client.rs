@@ -3,12 +3,17 @@
 
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, S3ConditionalPut};
+use object_store::aws::{
+    AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredentialProvider, S3ConditionalPut,
+};
 use object_store::{BackoffConfig, ClientOptions, RetryConfig};
-use weir_core::Backoff;
 use weir_core::address::{AddressGuard, Reach, host_of};
+use weir_core::residency::{self, Destination, Endpoint};
+use weir_core::{Backoff, Settings};
 
+use crate::address::{is_s3, split};
 use crate::credentials::{self, CredentialSource};
+use crate::options::{S3_ENDPOINT, S3_REGION};
 use crate::transport::Transport;
 use crate::{S3Encryption, S3Environment, S3Error, S3Options};
 
@@ -35,8 +40,51 @@ pub struct RequestLimits {
 
 /// Creates the client for one bucket. Errors name it `url`.
 ///
-/// **Errors**: an option that cannot be used, and what to set instead.
+/// **Errors**: an option that cannot be used, and what to set instead; a bucket outside the residency list.
 pub fn client(
+    url: &str,
+    bucket: &str,
+    access: (&S3Options, &S3Environment),
+    limits: &RequestLimits,
+) -> Result<AmazonS3, S3Error> {
+    residency::check(&destination(bucket, access)?).map_err(|reason| S3Error::new(url, reason))?;
+    build(url, bucket, access, limits)
+}
+
+/// Finds the credentials that a client would use, for another `service` of AWS.
+///
+/// **Errors**: an option that cannot be used.
+pub fn credential_provider(
+    service: &str,
+    access: (&S3Options, &S3Environment),
+    limits: &RequestLimits,
+) -> Result<AwsCredentialProvider, S3Error> {
+    Ok(build(service, "none", access, limits)?.credentials().clone())
+}
+
+/// Where a connector with these `s3.*` settings finds a path; `None` if that is not in S3.
+pub fn destination_of(path: &str, settings: &Settings<'_>) -> Option<Destination> {
+    is_s3(path).then(|| {
+        let [endpoint, region] =
+            [S3_ENDPOINT, S3_REGION].map(|key| settings.text(key).filter(|text| !text.is_empty()));
+        let options = S3Options { endpoint, region, allow_http: true, ..S3Options::default() };
+        let found =
+            split(path).and_then(|(bucket, _)| destination(bucket, (&options, &S3Environment::of_process())));
+        found.unwrap_or(Destination::Unknown)
+    })
+}
+
+fn destination(
+    bucket: &str,
+    (options, environment): (&S3Options, &S3Environment),
+) -> Result<Destination, S3Error> {
+    // In this style the host is that of the store, without the bucket.
+    let options = S3Options { path_style: true, ..options.clone() };
+    let endpoint = Endpoint::of_http(&resolve_endpoint(bucket, &options, environment)?.bucket_url);
+    Ok(endpoint.map_or(Destination::Unknown, |endpoint| Destination::Bucket(bucket.to_owned(), endpoint)))
+}
+
+fn build(
     url: &str,
     bucket: &str,
     (options, environment): (&S3Options, &S3Environment),

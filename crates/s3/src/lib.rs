@@ -10,7 +10,7 @@ pub mod options;
 mod transport;
 pub mod uploads;
 
-pub use client::{BACKOFF, RequestLimits, client};
+pub use client::{BACKOFF, RequestLimits, client, destination_of};
 pub use options::{S3Encryption, S3Environment, S3Options};
 pub use transport::is_untrusted;
 pub use uploads::{OpenUpload, OpenUploadLister};

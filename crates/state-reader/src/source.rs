@@ -15,6 +15,7 @@ use weir_checkpoint::store::local_directory;
 use weir_connector_kit::guard::hosts;
 use weir_core::{Batch, Clock, OperatorUid, Settings, SplitIndex, Value};
 use weir_operator_api::connector::SourceProperties;
+use weir_operator_api::places::{DataSet, Places};
 use weir_operator_api::{
     OperatorError, ReaderContext, Reservation, Result, SourceEvent, SourceFactory, SourceReader, Split,
     SplitPosition, SplitStart, job_files,
@@ -95,6 +96,11 @@ impl SavepointSource {
 impl SourceFactory for SavepointSource {
     fn kind(&self) -> &'static str {
         SOURCE.name
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        let path = settings.required_text("path");
+        Some(Places::of([DataSet::of_path(&path)]).reaching("path", weir_s3::destination_of(&path, settings)))
     }
 
     fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {

@@ -25,11 +25,31 @@ s3:
   endpoint: ""             # https://minio.example:9000
   region: ""
 
+# The bucket to which named jobs are copied for a second site (docs/operating/standby.md). Both sites name the same one.
+standby:
+  site: ""                 # the name of this one, like east
+  dir: ""                  # s3://weir-standby/prod
+  # As under `s3`. Without a Secret, the coordinators use their own credentials.
+  secretName: ""
+  endpoint: ""
+  region: ""
+  config: {}               # {s3.sse.type: sse-s3}
+
 # Configuration for the jobs that do not set it. A change applies to later submissions, and to the next start of a named job.
 jobDefaults: {}            # {execution.checkpointing.interval: 30 s}
 
 # Whether jobs may have functions in Python, which can run any program in the pods. Needs the image's target `full`.
 allowPython: false
+
+# The only endpoints and buckets that jobs may reach, that of `checkpointDir` among them. Empty allows all.
+residency: []              # ["kafka:9092", "s3://weir-state@s3.eu-west-1.amazonaws.com"]
+
+# Where the leader sends OpenLineage events and OTLP spans. Keys and further variables go into coordinators.extraEnv.
+lineage:
+  url: ""                  # http://marquez:5000
+  namespace: ""            # of the jobs; default: weir
+traces:
+  endpoint: ""             # http://collector:4318, or :4317 for gRPC
 
 # More volumes for coordinators and workers.
 volumes: []                # [{name: shared, persistentVolumeClaim: {claimName: weir-shared}}]

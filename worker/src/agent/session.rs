@@ -11,6 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status, Streaming};
+use weir_core::residency::{self, Residency};
 use weir_core::{Backoff, CheckpointId, Random, error};
 use weir_proto::session::{Arrival, Incoming, LeaderTerm, Outgoing};
 use weir_proto::v1::coordinator_message::Message as Order;
@@ -32,6 +33,7 @@ use crate::crash_report::CrashReports;
 use crate::error::WorkerError;
 use crate::exchange::AttemptKey;
 use crate::task::StopMode;
+use crate::task::orders::TaskOrder;
 
 /// Messages that may wait to be sent.
 const MESSAGES_MAX: usize = 256;
@@ -288,6 +290,11 @@ impl<'a> Session<'a> {
     }
 
     fn registered(&mut self, registered: &v1::Registered, sent_at: Duration) {
+        if let Some(before) = residency::in_force().filter(|list| list.text() != registered.residency) {
+            let (before, now) = (before.text(), &registered.residency);
+            tracing::warn!(before, now, "this leader has another residency list, or none");
+        }
+        residency::enforce(Residency::of_leader(&registered.residency));
         let is_resumed = registered.session == self.number;
         tracing::info!(worker = %self.worker.id, term = registered.term, is_resumed, "registered");
         if !is_resumed {
@@ -550,10 +557,13 @@ impl<'a> Session<'a> {
             }
             Order::TriggerCheckpoint(order) => self.attempts.trigger(key, order),
             Order::CheckpointCompleted(order) => {
-                self.attempts.checkpoint_ended(key, CheckpointId(order.checkpoint_id), true);
+                let checkpoint = CheckpointId(order.checkpoint_id);
+                let copied = order.copied_checkpoint_id.map(CheckpointId);
+                self.attempts.checkpoint_ended(key, checkpoint, &TaskOrder::Completed { checkpoint, copied });
             }
             Order::CheckpointAborted(order) => {
-                self.attempts.checkpoint_ended(key, CheckpointId(order.checkpoint_id), false);
+                let checkpoint = CheckpointId(order.checkpoint_id);
+                self.attempts.checkpoint_ended(key, checkpoint, &TaskOrder::Aborted(checkpoint));
             }
             Order::AddSplits(order) => self.attempts.add_splits(key, order.assignment.unwrap_or_default()),
             Order::Registered(_) | Order::Refused(_) | Order::HeartbeatAnswered(_) | Order::PinOutput(_) => {}

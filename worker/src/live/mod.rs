@@ -17,6 +17,8 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use weir_core::{Batch, Clock, Settings, SinkInput, metric};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::places::Places;
+use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::{
     BadRecord, BufferShare, CommitContext, Gauges, OperatorError, PreparedOutput, Result, SinkCommitter,
     SinkContext, SinkCut, SinkFactory, SinkWriter,
@@ -43,6 +45,10 @@ pub struct LiveSink {
 impl SinkFactory for LiveSink {
     fn kind(&self) -> &'static str {
         weir_proto::LIVE_SINK
+    }
+
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        Some(Places::default())
     }
 
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
@@ -84,6 +90,10 @@ impl SinkFactory for LiveSink {
 
     fn restarts_by_subtask(&self) -> bool {
         true
+    }
+
+    async fn retire(&self, _primary: &PrimarySink, _step: Step) -> Result<Outlook> {
+        Ok(Outlook::local())
     }
 
     async fn committer(&self, _context: CommitContext) -> Result<Box<dyn SinkCommitter>> {

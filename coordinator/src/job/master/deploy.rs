@@ -18,7 +18,7 @@ use crate::job::discovery::Discovered;
 use crate::job::failure;
 use crate::job::lifecycle::{Event, Stage};
 use crate::job::state::TaskState;
-use crate::job::submit::{PreparedJob, RestorePoint, adapted, foreign, plan};
+use crate::job::submit::{PreparedJob, RestorePoint, adapted, foreign, plan_to_run};
 use crate::meta::command::Command;
 use crate::meta::{AcceptedOrder, Origin, PlacedAttempt};
 use crate::recovery::plan::UnclaimedState;
@@ -97,7 +97,9 @@ impl Master {
             None => meta.origin.clone()?,
         };
         let (context, job, unclaimed) = (self.context.clone(), self.job.clone(), self.unclaimed());
+        let id = self.id;
         Some(async move {
+            context.named.until_undoubted(id).await;
             let store = context.stores.reopen(&origin.store, &job.plan.options.checkpoints.store)?;
             let manifest = Arc::new(adapted(read_manifest(store.as_ref(), &origin.manifest).await?, &origin));
             Ok(RestorePoint { manifest, store: foreign(store.url(), &job), unclaimed })
@@ -166,7 +168,7 @@ impl Master {
             let context = self.context.clone();
             return self.background.run(async move {
                 BackgroundResult::InterimPlanned(Box::new(match graph {
-                    Ok(graph) => plan(graph, &context).await,
+                    Ok(graph) => plan_to_run(graph, &context).await,
                     Err(problem) => Err(vec![problem]),
                 }))
             });

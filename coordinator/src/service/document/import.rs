@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 use weir_core::error::report;
+use weir_core::residency::{self, Destination};
 use weir_graph::call::provider_of;
 use weir_proto::v1::function_service_client::FunctionServiceClient;
 use weir_proto::{convert, net, v1};
@@ -45,6 +46,7 @@ pub(super) fn by_workers(context: &CoordinatorContext) -> Import {
 async fn import(function: &Function, context: &CoordinatorContext) -> Result<Function, String> {
     // No code runs for a job that this cluster would refuse.
     if let Some(factory) = context.registry.callees().0.get(provider_of(function)) {
+        residency::check(&Destination::Kind(factory.kind().to_owned()))?;
         factory.preflight(function).await.map_err(|error| format!("{} [{}]", report(&error), error.code))?;
     }
     let mut workers = context.cluster.workers();

@@ -17,6 +17,7 @@ use weir_core::{Settings, SubtaskIndex};
 use weir_operator_api::lookup::{
     FoundRows, IndexedRows, LookupContext, LookupFactory, LookupProperties, LookupTable,
 };
+use weir_operator_api::places::Places;
 use weir_operator_api::{
     BadRecord, Gauges, MemoryBudget, OperatorError, ReaderContext, Result, SourceEvent, SourceFactory,
 };
@@ -34,6 +35,10 @@ pub struct FileLookup;
 impl LookupFactory for FileLookup {
     fn kind(&self) -> &'static str {
         "file"
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
     }
 
     fn describe(&self, settings: &Settings<'_>, _key: &[String]) -> Option<LookupProperties> {

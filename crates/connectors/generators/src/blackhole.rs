@@ -14,6 +14,8 @@ use async_trait::async_trait;
 use weir_connector_kit::nothing::NothingToCommit;
 use weir_core::{Batch, Clock, Settings, SinkInput};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::places::Places;
+use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::sink::{SinkCommitter, SinkReport};
 use weir_operator_api::{
     BadRecord, CommitContext, PreparedOutput, Result, SinkContext, SinkCut, SinkFactory, SinkWriter,
@@ -31,6 +33,10 @@ impl SinkFactory for BlackholeSink {
         "blackhole"
     }
 
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        Some(Places::default())
+    }
+
     fn describe(&self, _settings: &Settings<'_>, _input: &Schema) -> Option<SinkProperties> {
         Some(SinkProperties { takes: SinkInput::AnyChanges, ..SinkProperties::default() })
     }
@@ -44,6 +50,10 @@ impl SinkFactory for BlackholeSink {
         let latencies = std::array::from_fn(|bucket| totals.get(&name_of(bucket)).copied().unwrap_or(0));
         let rows = totals.get(ROWS).copied().unwrap_or(0);
         Ok(Box::new(BlackholeWriter { clock: context.clock, rows, latencies }))
+    }
+
+    async fn retire(&self, _primary: &PrimarySink, _step: Step) -> Result<Outlook> {
+        Ok(Outlook::local())
     }
 
     async fn committer(&self, _context: CommitContext) -> Result<Box<dyn SinkCommitter>> {

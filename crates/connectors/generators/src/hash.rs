@@ -18,6 +18,8 @@ use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, ChangeKind, Settings, SinkInput};
 use weir_formats::text::{TimeStyle, can_write, text_columns};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::places::Places;
+use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::sink::{SinkCommitter, SinkReport};
 use weir_operator_api::{
     BadRecord, CommitContext, PreparedOutput, Result, SinkContext, SinkCut, SinkFactory, SinkWriter,
@@ -33,6 +35,10 @@ pub struct HashSink;
 impl SinkFactory for HashSink {
     fn kind(&self) -> &'static str {
         "hash"
+    }
+
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        Some(Places::default())
     }
 
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
@@ -53,6 +59,10 @@ impl SinkFactory for HashSink {
         let total = |name: &str| totals.get(name).copied().unwrap_or(0);
         let (inserts, retracts, value) = (total(INSERTS), total(RETRACTS), total(VALUE));
         Ok(Box::new(HashWriter { inserts, retracts, value, text: Vec::new() }))
+    }
+
+    async fn retire(&self, _primary: &PrimarySink, _step: Step) -> Result<Outlook> {
+        Ok(Outlook::local())
     }
 
     async fn committer(&self, _context: CommitContext) -> Result<Box<dyn SinkCommitter>> {

@@ -20,6 +20,7 @@ mod client;
 mod courier;
 mod idempotency;
 pub mod options;
+mod places;
 mod queue;
 mod secrets;
 mod settings;

@@ -35,6 +35,7 @@ use weir_core::random::SplitMix64;
 use weir_core::{Batch, Provenance, Settings, SinkInput, Value, key_hash};
 use weir_formats::text::can_write;
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::places::Places;
 use weir_operator_api::{
     BackgroundDelivery, BadRecord, CommitContext, JsonRows, OperatorError, PreparedOutput, Result,
     SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkWriter,
@@ -74,6 +75,10 @@ impl HttpSink {
 impl SinkFactory for HttpSink {
     fn kind(&self) -> &'static str {
         "http_sink"
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
     }
 
     fn rescale_risk(&self, settings: &BTreeMap<String, Value>) -> Option<&'static str> {

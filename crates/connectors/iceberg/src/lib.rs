@@ -5,6 +5,7 @@
 //! commit must never be repeated without a look at its marker.
 
 pub mod options;
+mod places;
 mod settings;
 
 mod avro_header;
@@ -23,6 +24,7 @@ mod maintenance;
 mod marker;
 mod namesake;
 mod replaced_columns;
+mod retire;
 mod sink;
 mod writer;
 

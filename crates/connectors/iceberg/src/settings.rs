@@ -39,7 +39,7 @@ pub struct Access {
 }
 
 impl Access {
-    fn read(settings: &Settings<'_>, own: Declared<'_, '_>) -> Access {
+    pub fn read(settings: &Settings<'_>, own: Declared<'_, '_>) -> Access {
         let address = |name: &str| {
             let given: String = own.get(name)?;
             let is_plain = |url: Url| {

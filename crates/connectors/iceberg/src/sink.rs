@@ -6,6 +6,8 @@ use arrow_schema::Schema;
 use async_trait::async_trait;
 use weir_core::{Settings, SinkInput, Value};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::places::Places;
+use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::{CommitContext, Result, SinkCommitter, SinkContext, SinkFactory, SinkWriter, target};
 use weir_s3::S3Environment;
 
@@ -36,6 +38,10 @@ impl IcebergSink {
 impl SinkFactory for IcebergSink {
     fn kind(&self) -> &'static str {
         "iceberg_sink"
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
     }
 
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
@@ -71,6 +77,10 @@ impl SinkFactory for IcebergSink {
     ) -> Result<BTreeMap<String, Value>> {
         let inherited = namesake::inherited(&SinkSettings::of(settings).access).await?;
         Ok(BTreeMap::from_iter(inherited.map(|_| ("database".to_owned(), Value::from(DEFAULT_DATABASE)))))
+    }
+
+    async fn retire(&self, primary: &PrimarySink, step: Step) -> Result<Outlook> {
+        crate::retire::retire(primary, step, self.environment.as_ref()).await
     }
 
     fn checks_restored_cut(&self) -> bool {

@@ -7,6 +7,7 @@ use percent_encoding::percent_decode_str;
 use weir_connector_spec::Declared;
 use weir_connector_spec::time_zone::TimeZone;
 use weir_core::{Settings, Value};
+use weir_operator_api::places::Places;
 use weir_operator_api::{OperatorError, Result};
 use weir_postgres::{LocalTimes, Server, SslMode, TableName, is_reference};
 
@@ -40,6 +41,10 @@ pub enum ZeroDates {
 }
 
 impl Address {
+    pub fn places(&self) -> Places {
+        self.server.places("url", self.dialect.data_set_name(&self.server, &self.table))
+    }
+
     /// The zone of local times, unless it is UTC.
     pub fn zone(&self) -> Option<TimeZone> {
         Some(self.times.zone).filter(|zone| *zone != TimeZone::UTC)

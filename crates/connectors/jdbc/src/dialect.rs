@@ -81,6 +81,9 @@ pub trait Dialect: Send + Sync {
     /// A name as an identifier.
     fn quote(&self, name: &str) -> String;
 
+    /// The scheme and the name of a table in OpenLineage.
+    fn data_set_name(&self, server: &Server, table: &TableName) -> (&'static str, String);
+
     /// The type of a column for such values.
     fn type_for(&self, given: &DataType, is_key: bool) -> String;
 

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use weir_core::{Settings, Value};
 use weir_operator_api::lookup::{FoundRows, LookupContext, LookupFactory, LookupProperties, LookupTable};
+use weir_operator_api::places::Places;
 use weir_operator_api::{OperatorError, Result};
 use weir_postgres::refused;
 use weir_postgres::values::suggestion;
@@ -50,6 +51,10 @@ struct JdbcTable {
 impl LookupFactory for JdbcLookup {
     fn kind(&self) -> &'static str {
         LOOKUP.name
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(Address::read(settings)?.places())
     }
 
     fn describe(&self, settings: &Settings<'_>, key: &[String]) -> Option<LookupProperties> {

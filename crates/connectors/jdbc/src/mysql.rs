@@ -95,6 +95,10 @@ impl Dialect for MySql {
         }))
     }
 
+    fn data_set_name(&self, server: &Server, table: &TableName) -> (&'static str, String) {
+        ("mysql", format!("{}.{}", table.schema.as_ref().unwrap_or(&server.database), table.name))
+    }
+
     fn quote(&self, name: &str) -> String {
         format!("`{}`", name.replace('`', "``"))
     }

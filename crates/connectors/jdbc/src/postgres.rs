@@ -82,6 +82,10 @@ impl Dialect for Postgres {
         }))
     }
 
+    fn data_set_name(&self, server: &Server, table: &TableName) -> (&'static str, String) {
+        server.data_set_name(table)
+    }
+
     fn quote(&self, name: &str) -> String {
         quote(name)
     }

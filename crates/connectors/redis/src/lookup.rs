@@ -24,6 +24,7 @@ use weir_core::{Clock, Settings};
 use weir_formats::schema::read_schema;
 use weir_formats::{Decode, DecodePosition, json, unreadable_columns};
 use weir_operator_api::lookup::{FoundRows, LookupContext, LookupFactory, LookupProperties, LookupTable};
+use weir_operator_api::places::Places;
 use weir_operator_api::{BadRecord, OperatorError, Result};
 
 use crate::composite::{Composite, OWNER};
@@ -48,6 +49,10 @@ pub struct RedisLookup;
 impl LookupFactory for RedisLookup {
     fn kind(&self) -> &'static str {
         "redis"
+    }
+
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
     }
 
     fn describe(&self, settings: &Settings<'_>, key: &[String]) -> Option<LookupProperties> {

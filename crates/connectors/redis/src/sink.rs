@@ -16,6 +16,8 @@ use arrow_schema::Schema;
 use async_trait::async_trait;
 use weir_core::{Settings, Value};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::places::Places;
+use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::{CommitContext, Result, SinkCommitter, SinkContext, SinkFactory, SinkWriter};
 
 use crate::counters::CounterWriter;
@@ -33,6 +35,10 @@ impl SinkFactory for RedisSink {
         "redis_sink"
     }
 
+    fn places(&self, settings: &Settings<'_>) -> Option<Places> {
+        Some(crate::places::of(settings))
+    }
+
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         let read = SinkSettings::read(settings, input)?;
         let takes = read.check_input(settings, input);
@@ -46,6 +52,10 @@ impl SinkFactory for RedisSink {
             true => Box::new(CounterWriter::open(settings, &context).await?),
             false => Box::new(RedisWriter::open(settings, &context).await?),
         })
+    }
+
+    async fn retire(&self, primary: &PrimarySink, step: Step) -> Result<Outlook> {
+        crate::retire::retire(primary, step).await
     }
 
     /// Counters have one subtask, which adds up millions of rows per second.

@@ -7,7 +7,9 @@ s3: {endpoint: "https://minio.example:9000", region: lab}
 jobDefaults: {execution.checkpointing.savepoint-dir: /shared/savepoints}
 volumes: [{name: shared, persistentVolumeClaim: {claimName: shared}}]
 volumeMounts: [{name: shared, mountPath: /shared}]
+standby: {site: east, dir: s3://weir-standby/prod, secretName: standby, endpoint: "https://minio:9000"}
 allowPython: true
+residency: ["*.eu.corp.example", "s3://weir-*@minio:9000", kind=python]
 clusterDomain: corp.example
 controller: {enabled: true, tokenSecretName: controller-token, nodeSelector: {pool: control}}
 coordinators:
@@ -28,3 +30,5 @@ workers:
   extraEnv: [{name: TZ, value: UTC}]
 networkPolicy: {clients: [{namespaceSelector: {matchLabels: {team: data}}}]}
 ipFamily: IPv6
+lineage: {url: "http://marquez:5000", namespace: production}
+traces: {endpoint: "http://collector:4317"}

@@ -89,6 +89,9 @@ spec:
             {{- range concat (list $name $service (print $service ".svc") (include "weir.serviceHost" .)) .Values.webHosts }}
             - {{ printf "--allow-host=%s" . | quote }}
             {{- end }}
+            {{- with .Values.residency }}
+            - {{ printf "--residency=%s" (join "," .) | quote }}
+            {{- end }}
             {{- if .Values.allowPython }}
             - --allow-python
             {{- end }}
@@ -104,6 +107,25 @@ spec:
             {{- include "weir.env" . | nindent 12 }}
             {{- with include "weir.jobDefaults" . }}
             - {name: WEIR_JOB_DEFAULTS, value: {{ quote . }}}
+            {{- end }}
+            {{- with (.Values.lineage).url }}
+            - {name: OPENLINEAGE_URL, value: {{ quote . }}}
+            {{- end }}
+            {{- with (.Values.lineage).namespace }}
+            - {name: OPENLINEAGE_NAMESPACE, value: {{ quote . }}}
+            {{- end }}
+            {{- with (.Values.traces).endpoint }}
+            - {name: OTEL_EXPORTER_OTLP_ENDPOINT, value: {{ quote . }}}
+            {{- end }}
+            {{- $standby := .Values.standby | default dict }}
+            {{- if or $standby.dir $standby.site }}
+            - {name: WEIR_STANDBY, value: {{ include "weir.standby" $standby | quote }}}
+            {{- if $standby.secretName }}
+            {{- range list "AWS_ACCESS_KEY_ID" "AWS_SECRET_ACCESS_KEY" }}
+            - name: WEIR_STANDBY_{{ . }}
+              valueFrom: {secretKeyRef: {name: {{ quote $standby.secretName }}, key: {{ . }}}}
+            {{- end }}
+            {{- end }}
             {{- end }}
             {{- with .Values.coordinators.extraEnv }}
             {{- toYaml . | nindent 12 }}

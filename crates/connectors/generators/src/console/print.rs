@@ -15,6 +15,8 @@ use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, ChangeKind, Clock, JobId, Settings, SinkInput};
 use weir_formats::text::{TimeStyle, can_write, text_columns};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::places::Places;
+use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::sink::SinkCommitter;
 use weir_operator_api::{
     BadRecord, CommitContext, OperatorError, PreparedOutput, Result, SinkContext, SinkCut, SinkFactory,
@@ -29,6 +31,10 @@ pub struct PrintSink;
 impl SinkFactory for PrintSink {
     fn kind(&self) -> &'static str {
         "print"
+    }
+
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        Some(Places::default())
     }
 
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
@@ -50,6 +56,10 @@ impl SinkFactory for PrintSink {
         let settings = Settings::new(context.uid.as_str(), &context.settings);
         let prefix = prefix(settings.text("label").as_deref(), context.subtask.0, context.parallelism);
         Ok(Box::new(PrintWriter { prefix, job: context.job, clock: Arc::clone(&context.clock) }))
+    }
+
+    async fn retire(&self, _primary: &PrimarySink, _step: Step) -> Result<Outlook> {
+        Ok(Outlook::local())
     }
 
     async fn committer(&self, _context: CommitContext) -> Result<Box<dyn SinkCommitter>> {

@@ -7,6 +7,7 @@ use arrow_array::RecordBatch;
 use async_trait::async_trait;
 use weir_core::{OperatorUid, Settings, Value};
 use weir_operator_api::connector::SourceProperties;
+use weir_operator_api::places::Places;
 use weir_operator_api::{OperatorError, ReaderContext, Result, SourceFactory, SourceReader, Split};
 
 use super::settings::DatagenSettings;
@@ -20,6 +21,10 @@ pub struct DatagenSource;
 impl SourceFactory for DatagenSource {
     fn kind(&self) -> &'static str {
         "datagen"
+    }
+
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        Some(Places::default())
     }
 
     fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {

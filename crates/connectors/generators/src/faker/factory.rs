@@ -11,6 +11,7 @@ use weir_core::{Clock, OperatorUid, Settings, Value};
 use weir_formats::text::{TextColumn, TimeStyle};
 use weir_operator_api::connector::SourceProperties;
 use weir_operator_api::lookup::{FoundRows, LookupContext, LookupFactory, LookupProperties, LookupTable};
+use weir_operator_api::places::Places;
 use weir_operator_api::{OperatorError, ReaderContext, Result, SourceFactory, SourceReader, Split};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -34,6 +35,10 @@ fn unchecked() -> OperatorError {
 impl SourceFactory for FakerSource {
     fn kind(&self) -> &'static str {
         FAKER.name
+    }
+
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        Some(Places::default())
     }
 
     fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {
@@ -63,6 +68,10 @@ impl SourceFactory for FakerSource {
 impl LookupFactory for FakerLookup {
     fn kind(&self) -> &'static str {
         FAKER_LOOKUP.name
+    }
+
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        Some(Places::default())
     }
 
     fn describe(&self, settings: &Settings<'_>, key: &[String]) -> Option<LookupProperties> {

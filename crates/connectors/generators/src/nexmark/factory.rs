@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use weir_core::{OperatorUid, Settings, SplitIndex, Value};
 use weir_operator_api::connector::SourceProperties;
+use weir_operator_api::places::Places;
 use weir_operator_api::{OperatorError, ReaderContext, Result, SourceFactory, SourceReader, Split};
 
 use super::reader::NexmarkReader;
@@ -86,6 +87,10 @@ pub struct NexmarkSource;
 impl SourceFactory for NexmarkSource {
     fn kind(&self) -> &'static str {
         "nexmark"
+    }
+
+    fn places(&self, _settings: &Settings<'_>) -> Option<Places> {
+        Some(Places::default())
     }
 
     fn describe(&self, settings: &Settings<'_>) -> Option<SourceProperties> {

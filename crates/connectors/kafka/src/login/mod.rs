@@ -26,7 +26,8 @@ use self::msk::{AwsKeys, MskLogin};
 pub const MECHANISM: &str = "sasl.mechanisms";
 const PROTOCOL: &str = "security.protocol";
 const METHOD: &str = "sasl.oauthbearer.method";
-const ENDPOINT: &str = "sasl.oauthbearer.token.endpoint.url";
+/// The property with the address where tokens come from.
+pub const ENDPOINT: &str = "sasl.oauthbearer.token.endpoint.url";
 const CLIENT_ID: &str = "sasl.oauthbearer.client.id";
 const CLIENT_SECRET: &str = "sasl.oauthbearer.client.secret";
 const SCOPE: &str = "sasl.oauthbearer.scope";

@@ -84,9 +84,9 @@ async fn keys_of(environment: &S3Environment, region: &str) -> Result<AwsKeys> {
         connect_timeout: TIMEOUT,
         requests_in_flight_max: 1,
     };
-    let client = weir_s3::client("MSK", "none", (&options, environment), &limits);
-    let client = client.map_err(|error| missing(&error))?;
-    let found = client.credentials().get_credential().await.map_err(|error| missing(&error))?;
+    let provider = weir_s3::client::credential_provider("MSK", (&options, environment), &limits);
+    let provider = provider.map_err(|error| missing(&error))?;
+    let found = provider.get_credential().await.map_err(|error| missing(&error))?;
     Ok(AwsKeys { id: found.key_id.clone(), secret: found.secret_key.clone(), session: found.token.clone() })
 }
 
