@@ -6,6 +6,7 @@ import { AccessPage, Login } from "./access";
 import { LOGGED_OUT, may, request, type Caller, type Refusal, type Role } from "./api";
 import { CatalogPage } from "./catalog";
 import { ClusterPage } from "./cluster";
+import { DataSetsPage } from "./data-sets";
 import { JobPage } from "./job/page";
 import { JobsPage } from "./jobs";
 import { Empty, Lazy, Loading, NeedsRole, Problem, Session, THEME_CHANGED, useTheme } from "./parts";
@@ -17,6 +18,7 @@ const SECTIONS: [path: string, label: string, role: Role][] = [
   ["cluster", "Cluster", "VIEWER"],
   ["sql", "SQL", "OPERATOR"],
   ["catalog", "Catalog", "OPERATOR"],
+  ["data-sets", "Data sets", "OPERATOR"],
   ["submit", "Submit", "OPERATOR"],
   ["access", "Access", "ADMIN"],
 ];
@@ -47,6 +49,7 @@ function Page({ path, live, caller }: { path: string[]; live: Live; caller: Call
   if (path[0] === "submit") return <Lazy key="submit" load={() => import("./editor/submit")} show={({ SubmitPage }) => <SubmitPage />} />;
   if (path[0] === "access") return <AccessPage />;
   if (path[0] === "catalog") return <CatalogPage />;
+  if (path[0] === "data-sets") return <DataSetsPage />;
   if (path[0] === "jobs" && path[1]) return <JobPage key={path[1]} idOrName={path[1]} live={live} tab={path.slice(2)} />;
   if (live.refusal) return <Problem>{live.refusal}</Problem>;
   const { update } = live;

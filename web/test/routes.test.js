@@ -8,7 +8,7 @@ import { Cluster, SMALL_JOB, eventually } from "./cluster.js";
 const ROLES = ["nobody", "viewer", "operator", "admin"];
 const PUBLIC = ["/", "/assets/{name}", "/api/openapi.json", "/api/login", "/api/logout"];
 const OF_ADMINS = /^\/api\/(tokens|audit|workers\/)|^\/savepoint-disposal/;
-const WITH_ROWS = /\/live\/|dead-letters|rules|fences|^\/api\/.*\/(document|logs|rows|revisions)\b|^\/api\/sql|^\/sessions/;
+const WITH_ROWS = /\/live\/|dead-letters|rules|fences|data-sets|^\/api\/.*\/(document|logs|rows|revisions)\b|^\/api\/sql|^\/sessions/;
 const NO_JOB = "0".repeat(32);
 
 /** The role that a route must take, by the rules of docs/operating/access.md. */

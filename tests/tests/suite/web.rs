@@ -47,6 +47,11 @@ fn console_pages_work_in_a_browser_behind_a_proxy() {
 }
 
 #[test]
+fn data_sets_show_their_jobs_in_a_browser() {
+    node("data-sets.test.js");
+}
+
+#[test]
 fn demo_kills_a_worker_and_loses_nothing() {
     let said = succeed(command(&[
         "demo",

@@ -2,6 +2,7 @@
 import type { JSX } from "preact";
 import { useContext, useLayoutEffect } from "preact/hooks";
 import { may, namedPath, request, revisionPath, type Job, type NamedJob, type Sample } from "../api";
+import { DataSets } from "../data-sets";
 import { duration, plural, sentence } from "../format";
 import { NamedOrders } from "../named/orders";
 import { Revisions } from "../named/revisions";
@@ -15,7 +16,7 @@ import { Configuration, Overview } from "./overview";
 import { DeadLetters, LiveTable, Rules } from "./records";
 import { State } from "./state";
 
-const OF_OPERATORS = ["rules", "live", "logs", "rows", "definition", "edit"];
+const OF_OPERATORS = ["rules", "live", "logs", "rows", "data-sets", "definition", "edit"];
 
 const hasKind = (job: Job, wanted: string): boolean => job.vertices.some((vertex) => vertex.metrics.operators.some(({ kind }) => kind === wanted));
 /** Nobody would read the rows of a query, and unpublished output needs `weir publish`. */
@@ -75,6 +76,7 @@ function RunTab({ job, samples, now, home, tab: [tab, detail] }: { job: Job; sam
   if (tab === "rows") return <RowSample job={job} home={home} place={detail} />;
   if (tab === "configuration") return <Configuration job={job} />;
   if (tab === "dead-letters") return <DeadLetters job={job} />;
+  if (tab === "data-sets") return <DataSets job={job.summary.job_id} />;
   if (tab === "rules") return <Rules job={job} />;
   if (tab === "definition") return <JobText path={`/api/jobs/${job.summary.job_id}/document`} title="As submitted" name={job.summary.name} />;
   if (tab === "edit" && canStartAgain(job)) return <Lazy key="edit" load={() => import("../editor/job")} show={({ StartAgain }) => <StartAgain job={job} />} />;
@@ -107,7 +109,7 @@ function Tabs({ job, isNamed, home, tab }: { job: Job | null; isNamed: boolean; 
     ...maps.map(({ operator }, at) => [at ? `map/${operator}` : "map", maps.length > 1 ? `Map: ${operator}` : "Map"]),
     ...sinks.filter((sink) => !maps.includes(sink)).map(({ operator }) => [`live/${operator}`, sentence(operator.replaceAll("_", " "))]),
     ...(job && hasKind(job, "rules") ? [["rules", "Rules"]] : []),
-    ...["timeline", "logs", "rows", "dead-letters", "checkpoints", "state", "definition", ...(isNamed ? ["revisions"] : []), "configuration"]
+    ...["timeline", "logs", "rows", "dead-letters", "checkpoints", "state", "data-sets", "definition", ...(isNamed ? ["revisions"] : []), "configuration"]
       .map((path) => [path, sentence(path.replace("-", " "))]),
   ].filter(([path]) => isOperator || !OF_OPERATORS.includes(path.split("/")[0]));
   const current = tabs.some(([path]) => path === tab.join("/")) ? tab.join("/") : tab[0] === "edit" ? "definition" : tab[0];

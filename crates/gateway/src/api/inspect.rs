@@ -52,6 +52,20 @@ pub(super) async fn checkpoint(call: Call, _: Nothing) -> Result<Json<v1::Checkp
     Ok(Json(leader(&call)?.get_checkpoint(request).await?.into_inner()))
 }
 
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct DataSetFilter {
+    /// Only those of the job with this id or name.
+    job: String,
+    /// Only those that have each of these words in their namespace, their name or that of a job.
+    search: String,
+}
+
+pub(super) async fn data_sets(call: Call, filter: DataSetFilter) -> Result<Json<v1::ListDataSetsResponse>> {
+    let request = v1::ListDataSetsRequest { job_id: filter.job, search: filter.search };
+    Ok(Json(leader(&call)?.list_data_sets(request).await?.into_inner()))
+}
+
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct LogFilter {

@@ -52,6 +52,8 @@ pub(crate) fn routes() -> Vec<Route> {
         R::new("GET /api/jobs/{jobid}/rows", reader("sample rows"), "A sample of its rows.", inspect::rows),
         R::new("GET /api/jobs/{jobid}/checkpoints/{checkpoint}", VIEW, "A checkpoint by operator.",
             inspect::checkpoint),
+        R::new("GET /api/data-sets", operator("read data sets"), "Topics and tables, with their jobs.",
+            inspect::data_sets),
         R::new("GET /api/named-jobs", VIEW, "All named jobs, deleted ones too.", named::list),
         R::new("POST /api/named-jobs", operator("apply"), "Applies a script or job file.", named::apply),
         R::new("GET /api/named-jobs/{name}", VIEW, "One with its revisions.", named::details),
