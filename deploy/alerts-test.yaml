@@ -140,3 +140,24 @@ tests:
               summary: "The job orders was rolled back or has failed: weir history orders says why"
               runbook: docs/operating/apply.md#when-a-revision-fails
       - {alertname: WeirRevisionFailed, eval_time: 3m}
+  - interval: 1m
+    input_series:
+      - {series: 'weir_standby_checkpoints_behind{name="slow", instance="1"}', values: 3x5 0x7}
+      - {series: 'weir_standby_checkpoints_behind{name="slow", instance="2"}', values: _x6 9x5 0}
+      - {series: 'weir_standby_checkpoints_behind{name="well", instance="1"}', values: 2x12}
+      - {series: 'weir_standby_checkpoints_behind{name="idle", instance="1"}', values: 0x12}
+      - {series: 'weir_standby_failing{name="idle", instance="1"}', values: 1x11 0}
+    alert_rule_test:
+      - {alertname: WeirStandbyBehind, eval_time: 9m}
+      - alertname: WeirStandbyBehind
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {name: slow, severity: warning}
+            exp_annotations:
+              summary: "The standby copy of the job slow is behind: weir standby status says why"
+              runbook: docs/operating/runbooks/site.md#the-copy-is-behind
+          - exp_labels: {name: idle, severity: warning}
+            exp_annotations:
+              summary: "The standby copy of the job idle is behind: weir standby status says why"
+              runbook: docs/operating/runbooks/site.md#the-copy-is-behind
+      - {alertname: WeirStandbyBehind, eval_time: 12m}

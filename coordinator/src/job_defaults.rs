@@ -45,7 +45,8 @@ fn merged(defaults: Config, own: Config) -> Config {
     all
 }
 
-fn parse(text: &str) -> Result<Config, String> {
+/// Reads `KEY=VALUE` entries between semicolons or line ends.
+pub(crate) fn entries(text: &str) -> Result<Config, String> {
     let mut config = Config::new();
     for entry in text.split([';', '\n']).map(str::trim).filter(|entry| !entry.is_empty()) {
         let (key, value) = entry.split_once('=').ok_or_else(|| format!("'{entry}' is not KEY=VALUE"))?;
@@ -53,6 +54,11 @@ fn parse(text: &str) -> Result<Config, String> {
             return Err(format!("{} is given twice", key.trim()));
         }
     }
+    Ok(config)
+}
+
+fn parse(text: &str) -> Result<Config, String> {
+    let config = entries(text)?;
     let values = config.iter().map(|(key, value)| (key.clone(), value.as_str().into())).collect();
     let mut problems = Vec::new();
     let options = JobOptions::read(&values, &mut problems);

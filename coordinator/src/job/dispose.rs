@@ -50,7 +50,10 @@ pub(crate) async fn dispose(
         )
     })?;
     let sinks = pinned_sinks(&manifest, &job.wire_plan, &context.registry, |_, _| None);
-    context.pins.release(sinks).await?;
+    // Another site may go on from the copy of this checkpoint, with its hidden output.
+    if !context.named.book(&manifest.job_name).is_some_and(|book| book.has_moved()) {
+        context.pins.release(sinks).await?;
+    }
     let removed = match manifest.kind {
         CheckpointKind::Savepoint => remove_savepoint(store.as_ref(), &manifest, &located.manifest).await,
         CheckpointKind::Checkpoint => {

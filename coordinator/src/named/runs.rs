@@ -99,11 +99,12 @@ async fn ask(run: &JobHandle, message: fn(Reply<()>) -> JobMessage) -> Option<Re
 }
 
 /// Ends a run at a checkpoint behind which its sources stop, so that no sink gets a row twice. One that
-/// cannot take a checkpoint ends at its last, since the next revision may be its cure.
+/// cannot take a checkpoint ends at its last, since the next revision may be its cure. Returns whether it
+/// is known to have taken one.
 ///
 /// **Errors**: the checkpoint of an upgrade has failed in a healthy run, which goes on.
-pub(super) async fn cut(id: JobId, book: &Book, context: &CoordinatorContext) -> Result<(), String> {
-    let Some(run) = context.table.live(id) else { return Ok(()) };
+pub(super) async fn cut(id: JobId, book: &Book, context: &CoordinatorContext) -> Result<bool, String> {
+    let Some(run) = context.table.live(id) else { return Ok(false) };
     let text = match book.desired() {
         Desired::Running => format!("the job stops at a checkpoint, for revision {}", book.target),
         Desired::Suspended => "the job is suspended at a checkpoint".to_owned(),
@@ -125,7 +126,7 @@ pub(super) async fn cut(id: JobId, book: &Book, context: &CoordinatorContext) ->
         };
         let Some(Err(why)) = answer else {
             run.ended.cancelled().await;
-            return Ok(());
+            return Ok(answer.is_some());
         };
         let (restarts_now, failures_now, is_healthy) = counts();
         if restarts_now == restarts && failures_now > failures && !is_healthy {
@@ -137,7 +138,7 @@ pub(super) async fn cut(id: JobId, book: &Book, context: &CoordinatorContext) ->
         context.clock.sleep(CUT_PAUSE).await;
     }
     cancel(id, "the job takes no checkpoint now, and ends at its last".to_owned(), context).await;
-    Ok(())
+    Ok(false)
 }
 
 /// Ends a run at its last checkpoint.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use prost::Message;
+use weir_checkpoint::store::check_objects;
 use weir_checkpoint::{CheckpointError, Manifest, layout, read_manifest};
 use weir_core::error::report;
 use weir_core::{Problem, RetryHint, Settings};
@@ -160,6 +161,9 @@ async fn read_state(
         let read = async {
             let store = context.stores.open(&located.store, &keys)?;
             let manifest = read_manifest(store.as_ref(), &located.manifest).await?;
+            if *path == revision.restore_path {
+                check_objects(store.as_ref(), &manifest).await?;
+            }
             Ok::<_, CheckpointError>((store.url().to_owned(), manifest))
         };
         match read.await {
@@ -206,7 +210,7 @@ fn unmarked(manifest: &Manifest, graph: &v1::JobGraph, context: &CoordinatorCont
 }
 
 /// Judges the state, and drops what does not fit as far as the user has named it.
-async fn take_over(
+pub(crate) async fn take_over(
     book: &Book,
     revision: &Revision,
     (graph, (mut origin, manifest)): (v1::JobGraph, (Origin, Manifest)),

@@ -50,6 +50,28 @@ pub(crate) struct Book {
     /// The last savepoints that it has gone on from. One that stays in a script must not rewind it again.
     #[prost(string, repeated, tag = "14")]
     pub(crate) restored_from: Vec<String>,
+    #[prost(message, required, tag = "20")]
+    pub(crate) tenure: Tenure,
+    /// The last run that was suspended or deleted with no row behind its last checkpoint.
+    #[prost(string, tag = "21")]
+    pub(crate) stopped_run: String,
+}
+
+/// The claim of this cluster to a job in the standby bucket.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Tenure {
+    /// Drawn before the claim is written, and recognises it; 0 until then.
+    #[prost(uint64, tag = "1")]
+    pub(crate) token: u64,
+    /// The number of the claim; 0 until it is known to be written.
+    #[prost(uint64, tag = "2")]
+    pub(crate) generation: u64,
+    /// Who has taken the job over, as a clause; empty while this cluster holds it.
+    #[prost(string, tag = "3")]
+    pub(crate) loss: String,
+    /// The cluster was down, and has not reached the bucket since. The run restores no state meanwhile.
+    #[prost(bool, tag = "4")]
+    pub(crate) is_in_doubt: bool,
 }
 
 /// What its user wants of a named job.

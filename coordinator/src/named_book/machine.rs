@@ -102,6 +102,8 @@ pub(crate) enum Step {
     Cut(JobId),
     /// It ends a failing run at its last checkpoint.
     Cancel(JobId),
+    /// It ends the run at once, since another site has the job.
+    GiveWay(JobId),
     /// It starts a run of the target.
     Start,
     /// It asks the run for a checkpoint.
@@ -127,6 +129,8 @@ pub(crate) enum Event {
     Checkpointed(i64, Option<i64>),
     ProbationPassed,
     ProbationFailed(String),
+    /// The sources of this run have stopped at its last checkpoint.
+    Stopped(JobId),
     Ended(RunEnd),
     /// Nobody knows what has become of the run.
     Lost,
@@ -141,7 +145,7 @@ impl Book {
         self.revisions.iter().find(|revision| revision.shown.number == number)
     }
 
-    fn edit(&mut self, number: u32, edit: impl FnOnce(&mut Revision)) {
+    pub(super) fn edit(&mut self, number: u32, edit: impl FnOnce(&mut Revision)) {
         if let Some(revision) = self.revisions.iter_mut().find(|revision| revision.shown.number == number) {
             edit(revision);
         }
@@ -162,7 +166,7 @@ impl Book {
     /// Whether nothing is left of it.
     pub(super) fn is_purged(&self) -> bool {
         let is_empty = self.run.is_none() && self.obsolete.is_empty() && self.state.owned.is_none();
-        self.desired() == Desired::Purged && is_empty
+        self.desired() == Desired::Purged && is_empty && !self.may_have_copy()
     }
 
     /// Whether the revision of its run may still be rolled back.
@@ -204,6 +208,7 @@ impl Book {
         let run = self.run.as_ref().filter(|_| self.halt() == Halt::No);
         match (run, self.desired(), self.halt()) {
             (None, Desired::Deleted | Desired::Purged, _) => Phase::Deleted,
+            (None, ..) if self.has_moved() => Phase::Suspended,
             (None, _, Halt::Finished) => Phase::Finished,
             (None, Desired::Suspended, _) => Phase::Suspended,
             (None, _, Halt::Failed) => Phase::Failed,
@@ -230,6 +235,8 @@ impl Book {
             target_revision: self.target,
             job_id: self.revision(self.last_started).map(|of| of.shown.job_id.clone()).unwrap_or_default(),
             alarm: match self.alarm.as_str() {
+                _ if self.has_moved() => self.moved(),
+                _ if self.tenure.is_in_doubt => super::sites::IN_DOUBT.to_owned(),
                 "" => String::new(),
                 alarm => format!("{alarm}: {}", told(&self.alarm_cause)),
             },
@@ -243,7 +250,7 @@ impl Book {
     pub(crate) fn step(&self, seen: &Seen, now_unix_ms: i64) -> Step {
         let Some(run) = &self.run else {
             return match self.desired() {
-                Desired::Running if self.halt() == Halt::No => Step::Start,
+                Desired::Running if self.halt() == Halt::No && !self.has_moved() => Step::Start,
                 Desired::Purged if self.state.owned.is_some() => Step::Record(Event::Purges),
                 _ => Step::Rest,
             };
@@ -252,6 +259,7 @@ impl Book {
             Seen::Absent if run.job_id.is_empty() => Event::NotSubmitted,
             Seen::Absent => Event::Lost,
             Seen::Live(id, _) | Seen::Ended(id, _) if run.job_id.is_empty() => Event::Submitted(*id),
+            Seen::Live(id, _) if self.has_moved() => return Step::GiveWay(*id),
             Seen::Live(..) | Seen::Ended(_, RunEnd { ending: Ending::Unpublished(_), .. })
                 if self.halt() != Halt::No =>
             {
@@ -302,7 +310,7 @@ impl Book {
     /// Takes an event. A user may have changed the book since the step that has led to it.
     pub(crate) fn on(&mut self, event: Event) {
         let running = self.run.as_ref().map_or(0, |run| run.revision);
-        let is_wanted = self.desired() == Desired::Running;
+        let is_wanted = self.desired() == Desired::Running && !self.has_moved();
         if self.alarm == DELAYED && matches!(event, Event::Cuts(_) | Event::Starts(..)) {
             self.alarm.clear();
         }
@@ -343,6 +351,7 @@ impl Book {
             }
             Event::ProbationPassed => self.passed(running),
             Event::ProbationFailed(cause) => self.failed(running, cause),
+            Event::Stopped(id) => self.stopped_run = id.to_string(),
             Event::Ended(end) => self.ended(running, end),
             Event::Lost => {
                 // Its origin may lie behind output that it has published.
@@ -367,7 +376,7 @@ impl Book {
     }
 
     /// There is newer state, so no run will need the present one.
-    fn replace_state(&mut self, state: State) {
+    pub(super) fn replace_state(&mut self, state: State) {
         let writer = state.writer;
         let before = std::mem::replace(&mut self.state, state);
         self.obsolete.extend(before.owned);

@@ -76,6 +76,7 @@ impl Book {
                 self.name
             )));
         }
+        self.check_not_moved()?;
         let new = &mut application.revision;
         let has_failed = |number: u32| {
             self.status(number) == RevisionStatus::Failed
@@ -181,6 +182,7 @@ impl Book {
     /// Also acknowledges the alarm.
     pub(crate) fn resume(&mut self) -> Result<(), Status> {
         self.check_not_deleted()?;
+        self.check_not_moved()?;
         if self.halt() == Halt::Finished {
             return Err(Status::failed_precondition(format!(
                 "'{}' has finished and has no state: apply it with --fresh, or with -s and a savepoint",

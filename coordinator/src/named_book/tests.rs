@@ -86,7 +86,7 @@ impl Model {
             Step::Record(event) => self.book.on(event),
             Step::Check => self.book.on(Event::Cuts(self.book.target)),
             Step::Cut(_) => _ = self.checkpoint().end(Ending::Canceled),
-            Step::Cancel(_) => _ = self.end(Ending::Canceled),
+            Step::Cancel(_) | Step::GiveWay(_) => _ = self.end(Ending::Canceled),
             Step::Checkpoint(_) => _ = self.checkpoint(),
             Step::Start => self.start(),
         }

@@ -1,6 +1,7 @@
 //! The service for named jobs: admits callers, and passes their orders to the books.
 
 mod apply;
+mod standby;
 
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ use crate::job::master::CoordinatorContext;
 use crate::named::Drivers;
 use crate::named_book::{Book, no_job, no_revision};
 use crate::sql_catalog::CatalogStore;
+use crate::standby::Site;
 
 /// A text and its graph, each twice as large as allowed: those are refused with a reason.
 const REQUEST_BYTES_MAX: usize = 4 * GRAPH_BYTES_MAX;
@@ -30,6 +32,7 @@ pub(crate) struct NamedJobs {
     context: CoordinatorContext,
     access: Arc<Access>,
     drivers: Drivers,
+    site: Option<Site>,
     /// Only read.
     catalog: CatalogStore,
 }
@@ -54,9 +57,10 @@ impl NamedJobs {
         context: &CoordinatorContext,
         access: Arc<Access>,
         drivers: Drivers,
+        site: Option<Site>,
     ) -> NamedJobServiceServer<NamedJobs> {
         let catalog = CatalogStore::new(Arc::clone(&context.meta), Arc::clone(&access));
-        let service = NamedJobs { context: context.clone(), access, drivers, catalog };
+        let service = NamedJobs { context: context.clone(), access, drivers, site, catalog };
         NamedJobServiceServer::new(service).max_decoding_message_size(REQUEST_BYTES_MAX)
     }
 
@@ -184,6 +188,14 @@ impl NamedJobService for NamedJobs {
         Ok(Response::new(v1::ListNamedJobsResponse {
             jobs: books.map(|book| book.shown(caller.role())).collect(),
         }))
+    }
+
+    async fn get_standby(&self, request: Request<v1::GetStandbyRequest>) -> Answer<v1::StandbyStatus> {
+        self.standby_status(&Credentials::of(&request)?).await.map(Response::new)
+    }
+
+    async fn promote_job(&self, request: Request<v1::PromoteJobRequest>) -> Answer<v1::PromoteJobResponse> {
+        self.promote(Credentials::of(&request)?, request.into_inner()).await.map(Response::new)
     }
 
     async fn get_revision(&self, request: Request<v1::GetRevisionRequest>) -> Answer<v1::JobDocument> {

@@ -14,7 +14,7 @@ mod read_buffers;
 mod remote;
 mod verified;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -165,6 +165,31 @@ pub async fn read_manifest(store: &dyn CheckpointStore, path: &str) -> Result<Ma
             outcome => return outcome,
         }
     }
+}
+
+/// Checks that the store lists every object of a manifest with its length. A copy or a replica of a bucket
+/// may have the manifest first. A store that may not be listed passes, since a restore only reads.
+///
+/// **Errors**: `NotFound` or `Torn` for the first that is not there whole; as [`CheckpointStore::list`].
+pub async fn check_objects(store: &dyn CheckpointStore, manifest: &Manifest) -> Result<()> {
+    let objects = manifest.objects();
+    let directories: BTreeSet<&str> =
+        objects.keys().filter_map(|path| Some(path.rsplit_once('/')?.0)).collect();
+    let mut lengths = BTreeMap::new();
+    for directory in directories {
+        match store.list(directory).await {
+            Err(CheckpointError::Permission { .. }) => return Ok(()),
+            listed => lengths.extend(listed?.into_iter().map(|object| (object.path, object.length))),
+        }
+    }
+    objects.into_iter().try_for_each(|(path, object)| {
+        let place = format!("{}/{path}", store.url());
+        match lengths.get(path) {
+            Some(length) if *length == object.length => Ok(()),
+            Some(length) => Err(verified::torn(place, object.length, *length)),
+            None => Err(CheckpointError::NotFound { place }),
+        }
+    })
 }
 
 /// Writes a manifest to its path; see [`CheckpointStore::put_new`].

@@ -18,7 +18,7 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(100);
 type Client = NamedJobServiceClient<Authorized>;
 
 /// The named jobs of a cluster.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct NamedJobs {
     address: String,
     client: Client,
@@ -121,6 +121,20 @@ impl NamedJobs {
     pub async fn document(&mut self, name: &str, revision: u32) -> anyhow::Result<v1::JobDocument> {
         let request = v1::GetRevisionRequest { name: name.to_owned(), revision };
         self.send(request, |mut to, it| async move { to.get_revision(it).await }).await.map_err(in_words)
+    }
+
+    /// What the standby bucket has of each job.
+    pub async fn standby(&mut self) -> anyhow::Result<v1::StandbyStatus> {
+        let request = v1::GetStandbyRequest {};
+        self.send(request, |mut to, it| async move { to.get_standby(it).await }).await.map_err(in_words)
+    }
+
+    /// Takes a job over from another site. A refusal is an answer, and no error.
+    pub async fn promote(
+        &mut self,
+        request: v1::PromoteJobRequest,
+    ) -> anyhow::Result<v1::PromoteJobResponse> {
+        self.send(request, |mut to, it| async move { to.promote_job(it).await }).await.map_err(in_words)
     }
 
     /// Looks at a job until it `is_done`, or is gone.

@@ -81,7 +81,12 @@ impl Resolved {
 
     /// The file of its copy in a directory of checkpoints.
     pub(crate) fn copy_in(&self, store: &str) -> String {
-        format!("{}/models/{}.onnx", store.trim_end_matches('/'), self.sha256)
+        format!("{}/{}", store.trim_end_matches('/'), self.copy_path())
+    }
+
+    /// The same, relative to that directory.
+    pub(crate) fn copy_path(&self) -> String {
+        format!("models/{}.onnx", self.sha256)
     }
 }
 

@@ -113,6 +113,29 @@ fn restores_find_a_large_model_in_the_clusters_own_directory() {
     restores(large);
 }
 
+#[test]
+fn standby_site_gets_a_large_model() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [input, output, model, file] =
+        ["in", "out", "m.onnx", "orders.sql"].map(|name| directory.path().join(name));
+    let [east, west] = ["east", "west"].map(|name| crate::standby::Site::new(name, directory.path()));
+    let watched = SCORED.replace("trips", "trips /*+ OPTIONS('source.monitor-interval' = '100 ms') */");
+    std::fs::write(file, format!("{TABLES} INSERT INTO scores SELECT id, minutes FROM {watched}"))
+        .expect("writes");
+    std::fs::write(&model, large("xgboost_regressor.onnx")).expect("writes");
+    std::fs::create_dir(&input).expect("creates");
+    let places = format!("-D input={} -D output={} -D model={}", text(&input), text(&output), text(&model));
+    east.says(&format!("apply -f orders.sql -D execution.checkpointing.interval=200ms {places}"), "runs");
+    east.suspend_and_copy();
+    drop(east);
+    std::fs::remove_file(model).expect("removes");
+    std::fs::copy(testdata("rows.csv"), input.join("rows.csv")).expect("copies");
+    west.says("standby promote --yes", "suspended");
+    west.says("resume orders", "runs");
+    eventually("the rows are scored", || scores(&output).len() >= ROWS);
+    assert_close(&scores(&output), &predictions("xgboost_regressor"));
+}
+
 /// As in the packages, jobs may not use the directory of the cluster's checkpoints.
 fn restores(bytes_of: fn(&str) -> Vec<u8>) {
     let directory = tempfile::tempdir().expect("a directory");

@@ -34,7 +34,8 @@ impl Master {
                 objects: Default::default(),
             })
             .collect();
-        let drop = to_drop(&completed, self.job.plan.options.checkpoints.retained_count, &Default::default());
+        let pinned = self.record.lock().copying.pinned(meta);
+        let drop = to_drop(&completed, self.job.plan.options.checkpoints.retained_count, &pinned);
         if drop.is_empty() {
             return;
         }

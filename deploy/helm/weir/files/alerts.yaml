@@ -37,6 +37,13 @@ groups:
         annotations:
           summary: "The job {{ $labels.name }} was rolled back or has failed: weir history {{ $labels.name }} says why"
           runbook: docs/operating/apply.md#when-a-revision-fails
+      - alert: WeirStandbyBehind
+        expr: max by (namespace, job, name) (weir_standby_checkpoints_behind > 2 or weir_standby_failing == 1)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby copy of the job {{ $labels.name }} is behind: weir standby status says why"
+          runbook: docs/operating/runbooks/site.md#the-copy-is-behind
       - alert: WeirJobRestarts
         expr: delta(weir_job_numRestarts[15m]) >= 3
         labels: {severity: warning}

@@ -221,3 +221,9 @@ tolerations: {{ toJson . }}
 priorityClassName: {{ . }}
 {{- end }}
 {{- end -}}
+
+{{- /* WEIR_STANDBY. Its keys for S3 are written as those of jobs are. */ -}}
+{{- define "weir.standby" -}}
+site={{ required "standby.dir needs standby.site, the name of this site" .site }};dir={{ required "standby.site needs standby.dir" .dir }};
+{{- include "weir.jobDefaults" (dict "Values" (dict "s3" . "jobDefaults" .config)) -}}
+{{- end -}}
