@@ -120,8 +120,9 @@ impl Attempt {
         self.links().for_each(|link| link.checkpoint_aborted(order.clone()));
     }
 
-    pub(super) fn checkpoint_completed(&self, checkpoint_id: u64) {
-        let order = v1::CheckpointCompleted { token: Some(self.wire_token()), checkpoint_id };
+    pub(super) fn checkpoint_completed(&self, checkpoint_id: u64, copied_checkpoint_id: Option<u64>) {
+        let token = Some(self.wire_token());
+        let order = v1::CheckpointCompleted { token, checkpoint_id, copied_checkpoint_id };
         self.links().for_each(|link| link.checkpoint_completed(order.clone()));
     }
 

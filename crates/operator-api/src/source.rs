@@ -231,6 +231,12 @@ pub trait SourceReader: Send {
     /// checkpoint may be skipped when another one follows, and so may the last one of a job. Must be quick:
     /// it only starts what takes time, and `next` reports errors that matter.
     fn checkpoint_completed(&mut self, _checkpoint: CheckpointId, _positions: &[SplitPosition]) {}
+
+    /// Whether the outside system drops the input before a completed checkpoint. In a job with a standby
+    /// site, such a reader hears only of checkpoints that the standby has.
+    fn discards_confirmed_input(&self) -> bool {
+        false
+    }
 }
 
 #[cfg(test)]

@@ -392,16 +392,14 @@ impl Attempts {
     }
 
     /// A checkpoint was committed or aborted.
-    pub(crate) fn checkpoint_ended(&self, key: AttemptKey, checkpoint: CheckpointId, is_completed: bool) {
+    pub(crate) fn checkpoint_ended(&self, key: AttemptKey, checkpoint: CheckpointId, order: &TaskOrder) {
         for checkpointing in self.of(key).flat_map(|(_, attempt)| &attempt.checkpointing) {
-            let removal = match is_completed {
+            let removal = match matches!(order, TaskOrder::Completed { .. }) {
                 true => checkpointing.completed(checkpoint).boxed(),
                 false => checkpointing.abort(checkpoint).boxed(),
             };
             self.worker.spawned.spawn_on(removal, &self.worker.environment.control);
         }
-        let order =
-            if is_completed { TaskOrder::Completed(checkpoint) } else { TaskOrder::Aborted(checkpoint) };
         for orders in self.of(key).flat_map(|(_, attempt)| attempt.orders.values()) {
             // It may be dropped, see `ORDERS_MAX`.
             let _ = orders.try_send(order.clone());

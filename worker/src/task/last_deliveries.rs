@@ -120,7 +120,7 @@ impl TaskRunner {
                     self.overtake_timer.barrier_arrived(barrier);
                     ordered = Some(barrier);
                 }
-                Some(TaskOrder::Completed(checkpoint)) => self.completed(checkpoint),
+                Some(TaskOrder::Completed { checkpoint, .. }) => self.completed(checkpoint),
                 Some(TaskOrder::Aborted(checkpoint)) => self.overtake_timer.passed(checkpoint),
                 Some(TaskOrder::AddSplits(_) | TaskOrder::Notice { .. }) | None => {}
             }

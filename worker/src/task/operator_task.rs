@@ -238,7 +238,7 @@ impl OperatorLoop<'_> {
                     self.gate.unblock_all();
                 }
             }
-            TaskOrder::Completed(checkpoint) => self.runner.completed(*checkpoint),
+            TaskOrder::Completed { checkpoint, .. } => self.runner.completed(*checkpoint),
             // Barriers arrive through the channels, as long as these are open.
             TaskOrder::Trigger { barrier, .. } => self.runner.last_deliveries.ordered = Some(*barrier),
             TaskOrder::Notice { operator, text } => self.runner.chain.notice(operator, text),

@@ -19,7 +19,12 @@ pub enum TaskOrder {
         after: AfterBarrier,
     },
     /// The checkpoint is committed.
-    Completed(CheckpointId),
+    Completed {
+        /// Which.
+        checkpoint: CheckpointId,
+        /// The newest that a standby site has, if the job is copied.
+        copied: Option<CheckpointId>,
+    },
     /// The checkpoint will not be completed.
     Aborted(CheckpointId),
     /// A source reads these splits too. The order is repeated until a checkpoint includes them, so the source

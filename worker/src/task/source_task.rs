@@ -244,9 +244,10 @@ async fn listen(
 async fn obey(runner: &mut TaskRunner, source: &mut TaskSource, order: TaskOrder) -> Result<bool, TaskError> {
     let (barrier, after) = match order {
         TaskOrder::Trigger { barrier, after } => (barrier, after),
-        TaskOrder::Completed(checkpoint) => {
+        TaskOrder::Completed { checkpoint, copied } => {
             runner.completed(checkpoint);
-            if let Some((of, at)) = source.unconfirmed.confirm(checkpoint) {
+            let safe = copied.filter(|_| source.reader.discards_confirmed_input()).unwrap_or(checkpoint);
+            if let Some((of, at)) = source.unconfirmed.confirm(safe) {
                 source.reader.checkpoint_completed(of, &at);
             }
             return Ok(false);

@@ -381,7 +381,7 @@ impl Master {
         if checkpoint > published && !planted(planted::ADOPTED_OUTPUT_SKIPPED) {
             self.publishing.push(checkpoint.0, Some(latest), &self.job);
         } else if checkpoint > CheckpointId(0) {
-            self.attempt.checkpoint_completed(checkpoint.0);
+            self.attempt.checkpoint_completed(checkpoint.0, self.copied());
         }
     }
 }

@@ -328,6 +328,7 @@ impl Master {
         let path = ended.savepoint.as_ref().map(|store| store.url().to_owned()).unwrap_or_default();
         let (checkpoint_id, (duration, commit)) = (ended.id.0, ended.durations(now));
         self.record.lock().history.completed(checkpoint_id, &path, (micros(duration), micros(commit)));
+        self.trace_checkpoint(checkpoint_id);
         tracing::info!(checkpoint = %ended.id, path, "savepoint completed");
         let duration_ms = Some(millis(duration));
         let text = format!("savepoint {checkpoint_id} is complete, and belongs to you: {path}");
@@ -358,6 +359,7 @@ impl Master {
         self.tell_checkpoint(checkpoint.0, !committables(&manifest).is_empty());
         let path = self.checkpoint_path(&manifest);
         self.record.lock().history.completed(checkpoint.0, &path, (micros(duration), micros(commit)));
+        self.trace_checkpoint(checkpoint.0);
         tracing::debug!(%checkpoint, path, "checkpoint completed");
         self.publishing.forget_uncommitted();
         self.failover.cut_taken(LastCut::Checkpoint);
@@ -433,6 +435,7 @@ impl Master {
         let savepoint = ended.savepoint.as_ref().map(|store| store.url());
         self.tell_checkpoint_failure(checkpoint.0, &failure, savepoint);
         self.record.lock().history.failed(checkpoint.0, &failure, micros(ended.durations(now).0));
+        self.trace_checkpoint(checkpoint.0);
         let failed_count = self.record.lock().history.failed_count();
         self.ledger.record_later(Command::CheckpointsFailed { count: failed_count });
         if let (CheckpointPhase::Storing(manifest), Some(_)) = (&ended.phase, &ended.savepoint) {
@@ -525,12 +528,18 @@ impl Master {
         }
     }
 
+    /// The newest checkpoint that a standby site has; `None` if the job is not copied.
+    pub(super) fn copied(&self) -> Option<u64> {
+        let is_copied = self.context.named.is_copied(self.id, &self.job.plan.name);
+        is_copied.then(|| self.record.lock().copying.copied.0)
+    }
+
     /// The output of a checkpoint is published.
     pub(super) fn confirmed(&mut self, checkpoint: u64) {
         self.tell_published(checkpoint);
         // Before the tasks are deployed nobody needs to know.
         if self.lifecycle.stage() >= Stage::Deploying {
-            self.attempt.checkpoint_completed(checkpoint);
+            self.attempt.checkpoint_completed(checkpoint, self.copied());
             let is_own = self.lifecycle.stage() == Stage::Running && !self.job.is_interim();
             self.record.lock().has_published |= is_own;
         }

@@ -26,6 +26,7 @@ use crate::columns::extends;
 use crate::error::{IO, restore};
 use crate::history::{History, rolled_back};
 use crate::overwrite::Overwrite;
+use crate::retire;
 use crate::store::Store;
 use crate::upsert::{self, KeyIndex};
 use crate::version::{self, Version};
@@ -293,6 +294,7 @@ impl Publication<'_> {
             moved.insert(id, position);
             outputs.push(output);
         }
+        let attempt = if outputs.is_empty() { None } else { retire::last_attempt(version, self.context)? };
         if is_own && !outputs.is_empty() {
             let ids = [format!("{name}/attempt"), format!("{name}/checkpoint")];
             // Output names only what its own attempt wrote before it.
@@ -302,8 +304,7 @@ impl Publication<'_> {
             if checkpoint.is_none() {
                 self.check_base(version)?;
             }
-            let last = version.transaction(&ids[0])?.zip(checkpoint);
-            let last = last.map(|(attempt, checkpoint)| CommittedCut {
+            let last = attempt.zip(checkpoint).map(|(attempt, checkpoint)| CommittedCut {
                 attempt: FencingToken { term: attempt as u64 >> 32, attempt: AttemptNumber(attempt as u32) },
                 checkpoint: CheckpointId(checkpoint as u64),
                 ..self.cut

@@ -2,6 +2,7 @@
 
 use serde_json::{Value as Json, json};
 use weir_core::ChangeKind;
+use weir_operator_api::promotion::Effect;
 use weir_testkit::rules::{
     EqualKeys, FaultySetup, History, Migration, Outcome, RefusedUpdate, SinkCheck, SourceCheck, Values,
     updating,
@@ -180,4 +181,19 @@ async fn log_is_set_back() -> History {
     SourceCheck::new(&DeltaSource::default(), following(&table).settings)
         .history(1, set_back, Outcome::Stops("was set back"))
         .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_retires_the_primary() {
+    let (table, replica) = (Table::new(), Table::new());
+    let outlook =
+        SinkCheck::new(&table.sink(), table.settings.clone(), schema("n INT"), async || table.rows())
+            .promotion(["1", "2", "3", "4"], Effect::Exact, &["1", "2", "4"])
+            .await;
+    assert!(outlook.text.ends_with("already has the output of checkpoint 2"), "{outlook:?}");
+    assert_eq!(table.python("print(*query('select sum(n) from t'))"), "7");
+    let last = std::path::Path::new(&replica.path()).join(version::commit_path(1));
+    SinkCheck::new(&replica.sink(), replica.settings.clone(), schema("n INT"), async || replica.rows())
+        .promotion_on_replica("1", async || std::fs::remove_file(last).expect("removes"))
+        .await;
 }

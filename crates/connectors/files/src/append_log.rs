@@ -5,6 +5,7 @@
 //! out.csv                             the file
 //! .out.csv.marker/owner               the incarnation that owns it, its newest attempt, the marker before it
 //! .out.csv.marker/<incarnation>-<id>  the marker of a cut: the length of the file with its output
+//! .out.csv.marker/retired-<incarnation>  a standby site has taken over from it
 //! ```
 //! A publisher can die between any two bytes. It can also freeze, and go on after others have published more.
 //! A lock does not help: a job once stood still until its frozen worker was back. So within one incarnation a
@@ -26,6 +27,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use weir_core::{AttemptNumber, CheckpointId, FencingToken, Incarnation};
+use weir_operator_api::promotion::{Outlook, PrimarySink, RETIRED, Step, retired};
 use weir_operator_api::{CommitContext, CommittedCut, OperatorError, Result};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -110,6 +112,33 @@ impl AppendLog {
         }
         drop(file);
         take_over(context, path).await
+    }
+
+    /// As [`weir_operator_api::SinkFactory::retire`], for one file.
+    pub(super) async fn retire(primary: &PrimarySink, path: &Path, step: Step) -> Result<Outlook> {
+        let target = format!("'{}'", path.display());
+        if on_thread(path, |path| read_owner(&path)).await?.is_none() {
+            return Ok(primary.absent(&target));
+        }
+        let lock = match step {
+            Step::Fence => Some(open(&primary.context, path, LockMode::Exclusive).await?),
+            Step::Preview => None,
+        };
+        let (primary, incarnation) = (primary.clone(), primary.context.incarnation);
+        on_thread(path, move |path| {
+            if lock.is_some() {
+                write(&path, &retired_name(incarnation), crate::retire::NOTE)?;
+            }
+            let owner = read_owner(&path)?.ok_or_else(|| marker_lost(&path, "it does not exist"))?;
+            let (published, marker) =
+                newest_of(&path, owner.incarnation)?.unwrap_or((CheckpointId(0), owner.before));
+            if owner.incarnation == incarnation && published < primary.context.published {
+                return Ok(primary.behind(&target));
+            }
+            let last = primary.checkpoint_of(marker.cut).max(primary.checkpoint_of(owner.before.cut));
+            Ok(primary.published_until(last, &target))
+        })
+        .await
     }
 
     /// Opens the file to publish a cut.
@@ -272,7 +301,7 @@ fn end_last_line(file: &File, path: &Path) -> Result<u64> {
 
 /// Opens the file with a lock that lasts as long as the handle.
 async fn open(context: &CommitContext, path: &Path, access: LockMode) -> Result<File> {
-    let began = context.clock.monotonic();
+    let (began, incarnation, token) = (context.clock.monotonic(), context.incarnation, context.token);
     loop {
         let opened = on_thread(path, move |path| {
             path.parent().map_or(Ok(()), create_directory)?;
@@ -281,6 +310,9 @@ async fn open(context: &CommitContext, path: &Path, access: LockMode) -> Result<
             let file = file.map_err(|error| sink_io("open", &path, error))?;
             let locked = if access == LockMode::Shared { file.try_lock_shared() } else { file.try_lock() };
             match locked {
+                Ok(()) if token != RETIRED && read(&path, &retired_name(incarnation))?.is_some() => {
+                    Err(retired(&format!("'{}'", path.display())))
+                }
                 Ok(()) => Ok(Some(file)),
                 Err(TryLockError::WouldBlock) => Ok(None),
                 Err(TryLockError::Error(error)) => Err(sink_io("lock", &path, error)),
@@ -360,6 +392,10 @@ fn markers(path: &Path) -> PathBuf {
 
 fn marker_name(incarnation: Incarnation, checkpoint: CheckpointId) -> String {
     format!("{incarnation}-{checkpoint}")
+}
+
+fn retired_name(incarnation: Incarnation) -> String {
+    format!("retired-{incarnation}")
 }
 
 /// The cut whose marker has this name.

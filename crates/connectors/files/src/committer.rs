@@ -40,12 +40,12 @@ use crate::join::{PartJoiner, part_lost};
 use crate::names::{HiddenFileKind, PartNames, mark_of, read_hidden};
 use crate::part::{PartPaths, create_directory, sink_io, sync_directory};
 use crate::pins::{self, Pins};
-use crate::private;
 use crate::sink_settings::SinkSettings;
 use crate::sink_state::{FilePart, part_path};
 use crate::staged::{StagedFile, warn_if_taken, warn_of_doubt};
 use crate::staged_upload::StagedUpload;
 use crate::storage::{OutputStorage, OutputStorages};
+use crate::{private, retire};
 
 /// Publishes the output of file sinks.
 #[derive(Clone, Debug)]
@@ -170,7 +170,7 @@ fn read(committables: &[Committable], own: Option<&OwnOutput>) -> Result<Vec<Fil
     committables.iter().map(checked).collect()
 }
 
-async fn run(work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
+pub(super) async fn run<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let done = weir_blocking::spawn(work).await;
     done.map_err(|error| OperatorError::internal("publishing files panicked").because(error))?
 }
@@ -188,6 +188,9 @@ fn publish(
     (mark, own): (&str, Option<&OwnOutput>),
     storages: &mut OutputStorages,
 ) -> Result<()> {
+    if let Some((directory, _)) = own {
+        retire::check(&storages.of(directory)?, directory, mark)?;
+    }
     let mut parts: BTreeMap<&Path, BTreeSet<String>> = BTreeMap::new();
     for (directory, name) in commits.iter().filter_map(|(commit, _)| split(commit.part_to_show()?.0)) {
         parts.entry(directory).or_default().insert(name.to_owned());

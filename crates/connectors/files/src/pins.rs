@@ -270,7 +270,7 @@ pub(super) fn staged_name(mark: &str, version: &str) -> String {
     format!(".{mark}-{:016x}{PUBLISHING}", xxh3_64(version.as_bytes()))
 }
 
-fn publishing_name(mark: &str) -> String {
+pub(super) fn publishing_name(mark: &str) -> String {
     format!(".{mark}{PUBLISHING}")
 }
 

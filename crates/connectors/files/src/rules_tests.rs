@@ -9,6 +9,7 @@ use arrow_schema::{DataType, Field, Schema};
 use tempfile::tempdir;
 use weir_core::Value;
 use weir_operator_api::SinkFactory;
+use weir_operator_api::promotion::Effect;
 use weir_testkit::rules::{
     FaultySetup, History, Migration, Outcome, RefusedUpdate, SinkCheck, SourceCheck, Values,
 };
@@ -143,4 +144,46 @@ async fn emptied_log() -> History {
     let path = directory.path().join("a.json");
     let empty = async || fs::write(&path, "").expect("writes");
     sink(&AppendSink, &path, directory.path()).history("1", empty, "2", Outcome::Stops("a.json")).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_retires_the_primary() {
+    let sinks: [(&dyn SinkFactory, &str); 2] = [(&FileSink::new(), ""), (&AppendSink, "a.json")];
+    for (factory, name) in sinks {
+        let (shared, other) = (tempdir().expect("a directory"), tempdir().expect("a directory"));
+        let shown = [r#"{"n":1}"#, r#"{"n":2}"#, r#"{"n":4}"#];
+        let check = sink(factory, &shared.path().join(name), shared.path());
+        check.promotion(["1", "2", "3", "4"], Effect::Exact, &shown).await;
+        let lose =
+            async || fs::remove_dir_all(&other).and_then(|()| fs::create_dir(&other)).expect("empties");
+        sink(factory, &other.path().join(name), other.path()).promotion_on_replica("1", lose).await;
+    }
+}
+
+/// A publisher that has looked for the note before the promotion does not see it.
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_leaves_a_frozen_publisher_nothing_to_show() {
+    let top = tempdir().expect("a directory");
+    let hide_note = async || {
+        let mut files = fs::read_dir(top.path()).expect("lists").flatten().map(|file| file.path());
+        let note = files.find(|path| path.extension() == Some("retired".as_ref()));
+        fs::remove_file(note.expect("there is a note")).expect("removes");
+    };
+    sink(&FileSink::new(), top.path(), top.path()).promotion_before_publication(["1", "2"], hide_note).await;
+}
+
+crate::bucket_kit::on_each_server!(promotion_retires_the_primary_in_a_bucket);
+
+fn promotion_retires_the_primary_in_a_bucket(store: &crate::bucket_kit::Store) {
+    use crate::bucket_kit::{limits, run, settings};
+    let factory = FileSink::with(weir_s3::S3Environment::of(store.environment()), limits());
+    let read = async || {
+        let seen = store.seen("out");
+        let parts =
+            names(&seen).0.into_iter().map(|name| fs::read_to_string(seen.join(name)).expect("reads"));
+        parts.map(|part| part.trim().to_owned()).collect()
+    };
+    let map = settings(store.address(), "out", &[("format", "raw".into())]);
+    let check = SinkCheck::new(&factory, map, weir_testkit::schema("line STRING"), read);
+    run(check.promotion(["a", "b", "c", "d"], Effect::Exact, &["a", "b", "d"]));
 }

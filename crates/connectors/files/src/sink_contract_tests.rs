@@ -72,7 +72,7 @@ pub(super) fn rows_of(path: &Path) -> Vec<i64> {
 }
 
 fn is_note(name: &str) -> bool {
-    [".pin", ".orphans", ".published", ".publishing"].iter().any(|ending| name.ends_with(ending))
+    [".pin", ".orphans", ".published", ".publishing", ".retired"].iter().any(|ending| name.ends_with(ending))
 }
 
 /// The pins, orphans and published parts that are recorded in a directory.

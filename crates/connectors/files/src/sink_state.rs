@@ -28,6 +28,11 @@ impl CoveredParts {
         *entry = limit.max(*entry);
     }
 
+    /// Whether there is any.
+    pub(crate) fn has_parts(&self) -> bool {
+        self.0.values().any(|limit| *limit > 0)
+    }
+
     /// Whether a part is among them.
     pub fn covers(&self, part: PartId) -> bool {
         self.0.get(&(part.token, part.subtask)).is_some_and(|limit| part.number < *limit)

@@ -29,7 +29,7 @@ use crate::replaced_columns::Copies;
 use crate::settings::SinkSettings;
 use crate::snapshot::{self, NewSnapshot};
 use crate::store::Store;
-use crate::{definition, maintenance};
+use crate::{definition, maintenance, retire};
 
 /// Files whose presence is checked at once.
 const CHECKS_AT_ONCE: usize = 8;
@@ -132,6 +132,7 @@ impl IcebergCommitter {
                      sink had another name. Start the job without that checkpoint, or with the name it had",
                 )
             })?);
+            retire::check(&table, context)?;
             let store = Store::open(&table, &settings.access.s3, self.environment.as_ref()).await?;
             let mut marker = Marker::of(&table, context, cut)?;
             let outputs = match settings.ignores_rollbacks {

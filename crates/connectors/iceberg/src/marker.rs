@@ -104,6 +104,11 @@ impl Marker {
         self.snapshot
     }
 
+    /// The last checkpoint with published output; 0 for none.
+    pub fn last_checkpoint(&self) -> u64 {
+        self.reached.values().map(|(checkpoint, _)| *checkpoint).max().unwrap_or(0)
+    }
+
     /// Whether it calls no output published.
     pub fn is_empty(&self) -> bool {
         self.reached.is_empty()

@@ -1,6 +1,7 @@
 //! The rules of all connectors, for `iceberg_sink` and `iceberg_source`.
 
 use serde_json::json;
+use weir_operator_api::promotion::Effect;
 use weir_testkit::rules::{FaultySetup, History, Migration, Outcome, SinkCheck, SourceCheck, Values};
 use weir_testkit::{Fault, FaultProxy, IcebergCatalog, schema};
 
@@ -95,4 +96,16 @@ async fn expired() -> History {
     SourceCheck::new(&table.source(), table.with("schema", list(N)).settings)
         .history(1, expire, Outcome::Stops("no longer has the snapshot"))
         .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_retires_the_primary() {
+    let (catalog, table, sink) = start();
+    SinkCheck::new(&sink, table.settings.clone(), schema(N), async || table.rows(N).await)
+        .promotion(["1", "2", "3", "4"], Effect::Exact, &["1", "2", "4"])
+        .await;
+    // Each fence moves `main`, which refuses a commit that is under way.
+    let program = "t = catalog.load_table('db.t')
+print(sorted(t.scan().to_arrow()['n'].to_pylist()), len(t.history()))";
+    assert_eq!(crate::test_table::pyiceberg(&catalog, &json!({}), program), "[1, 2, 4] 5");
 }

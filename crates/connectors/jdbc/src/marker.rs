@@ -43,19 +43,22 @@ impl Marker {
     pub async fn lock(link: &mut Link, commits: &Target, slot: &str) -> Result<Marker> {
         let only_key = Target { columns: commits.columns[..1].to_vec(), ..commits.clone() };
         link.write(&only_key, &Piece::of_row(Action::Upsert, &[slot])).await?;
+        Marker::select(link, commits, slot, " FOR UPDATE").await?.ok_or_else(|| changed(slot))
+    }
+
+    /// Reads the committed row of a slot, and locks nothing.
+    pub async fn peek(link: &mut Link, commits: &Target, slot: &str) -> Result<Marker> {
+        Ok(Marker::select(link, commits, slot, "").await?.unwrap_or_default())
+    }
+
+    async fn select(link: &mut Link, commits: &Target, slot: &str, lock: &str) -> Result<Option<Marker>> {
         let (dialect, mut values) = (link.dialect, Vec::new());
         let marker = dialect.printed(&commits.columns[1], &DataType::Utf8);
         let bound = dialect.bind(&mut values, &commits.columns[0], slot.into());
-        let sql =
-            format!("SELECT {marker} FROM {} t WHERE t.slot = {bound} FOR UPDATE", commits.table.quoted);
-        let text = link.rows(Statement { sql, values }).await?.concat().pop();
-        text.and_then(|text| text.map_or(Some(Marker::default()), |text| Marker::read(&text))).ok_or_else(
-            || {
-                let message =
-                    format!("the row '{slot}' of weir_commits was changed, or is of a newer version of Weir");
-                OperatorError::external("sink-marker-lost", message).permanent()
-            },
-        )
+        let sql = format!("SELECT {marker} FROM {} t WHERE t.slot = {bound}{lock}", commits.table.quoted);
+        let Some(text) = link.rows(Statement { sql, values }).await?.concat().pop() else { return Ok(None) };
+        let marker = text.map_or(Some(Marker::default()), |text| Marker::read(&text));
+        marker.map(Some).ok_or_else(|| changed(slot))
     }
 
     /// The committed markers of the sinks of a job that write one of these tables.
@@ -102,4 +105,9 @@ impl Marker {
         };
         Some(Marker { newest: token(term, attempt)?, cut })
     }
+}
+
+fn changed(slot: &str) -> OperatorError {
+    let message = format!("the row '{slot}' of weir_commits was changed, or is of a newer version of Weir");
+    OperatorError::external("sink-marker-lost", message).permanent()
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use weir_connector_spec::time_zone::TimeZone;
 use weir_core::{CheckpointId, Incarnation, SubtaskIndex};
+use weir_operator_api::promotion::{RETIRED, retired};
 use weir_operator_api::{
     CommitContext, Committable, CommittedCut, OperatorError, OutputPiece, Result, SinkCommitter,
 };
@@ -70,6 +71,21 @@ impl SinkCommitter for Publisher {
 }
 
 impl Publisher {
+    /// Shuts all attempts out of the slot for good. Returns its last marker.
+    pub async fn retire(&self) -> Result<Marker> {
+        let mut open = self.begin(Try::Whole).await?;
+        let (slot, marker) = self.lock(&mut open, self.context.incarnation).await?;
+        Marker { newest: RETIRED, ..marker }.store(&mut open.link, &open.commits, &slot).await?;
+        open.link.commit().await?;
+        self.idle.keep(&self.context, open.link);
+        Ok(marker)
+    }
+
+    /// The key of the slot's marker in an incarnation of the job.
+    pub fn row(&self, incarnation: Incarnation, table: &Table) -> String {
+        format!("{incarnation}/{}/{}/{}", self.slot.0, self.context.sink, table.name.name)
+    }
+
     async fn transact(&self, output: Option<(&CommittedCut, &[Committable])>) -> Result<()> {
         let (mut retries, mut patience) = (Retries::new(self.settings.retries), Patience::default());
         let clock = self.context.clock.as_ref();
@@ -107,6 +123,9 @@ impl Publisher {
         context.control.advance()?;
         let mut open = self.begin(kind).await?;
         let (slot, mut marker) = self.lock(&mut open, context.incarnation).await?;
+        if marker.newest == RETIRED {
+            return Err(retired(&format!("the table {}", open.table.quoted)));
+        }
         self.check(&marker, &open.commits)?;
         marker.newest = context.token;
         if let Some((cut, committables)) = output {
@@ -141,7 +160,7 @@ impl Publisher {
 
     /// Markers belong to a table. Another one gets everything that a savepoint has.
     async fn lock(&self, open: &mut Transaction, incarnation: Incarnation) -> Result<(String, Marker)> {
-        let slot = format!("{incarnation}/{}/{}/{}", self.slot.0, self.context.sink, open.table.name.name);
+        let slot = self.row(incarnation, &open.table);
         let timeout = self.settings.address.server.connect_timeout;
         in_time(open.link.session.end_stalled(&open.commits.table, &slot, timeout)).await?;
         let marker = Marker::lock(&mut open.link, &open.commits, &slot).await?;

@@ -1,5 +1,6 @@
 //! The rules that every source and sink keeps, on both databases.
 
+use weir_operator_api::promotion::Effect;
 use weir_testkit::rules::{
     EqualKeys, FaultySetup, History, Migration, Outcome, RefusedUpdate, SinkCheck, SourceCheck, Values,
     updating,
@@ -196,4 +197,19 @@ async fn replaced_rows() -> History {
     database.sql("CREATE TABLE t AS SELECT generate_series(1, 5) k");
     let replace = async || drop(database.sql("UPDATE t SET k = -k"));
     source(&database, "k INT", &[]).history(2, replace, Outcome::Stops("has changed")).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_retires_the_primary() {
+    let factory = JdbcSink::default();
+    on_both(async |database| {
+        database.sql("CREATE TABLE t (k INT PRIMARY KEY)");
+        let lose = async || drop(database.sql("DROP TABLE weir_commits"));
+        sink(&factory, database, "k INT", &[])
+            .promotion(["+I 1", "+I 2", "+I 3", "+I 4"], Effect::Exact, &["1", "2", "4"])
+            .await;
+        lose().await;
+        sink(&factory, database, "k INT", &[]).promotion_on_replica("+I 5", lose).await;
+    })
+    .await;
 }

@@ -240,7 +240,7 @@ fn wait_for_open_transactions(
 }
 
 /// The partitions of all topics that the settings name.
-fn find(client: &BaseConsumer<Logged>, settings: &SourceSettings) -> Result<Vec<(String, i32)>> {
+pub fn find(client: &BaseConsumer<Logged>, settings: &SourceSettings) -> Result<Vec<(String, i32)>> {
     let has_pattern = settings.topics.iter().any(|topic| is_pattern(topic));
     let wanted: Vec<Option<&str>> = match has_pattern {
         true => vec![None],
@@ -276,7 +276,8 @@ fn find(client: &BaseConsumer<Logged>, settings: &SourceSettings) -> Result<Vec<
     Ok(found.into_iter().collect())
 }
 
-fn topic_ids(client: &BaseConsumer<Logged>, of: &[(String, i32)]) -> Result<BTreeMap<String, String>> {
+/// The ids of the topics of these partitions, as far as the brokers have them.
+pub fn topic_ids(client: &BaseConsumer<Logged>, of: &[(String, i32)]) -> Result<BTreeMap<String, String>> {
     let topics: BTreeSet<&str> = of.iter().map(|(topic, _)| topic.as_str()).collect();
     let topics: Vec<&str> = topics.into_iter().collect();
     match native::topic_ids(client.client(), &topics, TIMEOUT) {
@@ -291,9 +292,9 @@ fn topic_ids(client: &BaseConsumer<Logged>, of: &[(String, i32)]) -> Result<BTre
 
 /// The first and the last offset of a partition, and the one that was asked for.
 #[derive(Clone, Copy)]
-struct PartitionOffsets {
-    low: i64,
-    high: i64,
+pub struct PartitionOffsets {
+    pub low: i64,
+    pub high: i64,
     wanted: Option<i64>,
 }
 
@@ -302,7 +303,7 @@ impl PartitionOffsets {
         self.wanted.unwrap_or(self.low)
     }
 
-    fn or_high(self) -> i64 {
+    pub fn or_high(self) -> i64 {
         self.wanted.unwrap_or(self.high)
     }
 }
@@ -361,7 +362,7 @@ fn has_no_leader(error: &KafkaError) -> bool {
 }
 
 /// The offset of a bound in each partition.
-fn offsets(
+pub fn offsets(
     client: &BaseConsumer<Logged>,
     of: &[(String, i32)],
     bound: &Bound,

@@ -25,6 +25,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, Clock, Incarnation, RetryHint, SubtaskIndex, Value};
+use weir_operator_api::promotion::{RETIRED, retired};
 use weir_operator_api::{
     CommitContext, Committable, CommittedCut, OperatorError, Result, SinkCommitter, SystemClock,
 };
@@ -97,7 +98,7 @@ struct Slot {
 
 impl KafkaCommitter {
     /// The name of the slot's producer and group in an incarnation of the job.
-    fn name(&self, incarnation: Incarnation) -> String {
+    pub fn name(&self, incarnation: Incarnation) -> String {
         format!("weir-{incarnation}-{}-{}", self.context.sink, self.slot.0)
     }
 
@@ -166,6 +167,32 @@ impl KafkaCommitter {
         }
     }
 
+    /// Shuts all attempts out of the slot for good. Returns its last marker.
+    pub async fn retire(&self) -> Result<Marker> {
+        let slot = self.take_over(self.context.incarnation, None).await?;
+        let topic_id = slot.sender.topic_id().await?;
+        let found = slot.marker.filter(|marker| marker.is_of(&topic_id)).unwrap_or_default();
+        let marker = Marker { newest: RETIRED, topic_id, ..found };
+        self.transaction(&[], &slot.sender, vec![(slot.group.place(), marker.clone())]).await?;
+        Ok(marker)
+    }
+
+    fn check_site(&self, marker: Option<&Marker>) -> Result<()> {
+        match marker.is_some_and(|marker| marker.newest == RETIRED) {
+            true => Err(retired(&format!("the topic '{}'", self.settings.topic))),
+            false => Ok(()),
+        }
+    }
+
+    /// The producer for the output of a savepoint is that of its old slot. Retiring the own slot does not
+    /// shut that one out, so the own marker is read once more.
+    async fn sender_for<'s>(&self, own: &'s Slot, old: Option<&'s Slot>) -> Result<&'s Sender> {
+        let Some(old) = old else { return Ok(&own.sender) };
+        let name = self.name(self.context.incarnation);
+        self.check_site(self.read_marker(&name, Some(own.group.clone())).await?.1.as_ref())?;
+        Ok(&old.sender)
+    }
+
     /// Takes the slot of this job over, and checks that nothing is lost.
     async fn begin(&self, kept: Option<MarkerGroup>) -> Result<(Slot, Marker)> {
         let mut slot = self.take_over(self.context.incarnation, kept).await?;
@@ -174,6 +201,7 @@ impl KafkaCommitter {
         if is_lost && slot.marker.take().is_some_and(|marker| marker.cut.is_some()) {
             return Err(self.topic_lost());
         }
+        self.check_site(slot.marker.as_ref())?;
         let marker = slot.marker.clone().unwrap_or_default();
         if marker.newest > self.context.token {
             let message = format!("'{}' is written by a newer attempt", self.settings.topic);
@@ -412,7 +440,7 @@ impl KafkaCommitter {
                     ));
                 }
             }
-            let through = &old.as_ref().unwrap_or(&own).sender;
+            let through = self.sender_for(&own, old.as_ref().filter(|_| !output.is_empty())).await?;
             self.transaction(&output, through, markers).await?;
             if is_last {
                 self.check_topic(&own.sender, &new).await?;

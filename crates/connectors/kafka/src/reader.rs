@@ -31,6 +31,7 @@ use crate::fetcher::{FetchChanges, FetchOptions, Fetcher};
 use crate::headers;
 use crate::key_columns::{DecodedKeys, KeyDecoder, MessageRows};
 use crate::lag::{LagWatch, ReadPartition};
+use crate::landmarks::{self, Landmark, Landmarks};
 use crate::memory::READER_BYTES;
 use crate::partitions::PartitionSplit;
 use crate::source_settings::{MetadataField, SourceSettings};
@@ -80,7 +81,7 @@ struct OpenRun {
 }
 
 /// The position in a partition after what was emitted.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct PartitionProgress {
     name: Arc<str>,
     partition: i32,
@@ -92,6 +93,7 @@ struct PartitionProgress {
     emitted_bad: BTreeSet<i64>,
     /// If the last record was a deletion that a tombstone follows: the hash of its key.
     deleted_key: Option<u64>,
+    landmarks: Landmarks,
     is_finished: bool,
 }
 
@@ -118,6 +120,7 @@ enum PendingEvent {
         split: SplitIndex,
         seen: i64,
         time_ms: Option<i64>,
+        landmark: Option<Landmark>,
     },
     Finished(SplitIndex),
 }
@@ -183,9 +186,7 @@ impl KafkaReader {
             next: start,
             epoch: -1,
             seen: start,
-            emitted_bad: BTreeSet::new(),
-            deleted_key: None,
-            is_finished: false,
+            ..PartitionProgress::default()
         };
         let progress = match &split.position {
             Some(position) => progress.restored(position)?,
@@ -328,7 +329,8 @@ impl KafkaReader {
             self.stall.heard(split);
         }
         self.ready.push_back(PendingEvent::Advanced { split, next: run.next, epoch: run.epoch, deleted_key });
-        self.ready.push_back(PendingEvent::Read { split, seen: run.seen, time_ms: run.time_ms });
+        let landmark = Landmark::of_run(&run);
+        self.ready.push_back(PendingEvent::Read { split, seen: run.seen, time_ms: run.time_ms, landmark });
         if run.is_finished {
             self.ready.push_back(PendingEvent::Finished(split));
         }
@@ -357,9 +359,11 @@ impl KafkaReader {
                 partition.emitted_bad.retain(|offset| *offset >= next);
                 None
             }
-            PendingEvent::Read { split, seen, time_ms } => {
+            PendingEvent::Read { split, seen, time_ms, landmark } => {
                 self.lag.read(split, seen, time_ms);
-                self.partitions.get_mut(&split)?.seen = seen;
+                let partition = self.partitions.get_mut(&split)?;
+                partition.seen = seen;
+                partition.landmarks.push(landmark?);
                 None
             }
             PendingEvent::Finished(split) => {
@@ -404,6 +408,12 @@ pub fn group_offset(position: &Value) -> Option<i64> {
     fields.get("seen").or(fields.get("next"))?.as_text()?.parse().ok()
 }
 
+/// The position of a reader that has just emitted this record.
+pub fn position_after(landmark: Landmark) -> Value {
+    let (next, landmarks) = (landmark.offset + 1, Landmarks(vec![landmark]));
+    PartitionProgress { next, epoch: -1, seen: next, landmarks, ..PartitionProgress::default() }.to_value()
+}
+
 impl PartitionProgress {
     /// Encodes it for a checkpoint.
     fn to_value(&self) -> Value {
@@ -413,6 +423,7 @@ impl PartitionProgress {
             ("epoch", Value::Integer(self.epoch.into())),
             ("seen", Value::Text(self.seen.to_string())),
             ("emitted_bad", Value::List(emitted.collect())),
+            (landmarks::FIELD, self.landmarks.to_value()),
         ];
         let deleted = self.deleted_key.map(|hash| ("deleted_key", Value::Text(hash.to_string())));
         Value::Map(fields.into_iter().chain(deleted).map(|(name, value)| (name.to_owned(), value)).collect())
@@ -442,7 +453,8 @@ impl PartitionProgress {
         })?;
         let deleted_key = position.as_map().and_then(|map| map.get("deleted_key")?.as_text()?.parse().ok());
         let seen = group_offset(position).unwrap_or(next);
-        Ok(PartitionProgress { next, epoch, seen, emitted_bad, deleted_key, ..self })
+        let landmarks = Landmarks::of_position(position);
+        Ok(PartitionProgress { next, epoch, seen, emitted_bad, deleted_key, landmarks, ..self })
     }
 }
 
@@ -654,9 +666,7 @@ mod tests {
             next,
             epoch: 3,
             seen: next,
-            emitted_bad: BTreeSet::new(),
-            deleted_key: None,
-            is_finished: false,
+            ..PartitionProgress::default()
         };
         let restored = |bad_until: &str| {
             let position =

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use weir_core::{Batch, Value};
+use weir_operator_api::promotion::Effect;
 use weir_operator_api::{SinkContext, SinkCut, SinkFactory, SinkState};
 use weir_testkit::rules::{
     FaultySetup, History, Migration, Outcome, RefusedUpdate, SinkCheck, SourceCheck, Values, updating,
@@ -181,4 +182,22 @@ async fn replaced_output() -> History {
     let broker = with_topic(KafkaBroker::start()).await;
     let replace = async || replace_topic(&broker).await;
     sink(&broker, numbers(), &[], 1).history("0 1", replace, "0 2", Outcome::Stops("published")).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_retires_the_primary() {
+    let (broker, input) = (with_topic(KafkaBroker::start()).await, weir_testkit::schema("n INT"));
+    let shown = [r#"{"n":1}"#, r#"{"n":2}"#, r#"{"n":4}"#];
+    let check = || sink(&broker, Arc::clone(&input), &[], 1);
+    let outlook = check().promotion(["1", "2", "3", "4"], Effect::Exact, &shown).await;
+    assert_eq!(outlook.text, "the topic 't' already has the output of checkpoint 2");
+    replace_topic(&broker).await;
+    // MirrorMaker copies a marker with its text.
+    let mirror = async || {
+        let group = format!("weir-{:032x}-out-0", 0xdb00);
+        let (offset, text) = broker.group_offset(&group, "t");
+        replace_topic(&broker).await;
+        broker.set_group_offset(&group, "t", (offset, &text));
+    };
+    check().promotion_on_replica("1", mirror).await;
 }

@@ -213,6 +213,10 @@ impl SourceReader for CdcReader {
         if split.index == HOLD { SplitStart::InTurn } else { SplitStart::Now }
     }
 
+    fn discards_confirmed_input(&self) -> bool {
+        true
+    }
+
     fn checkpoint_completed(&mut self, _checkpoint: CheckpointId, positions: &[SplitPosition]) {
         let stored = positions.iter().find(|at| at.split == ROWS).and_then(|at| at.position.as_ref());
         if let Some(Ok(position)) = stored.map(Position::of_value) {

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use weir_core::random::{Random, SplitMix64};
 use weir_core::{Clock, RetryHint};
-use weir_operator_api::SystemClock;
+use weir_operator_api::promotion::OnMirror;
+use weir_operator_api::{SourceFactory, SystemClock};
 use weir_postgres::{Server, UNREACHABLE};
 use weir_testkit::PostgresServer;
 
@@ -350,4 +351,23 @@ async fn g8_status_is_sent_under_backpressure_and_silence_is_an_error() {
     database.freeze();
     let error = job.failure().await;
     assert!(error.code == UNREACHABLE && error.message.contains("has been silent"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_is_refused_once_the_slot_has_passed_the_copy() {
+    let (database, uid) = (server(&[]), "source".into());
+    create(&database, "t", "n int");
+    let given = settings(&database, "t", &["id INT"], 1);
+    let mut job = Job::started(&database, &given).await;
+    let mut copy = job.checkpoint().splits;
+    let mut resume =
+        async || crate::PostgresCdcSource.resume_at_standby(&uid, &given, &mut copy, OnMirror::Refuse).await;
+    database.psql("INSERT INTO t VALUES (1, 1)");
+    job.catch_up(&database).await;
+    assert!(resume().await.unwrap().text.contains("bytes of log from the slot"));
+    job.complete(&job.checkpoint());
+    let lsn = job.checkpoint().position().unwrap().lsn;
+    let confirmed = format!("SELECT bool_or(confirmed_flush_lsn >= '{lsn}') FROM pg_replication_slots");
+    until(&database, &confirmed).await;
+    assert_eq!(resume().await.unwrap_err().code, LOST);
 }

@@ -8,11 +8,11 @@
 --   part      the checkpoint and the part that were published last
 --   lacks     1 while counters may lack increments; the next checkpoint then has all totals
 -- ARGV     token, job
--- Returns  'fenced', 'taken' with the new owner, or 'ok' with the last checkpoint
+-- Returns  'fenced' with the newest token, 'taken' with the new owner, or 'ok' with the last checkpoint
 local token, job = ARGV[1], ARGV[2]
 local newest = redis.call('GET', KEYS[1])
 if newest and newest > token then
-  return {'fenced'}
+  return {'fenced', newest}
 end
 if KEYS[2] == '' then
   redis.call('SET', KEYS[1], token, 'PX', 2592000000)

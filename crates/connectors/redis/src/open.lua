@@ -7,13 +7,14 @@
 -- KEYS[2]  a hash that outlasts lives: by n<i>, how many removals of that subtask are done (removals.rs)
 -- ARGV     token, life as it was last known (or empty), the field of the subtask, the greatest number that it
 --          has sent, whether this attempt was here before, then fields and numbers that must not have gone back
--- Returns  'fenced'; or whether rows are lost, the life, the number of the subtask, what the server is, and
+-- Returns  'fenced' with the newest token;
+--          or whether rows are lost, the life, the number of the subtask, what the server is, and
 --          the count of removals (or empty)
 local home = KEYS[1]
 local token, known, own = ARGV[1], ARGV[2], ARGV[3]
 local was = redis.call('HMGET', home, 'token', 'life')
 if was[1] and was[1] > token then
-  return {'fenced'}
+  return {'fenced', was[1]}
 end
 
 local function number_of(life)

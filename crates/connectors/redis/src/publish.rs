@@ -17,12 +17,17 @@ use crate::connect::Believe;
 use crate::failure::REFUSED;
 use crate::increments::{Origin, is_whole, read_arguments};
 use crate::link::Link;
-use crate::scripts;
 use crate::sink_settings::Address;
 use crate::writer::{one, read, token_text};
+use crate::{retire, scripts};
 
 /// Arguments of one increment.
 const ARGUMENTS: usize = 7;
+
+/// Where Redis keeps the newest attempt of a job that counts.
+pub fn fence_key(context: &CommitContext) -> String {
+    format!("weir:fence:{}:{}", context.incarnation, context.sink)
+}
 
 /// Publishes counters.
 pub struct CounterCommitter {
@@ -65,7 +70,7 @@ impl CounterCommitter {
     /// A publisher for one order.
     pub fn new(context: CommitContext, address: Address, pipeline: usize) -> CounterCommitter {
         let link = Link::new(address, context.clock.clone(), Gauges::default());
-        let fence = format!("weir:fence:{}:{}", context.incarnation, context.sink);
+        let fence = fence_key(&context);
         CounterCommitter { context, link, pipeline, fence }
     }
 
@@ -103,9 +108,9 @@ impl CounterCommitter {
                 );
                 Err(OperatorError::external("sink-fenced", message).permanent())
             }
-            _ => {
+            words => {
                 let message = "a newer attempt of the job publishes its counters";
-                Err(OperatorError::external("sink-fenced", message))
+                Err(retire::fenced(words.get(1).copied(), message.to_owned()))
             }
         }
     }

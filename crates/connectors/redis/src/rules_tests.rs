@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 
+use weir_operator_api::promotion::Effect;
 use weir_testkit::rules::{FaultySetup, History, Outcome, RefusedUpdate, SinkCheck, Values, updating};
 use weir_testkit::{RedisServer, schema};
 
@@ -53,4 +54,17 @@ async fn older_data() -> History {
     let check = SinkCheck::new(&RedisSink, map, schema("id STRING"), async || entries(&server.borrow()));
     let empty = async || server.borrow_mut().start_empty();
     check.history("a | a | b", empty, "a", Outcome::GoesOn(&["a=3", "b=1"])).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_retires_the_primary() {
+    let rows = ["a 1", "a 2", "b 3", "a 2 | c 4"];
+    for (command, at_copy, shown) in
+        [("SET {id} 1", Effect::Repeats, ["a=1", "c=1"]), ("INCRBY {id} 1", Effect::Exact, ["a=2", "c=1"])]
+    {
+        let (server, input) = (RedisServer::start(), schema("id STRING, t TIMESTAMP*"));
+        let check =
+            SinkCheck::new(&RedisSink, settings(&server, &[command]), input, async || entries(&server));
+        check.promotion(rows, at_copy, &shown).await;
+    }
 }

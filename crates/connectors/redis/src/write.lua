@@ -16,7 +16,8 @@
 -- KEYS     as in open.lua
 -- ARGV     token, life, the field of the subtask, the number of the call, operations, and how many removals
 --          of the subtask are done with them
--- Returns  'fenced', 'lost', or 'ok' with the operations that Redis refused: their numbers from 0, and why
+-- Returns  'fenced' with the newest token, 'lost',
+--          or 'ok' with the operations that Redis refused: their numbers from 0, and why
 --
 -- Operations are one flat list (MessagePack costs Redis less than arguments), in runs of the same kind:
 --   count, what, time to live (ms; 0 for ever), whether rows replace others, whether they are written again,
@@ -38,7 +39,7 @@ local call, try = redis.call, redis.pcall
 local home, own, number = KEYS[1], ARGV[3], tonumber(ARGV[4])
 local was = call('HMGET', home, 'token', 'life', own)
 if was[1] and was[1] > ARGV[1] then
-  return {'fenced'}
+  return {'fenced', was[1]}
 end
 if was[1] ~= ARGV[1] or was[2] ~= ARGV[2] or tonumber(was[3] or 0) ~= number - 1 then
   return {'lost'}

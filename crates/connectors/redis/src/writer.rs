@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use redis::{Cmd, RedisError, Value as Answer, from_redis_value};
-use weir_core::{Batch, Clock, FencingToken, Value};
+use weir_core::{Batch, Clock, FencingToken, JobId, OperatorUid, Value};
 use weir_operator_api::{
     BadRecord, BufferShare, Gauges, OperatorError, PreparedOutput, Result, SinkContext, SinkCut, SinkState,
     SinkWriter,
@@ -27,8 +27,8 @@ use crate::inherited::{INHERITED_MAX, Inherited, tally};
 use crate::link::Link;
 use crate::removals::Removals;
 use crate::render::{Call, Renderer, TAKEN};
-use crate::scripts;
 use crate::sink_settings::SinkSettings;
+use crate::{retire, scripts};
 
 /// Names in the saved state.
 const LIFE: &str = "life";
@@ -51,6 +51,11 @@ const LOOK_PAUSE_FACTOR: u32 = 10;
 /// A token as text that sorts like it.
 pub fn token_text(token: FencingToken) -> String {
     format!("{:020}.{:010}", token.term, token.attempt.0)
+}
+
+/// Where Redis keeps what a sink knows about itself.
+pub fn home_key(job: JobId, sink: &OperatorUid) -> String {
+    format!("weir:{job}:{sink}")
 }
 
 /// Writes the rows of one subtask.
@@ -106,7 +111,7 @@ impl RedisWriter {
         let own = |state: &SinkState| format!("n{}", state.subtask.0);
         let saved = Saved::read(&context.restored);
         let keeps = settings.commands.iter().any(Command::is_kept);
-        let home = format!("weir:{}:{}", context.job, context.uid);
+        let home = home_key(context.job, &context.uid);
         let inherited = inherited(context, &home);
         let removed = restored_removals(context, &home, &inherited)?;
         let mut writer = RedisWriter {
@@ -156,7 +161,7 @@ impl RedisWriter {
         let inherited_counts = answers.split_off(1);
         let words: Vec<String> = one(answers).and_then(read)?;
         let [outcome, life, number, mode, removed_count] = words.as_slice() else {
-            return Err(self.fenced());
+            return Err(self.fenced(words.get(1).map(String::as_str)));
         };
         if mode == "cluster" {
             let message = "this is a Redis Cluster, where no script reaches all keys: name a server that has \
@@ -235,9 +240,8 @@ impl RedisWriter {
         self.gauges.warn("redis-move-refused", text);
     }
 
-    fn fenced(&self) -> OperatorError {
-        let message = format!("a newer attempt of the job writes to Redis ({})", self.home);
-        OperatorError::external("sink-fenced", message)
+    fn fenced(&self, newest: Option<&str>) -> OperatorError {
+        retire::fenced(newest, format!("a newer attempt of the job writes to Redis ({})", self.home))
     }
 
     /// Sends calls, together. `refused` gets the rows that Redis refuses, with its reasons. Returns how many
@@ -262,7 +266,7 @@ impl RedisWriter {
             match words.next().map(read::<String>).transpose()?.as_deref() {
                 Some("ok") => {}
                 Some("lost") => return Ok(done),
-                _ => return Err(self.fenced()),
+                _ => return Err(self.fenced(words.next().map(read::<String>).transpose()?.as_deref())),
             }
             while let (Some(operation), Some(reason)) = (words.next(), words.next()) {
                 let operation: usize = read(operation)?;

@@ -1,6 +1,8 @@
 //! Checks the rules on a sink: submits, writes, checkpoints, publishes and restores as the engine does, on
 //! the real clock.
 
+mod promotion;
+
 use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
@@ -9,11 +11,11 @@ use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use arrow_select::filter::filter_record_batch;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{
-    Batch, ChangeKind, CheckpointId, Incarnation, KeyGroup, KeyGroupRange, Settings, SubtaskIndex,
+    Batch, ChangeKind, CheckpointId, Incarnation, JobId, KeyGroup, KeyGroupRange, Settings, SubtaskIndex,
 };
 use weir_operator_api::{
-    BadRecord, CommitContext, CommitControl, CommittedCut, PreparedOutput, Result, SinkCommitter,
-    SinkContext, SinkCut, SinkFactory, SinkState, SinkWriter,
+    BadRecord, CommitContext, CommitControl, Committable, CommittedCut, PreparedOutput, Result,
+    SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkState, SinkWriter,
 };
 
 use super::{
@@ -23,8 +25,6 @@ use super::{
 use crate::sink_contract::{KEY_GROUPS, committables, context, token};
 use crate::source_contract::SettingsMap;
 use crate::{SystemClock, read_rows};
-
-const INCARNATION: Incarnation = Incarnation(0xdb00);
 
 /// A sink and its target. Rows are written as for [`read_rows`]; those of an updating input begin with their
 /// kind: `+I 1 a | -D 1 a`.
@@ -36,20 +36,7 @@ pub struct SinkCheck<'a, Read> {
 impl<'a, Read: AsyncFn() -> Vec<String>> SinkCheck<'a, Read> {
     /// `read` returns the rows of the target in any order, as its own client shows them.
     pub fn new(factory: &'a dyn SinkFactory, settings: SettingsMap, input: SchemaRef, read: Read) -> Self {
-        let (key, writers, states, bad) = Default::default();
-        let job = Job {
-            factory,
-            settings,
-            input,
-            key,
-            parallelism: 1,
-            attempt: 0,
-            published: 0,
-            writers,
-            states,
-            bad,
-        };
-        SinkCheck { job, read }
+        SinkCheck { job: Job::new(JobId(0xdb), factory, settings, input), read }
     }
 
     /// All rows arrive, and the target shows them so.
@@ -159,6 +146,7 @@ impl<'a, Read: AsyncFn() -> Vec<String>> SinkCheck<'a, Read> {
 }
 
 struct Job<'a> {
+    id: JobId,
     factory: &'a dyn SinkFactory,
     settings: SettingsMap,
     input: SchemaRef,
@@ -172,7 +160,16 @@ struct Job<'a> {
     bad: Vec<BadRecord>,
 }
 
-impl Job<'_> {
+impl<'a> Job<'a> {
+    fn new(id: JobId, factory: &'a dyn SinkFactory, settings: SettingsMap, input: SchemaRef) -> Self {
+        let (key, attempt, published, writers, states, bad) = Default::default();
+        Job { id, factory, settings, input, key, parallelism: 1, attempt, published, writers, states, bad }
+    }
+
+    fn incarnation(&self) -> Incarnation {
+        Incarnation(self.id.0 << 8)
+    }
+
     async fn submit(&mut self) -> Result<()> {
         self.describe();
         let added = self.factory.settings_at_submission(&self.settings).await?;
@@ -203,6 +200,7 @@ impl Job<'_> {
         }
         for subtask in 0..self.parallelism {
             let context = SinkContext {
+                job: self.id,
                 subtask: SubtaskIndex(subtask),
                 parallelism: self.parallelism,
                 key_groups: KeyGroupRange::of_subtask(subtask, self.parallelism, KEY_GROUPS),
@@ -222,28 +220,31 @@ impl Job<'_> {
     }
 
     async fn committer(&self, slot: Option<SubtaskIndex>) -> Result<Box<dyn SinkCommitter>> {
-        let SinkContext { job, uid: sink, settings, token, memory, .. } =
-            context(&self.settings, self.attempt);
-        let context = CommitContext {
-            job,
+        self.factory.committer(self.commit_context(slot)).await
+    }
+
+    fn commit_context(&self, slot: Option<SubtaskIndex>) -> CommitContext {
+        let SinkContext { uid: sink, settings, token, memory, .. } = context(&self.settings, self.attempt);
+        CommitContext {
+            job: self.id,
             sink,
             settings,
-            incarnation: INCARNATION,
+            incarnation: self.incarnation(),
             token,
             slot,
             published: CheckpointId(self.published),
             control: CommitControl::default(),
             memory,
             clock: Arc::new(SystemClock::default()),
-        };
-        self.factory.committer(context).await
+        }
     }
 
     /// Writes rows, takes a cut and publishes it.
     async fn commit(&mut self, rows: &str, cut: SinkCut) -> Result<()> {
         let work = async {
             self.write(&read_changes(&self.input, rows)).await?;
-            self.publish(cut).await
+            let (cut, output) = self.prepare(cut).await?;
+            self.publish(cut, &output).await
         };
         tokio::time::timeout(DEADLINE, work).await.expect("the sink neither takes the rows nor fails")
     }
@@ -274,7 +275,7 @@ impl Job<'_> {
         Ok(())
     }
 
-    async fn publish(&mut self, cut: SinkCut) -> Result<()> {
+    async fn prepare(&mut self, cut: SinkCut) -> Result<(CommittedCut, Vec<Committable>)> {
         let (checkpoint, mut output) = (CheckpointId(self.published + 1), Vec::new());
         self.states.clear();
         for (subtask, writer) in (0..).map(SubtaskIndex).zip(&mut self.writers) {
@@ -282,7 +283,13 @@ impl Job<'_> {
             output.extend(committables(subtask, checkpoint, items));
             self.states.push(SinkState { subtask, values, tables });
         }
-        let cut = CommittedCut { incarnation: INCARNATION, attempt: token(self.attempt), checkpoint };
+        Ok((
+            CommittedCut { incarnation: self.incarnation(), attempt: token(self.attempt), checkpoint },
+            output,
+        ))
+    }
+
+    async fn publish(&mut self, cut: CommittedCut, output: &[Committable]) -> Result<()> {
         let slots = match self.factory.slots(&self.settings) {
             Some(count) => (0..count).map(SubtaskIndex).map(Some).collect(),
             None => vec![None],
@@ -291,7 +298,7 @@ impl Job<'_> {
             let own = output.iter().filter(|item| slot.is_none_or(|slot| slot == item.subtask));
             self.committer(slot).await?.publish(&cut, own.cloned().collect()).await?;
         }
-        self.published += 1;
+        self.published = cut.checkpoint.0;
         Ok(())
     }
 }

@@ -287,7 +287,8 @@ impl Job {
 
     /// Confirms a checkpoint to the tasks.
     pub async fn confirm(&self, cluster: &Cluster, checkpoint_id: u64) {
-        let order = v1::CheckpointCompleted { token: Some(token(self.attempt)), checkpoint_id };
+        let token = Some(token(self.attempt));
+        let order = v1::CheckpointCompleted { token, checkpoint_id, copied_checkpoint_id: None };
         cluster.order_all(Order::CheckpointCompleted(order)).await;
     }
 

@@ -1,0 +1,60 @@
+//! Retires a run of the primary site, by a table property. A commit cannot require a property, so a snapshot
+//! without files sets it: that moves `main`, and a publisher that has loaded the table before loads it again.
+
+use std::sync::Arc;
+
+use serde_json::json;
+use weir_core::CheckpointId;
+use weir_operator_api::promotion::{Outlook, PrimarySink, RETIRED, Step, retired};
+use weir_operator_api::{CommitContext, CommittedCut, Result};
+use weir_s3::S3Environment;
+
+use crate::catalog::{Catalog, TRIES_MAX, Table};
+use crate::definition;
+use crate::marker::Marker;
+use crate::settings::SinkSettings;
+use crate::snapshot::NewSnapshot;
+use crate::store::Store;
+
+/// See [`weir_operator_api::SinkFactory::retire`].
+pub async fn retire(
+    primary: &PrimarySink,
+    step: Step,
+    environment: Option<&S3Environment>,
+) -> Result<Outlook> {
+    let (context, settings) = (&primary.context, SinkSettings::of(&primary.context.settings));
+    let (catalog, target) = (Catalog::connect(&settings.access).await?, settings.access.name.to_string());
+    for _ in 0..=TRIES_MAX {
+        let Some(table) = catalog.load().await?.map(Arc::new) else { return Ok(primary.absent(&target)) };
+        if step == Step::Preview || table.property(&key(context)).is_some() {
+            let cut = CommittedCut {
+                incarnation: context.incarnation,
+                attempt: RETIRED,
+                checkpoint: primary.copied(),
+            };
+            let last = CheckpointId(Marker::of(&table, context, &cut)?.last_checkpoint());
+            return Ok(match primary.has_published_after(last) {
+                true => primary.behind(&target),
+                false => primary.published_until(last, &target),
+            });
+        }
+        definition::check_writable(&table, &settings)?;
+        let store = Store::open(&table, &settings.access.s3, environment).await?;
+        let snapshot = NewSnapshot::begin(Arc::clone(&table), store, context.control.clone()).await?;
+        // Without a note it would pass for a snapshot of an earlier release.
+        let note = Marker::default().set_with((snapshot.id, table.metadata.next_sequence_number()));
+        let (requirement, mut updates) = snapshot.finish(context.clock.wall_unix_us() / 1000, note).await?;
+        updates.push(json!({ "action": "set-properties", "updates": { key(context): "true" } }));
+        catalog.commit(&table, vec![requirement], updates).await?;
+    }
+    Err(catalog.contended())
+}
+
+/// **Errors**: this job is retired.
+pub fn check(table: &Table, context: &CommitContext) -> Result<()> {
+    table.property(&key(context)).map_or(Ok(()), |_| Err(retired(&table.name.to_string())))
+}
+
+fn key(context: &CommitContext) -> String {
+    format!("weir.retired.{}.{}", context.incarnation, context.sink)
+}

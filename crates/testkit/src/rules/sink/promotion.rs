@@ -1,0 +1,107 @@
+//! Checks what a sink promises when a standby site is promoted.
+
+use std::sync::Arc;
+
+use weir_core::{CheckpointId, JobId};
+use weir_operator_api::promotion::{Effect, Outlook, PrimarySink, Step};
+use weir_operator_api::{Committable, CommittedCut, PinnedOutput, Result, SinkCut};
+
+use super::{Job, SinkCheck, read_changes};
+use crate::rules::{assert_rows, assert_stops};
+
+const RETIRED: &str = "a standby site was promoted";
+
+impl<Read: AsyncFn() -> Vec<String>> SinkCheck<'_, Read> {
+    /// The primary publishes the first rows before the copy, the second after it, and tries the third after
+    /// the promotion. The standby publishes the fourth. `at_copy` is the effect before the second rows.
+    /// Returns the outlook of the promotion.
+    pub async fn promotion(mut self, rows: [&str; 4], at_copy: Effect, shown: &[&str]) -> Outlook {
+        let ([copied, later, refused, of_standby], job) = (rows, &mut self.job);
+        let ((cut, primary), mut standby) = (job.run_to_copy(copied).await, job.successor(1));
+        assert_eq!(job.retire(&primary, Step::Preview).await.effect, at_copy);
+        job.commit_next(later).await.expect("a preview does not disturb the primary");
+        let (preview, before) = (job.retire(&primary, Step::Preview).await, (self.read)().await);
+        assert_eq!((preview.effect, preview.is_unfenced), (Effect::Repeats, false), "{preview:?}");
+
+        let mut upgrade = job.successor(2);
+        job.retire(&PrimarySink::new(upgrade.commit_context(None), None), Step::Fence).await;
+        for _ in 0..2 {
+            assert_eq!(job.retire(&primary, Step::Fence).await, preview);
+        }
+        assert_stops(job.commit_next(refused).await, RETIRED);
+        assert_stops(job.restart_with(refused).await, RETIRED);
+        assert_stops(upgrade.restart_with(refused).await, RETIRED);
+        assert_rows((self.read)().await, &before);
+
+        standby.start().await.expect("the standby starts");
+        standby.publish(cut, &[]).await.expect("the copy is published already");
+        // The primary has published a checkpoint with the same id.
+        standby.commit_next(of_standby).await.expect("the standby publishes");
+        assert_stops(job.restart_with(refused).await, RETIRED);
+        assert_rows((self.read)().await, shown);
+        preview
+    }
+
+    /// The second rows are committed before the promotion, and their publisher goes on after `wake`.
+    pub async fn promotion_before_publication(mut self, rows: [&str; 2], wake: impl AsyncFnOnce()) {
+        let (_, primary) = self.job.run_to_copy(rows[0]).await;
+        let before = (self.read)().await;
+        let (cut, output) = self.job.checkpoint(rows[1]).await.expect("writes");
+        assert_eq!(self.job.retire(&primary, Step::Fence).await.effect, Effect::Exact);
+        wake().await;
+        self.job.publish(cut, &output).await.expect_err("the primary is retired");
+        assert_rows((self.read)().await, &before);
+    }
+
+    /// The standby finds a target that lacks published rows, as a replica that lags does.
+    pub async fn promotion_on_replica(mut self, rows: &str, lose: impl AsyncFnOnce()) {
+        let job = &mut self.job;
+        let (_, primary) = job.run_to_copy(rows).await;
+        lose().await;
+        for step in [Step::Preview, Step::Fence, Step::Fence] {
+            assert_eq!(job.retire(&primary, step).await.effect, Effect::MayLack, "{step:?}");
+        }
+    }
+}
+
+impl Job<'_> {
+    fn next_cut(&self) -> SinkCut {
+        SinkCut::Checkpoint(CheckpointId(self.published + 1))
+    }
+
+    async fn checkpoint(&mut self, rows: &str) -> Result<(CommittedCut, Vec<Committable>)> {
+        self.write(&read_changes(&self.input, rows)).await?;
+        self.prepare(self.next_cut()).await
+    }
+
+    async fn commit_next(&mut self, rows: &str) -> Result<()> {
+        self.commit(rows, self.next_cut()).await
+    }
+
+    async fn restart_with(&mut self, rows: &str) -> Result<()> {
+        self.start().await?;
+        self.commit_next(rows).await
+    }
+
+    /// Another job that starts from the last cut.
+    fn successor(&self, number: u128) -> Self {
+        let id = JobId(self.id.0 + number);
+        let new = Job::new(id, self.factory, self.settings.clone(), Arc::clone(&self.input));
+        Job { key: self.key.clone(), states: self.states.clone(), ..new }
+    }
+
+    /// Starts the job, and copies its first checkpoint once that is published.
+    async fn run_to_copy(&mut self, rows: &str) -> (CommittedCut, PrimarySink) {
+        self.submit().await.expect("the primary starts");
+        let (cut, committables) = self.checkpoint(rows).await.expect("writes");
+        self.publish(cut, &committables).await.expect("publishes");
+        let context = self.commit_context(None);
+        let (sink, states) = (context.sink.clone(), self.states.clone());
+        let copy = PinnedOutput { job: self.id, sink, checkpoint: cut.checkpoint, committables, states };
+        (cut, PrimarySink::new(context, Some(copy)))
+    }
+
+    async fn retire(&self, primary: &PrimarySink, step: Step) -> Outlook {
+        self.factory.retire(primary, step).await.expect("the target answers")
+    }
+}
