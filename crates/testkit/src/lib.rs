@@ -15,6 +15,7 @@ pub mod kafka_broker;
 pub mod kafka_proxy;
 pub mod kafka_tokens;
 pub mod mariadb_server;
+pub mod mirror_maker;
 pub mod pgbouncer;
 pub mod postgres_server;
 pub mod python;
