@@ -8,6 +8,7 @@
 pub mod call;
 pub mod catalog;
 mod changes;
+pub mod column_lineage;
 pub mod config;
 pub mod descriptor;
 pub mod document;

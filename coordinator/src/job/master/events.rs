@@ -89,6 +89,7 @@ impl Master {
         let (at_unix_ms, attempt) = (self.wall_unix_us() / 1000, self.attempt.token().attempt.0);
         self.persist_soon(Command::Happened(JobEvent { at_unix_ms, attempt, ..event }));
         self.record.lock().timeline = self.ledger.next().timeline.clone();
+        self.trace_restart();
     }
 
     /// Tells a warning of an operator, once for each subject and attempt.

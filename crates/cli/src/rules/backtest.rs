@@ -70,7 +70,7 @@ async fn run_here(job: &SubmittedJob) -> anyhow::Result<v1::JobDetails> {
     let data = tempfile::Builder::new().prefix("weir-backtest-").tempdir();
     let data = data.context("make a directory for the cluster")?;
     let options = ClusterOptions { slots: PARALLELISM_MAX, ..ClusterOptions::new(data.path()) };
-    let mut cluster = crate::engine().start(options).await?;
+    let mut cluster = crate::engine().clone().without_exports().start(options).await?;
     let client = cluster.client().await?;
     let restore = RestoreOptions { from_savepoint: None, allow_non_restored_state: false };
     let ended = tokio::select! {
