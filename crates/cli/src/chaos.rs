@@ -98,7 +98,8 @@ async fn test(options: ChaosOptions) -> anyhow::Result<i32> {
     };
     let (report, ended) = tokio::task::block_in_place(|| own::prove(own, &plan));
     let commit = env!("WEIR_VERSION").split(['(', ')']).nth(1).unwrap_or_default();
-    let suite = Suite::new(vec![report], commit.to_owned());
+    let mut suite = Suite::new(vec![report], commit.to_owned());
+    note_overload(&mut suite);
     suite.scenarios.iter().filter(|report| report.took_ms > 0).for_each(|report| print(report, &out));
     ended.as_ref().err().into_iter().for_each(|error| warning(&error_text(error)));
     suite.write(&out, &plan.replay)?;
@@ -112,6 +113,20 @@ async fn test(options: ChaosOptions) -> anyhow::Result<i32> {
         Verdict::NotDeterministic => 3,
         Verdict::Inconclusive => 4,
     })
+}
+
+/// Starved nodes look dead, which explains a slow recovery, but no wrong row.
+fn note_overload(suite: &mut Suite) {
+    let load = suite.load.split(' ').filter_map(|load| load.parse::<f64>().ok()).fold(0.0, f64::max);
+    let processors = suite.processors;
+    for report in suite.scenarios.iter_mut().filter(|report| report.verdict == Verdict::Wrong) {
+        if load > 2.0 * processors as f64 && report.records.as_ref().is_none_or(Tally::is_right) {
+            report.reasons.push(format!(
+                "The load was {load:.0} on {processors} processors, and starved nodes look dead. Try a \
+                 longer --lease, such as 15s."
+            ));
+        }
+    }
 }
 
 /// An argument as the reports show it, which a CI may publish.
@@ -142,7 +157,10 @@ fn scenario(options: &ChaosOptions) -> anyhow::Result<Scenario> {
         faults.extend(Kind::ORDERS.map(|kind| kind.name().to_owned()));
     }
     let stem = options.file.file_stem().filter(|stem| *stem != "-");
+    // The suite's timeout is too short for large state. A job must still recover in time after one.
+    let timeout = ("execution.checkpointing.timeout".to_owned(), text(options.recovers_within / 2));
     let scenario = Scenario {
+        config: (!options.for_suite).then_some(timeout).into_iter().collect(),
         name: stem.map_or("job".into(), |stem| stem.to_string_lossy().into_owned()),
         about: format!("Your job {}.", options.file.display()),
         workload: "your job".to_owned(),

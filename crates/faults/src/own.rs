@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use weir_graph::{Catalog, SubmittedJob};
 use weir_operator_api::Registry;
-use weir_rehearsal::Rehearsal;
+use weir_rehearsal::{CAPTURE_KIND, Rehearsal};
 pub use weir_rehearsal::{Options, with_kinds};
 
 use self::findings::asides;
@@ -104,7 +104,7 @@ fn prepare<'a>(own: Own<'_>, plan: &'a Plan<'a>) -> anyhow::Result<Runs<'a>> {
         let help = std::process::Command::new(old).args(["chaos", "--help"]).output();
         help.is_ok_and(|help| help.status.success())
     });
-    let (is_paced, sink) = (is_paced && has_kinds, if has_kinds { "rehearsal_sink" } else { "blackhole" });
+    let (is_paced, sink) = (is_paced && has_kinds, if has_kinds { CAPTURE_KIND } else { "blackhole" });
     options.old_release_sink = (!is_paced).then(|| sink.to_owned());
     say(&format!("Reading the input of '{}'. The seed is {}.", job.name, plan.seed));
     let rehearsal = waiter.wait(Rehearsal::prepare(&job, registry, catalog, options))?;

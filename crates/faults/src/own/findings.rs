@@ -83,6 +83,14 @@ impl Findings {
         text
     }
 
+    /// Faults after the last published row could not have lost one.
+    fn idle_faults(&self, faults: &[Happened]) -> Option<(Verdict, String)> {
+        let last = self.published.iter().filter(|of| of.rows > 0).map(|of| of.at_unix_us).max()?;
+        let first = faults.iter().position(|fault| fault.began_ms > self.at_ms(last))?;
+        let why = format!("No row was published after fault {} began. Pass a longer --for.", first + 1);
+        Some((if first == 0 { Verdict::Inconclusive } else { Verdict::Right }, why))
+    }
+
     /// What the user must know, each with the best verdict that it allows. The worst comes first.
     fn objections(&self, report: &Report) -> Vec<(Verdict, String)> {
         let mut all = Vec::from_iter(self.failed_orders.iter().map(|why| (Verdict::Wrong, why.clone())));
@@ -110,6 +118,7 @@ impl Findings {
         if report.faults.is_empty() {
             all.push((Verdict::Inconclusive, "No fault hit the job.".to_owned()));
         }
+        all.extend(self.idle_faults(&report.faults));
         let results = self.sinks.iter().filter(|sink| !self.asides.contains(&sink.sink));
         let (empty, filled): (Vec<_>, Vec<_>) = results.partition(|of| of.expected_rows + of.found_rows == 0);
         if self.failure.is_none() && filled.is_empty() {
@@ -186,6 +195,19 @@ mod tests {
         let blank = Report::not_played(&plan, &machine, &anyhow::anyhow!(""));
         let report = Report { checks: Vec::new(), faults: faults.collect(), ..blank };
         Findings { began_unix_us: 5_000_000, sinks, ..more }.complete(report)
+    }
+
+    #[test]
+    fn faults_after_the_last_row_are_named_and_prove_nothing() {
+        for (at_unix_us, verdict, named) in
+            [(5_500_000, Verdict::Inconclusive, "fault 1"), (6_500_000, Verdict::Right, "fault 2")]
+        {
+            let published = vec![Publication { sink: "out".to_owned(), at_unix_us, rows: 5 }];
+            let more = Findings { published, ..Findings::default() };
+            let report = report_with(more, vec![sink(Compared::Same, 5)], 2);
+            assert_eq!(report.verdict, verdict);
+            assert!(report.reasons[0].contains(named), "{:?}", report.reasons);
+        }
     }
 
     #[test]

@@ -137,8 +137,10 @@ impl<'a> Runs<'a> {
 
     fn start_disturbed(&self, stage: &Stage<'_>) -> anyhow::Result<Arc<Driver>> {
         let each_once = PER_FAULT * stage.kinds.len() as u32;
-        let lasting = self.scenario.lasts()?.map_or(each_once, |lasts| lasts.saturating_add(PER_FAULT));
-        let job = self.job(stage, Run::Disturbed, Some(lasting))?;
+        let lasting = self.scenario.lasts()?.unwrap_or(each_once);
+        // Rows flow before the first fault too, the longer the slower the first run has started.
+        let lead = PER_FAULT + Duration::from_millis(stage.watch.now_ms());
+        let job = self.job(stage, Run::Disturbed, Some(lasting.saturating_add(lead)))?;
         let driver = loop {
             let started = match stage.kinds.iter().any(|kind| Kind::ORDERS.contains(kind)) {
                 true => self.waiter.wait(Driver::declare(&stage.coordinators, job.clone())),
@@ -168,7 +170,7 @@ impl<'a> Runs<'a> {
             return self.order(job.purge()).map(|()| None);
         };
         // Input that retention has deleted is no failure of recovery.
-        self.waiter.wait(lock(&self.rehearsal).check_input()).with_context(|| format!("{why:#}"))?;
+        self.waiter.wait(lock(&self.rehearsal).check_input())?;
         Ok(Some(format!("the job fails under faults: {why:#}")))
     }
 
@@ -188,7 +190,9 @@ impl<'a> Runs<'a> {
             if found.failure.is_some() || is_endless {
                 return Ok(found);
             }
-            found.published = lock(&self.rehearsal).published(Run::Disturbed)?;
+            if self.shape.is_paced {
+                found.published = lock(&self.rehearsal).published(Run::Disturbed)?;
+            }
             found.sinks = self.waiter.wait(lock(&self.rehearsal).compare())?;
             if found.sinks.iter().any(|sink| !matches!(sink.outcome, Compared::Same)) {
                 break;
