@@ -150,7 +150,7 @@ impl<'a> Sites<'a> {
     fn run_in_east(&mut self) -> anyhow::Result<()> {
         let (file, scenario) = (self.plan.directory.join(format!("{JOB}.sql")), self.plan.scenario);
         let mut script = format!(
-            "SET 'execution.checkpointing.interval' = '1 s'; SET 'parallelism.default' = '{}';\n",
+            "SET 'execution.checkpointing.interval' = '2 s'; SET 'parallelism.default' = '{}';\n",
             scenario.parallelism
         );
         script.extend(scenario.config.iter().map(|(key, value)| format!("SET '{key}' = '{value}';\n")));
