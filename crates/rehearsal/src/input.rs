@@ -209,7 +209,7 @@ impl FixedSource {
         let is_recorded = !(scan.has_ended && is_repeatable);
         let treatment = match (is_recorded, scan.has_ended) {
             (false, _) => "read up to its present end".to_owned(),
-            (true, true) => "recorded whole".to_owned(),
+            (true, true) => "recorded whole, so the recovery of its connector is not tested".to_owned(),
             _ if scan.records > rows_max => "only its beginning is recorded (--max-rows)".to_owned(),
             _ => format!("recorded for {:?} (--record-for)", options.record_for),
         };

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -25,9 +26,11 @@ use crate::{
 
 /// They name places of the production job.
 const DIRECTORY_KEYS: [&str; 2] = ["execution.checkpointing.dir", "execution.checkpointing.savepoint-dir"];
-/// Into how many batches a paced source is cut. The control run gets the same ones as the disturbed run,
-/// because their size decides which rows are late.
-const PACED_BATCHES: u64 = 1000;
+/// How many batches a paced source gives each second, and in all. Each exchange splits them further, so many
+/// small ones would overload the job.
+const BATCHES_PER_SECOND: u64 = 4;
+const BATCHES_MIN: u64 = 100;
+const BATCHES_MAX: u64 = 2000;
 
 /// A job whose input is fixed, and the output of its runs.
 pub struct Rehearsal {
@@ -36,6 +39,8 @@ pub struct Rehearsal {
     options: Options,
     /// Begins the names of its scratch places.
     prefix: String,
+    /// The same in all paced runs, because the size of batches decides which rows are late.
+    batch_count: OnceLock<u64>,
     sources: Vec<FixedSource>,
     sinks: Vec<Sink>,
     notes: Vec<String>,
@@ -89,7 +94,16 @@ impl Rehearsal {
                 prefix.replace('_', "-")
             ));
         }
-        Ok(Rehearsal { job, registry: registry.clone(), options, prefix, sources, sinks, notes })
+        Ok(Rehearsal {
+            job,
+            registry: registry.clone(),
+            options,
+            prefix,
+            batch_count: OnceLock::new(),
+            sources,
+            sinks,
+            notes,
+        })
     }
 
     /// Whether the runs may not end or read the same rows, which happens only for an old release.
@@ -131,6 +145,8 @@ impl Rehearsal {
         }
         fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
         fs::create_dir(directory.join(source::TABLES))?;
+        let has_timers = run == Run::Control && self.sinks.iter().any(|sink| sink.analysis.has_timers);
+        let lasting = if has_timers { lasting.max(self.duration_of(Run::Disturbed)) } else { lasting };
         self.replace_sources(&mut job, run, lasting.filter(|lasting| !lasting.is_zero()))?;
         let published = self.published(Run::Reference)?;
         for (number, sink) in self.sinks.iter_mut().enumerate() {
@@ -164,6 +180,12 @@ impl Rehearsal {
         Ok(job)
     }
 
+    /// From its beginning to its release.
+    fn duration_of(&self, run: Run) -> Option<Duration> {
+        let time = |name| fs::metadata(self.options.directory_of(run).join(name)).ok()?.modified().ok();
+        time(source::RELEASED)?.duration_since(time(source::TABLES)?).ok()
+    }
+
     fn replace_sources(
         &self,
         job: &mut SubmittedJob,
@@ -194,7 +216,12 @@ impl Rehearsal {
                 table: is_table.then_some(number),
                 awaited_splits: if is_table || is_aligned { 0 } else { table_splits },
                 records_per_second: lasting.map(|lasting| rows as f64 / lasting.as_secs_f64()),
-                batch_rows: lasting.map(|_| rows.div_ceil(PACED_BATCHES) as usize),
+                batch_rows: lasting.map(|lasting| {
+                    let count = || {
+                        lasting.as_secs().saturating_mul(BATCHES_PER_SECOND).clamp(BATCHES_MIN, BATCHES_MAX)
+                    };
+                    rows.div_ceil(*self.batch_count.get_or_init(count)) as usize
+                }),
                 ends_when_released: lasting.is_some() && run == Run::Disturbed && source.summary.rows > 0,
             };
             stand_in::replace(operator, source::KIND, &schedule)?;
@@ -224,7 +251,7 @@ impl Rehearsal {
         Ok(all)
     }
 
-    /// Compares the runs, which must have finished. Before a control run, any difference is
+    /// Compares the runs, which must have finished. Before a control run, nearly any difference is
     /// [`Outcome::Differs`].
     ///
     /// **Errors**: rows cannot be read, or are too many; the input has changed.

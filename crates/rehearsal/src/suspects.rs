@@ -12,6 +12,8 @@ use weir_graph::{Catalog, JobPlan, OperatorKind as Kind, Phase, PlannedOperator}
 use crate::Cause;
 
 pub const CLOCK: &str = "reads the wall clock, as NOW() and PROCTIME() do";
+/// Two runs agree on this only by luck, so it needs no confirmation.
+pub const CLOCK_WINDOWS: &str = "groups rows by the wall clock";
 pub const RANDOM: &str = "draws random values, as RAND() and UUID() do";
 pub const ARRIVAL: &str = "depends on the order in which rows arrive";
 const TIES: &str = "breaks ties by the order in which rows arrive";
@@ -44,6 +46,8 @@ pub struct Analysis {
     pub inexact: BTreeSet<String>,
     /// Columns that are not compared.
     pub ignored: BTreeSet<String>,
+    /// Whether state may expire by the wall clock, which a short run does not show.
+    pub has_timers: bool,
 }
 
 /// By the uid of each sink.
@@ -103,6 +107,8 @@ impl Steps<'_> {
             let (step, kind) = (dependency.origin.operator, self.kind(dependency.origin));
             if dependency.origin.column.is_some() {
                 if let Some(reason) = self.of_values(dependency) {
+                    let groups = matches!(dependency.influence, Influence::Window | Influence::GroupBy);
+                    let reason = if reason == CLOCK && groups { CLOCK_WINDOWS } else { reason };
                     analysis.suspect(step, reason).reach = Reach::Rows;
                 }
                 continue;
@@ -110,6 +116,10 @@ impl Steps<'_> {
             for (reason, reach) in of_rows(step, kind) {
                 analysis.suspect(step, reason).reach = if keeps_count { reach } else { Reach::Rows };
             }
+            analysis.has_timers |= match kind {
+                Kind::Time(TimeOperator::Processing(time)) | Kind::ChangeTime(time) => time.is_event_time,
+                _ => matches!(kind, Kind::Process(_)),
+            };
             keeps_count &= matches!(
                 kind,
                 Kind::Project(_) | Kind::KeyBy(_) | Kind::Changelog(_) | Kind::NewestRows(_) | Kind::Union
@@ -167,7 +177,7 @@ fn of_rows(step: &PlannedOperator, kind: &Kind) -> impl Iterator<Item = (&'stati
         }
         Kind::Quality(quality) if quality.unique().is_some() => Some((ARRIVAL, Reach::Rows)),
         Kind::Time(TimeOperator::Signed(_)) => Some((ARRIVAL, Reach::Rows)),
-        Kind::Absence(absence) if absence.processing_time => Some((CLOCK, Reach::Rows)),
+        Kind::Absence(absence) if absence.processing_time => Some((CLOCK_WINDOWS, Reach::Rows)),
         Kind::Watermark(strategy) if strategy.idle_timeout.is_some() => {
             Some(("finds idle splits by the wall clock", Reach::Rows))
         }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::diff::Method;
-use crate::suspects::{CLOCK, RANDOM, Reach, Suspect};
+use crate::suspects::{CLOCK, CLOCK_WINDOWS, RANDOM, Reach, Suspect};
 use crate::table::Table;
 use crate::{Cause, Difference, DifferenceKind, Outcome, SinkComparison};
 
@@ -48,6 +48,7 @@ impl Confirmed {
         let (mut confirmed, mut unexplained, mut harmless) =
             (Confirmed::default(), Vec::new(), BTreeSet::new());
         for (suspects, variation) in sinks {
+            confirmed.in_rows.extend(suspects.iter().filter(|of| of.cause.reason == CLOCK_WINDOWS).map(id));
             let mut is_explained = variation.is_some();
             for column in variation.iter().flatten() {
                 let mut reaching =
@@ -65,6 +66,7 @@ impl Confirmed {
         }
         for (mut suspects, is_same_size) in unexplained {
             suspects.retain(|suspect| is_same_size || suspect.reach == Reach::Rows);
+            prefer(&mut suspects, |suspect| confirmed.in_rows.contains(&id(suspect)));
             prefer(&mut suspects, |suspect| suspect.reach == Reach::Choice);
             prefer(&mut suspects, |suspect| !harmless.contains(&id(suspect)));
             confirmed.in_rows.extend(suspects.into_iter().map(id));
@@ -154,12 +156,17 @@ impl Case<'_> {
         if !columns.is_empty() && deciding.is_empty() {
             whole.causes.push(Cause { step: self.sink.to_owned(), columns, reason: UNKNOWN.to_owned() });
         } else if !columns.is_empty() || rest.outcome != Outcome::Same {
-            let causes = deciding.iter().map(|of| Cause { columns: columns.clone(), ..of.cause.clone() });
-            whole.causes.extend(causes);
+            for Suspect { cause, .. } in &deciding {
+                whole.causes.retain(|known| (&known.step, &known.reason) != (&cause.step, &cause.reason));
+                whole.causes.push(Cause { columns: columns.clone(), ..cause.clone() });
+            }
         }
+        let is_any_left = !self.method.columns.is_subset(&excused);
         let names = Vec::from_iter(excused).join(", ");
         let is_same_size = rest.missing == rest.extra || self.method.may_repeat && rest.missing < rest.extra;
-        if rest.outcome == Outcome::Same {
+        if rest.outcome == Outcome::Same && !is_any_left {
+            whole.notes.push("Only the number of rows is the same.".to_owned());
+        } else if rest.outcome == Outcome::Same {
             whole.notes.push(format!("Without {names}, all rows are the same: see --ignore-column."));
         } else if deciding.iter().any(|suspect| suspect.reach == Reach::Rows || is_same_size) {
             whole.notes.push("The rows can differ without any fault, so they prove nothing.".to_owned());

@@ -11,7 +11,7 @@ use weir_core::batch::CHANGE_COLUMN;
 use crate::Outcome::{Differs, NotDeterministic, Same};
 use crate::capture::Part;
 use crate::diff::Method;
-use crate::suspects::{ARRIVAL, CLOCK, Reach, Suspect};
+use crate::suspects::{ARRIVAL, CLOCK, CLOCK_WINDOWS, Reach, Suspect};
 use crate::table::{Table, check_size};
 use crate::verdict::{Case, Confirmed, variation};
 use crate::{Cause, SinkComparison};
@@ -101,7 +101,10 @@ fn suspect_excuses_only_what_undisturbed_runs_confirm() {
     let clock = suspect("now", CLOCK, Some("v"), Reach::Rows);
     let (late, first) =
         (suspect("late", "", None, Reach::Rows), suspect("first", ARRIVAL, None, Reach::Choice));
+    let minutes = suspect("minutes", CLOCK_WINDOWS, None, Reach::Rows);
     for (suspects, control, found, outcome, steps) in [
+        (vec![&minutes, &late], "1=1 2=2", "1=1", NotDeterministic, "minutes"),
+        (vec![&minutes, &late], "2=2", "1=1", NotDeterministic, "minutes"),
         (vec![&late], "1=1 2=2", "1=1", Differs, "late"),
         (vec![&late], "2=2", "1=1", NotDeterministic, "late"),
         (vec![&clock, &late], "1=3 2=4", "1=5 2=6", NotDeterministic, "now"),

@@ -106,7 +106,11 @@ impl ScratchTable {
 #[async_trait]
 impl ScratchResource for ScratchTable {
     fn describe(&self) -> String {
-        format!("the table {} in {}", self.own.dialect.quote_table(&self.own.table), self.own.server)
+        format!(
+            "the table {} in {}, a copy without triggers",
+            self.own.dialect.quote_table(&self.own.table),
+            self.own.server
+        )
     }
 
     async fn create(&mut self) -> Result<()> {

@@ -27,6 +27,8 @@ use crate::source_settings::{Bound, SourceSettings};
 
 /// Partitions of a scratch topic whose real one does not exist yet.
 const PARTITIONS_DEFAULT: i32 = 3;
+const EXPIRING: &str = "It is recorded from its earliest records, which retention is deleting. To read the \
+                        topic in each run, let it start at a time.";
 const FROM_THE_BEGINNING: &str =
     "It starts at the earliest records, since the latest or a group's offsets leave little to read.";
 
@@ -40,13 +42,13 @@ pub async fn input(uid: &OperatorUid, given: &BTreeMap<String, Value>) -> Result
         settings.insert("end".to_owned(), "latest".into());
     }
     let splits = KafkaSource.enumerate(uid, &settings, 1).await?;
-    let note = is_at_end.then_some(FROM_THE_BEGINNING);
     // Where retention has deleted records, the earliest ones are the next to go.
     let is_expiring = SourceSettings::of_checked(uid, &settings)?.start == Bound::Earliest
         && splits
             .iter()
             .any(|split| PartitionSplit::of_value(&split.description).is_ok_and(|of| of.start > 0));
     let reading = if is_expiring { Reading::Once } else { Reading::Repeatable };
+    let note = is_expiring.then_some(EXPIRING).or(is_at_end.then_some(FROM_THE_BEGINNING));
     Ok(RehearsalInput { settings, splits, reading, note })
 }
 
