@@ -174,7 +174,7 @@ fn python_is_neither_imported_nor_run_unless_its_kind_is_listed() {
         "name: calls
 config: {{execution.checkpointing.interval: 1 s}}
 operators:
-  - {{uid: in, kind: nexmark, table: bid, events: 10}}
+  - {{uid: in, kind: nexmark, table: bid, events: 50}}
   - {{uid: f, kind: call, input: in, arguments: [price],
      function: {{kind: python, name: mine.same, files: ['{code}'], executable: '{python}'}}}}
   - {{uid: out, kind: blackhole, input: f}}"
