@@ -99,7 +99,7 @@ impl Queue {
         }
     }
 
-    /// Adds an event and waits until it is accepted, or refused for good. `false` at once if there is no room.
+    /// Adds an event and waits until it is accepted or refused for good. `false` at once if there is no room.
     ///
     /// **Cancel safety**: the event is not tried again.
     pub(crate) async fn deliver(&self, body: Vec<u8>) -> bool {
