@@ -293,14 +293,15 @@ async fn databases_keep_their_slots_sequences_and_tables() {
     maria.sql("CREATE TABLE copies (id int PRIMARY KEY)");
     let source = format!(
         "{{uid: rows, kind: postgres_cdc_source, hostname: 127.0.0.1, port: {}, database_name: postgres, \
-         username: postgres, password: '{}', table_name: orders, slot_name: live, key: id, schema: [id INT]}}",
+         username: postgres, password: '{}', table_name: orders, slot_name: live, key: id, \
+         schema: [id INT]}}",
         postgres.address().port(),
         postgres.password_reference()
     );
     let sink = |user: &str, url: String, password: String| {
         format!(
-            "{{uid: {user}, kind: jdbc_sink, input: rows, url: '{url}', user: {user}, password: '{password}', \
-             table: copies, key: id, rejects: true}}"
+            "{{uid: {user}, kind: jdbc_sink, input: rows, url: '{url}', user: {user}, \
+             password: '{password}', table: copies, key: id, rejects: true}}"
         )
     };
     let one = sink(PostgresServer::USER, postgres.url(), postgres.password_reference());
