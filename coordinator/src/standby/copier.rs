@@ -200,6 +200,7 @@ impl<'s> Copier<'s> {
                 return Err(Trouble(format!("its manifest and history exceed {MANIFEST_BYTES_MAX} bytes")));
             }
             self.confirm().await?;
+            self.site.bucket.check_claim(&self.book).await?;
             self.sequence += 1;
             self.inventory.put(self.copy_path(), bytes).await?;
         }

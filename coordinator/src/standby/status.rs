@@ -21,6 +21,8 @@ pub(super) struct Progress {
     pub(super) failure: Option<String>,
     /// Why the last look at its claim has failed.
     pub(super) outage: Option<String>,
+    /// Another site had the name before the first run here.
+    pub(super) is_held_elsewhere: bool,
 }
 
 /// A copy with the figures of its manifest.
@@ -73,9 +75,14 @@ impl Site {
         }
     }
 
+    fn is_elsewhere(&self, book: &Book) -> bool {
+        let is_held = self.progress.lock().get(&book.name).is_some_and(|of| of.is_held_elsewhere);
+        book.has_moved() || book.is_unclaimed() && is_held
+    }
+
     /// The copy of a job of this cluster. Asks nothing of the bucket.
     pub(super) fn own_status(&self, book: &Book) -> v1::StandbyCopy {
-        if book.has_moved() {
+        if self.is_elsewhere(book) {
             return v1::StandbyCopy { name: book.name.clone(), ..Default::default() };
         }
         let live = book.run_id().and_then(|id| self.context.table.live(id));
@@ -127,7 +134,7 @@ impl Site {
             Err(Trouble(failure)) => (Default::default(), failure),
         };
         let mut copies = Vec::new();
-        for book in self.context.named.books().iter().filter(|book| !book.has_moved()) {
+        for book in self.context.named.books().iter().filter(|book| !self.is_elsewhere(book)) {
             names.remove(&book.name);
             copies.push(self.own_status(book));
         }

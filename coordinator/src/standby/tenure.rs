@@ -72,10 +72,16 @@ impl Site {
                 return Ok(own.generation == generation);
             }
             Some(released) if released.is_release && generation == 0 => released.generation + 1,
+            // It has never run here, and waits for a promotion.
+            Some(_) if book.is_unclaimed() => {
+                self.note(&book.name, |progress| progress.is_held_elsewhere = true);
+                self.context.clock.sleep(LOOK_INTERVAL).await;
+                return Ok(false);
+            }
             Some(other) => {
                 return Err(Trouble(format!(
                     "a cluster of site '{}' holds a job of this name in the standby bucket, so this one is \
-                     not copied: purge one of the two, or give unrelated clusters different prefixes",
+                     not copied: suspend it if both are the same job, or else use another prefix",
                     other.site
                 )));
             }

@@ -139,6 +139,12 @@ impl Bucket {
         Ok(next.map(|next| format!("site '{}' was promoted, and has taken the job over", next.site)))
     }
 
+    /// Checks that the bucket has not been emptied or replaced since this book claimed its job.
+    pub(crate) async fn check_claim(&self, book: &Book) -> Result<(), Trouble> {
+        self.quick.get_small(&claim_path(&book.name, book.tenure.generation)).await?;
+        Ok(())
+    }
+
     /// Checks that no promotion had begun when this was called.
     pub(crate) async fn confirm(&self, book: &Book) -> Result<(), Trouble> {
         self.loss(book).await?.map_or(Ok(()), |loss| Err(Trouble(loss)))

@@ -40,7 +40,8 @@ pub(crate) struct Site {
 impl Site {
     /// With the directory `copies` as its standby bucket.
     pub(crate) fn new(name: &str, here: &Path) -> Site {
-        Site::with(&[("WEIR_STANDBY", &format!("site={name};dir={}/copies", here.display()))], here)
+        let standby = format!("site={name};dir={}/copies", here.display());
+        Site::with(&[("WEIR_STANDBY", &standby), ("WEIR_HTTP_SINK_NETWORKS", "127.0.0.1")], here)
     }
 
     fn with(environment: &[(&str, &str)], here: &Path) -> Site {
@@ -188,6 +189,9 @@ fn damaged_state_is_refused_before_anything_changes() {
     let here = TempDir::new().unwrap();
     let [mut east, west] = ["east", "west"].map(|name| Site::new(name, here.path()));
     east.says("apply -f orders.yaml", "Revision 1 runs");
+    east.says("standby status --wait 30s", "orders");
+    fs::rename(here.path().join("copies"), here.path().join("lost")).unwrap();
+    west.until("standby status", "orders     east");
     east.says("savepoint orders saved", "");
     let saved = state_object(east.files("saved"));
     let directory = saved.ancestors().nth(2).unwrap().display();
@@ -217,14 +221,18 @@ fn sink_without_a_fence_needs_consent_unless_the_job_has_stopped() {
     let here = TempDir::new().unwrap();
     let [east, west] = ["east", "west"].map(|name| Site::new(name, here.path()));
     let file = here.path().join("orders.yaml");
-    fs::write(&file, fs::read_to_string(&file).unwrap() + "  - {uid: log, kind: print, input: firsts}")
-        .unwrap();
+    let hook = format!(
+        "  - {{uid: none, kind: filter, input: ids, predicate: id < 0}}
+  - {{uid: hook, kind: http_sink, input: none, url: 'http://{}/', body: {{text: x}}}}",
+        weir_launcher::reserved_address()
+    );
+    fs::write(&file, fs::read_to_string(&file).unwrap() + &hook).unwrap();
     east.says("apply -f orders.yaml", "Revision 1 runs");
     east.says("standby status --wait 30s", "orders");
     west.refuses("standby promote --yes --allow-duplicates", "--allow-unfenced accepts");
     west.refuses("standby promote --yes --allow-unfenced", "--allow-duplicates accepts");
     east.suspend_and_copy();
-    west.says("standby promote --yes", "log (print, not fenced)");
+    west.says("standby promote --yes", "hook (http_sink, not fenced)");
 }
 
 #[test]
@@ -279,7 +287,7 @@ fn job_runs_through_an_outage_of_the_bucket_and_a_new_leader_catches_up() {
     east.says("apply -d -f orders.yaml -p 2", "accepted");
     east.until("history orders", "cannot be announced");
     east.publishes_more();
-    west.says("apply -d -f orders.yaml", "its first run waits");
+    west.says("apply -d --fresh -f orders.yaml", "its first run waits");
     west.until("history orders", "has no claim");
 
     east.cluster.restart_coordinator_after(Duration::from_secs(31));
@@ -292,6 +300,7 @@ fn job_runs_through_an_outage_of_the_bucket_and_a_new_leader_catches_up() {
     east.until("history orders", "2 of 'orders': probation");
     east.suspend_and_copy();
     drop(east);
+    west.until("standby status", "orders     east");
     for file in files_below(&server.file("copies")) {
         assert!(!String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).contains(SECRET_KEY));
     }
