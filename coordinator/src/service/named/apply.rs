@@ -225,6 +225,7 @@ impl NamedJobs {
                 whole_job("name", format!("job {id} has this name, and was not applied: {cure}")).into()
             );
         }
+        let unasked = self.check_name_is_free(&book).await?;
         revision.shown.number = book.next_number();
         let mut succession = examine_revision(&book, &revision, graph.clone(), context).await?;
         let plan = &succession.job.plan;
@@ -245,13 +246,13 @@ impl NamedJobs {
         // The path in a resource stays there long after the job has gone on from it.
         let is_chosen = revision.is_fresh || !revision.restore_path.is_empty() && applied.owner.is_none();
         if book.revisions.is_empty() && !is_chosen {
-            check_forgotten(&succession, context).await?;
+            risks.extend(check_forgotten(&succession, context).await?);
         }
         if let Some((origin, point)) = succession.found.as_ref().filter(|_| !revision.restore_path.is_empty())
         {
             risks.extend(repeated_output(&succession.job, (origin, &point.manifest), None, context));
         }
-        succession.judgement.risks.extend(risks);
+        succession.judgement.risks.extend(risks.into_iter().chain(unasked));
         Ok(succession)
     }
 
