@@ -9,6 +9,7 @@ mod origin;
 mod repeats;
 mod residency;
 mod retractions;
+mod single_reader;
 mod state;
 
 use std::collections::BTreeMap;
@@ -131,7 +132,10 @@ pub(crate) async fn examine(
     let graph = v1::JobGraph { config: config_with_defaults(&graph)?.into_iter().collect(), ..graph };
     let graph = with_functions(with_defaults(graph, context), context).await?;
     let graph = declarations::with_declarations(graph, context).await?;
-    let job = plan(graph, context).await?;
+    let mut job = plan(graph, context).await?;
+    if let Some(graph) = single_reader::with_chained_watermarks(&job.graph, &job.plan, &context.registry) {
+        job = plan(graph, context).await?;
+    }
     let mut collisions = job.claims.problems();
     collisions.extend(foreign_files(&job.plan, context));
     collisions.extend(residency::problems(&job.plan, context));
@@ -172,6 +176,7 @@ pub(crate) async fn examine(
         judgement.risks.extend(risks);
     }
     judgement.risks.extend(ttl_risks.into_iter().chain(retraction_risks));
+    judgement.risks.extend(single_reader::detached_watermarks(&job.plan, &context.registry));
     Ok((job, found, judgement))
 }
 

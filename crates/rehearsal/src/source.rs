@@ -63,6 +63,10 @@ impl SourceFactory for StandInSource {
         self.real(settings)?.describe(settings)
     }
 
+    fn holds_watermark(&self, settings: &Settings<'_>) -> bool {
+        self.real(settings).is_some_and(|real| real.holds_watermark(settings))
+    }
+
     fn ignores_parse_errors(&self, settings: &Settings<'_>) -> bool {
         self.real(settings).is_some_and(|real| real.ignores_parse_errors(settings))
     }

@@ -57,7 +57,9 @@ fn unread_files_of_a_version_hold_the_watermark() {
         out.display()
     );
     let cluster = Cluster::with(1, 4, ClusterOptions::patient());
-    let said = succeed(cluster.client(&["sql", "-d", "-e", &follower]));
+    // Watermarks with subtasks of their own would each get a part of a version.
+    let small = "-Dexecution.batch.target-rows=1";
+    let said = succeed(cluster.client(&["sql", "-d", "-p", "2", small, "-e", &follower]));
     cluster.wait_for_checkpoint(said.split_whitespace().last().expect("the job's id"));
     sql(&(table(&delta) + &insert(2)));
     eventually("three windows have closed", || query_delta(&out, "SELECT n FROM t") == "2\n2\n2");

@@ -61,6 +61,10 @@ impl SourceFactory for DeltaSource {
         })
     }
 
+    fn holds_watermark(&self, settings: &Settings<'_>) -> bool {
+        SourceSettings::read(settings).is_some_and(|settings| !settings.is_time_ordered)
+    }
+
     fn takes_store_keys(&self, settings: &Settings<'_>) -> bool {
         settings.get("table_path").and_then(Value::as_text).is_some_and(weir_s3::address::is_s3)
     }

@@ -1,0 +1,82 @@
+//! Keeps a watermark in the task of a source that has only one reader, and holds it (pure).
+//!
+//! Such a source holds the watermark while it gives rows in no order, like a version of a table. The hold
+//! does not cross an exchange, so a watermark with more subtasks would make those rows late. The choice is
+//! written into the submitted graph, since a stored job must keep its plan.
+
+use weir_core::{Problem, Settings};
+use weir_graph::plan::{PlannedRole, Vertex};
+use weir_graph::{JobPlan, PlannedOperator, Properties};
+use weir_operator_api::Registry;
+use weir_proto::v1;
+
+/// The graph with one subtask from each such source to its watermark; `None` if nothing changes.
+pub(super) fn with_chained_watermarks(
+    graph: &v1::JobGraph,
+    plan: &JobPlan,
+    registry: &Registry,
+) -> Option<v1::JobGraph> {
+    let watermarks = graph.operators.iter().filter(|operator| operator.kind == "watermark");
+    let steps: Vec<&str> =
+        watermarks.filter_map(|of| way_from_reader(of, graph, plan, registry)).flatten().collect();
+    (!steps.is_empty()).then(|| {
+        let mut chained = graph.clone();
+        for operator in chained.operators.iter_mut().filter(|of| steps.contains(&of.uid.as_str())) {
+            operator.parallelism = Some(1);
+        }
+        chained
+    })
+}
+
+/// The uids of a step and of those before it, if they only pass on the rows of such a source, and the job
+/// asks for no other parallelism.
+fn way_from_reader<'g>(
+    mut step: &'g v1::Operator,
+    graph: &'g v1::JobGraph,
+    plan: &JobPlan,
+    registry: &Registry,
+) -> Option<Vec<&'g str>> {
+    let mut way = Vec::new();
+    loop {
+        let planned = plan.vertices.iter().flat_map(|of| &of.operators).find(|of| of.uid.0 == step.uid)?;
+        if planned.role == PlannedRole::Source {
+            return holds_alone(planned, registry).then_some(way);
+        }
+        let [input] = step.inputs.as_slice() else { return None };
+        if step.parallelism > Some(1) || !Properties::of(&planned.kind, &planned.settings).keeps_order {
+            return None;
+        }
+        way.push(step.uid.as_str());
+        step = graph.operators.iter().find(|operator| operator.uid == *input)?;
+    }
+}
+
+fn holds_alone(source: &PlannedOperator, registry: &Registry) -> bool {
+    let settings = Settings::new(source.uid.as_str(), &source.settings);
+    let holding = registry.source(&source.kind).filter(|kind| kind.holds_watermark(&settings));
+    holding.and_then(|kind| kind.describe(&settings)).is_some_and(|source| source.parallelism_max == Some(1))
+}
+
+/// A warning for each such source whose watermark is in a later task all the same.
+pub(super) fn detached_watermarks(plan: &JobPlan, registry: &Registry) -> Vec<Problem> {
+    let has_watermark = |vertex: &Vertex| vertex.operators.iter().any(|of| of.kind == "watermark");
+    let warning = |vertex: &Vertex| {
+        let source = vertex.operators.first().filter(|first| holds_alone(first, registry))?;
+        let mut reached = vec![vertex.id];
+        for later in &plan.vertices {
+            if plan.inputs_of(later.id).any(|edge| reached.contains(&edge.source)) {
+                reached.push(later.id);
+            }
+        }
+        plan.vertices.iter().find(|later| reached.contains(&later.id) && has_watermark(later))?;
+        let reason = "its watermark runs in another task, where rows of one version can be late: put the \
+                      watermark right after it, without a parallelism";
+        Some(Problem {
+            operator: source.uid.0.clone(),
+            field: String::new(),
+            reason: reason.to_owned(),
+            nearest: None,
+        })
+    };
+    plan.vertices.iter().filter(|vertex| !has_watermark(vertex)).filter_map(warning).collect()
+}
