@@ -22,11 +22,13 @@ use crate::cluster::Cluster;
 use crate::config::{AtShutdown, CoordinatorConfig};
 use crate::drains;
 use crate::error::CoordinatorError;
+use crate::export::Exports;
 use crate::gauges::Gauges;
 use crate::job::archive::Archive;
 use crate::job::documents;
 use crate::job::launch;
 use crate::job::letters;
+use crate::job::lineage;
 use crate::job::master::{CoordinatorContext, JobMessage, StepTimeouts};
 use crate::job::table::JobTable;
 use crate::meta::MetaLog;
@@ -39,6 +41,7 @@ use crate::service::named::NamedJobs;
 use crate::service::tokens::TokenService;
 use crate::service::upgrade;
 use crate::service::worker_facing::WorkerFacing;
+use crate::standby::Site;
 use crate::worker_link::Probes;
 
 /// Most bytes of one message of a worker: counters of all its tasks, committables of one.
@@ -85,6 +88,8 @@ pub(crate) struct Equipment {
     pub(crate) clock: Arc<dyn Clock>,
     /// Opens checkpoint stores.
     pub(crate) stores: CheckpointStores,
+    /// Takes spans and lineage.
+    pub(crate) exports: Exports,
 }
 
 impl Equipment {
@@ -111,6 +116,7 @@ impl Equipment {
             cluster,
             meta,
             stores: self.stores.clone(),
+            exports: self.exports.for_term(),
             registry: self.registry.clone(),
             functions: config.functions.clone(),
             probes: Probes::new(Arc::clone(&config.network), Arc::clone(&clock)),
@@ -153,13 +159,16 @@ pub(crate) async fn lead(
     // Before the jobs are planned: workers need answers meanwhile, or their leases would end and with them
     // their tasks.
     doors.workers.send_replace(Some((context.term, workers)));
+    let site = Site::start(context, config, closing.child_token()).await;
     tokio::select! {
         () = launch::resume_all(left, context) => {}
         () = context.deposed.cancelled() => {}
     }
     context.jobs_live.cancel();
-    let drivers = Drivers::start(context, closing.child_token());
-    let named = NamedJobs::served(context, Arc::clone(&access), drivers.clone());
+    lineage::resume(context).await;
+    let bucket = site.as_ref().map(|site| site.bucket.clone());
+    let drivers = Drivers::start(context, bucket, closing.child_token());
+    let named = NamedJobs::served(context, Arc::clone(&access), drivers.clone(), site);
     doors.named.send_replace(Some((context.term, named)));
     doors.inspect.send_replace(Some((context.term, Inspector::served(context, Arc::clone(&access)))));
     let tokens = TokenService { access: Arc::clone(&access), table: context.table.clone() };
@@ -187,7 +196,8 @@ pub(crate) async fn lead(
                 // The next leader answers. Here jobs that it resumes would seem not to exist.
                 doors.close_for_clients();
             }
-            end_jobs(context, config.shutdown_timeout, config.at_shutdown).await
+            end_jobs(context, config.shutdown_timeout, config.at_shutdown).await;
+            context.exports.flush(config.at_shutdown, context.clock.as_ref()).await;
         }
     }
     Ok(())
@@ -202,6 +212,7 @@ async fn watch_over(context: &CoordinatorContext, interval: Duration) {
         if now >= gauges_due_at {
             gauges.update(&context.cluster, &context.table);
             context.named.update_gauges();
+            context.exports.update_metrics();
             gauges_due_at = now + GAUGES_PAUSE_PER_JOB * live.len() as u32;
         }
         let now_unix_ms = context.clock.wall_unix_us() / 1000;

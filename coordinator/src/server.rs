@@ -30,6 +30,7 @@ use crate::config::{CoordinatorConfig, WhenReady};
 use crate::data_dir::{self, Leadership, log_dir};
 use crate::election::Member;
 use crate::error::CoordinatorError;
+use crate::export::Exports;
 use crate::http;
 use crate::inherited;
 use crate::job::archive::Archive;
@@ -136,7 +137,7 @@ impl Coordinator {
             seed,
             config.open_store.clone(),
         );
-        let equipment = Equipment { config, registry, clock, stores };
+        let equipment = Equipment { config, registry, clock, stores, exports: Exports::default() };
         Ok(BoundCoordinator {
             equipment,
             seat,
@@ -176,6 +177,13 @@ impl BoundCoordinator {
     /// A way to its gRPC services from this process.
     pub fn door(&mut self) -> Door {
         Door::of(&mut self.listener)
+    }
+
+    /// Sends spans and lineage to where the `OTEL_*` and `OPENLINEAGE_*` variables of this process say.
+    pub fn start_exports(&mut self) {
+        let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+        let environment = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
+        self.equipment.exports = Exports::start(environment.collect(), &self.equipment.clock);
     }
 
     /// Serves these routes too on its HTTP address.

@@ -20,6 +20,7 @@ mod regions;
 mod reports;
 mod retained;
 mod scaling;
+mod traces;
 
 use std::fmt;
 use std::sync::Arc;
@@ -60,6 +61,7 @@ use super::submit::{PreparedJob, RestorePoint};
 use super::table::JobTable;
 use crate::checkpoint::stores::CheckpointStores;
 use crate::cluster::Cluster;
+use crate::export::Exports;
 use crate::meta::command::Command;
 use crate::meta::ledger::Ledger;
 use crate::meta::{AcceptedOrder, JobMeta, MetaLog, NotDurable};
@@ -151,6 +153,8 @@ pub(crate) struct CoordinatorContext {
     pub(crate) functions: weir_expr::Functions,
     /// Finds out whether the processes of workers are gone.
     pub(crate) probes: Probes,
+    /// Takes spans and lineage.
+    pub(crate) exports: Exports,
     /// Reaches the other coordinators.
     pub(crate) network: Arc<dyn Network>,
     /// The clock.
@@ -227,6 +231,7 @@ pub(crate) struct Master {
     scaling: Scaling,
     switched_off: SwitchedOff,
     story: Story,
+    publish_orders: traces::PublishOrders,
     /// Counters of tasks that have come since those of the whole job were judged.
     unjudged_count: usize,
 }
@@ -270,6 +275,7 @@ impl Master {
             lifecycle: Lifecycle::new(start_reason, Restarts::new(options.restart.clone())),
             deadline: None,
             story: Story::after(&meta.timeline),
+            publish_orders: traces::PublishOrders::new(),
             ledger: Ledger::new(Arc::clone(&context.meta), meta),
             is_ledger_paused: false,
             is_recovering: false,
@@ -405,7 +411,10 @@ impl Master {
             }
             BackgroundResult::CheckpointNeeded => {}
             BackgroundResult::Listed(result) => self.listed(result),
-            BackgroundResult::SplitsFound(token, source, found) => self.splits_found(token, &source, found),
+            BackgroundResult::SplitsFound(token, source, found) => {
+                self.splits_found(token, &source, found);
+                self.note_topics();
+            }
             BackgroundResult::MissedSplitsFound(token, at, all) => self.missed_splits_found(token, at, all),
             BackgroundResult::Deleted(checkpoints, result) => self.deleted(&checkpoints, result),
             BackgroundResult::Swept(result) => self.swept(result),
@@ -511,6 +520,7 @@ impl Master {
         if stage == Stage::Running && stage_before != Stage::Running {
             // Before users can see that it runs: the first checkpoint interval starts here.
             self.checkpointing.start(moment.now);
+            self.note_topics();
         }
         {
             let mut record = self.record.lock();
@@ -637,6 +647,7 @@ impl Master {
     fn meta_written(&mut self, result: Result<(), NotDurable>) {
         let continuations = self.ledger.wrote(result.is_ok());
         self.record.lock().retained = self.ledger.durable().retained_state(self.job.store.url());
+        self.record.lock().copying.offer(self.ledger.durable(), self.job.store.url());
         if let Err(NotDurable::NotLeading(term)) = result {
             tracing::error!(term, "another coordinator leads: the job is its own now");
             return self.happened(Event::Deposed);

@@ -5,24 +5,29 @@ use std::time::Duration;
 
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{oneshot, watch};
-use weir_core::{Backoff, JobId};
+use weir_core::{Backoff, Incarnation, JobId};
 use weir_proto::v1::NamedJobPhase as Phase;
 
 use super::runs;
+use super::spans::UpgradeSpans;
 use super::succession::{Rejection, Succession, examine_revision};
 use crate::job::dispose::dispose;
 use crate::job::failure;
 use crate::job::launch::{self, NotLaunched};
 use crate::job::master::{CoordinatorContext, JobMessage};
 use crate::job::orders::TakenCheckpoint;
+use crate::job::submit::PreparedJob;
 use crate::job::table::NotAdmitted;
 use crate::named_book::{Book, Desired, Event, Step};
 use crate::splits::enumerate::enumerate;
+use crate::standby_bucket::{Announcement, Bucket, Trouble};
 
 /// Time between two looks at a run that starts or is on probation.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause after a step that the store or the metadata has let down, and between two requested checkpoints.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long a first run waits for its claim before that raises an alarm.
+const CLAIM_WAIT: Duration = Duration::from_secs(5);
 /// Pauses between the tries to remove a checkpoint.
 const REMOVAL_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
 /// Its tries: for about an hour.
@@ -32,6 +37,7 @@ type Books = watch::Receiver<Arc<Book>>;
 
 struct Driver {
     context: CoordinatorContext,
+    bucket: Option<Bucket>,
     name: String,
     /// The job whose slots are kept for the next run.
     slots_of: Option<JobId>,
@@ -40,17 +46,19 @@ struct Driver {
 }
 
 /// Drives a job until its book is removed.
-pub(super) async fn drive(books: Books, context: CoordinatorContext) {
+pub(super) async fn drive(books: Books, bucket: Option<Bucket>, context: CoordinatorContext) {
     let name = books.borrow().name.clone();
-    let driver = Driver { context: context.clone(), name, slots_of: None, asked: None };
+    let driver = Driver { context: context.clone(), bucket, name, slots_of: None, asked: None };
     // Side by side, so that a slow store holds up no rollback.
     futures::future::join(driver.run(books.clone()), remove_obsolete(books, &context)).await;
 }
 
 impl Driver {
     async fn run(mut self, mut books: Books) {
+        let mut spans = UpgradeSpans::default();
         while books.has_changed().is_ok() {
             let book = Arc::clone(&books.borrow_and_update());
+            self.context.exports.trace(|| spans.look(&book, self.context.clock.wall_unix_us()));
             let seen = runs::look(&book, &self.context.table);
             // A job that is left to the next leader seems to be gone.
             if self.context.table.is_closed() || self.context.deposed.is_cancelled() {
@@ -93,15 +101,20 @@ impl Driver {
         let taken = match step {
             Step::Rest | Step::Watch => Ok(None),
             Step::Record(event) => Ok(Some(event)),
-            Step::Check => self.examine(book).await.map(|_| Some(Event::Cuts(book.target))),
-            Step::Cut(id) => {
-                let cut = runs::cut(id, book, &self.context).await;
-                Ok(cut.err().map(|cause| Event::CutFailed(book.target, cause)))
+            Step::Check => self.check(book).await.map(|()| Some(Event::Cuts(book.target))),
+            Step::Cut(id) => Ok(match runs::cut(id, book, &self.context).await {
+                Ok(true) if book.desired() != Desired::Running => Some(Event::Stopped(id)),
+                cut => cut.err().map(|cause| Event::CutFailed(book.target, cause)),
+            }),
+            Step::GiveWay(id) => {
+                launch::give_way(id, &self.context).await;
+                Ok(None)
             }
             Step::Cancel(id) => {
                 runs::cancel(id, book.alarm.clone(), &self.context).await;
                 Ok(None)
             }
+            Step::Start if self.bucket.is_some() && book.is_unclaimed() => self.await_claim().await,
             Step::Start => self.start(book).await,
             Step::Checkpoint(id) => {
                 self.ask_checkpoint(id);
@@ -128,11 +141,57 @@ impl Driver {
         examine_revision(book, &revision, graph, &self.context).await
     }
 
+    /// The standby bucket, if another site could take the job over.
+    fn bucket_of(&self, book: &Book) -> Option<&Bucket> {
+        self.bucket.as_ref().filter(|_| book.tenure.generation > 0)
+    }
+
+    /// Another site may run a job of this name, so the first run waits until the copier has claimed it.
+    async fn await_claim(&self) -> Result<Option<Event>, Rejection> {
+        let Some(mut books) = self.context.named.follow(&self.name) else { return Ok(None) };
+        let cause = "this site has no claim to the job yet, and `weir standby status` says why";
+        tokio::select! {
+            _ = books.changed() => Ok(None),
+            () = self.context.clock.sleep(CLAIM_WAIT) => match books.borrow().is_unclaimed() {
+                true => Err(unannounced(Trouble(cause.to_owned()))),
+                false => Ok(None),
+            },
+        }
+    }
+
+    async fn check(&self, book: &Book) -> Result<(), Rejection> {
+        if let Some(bucket) = self.bucket_of(book) {
+            // The present run must not be stopped for one that cannot be announced.
+            bucket.check().await.map_err(unannounced)?;
+        }
+        self.examine(book).await.map(drop)
+    }
+
+    /// A promotion fences the runs that it finds in the standby bucket, so no other may start.
+    async fn announce(
+        &self,
+        book: &Book,
+        job: &PreparedJob,
+    ) -> Result<Option<(JobId, Incarnation)>, Rejection> {
+        let Some(bucket) = self.bucket_of(book) else { return Ok(None) };
+        let draw = || self.context.stores.draw();
+        let id = runs::key(book).job_id(draw());
+        let incarnation = Incarnation(u128::from(draw()) << 64 | u128::from(draw()));
+        let run = Announcement {
+            job: id.to_string(),
+            incarnation: incarnation.to_string(),
+            graph: job.graph.clone(),
+        };
+        bucket.announce(book, book.run_key, &run).await.map_err(unannounced)?;
+        Ok(Some((id, incarnation)))
+    }
+
     /// Starts a run of the target. Its connectors were checked when it was applied, outside of the pause.
     async fn start(&mut self, book: &Book) -> Result<Option<Event>, Rejection> {
         let Succession { mut job, found, judgement, one_way } = self.examine(book).await?;
         job.splits = enumerate(&job.plan, &judgement.known, &self.context.listing()).await?;
         job.risks = judgement.risks;
+        let announced = self.announce(book, &job).await?;
         let written = record(&self.name, Event::Starts(book.target, one_way), &self.context).await;
         if written.is_none_or(|book| book.run.is_none()) {
             return Ok(None);
@@ -141,7 +200,8 @@ impl Driver {
         let (client, key) = (format!("for revision {} by {by}, the leader", book.target), runs::key(book));
         loop {
             let sender = (client.as_str(), Some(key));
-            match launch::submitted(job.clone(), found.clone(), sender, self.slots_of, &self.context).await {
+            let (job, found) = (job.clone(), found.clone());
+            match launch::submitted_as(announced, job, found, sender, self.slots_of, &self.context).await {
                 Ok(id) => {
                     self.keep_slots(Some(id));
                     return Ok(Some(Event::Submitted(id)));
@@ -172,6 +232,11 @@ impl Driver {
             let _ = run.mailbox.try_send(JobMessage::TakeCheckpoint(reply));
         }
     }
+}
+
+fn unannounced(trouble: Trouble) -> Rejection {
+    let reason = format!("it cannot be announced in the standby bucket: {trouble}");
+    Rejection { may_pass: true, ..Rejection::of(reason) }
 }
 
 /// Writes an event into the book, and returns that. If it cannot, the same step is taken again.

@@ -6,6 +6,7 @@ mod driver;
 mod forgotten;
 mod one_way;
 mod runs;
+mod spans;
 mod succession;
 
 use tokio_util::sync::CancellationToken;
@@ -13,20 +14,26 @@ use tracing::Instrument;
 
 pub(crate) use self::connectors::check_connectors;
 pub(crate) use self::forgotten::check_forgotten;
-pub(crate) use self::succession::{Rejection, Succession, examine_revision};
+pub(crate) use self::succession::{Rejection, Succession, examine_revision, take_over};
 use crate::job::master::CoordinatorContext;
+use crate::standby_bucket::Bucket;
 
 /// The drivers of one term; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Drivers {
     context: CoordinatorContext,
+    bucket: Option<Bucket>,
     stopped: CancellationToken,
 }
 
 impl Drivers {
     /// Starts one for each book. All jobs must have their masters: a run without one counts as ended.
-    pub(crate) fn start(context: &CoordinatorContext, stopped: CancellationToken) -> Drivers {
-        let drivers = Drivers { context: context.clone(), stopped };
+    pub(crate) fn start(
+        context: &CoordinatorContext,
+        bucket: Option<Bucket>,
+        stopped: CancellationToken,
+    ) -> Drivers {
+        let drivers = Drivers { context: context.clone(), bucket, stopped };
         context.named.books().iter().for_each(|book| drivers.add(&book.name));
         drivers
     }
@@ -34,7 +41,7 @@ impl Drivers {
     /// Starts that of a new book. It ends when the book is removed.
     pub(crate) fn add(&self, name: &str) {
         if let Some(books) = self.context.named.follow(name) {
-            let driving = Box::pin(driver::drive(books, self.context.clone()));
+            let driving = Box::pin(driver::drive(books, self.bucket.clone(), self.context.clone()));
             let driving = driving.instrument(tracing::info_span!("named", name));
             tokio::spawn(self.stopped.clone().run_until_cancelled_owned(driving));
         }

@@ -4,11 +4,13 @@
 mod format;
 mod machine;
 mod orders;
+mod sites;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -18,7 +20,7 @@ use weir_checkpoint::store::local_directory;
 use weir_core::error::report;
 use weir_core::{JobId, metric};
 
-pub(crate) use self::format::{Book, Checkpoints, Declaration, Desired, Revision};
+pub(crate) use self::format::{Book, Checkpoints, Declaration, Desired, Revision, State, Tenure};
 pub(crate) use self::machine::{Ending, Event, RunEnd, RunHealth, Seen, Source, Step};
 pub(crate) use self::orders::{Application, Novelty};
 use crate::error::CoordinatorError;
@@ -36,6 +38,7 @@ pub(crate) struct Registrar {
     books: Arc<Mutex<BTreeMap<String, watch::Sender<Arc<Book>>>>>,
     /// Held from reading a book until its change is durable.
     changing: Arc<tokio::sync::Mutex<()>>,
+    has_standby: Arc<AtomicBool>,
 }
 
 /// The right to change books.
@@ -47,7 +50,26 @@ pub(crate) struct Turn<'r> {
 impl Registrar {
     /// One without books, until they are loaded.
     pub(crate) fn new(meta: Arc<dyn MetaLog>) -> Self {
-        Registrar { meta, books: Arc::default(), changing: Arc::default() }
+        Registrar { meta, books: Arc::default(), changing: Arc::default(), has_standby: Arc::default() }
+    }
+
+    /// In this term, named jobs are copied to a standby bucket.
+    pub(crate) fn begin_copying(&self) {
+        self.has_standby.store(true, Ordering::Release);
+    }
+
+    /// Whether a standby site may go on from a copy of this job. A run starts before its book has its id.
+    pub(crate) fn is_copied(&self, job: JobId, name: &str) -> bool {
+        let is_its_run = |book: &Book| book.run.is_some() && book.run_id().is_none_or(|run| run == job);
+        self.has_standby.load(Ordering::Acquire)
+            && self.book(name).is_some_and(|book| book.may_have_copy() && is_its_run(&book))
+    }
+
+    /// Waits while another site may have taken the job of this run over.
+    pub(crate) async fn until_undoubted(&self, job: JobId) {
+        if let Some(mut books) = self.of_run(job).and_then(|book| self.follow(&book.name)) {
+            drop(books.wait_for(|book| !book.tenure.is_in_doubt).await);
+        }
     }
 
     /// Reads all books.
@@ -101,7 +123,8 @@ impl Registrar {
     /// Exports which jobs need a person.
     pub(crate) fn update_gauges(&self) {
         for book in self.books() {
-            let is_raised = f64::from(u8::from(!book.alarm.is_empty()));
+            let has_alarm = !book.alarm.is_empty() || book.tenure.is_in_doubt;
+            let is_raised = f64::from(u8::from(has_alarm && !book.has_moved()));
             metrics::gauge!(metric::NAMED_JOB_ALARM, "name" => book.name.clone()).set(is_raised);
         }
     }
@@ -161,6 +184,19 @@ impl Turn<'_> {
             tracing::warn!(name, cause = error.message(), "old revisions stay until the next one is applied");
         }
         Ok(())
+    }
+
+    /// Stores a book from another site, after the declarations of its revisions.
+    pub(crate) async fn import(
+        &self,
+        book: &Book,
+        declarations: &BTreeMap<u32, Declaration>,
+    ) -> Result<(), Status> {
+        for (number, declaration) in declarations.iter().filter(|(number, _)| **number != book.target) {
+            let (key, value) = (revision_key(&book.name, *number), format::seal(declaration));
+            self.registrar.meta.keep_entry(&key, Some(value)).await.map_err(unknown)?;
+        }
+        self.write(book, declarations.get(&book.target)).await
     }
 
     async fn remove_declarations(&self, name: &str, kept: &[Revision]) -> Result<(), Status> {

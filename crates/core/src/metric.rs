@@ -101,6 +101,18 @@ declare! {
         WORKERS_WANTED = Gauge("weir_coordinator_numWorkersWanted");
         /// 1 while a named job needs a person, as after a rollback. Exported by the leader.
         NAMED_JOB_ALARM = Gauge("weir_named_job_alarm", "name");
+        /// Age of a named job's checkpoint in the standby bucket; 0 if the job has stopped at it.
+        STANDBY_AGE = Gauge("weir_standby_age_seconds", "name");
+        /// Checkpoints that a named job has completed after the one in the standby bucket.
+        STANDBY_BEHIND = Gauge("weir_standby_checkpoints_behind", "name");
+        /// 1 while a named job cannot be copied to the standby bucket.
+        STANDBY_FAILING = Gauge("weir_standby_failing", "name");
+        /// Spans (`signal="traces"`) or OpenLineage events (`signal="lineage"`) that the receiver accepted.
+        EXPORT_SENT = Counter("weir_export_numSent", "signal");
+        /// Those that were dropped. The reason is `full`, `expired` or `refused`.
+        EXPORT_DROPPED = Counter("weir_export_numDropped", "signal", "reason");
+        /// 1 if the last request to the receiver failed, or the variables of the export are wrong.
+        EXPORT_FAILING = Gauge("weir_export_isFailing", "signal");
     }
     "Jobs", "", &["job_id", "job_name"] => {
         /// 1 for the job's current state, such as `RUNNING` or `FAILED`; 0 for a state that it has left.

@@ -195,12 +195,14 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
         &["clap"],
     ),
     ("weir-controller", &["weir-client", "weir-core", "weir-proto"], &[]),
+    ("weir-rehearsal", &["weir-core", "weir-graph", "weir-operator-api"], &[]),
     (
         "weir-cli",
         &[
             "weir",
             "weir-client",
             "weir-controller",
+            "weir-faults",
             "weir-coordinator",
             "weir-core",
             "weir-graph",
@@ -211,6 +213,19 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
             "weir-worker",
         ],
         &["rdkafka", "redis"],
+    ),
+    (
+        "weir-faults",
+        &[
+            "weir-client",
+            "weir-core",
+            "weir-graph",
+            "weir-launcher",
+            "weir-operator-api",
+            "weir-proto",
+            "weir-rehearsal",
+        ],
+        &["clap"],
     ),
     ("weir-launcher", &[], &["tokio", "prost", "tonic", "rdkafka"]),
     (
@@ -227,7 +242,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
         &[],
     ),
     ("weir-rust-job", &["weir", "weir-cli"], &[]),
-    ("weir-chaos", &["weir-core", "weir-launcher", "weir-testkit", "weir-tests"], &[]),
+    ("weir-chaos", &["weir-core", "weir-faults", "weir-launcher", "weir-testkit", "weir-tests"], &[]),
 ];
 
 /// Compares the workspace with the table.

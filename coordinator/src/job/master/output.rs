@@ -270,6 +270,7 @@ impl Master {
             return self.retry(sink, 1);
         };
         let order_id = self.publishing.sent(sink, link.worker().clone());
+        self.publish_orders.insert(sink.clone(), (order_id, self.wall_unix_us()));
         let slots = self.job.sinks_with_slots().find(|(with_slots, _)| with_slots == sink);
         link.publish(v1::Publish {
             order_id,
@@ -304,6 +305,7 @@ impl Master {
             self.failover.publication_progressed(self.now());
             return self.extend_deadline();
         }
+        self.trace_publication(worker, &answer);
         let (sink, asked) = (OperatorUid(answer.operator), (worker, answer.order_id));
         self.note_publish_failure(&sink, answer.failure.as_ref());
         let step = self.publishing.answered(answer.checkpoint_id, &sink, asked, answer.failure);

@@ -11,8 +11,8 @@ use weir_core::{Changes, Incarnation, OperatorUid, Settings, SinkInput, Value};
 use weir_operator_api::connector::SinkProperties;
 use weir_operator_api::places::{DataSet, Places};
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
-use weir_operator_api::sink::SinkState;
 use weir_operator_api::rehearsal::{Scratch, ScratchContext};
+use weir_operator_api::sink::SinkState;
 use weir_operator_api::{
     CommitContext, Committable, CommittedCut, OperatorError, Result, SinkCommitter, SinkContext, SinkFactory,
     SinkWriter, target,

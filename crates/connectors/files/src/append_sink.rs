@@ -25,8 +25,8 @@ use weir_formats::text::can_write;
 use weir_formats::{Encode, csv, json, raw};
 use weir_operator_api::connector::{OutputLocation, SinkProperties};
 use weir_operator_api::places::Places;
-use weir_operator_api::rehearsal::{Scratch, ScratchContext};
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
+use weir_operator_api::rehearsal::{Scratch, ScratchContext};
 use weir_operator_api::{
     BadRecord, BufferShare, CommitContext, Committable, CommittedCut, OperatorError, OutputPiece,
     PreparedItem, PreparedOutput, Result, SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkWriter,

@@ -27,8 +27,8 @@ use weir_core::{ErrorDomain, Settings, SinkInput, Value};
 use weir_operator_api::connector::{OutputLocation, SinkProperties};
 use weir_operator_api::places::Places;
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
-use weir_operator_api::sink::SinkCommitter;
 use weir_operator_api::rehearsal::{Scratch, ScratchContext};
+use weir_operator_api::sink::SinkCommitter;
 use weir_operator_api::{
     CommitContext, OperatorError, Result, SinkContext, SinkFactory, SinkState, SinkWriter,
 };

@@ -10,8 +10,8 @@ use weir_core::settings::nearest;
 use weir_core::{Changes, Settings, SinkInput, Value};
 use weir_operator_api::connector::SinkProperties;
 use weir_operator_api::places::Places;
-use weir_operator_api::rehearsal::{Scratch, ScratchContext};
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
+use weir_operator_api::rehearsal::{Scratch, ScratchContext};
 use weir_operator_api::{CommitContext, Result, SinkCommitter, SinkContext, SinkFactory, SinkWriter};
 
 use crate::address::{Address, checked};

@@ -29,8 +29,8 @@ use weir_formats::messages::{EncodeMessages, Messages};
 use weir_formats::{Encode, json};
 use weir_operator_api::connector::SinkProperties;
 use weir_operator_api::places::Places;
-use weir_operator_api::rehearsal::{Scratch, ScratchContext};
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
+use weir_operator_api::rehearsal::{Scratch, ScratchContext};
 use weir_operator_api::{
     BackgroundDelivery, BadRecord, BufferShare, CommitContext, OperatorError, OutputPiece, PreparedItem,
     PreparedOutput, Result, SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkState, SinkWriter,

@@ -25,8 +25,8 @@ use weir_core::{OperatorUid, Settings, SplitIndex, Value};
 use weir_formats::convert::Conversion;
 use weir_operator_api::connector::SourceProperties;
 use weir_operator_api::places::Places;
-use weir_operator_api::rehearsal::RehearsalInput;
 use weir_operator_api::promotion::{OnMirror, Outlook};
+use weir_operator_api::rehearsal::RehearsalInput;
 use weir_operator_api::{ReaderContext, Result, SourceFactory, SourceReader, Split};
 
 use crate::partitions::{PartitionSplit, commit, discover, list};

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use weir_core::{OperatorUid, Settings, Value};
 use weir_operator_api::connector::SourceProperties;
 use weir_operator_api::places::Places;
-use weir_operator_api::rehearsal::{Reading, RehearsalInput, changed};
 use weir_operator_api::promotion::{OnMirror, Outlook};
+use weir_operator_api::rehearsal::{Reading, RehearsalInput, changed};
 use weir_operator_api::{
     OperatorError, ReaderContext, Result, SourceFactory, SourceReader, Split, SystemClock,
 };
