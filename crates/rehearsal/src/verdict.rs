@@ -45,8 +45,7 @@ fn prefer(suspects: &mut Vec<&Suspect>, is_likely: impl Fn(&Suspect) -> bool) {
 
 impl Confirmed {
     pub fn by(sinks: &[(&[Suspect], &Variation)]) -> Confirmed {
-        let (mut confirmed, mut unexplained, mut harmless) =
-            (Confirmed::default(), Vec::new(), BTreeSet::new());
+        let (mut confirmed, mut unexplained, mut harmless) = (Confirmed::default(), Vec::new(), Vec::new());
         for (suspects, variation) in sinks {
             confirmed.in_rows.extend(suspects.iter().filter(|of| of.cause.reason == CLOCK_WINDOWS).map(id));
             let mut is_explained = variation.is_some();
@@ -68,7 +67,10 @@ impl Confirmed {
             suspects.retain(|suspect| is_same_size || suspect.reach == Reach::Rows);
             prefer(&mut suspects, |suspect| confirmed.in_rows.contains(&id(suspect)));
             prefer(&mut suspects, |suspect| suspect.reach == Reach::Choice);
-            prefer(&mut suspects, |suspect| !harmless.contains(&id(suspect)));
+            // The likeliest reach the fewest sinks that agree. All steps reach that of the dead letters.
+            let agreeing = |suspect: &Suspect| harmless.iter().filter(|of| **of == id(suspect)).count();
+            let fewest = suspects.iter().copied().map(agreeing).min();
+            suspects.retain(|suspect| Some(agreeing(suspect)) == fewest);
             confirmed.in_rows.extend(suspects.into_iter().map(id));
         }
         confirmed

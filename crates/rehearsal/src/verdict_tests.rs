@@ -125,7 +125,7 @@ fn suspect_excuses_only_what_undisturbed_runs_confirm() {
 fn late_rows_of_one_sink_excuse_no_loss_in_another() {
     let suspects = [suspect("watermark", "", None, Reach::Rows), suspect("window", "", None, Reach::Rows)];
     let (stable, method) = (Some([].into()), multiset());
-    let confirmed = Confirmed::by(&[(&suspects, &None), (&suspects[..1], &stable)]);
+    let confirmed = Confirmed::by(&[(&suspects, &None), (&suspects, &stable), (&suspects[..1], &stable)]);
     let [expected, found] = ["1=1 2=2", "1=1"].map(|rows| table(rows, &method));
     let case = Case { sink: "archive", method: &method, expected: &expected.0, found: &found.0 };
     assert_eq!(case.judge(&suspects[..1], &stable, &confirmed).unwrap().outcome, Differs);
