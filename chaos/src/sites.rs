@@ -26,6 +26,8 @@ use crate::verdict::{Check, Evidence, Happened};
 use crate::watch::Seen;
 
 const JOB: &str = "numbering";
+/// What the error of a fenced job and the refusal of an order both say.
+const FENCED: &str = "was promoted";
 const CUT: Fault = Fault::Reset { applied: false };
 /// How long a site that comes back lacks its link. After a long outage it starts no job without that.
 const ALONE_MAX: Duration = Duration::from_secs(40);
@@ -228,15 +230,13 @@ impl<'a> Sites<'a> {
             |sites: &Sites<'_>| sites.east.run(&[order, JOB]).unwrap_or_else(|error| error.to_string());
         if switch == Switch::Killed {
             let end = Instant::now() + ALONE_MAX;
-            self.until("east is alone", |sites| {
-                answer(sites).contains("site-fenced") || Instant::now() > end
-            })?;
+            self.until("east is alone", |sites| answer(sites).contains(FENCED) || Instant::now() > end)?;
             self.set_link(&Fault::None);
         }
-        let is_fenced = self.until("east is fenced", |sites| answer(sites).contains("site-fenced")).is_ok();
+        let is_fenced = self.until("east is fenced", |sites| answer(sites).contains(FENCED)).is_ok();
         self.feed(times);
         let said = answer(self);
-        let found = said.lines().find(|line| line.contains("site-fenced")).unwrap_or(&said).trim().to_owned();
+        let found = said.lines().find(|line| line.contains(FENCED)).unwrap_or(&said).trim().to_owned();
         Ok(Check { rule: "the first site is fenced", holds: Some(is_fenced), found })
     }
 
