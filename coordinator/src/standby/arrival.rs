@@ -164,8 +164,11 @@ impl Site {
             found.insert(0, (id, incarnation, run.graph, None, false));
         }
         for (id, incarnation, graph, copied, has_stopped) in found {
-            let plan = examine(self.relocated(graph, job, relocation)?, None, &self.context).await?.0.plan;
-            runs.push(ForeignRun { job: id, incarnation, plan, copied, has_stopped });
+            let here = self.relocated(graph.clone(), job, relocation)?;
+            let moved = here.operators.iter().filter(|operator| !graph.operators.contains(operator));
+            let moved = moved.chain(on_other_server(&graph, &here)).map(|of| of.uid.clone()).collect();
+            let plan = examine(here, None, &self.context).await?.0.plan;
+            runs.push(ForeignRun { job: id, incarnation, plan, moved, copied, has_stopped });
         }
         Ok(runs)
     }
@@ -236,13 +239,21 @@ fn check_endpoint(
     }
 }
 
-/// A warning for each connector that takes the job's server of S3, if that is another one here.
-fn other_server(before: &v1::JobGraph, now: &v1::JobGraph) -> Vec<String> {
-    let [old, new] = [before, now].map(|graph| graph.config.get(ENDPOINT).map_or("Amazon", String::as_str));
+fn server(graph: &v1::JobGraph) -> &str {
+    graph.config.get(ENDPOINT).map_or("Amazon", String::as_str)
+}
+
+/// The connectors that take the job's server of S3, if that is another one here.
+fn on_other_server<'g>(before: &v1::JobGraph, now: &'g v1::JobGraph) -> Vec<&'g v1::Operator> {
     let takes_it = |operator: &&v1::Operator| {
         let settings = convert::struct_to_map(operator.settings.clone()).unwrap_or_default();
         !settings.contains_key(ENDPOINT) && settings.values().any(|of| of.as_text().is_some_and(is_in_s3))
     };
-    let moved = now.operators.iter().filter(|_| old != new).filter(takes_it);
+    now.operators.iter().filter(|_| server(before) != server(now)).filter(takes_it).collect()
+}
+
+/// A warning for each of those.
+fn other_server(before: &v1::JobGraph, now: &v1::JobGraph) -> Vec<String> {
+    let (old, new, moved) = (server(before), server(now), on_other_server(before, now).into_iter());
     moved.map(|of| format!("'{}' reaches S3 at {new} here, and nothing is fenced at {old}", of.uid)).collect()
 }

@@ -24,6 +24,8 @@ pub(super) struct ForeignRun {
     pub(super) incarnation: Incarnation,
     /// With the addresses of this site.
     pub(super) plan: JobPlan,
+    /// The operators that had other addresses there.
+    pub(super) moved: Vec<String>,
     /// The copied checkpoint, if this run has taken it.
     pub(super) copied: Option<Manifest>,
     /// Whether no row came after that.
@@ -47,6 +49,16 @@ fn shown(operator: &PlannedOperator, outlook: Result<Outlook, String>) -> v1::Pr
     v1::PromotionOutlook { operator, kind, effect: effect.into(), text, is_unfenced }
 }
 
+/// Markers prove nothing at another address: the replication of a bucket has no order, and a fence there does
+/// not stop the other site.
+fn of_replica(outlook: Outlook) -> Outlook {
+    let text = match outlook.effect {
+        Effect::MayLack => outlook.text,
+        _ => format!("{}, but it has another address here, and may be a replica that lags", outlook.text),
+    };
+    Outlook::new(Effect::MayLack, text).unfenced()
+}
+
 /// The effects that a request has not agreed to. `runs` are those of the other site.
 pub(super) fn objections(
     outlooks: &[v1::PromotionOutlook],
@@ -55,7 +67,7 @@ pub(super) fn objections(
 ) -> Vec<String> {
     let has = |effect| outlooks.iter().any(|outlook| outlook.effect() == effect);
     let (is_unknown, may_run) = (has(PromotionEffect::Unspecified), runs.iter().any(|run| !run.has_stopped));
-    let repeats = has(PromotionEffect::Repeats) || is_unknown && may_run;
+    let repeats = has(PromotionEffect::Repeats) || may_run && (is_unknown || has(PromotionEffect::MayLack));
     let is_unfenced = is_unknown || may_run && outlooks.iter().any(|outlook| outlook.is_unfenced);
     let consents = [
         (repeats, request.allow_duplicates, "rows may count twice", "--allow-duplicates"),
@@ -178,6 +190,8 @@ impl Site {
         };
         let mut primary = PrimarySink::new(context, run.copied.as_ref().map(|of| output_in(of, &sink.uid)));
         primary.has_stopped = run.has_stopped;
-        Some(shown(sink, self.ask(self.context.registry.sink(&sink.kind)?.retire(&primary, step)).await))
+        let outlook = self.ask(self.context.registry.sink(&sink.kind)?.retire(&primary, step)).await;
+        let may_be_replica = run.copied.is_some() && run.moved.contains(&sink.uid.0);
+        Some(shown(sink, if may_be_replica { outlook.map(of_replica) } else { outlook }))
     }
 }

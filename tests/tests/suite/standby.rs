@@ -236,6 +236,19 @@ fn sink_without_a_fence_needs_consent_unless_the_job_has_stopped() {
 }
 
 #[test]
+fn sink_at_another_address_may_be_a_replica_that_lacks_rows() {
+    let here = TempDir::new().unwrap();
+    let [east, west] = ["east", "west"].map(|name| Site::new(name, here.path()));
+    east.says("apply -f orders.yaml", "Revision 1 runs");
+    east.publishes_more();
+    east.suspend_and_copy();
+    std::os::unix::fs::symlink("out", here.path().join("replica")).unwrap();
+    let promote = format!("standby promote --yes --replace {0}/out={0}/replica", here.path().display());
+    west.refuses(&promote, "--allow-missing accepts");
+    west.says(&format!("{promote} --allow-missing"), "may be a replica that lags");
+}
+
+#[test]
 fn job_without_a_checkpoint_starts_only_on_an_admins_word() {
     let here = TempDir::new().unwrap();
     let [mut east, west] = ["east", "west"].map(|name| Site::new(name, here.path()));
