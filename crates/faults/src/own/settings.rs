@@ -38,9 +38,9 @@ pub fn fit(
 ) -> anyhow::Result<()> {
     job.config.retain(|key, _| !is_replaced(key));
     scenario.config.extend(definitions.iter().filter(|(key, _)| is_replaced(key)).cloned());
-    let interval = scenario.config.get(INTERVAL).and_then(|text| parse_duration(text).ok());
+    let is_zero = |text: &String| text == "0" || parse_duration(text).is_ok_and(|time| time.is_zero());
     ensure!(
-        interval.is_none_or(|time| !time.is_zero()),
+        !scenario.config.get(INTERVAL).is_some_and(is_zero),
         "the test needs checkpoints: leave -D {INTERVAL} out"
     );
     let own = job.config.entry(PARALLELISM.to_owned()).or_insert(Value::Integer(2));
