@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: &str = "job admin access control coordinators events exchange functions inspect live named results \
-     standby vitals";
+const FILES: &str = "job admin access control coordinators events exchange functions inspect live named \
+    results standby vitals";
 /// The messages that the gateway's routes below `/api` answer with, as JSON.
 const AS_JSON: &str = "ApplyJobResponse AuditEntry BadReason Caller CheckpointBreakdown CheckpointDetails \
     CheckpointOverview CheckpointStats ClusterDetails CoordinatorDetails CoordinatorsDetails \
