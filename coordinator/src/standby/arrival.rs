@@ -6,12 +6,14 @@ use std::sync::Arc;
 use prost::Message;
 use weir_checkpoint::{CheckpointStore, Manifest, ObjectRef, layout};
 use weir_core::Problem;
+use weir_graph::PlannedOperator;
 use weir_graph::call::CALL;
+use weir_graph::plan::PlannedRole;
 use weir_proto::convert;
 use weir_proto::v1::{self, NamedJobPhase as Phase};
 
 use super::Site;
-use super::outlooks::{ForeignRun, unfit};
+use super::outlooks::{ForeignRun, of_replica, unfit};
 use super::relocation::{DIRECTORY, Relocation, is_in_s3};
 use crate::job::preflight::preflight;
 use crate::job::submit::{PreparedJob, examine, store_keys};
@@ -82,12 +84,14 @@ impl Site {
         );
         let store = self.context.stores.reopen(&url, &store_keys)?;
         let runs = self.foreign_runs(copy, &job, &mut relocation).await?;
-        let (mut state, mut parallelism) = (State::default(), None);
+        let (mut state, mut parallelism, mut replicas) = (State::default(), None, Vec::new());
         if let Some(manifest) = &mut manifest {
             let graph = v1::JobGraph::decode(manifest.graph.clone()).map_err(malformed)?;
             answer.warnings.extend(other_server(&graph, &job.graph));
             parallelism = graph.config.get(PARALLELISM).cloned();
-            manifest.graph = self.relocated(graph, &job, &mut relocation)?.encode_to_vec().into();
+            let here = self.relocated(graph.clone(), &job, &mut relocation)?;
+            replicas.extend(moved_sinks(&graph, &here, &job).filter(|_| !book.is_deleted()).map(of_replica));
+            manifest.graph = here.encode_to_vec().into();
             relocation.splits(manifest);
             let subtasks = manifest.operators.iter_mut().flat_map(|operator| &mut operator.subtasks);
             subtasks.filter(|_| writer > 0).for_each(|subtask| subtask.committables.clear());
@@ -113,6 +117,7 @@ impl Site {
         answer.phase = book.phase().as_str_name().trim_start_matches("NAMED_JOB_PHASE_").to_lowercase();
         let mut arrival = Arrival { book, declarations, job, manifest, store, runs };
         self.judge(&mut arrival, number, request, answer).await?;
+        answer.outlooks.extend(replicas);
         Ok(arrival)
     }
 
@@ -164,11 +169,8 @@ impl Site {
             found.insert(0, (id, incarnation, run.graph, None, false));
         }
         for (id, incarnation, graph, copied, has_stopped) in found {
-            let here = self.relocated(graph.clone(), job, relocation)?;
-            let moved = here.operators.iter().filter(|operator| !graph.operators.contains(operator));
-            let moved = moved.chain(on_other_server(&graph, &here)).map(|of| of.uid.clone()).collect();
-            let plan = examine(here, None, &self.context).await?.0.plan;
-            runs.push(ForeignRun { job: id, incarnation, plan, moved, copied, has_stopped });
+            let plan = examine(self.relocated(graph, job, relocation)?, None, &self.context).await?.0.plan;
+            runs.push(ForeignRun { job: id, incarnation, plan, copied, has_stopped });
         }
         Ok(runs)
     }
@@ -237,6 +239,17 @@ fn check_endpoint(
         ))),
         None => Ok(()),
     }
+}
+
+/// The sinks that have other addresses here.
+fn moved_sinks<'j>(
+    before: &v1::JobGraph,
+    now: &v1::JobGraph,
+    job: &'j PreparedJob,
+) -> impl Iterator<Item = &'j PlannedOperator> {
+    let mut moved = on_other_server(before, now);
+    moved.extend(now.operators.iter().filter(|operator| !before.operators.contains(operator)));
+    job.plan.operators_in(PlannedRole::Sink).filter(move |sink| moved.iter().any(|of| of.uid == sink.uid.0))
 }
 
 fn server(graph: &v1::JobGraph) -> &str {

@@ -24,8 +24,6 @@ pub(super) struct ForeignRun {
     pub(super) incarnation: Incarnation,
     /// With the addresses of this site.
     pub(super) plan: JobPlan,
-    /// The operators that had other addresses there.
-    pub(super) moved: Vec<String>,
     /// The copied checkpoint, if this run has taken it.
     pub(super) copied: Option<Manifest>,
     /// Whether no row came after that.
@@ -51,12 +49,9 @@ fn shown(operator: &PlannedOperator, outlook: Result<Outlook, String>) -> v1::Pr
 
 /// Markers prove nothing at another address: the replication of a bucket has no order, and a fence there does
 /// not stop the other site.
-fn of_replica(outlook: Outlook) -> Outlook {
-    let text = match outlook.effect {
-        Effect::MayLack => outlook.text,
-        _ => format!("{}, but it has another address here, and may be a replica that lags", outlook.text),
-    };
-    Outlook::new(Effect::MayLack, text).unfenced()
+pub(super) fn of_replica(sink: &PlannedOperator) -> v1::PromotionOutlook {
+    let text = "it has another address here, and may be a replica that lags";
+    shown(sink, Ok(Outlook::new(Effect::MayLack, text).unfenced()))
 }
 
 /// The effects that a request has not agreed to. `runs` are those of the other site.
@@ -190,8 +185,6 @@ impl Site {
         };
         let mut primary = PrimarySink::new(context, run.copied.as_ref().map(|of| output_in(of, &sink.uid)));
         primary.has_stopped = run.has_stopped;
-        let outlook = self.ask(self.context.registry.sink(&sink.kind)?.retire(&primary, step)).await;
-        let may_be_replica = run.copied.is_some() && run.moved.contains(&sink.uid.0);
-        Some(shown(sink, if may_be_replica { outlook.map(of_replica) } else { outlook }))
+        Some(shown(sink, self.ask(self.context.registry.sink(&sink.kind)?.retire(&primary, step)).await))
     }
 }
