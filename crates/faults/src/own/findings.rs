@@ -85,7 +85,8 @@ impl Findings {
 
     /// Faults after the last published row could not have lost one.
     fn idle_faults(&self, faults: &[Happened]) -> Option<(Verdict, String)> {
-        let last = self.published.iter().filter(|of| of.rows > 0).map(|of| of.at_unix_us).max()?;
+        let results = self.published.iter().filter(|of| of.rows > 0 && !self.asides.contains(&of.sink));
+        let last = results.map(|of| of.at_unix_us).max()?;
         let first = faults.iter().position(|fault| fault.began_ms > self.at_ms(last))?;
         let why = format!("No row was published after fault {} began. Pass a longer --for.", first + 1);
         Some((if first == 0 { Verdict::Inconclusive } else { Verdict::Right }, why))
