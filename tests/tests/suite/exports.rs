@@ -267,6 +267,7 @@ fn checkpoints_rescales_recoveries_and_upgrades_are_traces() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn new_leader_invents_no_run_and_sends_the_ends_that_are_owed() {
     let receiver = Receiver::start();
     let mut cluster = Cluster::replicated_with(1, 1, receiver.environment(GRPC));

@@ -135,6 +135,7 @@ fn state_goes_to_no_other_bucket_and_comes_from_none() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn shorter_list_stops_a_stored_job_and_loses_no_row() {
     let server = tokio::runtime::Runtime::new().unwrap().block_on(S3Server::start());
     let entry = format!("s3://{BUCKET}@{}", server.address());

@@ -249,6 +249,7 @@ fn sink_at_another_address_may_be_a_replica_that_lacks_rows() {
 }
 
 #[test]
+#[ignore = "make test-long"]
 fn job_without_a_checkpoint_starts_only_on_an_admins_word() {
     let here = TempDir::new().unwrap();
     let [mut east, west] = ["east", "west"].map(|name| Site::new(name, here.path()));
