@@ -244,7 +244,7 @@ fn rollback_does_not_drop_the_waiting_requests_of_an_added_webhook() {
     );
     says(site.apply(&[("  - {uid: out,", &steps)], &[]), "Revision 2 runs");
     site.until("weir rollback --discard hook");
-    says(site.run("rollback orders --discard hook"), "runs");
+    says(site.run("rollback orders --discard hook --discard none"), "runs");
 }
 
 #[test]
