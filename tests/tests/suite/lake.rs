@@ -57,12 +57,31 @@ fn unread_files_of_a_version_hold_the_watermark() {
         out.display()
     );
     let cluster = Cluster::with(1, 4, ClusterOptions::patient());
-    // Watermarks with subtasks of their own would each get a part of a version.
-    let small = "-Dexecution.batch.target-rows=1";
-    let said = succeed(cluster.client(&["sql", "-d", "-p", "2", small, "-e", &follower]));
+    let said = succeed(cluster.client(&["sql", "-d", "-e", &follower]));
     cluster.wait_for_checkpoint(said.split_whitespace().last().expect("the job's id"));
     sql(&(table(&delta) + &insert(2)));
     eventually("three windows have closed", || query_delta(&out, "SELECT n FROM t") == "2\n2\n2");
+}
+
+#[test]
+fn follower_in_a_parallel_job_makes_no_row_of_a_version_late() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let table = |more: &str| {
+        format!(
+            "CREATE TABLE t (shop INT, ts TIMESTAMP_LTZ(3), WATERMARK FOR ts AS ts) PARTITIONED BY (shop)
+               WITH ('connector' = 'delta', 'table-path' = '{}/t'{more});",
+            directory.path().display()
+        )
+    };
+    let insert = "CREATE TABLE g (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '10000000',
+                    'fields.n.kind' = 'sequence', 'fields.n.start' = '0', 'fields.n.end' = '159999');
+                  INSERT INTO t SELECT n % 16, TO_TIMESTAMP_LTZ((n / 16 % 2) * 60, 0) FROM g;";
+    sql(&(table("") + insert));
+    let first = "SELECT 'counted ' || CAST(COUNT(*) AS STRING)
+                 FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' MINUTE))
+                 GROUP BY window_start, window_end LIMIT 1";
+    let said = succeed(command(&["sql", "-p", "2", "-e", &(table(", 'mode' = 'streaming'") + first)]));
+    assert!(said.contains("counted 80000"), "{said}");
 }
 
 #[test]
