@@ -9,15 +9,14 @@ use super::Influence::{self, *};
 use super::{ColumnLineage, Links, Origin, Stream};
 use crate::call::Call;
 use crate::catalog::Catalog;
-use crate::changes::passed_on;
 use crate::descriptor::{JoinType, OperatorKind as Kind, WindowJoin};
 use crate::geofence::{EVENT_TIME, Geofence};
 use crate::join::{LEFT, RIGHT, event_time_name, visible};
 use crate::join_schema::WINDOW_COLUMNS;
 use crate::lookup::Lookup;
 use crate::over::{Over, OverFunction};
-use crate::pattern::Pattern;
 use crate::pattern::navigation::{Condition, Formula, Formulas, Reading, ReadingKind};
+use crate::pattern::{Pattern, words};
 use crate::plan::{Phase, PlannedOperator, PlannedRole};
 use crate::process::Process;
 use crate::quality::{Check, OnFailure, Quality};
@@ -433,10 +432,14 @@ fn links_as(links: &[(usize, Influence)], influence: Influence) -> Links {
     links.iter().map(|(node, own)| (*node, influence.after(*own))).collect()
 }
 
-/// Whether an expression or select item copies the columns that it reads, or computes with them.
+/// Whether an expression or select item copies the columns that it reads, or computes with them. It knows
+/// more spellings than `changes::passed_on`, on whose answers the plans of stored jobs depend.
 fn influence_of(sql: &str, read: &[String]) -> Influence {
+    let expression = words::split(sql).into_iter().take_while(|word| !word.is("as"));
+    let words = Vec::from_iter(expression.map(|word| word.text).filter(|text| !["(", ")"].contains(text)));
     match read {
-        [only] if passed_on(sql, only).is_some() => Identity,
+        // A bare name like `EXPR$0` is several words.
+        [only] if words.len() == 1 || words.concat() == *only => Identity,
         _ => Transformation,
     }
 }
