@@ -38,7 +38,7 @@ struct RunOptions {
     /// A scenario (scenarios/smoke/network) or a directory of them.
     #[arg(default_value = "scenarios/smoke", conflicts_with = "job")]
     scenario: PathBuf,
-    /// Your own job, which `weir chaos` runs.
+    /// Your own job. File sinks write into the report's directory, all others to their real destinations.
     #[arg(long, value_name = "FILE")]
     job: Option<PathBuf>,
     /// With --job: a parameter or setting of the job, as for `weir run`.
@@ -163,7 +163,7 @@ fn commit() -> String {
     said.map(|said| String::from_utf8_lossy(&said.stdout).trim().to_owned()).unwrap_or_default()
 }
 
-/// The same as `weir chaos`, with the defaults and exit codes of this command.
+/// The same as `weir chaos`, with the defaults, destinations and exit codes of this command.
 fn own_job(options: &RunOptions, job: &Path) -> anyhow::Result<std::process::Command> {
     let kinds = match &options.faults[..] {
         [] => Kind::ALL.into(),

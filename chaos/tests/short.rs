@@ -3,6 +3,7 @@
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::process::{Command, Output};
 
 use weir_chaos::fault::Kind;
@@ -106,6 +107,62 @@ fn own_job_is_compared_with_its_undisturbed_run() {
     let scenario = &report["scenarios"][0];
     assert!(scenario["faults"].as_array().is_some_and(|faults| !faults.is_empty()));
     assert!(scenario["records"]["found"].as_u64() > Some(0), "{}", scenario["records"]);
+}
+
+/// Kills the workers under a job whose rows have the time of day, and which has these sinks.
+fn run_varying(directory: &Path, events: u32, sinks: &str, flags: &[&str]) -> (Output, serde_json::Value) {
+    let job = directory.join("job.yaml").display().to_string();
+    let steps = format!(
+        "name: varying\noperators:\n\
+         - {{uid: bids, kind: nexmark, table: bid, events: {events}, pace: 100}}\n\
+         - {{uid: steady, kind: project, input: bids, columns: [price]}}\n\
+         - {{uid: varying, kind: processing_time, input: steady, column: seen, event_time: false}}\n{sinks}"
+    );
+    std::fs::write(&job, steps).expect("write the job");
+    let small = ["--faults=kill-all-workers", "--coordinators=1", "--workers=2", "--lease=10s"];
+    run(&[&["--job", &job][..], &small, flags].concat())
+}
+
+#[test]
+fn own_job_is_judged_by_files_and_hashes_only() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (output, _) = run_varying(directory.path(), 300, "- {uid: a, kind: blackhole, input: varying}", &[]);
+    assert!(output.status.success(), "discarded rows were compared");
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn own_job_with_another_sink_writes_there_once_and_is_not_compared() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (table, files) = (directory.path().join("table"), directory.path().join("files"));
+    let sinks = format!(
+        "- {{uid: a, kind: delta_sink, input: varying, table_path: {table:?}}}\n\
+         - {{uid: b, kind: file_sink, input: varying, path: {files:?}, format: json}}"
+    );
+    let (output, report) = run_varying(directory.path(), 2000, &sinks, &[]);
+    assert!(output.status.success() && report["scenarios"][0]["records"].is_null());
+    assert!(table.join("_delta_log").exists() && !files.exists());
+    assert!(!text(&output.stdout).contains("without faults"));
+}
+
+/// The old program is a script without `weir chaos` and its operators.
+#[test]
+#[ignore = "make test-long"]
+fn hash_sinks_are_compared_in_an_upgrade_from_an_old_release() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (old, weir) = (directory.path().join("old-weir"), weir_tests::weir());
+    let script = format!("#!/bin/sh\nunset WEIR_CHAOS_NODE\n[ $1 != chaos ] && exec {weir:?} \"$@\"\n");
+    std::fs::write(&old, script).expect("write the script");
+    std::fs::set_permissions(&old, Permissions::from_mode(0o755)).expect("make it a program");
+    for (input, status, wrong) in [("steady", 0, 0), ("varying", 1, 1)] {
+        let sinks =
+            format!("- {{uid: a, kind: hash, input: {input}}}\n- {{uid: b, kind: print, input: varying}}");
+        let flags = ["--upgrade-from", &old.display().to_string()];
+        let (output, report) = run_varying(directory.path(), 300, &sinks, &flags);
+        let records = &report["scenarios"][0]["sinks"][0]["records"];
+        assert_eq!(output.status.code(), Some(status));
+        assert!(records["found"] == 1 && records["wrong"] == wrong, "{records}");
+    }
 }
 
 /// There is one version here, so the old program is a script that writes down for whom it was started.

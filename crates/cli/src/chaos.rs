@@ -67,13 +67,15 @@ async fn test(options: ChaosOptions) -> anyhow::Result<i32> {
     std::fs::create_dir_all(&out).with_context(|| format!("make {}", out.display()))?;
     let seed = options.seed.unwrap_or_else(|| RandomState::new().hash_one(0) % 1_000_000);
     let drawn = if options.seed.is_none() { format!(" --seed {seed}") } else { String::new() };
+    // Only a user's own program has the functions of its job.
+    let program = std::env::args_os().next().unwrap_or_else(|| "weir".into());
     let plan = Plan {
         scenario: &scenario,
         seed,
         directory: &out.join(format!("{}-{seed}", scenario.name)),
         bug: std::env::var(planted::VARIABLE).ok(),
         old_program: options.upgrade_from.as_deref(),
-        replay: command_line("weir", without_secret) + &drawn,
+        replay: command_line(&program.to_string_lossy(), without_secret) + &drawn,
     };
     let interrupt = interrupt()?;
     let own = Own {
@@ -86,6 +88,7 @@ async fn test(options: ChaosOptions) -> anyhow::Result<i32> {
             rows_max: options.max_rows,
             record_for: options.record_for,
             records_all: options.record,
+            is_as_written: options.for_suite,
             ..own::Options::new(plan.directory.join("rows"))
         },
         nodes: Nodes {
@@ -93,7 +96,6 @@ async fn test(options: ChaosOptions) -> anyhow::Result<i32> {
             arguments: Vec::from_iter(options.allow_python.then(|| "--allow-python".to_owned())),
             environment: vec![(NODE.to_owned(), "1".to_owned())],
         },
-        is_paced: !options.for_suite,
         interrupt: interrupt.clone(),
     };
     let (report, ended) = tokio::task::block_in_place(|| own::prove(own, &plan));

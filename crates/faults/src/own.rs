@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use weir_graph::{Catalog, SubmittedJob};
 use weir_operator_api::Registry;
-use weir_rehearsal::{CAPTURE_KIND, Rehearsal};
+use weir_rehearsal::Rehearsal;
 pub use weir_rehearsal::{Options, with_kinds};
 
 use self::findings::asides;
@@ -40,8 +40,6 @@ pub struct Own<'a> {
     pub options: Options,
     /// Nodes that have the operators of [`with_kinds`].
     pub nodes: Nodes,
-    /// Otherwise sources run as they are, and a job that ends is repeated while faults come.
-    pub is_paced: bool,
     /// Ends the run early.
     pub interrupt: CancellationToken,
 }
@@ -97,15 +95,14 @@ fn also(why: anyhow::Error, cleaned: anyhow::Result<()>) -> anyhow::Error {
 }
 
 fn prepare<'a>(own: Own<'_>, plan: &'a Plan<'a>) -> anyhow::Result<Runs<'a>> {
-    let Own { job, registry, catalog, mut options, nodes, is_paced, interrupt } = own;
+    let Own { job, registry, catalog, mut options, nodes, interrupt } = own;
     let waiter = Waiter { runtime: Handle::current(), interrupt };
     // A release without this command lacks the operators that pace and capture.
-    let has_kinds = plan.old_program.is_none_or(|old| {
+    options.is_old_release = plan.old_program.is_some_and(|old| {
         let help = std::process::Command::new(old).args(["chaos", "--help"]).output();
-        help.is_ok_and(|help| help.status.success())
+        !help.is_ok_and(|help| help.status.success())
     });
-    let (is_paced, sink) = (is_paced && has_kinds, if has_kinds { CAPTURE_KIND } else { "blackhole" });
-    options.old_release_sink = (!is_paced).then(|| sink.to_owned());
+    let is_paced = options.is_paced();
     say(&format!("Reading the input of '{}'. The seed is {}.", job.name, plan.seed));
     let rehearsal = waiter.wait(Rehearsal::prepare(&job, registry, catalog, options))?;
     findings::treatments(&rehearsal).iter().for_each(|line| say(&format!("  {line}")));

@@ -177,9 +177,14 @@ impl FixedSource {
     ) -> anyhow::Result<FixedSource> {
         let factory = Arc::clone(registry.source(&source.kind).context("its kind is unknown")?);
         let described = factory.describe(&Settings::new("", &source.settings)).context("wrong settings")?;
-        let input = factory.rehearsal_input(&source.uid, &source.settings, parallelism).await?;
+        let input = if options.is_as_written {
+            let settings = source.settings.clone();
+            RehearsalInput { settings, splits: Vec::new(), reading: Reading::Open, note: None }
+        } else {
+            factory.rehearsal_input(&source.uid, &source.settings, parallelism).await?
+        };
         let (uid, kind) = (source.uid.to_string(), source.kind.clone());
-        if options.old_release_sink.is_some() {
+        if !options.is_paced() {
             let is_endless = !described.is_bounded;
             if is_endless && input.reading == Reading::Once {
                 bail!("it must be recorded, and an older release cannot replay it");

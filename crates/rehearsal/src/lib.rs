@@ -1,7 +1,7 @@
 //! Makes a production job safe to run several times, and compares what the runs wrote. Sources end where
 //! their input ends now, and sinks are captured or write to scratch places.
 //!
-//! It starts no process and knows no connector. What it needs of one is in
+//! It starts no process and links no connector. What it needs of one is in
 //! [`weir_operator_api::rehearsal`].
 
 mod capture;
@@ -15,6 +15,7 @@ mod source;
 mod stand_in;
 mod suspects;
 mod table;
+mod totals;
 mod verdict;
 #[cfg(test)]
 mod verdict_tests;
@@ -24,7 +25,6 @@ use std::time::Duration;
 
 use weir_operator_api::Registry;
 
-pub use capture::KIND as CAPTURE_KIND;
 pub use rehearsal::Rehearsal;
 pub use report::{
     Cause, Difference, DifferenceKind, Outcome, Publication, SinkComparison, SinkSummary, SourceSummary,
@@ -52,10 +52,12 @@ pub struct Options {
     pub record_for: Duration,
     /// Whether sources that can be read twice are recorded too.
     pub records_all: bool,
-    /// For a cluster without [`with_kinds`]: a kind of sink that discards rows. It replaces the sinks that
-    /// cannot write to a local scratch place. Sources are then neither recorded nor paced. With
-    /// [`CAPTURE_KIND`], which the cluster must have, those sinks are compared too.
-    pub old_release_sink: Option<String>,
+    /// Whether the cluster lacks [`with_kinds`]. Sources are then neither recorded nor paced, and rows are
+    /// discarded unless their sink hashes them or has a scratch place.
+    pub is_old_release: bool,
+    /// Whether only file sinks are redirected, as `weir-chaos run --job` promises. Sources run as they are,
+    /// and **other sinks write to their real destinations**.
+    pub is_as_written: bool,
 }
 
 impl Options {
@@ -68,8 +70,14 @@ impl Options {
             rows_max: 1_000_000,
             record_for: Duration::from_secs(10),
             records_all: false,
-            old_release_sink: None,
+            is_old_release: false,
+            is_as_written: false,
         }
+    }
+
+    /// Whether sources are replaced by ones that replay a fixed input at a chosen pace.
+    pub fn is_paced(&self) -> bool {
+        !self.is_old_release && !self.is_as_written
     }
 
     fn directory_of(&self, run: Run) -> PathBuf {

@@ -21,7 +21,7 @@ use crate::source::{self, Schedule};
 use crate::verdict::Confirmed;
 use crate::{
     Options, Outcome, Publication, Run, SinkComparison, SinkSummary, SourceSummary, capture, stand_in,
-    suspects, table,
+    suspects, table, totals,
 };
 
 /// They name places of the production job.
@@ -58,7 +58,7 @@ impl Rehearsal {
     ) -> anyhow::Result<Rehearsal> {
         let mut job = job.clone();
         job.config.retain(|key, _| !DIRECTORY_KEYS.contains(&key.as_str()));
-        let mut notes = without_idleness(&mut job);
+        let mut notes = if options.is_as_written { Vec::new() } else { without_idleness(&mut job) };
         let plan = weir_graph::plan::plan(&job, catalog).map_err(|problems| {
             anyhow!(
                 problems.iter().fold("the job has problems:".to_owned(), |all, of| format!("{all}\n  {of}"))
@@ -76,6 +76,9 @@ impl Rehearsal {
             sinks.push(Sink::new((sink, can_share_input), analysis, registry, &options));
         }
         options.ignored_columns.iter().try_for_each(|column| ignore(column, &mut sinks))?;
+        for sink in sinks.iter_mut().filter(|sink| sink.sides == [Side::Totals]) {
+            totals::fold(&mut sink.analysis);
+        }
         let mut sources = Vec::new();
         for (number, source) in planned(PlannedRole::Source).enumerate() {
             let (uid, directory) = (&source.0.uid, options.directory.join(format!("input/{number}")));
@@ -84,8 +87,7 @@ impl Rehearsal {
             notes.extend(fixed.input.note.map(|note| format!("Source '{uid}': {note}")));
             sources.push(fixed);
         }
-        let has_rows =
-            options.old_release_sink.is_some() || sources.iter().any(|source| source.summary.rows > 0);
+        let has_rows = !options.is_paced() || sources.iter().any(|source| source.summary.rows > 0);
         ensure!(has_rows, "the sources of the job have no records, so a run would prove nothing");
         let prefix = format!("weir_chaos_{:.12}", uuid::Uuid::new_v4().simple().to_string());
         if options.scratch {
@@ -106,9 +108,14 @@ impl Rehearsal {
         })
     }
 
-    /// Whether the runs may not end or read the same rows, which happens only for an old release.
+    /// Whether the runs may not end or read the same rows, which happens only if they are not paced.
     pub fn is_endless(&self) -> bool {
         self.sources.iter().any(|source| source.is_endless)
+    }
+
+    /// Whether a sink writes to its real destination, so that the job must run only once.
+    pub fn writes_outside(&self) -> bool {
+        self.sinks.iter().any(|sink| sink.writes_outside)
     }
 
     /// How each source is read.
@@ -159,8 +166,8 @@ impl Rehearsal {
             let (output, operator) = (&sink.runs[&run], find(&mut job, sink.uid())?);
             let mut capture = operator.clone();
             stand_in::replace(&mut capture, capture::KIND, &output.directory)?;
-            match (&output.scratch, &self.options.old_release_sink) {
-                (Some((scratch, _)), _) => {
+            match &output.scratch {
+                Some((scratch, _)) => {
                     operator.settings.clone_from(&scratch.settings);
                     capture.uid = format!("chaos-capture-{number}");
                     if sink.sides.contains(&Side::Captured) {
@@ -171,10 +178,11 @@ impl Rehearsal {
                         job.operators.extend([capture, letters]);
                     }
                 }
-                (None, Some(kind)) if sink.sides.is_empty() => {
-                    (operator.kind, operator.settings) = (kind.clone(), [].into())
+                None if sink.sides == [Side::Captured] => *operator = capture,
+                None if sink.is_discarded => {
+                    (operator.kind, operator.settings) = ("blackhole".to_owned(), [].into())
                 }
-                (None, _) => *operator = capture,
+                None => {}
             }
         }
         Ok(job)
@@ -199,7 +207,7 @@ impl Rehearsal {
         let table_splits = self.sources.iter().filter(is_table).map(|source| source.input.splits.len()).sum();
         for (number, source) in self.sources.iter().enumerate() {
             let (operator, is_table) = (find(job, &source.summary.uid)?, is_table(&source));
-            if self.options.old_release_sink.is_some() {
+            if !self.options.is_paced() {
                 // The job's own pace is all that makes such a run last.
                 let pace = operator
                     .settings
@@ -232,6 +240,16 @@ impl Rehearsal {
     /// Lets a run read the rest of its input at full speed, and end.
     pub fn release(&self, run: Run) -> anyhow::Result<()> {
         fs::write(self.options.directory_of(run).join(source::RELEASED), "").context("release the sources")
+    }
+
+    /// Takes the totals that a finished run has reported, by sink and name.
+    ///
+    /// **Errors**: those of a `hash` sink are missing.
+    pub fn take_totals(&mut self, run: Run, total: impl Fn(&str, &str) -> Option<u64>) -> anyhow::Result<()> {
+        if self.is_endless() {
+            return Ok(());
+        }
+        self.sinks.iter_mut().try_for_each(|sink| sink.take_totals(run, &total).with_context(|| about(sink)))
     }
 
     /// The captured rows that a run has committed so far, oldest first.

@@ -18,10 +18,13 @@ use crate::input::Scan;
 use crate::suspects::{ARRIVAL, Analysis, Reach};
 use crate::table::{Table, check_size};
 use crate::verdict::{self, Case, Confirmed, Variation};
-use crate::{Options, Outcome, Run, SinkComparison};
+use crate::{Options, Outcome, Run, SinkComparison, totals};
 
 /// The directory that captures the dead letters of a sink with a scratch place.
 pub const REFUSED: &str = "refused";
+const FILE_SINKS: [&str; 2] = ["file_sink", "append_sink"];
+/// They change nothing outside of the cluster.
+const HARMLESS: [&str; 3] = ["blackhole", "live", "print"];
 
 /// Which rows of a sink are meant.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,6 +33,8 @@ pub enum Side {
     Captured,
     /// Those in its scratch place.
     ReadBack,
+    /// The count and the hash that it has reported.
+    Totals,
 }
 
 pub struct Sink {
@@ -37,6 +42,8 @@ pub struct Sink {
     pub analysis: Analysis,
     pub treatment: String,
     pub sides: Vec<Side>,
+    pub writes_outside: bool,
+    pub is_discarded: bool,
     pub runs: BTreeMap<Run, Output>,
     /// The columns by which it keeps rows, if it does.
     own_key: Option<Vec<String>>,
@@ -68,25 +75,47 @@ impl Sink {
             analysis,
             treatment: "captured".to_owned(),
             sides: vec![Side::Captured],
+            writes_outside: false,
+            is_discarded: false,
             runs: BTreeMap::new(),
             own_key: described.and_then(|of| of.partition_by),
         };
-        let is_old = options.old_release_sink.is_some();
-        if !options.scratch && !is_old {
+        let (kind, is_paced) = (planned.kind.as_str(), options.is_paced());
+        if is_paced && !options.scratch {
             return sink;
+        } else if !is_paced && kind == totals::KIND {
+            return Sink {
+                treatment: "compared by its totals".to_owned(),
+                sides: vec![Side::Totals],
+                ..sink
+            };
+        } else if options.is_as_written && !FILE_SINKS.contains(&kind) {
+            let writes_outside = !HARMLESS.contains(&kind);
+            let treatment = match writes_outside {
+                true => "writes to its real destination, so the job runs once and no sink is compared",
+                false => "not compared",
+            };
+            return Sink { treatment: treatment.to_owned(), sides: Vec::new(), writes_outside, ..sink };
+        } else if options.is_as_written
+            && let Some(Value::Text(path)) = sink.planned.settings.get_mut("path")
+        {
+            // Files for a bucket become local too.
+            *path = path.replace("://", "/");
         }
         match sink.scratch("weir_chaos", &options.directory, registry) {
             Ok((scratch, _)) if options.scratch || scratch.resource.is_none() => {
                 sink.treatment = "written to a scratch place, and read back".to_owned();
-                sink.sides.retain(|_| can_share_input && !is_old);
+                sink.sides.retain(|_| can_share_input && is_paced);
                 sink.sides.push(Side::ReadBack);
                 if !sink.keeps_all_rows() {
                     sink.analysis.suspect(planned, ARRIVAL).reach = Reach::Choice;
                 }
             }
-            Err(reason) if !is_old => sink.treatment = format!("captured, because {reason}"),
-            _ if options.old_release_sink.as_deref() == Some(capture::KIND) => {}
-            _ => (sink.treatment, sink.sides) = ("discarded, and not compared".to_owned(), Vec::new()),
+            Err(reason) if !options.is_old_release => sink.treatment = format!("captured, because {reason}"),
+            _ => {
+                sink.treatment = "discarded, and not compared".to_owned();
+                (sink.sides, sink.is_discarded) = (Vec::new(), true);
+            }
         }
         sink
     }
@@ -179,14 +208,26 @@ impl Sink {
         Ok(())
     }
 
+    pub fn take_totals(&mut self, run: Run, total: impl Fn(&str, &str) -> Option<u64>) -> anyhow::Result<()> {
+        if let Some(output) = self.runs.get_mut(&run).filter(|_| self.sides == [Side::Totals]) {
+            let own = |name: &str| total(self.planned.uid.as_str(), name);
+            output.read_back = Some(totals::write(output.directory.join("totals"), own)?);
+        }
+        Ok(())
+    }
+
     fn table(&self, run: Run, side: Side) -> anyhow::Result<(Table, Method)> {
         let output = self.runs.get(&run).with_context(|| format!("there was no {} run", run.name()))?;
+        let totals = totals::schema();
         let (parts, schema, key, may_repeat) =
             match output.scratch.as_ref().filter(|_| side == Side::ReadBack) {
                 Some((scratch, schema)) => {
                     let key = self.own_key.clone().filter(|key| !key.is_empty());
                     let may_repeat = scratch.may_repeat && key.is_none();
                     (output.read_back.clone().unwrap_or_default(), schema, key, may_repeat)
+                }
+                None if side == Side::Totals => {
+                    (output.read_back.clone().context("it has no totals")?, &totals, Some(Vec::new()), false)
                 }
                 None => {
                     // Changes are in order only within a subtask, which the sink's key chooses.
@@ -246,7 +287,7 @@ impl Sink {
         Ok(Some(comparison).filter(|comparison| comparison.outcome == Outcome::Differs))
     }
 
-    /// `None` if its rows are discarded.
+    /// `None` if it is not compared.
     pub fn compare(
         &self,
         variations: &[Variation],

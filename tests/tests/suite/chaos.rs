@@ -14,7 +14,7 @@ use rdkafka::producer::Producer;
 use serde_json::Value;
 use tempfile::TempDir;
 use weir_testkit::{KafkaBroker, PostgresServer};
-use weir_tests::{TIMEOUT, command, run};
+use weir_tests::{TIMEOUT, command, command_of, run};
 
 const ORDERS: usize = 300;
 const BETWEEN_SERVERS: &str = "
@@ -225,4 +225,42 @@ fn signals_leave_no_process_and_ctrl_c_no_scratch_destination() {
     assert_eq!(interrupt(servers.chaos("--faults=pause --for=2m --scratch"), Signal::SIGINT), Some(130));
     servers.assert_untouched();
     assert_eq!(interrupt(servers.chaos("--faults=pause --for=2m"), Signal::SIGKILL), None);
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn python_function_runs_only_with_the_flag() {
+    let directory = TempDir::new().unwrap();
+    let module = "from weir import udf\n@udf\ndef twice(n: int) -> int:\n    return 2 * n\n";
+    std::fs::write(directory.path().join("own.py"), module).unwrap();
+    let python = weir_testkit::python::run("import sys; print(sys.executable, end='')", &[]);
+    let script = format!(
+        "SET 'python.files' = 'own.py'; SET 'python.executable' = '{python}';
+         CREATE FUNCTION twice AS 'own.twice' LANGUAGE PYTHON;
+         CREATE TABLE ids (id BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '20',
+           'fields.id.min' = '1', 'fields.id.max' = '99');
+         CREATE TABLE results (n BIGINT) WITH ('connector' = 'blackhole');
+         INSERT INTO results SELECT twice(id) FROM ids;"
+    );
+    let refused = report(chaos(&directory, &script, "--faults=kill-worker"), 2);
+    assert!(refused["checks"].to_string().contains("--allow-python"), "{refused}");
+    let right = report(chaos(&directory, &script, "--faults=kill-worker,upgrade --allow-python"), 0);
+    assert_eq!(right["records"]["found"], 20);
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn own_program_tests_its_function_and_names_itself_for_the_replay() {
+    let (directory, program) = (TempDir::new().unwrap(), weir_tests::weir().with_file_name("rust-job"));
+    let job = "name: counts\noperators:
+- {uid: ids, kind: datagen, schema: [id BIGINT], fields: {id: {kind: sequence, start: 1, end: 40}}}
+- {uid: keys, kind: project, input: ids, columns: [id % 3 AS k]}
+- {uid: counts, kind: process, input: keys, key: [k], function: count}
+- {uid: out, kind: print, input: counts}";
+    std::fs::write(directory.path().join("job.yaml"), job).unwrap();
+    let mut chaos = command_of(&program, &["chaos", "-f", "job.yaml", "--faults=kill-worker,rescale"]);
+    chaos.args(["--coordinators=1", "--workers=2", "--lease=15s"]).current_dir(directory.path());
+    let report = report(chaos, 0);
+    assert_eq!(report["records"]["found"], 40);
+    assert!(report["replay"].to_string().contains("rust-job chaos"), "{}", report["replay"]);
 }

@@ -76,7 +76,7 @@ pub(super) struct ChaosOptions {
     /// Where the reports go, and the logs and rows of a test that went wrong.
     #[arg(long, value_name = "DIR", default_value = "chaos-report")]
     pub(super) out: PathBuf,
-    /// For `weir-chaos run --job`: its exit codes, and sources and file sinks as they are.
+    /// For `weir-chaos run --job`: its exit codes, and real destinations for all sinks but files.
     #[arg(long, hide = true)]
     pub(super) for_suite: bool,
     /// The cluster whose catalog the script uses, if it does. Nothing runs there.

@@ -31,6 +31,8 @@ pub(super) struct Look {
     pub(super) progress: u64,
     /// What it has failed by, or waits for.
     pub(super) trouble: String,
+    /// The totals of its sinks, once it has finished.
+    pub(super) reports: Vec<v1::SinkReport>,
 }
 
 impl Driver {
@@ -88,8 +90,14 @@ impl Driver {
     async fn ask(&self) -> anyhow::Result<Look> {
         let named = if self.id.is_none() { Some(self.until(|_| true).await?) } else { None };
         if let Some(failed) = named.as_ref().filter(|named| named.phase() == Phase::Failed) {
-            let trouble = failed.alarm.clone();
-            return Ok(Look { state: JobState::Failed, has_checkpoint: false, progress: 0, trouble });
+            let (trouble, reports) = (failed.alarm.clone(), Vec::new());
+            return Ok(Look {
+                state: JobState::Failed,
+                has_checkpoint: false,
+                progress: 0,
+                trouble,
+                reports,
+            });
         }
         let id = self.id.as_ref().or(named.as_ref().map(|named| &named.job_id)).context("it has no run")?;
         let job = jobs::details(&mut connect(&self.coordinators).await?, id).await?;
@@ -109,6 +117,7 @@ impl Driver {
             has_checkpoint: job.checkpoints.is_some_and(|all| all.completed_count > 0),
             progress: operators.map(|of| of.records_in + of.records_out + of.bad_records).sum(),
             trouble: job.failure.or(job.last_restart_cause).map_or(job.waiting_for, tell),
+            reports: job.reports,
         })
     }
 

@@ -98,7 +98,9 @@ impl<'a> Runs<'a> {
             self.waiter.runtime.block_on(rehearsal.job(run, lasting.filter(|_| self.shape.is_paced)))?;
         let made = rehearsal.scratch_places().into_iter().filter(|place| !known.contains(place));
         made.for_each(|place| say(&format!("  created {place}")));
-        job.name = format!("weir-chaos-{run:?}").to_lowercase();
+        if !rehearsal.writes_outside() {
+            job.name = format!("weir-chaos-{run:?}").to_lowercase();
+        }
         job.config.extend(stage.settings.iter().map(|(key, value)| (key.clone(), value.as_str().into())));
         job.config.insert(PARALLELISM.to_owned(), i64::from(self.other_parallelism.load(Relaxed)).into());
         Ok(job)
@@ -107,11 +109,21 @@ impl<'a> Runs<'a> {
     /// Waits until the job has finished, or until `is_over`.
     ///
     /// **Errors**: it has failed, or has processed nothing new for `patience`.
-    fn follow(&self, job: &Driver, patience: Duration, is_over: impl Fn() -> bool) -> anyhow::Result<()> {
+    fn follow(
+        &self,
+        job: &Driver,
+        run: Run,
+        patience: Duration,
+        is_over: impl Fn() -> bool,
+    ) -> anyhow::Result<()> {
         let (mut most, mut moved) = (0, Instant::now());
         while !is_over() {
             let trouble = match self.waiter.wait(async { Ok(job.look().await) })? {
-                Ok(look) if look.state == JobState::Finished => break,
+                Ok(look) if look.state == JobState::Finished => {
+                    return lock(&self.rehearsal).take_totals(run, |sink, name| {
+                        look.reports.iter().find(|of| of.operator == sink)?.totals.get(name).copied()
+                    });
+                }
                 Ok(look) if look.state == JobState::Failed => bail!("{}", look.trouble),
                 Ok(look) => {
                     // Rows that are processed again after each restart are no progress.
@@ -132,7 +144,7 @@ impl<'a> Runs<'a> {
 
     fn undisturbed(&self, stage: &Stage<'_>, run: Run, lasting: Option<Duration>) -> anyhow::Result<()> {
         let job = self.waiter.wait(Driver::submit(&stage.coordinators, self.job(stage, run, lasting)?))?;
-        self.follow(&job, stage.settles_within, || false).context("the job fails without faults")
+        self.follow(&job, run, stage.settles_within, || false).context("the job fails without faults")
     }
 
     fn start_disturbed(&self, stage: &Stage<'_>) -> anyhow::Result<Arc<Driver>> {
@@ -161,12 +173,13 @@ impl<'a> Runs<'a> {
 
     /// Lets the job run while faults come, and then to its end. Returns why it did not get there.
     fn outlast(&self, stage: &Stage<'_>, job: &Driver, is_endless: bool) -> anyhow::Result<Option<String>> {
-        let mut ended = self.follow(job, Duration::MAX, || stage.is_quiet());
+        let mut ended = self.follow(job, Run::Disturbed, Duration::MAX, || stage.is_quiet());
         lock(&self.rehearsal).release(Run::Disturbed)?;
         if is_endless {
             ended = ended.and_then(|()| self.order(job.stop(None)));
         }
-        let Err(why) = ended.and_then(|()| self.follow(job, stage.settles_within, || false)) else {
+        let ended = ended.and_then(|()| self.follow(job, Run::Disturbed, stage.settles_within, || false));
+        let Err(why) = ended else {
             return self.order(job.purge()).map(|()| None);
         };
         // Input that retention has deleted is no failure of recovery.
@@ -180,14 +193,15 @@ impl<'a> Runs<'a> {
         let mut found = Findings { began_unix_us, ..Findings::default() };
         self.savepoints.get_or_init(|| stage.directory.join("savepoints"));
         let is_endless = lock(&self.rehearsal).is_endless();
-        if !is_endless {
+        let runs_once = is_endless || lock(&self.rehearsal).writes_outside();
+        if !runs_once {
             say("Running the job without faults.");
             self.undisturbed(stage, Run::Reference, None)?;
         }
         say("Running the job under faults.");
         loop {
             found.failure = self.outlast(stage, &*self.start_disturbed(stage)?, is_endless)?;
-            if found.failure.is_some() || is_endless {
+            if found.failure.is_some() || runs_once {
                 return Ok(found);
             }
             if self.shape.is_paced {
