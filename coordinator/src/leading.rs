@@ -35,6 +35,7 @@ use crate::meta::MetaLog;
 use crate::named::Drivers;
 use crate::named_book::Registrar;
 use crate::pins::Pins;
+use crate::places;
 use crate::service::guarded::Guarded;
 use crate::service::inspect::Inspector;
 use crate::service::named::NamedJobs;
@@ -149,6 +150,7 @@ pub(crate) async fn lead(
     let _closes_when_dropped = closing.clone().drop_guard();
     let (meta, audit) = (Arc::clone(&context.meta), AuditLog::new(&config.data_dir));
     let access = Access::load(meta, config.admin_token.as_deref(), audit, Arc::clone(&context.clock)).await?;
+    places::settle_list(context.meta.as_ref()).await?;
     let left = launch::load_jobs(context).await?;
     context.named.load().await?;
     let access = Arc::new(access);

@@ -5,7 +5,7 @@ pub(crate) mod listing;
 
 use std::collections::BTreeSet;
 
-use weir_core::residency::{self, Destination};
+use weir_core::residency::{self, Destination, Residency};
 use weir_core::{OperatorUid, OutputTag, Problem, Settings};
 use weir_graph::call::Call;
 use weir_graph::lookup::Lookup;
@@ -14,6 +14,12 @@ use weir_graph::{JobPlan, PlannedOperator};
 use weir_operator_api::Registry;
 use weir_operator_api::places::{DataSet, Places};
 use weir_proto::v1;
+
+use crate::error::CoordinatorError;
+use crate::meta::MetaLog;
+
+/// The entry of the metadata with the list of the last leader that was given one.
+const LIST: &str = "residency";
 
 /// What an operator does with a data set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -135,4 +141,27 @@ pub(crate) fn check(plan: &JobPlan, registry: &Registry) -> Result<(), Vec<Probl
         }
     }
     if problems.is_empty() { Ok(()) } else { Err(problems) }
+}
+
+/// A new leader records its residency list for the cluster. One that was given none obeys the recorded one.
+///
+/// **Errors**: the metadata cannot be read.
+pub(crate) async fn settle_list(meta: &dyn MetaLog) -> Result<(), CoordinatorError> {
+    let kept = meta.load_entry(LIST).await?.map(|list| String::from_utf8_lossy(&list).into_owned());
+    match (residency::given(), kept) {
+        (Some(own), kept) if kept.as_deref() != Some(own.text()) => {
+            // The list holds in this term all the same, and workers refuse a later leader without any.
+            if let Err(error) = meta.keep_entry(LIST, Some(own.text().to_owned().into())).await {
+                tracing::error!(%error, "the residency list is not recorded for later leaders");
+            }
+        }
+        (None, Some(list)) => {
+            residency::enforce(Residency::of_leader(&list));
+            if residency::in_force().is_some() {
+                tracing::warn!(list, "this leader has no --residency, and obeys the list of the cluster");
+            }
+        }
+        _ => {}
+    }
+    Ok(())
 }

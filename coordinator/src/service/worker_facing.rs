@@ -184,9 +184,7 @@ impl WorkerFacing {
             session: link.session(),
             reports_taken: queue.forwarded(),
             drains_workers: true,
-            residency: weir_core::residency::in_force()
-                .map(|list| list.text().to_owned())
-                .unwrap_or_default(),
+            residency: weir_core::residency::announced(),
         }));
         (Session { link, queue, replaced }, futures::stream::iter([registered]).chain(orders))
     }

@@ -14,7 +14,9 @@ pub(crate) fn flag() -> Arg {
 
 /// Puts the list in force, if the command has one.
 pub(crate) fn enforce(matches: &ArgMatches) {
-    residency::enforce(matches.subcommand().and_then(|(_, own)| own.try_get_one(NAME).ok()?.cloned()));
+    if let Some(list) = matches.subcommand().and_then(|(_, own)| own.try_get_one(NAME).ok()?.cloned()) {
+        residency::give(list);
+    }
     if let Some(list) = residency::in_force() {
         tracing::info!(list = list.text(), "jobs may reach only what the residency list allows");
     }

@@ -1,17 +1,19 @@
 //! The endpoints and buckets that the data of a cluster may reach. [`crate::address`] protects the machines
 //! by what a name resolves to; this list judges the names themselves, and resolves none.
 //!
-//! A process has one list: a coordinator that of `--residency`, and a worker that of its leader.
+//! A process has one list: that of `--residency`, or else that of the cluster's last leader with one.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use crate::address::{host_of, is_within, network, number};
 
 /// Ends every refusal, and names its page in `docs/errors`.
 const CODE: &str = "residency";
+/// Stands for a list, and lifts the one that a cluster has. A forgotten flag must not do that.
+const UNRESTRICTED: &str = "unrestricted";
 
 /// A host and a port, in one spelling.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -233,6 +235,26 @@ impl Residency {
 }
 
 static IN_FORCE: RwLock<Option<Arc<Residency>>> = RwLock::new(None);
+static GIVEN: OnceLock<Residency> = OnceLock::new();
+
+/// Puts the list of the command line in force.
+#[doc(hidden)]
+pub fn give(list: Residency) {
+    enforce(Some(GIVEN.get_or_init(|| list).clone()));
+}
+
+/// The list of the command line.
+#[doc(hidden)]
+pub fn given() -> Option<&'static Residency> {
+    GIVEN.get()
+}
+
+/// What a leader tells its workers. It is empty only if the leader knows of no list, not even a lifted one.
+#[doc(hidden)]
+pub fn announced() -> String {
+    let list = IN_FORCE.read().unwrap_or_else(PoisonError::into_inner);
+    list.as_ref().map(|list| list.text.clone()).unwrap_or_default()
+}
 
 /// Replaces the list of this process.
 #[doc(hidden)]
@@ -242,7 +264,7 @@ pub fn enforce(list: Option<Residency>) {
 
 /// The list of this process.
 pub fn in_force() -> Option<Arc<Residency>> {
-    IN_FORCE.read().unwrap_or_else(PoisonError::into_inner).clone()
+    IN_FORCE.read().unwrap_or_else(PoisonError::into_inner).clone().filter(|list| list.text != UNRESTRICTED)
 }
 
 /// Checks a destination against the list of this process. Without one, all are allowed.

@@ -48,7 +48,9 @@ impl Site {
 
     fn restart_with(&mut self, list: &str) {
         self.cluster.layout.coordinator_arguments.retain(|flag| !flag.starts_with("--residency"));
-        self.cluster.add_coordinator_arguments(&[&format!("--residency={list}")]);
+        if !list.is_empty() {
+            self.cluster.add_coordinator_arguments(&[&format!("--residency={list}")]);
+        }
         self.cluster.restart_coordinator();
     }
 
@@ -198,4 +200,21 @@ fn location_that_a_catalog_names_is_checked_by_the_worker_and_then_at_submission
     succeed(site.cluster.client(&words));
     site.is_refusal(&site.cluster.wait_for("copy", "State      FAILED"), "s3://tables@OUTSIDE");
     site.refuses(&words, "s3://tables@OUTSIDE");
+}
+
+#[test]
+fn list_holds_under_a_leader_without_one_until_it_is_lifted() {
+    let mut site = Site::start("none");
+    let log = site.cluster.add_logging_worker(1);
+    let sink = "'connector' = 'filesystem', 'path' = 's3://far/out/', 'format' = 'csv'";
+    site.cluster.coordinators[0].kill();
+    std::fs::remove_dir_all(site.cluster.layout.coordinator(0).data).unwrap();
+    site.restart_with("");
+    until_logged(&log, "this worker takes no tasks", 1);
+    for list in ["none", ""] {
+        site.restart_with(list);
+        site.refuses(&["apply", "-f", &site.file("job.sql", &script("", sink))], "s3://far@OUTSIDE");
+    }
+    site.restart_with("unrestricted");
+    until_logged(&log, "another residency list", 1);
 }

@@ -281,6 +281,12 @@ impl<'a> Session<'a> {
                         "it leads in term {term}, and another one has led in {newest}"
                     )));
                 }
+                if registered.residency.is_empty() && residency::in_force().is_some() {
+                    let reason = "the leader does not know the cluster's residency list: start it with the \
+                                  list, or with --residency unrestricted [residency]";
+                    tracing::error!("this worker takes no tasks, because {reason}");
+                    return Err(broken(reason.to_owned()));
+                }
                 self.registered(&registered, sent_at);
                 Ok(connection)
             }
@@ -292,7 +298,7 @@ impl<'a> Session<'a> {
     fn registered(&mut self, registered: &v1::Registered, sent_at: Duration) {
         if let Some(before) = residency::in_force().filter(|list| list.text() != registered.residency) {
             let (before, now) = (before.text(), &registered.residency);
-            tracing::warn!(before, now, "this leader has another residency list, or none");
+            tracing::warn!(before, now, "this leader has another residency list");
         }
         residency::enforce(Residency::of_leader(&registered.residency));
         let is_resumed = registered.session == self.number;
