@@ -16,6 +16,7 @@ use weir_proto::v1::{self, PromotionEffect};
 
 use super::Site;
 use crate::config::seconds;
+use crate::job::last_output;
 use crate::standby_bucket::Trouble;
 
 /// A run of the other site that may have published after the copy.
@@ -62,11 +63,13 @@ pub(super) fn objections(
 ) -> Vec<String> {
     let has = |effect| outlooks.iter().any(|outlook| outlook.effect() == effect);
     let (is_unknown, may_run) = (has(PromotionEffect::Unspecified), runs.iter().any(|run| !run.has_stopped));
-    let repeats = has(PromotionEffect::Repeats) || may_run && (is_unknown || has(PromotionEffect::MayLack));
+    // A sink that does not answer may come back as a replica.
+    let may_lack = is_unknown || has(PromotionEffect::MayLack);
+    let repeats = has(PromotionEffect::Repeats) || may_run && may_lack;
     let is_unfenced = is_unknown || may_run && outlooks.iter().any(|outlook| outlook.is_unfenced);
     let consents = [
         (repeats, request.allow_duplicates, "rows may count twice", "--allow-duplicates"),
-        (has(PromotionEffect::MayLack), request.allow_missing, "rows may be missing", "--allow-missing"),
+        (may_lack, request.allow_missing, "rows may be missing", "--allow-missing"),
         (is_unfenced, request.allow_unfenced, "the other site may still write to a sink", "--allow-unfenced"),
     ];
     let lacking = consents.into_iter().filter(|(is_needed, is_given, ..)| *is_needed && !is_given);
@@ -185,6 +188,9 @@ impl Site {
         };
         let mut primary = PrimarySink::new(context, run.copied.as_ref().map(|of| output_in(of, &sink.uid)));
         primary.has_stopped = run.has_stopped;
+        if let Some(manifest) = &run.copied {
+            primary.last_output = last_output::of(manifest, &sink.uid);
+        }
         Some(shown(sink, self.ask(self.context.registry.sink(&sink.kind)?.retire(&primary, step)).await))
     }
 }

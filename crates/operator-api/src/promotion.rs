@@ -6,9 +6,9 @@
 //! Runs are retired from the newest to the oldest, because a run publishes its first cut through the markers
 //! of the run before it.
 
-use weir_core::{AttemptNumber, CheckpointId, FencingToken, SubtaskIndex};
+use weir_core::{AttemptNumber, CheckpointId, FencingToken, Incarnation, SubtaskIndex};
 
-use crate::{CommitContext, CommittedCut, OperatorError, PinnedOutput};
+use crate::{CommitContext, CommittedCut, OperatorError, PinnedOutput, Result};
 
 /// The token that retires a run. It is greater than that of any attempt.
 pub const RETIRED: FencingToken = FencingToken { term: u64::MAX, attempt: AttemptNumber(u32::MAX) };
@@ -32,6 +32,17 @@ pub enum Step {
     Fence,
 }
 
+/// When a sink last had output, up to some checkpoint. A target without its marker is a replica that lags.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LastOutput {
+    /// It has had none.
+    Never,
+    /// At this checkpoint of this run, which may be one that the job has gone on from.
+    At(Incarnation, CheckpointId),
+    /// Under a release that did not record it.
+    Unknown,
+}
+
 /// One sink of one run of the primary.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -43,13 +54,16 @@ pub struct PrimarySink {
     pub copy: Option<PinnedOutput>,
     /// Whether the run is known to have stopped at the copied checkpoint, with no row after it.
     pub has_stopped: bool,
+    /// The last output up to the copy, which the standby does not write again.
+    pub last_output: LastOutput,
 }
 
 impl PrimarySink {
     /// The sink of a run that may have gone on after the copy.
     pub fn new(context: CommitContext, copy: Option<PinnedOutput>) -> PrimarySink {
         let context = CommitContext { token: RETIRED, slot: None, ..context };
-        PrimarySink { context, copy, has_stopped: false }
+        let last_output = if copy.is_some() { LastOutput::Unknown } else { LastOutput::Never };
+        PrimarySink { context, copy, has_stopped: false, last_output }
     }
 
     /// The context for one of its slots.
@@ -62,11 +76,19 @@ impl PrimarySink {
         self.copy.as_ref().map_or(CheckpointId(0), |copy| copy.checkpoint)
     }
 
-    /// Whether the copy has published output from after the checkpoint `last`. That shows a replica that
-    /// lags, where only cuts with output move a marker.
-    pub fn has_published_after(&self, last: CheckpointId) -> bool {
-        let mut output = self.copy.iter().flat_map(|copy| &copy.committables);
-        output.any(|output| last < output.checkpoint && output.checkpoint <= self.context.published)
+    /// Whether a target may lack output from before the copy, where only cuts with output move a marker.
+    /// `reached` reads the checkpoint in the marker of a run; 0 for none.
+    ///
+    /// **Errors**: those of `reached`.
+    pub fn may_lack(&self, reached: impl Fn(Incarnation) -> Result<CheckpointId>) -> Result<bool> {
+        let own = reached(self.context.incarnation)?;
+        Ok(match self.last_output {
+            LastOutput::Never => false,
+            LastOutput::At(run, last) if run == self.context.incarnation => own < last,
+            // A run publishes nothing before all output of earlier runs.
+            LastOutput::At(run, last) => own == CheckpointId(0) && reached(run)? < last,
+            LastOutput::Unknown => own < self.context.published,
+        })
     }
 
     /// The checkpoint of a marker's cut; 0 if that is the cut which the run started from.

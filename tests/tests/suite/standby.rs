@@ -325,3 +325,27 @@ fn job_runs_through_an_outage_of_the_bucket_and_a_new_leader_catches_up() {
     west.suspend_and_copy();
     west.has_each_row_once();
 }
+
+#[test]
+fn replica_behind_the_same_address_is_refused_although_the_copy_has_no_output() {
+    let here = TempDir::new().unwrap();
+    let [east, west] = ["east", "west"].map(|name| Site::new(name, here.path()));
+    let job = format!(
+        "SET 'pipeline.name' = 'orders'; SET 'execution.checkpointing.interval' = '200 ms';
+        CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '50',
+            'fields.n.kind' = 'sequence', 'fields.n.start' = '1', 'fields.n.end' = '1000000');
+        CREATE TABLE lake (n BIGINT) WITH ('connector' = 'delta', 'table-path' = '{}/lake');
+        INSERT INTO lake SELECT n FROM numbers WHERE n = 1;",
+        here.path().display()
+    );
+    fs::write(here.path().join("orders.sql"), job).unwrap();
+    east.says("apply -f orders.sql", "Revision 1 runs");
+    let version = |number: u32| here.path().join(format!("lake/_delta_log/{number:020}.json"));
+    eventually("the row is published", || version(1).exists());
+    east.suspend_and_copy();
+    east.says("resume orders", "Revision 1 runs");
+    east.suspend_and_copy();
+    west.says("standby promote --dry-run", "has no output from after the copy");
+    (1..).map(version).take_while(|path| path.exists()).for_each(|path| fs::remove_file(path).unwrap());
+    west.refuses("standby promote --yes", "--allow-missing accepts");
+}

@@ -20,6 +20,7 @@ use weir_checkpoint::{
 use weir_core::error::report;
 use weir_core::planted::{self, planted};
 use weir_core::{CheckpointId, ErrorDomain, WorkerId};
+use weir_graph::plan::PlannedRole;
 use weir_proto::v1::{self, JobEvent};
 
 use super::Master;
@@ -29,6 +30,7 @@ use crate::checkpoint::pending::{PendingCheckpoint, PendingStep, TaskAnswer};
 use crate::checkpoint::trigger::{DueCheckpoint, may_overtake};
 use crate::job::background::{BackgroundResult, Continuation};
 use crate::job::checkpointing::CheckpointPhase;
+use crate::job::last_output;
 use crate::job::lifecycle::{Event, Stage};
 use crate::job::orders::{CheckpointRequest, TakenCheckpoint};
 use crate::job::state::TaskKey;
@@ -219,6 +221,13 @@ impl Master {
         }
     }
 
+    fn with_last_output(&self, mut manifest: Manifest) -> Manifest {
+        for sink in self.job.plan.operators_in(PlannedRole::Sink) {
+            last_output::note(&mut manifest, self.restore.manifest(), &sink.uid);
+        }
+        manifest
+    }
+
     /// All tasks have answered: writes the manifest.
     fn store_manifest(&mut self, answers: BTreeMap<TaskKey, TaskAnswer>) {
         let Some(current) = self.checkpointing.current() else { return };
@@ -226,7 +235,7 @@ impl Master {
             if current.savepoint.is_some() { CheckpointKind::Savepoint } else { CheckpointKind::Checkpoint };
         let (checkpoint, heading) = (current.id, self.heading(current.id, kind));
         let manifest = match manifest(heading, &self.job.plan, answers, Some(self.discovery.splits())) {
-            Ok(manifest) => Arc::new(manifest),
+            Ok(manifest) => Arc::new(self.with_last_output(manifest)),
             Err(failure) => return self.checkpoint_failed(failure),
         };
         if self.fail_if_regressed(&manifest) {
@@ -505,7 +514,8 @@ impl Master {
         let finals = self.attempt.finals().iter();
         let finals = finals.map(|(task, state)| (*task, TaskAnswer { state: state.clone(), is_final: true }));
         let heading = self.heading(self.checkpointing.next_id(), CheckpointKind::Checkpoint);
-        let end = manifest(heading, &self.job.plan, finals.collect(), None);
+        let end =
+            manifest(heading, &self.job.plan, finals.collect(), None).map(|end| self.with_last_output(end));
         let encoded = end.map_err(|failure| failure.sentence()).and_then(|end| {
             let bytes = end.encode().map_err(|error| report(&error))?;
             Ok((committables(&end).is_empty(), bytes))

@@ -198,7 +198,7 @@ impl Cursor {
     }
 
     /// Checks that the log is still the one that led to the position.
-    fn check_history(&self) -> Result<()> {
+    pub fn check_history(&self) -> Result<()> {
         let seen = self.position.seen;
         let found = seen.map(|seen| Seen::read(&self.store, seen.version)).transpose()?.flatten();
         if found.is_some() && found == seen {

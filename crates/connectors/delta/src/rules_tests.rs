@@ -1,8 +1,9 @@
 //! The rules of all connectors, for `delta_sink` and `delta_source`.
 
 use serde_json::{Value as Json, json};
-use weir_core::ChangeKind;
-use weir_operator_api::promotion::Effect;
+use weir_core::{ChangeKind, OperatorUid};
+use weir_operator_api::SourceFactory;
+use weir_operator_api::promotion::{Effect, OnMirror};
 use weir_testkit::rules::{
     EqualKeys, FaultySetup, History, Migration, Outcome, RefusedUpdate, SinkCheck, SourceCheck, Values,
     updating,
@@ -196,4 +197,35 @@ async fn promotion_retires_the_primary() {
     SinkCheck::new(&replica.sink(), replica.settings.clone(), schema("n INT"), async || replica.rows())
         .promotion_on_replica("1", async || std::fs::remove_file(last).expect("removes"))
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_notices_a_replica_behind_an_idle_copy() {
+    for (is_upgraded, lacks_version) in [(false, true), (true, true), (false, false)] {
+        let table = Table::new();
+        let set_back = async |()| {
+            let commit = table.path().join(commit_path(2));
+            let text = std::fs::read_to_string(&commit).expect("reads");
+            let added = |line| {
+                Some(table.path().join(serde_json::from_str::<Json>(line).ok()?["add"]["path"].as_str()?))
+            };
+            let file = text.lines().find_map(added).expect("it adds a file");
+            std::fs::remove_file(if lacks_version { commit } else { file }).expect("removes");
+        };
+        SinkCheck::new(&table.sink(), table.settings.clone(), schema("n INT"), async || table.rows())
+            .promotion_of_idle_copy((["1", "2"], is_upgraded), async || (), set_back)
+            .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_refuses_a_source_that_lags() {
+    let (table, source, uid) = (Table::new(), DeltaSource::default(), OperatorUid("in".into()));
+    table.job(1, &schema("n BIGINT")).await.commit("1").await;
+    let settings = following(&table).settings;
+    let mut splits = source.enumerate(&uid, &settings, 1).await.expect("lists");
+    let mut ask = async || source.resume_at_standby(&uid, &settings, &mut splits, OnMirror::Refuse).await;
+    assert_eq!(ask().await.expect("it has the version").effect, Effect::Exact);
+    std::fs::remove_file(table.path().join(commit_path(1))).expect("removes");
+    assert_eq!(ask().await.expect_err("it lags").code, crate::error::VERSION_LOST);
 }

@@ -10,14 +10,16 @@ use tokio::task::JoinHandle;
 use weir_core::{Batch, Clock, OperatorUid, Settings, SplitIndex, Value};
 use weir_operator_api::connector::SourceProperties;
 use weir_operator_api::places::{DataSet, Places};
+use weir_operator_api::promotion::{Effect, OnMirror, Outlook};
 use weir_operator_api::rehearsal::RehearsalInput;
 use weir_operator_api::{
-    ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition, SplitStart, Stall,
+    MemoryBudget, ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
+    SplitStart, Stall,
 };
 use weir_s3::S3Environment;
 
 use crate::cursor::{Cursor, Found, Position, Seen, Share, stored_columns};
-use crate::error::{finished, restore, save};
+use crate::error::{VERSION_LOST, finished, restore, save};
 use crate::settings::{SourceSettings, Start};
 use crate::store::Store;
 use crate::version::Version;
@@ -122,6 +124,32 @@ impl SourceFactory for DeltaSource {
         Ok(())
     }
 
+    async fn resume_at_standby(
+        &self,
+        _uid: &OperatorUid,
+        settings: &BTreeMap<String, Value>,
+        splits: &mut [Split],
+        _on_mirror: OnMirror,
+    ) -> Result<Outlook> {
+        let (settings, environment) = (SourceSettings::of(settings)?, self.environment.clone());
+        let splits = splits.to_vec();
+        finished(weir_blocking::spawn(move || {
+            let store = Store::open(&settings.location, environment.as_ref())?;
+            for split in &splits {
+                let memory = MemoryBudget::unlimited().buffer();
+                let cursor = Cursor::new(Arc::clone(&store), place_of(split)?, (&settings, 1), memory);
+                cursor.check_history().map_err(|mut error| {
+                    if error.code == VERSION_LOST {
+                        error.message += "; if the table is a replica, wait until it has caught up";
+                    }
+                    error
+                })?;
+            }
+            Ok(Outlook::new(Effect::Exact, "the table has the version that the copy has read"))
+        }))
+        .await
+    }
+
     async fn rehearsal_input(
         &self,
         uid: &OperatorUid,
@@ -138,8 +166,7 @@ impl SourceFactory for DeltaSource {
             finished(weir_blocking::spawn(move || Store::open(&location, environment.as_ref()))).await?;
         let (mut waiting, mut splits) = (VecDeque::new(), Vec::new());
         for split in &context.splits {
-            let share: Share = restore(&split.description)?;
-            let position = split.position.as_ref().map_or(Ok(share.start), restore)?;
+            let (share, position) = place_of(split)?;
             let rows = (&settings, context.batch_rows.max(1));
             waiting.push_back(Cursor::new(
                 Arc::clone(&store),
@@ -163,6 +190,12 @@ impl SourceFactory for DeltaSource {
         reader.hold_watermark();
         Ok(Box::new(reader))
     }
+}
+
+fn place_of(split: &Split) -> Result<(Share, Position)> {
+    let share: Share = restore(&split.description)?;
+    let position = split.position.as_ref().map_or(Ok(share.start), restore)?;
+    Ok((share, position))
 }
 
 /// Reads its splits one after the other.

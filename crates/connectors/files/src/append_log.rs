@@ -132,7 +132,20 @@ impl AppendLog {
             let owner = read_owner(&path)?.ok_or_else(|| marker_lost(&path, "it does not exist"))?;
             let (published, marker) =
                 newest_of(&path, owner.incarnation)?.unwrap_or((CheckpointId(0), owner.before));
-            if owner.incarnation == incarnation && published < primary.context.published {
+            let is_behind = match owner.incarnation == incarnation {
+                true => published < primary.context.published,
+                // A later run, which found the output of this one, or in a replica an earlier run.
+                false => {
+                    let cuts = || marker.cut.iter().chain(&owner.before.cut);
+                    let reached = |run| cuts().find(|cut| cut.incarnation == run).map(|cut| cut.checkpoint);
+                    reached(incarnation).is_none()
+                        && primary.may_lack(|run| Ok(reached(run).unwrap_or_default()))?
+                }
+            };
+            // A marker can arrive before the lines that it counts.
+            let has_lines = File::open(&path)
+                .map_or(Ok(marker.length == 0), |file| has_published(&file, &marker, &path))?;
+            if is_behind || !has_lines {
                 return Ok(primary.behind(&target));
             }
             let last = primary.checkpoint_of(marker.cut).max(primary.checkpoint_of(owner.before.cut));

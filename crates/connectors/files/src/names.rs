@@ -122,6 +122,13 @@ pub fn read_upload(mark: &str, name: &str) -> Option<PartId> {
     read_numbers(name.strip_prefix(PART)?.strip_prefix(mark)?.strip_prefix('-')?)
 }
 
+/// The visible name of a part without the last digit of its number, by which one listing finds ten.
+pub fn beginning_of_ten(mark: &str, PartId { token, subtask, number }: PartId) -> String {
+    let mut name = format!("{PART}{mark}-{subtask}-{}-{}-{number}", token.term, token.attempt);
+    name.pop();
+    name
+}
+
 /// Whether a text is the mark of some job and sink.
 pub fn is_mark(text: &str) -> bool {
     let is_hex =

@@ -3,14 +3,14 @@
 //! No rename compares first. So a promotion writes a note, and *then* removes the hidden parts from after
 //! the copy. A publisher has its parts, and *then* looks for the note: it finds that, or has nothing to show.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use weir_operator_api::Result;
 use weir_operator_api::promotion::{Effect, Outlook, PrimarySink, Step, retired};
 
-use crate::bucket::{BucketAccess, is_hidden};
-use crate::commit::FileCommit;
-use crate::names::{HiddenFileKind, mark_of, read_hidden, read_upload};
+use crate::bucket::BucketAccess;
+use crate::names::{HiddenFileKind, beginning_of_ten, mark_of, read_hidden, read_upload};
 use crate::part::sink_io;
 use crate::pins;
 use crate::sink_settings::SinkSettings;
@@ -19,6 +19,8 @@ use crate::storage::{OutputStorage, OutputStorages};
 
 /// The content of a note. Only its name counts.
 pub const NOTE: &str = "A standby site has taken this output over.\n";
+/// So many of each subtask's newest parts are looked for. Older ones may have expired.
+const PARTS_CHECKED: usize = 16;
 
 /// See [`weir_operator_api::SinkFactory::retire`].
 pub fn retire(
@@ -49,8 +51,18 @@ pub fn retire(
     let read =
         |name: &String| read_hidden(&mark, name).or(read_upload(&mark, name).map(HiddenFileKind::Part));
     let begun = pins::read_names(&storage, &directory.join(pins::publishing_name(&mark)))?;
-    let had_parts = states.iter().any(|state| state.covered.has_parts());
-    if had_parts && begun.is_none() && !has_trace(settings, primary, (&storage, &directory))? {
+    let is_behind = match FileSinkState::last_written(&states) {
+        // The restored job checks each part of a single file.
+        Some(last) if settings.is_single_file => {
+            let is_own = |name: &String| read_hidden(&mark, name).is_some();
+            last.mark == mark
+                && begun.is_none()
+                && !storage.hidden_files(&directory)?.iter().any(|file| is_own(&file.name))
+        }
+        Some(last) => lacks_parts(&last, &storage, &directory)?,
+        None => false,
+    };
+    if is_behind {
         return Ok(primary.behind(&target));
     }
     let (effect, what) = match begun.map(|names| names.iter().filter_map(read).any(is_later)) {
@@ -63,36 +75,33 @@ pub fn retire(
     Ok(Outlook::new(effect, format!("{target} {what}")))
 }
 
-/// Whether a directory without the run's record has its parts, as far as the copy tells where they are.
-/// Another bucket or an empty mount point has none, but so has a directory whose reader takes them.
-fn has_trace(
-    settings: &SinkSettings,
-    primary: &PrimarySink,
-    (storage, directory): (&OutputStorage, &Path),
-) -> Result<bool> {
-    let Some(copy) = &primary.copy else { return Ok(true) };
-    for output in &copy.committables {
-        let commit = FileCommit::of_value(&output.description)?;
-        // The copy has the primary's paths.
-        let name =
-            commit.part_to_show().and_then(|(hidden, shown)| shown.strip_prefix(hidden.parent()?).ok());
-        if let Some(name) = name
-            && storage.size(&directory.join(name))?.is_none()
-        {
-            return Ok(false);
+/// Whether one of the newest parts is not shown. The record of a publication proves nothing, since it comes
+/// before its parts. So a directory whose reader takes the parts cannot be told from a replica that lags.
+fn lacks_parts(written: &FileSinkState, storage: &OutputStorage, directory: &Path) -> Result<bool> {
+    let (mark, mut missing) = (&written.mark, written.covered.newest(PARTS_CHECKED));
+    let beginnings = BTreeSet::from_iter(missing.iter().map(|part| beginning_of_ten(mark, *part)));
+    let mut found = |name: &str| _ = read_upload(mark, name).map(|part| missing.remove(&part));
+    match storage {
+        OutputStorage::Bucket(bucket) => {
+            for beginning in beginnings {
+                bucket.objects_in(directory, &beginning)?.iter().for_each(|(name, _)| found(name));
+            }
+        }
+        OutputStorage::Disk => {
+            let mut left = vec![directory.to_owned()];
+            while let Some(next) = left.pop() {
+                for entry in next.read_dir().map_err(|error| sink_io("list", &next, error))?.flatten() {
+                    match entry.file_name().to_string_lossy() {
+                        partition if partition.contains('=') && entry.path().is_dir() => {
+                            left.push(entry.path())
+                        }
+                        name => found(&name),
+                    }
+                }
+            }
         }
     }
-    let mark = mark_of(copy.job, &copy.sink);
-    Ok(match storage {
-        _ if settings.is_single_file => {
-            storage.hidden_files(directory)?.iter().any(|file| read_hidden(&mark, &file.name).is_some())
-        }
-        OutputStorage::Bucket(bucket) => !bucket.objects_in(directory, &format!("part-{mark}"))?.is_empty(),
-        OutputStorage::Disk => {
-            let entries = directory.read_dir().map_err(|error| sink_io("list", directory, error))?;
-            entries.flatten().any(|entry| !is_hidden(&entry.path()))
-        }
-    })
+    Ok(!missing.is_empty())
 }
 
 /// **Errors**: the job of this mark is retired; `sink-io`.

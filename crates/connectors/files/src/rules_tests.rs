@@ -187,3 +187,39 @@ fn promotion_retires_the_primary_in_a_bucket(store: &crate::bucket_kit::Store) {
     let check = SinkCheck::new(&factory, map, weir_testkit::schema("line STRING"), read);
     run(check.promotion(["a", "b", "c", "d"], Effect::Exact, &["a", "b", "d"]));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_notices_a_replica_behind_an_idle_copy() {
+    let sinks: [(&dyn SinkFactory, &str); 2] = [(&FileSink::new(), ""), (&AppendSink, "a.json")];
+    for ((factory, name), is_upgraded) in sinks.into_iter().flat_map(|sink| [(sink, false), (sink, true)]) {
+        let top = tempdir().expect("a directory");
+        let (out, replica) = (top.path().join("out"), top.path().join("replica"));
+        fs::create_dir(&out).expect("creates");
+        let remember = async || copy_tree(&out, &replica);
+        let set_back =
+            async |()| fs::remove_dir_all(&out).and_then(|()| fs::rename(&replica, &out)).expect("swaps");
+        sink(factory, &out.join(name), &out)
+            .promotion_of_idle_copy((["1", "2"], is_upgraded), remember, set_back)
+            .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_notices_a_marker_that_came_before_its_lines() {
+    let top = tempdir().expect("a directory");
+    let path = top.path().join("a.json");
+    sink(&AppendSink, &path, top.path())
+        .promotion_on_replica("1", async || fs::write(&path, "").expect("empties"))
+        .await;
+}
+
+fn copy_tree(from: &Path, to: &Path) {
+    if from.is_file() {
+        fs::copy(from, to).expect("copies");
+        return;
+    }
+    fs::create_dir(to).expect("creates");
+    for entry in fs::read_dir(from).expect("lists").flatten() {
+        copy_tree(&entry.path(), &to.join(entry.file_name()));
+    }
+}

@@ -4,7 +4,7 @@
 //! A hidden part that no checkpoint covers is a leftover of an attempt that died. The next attempt writes its
 //! rows again, so the part is removed. A covered part may still have to be published and is kept.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use weir_core::{AttemptNumber, FencingToken, SubtaskIndex, Value};
@@ -31,6 +31,17 @@ impl CoveredParts {
     /// Whether there is any.
     pub(crate) fn has_parts(&self) -> bool {
         self.0.values().any(|limit| *limit > 0)
+    }
+
+    /// The last parts of each subtask, at most `count` of them.
+    pub(crate) fn newest(&self, count: usize) -> BTreeSet<PartId> {
+        let mut newest = BTreeMap::<_, Vec<_>>::new();
+        for (&(token, subtask), limit) in self.0.iter().rev() {
+            let own = newest.entry(subtask).or_default();
+            let numbers = (0..*limit).rev().take(count - own.len());
+            own.extend(numbers.map(|number| PartId { token, subtask, number }));
+        }
+        newest.into_values().flatten().collect()
     }
 
     /// Whether a part is among them.
@@ -112,6 +123,8 @@ pub struct FileSinkState {
     pub kind: Option<String>,
     /// The parts that the checkpoint covers, of this attempt and earlier ones.
     pub covered: CoveredParts,
+    /// What [`FileSinkState::last_written`] found at the restore, if an earlier job wrote that here.
+    pub earlier: Option<Box<FileSinkState>>,
     /// The parts of a single file, in order.
     pub parts: Vec<FilePart>,
     /// The input has ended, everything was prepared, and no more rows can follow.
@@ -138,6 +151,7 @@ impl FileSinkState {
         ];
         let directory = self.directory.as_ref().and_then(|directory| directory.to_str());
         value.extend(directory.map(|directory| ("directory", directory.into())));
+        value.extend(self.earlier.as_ref().map(|earlier| ("earlier", earlier.to_value())));
         value.extend(self.kind.as_deref().map(|kind| ("kind", kind.into())));
         Value::Map(value.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
     }
@@ -150,6 +164,10 @@ impl FileSinkState {
     pub fn of_restored(own: FileSinkState, restored: &[SinkState]) -> Result<FileSinkState> {
         let values: Vec<&Value> = restored.iter().flat_map(|state| &state.values).collect();
         let mut saved = FileSinkState { is_finished: !values.is_empty(), ..own };
+        let all = values.iter().filter_map(|value| FileSinkState::of_value(value));
+        let last =
+            FileSinkState::last_written(&Vec::from_iter(all.filter(|of| of.directory == saved.directory)));
+        saved.earlier = last.filter(|last| last.mark != saved.mark).map(Box::new);
         for value in values {
             let one = FileSinkState::of_value(value)
                 .ok_or_else(|| OperatorError::internal(format!("not the state of a file sink: {value}")))?;
@@ -174,6 +192,18 @@ impl FileSinkState {
         }
         saved.covered.forget_old();
         Ok(saved)
+    }
+
+    /// The mark and the covered parts of the last job that had any. A promotion looks for them.
+    pub(crate) fn last_written(states: &[FileSinkState]) -> Option<FileSinkState> {
+        let Some(first) = states.iter().find(|state| state.covered.has_parts()) else {
+            return states.iter().find_map(|state| state.earlier.as_deref().cloned());
+        };
+        let mut last = FileSinkState { mark: first.mark.clone(), ..FileSinkState::default() };
+        for ((token, subtask), limit) in states.iter().flat_map(|state| &state.covered.0) {
+            last.covered.cover(*token, *subtask, *limit);
+        }
+        Some(last)
     }
 
     /// Checks that the parts can be joined with new ones.
@@ -208,6 +238,7 @@ impl FileSinkState {
         let text = |name: &str| map.get(name).and_then(Value::as_text);
         let (directory, kind) = (text("directory").map(PathBuf::from), text("kind").map(str::to_owned));
         let mut saved = FileSinkState { mark, directory, kind, is_finished, ..FileSinkState::default() };
+        saved.earlier = map.get("earlier").and_then(FileSinkState::of_value).map(Box::new);
         for item in list("covered")? {
             let fields = item.as_map()?;
             let number = |name: &str| match fields.get(name) {
@@ -251,8 +282,6 @@ pub fn parts_to_merge(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
     fn token(term: u64, attempt: u32) -> FencingToken {

@@ -379,6 +379,10 @@ impl FileSinkWriter {
         self.part = None;
         self.buffer.clear();
         let Some(open) = self.open.take() else { return Ok(()) };
+        // A promotion would miss a part that is covered and never shown.
+        if !self.settings.is_single_file {
+            self.next_number = open.number;
+        }
         let (path, storage) = (self.path_of(open), self.storage.clone());
         blocking(move || storage.remove(&path)).await
     }

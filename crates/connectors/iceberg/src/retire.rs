@@ -27,13 +27,12 @@ pub async fn retire(
     for _ in 0..=TRIES_MAX {
         let Some(table) = catalog.load().await?.map(Arc::new) else { return Ok(primary.absent(&target)) };
         if step == Step::Preview || table.property(&key(context)).is_some() {
-            let cut = CommittedCut {
-                incarnation: context.incarnation,
-                attempt: RETIRED,
-                checkpoint: primary.copied(),
+            let reached = |incarnation| {
+                let cut = CommittedCut { incarnation, attempt: RETIRED, checkpoint: primary.copied() };
+                Ok(CheckpointId(Marker::of(&table, context, &cut)?.last_checkpoint()))
             };
-            let last = CheckpointId(Marker::of(&table, context, &cut)?.last_checkpoint());
-            return Ok(match primary.has_published_after(last) {
+            let last = reached(context.incarnation)?;
+            return Ok(match primary.may_lack(reached)? {
                 true => primary.behind(&target),
                 false => primary.published_until(last, &target),
             });

@@ -109,3 +109,16 @@ async fn promotion_retires_the_primary() {
 print(sorted(t.scan().to_arrow()['n'].to_pylist()), len(t.history()))";
     assert_eq!(crate::test_table::pyiceberg(&catalog, &json!({}), program), "[1, 2, 4] 5");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_notices_a_replica_behind_an_idle_copy() {
+    for is_upgraded in [false, true] {
+        let (_catalog, table, sink) = start();
+        let remember = async || json!(table.load().await.metadata.properties());
+        SinkCheck::new(&sink, table.settings.clone(), schema(N), async || table.rows(N).await)
+            .promotion_of_idle_copy((["1", "2"], is_upgraded), remember, async |seen| {
+                table.set_properties(seen).await
+            })
+            .await;
+    }
+}

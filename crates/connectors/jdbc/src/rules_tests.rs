@@ -213,3 +213,20 @@ async fn promotion_retires_the_primary() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_notices_a_replica_behind_an_idle_copy() {
+    let factory = JdbcSink::default();
+    on_both(async |database| {
+        database.sql("CREATE TABLE t (k INT PRIMARY KEY)");
+        let remember = async || drop(database.sql("CREATE TABLE seen AS SELECT * FROM weir_commits"));
+        let set_back = async |()| {
+            database.sql("DELETE FROM weir_commits");
+            database.sql("INSERT INTO weir_commits SELECT * FROM seen");
+        };
+        sink(&factory, database, "k INT", &[])
+            .promotion_of_idle_copy((["+I 1", "+I 2"], false), remember, set_back)
+            .await;
+    })
+    .await;
+}

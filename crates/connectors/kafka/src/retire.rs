@@ -8,7 +8,7 @@ use rdkafka::consumer::Consumer;
 use rdkafka::error::KafkaError;
 use weir_core::{CheckpointId, RetryHint, SubtaskIndex};
 use weir_operator_api::Result;
-use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
+use weir_operator_api::promotion::{Effect, LastOutput, Outlook, PrimarySink, Step};
 
 use crate::client::failed;
 use crate::marker::Marker;
@@ -48,8 +48,16 @@ pub async fn retire(primary: &PrimarySink, step: Step) -> Result<Outlook> {
         markers = stream::iter(fences).buffered(SLOTS_AT_ONCE).map_ok(Some).try_collect().await?;
     }
     let markers = Vec::from_iter(markers.into_iter().map(Option::unwrap_or_default));
-    if markers.iter().any(|marker| marker.checkpoint < primary.context.published && !marker.is_idle()) {
-        return Ok(primary.behind(&target));
+    for marker in markers.iter().filter(|marker| marker.checkpoint < primary.context.published) {
+        // A late request can bring back an idle marker, but none from before the last output.
+        if !marker.is_idle() || primary.may_lack(|_| Ok(marker.checkpoint))? {
+            return Ok(primary.behind(&target));
+        }
+    }
+    if primary.last_output != LastOutput::Never && markers.iter().any(|marker| marker.topic_id.is_none()) {
+        let text =
+            format!("{target} has no id at these brokers, so it cannot be told from a mirror that lags");
+        return Ok(Outlook::new(Effect::MayLack, text));
     }
     let last = markers.iter().map(|marker| primary.checkpoint_of(marker.cut)).max();
     Ok(primary.published_until(last.unwrap_or_default(), &target))

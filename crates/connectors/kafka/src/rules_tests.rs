@@ -201,3 +201,12 @@ async fn promotion_retires_the_primary() {
     };
     check().promotion_on_replica("1", mirror).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_notices_a_replica_behind_an_idle_copy() {
+    let (broker, group) = (with_topic(KafkaBroker::start()).await, format!("weir-{:032x}-out-0", 0xdb00));
+    let set_back = async |(offset, text): (_, String)| broker.set_group_offset(&group, "t", (offset, &text));
+    sink(&broker, weir_testkit::schema("n INT"), &[], 1)
+        .promotion_of_idle_copy((["1", "2"], false), async || broker.group_offset(&group, "t"), set_back)
+        .await;
+}

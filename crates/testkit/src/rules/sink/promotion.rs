@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use weir_core::{CheckpointId, JobId};
-use weir_operator_api::promotion::{Effect, Outlook, PrimarySink, Step};
+use weir_operator_api::promotion::{Effect, LastOutput, Outlook, PrimarySink, Step};
 use weir_operator_api::{Committable, CommittedCut, PinnedOutput, Result, SinkCut};
 
 use super::{Job, SinkCheck, read_changes};
@@ -62,6 +62,39 @@ impl<Read: AsyncFn() -> Vec<String>> SinkCheck<'_, Read> {
             assert_eq!(job.retire(&primary, step).await.effect, Effect::MayLack, "{step:?}");
         }
     }
+
+    /// The copy has no output, and `set_back` takes the target to what `remember` saw between the two rows.
+    /// With `is_upgraded`, the copy is of a later run.
+    pub async fn promotion_of_idle_copy<Seen>(
+        self,
+        (rows, is_upgraded): ([&str; 2], bool),
+        remember: impl AsyncFnOnce() -> Seen,
+        set_back: impl AsyncFnOnce(Seen),
+    ) {
+        let mut job = self.job;
+        job.run_to_copy(rows[0]).await;
+        job.copy_next(LastOutput::Unknown).await;
+        let seen = remember().await;
+        job.commit_next(rows[1]).await.expect("publishes");
+        let last = LastOutput::At(job.incarnation(), CheckpointId(job.published));
+        if is_upgraded {
+            let published = job.published;
+            job = job.successor(1);
+            job.start().await.expect("the upgrade starts");
+            let cut = CommittedCut {
+                checkpoint: CheckpointId(published),
+                ..job.prepare(job.next_cut()).await.expect("cuts").0
+            };
+            job.publish(cut, &[]).await.expect("publishes");
+        }
+        let (_, primary) = job.copy_next(last).await;
+        let whole = job.retire(&primary, Step::Preview).await;
+        assert!(whole.effect < Effect::MayLack, "{whole:?}");
+        set_back(seen).await;
+        for step in [Step::Preview, Step::Fence, Step::Fence] {
+            assert_eq!(job.retire(&primary, step).await.effect, Effect::MayLack, "{step:?}");
+        }
+    }
 }
 
 impl Job<'_> {
@@ -93,12 +126,19 @@ impl Job<'_> {
     /// Starts the job, and copies its first checkpoint once that is published.
     async fn run_to_copy(&mut self, rows: &str) -> (CommittedCut, PrimarySink) {
         self.submit().await.expect("the primary starts");
-        let (cut, committables) = self.checkpoint(rows).await.expect("writes");
+        self.write(&read_changes(&self.input, rows)).await.expect("writes");
+        self.copy_next(LastOutput::At(self.incarnation(), CheckpointId(1))).await
+    }
+
+    async fn copy_next(&mut self, last_output: LastOutput) -> (CommittedCut, PrimarySink) {
+        let (cut, committables) = self.prepare(self.next_cut()).await.expect("cuts");
         self.publish(cut, &committables).await.expect("publishes");
         let context = self.commit_context(None);
         let (sink, states) = (context.sink.clone(), self.states.clone());
         let copy = PinnedOutput { job: self.id, sink, checkpoint: cut.checkpoint, committables, states };
-        (cut, PrimarySink::new(context, Some(copy)))
+        let mut primary = PrimarySink::new(context, Some(copy));
+        primary.last_output = last_output;
+        (cut, primary)
     }
 
     async fn retire(&self, primary: &PrimarySink, step: Step) -> Outlook {
