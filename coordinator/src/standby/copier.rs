@@ -67,6 +67,11 @@ pub(super) async fn run(site: &Site, books: &Books) {
 
 async fn round<'s>(site: &'s Site, book: &Arc<Book>, kept: &mut Option<Copier<'s>>) -> Result<(), Trouble> {
     let now = site.context.clock.monotonic();
+    site.note(&book.name, |progress| {
+        if std::mem::take(&mut progress.has_vanished) {
+            *kept = None;
+        }
+    });
     let known = kept.take().filter(|of| Arc::ptr_eq(&of.book, book) && now < of.listed_at + LISTING_INTERVAL);
     if book.has_moved() || book.desired() == Desired::Purged {
         return if book.may_have_copy() && book.run.is_none() { site.release(book).await } else { Ok(()) };

@@ -22,6 +22,7 @@ use crate::standby_bucket::{Claim, JobCopy, RevisionFile, Trouble};
 
 const NO_COPY: &str =
     "its first copy is not complete, so only `weir apply` under another name can start it here";
+const UNUSABLE: &str = "this site cannot use the standby bucket, whose credentials are WEIR_STANDBY_AWS_*";
 const UNFINISHED: &str = "the other site has lost the job, which runs nowhere until a promotion succeeds";
 
 struct Promotion<'p> {
@@ -78,6 +79,10 @@ impl Promotion<'_> {
         self.check_name()?;
         let (copy, arrival) = self.examine(Step::Preview).await?;
         arrival.job.store.check().await?;
+        // Until its claim a standby only reads the bucket, so nothing else shows that it may not write.
+        if self.request.dry_run && self.request.verify {
+            bucket.check().await.map_err(|why| Trouble(format!("{UNUSABLE}: {why}")))?;
+        }
         if self.request.dry_run || !self.answer.problems.is_empty() {
             return Ok(());
         }

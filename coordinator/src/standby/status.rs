@@ -23,6 +23,8 @@ pub(super) struct Progress {
     pub(super) outage: Option<String>,
     /// Another site had the name before the first run here.
     pub(super) is_held_elsewhere: bool,
+    /// The bucket was seen without the job, which the copier of one at rest would not notice for minutes.
+    pub(super) has_vanished: bool,
 }
 
 /// A copy with the figures of its manifest.
@@ -135,7 +137,9 @@ impl Site {
         };
         let mut copies = Vec::new();
         for book in self.context.named.books().iter().filter(|book| !self.is_elsewhere(book)) {
-            names.remove(&book.name);
+            if !names.remove(&book.name) && failure.is_empty() {
+                self.note(&book.name, |progress| progress.has_vanished |= progress.copied.take().is_some());
+            }
             copies.push(self.own_status(book));
         }
         let reads = Vec::from_iter(names.into_iter().map(|name| self.foreign_status(name)));

@@ -349,3 +349,20 @@ fn replica_behind_the_same_address_is_refused_although_the_copy_has_no_output() 
     (1..).map(version).take_while(|path| path.exists()).for_each(|path| fs::remove_file(path).unwrap());
     west.refuses("standby promote --yes", "--allow-missing accepts");
 }
+
+#[test]
+fn status_notices_an_emptied_bucket_and_a_dry_run_one_that_takes_no_writes() {
+    let here = TempDir::new().unwrap();
+    let [east, west] = ["east", "west"].map(|name| Site::new(name, here.path()));
+    east.says("apply -f orders.yaml", "Revision 1 runs");
+    east.suspend_and_copy();
+    fs::rename(here.path().join("copies"), here.path().join("lost")).unwrap();
+    east.says("standby status --wait 30s", "not running");
+    west.says("standby promote --dry-run", "stays suspended");
+
+    // Permissions would not stop root.
+    let probes = here.path().join("copies/probe");
+    drop(fs::remove_dir(&probes));
+    fs::write(probes, "").unwrap();
+    west.refuses("standby promote --dry-run", "cannot use the standby bucket");
+}
