@@ -13,6 +13,7 @@ use crate::state_change::{follow_feeders, is_from_feeder, requested_ttls};
 use crate::submitted::SubmittedJob;
 
 mod chain;
+mod detached;
 mod keyed_time;
 mod physical;
 mod provenance;

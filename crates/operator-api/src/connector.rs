@@ -191,8 +191,8 @@ pub trait SourceFactory: Send + Sync {
         Ok(RehearsalInput { settings: settings.clone(), splits, reading: Reading::Open, note: None })
     }
 
-    /// For a source of one subtask: whether it [holds the watermark](crate::source::Stall::hold_watermark),
-    /// which must then run in its task. Pure.
+    /// Whether it [holds the watermark](crate::source::Stall::hold_watermark), which must then run in its
+    /// task. Pure.
     fn holds_watermark(&self, _settings: &Settings<'_>) -> bool {
         false
     }

@@ -82,6 +82,24 @@ fn follower_in_a_parallel_job_makes_no_row_of_a_version_late() {
                  GROUP BY window_start, window_end LIMIT 1";
     let said = succeed(command(&["sql", "-p", "2", "-e", &(table(", 'mode' = 'streaming'") + first)]));
     assert!(said.contains("counted 80000"), "{said}");
+
+    // Behind an exchange the rows are late, and the job must not drop them.
+    let detached = r#"
+name: detached
+parameters: {directory: null}
+operators:
+  - {uid: t, kind: delta_source, parallelism: 1, table_path: "${directory}/t", schema: [ts TIMESTAMP(3)]}
+  - {uid: times, kind: watermark, input: t, parallelism: 2, column: ts, max_out_of_orderness: 0 s}
+  - {uid: counts, kind: window, input: times, window: {type: tumble, size: 1 min},
+     aggregates: [count(*) AS n]}
+  - {uid: out, kind: file_sink, input: counts, path: "${directory}/out", format: csv}
+"#;
+    let file = directory.path().join("job.yaml");
+    std::fs::write(&file, detached).expect("writes");
+    let cluster = Cluster::with(1, 2, ClusterOptions::patient());
+    let parameter = format!("-Ddirectory={}", directory.path().display());
+    let said = fail(cluster.client(&["run", "-p", "2", &parameter, &file.display().to_string()]));
+    assert!(said.contains("'counts' would drop rows as late"), "{said}");
 }
 
 #[test]

@@ -29,6 +29,7 @@ use weir_state::{MemoryBudget, StateStores};
 
 use super::chain::{Chain, NodeBody};
 use super::counters::TaskCounters;
+use super::detached_watermark;
 use super::last_deliveries::LastDeliveries;
 use super::native::{NativeRestore, RestoreRecord};
 use super::ranges;
@@ -475,6 +476,8 @@ impl TaskParts {
         runner.chain.set_job(&self.plan.name, self.job);
         runner.chain.set_tap(self.environment.taps.open(self.job, Arc::clone(&self.plan), self.key));
         runner.chain.treat_bad(self.plan.options.letters, self.checkpointing.and_then(|of| of.letters()));
+        let registry = &self.environment.registry;
+        runner.chain.refuse_late(detached_watermark::source_of(&self.plan, self.key.vertex, registry));
         runner.chain.guard_suspects(self.suspect_guards);
         (runner, head)
     }

@@ -7,6 +7,7 @@ mod batch_limit;
 pub mod build;
 pub mod chain;
 pub mod counters;
+mod detached_watermark;
 mod hot_key;
 mod last_deliveries;
 mod listening;

@@ -8,6 +8,7 @@ use weir_core::{Problem, Settings};
 use weir_graph::plan::{PlannedRole, Vertex};
 use weir_graph::{JobPlan, PlannedOperator, Properties};
 use weir_operator_api::Registry;
+use weir_operator_api::connector::SourceProperties;
 use weir_proto::v1;
 
 /// The graph with one subtask from each such source to its watermark; `None` if nothing changes.
@@ -40,7 +41,7 @@ fn way_from_reader<'g>(
     loop {
         let planned = plan.vertices.iter().flat_map(|of| &of.operators).find(|of| of.uid.0 == step.uid)?;
         if planned.role == PlannedRole::Source {
-            return holds_alone(planned, registry).then_some(way);
+            return (holding(planned, registry)?.parallelism_max == Some(1)).then_some(way);
         }
         let [input] = step.inputs.as_slice() else { return None };
         if step.parallelism > Some(1) || !Properties::of(&planned.kind, &planned.settings).keeps_order {
@@ -51,32 +52,24 @@ fn way_from_reader<'g>(
     }
 }
 
-fn holds_alone(source: &PlannedOperator, registry: &Registry) -> bool {
+/// The properties of a source that holds the watermark.
+fn holding(source: &PlannedOperator, registry: &Registry) -> Option<SourceProperties> {
     let settings = Settings::new(source.uid.as_str(), &source.settings);
-    let holding = registry.source(&source.kind).filter(|kind| kind.holds_watermark(&settings));
-    holding.and_then(|kind| kind.describe(&settings)).is_some_and(|source| source.parallelism_max == Some(1))
+    registry.source(&source.kind).filter(|kind| kind.holds_watermark(&settings))?.describe(&settings)
 }
 
-/// A warning for each such source whose watermark is in a later task all the same.
+/// A warning for each source that holds the watermark, which is in a later task all the same.
 pub(super) fn detached_watermarks(plan: &JobPlan, registry: &Registry) -> Vec<Problem> {
-    let has_watermark = |vertex: &Vertex| vertex.operators.iter().any(|of| of.kind == "watermark");
     let warning = |vertex: &Vertex| {
-        let source = vertex.operators.first().filter(|first| holds_alone(first, registry))?;
-        let mut reached = vec![vertex.id];
-        for later in &plan.vertices {
-            if plan.inputs_of(later.id).any(|edge| reached.contains(&edge.source)) {
-                reached.push(later.id);
-            }
-        }
-        plan.vertices.iter().find(|later| reached.contains(&later.id) && has_watermark(later))?;
-        let reason = "its watermark runs in another task, where rows of one version can be late: put the \
-                      watermark right after it, without a parallelism";
-        Some(Problem {
+        let source = vertex.operators.first().filter(|first| holding(first, registry).is_some())?;
+        let reason = "its watermark runs in another task, where rows of one version can be late, and a late \
+                      row stops the job: put the watermark right after it, without a parallelism";
+        (!plan.after_detached_watermark(vertex).is_empty()).then(|| Problem {
             operator: source.uid.0.clone(),
             field: String::new(),
             reason: reason.to_owned(),
             nearest: None,
         })
     };
-    plan.vertices.iter().filter(|vertex| !has_watermark(vertex)).filter_map(warning).collect()
+    plan.vertices.iter().filter_map(warning).collect()
 }

@@ -56,6 +56,10 @@ impl SourceFactory for IcebergSource {
         Some(SourceProperties { schema, is_bounded: true, can_project: false, parallelism_max: None })
     }
 
+    fn holds_watermark(&self, settings: &Settings<'_>) -> bool {
+        SourceSettings::read(settings).is_some_and(|settings| !settings.is_time_ordered)
+    }
+
     /// Only the catalog knows whether the table is in a bucket.
     fn takes_store_keys(&self, _settings: &Settings<'_>) -> bool {
         true

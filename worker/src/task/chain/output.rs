@@ -13,21 +13,30 @@ use super::{Call, Chain, PendingOutput};
 use crate::error::TaskError;
 use crate::inspect::Tap;
 use crate::snapshot::letters::LetterKeeper;
+use crate::task::detached_watermark;
 
 /// A reason may quote its record, and a failure is kept in the metadata.
 const REASON_CHARS_MAX: usize = 1000;
 
-/// What becomes of bad records, apart from the dead-letter outputs.
+/// What becomes of bad and late records, apart from their outputs.
 #[derive(Default)]
 pub(super) struct BadTreatment {
     is_fatal: bool,
     keeper: Option<Arc<LetterKeeper>>,
+    /// The source because of which no late row may be dropped.
+    unordered_source: Option<OperatorUid>,
 }
 
 impl Chain {
     /// Says whether a bad record fails the task, and who keeps those that no sink takes.
     pub fn treat_bad(&mut self, options: LetterOptions, keeper: Option<Arc<LetterKeeper>>) {
-        self.bad_treatment = BadTreatment { is_fatal: options.fails_on_first, keeper };
+        self.bad_treatment.is_fatal = options.fails_on_first;
+        self.bad_treatment.keeper = keeper;
+    }
+
+    /// Lets a late row that nothing takes fail the task, because this source cannot hold its watermark.
+    pub(crate) fn refuse_late(&mut self, unordered_source: Option<OperatorUid>) {
+        self.bad_treatment.unordered_source = unordered_source;
     }
 
     /// Lets people sample its rows.
@@ -78,7 +87,14 @@ impl Output for ChainOutput<'_> {
                 OperatorMetrics::add(&node.metrics.bytes_out, bytes);
                 OperatorMetrics::add(&node.metrics.batches_out, 1);
             }
-            OutputTag::Late => OperatorMetrics::add(&node.metrics.late_records, rows),
+            OutputTag::Late => {
+                OperatorMetrics::add(&node.metrics.late_records, rows);
+                if let Some(source) = &self.chain.bad_treatment.unordered_source
+                    && !self.is_connected(tag)
+                {
+                    self.chain.error.get_or_insert_with(|| detached_watermark::late_rows(&node.uid, source));
+                }
+            }
             OutputTag::DeadLetter
             | OutputTag::Raw
             | OutputTag::Counts

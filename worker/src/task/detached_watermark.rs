@@ -1,0 +1,33 @@
+//! Stops a task that would drop rows as late because their source cannot hold the watermark (pure).
+
+use weir_core::{ErrorDomain, OperatorUid, Settings, VertexId};
+use weir_graph::JobPlan;
+use weir_operator_api::Registry;
+
+use crate::error::TaskError;
+
+/// A source upstream of `vertex` that gives rows in no order, and whose watermark is in another task.
+pub(super) fn source_of(plan: &JobPlan, vertex: VertexId, registry: &Registry) -> Option<OperatorUid> {
+    plan.vertices.iter().find_map(|upstream| {
+        let head = upstream.operators.first()?;
+        let settings = Settings::new(head.uid.as_str(), &head.settings);
+        let holds = registry.source(&head.kind)?.holds_watermark(&settings);
+        (holds && plan.after_detached_watermark(upstream).contains(&vertex)).then(|| head.uid.clone())
+    })
+}
+
+/// The failure of an operator that has late rows of such a source.
+pub(super) fn late_rows(operator: &OperatorUid, source: &OperatorUid) -> TaskError {
+    let what = format!(
+        "'{operator}' would drop rows as late: '{source}' reads files in no order of time, and its watermark \
+         runs in another task. Submit the job again, with the watermark right after the source"
+    );
+    TaskError {
+        code: "watermark-detached",
+        domain: ErrorDomain::User,
+        is_final: true,
+        chain: vec![what],
+        operator: Some(operator.clone()),
+        suspects: None,
+    }
+}
