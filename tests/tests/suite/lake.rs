@@ -89,7 +89,8 @@ name: detached
 parameters: {directory: null}
 operators:
   - {uid: t, kind: delta_source, parallelism: 1, table_path: "${directory}/t", schema: [ts TIMESTAMP(3)]}
-  - {uid: times, kind: watermark, input: t, parallelism: 2, column: ts, max_out_of_orderness: 0 s}
+  - {uid: near, kind: watermark, input: t, parallelism: 1, column: ts, max_out_of_orderness: 0 s}
+  - {uid: times, kind: watermark, input: near, parallelism: 2, column: ts, max_out_of_orderness: 0 s}
   - {uid: counts, kind: window, input: times, window: {type: tumble, size: 1 min},
      aggregates: [count(*) AS n]}
   - {uid: out, kind: file_sink, input: counts, path: "${directory}/out", format: csv}

@@ -20,7 +20,8 @@ pub(super) fn source_of(plan: &JobPlan, vertex: VertexId, registry: &Registry) -
 pub(super) fn late_rows(operator: &OperatorUid, source: &OperatorUid) -> TaskError {
     let what = format!(
         "'{operator}' would drop rows as late: '{source}' reads files in no order of time, and its watermark \
-         runs in another task. Submit the job again, with the watermark right after the source"
+         runs in another task. Submit the job again, with the watermark right after the source and at \
+         the same parallelism"
     );
     TaskError {
         code: "watermark-detached",

@@ -10,14 +10,15 @@ impl JobPlan {
     /// The vertices with such a watermark of the source at the head of `source`, and all that are downstream.
     pub fn after_detached_watermark(&self, source: &Vertex) -> BTreeSet<VertexId> {
         let has_watermark = |vertex: &Vertex| vertex.operators.iter().any(|of| of.kind == "watermark");
-        let mut before = BTreeSet::from_iter((!has_watermark(source)).then_some(source.id));
-        let mut after = BTreeSet::new();
+        let (mut before, mut after) = (BTreeSet::from([source.id]), BTreeSet::new());
         for vertex in &self.vertices {
             let follows =
                 |set: &BTreeSet<VertexId>| self.inputs_of(vertex.id).any(|edge| set.contains(&edge.source));
-            if follows(&after) || (follows(&before) && has_watermark(vertex)) {
+            // The results of a window are in the order of time, whatever order its input had.
+            let is_unordered = follows(&before) && vertex.operators[0].kind != "window";
+            if follows(&after) || (is_unordered && has_watermark(vertex)) {
                 after.insert(vertex.id);
-            } else if follows(&before) {
+            } else if is_unordered {
                 before.insert(vertex.id);
             }
         }
