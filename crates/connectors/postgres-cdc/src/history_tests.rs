@@ -79,14 +79,23 @@ async fn standby_that_lags_stops_only_the_job_whose_rows_it_lacks() {
         standby.sync_slots(&primary);
         jobs.push(job);
     }
+    let judge = |given: &_, position| {
+        crate::outlook::outlook(SourceSettings::of_checked(&"source".into(), given).unwrap(), position)
+    };
+    let early = judge(&settings(&standby, "busy", &["id INT"], 1), Some(Position::default())).await;
+    assert!(early.unwrap_err().message.contains("promote the database first"));
     standby.kill();
     primary.psql("INSERT INTO busy SELECT generate_series(1, 100)");
+    let mut copies = Vec::new();
     for job in &mut jobs {
         job.catch_up(&primary).await;
+        copies.push(job.checkpoint().position());
         job.restore(&job.checkpoint());
     }
     standby.take_over(primary);
+    judge(&jobs[1].settings, copies[1].clone()).await.expect("the quiet table has lost nothing");
     standby.psql("INSERT INTO quiet VALUES (1); COMMIT; INSERT INTO busy SELECT generate_series(1000, 1300)");
+    assert_eq!(judge(&jobs[0].settings, copies[0].clone()).await.unwrap_err().code, LOST);
     let error = jobs[0].failure().await;
     assert_eq!((error.code, error.retry), (LOST, RetryHint::GiveUp), "{error}");
     assert!(error.message.contains("left the timeline 1"), "{error}");

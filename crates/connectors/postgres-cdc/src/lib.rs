@@ -30,6 +30,7 @@ mod guard;
 mod identity;
 mod inspect;
 pub mod options;
+mod outlook;
 mod output;
 mod pgoutput;
 mod position;

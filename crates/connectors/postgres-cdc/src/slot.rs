@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use postgres_protocol::message::frontend;
 use tokio_postgres::Client;
-use weir_operator_api::promotion::{Effect, Outlook};
-use weir_operator_api::{OperatorError, Result, Split};
+use weir_operator_api::{OperatorError, Result};
 use weir_postgres::{failure, quote, unreachable};
 
 use crate::inspect::{Followed, ask, ask_one, inspect, not_ready};
@@ -131,22 +130,6 @@ pub async fn check(client: &Client, settings: &SourceSettings, needed: Option<Ls
         (Some(slot), _) => return Ok(slot),
     };
     Err(lost(settings, what, needed))
-}
-
-/// What a standby site would read after this split of a copied checkpoint.
-///
-/// **Errors**: `postgres-cdc-slot-lost`, as when the primary has confirmed a later checkpoint.
-pub async fn outlook(settings: &SourceSettings, rows: Option<&Split>) -> Result<Outlook> {
-    let position = rows.and_then(|rows| rows.position.as_ref()).filter(|_| settings.start != Start::Snapshot);
-    let Some(Position { lsn, .. }) = position.map(Position::of_value).transpose()? else {
-        return Ok(Outlook::new(Effect::Exact, "the copy depends on no slot"));
-    };
-    let client = settings.server.connect().await?;
-    let bytes = check(&client, settings, Some(lsn)).await?.current.0 - lsn.0;
-    Ok(Outlook::new(
-        Effect::Exact,
-        format!("it replays {bytes} bytes of log from the slot '{}'", settings.slot),
-    ))
 }
 
 /// Checks that a new job can take the slot, or create it.

@@ -16,8 +16,9 @@ use weir_postgres::{REFUSED, quote};
 
 use crate::inspect::{ask_one, inspect, not_ready};
 use crate::options::SOURCE;
+use crate::outlook::outlook;
 use crate::output::ROWS;
-use crate::position::Submission;
+use crate::position::{Position, Submission};
 use crate::reader::{CdcReader, Finished, HOLD};
 use crate::settings::{SourceSettings, Start};
 use crate::slot;
@@ -100,7 +101,10 @@ impl SourceFactory for PostgresCdcSource {
         _on_mirror: OnMirror,
     ) -> Result<Outlook> {
         let rows = splits.iter().find(|split| split.index == ROWS);
-        slot::outlook(&SourceSettings::of_checked(uid, settings)?, rows).await
+        let position = rows.and_then(|rows| rows.position.as_ref());
+        let settings = SourceSettings::of_checked(uid, settings)?;
+        let position = position.filter(|_| settings.start != Start::Snapshot);
+        outlook(settings, position.map(Position::of_value).transpose()?).await
     }
 
     async fn reader(&self, context: ReaderContext) -> Result<Box<dyn SourceReader>> {
