@@ -29,11 +29,11 @@ fn joins(left: Option<char>, right: Option<char>) -> bool {
     [left, right].iter().all(|of| of.is_some_and(|c| c.is_alphanumeric() || "._-".contains(c)))
 }
 
-/// Whether the host of a URL follows this text. A bucket is none.
+/// Whether the host or the port of a URL follows this text. A bucket is none.
 fn precedes_host(text: &str) -> bool {
     text.rsplit_once("://").is_some_and(|(scheme, rest)| {
         let is_bucket = scheme.ends_with("s3") || scheme.ends_with("s3a");
-        !is_bucket && (rest.is_empty() || rest.ends_with(['@', ',']) && !rest.contains(['/', ' ']))
+        !is_bucket && (rest.is_empty() || rest.ends_with(['@', ',', ':']) && !rest.contains(['/', ' ']))
     })
 }
 
@@ -96,6 +96,21 @@ impl Relocation {
         }
     }
 
+    /// Replaces `HOST:PORT` where a connector has a setting for each. Returns whether it has both.
+    fn host_and_port(&mut self, owner: &str, settings: &mut BTreeMap<String, Value>) -> bool {
+        let text =
+            |name| settings.get(name).map(|of| of.as_text().map_or_else(|| of.to_string(), str::to_owned));
+        let (Some(host), Some(port)) = (text("hostname"), text("port")) else { return false };
+        let mut address = format!("{host}:{port}");
+        self.text((owner, "hostname"), &mut address);
+        let (new_host, new_port) = address.rsplit_once(':').unwrap_or((&address, &port));
+        settings.insert("hostname".to_owned(), new_host.into());
+        if new_port != port {
+            settings.insert("port".to_owned(), new_port.parse().map_or(new_port.into(), Value::Integer));
+        }
+        true
+    }
+
     /// Rewrites the configuration and the connectors, but no expression and no code. The job keeps a
     /// directory of checkpoints only if a replacement names it.
     pub(super) fn graph(&mut self, graph: &mut v1::JobGraph, registry: &Registry) -> Result<(), Trouble> {
@@ -105,7 +120,11 @@ impl Relocation {
                 .map_err(|error| Trouble(error.to_string()))?;
             let (kind, mut settings) = (operator.kind.as_str(), given.clone());
             let is_connector = registry.source(kind).is_some() || registry.sink(kind).is_some();
+            let has_address = is_connector && self.host_and_port(&operator.uid, &mut settings);
             for (name, value) in &mut settings {
+                if has_address && (name == "hostname" || name == "port") {
+                    continue;
+                }
                 if is_connector || name == "table" {
                     self.value((&operator.uid, name), value, |_| true);
                 } else if kind == CALL && name == FUNCTION {
@@ -141,6 +160,20 @@ pub(super) fn is_in_s3(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn database_moves_whether_its_address_is_one_setting_or_two() {
+        for (old, new) in [("5433", "5434"), ("db:5433", "db:5434")] {
+            let mut relocation = Relocation::new([(old.to_owned(), new.to_owned())]);
+            let mut url = "jdbc:postgresql://db:5433/5433".to_owned();
+            relocation.replace("url", &mut url);
+            assert_eq!(url, "jdbc:postgresql://db:5434/5433");
+            let at = |port| [("hostname".to_owned(), "db".into()), ("port".to_owned(), Value::Integer(port))];
+            let mut settings = BTreeMap::from(at(5433));
+            assert!(relocation.host_and_port("source", &mut settings));
+            assert_eq!(settings, BTreeMap::from(at(5434)));
+        }
+    }
 
     #[test]
     fn whole_names_are_replaced_once() {
