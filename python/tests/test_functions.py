@@ -278,10 +278,9 @@ class Bundles(unittest.TestCase):
         self.assertEqual(_bundle.pack([self.write("all.zip", packed)]), packed)
 
     def test_failed_import_says_what_to_do(self):
-        self.write("ported.py", b"from pyflink.table.udf import udf")
         self.write("lonely.py", b"import its_sibling")
         with unittest.mock.patch("sys.path", [str(self.root), *sys.path]):
-            for name, advice in [("ported", "from `weir` instead"), ("lonely", "python.files"), ("os", "rename yours")]:
+            for name, advice in [("lonely", "python.files"), ("os", "rename yours")]:
                 self.assertRaisesRegex(_bundle.Refused, advice, _bundle.load, f"{name}.f")
 
     def test_fault_of_the_set_up_is_no_fault_of_a_row(self):

@@ -13,8 +13,10 @@ import traceback
 import zipfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
+from weir import _pyflink
 from weir.functions import Function
 
 PACKED_BYTES_MAX = 1 << 20
@@ -89,19 +91,36 @@ def install(packed: bytes, directory: Path) -> None:
     sys.path.insert(0, os.getcwd())
 
 
+def _import(name: str, attribute: str) -> ModuleType:
+    """Imports a module, and once more with the stand-in if its function was written for PyFlink."""
+    try:
+        module = importlib.import_module(name)
+        if not type(getattr(module, attribute, None)).__module__.startswith("pyflink."):
+            return module
+    except ModuleNotFoundError as error:
+        if error.name != "pyflink":
+            raise
+    for other, loaded in list(sys.modules.items()):
+        is_carried = str(getattr(loaded, "__dict__", {}).get("__file__")).startswith(sys.path[0] + os.sep)
+        if is_carried or other.partition(".")[0] in ("pyflink", name.partition(".")[0]):
+            del sys.modules[other]
+    _pyflink.install()
+    return importlib.import_module(name)
+
+
 def load(name: str) -> Function[..., Any]:
     """Imports `module.function`."""
     module_name, _, attribute = name.rpartition(".")
     if not module_name or not all(part.isidentifier() for part in name.replace("-", "_").split(".")):
         raise Refused("expected a name like 'module.function'")
     try:
-        module = importlib.import_module(module_name)
+        module = _import(module_name, attribute)
     except BaseException as error:
         if isinstance(error, ModuleNotFoundError) and f"{module_name}.".startswith(f"{error.name}."):
             raise Refused(f"there is no module '{module_name}': name its file or directory in python.files") from None
         reason = f"importing '{module_name}' with {sys.executable} raised {explain(error)}"
-        if isinstance(error, ModuleNotFoundError) and error.name == "pyflink":
-            reason += "\nImport `udf` and `udtf` from `weir` instead, and give types as strings like 'BIGINT'"
+        if isinstance(error, ImportError) and (error.name or "").startswith("pyflink."):
+            reason += "\nWeir runs the scalar and table functions of PyFlink: move other code to a file of its own"
         elif isinstance(error, ModuleNotFoundError):
             reason += "\nName a module of your own in python.files, or install a library for this interpreter"
         raise Refused(reason) from None

@@ -15,12 +15,13 @@ import pyarrow as pa
 
 from weir._bundle import Refused, explain
 from weir._columns import NUMBERS, arrow_type, copier, sql_type, to_arguments, to_column, to_values
+from weir._row import Row
 from weir._sql_types import ANY, SqlType
 from weir.functions import Function
 
 # Why rows have failed, by their index.
 Failures = dict[int, str]
-_ONE_ROW = (tuple, str, bytes, dict)
+_ONE_ROW = (tuple, str, bytes, dict, Row)
 _NULLABLE = {pa.bool_(): "boolean", pa.int8(): "Int8", pa.int16(): "Int16", pa.int32(): "Int32", pa.int64(): "Int64"}
 
 
@@ -78,7 +79,8 @@ class Evaluator:
     def _types(self, batch: pa.RecordBatch) -> list[SqlType]:
         declared = self.signature.parameters
         types = (declared[min(index, len(declared) - 1)] for index in range(batch.num_columns))
-        return [sql_type(given) if of is ANY else of for of, given in zip(types, batch.schema.types, strict=True)]
+        found = [sql_type(given) if of is ANY else of for of, given in zip(types, batch.schema.types, strict=True)]
+        return [of.with_rows(Row) if of.parts and self.function.is_for_pyflink else of for of in found]
 
     def _per_row(self, batch: pa.RecordBatch) -> tuple[list[Any], Failures]:
         """Calls the function once for each row."""
@@ -137,7 +139,9 @@ class Evaluator:
         if returned is None:
             return []
         is_one = isinstance(returned, _ONE_ROW) or not isinstance(returned, Iterable)
-        rows = [returned] if is_one else returned
+        rows: Iterable[Any] = [returned] if is_one else returned
+        if self.function.is_for_pyflink and self.result.kind != "ROW":
+            rows = (row[0] if isinstance(row, Row) and len(row) == 1 else row for row in rows)
         if not self.copy:
             return list(rows)
         return list(map(self.copy, rows if self.result.parts else map(_unwrapped, rows)))

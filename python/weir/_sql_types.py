@@ -34,6 +34,10 @@ class SqlType:
         parts = tuple(part.in_zone(zone) for part in self.parts)
         return dataclasses.replace(self, parts=parts, zone=zone if self.kind == "TIMESTAMP_LTZ" else None)
 
+    def with_rows(self, row_class: Callable[..., Any]) -> SqlType:
+        """The same type, with this class for all its rows."""
+        return dataclasses.replace(self, parts=tuple(of.with_rows(row_class) for of in self.parts), row_class=row_class)
+
     def __str__(self) -> str:
         if self.kind == "ROW":
             fields = (f"`{name}` {part}" for name, part in zip(self.names, self.parts, strict=True))

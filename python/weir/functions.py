@@ -11,19 +11,13 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, Literal, ParamSpec, TypeVar, overload
 
+from weir._context import FunctionContext as FunctionContext
 from weir._sql_types import ANY, SqlType, of_annotation, parse, row_of
 
 P = ParamSpec("P")
 R = TypeVar("R")
 FuncType = Literal["general", "arrow", "pandas"]
 TypeNames = str | Sequence[str] | None
-
-
-@dataclass(frozen=True)
-class FunctionContext:
-    """Where a function runs."""
-
-    subtask_index: int
 
 
 class _WithSetup:
@@ -85,6 +79,8 @@ class Function(Generic[P, R]):
             if hasattr(function, "close"):
                 warnings.warn(f"Weir never calls {type(function).__name__}.close", stacklevel=4)
         self.is_table = is_table
+        # Its rows are PyFlink's, and its annotations declare nothing.
+        self.is_for_pyflink = False
         self.func_type = func_type
         self.deterministic = deterministic
         self._inputs = None if input_types is None else _parse_all(input_types)
@@ -121,7 +117,7 @@ class Function(Generic[P, R]):
 
     def _resolved(self, annotation: Any) -> Any:
         """The annotation with its strings evaluated. Those of a batch function do not describe its values."""
-        if self.func_type != "general":
+        if self.func_type != "general" or self.is_for_pyflink:
             return None
 
         def holder() -> None: ...

@@ -31,6 +31,8 @@ pub(crate) struct Runtime {
     pub(crate) memory_bytes: u64,
     /// Of an instant that the function returns without a zone; UTC when absent.
     pub(crate) time_zone: Option<String>,
+    /// As `pipeline.global-job-parameters` has them.
+    pub(crate) job_parameters: String,
 }
 
 impl Runtime {
@@ -52,6 +54,7 @@ impl Runtime {
             timeout,
             memory_bytes: memory_bytes.unwrap_or(MEMORY_BYTES_DEFAULT),
             time_zone: settings.text("time_zone"),
+            job_parameters: settings.text("job_parameters").unwrap_or_default(),
         }
     }
 

@@ -132,6 +132,7 @@ fn run_unit_tests(python: &str, module: &str) {
 #[test]
 fn package_passes_its_tests() {
     run_unit_tests(&interpreter(), "test_functions");
+    run_unit_tests(&interpreter(), "test_pyflink");
 }
 
 #[test]

@@ -26,6 +26,9 @@ impl Session {
     /// What the keys `python.*` give each function: `python.files` is its setting `files`.
     fn python_settings(&self) -> BTreeMap<String, Value> {
         let setting = |(key, value): (&str, &str)| {
+            if key == "pipeline.global-job-parameters" {
+                return Some(("job_parameters".to_owned(), text(value)));
+            }
             let name = key.strip_prefix("python.").filter(|_| crate::settings::PYTHON.contains(&key))?;
             let files = || texts(value.split(',').map(str::trim).filter(|path| !path.is_empty()));
             Some((name.to_owned(), if name == "files" { files() } else { text(value) }))

@@ -21,7 +21,8 @@ pub(super) const MINI_BATCH: &str = "table.exec.mini-batch.enabled";
 pub(super) const MINI_BATCH_LATENCY: &str = "table.exec.mini-batch.allow-latency";
 
 /// The keys whose values each function in Python gets as settings.
-pub(crate) const PYTHON: [&str; 6] = [
+pub(crate) const PYTHON: [&str; 7] = [
+    "pipeline.global-job-parameters",
     "python.files",
     "python.executable",
     "python.client.executable",

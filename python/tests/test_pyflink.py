@@ -1,0 +1,62 @@
+"""Files that import PyFlink run as they are."""
+
+import sys
+import tempfile
+import unittest.mock
+from pathlib import Path
+
+import pyarrow as pa
+from test_functions import evaluate, types
+
+from weir import FunctionContext, _bundle
+
+HEAD = """
+from pyflink.common import Row
+from pyflink.table import DataTypes as T
+from pyflink.table.udf import *
+"""
+
+
+def load(code, installed=None):
+    with tempfile.TemporaryDirectory() as root, unittest.mock.patch.dict(sys.modules):
+        files = {"job/ported.py": code} | ({"lib/pyflink/table/udf.py": installed} if installed else {})
+        for name, text in files.items():
+            Path(root, name).parent.mkdir(parents=True)
+            Path(root, name).write_text(text)
+        with unittest.mock.patch("sys.path", [f"{root}/job", f"{root}/lib", *sys.path]):
+            return _bundle.load("ported.f")
+
+
+class PyFlink(unittest.TestCase):
+    def test_data_types_declare_and_annotations_do_not(self):
+        row = "T.ROW([T.FIELD('a b', T.MAP(T.VARCHAR(3), T.ARRAY(T.DECIMAL(5, 2).not_null())))])"
+        f = load(f"{HEAD}@udf(result_type={row}, name='g')\ndef f(x: int): ...")
+        self.assertEqual(types(f), (["ANY"], ["f0 ROW<`a b` MAP<STRING, ARRAY<DECIMAL(5, 2)>>>"]))
+        f = load(HEAD + "f = udf(abs, ['INT NOT NULL'], T.TIMESTAMP(3), False)")
+        self.assertEqual((types(f), f.deterministic), ((["INT"], ["f0 TIMESTAMP(3)"]), False))
+
+    def test_rows_arrive_as_rows_and_return_by_name(self):
+        f = load(HEAD + "f = udf(lambda r: Row(b=r.count, c=0, a=len(r.as_dict())), result_type='ROW<a INT, b INT>')")
+        self.assertEqual(evaluate(f, pa.array([{"count": 7}])), ([[{"a": 1, "b": 7}]], None, {}))
+
+    def test_table_function_may_return_one_row_or_use_it_again(self):
+        f = load(HEAD + "f = udtf(lambda n: Row(n, -n), result_types=[T.INT(), T.INT()])")
+        self.assertEqual(evaluate(f, pa.array([1])), ([[1], [-1]], [1], {}))
+        f = load(HEAD + "@udtf(result_types=T.INT())\ndef f(n):\n r = Row(0)\n for r[0] in range(n): yield r")
+        self.assertEqual(evaluate(f, pa.array([3])), ([[0, 1, 2]], [3], {}))
+
+    def test_installed_pyflink_gives_way_only_for_its_own_functions(self):
+        installed = "SEVEN = 7\nclass udf:\n def __init__(self, *_): ..."
+        self.assertEqual(load("from pyflink.table.udf import udf\nf = udf(abs, 'INT', 'INT')", installed)(-1), 1)
+        own = "import weir\nfrom pyflink.table.udf import SEVEN\nf = weir.udf(lambda: SEVEN)"
+        self.assertEqual(load(own, installed)(), 7)
+
+    def test_other_parts_of_pyflink_are_refused(self):
+        for code in ["import pyflink.datastream", "from pyflink.table.udf import udaf"]:
+            self.assertRaisesRegex(_bundle.Refused, "scalar and table functions of PyFlink", load, code)
+
+    def test_job_parameters_are_read_in_both_forms(self):
+        for text in ["a:1, url:'http://h,''x'''", "{a: 1, url: \"http://h,'x'\"}", "a:1,\"url:'http://h,''x'''\""]:
+            get = FunctionContext(0, text).get_job_parameter
+            self.assertEqual([get("a", ""), get("url", ""), get("b", "2")], ["1", "http://h,'x'", "2"])
+        self.assertRaisesRegex(ValueError, "key:value", FunctionContext(0, "a=1").get_job_parameter, "a", "")
