@@ -12,7 +12,9 @@ const OF_CONNECTORS: &[&str] = &[
     "weir-connector-spec",
     "weir-core",
     "weir-durable",
+    "weir-file-store",
     "weir-formats",
+    "weir-http",
     "weir-operator-api",
     "weir-postgres",
     "weir-s3",
@@ -28,7 +30,8 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
     ("weir-expr", &["weir-core"], &["tokio", "tonic"]),
     ("weir-sql", &["weir-connector-spec", "weir-core", "weir-graph", "weir-expr"], &["tokio", "tonic"]),
     ("weir-state", &["weir-core"], &["tokio", "prost", "tonic", "object_store"]),
-    ("weir-s3", &["weir-core"], &["tokio", "prost", "tonic"]),
+    ("weir-http", &["weir-core"], &["prost", "tonic"]),
+    ("weir-s3", &["weir-core", "weir-http"], &["tokio", "prost", "tonic"]),
     ("weir-checkpoint", &["weir-blocking", "weir-core", "weir-s3"], &["prost", "tonic"]),
     ("weir-operator-api", &["weir-connector-spec", "weir-core", "weir-state"], &["prost", "tonic"]),
     (
@@ -36,10 +39,14 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
         &["weir-core", "weir-graph", "weir-expr", "weir-state", "weir-operator-api"],
         &["tokio", "prost", "tonic", "rdkafka", "redis"],
     ),
-    ("weir-connector-kit", &["weir-connector-spec", "weir-core", "weir-operator-api"], &["tonic"]),
+    (
+        "weir-connector-kit",
+        &["weir-connector-spec", "weir-core", "weir-http", "weir-operator-api"],
+        &["tonic"],
+    ),
     (
         "weir-formats",
-        &["weir-connector-spec", "weir-connector-kit", "weir-core", "weir-operator-api"],
+        &["weir-connector-spec", "weir-connector-kit", "weir-core", "weir-http", "weir-operator-api"],
         &["tonic"],
     ),
     (
@@ -78,15 +85,12 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
     ),
     (
         "weir-onnx",
-        &[
-            "weir-blocking",
-            "weir-connector-kit",
-            "weir-core",
-            "weir-durable",
-            "weir-formats",
-            "weir-operator-api",
-            "weir-s3",
-        ],
+        &["weir-blocking", "weir-core", "weir-file-store", "weir-formats", "weir-operator-api", "weir-s3"],
+        &["tonic"],
+    ),
+    (
+        "weir-file-store",
+        &["weir-blocking", "weir-connector-kit", "weir-core", "weir-durable", "weir-operator-api", "weir-s3"],
         &["tonic"],
     ),
     ("weir-python", &["weir-blocking", "weir-connector-spec", "weir-core", "weir-operator-api"], &["tonic"]),
@@ -95,6 +99,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
     (
         "weir-coordinator",
         &[
+            "weir-http",
             "weir-connector-spec",
             "weir-blocking",
             "weir-core",

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use delta_kernel::actions::deletion_vector::DeletionVectorDescriptor;
 use delta_kernel::{Engine, KernelResult};
 use futures::future::{BoxFuture, FutureExt};
-use object_store::{ObjectStore, ObjectStoreExt};
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader};
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::arrow::async_reader::{AsyncFileReader, ParquetRecordBatchStream};
@@ -20,6 +19,7 @@ use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
 use parquet::file::properties::WriterProperties;
 use roaring::RoaringTreemap;
 use uuid::Uuid;
+use weir_file_store::JobFile;
 use weir_formats::parquet::{LegacyCalendar, with_counted_rows};
 use weir_operator_api::{OperatorError, Result};
 
@@ -143,11 +143,7 @@ impl FileReader {
         (first_row, batch_rows): (u64, usize),
     ) -> Result<FileReader> {
         let failed = |error: ParquetError| store.unread(&file.path, &error);
-        let input = StoredFile {
-            objects: Arc::clone(&store.objects),
-            path: store.locate(&file.path)?,
-            size_bytes: file.size,
-        };
+        let input = StoredFile { file: store.file(&file.path)?, size_bytes: file.size };
         let metadata = wait(read_metadata(input.clone())).map_err(failed)?;
         let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(input, metadata);
         let calendar = LegacyCalendar::of(builder.metadata().file_metadata());
@@ -231,21 +227,21 @@ impl FileReader {
 /// A file as the decoder of Parquet asks for it.
 #[derive(Clone)]
 struct StoredFile {
-    objects: Arc<dyn ObjectStore>,
-    path: object_store::path::Path,
+    file: JobFile,
     size_bytes: u64,
 }
 
 impl AsyncFileReader for StoredFile {
     fn get_bytes(&mut self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes, ParquetError>> {
-        async move { Ok(self.objects.get_range(&self.path, range).await?) }.boxed()
+        async move { Ok(self.get_byte_ranges(vec![range]).await?.remove(0)) }.boxed()
     }
 
     fn get_byte_ranges(
         &mut self,
         ranges: Vec<Range<u64>>,
     ) -> BoxFuture<'_, Result<Vec<Bytes>, ParquetError>> {
-        async move { Ok(self.objects.get_ranges(&self.path, &ranges).await?) }.boxed()
+        let parts = self.file.clone().read_ranges(ranges);
+        async move { parts.await.map_err(|error| ParquetError::External(error.into())) }.boxed()
     }
 
     fn get_metadata<'a>(

@@ -8,6 +8,7 @@ use std::time::Duration;
 use arrow_array::cast::AsArray;
 use arrow_schema::{DataType, Field, Schema};
 use object_store::ObjectMeta;
+use weir_file_store::is_unfinished;
 use weir_operator_api::{CommitContext, Result};
 
 use crate::action::{DataFile, Effect};
@@ -16,7 +17,7 @@ use crate::data_file::{
     BATCH_ROWS, FileReader, FileWriter, deleted_rows, is_own, path_prefix, vector_path, without_deleted,
 };
 use crate::settings::SinkSettings;
-use crate::store::{LOG, Store, is_unfinished};
+use crate::store::{LOG, Store};
 use crate::version::{self, FILE_RETENTION, LOG_RETENTION, Version, of_kernel};
 
 /// Versions from one checkpoint of the log to the next, unless the table says otherwise.

@@ -1,12 +1,8 @@
-//! The files of one table, on a file system or in a bucket. Every call blocks.
+//! How the paths of a log name files, and the errors of the table about them. Every call blocks.
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::path::Path;
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use delta_kernel_default_engine::DefaultEngineBuilder;
@@ -15,14 +11,13 @@ use delta_kernel_default_engine::executor::tokio::TokioMultiThreadExecutor;
 use futures::{TryStreamExt, future};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{ObjectMeta, ObjectStore};
 use parking_lot::Mutex;
 use url::Url;
-use uuid::Uuid;
-use weir_connector_kit::guard::{hosts, private};
 use weir_connector_spec::time_zone::TimeZone;
+use weir_file_store::{Buckets, FileError, JobFile, TABLE_LIMITS, if_found};
 use weir_operator_api::{OperatorError, Result, job_files};
-use weir_s3::{RequestLimits, S3Environment, S3Error};
+use weir_s3::{S3Environment, S3Error};
 
 use crate::engine::ConfinedEngine;
 use crate::error::{IO, TABLE, VERSION_LOST};
@@ -34,13 +29,6 @@ pub const LOG: &str = "_delta_log";
 const PROBE: &str = "_weir_probe";
 /// Files of the log that the kernel reads at once.
 const LOG_FILES_AT_ONCE: std::num::NonZeroUsize = std::num::NonZeroUsize::new(16).expect("it is not 0");
-
-const LIMITS: RequestLimits = RequestLimits {
-    call_deadline: Duration::from_secs(120),
-    request_timeout: Duration::from_secs(120),
-    connect_timeout: Duration::from_secs(5),
-    requests_in_flight_max: 8,
-};
 
 /// Drives the requests of all tables, while their callers wait. The kernel's executor with a single thread
 /// would wait for itself when it writes a checkpoint of the log.
@@ -61,23 +49,24 @@ pub struct Store {
     pub name: String,
     /// Ends with a slash.
     pub root: Url,
-    pub objects: Arc<dyn ObjectStore>,
+    /// For listings, which must spell names as the kernel does.
+    objects: Arc<dyn ObjectStore>,
     pub engine: ConfinedEngine,
     /// The zone of the partition values that have none.
     pub zone: TimeZone,
     /// The files that merging has found to be in Spark's legacy calendar, and does not open again.
     pub legacy_files: Mutex<BTreeSet<String>>,
-    environment: S3Environment,
+    buckets: Buckets,
 }
 
 impl Store {
     /// Connects to nothing yet. Without an `environment`, the credentials are those of the process.
     pub fn open(location: &Location, environment: Option<&S3Environment>) -> Result<Arc<Store>> {
         let name = location.path.clone();
-        let environment = environment.cloned().unwrap_or_else(S3Environment::of_process);
+        let buckets = Buckets::new(&location.s3, environment, TABLE_LIMITS);
         let unusable = || OperatorError::user(TABLE, format!("cannot use the path '{name}'"));
         let (root, objects): (_, Arc<dyn ObjectStore>) = if weir_s3::address::is_s3(&name) {
-            bucket(location, &environment).map_err(|error| unusable().because(error))?
+            bucket(&name, &buckets).map_err(|error| unusable().because(error))?
         } else {
             let path = std::path::absolute(&name).map_err(|error| unusable().because(error))?;
             let root = Url::from_directory_path(job_files::resolved(&path)).map_err(|()| unusable())?;
@@ -99,7 +88,7 @@ impl Store {
             engine,
             zone: location.zone,
             legacy_files: Mutex::default(),
-            environment,
+            buckets,
         };
         store.locate(LOG)?;
         Ok(Arc::new(store))
@@ -107,7 +96,7 @@ impl Store {
 
     /// The error of a call that may work another time. Answers of a store may repeat secrets.
     pub fn failed(&self, what: &str, cause: &(dyn Error + 'static)) -> OperatorError {
-        let cause = self.environment.without_secrets(&weir_core::error::report(cause));
+        let cause = self.buckets.report(cause);
         OperatorError::external(IO, format!("cannot {what} of the Delta table '{}'", self.name))
             .because(cause)
     }
@@ -138,6 +127,20 @@ impl Store {
         locate((&self.name, &self.root), path)
     }
 
+    /// The file that the log names so.
+    ///
+    /// **Errors**: as [`Store::locate`].
+    pub fn file(&self, path: &str) -> Result<JobFile> {
+        self.located(self.locate(path)?)
+    }
+
+    fn located(&self, object: ObjectPath) -> Result<JobFile> {
+        if self.is_local() {
+            return Ok(JobFile::already_allowed(&format!("/{object}")));
+        }
+        self.buckets.object(&self.name, object).map_err(|error| self.failed("reach the bucket", &error))
+    }
+
     fn is_local(&self) -> bool {
         self.root.scheme() == "file"
     }
@@ -149,61 +152,31 @@ impl Store {
 
     /// Reads a whole file; `None` if there is none.
     pub fn read(&self, path: &str) -> Result<Option<Bytes>> {
-        let (objects, object) = (Arc::clone(&self.objects), self.locate(path)?);
-        self.if_found(path, wait(async move { objects.get(&object).await?.bytes().await }))
+        self.checked("read", path, if_found(wait(self.file(path)?.read(u64::MAX))))
     }
 
     /// The size of a file in bytes; `None` if there is none.
     pub fn size(&self, path: &str) -> Result<Option<u64>> {
-        let (objects, object) = (Arc::clone(&self.objects), self.locate(path)?);
-        self.if_found(path, wait(async move { Ok(objects.head(&object).await?.size) }))
+        self.checked("read", path, if_found(wait(self.file(path)?.size())))
     }
 
-    fn if_found<T>(&self, path: &str, outcome: object_store::Result<T>) -> Result<Option<T>> {
-        match outcome {
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
-            outcome => outcome.map(Some).map_err(|error| self.failed(&format!("read '{path}'"), &error)),
-        }
-    }
-
-    /// Writes a file whose name is unique, durably.
+    /// See [`JobFile::write`].
     pub fn write(&self, path: &str, bytes: Vec<u8>) -> Result<()> {
-        let (objects, object) = (Arc::clone(&self.objects), self.locate(path)?);
-        let failed = |error: &(dyn Error + 'static)| self.failed(&format!("write '{path}'"), error);
-        if self.is_local() {
-            let file = format!("/{object}");
-            let file = Path::new(&file);
-            return write_file(file, &bytes).and_then(|()| sync_parent(file)).map_err(|error| failed(&error));
-        }
-        wait(async move { objects.put(&object, bytes.into()).await })
-            .map(drop)
-            .map_err(|error| failed(&error))
+        self.checked("write", path, wait(self.file(path)?.write(bytes.into())))
     }
 
-    /// Creates a file in one step, durably, unless it exists. `false` may also mean that an earlier try of
-    /// this very call has created it, and after an error it may exist too.
+    /// See [`JobFile::create`]. After an error, the file may exist too.
     pub fn create(&self, path: &str, bytes: Vec<u8>) -> Result<bool> {
-        let (objects, object) = (Arc::clone(&self.objects), self.locate(path)?);
-        let failed = |error: &(dyn Error + 'static)| self.failed(&format!("write '{path}'"), error);
-        if self.is_local() {
-            return create_file(Path::new(&format!("/{object}")), &bytes).map_err(|error| failed(&error));
-        }
-        match wait(async move { objects.put_opts(&object, bytes.into(), PutMode::Create.into()).await }) {
-            Ok(_) => Ok(true),
-            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-            Err(error) => Err(failed(&error)),
-        }
+        self.checked("write", path, wait(self.file(path)?.create(bytes.into())))
     }
 
-    /// Makes a file durable that somebody else has written, if it is there.
+    /// See [`JobFile::sync`].
     pub fn sync(&self, path: &str) -> Result<()> {
-        let file = format!("/{}", self.locate(path)?);
-        let file = Path::new(&file);
-        if !self.is_local() || !file.exists() {
-            return Ok(());
-        }
-        let synced = File::open(file).and_then(|file| file.sync_all()).and_then(|()| sync_parent(file));
-        synced.map_err(|error| self.failed(&format!("write '{path}'"), &error))
+        self.checked("write", path, wait(self.file(path)?.sync()))
+    }
+
+    fn checked<T>(&self, verb: &str, path: &str, outcome: Result<T, FileError>) -> Result<T> {
+        outcome.map_err(|error| self.failed(&format!("{verb} '{path}'"), &error))
     }
 
     /// Checks that the store can be written, and lets only one of two writers create a file.
@@ -235,11 +208,7 @@ impl Store {
 
     /// Deletes a file, if it is there.
     pub fn delete(&self, object: ObjectPath) -> Result<()> {
-        let objects = Arc::clone(&self.objects);
-        match wait(async move { objects.delete(&object).await }) {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed("delete a file", &error)),
-        }
+        wait(self.located(object)?.delete()).map_err(|error| self.failed("delete a file", &error))
     }
 }
 
@@ -257,61 +226,17 @@ pub fn locate((name, root): (&str, &Url), path: &str) -> Result<ObjectPath> {
     }
     let object = ObjectPath::from_url_path(url.path()).map_err(|error| forbidden(error.to_string()))?;
     if root.scheme() == "file" {
-        let file = format!("/{object}");
-        job_files::check_path(&file).map_err(forbidden)?;
-        private::check(Path::new(&file)).map_err(|error| forbidden(error.to_string()))?;
+        JobFile::on_disk(&format!("/{object}")).map_err(forbidden)?;
     }
     Ok(object)
 }
 
-fn bucket(location: &Location, environment: &S3Environment) -> Result<(Url, Arc<dyn ObjectStore>), S3Error> {
-    let (path, access) = (location.path.as_str(), (&location.s3, environment));
+fn bucket(path: &str, buckets: &Buckets) -> Result<(Url, Arc<dyn ObjectStore>), S3Error> {
     let (bucket, prefix) = weir_s3::address::split(path)?;
-    if location.s3.endpoint.is_some() {
-        let (host, guard) = weir_s3::client::host(bucket, access)?;
-        hosts::check(&guard, &host).map_err(|reason| S3Error::new(weir_s3::options::S3_ENDPOINT, reason))?;
-    }
     let mut root =
         Url::parse(&format!("s3://{bucket}/")).map_err(|error| S3Error::new(path, error.to_string()))?;
     if let Ok(mut segments) = root.path_segments_mut() {
         segments.pop_if_empty().extend(prefix.split('/').filter(|part| !part.is_empty())).push("");
     }
-    Ok((root, Arc::new(weir_s3::client(path, bucket, access, &LIMITS)?)))
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
-}
-
-fn create_parents(path: &Path) -> io::Result<()> {
-    let Some(directory) = path.parent().filter(|directory| !directory.is_dir()) else { return Ok(()) };
-    create_parents(directory)?;
-    fs::create_dir_all(directory)?;
-    sync_parent(directory)
-}
-
-fn write_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    create_parents(path)?;
-    let mut file = File::create_new(path)?;
-    file.write_all(bytes)?;
-    file.sync_all()
-}
-
-/// Whether this is the name of a file that a process leaves if it is killed in [`Store::create`].
-pub fn is_unfinished(name: &str) -> bool {
-    let id = name.strip_prefix('.').and_then(|name| name.strip_suffix(".tmp"));
-    id.is_some_and(|id| Uuid::parse_str(id).is_ok())
-}
-
-/// A link appears with all its content, and never replaces a file.
-fn create_file(path: &Path, bytes: &[u8]) -> io::Result<bool> {
-    let hidden = path.with_file_name(format!(".{}.tmp", Uuid::new_v4()));
-    let linked = write_file(&hidden, bytes).and_then(|()| match fs::hard_link(&hidden, path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
-        linked => linked.map(|()| true),
-    });
-    fs::remove_file(&hidden).ok();
-    let is_created = linked?;
-    sync_parent(path)?;
-    Ok(is_created)
+    Ok((root, buckets.client(path)?))
 }
