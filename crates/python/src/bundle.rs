@@ -14,7 +14,7 @@ use crate::child::Child;
 use crate::settings::{Function, INSTALLED, LOAD_CODE, Runtime, checked};
 
 /// The settings that a completed function keeps.
-const KEPT: [&str; 6] = ["kind", "name", "executable", "timeout", "memory", "time_zone"];
+const KEPT: [&str; 7] = ["job_parameters", "kind", "name", "executable", "timeout", "memory", "time_zone"];
 /// Most bundles that are remembered.
 const REMEMBERED_MAX: usize = 64;
 

@@ -118,6 +118,25 @@ operators:
 }
 
 #[test]
+fn file_for_pyflink_runs_with_the_parameters_of_its_job() {
+    let project = Project::new("{\"word\": \"a\"}\n");
+    let code = "from pyflink.table import DataTypes, ScalarFunction
+from pyflink.table.udf import udf
+class Tag(ScalarFunction):
+    def open(self, context): self.tag = context.get_job_parameter('tag', 'none')
+    def eval(self, word): return word + self.tag
+tagged = udf(Tag(), result_type=DataTypes.STRING())";
+    project.write("mine.py", code);
+    let script = format!(
+        "{TABLES} SET 'pipeline.global-job-parameters' = 'tag:-north';
+         CREATE FUNCTION tagged AS 'mine.tagged' LANGUAGE PYTHON;
+         INSERT INTO results SELECT tagged(word) FROM numbers;"
+    );
+    succeed(project.sql(command(&["sql"]), &script));
+    assert_eq!(project.lines("out"), ["a-north"]);
+}
+
+#[test]
 fn bad_rows_are_dead_letters_and_a_crash_or_hang_loses_none() {
     let rows = [(1, "ab"), (0, "zero"), (2, "c"), (3, ""), (5, "fraction"), (4, "é")];
     let project =
