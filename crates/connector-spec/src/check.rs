@@ -86,7 +86,11 @@ pub fn check(table: &SqlTable<'_>) -> (Vec<SqlProblem>, Vec<SqlProblem>) {
             continue;
         };
         if let Some(words) = words(setting).filter(|words| !words.contains(&value.as_str())) {
-            let reason = format!("'{value}' is not supported; expected '{}'", words.join("' or '"));
+            let mut reason = format!("'{value}' is not supported; expected '{}'", words.join("' or '"));
+            // Where there is no choice, the help says why, or what to write instead.
+            if words.len() == 1 && !setting.help.is_empty() {
+                reason += &format!(". {}", setting.help.trim_end_matches('.'));
+            }
             problems.push(table.wrong(key, reason).near(value, words.iter().copied()));
         }
         match setting.takes {
@@ -110,7 +114,8 @@ pub fn check(table: &SqlTable<'_>) -> (Vec<SqlProblem>, Vec<SqlProblem>) {
     }));
     problems.extend(table.rules().check(table).err());
     if !table.partitioned_by.is_empty() && !table.rules().is_partitioned(table) {
-        let reason = "PARTITIONED BY has no effect on writing: only a file system gets directories";
+        let reason = "PARTITIONED BY has no effect on writing: only a file system gets directories, and \
+                      files in a bucket with 'sink.partition-directories' = 'true'";
         warnings.push(table.refused(reason));
     }
     problems.sort_by_key(|problem| problem.position);

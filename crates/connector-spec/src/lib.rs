@@ -2,6 +2,7 @@
 //! becomes settings. Job files, SQL, the command line and the reference all ask this description. It must not
 //! know a connector, a query or the engine.
 
+pub mod absent;
 pub mod call;
 pub mod check;
 mod connector;
@@ -14,6 +15,8 @@ mod setting;
 pub mod sql_type;
 mod table;
 pub mod time_zone;
+#[doc(hidden)]
+pub mod written_secret;
 
 pub use connector::{Connector, Connectors, DISCARDING_SINK, Format, Kind, Metadata, ROW_SOURCE};
 pub use draft::{Draft, structured, text, texts, with_unit};

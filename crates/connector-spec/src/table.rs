@@ -92,6 +92,9 @@ impl<'a> SqlTable<'a> {
     pub fn connector(&self) -> Result<&'static Connector> {
         let name = self.connector_name();
         self.connectors.in_sql().find(|connector| connector.name == name).ok_or_else(|| {
+            if let Some(way) = crate::absent::nearest_way(name) {
+                return self.wrong("connector", format!("'{name}' is not supported: {way}"));
+            }
             let names: Vec<&str> = self.connectors.in_sql().map(|connector| connector.name).collect();
             self.wrong("connector", format!("expected one of {}", names.join(", "))).near(name, names)
         })

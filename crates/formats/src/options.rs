@@ -1,6 +1,6 @@
 //! The formats with their settings and SQL options. Connectors list those that they have.
 
-use weir_connector_spec::Takes::{Boolean, Choice, Ignored, Structure, Text, Texts};
+use weir_connector_spec::Takes::{Boolean, Choice, Ignored, Refused, Structure, Text, Texts};
 use weir_connector_spec::{Format, Setting, Takes, option, setting};
 
 const FALSE: Takes = Choice(&["false"]);
@@ -70,6 +70,12 @@ pub const CSV_SYNTAX: &[Setting] = &[
 const CSV_OPTIONS: &[Setting] = &[
     option("disable-quote-character", Boolean, "Sets `quote: none`."),
     option("write-bigdecimal-in-scientific-notation", Ignored, ""),
+    option("allow-trailing-comma", Choice(&["true"]), "The rows of a file may end with a delimiter."),
+    option("empty-string-as-null", FALSE, "An empty `null-literal` reads empty strings as null."),
+    option("fail-on-missing-columns", Choice(&["true"]), "A row with too few fields is a bad record."),
+    option("ignore-first-line", FALSE, "`'weir.header' = 'true'` reads files with a header."),
+    option("ignore-trailing-unmappable", FALSE, "Declare a column for each field."),
+    option("trim-spaces", FALSE, "`'weir.source.padding' = 'skip'` trims the fields of files."),
 ];
 
 const CHANGES: &[Setting] = &[setting(
@@ -99,8 +105,10 @@ const REGISTRY: &[Setting] = &[
     setting("schema_registry.token", Text, "A bearer token, as a reference.")
         .sql("bearer-auth.token")
         .secret(),
-    setting("schema_registry.ca", Text, "A PEM file with authorities besides the system's."),
-    setting("schema_registry.certificate", Text, "A PEM file with the client's certificate and key."),
+    setting("schema_registry.ca", Text, "A PEM file with authorities besides the system's.")
+        .sql("ssl.ca.location"),
+    setting("schema_registry.certificate", Text, "A PEM file with the client's certificate and key.")
+        .sql("ssl.certificate.location"),
     setting(
         "schema_registry.subject",
         Text,
@@ -133,6 +141,10 @@ const REGISTRY_WRITTEN: &[Setting] = &[
 const REGISTRY_OPTIONS: &[Setting] = &[
     option("url", Text, "Sets `schema_registry.url`, with addresses separated by `,`."),
     option("schema-registry.url", Text, "An older name of `url`."),
+    option("schema-registry.subject", Text, "An older name of `subject`."),
+    option("ssl.truststore.*", Refused, "give the format 'ssl.ca.location', with a file in PEM"),
+    option("ssl.keystore.*", Refused, "give the format 'ssl.certificate.location', with a file in PEM"),
+    option("properties*", Refused, "use the format's own options; `weir connectors` lists them"),
     option("removed-columns", Texts, "Sets `schema_registry.removed_columns`."),
     option("basic-auth.credentials-source", Choice(&["USER_INFO"]), "Where the login is."),
     option("basic-auth.user-info", Text, "`user:${env:NAME}`.").secret(),
@@ -153,6 +165,7 @@ const AVRO_LEGACY: &[Setting] = &[setting(
 const AVRO_OPTIONS: &[Setting] = &[
     option("schema", Text, "Sets `avro_schema`."),
     option("timestamp_mapping.legacy", Boolean, "`false` makes a `TIMESTAMP` a local timestamp.").or("true"),
+    option("time-mapping.as-number", FALSE, "Declare a time of day as `TIME`."),
     option("encoding", Choice(&["binary"]), "Avro's JSON encoding is not supported."),
 ];
 const PROTOBUF_READ: &[Setting] = &[setting(
@@ -194,7 +207,11 @@ pub const CSV: Format = Format {
 };
 /// The whole record as one column.
 pub const RAW: Format = Format {
-    options: &[&[option("charset", Choice(&["UTF-8"]), "The encoding of strings.")]],
+    options: &[&[
+        option("charset", Choice(&["UTF-8"]), "For another, declare `BYTES` and call `DECODE`."),
+        option("endianness", Ignored, ""),
+        option("line-delimiter", Refused, "a record is one row; cut it with UNNEST(SPLIT(...))"),
+    ]],
     ..Format::new("raw", "raw")
 };
 /// Debezium's events in JSON.
@@ -247,7 +264,18 @@ pub const PROTOBUF_FILES: Format =
 pub const PARQUET: Format = Format {
     options: &[&[
         option("utc-timezone", Choice(&["true"]), "Timestamps are in UTC."),
+        option("timestamp.time.unit", Choice(&["micros"]), "Timestamps are written in microseconds."),
+        option("write.int64.timestamp", Choice(&["true"]), "Timestamps are not written as INT96."),
+        option("batch-size", Ignored, ""),
+        option("block.size", Ignored, ""),
+        option("bloom.filter.*", Ignored, ""),
         option("compression", Ignored, ""),
+        option("compression.*", Ignored, ""),
+        option("dictionary.page.size", Ignored, ""),
+        option("enable.dictionary", Ignored, ""),
+        option("page.*", Ignored, ""),
+        option("validation", Ignored, ""),
+        option("writer.*", Ignored, ""),
     ]],
     ..Format::new("parquet", "parquet")
 };
@@ -266,6 +294,7 @@ pub const PROTOBUF_CONFLUENT: Format = Format {
 pub const DEBEZIUM_AVRO_CONFLUENT: Format = Format {
     read: &[CHANGES, REGISTRY, REGISTRY_READ],
     written: &[],
+    options: &[REGISTRY_OPTIONS, &[option("schema", Ignored, "")]],
     has_changes: true,
     ..with_registry("debezium-avro-confluent", "debezium-avro")
 };

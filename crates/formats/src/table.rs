@@ -94,6 +94,9 @@ fn set_registry(draft: &mut Draft<'_>, part: RecordPart) -> Result<()> {
         table.wrong(&format!("{prefix}{}.url", table.format_name(part)), "the option is missing")
     })?;
     draft.put(&key, &["schema_registry", "url"], texts(urls.split(',').map(str::trim)));
+    if let (None, Some((key, subject))) = (own("subject"), own("schema-registry.subject")) {
+        draft.put(&key, &["schema_registry", "subject"], text(subject));
+    }
     if let Some((key, both)) = own("basic-auth.user-info") {
         let (user, password) =
             both.split_once(':').ok_or_else(|| table.wrong(&key, "expected 'user:${env:NAME}'"))?;

@@ -119,6 +119,11 @@ impl SessionSettings {
 
     /// Sets a key. Returns a warning if it has no effect.
     pub fn set(&mut self, key: &str, value: &str, at: Position) -> Result<Option<String>> {
+        if keys::is_unset(key, value) {
+            // The older key for the parallelism defers to the newer one, which stays as it is.
+            self.values.remove(key);
+            return Ok(None);
+        }
         let (key, takes) = known(key, at)?;
         let wrong = |reason: String| SqlProblem::new(at, format!("'{key}': {reason}"));
         let (mut value, mut warning) = (value.trim().to_owned(), None);
@@ -145,7 +150,11 @@ impl SessionSettings {
                 warning =
                     rocksdb::why_unusable(key, &value).map(|why| format!("'{key}' has no effect: {why}"));
             }
-            Takes::Ignored(why) => warning = Some(format!("'{key}' has no effect: {why}")),
+            Takes::Ignored(why) => {
+                let meant = keys::misspelled(key).filter(|_| !Self::is_key(key));
+                let hint = meant.map(|meant| format!(" (did you mean '{meant}'?)")).unwrap_or_default();
+                warning = Some(format!("'{key}' has no effect: {why}{hint}"));
+            }
             Takes::Refused(cure) => return Err(wrong(format!("it is not supported: {cure}"))),
         }
         self.values.insert(key.to_owned(), (value, at));
@@ -159,10 +168,11 @@ impl SessionSettings {
     }
 }
 
-/// What a key takes. As in Flink any key can be set, but not one that is nearly a key with an effect.
+/// What a key takes. As in Flink any key can be set, but no slip for that of a savepoint: the job would
+/// start without its state, and repeat its output.
 fn known(key: &str, at: Position) -> Result<(&str, Takes)> {
     let key = keys::newest_name(key);
-    match (keys::takes(key), keys::misspelled(key)) {
+    match (keys::takes(key), keys::misspelled(key).filter(|of| keys::newest_name(of) == RESTORE_PATH)) {
         (Some(takes), _) => Ok((key, takes)),
         (None, None) => Ok((key, Takes::Ignored("there is no such key; docs/sql/tables.md lists them"))),
         (None, nearest) => {

@@ -2,6 +2,7 @@
 //! all start here, so that each token keeps its line and column. It must not know what a name means.
 
 pub mod alter;
+mod client;
 pub mod container;
 mod dialect;
 mod escapes;
@@ -9,6 +10,8 @@ pub mod function;
 pub mod model;
 mod reader;
 pub mod script;
+mod secrets;
+mod slashes;
 pub mod statement;
 pub(crate) mod stored;
 pub mod table;
@@ -19,11 +22,17 @@ use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 pub use dialect::FlinkDialect;
 pub use reader::{Name, Path};
 pub use script::is_complete;
+pub use secrets::without_secrets;
 
 use crate::problem::{NESTING_MAX, Position, Result, SqlProblem, in_plain_words};
 
 /// The tokens of a text, with its blanks and comments: hints are comments.
 pub fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>> {
+    tokenize_value(&slashes::as_dashes(text))
+}
+
+/// As [`tokenize`], for the value of a parameter. It may be an address, so `//` begins no comment.
+fn tokenize_value(text: &str) -> Result<Vec<TokenWithSpan>> {
     let mut tokens = Tokenizer::new(&FlinkDialect, text).tokenize_with_location().map_err(|error| {
         let position = Position { line: error.location.line as u32, column: error.location.column as u32 };
         SqlProblem::new(position, in_plain_words(&error.message))

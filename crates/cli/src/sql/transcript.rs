@@ -74,7 +74,8 @@ fn after_comments(mut text: &str) -> &str {
     loop {
         text = text.trim_start();
         let skipped = |(start, end)| Some(text.strip_prefix(start)?.split_once(end)?.1);
-        let Some(rest) = [("--", "\n"), ("/*", "*/")].into_iter().find_map(skipped) else { return text };
+        let comments = [("--", "\n"), ("//", "\n"), ("/*", "*/")];
+        let Some(rest) = comments.into_iter().find_map(skipped) else { return text };
         text = rest;
     }
 }
@@ -102,8 +103,7 @@ fn secret_options(script: &str) -> Vec<Range<usize>> {
     script.match_indices('\'').filter_map(value_after).collect()
 }
 
-/// A script in which the values of passwords are stars. Errors end up in logs, and one that has a password
-/// written out is refused for just that.
+/// A script in which the values of passwords are stars. Errors end up in logs.
 fn without_secrets(script: &str) -> String {
     let (lower, mut hidden) = (script.to_ascii_lowercase(), secret_options(script));
     // These are found also within a text, whatever its key is.

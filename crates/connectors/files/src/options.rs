@@ -1,7 +1,9 @@
 //! The connectors `filesystem` and `append_sink`, with all their settings, options and metadata.
 
 use weir_connector_kit::pace;
-use weir_connector_spec::Takes::{Boolean, Choice, Duration, Ignored, Integer, Structure, Text, Texts};
+use weir_connector_spec::Takes::{
+    Boolean, Choice, Duration, Ignored, Integer, Refused, Structure, Text, Texts,
+};
 use weir_connector_spec::{Connector, Kind, Metadata, Setting, SqlType, option, setting};
 use weir_formats::options as formats;
 
@@ -73,7 +75,7 @@ const WRITING: &[Setting] = &[
     HEADER,
     setting("compression", Choice(&["none", "gzip", "zstd"]), "By default that of the extension, or `none`."),
     setting("upsert_key", Texts, "Writes only the final row of each key; by default the key of the input."),
-    setting("partition_by", Texts, "Columns that name subdirectories, on a file system."),
+    setting("partition_by", Texts, "Columns that name subdirectories."),
     NULL_NAME,
     setting(
         "roll_bytes",
@@ -97,11 +99,17 @@ const APPENDING: &[Setting] = &[
 const OPTIONS: &[Setting] = &[
     option("path", Text, "Sets `path`.").required(),
     option("format", Text, "Sets `format`.").required(),
+    option(
+        "sink.partition-directories",
+        Boolean,
+        "Whether `PARTITIONED BY` sets the sink's `partition_by`. By default only on a file system.",
+    ),
     option("sink.rolling-policy.file-size", Text, "Sets `roll_bytes`, as in `128MB`."),
     option("sink.rolling-policy.check-interval", Ignored, ""),
     option("sink.rolling-policy.inactivity-interval", Ignored, ""),
     option("sink.partition-commit.*", Ignored, ""),
     option("sink.shuffle-by-partition.enable", Ignored, ""),
+    option("source.path.regex-pattern", Refused, "write * in 'path', or filter by the metadata 'file.path'"),
     option("source.report-statistics", Ignored, ""),
     option("partition.*", Ignored, ""),
     option("auto-compaction", Ignored, ""),

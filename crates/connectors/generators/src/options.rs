@@ -96,8 +96,14 @@ pub const FAKER_LOOKUP: Kind = Kind::new(FAKER.name, &[SCHEMA, &[SEED, FIELDS]])
 pub const NEXMARK: Kind = Kind::new("nexmark", &[OF_NEXMARK]);
 /// The source `fleet`.
 pub const FLEET: Kind = Kind::new("fleet", &[OF_FLEET]);
-const PRINT: Kind =
-    Kind::new("print", &[&[setting("label", Text, "A prefix of each line.").sql("print-identifier")]]);
+pub(crate) const OF_PRINT: &[Setting] = &[
+    setting("label", Text, "A prefix of each line.").sql("print-identifier"),
+    setting("standard_error", Boolean, "Prints on standard error.").in_sql().or("false"),
+    setting("nested", Choice(&["plain", "flink"]), "`flink` writes maps as `{a=5}`, and rows as `+I[1, a]`.")
+        .in_sql()
+        .or("plain"),
+];
+const PRINT: Kind = Kind::new("print", &[OF_PRINT]);
 const HASH: Kind = Kind::new("hash", &[&[setting("label", Text, "The name in the printed result.")]]);
 
 const fn test_sink(kind: &'static Kind, help: &'static str) -> Connector {
@@ -130,10 +136,7 @@ pub const CONNECTORS: [&Connector; 7] = [
         tables: Some(&FleetTables),
         ..Connector::new(FLEET.name, "Position reports of trucks, with the faults of real ones.")
     },
-    &Connector {
-        options: &[&[option("standard-error", Choice(&["false"]), "Rows go to standard output.")]],
-        ..test_sink(&PRINT, "Prints rows on the worker's standard output.")
-    },
+    &test_sink(&PRINT, "Prints rows on the worker's standard output."),
     &test_sink(&Kind::new(DISCARDING_SINK, &[]), "Counts rows and discards them."),
     &test_sink(&HASH, "Counts rows and sums a hash of them."),
 ];

@@ -94,7 +94,7 @@ const OPTIONS: &[Setting] = &[
     option("s3.region", Text, "The bucket's region."),
     option("s3.path-style-access", Boolean, "Whether the bucket is named in the path, and not in the host."),
     option("s3.allow-http", Boolean, "Allows an endpoint without TLS."),
-    option("client.region", Refused, "set `s3.region`"),
+    option("client.region", Text, "The same as `s3.region`, which wins."),
     option("s3.access-key-id", Refused, OWN_KEYS).secret(),
     option("s3.secret-access-key", Refused, OWN_KEYS).secret(),
     option("io-impl", Ignored, ""),
@@ -138,6 +138,10 @@ pub static ICEBERG: Connector = Connector {
 struct IcebergTables;
 
 impl TableRules for IcebergTables {
+    fn looks_up_secrets(&self) -> bool {
+        true
+    }
+
     fn check(&self, table: &SqlTable<'_>) -> Result<()> {
         for (key, only, cure) in FIXED {
             if table.option(key).is_some_and(|value| !value.eq_ignore_ascii_case(only)) {
@@ -185,6 +189,9 @@ impl TableRules for IcebergTables {
 
 /// Sets what source and sink have in common.
 fn locate(draft: &mut Draft<'_>) {
+    if let Some(region) = draft.table.option("client.region") {
+        draft.put("client.region", &["s3.region"], text(region));
+    }
     for key in weir_s3::options::KEYS {
         if let Some(value) = draft.table.option(key) {
             draft.put(key, &[key], text(value));

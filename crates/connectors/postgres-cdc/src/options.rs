@@ -104,6 +104,8 @@ const OPTIONS: &[Setting] = &[
     option("chunk-meta.group.size", Ignored, ""),
     option("chunk-key.*", Ignored, ""),
     option("connect.max-retries", Ignored, ""),
+    option("connect.pool.size", Ignored, ""),
+    option("table-id.include-database", Ignored, ""),
     option("connection.pool.size", Ignored, ""),
     option("heartbeat.interval.ms", Ignored, ""),
     option("scan.read-changelog-as-append-only.enabled", Choice(&["false"]), "The table updates its rows."),
@@ -158,6 +160,10 @@ fn is(table: &SqlTable<'_>, key: &str, word: &str) -> bool {
 struct PostgresTables;
 
 impl TableRules for PostgresTables {
+    fn looks_up_secrets(&self) -> bool {
+        true
+    }
+
     fn check(&self, table: &SqlTable<'_>) -> Result<()> {
         if is(table, "changelog-mode", "upsert") {
             table.required_key("upserts replace rows by a key")?;

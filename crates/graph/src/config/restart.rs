@@ -28,6 +28,14 @@ const NONE: &str = "none";
 const FIXED: &str = "fixed-delay";
 const RATE: &str = "failure-rate";
 const EXPONENTIAL: &str = "exponential-delay";
+/// Flink's other names of the strategies.
+const ALIASES: [(&str, &str); 5] = [
+    ("disable", NONE),
+    ("off", NONE),
+    ("fixeddelay", FIXED),
+    ("failurerate", RATE),
+    ("exponentialdelay", EXPONENTIAL),
+];
 
 /// Keys of restart strategies.
 pub(super) const KEYS: &[Key] = &[
@@ -40,8 +48,9 @@ pub(super) const KEYS: &[Key] = &[
     Key {
         name: TYPE,
         default: EXPONENTIAL,
-        doc: "`none`, `fixed-delay`, `failure-rate` or `exponential-delay`. A failure that no restart can \
-              heal, such as a missing file or an overflow, fails the job under every strategy.",
+        doc: "`none` (also `disable` or `off`), `fixed-delay`, `failure-rate` or `exponential-delay`. A \
+              failure that no restart can heal, such as a missing file or an overflow, fails the job under \
+              every strategy.",
     },
     Key { name: FIXED_ATTEMPTS, default: "1", doc: "Restarts before the job fails." },
     Key { name: FIXED_DELAY, default: "1 s", doc: "Pause before a restart." },
@@ -161,7 +170,10 @@ impl RestartStrategy {
             jitter: settings.number(EXP_JITTER, 0.0..=1.0).unwrap_or(0.1),
             attempts: count(settings, EXP_ATTEMPTS).flatten(),
         };
-        match settings.choice(TYPE, &[NONE, FIXED, RATE, EXPONENTIAL]) {
+        settings.allow(TYPE);
+        let given = settings.get(TYPE).and_then(|value| value.as_text()).unwrap_or_default();
+        let meant = ALIASES.iter().find(|(alias, _)| alias.eq_ignore_ascii_case(given)).map(|of| of.1);
+        match meant.or_else(|| settings.choice(TYPE, &[NONE, FIXED, RATE, EXPONENTIAL])) {
             Some(NONE) => RestartStrategy::None,
             Some(FIXED) => fixed,
             Some(RATE) => rate,

@@ -13,7 +13,7 @@ use crate::problem::{Position, Result, SqlProblem};
 pub struct External {
     /// Its name in scripts, in lower case.
     pub name: String,
-    /// Its name in Python: `module.name`.
+    /// Its name in Python: `module.name`. Empty for a function in Java.
     pub identifier: String,
     /// Whether expressions mean a built-in function by its name.
     pub has_built_in_name: bool,
@@ -30,7 +30,20 @@ pub struct Loaded {
     pub signature: Signature,
 }
 
+/// Why a function in Java or Scala cannot be called.
+pub(crate) const IN_JAVA: &str = "Java and Scala cannot be called; use a built-in function, or write it in \
+                                  Python and declare it with LANGUAGE PYTHON (docs/sql/python.md)";
+
 impl External {
+    /// A function in Java or Scala: it can be declared, listed and dropped.
+    pub(crate) fn in_java(name: String) -> External {
+        External { name, identifier: String::new(), has_built_in_name: false, found: Err(IN_JAVA.to_owned()) }
+    }
+
+    pub(crate) fn is_in_java(&self) -> bool {
+        self.identifier.is_empty()
+    }
+
     /// The function, for a call at this place.
     pub(crate) fn loaded(&self, at: Position) -> Result<&Loaded> {
         self.found
@@ -40,6 +53,9 @@ impl External {
 
     /// The problem of a call at a place that has no step for it.
     pub(crate) fn misplaced(&self, at: Position) -> SqlProblem {
+        if let (true, Err(problem)) = (self.is_in_java(), self.loaded(at)) {
+            return problem;
+        }
         let reason = format!(
             "'{}' is a function in Python, which cannot be called here: call it in the SELECT of a subquery \
              or a view, and use that column",

@@ -57,11 +57,11 @@ impl Session {
             change => changed(&mut properties, change),
         };
         if properties.options.get(CATALOG_TYPE.0).is_none_or(|given| given != CATALOG_TYPE.1) {
-            let reason = format!(
-                "catalog '{text}': only '{}' = '{}' is supported; declare each table of another catalog by \
-                 CREATE TABLE with its connector",
-                CATALOG_TYPE.0, CATALOG_TYPE.1
-            );
+            let (key, only) = CATALOG_TYPE;
+            let way = properties.options.get(key).and_then(|of| weir_connector_spec::absent::nearest_way(of));
+            let way =
+                way.unwrap_or("declare each table of another catalog by CREATE TABLE with its connector");
+            let reason = format!("catalog '{text}': only '{key}' = '{only}' is supported; {way}");
             return Err(SqlProblem::new(name.position, reason));
         }
         namespace.databases.entry(first_database(&properties)).or_default();

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use weir_core::Value;
 
 use super::{Preparation, Session, Step, done};
-use crate::catalog::external::{External, Loaded};
+use crate::catalog::external::{External, IN_JAVA, Loaded};
 use crate::job::{text, texts};
 use crate::problem::{Result, SqlProblem};
 use crate::query::BoundViews;
@@ -74,13 +74,12 @@ impl Preparation<'_> {
             (false, _) => {}
         }
         let Some(identifier) = python else {
-            return match has_built_in_name {
-                true => built_in(""),
-                false => refused(format!(
-                    "only functions with LANGUAGE PYTHON can be loaded, and '{text}' is not built in; see \
-                     docs/sql/functions.md"
-                )),
-            };
+            if has_built_in_name {
+                return built_in("");
+            }
+            self.session.catalog.external.insert(name.clone(), External::in_java(name));
+            let warning = SqlProblem::new(position, format!("function '{text}': {IN_JAVA}"));
+            return Ok(done(format!("function '{text}' is declared"), [warning]));
         };
         let found = self.load(&identifier.text);
         match (&found, has_built_in_name) {
@@ -112,7 +111,8 @@ impl Preparation<'_> {
         let settings = Some(self.session.python_settings());
         if settings != self.loaded_with {
             let mut all = std::mem::take(&mut self.session.catalog.external);
-            all.values_mut().for_each(|external| external.found = self.load(&external.identifier));
+            let in_python = all.values_mut().filter(|external| !external.is_in_java());
+            in_python.for_each(|external| external.found = self.load(&external.identifier));
             (self.session.catalog.external, self.loaded_with) = (all, settings);
             self.bound_views = BoundViews::default();
         }

@@ -98,6 +98,10 @@ impl Session {
             }
             Shown::CurrentCatalog => list("current catalog name", [current.catalog.as_str()].into()),
             Shown::CurrentDatabase => list("current database name", [current.name.as_str()].into()),
+            Shown::Fixed(columns, row) => {
+                let owned = |texts: &[&str]| Vec::from_iter(texts.iter().map(|text| (*text).to_owned()));
+                Step::Rows { columns: owned(columns), rows: Vec::from_iter(row.map(owned)) }
+            }
             Shown::Columns(path) => self.describe(path)?,
             Shown::Create(path) => Step::Text(self.creation(path)?),
         };

@@ -2,11 +2,13 @@
 //! fakes that know the names of their settings; `tests/` runs scripts with the real ones.
 
 mod catalogs;
+mod client;
 mod cluster;
 mod dialect;
 mod jobs;
 mod models;
 pub(crate) mod python;
+mod secrets;
 
 use std::sync::Arc;
 
@@ -204,7 +206,6 @@ CREATE TABLE g (x INT",
             line 9, column 77: table 'd', 'fields.x.mni': the connector 'datagen' has no such option; `weir connectors` lists them (did you mean 'fields.x.min'?)
             line 10, column 34: expected NOT ENFORCED (nobody checks a key, and the declaration has to say so), found ')'
             line 11, column 67: the parameter 'date' has no value: give it with -D date=value (did you mean 'data'?)
-            line 12, column 5: there is no key 'table.local-time-zon'; docs/sql/tables.md lists them (did you mean 'table.local-time-zone'?)
             line 12, column 41: 'parallelism.default': expected a whole number from 1 to 1024, found text: "many"
             line 12, column 77: 'table.local-time-zone': expected a zone like 'Europe/Berlin', or an offset like 'GMT+08:00'
             line 13, column 1: expected SELECT, WITH, VALUES, TABLE, INSERT, CREATE, ALTER, DROP, USE, EXECUTE, BEGIN, EXPLAIN, DESCRIBE, SHOW, SET or RESET, found 'SELEKT' (did you mean 'SELECT'?)
@@ -310,6 +311,8 @@ fn declarations_are_shown_without_their_secrets() {
          CREATE TABLE bid WITH ('connector' = 'nexmark', 'events' = '50'); SHOW COLUMNS IN bid LIKE '%time';",
         expect![[r#"
             warning: line 9, column 12: table 'my orders', 'sink.partitioner': it has no effect
+            warning: line 8, column 12: table 'my orders', 'properties.sasl.oauthbearer.assertion.private.key.passphrase': whoever reads the script has this secret: prefer a reference such as '${env:NAME}' or '${file:/run/secrets/name}'
+            warning: line 7, column 12: table 'my orders', 'properties.sasl.password': whoever reads the script has this secret: prefer a reference such as '${env:NAME}' or '${file:/run/secrets/name}'
             name | type | null | key | extras | watermark | comment
             id | BIGINT | FALSE | PRI(id) |  |  | it's unique
             tags | ARRAY<ROW<a INT>> | FALSE
@@ -669,7 +672,6 @@ CREATE TABLE keyed (n INT) WITH ('connector' = 'kafka', 'topic' = 't', 'properti
 INSERT INTO keyed VALUES (1); TABLE keyed;",
         expect![[r#"
             line 1, column 13: there is no catalog 'hive'
-            line 1, column 35: only functions with LANGUAGE PYTHON can be loaded, and 'mine' is not built in; see docs/sql/functions.md
             line 1, column 75: table 'clicks', 'pth': the connector 'filesystem' has no such option; `weir connectors` lists them (did you mean 'path'?)
             line 2, column 5: 'table.exec.legacy-cast-behaviour': expected disabled
             line 2, column 57: 'table.exec.emit.early-fire.enabled': it is not supported: a window gives its result once; for earlier ones use CUMULATE

@@ -204,6 +204,16 @@ pub(super) fn misspelled(key: &str) -> Option<String> {
     nearest(&key[shared..], [&found[shared..]]).is_some().then_some(found)
 }
 
+/// Whether a value is Flink's way to say that a key is not set.
+pub(super) fn is_unset(key: &str, value: &str) -> bool {
+    matches!(
+        (key, value.trim()),
+        ("table.exec.resource.default-parallelism" | "pipeline.max-parallelism", "-1")
+            | (IDLE_TIMEOUT, "-1" | "-1 ms" | "-1ms")
+            | (TIME_ZONE, "default")
+    )
+}
+
 pub(super) fn newest_name(key: &str) -> &str {
     OLDER.iter().find(|(older, _)| *older == key).map_or(key, |(_, newest)| newest)
 }

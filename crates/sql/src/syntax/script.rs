@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Whitespace};
 
-use super::tokenize;
+use super::{tokenize, tokenize_value};
 use crate::problem::{Result, SqlProblem};
 
 /// What references to secrets begin with, after the `${`. Connectors look them up where they run.
@@ -23,11 +23,17 @@ pub fn is_word(token: &Token, wanted: &str) -> bool {
 }
 
 /// The statements of a script, without the semicolons after them. A statement set is one statement.
+/// `QUIT` and `EXIT` end the script.
 pub fn statements(tokens: &[TokenWithSpan]) -> Vec<&[TokenWithSpan]> {
     let (mut ended, rest) = cut(tokens);
     ended.push(rest);
     ended.retain(|statement| statement.iter().any(is_significant));
-    ended
+    ended.into_iter().take_while(|statement| !is_quit(statement)).collect()
+}
+
+fn is_quit(statement: &[TokenWithSpan]) -> bool {
+    let mut words = statement.iter().filter(|token| is_significant(token)).map(|token| &token.token);
+    words.next().is_some_and(|word| is_word(word, "QUIT") || is_word(word, "EXIT")) && words.next().is_none()
 }
 
 /// Whether a text ends with the end of a statement, so that a shell need not ask for another line.
@@ -69,7 +75,7 @@ pub fn fill(tokens: &[TokenWithSpan], values: &BTreeMap<String, String>) -> Resu
         let span = token.span;
         if let Some(length) = bare_parameter(&tokens[at..]) {
             let text: String = tokens[at..at + length].iter().map(|token| token.to_string()).collect();
-            let new = tokenize(&fill_text(&text, span, values)?)
+            let new = tokenize_value(&fill_text(&text, span, values)?)
                 .map_err(|problem| SqlProblem::new(span, format!("{text}: {}", problem.reason)))?;
             filled.extend(new.into_iter().map(|new| TokenWithSpan { span, ..new }));
             at += length;

@@ -11,7 +11,7 @@ use super::model::{self, ModelStatement};
 use super::reader::{Name, Path, Reader};
 use super::script::{is_significant, is_word, spelled};
 use super::table::{self, TableDeclaration};
-use super::tokenize;
+use super::{client, tokenize};
 use crate::problem::{Position, Result, SqlProblem};
 
 /// The option of a table that `ON CONFLICT` stands for, and its value.
@@ -24,12 +24,6 @@ const OVERWRITE: &str = "weir.sink.overwrite";
 const FIRST_WORDS: [&str; 16] = [
     "SELECT", "WITH", "VALUES", "TABLE", "INSERT", "CREATE", "ALTER", "DROP", "USE", "EXECUTE", "BEGIN",
     "EXPLAIN", "DESCRIBE", "SHOW", "SET", "RESET",
-];
-/// Statements of Flink that there are not, and what to do without them.
-const ABSENT: [(&[&str], &str); 3] = [
-    (&["REPLACE"], "DROP the table or view and CREATE it again"),
-    (&["UPDATE", "DELETE", "TRUNCATE"], "tables are written by INSERT INTO only"),
-    (&["LOAD", "UNLOAD"], "connectors and functions are built in, so leave the statement out"),
 ];
 /// What Flink's EXPLAIN can be asked for. Ours always shows all that it has.
 const DETAILS: [&str; 4] = ["ESTIMATED_COST", "CHANGELOG_MODE", "JSON_EXECUTION_PLAN", "PLAN_ADVICE"];
@@ -190,6 +184,8 @@ pub enum Shown {
     Columns(Path),
     /// The statement that creates a table or a view.
     Create(Path),
+    /// These columns, with this row or none.
+    Fixed(&'static [&'static str], Option<&'static [&'static str]>),
 }
 
 /// `[NOT] LIKE 'pattern'`, or `ILIKE`.
@@ -204,6 +200,9 @@ pub struct NamePattern {
 /// Reads a statement. Of a statement set it gives the problems of all its inserts.
 pub fn parse(tokens: &[TokenWithSpan]) -> std::result::Result<Statement, Vec<SqlProblem>> {
     let mut reader = Reader::new(tokens);
+    if let Some(statement) = client::parse(&mut reader).map_err(|problem| vec![problem])? {
+        return Ok(statement);
+    }
     if reader.eat("EXPLAIN") {
         if !reader.eat("PLAN FOR") {
             while DETAILS.iter().any(|detail| reader.eat(detail)) {
@@ -324,7 +323,7 @@ fn without_on_conflict(tokens: &[TokenWithSpan]) -> Result<(&[TokenWithSpan], Op
 
 fn other(reader: &mut Reader<'_>) -> Result<Statement> {
     let position = reader.position();
-    if let Some(statement) = preamble(reader)? {
+    if let Some(statement) = function::parse(reader)? {
         return reader.end().map(|()| statement);
     }
     if let Some((container, action)) = container::parse(reader)? {
@@ -335,11 +334,6 @@ fn other(reader: &mut Reader<'_>) -> Result<Statement> {
     }
     if reader.eat("STOP") {
         return stop_job(reader);
-    }
-    for (words, cure) in ABSENT {
-        if let Some(word) = words.iter().find(|word| reader.sees(word)) {
-            return Err(SqlProblem::new(position, format!("{word} is not supported: {cure}")));
-        }
     }
     let first = if reader.eat("DESC") { "DESCRIBE" } else { reader.one_of(&FIRST_WORDS)? };
     let statement = match first {
@@ -389,17 +383,6 @@ fn stop_job(reader: &mut Reader<'_>) -> Result<Statement> {
         true => Ok(Statement::StopJob { job, savepoint, drain }),
         false => Err(reader.expected("[WITH SAVEPOINT] [WITH DRAIN]")),
     }
-}
-
-/// What scripts of Flink begin with: jars and functions.
-fn preamble(reader: &mut Reader<'_>) -> Result<Option<Statement>> {
-    let position = reader.position();
-    if reader.eat("ADD JAR") || reader.eat("REMOVE JAR") {
-        reader.text("a path")?;
-        let warning = SqlProblem::new(position, "jars have no effect: connectors and functions are built in");
-        return Ok(Some(Statement::Needless(Some(warning))));
-    }
-    function::parse(reader)
 }
 
 /// A key or a value of `SET`. Older scripts have them without quotes.

@@ -280,6 +280,19 @@ fn null_for_a_column_that_is_not_null_is_a_bad_record() {
 }
 
 #[test]
+fn lookup_as_of_the_tables_own_time_prints_as_flink_does() {
+    let script = "
+        CREATE TABLE trucks (id INT, kind STRING, asked AS PROCTIME()) // it's looked up
+        WITH ('connector' = 'faker', 'fields.kind.expression' = 'van');
+        CREATE TABLE shown WITH ('connector' = 'print', 'nested' = 'flink', 'standard-error' = 'true') AS
+        SELECT MAP[n, kind] AS m, ROW(n, asked IS NULL) AS r
+        FROM (VALUES (7)) AS v (n) JOIN trucks FOR SYSTEM_TIME AS OF asked ON n = id;
+        QUIT; SELECT nothing;";
+    let printed = String::from_utf8(sql(script, &[]).output().expect("it starts").stderr).expect("text");
+    assert!(printed.contains("+I[{7=van}, +I[7, false]]\n"), "{printed}");
+}
+
+#[test]
 fn settings_count_when_a_query_runs_and_a_misspelled_one_is_refused() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("in.csv").display().to_string();

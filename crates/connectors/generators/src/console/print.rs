@@ -11,9 +11,10 @@ use arrow_array::RecordBatch;
 use arrow_schema::Schema;
 use async_trait::async_trait;
 use weir_connector_kit::nothing::NothingToCommit;
+use weir_connector_spec::Declared;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, ChangeKind, Clock, JobId, Settings, SinkInput};
-use weir_formats::text::{TimeStyle, can_write, text_columns};
+use weir_formats::text::{TextColumn, TimeStyle, can_write, list_range, text_columns};
 use weir_operator_api::connector::SinkProperties;
 use weir_operator_api::places::Places;
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
@@ -22,6 +23,22 @@ use weir_operator_api::{
     BadRecord, CommitContext, OperatorError, PreparedOutput, Result, SinkContext, SinkCut, SinkFactory,
     SinkWriter, job_log,
 };
+
+use crate::options::OF_PRINT;
+
+struct PrintSettings {
+    label: Option<String>,
+    is_standard_error: bool,
+    write_value: WriteValue,
+}
+
+impl PrintSettings {
+    fn read(settings: &Settings<'_>) -> PrintSettings {
+        let own = Declared::new(&[OF_PRINT], settings);
+        let write_value = if own.value::<&str>("nested") == "flink" { write_as_flink } else { write_plain };
+        PrintSettings { label: own.get("label"), is_standard_error: own.value("standard_error"), write_value }
+    }
+}
 
 /// Creates print sinks.
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,7 +55,7 @@ impl SinkFactory for PrintSink {
     }
 
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
-        settings.text("label");
+        PrintSettings::read(settings);
         for field in input.fields().iter().filter(|field| !can_write(field.data_type())) {
             settings.problem(
                 "",
@@ -53,9 +70,9 @@ impl SinkFactory for PrintSink {
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
-        let settings = Settings::new(context.uid.as_str(), &context.settings);
-        let prefix = prefix(settings.text("label").as_deref(), context.subtask.0, context.parallelism);
-        Ok(Box::new(PrintWriter { prefix, job: context.job, clock: Arc::clone(&context.clock) }))
+        let settings = PrintSettings::read(&Settings::new(context.uid.as_str(), &context.settings));
+        let prefix = prefix(settings.label.as_deref(), context.subtask.0, context.parallelism);
+        Ok(Box::new(PrintWriter { settings, prefix, job: context.job, clock: Arc::clone(&context.clock) }))
     }
 
     async fn retire(&self, _primary: &PrimarySink, _step: Step) -> Result<Outlook> {
@@ -77,13 +94,56 @@ fn prefix(label: Option<&str>, subtask: u32, parallelism: u32) -> String {
 }
 
 struct PrintWriter {
+    settings: PrintSettings,
     prefix: String,
     job: JobId,
     clock: Arc<dyn Clock>,
 }
 
+type WriteValue = fn(&TextColumn, usize, &mut Vec<u8>);
+
+fn write_plain(column: &TextColumn, row: usize, out: &mut Vec<u8>) {
+    column.write(row, TimeStyle::Rfc3339, out);
+}
+
+fn write_as_flink(column: &TextColumn, row: usize, out: &mut Vec<u8>) {
+    match column {
+        TextColumn::Row(_, fields) if !column.is_null(row) => {
+            write_list(["+I[", "]"], fields, out, |(_, field), out| write_as_flink(field, row, out));
+        }
+        TextColumn::List(list, items) if !column.is_null(row) => match &**items {
+            // Only these names tell a map whose keys are no strings from an array.
+            TextColumn::Row(_, entry) if entry.iter().map(|of| of.0.as_str()).eq(["key", "value"]) => {
+                write_list(["{", "}"], list_range(list, row), out, |item, out| {
+                    write_as_flink(&entry[0].1, item, out);
+                    out.push(b'=');
+                    write_as_flink(&entry[1].1, item, out);
+                });
+            }
+            _ => write_list(["[", "]"], list_range(list, row), out, |at, out| write_as_flink(items, at, out)),
+        },
+        _ => write_plain(column, row, out),
+    }
+}
+
+fn write_list<T>(
+    [open, close]: [&str; 2],
+    items: impl IntoIterator<Item = T>,
+    out: &mut Vec<u8>,
+    write: impl Fn(T, &mut Vec<u8>),
+) {
+    out.extend_from_slice(open.as_bytes());
+    for (index, item) in items.into_iter().enumerate() {
+        if index > 0 {
+            out.extend_from_slice(b", ");
+        }
+        write(item, out);
+    }
+    out.extend_from_slice(close.as_bytes());
+}
+
 /// Writes rows as lines.
-fn lines(prefix: &str, batch: &Batch) -> Result<Vec<u8>> {
+fn lines(prefix: &str, batch: &Batch, write_value: WriteValue) -> Result<Vec<u8>> {
     let records: &RecordBatch = &batch.records;
     let columns = text_columns(records, CHANGE_COLUMN)?;
     let changes = batch.changes();
@@ -93,14 +153,7 @@ fn lines(prefix: &str, batch: &Batch) -> Result<Vec<u8>> {
             changes.and_then(|kinds| ChangeKind::from_i8(kinds.value(row))).unwrap_or(ChangeKind::Insert);
         out.extend_from_slice(prefix.as_bytes());
         out.extend_from_slice(kind.symbol().as_bytes());
-        out.push(b'[');
-        for (index, column) in columns.iter().enumerate() {
-            if index > 0 {
-                out.extend_from_slice(b", ");
-            }
-            column.write(row, TimeStyle::Rfc3339, &mut out);
-        }
-        out.extend_from_slice(b"]\n");
+        write_list(["[", "]\n"], &columns, &mut out, |column, out| write_value(column, row, out));
     }
     Ok(out)
 }
@@ -108,18 +161,23 @@ fn lines(prefix: &str, batch: &Batch) -> Result<Vec<u8>> {
 #[async_trait]
 impl SinkWriter for PrintWriter {
     async fn write(&mut self, batch: Batch) -> Result<Vec<BadRecord>> {
-        let text = lines(&self.prefix, &batch)?;
+        let text = lines(&self.prefix, &batch, self.settings.write_value)?;
+        let is_standard_error = self.settings.is_standard_error;
         let (job, now_unix_us) = (self.job, self.clock.wall_unix_us());
         // A terminal or pipe may be slow, and must not block a data thread.
         let written = tokio::task::spawn_blocking(move || {
             job_log::write(job, now_unix_us, job_log::OUTPUT, String::from_utf8_lossy(&text).lines());
+            if is_standard_error {
+                return std::io::stderr().write_all(&text);
+            }
             let mut stdout = std::io::stdout().lock();
             stdout.write_all(&text).and_then(|()| stdout.flush())
         });
         let written =
             written.await.map_err(|error| OperatorError::internal("printing stopped").because(error))?;
         written.map_err(|error| {
-            OperatorError::external("sink-io", "cannot write to standard output").because(error)
+            let stream = if is_standard_error { "error" } else { "output" };
+            OperatorError::external("sink-io", format!("cannot write to standard {stream}")).because(error)
         })?;
         Ok(Vec::new())
     }
@@ -133,7 +191,7 @@ impl SinkWriter for PrintWriter {
 
 #[cfg(test)]
 mod tests {
-    use arrow_array::{ArrayRef, Float64Array, Int8Array, Int64Array, StringArray};
+    use arrow_array::{ArrayRef, Float64Array, Int8Array, Int64Array, ListArray, StringArray, StructArray};
     use arrow_schema::{DataType, Field};
     use weir_core::batch::{EventTimeArray, change_field, event_time_type};
 
@@ -156,7 +214,8 @@ mod tests {
             Arc::new(EventTimeArray::from(vec![0, 1_000_001, 5, 86_400_000_000]).with_timezone("UTC")),
         ];
         let batch = Batch::new(RecordBatch::try_new(schema, columns).expect("fits"), 0);
-        let text = String::from_utf8(lines("trucks:1> ", &batch).expect("prints")).expect("text");
+        let text =
+            String::from_utf8(lines("trucks:1> ", &batch, write_plain).expect("prints")).expect("text");
         expect_test::expect![[r#"
             trucks:1> +I[a, 1, 1.0, 1970-01-01T00:00:00Z]
             trucks:1> -U[null, -2, 0.5, 1970-01-01T00:00:01.000001Z]
@@ -164,6 +223,28 @@ mod tests {
             trucks:1> -D[, 4, -0.0, 1970-01-02T00:00:00Z]
         "#]]
         .assert_eq(&text);
+    }
+
+    #[test]
+    fn maps_and_rows_are_in_the_form_of_flink_on_request() {
+        let keys: ArrayRef = Arc::new(StringArray::from(vec!["a", "b"]));
+        let values: ArrayRef = Arc::new(Int64Array::from(vec![Some(5), None]));
+        let list = |name| -> ArrayRef {
+            let fields = vec![(name, Arc::clone(&keys)), ("value", Arc::clone(&values))];
+            let rows: ArrayRef = Arc::new(StructArray::try_from(fields).unwrap());
+            let item = Arc::new(Field::new("item", rows.data_type().clone(), true));
+            Arc::new(ListArray::new(item, arrow_buffer::OffsetBuffer::from_lengths([2]), rows, None))
+        };
+        let rows = RecordBatch::try_from_iter([("map", list("key")), ("rows", list("name"))]).unwrap();
+        for (nested, expected) in [
+            (None, "+I[[(a, 5), (b, null)], [(a, 5), (b, null)]]\n"),
+            (Some("flink"), "+I[{a=5, b=null}, [+I[a, 5], +I[b, null]]]\n"),
+        ] {
+            let given = nested.into_iter().map(|word| ("nested".to_owned(), word.into())).collect();
+            let write_value = PrintSettings::read(&Settings::new("", &given)).write_value;
+            let text = lines("", &Batch::new(rows.clone(), 0), write_value).unwrap();
+            assert_eq!(String::from_utf8_lossy(&text), expected);
+        }
     }
 
     #[test]

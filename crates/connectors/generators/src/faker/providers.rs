@@ -131,6 +131,17 @@ impl Dice {
         Dice(SplitMix64::new(xxh3_64_with_seed(list.as_bytes(), self.0.below(count))))
     }
 
+    /// A member of a list of Datafaker that Weir does not have, by the list's name in lower case.
+    pub(super) fn stand_in(&mut self, list: &str) -> String {
+        let mut member = self.one_of(50, list);
+        match list.rsplit('.').next().unwrap_or(list).trim_end_matches('s') {
+            "character" | "author" | "actor" | "player" | "namewithmiddle" => member.person(),
+            "location" | "city" | "capital" | "planet" => member.place(),
+            "quote" | "fact" | "description" => member.text(lorem::Sentence(3..9)),
+            _ => member.phrase(),
+        }
+    }
+
     fn person(&mut self) -> String {
         self.text(name::Name())
     }

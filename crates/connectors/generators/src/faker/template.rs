@@ -46,6 +46,8 @@ enum Part {
     /// One of these texts. What stands between calls is the only one.
     OneOf(Vec<String>),
     Provided(&'static Provider),
+    /// Made-up words for the list with this name.
+    StandIn(String),
     Matching(Pattern),
     /// From the first to below the second.
     Whole(i64, i64),
@@ -106,6 +108,23 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
     PROVIDERS.iter().flat_map(|provider| provider.0.split(' ')).chain(WITH_ARGUMENTS.map(|(name, _)| name))
 }
 
+/// Whether an unknown name in lower case may be one of Datafaker's hundreds of lists of words.
+fn may_be_list(name: &str) -> bool {
+    let Some((group, own)) = name.split_once('.') else { return false };
+    !["", "number", "random", "bool", "date", "time", "timeanddate", "options"].contains(&group)
+        && !own.is_empty()
+        && !names().any(|known| is_slip(name.as_bytes(), known.to_lowercase().as_bytes()))
+}
+
+/// Whether two names differ in one letter, or in the order of two.
+fn is_slip(one: &[u8], other: &[u8]) -> bool {
+    match (one, other) {
+        ([a, one @ ..], [b, other @ ..]) | ([one @ .., a], [other @ .., b]) if a == b => is_slip(one, other),
+        ([a, b], [c, d]) => (a, b) == (d, c),
+        _ => one.len() <= 1 && other.len() <= 1,
+    }
+}
+
 impl Part {
     /// Capitals and underscores make no difference in a name.
     fn called(written: &str, arguments: &[&str]) -> Result<Part, Refusal> {
@@ -127,6 +146,9 @@ impl Part {
         match PROVIDERS.iter().find(|provider| provider.0.split(' ').any(is_meant)) {
             Some(provider) if arguments.is_empty() => Ok(Part::Provided(provider)),
             Some(_) => Err(wrong("it takes no arguments")),
+            None if arguments.is_empty() && may_be_list(&plain.to_lowercase()) => {
+                Ok(Part::StandIn(plain.to_lowercase()))
+            }
             None => {
                 // Failing a similar name, one of the same group, or of the same meaning in another.
                 let (group, own) = plain.split_once('.').unwrap_or((&plain, &plain));
@@ -197,6 +219,7 @@ impl Part {
         let _ = match self {
             Part::OneOf(texts) => out.write_str(&texts[within(0, texts.len() as i64) as usize]),
             Part::Provided(provider) => out.write_str(&provider.text(dice)),
+            Part::StandIn(list) => out.write_str(&dice.stand_in(list)),
             Part::Matching(pattern) => return pattern.write(random, out),
             Part::Whole(least, bound) => write!(out, "{}", within(*least, *bound)),
             Part::Fraction(decimals, least, greatest) => {

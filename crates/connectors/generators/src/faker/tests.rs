@@ -118,6 +118,18 @@ fn expressions_give_all_their_values_and_no_others() {
 }
 
 #[test]
+fn words_stand_in_for_unknown_lists_but_not_for_numbers_or_slips() {
+    for list in ["#{funnyName.name}", "#{Address.streetSuffix}", "#{GameOfThrones.quote}"] {
+        assert!((20..=50).contains(&texts(list).len()), "{list}");
+    }
+    assert_eq!(texts("#{funny_name.name}"), texts("#{FunnyName.name}"));
+    assert_ne!(texts("#{Beer.name}"), texts("#{Cat.name}"));
+    for wrong in ["#{Number.negative}", "#{Nmae.firstName}", "#{Adress.city}", "#{beer}"] {
+        assert!(Template::parse(wrong).is_err(), "{wrong}");
+    }
+}
+
+#[test]
 fn every_provider_gives_a_text_and_is_on_its_page() {
     let mut dice = Dice(SplitMix64::new(1));
     assert!(PROVIDERS.iter().all(|provider| !provider.text(&mut dice).is_empty()));
@@ -135,7 +147,7 @@ fn every_provider_gives_a_text_and_is_on_its_page() {
 fn expressions_that_cannot_work_are_refused() {
     let found = problems(&settings(vec![
         ("a STRING", of("#{Name.firstNme}")),
-        ("b STRING", of("#{GameOfChairs.character}")),
+        ("b STRING", of("#{GameOfChairs.character '1'}")),
         ("c INT", of("#{Options.option 'one'}")),
         ("d TIMESTAMP", of("#{date.past '15','SECS'}")),
         ("e STRING", of("#{regexify '(a{200}){200}'}")),

@@ -8,7 +8,7 @@ use sqlparser::ast::{BinaryOperator, Expr, Ident, Value};
 use super::clock::reads_outside;
 use super::conjuncts::conjuncts;
 use super::from::{field, give_alias};
-use super::rows::{Field, OUTER, Rows, bare, is_subquery, parts};
+use super::rows::{Field, OUTER, Rows, bare, called, is_subquery, parts};
 use super::select::Lifetimes;
 use super::{Binder, Relation};
 use crate::problem::Result;
@@ -84,6 +84,7 @@ impl<'a> Binder<'a> {
         };
         let ttl_us = [self.lifetime(&left, lifetimes), self.lifetime(&right, lifetimes)];
         let (on, later) = self.parts_of_on([&mut left, &mut right], join)?;
+        let time = self.time_as_of(&mut left, &mut right, join)?;
         let (right_node, renaming) = self.beside(left.node, right.node)?;
         right.fields.iter_mut().for_each(|field| field.value = renaming.apply(&field.value));
         right.planned.iter_mut().for_each(|(_, value)| *value = renaming.apply(value));
@@ -94,8 +95,7 @@ impl<'a> Binder<'a> {
             let (own, other) = (&left.fields[*own].value, &right.fields[*other].value);
             conditions.push(Condition::equal(own, Test::Equal, other, self.plan.zone)?);
         }
-        let (left_count, time) =
-            (left.fields.len(), join.right.as_of.as_ref().map(|time| left.lower(time)).transpose()?);
+        let left_count = left.fields.len();
         let mut rows = Rows::new(left.node, [left.fields, right.fields].concat(), &self.plan);
         rows.planned = [left.planned, right.planned].concat();
         rows.calls = left.calls.beside(right.calls, &renaming);
@@ -121,6 +121,33 @@ impl<'a> Binder<'a> {
             shared.into_iter().map(|(own, other)| [own, left_count + other]),
         )?;
         self.filter_pairs(rows, &later)
+    }
+
+    /// The time after `FOR SYSTEM_TIME AS OF`, as a value of the left side. `PROCTIME()` and a processing
+    /// time of the right side mean the moment of the lookup.
+    fn time_as_of(
+        &mut self,
+        left: &mut Rows<'a>,
+        right: &mut Rows<'a>,
+        join: &ast::Join,
+    ) -> Result<Option<Scalar>> {
+        let Some(time) = &join.right.as_of else { return Ok(None) };
+        let own = left.lower(time);
+        if own.is_err()
+            && (called(time).is_some_and(|(name, _)| name == "PROCTIME")
+                || right.lower(time).is_ok_and(|time| self.is_now(right.node, &time)))
+        {
+            return self.wall_clock(&mut left.node).map(Some);
+        }
+        own.map(Some)
+    }
+
+    /// Whether a value is a processing time of a node.
+    fn is_now(&self, node: NodeId, time: &Scalar) -> bool {
+        let facts = self.plan.facts(node);
+        time.as_column().is_some_and(|name| {
+            facts.times.get(name) == Some(&Time::Processing) || facts.lookup_times.contains(name)
+        })
     }
 
     /// The right side of `LEFT JOIN UNNEST` on a condition: only a join can tell that no element meets it.
@@ -212,10 +239,7 @@ impl<'a> Binder<'a> {
         if !matches!(join.kind, JoinKind::Inner | JoinKind::Left) {
             return Err(self.plan.problem("a join with FOR SYSTEM_TIME AS OF is an inner or a left join"));
         }
-        let left = self.plan.facts(inputs[0]);
-        let is_now =
-            |name: &str| left.times.get(name) == Some(&Time::Processing) || left.lookup_times.contains(name);
-        if time.as_column().is_some_and(is_now) {
+        if self.is_now(inputs[0], time) {
             rows.node = self.plan.lookup(inputs, time, join)?;
             return Ok(());
         }

@@ -104,10 +104,12 @@ impl Plan<'_> {
         {
             return Ok((table, options.clone()));
         }
-        Err(self.problem(
-            "a join as of processing time looks rows up in a table of the connector 'redis' or 'filesystem'; \
-             join others as of an event time",
-        ))
+        let able = self.catalog.connectors.in_sql().filter(|connector| connector.lookup.is_some());
+        Err(self.problem(format!(
+            "a join as of processing time looks rows up in a table of the connector '{}'; join others as of \
+             an event time",
+            Vec::from_iter(able.map(|connector| connector.name)).join("' or '")
+        )))
     }
 
     /// A lookup without key and conditions, and the values of all columns of its table.

@@ -118,7 +118,7 @@ SELECT CAST(CURRENT_DATABASE() AS INT); USE north; SELECT CAST(CURRENT_DATABASE(
             line 3, column 15: the database 'default_database' is in use: USE another one first
             line 3, column 46: the catalog 'default_catalog' is in use: USE CATALOG another one first
             line 3, column 75: another table or view is spelled 'north.v' too: rename one of them
-            line 4, column 16: catalog 'lake': only 'type' = 'generic_in_memory' is supported; declare each table of another catalog by CREATE TABLE with its connector
+            line 4, column 16: catalog 'lake': only 'type' = 'generic_in_memory' is supported; read or write the table's directory with 'connector' = 'filesystem' and PARTITIONED BY
             line 5, column 16: 'v' has no column 'on' (did you mean 'one'?)
             line 5, column 40: there is no table or column 'north' here
             line 6, column 13: a constant fails for every row: cannot cast 'default_database' to INT
@@ -257,9 +257,7 @@ SET 'table.exec.state.tll' = '1 h'; SET 'execution.savepoint.pth' = '/s'; SET 's
         ),
         expect![[r#"
             line 1, column 74: table 'far', 'format': expected one of json, csv, raw, avro, parquet, debezium-json, canal-json, maxwell-json, debezium-avro
-            line 3, column 5: there is no key 'table.exec.state.tll'; docs/sql/tables.md lists them (did you mean 'table.exec.state.ttl'?)
             line 3, column 41: there is no key 'execution.savepoint.pth'; docs/sql/tables.md lists them (did you mean 'execution.savepoint.path'?)
-            line 3, column 79: there is no key 'state.checkpoint.dir'; docs/sql/tables.md lists them (did you mean 'state.checkpoints.dir'?)
         "#]],
     );
 }

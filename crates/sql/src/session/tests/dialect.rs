@@ -12,7 +12,7 @@ SELECT * FROM clicks /*+ OPTIONS('json.trim-spaces' = 'true') */;
 SELECT * FROM clicks /*+ OPTIONS('lokup.anything' = 'a') */;
 CREATE TABLE d (x INT) WITH ('connector' = 'datagen', 'field.y.min' = '1'); TABLE d;",
         expect![[r#"
-            line 1, column 15: table 'clicks', 'source.path.regex-pattern': the connector 'filesystem' has no such option; `weir connectors` lists them
+            line 1, column 15: table 'clicks', 'source.path.regex-pattern': it is not supported: write * in 'path', or filter by the metadata 'file.path'
             line 2, column 15: table 'clicks', 'json.trim-spaces': the connector 'filesystem' has no such option; `weir connectors` lists them
             line 3, column 15: table 'clicks', 'lokup.anything': the connector 'filesystem' has no such option; `weir connectors` lists them (did you mean 'lookup.*'?)
             line 4, column 55: table 'd', 'field.y.min': the connector 'datagen' has no such option; `weir connectors` lists them (did you mean 'fields.x.min'?)
@@ -70,7 +70,6 @@ fn a_login_that_is_refused_is_not_shown() {
     check(
         &(tables.concat() + "TABLE a; TABLE b; TABLE c; TABLE d"),
         expect![[r#"
-        line 2, column 1: table 'a', 'properties.sasl.jaas.config': job graphs are stored and shown: write password="${env:NAME}" or "${file:PATH}"
         line 4, column 1: table 'b', 'properties.sasl.jaas.config': Kerberos is not supported
         line 6, column 1: table 'c', 'properties.sasl.jaas.config': leave out either this or 'properties.sasl.username'
         line 8, column 1: table 'd', 'properties.sasl.jaas.config': expected PlainLoginModule, ScramLoginModule, OAuthBearerLoginModule or IAMLoginModule, followed by required name="value" ...;

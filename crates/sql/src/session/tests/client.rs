@@ -1,0 +1,113 @@
+//! What scripts for Flink's client have around their queries.
+
+use weir_graph::JobOptions;
+
+use super::*;
+
+fn run(script: &str) -> Result<Vec<Step>, String> {
+    prepare(&mut Session::new(), &format!("{TABLES}{script}")).map_err(|all| all[0].reason.clone())
+}
+
+fn job(script: &str) -> SubmittedJob {
+    match run(script).expect(script).pop() {
+        Some(Step::Insert(prepared) | Step::Select(prepared, _)) => prepared.job,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn lists_are_shown_until_the_script_quits() {
+    check(
+        "SHOW JARS; SHOW FULL MODULES; // that's all;\n SHOW PROCEDURES IN a LIKE 'b'; exit; SELEKT",
+        expect![[r#"
+            jars
+            module name | used
+            core | true
+            procedure name
+        "#]],
+    );
+    run("CREATE DATABASE modules; USE modules; CREATE VIEW job AS SELECT 1; DESC job; QUIT").unwrap();
+}
+
+#[test]
+fn statements_without_an_effect_warn() {
+    for (statement, expected) in [
+        ("LOAD MODULE hive WITH ('hive-version' = '3')", "modules have no effect"),
+        ("USE MODULES core, hive", "modules have no effect"),
+        ("UNLOAD MODULE hive", "modules have no effect"),
+        ("ANALYZE TABLE clicks PARTITION (a = 1, b) COMPUTE STATISTICS FOR COLUMNS id, t", "statistics"),
+        ("CLEAR", "only in the shell"),
+        ("SET 'table.exec.state.tll' = '1 h'", "did you mean 'table.exec.state.ttl'?"),
+        ("CREATE FUNCTION f AS 'F'; DROP FUNCTION f; CREATE FUNCTION f AS 'F' USING JAR 'a'", "PYTHON"),
+    ] {
+        let warnings = run(statement).expect(statement).pop().unwrap().warnings();
+        assert!(warnings[0].reason.contains(expected), "{statement}: {warnings:?}");
+        assert_eq!(job(&format!("{statement}; TABLE clicks")), job("TABLE clicks"));
+    }
+}
+
+#[test]
+fn refusals_name_the_nearest_way() {
+    let table = |options: &str| format!("CREATE TABLE t (n INT) WITH ('connector' = {options}); TABLE t");
+    let files = |option: &str| table(&format!("'filesystem', 'path' = 'a', 'format' = 'csv', {option}"));
+    let java = |query: &str| (format!("CREATE FUNCTION f AS 'F'; {query}"), "LANGUAGE PYTHON");
+    let cases = [
+        ("USE MODULES hive, core".to_owned(), "keep 'core'"),
+        ("EXECUTE PLAN 'a.json'".to_owned(), "run the INSERT"),
+        ("CREATE CATALOG c WITH ('type' = 'paimon')".to_owned(), "'delta'"),
+        (table("'hudi'"), "'delta'"),
+        (table("'fluss'"), "for a log table"),
+        (table("'starrocks'"), "Routine Load"),
+        (files("'csv.ignore-first-line' = 'true'"), "'weir.header'"),
+        (files("'source.path.regex-pattern' = '.*'"), "'file.path'"),
+        java("SELECT f(id) FROM clicks"),
+        java("SELECT page, f(id) FROM clicks GROUP BY page"),
+        java("SELECT f(id) OVER (ORDER BY t) FROM clicks"),
+        java("SELECT * FROM clicks, LATERAL TABLE(f(id))"),
+        java("CREATE TABLE t (n INT, m AS f(n)) WITH ('connector' = 'datagen')"),
+    ];
+    let found = cases.map(|(script, way)| (run(&script).err().unwrap_or_default(), way, script));
+    let wrong = Vec::from_iter(found.iter().filter(|(reason, way, _)| !reason.contains(way)));
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn values_of_keys_have_the_spellings_of_flink() {
+    let options = |value: &str| {
+        let config = job(&format!("SET 'restart-strategy' = '{value}'; TABLE clicks")).config;
+        format!("{:?}", JobOptions::read(&config, &mut Vec::new()))
+    };
+    for (alias, name) in [("disable", "none"), ("OFF", "none"), ("fixeddelay", "fixed-delay")] {
+        assert_eq!(options(alias), options(name));
+    }
+    let script = "SET 'parallelism.default' = '3'; SET 'table.exec.resource.default-parallelism' = '-1';
+        SET 'table.local-time-zone' = 'Asia/Tokyo'; SET 'table.local-time-zone' = 'default';
+        SET a = file:///a; SET b = ${dir}";
+    let mut session = Session::new();
+    session.prepare(script, &[("dir".into(), "s3://b".into())].into(), &FakeConnectors).unwrap();
+    let expected = [("a", "file:///a"), ("b", "s3://b"), ("parallelism.default", "3")];
+    assert_eq!(Vec::from_iter(session.settings().all()), expected);
+}
+
+#[test]
+fn lookup_needs_no_processing_time_on_its_left() {
+    for left in ["clicks", "(SELECT page, COUNT(*) AS id FROM clicks GROUP BY page)"] {
+        for time in ["asked", "p.asked", "PROCTIME()"] {
+            let job = job(&format!(
+                "CREATE TABLE pages (asked AS PROCTIME()) LIKE counts;
+                 SELECT * FROM {left} c LEFT JOIN pages FOR SYSTEM_TIME AS OF {time} AS p ON c.page = p.page"
+            ));
+            assert!(job.operators.iter().any(|operator| operator.kind == "lookup"), "{time}");
+        }
+    }
+}
+
+#[test]
+fn older_options_of_the_registry_take_effect() {
+    let text = job_text(&job("
+        CREATE TABLE t (n INT) WITH ('connector' = 'kafka', 'topic' = 't', 'format' = 'avro-confluent',
+          'properties.bootstrap.servers' = 'b:1', 'avro-confluent.schema-registry.url' = 'http://r',
+          'avro-confluent.schema-registry.subject' = 'own', 'avro-confluent.ssl.ca.location' = 'ca.pem');
+        INSERT INTO t VALUES (1)"));
+    assert!(text.contains("subject: own") && text.contains("ca: ca.pem"), "{text}");
+}

@@ -1,0 +1,70 @@
+//! Comments that begin with `//`, which sqlparser has only together with `#`.
+
+/// The text with `--` at the start of each such comment, so that every token keeps its place.
+pub(super) fn as_dashes(text: &str) -> String {
+    let (mut out, mut rest) = (String::with_capacity(text.len()), text);
+    // The first piece of this statement, and the last one so far.
+    let (mut first, mut last) = ("", "");
+    while !rest.is_empty() {
+        // `SET dir = s3://bucket` needs no quotes.
+        let is_in_value = first.eq_ignore_ascii_case("SET")
+            && (last == "=" || !out.ends_with(|c: char| c.is_whitespace() || c == '\''));
+        let length = if rest.starts_with("--") || rest.starts_with("//") && !is_in_value {
+            let length = rest.find('\n').unwrap_or(rest.len());
+            out.extend(["--", &rest[2..length]]);
+            length
+        } else {
+            let piece = &rest[..piece_length(rest).unwrap_or(rest.len())];
+            if piece == ";" {
+                first = "";
+            } else if !piece.starts_with("/*") && !piece.trim().is_empty() {
+                (first, last) = (if first.is_empty() { piece } else { first }, piece);
+            }
+            out += piece;
+            piece.len()
+        };
+        rest = &rest[length..];
+    }
+    out
+}
+
+/// The bytes of the block comment, quotation, word or mark that a text begins with; `None` for all.
+fn piece_length(text: &str) -> Option<usize> {
+    let is_of_word = |c: char| c.is_alphanumeric() || c == '_';
+    match text.as_bytes() {
+        [b'/', b'*', ..] => Some(text[2..].find("*/")? + 4),
+        [quote @ (b'\'' | b'"' | b'`'), ..] => Some(text[1..].find(char::from(*quote))? + 2),
+        bytes @ [b'E' | b'e', b'\'', ..] => {
+            let mut at = 2;
+            loop {
+                at += match bytes.get(at..)? {
+                    [b'\\', ..] | [b'\'', b'\'', ..] => 2,
+                    [b'\'', ..] => return Some(at + 1),
+                    _ => 1,
+                };
+            }
+        }
+        _ if text.starts_with(is_of_word) => text.find(|c| !is_of_word(c)),
+        _ => text.chars().next().map(char::len_utf8),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slashes_begin_a_comment_outside_of_quotes_comments_and_bare_values() {
+        // Each § is a pair of slashes that begins one.
+        for text in [
+            "§ it's; é\nSELECT 4/2§x // y",
+            "SELECT 'a''//', `//`, \"//\", E'\\'//''\\'//', DATE'\\' § z",
+            "/* ' // */ -- ' //\n§",
+            "/**/ SET a=file:///b//c § d\n;§\nset a = //b; SET 'a' = 'b'§",
+            "SELECT 'open //",
+            "SELECT E'open //\\",
+        ] {
+            assert_eq!(as_dashes(&text.replace('§', "//")), text.replace('§', "--"));
+        }
+    }
+}
