@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
-use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client, ClientBuilder, Identity, Url};
-use weir_core::error::report;
+use reqwest::{ClientBuilder, Url};
 use weir_core::settings::parse_duration;
+use weir_http::{Builder, Proxies};
 
 use super::endpoint::{Endpoint, Protocol};
 
@@ -64,10 +63,11 @@ impl Variables {
         // SDKs differ in their default, so an environment may name just the port of gRPC.
         let by_port = if url.port() == Some(GRPC_PORT) { Protocol::OtlpGrpc } else { Protocol::OtlpHttp };
         let protocol = protocol.unwrap_or(by_port);
-        let mut client = self.otlp_client(&url)?;
+        let proxies = if protocol == Protocol::OtlpGrpc { Proxies::Never } else { Proxies::Standard };
+        let mut client = self.otlp_client(&url, proxies)?;
         if protocol == Protocol::OtlpGrpc {
             url.set_path(GRPC_PATH);
-            client = client.http2_prior_knowledge().no_proxy();
+            client = client.tune(ClientBuilder::http2_prior_knowledge);
         } else if !address.name.contains("TRACES") {
             url = below(url, "v1/traces");
         }
@@ -81,8 +81,8 @@ impl Variables {
         Ok(Some((endpoint(client, url, protocol, self.otlp("COMPRESSION"))?, settings)))
     }
 
-    fn otlp_client(&self, url: &Url) -> Result<ClientBuilder, String> {
-        let (mut client, mut headers) = (client(url), HeaderMap::new());
+    fn otlp_client(&self, url: &Url, proxies: Proxies) -> Result<Builder, String> {
+        let (mut client, mut headers) = (client(url, proxies)?, HeaderMap::new());
         if let Some(given) = self.otlp("HEADERS") {
             for (name, value) in given.pairs()? {
                 let name =
@@ -91,25 +91,25 @@ impl Variables {
             }
         }
         if let Some(timeout) = self.otlp("TIMEOUT") {
-            client = client.timeout(timeout.timeout("milliseconds", 1e-3)?);
+            let timeout = timeout.timeout("milliseconds", 1e-3)?;
+            client = client.tune(|client| client.timeout(timeout));
         }
         if let Some(file) = self.otlp("CERTIFICATE") {
-            let authorities = Certificate::from_pem_bundle(&file.read()?).ok().filter(|all| !all.is_empty());
+            let authorities = weir_http::certificates(&file.read()?);
             let authorities = authorities.ok_or_else(|| file.must("name a file with certificates in PEM"))?;
-            client = authorities.into_iter().fold(client, ClientBuilder::add_root_certificate);
-            client = client.tls_built_in_root_certs(false);
+            client = client.trust_only(authorities);
         }
         match (self.otlp("CLIENT_CERTIFICATE"), self.otlp("CLIENT_KEY")) {
             (Some(certificate), Some(key)) => {
-                let identity = Identity::from_pem(&[certificate.read()?, key.read()?].join(&b'\n'));
+                let pem = [certificate.read()?, key.read()?].join(&b'\n');
                 let wrong = |_| format!("{} and {} must name files in PEM", certificate.name, key.name);
-                client = client.identity(identity.map_err(wrong)?);
+                client = client.identity(&pem).map_err(wrong)?;
             }
             (Some(only), None) => return Err(only.must("go with OTEL_EXPORTER_OTLP_CLIENT_KEY")),
             (None, Some(only)) => return Err(only.must("go with OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE")),
             (None, None) => {}
         }
-        Ok(client.default_headers(headers))
+        Ok(client.tune(|client| client.default_headers(headers)))
     }
 
     fn sampled_share(&self) -> Result<f64, String> {
@@ -141,17 +141,19 @@ impl Variables {
         };
         let path = transport("ENDPOINT").or(self.get("OPENLINEAGE_ENDPOINT"));
         let url = below(address.url()?, path.map_or("api/v1/lineage", |path| path.value));
-        let mut client = client(&url);
+        let mut client = client(&url, Proxies::Standard)?;
         choice(transport("AUTH__TYPE"), &[("api_key", ())])?;
         let key = transport("AUTH__API_KEY").or(transport("AUTH__APIKEY"));
         if let Some(key) = key.or(self.get("OPENLINEAGE_API_KEY")) {
             let bearer = key.header(&format!("Bearer {}", key.value))?;
-            client = client.default_headers(HeaderMap::from_iter([(AUTHORIZATION, bearer)]));
+            let headers = HeaderMap::from_iter([(AUTHORIZATION, bearer)]);
+            client = client.tune(|client| client.default_headers(headers));
         } else if let Some(unread) = transport("AUTH") {
             return Err(unread.must("be replaced by OPENLINEAGE_API_KEY"));
         }
         if let Some(timeout) = transport("TIMEOUT") {
-            client = client.timeout(timeout.timeout("seconds", 1.0)?);
+            let timeout = timeout.timeout("seconds", 1.0)?;
+            client = client.tune(|client| client.timeout(timeout));
         }
         let interval = self.get("WEIR_LINEAGE_INTERVAL").map_or(Ok(RUNNING_INTERVAL), |given| {
             let interval = parse_duration(given.value).ok().filter(|interval| interval.as_secs() > 0);
@@ -232,24 +234,21 @@ fn below(mut url: Url, path: &str) -> Url {
     url
 }
 
-/// It follows no redirect, which would carry the headers to another host.
-fn client(url: &Url) -> ClientBuilder {
-    let client = Client::builder().redirect(Policy::none()).timeout(TIMEOUT);
-    // A timeout resets only its stream, so a silent connection would be used for ever.
-    let client = client.http2_keep_alive_interval(TIMEOUT / 2).http2_keep_alive_timeout(TIMEOUT);
-    client
-        .tls_built_in_root_certs(url.scheme() == "https")
-        .user_agent(concat!("weir/", env!("CARGO_PKG_VERSION")))
+fn client(url: &Url, proxies: Proxies) -> Result<Builder, String> {
+    Ok(Builder::new(proxies)?.needs_tls(url.scheme() == "https").tune(|client| {
+        // A timeout resets only its stream, so a silent connection would be used for ever.
+        client.timeout(TIMEOUT).http2_keep_alive_interval(TIMEOUT / 2).http2_keep_alive_timeout(TIMEOUT)
+    }))
 }
 
 fn endpoint(
-    client: ClientBuilder,
+    client: Builder,
     url: Url,
     protocol: Protocol,
     compression: Option<Variable<'_>>,
 ) -> Result<Endpoint, String> {
     let is_compressed = choice(compression, &[("gzip", true), ("none", false)])?.unwrap_or(false);
-    let client = client.build().map_err(|error| format!("TLS cannot be set up: {}", report(&error)))?;
+    let client = client.unguarded()?;
     Ok(Endpoint { client, url, protocol, is_compressed })
 }
 

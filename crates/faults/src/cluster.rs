@@ -34,7 +34,14 @@ const AFTERMATH: Duration = Duration::from_secs(5);
 /// service manager, or change the log that the checks read.
 const FOREIGN: [&str; 5] = ["WEIR_", "OTEL_", "OPENLINEAGE_", "NOTIFY_SOCKET", "RUST_LOG"];
 /// Except these, which say what jobs may use.
-const INHERITED: [&str; 3] = ["WEIR_JOB_SECRETS", "WEIR_CONNECTOR_NETWORKS", "WEIR_HTTP_SINK_NETWORKS"];
+const INHERITED: [&str; 6] = [
+    "WEIR_JOB_SECRETS",
+    "WEIR_CONNECTOR_NETWORKS",
+    "WEIR_HTTP_SINK_NETWORKS",
+    "WEIR_HTTP_CA_FILE",
+    "WEIR_HTTP_PROXY",
+    "WEIR_HTTP_PROXY_TRUSTED_HOSTS",
+];
 
 /// Clusters that this process has started on loopback.
 static STARTED: AtomicU32 = AtomicU32::new(0);

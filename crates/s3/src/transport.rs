@@ -7,6 +7,7 @@ use object_store::client::{
 };
 use object_store::{ClientConfigKey, ClientOptions};
 use weir_core::error::report;
+use weir_http::{Builder, Proxies};
 
 use crate::RequestLimits;
 
@@ -28,19 +29,21 @@ impl HttpConnector for Transport {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         // The library decides it for each service.
         let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() == Some("true");
-        let builder = reqwest::Client::builder()
-            .redirect(reqwest::redirect::Policy::none())
-            .https_only(!allows_http)
-            .user_agent("weir")
-            .timeout(self.limits.request_timeout)
-            .connect_timeout(self.limits.connect_timeout)
-            .pool_max_idle_per_host(self.limits.requests_in_flight_max)
-            .http1_only();
-        // The length of an answer is the size of its object.
-        let builder = builder.no_gzip().no_brotli().no_zstd().no_deflate();
-        let client = if self.uses_proxy { builder } else { builder.no_proxy() }.build();
-        let failed =
-            |error: reqwest::Error| object_store::Error::Generic { store: "S3", source: Box::new(error) };
+        let tuned = |client: reqwest::ClientBuilder| {
+            let client = client
+                .https_only(!allows_http)
+                .user_agent("weir")
+                .timeout(self.limits.request_timeout)
+                .connect_timeout(self.limits.connect_timeout)
+                .pool_max_idle_per_host(self.limits.requests_in_flight_max)
+                .http1_only();
+            // The length of an answer is the size of its object.
+            client.no_gzip().no_brotli().no_zstd().no_deflate()
+        };
+        let proxies = if self.uses_proxy { Proxies::Standard } else { Proxies::Never };
+        // The services for credentials are link-local, so callers check the store's host.
+        let client = Builder::new(proxies).and_then(|builder| builder.tune(tuned).unguarded());
+        let failed = |reason: String| object_store::Error::Generic { store: "S3", source: reason.into() };
         Ok(HttpClient::new(Connections(client.map_err(failed)?)))
     }
 }

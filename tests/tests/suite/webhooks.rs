@@ -87,6 +87,28 @@ impl Webhook {
     }
 }
 
+#[test]
+fn webhook_uses_only_the_proxy_that_is_set_for_weir() {
+    for (variable, is_used) in [("HTTP_PROXY", false), ("WEIR_HTTP_PROXY", true)] {
+        let (webhook, proxy) = (Webhook::default(), Webhook::default());
+        webhook.answers(200);
+        proxy.answers(200);
+        let (url, proxy_url) = (webhook.start(), proxy.start());
+        let environment =
+            [("WEIR_HTTP_SINK_NETWORKS", "127.0.0.1"), ("NO_PROXY", "none"), (variable, &proxy_url)];
+        let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
+        let cluster = Cluster::with(1, 2, ClusterOptions { environment, ..ClusterOptions::patient() });
+        let directory = tempfile::tempdir().expect("a directory for the job");
+        let at = |name: &str| directory.path().join(name).display().to_string();
+        std::fs::write(at("job.yaml"), JOB).expect("write the job");
+        std::fs::write(at("in.jsonl"), "{\"id\":1}\n").expect("write the input");
+        cluster.submit(&[&at("job.yaml"), "-p", "1"], &[("input", &at("in.jsonl")), ("url", &url)]);
+        let (called, spared) = if is_used { (proxy, webhook) } else { (webhook, proxy) };
+        called.wait_for(1);
+        assert!(spared.bodies().is_empty(), "{variable}");
+    }
+}
+
 /// Checkpoints failed from the end of the first branch on, until the webhook was back.
 #[test]
 fn branch_that_waits_for_its_webhook_stops_no_checkpoint() {

@@ -1,18 +1,14 @@
 //! Sends one request and says what the answer means. The only file that knows the HTTP library.
-//!
-//! It connects only to addresses that are allowed: names are resolved here, and the connection goes to the
-//! addresses that were checked. It follows no redirects and uses no proxy of the environment, since both
-//! would lead past the check.
 
-use std::error::Error as StdError;
 use std::sync::Arc;
 use std::time::Duration;
 
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 use reqwest::{Response, StatusCode, Url};
-use weir_connector_kit::guard::hosts::{self, GuardedNames, HostError};
+use weir_connector_kit::guard::hosts::{self, HostError};
 use weir_core::Clock;
 use weir_core::address::AddressGuard;
+use weir_http::{Builder, GuardedClient, Proxies};
 use weir_operator_api::{OperatorError, Result};
 
 use crate::queue::{Answer, Request};
@@ -35,7 +31,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Calls one webhook.
 pub struct Client {
-    http: reqwest::Client,
+    http: GuardedClient,
     settings: HttpSettings,
     secrets: Secrets,
     guard: AddressGuard,
@@ -45,18 +41,14 @@ pub struct Client {
 impl Client {
     /// A client.
     ///
-    /// **Errors**: external, if TLS cannot be set up.
+    /// **Errors**: external, if TLS or the proxy cannot be set up.
     pub fn new(settings: HttpSettings, guard: AddressGuard, clock: Arc<dyn Clock>) -> Result<Client> {
-        let http = reqwest::Client::builder()
-            .no_proxy()
-            .redirect(reqwest::redirect::Policy::none())
-            .dns_resolver(Arc::new(GuardedNames(guard.clone())))
-            .pool_max_idle_per_host(settings.limits.in_flight)
-            .user_agent(concat!("weir/", env!("CARGO_PKG_VERSION")))
-            .build();
-        let http = http.map_err(|error| {
-            OperatorError::external("http-tls", "cannot set TLS up for a webhook").because(error)
-        })?;
+        let failed = |reason| OperatorError::external("http-tls", format!("cannot call a webhook: {reason}"));
+        let http = Builder::new(Proxies::Explicit)
+            .map_err(failed)?
+            .tune(|client| client.pool_max_idle_per_host(settings.limits.in_flight))
+            .guarded(guard.clone())
+            .map_err(failed)?;
         Ok(Client { http, settings, secrets: Secrets::default(), guard, clock })
     }
 
@@ -104,7 +96,7 @@ impl Client {
         let (url, headers) = (self.url().await?, self.headers(&request.key).await?);
         let body = self.secrets.fill_body(&request.body).await?;
         let sending = self.http.request(self.settings.method.clone(), url).headers(headers).body(body);
-        sending.send().await.map_err(|error| chain(&error.without_url()))
+        self.http.send(sending).await
     }
 
     /// The address with its secrets. One that is a number is checked here, since no name is resolved then.
@@ -196,16 +188,6 @@ fn pause(value: &str, now_us: i64) -> Option<Duration> {
         }
     };
     Some(Duration::from_secs(seconds).min(RETRY_AFTER_MAX))
-}
-
-fn chain(error: &dyn StdError) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(cause) = next {
-        text = format!("{text}: {cause}");
-        next = cause.source();
-    }
-    text
 }
 
 #[cfg(test)]

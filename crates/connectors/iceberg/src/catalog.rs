@@ -1,26 +1,25 @@
 //! The requests for one table to a REST catalog. The only file that knows the HTTP library.
 //!
-//! It connects only to addresses that jobs may reach, follows no redirect and uses no proxy. Of the catalog's
+//! It connects only to addresses that jobs may reach, and follows no redirect. Of the catalog's
 //! configuration it takes what shapes paths, and no addresses; of a table's, the token and who plans scans.
 //! No request is repeated here: only the caller can tell whether a commit has arrived.
 //!
 //! **Source**: `open-api/rest-catalog-open-api.yaml` of Apache Iceberg.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use iceberg::spec::{SnapshotRef, TableMetadata};
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::CONTENT_TYPE;
-use reqwest::{RequestBuilder, StatusCode, Url};
+use reqwest::{Method, RequestBuilder, StatusCode, Url};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
-use weir_connector_kit::guard::hosts::{self, GuardedNames};
+use weir_connector_kit::guard::hosts;
 use weir_connector_kit::secret;
 use weir_core::address::{AddressGuard, Reach};
-use weir_core::error::report;
+use weir_http::{Builder, GuardedClient, Proxies};
 use weir_operator_api::{OperatorError, Result};
 
 use crate::error::{CATALOG, TableName, blocking};
@@ -105,7 +104,7 @@ impl Table {
 pub struct Catalog {
     /// How long it may be used after it was made.
     pub lifetime: Duration,
-    http: reqwest::Client,
+    http: GuardedClient,
     access: Access,
     token: Option<String>,
     /// The token that came with the table when it was last loaded.
@@ -124,7 +123,7 @@ impl Catalog {
         catalog.log_in().await?;
         let uri = catalog.access.uri.clone();
         let warehouse = Vec::from_iter(catalog.access.warehouse.iter().map(|name| ("warehouse", name)));
-        let request = catalog.http.get(format!("{uri}/v1/config")).query(&warehouse);
+        let request = catalog.http.request(Method::GET, format!("{uri}/v1/config")).query(&warehouse);
         let config = catalog.json_of("give its configuration", request).await?;
         let setting = |key: &str| config["overrides"][key].as_str().or(config["defaults"][key].as_str());
         let prefix = setting("prefix").unwrap_or_default().split('/').filter(|part| !part.is_empty());
@@ -154,16 +153,12 @@ impl Catalog {
             secret::look_up(reference).map_err(unread)
         };
         let secrets = Vec::from_iter(reference.map(look_up).transpose()?);
-        let http = reqwest::Client::builder()
-            .no_proxy()
-            .redirect(reqwest::redirect::Policy::none())
-            .dns_resolver(Arc::new(GuardedNames(guard)))
-            .tls_built_in_root_certs(has_tls)
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(REQUEST_TIMEOUT)
-            .user_agent(concat!("weir/", env!("CARGO_PKG_VERSION")))
-            .build()
-            .map_err(|error| OperatorError::external(CATALOG, "cannot set TLS up").because(error))?;
+        let http = Builder::new(Proxies::Explicit)
+            .map_err(refused)?
+            .needs_tls(has_tls)
+            .tune(|client| client.connect_timeout(CONNECT_TIMEOUT).timeout(REQUEST_TIMEOUT))
+            .guarded(guard)
+            .map_err(|reason| OperatorError::external(CATALOG, reason))?;
         let (namespaces_url, tables_url) = Default::default();
         Ok(Catalog {
             lifetime: LIFETIME_MAX,
@@ -188,7 +183,7 @@ impl Catalog {
             vec![("grant_type", "client_credentials"), ("scope", scope), ("client_secret", secret)];
         form.extend(id.map(|id| ("client_id", id)));
         let url = server.clone().unwrap_or_else(|| format!("{}/v1/oauth/tokens", self.access.uri));
-        let request = self.http.post(url).form(&form);
+        let request = self.http.request(Method::POST, url).form(&form);
         self.secrets.extend([secret.to_owned(), escaped(secret)]);
         let answer = self.json_of("give a token", request).await?;
         let token = answer["access_token"].as_str();
@@ -209,7 +204,10 @@ impl Catalog {
     pub async fn load(&self) -> Result<Option<Table>> {
         let (what, name) = (format!("load {}", self.access.name), self.access.name.clone());
         *self.table_token.lock() = None;
-        match self.send(&what, self.http.get(self.table_url()), &[StatusCode::NOT_FOUND]).await? {
+        match self
+            .send(&what, self.http.request(Method::GET, self.table_url()), &[StatusCode::NOT_FOUND])
+            .await?
+        {
             (StatusCode::NOT_FOUND, _) => Ok(None),
             (_, answer) => {
                 let (table, token) = blocking(move || Table::decode(name, &answer)).await?;
@@ -256,7 +254,7 @@ impl Catalog {
     }
 
     fn post(&self, url: &str, body: &Json) -> RequestBuilder {
-        self.http.post(url).header(CONTENT_TYPE, "application/json").body(body.to_string())
+        self.http.request(Method::POST, url).header(CONTENT_TYPE, "application/json").body(body.to_string())
     }
 
     async fn json_of(&self, what: &str, request: RequestBuilder) -> Result<Json> {
@@ -273,8 +271,9 @@ impl Catalog {
     ) -> Result<(StatusCode, Vec<u8>)> {
         let token = self.table_token.lock().clone().or_else(|| self.token.clone());
         let request = token.iter().fold(request, RequestBuilder::bearer_auth);
-        let broken = |error: reqwest::Error| self.failed(what, &report(&error.without_url()));
-        let (mut response, mut answer) = (request.send().await.map_err(broken)?, Vec::new());
+        let broken = |error: reqwest::Error| self.failed(what, &weir_http::reason(error));
+        let mut response = self.http.send(request).await.map_err(|reason| self.failed(what, &reason))?;
+        let mut answer = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(broken)? {
             answer.extend_from_slice(&chunk);
             if answer.len() > ANSWER_BYTES_MAX {

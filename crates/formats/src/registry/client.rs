@@ -4,17 +4,15 @@
 //! **Source**: the API of Confluent's Schema Registry, which Karapace, Apicurio and Redpanda speak too.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
-use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client, ClientBuilder, Identity, Method, StatusCode, Url};
+use reqwest::{Certificate, Method, RequestBuilder, StatusCode, Url};
 use serde_json::{Value, json};
-use weir_connector_kit::guard::hosts::{self, GuardedNames};
-use weir_connector_kit::guard::private;
+use weir_connector_kit::guard::{hosts, private};
 use weir_core::address::Reach;
 use weir_core::residency::{self, Destination, Endpoint};
+use weir_http::{Builder, GuardedClient, Proxies};
 use weir_operator_api::{OperatorError, Result};
 
 use super::settings::look_up;
@@ -71,7 +69,7 @@ pub struct SubjectVersion {
 /// A client of a registry.
 #[derive(Clone, Debug)]
 pub struct Registry {
-    client: Client,
+    client: GuardedClient,
     urls: Vec<String>,
     user: Option<(String, String)>,
     token: Option<String>,
@@ -92,18 +90,24 @@ impl Registry {
         let wrong = |path: &String, error: reqwest::Error| {
             OperatorError::user(REFUSED, format!("'{path}' has no certificate in PEM")).because(error)
         };
-        let guarded = guarded(&settings.urls).map_err(|reason| OperatorError::user(REFUSED, reason))?;
-        let mut builder = guarded.connect_timeout(CONNECT_TIMEOUT).timeout(TIMEOUT);
+        let unusable = |reason: String| OperatorError::user(REFUSED, reason);
+        let guard = hosts::guard(Reach::Private).map_err(unusable)?;
+        for url in settings.urls.iter().filter_map(|url| Url::parse(url).ok()) {
+            guard.check_number(url.host_str().unwrap_or_default()).map_err(unusable)?;
+            check_residency(&url).map_err(unusable)?;
+        }
+        let mut builder = Builder::new(Proxies::Standard)
+            .map_err(unusable)?
+            .follow_redirects(check_residency)
+            .tune(|client| client.connect_timeout(CONNECT_TIMEOUT).timeout(TIMEOUT));
         if let Some(path) = &settings.authority {
             let found = Certificate::from_pem_bundle(&file(path)?).map_err(|error| wrong(path, error))?;
-            builder = found.into_iter().fold(builder, ClientBuilder::add_root_certificate);
+            builder = builder.trust(found);
         }
         if let Some(path) = &settings.certificate {
-            builder = builder.identity(Identity::from_pem(&file(path)?).map_err(|error| wrong(path, error))?);
+            builder = builder.identity(&file(path)?).map_err(|error| wrong(path, error))?;
         }
-        let client = builder
-            .build()
-            .map_err(|error| OperatorError::user(REFUSED, "cannot make an HTTP client").because(error))?;
+        let client = builder.guarded(guard).map_err(unusable)?;
         let user = match (&settings.user, &settings.password) {
             (Some(user), Some(password)) => Some((user.clone(), look_up(password)?)),
             _ => None,
@@ -306,31 +310,20 @@ impl Registry {
             if let Some(body) = &body {
                 request = request.header(CONTENT_TYPE, MEDIA_TYPE).body(body.clone());
             }
-            match answer(request).await {
+            match answer(&self.client, request).await {
                 Ok((status, answer)) if !is_passing(status) => return Ok((status, answer)),
                 Ok((status, answer)) => {
                     failure = Some(unreachable(url, &format!("{status}: {}", said(&answer))));
                 }
-                Err(error) => failure = Some(unreachable(url, &weir_core::error::report(&error))),
+                Err(reason) => failure = Some(unreachable(url, &reason)),
             }
         }
         Err(failure.unwrap_or_else(|| OperatorError::internal("the schema registry has no address")))
     }
 }
 
-/// Begins a client that reaches only allowed addresses, also by a redirect.
-fn guarded(urls: &[String]) -> std::result::Result<ClientBuilder, String> {
-    let guard = hosts::guard(Reach::Private)?;
-    let builder = Client::builder().dns_resolver(Arc::new(GuardedNames(guard.clone())));
-    let check = move |url: &Url| {
-        guard.check_number(url.host_str().unwrap_or_default())?;
-        residency::check(&Destination::server(Endpoint::of_http(url.as_str())))
-    };
-    urls.iter().filter_map(|url| Url::parse(url).ok()).try_for_each(|url| check(&url))?;
-    Ok(builder.redirect(Policy::custom(move |attempt| match check(attempt.url()) {
-        Ok(()) => Policy::default().redirect(attempt),
-        Err(reason) => attempt.error(reason),
-    })))
+fn check_residency(url: &Url) -> std::result::Result<(), String> {
+    residency::check(&Destination::server(Endpoint::of_http(url.as_str())))
 }
 
 /// Whether another address, or a later request, may have another answer.
@@ -339,11 +332,12 @@ fn is_passing(status: StatusCode) -> bool {
 }
 
 async fn answer(
-    request: reqwest::RequestBuilder,
-) -> std::result::Result<(StatusCode, Value), reqwest::Error> {
-    let mut response = request.send().await?;
+    client: &GuardedClient,
+    request: RequestBuilder,
+) -> std::result::Result<(StatusCode, Value), String> {
+    let mut response = client.send(request).await?;
     let (status, mut bytes) = (response.status(), Vec::new());
-    while let Some(chunk) = response.chunk().await? {
+    while let Some(chunk) = response.chunk().await.map_err(weir_http::reason)? {
         if bytes.len() + chunk.len() > ANSWER_BYTES_MAX {
             return Ok((StatusCode::PAYLOAD_TOO_LARGE, Value::Null));
         }

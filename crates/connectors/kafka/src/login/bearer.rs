@@ -1,19 +1,16 @@
 //! Tokens of an OIDC provider, by the grant `client_credentials` (RFC 6749, 4.4), and tokens that another
 //! program keeps in a file, as Kubernetes does. Only the brokers verify them. No error quotes one.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use reqwest::header::ACCEPT;
-use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, StatusCode, Url};
+use reqwest::{Method, RequestBuilder, StatusCode, Url};
 use serde_json::Value;
-use weir_connector_kit::guard::hosts::{self, GuardedNames};
-use weir_connector_kit::guard::private;
+use weir_connector_kit::guard::{hosts, private};
 use weir_core::address::Reach;
-use weir_core::error::report;
+use weir_http::{Builder, GuardedClient, Proxies};
 use weir_operator_api::{OperatorError, Result};
 
 use super::Token;
@@ -52,10 +49,10 @@ impl OidcClient {
         let secret = with_secrets(&self.secret)?;
         let mut form = vec![("grant_type", "client_credentials")];
         form.extend(self.scope.as_deref().map(|scope| ("scope", scope)));
-        let request = client.post(self.url.clone()).basic_auth(&self.id, Some(&secret)).form(&form);
-        let (status, answer) = answer(request.header(ACCEPT, "application/json")).await.map_err(|error| {
-            OperatorError::external(UNREACHABLE, format!("{what}: {}", report(&error.without_url())))
-        })?;
+        let request = client.request(Method::POST, self.url.clone()).basic_auth(&self.id, Some(&secret));
+        let (status, answer) = answer(&client, request.form(&form).header(ACCEPT, "application/json"))
+            .await
+            .map_err(|why| OperatorError::external(UNREACHABLE, format!("{what}: {why}")))?;
         if !status.is_success() {
             let said = ["error", "error_description"].into_iter().filter_map(|field| answer[field].as_str());
             let mut said: String = said.flat_map(|text| [": ", text]).collect();
@@ -76,29 +73,25 @@ impl OidcClient {
             .map_err(|why| OperatorError::external(REFUSED, format!("{what}: {why}")))
     }
 
-    fn client(&self) -> Result<Client, String> {
+    fn client(&self) -> Result<GuardedClient, String> {
         let guard = hosts::guard(Reach::Private)?;
         guard.check_number(self.url.host_str().unwrap_or_default())?;
-        // A redirect would take the secret elsewhere, or lose it.
-        let builder = Client::builder().dns_resolver(Arc::new(GuardedNames(guard))).redirect(Policy::none());
-        let mut authorities = Vec::new();
+        let mut builder = Builder::new(Proxies::Standard)?;
         if let Some(path) = &self.authority {
             let pem = private::read_key(path).map_err(|error| format!("'{path}' cannot be read: {error}"))?;
-            authorities = Certificate::from_pem_bundle(&pem).unwrap_or_default();
-            if authorities.is_empty() {
-                return Err(format!("'{path}' has no certificate in PEM"));
-            }
+            let authorities = weir_http::certificates(&pem);
+            builder =
+                builder.trust(authorities.ok_or_else(|| format!("'{path}' has no certificate in PEM"))?);
         }
-        let builder = authorities.into_iter().fold(builder, ClientBuilder::add_root_certificate);
-        builder.timeout(TIMEOUT).build().map_err(|error| report(&error))
+        builder.tune(|client| client.timeout(TIMEOUT)).guarded(guard)
     }
 }
 
 /// The body is null unless it is JSON of a sensible length.
-async fn answer(request: RequestBuilder) -> Result<(StatusCode, Value), reqwest::Error> {
-    let (mut response, mut bytes) = (request.send().await?, Vec::new());
+async fn answer(client: &GuardedClient, request: RequestBuilder) -> Result<(StatusCode, Value), String> {
+    let (mut response, mut bytes) = (client.send(request).await?, Vec::new());
     while bytes.len() <= ANSWER_BYTES_MAX
-        && let Some(chunk) = response.chunk().await?
+        && let Some(chunk) = response.chunk().await.map_err(weir_http::reason)?
     {
         bytes.extend_from_slice(&chunk);
     }
