@@ -10,16 +10,13 @@ use delta_kernel::actions::deletion_vector::DeletionVectorDescriptor;
 use delta_kernel::{Engine, KernelResult};
 use futures::future::{BoxFuture, FutureExt};
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader};
-use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::arrow::async_reader::{AsyncFileReader, ParquetRecordBatchStream};
-use parquet::arrow::{ArrowWriter, ParquetRecordBatchStreamBuilder, ProjectionMask};
-use parquet::basic::{Compression, ZstdLevel};
+use parquet::arrow::{ParquetRecordBatchStreamBuilder, ProjectionMask};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
-use parquet::file::properties::WriterProperties;
 use roaring::RoaringTreemap;
 use uuid::Uuid;
-use weir_file_store::JobFile;
+use weir_file_store::{JobFile, ParquetEncoder};
 use weir_formats::parquet::{LegacyCalendar, with_counted_rows};
 use weir_operator_api::{OperatorError, Result};
 
@@ -29,10 +26,8 @@ use crate::statistics::Statistics;
 use crate::store::{Store, wait};
 use crate::version::of_kernel;
 
-/// Rows that are encoded or decoded at once.
+/// Rows that are decoded at once.
 pub const BATCH_ROWS: usize = 8192;
-/// A reader holds one row group in memory.
-const ROW_GROUP_ROWS: usize = 128 * 1024;
 /// The end of a file that is fetched first, in the hope that it has all metadata.
 const FOOTER_BYTES: usize = 64 << 10;
 /// Most characters of a name or value in the name of a directory.
@@ -41,39 +36,36 @@ const NAME_CHARACTERS_MAX: usize = 64;
 /// A data file that is put together in memory.
 pub struct FileWriter {
     schema: SchemaRef,
-    writer: ArrowWriter<Vec<u8>>,
+    writer: ParquetEncoder,
     statistics: Statistics,
 }
 
 impl FileWriter {
     pub fn new(schema: SchemaRef) -> Result<FileWriter> {
-        let mut properties =
-            WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default()));
         // Nearly all measurements and times differ, so a dictionary of them only costs time.
         let has_few_repeats = |of: &DataType| of.is_floating() || matches!(of, DataType::Timestamp(..));
-        for field in schema.fields().iter().filter(|field| has_few_repeats(field.data_type())) {
-            properties = properties.set_column_dictionary_enabled(field.name().as_str().into(), false);
-        }
-        let properties = properties.set_max_row_group_row_count(Some(ROW_GROUP_ROWS)).build();
-        let options = ArrowWriterOptions::new().with_properties(properties).with_skip_arrow_metadata(true);
-        let writer = ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(&schema), options);
-        Ok(FileWriter { schema, writer: writer.map_err(not_encoded)?, statistics: Statistics::default() })
+        let writer = ParquetEncoder::new(Arc::clone(&schema), has_few_repeats)?;
+        Ok(FileWriter { schema, writer, statistics: Statistics::default() })
     }
 
     pub fn write(&mut self, rows: &RecordBatch) -> Result<()> {
         self.statistics.add(rows);
-        self.writer.write(rows).map_err(not_encoded)
+        self.writer.write(rows)
     }
 
-    /// Stores the file under a new name that begins with `prefix`.
-    pub fn finish(
-        mut self,
-        store: &Store,
+    /// Stores what [`FileWriter::encoded`] gives.
+    pub fn finish(self, store: &Store, place: (String, PartitionValues), now_ms: i64) -> Result<DataFile> {
+        let (file, bytes) = self.encoded(place, now_ms)?;
+        store.write(&file.path, bytes).map(|()| file)
+    }
+
+    /// The file, under a new name that begins with `prefix`.
+    pub fn encoded(
+        self,
         (prefix, partition_values): (String, PartitionValues),
         now_ms: i64,
-    ) -> Result<DataFile> {
-        let metadata = self.writer.finish().map_err(not_encoded)?;
-        let bytes = std::mem::take(self.writer.inner_mut());
+    ) -> Result<(DataFile, Bytes)> {
+        let (bytes, metadata) = self.writer.finish()?;
         let file = DataFile {
             path: format!("{prefix}-{}.parquet", Uuid::new_v4()),
             partition_values,
@@ -82,13 +74,8 @@ impl FileWriter {
             stats: Some(self.statistics.finish(&self.schema, &metadata)),
             ..DataFile::default()
         };
-        store.write(&file.path, bytes)?;
-        Ok(file)
+        Ok((file, bytes))
     }
-}
-
-fn not_encoded(error: ParquetError) -> OperatorError {
-    OperatorError::internal("rows cannot be encoded as Parquet").because(error)
 }
 
 /// How the paths of a partition's files begin. Readers take the values from the log, so the directories only

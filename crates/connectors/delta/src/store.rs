@@ -161,7 +161,7 @@ impl Store {
     }
 
     /// See [`JobFile::write`].
-    pub fn write(&self, path: &str, bytes: Vec<u8>) -> Result<()> {
+    pub fn write(&self, path: &str, bytes: impl Into<Bytes>) -> Result<()> {
         self.checked("write", path, wait(self.file(path)?.write(bytes.into())))
     }
 

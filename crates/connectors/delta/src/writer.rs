@@ -8,31 +8,41 @@ use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch};
 use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::{ArrowError, Field, Schema, SchemaRef};
-use arrow_select::interleave::interleave_record_batch;
 use async_trait::async_trait;
+use bytes::Bytes;
 use weir_connector_kit::split_updates::SplitUpdates;
 use weir_core::{Batch, ChangeKind, Clock};
+use weir_file_store::{PartitionedWriter, RowPlace, TableFiles};
 use weir_operator_api::sink::SinkState;
 use weir_operator_api::{
-    BadRecord, BufferShare, CommitControl, JsonRows, OperatorError, PreparedOutput, Result, SinkContext,
-    SinkCut, SinkWriter, target,
+    BadRecord, CommitControl, JsonRows, OperatorError, PreparedOutput, Result, SinkContext, SinkCut,
+    SinkWriter, target,
 };
 
 use crate::action::{DataFile, PartitionValues};
 use crate::columns::{self, convert, partition_value};
 use crate::commit::{Flush, Output, attempt_number, check_layout};
-use crate::data_file::{BATCH_ROWS, FileWriter, path_prefix};
+use crate::data_file::{FileWriter, path_prefix};
 use crate::error::{BAD_RECORD, finished, restore, save, save_overwrite};
 use crate::overwrite::Overwrite;
 use crate::settings::{SinkSettings, visible};
 use crate::store::Store;
 use crate::version::Version;
 
-/// The rows that a writer gathers, in bytes: a sixteenth of its worker's memory, within these bounds.
-const BUFFER_BYTES: (usize, usize) = (1 << 20, 64 << 20);
+/// What a file of a flush has.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Content {
+    /// The rows of a partition. Its rank orders the files by values, not by their spelling.
+    Rows { rank: usize, values: PartitionValues },
+    /// It is the last file.
+    RemovedKeys,
+}
 
-/// A row among those that are gathered: its batch, and its place there.
-type RowPlace = (usize, usize);
+/// The files of one flush.
+struct FlushFiles {
+    layout: Arc<Layout>,
+    now_ms: i64,
+}
 
 /// How rows become files of one table. Its lists are positions in `schema`.
 struct Layout {
@@ -81,9 +91,8 @@ impl Change {
 pub struct DeltaWriter {
     layout: Arc<Layout>,
     gathered: Vec<Gathered>,
-    gathered_bytes: usize,
-    gathered_bytes_max: usize,
-    memory: BufferShare,
+    /// Holds the batches of `gathered`, in the same order.
+    files: PartitionedWriter<Content>,
     clock: Arc<dyn Clock>,
     /// What is stored and not handed over yet.
     output: Output,
@@ -120,9 +129,7 @@ impl DeltaWriter {
         let mut writer = DeltaWriter {
             layout: Arc::new(Layout::new(version, &settings.key, &context.input)?),
             gathered: Vec::new(),
-            gathered_bytes: 0,
-            gathered_bytes_max: (context.memory.limit() / 16).clamp(BUFFER_BYTES.0, BUFFER_BYTES.1),
-            memory: context.memory.buffer(),
+            files: PartitionedWriter::new(&context.memory),
             clock: Arc::clone(&context.clock),
             output: Output {
                 table: version.metadata().id().to_owned(),
@@ -197,10 +204,9 @@ impl DeltaWriter {
     }
 
     fn keep(&mut self, gathered: Gathered) {
-        let columns = gathered.rows.columns().iter();
-        let bytes = columns.map(|column| column.to_data().get_slice_memory_size().unwrap_or(0) + 128);
         // Sorting rows into files takes some words for each.
-        self.gathered_bytes += bytes.sum::<usize>() + 48 * gathered.rows.num_rows();
+        let extra_bytes = 48 * gathered.rows.num_rows() + gathered.refusal.as_ref().map_or(0, String::len);
+        self.files.hold(gathered.rows.clone(), extra_bytes);
         self.gathered.push(gathered);
     }
 
@@ -215,7 +221,6 @@ impl DeltaWriter {
                 if !self.layout.key.is_empty()
                     && let Ok(key) = self.layout.converted(batch, vec![Change::Refused])
                 {
-                    self.gathered_bytes += reason.len();
                     self.keep(Gathered { refusal: is_update.then(|| reason.clone()), ..key });
                 } else if is_update {
                     self.split.refused(&[], &reason)?;
@@ -241,15 +246,18 @@ impl DeltaWriter {
         let (layout, gathered) = (Arc::clone(&self.layout), std::mem::take(&mut self.gathered));
         let now_ms = self.clock.wall_unix_us() / 1000;
         let mut split = std::mem::take(&mut self.split);
-        let stored = move || layout.store(&gathered, &mut split, now_ms).map(|flush| (flush, split));
-        let (flush, split) = finished(weir_blocking::spawn(stored)).await?;
+        let sorted = move || layout.contents(&gathered, &mut split).map(|contents| (contents, split));
+        let (contents, split) = finished(weir_blocking::spawn(sorted)).await?;
         self.split = split;
+        let removes_keys = matches!(contents.last(), Some((Content::RemovedKeys, _)));
+        contents.into_iter().for_each(|(content, places)| self.files.assign(content, places));
+        let (table, mut files) = (FlushFiles { layout: Arc::clone(&self.layout), now_ms }, Vec::new());
+        self.files.roll(Arc::new(table), &mut files).await?;
+        let flush = Flush { removed_keys: files.pop_if(|_| removes_keys), files };
         let checked = self.output.overwrite.as_ref().map_or(Ok(()), |overwrite| overwrite.check_rows(&flush));
         if flush.all_files().next().is_some() {
             self.output.flushes.push(flush);
         }
-        self.gathered_bytes = 0;
-        self.memory.set(0);
         checked
     }
 }
@@ -271,10 +279,9 @@ impl SinkWriter for DeltaWriter {
                 self.gather(&batch, &mut refused)?;
             }
         }
-        self.memory.set(self.gathered_bytes);
         // A retraction waits for the rest of its update, which may be refused.
         let is_open = self.gathered.last().and_then(|of| of.changes.last()) == Some(&Change::Retract);
-        if self.gathered_bytes >= self.gathered_bytes_max * if is_open { 2 } else { 1 } {
+        if self.files.is_overfull() || self.files.is_full() && !is_open {
             self.store_gathered().await?;
         }
         Ok(refused)
@@ -366,30 +373,29 @@ impl Layout {
         Ok(Gathered { rows, changes, refusal: None })
     }
 
-    fn store(&self, gathered: &[Gathered], split: &mut SplitUpdates, now_ms: i64) -> Result<Flush> {
+    /// The files to write, and the rows of each.
+    fn contents(
+        &self,
+        gathered: &[Gathered],
+        split: &mut SplitUpdates,
+    ) -> Result<Vec<(Content, Vec<RowPlace>)>> {
         let (written, removed) = self.last_changes(gathered, split)?;
-        let in_files =
-            Vec::from_iter((0..self.inputs.len()).filter(|index| !self.partition_by.contains(index)));
-        let names =
-            Vec::from_iter(self.partition_by.iter().map(|index| self.schema.field(*index).name().clone()));
-        let (batches, mut files) = (projected(gathered, &in_files)?, Vec::new());
-        for places in self.partitions(gathered, written)? {
+        let mut contents = Vec::new();
+        for (rank, places) in self.partitions(gathered, written)?.into_iter().enumerate() {
             let (batch, row) = places[0];
             let mut values = PartitionValues::new();
-            for (name, index) in names.iter().zip(&self.partition_by) {
+            for (name, index) in self.partition_names().zip(&self.partition_by) {
                 let value = partition_value(gathered[batch].rows.column(*index), row);
-                values.insert(name.clone(), value.map_err(OperatorError::internal)?);
+                values.insert(name, value.map_err(OperatorError::internal)?);
             }
-            let place = (path_prefix(&self.mark, &names, &values), values);
-            files.push(encoded(&batches, &places)?.finish(&self.store, place, now_ms)?);
+            contents.push((Content::Rows { rank, values }, places));
         }
-        let mut removed_keys: Option<DataFile> = None;
-        if !removed.is_empty() {
-            let place = (format!("{}/keys", self.mark), PartitionValues::new());
-            let keys = encoded(&projected(gathered, &self.key)?, &removed)?;
-            removed_keys = Some(keys.finish(&self.store, place, now_ms)?);
-        }
-        Ok(Flush { files, removed_keys })
+        contents.extend((!removed.is_empty()).then_some((Content::RemovedKeys, removed)));
+        Ok(contents)
+    }
+
+    fn partition_names(&self) -> impl Iterator<Item = String> {
+        self.partition_by.iter().map(|index| self.schema.field(*index).name().clone())
     }
 
     /// The rows to write, and those whose keys are to be removed. Only the last change of a key counts.
@@ -441,6 +447,38 @@ impl Layout {
     }
 }
 
+#[async_trait]
+impl TableFiles for FlushFiles {
+    type Partition = Content;
+    type File = DataFile;
+
+    fn encode(
+        &self,
+        content: Content,
+        rows: impl Iterator<Item = Result<RecordBatch>>,
+    ) -> Result<(DataFile, Bytes)> {
+        let Layout { mark, schema, partition_by, key, .. } = &*self.layout;
+        let (columns, place): (Vec<usize>, _) = match content {
+            Content::RemovedKeys => (key.clone(), (format!("{mark}/keys"), PartitionValues::new())),
+            Content::Rows { values, .. } => {
+                let columns = (0..schema.fields().len()).filter(|index| !partition_by.contains(index));
+                let prefix = path_prefix(mark, &Vec::from_iter(self.layout.partition_names()), &values);
+                (columns.collect(), (prefix, values))
+            }
+        };
+        let mut writer = FileWriter::new(Arc::new(schema.project(&columns)?))?;
+        for rows in rows {
+            writer.write(&rows?.project(&columns)?)?;
+        }
+        writer.encoded(place, self.now_ms)
+    }
+
+    async fn store(&self, file: &DataFile, bytes: Bytes) -> Result<()> {
+        let (store, path) = (Arc::clone(&self.layout.store), file.path.clone());
+        finished(weir_blocking::spawn(move || store.write(&path, bytes))).await
+    }
+}
+
 /// Delta takes an empty partition value for null.
 fn without_empty_texts(values: ArrayRef) -> Result<ArrayRef, ArrowError> {
     match values.as_string_opt::<i32>() {
@@ -463,17 +501,4 @@ fn comparable(gathered: &[Gathered], columns: &[usize]) -> Result<Vec<Rows>> {
 /// Makes bytes of rows, which are equal where the values are.
 pub fn row_converter(schema: &Schema) -> Result<RowConverter> {
     Ok(RowConverter::new(schema.fields().iter().map(|of| SortField::new(of.data_type().clone())).collect())?)
-}
-
-fn encoded(batches: &[RecordBatch], places: &[RowPlace]) -> Result<FileWriter> {
-    let mut writer = FileWriter::new(batches[0].schema())?;
-    if places.len() == batches.iter().map(RecordBatch::num_rows).sum::<usize>() && places.is_sorted() {
-        batches.iter().try_for_each(|rows| writer.write(rows))?;
-        return Ok(writer);
-    }
-    let batches = Vec::from_iter(batches);
-    for places in places.chunks(BATCH_ROWS) {
-        writer.write(&interleave_record_batch(&batches, places)?)?;
-    }
-    Ok(writer)
 }

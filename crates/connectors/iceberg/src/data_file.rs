@@ -13,21 +13,14 @@ use iceberg::spec::{
     DataContentType, DataFile, DataFileBuilder, DataFileFormat, Datum, Literal, PartitionSpec, PrimitiveType,
     Schema,
 };
-use parquet::arrow::ArrowWriter;
-use parquet::arrow::arrow_writer::ArrowWriterOptions;
-use parquet::basic::Compression;
 use parquet::file::metadata::ParquetMetaData;
-use parquet::file::properties::WriterProperties;
 use parquet::file::statistics::Statistics;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
+use weir_file_store::ParquetEncoder;
 use weir_operator_api::Result;
 
-use crate::error::unencodable;
 use crate::partition::Partition;
-
-/// Rows in a row group.
-pub const GROUP_ROWS: usize = 128 * 1024;
 
 /// A file that a writer has stored. Checkpoints contain it. Values are Base64 of Iceberg's binary form.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -100,14 +93,7 @@ pub fn encode(
     partition: &Partition,
     batches: impl Iterator<Item = Result<RecordBatch>>,
 ) -> Result<(WrittenFile, Bytes)> {
-    let properties = WriterProperties::builder()
-        .set_compression(Compression::ZSTD(Default::default()))
-        .set_max_row_group_row_count(Some(GROUP_ROWS));
-    let options =
-        ArrowWriterOptions::new().with_properties(properties.build()).with_skip_arrow_metadata(true);
-    let mut bytes = Vec::new();
-    let mut writer =
-        ArrowWriter::try_new_with_options(&mut bytes, stored.clone(), options).map_err(unencodable)?;
+    let mut writer = ParquetEncoder::new(stored.clone(), |_| false)?;
     let mut counts = vec![(0, None::<Floats>); stored.fields().len()];
     for rows in batches {
         let rows = rows?;
@@ -119,9 +105,9 @@ pub fn encode(
                 floats.get_or_insert_default().add(values.iter().flatten());
             }
         }
-        writer.write(&rows).map_err(unencodable)?;
+        writer.write(&rows)?;
     }
-    let metadata = writer.close().map_err(unencodable)?;
+    let (bytes, metadata) = writer.finish()?;
     let columns =
         schema.as_struct().fields().iter().zip(counts).filter_map(|(column, (null_count, floats))| {
             let of = column.field_type.as_primitive_type()?;
@@ -136,7 +122,7 @@ pub fn encode(
         partition: partition.iter().map(|value| Some(BASE64_STANDARD.encode(value.as_ref()?))).collect(),
         columns: columns.collect(),
     };
-    Ok((file, bytes.into()))
+    Ok((file, bytes))
 }
 
 /// What Parquet's statistics do not tell of floating-point numbers.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use arrow_array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray};
 use serde_json::json;
 use weir_core::Settings;
+use weir_file_store::GROUP_ROWS;
 use weir_operator_api::{MemoryBudget, SinkContext, SinkFactory};
 use weir_s3::S3Environment;
 use weir_testkit::s3_server::BUCKET;
@@ -14,7 +15,6 @@ use weir_testkit::{Fault, FaultProxy, IcebergCatalog, S3Server, read_rows, schem
 
 use crate::IcebergSink;
 use crate::commit_tests::metadata_of;
-use crate::data_file::GROUP_ROWS;
 use crate::settings::SinkSettings;
 use crate::store::Store;
 use crate::test_table::{TestTable, assert_fails, list, pyiceberg};
@@ -194,6 +194,13 @@ print(table.scan().to_arrow()['n'].to_pylist())
 table.append(pa.table({'n': [3]}))";
     assert_eq!(pyiceberg(&catalog, &properties, program), "[1, 2]");
     job.commit("4").await;
+    let own = |name: &str| {
+        weir_connector_spec::written_secret::carried("secret", properties[name].as_str().expect("a text"))
+    };
+    table = table.with("access_key_id", own("s3.access-key-id").as_str());
+    table = table.with("secret_access_key", own("s3.secret-access-key").as_str());
+    let wrong = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name.into(), "wrong".into()));
+    table.environment = S3Environment::of(server.environment().into_iter().chain(wrong));
     assert_eq!(table.rows("n BIGINT").await, ["1", "2", "3", "4"]);
     let access = SinkSettings::of(&table.settings).access;
     let store = Store::open(&table.load().await, &access.s3, Some(&table.environment)).await.expect("opens");

@@ -4,56 +4,41 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow_array::{Array, RecordBatch};
-use arrow_select::interleave::interleave_record_batch;
+use arrow_array::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{StreamExt, stream};
 use weir_core::Batch;
+use weir_file_store::{PartitionedWriter, RowPlace, TableFiles};
 use weir_operator_api::{
-    BadRecord, BufferShare, JsonRows, OperatorError, PreparedOutput, Result, SinkContext, SinkCut,
-    SinkWriter, target,
+    BadRecord, JsonRows, OperatorError, PreparedOutput, Result, SinkContext, SinkCut, SinkWriter, target,
 };
 
 use crate::catalog::{Catalog, Table};
 use crate::columns::Conversion;
 use crate::commit::{Output, is_still_valid};
 use crate::data_file::{self, WrittenFile};
-use crate::error::{BAD_RECORD, TABLE, blocking, save};
+use crate::error::{BAD_RECORD, TABLE, save};
 use crate::marker::attempt_of;
 use crate::partition::{Partition, Partitioner};
 use crate::store::Store;
 
-/// The rows that a writer gathers, in bytes: a sixteenth of its worker's memory, within these bounds.
-const BUFFER_BYTES: (usize, usize) = (1 << 20, 64 << 20);
-/// Files that a writer encodes and stores at once.
-const FILES_AT_ONCE: usize = 4;
-/// Rows that are copied at once on their way into the file of a partition.
-const CHUNK_ROWS: usize = 8192;
+/// Rows with the table's columns, and their numbers by partition. Without partitions, they are not listed.
+type Placed = (RecordBatch, BTreeMap<Partition, Vec<usize>>);
 
-/// A row among those that are gathered: its batch, and its place there.
-type RowPlace = (usize, usize);
-/// Rows with the table's columns, and their places by partition.
-type Placed = (RecordBatch, BTreeMap<Partition, Vec<RowPlace>>);
-
-/// What encoding needs to know of the table.
+/// How rows become files of the table.
 struct Layout {
     table: Table,
     conversion: Conversion,
     partitioner: Partitioner,
+    store: Store,
+    directory: String,
 }
 
 /// Writes the files of one subtask.
 pub struct IcebergWriter {
     catalog: Catalog,
     layout: Arc<Layout>,
-    store: Store,
-    batches: Vec<RecordBatch>,
-    /// The rows of each partition. In a table without partitions, they are not listed.
-    partitions: BTreeMap<Partition, Vec<RowPlace>>,
-    held_bytes: usize,
-    held_bytes_max: usize,
-    memory: BufferShare,
+    files: PartitionedWriter<Partition>,
     /// What is stored since the last cut.
     output: Output,
     /// Whether the table has got rows of this writer, or of those that it goes on from.
@@ -66,9 +51,10 @@ impl IcebergWriter {
         let (schema, spec) = (table.metadata.current_schema(), table.metadata.default_partition_spec());
         let partitioner = Partitioner::new(spec, schema).map_err(|reason| table.name.refused(reason))?;
         let conversion = Conversion::to_table(schema.as_struct());
+        let directory = table.path("data", "");
         let output = Output {
             table: table.metadata.uuid().to_string(),
-            directory: table.path("data", ""),
+            directory: directory.clone(),
             schema_id: schema.schema_id(),
             spec_id: spec.spec_id(),
             attempt: attempt_of(context.token),
@@ -78,13 +64,8 @@ impl IcebergWriter {
         Ok(IcebergWriter {
             has_written: target::saved_id(&context.restored, &catalog.table_url()).is_some(),
             catalog,
-            layout: Arc::new(Layout { table, conversion, partitioner }),
-            store,
-            batches: Vec::new(),
-            partitions: BTreeMap::new(),
-            held_bytes: 0,
-            held_bytes_max: (context.memory.limit() / 16).clamp(BUFFER_BYTES.0, BUFFER_BYTES.1),
-            memory: context.memory.buffer(),
+            layout: Arc::new(Layout { table, conversion, partitioner, store, directory }),
+            files: PartitionedWriter::new(&context.memory),
             output,
         })
     }
@@ -116,25 +97,27 @@ impl IcebergWriter {
         let conversion = Conversion::to_table(now.as_struct());
         self.store_gathered().await?;
         self.output.schema_id = now.schema_id();
-        self.layout = Arc::new(Layout { table, conversion, partitioner });
+        let (store, directory) = (self.layout.store.clone(), self.output.directory.clone());
+        self.layout = Arc::new(Layout { table, conversion, partitioner, store, directory });
         Ok(())
     }
 
     fn keep(&mut self, (rows, partitions): Placed) {
-        let bytes = rows.columns().iter().map(|of| of.to_data().get_slice_memory_size().unwrap_or(0));
-        self.held_bytes += bytes.sum::<usize>() + 128 * rows.num_columns();
-        for (partition, places) in partitions {
-            let own_bytes = partition.iter().flatten().map(|value| 64 + value.len()).sum::<usize>();
-            self.held_bytes += own_bytes + 2 * size_of_val(places.as_slice());
-            self.partitions.entry(partition).or_default().extend(places);
+        let values = partitions.keys().flatten().flatten().map(|value| 64 + value.len());
+        let places = partitions.values().map(|rows| 2 * size_of::<RowPlace>() * rows.len());
+        let batch = self.files.hold(rows, values.chain(places).sum());
+        for (partition, rows) in partitions {
+            match self.layout.partitioner.is_constant() {
+                true => self.files.assign_all(partition),
+                false => self.files.assign(partition, rows.into_iter().map(|row| (batch, row))),
+            }
         }
-        self.batches.push(rows);
     }
 
     /// Gathers the rows that the table can hold. Halving finds the others.
     fn gather(&mut self, batch: &Batch, refused: &mut Vec<BadRecord>) {
         let count = batch.num_rows();
-        match self.layout.placed(&batch.records, self.batches.len()) {
+        match self.layout.placed(&batch.records) {
             Ok(placed) => self.keep(placed),
             Err(reason) if count == 1 => {
                 let line = json_line(&batch.records);
@@ -152,24 +135,7 @@ impl IcebergWriter {
     }
 
     async fn store_gathered(&mut self) -> Result<()> {
-        let batches = Arc::new(std::mem::take(&mut self.batches));
-        let (layout, store) = (Arc::clone(&self.layout), self.store.clone());
-        let directory = self.output.directory.clone();
-        let stored = stream::iter(std::mem::take(&mut self.partitions)).map(move |(partition, places)| {
-            let (layout, batches, store) = (Arc::clone(&layout), Arc::clone(&batches), store.clone());
-            let directory = directory.clone();
-            async move {
-                let (file, bytes) = blocking(move || layout.encode(&partition, &batches, &places)).await?;
-                store.write(&file.path(&directory), bytes).await.map(|()| file)
-            }
-        });
-        let mut stored = stored.buffered(FILES_AT_ONCE).boxed();
-        while let Some(file) = stored.next().await {
-            self.output.files.push(file?);
-        }
-        self.held_bytes = 0;
-        self.memory.set(0);
-        Ok(())
+        self.files.roll(Arc::clone(&self.layout), &mut self.output.files).await
     }
 }
 
@@ -178,15 +144,14 @@ impl SinkWriter for IcebergWriter {
     async fn write(&mut self, batch: Batch) -> Result<Vec<BadRecord>> {
         let mut refused = Vec::new();
         if batch.num_rows() > 0 {
-            if let Ok(placed) = self.layout.placed(&batch.records, self.batches.len()) {
+            if let Ok(placed) = self.layout.placed(&batch.records) {
                 self.keep(placed);
             } else {
                 self.follow_definition().await?;
                 self.gather(&batch, &mut refused);
             }
         }
-        self.memory.set(self.held_bytes);
-        if self.held_bytes >= self.held_bytes_max {
+        if self.files.is_full() {
             self.store_gathered().await?;
         }
         Ok(refused)
@@ -211,7 +176,7 @@ impl SinkWriter for IcebergWriter {
 
     async fn abort(&mut self) {
         for file in std::mem::take(&mut self.output.files) {
-            if let Err(error) = self.store.delete(&file.path(&self.output.directory)).await {
+            if let Err(error) = self.layout.store.delete(&file.path(&self.output.directory)).await {
                 tracing::warn!("a file that was never committed stays as an orphan: {error}");
             }
         }
@@ -219,34 +184,38 @@ impl SinkWriter for IcebergWriter {
 }
 
 impl Layout {
-    /// The rows with the table's columns, and by partition, as the batch at `index`.
+    /// The rows with the table's columns, and by partition.
     ///
     /// **Errors**: why the table cannot hold one of them.
-    fn placed(&self, rows: &RecordBatch, index: usize) -> Result<Placed, String> {
+    fn placed(&self, rows: &RecordBatch) -> Result<Placed, String> {
         let (rows, mut partitions) = (self.conversion.apply(rows)?, BTreeMap::<_, Vec<_>>::new());
         if self.partitioner.is_constant() {
             partitions.insert(self.partitioner.partition(&rows, 0)?, Vec::new());
             return Ok((rows, partitions));
         }
         for row in 0..rows.num_rows() {
-            partitions.entry(self.partitioner.partition(&rows, row)?).or_default().push((index, row));
+            partitions.entry(self.partitioner.partition(&rows, row)?).or_default().push(row);
         }
         Ok((rows, partitions))
     }
+}
+
+#[async_trait]
+impl TableFiles for Layout {
+    type Partition = Partition;
+    type File = WrittenFile;
 
     fn encode(
         &self,
-        partition: &Partition,
-        batches: &[RecordBatch],
-        places: &[RowPlace],
+        partition: Partition,
+        rows: impl Iterator<Item = Result<RecordBatch>>,
     ) -> Result<(WrittenFile, Bytes)> {
         let schemas = (&**self.table.metadata.current_schema(), &self.conversion.schema);
-        if self.partitioner.is_constant() {
-            return data_file::encode(schemas, partition, batches.iter().cloned().map(Ok));
-        }
-        let batches = Vec::from_iter(batches);
-        let chunks = places.chunks(CHUNK_ROWS).map(|places| Ok(interleave_record_batch(&batches, places)?));
-        data_file::encode(schemas, partition, chunks)
+        data_file::encode(schemas, &partition, rows)
+    }
+
+    async fn store(&self, file: &WrittenFile, bytes: Bytes) -> Result<()> {
+        self.store.write(&file.path(&self.directory), bytes).await
     }
 }
 
