@@ -10,7 +10,8 @@
 //! Pins and sweeps must find the open uploads of a directory, but MinIO lists only those of an exact key. On
 //! such a store each upload gets a *marker*, the empty object `.<name>.upload`, which says what to ask for.
 //! It is written after the upload has begun and before its first piece. So a marker without an upload is
-//! stale, and an upload without a marker is empty.
+//! stale, and an upload without a marker is empty. The marker of a partition's upload is in the directory of
+//! the sink too, and contains the path from there.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -29,19 +30,18 @@ use object_store::path::Path as Key;
 use object_store::{
     Error, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload,
 };
-use weir_connector_kit::guard::hosts;
 use weir_core::Clock;
 use weir_core::error::{chain, report};
 use weir_operator_api::{OperatorError, Result, SystemClock};
-use weir_s3::options::S3_ENDPOINT;
 use weir_s3::{BACKOFF, OpenUploadLister, RequestLimits, S3Environment, S3Error, S3Options};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::join::part_lost;
-use crate::names::{file_of_part, is_visible_part};
+use crate::names::{depth_of, file_of_part, home_of, is_visible_part};
 use crate::part::sink_io;
+use crate::pins::{encode, read_names};
 use crate::settings::format_of_name;
-use crate::storage::HiddenFile;
+use crate::storage::{HiddenFile, OutputStorage};
 
 /// Limits of requests. The client retries until the deadline. Then the sink fails, and its job restarts from
 /// the last checkpoint.
@@ -96,12 +96,7 @@ impl BucketAccess {
     ///
     /// **Errors**: an address that jobs may not reach.
     pub fn check_host(&self, url: &str) -> Result<(), S3Error> {
-        if self.options.endpoint.is_none() {
-            return Ok(());
-        }
-        let (bucket, _) = weir_s3::address::split(url)?;
-        let (host, guard) = weir_s3::client::host(bucket, (&self.options, &self.environment))?;
-        hosts::check(&guard, &host).map_err(|reason| S3Error::new(S3_ENDPOINT, reason))
+        weir_file_store::check_endpoint(url, (&self.options, &self.environment))
     }
 }
 
@@ -498,9 +493,19 @@ impl Bucket {
             }
         };
         if needs_markers {
-            self.write_note(&marker_of(path), &[])?;
+            let below = home_of(path).filter(|(_, name)| name.contains('/'));
+            let content = below.map(|(_, name)| encode(&[name.to_owned()].into()));
+            self.write_note(&marker_of(path), &content.unwrap_or_default())?;
         }
         Ok(needs_markers)
+    }
+
+    /// The marked upload of this name, with its partition. `None` if the marker is gone by now.
+    fn marked_path(&self, marker: &Path, name: &str) -> Result<Option<String>> {
+        if depth_of(name) == 0 {
+            return Ok(Some(name.to_owned()));
+        }
+        Ok(read_names(&OutputStorage::Bucket(self.clone()), marker)?.and_then(|mut names| names.pop_first()))
     }
 
     /// The ids of the open uploads of one name.
@@ -519,7 +524,7 @@ impl Bucket {
         Ok(ids)
     }
 
-    /// The open uploads of a directory, then its hidden objects without the markers.
+    /// The open uploads of a directory and its partitions, then its hidden objects without the markers.
     ///
     /// **Errors**: `sink-io`.
     pub fn hidden_files(&self, directory: &Path) -> Result<Vec<HiddenFile>> {
@@ -527,13 +532,14 @@ impl Bucket {
         let open = self.open_uploads(directory, &prefix)?.into_iter();
         let mut uploads: BTreeSet<(String, String)> =
             open.filter_map(|(key, id)| Some((key.strip_prefix(&prefix)?.to_owned(), id))).collect();
-        uploads.retain(|(name, _)| !name.contains('/'));
+        uploads.retain(|(name, _)| home_of(&directory.join(name)).is_some_and(|(home, _)| home == directory));
         let mut objects = Vec::new();
         for HiddenObject { name, .. } in self.hidden_in(directory)? {
             match name.strip_prefix('.').and_then(|name| name.strip_suffix(MARKER)) {
                 Some(marked) if is_output(marked) => {
-                    let ids = self.marked_uploads_of(&directory.join(marked))?;
-                    uploads.extend(ids.into_iter().map(|id| (marked.to_owned(), id)));
+                    let Some(marked) = self.marked_path(&directory.join(&name), marked)? else { continue };
+                    let ids = self.marked_uploads_of(&directory.join(&marked))?;
+                    uploads.extend(ids.into_iter().map(|id| (marked.clone(), id)));
                 }
                 _ => objects.push(HiddenFile { name, upload: None }),
             }
@@ -551,7 +557,7 @@ impl Bucket {
         Ok(hidden.filter_map(|file| Some((file.name, file.upload?))).collect())
     }
 
-    fn open_uploads(&self, path: &Path, prefix: &str) -> Result<Vec<(String, String)>> {
+    pub(crate) fn open_uploads(&self, path: &Path, prefix: &str) -> Result<Vec<(String, String)>> {
         let mut round = 1;
         loop {
             match wait(self.inner.uploads.list(prefix)) {
@@ -673,7 +679,8 @@ fn is_refusal(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 fn marker_of(path: &Path) -> PathBuf {
-    path.with_file_name(format!(".{}{MARKER}", path.file_name().unwrap_or_default().to_string_lossy()))
+    let name = format!(".{}{MARKER}", path.file_name().unwrap_or_default().to_string_lossy());
+    home_of(path).map_or_else(|| path.with_file_name(&name), |(directory, _)| directory.join(&name))
 }
 
 /// Whether a sink may upload an object of this name. Other programs may have files that look like markers.

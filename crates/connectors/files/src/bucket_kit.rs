@@ -5,6 +5,7 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::TryStreamExt;
 use object_store::aws::AmazonS3;
 use object_store::{ObjectStore, ObjectStoreExt};
 use tempfile::TempDir;
@@ -120,6 +121,17 @@ impl Store {
         listed.objects.iter().filter_map(|object| object.location.filename()).map(str::to_owned).collect()
     }
 
+    /// The keys and texts of the visible objects below a directory.
+    pub(super) fn texts(&self, directory: &str) -> Vec<(String, String)> {
+        let listed: Vec<_> = self.ask(async |store| store.list(Some(&directory.into())).try_collect().await);
+        let keys = listed.into_iter().map(|object| object.location);
+        let read = |key: object_store::path::Path| {
+            let bytes = self.ask(async |store| store.get(&key).await?.bytes().await);
+            (key.to_string(), String::from_utf8_lossy(&bytes).into_owned())
+        };
+        keys.filter(|key| !key.as_ref().contains("/.")).map(read).collect()
+    }
+
     /// A directory on disk with the objects that a directory of the bucket has now. Those of MinIO are
     /// copies, without the markers of uploads.
     pub(super) fn seen(&self, directory: &str) -> PathBuf {
@@ -142,11 +154,9 @@ impl Store {
         if self.program() == S3Program::Minio {
             left.extend(std::iter::repeat_n("an open upload".to_owned(), self.open_uploads_of_minio()));
         } else {
-            let hidden = self
-                .with_bucket(|bucket| bucket.hidden_files(Path::new(&format!("s3://{BUCKET}/{directory}"))));
-            left.extend(
-                hidden.expect("lists").into_iter().filter_map(|file| file.upload.and(Some(file.name))),
-            );
+            let prefix = format!("{directory}/");
+            let open = self.with_bucket(|bucket| bucket.open_uploads(Path::new(directory), &prefix));
+            left.extend(open.expect("lists").into_iter().map(|(key, _)| key));
         }
         left
     }

@@ -32,9 +32,9 @@ on_each_server!(
 );
 
 /// The source with this secret key, and not those of the process.
-struct BucketSource(&'static str);
+pub(super) struct BucketSource(&'static str);
 
-const SOURCE: BucketSource = BucketSource(SECRET_KEY);
+pub(super) const SOURCE: BucketSource = BucketSource(SECRET_KEY);
 
 impl BucketSource {
     fn settings(&self, map: &SettingsMap) -> SourceSettings {
@@ -49,7 +49,7 @@ impl BucketSource {
         self.enumerate(&"in".into(), map, 1).await
     }
 
-    async fn open(&self, map: &SettingsMap) -> Box<dyn SourceReader> {
+    pub(super) async fn open(&self, map: &SettingsMap) -> Box<dyn SourceReader> {
         let splits = self.splits(map).await.expect("lists");
         self.reader(context(map, splits, 1, 50)).await.expect("opens")
     }
@@ -131,7 +131,7 @@ fn rows(output: SourceOutput) -> Vec<String> {
     output.rows.into_values().flatten().collect()
 }
 
-async fn to_the_end(reader: &mut dyn SourceReader) -> Result<Vec<String>> {
+pub(super) async fn to_the_end(reader: &mut dyn SourceReader) -> Result<Vec<String>> {
     let mut output = SourceOutput::default();
     read(reader, usize::MAX, &mut output).await.map(|()| rows(output))
 }

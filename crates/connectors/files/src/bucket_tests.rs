@@ -44,11 +44,11 @@ on_each_server!(
     pieces_are_equal_and_an_upload_with_others_is_completed,
 );
 
-fn sink(server: &Store) -> FileSink {
+pub(super) fn sink(server: &Store) -> FileSink {
     FileSink::with(S3Environment::of(server.environment()), limits())
 }
 
-fn runner(cases: u32) -> TestRunner {
+pub(super) fn runner(cases: u32) -> TestRunner {
     TestRunner::new(ProptestConfig { failure_persistence: None, ..weir_testkit::cases(cases) })
 }
 

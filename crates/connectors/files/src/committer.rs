@@ -37,7 +37,7 @@ use crate::bucket::{Bucket, BucketAccess, RequestFailure};
 use crate::commit::{FileCommit, JoinedFile};
 use crate::confine::check_commit;
 use crate::join::{PartJoiner, part_lost};
-use crate::names::{HiddenFileKind, PartNames, mark_of, read_hidden};
+use crate::names::{HiddenFileKind, PartNames, home_of, mark_of, read_hidden};
 use crate::part::{PartPaths, create_directory, sink_io, sync_directory};
 use crate::pins::{self, Pins};
 use crate::sink_settings::SinkSettings;
@@ -192,7 +192,7 @@ fn publish(
         retire::check(&storages.of(directory)?, directory, mark)?;
     }
     let mut parts: BTreeMap<&Path, BTreeSet<String>> = BTreeMap::new();
-    for (directory, name) in commits.iter().filter_map(|(commit, _)| split(commit.part_to_show()?.0)) {
+    for (directory, name) in commits.iter().filter_map(|(commit, _)| home_of(commit.part_to_show()?.0)) {
         parts.entry(directory).or_default().insert(name.to_owned());
     }
     for (directory, names) in &mut parts {
@@ -209,7 +209,7 @@ fn publish(
             FileCommit::JoinParts(whole) => publish_file(whole, mark, storages),
             FileCommit::CloseDirectory { .. } => Ok(()),
         };
-        let part = commit.part_to_show().and_then(|(hidden, target)| Some((split(hidden)?, target)));
+        let part = commit.part_to_show().and_then(|(hidden, target)| Some((home_of(hidden)?, target)));
         let Some(((directory, name), target)) = part else {
             shown?;
             continue;
@@ -292,11 +292,6 @@ fn pins_of<'a>(directory: &Path, storage: &OutputStorage, known: &'a mut KnownPi
         Entry::Occupied(pins) => Ok(pins.into_mut()),
         Entry::Vacant(unknown) => Ok(unknown.insert(Pins::read(storage, directory)?)),
     }
-}
-
-/// The directory of a path, and the name in it.
-fn split(path: &Path) -> Option<(&Path, &str)> {
-    Some((path.parent()?, path.file_name()?.to_str()?))
 }
 
 fn rename_part(part: &PartPaths) -> Result<()> {
@@ -467,10 +462,10 @@ fn discard(commit: &FileCommit, storages: &mut OutputStorages, known: &mut Known
         }
         part => part.part_to_show().map(|(hidden, _)| hidden.to_path_buf()).into_iter().collect(),
     };
-    let Some(directory) = hidden.first().and_then(|path| path.parent()) else { return Ok(()) };
+    let Some((directory, _)) = hidden.first().and_then(|path| home_of(path)) else { return Ok(()) };
     let storage = storages.of(directory)?;
     let pins = pins_of(directory, &storage, known)?;
-    let is_pinned = |path: &Path| split(path).is_some_and(|(_, name)| pins.is_pinned(name));
+    let is_pinned = |path: &Path| home_of(path).is_some_and(|(_, name)| pins.is_pinned(name));
     hidden.iter().filter(|path| !is_pinned(path)).try_for_each(|path| match (commit, &storage) {
         (FileCommit::CompleteUpload { upload, .. }, OutputStorage::Bucket(bucket)) => {
             bucket.abort(path, &upload.id)

@@ -13,7 +13,7 @@ use weir_s3::address::is_s3;
 
 use crate::commit::{FileCommit, JoinedFile};
 use crate::enumerate::{IN_PROGRESS, is_named};
-use crate::names::{file_of_part, is_mark, is_visible_part};
+use crate::names::{file_of_part, home_of, is_mark, is_visible_part};
 use crate::part::PartPaths;
 use crate::sink_settings::resolved;
 use crate::sink_state::{FilePart, part_path};
@@ -53,7 +53,8 @@ pub fn check_commit(commit: &FileCommit, own: Option<(&Path, Option<&str>)>) -> 
     match commit {
         FileCommit::RenamePart(part) => check_rename(part, own.map(|(directory, _)| directory)),
         FileCommit::CompleteUpload { target, .. } => {
-            require(name_of(target).is_some_and(is_visible_part), target, "it is no part of a directory")
+            let is_part = name_of(target).is_some_and(is_visible_part) && home_of(target).is_some();
+            require(is_part, target, "it is no part of a directory")
         }
         FileCommit::JoinParts(whole) => check_join(whole, own),
         FileCommit::CloseDirectory { directory, mark, .. } => check_mark(mark, directory),
@@ -157,6 +158,8 @@ mod tests {
             (false, rename("/old/app.conf", "/out/part-@.csv")),
             (true, upload("s3://bucket/old/part-@.csv")),
             (false, upload("s3://bucket/old/app.conf")),
+            (true, upload("s3://bucket/old/day=1/part-@-p1.csv")),
+            (false, upload("s3://bucket/old/day=1/part-@-p2.csv")),
             (true, close(MARK)),
             (false, close("8bb39110")),
             (true, join("/out", "a.csv", MARK, &["/old/.b.csv.@.inprogress"])),

@@ -76,6 +76,8 @@ mod bucket_access_tests;
 #[cfg(test)]
 mod bucket_kit;
 #[cfg(test)]
+mod bucket_partition_tests;
+#[cfg(test)]
 mod bucket_source_tests;
 #[cfg(test)]
 mod bucket_tests;

@@ -3,11 +3,15 @@
 //!
 //! ```text
 //! directory   part-<id>.csv   hidden: .part-<id>.csv.inprogress, in a bucket an open upload of part-<id>.csv
+//! partition   a=1/b=2/part-<id>.csv, hidden as above; in a bucket a=1/b=2/part-<id>-p2.csv
 //! one file    out.csv         hidden: .out.csv.<id>.inprogress
 //! <id>        <job>-<sink>-<subtask>-<term>-<attempt>-<n>
 //! ```
 //! `<sink>` is a hash of the sink's uid. `<job>-<sink>` is the *mark* of the output. Term and attempt keep
 //! attempts apart: an old one that is still running somewhere cannot touch what a newer one writes.
+//!
+//! Pins and sweeps work in the directory of the sink. An upload cannot be moved, so that of a partition
+//! begins below that directory, and its name says how far: the sink's own path may look like a partition too.
 
 use std::path::{Path, PathBuf};
 
@@ -19,6 +23,10 @@ use crate::part::PartPaths;
 
 /// What the names of part files begin with.
 const PART: &str = "part-";
+/// What precedes the number of partition directories in the name of an upload.
+const DEPTH: &str = "-p";
+/// Room for the visible name of a part, whatever its numbers and extension.
+pub const PART_NAME_BYTES_MAX: usize = 128;
 
 /// Identifies a part within the output of one job and sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,6 +98,34 @@ impl PartNames {
         };
         PartPaths { in_progress: self.directory.join(hidden), target: self.directory.join(target) }
     }
+
+    /// The paths of a part in a partition like `a=1/b=2/`, or in none if that is empty.
+    pub fn paths_in(&self, partition: &str, part: PartId) -> PartPaths {
+        let paths = self.paths(part);
+        let name = paths.target.file_name().unwrap_or_default().to_string_lossy();
+        let (below, depth) = (self.directory.join(partition), partition.matches('/').count());
+        if !self.is_bucket || depth == 0 {
+            return PartPaths { target: below.join(&*name), in_progress: paths.in_progress };
+        }
+        let target = below.join(name.replacen('.', &format!("{DEPTH}{depth}."), 1));
+        PartPaths { in_progress: target.clone(), target }
+    }
+}
+
+/// How many partition directories are between the upload of this name and the directory of its sink.
+pub fn depth_of(name: &str) -> usize {
+    let read = || name.split_once('.')?.0.rsplit_once(DEPTH)?.1.parse().ok();
+    read().filter(|_| is_visible_part(name)).unwrap_or(0)
+}
+
+/// The directory in which a hidden file or upload is pinned and swept, and its path from there.
+pub fn home_of(path: &Path) -> Option<(&Path, &str)> {
+    let mut directory = path.parent()?;
+    for _ in 0..depth_of(path.file_name()?.to_str()?) {
+        let is_partition = directory.file_name()?.as_encoded_bytes().contains(&b'=');
+        directory = directory.parent().filter(|_| is_partition)?;
+    }
+    Some((directory, path.strip_prefix(directory).ok()?.to_str()?))
 }
 
 /// Kinds of hidden files.
@@ -119,6 +155,7 @@ pub fn read_hidden(mark: &str, name: &str) -> Option<HiddenFileKind> {
 
 /// Reads the name of an open upload; `None` when the job and sink of `mark` did not start it.
 pub fn read_upload(mark: &str, name: &str) -> Option<PartId> {
+    let name = name.rsplit('/').next()?;
     read_numbers(name.strip_prefix(PART)?.strip_prefix(mark)?.strip_prefix('-')?)
 }
 
@@ -208,6 +245,14 @@ mod tests {
             prop_assert_eq!(read_upload(uploads.mark(), name), Some(part));
             prop_assert_eq!(read_upload(names(0xdc, "out", None).mark(), name), None);
             prop_assert_eq!(read_upload(names(0xdb, "late", None).mark(), name), None);
+            let uploads = PartNames { directory: "s3://bucket/a=0".into(), ..uploads };
+            for partition in ["", "a=1.5/", "a=-p7./b=2/"] {
+                let paths = uploads.paths_in(partition, part);
+                let (directory, name) = home_of(&paths.in_progress).expect("it has one");
+                prop_assert_eq!(directory, uploads.directory());
+                prop_assert_eq!(read_upload(uploads.mark(), name), Some(part));
+                prop_assert!(name.len() <= partition.len() + PART_NAME_BYTES_MAX);
+            }
         }
     }
 

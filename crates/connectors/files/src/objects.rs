@@ -55,6 +55,17 @@ impl Objects {
         Ok(Objects { bucket })
     }
 
+    /// Shows `found` the path of every object below a directory of a bucket, and keeps none.
+    ///
+    /// **Errors**: `file-read`.
+    pub fn walk(bucket: Bucket, directory: &str, mut found: impl FnMut(&str)) -> Result<()> {
+        let visit = |name: &str| {
+            found(name);
+            false
+        };
+        Objects { bucket }.list((directory, ""), true, visit).map(drop)
+    }
+
     fn failed(&self, verb: &str, url: &str, error: &Error) -> OperatorError {
         let (message, cause) = (format!("cannot {verb} '{url}'"), self.bucket.cause(error));
         match cause.is_refusal {
@@ -112,7 +123,7 @@ impl Objects {
         &self,
         (directory, beginning): (&str, &str),
         is_recursive: bool,
-        wanted: impl Fn(&str) -> bool,
+        mut wanted: impl FnMut(&str) -> bool,
     ) -> Result<Vec<ObjectFacts>> {
         let below = self.below(directory).trim_end_matches('/');
         let above = if below.is_empty() { String::new() } else { format!("{below}/") };
@@ -124,7 +135,7 @@ impl Objects {
                 self.bucket.repeated(|| self.bucket.store().list_paginated(Some(&prefix), options.clone()));
             let page = page.map_err(|error| self.failed("list", directory, &error))?;
             for object in &page.result.objects {
-                if object.location.as_ref().strip_prefix(&above).is_some_and(&wanted) {
+                if object.location.as_ref().strip_prefix(&above).is_some_and(&mut wanted) {
                     if object.size > 0 { &mut full } else { &mut empty }.push(self.facts(object));
                 }
             }

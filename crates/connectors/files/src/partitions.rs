@@ -15,6 +15,8 @@ use weir_core::{Batch, Settings, data_type};
 use weir_operator_api::text::{TextColumn, TimeStyle};
 use weir_operator_api::{BadRecord, JsonRows, OperatorError, Result};
 
+use crate::names::PART_NAME_BYTES_MAX;
+
 /// The setting that names the columns.
 pub const PARTITION_BY: &str = "partition_by";
 /// The setting that says what stands for a null, and for an empty text.
@@ -25,8 +27,20 @@ pub const FLINK_NULL: &str = "__DEFAULT_PARTITION__";
 const HIVE_NULL: &str = "__HIVE_DEFAULT_PARTITION__";
 /// The longest name that file systems take.
 const NAME_BYTES_MAX: usize = 255;
+/// The longest key that buckets take.
+const KEY_BYTES_MAX: usize = 1024;
 /// What is written as `%` and two digits, besides control characters.
 const ESCAPED: &[u8] = b"\"#%'*/:=?\\[]^{}";
+/// Answers repeat keys. The client takes the words for errors, and the next two for line breaks, with which
+/// every later listing would fail. XML cannot carry the last two.
+const ESCAPED_IN_BUCKETS: [(&str, &str); 6] = [
+    ("SlowDown", "Slow%44own"),
+    ("InternalError", "Internal%45rror"),
+    ("\u{85}", "%C2%85"),
+    ("\u{2028}", "%E2%80%A8"),
+    ("\u{fffe}", "%EF%BF%BE"),
+    ("\u{ffff}", "%EF%BF%BF"),
+];
 
 /// The columns of some rows, parted into those of directories and those of files.
 #[derive(Clone, Debug)]
@@ -38,6 +52,8 @@ pub struct Partitions {
     /// The indices of the others, from the outermost directory on.
     of_directories: Vec<usize>,
     null_name: String,
+    /// In a bucket: the bytes of a key that are left for the directories.
+    key_room: Option<usize>,
 }
 
 /// Reads the setting [`NULL_NAME`].
@@ -74,7 +90,36 @@ impl Partitions {
             return Err("no column is left for the files".to_owned());
         }
         let null_name = null_name.unwrap_or_else(|| FLINK_NULL.to_owned());
-        Ok(Partitions { whole: Arc::clone(whole), of_files: Arc::new(of_files), of_directories, null_name })
+        Ok(Partitions {
+            whole: Arc::clone(whole),
+            of_files: Arc::new(of_files),
+            of_directories,
+            null_name,
+            key_room: None,
+        })
+    }
+
+    /// The same for a sink that writes to this path.
+    pub(crate) fn below(self, path: &str) -> Partitions {
+        let used = weir_s3::address::split(path).ok().map(|(_, prefix)| prefix.len() + PART_NAME_BYTES_MAX);
+        Partitions { key_room: used.map(|used| KEY_BYTES_MAX.saturating_sub(used)), ..self }
+    }
+
+    /// The directories as the storage takes them, or why it does not.
+    fn stored(&self, directory: &[u8]) -> std::result::Result<String, String> {
+        let mut directory = String::from_utf8_lossy(directory).into_owned();
+        if let Some(room) = self.key_room {
+            for (plain, escaped) in ESCAPED_IN_BUCKETS {
+                directory = directory.replace(plain, escaped);
+            }
+            if directory.len() > room {
+                return Err(format!("the key of its file could have more than {KEY_BYTES_MAX} bytes"));
+            }
+        }
+        if directory.split('/').any(|name| name.len() > NAME_BYTES_MAX) {
+            return Err(format!("the name of its directory would have more than {NAME_BYTES_MAX} bytes"));
+        }
+        Ok(directory)
     }
 
     /// Reads the setting; `None` without it, or after recording a problem.
@@ -105,10 +150,6 @@ impl Partitions {
                 escape(if value.is_empty() { self.null_name.as_bytes() } else { &value }, &mut directory);
                 directory.push(b'/');
             }
-            if directory.split(|byte| *byte == b'/').any(|name| name.len() > NAME_BYTES_MAX) {
-                bad.push(too_long(&batch.slice(row, 1))?);
-                continue;
-            }
             match places.get_mut(&directory) {
                 Some(known) => known.push(row as u32),
                 None => _ = places.insert(directory.clone(), vec![row as u32]),
@@ -116,12 +157,19 @@ impl Partitions {
         }
         let others = (0..rows.num_columns()).filter(|index| !self.of_directories.contains(index));
         let others = others.map(|index| Arc::clone(rows.column(index))).collect();
-        let batch = batch.with_columns(RecordBatch::try_new(Arc::clone(&self.of_files), others)?);
-        let of_place = |(directory, places): (Vec<u8>, Vec<u32>)| {
-            let rows = batch.take(&UInt32Array::from(places))?;
-            Ok((String::from_utf8_lossy(&directory).into_owned(), rows))
-        };
-        places.into_iter().map(of_place).collect()
+        let of_files = batch.with_columns(RecordBatch::try_new(Arc::clone(&self.of_files), others)?);
+        let mut parted = Vec::new();
+        for (directory, places) in places {
+            match self.stored(&directory) {
+                Ok(directory) => parted.push((directory, of_files.take(&UInt32Array::from(places))?)),
+                Err(reason) => {
+                    for row in places {
+                        bad.push(refused(&batch.slice(row as usize, 1), reason.clone())?);
+                    }
+                }
+            }
+        }
+        Ok(parted)
     }
 
     /// The value of each column of directories for a file.
@@ -148,10 +196,9 @@ impl Partitions {
     }
 }
 
-fn too_long(row: &Batch) -> Result<BadRecord> {
+fn refused(row: &Batch, message: String) -> Result<BadRecord> {
     let mut line = Vec::new();
     JsonRows::new(row.records.schema_ref()).write(&row.records, &mut line)?;
-    let message = format!("the name of its directory would have more than {NAME_BYTES_MAX} bytes");
     Ok(BadRecord::of_row(
         ("bad-record-partition", message),
         Some(line.trim_ascii_end()),
@@ -189,19 +236,23 @@ fn escape(text: &[u8], out: &mut Vec<u8>) {
     }
 }
 
+/// Escaped bytes are UTF-8, as pyarrow writes them, or else Latin-1, as Hive reads them.
 fn unescaped(text: &str) -> String {
     let mut pieces = text.split('%');
-    let mut plain = pieces.next().unwrap_or_default().to_owned();
+    let mut plain = pieces.next().unwrap_or_default().as_bytes().to_vec();
     for piece in pieces {
         match piece
             .split_at_checked(2)
             .and_then(|(code, rest)| Some((u8::from_str_radix(code, 16).ok()?, rest)))
         {
-            Some((byte, rest)) => plain.extend(std::iter::once(char::from(byte)).chain(rest.chars())),
-            None => plain.extend(["%", piece]),
+            Some((byte, rest)) => plain.extend(std::iter::once(byte).chain(rest.bytes())),
+            None => plain.extend("%".bytes().chain(piece.bytes())),
         }
     }
-    plain
+    let chunks = plain.utf8_chunks();
+    chunks
+        .flat_map(|chunk| chunk.valid().chars().chain(chunk.invalid().iter().map(|byte| char::from(*byte))))
+        .collect()
 }
 
 #[cfg(test)]
@@ -210,6 +261,11 @@ mod tests {
     use weir_testkit::read_rows;
 
     use super::*;
+
+    #[test]
+    fn escapes_are_utf8_or_latin1() {
+        assert_eq!(unescaped("é %C3%A9 %E9 100%"), "é é é 100%");
+    }
 
     #[test]
     fn null_gets_the_name_that_is_asked_for_and_all_known_names_are_read() {

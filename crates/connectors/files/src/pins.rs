@@ -30,7 +30,7 @@ use weir_operator_api::{OperatorError, PinnedOutput, Result};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::commit::FileCommit;
-use crate::names::{HiddenFileKind, read_hidden, read_upload};
+use crate::names::{HiddenFileKind, home_of, read_hidden, read_upload};
 use crate::part::sink_io;
 use crate::sink_state::{FileSinkState, part_path};
 use crate::storage::{HiddenFile, OutputStorage, OutputStorages, replace_if};
@@ -471,7 +471,7 @@ fn names_of(output: &PinnedOutput, own: &Path) -> Result<HiddenNames> {
 }
 
 fn add(names: &mut HiddenNames, path: &Path) {
-    if let (Some(directory), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) {
+    if let Some((directory, name)) = home_of(path) {
         names.entry(directory.to_path_buf()).or_default().insert(name.to_owned());
     }
 }

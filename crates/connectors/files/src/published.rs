@@ -44,6 +44,10 @@ impl PublishedOutput {
             let message = format!("the sink that writes '{path}' is wrong: {}", problems.join("; "));
             return Err(OperatorError::user("sink-io", message));
         };
+        if settings.partition_by.is_some() {
+            let message = format!("this command reads no partitions: query '{path}' as a partitioned table");
+            return Err(OperatorError::user("sink-io", message));
+        }
         let (directory, file) = settings.split_path()?;
         let environment = S3Environment::of_process();
         let access = BucketAccess { options: settings.s3, environment, limits: LIMITS };

@@ -11,6 +11,7 @@ use weir_operator_api::promotion::{Effect, Outlook, PrimarySink, Step, retired};
 
 use crate::bucket::BucketAccess;
 use crate::names::{HiddenFileKind, beginning_of_ten, mark_of, read_hidden, read_upload};
+use crate::objects::Objects;
 use crate::part::sink_io;
 use crate::pins;
 use crate::sink_settings::SinkSettings;
@@ -59,7 +60,7 @@ pub fn retire(
                 && begun.is_none()
                 && !storage.hidden_files(&directory)?.iter().any(|file| is_own(&file.name))
         }
-        Some(last) => lacks_parts(&last, &storage, &directory)?,
+        Some(last) => lacks_parts(&last, &storage, &directory, settings.partition_by.is_some())?,
         None => false,
     };
     if is_behind {
@@ -77,11 +78,19 @@ pub fn retire(
 
 /// Whether one of the newest parts is not shown. The record of a publication proves nothing, since it comes
 /// before its parts. So a directory whose reader takes the parts cannot be told from a replica that lags.
-fn lacks_parts(written: &FileSinkState, storage: &OutputStorage, directory: &Path) -> Result<bool> {
+fn lacks_parts(
+    written: &FileSinkState,
+    storage: &OutputStorage,
+    directory: &Path,
+    is_partitioned: bool,
+) -> Result<bool> {
     let (mark, mut missing) = (&written.mark, written.covered.newest(PARTS_CHECKED));
     let beginnings = BTreeSet::from_iter(missing.iter().map(|part| beginning_of_ten(mark, *part)));
     let mut found = |name: &str| _ = read_upload(mark, name).map(|part| missing.remove(&part));
     match storage {
+        OutputStorage::Bucket(bucket) if is_partitioned => {
+            Objects::walk(bucket.clone(), &directory.to_string_lossy(), found)?
+        }
         OutputStorage::Bucket(bucket) => {
             for beginning in beginnings {
                 bucket.objects_in(directory, &beginning)?.iter().for_each(|(name, _)| found(name));

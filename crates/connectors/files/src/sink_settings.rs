@@ -145,9 +145,6 @@ impl SinkSettings {
     pub fn check_input(&self, settings: &Settings<'_>, input: &Schema) {
         let whole = visible_schema(input);
         self.spelling.check(settings, &whole);
-        if self.partition_by.is_some() && self.is_in_bucket() {
-            settings.problem(PARTITION_BY, "only a directory on a file system can have partitions");
-        }
         let visible = Partitions::read(settings, &whole).map_or(Arc::clone(&whole), |parted| parted.of_files);
         let names = || whole.fields().iter().map(|field| field.name().as_str());
         for name in self.upsert_key.iter().flatten() {

@@ -93,7 +93,7 @@ async fn writer(settings: &SettingsMap, input: SchemaRef) -> Box<dyn SinkWriter>
 }
 
 /// Converts prepared output into committables, as the engine does.
-fn as_committables(prepared: PreparedOutput) -> Vec<Committable> {
+pub(super) fn as_committables(prepared: PreparedOutput) -> Vec<Committable> {
     let committable = |(sequence, item): (u32, PreparedItem)| Committable {
         sink: "out".into(),
         subtask: SubtaskIndex(0),

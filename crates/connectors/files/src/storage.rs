@@ -207,7 +207,7 @@ pub fn unique() -> String {
 /// A file that readers do not see.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HiddenFile {
-    /// Its name in its directory.
+    /// Its name in its directory. That of an upload begins with its partition, if it has one.
     pub name: String,
     /// Id of the upload, if it is an open one.
     pub upload: Option<String>,

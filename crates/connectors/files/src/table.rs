@@ -14,7 +14,9 @@ pub struct FileTables;
 
 impl TableRules for FileTables {
     fn is_partitioned(&self, table: &SqlTable<'_>) -> bool {
-        !path(table).contains("://")
+        // Released scripts write whole rows into the top of a bucket's path, and their readers expect that.
+        let asked = table.option("sink.partition-directories");
+        asked.map_or(!path(table).contains("://"), |word| word.eq_ignore_ascii_case("true"))
     }
 
     fn is_base64(&self, table: &SqlTable<'_>, column: &Column) -> bool {
@@ -121,7 +123,7 @@ fn checked_path(table: &SqlTable<'_>) -> Result<String> {
     Ok(path)
 }
 
-/// The columns after whose values a sink names directories. In a bucket it makes none.
+/// The columns after whose values a sink names directories.
 fn directory_columns<'a>(table: &SqlTable<'a>) -> &'a [String] {
     if FileTables.is_partitioned(table) { table.partitioned_by } else { &[] }
 }

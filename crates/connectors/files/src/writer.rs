@@ -40,6 +40,10 @@ const BUCKET_PART_BYTES: u64 = 64 * 1024 * 1024;
 /// Most parts of other partitions that stay open, and most bytes that they may buffer. Then all are ended.
 const PARKED_MAX: usize = 128;
 const PARKED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Parts that are ended at the same time. Each waits for a sync or a request.
+const ENDING_MAX: usize = 8;
+/// Most uploads of partitions in one cut, of all subtasks. Publishing and sweeping list at most 100,000.
+const CUT_UPLOADS_MAX: usize = 80_000;
 
 /// What a blocking step returns.
 type WriteStep = (Option<PartWriter>, Result<()>);
@@ -110,8 +114,11 @@ impl FileSinkWriter {
             if saved.is_finished { Ok(()) } else { secure_parts(&names, &saved.parts, &mut storages) }
         })
         .await?;
-        if !writer.saved.is_finished && writer.partitions.is_none() {
+        if !writer.saved.is_finished {
             writer.open_part().await?;
+        }
+        if writer.partitions.is_some() {
+            writer.remove_open_part().await?;
         }
         Ok(writer)
     }
@@ -137,6 +144,7 @@ impl FileSinkWriter {
             .as_ref()
             .map(|names| Partitions::new(&whole, names, settings.null_partition.clone()));
         let partitions = partitions.transpose().map_err(OperatorError::internal)?;
+        let partitions = partitions.map(|partitions| partitions.below(&settings.path));
         let schema = partitions.as_ref().map_or(whole, |partitions| Arc::clone(&partitions.of_files));
         let settings = settings.continuing(&schema, &context.restored);
         let fields = context.input.fields().iter().enumerate();
@@ -239,9 +247,16 @@ impl FileSinkWriter {
     }
 
     async fn end_parked_parts(&mut self) -> Result<()> {
-        while let Some((_, (_, part))) = self.parked.pop_first() {
-            let ended = blocking(move || part.finish()).await?;
-            self.ended.push(ended);
+        while !self.parked.is_empty() {
+            let mut ending = Vec::new();
+            while ending.len() < ENDING_MAX
+                && let Some((_, (_, part))) = self.parked.pop_first()
+            {
+                ending.push(blocking(move || part.finish()));
+            }
+            for ended in futures::future::join_all(ending).await {
+                self.ended.push(ended?);
+            }
         }
         self.report_memory();
         Ok(())
@@ -251,16 +266,28 @@ impl FileSinkWriter {
     fn next_paths(&mut self) -> (u32, PartPaths) {
         let number = self.next_number;
         let part = PartId { token: self.context.token, subtask: self.context.subtask, number };
-        let mut paths = self.names.paths(part);
-        if let Some(name) = paths.target.file_name().filter(|_| self.partitions.is_some()) {
-            paths.target = self.names.directory().join(&self.partition).join(name);
-        }
+        let paths = self.names.paths_in(&self.partition, part);
         self.unprepared.push(paths.in_progress.clone());
         self.next_number += 1;
         (number, paths)
     }
 
+    fn check_room_for_upload(&self) -> Result<()> {
+        let most = CUT_UPLOADS_MAX / self.context.parallelism.max(1) as usize;
+        let is_full = self.ended.len() + self.parked.len() >= most;
+        if is_full && self.partitions.is_some() && self.settings.is_in_bucket() {
+            let message = format!(
+                "a subtask has begun {most} files in '{}' since the last checkpoint: take checkpoints more \
+                 often, or partition by columns with fewer values",
+                self.settings.path
+            );
+            return Err(OperatorError::user("sink-io", message));
+        }
+        Ok(())
+    }
+
     async fn open_part(&mut self) -> Result<()> {
+        self.check_room_for_upload()?;
         let (number, paths) = self.next_paths();
         let since = self.context.clock.monotonic();
         self.open = Some(OpenPart { number, bytes: 0, has_rows: false, since });
@@ -390,7 +417,10 @@ impl FileSinkWriter {
     fn path_of(&self, open: OpenPart) -> PathBuf {
         let OpenPart { number, .. } = open;
         self.names
-            .paths(PartId { token: self.context.token, subtask: self.context.subtask, number })
+            .paths_in(
+                &self.partition,
+                PartId { token: self.context.token, subtask: self.context.subtask, number },
+            )
             .in_progress
     }
 
