@@ -39,6 +39,10 @@ class PyFlink(unittest.TestCase):
         f = load(HEAD + "f = udf(lambda r: Row(b=r.count, c=0, a=len(r.as_dict())), result_type='ROW<a INT, b INT>')")
         self.assertEqual(evaluate(f, pa.array([{"count": 7}])), ([[{"a": 1, "b": 7}]], None, {}))
 
+    def test_map_is_a_dict_whatever_its_keys(self):
+        f = load(HEAD + "f = udf(lambda r: 7 in r._ids, result_type='BOOLEAN')")
+        self.assertEqual(evaluate(f, pa.array([{"_ids": [{"key": 7, "value": "van"}]}])), ([[True]], None, {}))
+
     def test_table_function_may_return_one_row_or_use_it_again(self):
         f = load(HEAD + "f = udtf(lambda n: Row(n, -n), result_types=[T.INT(), T.INT()])")
         self.assertEqual(evaluate(f, pa.array([1])), ([[1], [-1]], [1], {}))

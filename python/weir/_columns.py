@@ -63,14 +63,19 @@ def arrow_type(of: SqlType) -> pa.DataType:
     return pa.decimal128(*of.numbers) if of.kind == "DECIMAL" else _ARROW[of.kind]
 
 
-def sql_type(of: pa.DataType) -> SqlType:
-    """How to read a column whose parameter declares no type."""
+def sql_type(of: pa.DataType, all_maps: bool) -> SqlType:
+    """How to read a column whose parameter declares no type.
+
+    A map whose keys are no strings looks like the array of its entries. `all_maps` takes both for maps.
+    """
     if pa.types.is_struct(of):
-        parts = tuple(sql_type(field.type) for field in of)
+        parts = tuple(sql_type(field.type, all_maps) for field in of)
         return SqlType("ROW", parts=parts, names=tuple(field.name for field in of))
     if pa.types.is_list(of):
-        item = sql_type(of.value_type)
-        return SqlType("MAP", parts=item.parts) if of.value_field.name == "entries" else SqlType("ARRAY", parts=(item,))
+        item = sql_type(of.value_type, all_maps)
+        has_entries = item.names == ("key", "value") and not item.parts[0].parts and of.value_type[0].type != "string"
+        is_map = of.value_field.name == "entries" or (all_maps and has_entries)
+        return SqlType("MAP", parts=item.parts) if is_map else SqlType("ARRAY", parts=(item,))
     return SqlType("TIMESTAMP", (6,)) if of == _ARROW["TIMESTAMP"] else ANY
 
 

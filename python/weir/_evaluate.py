@@ -79,8 +79,9 @@ class Evaluator:
     def _types(self, batch: pa.RecordBatch) -> list[SqlType]:
         declared = self.signature.parameters
         types = (declared[min(index, len(declared) - 1)] for index in range(batch.num_columns))
-        found = [sql_type(given) if of is ANY else of for of, given in zip(types, batch.schema.types, strict=True)]
-        return [of.with_rows(Row) if of.parts and self.function.is_for_pyflink else of for of in found]
+        pairs, is_for_pyflink = zip(types, batch.schema.types, strict=True), self.function.is_for_pyflink
+        found = [sql_type(given, all_maps=is_for_pyflink) if of is ANY else of for of, given in pairs]
+        return [of.with_rows(Row) if of.parts and is_for_pyflink else of for of in found]
 
     def _per_row(self, batch: pa.RecordBatch) -> tuple[list[Any], Failures]:
         """Calls the function once for each row."""

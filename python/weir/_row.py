@@ -46,7 +46,7 @@ class Row:
         self._cells[self._place(key)] = value
 
     def __getattr__(self, name: str) -> Any:
-        if name.startswith("_") or name not in self._names:
+        if name in Row.__slots__ or name not in self._names:
             raise AttributeError(f"the row has no field '{name}'")
         return self[name]
 
