@@ -19,7 +19,7 @@ use crate::members;
 const PEERS_PAUSE: Duration = Duration::from_secs(10);
 
 /// The settings that 0.1 lacks, by the kind of an operator, a lookup table or a function. `name=value` is a
-/// new value of an old setting. A test checks those of connectors.
+/// new value of an old setting, and `*` a new kind. A test checks those of connectors.
 const NEW_SETTINGS: &[(&str, &[&str])] = &[
     ("call", &["has_unknown_rows", "keep_results", "same_results_as", "state_ttl"]),
     ("change_time", &["state_ttl"]),
@@ -28,8 +28,18 @@ const NEW_SETTINGS: &[(&str, &[&str])] = &[
         &["ignore_refused_updates", "ignore_rollbacks", "map_columns", "time_zone", "zoneless_columns"],
     ),
     ("delta_source", &["time_ordered", "time_zone"]),
-    ("iceberg_sink", &["database_is_implied", "ignore_rollbacks", "map_columns", "upsert_enabled"]),
-    ("iceberg_source", &["database_is_implied", "time_ordered"]),
+    (
+        "iceberg_sink",
+        &[
+            "access_key_id",
+            "database_is_implied",
+            "ignore_rollbacks",
+            "map_columns",
+            "secret_access_key",
+            "upsert_enabled",
+        ],
+    ),
+    ("iceberg_source", &["access_key_id", "database_is_implied", "secret_access_key", "time_ordered"]),
     ("jdbc", &["local_columns", "time_zone", "time_zone_is_implied"]),
     (
         "jdbc_sink",
@@ -55,6 +65,7 @@ const NEW_SETTINGS: &[(&str, &[&str])] = &[
     ),
     ("kafka_sink", &["ignore_refused_updates"]),
     ("lookup", &["has_unknown_rows", "keep_results", "state_ttl"]),
+    ("mysql_cdc_source", &["*"]),
     (
         "postgres_cdc_source",
         &[
@@ -68,8 +79,9 @@ const NEW_SETTINGS: &[(&str, &[&str])] = &[
             "time_zone_is_implied",
         ],
     ),
+    ("print", &["nested", "standard_error"]),
     ("process", &["state_ttl"]),
-    ("python", &["installed_sha256", "time_zone"]),
+    ("python", &["installed_sha256", "job_parameters", "time_zone"]),
     ("savepoint", &["key", "operator", "path", "s3.*", "schema", "state_names", "table"]),
 ];
 
@@ -131,11 +143,16 @@ pub(super) async fn problems(graph: &v1::JobGraph, context: &CoordinatorContext)
 }
 
 fn is_new(kind: &str, setting: &str) -> bool {
-    NEW_SETTINGS.iter().any(|(of, names)| *of == kind && names.contains(&setting))
+    NEW_SETTINGS.iter().any(|(of, names)| *of == kind && (names.contains(&setting) || *names == ["*"]))
 }
 
 fn new_settings(kind: &str, settings: &BTreeMap<String, Value>) -> Vec<String> {
     let mut found = Vec::new();
+    let scheme = settings.get("path").and_then(|path| Some(path.as_text()?.split_once("://")?.0));
+    // The release before has partitions only on a file system.
+    if kind == "file_sink" && scheme.is_some_and(|of| of != "file") && settings.contains_key("partition_by") {
+        found.push("partition_by".to_owned());
+    }
     for (name, value) in settings {
         if is_new(kind, name) || value.as_text().is_some_and(|text| is_new(kind, &format!("{name}={text}"))) {
             found.push(name.clone());
@@ -244,6 +261,15 @@ mod tests {
         for (start, count) in [("initial", 0), ("snapshot", 1)] {
             let settings = BTreeMap::from([("start".to_owned(), Value::from(start))]);
             assert_eq!(new_settings("postgres_cdc_source", &settings).len(), count);
+        }
+    }
+
+    #[test]
+    fn partitions_are_new_only_in_a_bucket() {
+        for (path, count) in [("/out/", 0), ("s3://lake/out/", 1)] {
+            let settings = [("path", path), ("partition_by", "day")];
+            let settings = settings.map(|(name, value)| (name.to_owned(), Value::from(value)));
+            assert_eq!(new_settings("file_sink", &BTreeMap::from(settings)).len(), count);
         }
     }
 
