@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weir_checkpoint::Manifest;
+use weir_connector_spec::Kind;
 use weir_core::Value;
 use weir_graph::call::{CALL, FUNCTION};
 use weir_operator_api::Registry;
@@ -13,6 +14,8 @@ use crate::standby_bucket::Trouble;
 pub(super) const DIRECTORY: &str = "execution.checkpointing.dir";
 /// The settings in which a bare name is replaced. A table, a key or a folder often has the name of a topic.
 const OF_NAMES: [&str; 5] = ["topic", "brokers", "hostname", "port", "s3.region"];
+/// Stands for a source or sink that was registered without a description.
+static UNDECLARED: Kind = Kind::new("", &[]);
 
 /// The replacements of one promotion.
 #[derive(Default)]
@@ -97,10 +100,12 @@ impl Relocation {
     }
 
     /// Replaces `HOST:PORT` where a connector has a setting for each. Returns whether it has both.
-    fn host_and_port(&mut self, owner: &str, settings: &mut BTreeMap<String, Value>) -> bool {
+    fn host_and_port(&mut self, owner: &str, kind: &Kind, settings: &mut BTreeMap<String, Value>) -> bool {
+        let declared = kind.settings.iter().copied().flatten().find(|setting| setting.name == "port");
         let text =
             |name| settings.get(name).map(|of| of.as_text().map_or_else(|| of.to_string(), str::to_owned));
-        let (Some(host), Some(port)) = (text("hostname"), text("port")) else { return false };
+        let port = text("port").or_else(|| declared?.default.map(str::to_owned));
+        let (Some(host), Some(port)) = (text("hostname"), port) else { return false };
         let mut address = format!("{host}:{port}");
         self.text((owner, "hostname"), &mut address);
         let (new_host, new_port) = address.rsplit_once(':').unwrap_or((&address, &port));
@@ -120,7 +125,8 @@ impl Relocation {
                 .map_err(|error| Trouble(error.to_string()))?;
             let (kind, mut settings) = (operator.kind.as_str(), given.clone());
             let is_connector = registry.source(kind).is_some() || registry.sink(kind).is_some();
-            let has_address = is_connector && self.host_and_port(&operator.uid, &mut settings);
+            let declared = registry.connectors().of_kind(kind).map_or(&UNDECLARED, |(_, kind)| kind);
+            let has_address = is_connector && self.host_and_port(&operator.uid, declared, &mut settings);
             for (name, value) in &mut settings {
                 if has_address && (name == "hostname" || name == "port") {
                     continue;
@@ -170,9 +176,20 @@ mod tests {
             assert_eq!(url, "jdbc:postgresql://db:5434/5433");
             let at = |port| [("hostname".to_owned(), "db".into()), ("port".to_owned(), Value::Integer(port))];
             let mut settings = BTreeMap::from(at(5433));
-            assert!(relocation.host_and_port("source", &mut settings));
+            assert!(relocation.host_and_port("source", &UNDECLARED, &mut settings));
             assert_eq!(settings, BTreeMap::from(at(5434)));
         }
+    }
+
+    #[test]
+    fn database_moves_although_its_port_is_left_out() {
+        use weir_connector_spec::{Takes, setting};
+        const KIND: Kind = Kind::new("cdc", &[&[setting("port", Takes::Integer(1, 65_535), "").or("5432")]]);
+        let at = |host: &str| BTreeMap::from([("hostname".to_owned(), Value::from(host))]);
+        let mut relocation = Relocation::new([("east:5432".to_owned(), "west:5432".to_owned())]);
+        let mut settings = at("east");
+        assert!(relocation.host_and_port("source", &KIND, &mut settings));
+        assert_eq!(settings, at("west"));
     }
 
     #[test]
