@@ -151,6 +151,7 @@ pub(crate) async fn lead(
     let (meta, audit) = (Arc::clone(&context.meta), AuditLog::new(&config.data_dir));
     let access = Access::load(meta, config.admin_token.as_deref(), audit, Arc::clone(&context.clock)).await?;
     places::settle_list(context.meta.as_ref()).await?;
+    crate::sealing::load_keys(context.meta.as_ref()).await?;
     let left = launch::load_jobs(context).await?;
     context.named.load().await?;
     let access = Arc::new(access);

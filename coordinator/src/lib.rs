@@ -39,6 +39,7 @@ mod places;
 mod ready;
 pub mod recovery;
 pub mod schedule;
+mod sealing;
 mod server;
 mod service;
 pub mod splits;

@@ -15,6 +15,7 @@ use futures::{FutureExt, Stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use weir_connector_spec::written_secret;
 use weir_core::{Clock, WorkerId};
 use weir_proto::net::Network;
 use weir_proto::session::Outgoing;
@@ -245,10 +246,15 @@ impl Inner {
         let leader_term = self.info.leader_term;
         if let Some(answer) = outgoing.answer.take() {
             let message = Some(Message::HeartbeatAnswered(answer));
-            return Some((CoordinatorMessage { message, sequence: 0, leader_term }, sent));
+            return Some((CoordinatorMessage { message, leader_term, ..Default::default() }, sent));
         }
         let (sequence, order) = outgoing.orders.next_after(sent)?;
-        Some((CoordinatorMessage { message: Some(order.clone()), sequence, leader_term }, sequence))
+        let secret_keys = match order {
+            Message::Deploy(_) | Message::Publish(_) | Message::PinOutput(_) => written_secret::keys(),
+            _ => Vec::new(),
+        };
+        let message = Some(order.clone());
+        Some((CoordinatorMessage { message, sequence, leader_term, secret_keys }, sequence))
     }
 }
 

@@ -41,8 +41,9 @@ pub(crate) async fn dispose(
     let store = context.stores.open(&located.store, keys).map_err(wrong)?;
     let manifest = read_manifest(store.as_ref(), &located.manifest).await.map_err(wrong)?;
     is_free(&manifest, (store.url(), &located.manifest), context).await?;
-    let graph = v1::JobGraph::decode(manifest.graph.clone())
+    let mut graph = v1::JobGraph::decode(manifest.graph.clone())
         .map_err(|error| format!("the graph in '{path}' cannot be read: {error}"))?;
+    crate::sealing::replace_restored(&mut graph, &[]);
     let job = plan(graph, context).await.map_err(|problems| {
         format!(
             "the job of '{path}' cannot be planned, so nobody knows its output: {}",

@@ -36,6 +36,7 @@ pub(crate) async fn keep(
     if document.encoded_len() > GRAPH_BYTES_MAX {
         return Err(Status::invalid_argument(format!("a document has at most {GRAPH_BYTES_MAX} bytes")));
     }
+    let document = crate::sealing::without_secrets(document);
     let kept = context.meta.keep_entry(&key(job), Some(document.encode_to_vec().into())).await;
     kept.map_err(|error| Status::unavailable(report(&error)))
 }

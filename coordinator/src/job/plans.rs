@@ -178,6 +178,7 @@ pub(super) fn as_it_was(manifest: &Manifest, job: &PreparedJob) -> Result<v1::Jo
         nearest: None,
     })?;
     reconfigure(&mut graph, &job.graph);
+    crate::sealing::replace_restored(&mut graph, &job.graph.operators);
     Ok(graph)
 }
 

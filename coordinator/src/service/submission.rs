@@ -14,6 +14,7 @@ use crate::job::submit::{PreparedJob, RestorePoint, RestoreRequest, examine, pre
 use crate::job::table::NotAdmitted;
 use crate::meta::Origin;
 use crate::recovery::plan::UnclaimedState;
+use crate::sealing::{Owner, sealed};
 use crate::wire;
 
 /// A step that was taken, or all problems of the job.
@@ -43,6 +44,10 @@ pub(super) async fn check(
     if let Some(taken) = name_conflict(&graph, context) {
         return Ok(started_earlier(key, context).await.map(CheckedJob::Started).ok_or(vec![taken]));
     }
+    let graph = match sealed(graph, Owner::Job, context.meta.as_ref()).await {
+        Ok(graph) => graph,
+        Err(all) => return Ok(started_earlier(key, context).await.map(CheckedJob::Started).ok_or(all)),
+    };
     let graph = upgrade::without_new_hints(graph, context).await;
     let graph = if request.is_none() { upgrade::with_derived_ttl(graph, context).await } else { graph };
     let mut prepared = prepare(graph, request, context).await;
@@ -72,7 +77,11 @@ pub(super) async fn verdicts(
     let (graph, request) = read(request)?;
     let graph = upgrade::without_new_hints(graph, context).await;
     let graph = if request.is_none() { upgrade::with_derived_ttl(graph, context).await } else { graph };
-    let (verdicts, problems, risks) = match examine(graph, request, context).await {
+    let examined = match sealed(graph, Owner::Job, context.meta.as_ref()).await {
+        Ok(graph) => examine(graph, request, context).await,
+        Err(problems) => Err(problems),
+    };
+    let (verdicts, problems, risks) = match examined {
         Ok((job, found, mut judgement)) => {
             if let Some((origin, point)) = &found {
                 judgement.risks.extend(repeated_output(&job, (origin, &point.manifest), None, context));

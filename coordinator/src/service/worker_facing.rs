@@ -153,7 +153,8 @@ impl WorkerFacing {
     }
 
     fn unnumbered(&self, message: Order) -> v1::CoordinatorMessage {
-        v1::CoordinatorMessage { message: Some(message), sequence: 0, leader_term: self.context.term }
+        let leader_term = self.context.term;
+        v1::CoordinatorMessage { message: Some(message), leader_term, ..Default::default() }
     }
 
     /// Registers a worker: continues its session, or begins one. Returns the messages for it, `Registered`

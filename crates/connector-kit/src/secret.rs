@@ -79,6 +79,9 @@ pub fn trust_jobs() {
 ///
 /// **Errors**: why there is none, with the cure. Never contains a secret.
 pub fn look_up(reference: &str) -> Result<String, String> {
+    if let Some(written) = weir_connector_spec::written_secret::open(reference) {
+        return written;
+    }
     allow(reference)?;
     match reference.split_once(':') {
         Some(("env", name)) => {

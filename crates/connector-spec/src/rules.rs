@@ -57,6 +57,12 @@ pub trait TableRules: Sync {
         Ok(())
     }
 
+    /// Whether its passwords, tokens and keys may be references such as `${env:NAME}`. It then gets those
+    /// that a script writes out as references too, and they are neither stored nor shown.
+    fn looks_up_secrets(&self) -> bool {
+        false
+    }
+
     /// Whether `PARTITIONED BY` has an effect on what is written.
     fn is_partitioned(&self, _table: &SqlTable<'_>) -> bool {
         false

@@ -30,6 +30,8 @@ pub mod state_change;
 pub mod submitted;
 pub mod time;
 pub use weir_connector_spec::time_zone;
+#[doc(hidden)]
+pub use weir_connector_spec::written_secret;
 pub mod topology;
 pub mod updating;
 pub mod window;

@@ -212,7 +212,8 @@ impl Session {
                 .statement(tokens, cursor.text_of(tokens))
                 .and_then(|()| preparation.check_purpose(first));
             for problem in taken.err().into_iter().flatten() {
-                let problem = problem.or_at(statement::beginning(tokens));
+                let mut problem = problem.or_at(statement::beginning(tokens));
+                problem.reason = weir_connector_spec::written_secret::hidden(&problem.reason);
                 // A problem of a table or a view is met by every statement that uses it.
                 if !problems.contains(&problem) {
                     problems.push(problem);

@@ -1,6 +1,7 @@
 //! Turns the declaration of a table into sources and sinks of a job graph, with its computed columns, its
 //! watermark, and the changes that its sink accepts. It must not know a connector: it asks the description.
 
+mod secrets;
 mod sink;
 mod source;
 
@@ -9,6 +10,7 @@ use std::collections::BTreeMap;
 pub use sink::{SinkRows, check_overwrite, sink, sink_of_partition, written_columns};
 pub use source::{CLOCK, LookupTable, RANDOM, lookup, skips_rows, source};
 pub use weir_connector_spec::OwnTable;
+use weir_connector_spec::written_secret::{CARRIED, written};
 use weir_connector_spec::{Draft, MetadataColumn, Scan, SqlTable};
 use weir_graph::limits::PARALLELISM_MAX;
 
@@ -87,13 +89,17 @@ pub fn own_table(table: &Table) -> Result<Option<OwnTable>> {
 
 /// Checks the options of a table. Returns the problems, and warnings of options without an effect.
 pub fn check(table: &Table) -> (Vec<SqlProblem>, Vec<SqlProblem>) {
-    weir_connector_spec::check::check(&declared(table))
+    let (mut problems, mut warnings) = weir_connector_spec::check::check(&declared(table));
+    secrets::check(&declared(table), &mut problems, &mut warnings);
+    (problems, warnings)
 }
 
 /// The table with the newest names of its options, and with choices in the case in which they are listed.
+/// Its secrets are references.
 pub fn in_usual_spelling(mut table: Table) -> Table {
     weir_connector_spec::check::rename_older(&mut table.options);
     table.options = weir_connector_spec::check::in_declared_case(&declared(&table));
+    table.options = secrets::wrapped(&declared(&table));
     table
 }
 
@@ -191,5 +197,6 @@ pub fn is_secret_option(key: &str, value: &str, is_webhook: bool) -> bool {
     let is_address = has_login || name.ends_with("url") && (value.contains(['@', '?']) || is_webhook);
     let has_sign = |text: &str| SIGNS.iter().any(|sign| text.contains(sign));
     let is_map_with_sign = value.starts_with('{') && has_sign(&value.to_lowercase());
-    !is_reference(value) && (is_address || has_sign(&name) || is_map_with_sign)
+    let is_written = value.contains(CARRIED) || !written(key, value).is_empty();
+    is_written || !is_reference(value) && (is_address || has_sign(&name) || is_map_with_sign)
 }

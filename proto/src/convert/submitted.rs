@@ -3,6 +3,7 @@
 
 use weir_core::Value;
 use weir_graph::limits::{INPUTS_MAX, OPERATORS_MAX};
+use weir_graph::written_secret::{CARRIED, NEEDS_SEALING};
 use weir_graph::{SubmittedJob, SubmittedOperator};
 
 use super::ConvertError;
@@ -12,7 +13,8 @@ use crate::v1;
 /// Reads a submitted job.
 ///
 /// **Errors**: too many operators or inputs, settings that nest too deep.
-pub fn job_from_proto(job: v1::JobGraph) -> Result<SubmittedJob, ConvertError> {
+pub fn job_from_proto(mut job: v1::JobGraph) -> Result<SubmittedJob, ConvertError> {
+    job.config.remove(NEEDS_SEALING);
     let count = job.operators.len();
     if count > OPERATORS_MAX {
         return Err(ConvertError::new("operators", format!("{count} operators; at most {OPERATORS_MAX}")));
@@ -44,10 +46,21 @@ fn operator_from_proto(operator: v1::Operator) -> Result<SubmittedOperator, Conv
 /// Writes a job for submission. Configuration values travel as text; null ones, being absent, do not travel.
 pub fn job_to_proto(job: &SubmittedJob) -> v1::JobGraph {
     let config = job.config.iter().filter(|(_, value)| **value != Value::Null);
+    let mut settings = job.operators.iter().flat_map(|operator| operator.settings.values());
+    let sealing = settings.any(carries_secret).then(|| (NEEDS_SEALING.to_owned(), "true".to_owned()));
     v1::JobGraph {
         name: job.name.clone(),
-        config: config.map(|(name, value)| (name.clone(), config_text(value))).collect(),
+        config: config.map(|(name, value)| (name.clone(), config_text(value))).chain(sealing).collect(),
         operators: job.operators.iter().map(operator_to_proto).collect(),
+    }
+}
+
+fn carries_secret(value: &Value) -> bool {
+    match value {
+        Value::Text(text) => text.contains(CARRIED),
+        Value::List(items) => items.iter().any(carries_secret),
+        Value::Map(fields) => fields.values().any(carries_secret),
+        _ => false,
     }
 }
 

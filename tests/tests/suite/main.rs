@@ -48,6 +48,7 @@ mod rust_job;
 mod savepoints;
 mod scaling;
 mod science;
+mod secrets;
 mod sql;
 mod standby;
 mod state;

@@ -460,7 +460,8 @@ impl<'a> Session<'a> {
     ///
     /// **Errors**: the stream cannot be used any more.
     fn take(&mut self, order: CoordinatorMessage) -> Result<(), String> {
-        let CoordinatorMessage { message: Some(message), sequence, leader_term } = order else {
+        order.secret_keys.iter().for_each(|key| weir_connector_spec::written_secret::add_key(key));
+        let CoordinatorMessage { message: Some(message), sequence, leader_term, .. } = order else {
             // An order of a newer release. It has its number, or the next one would look like a gap for ever.
             if order.sequence > 0 && matches!(self.orders.arrived(order.sequence), Arrival::Next) {
                 tracing::warn!(order.sequence, "left out an order that this release does not know");

@@ -14,6 +14,7 @@ use crate::job::replacing::{replacing_sink, with_settings_at_submission};
 use crate::job::submit::{repeated_output, whole_job, with_functions};
 use crate::named::{Rejection, Succession, check_connectors, check_forgotten, examine_revision};
 use crate::named_book::{Application, Book, Declaration, Novelty, Revision};
+use crate::sealing::{self, Owner};
 use crate::service::document::PlannedDocument;
 use crate::service::upgrade::older_process;
 
@@ -151,7 +152,7 @@ impl NamedJobs {
         {
             risks.extend(whole_job(RETENTION, "it has no effect: a named job keeps its state".to_owned()));
         }
-        let mut graph = match with_functions(graph, &self.context).await {
+        let mut graph = match self.completed(graph, copy_of > 0).await {
             Ok(graph) => graph,
             Err(problems) => return Ok(v1::ApplyJobResponse { problems: placed(&problems), ..answer }),
         };
@@ -187,11 +188,19 @@ impl NamedJobs {
         let (outcome, revision) = match is_dry {
             true => outcome(novelty, &book),
             false => {
+                let document = sealing::without_secrets(&document);
                 to_its_end(self.clone().commit(application, novelty, Declaration { graph, document })).await?
             }
         };
         let warnings = [planned.warnings.clone(), placed(&risks)].concat();
         Ok(v1::ApplyJobResponse { outcome: outcome.into(), revision, warnings, ..answer })
+    }
+
+    /// With its functions, and its secrets sealed. Those of a stored revision are sealed already.
+    async fn completed(&self, graph: v1::JobGraph, is_stored: bool) -> Result<v1::JobGraph, Vec<Problem>> {
+        let (owner, meta) = (Owner::NamedJob { has_standby: self.site.is_some() }, &self.context.meta);
+        let graph = if is_stored { graph } else { sealing::sealed(graph, owner, meta.as_ref()).await? };
+        with_functions(graph, &self.context).await
     }
 
     /// Everything that can be known of a revision without starting it. Adds to its graph what its sinks

@@ -81,7 +81,8 @@ impl Prompt {
     }
 
     fn remember(&mut self, text: &str) {
-        let is_new = self.history.add(text.trim_end()).unwrap_or(false);
+        let kept = weir_sql::syntax::without_secrets(text.trim_end(), &mut Default::default());
+        let is_new = self.history.add(&kept).unwrap_or(false);
         if let Some(file) = self.file.as_ref().filter(|_| is_new)
             && let Err(error) = self.history.append(file)
         {

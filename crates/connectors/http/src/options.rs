@@ -57,6 +57,10 @@ pub const HTTP: Connector = Connector {
 struct HttpTables;
 
 impl TableRules for HttpTables {
+    fn looks_up_secrets(&self) -> bool {
+        true
+    }
+
     fn sink(&self, draft: &mut Draft<'_>, _is_bounded: bool) -> Result<()> {
         let table = draft.table;
         if !table.primary_key.is_empty() {

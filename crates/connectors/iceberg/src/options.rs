@@ -35,6 +35,10 @@ const TABLE: &[Setting] = &[
     setting("oauth2_server_uri", Text, "Where that client gets tokens; by default from the catalog.")
         .in_sql(),
     setting("scope", Text, "The scope that it asks for.").or("catalog").in_sql(),
+    setting("access_key_id", Text, "A reference to the id of a key for S3; by default that of the process.")
+        .sql("s3.access-key-id")
+        .secret(),
+    setting("secret_access_key", Text, "A reference to its secret.").sql("s3.secret-access-key").secret(),
     setting("s3.*", Text, "How a bucket is reached; by default as the job's keys say."),
 ];
 
@@ -73,7 +77,6 @@ const WRITING: &[Setting] = &[
 const WHOLE_SNAPSHOTS: &str =
     "a source reads one whole snapshot; to follow a table, use the connector `delta`";
 const NO_UPSERTS: &str = "Only `false`: the sink appends. For upserts, use the connector `delta`.";
-const OWN_KEYS: &str = "give the processes `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, or a role";
 
 const OPTIONS: &[Setting] = &[
     option("catalog-type", Text, "Only `rest`, which is the default."),
@@ -95,8 +98,6 @@ const OPTIONS: &[Setting] = &[
     option("s3.path-style-access", Boolean, "Whether the bucket is named in the path, and not in the host."),
     option("s3.allow-http", Boolean, "Allows an endpoint without TLS."),
     option("client.region", Text, "The same as `s3.region`, which wins."),
-    option("s3.access-key-id", Refused, OWN_KEYS).secret(),
-    option("s3.secret-access-key", Refused, OWN_KEYS).secret(),
     option("io-impl", Ignored, ""),
     option("property-version", Ignored, ""),
     option("cache-enabled", Ignored, ""),

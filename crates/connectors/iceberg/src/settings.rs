@@ -35,7 +35,15 @@ pub struct Access {
     pub name: TableName,
     /// Whether the namespace is the database in SQL.
     pub is_namespace_implied: bool,
-    pub s3: S3Options,
+    pub s3: BucketAccess,
+}
+
+/// How the buckets of a table are reached.
+#[derive(Clone, Debug, Default)]
+pub struct BucketAccess {
+    pub options: S3Options,
+    /// References to the id and the secret of the table's own key.
+    pub key: Option<(String, String)>,
 }
 
 impl Access {
@@ -74,7 +82,13 @@ impl Access {
             }
         };
         let uri = address("uri").unwrap_or_default().trim_end_matches('/').to_owned();
-        let (name, s3) = (table_name(settings, own), s3_options(settings));
+        let (id, secret) = (reference("access_key_id"), reference("secret_access_key"));
+        if id.is_some() != secret.is_some() {
+            let given = if id.is_some() { "access_key_id" } else { "secret_access_key" };
+            settings.problem(given, "a key for S3 needs both its id and its secret");
+        }
+        let name = table_name(settings, own);
+        let s3 = BucketAccess { options: s3_options(settings), key: id.zip(secret) };
         Access {
             uri,
             warehouse: own.get("warehouse"),

@@ -7,13 +7,16 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use weir_connector_kit::secret;
+use weir_core::address::Reach;
 use weir_file_store::{Buckets, FileError, JobFile, TABLE_LIMITS, if_found};
 use weir_operator_api::{OperatorError, Result};
+use weir_s3::S3Environment;
 use weir_s3::address::{canonical, is_s3};
-use weir_s3::{S3Environment, S3Options};
 
 use crate::catalog::Table;
 use crate::error::{IO, TableName, blocking};
+use crate::settings::BucketAccess;
 
 /// Manifests and their lists are read whole. Those of other engines have 8 MiB, unless a table asks for more.
 const WHOLE_BYTES_MAX: u64 = 128 << 20;
@@ -26,14 +29,32 @@ pub struct Store {
     buckets: Buckets,
 }
 
+/// Has no other credentials: the session token of the process must not go with a job's key.
+fn with_key((id, key): &(String, String), base: Option<&S3Environment>) -> Result<S3Environment, String> {
+    let base = base.cloned().unwrap_or_else(S3Environment::of_process);
+    let kept = ["AWS_REGION", "AWS_DEFAULT_REGION", Reach::Private.variable()];
+    let kept = kept.into_iter().filter_map(|name| Some((name, base.get(name)?.to_owned())));
+    let own = [("AWS_ACCESS_KEY_ID", secret::look_up(id)?), ("AWS_SECRET_ACCESS_KEY", secret::look_up(key)?)];
+    if own.iter().any(|(_, value)| value.is_empty()) {
+        return Err("its id or its secret is empty".to_owned());
+    }
+    Ok(S3Environment::of(kept.chain(own).map(|(name, value)| (name.to_owned(), value))))
+}
+
 impl Store {
     /// Checks that jobs may use the table's location. Without an `environment`, the credentials are those of
-    /// the process.
-    pub async fn open(table: &Table, s3: &S3Options, environment: Option<&S3Environment>) -> Result<Store> {
+    /// the process. The table's own key wins over both.
+    pub async fn open(
+        table: &Table,
+        s3: &BucketAccess,
+        environment: Option<&S3Environment>,
+    ) -> Result<Store> {
+        let own = s3.key.as_ref().map(|key| with_key(key, environment)).transpose();
+        let own = own.map_err(|why| table.name.refused(format!("has an unreadable key for S3: {why}")))?;
         let store = Store {
             name: Arc::new(table.name.clone()),
             is_in_s3: is_s3(&canonical(table.metadata.location().to_owned())),
-            buckets: Buckets::new(s3, environment, TABLE_LIMITS),
+            buckets: Buckets::new(&s3.options, own.as_ref().or(environment), TABLE_LIMITS),
         };
         store.file(&table.path("metadata", "")).await?;
         Ok(store)

@@ -22,6 +22,10 @@ fn set_zone_of_url(draft: &mut Draft<'_>) {
 }
 
 impl TableRules for JdbcTables {
+    fn looks_up_secrets(&self) -> bool {
+        true
+    }
+
     /// A table with a password in its URL must not be declared: the URL is shown.
     fn check(&self, table: &SqlTable<'_>) -> Result<()> {
         match table.option("url").map(Url::parse) {

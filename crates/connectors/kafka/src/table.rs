@@ -28,6 +28,10 @@ pub struct KafkaTables {
 }
 
 impl TableRules for KafkaTables {
+    fn looks_up_secrets(&self) -> bool {
+        true
+    }
+
     fn check(&self, table: &SqlTable<'_>) -> Result<()> {
         jaas::properties(table).map(drop)
     }

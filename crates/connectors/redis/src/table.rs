@@ -7,6 +7,10 @@ use weir_core::settings::parse_duration;
 pub struct RedisTables;
 
 impl TableRules for RedisTables {
+    fn looks_up_secrets(&self) -> bool {
+        true
+    }
+
     fn accepts(&self, table: &SqlTable<'_>) -> Accepts {
         let keeps_last = table.option("commands").is_none();
         Accepts::UpsertsByTime { keeps_last, ttl: table.option("ttl").map(with_unit) }

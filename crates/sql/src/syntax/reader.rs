@@ -3,6 +3,7 @@
 
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Whitespace};
+use weir_connector_spec::written_secret;
 
 use super::script::{is_significant, is_word};
 use crate::problem::{Position, Result, SqlProblem};
@@ -174,7 +175,12 @@ impl<'a> Reader<'a> {
         self.list(|reader| {
             let key = reader.text("the name of an option")?;
             reader.mark(&Token::Eq)?;
-            Ok((key, reader.text("its value")?.text))
+            let value = reader.text("its value")?;
+            // A catalog may connect while the leader plans, before any graph is checked.
+            if value.text.contains(written_secret::SEALED) {
+                return Err(SqlProblem::new(value.position, written_secret::COPIED));
+            }
+            Ok((key, value.text))
         })
     }
 

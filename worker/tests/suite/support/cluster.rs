@@ -421,7 +421,8 @@ impl Cluster {
 impl WorkerHandle {
     pub async fn order(&self, order: Order) {
         let sequence = 1 + self.ordered.fetch_add(1, Ordering::Relaxed);
-        let order = CoordinatorMessage { message: Some(order), sequence, leader_term: self.term };
+        let (message, leader_term) = (Some(order), self.term);
+        let order = CoordinatorMessage { message, sequence, leader_term, ..Default::default() };
         self.orders.send(Ok(order)).await.expect("worker listens");
     }
 }

@@ -1,0 +1,178 @@
+//! Seals the secrets that a graph carries as it enters the cluster (decision 0075). Nothing behind that door
+//! has them in the clear, and no sealed one gets in from outside.
+
+use prost::Message;
+use weir_connector_spec::written_secret::{self, CARRIED, COPIED, CURE, NEEDS_SEALING, SEALED, replaced};
+use weir_core::error::report;
+use weir_core::{Problem, Value};
+use weir_proto::{convert, v1};
+
+use crate::error::CoordinatorError;
+use crate::meta::MetaLog;
+
+const POLICY: &str = "WEIR_SCRIPT_SECRETS";
+/// Each key has an entry of its own, so that two first submissions cannot replace each other's.
+const KEY_PREFIX: &str = "sealing-key.";
+
+/// Who gets the secrets.
+#[derive(Clone, Copy)]
+pub(crate) enum Owner {
+    /// One submission.
+    Job,
+    /// All revisions of a name: the same script must give the same graph.
+    NamedJob { has_standby: bool },
+}
+
+/// Gives this process the keys of the cluster, and returns the one to seal with.
+pub(crate) async fn load_keys(meta: &dyn MetaLog) -> Result<Option<Vec<u8>>, CoordinatorError> {
+    let mut keys = Vec::new();
+    for name in meta.entry_keys(KEY_PREFIX).await? {
+        keys.extend(meta.load_entry(&name).await?);
+    }
+    keys.iter().for_each(|key| written_secret::add_key(key));
+    Ok(keys.first().map(|key| key.to_vec()))
+}
+
+fn drawn<const BYTES: usize>() -> Result<[u8; BYTES], String> {
+    let mut bytes = [0; BYTES];
+    getrandom::fill(&mut bytes).map_err(|error| error.to_string())?;
+    Ok(bytes)
+}
+
+async fn key(meta: &dyn MetaLog) -> Result<Vec<u8>, String> {
+    if let Some(key) = load_keys(meta).await.map_err(|error| report(&error))? {
+        return Ok(key);
+    }
+    let (name, key) = (format!("{KEY_PREFIX}{}", u64::from_le_bytes(drawn()?)), drawn::<32>()?.to_vec());
+    let kept = meta.keep_entry(&name, Some(key.clone().into())).await;
+    kept.map_err(|error| format!("the key for its secrets was not stored: {error}; submit it again"))?;
+    written_secret::add_key(&key);
+    Ok(key)
+}
+
+/// A user's graph with its secrets sealed.
+///
+/// **Errors**: it has a sealed secret already, or this cluster takes none from it.
+pub(crate) async fn sealed(
+    mut graph: v1::JobGraph,
+    owner: Owner,
+    meta: &dyn MetaLog,
+) -> Result<v1::JobGraph, Vec<Problem>> {
+    graph.config.remove(NEEDS_SEALING);
+    let first_with = |mark| graph.operators.iter().find(|of| has(*of, mark)).map(|of| of.uid.clone());
+    let refusal = |operator, reason| vec![Problem { operator, field: String::new(), reason, nearest: None }];
+    if has(&graph, SEALED) {
+        return Err(refusal(first_with(SEALED).unwrap_or_default(), COPIED.to_owned()));
+    }
+    let Some(uid) = first_with(CARRIED) else { return Ok(graph) };
+    let scope = match owner {
+        _ if std::env::var_os(POLICY).is_some_and(|policy| policy != "allow") => {
+            Err(format!("{POLICY} of this cluster forbids passwords and keys in scripts: write {CURE}"))
+        }
+        Owner::NamedJob { has_standby: true } => {
+            Err(format!("passwords and keys in a script do not reach the standby site: write {CURE}"))
+        }
+        Owner::NamedJob { .. } => Ok(graph.name.clone().into_bytes()),
+        Owner::Job => drawn::<32>().map(Vec::from),
+    };
+    let scope = scope.map_err(|reason| refusal(uid.clone(), reason))?;
+    let key = key(meta).await.map_err(|reason| refusal(uid, reason))?;
+    for operator in graph.operators.iter_mut().filter(|of| has(&**of, CARRIED)) {
+        rewrite(operator, &mut |text| written_secret::sealed(text, &key, &scope));
+    }
+    Ok(graph)
+}
+
+/// Anybody can write a savepoint, so the sealed secrets of its graph do not count. Each operator gets those
+/// of its `present` namesake if that has as many, and otherwise ones that do not open.
+pub(crate) fn replace_restored(restored: &mut v1::JobGraph, present: &[v1::Operator]) {
+    for operator in restored.operators.iter_mut().filter(|of| has(&**of, SEALED)) {
+        let own = present.iter().find(|of| of.uid == operator.uid).map(sealed_names);
+        let mut own = own.filter(|own| own.len() == sealed_names(operator).len()).into_iter().flatten();
+        rewrite(operator, &mut |text| replaced(text, SEALED, |_| own.next().unwrap_or(SEALED.to_owned())));
+    }
+}
+
+fn sealed_names(operator: &v1::Operator) -> Vec<String> {
+    let mut names = Vec::new();
+    let mut note = |digits: &str| {
+        names.push(format!("{SEALED}{digits}"));
+        String::new()
+    };
+    rewrite(&mut operator.clone(), &mut |text| replaced(text, SEALED, &mut note));
+    names
+}
+
+/// A document as it is kept.
+pub(crate) fn without_secrets(document: &v1::JobDocument) -> v1::JobDocument {
+    if document.language != "sql" {
+        return document.clone();
+    }
+    let mut parameters = document.parameters.clone().into_iter().collect();
+    let text = weir_sql::syntax::without_secrets(&document.text, &mut parameters);
+    v1::JobDocument {
+        language: document.language.clone(),
+        text,
+        parameters: parameters.into_iter().collect(),
+    }
+}
+
+fn has(message: &impl Message, mark: &str) -> bool {
+    String::from_utf8_lossy(&message.encode_to_vec()).contains(mark)
+}
+
+/// Planning refuses the settings that cannot be read here.
+fn rewrite(operator: &mut v1::Operator, new: &mut dyn FnMut(&str) -> String) {
+    if let Ok(settings) = convert::struct_to_map(operator.settings.clone())
+        && let Value::Map(settings) = rewritten(Value::Map(settings), new)
+    {
+        operator.settings = Some(convert::map_to_struct(&settings));
+    }
+}
+
+fn rewritten(value: Value, new: &mut dyn FnMut(&str) -> String) -> Value {
+    match value {
+        Value::Text(text) => Value::Text(new(&text)),
+        Value::List(items) => Value::List(items.into_iter().map(|item| rewritten(item, new)).collect()),
+        Value::Map(all) => {
+            Value::Map(all.into_iter().map(|(name, of)| (new(&name), rewritten(of, new))).collect())
+        }
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::meta::files::MetaFiles;
+
+    #[tokio::test]
+    async fn sealed_secret_serves_only_its_own_job() {
+        let directory = tempfile::tempdir().unwrap();
+        let meta = MetaFiles::open(directory.path(), 1).unwrap();
+        let password = Value::Text(written_secret::carried("password", "sesame"));
+        let settings = [("table".to_owned(), Value::from([("password", password)]))].into();
+        let operator =
+            v1::Operator { settings: Some(convert::map_to_struct(&settings)), ..Default::default() };
+        let graph = v1::JobGraph { operators: vec![operator], ..Default::default() };
+        let seal =
+            |name: &str, owner| sealed(v1::JobGraph { name: name.into(), ..graph.clone() }, owner, &meta);
+        let open =
+            |of: &v1::JobGraph| written_secret::open(&format!("env:{}", sealed_names(&of.operators[0])[0]));
+        let named = Owner::NamedJob { has_standby: false };
+
+        let mut first = seal("a", named).await.unwrap();
+        assert_eq!((has(&first, CARRIED), open(&first)), (false, Some(Ok("sesame".to_owned()))));
+        assert_eq!(first, seal("a", named).await.unwrap());
+        assert_ne!(first.operators, seal("b", named).await.unwrap().operators);
+        let other = seal("a", Owner::Job).await.unwrap();
+        assert_ne!(other, seal("a", Owner::Job).await.unwrap());
+        assert!(seal("a", Owner::NamedJob { has_standby: true }).await.is_err());
+        assert_eq!(sealed(first.clone(), Owner::Job, &meta).await.unwrap_err()[0].reason, COPIED);
+
+        replace_restored(&mut first, &other.operators);
+        assert_eq!(first, other);
+        replace_restored(&mut first, &[]);
+        assert!(open(&first).unwrap().is_err());
+    }
+}

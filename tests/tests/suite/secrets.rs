@@ -1,0 +1,68 @@
+//! A password that a script writes out reaches its server, and nothing that a cluster keeps or shows.
+
+use weir_testkit::PostgresServer;
+use weir_tests::{Cluster, ClusterOptions, eventually, fail, run};
+
+const SCRIPT: &str = "
+SET 'execution.checkpointing.interval' = '200 ms';
+CREATE TABLE g (id BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '50');
+CREATE TABLE o (id BIGINT PRIMARY KEY NOT ENFORCED) WITH ('connector' = 'jdbc', 'url' = 'URL',
+    'table-name' = 'o', 'username' = 'writer', 'password' = 'planted''}${rest}');
+INSERT INTO o SELECT id FROM g;";
+const REST: &str = "-Drest=planted";
+
+fn assert_clean(place: &str, bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    for form in ["planted", "706c616e746564"] {
+        assert!(!text.contains(form), "{place} has {form}: {text}");
+    }
+}
+
+fn said(cluster: &Cluster, arguments: &[&str]) -> String {
+    let output = run(cluster.client(arguments));
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success(), "{arguments:?}: {text}");
+    assert_clean(arguments[0], text.as_bytes());
+    text
+}
+
+#[test]
+fn written_password_outlives_all_processes_and_is_found_nowhere() {
+    let (database, home) = (PostgresServer::start(), tempfile::tempdir().unwrap());
+    database.psql(
+        "CREATE TABLE o (id bigint PRIMARY KEY); CREATE USER writer SUPERUSER PASSWORD 'planted''}planted'",
+    );
+    let mut cluster = Cluster::start(1, 4);
+    let (script, file) = (SCRIPT.replace("URL", &database.url()), home.path().join("copy.sql"));
+    std::fs::write(&file, &script).unwrap();
+    said(&cluster, &["sql", REST, "-e", &script.replace("SELECT id FROM g", "VALUES (1)")]);
+    let apply = ["apply", "-f", file.to_str().unwrap(), REST];
+    assert!(said(&cluster, &apply).contains("${env:NAME}"));
+    cluster.wait_for_checkpoint("copy");
+
+    cluster.without_coordinator(|cluster| cluster.workers[0].kill());
+    database.psql("DELETE FROM o");
+    cluster.revive_workers(4);
+    eventually("new rows", || database.psql("SELECT count(*) > 20 FROM o") == "t");
+    assert!(said(&cluster, &apply).contains("unchanged"));
+
+    said(&cluster, &["savepoint", "copy", cluster.layout.directory.join("saved").to_str().unwrap()]);
+    assert!(said(&cluster, &["history", "copy", "--revision", "1"]).contains("'password' = '******'"));
+    for command in ["info", "events", "suspend"] {
+        said(&cluster, &[command, "copy"]);
+    }
+    // Logs, metadata, checkpoints and the savepoint: all that pages and listings are made of.
+    for path in cluster.files_with("") {
+        assert_clean(&path.to_string_lossy(), &std::fs::read(&path).unwrap_or_default());
+    }
+}
+
+#[test]
+fn administrator_forbids_written_passwords() {
+    let environment = vec![("WEIR_SCRIPT_SECRETS".to_owned(), "forbid".to_owned())];
+    let cluster = Cluster::with(0, 1, ClusterOptions { environment, ..ClusterOptions::patient() });
+    let script = SCRIPT.replace("URL", &format!("jdbc:postgresql://{}/d", weir_launcher::reserved_address()));
+    let refusal = fail(cluster.client(&["sql", REST, "-e", &script]));
+    assert!(refusal.contains("WEIR_SCRIPT_SECRETS of this cluster forbids"), "{refusal}");
+    assert_clean("the refusal", refusal.as_bytes());
+}
