@@ -50,6 +50,8 @@ class FunctionContext:
     def get_job_parameter(self, key: str, default_value: str | None = None) -> str | None:
         """The value of a key of `pipeline.global-job-parameters`."""
         text = self.job_parameters.strip()
+        if text == "******":
+            raise ValueError("pipeline.global-job-parameters names a secret: read that from a file on the workers")
         text = text[1:-1] if text.startswith("{") and text.endswith("}") else text
         for entry in filter(str.strip, _ENTRY.findall(text)):
             pair = _PAIR.fullmatch(_unquoted(entry))

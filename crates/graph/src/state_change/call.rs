@@ -30,11 +30,14 @@ pub(super) fn new_code(step: &Step<'_>, before: &Lineage<'_>) -> Option<String> 
     let alike = before.steps.iter().filter(|old| old.rule == step.rule && old.keeping().is_some());
     let old = alike.max_by_key(|old| old.operator.uid == step.operator.uid)?;
     let OperatorKind::Call(old) = &old.kind else { return None };
-    let version: String = ["sha256", "installed_sha256"].into_iter().find_map(|name| {
+    let version: Option<String> = ["sha256", "installed_sha256"].into_iter().find_map(|name| {
         let [was, is] = [old, call].map(|of| of.function.get(name).and_then(Value::as_text));
         // The letter keeps YAML from reading a number.
         (was? != is?).then_some("v".chars().chain(was?.chars().take(12)).collect())
-    })?;
+    });
+    // To its results, the parameters that a function reads are a part of its code.
+    let [was, is] = [old, call].map(|of| of.function.get("job_parameters").and_then(Value::as_text));
+    let version = version.or((was.is_some() && was != is).then(|| format!("v{:x}", digest(was))))?;
     let mut stated = call.same_results_as.iter().flat_map(|versions| versions.split(','));
     (!stated.any(|stated| stated.trim() == version)).then(|| {
         format!(

@@ -27,7 +27,11 @@ impl Session {
     fn python_settings(&self) -> BTreeMap<String, Value> {
         let setting = |(key, value): (&str, &str)| {
             if key == "pipeline.global-job-parameters" {
-                return Some(("job_parameters".to_owned(), text(value)));
+                // Plans and checkpoints would show it. A function that asks for a parameter then fails.
+                let lower = value.to_lowercase().replace(['-', '_', '.'], "");
+                let signs = ["passw", "pwd", "secret", "token:", "apikey", "credential"];
+                let has_secret = signs.iter().any(|sign| lower.contains(sign));
+                return Some(("job_parameters".to_owned(), text(if has_secret { "******" } else { value })));
             }
             let name = key.strip_prefix("python.").filter(|_| crate::settings::PYTHON.contains(&key))?;
             let files = || texts(value.split(',').map(str::trim).filter(|path| !path.is_empty()));

@@ -48,7 +48,7 @@ pub(super) fn complete(function: &BTreeMap<String, Value>) -> Result<Completion,
 }
 
 pub(super) fn describe(settings: &Settings<'_>, given: &Schema) -> Option<CalleeDescription> {
-    ["code", "sha256", "installed_sha256", "files", "client.executable"]
+    ["code", "sha256", "installed_sha256", "job_parameters", "files", "client.executable"]
         .into_iter()
         .for_each(|name| settings.allow(name));
     let Signature { results, is_table, is_deterministic, .. } = signature(&settings.required_text("name"))?;
@@ -118,6 +118,8 @@ fn calls_have_the_settings_of_their_statement() {
         {"client.executable": "py", "code": "a lot of text", "files": ["a.py", "b"], "kind": "python", "name": "m.twice"}
           v-call: call {arguments: [1], function: python m.twice, results: [twice]}
         line 1, column 48: function 'shout': no module has 'm.shout'"#]].assert_eq(&found.join("\n"));
+    let hidden = function("RESET; SET 'pipeline.global-job-parameters' = 'a:1,db.password:planted'; TABLE v");
+    assert!(hidden.contains("job_parameters") && !hidden.contains("planted"), "{hidden}");
 }
 
 /// The job of a query, in which each function has one setting changed.
@@ -214,4 +216,11 @@ fn rows_without_a_key_are_spread_only_where_their_order_does_not_count() {
     let keyed = "SELECT page, twice(COUNT(*)) FROM clicks GROUP BY page";
     let queries = [keyed, OF_UPDATES, &OF_UPDATES.replace("MAX", "LAST_VALUE")];
     assert_eq!(queries.map(subtasks), [Some(3), Some(3), Some(1)]);
+}
+
+#[test]
+fn other_job_parameters_are_new_code() {
+    let before = plan(&job_with(OF_UPDATES, ("job_parameters", "a:1")), &FakeConnectors).unwrap();
+    assert!(restored(&before, OF_UPDATES, ("job_parameters", "a:1")).is_ok());
+    assert!(restored(&before, OF_UPDATES, ("job_parameters", "a:2")).unwrap_err().contains("has changed"));
 }
