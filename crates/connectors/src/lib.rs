@@ -13,6 +13,8 @@ pub use weir_connector_jdbc as jdbc;
 #[cfg(feature = "kafka")]
 pub use weir_connector_kafka as kafka;
 pub use weir_connector_kit::{guard, nothing, pace, pattern, secret};
+#[cfg(feature = "mysql-cdc")]
+pub use weir_connector_mysql_cdc as mysql_cdc;
 #[cfg(feature = "postgres-cdc")]
 pub use weir_connector_postgres_cdc as postgres_cdc;
 pub use weir_connector_redis as redis;
@@ -76,10 +78,12 @@ pub fn registry() -> Registry {
         .with_connector(&kafka::options::UPSERT_KAFKA)
         .with_source(kafka::KafkaSource)
         .with_sink(kafka::KafkaSink);
+    #[cfg(feature = "mysql-cdc")]
+    let registry =
+        registry.with_connector(&mysql_cdc::options::MYSQL_CDC).with_source(mysql_cdc::MysqlCdcSource);
     #[cfg(feature = "postgres-cdc")]
     let registry = registry
         .with_connector(&postgres_cdc::options::POSTGRES_CDC)
-        .with_connector(&postgres_cdc::options::MYSQL_CDC)
         .with_source(postgres_cdc::PostgresCdcSource);
     registry
 }
@@ -112,6 +116,7 @@ mod tests {
             Some("iceberg") => cfg!(feature = "iceberg"),
             Some("jdbc") => cfg!(feature = "jdbc"),
             Some("kafka") => cfg!(feature = "kafka"),
+            Some("mysql") => cfg!(feature = "mysql-cdc"),
             Some("postgres") => cfg!(feature = "postgres-cdc"),
             _ => true,
         };
@@ -124,6 +129,7 @@ mod tests {
             "iceberg_source",
             "jdbc_source",
             "kafka_source",
+            "mysql_cdc_source",
             "nexmark",
             "postgres_cdc_source",
         ];

@@ -72,6 +72,7 @@ fn table_has_one_name_in_source_sink_lookup_and_change_capture() {
         "hostname": "db", "database_name": "shop", "schema_name": "public", "table_name": "orders",
         "schema": ["id INT"],
     });
+    check("mysql_cdc_source", settings.clone(), "mysql://db:3306 shop.orders", "hostname=db:3306");
     check("postgres_cdc_source", settings, orders, "hostname=db:5432");
     let settings = json!({"url": "jdbc:postgresql://[::1]:1/shop?currentSchema=eu", "table": "t"});
     check(all, settings, "postgres://[::1]:1 shop.eu.t", "url=[::1]:1");

@@ -97,7 +97,8 @@ pub fn checked<T>(
 /// What a URL says.
 pub struct Url {
     dialect: &'static dyn Dialect,
-    server: Server,
+    /// The server, without a password.
+    pub server: Server,
     schema: Option<String>,
     /// The name of a known zone.
     pub zone: Option<String>,

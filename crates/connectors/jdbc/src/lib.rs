@@ -70,6 +70,12 @@ mod sink_tests;
 #[cfg(test)]
 mod tests;
 
+/// What `mysql-cdc` shares with this connector, so that both connect and print alike.
+pub mod mysql_client {
+    pub use crate::address::Url;
+    pub use crate::mysql::{failure, open, print, print_value};
+}
+
 pub use lookup::JdbcLookup;
 pub use sink::JdbcSink;
 pub use source::JdbcSource;

@@ -63,30 +63,7 @@ pub struct MySql;
 #[async_trait]
 impl Dialect for MySql {
     async fn connect(&self, server: &Server) -> Result<Box<dyn Session>> {
-        let connecting = async {
-            let addresses: Vec<_> = server.addresses().await?.iter().map(|address| address.ip()).collect();
-            let options = OptsBuilder::default()
-                .ip_or_hostname(server.bare_host())
-                .resolved_ips(Some(addresses))
-                .tcp_port(server.port)
-                // Otherwise the client would open whichever socket file the server names.
-                .prefer_socket(false)
-                .tcp_keepalive(Some(Duration::from_secs(15)))
-                .user(Some(&server.user))
-                .pass(server.look_up_password()?)
-                .db_name(Some(&server.database))
-                .init(vec![SETTINGS]);
-            let connection = match Conn::new(options.clone().ssl_opts(tls(server)?)).await {
-                Err(Error::Driver(DriverError::NoClientSslFlagFromServer))
-                    if server.ssl_mode == SslMode::Prefer =>
-                {
-                    Conn::new(options).await
-                }
-                other => other,
-            };
-            connection.map_err(|error| failure(&format!("connect to {server} as '{}'", server.user), error))
-        };
-        let connection = server.in_time(connecting).await?;
+        let connection = open(server, OptsBuilder::default()).await?;
         Ok(Box::new(MySqlSession {
             connection,
             database: server.database.clone(),
@@ -170,6 +147,34 @@ impl Dialect for MySql {
             list(first - count..first, " UNION ALL ", query)
         }))
     }
+}
+
+/// Connects with these further options. The session is in UTC and UTF-8.
+pub async fn open(server: &Server, options: OptsBuilder) -> Result<Conn> {
+    let connecting = async {
+        let addresses: Vec<_> = server.addresses().await?.iter().map(|address| address.ip()).collect();
+        let options = options
+            .ip_or_hostname(server.bare_host())
+            .resolved_ips(Some(addresses))
+            .tcp_port(server.port)
+            // Otherwise the client would open whichever socket file the server names.
+            .prefer_socket(false)
+            .tcp_keepalive(Some(Duration::from_secs(15)))
+            .user(Some(&server.user))
+            .pass(server.look_up_password()?)
+            .db_name(Some(&server.database).filter(|name| !name.is_empty()))
+            .init(vec![SETTINGS]);
+        let connection = match Conn::new(options.clone().ssl_opts(tls(server)?)).await {
+            Err(Error::Driver(DriverError::NoClientSslFlagFromServer))
+                if server.ssl_mode == SslMode::Prefer =>
+            {
+                Conn::new(options).await
+            }
+            other => other,
+        };
+        connection.map_err(|error| failure(&format!("connect to {server} as '{}'", server.user), error))
+    };
+    server.in_time(connecting).await
 }
 
 /// The client cannot check an authority without checking the name.
@@ -289,42 +294,45 @@ fn bytes(printed: &str) -> Option<Vec<u8>> {
     pairs.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
 
-fn print(row: mysql_async::Row) -> Row {
+/// Prints a row of a prepared statement.
+pub fn print(row: mysql_async::Row) -> Row {
     let columns = row.columns();
-    let fraction = |us: u32| if us == 0 { String::new() } else { format!(".{us:06}") };
-    let print = |(value, column): (Value, &mysql_async::Column)| {
-        let kind = column.column_type();
-        Some(match value {
-            Value::NULL => return None,
-            Value::Bytes(bytes) => {
-                let is_text = matches!(kind, ColumnType::MYSQL_TYPE_NEWDECIMAL | ColumnType::MYSQL_TYPE_JSON);
-                let mut text = Vec::new();
-                if column.character_set() == BINARY && !is_text {
-                    hexadecimal(&bytes, &mut text);
-                }
-                String::from_utf8_lossy(if text.is_empty() { &bytes } else { &text }).into_owned()
-            }
-            Value::Int(value) => value.to_string(),
-            Value::UInt(value) => value.to_string(),
-            Value::Float(value) => format!("{value:?}"),
-            Value::Double(value) => format!("{value:?}"),
-            Value::Date(year, month, day, ..) if kind == ColumnType::MYSQL_TYPE_DATE => {
-                format!("{year:04}-{month:02}-{day:02}")
-            }
-            Value::Date(year, month, day, hour, minute, second, us) => {
-                format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}{}", fraction(us))
-            }
-            Value::Time(is_negative, days, hours, minute, second, us) => {
-                let (sign, hours) = (if is_negative { "-" } else { "" }, days * 24 + u32::from(hours));
-                format!("{sign}{hours:02}:{minute:02}:{second:02}{}", fraction(us))
-            }
-        })
-    };
-    row.unwrap().into_iter().zip(columns.iter()).map(print).collect()
+    let values = row.unwrap().into_iter().zip(columns.iter());
+    values.map(|(value, of)| print_value(value, of.column_type(), of.character_set() == BINARY)).collect()
 }
 
-/// **Source**: the lists of error codes of MySQL and MariaDB.
-fn failure(doing: &str, error: Error) -> OperatorError {
+/// Prints a value; `None` for null. `is_binary` says that its column has no character set.
+pub fn print_value(value: Value, kind: ColumnType, is_binary: bool) -> Option<String> {
+    let fraction = |us: u32| if us == 0 { String::new() } else { format!(".{us:06}") };
+    Some(match value {
+        Value::NULL => return None,
+        Value::Bytes(bytes) => {
+            let is_text = matches!(kind, ColumnType::MYSQL_TYPE_NEWDECIMAL | ColumnType::MYSQL_TYPE_JSON);
+            let mut text = Vec::new();
+            if is_binary && !is_text {
+                hexadecimal(&bytes, &mut text);
+            }
+            String::from_utf8_lossy(if text.is_empty() { &bytes } else { &text }).into_owned()
+        }
+        Value::Int(value) => value.to_string(),
+        Value::UInt(value) => value.to_string(),
+        Value::Float(value) => format!("{value:?}"),
+        Value::Double(value) => format!("{value:?}"),
+        Value::Date(year, month, day, ..) if kind == ColumnType::MYSQL_TYPE_DATE => {
+            format!("{year:04}-{month:02}-{day:02}")
+        }
+        Value::Date(year, month, day, hour, minute, second, us) => {
+            format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}{}", fraction(us))
+        }
+        Value::Time(is_negative, days, hours, minute, second, us) => {
+            let (sign, hours) = (if is_negative { "-" } else { "" }, days * 24 + u32::from(hours));
+            format!("{sign}{hours:02}:{minute:02}:{second:02}{}", fraction(us))
+        }
+    })
+}
+
+/// Says whether an error may pass. **Source**: the lists of error codes of MySQL and MariaDB.
+pub fn failure(doing: &str, error: Error) -> OperatorError {
     let message = format!("cannot {doing}");
     match &error {
         Error::Server(said) => {

@@ -1,4 +1,4 @@
-//! The connector `postgres-cdc`, with all its settings and options, and the refusal of `mysql-cdc`.
+//! The connector `postgres-cdc`, with all its settings and options.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -142,17 +142,6 @@ pub const POSTGRES_CDC: Connector = Connector {
     ..Connector::new("postgres-cdc", "A table of PostgreSQL: a snapshot, then its changes.")
 };
 
-const THROUGH_DEBEZIUM: &str = "Weir does not read MySQL's binlog: let Debezium write the changes to Kafka, \
-    and read them with 'connector' = 'kafka' and 'format' = 'debezium-json' \
-    (docs/connectors/formats/debezium.md)";
-
-/// A name that scripts for Flink have. Its tables are refused with the way that works.
-pub const MYSQL_CDC: Connector = Connector {
-    options: &[&[option("*", Text, "Any option; the table is refused.").secret()]],
-    tables: Some(&MysqlTables),
-    ..Connector::new("mysql-cdc", "Refused: read MySQL's changes through Debezium and Kafka.")
-};
-
 fn is(table: &SqlTable<'_>, key: &str, word: &str) -> bool {
     table.option(key).is_some_and(|given| given.eq_ignore_ascii_case(word))
 }
@@ -190,13 +179,5 @@ impl TableRules for PostgresTables {
             draft.set("key", texts(table.primary_key));
         }
         Ok(())
-    }
-}
-
-struct MysqlTables;
-
-impl TableRules for MysqlTables {
-    fn check(&self, table: &SqlTable<'_>) -> Result<()> {
-        Err(table.wrong("connector", THROUGH_DEBEZIUM))
     }
 }

@@ -1,0 +1,150 @@
+//! The types of columns, in the same terms for the catalog and the log, and how keys are compared. *Pure*.
+
+use arrow_schema::{DataType, Field};
+use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
+use serde::{Deserialize, Serialize};
+use weir_postgres::values::{fits, suggestion};
+
+use crate::session::{literal, quote};
+
+/// As much of a type as decides its printed values. The numbers are digits after the point.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub enum Shape {
+    Number(u8),
+    Float,
+    Double,
+    Text,
+    Json,
+    /// With the length to which values are filled up.
+    Bytes(u8),
+    Date,
+    Time(u8),
+    Datetime(u8),
+    Timestamp(u8),
+}
+
+impl Shape {
+    /// **Errors**: what to declare instead.
+    pub fn check(self, field: &Field) -> Result<(), String> {
+        let (name, declared) = (field.name(), field.data_type());
+        let in_postgres = match self {
+            // The client misreads their negative values in the log.
+            Shape::Time(1 | 2) if *declared == DataType::Utf8 => {
+                return Err(format!("declare '{name}' as TIME, or make it a TIME(3) in MySQL"));
+            }
+            Shape::Number(0) if *declared == DataType::Boolean => "bool",
+            Shape::Number(0) => "int8",
+            Shape::Number(_) => "numeric",
+            Shape::Float => "float4",
+            Shape::Double => "float8",
+            Shape::Text | Shape::Json => "text",
+            Shape::Bytes(_) => "bytea",
+            Shape::Date => "date",
+            Shape::Time(_) => "time",
+            Shape::Datetime(_) | Shape::Timestamp(_) => "timestamp",
+        };
+        fits(in_postgres, declared)
+            .then_some(())
+            .ok_or_else(|| format!("declare '{name}' as {}", suggestion(in_postgres)))
+    }
+
+    /// Whether a migration from `old` leaves the values as the job has them.
+    pub fn keeps(self, old: Shape, declared: &DataType) -> bool {
+        match (old, self) {
+            (Shape::Number(old), Shape::Number(new)) if *declared != DataType::Utf8 => old <= new,
+            (Shape::Time(old), Shape::Time(new))
+            | (Shape::Datetime(old), Shape::Datetime(new))
+            | (Shape::Timestamp(old), Shape::Timestamp(new)) => old <= new,
+            (Shape::Float, Shape::Double) => *declared == DataType::Float32,
+            (Shape::Bytes(_), Shape::Bytes(0)) => true,
+            _ => old == self,
+        }
+    }
+
+    /// Makes of a printed value what the decoder takes for the declared type.
+    pub fn adapt(self, text: String, declared: &DataType) -> Option<String> {
+        match (self, declared) {
+            (_, DataType::Utf8) => Some(text),
+            (_, DataType::Boolean) => Some(if text == "0" { "f" } else { "t" }.to_owned()),
+            (Shape::Date | Shape::Datetime(_) | Shape::Timestamp(_), _) if text.contains("-00") => None,
+            (Shape::Timestamp(_), _) => Some(text + "+00"),
+            _ => Some(text),
+        }
+    }
+}
+
+/// The character sets that Weir converts exactly as the server does.
+pub fn encoding(character_set: &str) -> Option<&'static Encoding> {
+    match character_set {
+        "utf8mb4" | "utf8mb3" | "utf8" | "ascii" => Some(UTF_8),
+        "latin1" => Some(WINDOWS_1252),
+        _ => None,
+    }
+}
+
+/// A column as the catalog has it.
+#[derive(Clone, Debug)]
+pub struct Column {
+    /// In lower case: MySQL ignores the case of these names.
+    pub name: String,
+    pub type_name: String,
+    pub shape: Shape,
+    pub character_set: String,
+    pub collation: String,
+}
+
+impl Column {
+    /// What [`Column::of_catalog`] needs of `information_schema.columns`.
+    pub const FACTS: &str = "column_name, data_type, character_set_name, collation_name, \
+        COALESCE(numeric_scale, datetime_precision, character_octet_length)";
+
+    pub fn of_catalog(facts: Vec<String>) -> Option<Column> {
+        let [name, type_name, character_set, collation, size] = <[String; 5]>::try_from(facts).ok()?;
+        let size = size.parse().unwrap_or(0);
+        let shape = match type_name.as_str() {
+            "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "year" | "bit" => Shape::Number(0),
+            "decimal" => Shape::Number(size),
+            "float" => Shape::Float,
+            "double" => Shape::Double,
+            "json" => Shape::Json,
+            "binary" => Shape::Bytes(size),
+            "date" => Shape::Date,
+            "time" => Shape::Time(size),
+            "datetime" => Shape::Datetime(size),
+            "timestamp" => Shape::Timestamp(size),
+            _ if character_set.is_empty() => Shape::Bytes(0),
+            _ => Shape::Text,
+        };
+        Some(Column { name: name.to_lowercase(), type_name, shape, character_set, collation })
+    }
+
+    /// The sum makes a number of bits, and drops the zeros of `ZEROFILL`.
+    pub fn selected(&self) -> String {
+        quote(&self.name) + if matches!(self.shape, Shape::Number(_)) { " + 0" } else { "" }
+    }
+
+    /// Whether it is sorted as its printed values are compared.
+    pub fn is_ordered(&self) -> bool {
+        !matches!(self.type_name.as_str(), "enum" | "set" | "float" | "double" | "bit")
+    }
+
+    /// A printed value as an expression that the server compares as it does the column.
+    pub fn constant(&self, printed: &str) -> String {
+        let text = literal(printed);
+        match self.shape {
+            Shape::Number(digits) => format!("CAST({text} AS DECIMAL(65, {digits}))"),
+            Shape::Text => format!("CONVERT({text} USING {}) COLLATE {}", self.character_set, self.collation),
+            Shape::Bytes(_) => format!("UNHEX(SUBSTR({text}, 3))"),
+            Shape::Time(_) => format!("CAST({text} AS TIME(6))"),
+            _ => format!("CAST({text} AS DATETIME(6))"),
+        }
+    }
+}
+
+/// The condition that one list of expressions sorts after another, in a form that can use an index.
+pub fn is_after(left: &[String], right: &[String]) -> String {
+    let pairs = left.iter().zip(right).rev();
+    pairs.fold("FALSE".to_owned(), |rest, (left, right)| {
+        format!("({left} > {right} OR {left} = {right} AND {rest})")
+    })
+}

@@ -1,0 +1,42 @@
+//! MySQL's change data capture: `mysql_cdc_source` reads a snapshot of a table, and then its changes from the
+//! binary log. Both are printed as `jdbc` prints values, so that one decoder serves all three.
+//!
+//! ```text
+//! options     the connector's description, and its SQL tables
+//! settings    the settings of the source
+//! gtid        sets of transactions
+//! position    what checkpoints store
+//! session     a connection with time limits; does the server have what follows a position?
+//! inspect     can this table be followed?
+//! column      types, and how keys are compared
+//! layout      rows of the log -> printed values, with `json`
+//! statement   what a logged statement does to the table
+//! output      rows -> batches, each with the position after it
+//! snapshot    the table in key order, in segments
+//! changes     the log -> changes that the snapshot does not contain
+//! reader      runs these two beside the task
+//! source      the factory
+//! ```
+
+mod changes;
+mod column;
+mod gtid;
+mod inspect;
+mod json;
+mod layout;
+pub mod options;
+mod output;
+mod position;
+mod reader;
+mod session;
+mod settings;
+mod snapshot;
+mod source;
+mod statement;
+
+#[cfg(test)]
+mod rules_tests;
+#[cfg(test)]
+mod tests;
+
+pub use source::MysqlCdcSource;

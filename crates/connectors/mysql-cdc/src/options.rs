@@ -1,0 +1,178 @@
+//! The connector `mysql-cdc`, with all its settings and options.
+
+use std::collections::BTreeSet;
+
+use weir_connector_jdbc::mysql_client::Url;
+use weir_connector_spec::Takes::{Choice, Duration, Ignored, Integer, Refused, Structure, Text, Texts};
+use weir_connector_spec::time_zone::{TIME_ZONE, ZONE_IS_IMPLIED};
+use weir_connector_spec::{
+    Connector, Draft, Kind, Metadata, Result, Scan, Setting, SqlTable, SqlType, TableRules, option, setting,
+    text, texts,
+};
+use weir_formats::options::SCHEMA;
+use weir_postgres::{LocalTimes, SslMode};
+
+const CONNECTION: &[Setting] = &[
+    setting("hostname", Text, "The server.").in_sql().required(),
+    setting("port", Integer(1, 65_535), "Its port.").in_sql().or("3306"),
+    setting("username", Text, "A user that may replicate, and read and lock the table.").in_sql().required(),
+    setting("password", Text, "The password, or a reference such as `${env:DB_PASSWORD}`.").in_sql().secret(),
+    setting("ssl_mode", Choice(SslMode::NAMES), "The use of TLS, as in `jdbc`.").in_sql().or("prefer"),
+    setting("certificate", Text, "For TLS: a PEM file with the server's authority.").in_sql(),
+    setting("connect_timeout", Duration, "The wait for a connection.").sql("connect.timeout").or("30 s"),
+    setting("silence_timeout", Duration, "A server that is silent for so long restarts the job.")
+        .in_sql()
+        .or("2 min"),
+];
+
+const READING: &[Setting] = &[
+    setting("database_name", Text, "The database: a name or a regular expression.").in_sql().required(),
+    setting("table_name", Text, "The table, likewise. Only one table may match.").in_sql().required(),
+    setting("key", Texts, "The table's primary key. Needed for `op_ts` and `row_kind`."),
+    setting("metadata", Structure, "Further columns, as `name: op_ts`."),
+    setting(
+        "start",
+        Choice(&["initial", "latest-offset", "earliest-offset", "specific-offset", "snapshot"]),
+        "With a snapshot, after submission, with the oldest log, after `start_gtids`, or only a snapshot.",
+    )
+    .sql("scan.startup.mode")
+    .or("initial"),
+    setting("start_gtids", Text, "For `specific-offset`: the transactions to leave out.")
+        .sql("scan.startup.specific-offset.gtid-set"),
+    setting(
+        "truncate",
+        Choice(&["fail", "ignore"]),
+        "Whether `TRUNCATE` or a dropped partition stops the job, or leaves its rows.",
+    )
+    .in_sql()
+    .or("fail"),
+    setting(
+        "migrations",
+        Choice(&["verify", "trust"]),
+        "Whether a statement that may have changed rows without logging them stops the job.",
+    )
+    .in_sql()
+    .or("verify"),
+    setting(
+        "cascades",
+        Choice(&["fail", "ignore"]),
+        "Whether a table is refused if foreign keys change it outside the log.",
+    )
+    .in_sql()
+    .or("fail"),
+    setting("page_rows", Integer(1, 10_000_000), "Rows per query of the snapshot.")
+        .sql("scan.incremental.snapshot.chunk.size")
+        .or("8096"),
+    setting("segment_duration", Duration, "How long one transaction of the snapshot lasts.")
+        .in_sql()
+        .or("5 min"),
+];
+
+const OPTIONS: &[Setting] = &[
+    option("server-time-zone", Text, "The zone of local times, in place of the session's."),
+    option("server-id", Ignored, ""),
+    option("jdbc.properties.*", Text, "Those for TLS set `ssl_mode`; the others have no effect."),
+    option("scan.startup.specific-offset.file", Refused, "write 'scan.startup.specific-offset.gtid-set'"),
+    option("scan.startup.specific-offset.pos", Refused, "write 'scan.startup.specific-offset.gtid-set'"),
+    option("scan.incremental.*", Ignored, ""),
+    option("scan.snapshot.fetch.size", Ignored, ""),
+    option("scan.newly-added-table.enabled", Ignored, ""),
+    option("scan.parse.online.schema.changes.enabled", Ignored, ""),
+    option("scan.read-changelog-as-append-only.enabled", Choice(&["false"]), "The table updates its rows."),
+    option("chunk-meta.group.size", Ignored, ""),
+    option("chunk-key.*", Ignored, ""),
+    option("split-key.*", Ignored, ""),
+    option("connect.max-retries", Ignored, ""),
+    option("connection.pool.size", Ignored, ""),
+    option("heartbeat.interval", Ignored, ""),
+    option(
+        "debezium.snapshot.mode",
+        Choice(&["initial", "schema_only", "no_data", "never"]),
+        "Without `scan.startup.mode`: `never` is `earliest-offset`, the two before it are `latest-offset`.",
+    ),
+    option("debezium.heartbeat.interval.ms", Ignored, ""),
+    option("debezium.max.*", Ignored, ""),
+    option("debezium.min.row.count.to.stream.results", Ignored, ""),
+    option("debezium.poll.interval.ms", Ignored, ""),
+    option("debezium.snapshot.fetch.size", Ignored, ""),
+    option("debezium.*", Refused, "Weir reads the log without Debezium; leave the option out"),
+];
+
+const METADATA: &[Metadata] = &[
+    Metadata::new("database_name", || SqlType::String, "The database."),
+    Metadata::new("table_name", || SqlType::String, "The table."),
+    Metadata::new("op_ts", || SqlType::TimestampLtz(6), "The time of the commit; 1970 for the snapshot."),
+    Metadata::new("row_kind", || SqlType::String, "`+I`, `+U` or `-D`."),
+];
+
+/// The source.
+pub const SOURCE: Kind = Kind::new("mysql_cdc_source", &[CONNECTION, SCHEMA, READING, LocalTimes::SETTINGS]);
+
+/// The connector.
+pub const MYSQL_CDC: Connector = Connector {
+    source: Some(&SOURCE),
+    options: &[OPTIONS],
+    metadata: METADATA,
+    tables: Some(&MysqlTables),
+    ..Connector::new("mysql-cdc", "A table of MySQL: a snapshot, then its changes.")
+};
+
+/// The options that Flink hands to Java's driver, read as `jdbc` reads them in a URL.
+fn driver_options(table: &SqlTable<'_>) -> Result<Url> {
+    let tls = ["useSSL", "requireSSL", "verifyServerCertificate", "sslMode"];
+    let tls = tls.map(|name| (format!("jdbc.properties.{name}"), name));
+    let mut url = "mysql://host/database?".to_owned();
+    for (key, name) in tls.into_iter().chain([("server-time-zone".to_owned(), "serverTimezone")]) {
+        if let Some(value) = table.option(&key) {
+            url += &format!("{name}={value}&");
+            Url::parse(&url).map_err(|reason| table.wrong(&key, reason))?;
+        }
+    }
+    Url::parse(&url).map_err(|reason| table.refused(reason))
+}
+
+struct MysqlTables;
+
+impl TableRules for MysqlTables {
+    fn looks_up_secrets(&self) -> bool {
+        true
+    }
+
+    fn check(&self, table: &SqlTable<'_>) -> Result<()> {
+        driver_options(table).map(drop)
+    }
+
+    fn scan(&self, table: &SqlTable<'_>) -> Scan {
+        let keys = ["weir.start", "weir.source.start", "scan.startup.mode"];
+        let start = keys.into_iter().find_map(|key| table.option(key));
+        let is_bounded = start.is_some_and(|start| start.eq_ignore_ascii_case("snapshot"));
+        Scan { is_bounded, has_changes: !is_bounded, ..Scan::default() }
+    }
+
+    fn source(&self, draft: &mut Draft<'_>, read: &BTreeSet<&str>) -> Result<()> {
+        let table = draft.table;
+        let is_needed = |name: &str| read.contains(name) || table.primary_key.iter().any(|key| key == name);
+        draft.set_schema(table.columns_to_read(is_needed, &[]));
+        if !table.primary_key.is_empty() {
+            draft.set("key", texts(table.primary_key));
+        }
+        let url = driver_options(table)?;
+        if let Some(zone) = &url.zone {
+            draft.set(TIME_ZONE.name, text(zone));
+            draft.set_time_zone(zone);
+            draft.settings.remove(ZONE_IS_IMPLIED.name);
+        }
+        if let Some(mode) =
+            SslMode::NAMES.iter().find(|name| SslMode::parse(name) == Some(url.server.ssl_mode))
+        {
+            draft.settings.entry("ssl_mode".to_owned()).or_insert_with(|| text(*mode));
+        }
+        let start = match table.option("debezium.snapshot.mode").map(str::to_ascii_lowercase).as_deref() {
+            None | Some("initial") => return Ok(()),
+            Some("never") => "earliest-offset",
+            Some(_) => "latest-offset",
+        };
+        draft.settings.entry("start".to_owned()).or_insert_with(|| text(start));
+        Ok(())
+    }
+}

@@ -1,0 +1,131 @@
+//! Collects rows into batches, and hands them to the reader, each with the position after it.
+
+use std::iter::repeat_n;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow_array::{ArrayRef, Int8Array, RecordBatch, StringArray};
+use arrow_schema::SchemaRef;
+use tokio::sync::mpsc;
+use weir_core::batch::{EventTimeArray, event_time_type};
+use weir_core::{Batch, ChangeKind, Clock, SplitIndex};
+use weir_operator_api::{BufferShare, OperatorError, ReaderContext, Result};
+use weir_postgres::values::RowDecoder;
+
+use crate::column::Shape;
+use crate::position::{Position, Row};
+use crate::session::not_ready;
+use crate::settings::{Metadata, SourceSettings};
+
+/// The split of all rows.
+pub const ROWS: SplitIndex = SplitIndex(0);
+/// Most steps that wait for the reader.
+const QUEUED_STEPS_MAX: usize = 2;
+/// A batch ends with the change that makes it this large. **Units**: bytes of printed values.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// Rows, if there are any, and the position after them.
+pub type Step = (Option<Batch>, Position);
+
+/// The rows that are not handed over yet.
+pub struct Output {
+    /// The position after these rows. Its users move it as they add some.
+    pub position: Position,
+    pub clock: Arc<dyn Clock>,
+    /// Longest wait of a row for its batch to fill.
+    pub flush_interval: Duration,
+    settings: Arc<SourceSettings>,
+    schema: SchemaRef,
+    decoder: RowDecoder,
+    /// The kind of each row, and the time of its commit.
+    rows: Vec<(ChangeKind, i64)>,
+    origin_us: i64,
+    batch_rows: usize,
+    memory: BufferShare,
+    steps: mpsc::Sender<Step>,
+}
+
+impl Output {
+    pub fn new(
+        settings: Arc<SourceSettings>,
+        position: Position,
+        context: &ReaderContext,
+    ) -> Result<(Output, mpsc::Receiver<Step>)> {
+        let (steps, receiver) = mpsc::channel(QUEUED_STEPS_MAX);
+        let decoder = RowDecoder::for_job(&settings.fields, &settings.times, &settings.key);
+        let output = Output {
+            position,
+            clock: Arc::clone(&context.clock),
+            flush_interval: context.flush_interval,
+            schema: settings.schema(),
+            settings,
+            decoder: decoder.map_err(OperatorError::internal)?,
+            rows: Vec::new(),
+            origin_us: 0,
+            batch_rows: context.batch_rows,
+            memory: context.memory.buffer(),
+            steps,
+        };
+        Ok((output, receiver))
+    }
+
+    /// Adds a row. One that does not fit stops the job: without it, later changes of its key would be wrong.
+    pub fn push(&mut self, kind: ChangeKind, mut row: Row, shapes: &[Shape], commit_us: i64) -> Result<()> {
+        for ((value, shape), field) in row.iter_mut().zip(shapes).zip(&self.settings.fields) {
+            *value = value.take().and_then(|text| shape.adapt(text, field.data_type()));
+        }
+        self.decoder.push(row.iter().map(|value| value.as_ref().map(String::as_bytes))).map_err(
+            |reason| {
+                let key: Vec<_> = row[self.settings.fields.len()..].iter().flatten().collect();
+                let Position { database, table, .. } = &self.position;
+                not_ready(
+                    format!("in the row {key:?} of {database}.{table}, {reason}"),
+                    "declare a type that fits",
+                )
+            },
+        )?;
+        if self.rows.is_empty() {
+            self.origin_us = self.clock.wall_unix_us();
+        }
+        self.rows.push((kind, commit_us));
+        Ok(())
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.rows.len() >= self.batch_rows || self.decoder.text_bytes() >= BATCH_BYTES
+    }
+
+    /// Hands over the position, with the rows if there are any. Waits under backpressure.
+    pub async fn flush(&mut self) -> Result<()> {
+        let batch = if self.rows.is_empty() { None } else { Some(self.take_batch()?) };
+        let step = (batch, self.position.clone());
+        self.steps.send(step).await.map_err(|_| OperatorError::internal("the reader is gone"))
+    }
+
+    fn take_batch(&mut self) -> Result<Batch> {
+        let mut columns = self.decoder.finish();
+        columns.extend(self.settings.metadata.iter().map(|(_, field)| self.metadata(*field)));
+        if self.settings.follows_log() {
+            columns.push(Arc::new(Int8Array::from_iter_values(self.rows.iter().map(|of| of.0 as i8))));
+        }
+        self.rows.clear();
+        let batch =
+            Batch::of_split(RecordBatch::try_new(Arc::clone(&self.schema), columns)?, ROWS, self.origin_us);
+        // As if the queue were full of such batches, with one more being built.
+        self.memory.set((QUEUED_STEPS_MAX + 2) * batch.size_bytes());
+        Ok(batch)
+    }
+
+    fn metadata(&self, field: Metadata) -> ArrayRef {
+        let rows = self.rows.iter();
+        let repeated = |name: &str| Arc::new(StringArray::from_iter_values(repeat_n(name, self.rows.len())));
+        match field {
+            Metadata::Database => repeated(&self.position.database),
+            Metadata::Table => repeated(&self.position.table),
+            Metadata::Kind => Arc::new(StringArray::from_iter_values(rows.map(|of| of.0.symbol()))),
+            Metadata::CommitTime => Arc::new(
+                EventTimeArray::from_iter_values(rows.map(|of| of.1)).with_data_type(event_time_type()),
+            ),
+        }
+    }
+}

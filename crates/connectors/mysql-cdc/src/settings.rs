@@ -1,0 +1,199 @@
+//! The settings of `mysql_cdc_source`, and the schema of its rows.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow_schema::{DataType, Field, Fields, Schema, SchemaRef};
+use weir_core::batch::{CHANGE_COLUMN, change_field, event_time_type};
+use weir_core::{Changes, Inserts, OperatorUid, RowKeys, Settings, Value};
+use weir_formats::changes::METADATA_NEEDS_KEY;
+use weir_formats::schema::read_schema;
+use weir_operator_api::{OperatorError, Result};
+use weir_postgres::values::is_readable;
+use weir_postgres::{LocalTimes, Server, SslMode, is_reference};
+
+use crate::gtid::GtidSet;
+use crate::options::SOURCE;
+
+/// The server sends a sign of life once a second.
+const SILENCE_MIN: Duration = Duration::from_secs(2);
+
+/// Where a job without a checkpoint begins.
+#[derive(PartialEq)]
+pub enum Start {
+    Initial,
+    Latest,
+    Earliest,
+    After(GtidSet),
+    /// With a snapshot, after which it ends. It needs neither the log nor a lock.
+    Snapshot,
+}
+
+/// What a change has besides its row.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Metadata {
+    Database,
+    Table,
+    CommitTime,
+    Kind,
+}
+
+/// The checked settings.
+pub struct SourceSettings {
+    /// Without a database, since that may be a pattern.
+    pub server: Server,
+    pub silence_timeout: Duration,
+    pub database: String,
+    pub table: String,
+    pub times: LocalTimes,
+    /// The columns that are read from the table.
+    pub fields: Fields,
+    /// The declared key; may be empty.
+    pub key: Vec<String>,
+    /// The columns after `fields`.
+    pub metadata: Vec<(String, Metadata)>,
+    /// Whether updates are emitted without their old rows.
+    pub is_upsert: bool,
+    pub start: Start,
+    pub ignores_truncate: bool,
+    pub ignores_cascades: bool,
+    pub trusts_migrations: bool,
+    pub page_rows: u64,
+    pub segment_duration: Duration,
+}
+
+impl SourceSettings {
+    /// Reads and checks them; `None` after recording problems.
+    pub fn read(settings: &Settings<'_>) -> Option<SourceSettings> {
+        let own = SOURCE.on(settings);
+        let (key, metadata): (Vec<String>, _) = (own.value("key"), read_metadata(settings));
+        let start = read_start(settings);
+        // A row cannot be retracted with the time and the kind that it came with.
+        let varying = metadata.iter().find(|(_, of)| matches!(of, Metadata::CommitTime | Metadata::Kind));
+        let varying = varying.filter(|_| start != Start::Snapshot);
+        if let Some((column, _)) = varying.filter(|_| key.is_empty()) {
+            settings.problem(&format!("metadata.{column}"), METADATA_NEEDS_KEY);
+        }
+        let keyed =
+            |of: &Arc<Field>| Field::clone(of).with_nullable(of.is_nullable() && !key.contains(of.name()));
+        let read = SourceSettings {
+            server: read_server(settings),
+            silence_timeout: own.value("silence_timeout"),
+            database: own.value("database_name"),
+            table: own.value("table_name"),
+            times: LocalTimes::read(settings),
+            is_upsert: varying.is_some(),
+            ignores_truncate: own.value::<&str>("truncate") == "ignore",
+            ignores_cascades: own.value::<&str>("cascades") == "ignore",
+            trusts_migrations: own.value::<&str>("migrations") == "trust",
+            page_rows: own.value("page_rows"),
+            segment_duration: own.value("segment_duration"),
+            fields: read_schema(settings)?.fields().iter().map(keyed).collect(),
+            key,
+            metadata,
+            start,
+        };
+        read.check(settings);
+        Some(read)
+    }
+
+    fn check(&self, settings: &Settings<'_>) {
+        if self.silence_timeout < SILENCE_MIN {
+            settings.problem("silence_timeout", "expected at least 2 s");
+        }
+        for field in
+            self.fields.iter().filter(|of| of.data_type().is_nested() || !is_readable(of.data_type()))
+        {
+            let name = field.name();
+            settings.problem("schema", format!("MySQL lacks the type of '{name}': declare it as STRING"));
+        }
+        for column in self.key.iter().filter(|column| self.fields.find(column).is_none()) {
+            settings.problem("key", format!("the schema has no column '{column}'"));
+        }
+        for (column, _) in &self.metadata {
+            if column == CHANGE_COLUMN || self.fields.find(column).is_some() {
+                settings.problem(&format!("metadata.{column}"), "the schema has a column of this name");
+            }
+        }
+    }
+
+    /// Reads settings that were checked when the job was planned.
+    pub fn of_checked(uid: &OperatorUid, settings: &BTreeMap<String, Value>) -> Result<SourceSettings> {
+        let read = SourceSettings::read(&Settings::new(uid.as_str(), settings));
+        read.ok_or_else(|| OperatorError::internal(format!("the settings of '{uid}' were not checked")))
+    }
+
+    pub fn follows_log(&self) -> bool {
+        self.start != Start::Snapshot
+    }
+
+    pub fn schema(&self) -> SchemaRef {
+        let further = self.metadata.iter().map(|(column, of)| {
+            Field::new(
+                column,
+                if *of == Metadata::CommitTime { event_time_type() } else { DataType::Utf8 },
+                true,
+            )
+        });
+        let further = further.chain(self.follows_log().then(change_field)).map(Arc::new);
+        let schema = Schema::new(self.fields.iter().cloned().chain(further).collect::<Fields>());
+        let keys = if self.key.is_empty() { RowKeys::default() } else { RowKeys::one(&self.key) };
+        match (self.follows_log(), self.is_upsert) {
+            (false, _) => Arc::new(schema),
+            (true, true) => Changes::Upsert { keys, inserts: Inserts::MayReplace }.annotate(&schema),
+            (true, false) => Changes::Full { keys }.annotate(&schema),
+        }
+    }
+}
+
+fn read_start(settings: &Settings<'_>) -> Start {
+    let own = SOURCE.on(settings);
+    let gtids = own.get::<String>("start_gtids").and_then(|text| GtidSet::parse(&text));
+    match own.value::<&str>("start") {
+        "latest-offset" => Start::Latest,
+        "earliest-offset" => Start::Earliest,
+        "snapshot" => Start::Snapshot,
+        "specific-offset" => Start::After(gtids.unwrap_or_else(|| {
+            settings.problem("start_gtids", "expected a set as SELECT @@gtid_executed prints it");
+            GtidSet::default()
+        })),
+        _ => Start::Initial,
+    }
+}
+
+fn read_server(settings: &Settings<'_>) -> Server {
+    let own = SOURCE.on(settings);
+    let password: Option<String> = own.get("password");
+    if password.as_deref().is_some_and(|password| !is_reference(password)) {
+        let reason = "would be stored with the job: write a reference, ${env:NAME} or ${file:PATH}";
+        settings.problem("password", reason);
+    }
+    Server {
+        host: own.value("hostname"),
+        port: own.value::<u32>("port") as u16,
+        database: String::new(),
+        user: own.value("username"),
+        password,
+        ssl_mode: SslMode::parse(own.value("ssl_mode")).unwrap_or_default(),
+        root_certificate: own.get("certificate"),
+        connect_timeout: own.value("connect_timeout"),
+    }
+}
+
+fn read_metadata(settings: &Settings<'_>) -> Vec<(String, Metadata)> {
+    let Some(metadata) = settings.nested("metadata") else { return Vec::new() };
+    let read = |column: &String| {
+        let field = match metadata.choice(column, &["database_name", "table_name", "op_ts", "row_kind"])? {
+            "database_name" => Metadata::Database,
+            "table_name" => Metadata::Table,
+            "op_ts" => Metadata::CommitTime,
+            _ => Metadata::Kind,
+        };
+        Some((column.clone(), field))
+    };
+    let columns = settings.get("metadata").and_then(Value::as_map).into_iter().flat_map(BTreeMap::keys);
+    let fields = columns.filter_map(read).collect();
+    settings.absorb(metadata.finish());
+    fields
+}

@@ -1,0 +1,348 @@
+//! Tests against MySQL, with a job that checks every change against the rows so far.
+
+mod pitfalls;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use proptest::prelude::*;
+use tokio::time::timeout;
+use weir_core::{ChangeKind, RetryHint, Value};
+use weir_operator_api::{
+    ReaderContext, Result, SourceEvent, SourceFactory, SourceReader, Split, SystemClock,
+};
+use weir_testkit::MariaDbServer;
+use weir_testkit::source_contract::{self, ReadAttempt, SettingsMap, context, lines, resume};
+
+use crate::MysqlCdcSource;
+use crate::gtid::GtidSet;
+use crate::position::Position;
+
+const DEADLINE: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(20);
+const PLAIN: &[&str] = &["id INT", "n STRING"];
+pub const ONE_ROW: &str =
+    "DROP TABLE IF EXISTS t; CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 1)";
+
+pub fn server(options: &[&str], sql: &str) -> MariaDbServer {
+    let usual = "--log-bin=log --gtid-mode=ON --enforce-gtid-consistency=ON --binlog-row-metadata=FULL \
+        --log-replica-updates --sync-binlog=0 --default-time-zone=+08:00";
+    let server = MariaDbServer::start_mysql(&[&Vec::from_iter(usual.split(' '))[..], options].concat());
+    server.sql(sql);
+    server
+}
+
+/// Settings for the table `t`.
+pub fn settings(server: &MariaDbServer, columns: &[&str], more: &[(&str, &str)]) -> SettingsMap {
+    weir_connector_kit::secret::trust_jobs();
+    let all = Value::from([
+        ("hostname", "127.0.0.1".into()),
+        ("port", i64::from(server.address().port()).into()),
+        ("username", MariaDbServer::USER.into()),
+        ("password", server.password_reference().as_str().into()),
+        ("database_name", MariaDbServer::DATABASE.into()),
+        ("table_name", "t".into()),
+        ("page_rows", 7.into()),
+        ("schema", Value::List(columns.iter().map(|column| (*column).into()).collect())),
+    ]);
+    let more = more.iter().map(|(name, value)| ((*name).to_owned(), Value::from(*value)));
+    all.as_map().unwrap().clone().into_iter().chain(more).collect()
+}
+
+#[derive(Default)]
+struct Job {
+    settings: SettingsMap,
+    splits: Vec<Split>,
+    reader: Option<Box<dyn SourceReader>>,
+    rows: BTreeSet<String>,
+}
+
+impl Job {
+    async fn submit(settings: SettingsMap) -> Result<Job> {
+        let splits = MysqlCdcSource.enumerate(&"source".into(), &settings, 1).await?;
+        Ok(Job { settings, splits, ..Job::default() })
+    }
+
+    async fn started(server: &MariaDbServer, columns: &[&str], more: &[(&str, &str)]) -> Job {
+        let mut job = Job::submit(settings(server, columns, more)).await.unwrap();
+        job.catch_up(server).await.unwrap();
+        job
+    }
+
+    async fn catch_up(&mut self, server: &MariaDbServer) -> Result<()> {
+        self.read(server, usize::MAX).await
+    }
+
+    /// Reads so many batches, or all that is committed now. Calls of `next` are dropped, as by barriers.
+    async fn read(&mut self, server: &MariaDbServer, mut batches: usize) -> Result<()> {
+        let end = GtidSet::parse(&server.sql("SELECT @@gtid_executed")).unwrap();
+        if self.reader.is_none() {
+            let (context, clock) =
+                (context(&self.settings, self.splits.clone(), 2, 3), SystemClock::default());
+            self.reader =
+                Some(MysqlCdcSource.reader(ReaderContext { clock: Arc::new(clock), ..context }).await?);
+        }
+        let reader = self.reader.as_mut().unwrap();
+        let read = async {
+            loop {
+                let at = Position::of_value(reader.positions()?[0].position.as_ref().unwrap())?;
+                if batches == 0 || at.is_past_snapshot() && end.without(&at.done).is_empty() {
+                    return Ok(());
+                }
+                if let Some(SourceEvent::Batch(batch)) =
+                    timeout(POLL, reader.next()).await.ok().transpose()?
+                {
+                    batches -= 1;
+                    lines(&batch.records).iter().for_each(|line| apply(&mut self.rows, line));
+                }
+            }
+        };
+        timeout(DEADLINE, read).await.expect("the job gets there")
+    }
+
+    fn stop(&mut self) {
+        self.splits = resume(&self.splits, self.reader.take().unwrap().positions().unwrap());
+    }
+
+    async fn assert_mirrors(&mut self, server: &MariaDbServer) {
+        self.catch_up(server).await.unwrap();
+        assert_eq!(
+            self.rows,
+            server.sql("SELECT * FROM t").lines().map(|row| row.replace('|', ",")).collect()
+        );
+    }
+}
+
+fn apply(rows: &mut BTreeSet<String>, line: &str) {
+    let (row, kind) = line.rsplit_once(',').unwrap();
+    let kind = ChangeKind::from_i8(kind.parse().unwrap()).unwrap();
+    let fits = if kind.is_addition() { rows.insert(row.to_owned()) } else { rows.remove(row) };
+    assert!(fits, "{} {row:?} after {rows:?}", kind.symbol());
+}
+
+#[track_caller]
+fn assert_stops<T>(result: Result<T>, cause: &str) {
+    let error = result.err().unwrap_or_else(|| panic!("no error with '{cause}'"));
+    assert!(error.message.contains(cause) && error.retry == RetryHint::GiveUp, "{cause}: {error:?}");
+}
+
+/// Keys whose order is not that of their bytes.
+fn key(number: u8) -> String {
+    format!("'{}', {}", ["a", "B", "ç", "D", "é", "F"][usize::from(number % 6)], number / 6)
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn job_that_stops_and_resumes_anywhere_has_each_change_once() {
+    let server = server(&[], "CREATE TABLE t (a varchar(9), b int, n int, PRIMARY KEY (a, b))");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let scenario = async |steps: Vec<(u8, u8, usize)>| {
+        let rows: Vec<_> = (0..30).map(|number| format!("({}, 0)", key(number))).collect();
+        server.sql(&format!("DELETE FROM t; INSERT INTO t VALUES {}", rows.join(",")));
+        let mut job = Job::submit(settings(&server, &["a STRING", "b INT", "n INT"], &[])).await.unwrap();
+        for (one, other, batches) in steps {
+            job.read(&server, batches).await.unwrap();
+            job.stop();
+            let (bulk, one, other) = (one % 5, key(one), key(other));
+            server.sql(&format!(
+                "BEGIN; UPDATE t SET n = n + 1 WHERE b >= {bulk}; DELETE FROM t WHERE (a, b) = ({one});
+                 UPDATE IGNORE t SET a = ELT(1, {one}) WHERE (a, b) = ({other}); COMMIT;
+                 REPLACE INTO t VALUES ({other}, 7)"
+            ));
+        }
+        job.assert_mirrors(&server).await;
+    };
+    let config = ProptestConfig { cases: 6, max_shrink_iters: 8, ..ProptestConfig::default() };
+    let steps = prop::collection::vec((0..40u8, 0..40u8, 0..6usize), 5..12);
+    proptest!(config, |(steps in steps)| runtime.block_on(scenario(steps)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn snapshot_beside_writers_agrees_with_the_log() {
+    let rows: Vec<_> = (2..80).map(|id| format!(", ({id}, 0)")).collect();
+    let server = Arc::new(server(&[], &(ONE_ROW.to_owned() + &rows.concat())));
+    let is_over = Arc::new(AtomicBool::new(false));
+    let writers = [0, 1].map(|rest| {
+        let (server, is_over) = (Arc::clone(&server), Arc::clone(&is_over));
+        tokio::task::spawn_blocking(move || {
+            for _ in (0..200).take_while(|_| !is_over.load(Relaxed)) {
+                server.sql(
+                    &format!("UPDATE t SET n = n + 1 WHERE id % 7 = {rest}; DO SLEEP(0.002);").repeat(50),
+                );
+            }
+        })
+    });
+    let mut job = Job::submit(settings(&server, PLAIN, &[("segment_duration", "1 ms")])).await.unwrap();
+    let read = job.read(&server, 33).await;
+    is_over.store(true, Relaxed);
+    futures::future::try_join_all(writers).await.unwrap();
+    read.unwrap();
+    job.assert_mirrors(&server).await;
+
+    let once = MysqlCdcSource.rehearsal_input(&"source".into(), &job.settings, 1).await.unwrap();
+    let attempts = [2, 5, 99].map(|events| ReadAttempt { parallelism: 1, batch_rows: 4, events });
+    let output = source_contract::check(&MysqlCdcSource, &once.settings, once.splits, None, &attempts).await;
+    assert_eq!(job.rows, output.rows.into_values().flatten().collect());
+}
+
+/// A type, what it is declared as besides `STRING`, whether it can be a key, and values.
+const TYPES: &[(&str, &str, bool, &str)] = &[
+    ("tinyint(1)", "BOOLEAN", true, "0; -128"),
+    ("mediumint", "INT", true, "-1; -8388608; 8388607"),
+    ("mediumint unsigned", "INT", false, "16777215"),
+    ("bigint unsigned", "DECIMAL(20,0)", true, "18446744073709551615; 18446744073709551614"),
+    ("decimal(30, 10)", "DECIMAL(30,10)", true, "0; -0.05; 1000000000.5; -12345678901234567890.0123456789"),
+    ("decimal(6, 2) zerofill", "DOUBLE", false, "1.5; 0"),
+    ("decimal(18, 0)", "BIGINT", false, "0; 7; 1000000000"),
+    ("float", "FLOAT", false, "1.2345678; -1e30"),
+    ("double", "DOUBLE", false, "0.1e0 + 0.2e0; 1e-300"),
+    ("bit(64)", "DECIMAL(20,0)", false, "258; 18446744073709551615"),
+    ("year", "INT", true, "0; 2155"),
+    ("date", "DATE", true, "0; '2024-00-01'; '9999-12-31'"),
+    ("time(3)", "STRING", true, "'-838:59:59'; '-00:00:01.5'; '12:00:00.001'"),
+    ("datetime(6)", "TIMESTAMP", true, "0; '1000-01-01 00:00:00.000001'"),
+    ("timestamp(2)", "TIMESTAMP", true, "0; '2025-01-01 08:00:00.99'; '2025-01-01'"),
+    ("char(100)", "STRING", true, "'😀 '; ''"),
+    ("varchar(9) charset latin1", "STRING", true, "'é€ '; x'81'; 'Z'"),
+    ("text", "STRING", false, "x'efbbbf61'"),
+    ("binary(4)", "BYTES", true, "x'ff00'; ''; 'a '"),
+    ("blob", "BYTES", false, "x'00ff00'; ''"),
+    ("enum('b', 'é') charset latin1", "STRING", false, "'é'; 'none'"),
+    ("set('a','b','c','d','e','f','g','h','i')", "STRING", false, "'i,a'; ''"),
+    ("point", "BYTES", false, "POINT(1, 2)"),
+    ("json", "STRING", false, r#"'{"aa": [1, -2, null, {}], "b": "é\\n\\u001f/", "": true}'; 'null'"#),
+    ("json", "STRING", false, "'[0.0, -0.0, 1.5, 1e14, 1e15, 1e-15, 1e-16, 1234567890123456.5, 1.5e300]'"),
+    ("json", "STRING", false, "JSON_ARRAY(1.50, 0.0, NOW(), CURDATE(), TIME'-01:02:03', ~0)"),
+    ("json", "STRING", false, "JSON_ARRAY(REPEAT(x'ff', 57), REPEAT(x'ff', 99))"),
+];
+
+/// The log retracts the rows of the snapshot, which it only can with equal values.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn every_type_has_the_same_values_and_order_in_snapshot_and_log() {
+    let server = server(&[], ONE_ROW);
+    let mut wrong: Vec<&&str> = Vec::new();
+    for (own, declared, is_key, values) in TYPES {
+        let rows = values.split("; ").map(|value| format!("({value}, {value}), ({value}, NULL)"));
+        let (rows, key) = (rows.collect::<Vec<_>>(), if *is_key { "a, id" } else { "id" });
+        server.sql(&format!(
+            "SET sql_mode = ''; DROP TABLE t;
+             CREATE TABLE t (id serial, v vector(2), g point, y year, a {own}, b {own}, c int AS (y IS NULL),
+                 PRIMARY KEY ({key}), KEY ((y + 1)));
+             INSERT INTO t (a, b) VALUES {}",
+            rows.join(",")
+        ));
+        let columns = ["ID INT", "a STRING", &format!("b {declared}"), "c INT"];
+        let mut job = Job::submit(settings(&server, &columns, &[])).await.unwrap();
+        job.read(&server, 1).await.unwrap();
+        job.stop();
+        server.sql("SET sql_mode = ''; UPDATE t SET y = 2000");
+        let test = async {
+            job.catch_up(&server).await.unwrap();
+            assert_eq!(job.rows.len(), 2 * rows.len());
+            server.sql("DELETE FROM t");
+            job.assert_mirrors(&server).await;
+        };
+        let outcome = futures::FutureExt::catch_unwind(std::panic::AssertUnwindSafe(test)).await;
+        wrong.extend(outcome.err().map(|_| own));
+    }
+    assert!(wrong.is_empty(), "{wrong:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn unusual_transactions_are_followed() {
+    let mut server = server(&[], ONE_ROW);
+    let mut job = Job::started(&server, PLAIN, &[("database_name", "^we.*$")]).await;
+    for sql in [
+        "SET binlog_transaction_compression = ON; INSERT INTO t VALUES (2, 2), (3, 3), (4, 4)",
+        "SET gtid_next = 'AUTOMATIC:tag'; UPDATE t SET n = 5; UPDATE t SET n = id",
+        "SET gtid_next = 'aaaaaaaa-aaaa-aaaa-aaaa-aaaaaaaaaaaa:5'; BEGIN; COMMIT",
+        "SET gtid_next = 'aaaaaaaa-aaaa-aaaa-aaaa-aaaaaaaaaaaa:2'; DELETE FROM t WHERE id = 4",
+        "BEGIN; INSERT INTO t VALUES (6, 1); SAVEPOINT s; DELETE FROM t; ROLLBACK TO s; COMMIT",
+        "CREATE TABLE p (id int PRIMARY KEY) SELECT id FROM t; OPTIMIZE TABLE t",
+        "XA START 'x'; INSERT INTO p VALUES (9); XA END 'x'; XA PREPARE 'x'; XA ROLLBACK 'x'",
+        "ALTER TABLE t ADD FOREIGN KEY (n) REFERENCES p (id) ON DELETE CASCADE; DELETE FROM p WHERE id = 2",
+        "INSERT INTO p VALUES (10); FLUSH BINARY LOGS",
+    ] {
+        server.sql(sql);
+        job.assert_mirrors(&server).await;
+        job.stop();
+    }
+    server.start_again();
+    let before = server.sql("PURGE BINARY LOGS TO 'log.000003'; SELECT @@gtid_executed");
+    let mut latest = Job::started(&server, PLAIN, &[("start", "latest-offset")]).await;
+    server.sql("INSERT INTO t VALUES (7, 1)");
+    job.assert_mirrors(&server).await;
+    latest.catch_up(&server).await.unwrap();
+    assert_eq!(latest.rows, ["7,1".to_owned()].into());
+    for start in ["earliest-offset", "specific-offset"] {
+        let other = Job::started(&server, PLAIN, &[("start", start), ("start_gtids", &before)]).await;
+        assert_eq!(other.rows, latest.rows);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn what_the_log_does_not_tell_stops_the_job() {
+    let mut server = server(&[], ONE_ROW);
+    let json = "ALTER TABLE t MODIFY n text; UPDATE t SET n = JSON_ARRAY(1, REPEAT('a', 99));
+        ALTER TABLE t MODIFY n json";
+    let partial = "SET binlog_row_value_options = PARTIAL_JSON; UPDATE t SET n = JSON_SET(n, '$[0]', 2)";
+    for (before, sql, cause) in [
+        ("", "TRUNCATE t", "truncated"),
+        ("", "SET binlog_format = STATEMENT; UPDATE t SET n = 2", "binlog_format"),
+        ("", "SET binlog_row_image = MINIMAL; UPDATE t SET n = 2", "binlog_row_image"),
+        (json, partial, "PARTIAL_JSON"),
+        ("", "XA START 'x'; DELETE FROM t; XA END 'x'; XA PREPARE 'x'; XA ROLLBACK 'x'", "XA"),
+        ("", "ALTER TABLE t DROP n, ADD n int", "lost a declared column"),
+        ("", "ALTER TABLE t MODIFY n float; DELETE FROM t", "another type"),
+    ] {
+        server.sql(&format!("{ONE_ROW}; {before}"));
+        let mut job = Job::started(&server, PLAIN, &[]).await;
+        server.sql(sql);
+        assert_stops(job.catch_up(&server).await, cause);
+    }
+    let again = "RESET BINARY LOGS AND GTIDS; INSERT INTO t VALUES (2, 2), (3, 3); DELETE FROM t";
+    server.sql("RESET BINARY LOGS AND GTIDS");
+    let mut job = Job::started(&server, PLAIN, &[]).await;
+    server.sql("INSERT INTO t VALUES (1, 1)");
+    job.catch_up(&server).await.unwrap();
+    job.stop();
+    server.sql(again);
+    assert_stops(job.catch_up(&server).await, "was set back");
+    job.stop();
+    server.start_again();
+    server.sql("PURGE BINARY LOGS TO 'log.000002'");
+    assert_stops(job.catch_up(&server).await, "has purged");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn refusal_at_submission_names_the_fix() {
+    let server = server(&["--innodb-native-foreign-keys"], ONE_ROW);
+    let submit = async || Job::submit(settings(&server, PLAIN, &[("table_name", "t[0-9]?")])).await;
+    server.sql("REVOKE ALL ON *.* FROM weir@'127.0.0.1'; GRANT SELECT ON t TO weir@'127.0.0.1'");
+    server.sql("SET GLOBAL binlog_row_metadata = MINIMAL; ALTER TABLE t ENGINE = MyISAM");
+    for fix in ["binlog_row_metadata", "InnoDB", "REPLICATION CLIENT", "LOCK TABLES"] {
+        let message = submit().await.err().unwrap().message;
+        assert!(message.contains(fix), "{message}");
+        server.sql(message.split_once("run: ").unwrap().1);
+    }
+    submit().await.unwrap().assert_mirrors(&server).await;
+    for (sql, cause) in [
+        ("ALTER TABLE t DROP PRIMARY KEY", "ADD PRIMARY KEY"),
+        ("ALTER TABLE t DROP n", "no column 'n'"),
+        ("ALTER TABLE t MODIFY id char(9)", "as STRING"),
+        ("ALTER TABLE t MODIFY n text CHARSET gbk", "utf8mb4"),
+        ("ALTER TABLE t ADD FOREIGN KEY (n) REFERENCES t (id) ON DELETE CASCADE", "'cascades'"),
+        ("REVOKE REPLICATION SLAVE ON *.* FROM weir@'127.0.0.1'", "GRANT REPLICATION SLAVE"),
+        ("CREATE TABLE t2 LIKE t; GRANT SELECT ON t2 TO weir@'127.0.0.1'", "UNION ALL"),
+    ] {
+        server.sql(&format!("{ONE_ROW}; {sql}"));
+        assert_stops(submit().await, cause);
+    }
+}
