@@ -9,6 +9,7 @@ use weir_proto::{convert, v1};
 
 use crate::error::CoordinatorError;
 use crate::meta::MetaLog;
+use crate::named_book::Registrar;
 
 const POLICY: &str = "WEIR_SCRIPT_SECRETS";
 /// Each key has an entry of its own, so that two first submissions cannot replace each other's.
@@ -83,24 +84,85 @@ pub(crate) async fn sealed(
     Ok(graph)
 }
 
-/// Anybody can write a savepoint, so the sealed secrets of its graph do not count. Each operator gets those
-/// of its `present` namesake if that has as many, and otherwise ones that do not open.
+/// Anybody can write a savepoint, so the sealed secrets of its graph do not count. Each becomes what the
+/// operator's `present` namesake has in that setting, and otherwise one that does not open.
 pub(crate) fn replace_restored(restored: &mut v1::JobGraph, present: &[v1::Operator]) {
+    let read = |of: &v1::Operator| convert::struct_to_map(of.settings.clone()).ok().map(Value::Map);
     for operator in restored.operators.iter_mut().filter(|of| has(&**of, SEALED)) {
-        let own = present.iter().find(|of| of.uid == operator.uid).map(sealed_names);
-        let mut own = own.filter(|own| own.len() == sealed_names(operator).len()).into_iter().flatten();
-        rewrite(operator, &mut |text| replaced(text, SEALED, |_| own.next().unwrap_or(SEALED.to_owned())));
+        rewrite(operator, &mut |text| replaced(text, SEALED, |_| SEALED.to_owned()));
+        let now = present.iter().find(|of| of.uid == operator.uid).and_then(read);
+        let Some((mut settings, now)) = read(operator).zip(now) else { continue };
+        take_secrets(&mut settings, &now);
+        if let Value::Map(settings) = settings {
+            operator.settings = Some(convert::map_to_struct(&settings));
+        }
     }
 }
 
-fn sealed_names(operator: &v1::Operator) -> Vec<String> {
-    let mut names = Vec::new();
-    let mut note = |digits: &str| {
-        names.push(format!("{SEALED}{digits}"));
-        String::new()
-    };
-    rewrite(&mut operator.clone(), &mut |text| replaced(text, SEALED, &mut note));
-    names
+fn take_secrets(old: &mut Value, present: &Value) {
+    match (old, present) {
+        (Value::Text(old), Value::Text(now)) if old.contains(SEALED) => old.clone_from(now),
+        (Value::List(old), Value::List(now)) => {
+            old.iter_mut().zip(now).for_each(|(old, now)| take_secrets(old, now));
+        }
+        (Value::Map(old), Value::Map(now)) => {
+            let both = old.iter_mut().filter_map(|(name, old)| Some((old, now.get(name)?)));
+            both.for_each(|(old, now)| take_secrets(old, now));
+        }
+        _ => {}
+    }
+}
+
+/// Whether [`replace_restored`] has left it a secret that does not open.
+pub(crate) fn lacks_secret(operator: &v1::Operator) -> bool {
+    has(operator, &format!("{SEALED}}}"))
+}
+
+/// The operators with sealed secrets in a manifest that a stored revision of the job has, setting for
+/// setting. The manifest's own word on whose it is would prove nothing.
+#[derive(Default)]
+pub(crate) struct OwnSecrets(Vec<v1::Operator>);
+
+impl OwnSecrets {
+    /// `saved` is the graph of the manifest.
+    pub(crate) async fn read(saved: &[u8], name: &str, named: &Registrar) -> Self {
+        let mut own = Self::default();
+        let Some(book) = named.book(name) else { return own };
+        let saved = v1::JobGraph::decode(saved).unwrap_or_default();
+        if has(&saved, SEALED) {
+            for revision in &book.revisions {
+                if let Ok(declared) = named.declaration(name, revision.shown.number).await {
+                    own.add(&saved, declared.graph);
+                }
+            }
+        }
+        own
+    }
+
+    fn add(&mut self, saved: &v1::JobGraph, declared: v1::JobGraph) {
+        let is_saved = |own: &v1::Operator| {
+            saved.operators.iter().any(|of| is_namesake(of, own) && of.settings == own.settings)
+        };
+        self.0.extend(declared.operators.into_iter().filter(|own| has(own, SEALED) && is_saved(own)));
+    }
+
+    /// Undoes [`replace_restored`] for those of them that are `wanted`.
+    pub(crate) fn give_back(
+        &self,
+        mut graph: v1::JobGraph,
+        wanted: fn(&v1::Operator) -> bool,
+    ) -> v1::JobGraph {
+        for operator in graph.operators.iter_mut().filter(|of| wanted(of)) {
+            if let Some(own) = self.0.iter().find(|own| is_namesake(own, operator)) {
+                operator.settings.clone_from(&own.settings);
+            }
+        }
+        graph
+    }
+}
+
+fn is_namesake(one: &v1::Operator, other: &v1::Operator) -> bool {
+    one.uid == other.uid && one.kind == other.kind
 }
 
 /// A document as it is kept.
@@ -145,6 +207,39 @@ fn rewritten(value: Value, new: &mut dyn FnMut(&str) -> String) -> Value {
 mod tests {
     use super::*;
     use crate::meta::files::MetaFiles;
+
+    fn sealed_names(operator: &v1::Operator) -> Vec<String> {
+        let mut names = Vec::new();
+        let mut note = |digits: &str| {
+            names.push(format!("{SEALED}{digits}"));
+            String::new()
+        };
+        rewrite(&mut operator.clone(), &mut |text| replaced(text, SEALED, &mut note));
+        names
+    }
+
+    #[test]
+    fn restored_graph_has_present_secrets_or_those_of_its_own_revision() {
+        let graph = |url: &str, token: &str| {
+            let settings = [("url".to_owned(), url.into()), ("token".to_owned(), token.into())];
+            let settings = Some(convert::map_to_struct(&settings.into()));
+            let operators = vec![v1::Operator { settings, ..Default::default() }];
+            v1::JobGraph { operators, ..Default::default() }
+        };
+        let (saved, present) = (graph("a", "${env:WEIR_SEALED_01}"), graph("a", "${env:TOKEN}"));
+        let (mut changed, mut removed) = (saved.clone(), saved.clone());
+        replace_restored(&mut changed, &present.operators);
+        replace_restored(&mut removed, &[]);
+        assert_eq!(changed, present);
+
+        let mut own = OwnSecrets::default();
+        own.add(&saved, graph("b", "${env:WEIR_SEALED_01}"));
+        assert_eq!(own.give_back(removed.clone(), lacks_secret), removed);
+        own.add(&saved, saved.clone());
+        assert_eq!(own.give_back(removed, lacks_secret), saved);
+        assert_eq!(own.give_back(changed.clone(), lacks_secret), present);
+        assert_eq!(own.give_back(changed, |_| true), saved);
+    }
 
     #[tokio::test]
     async fn sealed_secret_serves_only_its_own_job() {

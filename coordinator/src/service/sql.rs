@@ -262,12 +262,13 @@ fn request_key(request: &v1::SubmitSqlRequest, index: usize, job: &v1::SubmitJob
     RequestKey::of(&format!("{index}\0{}", identity(request)), job)
 }
 
-/// What two requests have in common if one repeats the other.
+/// What two requests have in common if one repeats the other. Without secrets: its hash is shown in the id
+/// of the job, against which guesses could be tested.
 fn identity(request: &v1::SubmitSqlRequest) -> String {
-    let parameters: BTreeMap<_, _> = request.parameters.iter().collect();
-    let values = parameters.into_iter().flat_map(|(name, value)| [name, value]);
-    let parts: Vec<&str> =
-        [&request.key, &request.script].into_iter().chain(values).map(AsRef::as_ref).collect();
+    let mut parameters: Parameters = request.parameters.clone().into_iter().collect();
+    let script = weir_sql::syntax::without_secrets(&request.script, &mut parameters);
+    let values = parameters.iter().flat_map(|(name, value)| [name, value]);
+    let parts: Vec<&str> = [&request.key, &script].into_iter().chain(values).map(AsRef::as_ref).collect();
     parts.join("\0")
 }
 
@@ -294,5 +295,26 @@ pub(super) fn problem_to_proto(problem: &SqlProblem) -> v1::SqlProblem {
         column: problem.position.column,
         reason: problem.reason.clone(),
         nearest: problem.nearest.clone().unwrap_or_default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn identity_has_all_but_the_secrets() {
+        let of = |script: &str| {
+            let parameters = [("p".to_owned(), "planted".to_owned())].into();
+            identity(&v1::SubmitSqlRequest {
+                key: "k".into(),
+                script: script.into(),
+                parameters,
+                ..Default::default()
+            })
+        };
+        assert!(!of("('password' = '${p}', 'token' = 'planted')").contains("planted"));
+        let plain = "('password'='${env:A}', 'properties.sasl.aws.access.key.id' = '${p}'); -- é\r\n";
+        assert_eq!(of(plain), format!("k\0{plain}\0p\0planted"));
     }
 }

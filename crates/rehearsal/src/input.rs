@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -165,6 +167,28 @@ pub struct FixedSource {
     pub is_endless: bool,
     /// The connector and the checksum of its rows, if each run reads them with it.
     rereads: Option<(Arc<dyn SourceFactory>, u64)>,
+    /// Its settings may carry the passwords of a script.
+    _manifest: Option<PrivateFile>,
+}
+
+/// A file that only this user reads, and that is removed with this value.
+#[derive(Debug)]
+struct PrivateFile(PathBuf);
+
+impl PrivateFile {
+    fn write(path: PathBuf, bytes: &[u8]) -> std::io::Result<Self> {
+        // That of an earlier run would keep its mode.
+        _ = fs::remove_file(&path);
+        let file = PrivateFile(path);
+        fs::File::options().write(true).create_new(true).mode(0o600).open(&file.0)?.write_all(bytes)?;
+        Ok(file)
+    }
+}
+
+impl Drop for PrivateFile {
+    fn drop(&mut self) {
+        _ = fs::remove_file(&self.0);
+    }
 }
 
 impl FixedSource {
@@ -191,7 +215,7 @@ impl FixedSource {
             }
             let summary =
                 SourceSummary { uid, kind, rows: 0, treatment: "read as it is, uncounted".to_owned() };
-            return Ok(FixedSource { summary, directory, input, is_endless, rereads: None });
+            return Ok(FixedSource { summary, directory, input, is_endless, rereads: None, _manifest: None });
         }
         let mut scan = Scan::open(factory.as_ref(), &source.uid, (&input.settings, &input.splits)).await?;
         if input.reading == Reading::Open {
@@ -227,7 +251,7 @@ impl FixedSource {
                 recorder.discard().map(|()| None)?
             },
         };
-        fs::write(directory.join(MANIFEST), serde_json::to_vec(&manifest)?)?;
+        let _manifest = Some(PrivateFile::write(directory.join(MANIFEST), &serde_json::to_vec(&manifest)?)?);
         let summary = SourceSummary { uid, kind, rows: scan.records.min(rows_max), treatment };
         Ok(FixedSource {
             summary,
@@ -235,6 +259,7 @@ impl FixedSource {
             input,
             is_endless: false,
             rereads: (!is_recorded).then_some((factory, sum)),
+            _manifest,
         })
     }
 
@@ -260,4 +285,22 @@ fn checksum(sum: u64, event: &SourceEvent) -> anyhow::Result<u64> {
     let mut values = Vec::new();
     batch.records.columns().iter().try_for_each(|column| crate::table::digest(column, &mut values))?;
     Ok(values.into_iter().fold(sum, u64::wrapping_add))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+
+    #[test]
+    fn manifest_is_private_and_does_not_stay() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(MANIFEST);
+        fs::write(&path, "earlier").unwrap();
+        let file = PrivateFile::write(path.clone(), b"secret").unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o077, 0);
+        drop(file);
+        assert!(!path.exists());
+    }
 }

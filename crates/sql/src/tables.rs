@@ -172,6 +172,11 @@ pub fn is_secret(table: &Table, key: &str) -> bool {
     (is_declared || may_be) && !is_reference(value) || is_secret_option(key, value, false)
 }
 
+/// Whether an option writes a secret out. To Kafka, the id of a key is the name of a user.
+pub(crate) fn writes_secret(key: &str, value: &str) -> bool {
+    !key.ends_with("sasl.aws.access.key.id") && !written(key, value).is_empty()
+}
+
 fn is_reference(value: &str) -> bool {
     value.starts_with("${") && value.find('}') == Some(value.len() - 1)
 }
@@ -197,6 +202,6 @@ pub fn is_secret_option(key: &str, value: &str, is_webhook: bool) -> bool {
     let is_address = has_login || name.ends_with("url") && (value.contains(['@', '?']) || is_webhook);
     let has_sign = |text: &str| SIGNS.iter().any(|sign| text.contains(sign));
     let is_map_with_sign = value.starts_with('{') && has_sign(&value.to_lowercase());
-    let is_written = value.contains(CARRIED) || !written(key, value).is_empty();
+    let is_written = value.contains(CARRIED) || writes_secret(key, value);
     is_written || !is_reference(value) && (is_address || has_sign(&name) || is_map_with_sign)
 }

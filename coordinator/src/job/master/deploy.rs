@@ -164,9 +164,14 @@ impl Master {
 
     /// The manifest is read: assigns its state to the tasks, and continues.
     fn state_known(&mut self) {
-        if let Some(graph) = self.restore.manifest().and_then(|manifest| self.job.interim_graph(manifest)) {
-            let context = self.context.clone();
+        if let Some(manifest) = self.restore.manifest()
+            && let Some(graph) = self.job.interim_graph(manifest)
+        {
+            let (context, saved) = (self.context.clone(), manifest.graph.clone());
+            let name = self.job.graph.name.clone();
             return self.background.run(async move {
+                let own = crate::sealing::OwnSecrets::read(&saved, &name, &context.named).await;
+                let graph = graph.map(|graph| own.give_back(graph, crate::sealing::lacks_secret));
                 BackgroundResult::InterimPlanned(Box::new(match graph {
                     Ok(graph) => plan_to_run(graph, &context).await,
                     Err(problem) => Err(vec![problem]),

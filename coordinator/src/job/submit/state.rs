@@ -18,6 +18,7 @@ use crate::job::failure;
 use crate::job::master::CoordinatorContext;
 use crate::job::plans::as_it_was;
 use crate::recovery::plan::{UnclaimedState, check};
+use crate::sealing::OwnSecrets;
 use crate::splits::restored::sources_fit;
 use crate::states::TaskKey;
 use crate::wire;
@@ -47,8 +48,10 @@ pub(super) async fn judge(
         Ok(known) => all.known = known,
         Err(problems) => all.problems = problems,
     }
+    // With the new password in the old plan, a wrong one would look like an old trouble.
+    let own = OwnSecrets::read(&manifest.graph, &job.graph.name, &context.named).await;
     let before = match as_it_was(manifest, job) {
-        Ok(graph) => plan(graph, context).await.map(|before| before.plan),
+        Ok(graph) => plan(own.give_back(graph, |_| true), context).await.map(|before| before.plan),
         Err(problem) => Err(vec![problem]),
     };
     all.before = before.as_ref().ok().cloned();

@@ -265,6 +265,12 @@ fn texts(value: Option<&Value>) -> Vec<&str> {
     }
 }
 
+/// Another password gives the same rows. Another user may not.
+fn lookup_table(mut table: BTreeMap<String, Value>) -> Digest {
+    table.retain(|name, _| !name.ends_with("password"));
+    digest(format!("{:?}", Value::Map(table)))
+}
+
 fn rule(step: &Step<'_>, columns: &Columns) -> Digest {
     if let OperatorKind::Call(own) = &step.kind {
         return call::rule(own, columns);
@@ -275,6 +281,8 @@ fn rule(step: &Step<'_>, columns: &Columns) -> Digest {
             digest(Vec::from_iter(each.map(|column| columns.get(column).map(|meaning| meaning.digest))))
         } else if COMPUTING.contains(&name.as_str()) {
             digest(Vec::from_iter(each.map(|sql| Meaning::of(sql, columns).digest)))
+        } else if let (OperatorKind::Lookup(lookup), "table") = (&step.kind, name.as_str()) {
+            lookup_table(lookup.table.clone())
         } else {
             digest(format!("{value:?}"))
         };
@@ -621,5 +629,18 @@ fn united(inputs: &[Stream]) -> Stream {
         sources: Rc::new(inputs.iter().flat_map(|input| input.sources.iter().cloned()).collect()),
         united_count: inputs.iter().fold(0, more) - 1,
         joined_count: inputs.iter().map(|input| input.joined_count).max().unwrap_or(0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn password_of_a_lookup_leaves_no_trace() {
+        for (name, is_same) in [("password", true), ("sentinel_password", true), ("url", false)] {
+            let with = |value: &str| lookup_table([(name.to_owned(), Value::from(value))].into());
+            assert_eq!(with("a") == with("b"), is_same, "{name}");
+        }
     }
 }

@@ -174,14 +174,28 @@ impl<'a> Reader<'a> {
         }
         self.list(|reader| {
             let key = reader.text("the name of an option")?;
-            reader.mark(&Token::Eq)?;
-            let value = reader.text("its value")?;
+            let value = reader.value_of(&key.text)?;
             // A catalog may connect while the leader plans, before any graph is checked.
             if value.text.contains(written_secret::SEALED) {
                 return Err(SqlProblem::new(value.position, written_secret::COPIED));
             }
             Ok((key, value.text))
         })
+    }
+
+    /// `= 'value'`. A problem quotes no part of a secret that is outside of its quotes.
+    fn value_of(&mut self, key: &str) -> Result<Name> {
+        let value = self.mark(&Token::Eq).and_then(|()| self.text("its value"));
+        let has_ended =
+            matches!(self.peek(0), Token::Comma | Token::RParen | Token::EOF | Token::SingleQuotedString(_));
+        if has_ended || !crate::tables::is_secret_option(key, "any", false) {
+            return value;
+        }
+        let what = match value {
+            Ok(_) => "',' or ')'; a quote within a value is written twice",
+            Err(_) => "'=' and its value in single quotes",
+        };
+        Err(SqlProblem::new(self.position(), format!("option '{key}': expected {what}")))
     }
 
     /// The text and place of a hint that comes before the next token.

@@ -48,6 +48,10 @@ pub fn without_secrets(script: &str, parameters: &mut BTreeMap<String, String>) 
     shown
 }
 
+fn starred(key: &str, value: &str) -> String {
+    if crate::tables::writes_secret(key, value) { hidden(&carried(key, value)) } else { value.to_owned() }
+}
+
 fn parameter_names(text: &str) -> impl Iterator<Item = &str> {
     text.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0))
 }
@@ -63,7 +67,7 @@ fn of_options(tokens: &[TokenWithSpan], is_statement: bool) -> BTreeMap<Location
             _ => "",
         });
         if three[1].token == Token::Eq
-            && let shown = hidden(&carried(key, value))
+            && let shown = starred(key, value)
             && shown != value
         {
             new.insert(three[2].span.start, quoted(&shown));
@@ -105,7 +109,7 @@ fn of_prose(mut rest: &str) -> String {
                 _ => 1,
             };
         }
-        let stars = hidden(&carried(key, &value[..end].replace("''", "'"))).replace('\'', "''");
+        let stars = starred(key, &value[..end].replace("''", "'")).replace('\'', "''");
         shown.extend([&after[..after.len() - value.len()], stars.as_str()]);
         rest = &value[end..];
     }

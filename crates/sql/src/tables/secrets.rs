@@ -23,7 +23,7 @@ pub(super) fn wrapped(table: &SqlTable<'_>) -> Options {
 /// Adds to the problems and the warnings of a table, and takes the secrets out of them.
 pub(super) fn check(table: &SqlTable<'_>, problems: &mut Vec<SqlProblem>, warnings: &mut Vec<SqlProblem>) {
     for (key, (value, _)) in table.options {
-        // A kept text has stars also in options that are not wrapped, such as the id of a key.
+        // A kept text has stars also in options that are not wrapped.
         if carried(key, value).contains(&carried("password", STARS)) {
             problems.push(table.wrong(key, format!("the stars hide a secret: write it again, or {CURE}")));
         } else if value.contains(CARRIED) {

@@ -63,6 +63,22 @@ fn every_secret_option_becomes_a_reference_and_is_never_shown() {
 }
 
 #[test]
+fn wrongly_quoted_secret_is_not_echoed() {
+    for rest in ["=planted", "=\"planted\"", "=`planted`", " planted", "='a'planted'b'"] {
+        let script = format!("CREATE TABLE t (n INT) WITH ('password'{rest})");
+        assert!(said(&mut Session::new(), &script).contains("expected"));
+    }
+}
+
+#[test]
+fn id_of_a_key_for_kafka_is_shown() {
+    let options = format!("'connector' = {KAFKA}, 'properties.sasl.aws.access.key.id' = 'AKID'");
+    let script = format!("CREATE TABLE t (n INT) WITH ({options}); SHOW CREATE TABLE t");
+    assert_eq!(without_secrets(&script, &mut [].into()), script);
+    assert!(said(&mut Session::new(), &script).contains("AKID"));
+}
+
+#[test]
 fn what_was_shown_of_a_secret_cannot_be_submitted() {
     for (key, value, reason) in [
         ("password", "******", "the stars hide"),
