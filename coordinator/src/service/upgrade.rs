@@ -21,8 +21,10 @@ const PEERS_PAUSE: Duration = Duration::from_secs(10);
 /// The settings that 0.1 lacks, by the kind of an operator, a lookup table or a function. `name=value` is a
 /// new value of an old setting, and `*` a new kind. A test checks those of connectors.
 const NEW_SETTINGS: &[(&str, &[&str])] = &[
+    ("avro", &["time-mapping.as-number"]),
     ("call", &["has_unknown_rows", "keep_results", "same_results_as", "state_ttl"]),
     ("change_time", &["state_ttl"]),
+    ("debezium-avro", NEW_OF_REGISTRY),
     (
         "delta_sink",
         &["ignore_refused_updates", "ignore_rollbacks", "map_columns", "time_zone", "zoneless_columns"],
@@ -65,6 +67,7 @@ const NEW_SETTINGS: &[(&str, &[&str])] = &[
     ),
     ("kafka_sink", &["ignore_refused_updates"]),
     ("lookup", &["has_unknown_rows", "keep_results", "state_ttl"]),
+    ("mysql-cdc", &["*"]),
     ("mysql_cdc_source", &["*"]),
     (
         "postgres_cdc_source",
@@ -81,9 +84,14 @@ const NEW_SETTINGS: &[(&str, &[&str])] = &[
     ),
     ("print", &["nested", "standard_error"]),
     ("process", &["state_ttl"]),
+    ("protobuf", NEW_OF_REGISTRY),
     ("python", &["installed_sha256", "job_parameters", "time_zone"]),
     ("savepoint", &["key", "operator", "path", "s3.*", "schema", "state_names", "table"]),
 ];
+
+/// The options of the schema registry that it lacks.
+const NEW_OF_REGISTRY: &[&str] =
+    &["properties*", "schema-registry.subject", "ssl.keystore.*", "ssl.truststore.*"];
 
 /// How the configuration keys begin that it lacks.
 const NEW_KEYS: &[&str] = &[
