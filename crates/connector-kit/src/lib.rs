@@ -1,7 +1,8 @@
 //! What formats and connectors share: references to secrets, the guards of addresses and key files, pacing,
-//! patterns of names, and split updates. It must not know a format or a connector.
+//! patterns of names, the intake of rows, and split updates. It must not know a format or a connector.
 
 pub mod guard;
+pub mod intake;
 pub mod nothing;
 pub mod pace;
 pub mod pattern;

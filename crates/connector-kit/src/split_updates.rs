@@ -25,7 +25,7 @@ const KEYS_KEPT: usize = 32_768;
 /// The keys whose last change is a `-U` that the sink has passed on as a deletion.
 ///
 /// An update that changes its key, or whose new row a filter drops, has no second half. So a key is forgotten
-/// at the second checkpoint after it, after many others, and at a restart.
+/// at the second checkpoint after it, after many others, and at a restart unless the sink saves it.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct SplitUpdates {
@@ -87,6 +87,16 @@ impl SplitUpdates {
     /// To be called at each checkpoint.
     pub fn age(&mut self) {
         self.older = std::mem::take(&mut self.newer);
+    }
+
+    /// What a checkpoint may save after [`Self::age`]. A build that hashes otherwise only forgets the keys.
+    pub fn saved(&self) -> &BTreeSet<u64> {
+        &self.older
+    }
+
+    /// Takes what a subtask has saved.
+    pub fn restore(&mut self, saved: &[u64]) {
+        self.older.extend(saved);
     }
 
     fn forget(&mut self, key: &[u8]) -> bool {

@@ -79,6 +79,7 @@ async fn index_comes_or_goes() -> Migration {
 async fn not_a_number() -> RefusedUpdate {
     with_each_delivery(async |site| {
         let site = site.with("flush_items", 1);
+        site.check(updating("k INT, x DOUBLE")).refused_update("+I 1 2", "-D 1 2 | +I 1 NaN").await;
         site.check(updating("k INT, x DOUBLE")).refused_update("+I 1 2", "-U 1 2 | +U 1 NaN").await
     })
     .await

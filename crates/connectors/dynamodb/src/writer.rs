@@ -4,13 +4,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use arrow_array::cast::AsArray;
+use arrow_array::types::UInt64Type;
+use arrow_array::{ArrayRef, RecordBatch, UInt64Array};
 use async_trait::async_trait;
 use futures::{TryStreamExt, stream};
+use weir_connector_kit::intake::{self, Collector, Intake};
 use weir_connector_kit::split_updates::SplitUpdates;
 use weir_core::{Batch, ChangeKind, Value};
 use weir_operator_api::{
-    BadRecord, BufferShare, CommitControl, JsonRows, OutputPiece, PreparedItem, PreparedOutput, Result,
-    SinkContext, SinkCut, SinkWriter, target,
+    BadRecord, BufferShare, CommitControl, OutputPiece, PreparedItem, PreparedOutput, Result, SinkContext,
+    SinkCut, SinkWriter, StateScope, StateTable, target,
 };
 
 use crate::buffer::{Buffer, Change, changes};
@@ -18,6 +22,8 @@ use crate::item::Items;
 use crate::table::{Link, Table, UNREACHABLE, parse};
 
 const BAD_RECORD: &str = "bad-record-dynamodb";
+/// The state that names the keys whose updates a checkpoint may have split.
+const SPLIT_TABLE: &str = "split-updates";
 /// How much is collected before it is handed on. With one more item, it is less than a request may have.
 const BUFFER_BYTES: usize = 8 << 20;
 
@@ -46,54 +52,10 @@ impl Writer {
             buffer: Buffer::default(),
             memory: context.memory.buffer(),
             since: Duration::ZERO,
-            split: SplitUpdates::new(&context),
+            split: restored_split(&context),
             written_ahead: Vec::new(),
             context,
         })
-    }
-
-    async fn look_again(&mut self) -> Result<()> {
-        let known = self.has_written.then(|| self.table.id());
-        self.table = look(&self.link, &self.context, known.as_deref()).await?;
-        Ok(())
-    }
-
-    /// Takes rows from `start` on, until the buffer is full. Without a list for bad records it also stops
-    /// before a refused row. Returns the first row that it has not taken, and whether that is refused.
-    fn collect(
-        &mut self,
-        batch: &Batch,
-        start: usize,
-        mut bad: Option<&mut Vec<BadRecord>>,
-    ) -> Result<(usize, bool)> {
-        let (items, kinds) = (Items::new(&batch.records, &self.table, &self.link.settings)?, batch.changes());
-        let (mut key, mut item) = (String::new(), String::new());
-        for row in start..batch.num_rows() {
-            let kind =
-                kinds.and_then(|kinds| ChangeKind::from_i8(kinds.value(row))).unwrap_or(ChangeKind::Insert);
-            let printed = items.key(row, &mut key);
-            match printed.and_then(|()| if kind.is_addition() { items.item(row, &mut item) } else { Ok(()) })
-            {
-                Ok(()) => {
-                    self.buffer.change(&key, &item, kind);
-                    self.split.accepted(key.as_bytes());
-                }
-                Err(reason) => {
-                    let Some(bad) = &mut bad else { return Ok((row, true)) };
-                    if kind == ChangeKind::UpdateAfter && !self.buffer.cancel_retraction(&key) {
-                        self.split.refused(key.as_bytes(), &reason)?;
-                    }
-                    let (one, mut json) = (batch.records.slice(row, 1), Vec::new());
-                    JsonRows::new(one.schema_ref()).write(&one, &mut json)?;
-                    let shown = Some(json.trim_ascii_end());
-                    bad.push(BadRecord::of_row((BAD_RECORD, reason), shown, batch.source_record(row)));
-                }
-            }
-            if self.is_full() {
-                return Ok((row + 1, false));
-            }
-        }
-        Ok((batch.num_rows(), false))
     }
 
     fn is_full(&self) -> bool {
@@ -135,6 +97,16 @@ impl Writer {
     }
 }
 
+fn restored_split(context: &SinkContext) -> SplitUpdates {
+    let mut split = SplitUpdates::new(context);
+    let tables = context.restored.iter().flat_map(|state| &state.tables);
+    let batches = tables.filter(|table| table.name == SPLIT_TABLE).flat_map(|table| &table.batches);
+    for hashes in batches.filter_map(|rows| rows.column_by_name("hash")?.as_primitive_opt::<UInt64Type>()) {
+        split.restore(hashes.values());
+    }
+    split
+}
+
 async fn look(link: &Link, context: &SinkContext, known_id: Option<&str>) -> Result<Table> {
     let table = link.describe(&CommitControl::default()).await?;
     table.check_id(&link.settings, known_id)?;
@@ -173,22 +145,46 @@ async fn write_batch(
 }
 
 #[async_trait]
+impl Collector for Writer {
+    const BAD_RECORD: &'static str = BAD_RECORD;
+
+    fn collect(&mut self, intake: &mut Intake<'_>) -> Result<()> {
+        let items = Items::new(&intake.batch.records, &self.table, &self.link.settings)?;
+        let (mut key, mut item) = (String::new(), String::new());
+        while let Some((row, kind)) = intake.current() {
+            let taken = items
+                .key(row, &mut key)
+                .and_then(|()| if kind.is_addition() { items.item(row, &mut item) } else { Ok(()) })
+                .map(|()| self.buffer.change(&key, &item, kind));
+            intake.settle(taken, key.as_bytes(), &mut self.split, || self.buffer.cancel_retraction(&key))?;
+            // A delete may be the first half of an update too.
+            if kind != ChangeKind::Delete && self.is_full() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn look_again(&mut self) -> Result<()> {
+        let known = self.has_written.then(|| self.table.id());
+        self.table = look(&self.link, &self.context, known.as_deref()).await?;
+        Ok(())
+    }
+
+    async fn hand_on_if_due(&mut self) -> Result<()> {
+        if self.is_full() || self.is_due() { self.hand_on(true).await } else { Ok(()) }
+    }
+}
+
+#[async_trait]
 impl SinkWriter for Writer {
     async fn write(&mut self, batch: Batch) -> Result<Vec<BadRecord>> {
         if self.buffer.key_count() == 0 {
             self.since = self.context.clock.monotonic();
         }
         // An index that refuses a row may have been removed.
-        let (mut bad, mut next, mut is_sure) = (Vec::new(), 0, !self.table.has_indexes());
-        while next < batch.num_rows() {
-            let (end, is_refused) = self.collect(&batch, next, is_sure.then_some(&mut bad))?;
-            (next, is_sure) = (end, is_sure || is_refused);
-            if is_refused {
-                self.look_again().await?;
-            } else if self.is_full() || self.is_due() {
-                self.hand_on(true).await?;
-            }
-        }
+        let is_sure = !self.table.has_indexes();
+        let bad = intake::take(self, &batch, is_sure).await?;
         self.memory.set(self.buffer.size_bytes);
         Ok(bad)
     }
@@ -208,6 +204,12 @@ impl SinkWriter for Writer {
             (self.link.settings.place(), self.table.id(), PreparedOutput::default());
         if self.has_written {
             prepared.tables.push(target::save(&place, &id)?);
+        }
+        if !self.split.saved().is_empty() {
+            let hashes: ArrayRef =
+                Arc::new(UInt64Array::from_iter_values(self.split.saved().iter().copied()));
+            let rows = RecordBatch::try_from_iter([("hash", hashes)])?;
+            prepared.tables.push(StateTable::new(SPLIT_TABLE, 1, StateScope::Shared, vec![rows]));
         }
         if !self.written_ahead.is_empty() {
             let description = Value::from([("table", Value::Text(place)), ("id", Value::Text(id))]);

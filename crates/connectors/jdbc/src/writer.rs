@@ -7,11 +7,12 @@ use std::time::Duration;
 use arrow_schema::Fields;
 use async_trait::async_trait;
 use bytes::Bytes;
+use weir_connector_kit::intake::{self, Collector, Intake};
 use weir_connector_kit::split_updates::SplitUpdates;
 use weir_core::{Batch, ChangeKind};
 use weir_operator_api::{
-    BadRecord, BufferShare, CommitControl, JsonRows, OutputPiece, PreparedItem, PreparedOutput, Result,
-    SinkContext, SinkCut, SinkWriter,
+    BadRecord, BufferShare, CommitControl, OutputPiece, PreparedItem, PreparedOutput, Result, SinkContext,
+    SinkCut, SinkWriter,
 };
 
 use crate::apply::{Applier, Patience, Try};
@@ -90,15 +91,6 @@ impl Writer {
         })
     }
 
-    /// Reads again what the table can hold: a migration may have made room for a value.
-    async fn look_again(&mut self) -> Result<()> {
-        let mut retries = Retries::new(self.settings.retries + u32::from(self.idle.is_some()));
-        while let Err(error) = self.look().await {
-            retries.after(error, self.context.clock.as_ref()).await?;
-        }
-        Ok(())
-    }
-
     async fn look(&mut self) -> Result<()> {
         let mut link = match self.idle.take() {
             Some(link) => link,
@@ -108,59 +100,6 @@ impl Writer {
         self.settings.history().check(&target.table, Some(self.target.table.id.as_str()))?;
         (self.target, self.idle) = (target, Some(link));
         Ok(())
-    }
-
-    /// Collects rows from `start` on, until the buffer is full. Without a list for bad records it also stops
-    /// before a refused row. Returns the first row that it has not taken, and whether that is refused.
-    fn collect(
-        &mut self,
-        batch: &Batch,
-        start: usize,
-        mut bad: Option<&mut Vec<BadRecord>>,
-    ) -> Result<(usize, bool)> {
-        let styled = self.fields.iter().zip(&self.target.columns).enumerate().filter_map(
-            |(index, (field, column))| {
-                let digits = if self.target.key.contains(&index) { Digits::Key } else { Digits::Value };
-                let style = Style { digits, shift: self.settings.address.times.of(field.name()) };
-                Some((column, batch.records.column_by_name(field.name())?.as_ref(), style))
-            },
-        );
-        let columns: Vec<_> = styled.collect();
-        let keys = Encoder::new(self.target.key.iter().map(|index| columns[*index]));
-        let (rows, changes) = (Encoder::new(columns), batch.changes());
-        let (mut key, mut line) = (Vec::new(), Vec::new());
-        if self.buffer.row_count == 0 {
-            self.since = self.context.clock.monotonic();
-        }
-        for row in start..batch.num_rows() {
-            let kind = changes.and_then(|changes| ChangeKind::from_i8(changes.value(row)));
-            let printed = if self.target.key.is_empty() {
-                self.buffer.insert(|out| rows.line(row, out))
-            } else {
-                key.clear();
-                line.clear();
-                let is_addition = kind.is_none_or(ChangeKind::is_addition);
-                keys.line(row, &mut key)
-                    .and_then(|()| if is_addition { rows.line(row, &mut line) } else { Ok(()) })
-                    .map(|()| self.buffer.change(&key, &line, kind))
-            };
-            if let Err(reason) = printed {
-                let Some(bad) = &mut bad else { return Ok((row, true)) };
-                let keeps_old_row = self.buffer.cancel_retraction(&key);
-                if kind == Some(ChangeKind::UpdateAfter) && !keeps_old_row {
-                    self.split.refused(&key, &reason)?;
-                }
-                bad.push(refusal(batch, row, reason)?);
-            } else {
-                self.split.accepted(&key);
-            }
-            self.is_within_update = kind == Some(ChangeKind::UpdateBefore);
-            // A delete may be the first half of an update too.
-            if kind != Some(ChangeKind::Delete) && self.ends_here() {
-                return Ok((row + 1, false));
-            }
-        }
-        Ok((batch.num_rows(), false))
     }
 
     fn is_full(&self) -> bool {
@@ -271,26 +210,63 @@ fn order(settings: &SinkSettings, target: &Target) -> Order {
     }
 }
 
-fn refusal(batch: &Batch, row: usize, reason: String) -> Result<BadRecord> {
-    let mut json = Vec::new();
-    JsonRows::new(batch.records.schema_ref()).write(&batch.records.slice(row, 1), &mut json)?;
-    Ok(BadRecord::of_row((BAD_RECORD, reason), Some(json.trim_ascii_end()), batch.source_record(row)))
+#[async_trait]
+impl Collector for Writer {
+    const BAD_RECORD: &'static str = BAD_RECORD;
+
+    fn collect(&mut self, intake: &mut Intake<'_>) -> Result<()> {
+        let batch = intake.batch;
+        let styled = self.fields.iter().zip(&self.target.columns).enumerate().filter_map(
+            |(index, (field, column))| {
+                let digits = if self.target.key.contains(&index) { Digits::Key } else { Digits::Value };
+                let style = Style { digits, shift: self.settings.address.times.of(field.name()) };
+                Some((column, batch.records.column_by_name(field.name())?.as_ref(), style))
+            },
+        );
+        let columns: Vec<_> = styled.collect();
+        let keys = Encoder::new(self.target.key.iter().map(|index| columns[*index]));
+        let rows = Encoder::new(columns);
+        let (mut key, mut line) = (Vec::new(), Vec::new());
+        if self.buffer.row_count == 0 {
+            self.since = self.context.clock.monotonic();
+        }
+        while let Some((row, kind)) = intake.current() {
+            let printed = if self.target.key.is_empty() {
+                self.buffer.insert(|out| rows.line(row, out))
+            } else {
+                key.clear();
+                line.clear();
+                keys.line(row, &mut key)
+                    .and_then(|()| if kind.is_addition() { rows.line(row, &mut line) } else { Ok(()) })
+                    .map(|()| self.buffer.change(&key, &line, Some(kind)))
+            };
+            intake.settle(printed, &key, &mut self.split, || self.buffer.cancel_retraction(&key))?;
+            self.is_within_update = kind == ChangeKind::UpdateBefore;
+            // A delete may be the first half of an update too.
+            if kind != ChangeKind::Delete && self.ends_here() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn look_again(&mut self) -> Result<()> {
+        let mut retries = Retries::new(self.settings.retries + u32::from(self.idle.is_some()));
+        while let Err(error) = self.look().await {
+            retries.after(error, self.context.clock.as_ref()).await?;
+        }
+        Ok(())
+    }
+
+    async fn hand_on_if_due(&mut self) -> Result<()> {
+        if self.ends_here() || self.ends_with_batch() { self.hand_on().await } else { Ok(()) }
+    }
 }
 
 #[async_trait]
 impl SinkWriter for Writer {
     async fn write(&mut self, batch: Batch) -> Result<Vec<BadRecord>> {
-        let (mut next, mut bad, mut has_looked) = (0, Vec::new(), false);
-        while next < batch.num_rows() {
-            let is_refused;
-            (next, is_refused) = self.collect(&batch, next, has_looked.then_some(&mut bad))?;
-            if is_refused {
-                self.look_again().await?;
-                has_looked = true;
-            } else if self.ends_here() || self.ends_with_batch() {
-                self.hand_on().await?;
-            }
-        }
+        let bad = intake::take(self, &batch, false).await?;
         self.memory.set(self.buffer.reserved_bytes());
         Ok(bad)
     }
