@@ -180,6 +180,7 @@ impl Catalog for ConnectorCatalog {
             takes: properties.takes,
             takes_store_keys: properties.takes_store_keys,
             partition_by: properties.partition_by,
+            refuses_deletions: self.registry.sink(kind)?.refuses_deletions(settings),
         })
     }
 }

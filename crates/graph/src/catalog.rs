@@ -36,6 +36,8 @@ pub struct SinkDescription {
     pub takes_store_keys: bool,
     /// Columns whose equal values must reach the same subtask, if it matters.
     pub partition_by: Option<Vec<String>>,
+    /// Why no value of these columns may be deleted in a job with checkpoints, and what to set.
+    pub refuses_deletions: Option<String>,
 }
 
 /// Whether an operator kind begins or ends a graph.

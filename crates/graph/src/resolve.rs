@@ -244,8 +244,8 @@ impl Resolver<'_> {
         problems: &mut Vec<Problem>,
     ) -> Option<(ResolvedOperator, Vec<OperatorKind>)> {
         let settings = Settings::new(&submitted.uid, &submitted.settings);
-        let context =
-            kinds::Context { catalog: self.catalog, settings: &settings, inputs: &inputs, upstream };
+        let Resolver { catalog, options, .. } = *self;
+        let context = kinds::Context { catalog, options, settings: &settings, inputs: &inputs, upstream };
         check_stream(kind, &context, upstream);
         let projection = self.projections.get(&position);
         let typed = kinds::resolve(kind, &submitted.kind, &context);

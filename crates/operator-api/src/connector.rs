@@ -254,6 +254,12 @@ pub trait SinkFactory: Send + Sync {
     /// Adds the defaults that differ in a job without checkpoints. The settings are not checked yet. Pure.
     fn add_defaults_without_checkpoints(&self, _settings: &mut BTreeMap<String, Value>) {}
 
+    /// Refuses a job with checkpoints whose input may delete a key of [`SinkProperties::partition_by`]: says
+    /// why, and what to set. Pure.
+    fn refuses_deletions(&self, _settings: &Settings<'_>) -> Option<String> {
+        None
+    }
+
     /// Checks the settings against the input and describes the sink; `None` after recording problems. Pure.
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties>;
 

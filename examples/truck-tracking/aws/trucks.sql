@@ -14,15 +14,14 @@ CREATE TABLE reports (
   'format' = 'json', 'json.timestamp-format.standard' = 'ISO-8601',
   'aws.region' = '${region}', 'aws.endpoint' = '${kinesis}');
 
--- No item is ever deleted, so these two tables need no tombstones.
 CREATE TABLE trucks (
   truck_id STRING, lat DOUBLE, lon DOUBLE, speed_kmh DOUBLE, status STRING, event_time TIMESTAMP_LTZ(3),
   PRIMARY KEY (truck_id) NOT ENFORCED
-) WITH ('connector' = 'dynamodb', 'table-name' = 'trucks', 'sink.tombstones' = 'false',
+) WITH ('connector' = 'dynamodb', 'table-name' = 'trucks',
   'aws.region' = '${region}', 'aws.endpoint' = '${dynamodb}');
 
 CREATE TABLE regions (region STRING, reports BIGINT) PARTITIONED BY (region)
-WITH ('connector' = 'dynamodb', 'table-name' = 'regions', 'sink.tombstones' = 'false',
+WITH ('connector' = 'dynamodb', 'table-name' = 'regions',
   'aws.region' = '${region}', 'aws.endpoint' = '${dynamodb}');
 
 -- An event can be sent twice. Its dedup_key makes one incident of both.

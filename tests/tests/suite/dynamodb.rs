@@ -18,10 +18,16 @@ fn table_of_flink_gets_its_key_from_dynamodb_and_keeps_its_spellings() {
          FROM (VALUES (1), (2), (1), (2), (2)) AS v (k) GROUP BY k HAVING COUNT(*) < 3;",
         sql_options(&server.endpoint())
     );
-    std::fs::write(directory.path().join("job.sql"), script).expect("write the script");
-    let mut weir = Command::new(weir_tests::weir());
-    weir.args(["sql", "-f", "job.sql"]).current_dir(directory.path());
-    succeed(weir);
+    let weir = |script: &str| {
+        std::fs::write(directory.path().join("job.sql"), script).expect("write the script");
+        let mut weir = Command::new(weir_tests::weir());
+        weir.args(["sql", "-f", "job.sql"]).current_dir(directory.path());
+        weir
+    };
+    // HAVING deletes items.
+    let refused = weir(&script).output().expect("starts");
+    assert!(!refused.status.success() && format!("{refused:?}").contains("sink.tombstones"), "{refused:?}");
+    succeed(weir(&script.replace("WITH (", "WITH ('sink.tombstones' = 'false', ")));
     let found =
         Vec::from_iter(server.items("items").iter().map(|item| json!([item["n"], item["m"], item["t"]])));
     let expected =

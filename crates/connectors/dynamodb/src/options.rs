@@ -26,7 +26,8 @@ const WRITING: &[Setting] = &[
     setting(
         "tombstones",
         Boolean,
-        "Exactly once: marks items with `_weir_deleted` instead of deleting them.",
+        "Exactly once: marks items with `_weir_deleted` instead of deleting them. A query that may delete \
+         must set it.",
     )
     .sql("sink.tombstones")
     .or("false"),

@@ -27,9 +27,9 @@ use crate::writer::Writer;
 /// How long a submission waits for DynamoDB.
 const SUBMISSION_PATIENCE: Duration = Duration::from_secs(2);
 
-const LATE_INSERT: &str = "if this query deletes items, the late insert of a frozen worker can bring one \
-                           back: set 'sink.tombstones' (in YAML 'tombstones') to 'true' to rule that out, \
-                           or to 'false' to accept it";
+const LATE_INSERT: &str = "the late insert of a frozen worker could bring its item back: set \
+                           'sink.tombstones' (in YAML 'tombstones') to 'true', so that deleted items stay \
+                           with the mark '_weir_deleted', or to 'false' to accept the risk";
 
 /// The settings of `dynamodb_sink`.
 pub struct SinkSettings {
@@ -132,6 +132,11 @@ impl SinkFactory for DynamoDbSink {
         settings.entry("delivery".to_owned()).or_insert_with(|| "at_least_once".into());
     }
 
+    fn refuses_deletions(&self, settings: &Settings<'_>) -> Option<String> {
+        let writes_ahead = settings.text("delivery").is_none_or(|delivery| delivery == "exactly_once");
+        (writes_ahead && !settings.has("tombstones")).then(|| LATE_INSERT.to_owned())
+    }
+
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         let read = SinkSettings::read(settings)?;
         read.check_columns(settings, input);
@@ -174,10 +179,8 @@ impl SinkFactory for DynamoDbSink {
             found => found?,
         };
         table.check(&link.settings, input)?;
-        let may_delete = Changes::of(input).keys().is_some();
-        link.check_rights(may_delete).await?;
-        let is_undecided = may_delete && link.settings.writes_ahead && !settings.contains_key("tombstones");
-        Ok(Vec::from_iter(is_undecided.then(|| LATE_INSERT.to_owned())))
+        link.check_rights(Changes::of(input).keys().is_some()).await?;
+        Ok(Vec::new())
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {

@@ -13,7 +13,7 @@ use weir_connector_spec::texts;
 use weir_core::{Batch, ChangeKind, Settings, Value};
 use weir_operator_api::{SinkContext, SinkFactory};
 use weir_testkit::aws_emulator::{self, Request, mock, refusal};
-use weir_testkit::rules::{SinkCheck, updating};
+use weir_testkit::rules::{Outcome, SinkCheck, updating};
 use weir_testkit::sink_contract::{SinkHarness, SinkStep, context, key_of, script};
 use weir_testkit::{AwsEmulator, read_rows, schema};
 
@@ -176,14 +176,30 @@ async fn late_update_brings_no_deleted_item_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn updating_job_is_warned_until_it_decides_on_tombstones() {
+async fn deletions_are_refused_until_the_user_has_chosen() {
     let site = Site::new(&[("k", "N")], DELIVERIES[0]).await;
-    let warnings = async |site: &Site, input: SchemaRef| {
-        DynamoDbSink.preflight_with_input(&site.settings, &input).await.unwrap().len()
+    let refuses = |name: &str, value: Value| {
+        let mut settings = site.settings.clone();
+        settings.insert(name.to_owned(), value);
+        DynamoDbSink.refuses_deletions(&Settings::new("out", &settings)).is_some()
     };
-    assert_eq!(warnings(&site, schema("k INT")).await, 0);
-    assert_eq!(warnings(&site, updating("k INT")).await, 1);
-    assert_eq!(warnings(&site.with("tombstones", false), updating("k INT")).await, 0);
+    assert_eq!(DELIVERIES.map(|delivery| refuses("delivery", delivery.into())), [true, false]);
+    assert_eq!([true, false].map(|choice| refuses("tombstones", choice.into())), [false; 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn update_that_a_checkpoint_and_a_restart_split_arrives_or_stops_the_job() {
+    for delivery in DELIVERIES {
+        let site = Site::new(&[("k", "N")], delivery).await;
+        let check = || site.check(updating("k INT, x DOUBLE"));
+        let (before, stop) = ("+I 1 2 | -U 1 2", Outcome::Stops("ignore-refused-updates"));
+        check().history(before, async || (), "+U 1 3", Outcome::GoesOn(&["1 3"])).await;
+        if delivery == DELIVERIES[0] {
+            repeat_backwards(&site);
+            assert_eq!(site.rows(), ["1 3"]);
+        }
+        check().history(before, async || (), "+U 1 NaN", stop).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

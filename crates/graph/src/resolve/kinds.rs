@@ -12,7 +12,7 @@ use weir_core::key_hash::is_key_type;
 use weir_core::{Changes, Settings, TypedAggregate};
 
 use self::aggregate::Span;
-use super::{ResolvedInput, ResolvedOperator, deletions, no_column};
+use super::{JobOptions, ResolvedInput, ResolvedOperator, deletions, no_column};
 use crate::catalog::Catalog;
 use crate::descriptor::{FlatMap, OperatorKind, Project, WatermarkStrategy, WindowAggregate, WindowTopN};
 use crate::window_schema::{self, WINDOW_END, WINDOW_START, WINDOW_TIME};
@@ -34,6 +34,7 @@ mod updating;
 /// The context in which one operator is resolved. Problems are recorded in `settings`.
 pub(super) struct Context<'a> {
     pub(super) catalog: &'a dyn Catalog,
+    pub(super) options: &'a JobOptions,
     pub(super) settings: &'a Settings<'a>,
     pub(super) inputs: &'a [ResolvedInput],
     /// The operators that are resolved already.
@@ -226,6 +227,13 @@ impl Context<'_> {
         match changes::inserted_before_sink(&sink.takes, &self.changes(), may_delete) {
             Ok(inserted) => typed.inserted_before = inserted,
             Err(reason) => self.settings.problem("inputs", reason),
+        }
+        // Without checkpoints, sinks get other defaults at submission, which a client's plan lacks.
+        if let Some(reason) = sink.refuses_deletions.filter(|_| self.options.checkpoints.interval.is_some())
+            && let Some(operator) = deletions::deleter(self, sink.partition_by.clone().unwrap_or_default())
+        {
+            let reason = format!("changes from '{}' may delete a key here, and {reason}", operator.uid);
+            self.settings.problem("inputs", reason);
         }
         typed.parallelism_max = sink.parallelism_max;
         typed.partition_by = sink.partition_by;

@@ -72,6 +72,7 @@ impl Catalog for FakeCatalog {
             parallelism_max,
             partition_by: settings.has("key").then(|| settings.required_texts("key")),
             takes_store_keys: settings.has("stored") && settings.text("s3.region").is_some(),
+            refuses_deletions: settings.text("cure"),
             takes: match settings.texts("keep") {
                 Some(key) => SinkInput::LastRows(key),
                 None if settings.has("place") => SinkInput::NewestRows {

@@ -33,6 +33,49 @@ fn all_rows_of_a_shared_key_are_kept_if_upserts_can_delete() {
 }
 
 #[test]
+fn sink_may_refuse_an_input_that_deletes_its_keys() {
+    let last = || operator("last", "last_by_key", &["wm"], &[("key", "a".into())]);
+    let count = |input, key: &str| {
+        let settings = [("key", key.into()), ("aggregates", "count(*) AS n".into())];
+        operator("count", "group_aggregate", &[input], &settings)
+    };
+    let top =
+        |n| operator("top", "top_n", &["wm"], &[("partition", "a".into()), ("limit", Value::Integer(n))]);
+    let filter = |input, sql: &str| operator("few", "filter", &[input], &[("predicate", sql.into())]);
+    let late = |spec: &[(&str, &str)]| {
+        let (mut late, spec) = (window("win", "wm", "a"), spec.iter().map(|of| (of.0.into(), of.1.into())));
+        late.settings.insert("window".into(), Value::Map(spec.collect()));
+        late.settings.insert("allowed_lateness".into(), "60 s".into());
+        late
+    };
+    for (steps, key, deletes) in [
+        (vec![filter("wm", "b = 1")], "a", false),
+        (vec![last()], "a", false),
+        (vec![last()], "b", true),
+        (vec![last(), filter("last", "a = 1")], "a", false),
+        (vec![last(), filter("last", "b = 1")], "a", true),
+        (vec![last(), project("last", &["f(a) AS x", "f(b) AS y"])], "x", false),
+        (vec![last(), project("last", &["f(a) AS x", "f(b) AS y"])], "y", true),
+        (vec![count("wm", "b")], "b", false),
+        (vec![last(), count("last", "a")], "a", false),
+        (vec![last(), count("last", "b")], "b", true),
+        (vec![top(1)], "a", false),
+        (vec![top(3)], "a", true),
+        (vec![late(TUMBLE)], "window_start", false),
+        (vec![late(SESSION)], "window_start", true),
+    ] {
+        let settings = [("any", true.into()), ("key", key.into()), ("cure", "choose".into())];
+        let sink = operator("out", "out", &[&steps[steps.len() - 1].uid], &settings);
+        let mut job = job(2, [source(), watermark()].into_iter().chain(steps).chain([sink]).collect());
+        job.config.insert("execution.checkpointing.interval".into(), "0 s".into());
+        plan(&job, &FakeCatalog).expect("it has no checkpoints");
+        job.config.insert("execution.checkpointing.interval".into(), "1 s".into());
+        let refusal = plan(&job, &FakeCatalog).err().map(|all| all[0].reason.ends_with(", and choose"));
+        assert_eq!(refusal, deletes.then_some(true), "{job:?}");
+    }
+}
+
+#[test]
 fn computed_key_takes_deletions_only_if_it_identifies_a_window() {
     let keeps_all = |spec, bound: &str, value, key: &[&str]| {
         keeps_all_rows(spec, Some(project("win", &["a", &format!("{bound} AS x"), value])), key)

@@ -8,7 +8,7 @@
      user: postgres, password: "${env:PG_PASSWORD}"}
 
   # The emulator takes any keys.
-  - {uid: items, kind: dynamodb_sink, input: large, table: "${run}-once", region: local,
+  - {uid: items, kind: dynamodb_sink, input: large, table: "${run}-once", region: local, tombstones: false,
      endpoint: "${dynamodb}", access_key_id: test, secret_key: "${env:PG_PASSWORD}"}
   - {uid: batches, kind: dynamodb_sink, input: large, table: "${run}-again", region: local, key: [j],
      endpoint: "${dynamodb}", access_key_id: test, secret_key: "${env:PG_PASSWORD}", delivery: at_least_once}
