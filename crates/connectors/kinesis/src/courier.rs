@@ -19,7 +19,8 @@ use weir_operator_api::{
     BackgroundDelivery, BadRecord, BufferShare, Gauges, OperatorError, Result, SinkContext,
 };
 
-use crate::stream::{SLOW, Stream, fault};
+use crate::aggregate::hash;
+use crate::stream::{PATIENCE, SLOW, Stream, Summary, fault};
 
 /// With so much undelivered, the writer takes no more.
 const BUFFER_BYTES: usize = 16 << 20;
@@ -36,6 +37,15 @@ pub struct Policy {
     pub request_bytes: usize,
     pub requests: usize,
     pub buffered_records: usize,
+}
+
+/// The summary of a stream that suits the policy.
+pub async fn look(stream: &Stream, policy: Policy) -> Result<Summary> {
+    let failed = |error| stream.address.failed(&error);
+    let summary = stream.summary(PATIENCE).await.map_err(failed)?;
+    let harm = "it suits only a sink with 'ordered: false' (SQL: 'sink.ordered')";
+    summary.check_keys(policy.is_ordered.then_some(harm)).map_err(failed)?;
+    Ok(summary)
 }
 
 pub struct Outgoing {
@@ -83,6 +93,7 @@ impl Courier {
             gauges: context.gauges.clone(),
             ready: VecDeque::new(),
             waiting: BTreeMap::new(),
+            placement: Placement::default(),
             requests: JoinSet::new(),
         };
         let (mut task, memory) = (JoinSet::new(), context.memory.buffer());
@@ -171,6 +182,7 @@ impl BackgroundDelivery for Courier {
 #[serde(rename_all = "PascalCase")]
 struct Receipt {
     sequence_number: Option<String>,
+    shard_id: Option<String>,
     error_code: Option<String>,
     error_message: Option<String>,
 }
@@ -182,6 +194,31 @@ struct Sent {
     receipts: Result<Vec<Receipt>, AwsError>,
 }
 
+/// For each shard, the least and the greatest hash of the keys that it has taken.
+#[derive(Default)]
+struct Placement(BTreeMap<String, (u128, u128)>);
+
+impl Placement {
+    /// Returns whether a key may have changed its shard: by a reshard, or since the stream ignores keys.
+    fn note(&mut self, sent: &Sent) -> bool {
+        for ((_, record), receipt) in sent.records.iter().zip(sent.receipts.iter().flatten()) {
+            let (Some(shard), key) = (&receipt.shard_id, hash(&record.key)) else { continue };
+            match self.0.get_mut(shard) {
+                Some(span) => *span = (span.0.min(key), span.1.max(key)),
+                None => _ = self.0.insert(shard.clone(), (key, key)),
+            }
+        }
+        let mut spans = Vec::from_iter(self.0.iter().map(|(shard, span)| (*span, shard)));
+        spans.sort_unstable();
+        let parents = Vec::from_iter(spans.windows(2).filter_map(|pair| {
+            let (((_, end), one), ((start, _), other)) = (pair[0], pair[1]);
+            (start <= end).then(|| one.min(other).clone())
+        }));
+        self.0.retain(|shard, _| !parents.contains(shard));
+        !parents.is_empty()
+    }
+}
+
 struct Dispatcher {
     stream: Arc<Stream>,
     policy: Policy,
@@ -190,6 +227,7 @@ struct Dispatcher {
     ready: VecDeque<Queued>,
     /// For each key with a record that is ready or sent: its later records.
     waiting: BTreeMap<String, VecDeque<Queued>>,
+    placement: Placement,
     requests: JoinSet<Sent>,
 }
 
@@ -212,7 +250,12 @@ impl Dispatcher {
                     records.into_iter().for_each(|record| self.add(batch, record));
                 }
                 Some(sent) = self.requests.join_next() => {
-                    self.settle(sent.map_err(|_| OperatorError::internal("a request panicked"))?)?;
+                    let sent = sent.map_err(|_| OperatorError::internal("a request panicked"))?;
+                    // Before the next records of these keys go, or a checkpoint covers them.
+                    if self.policy.is_ordered && self.placement.note(&sent) {
+                        look(&self.stream, self.policy).await?;
+                    }
+                    self.settle(sent)?;
                 }
                 else => return Ok(()),
             }

@@ -13,7 +13,7 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use weir_aws::{AwsError, ErrorKind};
 use weir_operator_api::{Gauges, OperatorError, Result};
 
-use crate::frontier::{Claim, Cursor, Frontier, Mark, Origin, Sequence, Shard, WHOLE, cover};
+use crate::frontier::{Claim, Cursor, Mark, Origin, Sequence, Shard, WHOLE, cover};
 use crate::source_settings::SourceSettings;
 use crate::stream::{HOUR_MS, LOST, PATIENCE, Stream, Summary, fault, millis, time_text};
 
@@ -24,8 +24,9 @@ const FIRST_LIMIT: usize = 100;
 const RETENTION_MIN_MS: i64 = 24 * HOUR_MS;
 /// More than clocks can differ while AWS accepts a signature.
 const SKEW_MS: i64 = HOUR_MS;
-/// How long a new job has to get ahead of the records that expire.
-const HEAD_START_MS: i64 = 600_000;
+/// How far a new job tries to get ahead of the expiry before it emits a record.
+const LEAD_MS: i64 = 60_000;
+pub const LEAD_PAGES_MAX: u32 = 10;
 /// A page can be empty though records follow. Before an expired record, all may be.
 const PEEK_PAGES_MAX: u32 = 10;
 /// An account gets twenty summaries in a second.
@@ -97,13 +98,9 @@ pub async fn peek(stream: &Stream, shard: &Shard, seek: Json) -> Result<Option<R
     Ok(None)
 }
 
-/// The oldest records of a full stream expire between two requests. Until this time that is only a warning,
-/// for a reader that starts with them. None that came after the submission can expire by then.
-pub fn head_start_end_ms(origin: &Origin, frontier: &Frontier, now_ms: i64) -> Option<i64> {
-    let end_ms = now_ms + HEAD_START_MS;
-    let mut pieces = frontier.0.values().flat_map(|claim| &claim.pieces);
-    let is_new = pieces.all(|(_, at)| at.last.is_none() && at.safe_ms >= end_ms - RETENTION_MIN_MS);
-    (is_new && origin.start_ms.is_none()).then_some(end_ms)
+/// About what they take in memory.
+fn bytes_of(records: &[Record]) -> usize {
+    records.iter().map(|record| record.data.len() + 100).sum()
 }
 
 fn at_record(kind: &str, mark: &Mark) -> Json {
@@ -132,7 +129,6 @@ pub struct Shared {
     pub stream: Stream,
     pub settings: SourceSettings,
     pub origin: Origin,
-    pub head_start_end_ms: Option<i64>,
     pub gauges: Gauges,
     /// A permit for each page that memory has room for.
     pub pages: Arc<Semaphore>,
@@ -142,7 +138,9 @@ pub struct Shared {
 
 enum Failure {
     Request(AwsError),
+    /// The whole stream.
     Lost(String),
+    Expired(String),
 }
 
 impl From<AwsError> for Failure {
@@ -182,6 +180,8 @@ pub struct Fetcher {
     pub shard: Shard,
     /// After all that was fetched.
     pub cursor: Cursor,
+    /// That of the job, unless [`Fetcher::begin`] has moved it.
+    start_ms: Option<i64>,
     iterator: Option<String>,
     limit: usize,
     /// The readers of a shard share its five requests in a second.
@@ -199,6 +199,7 @@ impl Fetcher {
             shared: Arc::clone(shared),
             shard: claim.shard.clone(),
             cursor: claim.least(),
+            start_ms: shared.origin.start_ms,
             iterator: None,
             limit: FIRST_LIMIT,
             interval: shared.settings.poll_interval * claim.reader_count(),
@@ -217,9 +218,13 @@ impl Fetcher {
         stream.clock.sleep(self.due.saturating_sub(stream.clock.monotonic())).await;
         let permit = Arc::clone(&shared.pages).acquire_owned().await.expect("nobody closes it");
         self.due = stream.clock.monotonic() + self.interval;
-        match self.attempt().await {
+        let begins = self.cursor.last.is_none() && !shared.settings.skips_lost;
+        let fetched = if begins { self.begin().await } else { self.attempt().await };
+        match fetched {
             Ok(fetched) => Ok((Fetcher { failures: 0, ..self }, Some((fetched, permit)))),
-            Err(Failure::Lost(why)) => Err(OperatorError::external(LOST, self.missed(&why)).permanent()),
+            Err(Failure::Lost(why) | Failure::Expired(why)) => {
+                Err(OperatorError::external(LOST, self.missed(&why)).permanent())
+            }
             Err(Failure::Request(error)) => {
                 self.failures += 1;
                 stream.endure(&error, self.failures).map(|()| (self, None))
@@ -239,6 +244,41 @@ impl Fetcher {
             self.shard.id(),
             self.shared.origin.stream
         )
+    }
+
+    /// Fetches the first records. The oldest of a full stream can expire between two requests, so it reads
+    /// ahead before any is emitted. Until then, a gap only moves the start.
+    async fn begin(&mut self) -> Result<Fetched, Failure> {
+        let shared = Arc::clone(&self.shared);
+        let (stream, summary) = (&shared.stream, shared.summary(Duration::ZERO).await?);
+        let mut all = self.attempt().await?;
+        for _ in 0..LEAD_PAGES_MAX {
+            let lead_ms = summary.horizon_ms(stream.now_ms()) + LEAD_MS;
+            // Never so in a child, or from a given time: none of their records may expire.
+            let is_at_risk = self.cursor.safe_ms < lead_ms && lead_ms <= all.from.safe_ms;
+            if !is_at_risk || !matches!(all.then, Then::More) || bytes_of(&all.records) >= PAGE_BYTES {
+                break;
+            }
+            stream.clock.sleep(self.due.saturating_sub(stream.clock.monotonic())).await;
+            self.due = stream.clock.monotonic() + self.interval;
+            match self.attempt().await {
+                Ok(next) => {
+                    let is_new = |record: &Record| next.from.is_before(&record.sequence, 0);
+                    all.records.extend(next.records.into_iter().filter(is_new));
+                    (all.behind_ms, all.then) = (next.behind_ms, next.then);
+                }
+                // One that lasts is reported by the next fetch.
+                Err(Failure::Request(_)) => {}
+                Err(lost @ Failure::Lost(_)) => return Err(lost),
+                Err(Failure::Expired(_)) => {
+                    (self.cursor, self.iterator) = (all.from.clone(), None);
+                    self.start_ms = Some(lead_ms);
+                    self.warn(&format!("the oldest are expiring, so it begins at {}", time_text(lead_ms)));
+                    return Ok(Fetched { records: Vec::new(), ..all });
+                }
+            }
+        }
+        Ok(all)
     }
 
     /// Moves only if all goes well.
@@ -271,8 +311,7 @@ impl Fetcher {
         let from = self.cursor.clone();
         if let Some(last) = records.last() {
             self.cursor = last.after(WHOLE).max(from.clone());
-            let bytes: usize = records.iter().map(|record| record.data.len() + 100).sum();
-            self.limit = (PAGE_BYTES * records.len()).div_ceil(bytes);
+            self.limit = (PAGE_BYTES * records.len()).div_ceil(bytes_of(&records));
         } else if let Some(behind_ms) = millis_behind_latest {
             self.cursor.safe_ms = from.safe_ms.max(asked_ms - behind_ms);
             self.cursor.caught_up_ms = from.caught_up_ms.max(if is_caught_up { asked_ms } else { 0 });
@@ -296,7 +335,7 @@ impl Fetcher {
         let at_time =
             |time_ms: i64| json!({"ShardIteratorType": "AT_TIMESTAMP", "Timestamp": time_ms as f64 / 1e3});
         let quiet_ms = Some(self.cursor.caught_up_ms - SKEW_MS).filter(|time_ms| *time_ms > 0);
-        match (&self.cursor.last, quiet_ms.max(self.shared.origin.start_ms)) {
+        match (&self.cursor.last, quiet_ms.max(self.start_ms)) {
             (Some(last), _) if last.arrival_ms >= quiet_ms.unwrap_or(0).max(horizon_ms) => at_record(
                 if last.item == WHOLE { "AFTER_SEQUENCE_NUMBER" } else { "AT_SEQUENCE_NUMBER" },
                 last,
@@ -369,6 +408,9 @@ impl Fetcher {
             Err(error) if error.kind == ErrorKind::NotFound || error.code == "InvalidArgumentException" => {
                 Ok(false)
             }
+            Err(error) if error.code == "ExpiredIteratorException" => {
+                Err(AwsError { kind: ErrorKind::Unavailable, ..error })
+            }
             Err(error) => Err(error),
         }
     }
@@ -379,15 +421,18 @@ impl Fetcher {
             summary.retention_period_hours,
             time_text(summary.horizon_ms(self.shared.stream.now_ms()))
         );
-        let is_starting = self.shared.head_start_end_ms.is_some_and(|end| self.shared.stream.now_ms() < end);
-        if !self.shared.settings.skips_lost && !is_starting {
-            return Err(Failure::Lost(format!(
+        if !self.shared.settings.skips_lost {
+            return Err(Failure::Expired(format!(
                 "{why}. To go on, set 'lost_records: skip' (SQL: 'scan.lost-records'). Skipped updates \
                  and deletes leave stale rows; a new job can start at a later time instead"
             )));
         }
-        tracing::warn!("{}", self.missed(&why));
-        self.shared.gauges.warn(LOST, &self.missed(&why));
+        self.warn(&why);
         Ok(())
+    }
+
+    fn warn(&self, why: &str) {
+        tracing::warn!("{}", self.missed(why));
+        self.shared.gauges.warn(LOST, &self.missed(why));
     }
 }

@@ -33,7 +33,7 @@ pub fn settings(endpoint: &str, more: &[(&str, &str)]) -> SettingsMap {
 }
 
 pub struct Stored {
-    shard: usize,
+    pub shard: usize,
     pub key: String,
     pub value: Vec<u8>,
     arrival_ms: i64,
@@ -61,6 +61,8 @@ pub struct Model {
     pub distribution: &'static str,
     /// So many of the next pages are empty.
     pub empty_pages: u32,
+    /// After so many of the next pages, the record that follows expires.
+    pub overtaken_pages: u32,
 }
 
 impl Model {
@@ -82,6 +84,7 @@ impl Model {
             expired_ms: 0,
             distribution: "USER_PARTITION_KEY",
             empty_pages: 0,
+            overtaken_pages: 0,
         }));
         let served = Arc::clone(&model);
         let answer = move |request: aws_emulator::Request| {
@@ -91,7 +94,9 @@ impl Model {
     }
 
     pub fn put(&mut self, key: &str, value: impl Into<Vec<u8>>) {
-        let shard = self.shards.iter().rposition(|shard| shard.keys.contains(&hash(key))).unwrap();
+        let place =
+            if self.distribution == "AUTO" { hash(&self.records.len().to_string()) } else { hash(key) };
+        let shard = self.shards.iter().rposition(|shard| shard.keys.contains(&place)).unwrap();
         let arrival_ms = now_ms() - self.age_ms;
         self.records.push(Stored { shard, key: key.to_owned(), value: value.into(), arrival_ms });
     }
@@ -201,6 +206,10 @@ impl Model {
         }));
         let (next, behind_ms) =
             unread.next().map_or((self.records.len(), 0), |(next, of)| (next, 1 + now_ms() - of.arrival_ms));
+        if self.overtaken_pages > 0 {
+            self.overtaken_pages -= 1;
+            self.expired_ms = self.records[next].arrival_ms + 1;
+        }
         let goes_on = behind_ms > 0 || self.shards[shard].closed_ms.is_none() || self.slips();
         let iterator = goes_on.then(|| json!([shard, next]).to_string());
         json!({"Records": records, "MillisBehindLatest": behind_ms, "NextShardIterator": iterator})
@@ -220,7 +229,8 @@ impl Model {
                     .push(json!({"ErrorCode": if bytes % 2 == 0 { THROTTLED } else { "InternalFailure" }}));
             } else {
                 self.put(key, value);
-                receipts.push(json!({"SequenceNumber": "1"}));
+                let shard = self.records.last().unwrap().shard;
+                receipts.push(json!({"SequenceNumber": "1", "ShardId": format!("shardId-{shard:012}")}));
             }
         }
         receipts.reverse();

@@ -17,7 +17,7 @@ use weir_operator_api::{
     SplitStart, Stall,
 };
 
-use crate::fetcher::{Fetched, Fetcher, PAGE_BYTES, Returned, Shared, Then, head_start_end_ms};
+use crate::fetcher::{Fetched, Fetcher, PAGE_BYTES, Returned, Shared, Then};
 use crate::frontier::{Claim, Cursor, Frontier, join};
 use crate::page::{Decoded, Page};
 use crate::source_settings::{RECORD_BYTES_MAX, SourceSettings};
@@ -80,9 +80,6 @@ pub fn open(settings: SourceSettings, context: ReaderContext) -> Result<Box<dyn 
     let memory = context.memory.reserve(RESERVED_BYTES);
     let stream = Stream::new(&settings.address, Arc::clone(&context.clock))?;
     let shared = Shared {
-        // A gap among changes would leave stale rows for good.
-        head_start_end_ms: head_start_end_ms(&origin, &frontier, stream.now_ms())
-            .filter(|_| !settings.format.has_changes()),
         stream,
         settings,
         origin,

@@ -25,10 +25,10 @@ use weir_operator_api::{
     SinkContext, SinkCut, SinkFactory, SinkWriter, SystemClock,
 };
 
-use crate::courier::{Courier, Outgoing, Policy};
+use crate::courier::{Courier, Outgoing, Policy, look};
 use crate::options::SINK;
 use crate::page::BAD_RECORD;
-use crate::stream::{Address, PATIENCE, Stream, Summary};
+use crate::stream::{Address, Stream};
 
 /// **Units**: UTF-16 code units, as Flink cuts keys.
 const KEY_LENGTH_MAX: usize = 256;
@@ -130,7 +130,7 @@ impl SinkFactory for KinesisSink {
     async fn preflight(&self, settings: &BTreeMap<String, Value>) -> Result<Vec<String>> {
         let settings = SinkSettings::of_checked(settings)?;
         let stream = Stream::new(&settings.address, Arc::new(SystemClock::default()))?;
-        look(&stream, &settings).await?;
+        look(&stream, settings.policy).await?;
         // A request without records is refused either way, and the reason may be a missing right.
         match stream.call::<IgnoredAny>("PutRecords", json!({"Records": []}), Duration::ZERO).await {
             Err(error) if error.kind == ErrorKind::Denied => Err(stream.address.failed(&error)),
@@ -148,7 +148,7 @@ impl SinkFactory for KinesisSink {
         let values = Arc::new(settings.values(&context.input));
         Ok(Box::new(Writer {
             encoder: settings.format.encoder(&values).await?,
-            record_bytes_max: look(&stream, &settings).await?.record_bytes_max(),
+            record_bytes_max: look(&stream, settings.policy).await?.record_bytes_max(),
             courier: Courier::start(Arc::clone(&stream), settings.policy, &context),
             subtask: context.subtask.0,
             serial: context.clock.wall_unix_us(),
@@ -161,14 +161,6 @@ impl SinkFactory for KinesisSink {
     async fn committer(&self, _context: CommitContext) -> Result<Box<dyn SinkCommitter>> {
         Ok(Box::new(NothingToCommit))
     }
-}
-
-async fn look(stream: &Stream, settings: &SinkSettings) -> Result<Summary> {
-    let failed = |error| stream.address.failed(&error);
-    let summary = stream.summary(PATIENCE).await.map_err(failed)?;
-    let harm = "it suits only a sink with 'ordered: false' (SQL: 'sink.ordered')";
-    summary.check_keys(settings.policy.is_ordered.then_some(harm)).map_err(failed)?;
-    Ok(summary)
 }
 
 struct Writer {
@@ -249,7 +241,7 @@ impl SinkWriter for Writer {
         let mut records = self.encode(&batch, &mut bad)?;
         if records.iter().any(|(_, record)| record.bytes() > self.record_bytes_max) {
             // It may have been raised.
-            self.record_bytes_max = look(&self.stream, &self.settings).await?.record_bytes_max();
+            self.record_bytes_max = look(&self.stream, self.settings.policy).await?.record_bytes_max();
         }
         let (name, most) = (&self.stream.address.name, self.record_bytes_max);
         for (row, record) in records.extract_if(.., |(_, record)| record.bytes() > most) {

@@ -104,3 +104,23 @@ async fn order_needs_a_stream_that_places_records_by_key() {
         assert_eq!(KinesisSink.preflight(&settings).await.is_err(), ordered == "true");
     }
 }
+
+#[tokio::test]
+async fn running_sink_stops_when_a_key_changes_its_shard_without_a_reshard() {
+    let (model, settings) = Model::start(2, &KEYED).await;
+    let mut writer = KinesisSink.writer(context(&settings, 1)).await.unwrap();
+    let mut deliver = async || {
+        writer.write(batch(&[1; 20])).await?;
+        writer.prepare(SinkCut::Checkpoint(weir_core::CheckpointId(1))).await.map(drop)
+    };
+    deliver().await.unwrap();
+    (0..2).for_each(|shard| model.lock().reshard(&[shard]));
+    deliver().await.unwrap();
+    model.lock().denied = "DescribeStreamSummary";
+    deliver().await.expect("nothing is asked while keys stay");
+    model.lock().denied = "";
+    model.lock().distribution = "AUTO";
+    assert!(deliver().await.unwrap_err().message.contains("USER_PARTITION_KEY"));
+    let records = &model.lock().records;
+    assert_eq!(records[20..].iter().filter(|of| of.shard != records[20].shard).count(), 1);
+}

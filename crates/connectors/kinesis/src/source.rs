@@ -34,6 +34,18 @@ async fn look(given: &Given) -> Result<(SourceSettings, Stream, Summary)> {
     Ok((settings, stream, summary))
 }
 
+/// What a job misses whose start is older than the stream's retention.
+fn expired_start(start: Start, summary: &Summary, now_ms: i64) -> Option<String> {
+    let (Start::Time(start_ms), horizon_ms) = (start, summary.horizon_ms(now_ms)) else { return None };
+    (start_ms.max(summary.created_ms()) < horizon_ms).then(|| {
+        format!(
+            "records between its start at {} and {} have expired",
+            time_text(start_ms),
+            time_text(horizon_ms)
+        )
+    })
+}
+
 #[async_trait]
 impl SourceFactory for KinesisSource {
     fn kind(&self) -> &'static str {
@@ -56,6 +68,10 @@ impl SourceFactory for KinesisSource {
         let listed = stream.shards().await.map_err(failed)?;
         // After the listing: shards that were closed in it have no later record.
         let now_ms = stream.now_ms();
+        if let Some(why) = expired_start(settings.start, &summary, now_ms).filter(|_| !settings.skips_lost) {
+            let cure = "name a later time, or 'earliest' (SQL: TRIM_HORIZON)";
+            return Err(OperatorError::user(LOST, format!("the job cannot read '{name}', as {why}: {cure}")));
+        }
         let start_ms = match settings.start {
             Start::Latest => Some(now_ms),
             Start::Time(time_ms) if time_ms > now_ms => {
@@ -86,6 +102,11 @@ impl SourceFactory for KinesisSource {
         Ok((0..).zip(origin.divide(frontier, parallelism)).map(split).collect())
     }
 
+    /// A revision goes on from its state, so its start may have expired.
+    async fn check_input(&self, uid: &OperatorUid, given: &Given) -> Result<()> {
+        self.enumerate(uid, &changed(given, &[], [("lost_records", "skip".into())]), 1).await.map(drop)
+    }
+
     fn redivide(&self, splits: &[Split], parallelism: u32) -> Option<Vec<Value>> {
         let (origin, frontier) = join(splits).ok()?;
         Some(origin?.divide(frontier, parallelism))
@@ -105,14 +126,8 @@ impl SourceFactory for KinesisSource {
     }
 
     async fn input_warnings(&self, given: &Given) -> Vec<String> {
-        if let Ok(Start::Time(start_ms)) = SourceSettings::of_checked(given).map(|settings| settings.start)
-            && let Ok((_, stream, summary)) = look(given).await
-            && let horizon_ms = summary.horizon_ms(stream.now_ms())
-            && start_ms.max(summary.created_ms()) < horizon_ms
-        {
-            return vec![format!("records between its start and {} have expired", time_text(horizon_ms))];
-        }
-        Vec::new()
+        let Ok((settings, stream, summary)) = look(given).await else { return Vec::new() };
+        Vec::from_iter(expired_start(settings.start, &summary, stream.now_ms()))
     }
 
     async fn resume_at_standby(

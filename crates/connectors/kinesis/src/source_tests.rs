@@ -14,6 +14,7 @@ use weir_testkit::source_contract::{ReadAttempt, SettingsMap, SleepClock, check,
 
 use crate::KinesisSource;
 use crate::aggregate::pack;
+use crate::fetcher::LEAD_PAGES_MAX;
 use crate::model::{Model, now_ms};
 use crate::stream::{HOUR_MS, LOST, SETUP, time_text};
 
@@ -257,35 +258,71 @@ async fn missing_right_or_stream_is_refused_at_submission() {
     assert!(KinesisSource.check_restore(&"in".into(), &settings, &[description]).is_err());
 }
 
+/// Twenty records that are due to expire, and a new one. A page has one.
+async fn full_stream() -> (Arc<parking_lot::Mutex<Model>>, SettingsMap) {
+    let (model, settings) = Model::start(1, &[&CSV[..], &[("max_records", "1")]].concat()).await;
+    for n in 0..=20 {
+        model.lock().age_ms = if n < 20 { 24 * HOUR_MS + 100 - n } else { 0 };
+        model.lock().put("a", format!("a,{n}"));
+    }
+    (model, settings)
+}
+
 #[tokio::test]
-async fn oldest_records_may_expire_while_a_new_job_gets_ahead_of_them() {
-    for (minutes, expected) in [(0, Ok("a,2")), (11, Err(LOST))] {
-        let (model, settings) = Model::start(1, &[&CSV[..], &[("max_records", "1")]].concat()).await;
-        for (age_ms, value) in [(24 * HOUR_MS + 1, "a,1"), (0, "a,2")] {
-            model.lock().age_ms = age_ms;
-            model.lock().put("a", value);
+async fn new_job_moves_its_start_only_if_the_expiry_overtakes_it() {
+    for (overtaken_pages, is_faulty, first) in [(0, false, 0), (0, true, 0), (1, false, 20)] {
+        let (model, settings) = full_stream().await;
+        let splits = enumerate(&settings).await;
+        model.lock().overtaken_pages = overtaken_pages;
+        model.lock().is_faulty = is_faulty;
+        let mut reader = open(&settings, &splits, 0).await;
+        for n in first..=20 {
+            assert_eq!(row(&mut reader).await.unwrap(), format!("a,{n}"));
         }
-        let context = later(&settings, &enumerate(&settings).await, 0).await;
-        let (clock, mut reader) = (context.clock.clone(), KinesisSource.reader(context).await.unwrap());
-        assert_eq!(row(&mut reader).await.unwrap(), "a,1");
-        model.lock().expired_ms = now_ms() - 24 * HOUR_MS;
-        clock.sleep(Duration::from_secs(60 * minutes)).await;
-        assert_eq!(row(&mut reader).await.as_deref().map_err(|error| error.code), expected);
     }
 }
 
 #[tokio::test]
-async fn gap_among_changes_stops_a_new_job_too() {
-    let more = [("format", "debezium-json"), ("max_records", "1")];
-    let (model, settings) = Model::start(1, &[&CSV[..], &more[..]].concat()).await;
-    for age_ms in [24 * HOUR_MS + 1, 0] {
-        model.lock().age_ms = age_ms;
-        model.lock().put("a", r#"{"before":null,"after":{"k":"a","n":1},"op":"c"}"#);
-    }
+async fn gap_after_the_first_row_stops_a_new_job() {
+    let (model, settings) = full_stream().await;
     let mut reader = open(&settings, &enumerate(&settings).await, 0).await;
-    row(&mut reader).await.unwrap();
-    model.lock().expired_ms = now_ms() - 24 * HOUR_MS;
+    for n in 0..=LEAD_PAGES_MAX {
+        assert_eq!(row(&mut reader).await.unwrap(), format!("a,{n}"));
+        model.lock().expired_ms = now_ms() - HOUR_MS;
+    }
+    let error = row(&mut reader).await.unwrap_err();
+    assert!(error.code == LOST && error.message.contains("after number 10 of"), "{error}");
+}
+
+#[tokio::test]
+async fn child_never_moves_its_start() {
+    let (model, settings) = full_stream().await;
+    model.lock().reshard(&[0]);
+    model.lock().records[1..].iter_mut().for_each(|record| record.shard = 1);
+    let mut reader = open(&settings, &enumerate(&settings).await, 0).await;
+    reader.hold_back(&BTreeSet::from([SplitIndex(FIRST_LANE.0 + 2)]));
+    assert_eq!(row(&mut reader).await.unwrap(), "a,0");
+    model.lock().overtaken_pages = 1;
+    assert_eq!(row(&mut reader).await.unwrap(), "a,1");
     assert_eq!(row(&mut reader).await.unwrap_err().code, LOST);
+}
+
+#[tokio::test]
+async fn misplaced_messages_come_once_from_a_shard_with_two_readers() {
+    let (model, settings) = Model::start(4, &[&CSV[..], &[("end", "latest")]].concat()).await;
+    let messages = Vec::from_iter((10..50).map(|n| (n.to_string(), format!("a,{n}"))));
+    model.lock().reshard(&[1, 2]);
+    model.lock().put("b", pack(&messages));
+    assert_eq!(model.lock().records[0].shard, 4);
+    let mut read = Vec::new();
+    for split in enumerate(&settings).await.chunks(1) {
+        let mut reader = open(&settings, split, 0).await;
+        while let SourceEvent::Batch(batch) = reader.next().await.unwrap() {
+            read.extend(lines(&batch.records));
+        }
+    }
+    read.sort();
+    assert_eq!(read, Vec::from_iter(messages.into_iter().map(|(_, value)| value)));
 }
 
 #[tokio::test]
@@ -315,4 +352,13 @@ async fn records_without_keys_reach_both_readers_of_a_shard() {
         }
     }
     assert!(!counts.contains(&0) && counts[0] + counts[1] == 20, "{counts:?}");
+}
+
+#[tokio::test]
+async fn expired_start_is_refused_only_for_a_new_job_that_misses_records() {
+    let (model, settings) = Model::start(1, &[&CSV[..], &[("start", "2020-03-01T06:00:00Z")]].concat()).await;
+    assert_eq!(KinesisSource.enumerate(&"in".into(), &settings, 1).await.unwrap_err().code, LOST);
+    KinesisSource.check_input(&"in".into(), &settings).await.unwrap();
+    model.lock().created_s = now_ms() / 1000;
+    enumerate(&settings).await;
 }
