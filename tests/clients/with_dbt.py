@@ -59,10 +59,11 @@ class Dbt(TestCase):
         self.assertEqual(self.running(), ["copies"])
         Session().rows("STOP JOB 'copies'")
 
-    def test_seed_is_written_and_data_tests_judge_it(self):
+    def test_seed_is_written_once_and_data_tests_judge_it(self):
         self.write("seeds/known.csv", "n,v\n1,10\n2,20\n3,30\n")
         self.dbt("seed")
         eventually(lambda: self.files.published() == [(1, 10), (2, 20), (3, 30)])
+        self.assertRaisesRegex(Refused, "'known' has rows already", self.dbt, "seed")
         self.write("tests/holds.sql", "SELECT * FROM {{ ref('known') }} WHERE v > 30")
         self.write("tests/fails.sql", "SELECT * FROM {{ ref('known') }} WHERE v > 10")
         self.assertRaisesRegex(Refused, "(?s)Got 2 results.*PASS=1 WARN=0 ERROR=1", self.dbt, "test")

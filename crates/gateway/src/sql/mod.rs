@@ -4,6 +4,7 @@
 mod catalog;
 mod commands;
 mod dbt;
+mod dbt_seed;
 mod left_out;
 mod operation;
 mod protocol;
@@ -143,16 +144,13 @@ pub(crate) async fn run(
                 Outcome::Job { job_id, is_awaited }
             }
             Step::Select(job, result) => {
-                let job = with_result_sink(job, &result);
-                let Some(job_id) = run.submit(call, &job, String::new()).await? else { break };
-                let zone = TimeZone::parse(job.settings.time_zone())
-                    .ok_or_else(|| ApiError::internal("no time zone"))?;
-                let strict = StrictOperators::of(&job);
-                Outcome::Query(Query::new(call.cluster.clone(), job_id, result.columns, zone, strict))
+                let Some(query) = run.query(call, job, result).await? else { break };
+                Outcome::Query(query)
             }
         };
         run.outcomes.push(outcome);
     }
+    run.note(dbt_seed::check(call, session, &script).await, Position::default());
     Ok(run)
 }
 
@@ -160,6 +158,15 @@ impl Run {
     /// Records an error as a problem of the script, so that the caller learns of the statements before it.
     fn note<T>(&mut self, result: Result<T>, at: Position) -> Option<T> {
         result.map_err(|error| self.problems.push(SqlProblem::new(at, error.message()))).ok()
+    }
+
+    /// Starts a `SELECT`; `None` after recording why it was refused.
+    async fn query(&mut self, call: &Call, job: PreparedJob, result: ResultStream) -> Result<Option<Query>> {
+        let job = with_result_sink(job, &result);
+        let Some(job_id) = self.submit(call, &job, String::new()).await? else { return Ok(None) };
+        let zone =
+            TimeZone::parse(job.settings.time_zone()).ok_or_else(|| ApiError::internal("no time zone"))?;
+        Ok(Some(Query::new(call.cluster.clone(), job_id, result.columns, zone, StrictOperators::of(&job))))
     }
 
     /// The id of the job; `None` after recording why it was refused.
