@@ -30,7 +30,7 @@ use crate::recovery::plan::fits;
 
 const PARALLELISM: &str = "parallelism.default";
 /// The settings that say where a connector reaches its system, and those that say how.
-const ADDRESS: [&str; 7] = ["brokers", "url", "uri", "hostname", "hosts", "endpoint", "port"];
+const ADDRESS: [&str; 8] = ["brokers", "url", "uri", "hostname", "hosts", "endpoint", "port", "sentinels"];
 const LOGIN: [&str; 6] = ["username", "password", "api_key", "access_key_id", "secret_key", "properties"];
 
 /// The plans of one job. Dereferences to the one in force, which changes only while no task runs.
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn any_added_or_removed_address_is_a_move() {
-        for name in ["port", "oauth2_server_uri", "role_sts_endpoint", "s3.endpoint", "topic"] {
+        for name in ["port", "sentinels", "oauth2_server_uri", "role_sts_endpoint", "s3.endpoint", "topic"] {
             let flat = BTreeMap::from([(name.to_owned(), Value::from("a"))]);
             let nested = BTreeMap::from([("table".to_owned(), Value::Map(flat.clone()))]);
             for settings in [flat, nested] {
