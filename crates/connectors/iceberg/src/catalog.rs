@@ -84,6 +84,10 @@ pub trait Backend: Send + Sync {
     /// Tells a table from those of all catalogs. Checkpoints contain it.
     fn table_url(&self, name: &TableName) -> String;
     async fn load(&self, name: &TableName) -> Result<Option<Table>>;
+    /// The same, once no commit that is under way can replace that version. It may write.
+    async fn load_final(&self, name: &TableName) -> Result<Option<Table>> {
+        self.load(name).await
+    }
     async fn create(&self, name: &TableName, definition: &Json) -> Result<bool>;
     async fn commit(&self, table: &Table, requirements: Vec<Json>, updates: Vec<Json>) -> Result<()>;
     /// Leaves its data files.
@@ -130,13 +134,17 @@ impl Catalog {
         self.backend.commit(table, requirements, updates).await
     }
 
-    /// The error of a writer that never got its turn.
     pub fn contended(&self) -> OperatorError {
-        let message = format!("cannot commit to {}: other writers came first {TRIES_MAX} times", self.name);
-        OperatorError::external(CATALOG, message)
+        contended(&self.name)
     }
 
     pub fn table_url(&self) -> String {
         self.backend.table_url(&self.name)
     }
+}
+
+/// The error of a writer that never got its turn.
+pub fn contended(name: &TableName) -> OperatorError {
+    let message = format!("cannot commit to {name}: other writers came first {TRIES_MAX} times");
+    OperatorError::external(CATALOG, message)
 }

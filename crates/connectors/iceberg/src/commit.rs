@@ -21,14 +21,15 @@ use crate::catalog::{Catalog, TRIES_MAX, Table};
 use crate::compaction::{self, Compaction};
 use crate::error::{IO, SNAPSHOT_LOST, restore};
 use crate::live_files::LiveFiles;
-use crate::marker::{self, Marker, Place, UNDO_KEY};
+use crate::maintenance::ForeignFiles;
+use crate::marker::{self, Marker, Place, SnapshotName, UNDO_KEY};
 use crate::output::Output;
 use crate::replaced_columns::Copies;
 use crate::sink_settings::SinkSettings;
 use crate::snapshot::{self, NewSnapshot};
 use crate::store::Store;
 use crate::upsert::{Upserter, scan_of};
-use crate::{definition, maintenance, receipt, retire};
+use crate::{definition, lost_tags, maintenance, receipt, retire};
 
 /// Files that are checked or deleted at once.
 const FILES_AT_ONCE: usize = 8;
@@ -42,6 +43,9 @@ pub struct IcebergCommitter {
     live: LiveFiles,
     upserter: Upserter,
     unmergeable: BTreeSet<String>,
+    foreign: ForeignFiles,
+    /// The last snapshot whose commit is known to have cost no tag.
+    checked: Option<SnapshotName>,
 }
 
 #[async_trait]
@@ -74,7 +78,8 @@ impl SinkCommitter for IcebergCommitter {
 impl IcebergCommitter {
     pub fn new(context: CommitContext, environment: Option<S3Environment>) -> IcebergCommitter {
         let (live, upserter) = (LiveFiles::new(&context.memory), Upserter::new(&context.memory));
-        IcebergCommitter { context, environment, catalog: None, live, upserter, unmergeable: BTreeSet::new() }
+        let (catalog, unmergeable, foreign, checked) = Default::default();
+        IcebergCommitter { context, environment, catalog, live, upserter, unmergeable, foreign, checked }
     }
 
     async fn commit(
@@ -88,24 +93,16 @@ impl IcebergCommitter {
             (&self.context.clone(), None, Copies::default(), Vec::new());
         for tries in 0..=TRIES_MAX {
             context.control.advance()?;
-            let table = catalog.load().await?;
-            if table.is_none() && all.is_empty() {
-                return Ok(());
-            }
-            let is_meant =
-                |table: &Table| all.iter().all(|(_, of)| of.table == table.metadata.uuid().to_string());
-            let table = Arc::new(table.filter(is_meant).ok_or_else(|| {
-                settings.access.name.refused(
-                    "is not the one that the checkpoint has output for: it was dropped or replaced, or the \
-                     sink had another name. Start the job without that checkpoint, or with the name it had",
-                )
-            })?);
+            let Some(table) = table_of(catalog, settings, all).await? else { return Ok(()) };
             retire::check(&table, context)?;
             let store = Store::open(&table, &settings.access.s3, self.environment.as_ref()).await?;
             if settings.access.is_directory && !settings.ignores_rollbacks {
                 receipt::reconcile((catalog, &table, &store), context, cut, all).await?;
             }
             let mut marker = Marker::of(&table, context, cut)?;
+            if self.restores_tags((catalog, &table, &store), &marker, &mut expired).await? {
+                continue;
+            }
             let outputs = match settings.ignores_rollbacks {
                 true => marker.advance((&table, context, cut), all)?,
                 false => self.missing(&mut marker, (&table, &store), cut, all).await?,
@@ -122,7 +119,7 @@ impl IcebergCommitter {
                 break;
             }
             definition::check_version(&table)?;
-            if tries == 0 {
+            if sent_id.is_none() {
                 self.check_files(&table, &store, &outputs).await?;
             }
             let mut snapshot = NewSnapshot::begin(Arc::clone(&table), store, context.control.clone()).await?;
@@ -142,10 +139,42 @@ impl IcebergCommitter {
                 expired = maintenance::expiry(catalog, &table, now_ms).await?;
                 updates.extend(expired.iter().map(maintenance::removal));
             }
+            // A directory takes any change for a conflict.
+            if !expired.is_empty() && !settings.access.is_directory {
+                updates[0]["snapshot"]["summary"][lost_tags::BASE_KEY] =
+                    lost_tags::last_logged(&table).into();
+            }
             context.control.advance()?;
             catalog.commit(&table, vec![requirement], updates).await?;
         }
         Err(catalog.contended())
+    }
+
+    /// Whether it has sent a commit for the tags that the last expiry has cost. Where it cannot tell, no
+    /// snapshot counts as `expired`, so that their files stay.
+    async fn restores_tags(
+        &mut self,
+        (catalog, table, store): (&Catalog, &Table, &Store),
+        marker: &Marker,
+        expired: &mut Vec<SnapshotRef>,
+    ) -> Result<bool> {
+        if self.checked == marker.snapshot() {
+            return Ok(false);
+        }
+        match lost_tags::repair((table, store), marker, self.context.clock.wall_unix_us() / 1000).await {
+            Ok(Some((requirements, updates))) => {
+                return catalog.commit(table, requirements, updates).await.map(|()| true);
+            }
+            Ok(None) => self.checked = marker.snapshot(),
+            Err(error) => {
+                expired.clear();
+                tracing::warn!(
+                    "files of expired snapshots stay, in case one had just got a tag: {}",
+                    report(&error)
+                );
+            }
+        }
+        Ok(false)
     }
 
     async fn add(
@@ -222,7 +251,7 @@ impl IcebergCommitter {
                 spent.remove(listed.file.path());
                 listed.deletes().for_each(|deletes| _ = spent.remove(&deletes.file.path));
             }
-            maintenance::spare_referenced(&now, &mut spent).await?;
+            self.foreign.spare(&now, &mut spent).await?;
         }
         let delete = |path: String| async move {
             control.advance()?;
@@ -299,6 +328,23 @@ impl IcebergCommitter {
         };
         stream::iter(files).map(check).buffer_unordered(FILES_AT_ONCE).try_collect().await
     }
+}
+
+/// The table that the output is for; `None` if there is neither.
+async fn table_of(
+    catalog: &Catalog,
+    settings: &SinkSettings,
+    all: &[(Place, Output)],
+) -> Result<Option<Arc<Table>>> {
+    let table = catalog.backend.load_final(&settings.access.name).await?;
+    let id = table.as_ref().map(|table| table.metadata.uuid().to_string());
+    if all.iter().any(|(_, of)| Some(&of.table) != id.as_ref()) {
+        return Err(settings.access.name.refused(
+            "is not the one that the checkpoint has output for: it was dropped or replaced, or the sink had \
+             another name. Start the job without that checkpoint, or with the name it had",
+        ));
+    }
+    Ok(table.map(Arc::new))
 }
 
 /// The snapshots of an earlier release that were rolled back, oldest first.

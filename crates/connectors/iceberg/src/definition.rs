@@ -101,6 +101,8 @@ pub fn identifiers(table: &Table) -> Vec<&str> {
 
 /// Checks that a sink without a key may append. The way in which it writes is fixed at submission.
 pub fn check_appends(table: Option<&Table>, settings: &SinkSettings) -> Result<()> {
+    // A plan for Weir 0.1 has no key, and does not show that its script has turned upserts off.
+    let table = table.filter(|of| !settings.primary_key.is_empty() || of.property(EXACT_KEY).is_some());
     let reason = match settings.upserts {
         Some(true) if settings.primary_key.is_empty() => {
             "is to get upserts, and has no key: declare a PRIMARY KEY (in YAML 'primary_key')"

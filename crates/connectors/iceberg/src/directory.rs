@@ -20,7 +20,7 @@ use weir_operator_api::{OperatorError, Result, SystemClock};
 use weir_s3::address::is_s3;
 
 use crate::access::Access;
-use crate::catalog::{Backend, TRIES_MAX, Table};
+use crate::catalog::{Backend, TRIES_MAX, Table, contended};
 use crate::error::{CATALOG, TableName, blocking};
 use crate::store::Store;
 
@@ -35,8 +35,8 @@ const CREATED: &str = "_weir_namespace";
 /// Hides a dropped namespace that still has files of dropped tables.
 const DROPPED: &str = "_weir_dropped";
 const DELETES_OLD_KEY: &str = "write.metadata.delete-after-commit.enabled";
-/// In a bucket a rename is a copy, which may outlast its source. It gets so long to arrive.
-const COPY_TIME: Duration = Duration::from_secs(3);
+/// Between looks at the draft of another engine in a bucket.
+const DRAFT_PAUSE: Duration = Duration::from_millis(100);
 
 pub struct Directory {
     root: String,
@@ -130,6 +130,20 @@ impl Versions {
         Ok(Some((number, blocking(decode).await?)))
     }
 
+    /// The hint names only final versions. The writer of a later one may have died, so this ends its work.
+    async fn load_final(&self) -> Result<Option<(u64, Table)>> {
+        let mut settled = self.hint().await?;
+        for _ in 0..TRIES_MAX {
+            match self.load().await? {
+                Some((number, _)) if number != settled => settled = number,
+                loaded => return Ok(loaded),
+            }
+            self.stop_renames(settled).await?;
+            self.settle(settled, false, &[]).await?;
+        }
+        Err(contended(&self.store.name))
+    }
+
     /// Whether a version was created after the table had moved on, or was dropped.
     async fn is_stray(&self, number: u64, hint: u64) -> Result<bool> {
         if self.has(if number == 1 { 2 } else { number - 1 }).await? {
@@ -147,34 +161,53 @@ impl Versions {
         let mut drafts = self.store.files_before(&self.directory, "g").await?;
         drafts
             .retain(|name| name.strip_suffix(".metadata.json").is_some_and(|id| Uuid::parse_str(id).is_ok()));
-        let mut had_rival = false;
         for name in drafts {
             let path = self.file(&name);
             let text = self.store.read(&path).await?.unwrap_or_default();
             if blocking(move || Ok(drafted_number(&text))).await? == Some(number) {
-                self.store.delete(&path).await?;
-                had_rival = true;
+                match is_s3(&path) {
+                    true => self.await_copy(&path, number).await?,
+                    false => self.store.delete(&path).await?,
+                }
             }
-        }
-        if had_rival && is_s3(&self.directory) {
-            SystemClock::default().sleep(COPY_TIME).await;
         }
         Ok(())
     }
 
+    /// In a bucket a rename is a copy, which may outlast its source. Only its writer can show that it is
+    /// over: by deleting the draft, or by going on to the next version.
+    async fn await_copy(&self, draft: &str, number: u64) -> Result<()> {
+        for _ in 0..TRIES_MAX {
+            if self.store.size(draft).await?.is_none() || self.has(number + 1).await? {
+                return Ok(());
+            }
+            SystemClock::default().sleep(DRAFT_PAUSE).await;
+        }
+        let message = format!(
+            "another engine may still overwrite version {number} of {} with '{draft}': delete that file if \
+             the engine has stopped, or use a REST catalog",
+            self.store.name
+        );
+        Err(OperatorError::external(CATALOG, message))
+    }
+
     /// What follows the creation of a version. After a lost answer that may seem to be another writer's.
-    async fn settle(&self, mut number: u64, is_own: bool, expired: &[u64]) -> Result<()> {
+    async fn settle(&self, number: u64, is_own: bool, expired: &[u64]) -> Result<()> {
         let hint = self.hint().await?;
         if self.is_stray(number, hint).await? {
             return if is_own { self.store.delete(&self.path(number)).await } else { Ok(()) };
         }
         // PyIceberg reads no further than the hint, and this one may replace that of a faster writer.
-        while hint < number && self.has(number).await? {
+        let mut next = number;
+        while hint < next && self.has(next).await? {
+            if next > number {
+                self.stop_renames(next).await?;
+            }
             if !is_s3(&self.directory) {
                 self.store.delete(&self.file(HINT_CHECKSUM)).await?;
             }
-            self.store.replace(&self.file(HINT), number.to_string().into()).await?;
-            number += 1;
+            self.store.replace(&self.file(HINT), next.to_string().into()).await?;
+            next += 1;
         }
         for old in expired {
             self.store.delete(&self.path(*old)).await?;
@@ -297,6 +330,10 @@ impl Backend for Directory {
         Ok(self.versions(name)?.load().await?.map(|(_, table)| table))
     }
 
+    async fn load_final(&self, name: &TableName) -> Result<Option<Table>> {
+        Ok(self.versions(name)?.load_final().await?.map(|(_, table)| table))
+    }
+
     async fn create(&self, name: &TableName, definition: &Json) -> Result<bool> {
         let (versions, mut definition, location) =
             (self.versions(name)?, definition.clone(), self.table_url(name));
@@ -320,7 +357,7 @@ impl Backend for Directory {
     /// Any change since the table was loaded is a conflict, which covers all requirements.
     async fn commit(&self, table: &Table, _requirements: Vec<Json>, updates: Vec<Json>) -> Result<()> {
         let versions = self.versions(&table.name)?;
-        let unchanged = versions.load().await?.filter(|(_, now)| now.metadata == table.metadata);
+        let unchanged = versions.load_final().await?.filter(|(_, now)| now.metadata == table.metadata);
         let Some((number, now)) = unchanged else { return Ok(()) };
         let builder = now.metadata.into_builder(Some(versions.path(number)));
         let apply = |builder, update| from_value::<TableUpdate>(update)?.apply(builder);

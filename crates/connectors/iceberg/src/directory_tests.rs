@@ -7,6 +7,7 @@ use uuid::Uuid;
 use weir_connector_spec::catalog::column;
 use weir_connector_spec::written_secret::carried;
 use weir_operator_api::catalog::{CatalogFactory, CatalogTable, Properties};
+use weir_s3::address::is_s3;
 use weir_testkit::s3_server::{ACCESS_KEY, BUCKET, SECRET_KEY};
 use weir_testkit::{Fault, FaultProxy, IcebergCatalog, S3Server, python, schema};
 
@@ -62,7 +63,7 @@ os._exit(0)";
     assert_fails(table.with("table", "../t").catalog().await.load().await, "iceberg-catalog", "cannot name");
 }
 
-/// Only the draft that could replace a commit is deleted.
+/// Only the draft that could replace a commit is deleted, or in a bucket awaited.
 async fn commit_stops_a_rename(table: &TestTable) {
     let (mut job, loaded) = (table.job(1, &schema(N)).await, table.load().await);
     let store = Store::open(&loaded, &SinkSettings::of(&table.settings).access.s3, None).await.unwrap();
@@ -72,7 +73,25 @@ async fn commit_stops_a_rename(table: &TestTable) {
         let log = json!({ "metadata-log": [{ "metadata-file": format!("/t/v{base}.metadata.json") }] });
         store.write(&draft(base), log.to_string().into()).await.unwrap();
     }
-    job.commit("1").await;
+    let (cut, file) = (job.prepare("1").await, |name| loaded.path("metadata", name));
+    if is_s3(&draft(1)) {
+        assert_fails(job.publish(&cut).await, "iceberg-catalog", "may still overwrite version 2");
+        let rival = store.read(&file("v1.metadata.json")).await.unwrap().unwrap();
+        store.replace(&file("v2.metadata.json"), rival).await.unwrap();
+        for base in [1, 2] {
+            store.delete(&draft(base)).await.unwrap();
+        }
+        job.publish(&cut).await.expect("publishes again");
+        return assert_eq!(table.rows(N).await, ["1"]);
+    }
+    let rival = store.read(&draft(1)).await.unwrap().unwrap();
+    job.publish(&cut).await.expect("publishes");
+    assert_eq!(store.size(&draft(1)).await.unwrap(), None);
+    // As a writer leaves it that was killed right after it had created its version.
+    store.write(&draft(1), rival).await.unwrap();
+    store.replace(&file("version-hint.text"), "1".into()).await.unwrap();
+    job.publish(&cut).await.expect("ends that work");
+    assert_eq!(store.read(&file("version-hint.text")).await.unwrap().unwrap(), "2");
     assert_eq!(store.size(&draft(1)).await.unwrap(), None);
     assert_ne!(store.size(&draft(2)).await.unwrap(), None);
 }

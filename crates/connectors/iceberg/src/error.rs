@@ -50,6 +50,11 @@ impl TableName {
         OperatorError::external(IO, message).because(weir_core::error::report(cause)).permanent()
     }
 
+    /// The error of a file that may have expired since the table was loaded.
+    pub fn gone(&self, path: &str) -> OperatorError {
+        OperatorError::external(IO, format!("'{path}' of {self} is gone"))
+    }
+
     /// The error of a source that cannot go on.
     pub fn lost(&self, reason: impl Display) -> OperatorError {
         let message = format!("{self} {reason}: the rows that the job has not read yet would be missed");

@@ -30,6 +30,7 @@ mod store;
 mod commit;
 mod data_file;
 mod definition;
+mod lost_tags;
 mod maintenance;
 mod marker;
 mod namesake;

@@ -1,16 +1,18 @@
 //! Keeps the metadata of a table from growing with each commit. Both steps are part of the commit itself, so
 //! they conflict with nothing. They leave alone the manifests and snapshots of other clients.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use iceberg::spec::{ManifestContentType, ManifestFile, SnapshotRef};
+use iceberg::spec::{ManifestContentType, ManifestFile, ManifestStatus, SnapshotRef};
 use serde_json::{Value as Json, json};
 use weir_operator_api::{CommitControl, Result};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::catalog::{Catalog, Table};
 use crate::snapshot::{self, ENGINE, FILES_ENOUGH, NewSnapshot, carried_over, is_own, spent_list};
-use crate::store::Store;
+use crate::store::{Store, file_name};
 
 const AGE_KEY: &str = "max-snapshot-age-ms";
 /// The defaults of Iceberg's table properties: 100 manifests, and 5 days.
@@ -85,7 +87,7 @@ async fn merge(snapshot: &mut NewSnapshot, content: ManifestContentType) -> Resu
 }
 
 /// The snapshots that a commit expires, if it is sent at once. No requirement can say that they have got no
-/// tag since `table` was loaded, so it is loaded again.
+/// tag since `table` was loaded, so it is loaded again. For a still later one, see [`crate::lost_tags`].
 pub async fn expiry(catalog: &Catalog, table: &Table, now_ms: i64) -> Result<Vec<SnapshotRef>> {
     if expired(table, now_ms).is_none_or(|expired| expired.is_empty()) {
         if table.metadata.next_sequence_number() % 100 == 0
@@ -144,26 +146,43 @@ pub async fn spent_files(
     Ok(paths)
 }
 
-/// Takes the files of tags and side branches out of `spent`. They have such a file only if another client
-/// has added it again, so those with only Weir's snapshots behind them are not read.
-pub async fn spare_referenced(now: &NewSnapshot, spent: &mut BTreeSet<String>) -> Result<()> {
-    let (table, mut seen) = (&now.table, BTreeSet::new());
-    for (name, reference) in &table.references {
-        let id = reference["snapshot-id"].as_i64();
-        let Some(head) = id.and_then(|id| table.metadata.snapshot_by_id(id)) else { continue };
-        if name == "main" || table.lineage_of(id).all(|of| is_own(of)) {
-            continue;
+/// Hashes of the files that each snapshot of another client adds. Only there can a spent file come back.
+#[derive(Default)]
+pub struct ForeignFiles(BTreeMap<i64, BTreeSet<u64>>);
+
+impl ForeignFiles {
+    /// Takes them out of `spent`. It reads each snapshot once.
+    pub async fn spare(&mut self, now: &NewSnapshot, spent: &mut BTreeSet<String>) -> Result<()> {
+        let metadata = &now.table.metadata;
+        self.0.retain(|id, _| metadata.snapshot_by_id(*id).is_some());
+        for foreign in Vec::from_iter(metadata.snapshots().filter(|of| !is_own(of))) {
+            let added = match self.0.entry(foreign.snapshot_id()) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => new.insert(added_by(now, foreign).await?),
+            };
+            spent.retain(|path| !added.contains(&hash_of(path)));
         }
-        for listed in snapshot::manifests(table, &now.store, head).await?.unwrap_or_default() {
-            if seen.insert(listed.manifest_path.clone()) {
-                let (manifest, _) = now.read_manifest(&listed).await?;
-                for entry in manifest.entries().iter().filter(|entry| entry.is_alive()) {
-                    spent.remove(entry.file_path());
-                }
-            }
+        Ok(())
+    }
+}
+
+/// Only the name counts, since clients spell a directory in several ways. A collision leaves an orphan.
+fn hash_of(path: &str) -> u64 {
+    xxh3_64(file_name(path).as_bytes())
+}
+
+async fn added_by(now: &NewSnapshot, foreign: &SnapshotRef) -> Result<BTreeSet<u64>> {
+    now.control.advance()?;
+    let manifests = snapshot::manifests(&now.table, &now.store, foreign).await?;
+    let mut hashes = BTreeSet::new();
+    for listed in manifests.ok_or_else(|| now.table.name.gone(foreign.manifest_list()))? {
+        if listed.added_snapshot_id == foreign.snapshot_id() && listed.has_added_files() {
+            let (manifest, _) = now.read_manifest(&listed).await?;
+            let added = manifest.entries().iter().filter(|entry| entry.status == ManifestStatus::Added);
+            hashes.extend(added.map(|entry| hash_of(entry.file_path())));
         }
     }
-    Ok(())
+    Ok(hashes)
 }
 
 /// Those whose parent the table does not have.

@@ -109,6 +109,11 @@ impl Marker {
         self.reached.values().map(|(checkpoint, _)| *checkpoint).max().unwrap_or(0)
     }
 
+    /// The snapshot that it was set with, if it names one.
+    pub fn snapshot(&self) -> Option<SnapshotName> {
+        self.snapshot
+    }
+
     /// The sequence number of the snapshot that it was set with; 0 if it names none.
     pub fn sequence(&self) -> i64 {
         self.snapshot.map_or(0, |(_, sequence)| sequence)

@@ -15,6 +15,7 @@ use weir_testkit::FakeClock;
 use crate::access::Access;
 use crate::catalog::Backend;
 use crate::commit_tests::metadata_of;
+use crate::definition::check_appends;
 use crate::rest::Rest;
 use crate::sink_settings::SinkSettings;
 use crate::store::Store;
@@ -107,6 +108,29 @@ async fn requests_have_the_prefix_and_the_headers_of_the_job() {
 }
 
 #[tokio::test]
+async fn token_of_a_table_follows_a_refusal() {
+    let (mock, _, table) = start().await;
+    mock.lock().table["config"] = json!({ "token": "lent" });
+    let table = table.with("token", &*carried("secret", "own"));
+    let (catalog, loaded) = (table.catalog().await, table.load().await);
+    for (status, sent) in [(200, "Bearer own"), (403, "Bearer lent")] {
+        mock.lock().refusals = vec![status];
+        catalog.commit(&loaded, Vec::new(), Vec::new()).await.expect("commits");
+        assert_sent(&mock, &[sent]);
+    }
+}
+
+#[tokio::test]
+async fn plan_of_the_release_before_goes_on_appending() {
+    let (mock, _, table) = start().await;
+    mock.lock().table["metadata"] = metadata_of(1, &json!({ "write.upsert.enabled": "true" }));
+    let loaded = table.load().await;
+    let check = |of: &TestTable| check_appends(Some(&loaded), &SinkSettings::of(&of.settings));
+    check(&table).expect("appends");
+    assert_fails(check(&table.with("primary_key", "k")), "iceberg-table", "asks for upserts");
+}
+
+#[tokio::test]
 async fn bad_request_is_a_conflict_only_if_the_table_has_changed() {
     let (mock, _, table) = start().await;
     let (catalog, loaded) = (table.catalog().await, table.load().await);
@@ -162,14 +186,17 @@ async fn vended_keys_are_chosen_by_prefix_and_renewed() {
     mock.lock().refusals = vec![403];
     assert_fails(store.write(path, "x".into()).await, "iceberg-io", "***");
     let unasked = open(table.clone()).await;
-    signs(&unasked, path, "near3").await;
-    for id in ["process", "near3"] {
+    signs(&unasked, path, "process").await;
+    for id in ["near3", "process"] {
         mock.lock().refusals = vec![403];
         for _ in 0..2 {
             signs(&unasked, path, id).await;
         }
     }
     signs(&open(table.with("vended_credentials", false)).await, path, "process").await;
+    mock.lock().table["metadata"]["location"] = json!("s3://lake/t");
+    let environment = S3Environment::of([("AWS_EC2_METADATA_DISABLED".to_owned(), "true".to_owned())]);
+    signs(&open(TestTable { environment, ..table.clone() }).await, path, "near3").await;
     let own = carried("secret", "own");
     signs(&open(table.with("access_key_id", &*own).with("secret_access_key", &*own)).await, path, "own")
         .await;

@@ -25,7 +25,11 @@ pub async fn retire(
     let (context, settings) = (&primary.context, SinkSettings::of(&primary.context.settings));
     let (catalog, target) = (Catalog::connect(&settings.access).await?, settings.access.name.to_string());
     for _ in 0..=TRIES_MAX {
-        let Some(table) = catalog.load().await?.map(Arc::new) else { return Ok(primary.absent(&target)) };
+        let table = match step == Step::Preview {
+            true => catalog.load().await?,
+            false => catalog.backend.load_final(&settings.access.name).await?,
+        };
+        let Some(table) = table.map(Arc::new) else { return Ok(primary.absent(&target)) };
         if step == Step::Preview || table.property(&key(context)).is_some() {
             let reached = |incarnation| {
                 let cut = CommittedCut { incarnation, attempt: RETIRED, checkpoint: primary.copied() };

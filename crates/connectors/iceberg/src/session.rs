@@ -41,7 +41,7 @@ pub struct Call<'a> {
     pub url: String,
     pub query: Vec<(&'a str, &'a str)>,
     pub body: Option<&'a Json>,
-    /// A table's own token, which is tried before that of the session.
+    /// A table's own token, which is tried if that of the session is refused.
     pub token: Option<&'a str>,
 }
 
@@ -126,11 +126,17 @@ impl Session {
             });
             request.headers(pass.headers.clone())
         };
-        let mut pass = self.pass(false).await?;
-        if let Some(token) = call.token {
-            pass.set(AUTHORIZATION, "Bearer ", token)?;
-        }
+        let pass = self.pass(false).await?;
         let answer = self.exchange(&call.what, request(&pass), &pass).await?;
+        // The job has not asked for the token of a table, so its own login comes first.
+        if let Some(token) = call.token.filter(|_| matches!(answer.status.as_u16(), 401 | 403 | 419)) {
+            let mut lent = pass.clone();
+            lent.set(AUTHORIZATION, "Bearer ", token)?;
+            let second = self.exchange(&call.what, request(&lent), &lent).await?;
+            if !matches!(second.status.as_u16(), 401 | 403 | 419) {
+                return Ok(second);
+            }
+        }
         if !matches!(answer.status.as_u16(), 401 | 419) {
             return Ok(answer);
         }

@@ -279,7 +279,7 @@ async fn requests_have_the_token_and_the_paths_that_the_catalog_gives() {
          grant_type=client_credentials&scope=catalog&client_secret=a%26b&client_id=me",
         "GET /api/v1/config?warehouse=w+1 HTTP/1.1 Bearer given",
         "GET /api/v1/a/b/namespaces/x%1Fy/tables/t%2Fu HTTP/1.1 Bearer given",
-        "POST /api/v1/a/b/namespaces/x%1Fy/tables/t%2Fu HTTP/1.1 Bearer own",
+        "POST /api/v1/a/b/namespaces/x%1Fy/tables/t%2Fu HTTP/1.1 Bearer given",
     ];
     assert_eq!(server.await.expect("answers"), expected);
 }

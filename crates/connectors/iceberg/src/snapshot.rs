@@ -11,11 +11,11 @@ use iceberg::spec::{
 };
 use serde_json::{Value as Json, json};
 use uuid::Uuid;
-use weir_operator_api::{CommitControl, OperatorError, Result};
+use weir_operator_api::{CommitControl, Result};
 
 use crate::avro_header::with_decimals_defined;
 use crate::catalog::Table;
-use crate::error::{IO, blocking, unencodable};
+use crate::error::{blocking, unencodable};
 use crate::partition::is_avro_name;
 use crate::store::Store;
 use crate::summary::{self, Counts};
@@ -126,9 +126,9 @@ impl NewSnapshot {
     pub async fn begin(table: Arc<Table>, store: Store, control: CommitControl) -> Result<NewSnapshot> {
         let mut manifests = match table.metadata.current_snapshot() {
             // It may have expired since the table was loaded.
-            Some(parent) => manifests(&table, &store, parent).await?.ok_or_else(|| {
-                OperatorError::external(IO, format!("'{}' of {} is gone", parent.manifest_list(), table.name))
-            })?,
+            Some(parent) => manifests(&table, &store, parent)
+                .await?
+                .ok_or_else(|| table.name.gone(parent.manifest_list()))?,
             None => Vec::new(),
         };
         let (high, low) = Uuid::new_v4().as_u64_pair();
@@ -212,8 +212,7 @@ impl NewSnapshot {
     pub async fn read_manifest(&self, listed: &ManifestFile) -> Result<(Manifest, Layout)> {
         self.control.advance()?;
         let (name, path) = (&self.table.name, &listed.manifest_path);
-        let gone = || OperatorError::external(IO, format!("'{path}' of {name} is gone"));
-        let manifest = manifest(&self.store, listed).await?.ok_or_else(gone)?;
+        let manifest = manifest(&self.store, listed).await?.ok_or_else(|| name.gone(path))?;
         // The library reads null for a field whose name is escaped, and deletes need the true partition.
         let spec = self.table.metadata.partition_spec_by_id(listed.partition_spec_id);
         let spec = spec.filter(|spec| spec.fields().iter().all(|field| is_avro_name(&field.name)));

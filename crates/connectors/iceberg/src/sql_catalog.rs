@@ -291,3 +291,26 @@ impl TableCatalog for SqlCatalog {
         self.connect().await?.drop_table(&self.name(database, name)?).await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_of_the_release_before_give_no_properties() {
+        for key in [UPSERTS_KEY, "upsert-enabled"] {
+            let options = [
+                ("connector", "iceberg"),
+                ("uri", "https://catalog.invalid"),
+                (key, "FALSE"),
+                ("write.distribution-mode", "hash"),
+                ("write.parquet.compression-codec", "gzip"),
+                ("write.target-file-size-bytes", "9"),
+            ];
+            let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+            let (settings, _) = sink_of("t", &CatalogTable { options, ..CatalogTable::default() }).unwrap();
+            assert_eq!(Vec::from_iter(settings.keys()), ["table", "upsert_enabled", "uri"]);
+            assert_eq!(SinkSettings::of(&settings).upserts, Some(false));
+        }
+    }
+}

@@ -30,7 +30,7 @@ pub struct Store {
     is_in_s3: bool,
     buckets: Buckets,
     vended: Option<Arc<VendedKeys>>,
-    /// Whether the credentials of the process have taken over from those keys; `None` if they must not.
+    /// Whether those keys have taken over from the process; `None` if the job has asked for them.
     has_fallen_back: Option<Arc<AtomicBool>>,
 }
 
@@ -49,9 +49,14 @@ pub fn local_path(path: &str) -> Option<&str> {
     file.starts_with('/').then_some(file)
 }
 
+/// The last part of a path.
+pub fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
 impl Store {
     /// Checks that jobs may use the table's location. The credentials are the table's own key, else those
-    /// from the catalog, else the `environment`, else those of the process.
+    /// that the job asks the catalog for, else the `environment`, else those of the process.
     pub async fn open(
         table: &Table,
         s3: &BucketAccess,
@@ -64,7 +69,8 @@ impl Store {
             store.has_fallen_back =
                 (store.vended.is_some() && s3.vending == Vending::Unasked).then(Arc::default);
         }
-        store.file(&table.path("metadata", ""), None).await?;
+        let path = table.path("metadata", "");
+        store.checked("reach", &path, store.call(&path, |_| std::future::ready(Ok(()))).await?)?;
         Ok(store)
     }
 
@@ -152,7 +158,7 @@ impl Store {
         self.checked("reach", directory, self.call(directory, JobFile::delete_if_empty).await?)
     }
 
-    /// A key that the job has not asked for may have fewer rights than the process, or more.
+    /// A key that the job has not asked for signs only after the credentials of the process have failed.
     async fn call<T, F>(&self, path: &str, call: impl Fn(JobFile) -> F) -> Result<Result<T, FileError>>
     where
         F: Future<Output = Result<T, FileError>>,
@@ -161,14 +167,14 @@ impl Store {
             return self.call_renewing(path, &call).await;
         };
         let own = Store { vended: None, ..self.clone() };
-        let prefers_own = has_fallen_back.load(Relaxed);
+        let prefers_own = !has_fallen_back.load(Relaxed);
         let (preferred, other) = if prefers_own { (&own, self) } else { (self, &own) };
         let has_failed = |outcome: &Result<_>| matches!(outcome, Err(_) | Ok(Err(FileError::Failed(_))));
         let first = preferred.call_renewing(path, &call).await;
         if has_failed(&first) {
             let second = other.call_renewing(path, &call).await;
             if !has_failed(&second) {
-                has_fallen_back.store(!prefers_own, Relaxed);
+                has_fallen_back.store(prefers_own, Relaxed);
                 return second;
             }
         }

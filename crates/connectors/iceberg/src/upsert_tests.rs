@@ -5,11 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow_select::concat::concat_batches;
+use futures::FutureExt;
 use iceberg::spec::{DataContentType, DataFileBuilder, DataFileFormat};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use weir_core::Value;
 use weir_operator_api::{
     CommitContext, CommitControl, MemoryBudget, SinkCommitter, SinkContext, SinkFactory,
@@ -23,8 +26,9 @@ use crate::data_file;
 use crate::error::restore;
 use crate::live_files::LiveFiles;
 use crate::output::Output;
+use crate::session::Call;
 use crate::snapshot::{self, NewSnapshot};
-use crate::store::Store;
+use crate::store::{Store, local_path};
 use crate::test_table::{Cut, Job, TestTable, assert_fails, list, pyiceberg};
 
 const INPUT: &str = "k BIGINT, p BIGINT, n BIGINT";
@@ -169,7 +173,7 @@ async fn upserts_stay_right_beside_other_writers_expiry_and_rollbacks() {
     let table = |name| keyed(&catalog, name);
     bounds_hide_no_null_key(&TestTable::new(&catalog, "nulls")).await;
     expiry_deletes_what_nothing_needs(&table("expiry")).await;
-    tag_keeps_a_file_that_was_added_again(&catalog, &table("tagged")).await;
+    old_snapshot_keeps_a_file_that_was_added_again(&catalog, &table("again")).await;
     rollback_brings_files_back_that_expiry_then_keeps(&table("back")).await;
     equality_deletes_stay_in_force(&table("equality")).await;
     flushes_of_one_checkpoint_apply_in_order(&table("flushes")).await;
@@ -199,19 +203,19 @@ async fn expiry_deletes_what_nothing_needs(table: &TestTable) {
     assert_eq!(table.rows(READ).await, ["1,0,1", "3,0,0", "4,0,0", "5,0,0", "6,0,0"]);
 }
 
-async fn tag_keeps_a_file_that_was_added_again(catalog: &IcebergCatalog, table: &TestTable) {
-    const ADD: &str = "table = catalog.load_table('db.tagged')
+async fn old_snapshot_keeps_a_file_that_was_added_again(catalog: &IcebergCatalog, table: &TestTable) {
+    const ADD: &str = "table = catalog.load_table('db.again')
 [first] = table.scan(snapshot_id=table.history()[0].snapshot_id).plan_files()
 with table.transaction() as all, all.update_snapshot().fast_append() as new: new.append_data_file(first.file)
-table.manage_snapshots().create_tag(table.current_snapshot().snapshot_id, 'repaired').commit()";
+print(table.current_snapshot().snapshot_id)";
     let mut job = table.job(1, &updating(INPUT)).await;
     for rows in ["1 0 0 0", "1 - - 3", "2 0 0 0"] {
         job.commit(rows).await;
     }
-    pyiceberg(catalog, &json!({}), ADD);
+    let repaired = Value::Integer(pyiceberg(catalog, &json!({}), ADD).parse().expect("an id"));
     table.set_properties(json!({ AGE: "-60000" })).await;
     job.commit("1 0 1 2").await;
-    assert_eq!(table.with("tag", "repaired").rows(READ).await, ["1,0,0", "2,0,0"]);
+    assert_eq!(table.with("snapshot_id", repaired).rows(READ).await, ["1,0,0", "2,0,0"]);
 }
 
 async fn rollback_brings_files_back_that_expiry_then_keeps(table: &TestTable) {
@@ -335,4 +339,58 @@ async fn table_of_another_client_gives_its_key(catalog: &IcebergCatalog, table: 
     let read = "rows = catalog.load_table('db.foreign').scan().to_arrow().sort_by('k')
 print(*rows['v'].to_pylist())";
     assert_eq!(pyiceberg(catalog, &json!({}), read), "y z a b b b x b b");
+}
+
+/// Passes requests on to the catalog, and runs `first` just before the first commit.
+async fn relay(catalog: &IcebergCatalog, first: impl Future<Output = ()> + Send + 'static) -> String {
+    let (listener, address) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), catalog.address());
+    let (uri, first) = (format!("http://{}", listener.local_addr().unwrap()), first.boxed().shared());
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (mut answers, mut server) = TcpStream::connect(address).await.unwrap().into_split();
+            let ((mut requests, mut client), first) = (client.into_split(), first.clone());
+            tokio::spawn(async move { tokio::io::copy(&mut answers, &mut client).await });
+            tokio::spawn(async move {
+                let mut part = [0; 4096];
+                while let Ok(size @ 1..) = requests.read(&mut part).await {
+                    if part.starts_with(b"POST") {
+                        first.clone().await;
+                    }
+                    server.write_all(&part[..size]).await.unwrap();
+                }
+            });
+        }
+    });
+    uri
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tag_that_is_set_during_expiry_comes_back() {
+    let catalog = IcebergCatalog::start();
+    let table = keyed(&catalog, "t");
+    let mut job = table.job(1, &updating(INPUT)).await;
+    job.commit("1 0 0 0").await;
+    let (id, other) = (table.load().await.metadata.current_snapshot_id(), table.clone());
+    job.commit("1 0 1 2").await;
+    job.commit("1 0 2 2").await;
+    table.set_properties(json!({ AGE: "-60000" })).await;
+    let tag = async move {
+        let action = "set-snapshot-ref";
+        other.update(json!({ "action": action, "ref-name": "x", "type": "tag", "snapshot-id": id })).await;
+        // This catalog keeps its versions in memory, where others store them.
+        let (url, tagged) = (other.catalog().await.table_url(), other.load().await);
+        let session = &tagged.grant.as_ref().unwrap().catalog.session;
+        let answer = session.send(&Call { url, ..Call::default() }).await.unwrap().body.unwrap();
+        let answer = session.json("load", &answer).unwrap();
+        let path = local_path(answer["metadata-location"].as_str().unwrap()).unwrap();
+        std::fs::write(path, answer["metadata"].to_string()).unwrap();
+    };
+    job.table = table.with("uri", &*relay(&catalog, tag).await);
+    for rows in ["1 0 3 2", "1 0 4 2", "1 0 5 2"] {
+        job.commit(rows).await;
+        assert_eq!(table.with("tag", "x").rows(READ).await, ["1,0,0"]);
+    }
+    let read = "t = catalog.load_table('db.t')
+print(*[t.scan().use_ref(name).to_arrow()['n'].to_pylist() for name in ['x', 'main']])";
+    assert_eq!(pyiceberg(&catalog, &json!({}), read), "[0] [5]");
 }

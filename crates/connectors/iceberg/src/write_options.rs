@@ -9,7 +9,7 @@ use weir_connector_spec::Takes::{Boolean, Choice, Ignored, Integer, Structure, T
 use weir_connector_spec::{Draft, Setting, option, setting, text, texts};
 use weir_core::Value;
 
-use crate::definition::UPSERTS_KEY;
+use crate::definition::{UPSERTS_KEY, is_on};
 
 pub const SETTINGS: &[Setting] = &[
     setting(
@@ -58,10 +58,14 @@ const PROPERTY: &str = "A property for a table that the sink creates.";
 const COMPACTION: &str = "flink-maintenance.rewrite.enabled";
 
 pub const OPTIONS: &[Setting] = &[
-    option(UPSERTS_KEY, Boolean, "`true` turns upserts on, also as a property of a new table."),
+    option(UPSERTS_KEY, Boolean, "Turns upserts on or off. `true` is also a property of a new table."),
     option("overwrite-enabled", Choice(&["false"]), "To replace partitions, use the connector `delta`."),
     option("write-parallelism", Text, "The same as `sink.parallelism`, and wins."),
     option(COMPACTION, Boolean, "The same as `compaction-enabled`, and wins."),
+    // As properties, these would change what a script for Weir 0.1 does.
+    option("write.distribution-mode", Ignored, ""),
+    option("write.target-file-size-bytes", Ignored, ""),
+    option("write.parquet.*", Ignored, ""),
     option("write.*", Text, PROPERTY),
     option("read.*", Text, PROPERTY),
     option("commit.*", Text, PROPERTY),
@@ -91,8 +95,16 @@ pub fn complete(draft: &mut Draft<'_>) {
     if let Some(value) = table.option(COMPACTION) {
         draft.put(COMPACTION, &["compaction_enabled"], text(value));
     }
+    // As in Flink and in Weir 0.1, its case does not count.
+    if let Some(Value::Text(is)) = draft.settings.get_mut("upsert_enabled") {
+        is.make_ascii_lowercase();
+    }
+    let upserts = table.option(UPSERTS_KEY).map(|value| is_on(Some(value)));
+    if upserts == Some(false) && !draft.settings.contains_key("upsert_enabled") {
+        draft.put(UPSERTS_KEY, &["upsert_enabled"], Value::Bool(false));
+    }
     let is_property = |key: &str| {
-        key == UPSERTS_KEY
+        key == UPSERTS_KEY && upserts == Some(true)
             || weir_connector_spec::check::declared(table, key).is_some_and(|of| of.help == PROPERTY)
     };
     let given = table.options.iter().filter(|(key, _)| is_property(key));
