@@ -14,4 +14,5 @@ mod sql;
 mod submission;
 pub(crate) mod tokens;
 pub(crate) mod upgrade;
+mod upgrade_iceberg;
 pub(crate) mod worker_facing;

@@ -7,6 +7,7 @@ use weir_core::error::report;
 use weir_proto::{convert, v1};
 
 use super::upgrade;
+use super::upgrade_iceberg::{with_old_namespaces, with_plain_appends};
 use crate::job::launch::{self, NotLaunched};
 use crate::job::master::CoordinatorContext;
 use crate::job::request_key::RequestKey;
@@ -50,7 +51,11 @@ pub(super) async fn check(
     };
     let graph = upgrade::without_new_hints(graph, context).await;
     let graph = if request.is_none() { upgrade::with_derived_ttl(graph, context).await } else { graph };
-    let mut prepared = prepare(graph, request, context).await;
+    let graph = if request.is_none() { with_old_namespaces(graph, context).await } else { graph };
+    let mut prepared = match prepare(graph, request, context).await {
+        Ok((job, found)) => with_plain_appends(job, context).await.map(|job| (job, found)),
+        refused => refused,
+    };
     if let Ok((job, _)) = &prepared {
         let problems = upgrade::problems(&job.graph, context).await;
         if !problems.is_empty() {
@@ -77,6 +82,7 @@ pub(super) async fn verdicts(
     let (graph, request) = read(request)?;
     let graph = upgrade::without_new_hints(graph, context).await;
     let graph = if request.is_none() { upgrade::with_derived_ttl(graph, context).await } else { graph };
+    let graph = if request.is_none() { with_old_namespaces(graph, context).await } else { graph };
     let examined = match sealed(graph, Owner::Job, context.meta.as_ref()).await {
         Ok(graph) => examine(graph, request, context).await,
         Err(problems) => Err(problems),
@@ -86,7 +92,10 @@ pub(super) async fn verdicts(
             if let Some((origin, point)) = &found {
                 judgement.risks.extend(repeated_output(&job, (origin, &point.manifest), None, context));
             }
-            judgement.problems.extend(upgrade::problems(&job.graph, context).await);
+            judgement.problems.extend(match with_plain_appends(job, context).await {
+                Ok(job) => upgrade::problems(&job.graph, context).await,
+                Err(problems) => problems,
+            });
             (judgement.verdicts, judgement.problems, judgement.risks)
         }
         Err(problems) => (Vec::new(), problems, Vec::new()),
