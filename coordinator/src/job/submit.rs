@@ -29,7 +29,7 @@ pub(crate) use self::derived_ttl::{wants_derived_ttl, with_derived_ttl};
 pub(crate) use self::origin::{adapted, discarded_uid, owner_of};
 pub(crate) use self::repeats::{note_origin, repeated_output};
 pub(crate) use self::residency::plan_to_run;
-pub(crate) use self::single_reader::is_past_snapshots;
+pub(crate) use self::single_reader::detached_snapshots;
 use self::state::judge;
 pub(crate) use self::state::{Judgement, forget_foreign_watermarks};
 use super::claims::OutputClaims;

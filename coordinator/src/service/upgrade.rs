@@ -134,6 +134,7 @@ const NEW_SETTINGS: &[(&str, &[&str])] = &[
             "slot_failover",
             "start=snapshot",
             "temporary_slot",
+            "time_ordered",
             "time_zone",
             "time_zone_is_implied",
         ],

@@ -169,9 +169,16 @@ fn late_row_behind_a_detached_watermark_stops_a_job_only_within_its_snapshot() {
     let rest = cluster.submit(&[&file, "-s", savepoint], &[("port", &port), ("page", "5000")]);
     cluster.wait_for(&rest, "would drop rows as late");
 
+    let ordered = DETACHED.replace("slot_name: t", "slot_name: v, time_ordered: true");
+    std::fs::write(&file, ordered).expect("writes");
+    let dropping = cluster.submit(&[&file], &[("port", &port), ("page", "5000")]);
+    cluster.wait_for_records(&dropping, 80001);
+    cluster.wait_for_checkpoint(&dropping);
+    succeed(cluster.client(&["cancel", &dropping]));
+
     database.psql("DELETE FROM t WHERE id > 4");
-    let aligned = "config: {execution.checkpointing.aligned-checkpoint-timeout: 0 s}";
-    std::fs::write(&file, aligned.to_owned() + &DETACHED.replace("slot_name: t", "slot_name: u"))
+    let strict = "config: {restart-strategy.type: none}";
+    std::fs::write(&file, strict.to_owned() + &DETACHED.replace("slot_name: t", "slot_name: u"))
         .expect("writes");
     let new = cluster.submit(&[&file], &[("port", &port), ("page", "5000")]);
     // Each of these batches gives another subtask its watermark.
@@ -182,6 +189,7 @@ fn late_row_behind_a_detached_watermark_stops_a_job_only_within_its_snapshot() {
     cluster.wait_for_checkpoint(&new);
     cluster.wait_for_checkpoint(&new);
     database.psql("INSERT INTO t VALUES (0, '2024-01-01')");
-    cluster.wait_for(&new, "late after the snapshot");
+    cluster.wait_for_records(&new, 8);
+    cluster.wait_for_checkpoint(&new);
     cluster.wait_for_checkpoint(&new);
 }

@@ -479,7 +479,7 @@ impl TaskParts {
         runner.chain.set_tap(self.environment.taps.open(self.job, Arc::clone(&self.plan), self.key));
         runner.chain.treat_bad(self.plan.options.letters, self.checkpointing.and_then(|of| of.letters()));
         let (registry, early) = (&self.environment.registry, &self.early_sources);
-        let unordered = detached_watermark::source_of(&self.plan, self.key.vertex, registry, early);
+        let unordered = detached_watermark::sources_of(&self.plan, self.key.vertex, registry, early);
         runner.chain.refuse_late(unordered);
         runner.chain.guard_suspects(self.suspect_guards);
         (runner, head)

@@ -258,6 +258,7 @@ impl Chain {
 
     /// Passes a notice of the coordinator to an operator.
     pub fn notice(&mut self, uid: &str, text: &str) {
+        self.bad_treatment.unordered_sources.retain(|source| source.as_str() != uid);
         let node = self.nodes.iter_mut().find(|node| node.uid.as_str() == uid);
         if let Some(operator) = node.and_then(|node| node.operator()?.as_coordinated()) {
             operator.on_notice(text);

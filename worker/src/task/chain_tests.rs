@@ -453,3 +453,15 @@ fn rows_that_a_sink_has_lost_come_again() {
     let error = chain.emit_again(0).expect_err("nothing feeds the head");
     assert!(error.to_string().contains("keeps the rows"), "{error}");
 }
+
+#[test]
+fn late_row_fails_the_task_until_all_snapshots_are_over() {
+    let code_after = |over: &[&str]| {
+        let (mut chain, _) = chain();
+        chain.refuse_late(vec!["one".into(), "other".into()]);
+        over.iter().for_each(|source| chain.notice(source, ""));
+        chain.process(0, batch([99])).err().map(|error| error.code)
+    };
+    assert_eq!(code_after(&["one"]), Some("watermark-detached"));
+    assert_eq!(code_after(&["one", "other"]), None);
+}

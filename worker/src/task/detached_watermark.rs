@@ -6,14 +6,14 @@ use weir_operator_api::Registry;
 
 use crate::error::TaskError;
 
-/// A source upstream of `vertex` that gives rows in no order, and whose watermark is in another task.
-pub(super) fn source_of(
+/// The sources upstream of `vertex` that give rows in no order, and whose watermark is in another task.
+pub(super) fn sources_of(
     plan: &JobPlan,
     vertex: VertexId,
     registry: &Registry,
     early_sources: &[String],
-) -> Option<OperatorUid> {
-    plan.vertices.iter().find_map(|upstream| {
+) -> Vec<OperatorUid> {
+    let sources = plan.vertices.iter().filter_map(|upstream| {
         let head = upstream.operators.first()?;
         let settings = Settings::new(head.uid.as_str(), &head.settings);
         let kind = registry.source(&head.kind)?;
@@ -21,7 +21,8 @@ pub(super) fn source_of(
         let is_past = kind.holds_only_for_snapshot(&settings) && !early_sources.contains(&head.uid.0);
         let holds = kind.holds_watermark(&settings) && !is_past;
         (holds && plan.after_detached_watermark(upstream).contains(&vertex)).then(|| head.uid.clone())
-    })
+    });
+    sources.collect()
 }
 
 /// The failure of an operator that has late rows of such a source.
@@ -29,7 +30,8 @@ pub(super) fn late_rows(operator: &OperatorUid, source: &OperatorUid) -> TaskErr
     let what = format!(
         "'{operator}' would drop rows as late: '{source}' reads rows in no order of time, and its watermark \
          runs in another task. Submit the job again, with the watermark right after the source and at \
-         the same parallelism"
+         the same parallelism. To go on and drop late rows, resume it with 'time-ordered' = 'true' on the \
+         source (time_ordered in a job file)"
     );
     TaskError {
         code: "watermark-detached",

@@ -34,7 +34,7 @@ use crate::job::last_output;
 use crate::job::lifecycle::{Event, Stage};
 use crate::job::orders::{CheckpointRequest, TakenCheckpoint};
 use crate::job::state::TaskKey;
-use crate::job::submit::RestorePoint;
+use crate::job::submit::{RestorePoint, detached_snapshots};
 use crate::meta::command::Command;
 use crate::meta::{AcceptedOrder, CompletedPointer, IDS_RESERVED};
 use crate::pins::{PinnedSink, pinned_sinks};
@@ -107,6 +107,7 @@ impl Master {
         let deadline = now + self.job.plan.options.checkpoints.timeout;
         let tasks: Vec<TaskKey> = self.lifecycle.tasks().map(|(task, _)| task).collect();
         let pending = PendingCheckpoint::new(checkpoint, tasks, self.attempt.finals().clone(), deadline);
+        let snapshots = detached_snapshots(self.restore.manifest(), &self.job.plan, &self.context.registry);
         let order = v1::TriggerCheckpoint {
             token: Some(self.attempt.wire_token()),
             checkpoint_id: checkpoint.0,
@@ -116,6 +117,8 @@ impl Master {
             may_be_native: self.context.cluster.may_be_native(self.restore.manifest()),
             is_aligned: savepoint.is_some()
                 || !may_overtake(&self.job.plan)
+                // The first checkpoint past a snapshot ends its guard, so none of its rows may be in flight.
+                || snapshots.iter().any(|snapshot| !snapshot.is_over)
                 // Only the failing revision could process its rows in flight, so no rollback would help.
                 || self.record.lock().is_on_probation
                 || matches!(request, Some(CheckpointRequest::Rescale(..))),
@@ -378,6 +381,7 @@ impl Master {
         }
         let point = RestorePoint { manifest, store: String::new(), unclaimed: self.unclaimed() };
         self.restore.set_point(Some(point));
+        self.tell_ends_of_snapshots();
         self.drain_outbox();
         self.retain();
         self.sweep_orphans(now);
@@ -395,6 +399,18 @@ impl Master {
             }
             Some(request) => request.refuse("the job's tasks were stopped meanwhile"),
             None => {}
+        }
+    }
+
+    /// Lets tasks drop late rows again. Every checkpoint repeats it, since a notice can be lost.
+    fn tell_ends_of_snapshots(&self) {
+        let snapshots = detached_snapshots(self.restore.manifest(), &self.job.plan, &self.context.registry);
+        for snapshot in snapshots.iter().filter(|snapshot| snapshot.is_over) {
+            for (task, _) in self.lifecycle.tasks().filter(|(of, _)| snapshot.guarded.contains(&of.vertex)) {
+                let Some(link) = self.attempt.link_of(task) else { continue };
+                let (token, operator) = (Some(self.task_token(task)), snapshot.source.0.clone());
+                link.notify(v1::Notify { token, task: Some(task.into()), operator, text: String::new() });
+            }
         }
     }
 

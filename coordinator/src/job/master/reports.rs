@@ -12,7 +12,6 @@ use crate::checkpoint::failure::task_name;
 use crate::job::failure;
 use crate::job::lifecycle::{Event, Stage};
 use crate::job::state::{TaskKey, TaskState, reported_state};
-use crate::job::submit::is_past_snapshots;
 use crate::killers::{KILLS_MAX, KILLS_WITHIN, WorkerKill, is_killer, signal_name};
 use crate::meta::FinalState;
 use crate::meta::command::Command;
@@ -56,7 +55,6 @@ impl Master {
         }
         if state == TaskState::Failed {
             self.suspect_worker(task, &worker, &cause);
-            self.excuse_late_change(&mut cause);
         }
         if state == TaskState::Initializing {
             self.count_restored(change.restored);
@@ -83,17 +81,6 @@ impl Master {
         }
         if state == TaskState::Finished {
             self.task_finished(task);
-        }
-    }
-
-    /// A task learns only at its start that a snapshot is over. So a row that is really late takes a restart.
-    fn excuse_late_change(&self, cause: &mut Failure) {
-        if cause.code == "watermark-detached"
-            && let Some(checkpoint) = self.restore.manifest()
-            && is_past_snapshots(checkpoint, &self.job.plan, &self.context.registry)
-        {
-            (cause.is_final, cause.domain) = (false, ErrorDomain::External.to_string());
-            cause.chain = vec!["a row is late after the snapshot: a restart lets the job drop it".to_owned()];
         }
     }
 

@@ -4,8 +4,10 @@
 //! does not cross an exchange, so a watermark with more subtasks would make those rows late. The choice is
 //! written into the submitted graph, since a stored job must keep its plan.
 
+use std::collections::BTreeSet;
+
 use weir_checkpoint::Manifest;
-use weir_core::{Problem, Settings};
+use weir_core::{OperatorUid, Problem, Settings, VertexId};
 use weir_graph::plan::{PlannedRole, Vertex};
 use weir_graph::{JobPlan, PlannedOperator, Properties};
 use weir_operator_api::Registry;
@@ -77,15 +79,32 @@ pub(super) fn detached_watermarks(plan: &JobPlan, registry: &Registry) -> Vec<Pr
     plan.vertices.iter().filter_map(warning).collect()
 }
 
-/// Whether a checkpoint is past all unordered rows of those sources. Rows in flight may be some of them.
-pub(crate) fn is_past_snapshots(checkpoint: &Manifest, plan: &JobPlan, registry: &Registry) -> bool {
-    let is_past = |source: &PlannedOperator| {
+/// The snapshot of a source whose watermark is in a later task.
+pub(crate) struct DetachedSnapshot {
+    pub(crate) source: OperatorUid,
+    /// Where a late row stops the job while the snapshot lasts.
+    pub(crate) guarded: BTreeSet<VertexId>,
+    pub(crate) is_over: bool,
+}
+
+/// All such snapshots, as of a checkpoint.
+pub(crate) fn detached_snapshots(
+    checkpoint: Option<&Manifest>,
+    plan: &JobPlan,
+    registry: &Registry,
+) -> Vec<DetachedSnapshot> {
+    let of_vertex = |vertex: &Vertex| {
+        let source = vertex.operators.first()?;
         let settings = Settings::new(source.uid.as_str(), &source.settings);
-        registry.source(&source.kind).filter(|kind| kind.holds_watermark(&settings)).is_none_or(|kind| {
-            kind.holds_only_for_snapshot(&settings)
-                && splits_in(checkpoint, &source.uid).iter().any(|split| split.is_finished)
+        let kind = registry.source(&source.kind).filter(|kind| kind.holds_only_for_snapshot(&settings))?;
+        let guarded = plan.after_detached_watermark(vertex);
+        let splits = checkpoint.map(|of| splits_in(of, &source.uid)).unwrap_or_default();
+        let is_over = splits.iter().any(|split| split.is_finished);
+        (!guarded.is_empty() && kind.holds_watermark(&settings)).then(|| DetachedSnapshot {
+            source: source.uid.clone(),
+            guarded,
+            is_over,
         })
     };
-    let detached = plan.vertices.iter().filter(|vertex| !plan.after_detached_watermark(vertex).is_empty());
-    !checkpoint.is_unaligned() && detached.filter_map(|vertex| vertex.operators.first()).all(is_past)
+    plan.vertices.iter().filter_map(of_vertex).collect()
 }

@@ -84,6 +84,9 @@ const READING: &[Setting] = &[
     )
     .in_sql()
     .or("verify"),
+    setting("time_ordered", Boolean, "Lets the watermark follow the snapshot, whose rows can then be late.")
+        .in_sql()
+        .or("false"),
     setting("page_rows", Integer(1, 10_000_000), "Rows per query of the snapshot.")
         .sql("scan.incremental.snapshot.chunk.size")
         .or("8096"),

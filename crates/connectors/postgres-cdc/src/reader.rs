@@ -210,7 +210,11 @@ impl SourceReader for CdcReader {
     }
 
     fn split_start(&self, split: &Split) -> SplitStart {
-        if split.index == HOLD { SplitStart::InTurn } else { SplitStart::Now }
+        match split.index {
+            HOLD if self.settings.is_time_ordered => SplitStart::LaterInTime,
+            HOLD => SplitStart::InTurn,
+            _ => SplitStart::Now,
+        }
     }
 
     fn discards_confirmed_input(&self) -> bool {

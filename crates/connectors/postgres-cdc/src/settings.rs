@@ -76,6 +76,7 @@ pub struct SourceSettings {
     pub ignores_truncate: bool,
     /// Whether doubts pass without a comparison.
     pub trusts_migrations: bool,
+    pub is_time_ordered: bool,
     pub page_rows: u64,
     pub segment_duration: Duration,
 }
@@ -140,6 +141,7 @@ impl SourceSettings {
             start,
             ignores_truncate,
             trusts_migrations,
+            is_time_ordered: own.value("time_ordered"),
             page_rows,
             segment_duration,
         })

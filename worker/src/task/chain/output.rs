@@ -23,8 +23,8 @@ const REASON_CHARS_MAX: usize = 1000;
 pub(super) struct BadTreatment {
     is_fatal: bool,
     keeper: Option<Arc<LetterKeeper>>,
-    /// The source because of which no late row may be dropped.
-    unordered_source: Option<OperatorUid>,
+    /// The sources because of which no late row may be dropped.
+    pub(super) unordered_sources: Vec<OperatorUid>,
 }
 
 impl Chain {
@@ -34,9 +34,10 @@ impl Chain {
         self.bad_treatment.keeper = keeper;
     }
 
-    /// Lets a late row that nothing takes fail the task, because this source cannot hold its watermark.
-    pub(crate) fn refuse_late(&mut self, unordered_source: Option<OperatorUid>) {
-        self.bad_treatment.unordered_source = unordered_source;
+    /// Lets a late row that nothing takes fail the task, because these sources cannot hold their watermark.
+    /// A notice with the uid of one says that its snapshot is over.
+    pub(crate) fn refuse_late(&mut self, unordered_sources: Vec<OperatorUid>) {
+        self.bad_treatment.unordered_sources = unordered_sources;
     }
 
     /// Lets people sample its rows.
@@ -89,7 +90,7 @@ impl Output for ChainOutput<'_> {
             }
             OutputTag::Late => {
                 OperatorMetrics::add(&node.metrics.late_records, rows);
-                if let Some(source) = &self.chain.bad_treatment.unordered_source
+                if let Some(source) = self.chain.bad_treatment.unordered_sources.first()
                     && !self.is_connected(tag)
                 {
                     self.chain.error.get_or_insert_with(|| detached_watermark::late_rows(&node.uid, source));
