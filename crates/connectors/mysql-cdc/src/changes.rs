@@ -17,7 +17,7 @@ use crate::gtid::{Gtid, GtidSet};
 use crate::inspect::{Table, inspect};
 use crate::layout::{Change, CharacterSets, Layout};
 use crate::output::Output;
-use crate::position::Row;
+use crate::position::{Position, Row};
 use crate::prepared::spares;
 use crate::session::{ANEW, Session, TRUST, Until, changed, explain, in_time, log_lost};
 use crate::settings::SourceSettings;
@@ -56,20 +56,38 @@ struct Stream<'a> {
     is_key: Vec<bool>,
 }
 
-/// Runs until it fails.
+/// Runs until it fails. Nothing after a doubtful event is emitted until a scan has cleared it, so the output
+/// is right wherever the job ends. The scan needs the changes up to its view, so these are read twice.
 pub async fn follow(settings: &Arc<SourceSettings>, output: &mut Output, stall: &Stall) -> Result<()> {
+    loop {
+        if let Some(what) = &output.position.doubt {
+            tracing::warn!("the table {} {what}: its changes wait for a scan", output.position.table);
+            let emitted = output.position.clone();
+            output.is_muted = true;
+            read(settings, output, stall).await?;
+            let Position { done: cleared, verified_us, epoch, .. } = std::mem::take(&mut output.position);
+            output.position = Position { doubt: None, cleared, verified_us, epoch, ..emitted };
+            output.is_muted = false;
+        }
+        read(settings, output, stall).await?;
+        stall.set(true);
+    }
+}
+
+/// Reads until a doubt arises, or with a muted output, until it is cleared.
+async fn read(settings: &Arc<SourceSettings>, output: &mut Output, stall: &Stall) -> Result<()> {
     let mut session = Session::open(settings).await?;
     let table = inspect(&mut session).await?;
     table.check_position(&output.position)?;
     session.check_history(&output.position).await?;
-    let mut verifier = Verifier::new(Arc::clone(settings));
+    let mut verifier = Verifier::new(Arc::clone(settings), output.clock.monotonic());
     verifier.adopt(&table, &mut output.position)?;
     let character_sets = session.character_sets().await?;
     let purged = session.gtids("purged").await?;
     let again: GtidSet =
         output.position.last.iter().map(|(gtid, _)| gtid).filter(|of| !purged.contains(of)).collect();
     let mut log = session.into_log(&output.position.done.without(&again), Until::Dropped).await?;
-    stall.set(false);
+    stall.set(output.is_muted);
     let is_key = settings.fields.iter().map(|field| settings.key.contains(field.name())).collect();
     let mut stream = Stream {
         settings,
@@ -89,6 +107,9 @@ pub async fn follow(settings: &Arc<SourceSettings>, output: &mut Output, stall: 
         // Heartbeats lead here too.
         if due.take_if(|due| *due <= now).is_some() {
             stream.verifier.step(&stream.table, stream.output).await?;
+            if stream.output.is_muted && stream.output.position.doubt.is_none() {
+                return Ok(());
+            }
             stream.output.flush().await?;
         }
         let next = in_time(settings, log.try_next());
@@ -100,6 +121,9 @@ pub async fn follow(settings: &Arc<SourceSettings>, output: &mut Output, stall: 
         while let Some(event) = next.take() {
             let ended = || unreachable(format!("{} has ended its log", settings.server));
             stream.take(&event?.ok_or_else(ended)?).await?;
+            if !stream.output.is_muted && stream.output.position.doubt.is_some() {
+                return stream.output.flush().await;
+            }
             count += 1;
             if count < EVENTS_AT_ONCE {
                 next = log.try_next().now_or_never().map(|event| event.map_err(|of| explain(settings, of)));
@@ -251,6 +275,9 @@ impl Stream<'_> {
     }
 
     fn doubt(&mut self, what: &str) -> Result<()> {
+        if self.transaction.as_ref().is_some_and(|of| self.output.position.cleared.contains(&of.gtid)) {
+            return Ok(());
+        }
         let what = self.placed(what);
         self.verifier.doubt(what, &self.table, &mut self.output.position)
     }

@@ -21,6 +21,7 @@ const VARIABLES: &[(&str, &str, Option<&str>)] = &[
     ("binlog_row_metadata", "FULL", None),
     ("binlog_row_value_options", "", None),
 ];
+const SERVER_DATABASES: &[&str] = &["information_schema", "mysql", "performance_schema", "sys"];
 const TABLES: &str = "SELECT table_schema, table_name, engine FROM information_schema.tables \
     WHERE table_type = 'BASE TABLE'";
 
@@ -36,6 +37,8 @@ pub struct Table {
     /// The column of each declared field.
     pub columns: Vec<Column>,
     pub key: Vec<Column>,
+    /// See [`epoch`].
+    pub epoch: String,
 }
 
 impl fmt::Display for Table {
@@ -114,12 +117,22 @@ pub async fn inspect(session: &mut Session<'_>) -> Result<Table> {
     read_columns(session, &mut table).await?;
     if settings.follows_log() {
         check_filters(session, &table).await?;
+        table.epoch = epoch(session, &table).await?;
         // From 9.6 on, the server applies foreign keys itself, and logs what they do.
         if !settings.ignores_cascades && variables.get("innodb_native_foreign_keys") != Some(&"OFF") {
             check_cascades(session, &table).await?;
         }
     }
     Ok(table)
+}
+
+/// Changes with the server, its start, and the table's creation. Then the log may lack rows: a crash can lose
+/// its end, and the output of mysqldump turns it off.
+pub async fn epoch(session: &mut Session<'_>, table: &Table) -> Result<String> {
+    // The upper bits of a short UUID are the time of the server's start.
+    let facts = "@@server_uuid, UUID_SHORT() >> 24, UNIX_TIMESTAMP(create_time)";
+    let sql = format!("SELECT {facts} {}", table.in_catalog("tables", "table_schema"));
+    Ok(session.ask(&sql).await?.concat().join(" "))
 }
 
 fn check_variables(variables: &BTreeMap<&str, &str>, server: &str) -> Result<()> {
@@ -216,16 +229,23 @@ async fn read_columns(session: &mut Session<'_>, table: &mut Table) -> Result<()
 }
 
 async fn check_filters(session: &mut Session<'_>, table: &Table) -> Result<()> {
-    let is_renamed = session.connection.server_version() >= (8, 2, 0);
-    let sql = if is_renamed { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" };
-    let needs = session.needs("REPLICATION CLIENT, REPLICATION SLAVE ON *.*");
-    let status = session.ask(sql).await.map_err(needs)?.concat();
+    let status = session.log_status().await?;
+    let is_of_server = |database: &str| SERVER_DATABASES.contains(&database) || database.is_empty();
     let is_in = |list: &str| list.split(',').any(|database| table.is(database, &table.name));
     match &status[..] {
         [_, _, only, ignored, ..] if !is_in(only) && (!only.is_empty() || is_in(ignored)) => Err(not_ready(
             format!("the log leaves out the database of {table}"),
             "start the server without --binlog-do-db and --binlog-ignore-db",
         )),
+        _ if session.settings.ignores_log_filters => Ok(()),
+        // A statement is filtered by the database of its session, and not by that of its table.
+        [_, _, only, ignored, ..] if !only.is_empty() || !ignored.split(',').all(is_of_server) => {
+            Err(not_ready(
+                format!("the log leaves out a TRUNCATE or ALTER of {table} by a session in another database"),
+                "start the server without --binlog-do-db and --binlog-ignore-db, or set 'log-filters' = \
+                 'ignore' to leave that to the next scan",
+            ))
+        }
         _ => Ok(()),
     }
 }

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use weir_connector_jdbc::mysql_client::Url;
-use weir_connector_spec::Takes::{Choice, Duration, Ignored, Integer, Refused, Structure, Text, Texts};
+use weir_connector_spec::Takes::{
+    Boolean, Choice, Duration, Ignored, Integer, Refused, Structure, Text, Texts,
+};
 use weir_connector_spec::time_zone::{TIME_ZONE, ZONE_IS_IMPLIED};
 use weir_connector_spec::{
     Connector, Draft, Kind, Metadata, Result, Scan, Setting, SqlTable, SqlType, TableRules, option, setting,
@@ -63,6 +65,16 @@ const READING: &[Setting] = &[
     )
     .in_sql()
     .or("fail"),
+    setting(
+        "log_filters",
+        Choice(&["fail", "ignore"]),
+        "Whether a server that logs only some databases is refused.",
+    )
+    .in_sql()
+    .or("fail"),
+    setting("time_ordered", Boolean, "Lets the watermark follow the snapshot, whose rows can then be late.")
+        .in_sql()
+        .or("false"),
     setting("page_rows", Integer(1, 10_000_000), "Rows per query of the snapshot.")
         .sql("scan.incremental.snapshot.chunk.size")
         .or("8096"),

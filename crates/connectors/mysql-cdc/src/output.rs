@@ -31,6 +31,8 @@ pub type Step = (Option<Batch>, Position);
 pub struct Output {
     /// The position after these rows. Its users move it as they add some.
     pub position: Position,
+    /// Whether rows and positions are dropped, because the log will be read again.
+    pub is_muted: bool,
     pub clock: Arc<dyn Clock>,
     /// Longest wait of a row for its batch to fill.
     pub flush_interval: Duration,
@@ -55,6 +57,7 @@ impl Output {
         let decoder = RowDecoder::for_job(&settings.fields, &settings.times, &settings.key);
         let output = Output {
             position,
+            is_muted: false,
             clock: Arc::clone(&context.clock),
             flush_interval: context.flush_interval,
             schema: settings.schema(),
@@ -71,6 +74,9 @@ impl Output {
 
     /// Adds a row. One that does not fit stops the job: without it, later changes of its key would be wrong.
     pub fn push(&mut self, kind: ChangeKind, mut row: Row, shapes: &[Shape], commit_us: i64) -> Result<()> {
+        if self.is_muted {
+            return Ok(());
+        }
         for ((value, shape), field) in row.iter_mut().zip(shapes).zip(&self.settings.fields) {
             *value = value.take().and_then(|text| shape.adapt(text, field.data_type()));
         }
@@ -97,6 +103,9 @@ impl Output {
 
     /// Hands over the position, with the rows if there are any. Waits under backpressure.
     pub async fn flush(&mut self) -> Result<()> {
+        if self.is_muted {
+            return Ok(());
+        }
         let batch = if self.rows.is_empty() { None } else { Some(self.take_batch()?) };
         let step = (batch, self.position.clone());
         self.steps.send(step).await.map_err(|_| OperatorError::internal("the reader is gone"))

@@ -57,8 +57,12 @@ pub struct Position {
     pub summed_key: Vec<String>,
     /// When the table last had it.
     pub verified_us: i64,
+    /// Its [epoch](crate::inspect::epoch) at that time.
+    pub epoch: String,
     /// What has happened to the table since, and may have changed its rows.
     pub doubt: Option<String>,
+    /// The transactions that a scan has cleared of doubt before they were emitted.
+    pub cleared: GtidSet,
 }
 
 impl Position {

@@ -30,6 +30,7 @@ pub struct CdcReader {
     /// Whether each split is finished.
     splits: BTreeMap<SplitIndex, bool>,
     is_bounded: bool,
+    is_time_ordered: bool,
     stall: Stall,
 }
 
@@ -56,7 +57,7 @@ impl CdcReader {
         let (settings, stall) = (Arc::new(settings), Stall::default());
         let (mut output, steps) = Output::new(Arc::clone(&settings), position.clone(), context)?;
         stall.set(true);
-        let of_task = stall.clone();
+        let (of_task, is_time_ordered) = (stall.clone(), settings.is_time_ordered);
         let read = async move {
             snapshot::read(&settings, &mut output).await?;
             if is_bounded { Ok(()) } else { changes::follow(&settings, &mut output, &of_task).await }
@@ -68,6 +69,7 @@ impl CdcReader {
             position,
             splits,
             is_bounded,
+            is_time_ordered,
             stall,
         })
     }
@@ -112,7 +114,11 @@ impl SourceReader for CdcReader {
     }
 
     fn split_start(&self, split: &Split) -> SplitStart {
-        if split.index == HOLD { SplitStart::InTurn } else { SplitStart::Now }
+        match split.index {
+            HOLD if self.is_time_ordered => SplitStart::LaterInTime,
+            HOLD => SplitStart::InTurn,
+            _ => SplitStart::Now,
+        }
     }
 }
 

@@ -120,6 +120,14 @@ impl<'a> Session<'a> {
         GtidSet::parse(&text).ok_or_else(|| OperatorError::internal(format!("'{text}' is no set of GTIDs")))
     }
 
+    /// The log's last file, its size, the only databases that are logged, and those that are not.
+    pub async fn log_status(&mut self) -> Result<Vec<String>> {
+        let is_renamed = self.connection.server_version() >= (8, 2, 0);
+        let sql = if is_renamed { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" };
+        let needs = self.needs("REPLICATION CLIENT, REPLICATION SLAVE ON *.*");
+        Ok(self.ask(sql).await.map_err(needs)?.concat())
+    }
+
     pub async fn character_sets(&mut self) -> Result<CharacterSets> {
         let sets = self.ask("SELECT id, character_set_name FROM information_schema.collations").await?;
         Ok(sets.iter().filter_map(|row| Some((row[0].parse().ok()?, row[1].clone()))).collect())

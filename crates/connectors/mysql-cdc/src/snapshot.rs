@@ -50,6 +50,7 @@ async fn read_segment(mut view: View<'_>, segment: Segment, output: &mut Output)
     table.check_position(position)?;
     if position.is_before_snapshot() {
         (position.done, position.order) = (segment.gtids.clone(), table.order());
+        position.epoch.clone_from(&table.epoch);
         position.shapes = table.columns.iter().map(|of| (of.name.clone(), of.shape)).collect();
         position.checksum = settings.verifies().then(|| Checksum::empty(&settings.fields));
         (position.summed_key, position.verified_us) = (table.key_names(), output.clock.wall_unix_us());

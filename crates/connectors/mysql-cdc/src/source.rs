@@ -41,7 +41,8 @@ impl SourceFactory for MysqlCdcSource {
     }
 
     fn holds_watermark(&self, settings: &Settings<'_>) -> bool {
-        SourceSettings::read(settings).is_some_and(|of| matches!(of.start, Start::Initial | Start::Snapshot))
+        SourceSettings::read(settings)
+            .is_some_and(|of| !of.is_time_ordered && matches!(of.start, Start::Initial | Start::Snapshot))
     }
 
     fn holds_only_for_snapshot(&self, _settings: &Settings<'_>) -> bool {

@@ -11,7 +11,7 @@ use weir_postgres::checksum::Checksum;
 use weir_postgres::unreachable;
 
 use crate::gtid::{Gtid, GtidSet};
-use crate::inspect::Table;
+use crate::inspect::{Table, epoch};
 use crate::layout::Change;
 use crate::output::Output;
 use crate::position::{Key, Position, Row};
@@ -21,11 +21,13 @@ use crate::view::{Rows, View};
 
 /// Migrations and bulk writes break a scan. So many failures in a row restart the job, which shows them.
 const FAILURES_MAX: u32 = 8;
+const EPOCH_INTERVAL: Duration = Duration::from_secs(30);
 
 struct Scan {
     /// Gives the checksum and `end`. Ends when it is dropped.
     task: JoinSet<Result<(Checksum, GtidSet)>>,
     seen: GtidSet,
+    epoch: String,
     /// The changes outside `seen`, and the scanned rows once there is an `end`.
     checksum: Checksum,
     /// What was executed by then. A statement among it may have spoiled the scan.
@@ -37,11 +39,15 @@ pub struct Verifier {
     scan: Option<Scan>,
     failure_count: u32,
     not_before: Duration,
+    /// The epoch of the table, and when to ask for it again.
+    epoch: String,
+    epoch_due: Duration,
 }
 
 impl Verifier {
-    pub fn new(settings: Arc<SourceSettings>) -> Verifier {
-        Verifier { settings, scan: None, failure_count: 0, not_before: Duration::ZERO }
+    pub fn new(settings: Arc<SourceSettings>, now: Duration) -> Verifier {
+        let (epoch, epoch_due) = (String::new(), now + EPOCH_INTERVAL);
+        Verifier { settings, scan: None, failure_count: 0, not_before: now, epoch, epoch_due }
     }
 
     /// Takes a change that is emitted.
@@ -56,6 +62,7 @@ impl Verifier {
 
     /// Goes on with the table as it is defined now.
     pub fn adopt(&mut self, table: &Table, position: &mut Position) -> Result<()> {
+        self.epoch.clone_from(&table.epoch);
         if std::mem::replace(&mut position.summed_key, table.key_names()) != position.summed_key {
             return self.forget(table, position);
         }
@@ -91,7 +98,7 @@ impl Verifier {
     }
 
     async fn try_step(&mut self, table: &Table, output: &mut Output) -> Result<()> {
-        let Some(scan) = &mut self.scan else { return self.begin_if_due(output).await };
+        let Some(scan) = &mut self.scan else { return self.begin_if_due(table, output).await };
         if let Some(outcome) = scan.task.try_join_next() {
             let broke = |error| OperatorError::internal("the scan has broken off").because(error);
             let (checksum, end) = outcome.map_err(broke)??;
@@ -102,32 +109,41 @@ impl Verifier {
         let is_passed = |scan: &mut Scan| scan.end.as_ref().is_some_and(|end| position.done.includes(end));
         let Some(scan) = self.scan.take_if(is_passed) else { return Ok(()) };
         if position.checksum.as_ref().is_some_and(|own| !own.agrees_with(&scan.checksum)) {
-            let cause =
-                position.doubt.as_deref().unwrap_or("was written outside the log, as by sql_log_bin = 0");
+            let cause = position
+                .doubt
+                .as_deref()
+                .unwrap_or("was written outside the log, as by a dump or sql_log_bin = 0");
             let fix = format!("{ANEW}, or set 'migrations' = 'trust' to go on with the difference");
             return Err(changed(table, format!("{cause}, and its rows differ from the job's; {fix}")));
         }
         tracing::info!("the scan that verifies {table} has ended");
-        (position.checksum, position.doubt) = (Some(scan.checksum), None);
+        (position.checksum, position.doubt, position.epoch) = (Some(scan.checksum), None, scan.epoch);
         (position.verified_us, self.failure_count) = (output.clock.wall_unix_us(), 0);
         Ok(())
     }
 
-    async fn begin_if_due(&mut self, Output { position, clock, .. }: &mut Output) -> Result<()> {
-        let settings = &self.settings;
+    async fn begin_if_due(
+        &mut self,
+        table: &Table,
+        Output { position, clock, .. }: &mut Output,
+    ) -> Result<()> {
+        let (settings, now) = (&self.settings, clock.monotonic());
+        if !settings.verifies() || !position.is_past_snapshot() || now < self.not_before {
+            return Ok(());
+        }
         let age = Duration::from_micros(clock.wall_unix_us().abs_diff(position.verified_us));
-        let is_due = position.doubt.is_some() || !is_summed(position) || age >= settings.verify_interval;
-        if is_due
-            && settings.verifies()
-            && position.is_past_snapshot()
-            && clock.monotonic() >= self.not_before
-        {
+        let is_suspect = position.doubt.is_some() || position.epoch != self.epoch;
+        if is_suspect || !is_summed(position) || age >= settings.verify_interval {
             let mut session = Session::open(settings).await?;
             // The view must have all that was emitted, which the log shows before queries do.
             session.check_history(position).await.map_err(|error| unreachable(error.message))?;
             let (seen, mut task) = (session.gtids("executed").await?, JoinSet::new());
             task.spawn(scan(Arc::clone(settings), seen.clone()));
-            self.scan = Some(Scan { task, seen, checksum: Checksum::empty(&settings.fields), end: None });
+            let (epoch, checksum) = (self.epoch.clone(), Checksum::empty(&settings.fields));
+            self.scan = Some(Scan { task, seen, epoch, checksum, end: None });
+        } else if now >= self.epoch_due {
+            self.epoch = epoch(&mut Session::open(settings).await?, table).await?;
+            (self.epoch_due, self.failure_count) = (now + EPOCH_INTERVAL, 0);
         }
         Ok(())
     }

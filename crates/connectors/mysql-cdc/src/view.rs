@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use futures::TryStreamExt;
-use mysql_async::binlog::events::EventData;
+use futures::{Stream, TryStreamExt};
+use mysql_async::binlog::events::{Event, EventData};
 use mysql_async::prelude::Queryable;
 use weir_connector_jdbc::mysql_client::print;
 use weir_operator_api::Result;
@@ -15,9 +15,10 @@ use weir_postgres::unreachable;
 use crate::column::{Column, is_after};
 use crate::gtid::{Gtid, GtidSet};
 use crate::inspect::{Table, inspect};
-use crate::layout::{Change, Layout};
+use crate::layout::{Change, CharacterSets, Layout};
 use crate::position::{Key, Row};
 use crate::session::{ANEW, Session, Until, changed, in_time, quote};
+use crate::settings::SourceSettings;
 use crate::statement::{Effect, effect};
 
 /// Most memory for what was changed as a view began.
@@ -34,7 +35,7 @@ pub trait Rows: Send {
 
 /// What the log says of the rows that were changed as a view began.
 #[derive(Default)]
-struct Undone {
+pub struct Undone {
     keys: BTreeSet<Row>,
     /// Those that were there before, and are not given out yet.
     rows: Vec<Row>,
@@ -119,27 +120,78 @@ impl<'a> View<'a> {
     }
 }
 
-/// Reads the log after `read` until it has all that the session may see. Whatever else is wrong with these
-/// transactions stops the job when its changes reach them.
-async fn undo(session: &mut Session<'_>, table: &Table, mut read: GtidSet) -> Result<Option<Undone>> {
-    // A commit is owned before it is visible, and until it is executed. So the order of these two matters.
-    let (owned, executed) = (session.gtids("owned").await?, session.gtids("executed").await?);
-    let has_all = |read: &GtidSet| read.includes(&owned) && read.includes(&executed);
-    let (settings, mut undone, mut layout) = (session.settings, Undone::default(), None);
-    if read == executed && has_all(&read) {
-        return Ok(Some(undone));
+/// How much of the log a transaction may see.
+pub struct Horizon {
+    owned: GtidSet,
+    executed: GtidSet,
+    /// Where the log ended. What is owned and not logged by then was not visible.
+    file: String,
+    offset: u64,
+}
+
+impl Horizon {
+    pub async fn of(session: &mut Session<'_>) -> Result<Horizon> {
+        // A commit is owned before it is visible, and until it is executed. So the order of these matters.
+        let (owned, executed) = (session.gtids("owned").await?, session.gtids("executed").await?);
+        let mut status = session.log_status().await?.into_iter();
+        let end = status.next().zip(status.next().and_then(|offset| offset.parse().ok()));
+        let (file, offset) = end.ok_or_else(|| unreachable("the server does not say where its log ends"))?;
+        Ok(Horizon { owned, executed, file, offset })
+    }
+
+    fn is_within(&self, read: &GtidSet) -> bool {
+        read.includes(&self.owned) && read.includes(&self.executed)
+    }
+
+    /// Whether an event shows that all of it is read. `read` has the transactions that are begun.
+    fn is_reached(&self, event: &Event, data: &EventData<'_>, read: &GtidSet) -> bool {
+        match data {
+            EventData::XidEvent(_) => self.is_within(read),
+            // Commits become visible in the order of the log, and this one had not begun.
+            EventData::GtidEvent(next) => {
+                read.includes(&self.executed) && !self.owned.contains(&Gtid::of_event(next))
+            }
+            // It names the place up to which the log is sent. The numbers of files outgrow their padding.
+            EventData::HeartbeatEvent => {
+                let (file, offset) = (event.data(), u64::from(event.header().log_pos()));
+                (file.len(), file, offset) >= (self.file.len(), self.file.as_bytes(), self.offset)
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Reads the log after `read` until it has all that the session may see.
+async fn undo(session: &mut Session<'_>, table: &Table, read: GtidSet) -> Result<Option<Undone>> {
+    let (settings, horizon) = (session.settings, Horizon::of(session).await?);
+    if read == horizon.executed && horizon.is_within(&read) {
+        return Ok(Some(Undone::default()));
     }
     let (mut other, server) = (Session::open(settings).await?, "SELECT @@server_uuid");
-    if other.ask_one(server).await? != session.ask_one(server).await? || !executed.includes(&read) {
+    if other.ask_one(server).await? != session.ask_one(server).await? || !horizon.executed.includes(&read) {
         return Err(unreachable(format!("{} leads to several servers: name one", settings.server)));
     }
     let sets = other.character_sets().await?;
+    let log = other.into_log(&read, Until::Dropped).await?;
+    undo_events(log, read, &horizon, table, &sets, settings).await
+}
+
+/// Whatever else is wrong with these transactions stops the job when its changes reach them.
+pub async fn undo_events(
+    mut log: impl Stream<Item = mysql_async::Result<Event>> + Unpin,
+    mut read: GtidSet,
+    horizon: &Horizon,
+    table: &Table,
+    sets: &CharacterSets,
+    settings: &SourceSettings,
+) -> Result<Option<Undone>> {
+    let (mut undone, mut layout) = (Undone::default(), None);
     let unreadable = |error| changed(table, format!("has changes that cannot be read: {error}; {ANEW}"));
-    // What is owned and not logged by the end was not visible.
-    let mut log = other.into_log(&read, Until::ItsEnd).await?;
     while let Some(event) = in_time(settings, log.try_next()).await? {
         match event.read_data().map_err(unreadable)? {
-            Some(EventData::GtidEvent(_)) if has_all(&read) => break,
+            Some(data) if horizon.is_reached(&event, &data, &read) => {
+                return Ok(read.includes(&horizon.executed).then_some(undone));
+            }
             Some(EventData::GtidEvent(event)) => read.add(&Gtid::of_event(&event)),
             Some(EventData::QueryEvent(query)) => {
                 if let Effect::Migrates | Effect::Converts(_) = effect(&query.query(), &query.schema(), table)
@@ -148,7 +200,7 @@ async fn undo(session: &mut Session<'_>, table: &Table, mut read: GtidSet) -> Re
                 }
             }
             Some(EventData::TableMapEvent(map)) if table.is(&map.database_name(), &map.table_name()) => {
-                layout = Some(Layout::new(map.into_owned(), table, &sets).map_err(unreadable)?);
+                layout = Some(Layout::new(map.into_owned(), table, sets).map_err(unreadable)?);
             }
             Some(EventData::RowsEvent(rows)) => {
                 let Some(of) = layout.as_ref().filter(|of| of.map.table_id() == rows.table_id()) else {
@@ -165,7 +217,11 @@ async fn undo(session: &mut Session<'_>, table: &Table, mut read: GtidSet) -> Re
             _ => {}
         }
     }
-    Ok(read.includes(&executed).then_some(undone))
+    // A dump thread that is killed ends without an error.
+    Err(unreachable(format!(
+        "{} has ended its log before {}:{}",
+        settings.server, horizon.file, horizon.offset
+    )))
 }
 
 fn page(table: &Table, last_key: Option<&Row>, rows: u64) -> String {

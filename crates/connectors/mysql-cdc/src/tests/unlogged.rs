@@ -1,12 +1,14 @@
 //! Views without a lock, and changes that only a scan can find.
 
+use futures::StreamExt;
 use weir_operator_api::Result;
 
 use super::{Job, ONE_ROW, PLAIN, assert_stops, server, settings};
+use crate::inspect::inspect;
 use crate::position::{Key, Row};
-use crate::session::Session;
+use crate::session::{Session, Until};
 use crate::settings::SourceSettings;
-use crate::view::{Rows, View};
+use crate::view::{Horizon, Rows, View, undo_events};
 
 const LATEST: &[(&str, &str)] = &[("start", "latest-offset")];
 
@@ -133,4 +135,74 @@ async fn transaction_that_was_prepared_before_the_start_is_not_lost() {
     for mut job in jobs {
         assert_stops(job.catch_up(&server).await, "XA transaction from before");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn log_that_ends_before_the_horizon_undoes_nothing() {
+    let server = server(&[], &format!("{ONE_ROW}; GRANT ALL ON *.* TO weir@'127.0.0.1'"));
+    let settings = SourceSettings::of_checked(&"source".into(), &settings(&server, PLAIN, &[])).unwrap();
+    let open = async || Session::open(&settings).await.unwrap();
+    let (mut session, mut owner) = (open().await, open().await);
+    let (table, sets) = (inspect(&mut session).await.unwrap(), session.character_sets().await.unwrap());
+    // A replica owns a transaction long before it logs it. Then only a heartbeat (27) tells the end.
+    let own = "SET gtid_next = 'aaaaaaaa-aaaa-aaaa-aaaa-aaaaaaaaaaaa:1'";
+    for (sql, last_type) in [("DO 0", 16), (own, 27)] {
+        let read = session.gtids("executed").await.unwrap();
+        server.sql("UPDATE t SET n = n + 1; UPDATE t SET n = n + 1");
+        owner.ask(sql).await.unwrap();
+        let (horizon, mut events) = (Horizon::of(&mut session).await.unwrap(), Vec::new());
+        let log = open().await.into_log(&read, Until::Dropped).await.unwrap();
+        let log = log.take(30).inspect(|event| events.push(event.as_ref().unwrap().clone()));
+        assert!(undo_events(log, read.clone(), &horizon, &table, &sets, &settings).await.unwrap().is_some());
+        assert_eq!(events.last().unwrap().header().event_type_raw(), last_type);
+        while events.pop().is_some() {
+            let log = futures::stream::iter(events.clone()).map(Ok);
+            let undone = undo_events(log, read.clone(), &horizon, &table, &sets, &settings).await;
+            assert!(undone.is_err_and(|error| error.message.contains("has ended its log")));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn changes_after_a_migration_wait_for_its_scan() {
+    let server = server(&[], &format!("{ONE_ROW}; ALTER TABLE t MODIFY n varchar(9)"));
+    let mut job = Job::started(&server, PLAIN, &[]).await;
+    server.sql("ALTER TABLE t MODIFY n text; UPDATE t SET n = 2; ALTER TABLE t MODIFY n varchar(9)");
+    job.assert_mirrors(&server).await;
+    job.stop();
+    server.sql("UPDATE t SET n = 'a '; ALTER TABLE t MODIFY n char(9); INSERT INTO t VALUES (2, 'b')");
+    assert_stops(job.catch_up(&server).await, "rows differ");
+    assert_eq!(job.rows, ["1,a ".to_owned()].into());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn restart_of_the_server_and_loaded_dump_start_a_scan() {
+    let mut server = server(&[], ONE_ROW);
+    let mut job = Job::started(&server, PLAIN, &[]).await;
+    job.stop();
+    // Both times have whole seconds.
+    server.sql("SET sql_log_bin = 0; UPDATE t SET n = 2; DO SLEEP(1)");
+    server.start_again();
+    assert_stops(job.await_scan(&server).await, "outside the log");
+
+    let mut job = Job::started(&server, PLAIN, &[]).await;
+    server.sql("UPDATE t SET n = 3");
+    job.catch_up(&server).await.unwrap();
+    server.sql(&format!("SET sql_log_bin = 0; {ONE_ROW}"));
+    assert_stops(job.await_scan(&server).await, "outside the log");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn server_that_filters_statements_is_refused() {
+    let server = server(&["--binlog-ignore-db=other"], &format!("{ONE_ROW}; CREATE DATABASE other"));
+    assert_stops(Job::submit(settings(&server, PLAIN, &[])).await, "'log-filters'");
+    let more = [("log_filters", "ignore"), ("verify_interval", "1 ms")];
+    let mut job = Job::started(&server, PLAIN, &more).await;
+    job.stop();
+    server.sql(&format!("USE other; TRUNCATE {}.t", weir_testkit::MariaDbServer::DATABASE));
+    assert_stops(job.await_scan(&server).await, "outside the log");
 }
