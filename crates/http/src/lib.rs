@@ -1,5 +1,6 @@
 //! Builds the HTTP clients for outside services: their proxy, authorities, identity and address guard.
 
+mod body;
 mod guarded;
 pub mod hosts;
 mod proxy;
@@ -13,6 +14,7 @@ use reqwest::{Certificate, Client, ClientBuilder, Identity, Url};
 use weir_core::address::AddressGuard;
 use weir_core::error::report;
 
+pub use crate::body::body_while;
 pub use crate::guarded::GuardedClient;
 use crate::guarded::Names;
 use crate::proxy::Proxy;
