@@ -1,6 +1,7 @@
 //! Brings a piece to the server, in concurrent bulk requests. It returns when all changes are made, so the
 //! changes of a document keep their order whatever is repeated.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,16 +9,19 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use tokio::sync::Mutex;
 use weir_core::random::SplitMix64;
 use weir_core::{Clock, Random};
 use weir_operator_api::{BadRecord, CommitControl, OperatorError, Result};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::client::{Client, NUMBERS, OUTCOMES, UNAVAILABLE, failure, setup_error};
+use crate::client::{Client, LONG_ANSWER, NUMBERS, OUTCOMES, UNAVAILABLE, failure, refused, setup_error};
+use crate::document::covers;
 use crate::item::{Answer, Item, Step, Trouble};
 use crate::piece::{self, Action, Buffer, Change};
 use crate::rollover::drop_written;
 use crate::settings::SinkSettings;
+use crate::targets::{Targets, moved};
 
 /// Error code of a document that the server refuses.
 pub const DOCUMENT: &str = "search-document";
@@ -27,6 +31,11 @@ const CONFLICTS_MAX: u32 = 100;
 const OVERLOAD_MAX: Duration = Duration::from_secs(120);
 /// How often a sender that waits tells the engine that it is still at work.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
+/// From so many documents on, the mapping is cheaper to read than they are.
+const MAPPING_PAYS: usize = 100;
+/// How many changes wait at most for another key to leave their id.
+const CONTESTED_MAX: usize = 10_000;
+const SHARED_ID: &str = "another key has the same id";
 
 /// A document that the server refuses.
 type Refusal<'a> = (Change<'a>, Answer);
@@ -35,7 +44,12 @@ type Refusal<'a> = (Change<'a>, Answer);
 pub struct Sender {
     pub settings: SinkSettings,
     pub client: Client,
-    clock: Arc<dyn Clock>,
+    pub targets: Mutex<Targets>,
+    /// Upserts whose id is another key's, as [`Change::stored`] has them. After a repeat, that key may have
+    /// come later than their deletion, which is still to be sent.
+    contested: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// Whether documents may have fields that the job does not write.
+    is_shared: AtomicBool,
     /// The greatest size of a request. A 413 lowers it.
     bytes_max: AtomicUsize,
     /// Whether so many of the last documents were there already that it pays to ask first.
@@ -61,12 +75,22 @@ fn unavailable(change: &Change<'_>, answer: &Answer) -> OperatorError {
 
 fn shared_id() -> Answer {
     let fix = "write to a new index, with a 'document-id.key-delimiter' that no value contains";
-    failure(409, "another key has the same id".to_owned(), fix.to_owned())
+    failure(409, SHARED_ID.to_owned(), fix.to_owned())
+}
+
+/// A step before the requests answers no item. If it may succeed later, it is repeated as a request is.
+fn as_answers(outcome: Result<()>) -> Result<Vec<Answer>> {
+    match outcome {
+        Err(error) if error.code == UNAVAILABLE => {
+            Ok(vec![failure(503, "a check".to_owned(), error.message)])
+        }
+        other => other.map(|()| Vec::new()),
+    }
 }
 
 impl Sender {
     pub async fn open(settings: SinkSettings, clock: Arc<dyn Clock>) -> Result<Sender> {
-        let client = Client::open(&settings.address, Arc::clone(&clock)).await?;
+        let client = Client::open(&settings.address, clock).await?;
         Ok(Sender {
             bytes_max: settings.bulk_bytes.into(),
             expects_old: true.into(),
@@ -74,20 +98,52 @@ impl Sender {
             may_repeat: false,
             settings,
             client,
-            clock,
+            targets: Mutex::default(),
+            contested: BTreeMap::new(),
+            is_shared: false.into(),
         })
     }
 
     /// Makes the changes of a piece. Documents that are set aside are a warning of `control`.
-    pub async fn send(&self, mut changes: Vec<Change<'_>>, control: &CommitControl) -> Result<()> {
+    /// [`Sender::settle`] follows the last piece.
+    pub async fn send(&mut self, mut changes: Vec<Change<'_>>, control: &CommitControl) -> Result<()> {
+        if !self.contested.is_empty() {
+            changes.iter().for_each(|later| _ = self.contested.remove(&later.stored()[0]));
+        }
         // Deletes come first: a row may have moved between two aliases of one index.
         let deletes = Vec::from_iter(changes.extract_if(.., |of| of.action == Action::Delete));
         let mut refusals = self.send_all(&deletes, control).await?;
         refusals.extend(self.send_all(&changes, control).await?);
+        let contested = refusals.extract_if(.., |(_, answer)| answer.error.kind == SHARED_ID);
+        for (change, _) in contested.take(CONTESTED_MAX - self.contested.len()) {
+            let [place, document] = change.stored();
+            self.contested.insert(place, document);
+        }
+        self.set_aside(&refusals, control).await
+    }
+
+    /// Tries the contested changes again. Before a stop it waits: another subtask may yet free their ids.
+    pub async fn settle(&mut self, control: &CommitControl) -> Result<()> {
+        let contested = std::mem::take(&mut self.contested).into_iter();
+        let piece = Vec::from_iter(
+            contested.flat_map(|(place, document)| [vec![Action::Upsert as u8], place, document].concat()),
+        );
+        let stops = self.settings.rejects_index.is_none() && !self.settings.ignores_refused;
+        let (mut refusals, mut pauses) = (self.send_all(&piece::read(&piece)?, control).await?, 0);
+        while stops && !refusals.is_empty() && u64::from(pauses) < self.settings.retries {
+            pauses += 1;
+            self.pause(pauses).await;
+            let changes = Vec::from_iter(refusals.iter().map(|(change, _)| *change));
+            refusals = self.send_all(&changes, control).await?;
+        }
+        self.set_aside(&refusals, control).await
+    }
+
+    async fn set_aside(&self, refusals: &[Refusal<'_>], control: &CommitControl) -> Result<()> {
         let Some(first) = refusals.first().map(sentence) else { return Ok(()) };
         let fate = match &self.settings.rejects_index {
             Some(index) => {
-                let piece = rejects(index, &refusals);
+                let piece = rejects(index, refusals);
                 if let Some(again) = self.send_all(&piece::read(&piece)?, control).await?.first() {
                     return Err(OperatorError::user(DOCUMENT, format!("{first}, and {}", sentence(again))));
                 }
@@ -120,7 +176,7 @@ impl Sender {
             tokio::select! {
                 biased;
                 refusals = &mut all => return refusals,
-                () = self.clock.sleep(SIGN_OF_LIFE) => control.advance()?,
+                () = self.client.clock.sleep(SIGN_OF_LIFE) => control.advance()?,
             }
         }
     }
@@ -135,20 +191,14 @@ impl Sender {
         let mut open = Vec::from_iter(changes.iter().map(|change| Item::new(*change, expects_old)));
         let (mut refusals, mut old_count, mut count_max) = (Vec::new(), 0, open.len());
         let (mut pauses, mut failures, mut waited) = (0, 0, Duration::ZERO);
-        let mut may_repeat = self.may_repeat;
-        self.peek(&mut open).await;
+        let (mut is_placed, mut may_repeat) = (false, self.may_repeat);
         // Each host gets a try.
         let retries = self.settings.retries + self.settings.address.hosts.len() as u64 - 1;
         while !open.is_empty() {
-            let answers = if may_repeat && self.settings.writes_ahead {
-                let checked = drop_written(&self.client, &mut open).await;
-                may_repeat = checked.is_err();
-                match checked {
-                    Err(error) if error.code == UNAVAILABLE => {
-                        vec![failure(503, "search".to_owned(), error.message)]
-                    }
-                    other => other.map(|()| Vec::new())?,
-                }
+            let answers = if !is_placed {
+                as_answers(self.place(changes, &mut open).await.map(|()| is_placed = true))?
+            } else if may_repeat && self.settings.writes_ahead {
+                as_answers(drop_written(&self.client, &mut open).await.map(|()| may_repeat = false))?
             } else {
                 self.request(&open, &mut count_max, control).await?
             };
@@ -191,21 +241,66 @@ impl Sender {
     }
 
     async fn pause(&self, number: u32) -> Duration {
-        let draw = SplitMix64::new(self.clock.wall_unix_us().cast_unsigned()).unit();
+        let draw = SplitMix64::new(self.client.clock.wall_unix_us().cast_unsigned()).unit();
         let pause = self.settings.backoff.pause(number, draw);
-        self.clock.sleep(pause).await;
+        self.client.clock.sleep(pause).await;
         pause
+    }
+
+    /// Checks the indexes of some changes, and finds the first steps of their items.
+    async fn place(&self, changes: &[Change<'_>], items: &mut [Item<'_>]) -> Result<()> {
+        // The rejects of a sink with a key have none.
+        if self.settings.has_key == (changes[0].action != Action::Append) {
+            let names = piece::index_names(if self.settings.fixed_index().is_some() {
+                &changes[..1]
+            } else {
+                changes
+            });
+            let mut targets = self.targets.lock().await;
+            targets.learn(&self.client, &self.settings, &names).await?;
+            for name in &names {
+                let Some(index) = targets.behind(name) else { continue };
+                let (name, index) = (piece::quoted(name), Arc::<str>::from(index));
+                items
+                    .iter_mut()
+                    .filter(|of| of.change.index == name)
+                    .for_each(|of| of.pin(Arc::clone(&index)));
+            }
+        }
+        self.peek(items).await;
+        Ok(())
+    }
+
+    /// Reads in full only if the index must be seen, or a merge could round another writer's number.
+    async fn read(&self, changes: &[Change<'_>], has_alias: bool) -> Result<Vec<Answer>, Answer> {
+        let first = changes[0];
+        if has_alias || !self.settings.merges || first.action != Action::Upsert {
+            return self.client.peek(changes, has_alias).await;
+        }
+        let pays = changes.len() >= MAPPING_PAYS && changes.iter().all(|change| change.index == first.index);
+        if pays && !self.is_shared.load(Relaxed) {
+            let (answers, name) = (self.client.peek(changes, false).await?, first.index_name());
+            if answers.iter().all(|answer| answer.sequence.is_none()) {
+                return Ok(answers);
+            }
+            // Read after the documents, the mapping has each of their fields.
+            match self.client.get(&[&name, "_mapping"], "").await {
+                Ok(found) if covers(first.document, &found[&name]["mappings"]) => return Ok(answers),
+                Err(answer) if matches!(answer.trouble(), Trouble::Busy | Trouble::Passing) => {}
+                _ => self.is_shared.store(true, Relaxed),
+            }
+        }
+        self.client.peek(changes, true).await
     }
 
     /// Saves looks by a read. If that fails they are made, and report what is wrong.
     async fn peek(&self, items: &mut [Item<'_>]) {
-        let looks =
-            items.iter_mut().filter(|of| of.step == Step::Look && !of.wants_source(self.settings.merges));
-        let looks = Vec::from_iter(looks);
+        let looks = Vec::from_iter(items.iter_mut().filter(|of| of.wants_hint(self.settings.merges)));
         if looks.is_empty() || !self.may_read.load(Relaxed) {
             return;
         }
-        match self.client.peek(&Vec::from_iter(looks.iter().map(|item| item.change))).await {
+        let has_alias = looks.iter().any(|item| item.behind.is_some());
+        match self.read(&Vec::from_iter(looks.iter().map(|item| item.change)), has_alias).await {
             Ok(answers) if answers.iter().all(|answer| answer.error.kind != "security_exception") => {
                 looks.into_iter().zip(&answers).for_each(|(item, answer)| item.take_hint(answer));
             }
@@ -228,7 +323,7 @@ impl Sender {
             item.write(self.settings.merges, &mut lines);
             if item.wants_source(self.settings.merges) {
                 (query, source_bytes) = ("", source_bytes + item.change.document.len());
-            } else if item.step == Step::Look && query == OUTCOMES {
+            } else if (item.step == Step::Look || item.behind.is_some()) && query == OUTCOMES {
                 query = NUMBERS;
             }
             if count > 0 && lines.len() + source_bytes > bytes_max {
@@ -243,8 +338,13 @@ impl Sender {
         // The conditions were learnt before this check, and so before any successor has begun.
         control.advance()?;
         let size = lines.len();
-        let answers = match self.client.bulk(lines, count, query).await {
+        let answers = match self.client.bulk(lines, count, query, Some(control)).await {
             Ok(answers) => answers,
+            // That says nothing of later documents.
+            Err(whole) if whole.error.kind == LONG_ANSWER && count > 1 => {
+                *count_max = count / 2;
+                return Ok(Vec::new());
+            }
             Err(whole) if whole.status == 413 && count > 1 => {
                 self.bytes_max.fetch_min(size / 2, Relaxed);
                 return Ok(Vec::new());
@@ -256,6 +356,10 @@ impl Sender {
             }
             Err(whole) => return Err(setup_error(&shown(items[0].change.index), &whole)),
         };
+        if let Some((before, now)) = items.iter().zip(&answers).find_map(|(item, answer)| item.strays(answer))
+        {
+            return Err(refused(moved(before, now)));
+        }
         // A request that is too large for the server's memory gets a 429 each time.
         let is_rejected = answers.iter().all(|answer| answer.status == 429);
         *count_max = if is_rejected { count.div_ceil(2) } else { count_max.saturating_mul(2) };
@@ -281,5 +385,5 @@ fn rejects(index: &str, refusals: &[Refusal<'_>]) -> bytes::Bytes {
             about.as_bytes(),
         );
     }
-    buffer.take(true)
+    buffer.take()
 }

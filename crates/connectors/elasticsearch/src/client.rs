@@ -15,10 +15,10 @@ use weir_connector_kit::guard::private;
 use weir_connector_kit::secret;
 use weir_core::Clock;
 use weir_core::address::Reach;
-use weir_http::{Builder, GuardedClient, Proxies};
-use weir_operator_api::{OperatorError, Result};
+use weir_http::{Builder, GuardedClient, Proxies, body_while};
+use weir_operator_api::{CommitControl, OperatorError, Result};
 
-use crate::document::{fields, members};
+use crate::document::{fields, has_wide_number, members};
 use crate::item::{Answer, Cause};
 use crate::piece::Change;
 use crate::settings::{Address, reference};
@@ -30,10 +30,12 @@ pub const UNAVAILABLE: &str = "search-unavailable";
 /// How long the other hosts are preferred to one that has failed.
 const SHUNNED_FOR: Duration = Duration::from_secs(60);
 const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// The kind of the 413 that stands for a longer answer.
+pub const LONG_ANSWER: &str = "the answer is too long";
 /// Queries that leave out most of a bulk answer's bytes. Any filter would change the documents in it.
 pub const OUTCOMES: &str = "filter_path=error,items.*.status,items.*.error";
 pub const NUMBERS: &str =
-    "filter_path=error,items.*.status,items.*.error,items.*._seq_no,items.*._primary_term";
+    "filter_path=error,items.*.status,items.*.error,items.*._seq_no,items.*._primary_term,items.*._index";
 const PEEK: &str =
     "_source=false&filter_path=error,docs.found,docs.error.type,docs._seq_no,docs._primary_term";
 const BULK: &[&str] = &["_bulk"];
@@ -49,7 +51,7 @@ pub struct Client {
     hosts: Mutex<VecDeque<(Url, Duration)>>,
     login: Option<(String, String)>,
     api_key: Option<HeaderValue>,
-    clock: Arc<dyn Clock>,
+    pub clock: Arc<dyn Clock>,
 }
 
 fn look_up(secret: &str) -> Result<String> {
@@ -104,7 +106,7 @@ impl Client {
 
     /// Reads a resource.
     pub async fn get(&self, path: &[&str], query: &str) -> Result<serde_json::Value, Answer> {
-        Ok(serde_json::from_slice(&self.ask(path, query, None).await?).unwrap_or_default())
+        Ok(serde_json::from_slice(&self.ask(path, query, None, None).await?).unwrap_or_default())
     }
 
     /// Sends a body, and reads the answer.
@@ -114,11 +116,12 @@ impl Client {
         query: &str,
         body: Vec<u8>,
     ) -> Result<T, Answer> {
-        serde_json::from_slice(&self.ask(path, query, Some(body.into())).await?).map_err(|_| strange_answer())
+        serde_json::from_slice(&self.ask(path, query, Some(body.into()), None).await?)
+            .map_err(|_| strange_answer())
     }
 
-    /// Reads the sequence numbers of documents. Unlike an update, that does not load them.
-    pub async fn peek(&self, changes: &[Change<'_>]) -> Result<Vec<Answer>, Answer> {
+    /// Reads the sequence numbers of documents. Only a read `in_full` loads them, and tells their index.
+    pub async fn peek(&self, changes: &[Change<'_>], in_full: bool) -> Result<Vec<Answer>, Answer> {
         #[derive(Deserialize)]
         struct Answers {
             docs: Vec<Answer>,
@@ -131,12 +134,26 @@ impl Client {
         }
         body.pop();
         body.extend_from_slice(b"]}");
-        let Answers { docs } = self.post(&["_mget"], PEEK, body).await?;
+        let body = self.ask(&["_mget"], if in_full { "" } else { PEEK }, Some(body.into()), None).await?;
+        let Answers { mut docs } = serde_json::from_slice(&body).map_err(|_| strange_answer())?;
+        if in_full && has_wide_number(&body) {
+            for (answer, json) in
+                docs.iter_mut().zip(members(fields(&body).remove("docs").unwrap_or_default()))
+            {
+                answer.is_wide = has_wide_number(json);
+            }
+        }
         if docs.len() == changes.len() { Ok(docs) } else { Err(strange_answer()) }
     }
 
-    /// Sends so many items, and returns the answer to each.
-    pub async fn bulk(&self, lines: Vec<u8>, count: usize, query: &str) -> Result<Vec<Answer>, Answer> {
+    /// Sends so many items, and returns the answer to each. The last byte leaves only while `lease` lasts.
+    pub async fn bulk(
+        &self,
+        lines: Vec<u8>,
+        count: usize,
+        query: &str,
+        lease: Option<&CommitControl>,
+    ) -> Result<Vec<Answer>, Answer> {
         #[derive(Deserialize)]
         struct Answers {
             items: Vec<OfVerb>,
@@ -146,7 +163,7 @@ impl Client {
             #[serde(alias = "create", alias = "update", alias = "delete")]
             index: Answer,
         }
-        let body = self.ask(BULK, query, Some(lines.into())).await?;
+        let body = self.ask(BULK, query, Some(lines.into()), lease).await?;
         let read = serde_json::from_slice::<Answers>(&body).ok().filter(|read| read.items.len() == count);
         let mut answers =
             Vec::from_iter(read.ok_or_else(strange_answer)?.items.into_iter().map(|of| of.index));
@@ -164,7 +181,13 @@ impl Client {
     }
 
     /// Asks the hosts in turn, until one answers. The caller repeats writes that may have been made.
-    async fn ask(&self, path: &[&str], query: &str, body: Option<Bytes>) -> Result<Vec<u8>, Answer> {
+    async fn ask(
+        &self,
+        path: &[&str],
+        query: &str,
+        body: Option<Bytes>,
+        lease: Option<&CommitControl>,
+    ) -> Result<Vec<u8>, Answer> {
         let mut turns = {
             let mut hosts = self.hosts.lock();
             let turns = Vec::from_iter(hosts.iter().cloned());
@@ -177,7 +200,10 @@ impl Client {
             let mut url = host.clone();
             _ = url.path_segments_mut().map(|mut segments| _ = segments.pop_if_empty().extend(path));
             url.set_query(Some(query));
-            last = match self.send(url, body.clone()).await {
+            last = match self.send(url, body.clone(), lease.cloned()).await {
+                Ok((_, body)) if body.len() > ANSWER_BYTES_MAX => {
+                    failure(413, LONG_ANSWER.to_owned(), format!("over {ANSWER_BYTES_MAX} bytes"))
+                }
                 Ok((200..300, body)) => return Ok(body),
                 Ok((status, body)) => match serde_json::from_slice::<Answer>(&body) {
                     Ok(said) if !said.error.kind.is_empty() => Answer { status, ..said },
@@ -200,10 +226,21 @@ impl Client {
         Err(last)
     }
 
-    async fn send(&self, url: Url, body: Option<Bytes>) -> Result<(u16, Vec<u8>), String> {
+    async fn send(
+        &self,
+        url: Url,
+        body: Option<Bytes>,
+        lease: Option<CommitControl>,
+    ) -> Result<(u16, Vec<u8>), String> {
         let media = if url.path().ends_with("/_bulk") { "application/x-ndjson" } else { "application/json" };
         let mut request = match body {
-            Some(body) => self.http.request(Method::POST, url).header(CONTENT_TYPE, media).body(body),
+            Some(body) => {
+                let request = self.http.request(Method::POST, url).header(CONTENT_TYPE, media);
+                match lease {
+                    Some(lease) => body_while(request, body, move || lease.advance().is_ok()),
+                    None => request.body(body),
+                }
+            }
             None => self.http.request(Method::GET, url),
         };
         if let Some((user, password)) = &self.login {
@@ -216,8 +253,7 @@ impl Client {
         while let Some(chunk) = response.chunk().await.map_err(weir_http::reason)? {
             body.extend_from_slice(&chunk);
             if body.len() > ANSWER_BYTES_MAX {
-                // The remedy is that of a request that is too large.
-                return Ok((413, Vec::new()));
+                break;
             }
         }
         Ok((response.status().as_u16(), body))
@@ -232,7 +268,7 @@ fn strange_answer() -> Answer {
 pub fn failure(status: u16, kind: String, reason: String) -> Answer {
     Answer {
         status,
-        error: Cause { kind, reason: Some(reason), caused_by: None }.into(),
+        error: Cause { kind, reason: Some(reason), ..Cause::default() }.into(),
         ..Answer::default()
     }
 }

@@ -61,6 +61,36 @@ pub fn whole_columns(rows: &RecordBatch) -> impl Fn(usize) -> Option<Vec<u8>> {
     }
 }
 
+/// Whether JSON has a number that the server's merge would round. That keeps whole numbers.
+pub fn has_wide_number(json: &[u8]) -> bool {
+    let digits = |number: &str| {
+        let mantissa = number.chars().take_while(|of| !matches!(of, 'e' | 'E'));
+        String::from_iter(mantissa.filter(char::is_ascii_digit)).trim_matches('0').to_owned()
+    };
+    let (mut is_text, mut is_escaped) = (false, false);
+    let numbers = json.split(|byte| {
+        is_text ^= *byte == b'"' && !is_escaped;
+        is_escaped = *byte == b'\\' && !is_escaped;
+        is_text || !matches!(byte, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-')
+    });
+    numbers.filter(|of| of.len() > DOUBLE_DIGITS.into()).map(String::from_utf8_lossy).any(|number| {
+        number.contains(['.', 'e', 'E'])
+            && number.parse::<f64>().is_ok_and(|double| digits(&format!("{double:e}")) != digits(&number))
+    })
+}
+
+/// Whether a document replaces each field that the documents of an index can have, by its `mappings`.
+pub fn covers(document: &[u8], mappings: &Value) -> bool {
+    let (own, dynamic) = (fields(document), &mappings["dynamic"]);
+    let is_replaced = |(name, mapped): (&String, &Value)| {
+        let is_plain = |kind| !matches!(kind, "object" | "nested" | "flattened" | "flat_object");
+        mapped["type"].as_str().is_some_and(is_plain) && own.get(name).is_some_and(|of| !of.starts_with(b"{"))
+    };
+    (dynamic.is_null() || dynamic == "true" || dynamic == "strict")
+        && mappings["runtime"].is_null()
+        && mappings["properties"].as_object().is_some_and(|all| all.iter().all(is_replaced))
+}
+
 /// Merges objects as the server does, but replaces the fields in the list `whole`.
 pub fn merge(old: &[u8], new: &[u8], whole: &[u8]) -> Vec<u8> {
     if !old.starts_with(b"{") || !new.starts_with(b"{") {

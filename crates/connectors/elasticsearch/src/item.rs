@@ -6,10 +6,11 @@
 
 use std::fmt;
 use std::io::Write;
+use std::sync::Arc;
 
 use serde::Deserialize;
 
-use crate::document::{is_of_other_key, merge};
+use crate::document::{has_wide_number, is_of_other_key, merge};
 use crate::piece::{Action, Change};
 
 /// What a status of 400 says if the index is at fault, and not the document.
@@ -53,6 +54,9 @@ pub struct Answer {
     /// The document, if a look has asked for it.
     #[serde(skip)]
     pub source: Option<Box<[u8]>>,
+    /// Whether a read has found a number that the server would round.
+    #[serde(skip)]
+    pub is_wide: bool,
 }
 
 /// An error of the server.
@@ -62,6 +66,7 @@ pub struct Cause {
     #[serde(rename = "type")]
     pub kind: String,
     pub reason: Option<String>,
+    pub index_uuid: Option<String>,
     pub caused_by: Option<Box<Cause>>,
 }
 
@@ -122,6 +127,8 @@ pub struct Item<'a> {
     pub if_missing: Step,
     /// The document of the last look with this change, if the server must not merge it.
     pub merged: Option<Vec<u8>>,
+    /// The pinned index of its alias.
+    pub behind: Option<Arc<str>>,
 }
 
 impl<'a> Item<'a> {
@@ -132,18 +139,44 @@ impl<'a> Item<'a> {
             Action::Upsert if !expects_old => Step::Insert(1),
             _ => Step::Look,
         };
-        Item { change, step, conflicts: 0, if_missing: Step::Insert(1), merged: None }
+        Item { change, step, conflicts: 0, if_missing: Step::Insert(1), merged: None, behind: None }
+    }
+
+    /// Sets the pinned index of its alias. A key is looked for there before it is written, so that a rollover
+    /// under way cannot give it a second document.
+    pub fn pin(&mut self, index: Arc<str>) {
+        self.behind = Some(index);
+        if self.change.action == Action::Upsert {
+            self.step = Step::Look;
+        }
+    }
+
+    /// The pinned index and that of an answer, if the change has a key and they differ.
+    pub fn strays<'b>(&'b self, answer: &'b Answer) -> Option<(&'b str, &'b str)> {
+        let (pinned, found) = self.behind.as_deref().zip(answer.index.as_deref())?;
+        // An early error has the alias.
+        (self.change.action != Action::Append && found != pinned && found != self.change.index_name())
+            .then_some((pinned, found))
     }
 
     /// Whether its next step asks for the old document.
     pub fn wants_source(&self, merges: bool) -> bool {
-        self.step == Step::Look && (!self.change.key.is_empty() || merges && !self.change.whole.is_empty())
+        self.step == Step::Look
+            && (!self.change.key.is_empty() || merges && self.change.action == Action::Upsert)
+    }
+
+    /// Whether a read may take the place of its next step.
+    pub fn wants_hint(&self, merges: bool) -> bool {
+        self.step == Step::Look && self.change.key.is_empty() && (!merges || self.change.whole.is_empty())
     }
 
     /// Takes what a read has found, in the place of a look. A replica may lag: then the write has a conflict,
     /// and that a document is missing does not settle a delete.
     pub fn take_hint(&mut self, answer: &Answer) {
         match answer.sequence.zip(answer.term) {
+            _ if answer.is_wide
+                || self.behind.is_some() && self.behind.as_deref() != answer.index.as_deref() => {}
+            _ if self.behind.is_some() && !answer.error.kind.is_empty() => {}
             Some((sequence, term)) => self.step = Step::At(sequence, term),
             None if self.change.action == Action::Upsert => self.step = self.if_missing,
             None => {}
@@ -188,7 +221,9 @@ impl<'a> Item<'a> {
                     return if action == Action::Delete { Ok(true) } else { Err(Trouble::SharedId) };
                 }
                 let Change { document, whole, .. } = self.change;
-                self.merged = old.filter(|_| !whole.is_empty()).map(|old| merge(old, document, whole));
+                self.merged = old
+                    .filter(|old| !whole.is_empty() || has_wide_number(old))
+                    .map(|old| merge(old, document, whole));
                 Step::At(sequence, term)
             }
             (200..300, _) => return Ok(true),

@@ -4,6 +4,7 @@
 //! options, settings   what a user sets
 //! id, index           where the document of a row is
 //! piece               the last change of each document, in its stored form
+//! halves              first halves of updates that wait for the second
 //! writer              rows -> pieces, written ahead or sent at once
 //! sink                the factory, and the publisher of pieces
 //! item                the conditional writes of one change, and what their answers mean
@@ -11,12 +12,14 @@
 //! rollover            finds repeated rows in the older indexes of an alias
 //! bulk                pieces -> bulk requests
 //! client              hosts, logins and TLS
-//! inspect             whether the index is there, writable, and still the same
+//! inspect             whether the index is there and writable
+//! targets             what a name stands for, and whether that is still the same
 //! ```
 
 mod bulk;
 mod client;
 mod document;
+mod halves;
 mod id;
 mod index;
 mod inspect;
@@ -26,8 +29,11 @@ mod piece;
 mod rollover;
 mod settings;
 mod sink;
+mod targets;
 mod writer;
 
+#[cfg(test)]
+mod loss_tests;
 #[cfg(test)]
 mod mock;
 #[cfg(test)]

@@ -18,6 +18,13 @@ pub struct State {
     pub documents: BTreeMap<(String, String), (u64, Value)>,
     /// The uuid of each.
     pub indexes: BTreeMap<String, u64>,
+    /// The index behind each.
+    pub aliases: BTreeMap<String, String>,
+    /// As for a user without `view_index_metadata`.
+    pub hides_settings: bool,
+    pub gc_deletes: Option<&'static str>,
+    /// The length of a field that is added to the next answer to a bulk request.
+    pub padding: usize,
     pub creates_none: bool,
     /// What reads see, if they lag.
     pub replica: Option<BTreeMap<(String, String), (u64, Value)>>,
@@ -74,26 +81,40 @@ impl Mock {
 }
 
 impl State {
+    fn behind<'a>(&'a self, name: &'a str) -> &'a str {
+        self.aliases.get(name).map_or(name, String::as_str)
+    }
+
+    fn place(&self, target: &Value) -> (String, String) {
+        let [name, id] = ["_index", "_id"].map(|name| target[name].as_str().unwrap());
+        (self.behind(name).to_owned(), id.to_owned())
+    }
+
     fn answer(&mut self, path: &str, body: String) -> Value {
-        match Vec::from_iter(path.split('/')).as_slice() {
+        match Vec::from_iter(path.trim_start_matches("/behind/proxy").split('/')).as_slice() {
             ["", "_cluster", "settings"] => {
                 json!({"defaults": {"action": {"auto_create_index": (!self.creates_none).to_string()}}})
             }
-            ["", index, "_settings", _] => match self.indexes.get(*index) {
-                Some(uuid) => json!({*index: {"settings": {"index.uuid": uuid.to_string()}}}),
+            ["", _, "_settings", _] if self.hides_settings => error((403, "security_exception")),
+            ["", name, "_settings", _] => match self.indexes.get_key_value(self.behind(name)) {
+                Some((index, uuid)) => {
+                    let settings =
+                        json!({"index.uuid": uuid.to_string(), "index.gc_deletes": self.gc_deletes});
+                    json!({index: {"settings": settings}})
+                }
                 None => error((404, "index_not_found_exception")),
             },
             ["", "_mget"] => {
                 let asked: Value = serde_json::from_str(&body).unwrap();
                 let docs = asked["docs"].as_array().unwrap().iter().map(|of| {
-                    let place: (String, String) =
-                        ["_index", "_id"].map(|name| of[name].as_str().unwrap().to_owned()).into();
+                    let place = self.place(of);
                     let found = self.replica.as_ref().unwrap_or(&self.documents).get(&place);
-                    json!({"_seq_no": found.filter(|of| !of.1.is_null()).map(|of| of.0), "_primary_term": 1})
+                    let sequence = found.filter(|of| !of.1.is_null()).map(|of| of.0);
+                    json!({"_index": place.0, "_seq_no": sequence, "_primary_term": 1})
                 });
                 json!({"docs": Value::from_iter(docs)})
             }
-            ["", "_bulk"] | ["", "behind", "proxy", "_bulk"] => {
+            ["", "_bulk"] => {
                 let fault = self.request_faults.as_mut().and_then(|faults| faults(&body));
                 let answer = fault.is_none_or(|(status, _)| status == 504).then(|| self.bulk(&body));
                 self.requests.push(body);
@@ -109,15 +130,16 @@ impl State {
             let (verb, target) =
                 serde_json::from_str::<BTreeMap<String, Value>>(line).unwrap().pop_first().unwrap();
             let document = if verb == "delete" { "null" } else { lines.next().unwrap() };
-            let answer = self.item(&verb, &target, document).unwrap_or_else(error);
+            let mut answer = self.item(&verb, &target, document).unwrap_or_else(error);
+            answer["_index"] = self.place(&target).0.into();
             items.push(json!({verb: answer}));
         }
-        json!({"items": items})
+        json!({"items": items, "padding": " ".repeat(std::mem::take(&mut self.padding))})
     }
 
     fn item(&mut self, verb: &str, target: &Value, document: &str) -> Result<Value, (u16, &'static str)> {
         self.item_faults.as_mut().and_then(|faults| faults(document)).map_or(Ok(()), Err)?;
-        let [index, id] = ["_index", "_id"].map(|name| target[name].as_str().unwrap().to_owned());
+        let (index, id) = self.place(target);
         if self.creates_none && !self.indexes.contains_key(&index) {
             return Err((404, "index_not_found_exception"));
         }

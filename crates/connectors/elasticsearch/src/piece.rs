@@ -3,15 +3,14 @@
 //! A change is the byte of its action and three lines of JSON: the id, the index and the document. The id and
 //! the document can be followed by [`NOTE`] and more JSON.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use weir_core::ChangeKind;
 use weir_operator_api::json_rows::write_quoted;
 use weir_operator_api::{OperatorError, Result};
 
 /// What a map and the allocator take for an entry, beside its bytes.
-const ENTRY_BYTES: usize = 96;
+pub const ENTRY_BYTES: usize = 96;
 /// No JSON has this byte.
 pub const NOTE: u8 = 0x1f;
 
@@ -38,6 +37,30 @@ pub struct Change<'a> {
     pub whole: &'a [u8],
 }
 
+impl Change<'_> {
+    /// Its lines of id and index, and its line of the document, with notes even if they are empty.
+    pub fn stored(&self) -> [Vec<u8>; 2] {
+        [
+            [self.id, &[NOTE], self.key, b"\n", self.index, b"\n"].concat(),
+            [self.document, &[NOTE], self.whole, b"\n"].concat(),
+        ]
+    }
+
+    pub fn index_name(&self) -> String {
+        serde_json::from_slice(self.index).unwrap_or_default()
+    }
+}
+
+/// The names of the indexes of some changes.
+pub fn index_names(changes: &[Change<'_>]) -> BTreeSet<String> {
+    let mut seen = BTreeSet::new();
+    changes.iter().filter(|change| seen.insert(change.index)).map(Change::index_name).collect()
+}
+
+pub fn unreadable() -> OperatorError {
+    OperatorError::user("sink-state", "the stored documents cannot be read")
+}
+
 /// A text as JSON.
 pub fn quoted(text: &str) -> Vec<u8> {
     let mut json = Vec::with_capacity(text.len() + 2);
@@ -58,7 +81,7 @@ pub fn read(piece: &[u8]) -> Result<Vec<Change<'_>>> {
         let mut actions = [Action::Append, Action::Upsert, Action::Delete].into_iter();
         let action = actions.find(|action| first.first() == Some(&(*action as u8)));
         let (Some(action), Some(index), Some(document)) = (action, lines.next(), lines.next()) else {
-            return Err(OperatorError::user("sink-state", "the stored documents cannot be read"));
+            return Err(unreadable());
         };
         let [(id, key), (document, whole)] = [&first[1..], document].map(|line| {
             memchr::memchr(NOTE, line).map_or((line, &[][..]), |at| (&line[..at], &line[at + 1..]))
@@ -74,10 +97,7 @@ pub struct Buffer {
     appended: Vec<u8>,
     /// By the lines of id and index. A deleted document is empty.
     documents: BTreeMap<Vec<u8>, Box<[u8]>>,
-    /// By id, the first halves of updates: their index, and whether they have waited for a piece. Sent as a
-    /// delete, one would take along the fields that the job does not write.
-    halves: BTreeMap<Vec<u8>, (String, bool)>,
-    /// What `documents` and the new `halves` take.
+    /// What `documents` takes.
     keyed_bytes: usize,
     /// The rows since the last piece.
     pub row_count: usize,
@@ -94,10 +114,6 @@ impl Buffer {
         self.appended.len() + self.keyed_bytes
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.row_count == 0 && self.halves.is_empty()
-    }
-
     /// Takes a row without a key.
     pub fn append(&mut self, id: &str, index: &str, document: &[u8]) {
         self.row_count += 1;
@@ -109,25 +125,8 @@ impl Buffer {
     }
 
     /// Takes a change of a key, with the lines of its id and document.
-    pub fn change(&mut self, kind: ChangeKind, id: &[u8], index: &str, document: &[u8]) {
+    pub fn set(&mut self, id: &[u8], index: &str, document: &[u8]) {
         self.row_count += 1;
-        if let Some((before, has_waited)) = self.halves.remove(id) {
-            self.keyed_bytes -= if has_waited { 0 } else { ENTRY_BYTES + id.len() + before.len() };
-            if before != index {
-                self.set(id, &before, &[]);
-            }
-        }
-        match kind {
-            ChangeKind::UpdateBefore => {
-                self.keyed_bytes += ENTRY_BYTES + id.len() + index.len();
-                self.halves.insert(id.to_owned(), (index.to_owned(), false));
-            }
-            ChangeKind::Delete => self.set(id, index, &[]),
-            _ => self.set(id, index, document),
-        }
-    }
-
-    fn set(&mut self, id: &[u8], index: &str, document: &[u8]) {
         let mut place = Vec::with_capacity(id.len() + index.len() + 4);
         place.extend_from_slice(id);
         write_index(index, &mut place);
@@ -137,14 +136,8 @@ impl Buffer {
             self.documents.insert(place, document.into()).map_or(0, |old| entry_bytes + old.len());
     }
 
-    /// Ends a piece. A first half waits for the next one, except at a cut: its second may never come.
-    pub fn take(&mut self, is_cut: bool) -> Bytes {
-        for (id, (index, has_waited)) in std::mem::take(&mut self.halves) {
-            match has_waited || is_cut {
-                true => self.set(&id, &index, &[]),
-                false => _ = self.halves.insert(id, (index, true)),
-            }
-        }
+    /// Ends a piece.
+    pub fn take(&mut self) -> Bytes {
         let mut piece = std::mem::take(&mut self.appended);
         piece.reserve_exact(self.keyed_bytes - self.documents.len() * (ENTRY_BYTES - 2));
         for (place, document) in std::mem::take(&mut self.documents) {

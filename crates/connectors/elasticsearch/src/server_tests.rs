@@ -55,25 +55,42 @@ async fn check(name: &str) {
         data_stream_takes_rows_without_a_key(&server).await;
     }
     rollover_doubles_nothing(&server).await;
+    alias_that_leaves_its_index_doubles_nothing(&server).await;
     old_document_is_looked_at(&server).await;
     faults_are_told_apart(&server).await;
 }
 
-async fn rollover_doubles_nothing(server: &SearchServer) {
-    let (url, map) = (&server.url(), settings(&server.url(), "index=log"));
-    let index = r#"{"aliases": {"log": {"is_write_index": true}}, "settings": {"refresh_interval": -1}}"#;
-    server.ask("PUT", "log-1", index);
+async fn repeat_across_rollovers(server: &SearchServer, alias: &str) {
+    let map = settings(&server.url(), &format!("index={alias}"));
     let mut first = SinkHarness::open(&ElasticsearchSink, map.clone(), 1).await;
     first.write(0, vec![7]).await;
     let savepoint = first.savepoint().await;
     for job in [1, 2] {
         SinkHarness::begin_with(&ElasticsearchSink, map.clone(), (&savepoint, job)).await;
-        server.ask("POST", "log/_rollover", "");
+        server.ask("POST", &format!("{alias}/_rollover"), "");
     }
+}
+
+async fn rollover_doubles_nothing(server: &SearchServer) {
+    let url = &server.url();
+    let index = r#"{"aliases": {"log": {"is_write_index": true}}, "settings": {"refresh_interval": -1}}"#;
+    server.ask("PUT", "log-1", index);
+    repeat_across_rollovers(server, "log").await;
     assert_eq!((server.documents("log").len(), submit(url, "index=log").await), (1, Ok(String::new())));
     assert_says(submit(url, "index=log key=id").await.unwrap_err(), "several indexes");
     let mut keyed = Direct::open(url, "index=log key=id", ROWS).await;
     assert_says(keyed.send("+I a 1").await.unwrap_err(), "several indexes");
+}
+
+async fn alias_that_leaves_its_index_doubles_nothing(server: &SearchServer) {
+    let url = &server.url();
+    server.ask("PUT", "go-1", r#"{"aliases": {"go": {}}, "settings": {"gc_deletes": "5s"}}"#);
+    assert_says(submit(url, "index=go key=id").await.unwrap_err(), "index.gc_deletes");
+    let mut keyed = Direct::open(url, "index=g{id} key=id", ROWS).await;
+    keyed.send("+I o 1").await.unwrap();
+    repeat_across_rollovers(server, "go").await;
+    assert_says(keyed.send("+U o 2").await.unwrap_err(), "now stands for");
+    assert_eq!(server.documents("go-*").len(), 2);
 }
 
 async fn old_document_is_looked_at(server: &SearchServer) {
@@ -83,6 +100,15 @@ async fn old_document_is_looked_at(server: &SearchServer) {
     let mut sink = Direct::open(url, "index=wide key=a,b", "a STRING, b STRING, d DECIMAL(38, 2)").await;
     sink.send(r#"+U x_y z "12345678901234567890.12""#).await.unwrap();
     assert_says(sink.send("+I x y_z 1").await.unwrap_err(), "the same id");
+    // Another job merges into it, in a small request and in a large one.
+    for count in [0, 120] {
+        let rows =
+            String::from_iter((0..count).map(|n| format!("+I k{n} 1 | "))) + &format!("+U x_y_z {count}");
+        Direct::open(url, "index=wide key=id", ROWS).await.send(&rows).await.unwrap();
+    }
+    assert_says(documents(server, "wide"), "n:120");
+    let mappings = &server.ask("GET", "many/_mapping", "")["many"]["mappings"];
+    assert!(crate::document::covers(br#"{"id":"a","n":1}"#, mappings));
     assert_says(documents(server, "wide"), "other:[7]");
     assert_eq!(server.ask("GET", "wide/_count?q=d:12345678901234567890.12", "")["count"], 1);
     let mut sink = Direct::open(url, "index=maps key=id", "id STRING, m MAP<STRING, INT>").await;
@@ -116,7 +142,7 @@ async fn changes_arrive_and_late_ones_do_not(server: &SearchServer) {
     }
     let address = SinkSettings::of(&settings(url, "")).address;
     let client = Client::open(&address, Arc::new(SystemClock::default())).await.unwrap();
-    assert_eq!(client.bulk(late, 4, "").await.ok().unwrap()[2].next_version(), Some(3));
+    assert_eq!(client.bulk(late, 4, "", None).await.ok().unwrap()[2].next_version(), Some(3));
     for more in ["", "key=id"] {
         assert_eq!(submit(url, more).await, Ok(String::new()));
     }
@@ -157,13 +183,15 @@ new -subj /CN=node -keyout node.key -out node.pem -CA ca.pem -CAkey ca.key \
 cat node.pem node.key >both.pem
 echo 'writer:
   indices: [{names: [t], privileges: [write, auto_configure]},
+    {names: [r], privileges: [write, read, auto_configure]}, {names: [w], privileges: [write]},
     {names: [u], privileges: [index, auto_configure]}]' >roles.yml
 touch users users_roles elasticsearch.yml
 printf weir-secret >password
 printf id:key | base64 >key
 java=$(realpath "$("$0" install java21)")
 ES_JAVA_HOME=${java%/bin/java} ES_PATH_CONF=$PWD "$("$0" install elasticsearch8)-users" \
-  useradd weir -p weir-secret -r writer"#;
+  useradd weir -p weir-secret -r writer
+sed -n 's/^weir:/admin:/p' users >admin; cat admin >>users; echo superuser:admin >>users_roles"#;
 
 #[tokio::test]
 #[ignore = "make test-long"]
@@ -195,5 +223,39 @@ async fn logins_rights_and_certificates() {
         (format!("{login} {trust} index=u"), "write/delete"),
     ] {
         assert_says(submit(url, &more).await.unwrap_err(), fix);
+    }
+    changed_index_is_noticed_without_its_metadata(url, &own, &format!("{login} {trust}")).await;
+}
+
+async fn changed_index_is_noticed_without_its_metadata(url: &str, own: &str, login: &str) {
+    let admin = |method: &str, path: &str, body: &str| {
+        let mut curl = Command::new("curl");
+        curl.args([
+            "-fsS",
+            "--noproxy",
+            "*",
+            "--cacert",
+            "ca.pem",
+            "-E",
+            "./both.pem",
+            "-uadmin:weir-secret",
+        ]);
+        curl.args(["-HContent-Type: application/json", "-X", method, "-d", body, &format!("{url}/{path}")]);
+        output_of(curl.current_dir(own))
+    };
+    admin("PUT", "r-1", r#"{"aliases": {"r": {"is_write_index": true}, "w": {"is_write_index": true}}}"#);
+    for (index, method, path, reason) in
+        [("t", "DELETE", "t", "replaced"), ("r", "POST", "r/_rollover", "now stands")]
+    {
+        let mut sink = Direct::open(url, &format!("{login} index={index}"), ROWS).await;
+        sink.send("+I a 1").await.unwrap();
+        admin(method, path, "");
+        assert_says(sink.send("+U a 2").await.unwrap_err(), reason);
+    }
+    admin("PUT", "r-000002/_alias/w", "");
+    for index in ["r", "w"] {
+        let more = format!("{login} index={index}");
+        assert_says(submit(url, &more).await.unwrap_err(), "several indexes");
+        assert_says(submit(url, &more.replace("key=id", "")).await.unwrap_err(), "'maintenance'");
     }
 }

@@ -85,6 +85,7 @@ pub struct SinkSettings {
     /// As it was written.
     pub index: String,
     pub writes_ahead: bool,
+    pub has_key: bool,
     pub merges: bool,
     pub rejects_index: Option<String>,
     pub ignores_refused: bool,
@@ -116,6 +117,7 @@ impl SinkSettings {
             address: Address::read(settings),
             index: own.value("index"),
             writes_ahead: own.value::<&str>("delivery") == "exactly_once",
+            has_key: !own.value::<Vec<String>>("key").is_empty(),
             merges: own.value("merge"),
             rejects_index,
             ignores_refused: own.value("ignore_refused"),
@@ -132,6 +134,11 @@ impl SinkSettings {
     /// Reads settings that are checked already.
     pub fn of(settings: &BTreeMap<String, Value>) -> SinkSettings {
         SinkSettings::read(&Settings::new("", settings))
+    }
+
+    /// What pins hold for. It has the first host: a job may go on in another cluster.
+    pub fn place(&self) -> String {
+        format!("{} {}", self.address.hosts.iter().min().map_or("", Url::as_str), self.index)
     }
 
     /// The index of all rows, unless it is dynamic.

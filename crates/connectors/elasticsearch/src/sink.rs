@@ -18,7 +18,7 @@ use crate::bulk::Sender;
 use crate::options::SINK;
 use crate::piece;
 use crate::settings::{Layout, SinkSettings};
-use crate::writer::{Writer, description};
+use crate::writer::Writer;
 
 /// They have no markers, so one without output costs no request.
 const SLOTS: u32 = 128;
@@ -122,8 +122,12 @@ impl SinkCommitter for Publisher {
                 none => none.insert(Sender::open(SinkSettings::of(settings), Arc::clone(clock)).await?),
             };
             sender.may_repeat = may_repeat;
+            let said = |name: &str| output.description.as_map()?.get(name)?.as_text();
+            if said("place") == Some(&sender.settings.place()) {
+                sender.targets.get_mut().restore(said("pins").unwrap_or_default(), &sender.settings);
+            }
             // A trial run from a savepoint must not write to the index of the original job.
-            let is_moved = output.description != description(&sender.settings.index);
+            let is_moved = said("index") != Some(&sender.settings.index);
             let moved_to = sender.settings.fixed_index().filter(|_| is_moved).map(piece::quoted);
             if is_moved && moved_to.is_none() {
                 control.warn("the output in the savepoint is written to the indexes that it was made for");
@@ -141,6 +145,7 @@ impl SinkCommitter for Publisher {
                 next = tokio::try_join!(sender.send(changes, control), async { Ok(read(at).await) })?.1;
             }
         }
-        Ok(())
+        let Some(sender) = &mut self.sender else { return Ok(()) };
+        sender.settle(control).await
     }
 }

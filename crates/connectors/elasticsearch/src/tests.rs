@@ -37,7 +37,7 @@ pub fn settings(hosts: &str, more: &str) -> SettingsMap {
 }
 
 /// Each row begins with its kind.
-fn changes(columns: &str, rows: &str) -> Batch {
+pub fn changes(columns: &str, rows: &str) -> Batch {
     let kind = |row: &str| (0..4).find(|kind| row.starts_with(ChangeKind::from_i8(*kind).unwrap().symbol()));
     let mut arrays = read_rows(&schema(&format!("kind STRING, {columns}")), rows).columns()[1..].to_vec();
     arrays.push(Arc::new(Int8Array::from_iter(rows.split(" | ").map(kind))));
@@ -158,7 +158,8 @@ async fn second_key_with_an_id_is_refused_and_deletes_nothing() {
         ("a INT, b INT, n INT", "", "1 23", "12 3"),
     ] {
         let mock = Mock::start().await;
-        let mut sink = Direct::open(&mock.url, &format!("key=a,b key_delimiter={delimiter}"), columns).await;
+        let mut sink =
+            Direct::open(&mock.url, &format!("key=a,b retries=1 key_delimiter={delimiter}"), columns).await;
         for rows in [format!("+I {first} 1"), format!("+U {first} 2"), format!("-D {second} 3")] {
             sink.send(&rows).await.unwrap();
         }
@@ -197,9 +198,9 @@ async fn update_keeps_other_fields_even_if_a_flush_parts_its_halves() {
     let usual = context(&settings(&mock.url, "key=id delivery=at_least_once"), 1);
     let context = SinkContext { input: updating(ROWS), clock: Arc::new(clock.clone()), ..usual };
     let mut writer = ElasticsearchSink.writer(context).await.unwrap();
-    for rows in ["-U a 1 | -U b 1", "+U a 2"] {
+    for (rows, seconds) in [("-U a 1 | -U b 1", 1), ("+U a 2", 4)] {
         writer.write(changes(ROWS, rows)).await.unwrap();
-        clock.advance(Duration::from_secs(1));
+        clock.advance(Duration::from_secs(seconds));
         writer.flush().await.unwrap();
     }
     assert_eq!(mock.documents(), ["t/a {id:a,other:7,n:2}"]);

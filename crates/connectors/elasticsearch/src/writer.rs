@@ -1,24 +1,28 @@
 //! Collects the rows of a subtask as pieces. Exactly once they are written ahead; otherwise they are sent.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use weir_core::batch::CHANGE_COLUMN;
+use weir_core::batch::{CHANGE_COLUMN, is_changing};
+use weir_core::key_hash::hash_columns;
 use weir_core::{Batch, ChangeKind, Settings, Value};
 use weir_formats::spelling::Spelled;
 use weir_formats::{Encode, json};
 use weir_operator_api::{
-    BadRecord, BufferShare, CommitControl, OutputPiece, PreparedItem, PreparedOutput, Result, SinkContext,
-    SinkCut, SinkWriter, StateTable,
+    BadRecord, BufferShare, CommitControl, OperatorError, OutputPiece, PreparedItem, PreparedOutput, Result,
+    SinkContext, SinkCut, SinkWriter, target,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::bulk::{DOCUMENT, Sender};
+use crate::client::UNAVAILABLE;
 use crate::document::whole_columns;
+use crate::halves::Halves;
 use crate::id::Ids;
-use crate::inspect::Watch;
+use crate::inspect::PATIENCE;
 use crate::piece::{self, Buffer};
 use crate::settings::{Layout, SinkSettings};
 
@@ -27,11 +31,6 @@ const BAD_RECORD: &str = "bad-record-search";
 const PIECE_BYTES: usize = 8 << 20;
 const MOVE_REFUSED: &str = "an update has moved a row to an id or index that cannot be written, so the \
                             row has no document: see the dead letters of the sink";
-
-/// The description of pieces that were made for this value of `index`.
-pub fn description(index: &str) -> Value {
-    Value::from([("index", index.into())])
-}
 
 /// The writer of a subtask.
 pub struct Writer {
@@ -49,7 +48,12 @@ pub struct Writer {
     since: Duration,
     written_ahead: Vec<Arc<dyn OutputPiece>>,
     sender: Sender,
-    watch: Option<Watch>,
+    halves: Halves,
+    /// Since when the time counts for the halves, which it does not while the writer waits for others.
+    listens_since: Duration,
+    /// The indexes to check at the next cut.
+    names: BTreeSet<String>,
+    has_rows: bool,
 }
 
 impl Writer {
@@ -59,7 +63,12 @@ impl Writer {
         let columns =
             Vec::from_iter((0..input.fields().len()).filter(|at| input.field(*at).name() != CHANGE_COLUMN));
         let own = format!("{job} {uid} {subtask:?} {token:?} {}", clock.wall_unix_us());
-        let sender = Sender::open(SinkSettings::of(settings), Arc::clone(clock)).await?;
+        let mut sender = Sender::open(SinkSettings::of(settings), Arc::clone(clock)).await?;
+        let (targets, place) = (sender.targets.get_mut(), sender.settings.place());
+        let saved = Vec::from_iter(context.restored.chunks(1).filter_map(|of| target::saved_id(of, &place)));
+        saved.iter().for_each(|pins| targets.restore(pins, &sender.settings));
+        targets.deletes = is_changing(input);
+        let has_rows = !saved.is_empty();
         let mut writer = Writer {
             encoder: layout.spelling.json(&input.project(&columns)?),
             id_prefix: format!("{:016x}", xxh3_64(own.as_bytes())),
@@ -68,7 +77,10 @@ impl Writer {
             memory: context.memory.buffer(),
             since: Duration::ZERO,
             written_ahead: Vec::new(),
-            watch: Watch::new(&sender.settings, !layout.key.is_empty(), &context),
+            halves: Halves::restore(&context, &sender.settings)?,
+            listens_since: Duration::ZERO,
+            names: BTreeSet::from_iter(sender.settings.fixed_index().filter(|_| has_rows).map(str::to_owned)),
+            has_rows,
             context,
             layout,
             columns,
@@ -78,9 +90,29 @@ impl Writer {
         Ok(writer)
     }
 
-    async fn look(&mut self) -> Result<Option<StateTable>> {
-        let Some(watch) = &mut self.watch else { return Ok(None) };
-        watch.look(&self.sender.client, self.context.clock.as_ref()).await
+    /// Checks and pins the indexes that have had rows, and returns their pins. A server that is away holds
+    /// up no checkpoint: the publisher checks too.
+    async fn look(&mut self) -> Result<String> {
+        let Sender { targets, client, settings, .. } = &mut self.sender;
+        let targets = targets.get_mut();
+        targets.renew(settings);
+        let is_checked = tokio::select! {
+            learnt = targets.learn(client, settings, &self.names) => match learnt {
+                Err(error) if error.code == UNAVAILABLE => false,
+                other => other.map(|()| true)?,
+            },
+            () = self.context.clock.sleep(PATIENCE) => false,
+        };
+        let pins = targets.save(|name| self.names.contains(name));
+        // The first publication may have to create a fixed index.
+        self.names.retain(|name| !is_checked || settings.fixed_index().is_some() && targets.is_missing(name));
+        self.listens_since = self.context.clock.monotonic();
+        Ok(pins)
+    }
+
+    fn count_time(&mut self) {
+        let now = self.context.clock.monotonic();
+        self.halves.now.listened += now.saturating_sub(std::mem::replace(&mut self.listens_since, now));
     }
 
     fn collect(&mut self, batch: &Batch) -> Result<Vec<BadRecord>> {
@@ -90,6 +122,12 @@ impl Writer {
         let (mut ids, whole) = (Ids::new(rows, key, delimiter)?, whole_columns(rows));
         let name_index = index.namer(rows, self.context.clock.wall_unix_us())?;
         let (mut id, mut index, mut bad) = (Vec::new(), String::new(), Vec::new());
+        let mut hashes = Vec::new();
+        if kinds.is_some_and(|kinds| kinds.values().contains(&(ChangeKind::UpdateBefore as i8))) {
+            hash_columns(rows.project(key)?.columns(), &mut hashes)
+                .map_err(|error| OperatorError::user("sink-state", error.to_string()))?;
+        }
+        self.halves.now.rows += rows.num_rows() as u64;
         for (row, document) in piece::lines(&documents).enumerate() {
             let kind =
                 kinds.and_then(|kinds| ChangeKind::from_i8(kinds.value(row))).unwrap_or(ChangeKind::Insert);
@@ -103,7 +141,17 @@ impl Writer {
                 } else {
                     ids.write(row, &mut id)?;
                     let noted = whole(row).map(|note| [document, &note].concat());
-                    self.buffer.change(kind, &id, &index, noted.as_deref().unwrap_or(document));
+                    if let Some(before) = self.halves.release(&id).filter(|before| *before != index) {
+                        self.buffer.set(&id, &before, &[]);
+                    }
+                    if let Some((rival, index)) = self.halves.release_rival(&id) {
+                        self.buffer.set(&rival, &index, &[]);
+                    }
+                    match kind {
+                        ChangeKind::UpdateBefore => self.halves.hold(&id, &index, hashes[row]),
+                        ChangeKind::Delete => self.buffer.set(&id, &index, &[]),
+                        _ => self.buffer.set(&id, &index, noted.as_deref().unwrap_or(document)),
+                    }
                 }
                 Ok(())
             });
@@ -130,19 +178,34 @@ impl Writer {
         size >= PIECE_BYTES || !writes_ahead && (is_full || is_late)
     }
 
-    async fn hand_on(&mut self, is_cut: bool) -> Result<()> {
-        self.memory.set(3 * self.buffer.size_bytes());
-        let piece = self.buffer.take(is_cut);
-        self.watch.iter_mut().for_each(|watch| watch.has_rows |= !piece.is_empty());
+    /// Makes deletes of the halves whose second does not come.
+    fn delete_lone(&mut self, is_end: bool) {
+        self.count_time();
+        self.halves.lone(is_end).iter().for_each(|(id, index)| self.buffer.set(id, index, &[]));
+    }
+
+    async fn hand_on(&mut self) -> Result<()> {
+        self.memory.set(3 * self.buffer.size_bytes() + self.halves.size_bytes);
+        let piece = self.buffer.take();
+        self.has_rows |= !piece.is_empty();
+        match self.sender.settings.fixed_index() {
+            Some(index) if !piece.is_empty() => _ = self.names.insert(index.to_owned()),
+            None if self.sender.settings.writes_ahead => {
+                self.names.extend(piece::index_names(&piece::read(&piece)?))
+            }
+            _ => {}
+        }
         if !self.sender.settings.writes_ahead {
             let control = CommitControl::default();
             self.sender.send(piece::read(&piece)?, &control).await?;
+            self.sender.settle(&control).await?;
             control.warning().inspect(|text| self.context.gauges.warn(DOCUMENT, text));
         } else if !piece.is_empty() {
             self.written_ahead.push(self.context.log.append(piece).await?);
         }
         self.since = self.context.clock.monotonic();
-        self.memory.set(0);
+        self.listens_since = self.since;
+        self.memory.set(self.halves.size_bytes);
         Ok(())
     }
 }
@@ -150,16 +213,18 @@ impl Writer {
 #[async_trait]
 impl SinkWriter for Writer {
     async fn write(&mut self, batch: Batch) -> Result<Vec<BadRecord>> {
-        if self.buffer.is_empty() {
+        self.count_time();
+        if self.buffer.row_count == 0 {
             self.since = self.context.clock.monotonic();
         }
         let bad = self.collect(&batch)?;
-        self.memory.set(self.buffer.size_bytes());
+        self.memory.set(self.buffer.size_bytes() + self.halves.size_bytes);
         self.flush().await.map(|()| bad)
     }
 
     async fn flush(&mut self) -> Result<()> {
-        if self.is_due() { self.hand_on(false).await } else { Ok(()) }
+        self.delete_lone(false);
+        if self.is_due() { self.hand_on().await } else { Ok(()) }
     }
 
     fn idle_flush_interval(&self) -> Option<Duration> {
@@ -168,16 +233,24 @@ impl SinkWriter for Writer {
             .then(|| (flush_interval / 4).max(Duration::from_millis(10)))
     }
 
-    async fn prepare(&mut self, _cut: SinkCut) -> Result<PreparedOutput> {
-        self.hand_on(true).await?;
-        let (tables, pieces) = (Vec::from_iter(self.look().await?), std::mem::take(&mut self.written_ahead));
-        let item = PreparedItem { description: description(&self.sender.settings.index), pieces };
+    async fn prepare(&mut self, cut: SinkCut) -> Result<PreparedOutput> {
+        self.delete_lone(cut == SinkCut::End);
+        self.hand_on().await?;
+        let pins = self.look().await?;
+        let (index, place) = (&self.sender.settings.index, self.sender.settings.place());
+        let mut tables = Vec::from_iter(self.halves.save(index)?);
+        if self.has_rows {
+            tables.push(target::save(&place, &self.sender.targets.get_mut().save(|_| true))?);
+        }
+        let parts = [("index", index.clone()), ("place", place), ("pins", pins)];
+        let description = Value::from(parts.map(|(name, text)| (name, Value::Text(text))));
+        let item = PreparedItem { description, pieces: std::mem::take(&mut self.written_ahead) };
         let items = Vec::from_iter(Some(item).filter(|item| !item.pieces.is_empty()));
         Ok(PreparedOutput { items, values: Vec::new(), tables })
     }
 
     async fn abort(&mut self) {
-        (self.buffer, self.written_ahead) = Default::default();
+        (self.buffer, self.halves, self.written_ahead) = Default::default();
         self.memory.set(0);
     }
 }
