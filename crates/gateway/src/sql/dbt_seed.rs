@@ -2,6 +2,7 @@
 //! them again. Only the declaration tells that it is a seed, and the inserts follow if that succeeds.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use weir_graph::SubmittedOperator;
 use weir_sql::{Session, Step};
@@ -10,6 +11,9 @@ use super::Run;
 use super::catalog::declare;
 use crate::error::{ApiError, Result};
 use crate::route::Call;
+
+/// A query waits for slots, for a server that is away, and for open transactions.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The table, if a statement declares that of a seed. The comment of dbt is before or after it.
 fn seeded_table(statement: &str) -> Option<&str> {
@@ -46,12 +50,16 @@ async fn has_rows(call: &Call, session: &Session, table: &str) -> Result<bool> {
         return Err(ApiError::conflict("a query of it never ends: declare the seed without streaming reads"));
     }
     let Some(mut query) = Run::default().query(call, job, result).await? else { return Ok(false) };
-    while let Some(rows) = query.next().await? {
-        if !rows.is_empty() {
-            return Ok(true);
+    let read = async {
+        while let Some(rows) = query.next().await? {
+            if !rows.is_empty() {
+                return Ok(true);
+            }
         }
-    }
-    Ok(false)
+        Ok(false)
+    };
+    let late = "a query of it did not end within a minute: it needs a free slot and the table's server";
+    call.gateway().within(QUERY_TIMEOUT, read).await.unwrap_or_else(|| Err(ApiError::conflict(late)))
 }
 
 /// Checks a statement that the session has carried out.
