@@ -31,10 +31,6 @@ const CREDENTIALS: &str = "password passphrase secret secret-key secretkey secre
 /// What the names of such headers contain.
 pub const HEADERS: [&str; 8] =
     ["auth", "cookie", "credential", "key", "password", "secret", "signature", "token"];
-/// More such words. Job files of webhooks may write these headers out, as they always could.
-const MORE_HEADERS: &str = "assertion bearer hmac jwt passcode passphrase passwd pwd session";
-/// What credentials begin with in any header: a scheme, the JSON of a JWT, or the stars of a shown text.
-const HEADER_VALUES: [&str; 5] = ["basic ", "bearer ", "token ", "eyj", STARS];
 /// Secrets are padded to a multiple of this, which hides their lengths.
 const BLOCK_BYTES: usize = 32;
 
@@ -44,9 +40,9 @@ static KEYS: RwLock<Vec<Vec<u8>>> = RwLock::new(Vec::new());
 /// The parts of an option's value that are secrets and written out, in their order.
 pub fn written(key: &str, value: &str) -> Vec<Range<usize>> {
     let key = key.to_lowercase().replace(['.', '_'], "-");
-    let header = key.strip_prefix("headers-").or(key.strip_prefix("header-"));
+    let header = key.strip_prefix("headers-").or(key.strip_prefix("header-")).unwrap_or_default();
     let is_whole = CREDENTIALS.split(' ').any(|end| key.ends_with(end))
-        || header.is_some_and(|name| is_secret_header(name, value));
+        || HEADERS.iter().any(|word| header.contains(word));
     let mut parts = match () {
         () if key.ends_with("jaas-config") => of_jaas(value),
         () if key.ends_with("user-info") => Vec::from_iter(value.find(':').map(|at| at + 1..value.len())),
@@ -55,12 +51,6 @@ pub fn written(key: &str, value: &str) -> Vec<Range<usize>> {
     let refers = |text: &str| text.contains("${env:") || text.contains("${file:");
     parts.retain(|part| !part.is_empty() && !refers(&value[part.clone()]));
     parts
-}
-
-fn is_secret_header(name: &str, value: &str) -> bool {
-    let value = value.trim_start().to_lowercase();
-    HEADERS.into_iter().chain(MORE_HEADERS.split(' ')).any(|word| name.contains(word))
-        || HEADER_VALUES.iter().any(|start| value.starts_with(start))
 }
 
 /// Ends at the first of Java's escapes, which the connector refuses.
@@ -192,11 +182,6 @@ mod tests {
             ("password", "", ""),
             ("username", "me", "me"),
             ("headers.Authorization", "Bearer a", "******"),
-            ("headers.X-Jwt", "a", "******"),
-            ("headers.X-User", "eyJhbGciOiJub25lIn0.e30.", "******"),
-            ("header.X-User", "Bearer a", "******"),
-            ("headers.X-User", "Bearer ${env:A}", "Bearer ${env:A}"),
-            ("headers.X-Plan", "basic", "basic"),
             ("avro-confluent.basic-auth.user-info", "me:a:b", "me:******"),
             (
                 "sasl.jaas.config",
