@@ -57,6 +57,7 @@ const NEW_SETTINGS: &[(&str, &[&str])] = &[
             "resource",
             "user",
             "vended_credentials",
+            "vended_first",
         ],
     ),
     (
@@ -86,6 +87,7 @@ const NEW_SETTINGS: &[(&str, &[&str])] = &[
             "time_ordered",
             "user",
             "vended_credentials",
+            "vended_first",
         ],
     ),
     ("group_aggregate", &["functions"]),

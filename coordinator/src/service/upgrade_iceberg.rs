@@ -29,7 +29,8 @@ fn use_default_database(graph: &mut v1::JobGraph) {
     for operator in tables {
         let Ok(mut settings) = convert::struct_to_map(operator.settings.clone()) else { continue };
         if settings.remove("database_is_implied") == Some(Value::Bool(true)) {
-            settings.remove("database");
+            // Named, so that a table which a new worker creates still stands in after the upgrade.
+            settings.insert("database".to_owned(), "default_database".into());
             operator.settings = Some(convert::map_to_struct(&settings));
         }
     }
@@ -117,7 +118,7 @@ mod tests {
 
     #[test]
     fn only_an_implied_namespace_is_taken_away() {
-        for (is_implied, count) in [(true, 0), (false, 2)] {
+        for (is_implied, count) in [(true, 1), (false, 2)] {
             let given = settings([("database", "north".into()), ("database_is_implied", is_implied.into())]);
             let settings = Some(convert::map_to_struct(&given));
             let operators = vec![v1::Operator { kind: SINK.to_owned(), settings, ..Default::default() }];

@@ -64,6 +64,7 @@ pub struct BucketAccess {
 /// What a job says of the keys that a catalog sends.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum Vending {
+    /// The job wants them, with or without the header that tells the catalog so.
     Asked,
     /// The job may rely on its own endpoint and on the credentials of the process, so both stay in force.
     #[default]
@@ -93,11 +94,12 @@ impl Access {
         if vends == Some(true) {
             headers.push(Header { name: DELEGATION, text: "vended-credentials".into(), reference: None });
         }
-        let vending = match headers.iter().any(|header| header.name == DELEGATION) {
-            _ if vends == Some(false) || id.is_some() => Vending::Ignored,
-            true => Vending::Asked,
-            false => Vending::Unasked,
-        };
+        let vending =
+            match own.value("vended_first") || headers.iter().any(|header| header.name == DELEGATION) {
+                _ if vends == Some(false) || id.is_some() => Vending::Ignored,
+                true => Vending::Asked,
+                false => Vending::Unasked,
+            };
         Access {
             is_directory,
             uri: uri.trim_end_matches('/').to_owned(),

@@ -27,6 +27,9 @@ pub const SETTINGS: &[Setting] = &[
         "`true` asks the catalog for keys to S3, and `false` ignores them.",
     )
     .in_sql(),
+    setting("vended_first", Boolean, "Prefers the catalog's keys without asking. `CREATE CATALOG` sets it.")
+        .or("false")
+        .in_sql(),
     setting("access_key_id", Text, "A reference to the id of a key for S3, which wins over all others.")
         .sql("s3.access-key-id")
         .secret(),

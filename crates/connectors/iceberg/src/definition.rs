@@ -73,8 +73,8 @@ pub fn creation(settings: &SinkSettings, input: &Fields) -> Result<Json> {
             .push(json!({ "source-id": source, "field-id": id, "name": own, "transform": transform }));
     }
     let mut properties = settings.properties.clone();
-    properties
-        .extend([("format-version", "2"), (EXACT_KEY, "true")].map(|(key, of)| (key.into(), of.into())));
+    properties.insert("format-version".into(), "2".into());
+    properties.extend(settings.is_exact.then(|| (EXACT_KEY.into(), "true".into())));
     Ok(json!({
         "name": name.table,
         "schema": { "type": "struct", "schema-id": 0, "fields": fields, "identifier-field-ids": identifiers },

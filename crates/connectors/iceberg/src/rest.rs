@@ -3,6 +3,7 @@
 //! **Source**: `open-api/rest-catalog-open-api.yaml` of Apache Iceberg.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use async_trait::async_trait;
 use iceberg::spec::TableMetadata;
@@ -36,6 +37,9 @@ struct Loaded<T> {
 #[derive(Clone)]
 pub struct Rest {
     pub session: Arc<Session>,
+    /// Whether its keys have taken over from the process. This outlasts a commit, since it can take seconds
+    /// to find that a machine has no role.
+    pub has_fallen_back: Arc<AtomicBool>,
     config: Arc<Json>,
     namespaces_url: String,
 }
@@ -55,7 +59,7 @@ impl Rest {
         let prefix = prefix.replace('?', "%3F").replace('#', "%23");
         let parts = prefix.split('/').filter(|part| !part.is_empty()).map(|part| format!("{part}/"));
         let namespaces_url = format!("{uri}/v1/{}namespaces", String::from_iter(parts));
-        Ok(Rest { session, config: Arc::new(config), namespaces_url })
+        Ok(Rest { session, has_fallen_back: Arc::default(), config: Arc::new(config), namespaces_url })
     }
 
     /// A value of the catalog's configuration.

@@ -9,15 +9,18 @@ use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use weir_connector_spec::written_secret::carried;
 use weir_core::{Clock, Value};
+use weir_operator_api::catalog::CatalogFactory;
 use weir_s3::S3Environment;
 use weir_testkit::FakeClock;
 
 use crate::access::Access;
 use crate::catalog::Backend;
 use crate::commit_tests::metadata_of;
-use crate::definition::check_appends;
+use crate::definition::{check_appends, creation};
+use crate::namesake::EXACT_KEY;
 use crate::rest::Rest;
 use crate::sink_settings::SinkSettings;
+use crate::sql_catalog::IcebergCatalogs;
 use crate::store::Store;
 use crate::test_table::{TestTable, assert_fails};
 
@@ -200,6 +203,36 @@ async fn vended_keys_are_chosen_by_prefix_and_renewed() {
     let own = carried("secret", "own");
     signs(&open(table.with("access_key_id", &*own).with("secret_access_key", &*own)).await, path, "own")
         .await;
+}
+
+#[tokio::test]
+async fn lent_key_is_first_after_a_fallback_and_in_a_created_catalog() {
+    let (mock, uri, table) = start().await;
+    mock.lock().table["config"] = json!({ "s3.access-key-id": "lent", "s3.secret-access-key": "dummy" });
+    let table = table.with("s3.endpoint", &*uri).with("s3.path-style-access", true);
+    for (table, mut refusals) in [(table.clone(), vec![403]), (table.with("vended_first", true), vec![])] {
+        let (catalog, s3) = (table.catalog().await, SinkSettings::of(&table.settings).access.s3);
+        for _ in 0..2 {
+            let loaded = catalog.load().await.unwrap().unwrap();
+            assert!(!mock.lock().last.contains("delegation"));
+            let store = Store::open(&loaded, &s3, Some(&table.environment)).await.unwrap();
+            mock.lock().refusals = std::mem::take(&mut refusals);
+            store.write("s3://lake/x", "x".into()).await.expect("writes");
+            assert_sent(&mock, &["Credential=lent/"]);
+        }
+    }
+    let catalog = IcebergCatalogs.open(&[("uri".to_owned(), uri)].into()).expect("opens");
+    assert_eq!(catalog.table("db", "t").await.unwrap().unwrap().options["vended-first"], "true");
+}
+
+#[tokio::test]
+async fn table_of_a_rolling_upgrade_can_stand_in() {
+    let (_, _, table) = start().await;
+    let is_exact = |of: &TestTable| {
+        let request = creation(&SinkSettings::of(&of.settings), &Default::default()).unwrap();
+        request["properties"][EXACT_KEY] == "true"
+    };
+    assert!(is_exact(&table) && !is_exact(&table.with("database", "default_database")));
 }
 
 /// Opening a store sends it no request.

@@ -66,8 +66,8 @@ impl Store {
         if let Some(grant) = table.grant.as_ref().filter(|_| s3.vending != Vending::Ignored) {
             let job = (s3.options.clone(), environment.cloned().unwrap_or_else(S3Environment::of_process));
             store.vended = VendedKeys::new(grant, &table.name, job).map(Arc::new);
-            store.has_fallen_back =
-                (store.vended.is_some() && s3.vending == Vending::Unasked).then(Arc::default);
+            store.has_fallen_back = (store.vended.is_some() && s3.vending == Vending::Unasked)
+                .then(|| Arc::clone(&grant.catalog.has_fallen_back));
         }
         let path = table.path("metadata", "");
         store.checked("reach", &path, store.call(&path, |_| std::future::ready(Ok(()))).await?)?;
