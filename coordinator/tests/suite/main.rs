@@ -2,6 +2,7 @@
 
 mod adoption;
 mod checkpoints;
+mod detached_watermark;
 mod discovery;
 mod doors;
 mod drains;

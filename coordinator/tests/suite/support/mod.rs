@@ -47,12 +47,21 @@ impl SourceFactory for FakeSource {
         settings.allow("down_if");
         settings.allow("gone");
         settings.allow("hangs");
+        settings.allow("snapshot");
         Some(SourceProperties {
             schema: Arc::new(Schema::new(vec![Field::new("n", DataType::Int64, true)])),
             is_bounded: settings.get("found").is_none(),
             can_project: false,
             parallelism_max: None,
         })
+    }
+
+    fn holds_watermark(&self, settings: &Settings<'_>) -> bool {
+        settings.get("snapshot").is_some()
+    }
+
+    fn holds_only_for_snapshot(&self, _: &Settings<'_>) -> bool {
+        true
     }
 
     async fn enumerate(
