@@ -198,11 +198,14 @@ async fn restart_of_the_server_and_loaded_dump_start_a_scan() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-long"]
 async fn server_that_filters_statements_is_refused() {
-    let server = server(&["--binlog-ignore-db=other"], &format!("{ONE_ROW}; CREATE DATABASE other"));
-    assert_stops(Job::submit(settings(&server, PLAIN, &[])).await, "'log-filters'");
-    let more = [("log_filters", "ignore"), ("verify_interval", "1 ms")];
-    let mut job = Job::started(&server, PLAIN, &more).await;
-    job.stop();
-    server.sql(&format!("USE other; TRUNCATE {}.t", weir_testkit::MariaDbServer::DATABASE));
-    assert_stops(job.await_scan(&server).await, "outside the log");
+    let database = weir_testkit::MariaDbServer::DATABASE;
+    for filter in ["--binlog-ignore-db=other", &format!("--binlog-do-db={database}")] {
+        let server = server(&[filter], &format!("{ONE_ROW}; CREATE DATABASE other"));
+        assert_stops(Job::submit(settings(&server, PLAIN, &[])).await, "'log-filters'");
+        let more = [("log_filters", "ignore"), ("verify_interval", "1 ms")];
+        let mut job = Job::started(&server, PLAIN, &more).await;
+        job.stop();
+        server.sql(&format!("USE other; TRUNCATE {database}.t"));
+        assert_stops(job.await_scan(&server).await, "outside the log");
+    }
 }
