@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 use weir_core::random::SplitMix64;
 use weir_core::{Clock, Random};
 use weir_operator_api::{BadRecord, CommitControl, OperatorError, Result};
@@ -50,6 +50,8 @@ pub struct Sender {
     contested: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Whether documents may have fields that the job does not write.
     is_shared: AtomicBool,
+    /// One for each request that reads or writes documents.
+    permits: Semaphore,
     /// The greatest size of a request. A 413 lowers it.
     bytes_max: AtomicUsize,
     /// Whether so many of the last documents were there already that it pays to ask first.
@@ -93,6 +95,7 @@ impl Sender {
         let client = Client::open(&settings.address, clock).await?;
         Ok(Sender {
             bytes_max: settings.bulk_bytes.into(),
+            permits: Semaphore::new(settings.in_flight.min(Semaphore::MAX_PERMITS)),
             expects_old: true.into(),
             may_read: true.into(),
             may_repeat: false,
@@ -171,7 +174,10 @@ impl Sender {
         let parts = Vec::from_iter(
             changes.chunks(self.settings.bulk_actions).map(|part| self.send_part(part, control)),
         );
-        let mut all = pin!(stream::iter(parts).buffer_unordered(self.settings.in_flight).try_concat());
+        // A spare part takes the permit of one that waits for the mapping.
+        let has_spare = self.settings.has_key && self.settings.merges;
+        let at_once = self.settings.in_flight.saturating_add(has_spare.into());
+        let mut all = pin!(stream::iter(parts).buffer_unordered(at_once).try_concat());
         loop {
             tokio::select! {
                 biased;
@@ -274,23 +280,27 @@ impl Sender {
     /// Reads in full only if the index must be seen, or a merge could round another writer's number.
     async fn read(&self, changes: &[Change<'_>], has_alias: bool) -> Result<Vec<Answer>, Answer> {
         let first = changes[0];
+        let peek = |in_full| async move {
+            let _permit = self.permits.acquire().await;
+            self.client.peek(changes, in_full).await
+        };
         if has_alias || !self.settings.merges || first.action != Action::Upsert {
-            return self.client.peek(changes, has_alias).await;
+            return peek(has_alias).await;
         }
         let pays = changes.len() >= MAPPING_PAYS && changes.iter().all(|change| change.index == first.index);
         if pays && !self.is_shared.load(Relaxed) {
-            let (answers, name) = (self.client.peek(changes, false).await?, first.index_name());
+            let (answers, name) = (peek(false).await?, first.index_name());
             if answers.iter().all(|answer| answer.sequence.is_none()) {
                 return Ok(answers);
             }
-            // Read after the documents, the mapping has each of their fields.
+            // Only if it is read after the documents does the mapping have each of their fields.
             match self.client.get(&[&name, "_mapping"], "").await {
                 Ok(found) if covers(first.document, &found[&name]["mappings"]) => return Ok(answers),
                 Err(answer) if matches!(answer.trouble(), Trouble::Busy | Trouble::Passing) => {}
                 _ => self.is_shared.store(true, Relaxed),
             }
         }
-        self.client.peek(changes, true).await
+        peek(true).await
     }
 
     /// Saves looks by a read. If that fails they are made, and report what is wrong.
@@ -316,6 +326,7 @@ impl Sender {
         count_max: &mut usize,
         control: &CommitControl,
     ) -> Result<Vec<Answer>> {
+        let _permit = self.permits.acquire().await;
         let (mut lines, mut count, bytes_max) = (Vec::new(), 0, self.bytes_max.load(Relaxed));
         let (mut query, mut source_bytes) = (OUTCOMES, 0);
         for item in items.iter().take(*count_max) {

@@ -9,7 +9,7 @@ use weir_core::batch::is_changing;
 use weir_core::{Clock, Value};
 use weir_operator_api::{OperatorError, Result, SystemClock};
 
-use crate::client::{Client, UNAVAILABLE, setup_error};
+use crate::client::{Client, UNAVAILABLE, refused, setup_error};
 use crate::item::{Answer, Item, Step, Trouble};
 use crate::piece::{Action, Change, quoted};
 use crate::settings::SinkSettings;
@@ -53,31 +53,36 @@ pub fn error_of(index: &str, answer: &Answer) -> OperatorError {
     }
 }
 
-/// Returns a risk, if there is one.
-async fn check(client: &Client, settings: &SinkSettings, actions: &[Action]) -> Result<Option<String>> {
+/// The value of `action.auto_create_index`. It is slow to read: the server lists all its defaults.
+async fn creation_rule(client: &Client, index: &str) -> Result<Option<String>> {
     let query = "include_defaults=true&filter_path=*.action.auto_create_index";
     let found = match client.get(&["_cluster", "settings"], query).await {
         Err(answer) if !matches!(answer.status, 400 | 403..=410) => {
-            return Err(error_of(&settings.index, &answer));
+            return Err(error_of(index, &answer));
         }
         // The sink needs no right on the cluster.
         other => other.unwrap_or_default(),
     };
     let levels = ["transient", "persistent", "defaults"];
     let rule = levels.iter().find_map(|level| found[level]["action"]["auto_create_index"].as_str());
+    Ok(rule.map(str::to_owned))
+}
+
+/// Returns a risk, if there is one.
+async fn check(client: &Client, settings: &SinkSettings, actions: &[Action]) -> Result<Option<String>> {
     if let Some(index) = &settings.rejects_index {
-        check_index(client, index, rule, &[Action::Append]).await?;
+        check_index(client, index, &[Action::Append]).await?;
     }
     if let Some(index) = settings.fixed_index() {
-        let (is_alias, appends) =
-            (check_index(client, index, rule, actions).await?, actions == [Action::Append]);
-        if is_alias && appends && settings.writes_ahead {
+        let (found, is_alias) = check_index(client, index, actions).await?;
+        if is_alias && actions == [Action::Append] && settings.writes_ahead {
             crate::rollover::check_rights(client, index).await?;
         }
         let mut targets = Targets::default();
         targets.deletes = actions.contains(&Action::Delete);
-        return targets.learn(client, settings, &[index.to_owned()].into()).await.map(|()| None);
+        return targets.take(settings, index, found).map(|()| None).map_err(refused);
     }
+    let rule = creation_rule(client, &settings.index).await?;
     Ok(rule.filter(|rule| !creates(rule, &settings.index)).map(|rule| {
         format!("action.auto_create_index is '{rule}': the job stops at a row whose index is not created")
     }))
@@ -92,11 +97,14 @@ pub fn creates(rule: &str, index: &str) -> bool {
 
 /// Tries writes that cannot change a document. They would create a missing index, so they are left out where
 /// that is known to work. Otherwise only the server knows: a template may allow what the rule does not.
-/// Returns whether the name stands for another index.
-async fn check_index(client: &Client, index: &str, rule: Option<&str>, actions: &[Action]) -> Result<bool> {
-    let is_allowed = rule.is_some_and(|rule| creates(rule, index)) && index == index.to_lowercase();
-    if is_allowed && matches!(identity(client, index).await, Ok(Identity::Missing)) {
-        return Ok(false);
+/// Returns what the name stands for, and whether that is another index.
+async fn check_index(client: &Client, index: &str, actions: &[Action]) -> Result<(Identity, bool)> {
+    let mut found = identity(client, index).await.unwrap_or(Identity::Unknown);
+    if matches!(found, Identity::Missing)
+        && index == index.to_lowercase()
+        && creation_rule(client, index).await?.is_some_and(|rule| creates(&rule, index))
+    {
+        return Ok((found, false));
     }
     let (name, mut lines) = (quoted(index), Vec::new());
     for &action in actions {
@@ -112,11 +120,17 @@ async fn check_index(client: &Client, index: &str, rule: Option<&str>, actions: 
         (200..300 | 409, _) | (_, "document_missing_exception") => true,
         (_, kind) => kind != "invalid_index_name_exception" && answer.trouble() == Trouble::Refused,
     };
+    if let Some(answer) = answers.iter().find(|answer| !is_fine(answer)) {
+        return Err(error_of(index, answer));
+    }
+    if matches!(found, Identity::Missing | Identity::Unknown) {
+        found = identity(client, index).await.map_err(|answer| error_of(index, &answer))?;
+    }
     // A data stream may refuse the document before it has chosen an index.
     let is_alias = answers.iter().any(|answer| answer.index.as_ref().is_some_and(|behind| behind != index))
-        || match identity(client, index).await {
-            Ok(Identity::One(pin)) => pin.index != index,
-            other => matches!(other, Ok(Identity::Several)),
+        || match &found {
+            Identity::One(pin) => pin.index != index,
+            other => matches!(other, Identity::Several),
         };
-    answers.iter().find(|answer| !is_fine(answer)).map_or(Ok(is_alias), |answer| Err(error_of(index, answer)))
+    Ok((found, is_alias))
 }

@@ -101,6 +101,19 @@ async fn slow_server_does_not_use_up_the_wait_of_a_first_half() {
     assert_eq!(mock.numbers(), [1]);
 }
 
+#[tokio::test]
+async fn lone_half_is_deleted_on_idle_input_without_a_flush_interval() {
+    let (mock, clock) = (Mock::start().await, FakeClock::default());
+    let usual = direct(&mock, "bulk_actions=1 flush_interval=0s");
+    let context = SinkContext { clock: Arc::new(clock.clone()), ..usual };
+    let mut writer = ElasticsearchSink.writer(context).await.unwrap();
+    writer.write(changes(ROWS, "+I a 1 | -U a 1")).await.unwrap();
+    assert_eq!(mock.numbers(), [1]);
+    clock.advance(5 * writer.idle_flush_interval().unwrap());
+    writer.flush().await.unwrap();
+    assert!(mock.numbers().is_empty());
+}
+
 /// Ends after it was checked once.
 #[derive(Debug)]
 struct Freezing(AtomicBool);

@@ -29,6 +29,8 @@ pub struct State {
     /// What reads see, if they lag.
     pub replica: Option<BTreeMap<(String, String), (u64, Value)>>,
     pub requests: Vec<String>,
+    /// Of requests of all kinds.
+    pub paths: Vec<String>,
     /// Asked with the lines of each request. One that fails with 504 is applied.
     pub request_faults: Faults,
     /// Asked with the document of each item.
@@ -91,6 +93,7 @@ impl State {
     }
 
     fn answer(&mut self, path: &str, body: String) -> Value {
+        self.paths.push(path.to_owned());
         match Vec::from_iter(path.trim_start_matches("/behind/proxy").split('/')).as_slice() {
             ["", "_cluster", "settings"] => {
                 json!({"defaults": {"action": {"auto_create_index": (!self.creates_none).to_string()}}})
@@ -104,6 +107,7 @@ impl State {
                 }
                 None => error((404, "index_not_found_exception")),
             },
+            ["", "t", "_mapping"] => json!({"t": {"mappings": {"properties": {"n": {"type": "long"}}}}}),
             ["", "_mget"] => {
                 let asked: Value = serde_json::from_str(&body).unwrap();
                 let docs = asked["docs"].as_array().unwrap().iter().map(|of| {

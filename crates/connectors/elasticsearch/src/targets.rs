@@ -179,7 +179,8 @@ impl Targets {
         Ok(())
     }
 
-    fn take(&mut self, settings: &SinkSettings, name: &str, found: Identity) -> Result<(), String> {
+    /// Checks what a name stands for now, and pins it.
+    pub fn take(&mut self, settings: &SinkSettings, name: &str, found: Identity) -> Result<(), String> {
         if let Identity::One(Pin { index, gc_deletes: Some(time), .. }) = &found
             && self.deletes
             && settings.writes_ahead

@@ -184,6 +184,21 @@ async fn update_takes_one_action_and_a_lagging_replica_does_no_harm() {
     assert_eq!(mock.numbers(), [3, 4]);
 }
 
+#[tokio::test]
+async fn submission_takes_two_requests_and_the_mapping_holds_up_no_other_documents() {
+    let mock = Mock::start().await;
+    let rows = Vec::from_iter((0..200).map(|id| format!("+U k{id} 1"))).join(" | ");
+    let paths = || std::mem::take(&mut mock.state().paths);
+    for _ in 0..2 {
+        paths();
+        Direct::open(&mock.url, "key=id bulk_actions=100 in_flight=1", ROWS).await.send(&rows).await.unwrap();
+    }
+    let of_documents = String::from_iter(paths().into_iter().filter(|path| !path.starts_with("/t/")));
+    assert_eq!(of_documents, "/_mget/_mget/_bulk/_bulk");
+    submit(&mock.url, "key=id").await.unwrap();
+    assert_eq!(paths().len(), 2);
+}
+
 #[test]
 fn own_merge_replaces_maps_and_keeps_the_rest() {
     let old = b"{\"m\":{\"x\":1}, \"o\" : [\n1.10],\"r\":{\"x\":1}}";

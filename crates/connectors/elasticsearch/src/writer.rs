@@ -29,6 +29,8 @@ use crate::settings::{Layout, SinkSettings};
 const BAD_RECORD: &str = "bad-record-search";
 /// How much is collected before it is handed on.
 const PIECE_BYTES: usize = 8 << 20;
+/// How often an idle writer without a flush interval looks for lone halves.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 const MOVE_REFUSED: &str = "an update has moved a row to an id or index that cannot be written, so the \
                             row has no document: see the dead letters of the sink";
 
@@ -229,8 +231,8 @@ impl SinkWriter for Writer {
 
     fn idle_flush_interval(&self) -> Option<Duration> {
         let SinkSettings { writes_ahead, flush_interval, .. } = self.sender.settings;
-        (!writes_ahead && !flush_interval.is_zero())
-            .then(|| (flush_interval / 4).max(Duration::from_millis(10)))
+        let interval = if flush_interval.is_zero() { SWEEP_INTERVAL } else { flush_interval / 4 };
+        (!writes_ahead).then(|| interval.max(Duration::from_millis(10)))
     }
 
     async fn prepare(&mut self, cut: SinkCut) -> Result<PreparedOutput> {
