@@ -59,6 +59,7 @@ mod state;
 mod state_disk;
 mod state_ttl;
 mod tables;
+mod test_long;
 mod tls;
 mod topologies;
 mod tutorial;
