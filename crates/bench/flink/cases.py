@@ -5,12 +5,15 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples/nexmark"
-CHECKPOINT_INTERVAL = "10 s"
+PLAIN_INTERVAL_MS = 10_000
+# How many times the input of the plain form the production form has.
+PRODUCTION_SIZE = 5
 # Of each 50 events of NEXMark.
 SHARES = {"person": 1, "auction": 3, "bid": 46}
-# Of the geometric means of the suite `nexmark`: how many times Flink's rate, and what part of its memory.
-RATE_TARGETS = (4, 8)
-MEMORY_TARGETS = (0.5, 0.25)
+# Floors and goals of the suite `nexmark`: how many times Flink's rate in the geometric mean and in the slowest query,
+# and what part of its memory.
+TARGETS: dict[str, tuple[float, float]] = {"rate": (5, 10), "slowest": (3, 5), "memory": (0.4, 0.2)}
+PLAIN_TARGETS: dict[str, tuple[float, float]] = {"rate": (4, 8), "memory": (0.5, 0.25)}
 
 # q10 writes files. The result of q12 depends on the clock. q13 looks rows up in a file, which Flink cannot.
 QUERIES = [f"q{number}" for number in range(23) if number not in (10, 12, 13)]
@@ -60,6 +63,8 @@ class Case:
     writes_kafka: bool
     # Floor and goal of the ratio of rates, if the case has its own.
     targets: tuple[int, int] | None = None
+    # With TLS, a login, compressed topics and several checkpoints.
+    is_production: bool = False
 
     @property
     def name(self) -> str:
@@ -71,31 +76,42 @@ class Case:
 
     @property
     def records(self) -> int:
-        return sum(self.size * SHARES.get(table, 50) // 50 for table in self.inputs)
+        return sum(map(self.records_of, self.inputs))
+
+    def records_of(self, table: str) -> int:
+        return self.size * SHARES.get(table, 50) // 50
 
     def scaled(self, factor: float) -> "Case":
         return replace(self, size=max(1, round(self.size * factor / 1000)) * 1000)
 
-    def topic(self, table: str) -> str:
-        return f"weir-bench-{table}-{self.size}"
+    def in_production(self) -> "Case":
+        """Cases without Kafka have only one form."""
+        return replace(self.scaled(PRODUCTION_SIZE), is_production=True) if self.reads_kafka else self
 
-    def script(self, engine: str, brokers: str, output: str | None) -> str:
+    @property
+    def compression(self) -> Options:
+        return {"compression.type": "lz4"} if self.is_production else {}
+
+    def topic(self, table: str) -> str:
+        return f"weir-bench-{table}-{self.size}{'-lz4' if self.is_production else ''}"
+
+    def script(self, engine: str, client: Options, output: str | None, interval_ms: int) -> str:
         """The same for both engines, but for Flink's tuning. Without an output topic, results are dropped."""
         is_flink, key = engine == "flink", KEYS.get(self.query)
-        lines = [f"SET 'execution.checkpointing.interval' = '{CHECKPOINT_INTERVAL}';"]
-        if not self.reads_kafka and not output:
-            lines = [] if is_flink else ["SET 'execution.checkpointing.interval' = '0 s';"]
+        lines = [f"SET 'execution.checkpointing.interval' = '{interval_ms} ms';"]
+        if is_flink and not interval_ms:
+            lines = []
         if is_flink and self.query in MINI_BATCHED:
             lines.append("SET 'table.exec.mini-batch.enabled' = 'true';")
         for table, columns in self.inputs.items():
             source = generator(table, self.size)
             if self.reads_kafka:
-                source = kafka(brokers, self.topic(table)) | (FLINK_CONSUMER if is_flink else {})
+                source = kafka(client, self.topic(table)) | (FLINK_CONSUMER if is_flink else {})
                 source |= {"scan.startup.mode": "earliest-offset", "scan.bounded.mode": "latest-offset"}
             lines.append(create(table, columns, source))
         sink, columns = {"connector": "blackhole"}, self.result
         if output:
-            sink = kafka(brokers, output) | (FLINK_PRODUCER if is_flink else {})
+            sink = kafka(client | self.compression, output) | (FLINK_PRODUCER if is_flink else {})
             sink |= {"sink.delivery-guarantee": "exactly-once", "sink.transactional-id-prefix": output}
         if output and key:
             sink |= {"connector": "upsert-kafka", "key.format": "json"} | (FLINK_UPSERTS if is_flink else {})
@@ -107,8 +123,9 @@ def generator(table: str, events: int) -> Options:
     return {"connector": "nexmark", "table": table, "events": str(events), "rate": "100000"}
 
 
-def kafka(brokers: str, topic: str) -> Options:
-    return {"connector": "kafka", "properties.bootstrap.servers": brokers, "topic": topic, "value.format": "json"}
+def kafka(client: Options, topic: str) -> Options:
+    properties = {f"properties.{name}": value for name, value in client.items()}
+    return {"connector": "kafka", **properties, "topic": topic, "value.format": "json"}
 
 
 def create(table: str, columns: str, options: Options) -> str:
@@ -124,11 +141,11 @@ def example(query: str) -> tuple[dict[str, list[str]], str]:
     return {table: re.split(r",\s+", columns.strip()) for table, columns in tables}, select
 
 
-def filling(table: str, events: int, brokers: str, topic: str) -> str:
+def filling(table: str, events: int, client: Options, topic: str) -> str:
     """The script that writes all columns of a table of NEXMark into a topic."""
     declared = (example("q3")[0] | example("q0")[0])[table]
     columns = ", ".join(column for column in declared if not column.startswith("WATERMARK"))
-    tables = create("made", columns, generator(table, events)), create("topic", columns, kafka(brokers, topic))
+    tables = (create("made", columns, generator(table, events)), create("topic", columns, kafka(client, topic)))
     return "\n".join([*tables, "INSERT INTO `topic` SELECT * FROM `made`;"])
 
 

@@ -4,6 +4,7 @@ import json
 import re
 from collections import Counter
 from collections.abc import Iterable
+from dataclasses import dataclass
 
 # The key and the value of a record of Kafka.
 Record = tuple[bytes | None, bytes | None]
@@ -37,15 +38,30 @@ def parsed(rows: Table, columns: tuple[str, ...] | None) -> Counter[str]:
     return found
 
 
-def compare(weir: Table, flink: Table, columns: tuple[str, ...] | None = None) -> int:
+def compare(weir: Table, flink: Table, columns: tuple[str, ...] | None = None, name: str = "Flink") -> int:
     """The number of rows, if the tables are equal: in all columns, or in the given ones."""
     if not flink:
-        raise Difference("Flink has written no rows, so there is nothing to compare")
+        raise Difference(f"There are no rows from {name}, so there is nothing to compare")
     # Most rows are equal byte for byte, and parsing is slow.
     own, other = parsed(weir - flink, columns), parsed(flink - weir, columns)
     if own != other:
-        lines = [f"Weir has {weir.total()} rows and Flink {flink.total()}."]
-        for engine, rows in ("Weir", own - other), ("Flink", other - own):
+        lines = [f"Weir has {weir.total()} rows and {name} {flink.total()}."]
+        for engine, rows in ("Weir", own - other), (name, other - own):
             lines += [f"{rows.total()} only from {engine}", *(f"  {row}" for row in sorted(rows)[:3])]
         raise Difference("\n".join(lines))
     return weir.total()
+
+
+@dataclass
+class Output:
+    count: int
+    # None if they were only counted.
+    rows: Table | None = None
+
+
+def check(weir: Output, other: Output, columns: tuple[str, ...] | None, name: str) -> None:
+    """Compares as much as is known of both."""
+    if weir.rows is not None and other.rows is not None:
+        compare(weir.rows, other.rows, columns, name)
+    if weir.count != other.count:
+        raise Difference(f"Weir has {weir.count} rows and {name} {other.count}.")

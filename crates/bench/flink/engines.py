@@ -29,9 +29,14 @@ class Run:
     cpu_s: float
     wall_s: float
     peak_mib: float
+    # Periodic ones that have completed.
     checkpoints: int
     # Of Flink's JIT compiler. It is not part of `cpu_s`, since a job that runs for long hardly pays for it.
     compiler_cpu_s: float = 0
+    # Between checkpoints, if the caller has noted it.
+    interval_ms: int = 0
+    # The part of `wall_s` in which tasks run, and checkpoints can be taken.
+    tasks_s: float = 0
 
     @property
     def all_cpu_s(self) -> float:
@@ -89,8 +94,13 @@ class Weir:
         counters = json.loads(summary.read_text())
         if counters["bad_records"] or counters["late_records"]:
             sys.exit(f"Weir has found bad or late records: see {summary}")
+        # The commit at the end of the job is not among them.
         checkpoints = (counters.get("checkpoints") or {}).get("completed", 0)
-        return Run(usage.ru_utime + usage.ru_stime, wall_s, peak, checkpoints)
+        tasks_ms = max(
+            (of["busy_ms"] + of["idle_ms"] + of["back_pressured_ms"]) / of["parallelism"]
+            for of in counters["operators"]
+        )
+        return Run(usage.ru_utime + usage.ru_stime, wall_s, peak, checkpoints, tasks_s=tasks_ms / 1000)
 
 
 class OverLimitError(Exception):
@@ -159,7 +169,8 @@ class Flink:
         # The whole heap is resident from the start. What the job has left untouched does not count.
         peak = peak_mib(pid) - self.task_manager.ask("unused") / 2**20
         checkpoints = self.job_manager.log.read_bytes()[logged:].count(b"Completed checkpoint")
-        return Run(own, wall_s, peak, checkpoints, compiler)
+        # The last one ends the job.
+        return Run(own, wall_s, peak, max(checkpoints - 1, 0), compiler, tasks_s=wall_s)
 
     def cpu_times(self) -> tuple[float, float]:
         """Of the TaskManager, and of its JIT compiler."""

@@ -5,20 +5,18 @@ import math
 import os
 import re
 from collections.abc import Callable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from statistics import geometric_mean, median
 
-from cases import MEMORY_TARGETS, RATE_TARGETS
+from cases import PLAIN_TARGETS, TARGETS
 from engines import PARALLELISM, Run
 
 COLOURS = {"weir": "#0b6bcb", "flink": "#e08a1e"}
+NAMES = {"weir": "Weir", "flink": "Flink", "beside": "the other Weir"}
 
-
-@dataclass
-class Pair:
-    weir: Run
-    flink: Run
+# The runs of "weir" and of one other engine.
+Pair = dict[str, Run]
 
 
 @dataclass
@@ -30,25 +28,40 @@ class Result:
     targets: tuple[int, int] | None
     pairs: list[Pair]
 
+    @property
+    def engines(self) -> list[str]:
+        return [engine for engine in NAMES if engine in self.pairs[0]]
+
     def figure(self, engine: str, name: str) -> float:
         """The median of a field of `Run`."""
-        return float(median(getattr(getattr(pair, engine), name) for pair in self.pairs))
+        return float(median(getattr(pair[engine], name) for pair in self.pairs))
 
     def rate(self, engine: str) -> float:
         """Million records per CPU-second."""
         return self.records / self.figure(engine, "cpu_s") / 1e6
 
     def ratios(self, name: str) -> list[float]:
-        """Flink's figure divided by Weir's, in each pair."""
-        return sorted(getattr(pair.flink, name) / getattr(pair.weir, name) for pair in self.pairs)
+        """The other engine's figure divided by Weir's, in each pair."""
+        return sorted(getattr(pair[self.engines[1]], name) / getattr(pair["weir"], name) for pair in self.pairs)
 
 
-def setup(runs: int, memory_mib: int, heap_mib: int, rocksdb_mib: int | None) -> str:
+@dataclass
+class Report:
+    setup: str
+    is_production: bool
+    # The engine that Weir is measured against.
+    other: str
+    results: list[Result] = field(default_factory=list)
+    # Why cases have no result.
+    failures: list[str] = field(default_factory=list)
+
+
+def setup(runs: int, memory_mib: int, other: str, is_production: bool) -> str:
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
-    state = f"{rocksdb_mib} MiB for RocksDB" if rocksdb_mib else "its state on the heap"
+    form = "SASL_SSL, SCRAM-SHA-512 and lz4" if is_production else "no TLS, login or compression"
     return (
         f"{len(os.sched_getaffinity(0))} cores{f' of {model[1]}' if model else ''}, parallelism {PARALLELISM}, "
-        f"pairs of runs: {runs}. Weir has `--memory {memory_mib}MiB`.\nFlink has a heap of {heap_mib} MiB, and {state}."
+        f"pairs of runs: {runs}. Weir has `--memory {memory_mib}MiB`.\n{other} Kafka has {form}."
     )
 
 
@@ -56,20 +69,27 @@ def mean_ratio(results: list[Result], name: str) -> float:
     return geometric_mean(median(result.ratios(name)) for result in results)
 
 
-def verdict(targets: tuple[float, float], meets: Callable[[float], bool]) -> str:
+def verdict(figure: float, targets: tuple[float, float] | None) -> str:
+    if not targets:
+        return "| |"
     floor, goal = targets
-    word = "meets the goal" if meets(goal) else "meets the floor" if meets(floor) else "MISSES THE FLOOR"
+    meets_floor, meets_goal = (figure >= target if goal > floor else figure <= target for target in targets)
+    word = "meets the goal" if meets_goal else "meets the floor" if meets_floor else "MISSES THE FLOOR"
     return f"{floor} | {goal} | {word}"
 
 
-def row(result: Result, name: str) -> str:
-    ratios = result.ratios("cpu_s")
-    cells = [name, f"{result.records / 1e6:.2f}", *(f"{result.rate(engine):.2f}" for engine in COLOURS)]
-    cells.append(f"{median(ratios):.1f} ({ratios[0]:.1f} to {ratios[-1]:.1f})")
-    cells.append(" / ".join(f"{result.figure(engine, 'wall_s'):.1f}" for engine in COLOURS))
-    cells.append(" / ".join(f"{result.figure(engine, 'peak_mib'):.0f}" for engine in COLOURS))
-    if result.targets:
-        cells.append(verdict(result.targets, lambda target: median(ratios) >= target))
+def span(counts: list[int]) -> str:
+    return " to ".join(map(str, sorted({min(counts), max(counts)})))
+
+
+def row(result: Result, name: str, digits: int = 1) -> str:
+    ratios, engines = result.ratios("cpu_s"), result.engines
+    cells = [name, f"{result.records / 1e6:.2f}", *(f"{result.rate(engine):.2f}" for engine in engines)]
+    cells.append(f"{median(ratios):.{digits}f} ({ratios[0]:.{digits}f} to {ratios[-1]:.{digits}f})")
+    cells.append(" / ".join(f"{result.figure(engine, 'wall_s'):.1f}" for engine in engines))
+    cells.append(" / ".join(f"{result.figure(engine, 'peak_mib'):.0f}" for engine in engines))
+    cells.append(" / ".join(span([pair[engine].checkpoints for pair in result.pairs]) for engine in engines))
+    cells.append(" / ".join(f"{result.figure(engine, 'interval_ms') / 1000:.2f}" for engine in engines))
     return f"| {' | '.join(cells)} |"
 
 
@@ -77,22 +97,34 @@ def header(*names: str) -> list[str]:
     return ["", f"| {' | '.join(names)} |", "|---" * len(names) + "|"]
 
 
-def markdown(results: list[Result], setup: str) -> str:
-    lines = [setup, "Rates are million records per CPU-second. Pairs of figures are Weir / Flink."]
-    columns = "Million records", "Weir", "Flink", "Ratio (range)", "Seconds", "Peak MiB"
+def summary(results: list[Result], targets: dict[str, tuple[float, float]]) -> list[str]:
+    rate, memory = mean_ratio(results, "cpu_s"), 1 / mean_ratio(results, "peak_mib")
+    least, slowest = min((median(result.ratios("cpu_s")), result.query) for result in results)
+    return [
+        *header(f"Geometric mean of {len(results)} queries", "Weir to Flink", "Floor", "Goal", "Verdict"),
+        f"| Records per CPU-second | {rate:.1f} | {verdict(rate, targets['rate'])} |",
+        f"| The same if Flink's JIT compiler counts | {mean_ratio(results, 'all_cpu_s'):.1f} | | | |",
+        f"| The slowest query alone, {slowest} | {least:.1f} | {verdict(least, targets.get('slowest'))} |",
+        f"| Peak memory | {memory:.2f} | {verdict(memory, targets['memory'])} |",
+        f"| Wall time | {1 / mean_ratio(results, 'wall_s'):.2f} | | | |",
+    ]
+
+
+def markdown(report: Report) -> str:
+    results, other = report.results, report.other.title()
+    lines = [report.setup, f"Rates are million records per CPU-second. Pairs of figures are Weir / {other}."]
+    lines += [f"\nFAILED, and missing from the figures: {failure}" for failure in report.failures]
+    columns = ("Million records", "Weir", other, "Ratio (range)", "Seconds", "Peak MiB", "Checkpoints", "Interval, s")
+    if results and report.other != "flink":
+        lines += header("Case", *columns) + [row(of, f"`{of.suite}/{of.query}`", digits=2) for of in results]
+        return "\n".join([*lines, "", f"Geometric mean of the ratios: {mean_ratio(results, 'cpu_s'):.2f}"])
     if headline := [result for result in results if not result.targets]:
-        rate, memory = mean_ratio(headline, "cpu_s"), 1 / mean_ratio(headline, "peak_mib")
-        lines += header(f"Geometric mean of {len(headline)} queries", "Weir to Flink", "Floor", "Goal", "Verdict")
-        lines += [
-            f"| Records per CPU-second | {rate:.1f} | {verdict(RATE_TARGETS, lambda target: rate >= target)} |",
-            f"| The same if Flink's JIT compiler counts | {mean_ratio(headline, 'all_cpu_s'):.1f} | | | |",
-            f"| Peak memory | {memory:.2f} | {verdict(MEMORY_TARGETS, lambda target: memory <= target)} |",
-            f"| Wall time | {1 / mean_ratio(headline, 'wall_s'):.2f} | | | |",
-        ]
+        lines += summary(headline, TARGETS if report.is_production else PLAIN_TARGETS)
         lines += header("Query", *columns) + [row(result, result.query) for result in headline]
     if others := [result for result in results if result.targets]:
         lines += header("Case", *columns, "Floor", "Goal", "Verdict")
-        lines += [row(result, f"`{result.suite}/{result.query}`") for result in others]
+        for of in others:
+            lines.append(f"{row(of, f'`{of.suite}/{of.query}`')} {verdict(median(of.ratios('cpu_s')), of.targets)} |")
     return "\n".join(lines)
 
 
@@ -100,7 +132,7 @@ def text(x: float, y: float, words: str, style: str = "") -> str:
     return f'<text x="{x:.0f}" y="{y:.0f}" {style}>{words}</text>'
 
 
-def chart(results: list[Result]) -> str:
+def chart(results: list[Result], is_production: bool) -> str:
     """A row for each query, with a pair of bars in each of three panels. Its own background suits dark pages too."""
     top, step, width, bold = 104, 24, 290, 'font-weight="bold"'
     panels: list[tuple[str, str, int, Callable[[Result, str], float]]] = [
@@ -113,17 +145,17 @@ def chart(results: list[Result]) -> str:
             lambda of, by: of.figure(by, "peak_mib"),
         ),
     ]
-    title = "NEXMark from Kafka to Kafka, exactly once"
+    title = "NEXMark from Kafka to Kafka, exactly once" + (", with TLS and lz4" if is_production else "")
     parts = [f"<title>{title}</title>", '<rect width="100%" height="100%" fill="#fff"/>']
     parts.append(text(16, 30, title, f'font-size="17" {bold}'))
     for x, engine, name in (740, "weir", "Weir"), (810, "flink", "Flink 2.3"):
         parts += [f'<rect x="{x}" y="19" width="12" height="12" fill="{COLOURS[engine]}"/>', text(x + 17, 30, name)]
     parts += [text(46, top + index * step + 14, of.query, 'text-anchor="end"') for index, of in enumerate(results)]
     for place, (name, mean, digits, figure) in enumerate(panels):
-        x, longest = 56 + place * width, max(figure(result, engine) for result in results for engine in COLOURS)
+        x, longest = (56 + place * width, max(figure(result, engine) for result in results for engine in COLOURS))
         parts += [text(x, 68, name, bold), text(x, 87, f"Geometric mean: {mean} Flink's", 'fill="#555"')]
         for index, result in enumerate(results):
-            for y, engine in (top + index * step, "weir"), (top + index * step + 10, "flink"):
+            for y, engine in ((top + index * step, "weir"), (top + index * step + 10, "flink")):
                 value = figure(result, engine)
                 length = math.ceil(value / longest * (width - 60))
                 parts.append(f'<rect x="{x}" y="{y}" width="{length}" height="9" fill="{COLOURS[engine]}"/>')
@@ -133,10 +165,12 @@ def chart(results: list[Result]) -> str:
     return "\n".join([opening, *parts, "</svg>\n"])
 
 
-def write(results: list[Result], setup: str, directory: Path) -> None:
-    (directory / "flink.md").write_text(markdown(results, setup) + "\n")
-    (directory / "flink.json").write_text(json.dumps({"setup": setup, "results": list(map(asdict, results))}, indent=2))
-    if headline := [result for result in results if not result.targets]:
-        (directory / "flink.svg").write_text(chart(headline))
+def write(report: Report, directory: Path) -> None:
+    (directory / f"{report.other}.md").write_text(markdown(report) + "\n")
+    (directory / f"{report.other}.json").write_text(json.dumps(asdict(report), indent=2))
+    if report.other != "flink":
+        return
+    if headline := [result for result in report.results if not result.targets]:
+        (directory / "flink.svg").write_text(chart(headline, report.is_production))
     else:
         (directory / "flink.svg").unlink(missing_ok=True)

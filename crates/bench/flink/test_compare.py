@@ -2,9 +2,9 @@
 
 import unittest
 
-from compare import Difference, Record, compare, table
+from compare import Difference, Output, Record, check, compare, table
 
-A, B, C = b'{"id":1,"price":908.000}', b'{"id":2,"price":0.3}', b'{"id":2,"price":0.301}'
+A, B, C = (b'{"id":1,"price":908.000}', b'{"id":2,"price":0.3}', b'{"id":2,"price":0.301}')
 
 
 def appended(weir: list[bytes], flink: list[bytes], columns: tuple[str, ...] | None = None) -> int:
@@ -41,6 +41,13 @@ class Comparison(unittest.TestCase):
         ]:
             with self.subTest(rows), self.assertRaisesRegex(Difference, message):
                 appended(rows, [A, B])
+
+    def test_measured_runs_agree_in_their_counts_and_in_the_rows_that_were_read(self) -> None:
+        one, another = (Output(1, table([(None, row)], is_updating=False)) for row in (A, B))
+        check(Output(7), Output(7), None, "Flink")
+        for weir, flink in (Output(7), Output(8)), (one, Output(8)), (one, another):
+            with self.subTest(weir), self.assertRaises(Difference):
+                check(weir, flink, None, "Flink")
 
     def test_no_rows_at_all_fail(self) -> None:
         with self.assertRaisesRegex(Difference, "nothing to compare"):

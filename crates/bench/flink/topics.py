@@ -8,20 +8,48 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
+from cases import Options
 from compare import Record
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartition  # type: ignore[import-not-found]
-from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec  # type: ignore[import-not-found]
+from confluent_kafka import (  # type: ignore[import-not-found]
+    OFFSET_BEGINNING,
+    Consumer,
+    KafkaError,
+    Producer,
+    TopicPartition,
+)
+from confluent_kafka.admin import (  # type: ignore[import-not-found]
+    AdminClient,
+    NewTopic,
+    OffsetSpec,
+    ScramCredentialInfo,
+    ScramMechanism,
+    UserScramCredentialUpsertion,
+)
 from engines import ROOT, free_port
+from security import USER, Security
+from segments import census
 
 PARTITIONS = 4
 PATIENCE_S = 60
+# Kafka's default.
+SCRAM_ITERATIONS = 4096
 
 
 class Broker:
-    def __init__(self, address: str) -> None:
-        self.address = address
-        self.admin = AdminClient({"bootstrap.servers": address, "log_level": 2})
+    def __init__(self, address: str, data: Path, security: Security | None) -> None:
+        self.address, self.data, self.security = address, data, security
+        self.plain = {"bootstrap.servers": address}
+        self.admin = AdminClient({**self.plain, "log_level": 2})
+        if security:
+            hashing = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, SCRAM_ITERATIONS)
+            user = UserScramCredentialUpsertion(USER, hashing, security.password.encode())
+            self.admin.alter_user_scram_credentials([user], request_timeout=PATIENCE_S)[USER].result()
+
+    def client(self, engine: str) -> Options:
+        """The properties with which an engine connects."""
+        return self.security.client_properties(engine) if self.security else self.plain
 
     def create(self, topic: str) -> None:
         # Flink stamps records with their event time, which is years ago.
@@ -31,11 +59,38 @@ class Broker:
     def delete(self, topic: str) -> None:
         self.admin.delete_topics([topic], operation_timeout=PATIENCE_S)[topic].result()
 
+    def count(self, topic: str, is_compressed: bool) -> int:
+        """The number of committed records in a topic that nobody writes any more."""
+        deadline = time.monotonic() + PATIENCE_S
+        while (found := census(self.data, topic)).undecided:
+            if time.monotonic() > deadline:
+                sys.exit(f"The topic {topic} has an open transaction.")
+            time.sleep(0.05)
+        if is_compressed and found.without_lz4:
+            sys.exit(f"{found.without_lz4:,} records of the topic {topic} are not compressed with lz4.")
+        return found.committed
+
+    def move(self, old: str, new: str, properties: Options) -> None:
+        """Writes a topic anew, by a producer with these properties. Partitions keep their records and their order."""
+        self.create(new)
+        batching = {"enable.idempotence": True, "linger.ms": 100, "batch.size": 131072}
+        producer = Producer({**self.plain, **batching, "delivery.report.only.error": True, **properties})
+        for number, message in enumerate(self.messages(old), 1):
+            producer.produce(new, message.value(), message.key(), message.partition(), timestamp=message.timestamp()[1])
+            # Its queue holds twice as many.
+            if number % 50_000 == 0:
+                producer.flush(PATIENCE_S)
+        producer.flush(PATIENCE_S)
+        self.delete(old)
+
     def committed(self, topic: str) -> Iterator[Record]:
+        return ((message.key(), message.value()) for message in self.messages(topic))
+
+    def messages(self, topic: str) -> Iterator[Any]:
         """What a reader of committed records sees of a topic that nobody writes any more."""
         settings = {"isolation.level": "read_committed", "enable.partition.eof": True, "fetch.queue.backoff.ms": 5}
         settings |= {"group.id": "compare", "enable.auto.commit": False, "fetch.wait.max.ms": 10}
-        consumer = Consumer({"bootstrap.servers": self.address, **settings})
+        consumer = Consumer({**self.plain, **settings})
         try:
             consumer.assign([TopicPartition(topic, number, OFFSET_BEGINNING) for number in range(PARTITIONS)])
             # A commit returns before its markers are written, and until then a partition seems to end early.
@@ -49,7 +104,7 @@ class Broker:
                     sys.exit(f"The topic {topic} has an open transaction, or the broker does not answer.")
                 for message in messages:
                     if not (error := message.error()):
-                        yield message.key(), message.value()
+                        yield message
                     elif error.code() != KafkaError._PARTITION_EOF:
                         sys.exit(f"Cannot read the topic {topic}: {error}")
                     elif message.offset() >= ends.get(message.partition(), 0):
@@ -65,13 +120,18 @@ class Broker:
 
 
 @contextmanager
-def kafka_broker(directory: Path) -> Iterator[Broker]:
-    """Installs and starts a broker on loopback. Its topics go with it."""
+def kafka_broker(directory: Path, is_secured: bool = False) -> Iterator[Broker]:
+    """Installs and starts a broker on loopback. Its topics go with it. A secured one has a plain listener too."""
     port, services = free_port(), ROOT / "scripts/services"
     environment = os.environ | {"KAFKA_PORT": str(port), "WEIR_SERVICES": str(directory)}
+    security = None
+    if is_secured:
+        secure_port = next(other for other in iter(free_port, None) if other not in (port, port + 1))
+        security = Security(directory / "security", secure_port)
+        environment["KAFKA_PROPERTIES"] = security.broker_properties(port)
     try:
         subprocess.run([services, "up", "kafka"], env=environment, stdout=sys.stderr, check=True)
-        yield Broker(f"127.0.0.1:{port}")
+        yield Broker(f"127.0.0.1:{port}", directory / "kafka/data", security)
     finally:
         subprocess.run([services, "down", "kafka"], env=environment, stdout=subprocess.DEVNULL)
         shutil.rmtree(directory / "kafka/data", ignore_errors=True)

@@ -12,10 +12,10 @@ fn command(out: &Path) -> Command {
     command
 }
 
-/// Measures a suite on both engines, and prints its table.
+/// Measures a suite on both engines in the plain form, and prints its table.
 pub fn compare(suite: &str, weir: &Path, out: &Path, runs: usize, shrink: u64) -> anyhow::Result<()> {
     let mut command = command(out);
-    command.args([format!("--only={suite}"), format!("--runs={}", runs.max(1))]);
+    command.arg("--plain").args([format!("--only={suite}"), format!("--runs={}", runs.max(1))]);
     command.arg(format!("--size={}", 1.0 / shrink.max(1) as f64)).arg("--weir").arg(weir);
     let status = command.status().context("start scripts/bench-flink")?;
     ensure!(status.success(), "the comparison with Flink ended with {status}");
