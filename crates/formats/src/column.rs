@@ -49,6 +49,19 @@ impl<T: ArrowPrimitiveType> NumberBuilder<T> {
     }
 }
 
+/// Appends the first `len` of some bytes. Up to `N`, it is a copy of a fixed length, which needs no call.
+#[inline(always)]
+pub(crate) fn append_beginning<const N: usize>(bytes: &[u8], len: usize, out: &mut Vec<u8>) {
+    let end = out.len() + len;
+    match bytes.first_chunk::<N>() {
+        Some(front) if len <= N => {
+            out.extend_from_slice(front);
+            out.truncate(end);
+        }
+        _ => out.extend_from_slice(&bytes[..len]),
+    }
+}
+
 /// Values of type `STRING` or `BYTES`.
 pub struct TextBuilder {
     bytes: Vec<u8>,
@@ -68,15 +81,10 @@ impl TextBuilder {
         self.close();
     }
 
-    /// Adds the first `len` of some bytes as a value. A copy of a fixed length needs no call.
+    /// Adds the first `len` of some bytes as a value.
     #[inline(always)]
     pub fn push_beginning(&mut self, bytes: &[u8], len: usize) {
-        let end = self.bytes.len() + len;
-        match bytes.first_chunk::<16>() {
-            Some(front) if len <= front.len() => self.bytes.extend_from_slice(front),
-            _ => self.bytes.extend_from_slice(&bytes[..len]),
-        }
-        self.bytes.truncate(end);
+        append_beginning::<16>(bytes, len, &mut self.bytes);
         self.close();
     }
 

@@ -19,7 +19,7 @@ use crate::json::{ChangeOptions, Envelope};
 use crate::registry::{RegistryDecoder, RegistrySettings, SinkSchema, baseline};
 use crate::spelling::Spelling;
 use crate::text::can_write;
-use crate::{Decode, Encode, SchemaVersions, csv, json, raw, unreadable_columns};
+use crate::{Decode, SchemaVersions, csv, json, raw, unreadable_columns};
 #[cfg(feature = "schemas")]
 use crate::{avro, protobuf};
 
@@ -415,12 +415,6 @@ pub struct Messages {
 }
 
 impl Messages {
-    /// Takes text in which each line is a message.
-    pub fn of_lines(bytes: Vec<u8>) -> Messages {
-        let ends = memchr::memchr_iter(b'\n', &bytes).map(|end| (end, end + 1)).collect();
-        Messages { bytes, ends, refused: BTreeMap::new() }
-    }
-
     /// The values, in order.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let mut start = 0;
@@ -449,9 +443,9 @@ pub trait EncodeMessages: Send {
 
 impl EncodeMessages for json::Encoder {
     fn messages(&mut self, rows: &RecordBatch) -> Result<Messages> {
-        let mut lines = Vec::new();
-        self.rows(rows, &mut lines)?;
-        Ok(Messages::of_lines(lines))
+        let (mut bytes, mut ends) = (Vec::new(), Vec::with_capacity(rows.num_rows()));
+        self.lines(rows, &mut bytes, |end| ends.push((end, end + 1)))?;
+        Ok(Messages { bytes, ends, refused: BTreeMap::new() })
     }
 }
 

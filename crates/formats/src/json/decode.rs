@@ -33,6 +33,7 @@ use crate::{BAD_TEXTS_MAX, BATCH_BYTES_MAX, BadText, Decode, DecodePosition, tex
 
 mod alike;
 mod saved;
+mod usual;
 
 /// Code of lines that do not match the schema.
 const CODE: &str = "bad-record-json";

@@ -57,13 +57,31 @@ impl Expected {
         Some(if byte(bytes, at) > b' ' { at } else { skip_space(bytes, at) })
     }
 
+    /// The offset after it and `N` bytes from there, if it is short, at this offset, and not near the end.
+    #[inline(always)]
+    pub(super) fn window_after<'a, const N: usize>(
+        &self,
+        bytes: &'a [u8],
+        at: usize,
+    ) -> Option<(usize, &'a [u8; N])> {
+        let len = self.unused.trailing_zeros() as usize;
+        if len == FRONT_BYTES {
+            return None;
+        }
+        let both = bytes.get(at..)?.get(..FRONT_BYTES + N)?;
+        self.begins(both.first_chunk()?).then_some((at + len, both[len..].first_chunk()?))
+    }
+
+    #[inline(always)]
+    fn begins(&self, front: &[u8; FRONT_BYTES]) -> bool {
+        u8x32::from_array(*front).simd_eq(self.front).to_bitmask() | self.unused == u32::MAX
+    }
+
     /// Whether it is at this offset. Short texts of all lengths take the same branch.
     #[inline(always)]
     fn is_at(&self, bytes: &[u8], at: usize) -> bool {
         match chunk(bytes, at) {
-            Some(front) if self.unused != 0 => {
-                u8x32::from_array(*front).simd_eq(self.front).to_bitmask() | self.unused == u32::MAX
-            }
+            Some(front) if self.unused != 0 => self.begins(front),
             _ => self.is_wholly_at(bytes, at),
         }
     }

@@ -53,6 +53,35 @@ pub(super) fn skip_space(bytes: &[u8], mut at: usize) -> usize {
     at
 }
 
+/// Which bytes a text cannot hold as they are: quotes, backslashes and control characters.
+#[inline(always)]
+fn marks(chunk: u8x16) -> u8x16 {
+    // Swaps the quote with the blank, which comes right after the control characters.
+    let moved = chunk ^ u8x16::splat(2);
+    moved.min(u8x16::splat(0x20)).simd_eq(moved) | chunk.simd_eq(u8x16::splat(b'\\'))
+}
+
+/// The offset of the first of the [`marks`]; at least `N` if there is none.
+#[inline(always)]
+pub(super) fn first_mark<const N: usize>(bytes: &[u8; N]) -> usize {
+    const { assert!(N.is_multiple_of(16) && N <= 128) };
+    let mut bits = 0;
+    for (at, chunk) in bytes.as_chunks().0.iter().enumerate() {
+        bits |= u128::from(marks(u8x16::from_array(*chunk)).to_bitmask()) << (16 * at);
+    }
+    bits.trailing_zeros() as usize
+}
+
+/// Whether any byte is one of the [`marks`].
+pub(super) fn has_marks(bytes: &[u8]) -> bool {
+    let ((chunks, rest), mut last) = (bytes.as_chunks(), [b' '; 16]);
+    last[..rest.len()].copy_from_slice(rest);
+    let has_any = |chunks: &[[u8; 16]]| {
+        chunks.iter().fold(u8x16::ZERO, |all, chunk| all | marks(u8x16::from_array(*chunk))).to_bitmask() != 0
+    };
+    chunks.chunks(64).any(has_any) || has_any(&[last])
+}
+
 /// The end of a string.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct QuotedText {
@@ -209,7 +238,7 @@ pub(super) fn number_end(bytes: &[u8], start: usize) -> ScanResult<usize> {
 /// The length of a number without an exponent that ends within some bytes. No branch depends on its sign or
 /// its length, which differ from line to line. `None` for all else.
 #[inline(always)]
-fn short_number_len(bytes: &[u8; 16]) -> Option<usize> {
+pub(super) fn short_number_len(bytes: &[u8; 16]) -> Option<usize> {
     let chunk = u8x16::from_array(*bytes);
     let (is, values) =
         (|byte: u8| chunk.simd_eq(u8x16::splat(byte)).to_bitmask(), chunk - u8x16::splat(b'0'));

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use arrow_array::RecordBatch;
+use arrow_array::{ArrayRef, Float64Array, Int32Array, Int64Array, RecordBatch, StringArray};
 use arrow_schema::{Field, Schema, SchemaRef};
 use expect_test::{Expect, expect};
 use proptest::prelude::*;
 use serde_json::{Map, Number, Value, json};
+use weir_operator_api::JsonRows;
 
 use super::{Decoder, Encoder};
+use crate::messages::EncodeMessages;
 use crate::{BadText, Decode, DecodePosition, Encode};
 
 fn schema(columns: &[(&str, &str)]) -> SchemaRef {
@@ -248,7 +250,94 @@ fn line_that_differs_anywhere_from_those_around_it_is_read_as_alone() {
     }
 }
 
+/// Reads values as a column of a type, and skips them. Lines at the end have no room for a window, so a long
+/// blank one follows.
+fn check_values_are_read_as_alone(type_name: &str, values: &[&[u8]]) {
+    let mut lines: Vec<_> = values.iter().map(|value| [b"{\"v\":", *value, b",\"n\":1}"].concat()).collect();
+    lines.push(vec![b' '; 200]);
+    let lines: Vec<_> = lines.iter().map(Vec::as_slice).collect();
+    for name in ["v", "other"] {
+        check_lines_are_read_as_alone(&schema(&[(name, type_name), ("n", "BIGINT")]), &lines, 100);
+    }
+}
+
+#[test]
+fn usual_value_with_any_byte_changed_is_read_as_alone() {
+    for (type_name, good) in [
+        ("TIMESTAMP(3)", &b"\"9999-12-31 23:59:59.999\""[..]),
+        ("TIMESTAMP(3)", b"\"0001-01-01T00:00:01.234Z\""),
+        ("STRING", b"\"ant\""),
+        ("BIGINT", b"-105"),
+        ("DOUBLE", b"-10.25"),
+    ] {
+        for (at, byte) in (0..good.len()).flat_map(|at| b"0269/:.-eZz \"\\\0\x1f\xff".map(|byte| (at, byte)))
+        {
+            let other = [&good[..at], &[byte], &good[at + 1..]].concat();
+            check_values_are_read_as_alone(type_name, &[good, good, good, good, &other, good]);
+        }
+    }
+}
+
+#[test]
+fn shortest_lines_fill_the_largest_groups() {
+    let lines = [&b"{}"[..], b"{}", b"{ }"].repeat(100);
+    check_lines_are_read_as_alone(&schema(&[]), &lines, 1000);
+}
+
+/// A type, and values around the limits of its windows. Some are bad.
+fn usual_values() -> impl Strategy<Value = (&'static str, Vec<String>)> {
+    let kinds = vec![
+        ("STRING", r#""[ !#a-zé]{0,34}""#),
+        ("STRING", r#""[a-z]{0,140}""#),
+        ("BIGINT", "-?[0-9]{1,20}"),
+        ("DOUBLE", r"-?[0-9]{1,9}(\.[0-9]{1,30})?(e-?[0-9]{1,3})?"),
+        ("TIMESTAMP(3)", r#""2024-02-29 23:5[89]:[0-6][0-9]\.[0-9]{3}(||Z|4{0,3}(-01:00)?)""#),
+    ];
+    prop::sample::select(kinds).prop_flat_map(|(type_name, usual)| {
+        let other = r#"null| 1|1700000000000|"NaN"|"[a-z]{0,130}(\\n|\\|\\"|\t|")[a-z]{0,3}""#;
+        (Just(type_name), prop::collection::vec(prop_oneof![9 => usual, 1 => other], 1..24))
+    })
+}
+
+fn number_of_any_length() -> impl Strategy<Value = i64> + Clone {
+    let near_power = (0u32..19, -1i64..2).prop_map(|(power, more)| 10i64.pow(power) + more);
+    prop_oneof![(any::<i64>(), 0..64).prop_map(|(number, shift)| number >> shift), near_power]
+}
+
 proptest! {
+    #[test]
+    fn usual_values_are_read_as_alone((type_name, values) in usual_values()) {
+        check_values_are_read_as_alone(type_name, &values.iter().map(String::as_bytes).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn sinks_write_the_bytes_that_bad_records_have(
+        numbers in prop::collection::vec(prop::option::weighted(0.9, number_of_any_length()), 12),
+        doubles in prop::collection::vec(prop::num::f64::ANY, 12),
+        mut texts in prop::collection::vec(prop::option::of("[ !#a-zé]{0,40}"), 12),
+        (marked, mark) in (0usize..12, r#"["\\\x00\n\x1f]?"#),
+        (name, from) in ("[a-z\"]{0,40}", 0usize..=12),
+    ) {
+        texts[marked].get_or_insert_default().push_str(&mark);
+        let mut columns: Vec<ArrayRef> = vec![
+            Arc::new(Int64Array::from(numbers.clone())),
+            Arc::new(Int32Array::from_iter(numbers.iter().map(|number| Some((*number)? as i32)))),
+            Arc::new(Float64Array::from(doubles)),
+            Arc::new(StringArray::from(texts)),
+        ];
+        for unit in [1.0, -1e2, 1e6, 1e7] {
+            let parts = numbers.iter().map(|number| Some((*number)? as f64 / unit));
+            columns.push(Arc::new(Float64Array::from_iter(parts)));
+        }
+        let rows = RecordBatch::try_from_iter(columns.into_iter().map(|column| (&name, column)))?;
+        let (rows, mut plain) = (rows.slice(from, 12 - from), Vec::new());
+        JsonRows::new(rows.schema_ref()).write(&rows, &mut plain)?;
+        let messages = Encoder::new(rows.schema_ref()).messages(&rows).expect("encodes");
+        prop_assert_eq!(String::from_utf8_lossy(&messages.bytes), String::from_utf8_lossy(&plain));
+        let ends: Vec<_> = memchr::memchr_iter(b'\n', &plain).map(|end| (end, end + 1)).collect();
+        prop_assert_eq!(messages.ends, ends);
+    }
+
     #[test]
     fn lines_are_read_as_alone(rows in proptest::collection::vec(values(), 1..12), rows_max in 1usize..9) {
         let lines: Vec<String> = rows.iter().map(|row| expected(row).to_string()).collect();

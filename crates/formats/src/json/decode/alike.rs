@@ -11,7 +11,7 @@ use wide::u8x16;
 
 use super::super::field_order::Expected;
 use super::super::scan::{byte, chunk, skip_space, skip_value};
-use super::{Decoder, value};
+use super::{Decoder, usual, value};
 use crate::{Decode, DecodePosition};
 
 /// Lines that are tried first. Each group that is read whole is followed by one of twice the size.
@@ -68,8 +68,8 @@ impl Decoder {
         let is_each_once = |fields: &[Expected]| fields.iter().filter_map(|of| of.column).count() == filled;
         let mut goes_on = self.order.first(self.field_count).is_some_and(is_each_once);
         while goes_on && !self.is_large() {
-            let (rest, mut starts) = (&block[position.at..], [0; LINES_MAX + 1]);
-            let found = self.find_lines(rest, &mut starts[..=most.min(rows_max - self.rows)]);
+            let (rest, mut starts) = (&block[position.at..], [0; _]);
+            let found = self.find_lines(rest, most.min(rows_max - self.rows), &mut starts);
             let count = self.read_lines(rest, &starts[..found]);
             self.rows += count;
             self.bytes += starts[count] - count;
@@ -81,32 +81,35 @@ impl Decoder {
         self.tries.note(self.rows - rows_before, lost);
     }
 
-    /// Notes where the lines after the first begin. Returns how many whole lines may be objects.
-    fn find_lines(&self, bytes: &[u8], starts: &mut [usize]) -> usize {
+    /// Notes where the lines after the first begin. Returns how many whole lines may be objects, up to
+    /// `most`. The last 64 bytes that it looks at may add as many starts.
+    fn find_lines(&self, bytes: &[u8], most: usize, starts: &mut [usize; LINES_MAX + 64]) -> usize {
         let (mut count, mut all) = (0, u8x16::ZERO);
         // One pass finds line ends and bytes that are not ASCII. Lines that end in the last few bytes are
         // left to the decoder.
         let (blocks, _) = bytes[..bytes.len().min(GROUP_BYTES)].as_chunks::<64>();
-        'blocks: for (number, block) in blocks.iter().enumerate() {
+        for (number, block) in blocks.iter().enumerate() {
+            if count >= most {
+                break;
+            }
             let mut ends = 0;
             for (at, chunk) in block.as_chunks().0.iter().enumerate() {
                 let chunk = u8x16::from_array(*chunk);
                 ends |= u64::from(chunk.simd_eq(u8x16::splat(b'\n')).to_bitmask()) << (16 * at);
                 all |= chunk;
             }
-            while ends != 0 {
-                let end = 64 * number + ends.trailing_zeros() as usize;
-                if count + 1 == starts.len()
-                    || bytes[starts[count]] != b'{'
-                    || end - starts[count] > self.line_bytes_max
-                {
-                    break 'blocks;
+            // Whether a block has a line end is hard to predict. So one is noted, and counted if it is.
+            loop {
+                starts[count + 1] = 64 * number + ends.trailing_zeros() as usize + 1;
+                count += usize::from(ends != 0);
+                ends &= ends.wrapping_sub(1);
+                if ends == 0 {
+                    break;
                 }
-                count += 1;
-                starts[count] = end + 1;
-                ends &= ends - 1;
             }
         }
+        let fits = |line: &&[usize]| bytes[line[0]] == b'{' && line[1] - line[0] - 1 <= self.line_bytes_max;
+        let count = starts[..=count.min(most)].windows(2).take_while(fits).count();
         let is_ascii = all.to_bitmask() == 0;
         if is_ascii || std::str::from_utf8(&bytes[..starts[count]]).is_ok() { count } else { 0 }
     }
@@ -116,19 +119,22 @@ impl Decoder {
         let (mut offsets, mut count, conversion) = ([0; LINES_MAX], starts.len(), self.conversion);
         offsets.iter_mut().zip(starts).for_each(|(at, start)| *at = start + 1);
         for field in self.order.first(self.field_count).unwrap_or_default() {
-            let offsets = &mut offsets[..count];
+            let column = field.column.map(|index| &mut self.columns[index]);
+            let done = usual::read(field, bytes, &mut offsets[..count], column);
+            let offsets = &mut offsets[done..count];
             let Some(index) = field.column else {
-                count = pass(field, bytes, offsets, |at| skip_value(bytes, at).ok());
+                count = done + pass(field, bytes, offsets, |at| skip_value(bytes, at).ok());
                 continue;
             };
             let (column, may_be_null) = (&mut self.columns[index], !self.required[index]);
-            count = pass(field, bytes, offsets, |at| {
-                if byte(bytes, at) != b'n' {
-                    return value(column, bytes, at, conversion).ok();
-                }
-                column.push_null();
-                (may_be_null && chunk(bytes, at) == Some(b"null")).then_some(at + 4)
-            });
+            count = done
+                + pass(field, bytes, offsets, |at| {
+                    if byte(bytes, at) != b'n' {
+                        return value(column, bytes, at, conversion).ok();
+                    }
+                    column.push_null();
+                    (may_be_null && chunk(bytes, at) == Some(b"null")).then_some(at + 4)
+                });
         }
         let is_end = |at: usize| byte(bytes, at) == b'}' && byte(bytes, skip_space(bytes, at + 1)) == b'\n';
         count = offsets[..count].iter().take_while(|at| is_end(skip_space(bytes, **at))).count();
