@@ -87,9 +87,17 @@ impl KafkaBroker {
     }
 
     /// A broker that also listens with TLS and SASL, at the address that comes with it. `identity` is a file
-    /// with its key and its certificate, as PEM. The only user of PLAIN is `weir`, with this password.
+    /// with its key and its certificate, as PEM. PLAIN and SCRAM know only `weir`, with this password.
     /// OAUTHBEARER takes the tokens of [`crate::kafka_tokens`], and ends a session when its token expires.
     pub fn start_secured(identity: &Path, password: &str) -> (KafkaBroker, SocketAddr) {
+        KafkaBroker::start_secured_with(identity, password, "")
+    }
+
+    /// As [`KafkaBroker::start_secured`], with further lines of properties. The listener is called `secure`.
+    pub fn start_secured_with(identity: &Path, password: &str, more: &str) -> (KafkaBroker, SocketAddr) {
+        let users =
+            [256, 512].map(|of| format!("--add-scram=SCRAM-SHA-{of}=[name=weir,password={password}]"));
+        let scram = "sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;";
         for _ in 0..STARTS_MAX {
             let [address, internal, controller, secure] = free_addresses();
             // Later lines take the place of earlier ones.
@@ -99,17 +107,19 @@ impl KafkaBroker {
                  advertised.listeners=CLIENT://{address},INTERNAL://{internal},SECURE://{secure}\n\
                  listener.security.protocol.map=CLIENT:PLAINTEXT,INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT,\
                  SECURE:SASL_SSL\nssl.keystore.type=PEM\nssl.keystore.location={}\n\
-                 sasl.enabled.mechanisms=PLAIN,OAUTHBEARER\nconnections.max.reauth.ms=600000\n\
+                 sasl.enabled.mechanisms=PLAIN,OAUTHBEARER,SCRAM-SHA-256,SCRAM-SHA-512\n\
+                 listener.name.secure.scram-sha-256.{scram}\nlistener.name.secure.scram-sha-512.{scram}\n\
+                 connections.max.reauth.ms=600000\n\
                  listener.name.secure.oauthbearer.sasl.jaas.config=\
                  org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required \
                  unsecuredLoginStringClaim_sub=\"broker\" unsecuredValidatorRequiredScope=\"kafka\";\n\
                  listener.name.secure.plain.sasl.jaas.config=\
                  org.apache.kafka.common.security.plain.PlainLoginModule required \
-                 user_weir=\"{password}\";\n",
+                 user_weir=\"{password}\";\n{more}",
                 identity.display()
             );
             let place = Place { node: 1, address, internal, controller, copies: 1, more: &more };
-            if let Some(broker) = place.start([address, internal]) {
+            if let Some(broker) = place.start_with([address, internal], &users) {
                 return (broker, secure);
             }
         }
@@ -536,6 +546,11 @@ impl Place<'_> {
     /// Starts the broker, which says that it is reached at the `advertised` addresses. `None` when another
     /// process has taken a port.
     fn start(&self, advertised: [SocketAddr; 2]) -> Option<KafkaBroker> {
+        self.start_with(advertised, &[])
+    }
+
+    /// As [`Place::start`], with further arguments for the tool that makes its directory.
+    fn start_with(&self, advertised: [SocketAddr; 2], arguments: &[String]) -> Option<KafkaBroker> {
         let directory = TempDir::new().expect("a test may make a temporary directory");
         let (address, controller) = (self.address, self.controller);
         let broker = KafkaBroker { directory, address, controller, child: Mutex::default() };
@@ -545,6 +560,7 @@ impl Place<'_> {
         let formatted = java()
             .args(["kafka.tools.StorageTool", "format", "-t", "AAAAAAAAQACAAAAAAAAAAA", "-c"])
             .arg(broker.properties())
+            .args(arguments)
             .stdin(Stdio::null())
             .output();
         let formatted = formatted.unwrap_or_else(|error| panic!("cannot run java: {error}. {INSTALL}"));

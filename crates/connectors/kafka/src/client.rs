@@ -88,7 +88,8 @@ const ALIASES: [(&str, &str); 9] = [
     ("sasl.oauthbearer.client.credentials.client.secret", "sasl.oauthbearer.client.secret"),
 ];
 
-fn first_name(name: &str) -> &str {
+/// The first name of a property.
+pub fn first_name(name: &str) -> &str {
     ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, first)| first)
 }
 
@@ -173,7 +174,8 @@ impl Connection {
         self.client(Logged::default(), defaults, owned)
     }
 
-    fn login(&self) -> Result<Option<Login>> {
+    /// Where its tokens come from, if it needs some.
+    pub fn login(&self) -> Result<Option<Login>> {
         let mut properties = BTreeMap::new();
         for (name, value) in &self.properties {
             // A secret may change while the client lives.
@@ -190,7 +192,7 @@ impl Connection {
     ///
     /// **Errors**: `kafka-refused` for a secret that is not there, and for a file or the number of a broker
     /// that jobs must not use.
-    fn config(&self, defaults: &[(&str, &str)], owned: &[(&str, &str)]) -> Result<ClientConfig> {
+    pub fn config(&self, defaults: &[(&str, &str)], owned: &[(&str, &str)]) -> Result<ClientConfig> {
         self.check_brokers(AddressGuard::check_number)?;
         let mut config = ClientConfig::new();
         defaults.iter().for_each(|(name, value)| _ = config.set(first_name(name), *value));

@@ -179,10 +179,10 @@ impl Fetcher {
         };
         let direct_settings =
             DirectOptions::of(&settings.connection, BROKER_WAIT_MS).map(|known| DirectSettings {
-                options: known,
                 is_uncommitted_read: settings.is_uncommitted_read,
                 // Whole shares, or the partition that is named last would always get the small rest.
-                answer_bytes: (limits.bytes / FETCH_BYTES).max(1) * FETCH_BYTES,
+                answer_bytes: (limits.bytes.min(known.answer_bytes_max) / FETCH_BYTES).max(1) * FETCH_BYTES,
+                options: known,
                 batch_rows: options.batch_rows,
                 flush_interval: options.flush_interval,
             });
@@ -225,6 +225,12 @@ impl Fetcher {
     #[cfg(test)]
     pub fn is_direct(&self) -> bool {
         self.direct.is_some()
+    }
+
+    /// Whether librdkafka has never had to stand in.
+    #[cfg(test)]
+    pub fn was_always_direct(&self) -> bool {
+        self.is_direct() && self.attempts.is_due(Duration::ZERO)
     }
 
     /// Carries out what the reader wants, then fetches: nothing, or messages of some partitions.

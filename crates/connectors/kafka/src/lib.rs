@@ -9,7 +9,7 @@
 //! fetched     the messages of one fetch, by partition (worker)
 //! density     is it worth waiting for more messages? (worker)
 //! turns       which partitions rest, so that others are fetched too? (worker)
-//! direct      plain brokers -> messages without librdkafka, while all goes well (worker)
+//! direct      brokers -> messages without librdkafka, while all goes well (worker)
 //! fetcher     brokers -> messages of each partition, on a thread of its own (worker)
 //! topic_ids   is a topic still the one whose offsets are known? (worker)
 //! reports     errors and topic ids in the log of a reader's client (worker)

@@ -13,7 +13,7 @@ use weir_testkit::source_contract::{SettingsMap, context};
 use crate::tests::{read_all, settings, source, splits, tokio_run};
 use crate::{KafkaSink, KafkaSource};
 
-const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../testdata/tls");
+pub(super) const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../testdata/tls");
 
 #[test]
 fn rows_pass_by_tls_and_sasl_and_a_wrong_password_is_named() {
@@ -68,7 +68,7 @@ fn rows_pass_by_tls_and_sasl_and_a_wrong_password_is_named() {
 }
 
 /// Of the tokens of a test. The broker closes a connection that is used after its token has expired.
-const LIFETIME: Duration = Duration::from_secs(4);
+pub(super) const LIFETIME: Duration = Duration::from_secs(4);
 
 #[test]
 fn rows_pass_with_tokens_that_expire_meanwhile() {
@@ -92,6 +92,8 @@ fn rows_pass_with_tokens_that_expire_meanwhile() {
             ("sasl.oauthbearer.client.secret", Value::Text(format!("${{file:{}}}", file(secret, secret)))),
             ("sasl.oauthbearer.scope", "kafka".into()),
             ("sasl.oauthbearer.extensions", extensions.into()),
+            // Only librdkafka fetches. The logins of direct fetches are tested beside them.
+            ("socket.keepalive.enable", "true".into()),
         ]);
         [("brokers", Value::Text(secure.to_string())), ("properties", properties)]
     };

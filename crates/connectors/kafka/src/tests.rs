@@ -85,7 +85,7 @@ pub(super) fn source(broker: &KafkaBroker, topic: &str, more: &[(&str, Value)]) 
     settings(broker, topic, &[&[("schema", schema)], more].concat())
 }
 
-/// A setting with which only librdkafka fetches, as it does with TLS or a login.
+/// A setting with which only librdkafka fetches.
 pub(super) fn by_library() -> (&'static str, Value) {
     ("properties", Value::from([("socket.keepalive.enable", "true".into())]))
 }

@@ -29,6 +29,11 @@ const DECOMPRESSED_MAX: usize = if cfg!(test) { 2 << 20 } else { 32 << 20 };
 const KEPT_MAX: usize = 2 << 20;
 /// Java's producer cuts Snappy into blocks, behind this mark and two versions.
 const SNAPPY_BLOCKS: &[u8] = b"\x82SNAPPY\0";
+/// How Java's producer and librdkafka begin a frame of LZ4: independent blocks of 64 KiB, without checksums.
+const LZ4_BLOCKS: &[u8] = b"\x04\x22\x4d\x18\x60\x40\x82";
+const LZ4_BLOCK_BYTES: usize = 64 << 10;
+/// The bit in the length of a block that is not compressed.
+const LZ4_IS_STORED: u32 = 1 << 31;
 
 /// A record in its batch.
 #[derive(Clone, Copy, Debug)]
@@ -250,11 +255,15 @@ impl BatchReader {
 
     fn decompress<'b>(&'b mut self, attributes: i16, records: &'b [u8]) -> Result<&'b [u8], Unserved> {
         let out = &mut self.decompressed;
-        out.clear();
+        out.truncate(KEPT_MAX);
         out.shrink_to(KEPT_MAX);
+        match (attributes & CODEC, records.strip_prefix(LZ4_BLOCKS)) {
+            (0, _) => return Ok(records),
+            (3, Some(blocks)) => return lz4(blocks, out),
+            _ => out.clear(),
+        }
         let mut read = |from: &mut dyn Read| from.take(DECOMPRESSED_MAX as u64 + 1).read_to_end(out);
         match attributes & CODEC {
-            0 => return Ok(records),
             1 => _ = read(&mut flate2::bufread::MultiGzDecoder::new(records))?,
             2 => snappy(records, out)?,
             3 => _ = read(&mut lz4_flex::frame::FrameDecoder::new(records))?,
@@ -269,6 +278,27 @@ impl BatchReader {
         require(out.len() <= DECOMPRESSED_MAX, "a batch is too large")?;
         Ok(out)
     }
+}
+
+/// Writes over what `out` has, so that nothing is zeroed again. The crate's decoder of frames would allocate
+/// two buffers for each batch, and copy through both.
+fn lz4<'o>(mut blocks: &[u8], out: &'o mut Vec<u8>) -> Result<&'o [u8], Unserved> {
+    let mut at = 0;
+    while let length @ 1.. = blocks.try_get_u32_le()? {
+        let block =
+            blocks.split_off(..(length & !LZ4_IS_STORED) as usize).ok_or("a block of LZ4 is cut off")?;
+        out.resize(out.len().max(at + LZ4_BLOCK_BYTES), 0);
+        let room = &mut out[at..at + LZ4_BLOCK_BYTES];
+        at += if length & LZ4_IS_STORED == 0 {
+            lz4_flex::block::decompress_into(block, room)?
+        } else {
+            room.get_mut(..block.len()).ok_or("a block of LZ4 is too large")?.copy_from_slice(block);
+            block.len()
+        };
+        require(at <= DECOMPRESSED_MAX, "a batch is too large")?;
+    }
+    require(blocks.is_empty(), "bytes follow a frame of LZ4")?;
+    Ok(&out[..at])
 }
 
 fn snappy(compressed: &[u8], out: &mut Vec<u8>) -> Result<(), Unserved> {

@@ -1,7 +1,7 @@
-//! One plain connection to a broker, with at most one request on its way. It blocks its thread, and never
+//! One connection to a broker, with at most one request on its way. It blocks its thread, and never
 //! connects again.
 
-use std::io::{Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
@@ -9,20 +9,28 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse, FetchRequest, FetchResponse, MetadataRequest,
-    MetadataResponse, RequestHeader, ResponseHeader,
+    MetadataResponse, RequestHeader, ResponseHeader, SaslAuthenticateRequest, SaslAuthenticateResponse,
+    SaslHandshakeRequest, SaslHandshakeResponse,
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, StrBytes};
+use openssl::ssl::SslStream;
 use weir_connector_kit::guard::hosts;
 use weir_core::address::Reach;
 
+use super::tls::Tls;
 use super::{Unserved, require};
 
 /// Longest wait for a connection, or for the next bytes on it. The other brokers are not read meanwhile.
 const SILENCE_MAX: Duration = Duration::from_secs(if cfg!(test) { 30 } else { 3 });
 /// As librdkafka's `receive.message.max.bytes`.
 const ANSWER_BYTES_MAX: usize = 100_000_000;
-/// Most memory that is kept for the next answer.
+/// Most memory that is kept after a small answer.
 const KEPT_MAX: usize = 4 << 20;
+/// What one system call reads for TLS. OpenSSL would make two for each record of 16 KiB.
+const READ_AHEAD_BYTES: usize = 64 << 10;
+
+/// A host and a port.
+pub type Address = (String, u16);
 
 /// A request in the one version that is used of it. The crate's own trait needs the code of brokers too.
 pub trait Request: Encodable + HeaderVersion {
@@ -38,6 +46,19 @@ impl Request for ApiVersionsRequest {
     const KEY: ApiKey = ApiKey::ApiVersions;
     const VERSION: i16 = 0;
     type Response = ApiVersionsResponse;
+}
+
+impl Request for SaslHandshakeRequest {
+    const KEY: ApiKey = ApiKey::SaslHandshake;
+    const VERSION: i16 = 1;
+    type Response = SaslHandshakeResponse;
+}
+
+impl Request for SaslAuthenticateRequest {
+    const KEY: ApiKey = ApiKey::SaslAuthenticate;
+    /// The first that tells how long a login lasts.
+    const VERSION: i16 = 1;
+    type Response = SaslAuthenticateResponse;
 }
 
 impl Request for MetadataRequest {
@@ -57,9 +78,55 @@ impl Request for FetchRequest {
 #[derive(Default)]
 pub struct AnswerBuffer(Bytes);
 
+/// The bytes of a connection, in the clear. Nothing follows an answer before the next request, so no buffer
+/// hides one from those who wait on the socket.
+trait Stream: Read + Write + Send {
+    fn socket(&self) -> &TcpStream;
+}
+
+impl Stream for TcpStream {
+    fn socket(&self) -> &TcpStream {
+        self
+    }
+}
+
+impl Stream for SslStream<ReadAhead> {
+    fn socket(&self) -> &TcpStream {
+        self.get_ref().0.get_ref()
+    }
+}
+
+/// The socket below TLS. It hides interruptions by signals, which OpenSSL would take for failures.
+struct ReadAhead(BufReader<TcpStream>);
+
+impl Read for ReadAhead {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match self.0.read(bytes) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                read => return read,
+            }
+        }
+    }
+}
+
+impl Write for ReadAhead {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.get_mut().write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// A connection.
 pub struct Broker {
-    stream: TcpStream,
+    /// Where it leads.
+    pub address: Address,
+    /// When it must be replaced, if its login expires.
+    pub renewal_at: Option<Duration>,
+    stream: Box<dyn Stream>,
     client_id: StrBytes,
     request_number: i32,
 }
@@ -67,8 +134,8 @@ pub struct Broker {
 impl Broker {
     /// Connects to the first address that answers, of those that jobs may reach.
     ///
-    /// **Errors**: none does, or the broker lacks a version.
-    pub fn connect(name: impl ToSocketAddrs, client_id: &str) -> Result<Broker, Unserved> {
+    /// **Errors**: none does, or the broker is not trusted or lacks a version.
+    pub fn connect(name: &Address, tls: Option<&Tls>, client_id: &str) -> Result<Broker, Unserved> {
         let guard = hosts::guard(Reach::Private)?;
         let mut connected = Err("a broker has no allowed address".into());
         for address in name.to_socket_addrs()?.filter(|address| guard.allows(address.ip())) {
@@ -82,7 +149,19 @@ impl Broker {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(SILENCE_MAX))?;
         stream.set_write_timeout(Some(SILENCE_MAX))?;
-        let mut broker = Broker { stream, client_id: client_id.to_owned().into(), request_number: 0 };
+        let stream: Box<dyn Stream> = match tls {
+            None => Box::new(stream),
+            Some(tls) => {
+                Box::new(tls.connect(&name.0, ReadAhead(BufReader::with_capacity(READ_AHEAD_BYTES, stream)))?)
+            }
+        };
+        let mut broker = Broker {
+            address: name.clone(),
+            renewal_at: None,
+            stream,
+            client_id: client_id.to_owned().into(),
+            request_number: 0,
+        };
         let known = broker.ask(&ApiVersionsRequest::default())?.api_keys;
         let has = |key: ApiKey, version| {
             known.iter().any(|api| {
@@ -123,15 +202,16 @@ impl Broker {
         self.stream.read_exact(&mut length).map_err(|error| format!("a broker does not answer: {error}"))?;
         let length = u32::from_be_bytes(length) as usize;
         require(length <= ANSWER_BYTES_MAX, "an answer is too large")?;
-        let mut unused = std::mem::take(&mut buffer.0).try_into_mut().unwrap_or_default();
-        unused.clear();
-        let mut frame = Vec::from(unused);
-        frame.shrink_to(KEPT_MAX);
-        frame.reserve_exact(length);
-        (&self.stream).take(length as u64).read_to_end(&mut frame)?;
-        require(frame.len() == length, "an answer is cut off")?;
+        let mut frame = Vec::from(std::mem::take(&mut buffer.0).try_into_mut().unwrap_or_default());
+        // It keeps its length while answers are of a size, so that it is neither moved nor zeroed for each.
+        let kept = if frame.len() > KEPT_MAX.max(2 * length) { KEPT_MAX } else { frame.len() }.max(length);
+        frame.reserve_exact(kept.saturating_sub(frame.len()));
+        frame.resize(kept, 0);
+        frame.shrink_to_fit();
+        let read = self.stream.read_exact(&mut frame[..length]);
+        read.map_err(|error| format!("an answer is cut off: {error}"))?;
         buffer.0 = frame.into();
-        let mut rest = buffer.0.clone();
+        let mut rest = buffer.0.slice(..length);
         let header = ResponseHeader::decode(&mut rest, R::Response::header_version(R::VERSION))?;
         require(header.correlation_id == self.request_number, "an answer is to another request")?;
         Ok(R::Response::decode(&mut rest, R::VERSION)?)
@@ -140,6 +220,6 @@ impl Broker {
 
 impl AsFd for Broker {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.stream.as_fd()
+        self.stream.socket().as_fd()
     }
 }

@@ -21,10 +21,14 @@ use weir_core::{Clock, SplitIndex};
 use crate::client::TIMEOUT;
 use crate::fetched::{Collected, FETCH_BYTES, Message, PartitionStart, Wanted};
 
+mod access;
 mod batches;
 mod broker;
 mod choice;
+mod sasl;
+mod tls;
 
+use access::Access;
 use batches::{BatchReader, Batches, FetchPosition};
 use broker::{AnswerBuffer, Broker};
 pub use choice::{Attempts, DirectOptions};
@@ -58,6 +62,7 @@ pub struct DirectSettings {
 /// The connections of a reader, and its positions.
 pub struct Direct {
     settings: DirectSettings,
+    access: Access,
     clock: Arc<dyn Clock>,
     partitions: Vec<Partition>,
     /// By the id of its topic and its number: the place in `partitions`.
@@ -109,7 +114,9 @@ impl Direct {
         starts: impl Iterator<Item = &'p PartitionStart> + Clone,
         clock: Arc<dyn Clock>,
     ) -> Result<Direct, Unserved> {
-        let metadata = metadata(&settings.options, starts.clone().map(|start| &*start.topic).collect())?;
+        let mut access = Access::new(&settings.options, Arc::clone(&clock))?;
+        let topics = starts.clone().map(|start| &*start.topic).collect();
+        let (metadata, asked) = metadata(&settings.options, &mut access, topics)?;
         let mut described = BTreeMap::new();
         for topic in &metadata.topics {
             require_no_error(topic.error_code)?;
@@ -138,16 +145,19 @@ impl Direct {
                 turn: 0,
             });
         }
+        let mut asked = Some(asked);
         let connect = |(id, places)| -> Result<Leader, Unserved> {
             let found = metadata.brokers.iter().find(|broker| broker.node_id == id);
             let found = found.ok_or("a partition has no leader")?;
-            let address = (found.host.as_str(), u16::try_from(found.port)?);
-            let broker = Broker::connect(address, &settings.options.client_id)?;
+            let address = (found.host.to_string(), u16::try_from(found.port)?);
+            let open = asked.take_if(|broker| broker.address == address);
+            let broker = open.map_or_else(|| access.connect(&address), Ok)?;
             Ok(Leader { broker, places, deadline: None, had_records: false, throttled: Duration::ZERO })
         };
         Ok(Direct {
             leaders: led.into_iter().map(connect).collect::<Result<_, _>>()?,
             settings: settings.clone(),
+            access,
             clock,
             partitions,
             places,
@@ -232,7 +242,7 @@ impl Direct {
                     .with_current_leader_epoch(known.leader_epoch)
                     .with_fetch_offset(known.position.next)
                     .with_last_fetched_epoch(known.position.epoch)
-                    .with_partition_max_bytes(FETCH_BYTES as i32);
+                    .with_partition_max_bytes(options.partition_bytes);
                 match topics.last_mut().filter(|topic| topic.topic_id == known.topic.topic_id) {
                     Some(topic) => topic.partitions.push(partition),
                     None => topics.push(known.topic.clone().with_partitions(vec![partition])),
@@ -254,6 +264,7 @@ impl Direct {
                 .with_max_bytes(self.settings.answer_bytes as i32)
                 .with_isolation_level(i8::from(!self.settings.is_uncommitted_read))
                 .with_topics(topics);
+            self.access.renew(&mut leader.broker)?;
             leader.broker.send(&request)?;
             let wait = Duration::from_millis(wait_ms.unsigned_abs().into()) + leader.throttled;
             leader.deadline = Some(self.clock.monotonic() + wait + TIMEOUT);
@@ -318,8 +329,12 @@ impl Direct {
     }
 }
 
-/// What the first broker that answers knows of some topics.
-fn metadata(options: &DirectOptions, topics: BTreeSet<&str>) -> Result<MetadataResponse, Unserved> {
+/// What the first broker that answers knows of some topics, and the connection to it.
+fn metadata(
+    options: &DirectOptions,
+    access: &mut Access,
+    topics: BTreeSet<&str>,
+) -> Result<(MetadataResponse, Broker), Unserved> {
     let named =
         |name: &str| MetadataRequestTopic::default().with_name(Some(TopicName(name.to_owned().into())));
     let request = MetadataRequest::default()
@@ -327,8 +342,7 @@ fn metadata(options: &DirectOptions, topics: BTreeSet<&str>) -> Result<MetadataR
         .with_allow_auto_topic_creation(false);
     let mut answer = Err("there are no brokers".into());
     for name in &options.brokers {
-        answer =
-            Broker::connect(name.as_str(), &options.client_id).and_then(|mut broker| broker.ask(&request));
+        answer = access.connect(name).and_then(|mut broker| Ok((broker.ask(&request)?, broker)));
         if answer.is_ok() {
             break;
         }

@@ -1,7 +1,7 @@
 //! Direct fetches against real brokers, beside those of librdkafka.
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer};
@@ -18,9 +18,12 @@ use crate::partitions::PartitionSplit;
 use crate::source_settings::SourceSettings;
 use crate::tests::{by_library, source, splits, tokio_run};
 
-/// Its time moves only by the hours that are skipped, so no broker is too slow for direct fetches.
+mod secured;
+
+/// Its time moves only by the hours that are skipped, so no broker is too slow for direct fetches. With the
+/// flag, real time passes too.
 #[derive(Debug, Default)]
-struct Skipping(SystemClock, AtomicU64);
+struct Skipping(SystemClock, AtomicU64, AtomicBool);
 
 impl Clock for Skipping {
     fn wall_unix_us(&self) -> i64 {
@@ -28,7 +31,8 @@ impl Clock for Skipping {
     }
 
     fn monotonic(&self) -> Duration {
-        Duration::from_hours(self.1.load(Ordering::Relaxed))
+        let real = if self.2.load(Ordering::Relaxed) { self.0.monotonic() } else { Duration::ZERO };
+        real + Duration::from_hours(self.1.load(Ordering::Relaxed))
     }
 
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> {

@@ -58,7 +58,7 @@ pub const PROPERTIES: [&str; 11] = [
 pub struct Login {
     issuer: Issuer,
     /// Names and values that brokers get with each token (RFC 7628, 3.1).
-    extensions: Vec<(String, String)>,
+    pub extensions: Vec<(String, String)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

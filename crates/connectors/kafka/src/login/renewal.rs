@@ -84,6 +84,12 @@ pub fn log_in(login: &Login, client: &Arc<impl NativeClient>) -> Result<()> {
     Ok(())
 }
 
+/// The token that the clients of a login have now, unless it has expired.
+pub fn current(login: &Login) -> Option<Token> {
+    let shared = Arc::clone(LOGINS.lock().get(login)?);
+    shared.lock().token.clone().filter(|token| !left(token).is_zero())
+}
+
 #[allow(clippy::disallowed_methods, reason = "tokens expire by the real clock")]
 fn renew(login: &Login, shared: &Mutex<Session>, first: &Token) {
     let mut pause = until_renewal(first);

@@ -157,3 +157,25 @@ fn batch_that_decompresses_beyond_the_limit_is_not_served() {
         }
     }
 }
+
+#[test]
+fn usual_frames_of_lz4_are_read_whole_or_not_at_all() {
+    let framed = |bytes: &[u8]| {
+        let info = lz4_flex::frame::FrameInfo::new().block_size(lz4_flex::frame::BlockSize::Max64KB);
+        let mut lz4 = lz4_flex::frame::FrameEncoder::with_frame_info(info, Vec::new());
+        lz4.write_all(bytes).expect("in memory");
+        lz4.finish().expect("in memory")
+    };
+    // Blocks of noise are stored as they are.
+    let noise = (0..70_000_u32).map(|at| xxhash_rust::xxh3::xxh3_64(&at.to_le_bytes()) as u8);
+    let bytes: Vec<u8> = noise.chain(b"row".repeat(30_000)).collect();
+    let mut reader = BatchReader::new(true);
+    for part in [&bytes[..], &bytes[5..9], &bytes[69_000..]] {
+        let frame = framed(part);
+        assert!(frame.starts_with(LZ4_BLOCKS) && reader.decompress(3, &frame).expect("it is whole") == part);
+        for wrong in [&frame[..frame.len() - 4], &frame[..frame.len() - 5], &frame.repeat(2)] {
+            assert!(reader.decompress(3, wrong).is_err());
+        }
+    }
+    assert!(reader.decompress(3, &framed(&vec![0; DECOMPRESSED_MAX + 1])).is_err());
+}
