@@ -128,6 +128,8 @@ const OPTIONS: &[Setting] = &[
     option(jaas::KEY, Text, "A login as Kafka's Java client takes it.").secret(),
     option(jaas::HANDLERS[0], Text, "Kafka's class for OIDC, or one of `aws-msk-iam-auth`."),
     option(jaas::HANDLERS[1], Text, "The same."),
+    option(TRUSTSTORE, Text, "Sets the property `ssl.ca.location`. It needs the type `PEM`."),
+    option(TRUSTSTORE_TYPE, Choice(&["PEM"]), "JKS and PKCS12 are not read."),
     option("properties.ssl.truststore.*", Refused, "write 'properties.ssl.ca.location', with a file in PEM"),
     // Only the client for Java has these, or Weir sets them as its guarantees need.
     option("properties.acks", Ignored, ""),
@@ -167,6 +169,10 @@ const OPTIONS: &[Setting] = &[
 
 /// The options that are passed to the client.
 pub const PROPERTIES: &str = "properties.*";
+/// The file of authorities, as Java's client names it.
+pub(crate) const TRUSTSTORE: &str = "properties.ssl.truststore.location";
+/// Its format, which is JKS unless this is set.
+pub(crate) const TRUSTSTORE_TYPE: &str = "properties.ssl.truststore.type";
 
 const OF_UPSERTS: &[Setting] = &[
     option("key.fields", Refused, "the key is the PRIMARY KEY"),

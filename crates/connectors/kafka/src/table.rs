@@ -15,7 +15,7 @@ use weir_formats::table as formats;
 
 use crate::jaas;
 use crate::keys::KEY_FORMAT;
-use crate::options::PROPERTIES;
+use crate::options::{PROPERTIES, TRUSTSTORE, TRUSTSTORE_TYPE};
 
 const PREFIX: Setting = setting("prefix", weir_connector_spec::Takes::Text, "").sql("key.fields-prefix");
 /// The map in `key_format`.
@@ -33,6 +33,7 @@ impl TableRules for KafkaTables {
     }
 
     fn check(&self, table: &SqlTable<'_>) -> Result<()> {
+        truststore(table)?;
         jaas::properties(table).map(drop)
     }
 
@@ -244,7 +245,23 @@ fn set_properties(draft: &mut Draft<'_>) -> Result<()> {
     for (name, value) in jaas::properties(table)? {
         draft.put(jaas::KEY, &["properties", name], text(value));
     }
+    if let Some(path) = truststore(table)? {
+        draft.put(TRUSTSTORE, &["properties", "ssl.ca.location"], text(path));
+    }
     Ok(())
+}
+
+/// The file of authorities, if the table names it as Java's client does.
+fn truststore<'a>(table: &SqlTable<'a>) -> Result<Option<&'a str>> {
+    let reason =
+        match [TRUSTSTORE, TRUSTSTORE_TYPE, "properties.ssl.ca.location"].map(|key| table.option(key)) {
+            [Some(_), None, _] => {
+                format!("JKS is not read: name a file in PEM, and set '{TRUSTSTORE_TYPE}' = 'PEM'")
+            }
+            [Some(_), _, Some(_)] => "leave out either this or 'properties.ssl.ca.location'".to_owned(),
+            [path, ..] => return Ok(path),
+        };
+    Err(table.wrong(TRUSTSTORE, reason))
 }
 
 /// Whether keys are raw.

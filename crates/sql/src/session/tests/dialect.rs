@@ -35,7 +35,8 @@ fn login(module: &str, password: &str) -> String {
 #[test]
 fn a_login_for_java_becomes_user_and_password() {
     let module = "org.apache.flink.kafka.shaded.org.apache.kafka.common.security.scram.ScramLoginModule";
-    let table = topic("k", &login(module, "${env:KAFKA_PASSWORD}"));
+    let trust = ", 'properties.ssl.truststore.type' = 'PEM', 'properties.ssl.truststore.location' = '/ca'";
+    let table = topic("k", &(login(module, "${env:KAFKA_PASSWORD}") + trust));
     check(
         &(table + "INSERT INTO k SELECT * FROM k"),
         expect![[r#"
@@ -44,7 +45,7 @@ fn a_login_for_java_becomes_user_and_password() {
             brokers: [b:1]
             convert: flink
             format: json
-            properties: {sasl.password: ${env:KAFKA_PASSWORD}, sasl.username: me}
+            properties: {sasl.password: ${env:KAFKA_PASSWORD}, sasl.username: me, ssl.ca.location: /ca}
             schema: [{name: k_id, type: STRING}, {name: id, type: INT}]
             topic: [t]
           project
@@ -52,7 +53,7 @@ fn a_login_for_java_becomes_user_and_password() {
             brokers: [b:1]
             delivery: at_least_once
             format: json
-            properties: {sasl.password: ${env:KAFKA_PASSWORD}, sasl.username: me}
+            properties: {sasl.password: ${env:KAFKA_PASSWORD}, sasl.username: me, ssl.ca.location: /ca}
             topic: t
     "#]],
     );
@@ -66,13 +67,15 @@ fn a_login_that_is_refused_is_not_shown() {
         topic("b", &login("com.sun.security.auth.module.Krb5LoginModule", "hunter2")),
         topic("c", &(login(plain, "${file:/p}") + ", 'properties.sasl.username' = 'you'")),
         topic("d", "'properties.sasl.jaas.config' = '${env:JAAS}'"),
+        topic("e", "'properties.ssl.truststore.location' = '/ca.jks'"),
     ];
     check(
-        &(tables.concat() + "TABLE a; TABLE b; TABLE c; TABLE d"),
+        &(tables.concat() + "TABLE a; TABLE b; TABLE c; TABLE d; TABLE e"),
         expect![[r#"
         line 4, column 1: table 'b', 'properties.sasl.jaas.config': Kerberos is not supported
         line 6, column 1: table 'c', 'properties.sasl.jaas.config': leave out either this or 'properties.sasl.username'
         line 8, column 1: table 'd', 'properties.sasl.jaas.config': expected PlainLoginModule, ScramLoginModule, OAuthBearerLoginModule or IAMLoginModule, followed by required name="value" ...;
+        line 10, column 1: table 'e', 'properties.ssl.truststore.location': JKS is not read: name a file in PEM, and set 'properties.ssl.truststore.type' = 'PEM'
     "#]],
     );
 }
