@@ -19,6 +19,7 @@ use weir_core::planted::{self, planted};
 use weir_core::{OperatorUid, Problem, Value};
 use weir_graph::config::{CHANGELOG_TTL, DERIVED_TTL};
 use weir_graph::plan::{PlannedOperator, PlannedRole};
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::{Registry, SinkFactory, Split};
 use weir_proto::{convert, v1};
 
@@ -26,7 +27,7 @@ use super::orders::CheckpointRequest;
 use super::state::TaskKey;
 use super::submit::PreparedJob;
 use crate::checkpoint::failure::task_name;
-use crate::recovery::plan::fits;
+use crate::recovery::plan::{fits, sink_values};
 
 const PARALLELISM: &str = "parallelism.default";
 /// The settings that say where a connector reaches its system, and those that say how.
@@ -140,6 +141,27 @@ impl Plans {
 
     pub(super) fn operators(&self, role: PlannedRole) -> impl Iterator<Item = &PlannedOperator> {
         self.plan.operators_in(role)
+    }
+
+    /// The shares of the sinks that divide their state in this manifest.
+    pub(super) fn divide_sinks(&self, manifest: &Manifest) -> BTreeMap<OperatorUid, Shares> {
+        let before = v1::JobGraph::decode(manifest.graph.clone()).unwrap_or_default();
+        let divide = |sink: &PlannedOperator, parallelism: u32| {
+            let saved = Some(sink_values(manifest, sink)).filter(|saved| !saved.is_empty())?;
+            let [then, now] = [&before, &self.graph].map(|graph| {
+                graph.operators.iter().find(|of| of.uid == sink.uid.as_str()).map(|of| &of.settings)
+            });
+            let mut division = Division::new(&saved, parallelism, manifest.key_group_count);
+            division.has_same_settings = then.is_some() && then == now;
+            let shares = self.registry.sink(&sink.kind)?.divide_state(&division)?;
+            (shares.len() == parallelism as usize).then(|| (sink.uid.clone(), shares))
+        };
+        let mut divided = BTreeMap::new();
+        for vertex in self.plan.vertices.iter().filter(|vertex| vertex.parallelism > 1) {
+            let sinks = vertex.operators.iter().filter(|operator| operator.role == PlannedRole::Sink);
+            divided.extend(sinks.filter_map(|sink| divide(sink, vertex.parallelism)));
+        }
+        divided
     }
 
     /// The sinks that publish through sink slots, and how many each has.

@@ -8,10 +8,20 @@ use weir_graph::JobPlan;
 use weir_proto::v1;
 
 use super::discovery::Splits;
+use super::plans::Plans;
 use super::state::TaskKey;
-use super::submit::{PreparedJob, RestorePoint, forget_foreign_watermarks};
+use super::submit::{RestorePoint, forget_foreign_watermarks};
 use crate::meta::JobMeta;
 use crate::recovery::plan::{restore, restore_alone};
+
+/// What the subtasks of a sink restore.
+#[derive(Clone, Copy)]
+pub(super) enum SinkStates {
+    /// The shares that the sink gives them.
+    Divided,
+    /// The state of all. Writers of the release before would take fewer states for a rescale.
+    Whole,
+}
 
 pub(super) struct Restore {
     /// The last checkpoint, or the one that the job was started from, if it was read.
@@ -58,10 +68,14 @@ impl Restore {
     }
 
     /// Assigns the state to all tasks of the job, and returns the splits of its sources.
-    pub(super) fn assign(&mut self, job: &PreparedJob) -> Result<Splits, Vec<Problem>> {
+    pub(super) fn assign(&mut self, job: &Plans, sinks: SinkStates) -> Result<Splits, Vec<Problem>> {
         self.tasks.clear();
         let Some(point) = &self.point else { return Ok(Splits::new()) };
-        let restored = restore(&point.manifest, &job.plan, point.unclaimed)?;
+        let divided = match sinks {
+            SinkStates::Divided => job.divide_sinks(&point.manifest),
+            SinkStates::Whole => BTreeMap::new(),
+        };
+        let restored = restore(&point.manifest, &job.plan, point.unclaimed, &divided)?;
         self.tasks = restored.tasks;
         forget_foreign_watermarks(&mut self.tasks, &point.manifest, job);
         Ok(restored.splits)

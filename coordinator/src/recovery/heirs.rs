@@ -3,12 +3,15 @@
 //! Most operators save a small shared table in every subtask. If every new subtask got all of them, a restore
 //! at parallelism 512 would send and read a quarter of a million sections per table. So an operator gets a
 //! table that several subtasks have saved alike only once, and the watermarks of splits follow their splits.
+//! A sink says itself who gets what.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use weir_checkpoint::{OperatorState, SectionRef, SubtaskState, TableScope, TableState};
-use weir_core::{KeyGroupRange, SplitIndex};
+use weir_core::{KeyGroupRange, SplitIndex, Value};
 use weir_operator_api::Split;
+use weir_operator_api::division::{Share, Shares};
+use weir_operator_api::target::TARGET_TABLE;
 
 /// The kind and table that keep the watermark of each split. A disk format.
 const SPLIT_WATERMARKS: (&str, &str) = ("watermark", "splits");
@@ -16,9 +19,9 @@ const SPLIT_WATERMARKS: (&str, &str) = ("watermark", "splits");
 /// A new subtask.
 pub(super) struct Heir<'a> {
     pub(super) range: KeyGroupRange,
-    /// Old subtasks in order, with the tables that it restores of each. At least one, for watermarks and
-    /// counters.
-    pub(super) parts: Vec<(&'a SubtaskState, Vec<TableState>)>,
+    /// Old subtasks in order, with the sink states and tables that it restores of each. At least one, for
+    /// watermarks and counters.
+    pub(super) parts: Vec<(&'a SubtaskState, Vec<Value>, Vec<TableState>)>,
 }
 
 /// What is known of the shared tables of an operator.
@@ -28,6 +31,8 @@ pub(super) enum Sharing<'a> {
     Opaque,
     /// They are sets. With the moves of splits, if the operator is chained to a source.
     Sets(Option<&'a SplitMoves>),
+    /// A sink has divided them, and its plain values.
+    Divided(&'a Shares),
 }
 
 /// Where the open splits of a source go.
@@ -64,9 +69,20 @@ pub(super) fn heirs<'a>(
         |subtask| Heir { range: KeyGroupRange::of_subtask(subtask, parallelism, count), parts: Vec::new() };
     let mut heirs: Vec<Heir<'a>> = (0..parallelism).map(heir).collect();
     let mut given = BTreeSet::new();
+    let mut has_target = false;
+    let mut by_giver = BTreeMap::<_, BTreeMap<usize, &Share>>::new();
+    if let Sharing::Divided(shares) = sharing {
+        for (taker, shares) in shares.iter().enumerate() {
+            shares.iter().for_each(|of| _ = by_giver.entry(of.subtask).or_default().insert(taker, of));
+        }
+    }
     for (index, old) in operator.subtasks.iter().enumerate() {
-        if !old.sink_states.is_empty() {
-            heirs.iter_mut().for_each(|heir| heir.parts.push((old, Vec::new())));
+        let shares = by_giver.remove(&old.subtask_index).unwrap_or_default();
+        for (taker, share) in &shares {
+            heirs[*taker].parts.push((old, share.values.clone(), Vec::new()));
+        }
+        if !old.sink_states.is_empty() && !matches!(sharing, Sharing::Divided(_)) {
+            heirs.iter_mut().for_each(|heir| heir.parts.push((old, old.sink_states.clone(), Vec::new())));
         }
         for table in old.tables.iter().filter(|table| !table.sections.is_empty()) {
             let takers: BTreeSet<usize> = match (table.scope, sharing) {
@@ -78,13 +94,18 @@ pub(super) fn heirs<'a>(
                     moves.takers[index].iter().chain(&moves.empty).copied().collect()
                 }
                 (TableScope::Shared, Sharing::Sets(_)) if !given.insert(content(table)) => continue,
+                // Everybody gets the first target: one whose givers had no rows must check it too.
+                (TableScope::Shared, Sharing::Divided(_)) if has_target || table.name != TARGET_TABLE => {
+                    shares.iter().filter(|(_, share)| share.has_tables).map(|(taker, _)| *taker).collect()
+                }
                 (TableScope::Shared, _) => (0..heirs.len()).collect(),
             };
+            has_target |= table.name == TARGET_TABLE;
             takers.into_iter().for_each(|taker| heirs[taker].take(old, table));
         }
     }
     for heir in heirs.iter_mut().filter(|heir| heir.parts.is_empty()) {
-        heir.parts.extend(operator.subtasks.first().map(|old| (old, Vec::new())));
+        heir.parts.extend(operator.subtasks.first().map(|old| (old, Vec::new(), Vec::new())));
     }
     heirs
 }
@@ -107,9 +128,9 @@ impl<'a> Heir<'a> {
             |section: &&SectionRef| table.scope == TableScope::Shared || section.intersects(start, end);
         let sections = table.sections.iter().filter(is_own).cloned().collect();
         let table = TableState { name: table.name.clone(), sections, ..*table };
-        match self.parts.last_mut().filter(|(last, _)| last.subtask_index == old.subtask_index) {
-            Some((_, tables)) => tables.push(table),
-            None => self.parts.push((old, vec![table])),
+        match self.parts.last_mut().filter(|(last, ..)| last.subtask_index == old.subtask_index) {
+            Some((.., tables)) => tables.push(table),
+            None => self.parts.push((old, Vec::new(), vec![table])),
         }
     }
 }

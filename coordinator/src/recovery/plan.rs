@@ -4,7 +4,7 @@
 //! keyed rows     the subtask that owns their key groups       (c4: one owner)
 //! splits         assigned again, each to one subtask, with its position (finished ones to nobody)
 //! shared rows    every subtask, which takes what is its own (`heirs.rs` leaves out what none can miss)
-//! sink states    every subtask, with the number of the giver  (c5: it decides what to take)
+//! sink states    as the sink divides them, else to all        (c5: it decides what to take)
 //! watermarks     with the key groups, else the least of all   (what has fired stays fired, late stays late)
 //! counters       their sum, to subtask 0
 //! ```
@@ -23,7 +23,8 @@ use weir_core::{Changes, CheckpointId, OperatorUid, Problem, SubtaskIndex};
 use weir_graph::descriptor::{CHANGELOG, LAST_ROWS};
 use weir_graph::plan::PlannedRole;
 use weir_graph::{JobPlan, Phase, PlannedOperator, Vertex};
-use weir_operator_api::Split;
+use weir_operator_api::division::Shares;
+use weir_operator_api::{SinkState, Split};
 
 use super::heirs::{Heir, Sharing, SplitMoves, heirs};
 use super::watermarks::Watermarks;
@@ -51,7 +52,7 @@ pub struct RestoredState {
     pub tasks: BTreeMap<TaskKey, TaskState>,
 }
 
-/// Assigns the state in a manifest to the tasks of `plan`.
+/// Assigns the state in a manifest to the tasks of `plan`. A sink in `divided` has shares for each subtask.
 ///
 /// **Errors**: another number of key groups, an operator of another kind, state that nobody takes (unless it
 /// is to be left out): all of them, with the operator's name.
@@ -59,6 +60,7 @@ pub fn restore(
     manifest: &Manifest,
     plan: &JobPlan,
     unclaimed: UnclaimedState,
+    divided: &BTreeMap<OperatorUid, Shares>,
 ) -> Result<RestoredState, Vec<Problem>> {
     let states: BTreeMap<&OperatorUid, &OperatorState> =
         manifest.operators.iter().map(|operator| (&operator.uid, operator)).collect();
@@ -89,7 +91,7 @@ pub fn restore(
                 (Watermarks::least(state), state.subtasks.iter().all(|old| old.has_ended));
             let sharing = match operator.role {
                 PlannedRole::Operator if of_sink.is_none() => Sharing::Sets(moves.as_ref()),
-                _ => Sharing::Opaque,
+                _ => divided.get(&uid).map_or(Sharing::Opaque, Sharing::Divided),
             };
             let heirs = heirs(state, (vertex.parallelism, manifest.key_group_count), sharing);
             for ((subtask, share), Heir { range, parts }) in (0..vertex.parallelism).zip(&shares).zip(heirs) {
@@ -99,10 +101,10 @@ pub fn restore(
                     None if is_timed_by_key => Watermarks::of_range(state, range, manifest.key_group_count),
                     None => least.clone(),
                 };
-                let part = |(old, tables): (&SubtaskState, _)| SubtaskState {
+                let part = |(old, sink_states, tables): (&SubtaskState, _, _)| SubtaskState {
                     has_ended,
                     tables,
-                    sink_states: old.sink_states.clone(),
+                    sink_states,
                     ..watermarks.state(old.subtask_index)
                 };
                 let mut parts: Vec<SubtaskState> = parts.into_iter().map(part).collect();
@@ -125,6 +127,17 @@ pub fn restore(
         }
     }
     Ok(restored)
+}
+
+/// The plain values that the subtasks of a sink have saved.
+pub fn sink_values(manifest: &Manifest, sink: &PlannedOperator) -> Vec<SinkState> {
+    let before = manifest.operators.iter().filter(|state| state.uid == sink.uid && state.kind == sink.kind);
+    let values = |state: &SubtaskState| SinkState {
+        subtask: state.subtask_index,
+        values: state.sink_states.clone(),
+        tables: Vec::new(),
+    };
+    before.flat_map(|state| &state.subtasks).map(values).collect()
 }
 
 /// The state of tasks that go back to a checkpoint of their own attempt while others run on. Each gets what

@@ -203,6 +203,39 @@ async fn job_moves_to_an_older_worker_with_plain_rows_and_a_warning() {
 }
 
 #[tokio::test]
+async fn state_of_a_sink_is_divided_unless_an_older_worker_restores_it() {
+    for (version, state_count) in [(weir_proto::VERSION, 1), ("0.1.0", 3)] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut served = Served::start_mortal(dir.path()).await;
+        let mut a = FakeWorker::attach(&served, "a", 3).await;
+        let id = served.submit(job(3, 3)).await;
+        let deploy = a.run_alone().await;
+        served.until_state(&id, JobState::Running, nothing).await;
+        served.client.cordon_workers(drain(&["a"], true)).await.expect("it is forced");
+        let checkpoint = soon(&served, a.trigger()).await.checkpoint_id;
+        for task in &deploy.tasks {
+            let mut state = kept(&deploy, task, checkpoint, &["part"]);
+            state.operators[1].state.sink_states.push("saved".into());
+            let state = state.encode().expect("it keeps the rules").to_vec();
+            let answer = v1::CheckpointAcknowledged { state, ..acknowledgement(&deploy, task, checkpoint) };
+            a.send(Report::CheckpointAcknowledged(answer)).await;
+        }
+        ends_after(checkpoint, &mut a, &deploy).await;
+        // The state is assigned before anybody knows this worker.
+        served.until(&id, |details| !details.waiting_for.is_empty(), nothing).await;
+        let late = v1::Register { version: version.to_owned(), ..register("b", 3) };
+        let mut b = FakeWorker::connect(&served, late).await;
+        b.next().await.expect("it is registered");
+        let counts = b.deploy().await.restores.into_iter().map(|restore| {
+            let state = weir_checkpoint::TaskState::decode(&restore.state, "order").expect("it is valid");
+            state.operators.iter().flat_map(|of| &of.state.sink_states).count()
+        });
+        assert_eq!(Vec::from_iter(counts), [state_count; 3]);
+        served.kill();
+    }
+}
+
+#[tokio::test]
 async fn job_with_a_native_checkpoint_waits_for_a_worker_that_can_read_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut served = Served::start_mortal(dir.path()).await;

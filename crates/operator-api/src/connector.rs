@@ -12,6 +12,7 @@ use weir_core::{OperatorUid, Settings, SinkInput, Value};
 use crate::call::{CalleeFactories, CalleeFactory};
 use crate::catalog::CatalogFactory;
 use crate::commit::CommitContext;
+use crate::division::{Division, Shares};
 use crate::lookup::{LookupFactories, LookupFactory};
 use crate::places::Places;
 use crate::process::{ProcessFactories, ProcessFactory};
@@ -333,6 +334,12 @@ pub trait SinkFactory: Send + Sync {
     /// ([`SinkContext::restarted_within`]). Otherwise its failure restarts the whole job.
     fn restarts_by_subtask(&self) -> bool {
         false
+    }
+
+    /// Says which subtask restores what. With `None` each gets the state of all. A writer must still take
+    /// that: nothing is divided for one subtask, or beside processes of the release before. Pure.
+    fn divide_state(&self, _division: &Division<'_>) -> Option<Shares> {
+        None
     }
 
     /// Checks that the sink can restore the state of a checkpoint. A job whose sink cannot is refused when it

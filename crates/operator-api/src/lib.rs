@@ -13,6 +13,7 @@ pub mod commit;
 pub mod committers;
 pub mod connector;
 pub mod dead_letter;
+pub mod division;
 pub mod error;
 pub mod job_files;
 #[doc(hidden)]

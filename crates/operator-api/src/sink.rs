@@ -55,7 +55,7 @@ pub struct SinkContext {
     /// under older tokens then, and `restored` is the state of this subtask alone.
     pub restarted_within: Option<FencingToken>,
     /// The state that the subtasks of this sink saved at the restored checkpoint. Each subtask gets all of
-    /// it. Empty when the job starts without a checkpoint.
+    /// it, or [its shares](crate::SinkFactory::divide_state). Empty when the job starts without a checkpoint.
     pub restored: Vec<SinkState>,
     /// Takes output that is published from the checkpoint.
     pub log: Arc<dyn WriteAheadLog>,

@@ -13,6 +13,8 @@ use weir_core::{
     SubtaskIndex,
 };
 use weir_operator_api::committers::Committers;
+use weir_operator_api::division::{Division, Share};
+use weir_operator_api::target::TARGET_TABLE;
 use weir_operator_api::{
     CommitContext, CommitControl, Committable, CommittedCut, Gauges, MemoryBudget, PinnedOutput,
     PreparedItem, PreparedOutput, Result, SinkCommitter, SinkContext, SinkCut, SinkFactory, SinkLeftovers,
@@ -101,6 +103,29 @@ pub fn batch(rows: &[i64]) -> Batch {
     let keys: ArrayRef = Arc::new(Int64Array::from_iter_values(rows.iter().map(|row| key_of(*row))));
     let columns = vec![keys, Arc::new(Int64Array::from(rows.to_vec()))];
     Batch::new(RecordBatch::try_new(schema(), columns).expect("fits"), 0)
+}
+
+/// What each subtask restores of these states, as in a job. Keyed tables are not cut.
+pub fn divided(factory: &dyn SinkFactory, states: &[SinkState], parallelism: u32) -> Vec<Vec<SinkState>> {
+    let division = Some(Division::new(states, parallelism, KEY_GROUPS));
+    let division = division.filter(|_| parallelism > 1 && !states.is_empty());
+    let Some(shares) = division.and_then(|division| factory.divide_state(&division)) else {
+        return vec![states.to_vec(); parallelism as usize];
+    };
+    let has_target = |state: &&SinkState| state.tables.iter().any(|table| table.name == TARGET_TABLE);
+    let first_target = states.iter().find(has_target).map(|state| state.subtask);
+    let part = |shares: &[Share], state: &SinkState| {
+        let share = shares.iter().find(|share| share.subtask == state.subtask);
+        let mut tables = state.tables.clone();
+        tables.retain(|table| {
+            table.scope == weir_operator_api::StateScope::Keyed
+                || share.is_some_and(|share| share.has_tables)
+                || (table.name == TARGET_TABLE && first_target == Some(state.subtask))
+        });
+        let values = share.map(|share| share.values.clone()).unwrap_or_default();
+        (share.is_some() || !tables.is_empty()).then_some(SinkState { values, tables, ..*state })
+    };
+    shares.iter().map(|shares| states.iter().filter_map(|state| part(shares, state)).collect()).collect()
 }
 
 /// The context of a sink with one subtask and no restored state.
@@ -270,13 +295,14 @@ impl<'a> SinkHarness<'a> {
         self.attempt += 1;
         self.fence().await;
         let parallelism = parallelism.min(self.parallelism_max);
-        for subtask in 0..parallelism {
+        let states = divided(self.factory, &self.states, parallelism as u32);
+        for (subtask, restored) in states.into_iter().enumerate() {
             let context = SinkContext {
                 job: self.job,
                 subtask: SubtaskIndex(subtask as u32),
                 parallelism: parallelism as u32,
                 key_groups: KeyGroupRange::of_subtask(subtask as u32, parallelism as u32, KEY_GROUPS),
-                restored: self.states.clone(),
+                restored,
                 memory: Arc::clone(&self.memory),
                 clock: Arc::new(self.clock.clone()),
                 ..context(&self.settings, self.attempt)

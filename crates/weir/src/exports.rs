@@ -12,7 +12,7 @@ pub mod api {
         BackgroundDelivery, BadRecord, CommitContext, Committable, CommittedCut, OperatorError,
         PreparedOutput, ReaderContext, Registry, Result, SinkCommitter, SinkContext, SinkCut, SinkFactory,
         SinkReport, SinkState, SinkWriter, SourceEvent, SourceFactory, SourceReader, Split, SplitPosition,
-        SplitStart, WriteAheadLog, connector, lookup,
+        SplitStart, WriteAheadLog, connector, division, lookup,
     };
 }
 

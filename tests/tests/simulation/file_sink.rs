@@ -10,6 +10,7 @@ use arrow_schema::Schema;
 use async_trait::async_trait;
 use weir_core::{Batch, JobId, Settings, Value};
 use weir_operator_api::connector::{OutputLocation, SinkProperties};
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::sink::{PreparedOutput, SinkCommitter, SinkCut, SinkReport};
 use weir_operator_api::{
     BadRecord, CommitContext, Committable, CommittedCut, OperatorError, PinnedOutput, SinkContext,
@@ -83,6 +84,10 @@ impl SinkFactory for FileSink {
 
     fn restarts_by_subtask(&self) -> bool {
         self.inner.restarts_by_subtask()
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        self.inner.divide_state(division)
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, OperatorError> {

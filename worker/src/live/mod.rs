@@ -17,6 +17,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use weir_core::{Batch, Clock, Settings, SinkInput, metric};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::places::Places;
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::{
@@ -65,6 +66,11 @@ impl SinkFactory for LiveSink {
                 SinkProperties { partition_by: Some(key), takes, ..Default::default() }
             }
         })
+    }
+
+    /// With another key, any subtask may own a saved row.
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        division.has_same_settings.then(|| division.by_key_groups())
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {

@@ -17,6 +17,7 @@ use crate::job::background::{BackgroundResult, Continuation};
 use crate::job::discovery::Discovered;
 use crate::job::failure;
 use crate::job::lifecycle::{Event, Stage};
+use crate::job::restore::SinkStates;
 use crate::job::state::TaskState;
 use crate::job::submit::{PreparedJob, RestorePoint, adapted, foreign, plan_to_run};
 use crate::meta::command::Command;
@@ -178,7 +179,7 @@ impl Master {
                 }))
             });
         }
-        match self.restore.assign(&self.job) {
+        match self.restore.assign(&self.job, SinkStates::Divided) {
             Ok(splits) => self.discovery.redivide(&self.job.plan, splits),
             Err(problems) => return self.restore_refused(ErrorDomain::User, &problems),
         }
@@ -289,6 +290,13 @@ impl Master {
     /// the next coordinator knows all tasks.
     fn place(&mut self) {
         self.attempt.place(&self.job.plan, self.slots.granted());
+        let older = self.context.cluster.older_workers();
+        if self.attempt.placement().values().any(|worker| older.contains(worker))
+            && let Err(problems) = self.restore.assign(&self.job, SinkStates::Whole)
+        {
+            let failure = self.failure("restore-refused", ErrorDomain::User, failure::listed(&problems));
+            return self.happened(Event::Broken(failure));
+        }
         let splits = match kept::encode(self.discovery.splits(), &self.job.plan) {
             Ok(splits) => splits,
             Err(error) => return self.broken(&error),

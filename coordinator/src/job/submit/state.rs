@@ -9,7 +9,6 @@ use weir_core::{EventTime, OperatorUid, Problem};
 use weir_graph::JobPlan;
 use weir_graph::plan::PlannedRole;
 use weir_graph::state_change::{Verdict, operators_with_state, rewired, verdicts};
-use weir_operator_api::SinkState;
 use weir_proto::v1::{self, StateFate};
 
 use super::{PreparedJob, RestorePoint, plan, whole_job};
@@ -17,7 +16,7 @@ use crate::catalog::ConnectorCatalog;
 use crate::job::failure;
 use crate::job::master::CoordinatorContext;
 use crate::job::plans::as_it_was;
-use crate::recovery::plan::{UnclaimedState, check};
+use crate::recovery::plan::{UnclaimedState, check, sink_values};
 use crate::sealing::OwnSecrets;
 use crate::splits::restored::sources_fit;
 use crate::states::TaskKey;
@@ -142,16 +141,7 @@ fn sinks_fit(manifest: &Manifest, job: &PreparedJob, context: &CoordinatorContex
     let operators = job.plan.vertices.iter().flat_map(|vertex| &vertex.operators);
     let mut problems = Vec::new();
     for sink in operators.filter(|operator| operator.role == PlannedRole::Sink) {
-        let before =
-            manifest.operators.iter().filter(|state| state.uid == sink.uid && state.kind == sink.kind);
-        let restored: Vec<SinkState> = before
-            .flat_map(|state| &state.subtasks)
-            .map(|state| SinkState {
-                subtask: state.subtask_index,
-                values: state.sink_states.clone(),
-                tables: Vec::new(),
-            })
-            .collect();
+        let restored = sink_values(manifest, sink);
         let kind = context.registry.sink(&sink.kind).zip(sink.inputs.first());
         let fits = kind.map_or(Ok(()), |(kind, input)| kind.check_restore(&sink.settings, input, &restored));
         if let Err(error) = fits {

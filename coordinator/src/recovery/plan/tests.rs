@@ -7,10 +7,17 @@ use weir_core::{
     VertexId,
 };
 use weir_graph::{Edge, JobOptions, Partitioning};
+use weir_operator_api::division::{Division, Share};
+use weir_operator_api::target::TARGET_TABLE;
 
 use super::*;
 
 const KEY_GROUPS: u32 = 16;
+
+/// No sink divides its state.
+fn restore(of: &Manifest, plan: &JobPlan, unclaimed: UnclaimedState) -> Result<RestoredState, Vec<Problem>> {
+    super::restore(of, plan, unclaimed, &BTreeMap::new())
+}
 
 fn operator(uid: &str, kind: &str, role: PlannedRole, phase: Phase) -> PlannedOperator {
     PlannedOperator {
@@ -454,4 +461,64 @@ fn watermarks_follow_their_splits_and_equal_shared_tables_are_restored_once() {
     );
     assert_eq!(contents(1, (0, 0), "times"), [7, 101, 8, 102]);
     assert_eq!(contents(3, (1, 0), "out"), [100, 7, 101, 8, 102, 8], "a sink gets everything");
+}
+
+/// Restores a sink whose subtasks have a shared and a keyed table, and from the third on a target.
+fn divided((before, now): (u32, u32), divide: fn(&Division<'_>) -> Shares) -> RestoredState {
+    let mut manifest = manifest(&plan(1, before), &[]);
+    for (old, index) in manifest.operators.last_mut().expect("the sink").subtasks.iter_mut().zip(0..) {
+        let shared = |name| table(name, TableScope::Shared, vec![section(0, 0, u64::from(index))]);
+        let group = KEY_GROUPS - 1 - index % KEY_GROUPS;
+        old.tables = vec![shared("held"), table("keyed", TableScope::Keyed, vec![section(group, group, 0)])];
+        old.tables.extend((index >= 2).then(|| shared(TARGET_TABLE)));
+    }
+    let plan = plan(1, now);
+    let saved = sink_values(&manifest, &plan.vertices[1].operators[1]);
+    let shares = [("out".into(), divide(&Division::new(&saved, now, KEY_GROUPS)))].into();
+    super::restore(&manifest, &plan, UnclaimedState::Refused, &shares).expect("the same job")
+}
+
+/// The old subtasks from which a subtask of the sink gets this table.
+fn givers(restored: &RestoredState, subtask: u32, name: &str) -> BTreeSet<u32> {
+    let parts = of(restored, 1, subtask, "out").into_iter();
+    parts.filter(|of| of.tables.iter().any(|table| table.name == name)).map(|of| of.subtask_index.0).collect()
+}
+
+#[test]
+fn divided_tables_reach_the_owners_of_their_keys_and_a_target_reaches_all() {
+    for (before, now) in (3..=KEY_GROUPS).flat_map(|before| (2..=KEY_GROUPS).map(move |now| (before, now))) {
+        let restored = divided((before, now), |division| division.by_key_groups());
+        for subtask in 0..now {
+            let KeyGroupRange { start, end } = KeyGroupRange::of_subtask(subtask, now, KEY_GROUPS);
+            let owners = (start..end).map(|group| KeyGroup(group as u16).subtask(before, KEY_GROUPS));
+            assert_eq!(givers(&restored, subtask, "held"), owners.clone().collect());
+            assert_eq!(
+                givers(&restored, subtask, TARGET_TABLE),
+                owners.map(|of| of.max(2)).chain([2]).collect()
+            );
+            let keyed = (start..end).map(|group| KEY_GROUPS - 1 - group).filter(|giver| *giver < before);
+            assert_eq!(givers(&restored, subtask, "keyed"), keyed.collect());
+        }
+    }
+}
+
+#[test]
+fn value_of_a_share_replaces_the_values_and_shared_tables_of_all() {
+    let restored = divided((4, 4), |of| of.to_first(Some(Share::value(SubtaskIndex(1), "sum".into()))));
+    let values = of(&restored, 1, 3, "out").into_iter().flat_map(|part| part.sink_states.clone());
+    assert_eq!(Vec::from_iter(values), [Value::from("sum")]);
+    assert_eq!([0, 3].map(|subtask| givers(&restored, subtask, "held").len()), [4, 0]);
+}
+
+#[test]
+fn reads_and_bytes_of_a_divided_sink_grow_with_its_parallelism() {
+    let cost = |before, now| {
+        let tasks = divided((before, now), |division| division.by_key_groups()).tasks;
+        let reads = tasks.values().flat_map(|task| &task.operators).flat_map(|of| of.state.sections());
+        [reads.count(), tasks.values().map(|task| task.encode().expect("it is valid").len()).sum()]
+    };
+    for (before, now) in [(128, 128), (128, 75), (75, 128)] {
+        let (small, large) = (cost(before, now), cost(4 * before, 4 * now));
+        assert!(large[0] < 5 * small[0] && large[1] < 5 * small[1], "{small:?} grow to {large:?}");
+    }
 }

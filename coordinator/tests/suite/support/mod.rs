@@ -21,6 +21,7 @@ use weir_checkpoint::{OperatorTaskState, SplitState, SubtaskState, TaskState as 
 use weir_coordinator::{Coordinator, CoordinatorConfig, CoordinatorError, Replication};
 use weir_core::{Clock, OperatorUid, Settings, SplitIndex, SubtaskIndex, Value};
 use weir_operator_api::connector::{OutputLocation, SinkProperties, SourceProperties};
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::sink::SinkCommitter;
 use weir_operator_api::{
     CommitContext, OperatorError, ReaderContext, Registry, SinkContext, SinkFactory, SinkWriter,
@@ -156,6 +157,10 @@ impl SinkFactory for FakeSink {
 
     fn restarts_by_subtask(&self) -> bool {
         true
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        division.has_same_settings.then(|| division.by_key_groups())
     }
 
     async fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>, OperatorError> {

@@ -11,6 +11,7 @@ use weir_core::{Incarnation, OperatorUid, Settings, Value};
 use weir_file_store::changes::needed_changes;
 use weir_file_store::key_index::KeyIndex;
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::places::{DataSet, Places};
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::rehearsal::{Scratch, ScratchContext};
@@ -155,6 +156,10 @@ impl SinkFactory for DeltaSink {
 
     fn checks_restored_cut(&self) -> bool {
         true
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(division.by_key_groups())
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {

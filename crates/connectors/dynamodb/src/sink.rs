@@ -12,6 +12,7 @@ use weir_connector_spec::texts;
 use weir_core::settings::nearest;
 use weir_core::{Changes, Settings, SinkInput, Value};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::places::{DataSet, Endpoint, Places};
 use weir_operator_api::{
     CommitContext, CommitControl, OperatorError, Result, SinkCommitter, SinkContext, SinkFactory, SinkWriter,
@@ -181,6 +182,10 @@ impl SinkFactory for DynamoDbSink {
         table.check(&link.settings, input)?;
         link.check_rights(Changes::of(input).keys().is_some()).await?;
         Ok(Vec::new())
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(division.by_key_groups())
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {

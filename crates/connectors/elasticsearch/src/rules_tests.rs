@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use proptest::prelude::*;
 use weir_core::Settings;
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::{CommitContext, Result, SinkCommitter, SinkContext, SinkFactory, SinkWriter};
 use weir_testkit::rules::{
     FaultySetup, History, Migration, Outcome, RefusedUpdate, SinkCheck, Values, updating,
@@ -85,6 +86,10 @@ impl SinkFactory for Leased {
 
     fn slots(&self, settings: &SettingsMap) -> Option<u32> {
         ElasticsearchSink.slots(settings)
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        ElasticsearchSink.divide_state(division)
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {

@@ -9,6 +9,7 @@ use futures::future::OptionFuture;
 use weir_core::batch::is_changing;
 use weir_core::{Changes, CheckpointId, Settings, SinkInput, Value};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::places::{DataSet, Destination, Endpoint, Places};
 use weir_operator_api::{
     CommitContext, Committable, CommittedCut, Result, SinkCommitter, SinkContext, SinkFactory, SinkWriter,
@@ -81,6 +82,10 @@ impl SinkFactory for ElasticsearchSink {
 
     fn markers_expire(&self) -> bool {
         true
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(division.by_key_groups())
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {

@@ -25,6 +25,7 @@ use arrow_schema::Schema;
 use async_trait::async_trait;
 use weir_core::{ErrorDomain, Settings, SinkInput, Value};
 use weir_operator_api::connector::{OutputLocation, SinkProperties};
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::places::Places;
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::rehearsal::{Scratch, ScratchContext};
@@ -101,6 +102,10 @@ impl SinkFactory for FileSink {
 
     fn restarts_by_subtask(&self) -> bool {
         true
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(crate::sink_state::divide(division))
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {

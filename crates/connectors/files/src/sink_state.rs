@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use weir_core::{AttemptNumber, FencingToken, SubtaskIndex, Value};
+use weir_operator_api::division::{Division, Share, Shares};
 use weir_operator_api::{OperatorError, Result, SinkState};
 
 use crate::names::PartId;
@@ -256,6 +257,16 @@ impl FileSinkState {
     }
 }
 
+/// The first subtask sweeps, and saves what earlier attempts have covered. The others only need to know
+/// whether all had finished.
+pub(crate) fn divide(division: &Division<'_>) -> Shares {
+    let values = division.saved.iter().flat_map(|state| &state.values);
+    let finished = values.map(|value| FileSinkState::of_value(value).is_some_and(|one| one.is_finished));
+    division.to_first(finished.min().map(|is_finished| {
+        Share::value(SubtaskIndex(0), FileSinkState { is_finished, ..FileSinkState::default() }.to_value())
+    }))
+}
+
 /// Parts of a single file that are joined at once. So each level has at most 31 parts, and a row is written
 /// again once per level: four times in a million cuts.
 pub const MERGED_PARTS: usize = 32;
@@ -300,6 +311,24 @@ mod tests {
 
     fn state(subtask: u32, saved: &FileSinkState) -> SinkState {
         SinkState { subtask: SubtaskIndex(subtask), values: vec![saved.to_value()], tables: Vec::new() }
+    }
+
+    #[test]
+    fn only_the_first_subtask_restores_the_parts_of_all() {
+        for (parallelism, finished_count) in [(512, 512), (512, 511), (300, 0), (700, 512)] {
+            let states = Vec::from_iter((0..512).map(|subtask| {
+                let mut saved = FileSinkState { is_finished: subtask < finished_count, ..own("m") };
+                saved.covered.cover(token(1, 1), SubtaskIndex(subtask), 3);
+                state(subtask, &saved)
+            }));
+            let sink = crate::sink::FileSink::default();
+            let divided = weir_testkit::sink_contract::divided(&sink, &states, parallelism);
+            assert!(format!("{divided:?}").len() < 3 * format!("{states:?}").len());
+            let read = |states: &[SinkState]| FileSinkState::of_restored(own("m"), states).expect("ours");
+            assert_eq!(read(&divided[0]), read(&states));
+            let other = FileSinkState { is_finished: finished_count == 512, ..own("m") };
+            assert!(divided[1..].iter().all(|states| read(states) == other));
+        }
     }
 
     #[test]

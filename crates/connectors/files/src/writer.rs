@@ -157,8 +157,8 @@ impl FileSinkWriter {
             FileSinkState::of_restored(settings.initial_state(names.mark(), &schema)?, &context.restored)?;
         check_parts(names.directory(), &saved.parts)?;
         if context.subtask.0 > 0 && context.restarted_within.is_none() {
-            // The first subtask saves the covered parts of earlier attempts, for all subtasks.
-            saved.covered = Default::default();
+            // The first subtask saves the covered parts of earlier attempts and jobs, for all subtasks.
+            (saved.covered, saved.earlier) = Default::default();
         }
         Ok(FileSinkWriter {
             storage: storages.of(names.directory())?,

@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use weir_connector_kit::nothing::NothingToCommit;
 use weir_core::{Batch, Clock, Settings, SinkInput};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::places::Places;
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::sink::{SinkCommitter, SinkReport};
@@ -43,6 +44,10 @@ impl SinkFactory for BlackholeSink {
 
     fn restarts_by_subtask(&self) -> bool {
         true
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(division.to_first(None))
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {

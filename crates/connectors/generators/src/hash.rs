@@ -18,6 +18,7 @@ use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, ChangeKind, Settings, SinkInput};
 use weir_formats::text::{TimeStyle, can_write, text_columns};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::places::Places;
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::sink::{SinkCommitter, SinkReport};
@@ -52,6 +53,10 @@ impl SinkFactory for HashSink {
 
     fn restarts_by_subtask(&self) -> bool {
         true
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(division.to_first(None))
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {

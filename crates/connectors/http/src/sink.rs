@@ -35,6 +35,7 @@ use weir_core::random::SplitMix64;
 use weir_core::{Batch, Provenance, Settings, SinkInput, Value, key_hash};
 use weir_formats::text::can_write;
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::places::Places;
 use weir_operator_api::{
     BackgroundDelivery, BadRecord, CommitContext, JsonRows, OperatorError, PreparedOutput, Result,
@@ -98,6 +99,10 @@ impl SinkFactory for HttpSink {
         }
         let partition_by = (!read.order_columns.is_empty()).then_some(read.order_columns);
         Some(SinkProperties { takes: SinkInput::NewRows, partition_by, ..SinkProperties::default() })
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(state::divide(division))
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
@@ -280,7 +285,7 @@ impl SinkWriter for HttpWriter {
             self.until(|queue| queue.open() == 0).await?;
         }
         let requests = self.queue.with(|queue| queue.unsettled());
-        state::save(&requests, &self.keys, self.context.key_group_count)
+        state::save(&requests, &self.keys, &self.context)
     }
 
     fn background(&mut self) -> Option<&mut dyn BackgroundDelivery> {

@@ -11,8 +11,9 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{Int64Type, UInt32Type};
 use arrow_array::{Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, StringArray};
 use bytes::Bytes;
-use weir_core::{KeyGroup, Value};
-use weir_operator_api::{OperatorError, PreparedOutput, Result, SinkContext, StateTable};
+use weir_core::{KeyGroup, KeyGroupRange, Value};
+use weir_operator_api::division::{Division, Shares, saved_parallelism};
+use weir_operator_api::{OperatorError, PreparedOutput, Result, SinkContext, SinkState, StateTable};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::idempotency::{KeyMaker, Round};
@@ -27,13 +28,10 @@ const VERSION: u32 = 1;
 /// The state at a cut.
 ///
 /// **Errors**: internal.
-pub fn save(requests: &[Arc<Request>], keys: &KeyMaker, key_group_count: u32) -> Result<PreparedOutput> {
+pub fn save(requests: &[Arc<Request>], keys: &KeyMaker, context: &SinkContext) -> Result<PreparedOutput> {
     let mut tables = Vec::new();
     if !requests.is_empty() {
-        let group = |request: &Arc<Request>| {
-            let hash = request.lane.unwrap_or_else(|| xxh3_64(request.key.as_bytes()));
-            u32::from(KeyGroup::of(hash, key_group_count).0)
-        };
+        let group = |request: &Arc<Request>| key_group(request, context);
         let lanes: Int64Array = requests.iter().map(|request| request.lane.map(|lane| lane as i64)).collect();
         let created: Int64Array = requests.iter().map(|request| Some(request.created_us)).collect();
         let provenance = requests.iter().map(|request| &request.provenance);
@@ -60,6 +58,34 @@ pub fn save(requests: &[Arc<Request>], keys: &KeyMaker, key_group_count: u32) ->
     }
     let values = vec![Value::Map(value.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())];
     Ok(PreparedOutput { values, tables, ..PreparedOutput::default() })
+}
+
+/// A request without a lane stays in the key groups of its subtask. If they were spread over all, every
+/// subtask would read the requests of every other.
+fn key_group(request: &Request, context: &SinkContext) -> u32 {
+    let (KeyGroupRange { start, end }, count) = (context.key_groups, context.key_group_count);
+    let among = |hash, count| u32::from(KeyGroup::of(hash, count).0);
+    match request.lane {
+        Some(lane) => among(lane, count),
+        // With more subtasks than key groups, the last ranges are empty and begin at `count`.
+        None => (start + among(xxh3_64(request.key.as_bytes()), end - start)).min(count - 1),
+    }
+}
+
+/// Gives each subtask what [`round`] takes: its own round, or else the greatest.
+pub fn divide(division: &Division<'_>) -> Shares {
+    fn order(state: &SinkState) -> Option<(i64, &str)> {
+        let fields = state.values.first()?.as_map()?;
+        let Value::Integer(number) = fields.get("round")? else { return None };
+        Some((*number, fields.get("scope")?.as_text()?))
+    }
+    let greatest = division.saved.iter().max_by_key(|&state| order(state));
+    let shares = |subtask: u32| {
+        let own = division.saved.get(subtask as usize);
+        let own = own.filter(|own| !division.is_rescaled() && order(own).is_some());
+        Vec::from_iter(own.or(greatest).map(|state| division.counted(state, subtask)))
+    };
+    (0..division.parallelism).map(shares).collect()
 }
 
 /// The requests of all subtasks at the restored cut that are of this one now, in their order.
@@ -100,6 +126,7 @@ pub fn requests(context: &SinkContext) -> Result<Vec<Request>> {
 ///
 /// **Errors**: internal, when another sink wrote the state.
 pub fn round(context: &SinkContext) -> Result<Option<(String, Round)>> {
+    let is_rescaled = saved_parallelism(&context.restored) != context.parallelism;
     let mut greatest = None;
     for state in &context.restored {
         let Some(value) = state.values.first() else { continue };
@@ -110,7 +137,7 @@ pub fn round(context: &SinkContext) -> Result<Option<(String, Round)>> {
         };
         let (Some(number), Some(rows)) = (integer("round"), integer("rows")) else { continue };
         let scope = fields.get("scope").and_then(Value::as_text).ok_or_else(foreign)?.to_owned();
-        if context.restored.len() == context.parallelism as usize && state.subtask == context.subtask {
+        if !is_rescaled && state.subtask == context.subtask {
             let mut seen = BTreeMap::new();
             let tables = state.tables.iter().filter(|table| table.name == SEEN);
             for rows in tables.flat_map(|table| &table.batches) {
@@ -133,4 +160,57 @@ fn numbers(rows: &RecordBatch, column: usize) -> Result<&Int64Array> {
 
 fn foreign() -> OperatorError {
     OperatorError::internal("this is not the state of an HTTP sink")
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_core::SubtaskIndex;
+    use weir_testkit::sink_contract::{context, divided};
+
+    use super::*;
+
+    fn subtask(index: u32, parallelism: u32, restored: &[SinkState]) -> SinkContext {
+        let first = context(&BTreeMap::new(), 1);
+        let key_groups = KeyGroupRange::of_subtask(index, parallelism, first.key_group_count);
+        let restored = restored.to_vec();
+        SinkContext { subtask: SubtaskIndex(index), parallelism, key_groups, restored, ..first }
+    }
+
+    fn saved(parallelism: u32, request_count: u32) -> Vec<SinkState> {
+        let state = |index: u32| {
+            let request = |number| {
+                let (body, lane, created_us, provenance) = Default::default();
+                Arc::new(Request { key: format!("{index}/{number}"), body, lane, created_us, provenance })
+            };
+            let context = subtask(index, parallelism, &[]);
+            let round = Round { number: (index % 5).into(), rows: 1, seen: [(index.into(), 1)].into() };
+            let keys = KeyMaker { scope: "job/out".to_owned(), subtask: context.subtask, round: Some(round) };
+            let requests = Vec::from_iter((0..request_count).map(request));
+            let PreparedOutput { values, tables, .. } = save(&requests, &keys, &context).expect("saves");
+            SinkState { subtask: context.subtask, values, tables }
+        };
+        (0..parallelism).map(state).collect()
+    }
+
+    #[test]
+    fn one_share_gives_the_round_that_the_whole_state_gives() {
+        for (before, now) in [(32, 32), (32, 7), (7, 32), (1, 2)] {
+            let whole = saved(before, 0);
+            for (index, own) in (0..).zip(divided(&crate::sink::HttpSink::allowing(""), &whole, now)) {
+                assert_eq!((own.len(), own[0].tables.len()), (1, usize::from(before == now)));
+                let read = |states| format!("{:?}", round(&subtask(index, now, states)).expect("ours"));
+                assert_eq!(read(&own), read(&whole));
+            }
+        }
+    }
+
+    #[test]
+    fn requests_of_a_subtask_are_restored_by_one_subtask() {
+        for parallelism in [8, 300] {
+            for state in saved(parallelism, 20).chunks(1).rev().take(8) {
+                let count = |index| requests(&subtask(index, parallelism, state)).expect("ours").len();
+                assert_eq!(Vec::from_iter((0..parallelism).map(count).filter(|count| *count > 0)), [20]);
+            }
+        }
+    }
 }

@@ -8,6 +8,7 @@ use weir_connector_spec::texts;
 use weir_core::{Settings, Value};
 use weir_file_store::changes::needed_changes;
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::places::Places;
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::{CommitContext, Result, SinkCommitter, SinkContext, SinkFactory, SinkWriter, target};
@@ -109,6 +110,10 @@ impl SinkFactory for IcebergSink {
 
     fn checks_restored_cut(&self) -> bool {
         true
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(division.by_key_groups())
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {

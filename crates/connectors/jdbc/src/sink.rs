@@ -9,6 +9,7 @@ use weir_core::batch::CHANGE_COLUMN;
 use weir_core::settings::nearest;
 use weir_core::{Changes, Settings, SinkInput, Value};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::places::Places;
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::rehearsal::{Scratch, ScratchContext};
@@ -135,6 +136,10 @@ impl SinkFactory for JdbcSink {
         let is_open = settings.is_ordered.is_none() && !settings.key.is_empty();
         let is_ordered = is_open && preflight::needs_order(&settings).await;
         Ok(is_ordered.then(|| ("ordered".to_owned(), Value::Bool(true))).into_iter().collect())
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(division.by_key_groups())
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {

@@ -16,6 +16,7 @@ use arrow_schema::Schema;
 use async_trait::async_trait;
 use weir_core::{Settings, Value};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::places::Places;
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::{CommitContext, Result, SinkCommitter, SinkContext, SinkFactory, SinkWriter};
@@ -44,6 +45,10 @@ impl SinkFactory for RedisSink {
         let takes = read.check_input(settings, input);
         let parallelism_max = read.counts().then_some(1);
         Some(SinkProperties { parallelism_max, takes, ..SinkProperties::default() })
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(crate::writer::divide(division))
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {

@@ -15,6 +15,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use redis::{Cmd, RedisError, Value as Answer, from_redis_value};
 use weir_core::{Batch, Clock, FencingToken, JobId, OperatorUid, Value};
+use weir_operator_api::division::{Division, Shares, saved_parallelism};
 use weir_operator_api::{
     BadRecord, BufferShare, Gauges, OperatorError, PreparedOutput, Result, SinkContext, SinkCut, SinkState,
     SinkWriter,
@@ -377,6 +378,41 @@ impl SinkWriter for RedisWriter {
     async fn abort(&mut self) {}
 }
 
+/// A subtask checks the numbers of those that wrote its keys, and its own, which its calls will raise. The
+/// first checks all, and watches the inherited counts. Whoever finds a loss begins a new life for everybody.
+pub fn divide(division: &Division<'_>) -> Shares {
+    let (saved, all) = (division.saved, Saved::read(division.saved));
+    let mut counts = BTreeMap::<u32, Vec<Value>>::new();
+    for count in saved.iter().flat_map(inherited_by) {
+        counts.entry(count.subtask).or_default().push(count.save());
+    }
+    let shares = |subtask: u32| {
+        if subtask == 0 {
+            return saved.iter().map(|state| division.counted(state, 0)).collect();
+        }
+        let givers = BTreeSet::from_iter(division.former_owners(subtask).chain([subtask as usize]));
+        let share = |state: &SinkState| {
+            let mut share = division.counted(state, subtask);
+            if let Some(Value::Map(fields)) = share.values.first_mut() {
+                fields.insert(LIFE.to_owned(), all.life.as_str().into());
+                fields.insert(NEWEST.to_owned(), Value::Integer(all.newest));
+                fields.insert(INHERITED.to_owned(), Value::List(counts.remove(&subtask).unwrap_or_default()));
+            }
+            share
+        };
+        Vec::from_iter(givers.into_iter().filter_map(|giver| saved.get(giver)).map(share))
+    };
+    (0..division.parallelism).map(shares).collect()
+}
+
+/// The counts that a subtask has watched.
+fn inherited_by(state: &SinkState) -> Vec<Inherited> {
+    match state.values.first().and_then(|value| value.as_map()?.get(INHERITED)) {
+        Some(Value::List(counts)) => counts.iter().filter_map(Inherited::read).collect(),
+        _ => Vec::new(),
+    }
+}
+
 /// The removals of this subtask in this job. Another job may have other commands, and after a rescale a
 /// repeated removal could hit what another subtask has written since.
 fn restored_removals(context: &SinkContext, home: &str, inherited: &[Inherited]) -> Result<Removals> {
@@ -384,8 +420,8 @@ fn restored_removals(context: &SinkContext, home: &str, inherited: &[Inherited])
     let get = |name: &str| state?.values.first()?.as_map()?.get(name);
     match (state, get(REMOVED)) {
         (Some(state), Some(Value::Integer(count))) if get(HOME).and_then(Value::as_text) == Some(home) => {
-            let is_rescaled =
-                context.restarted_within.is_none() && context.restored.len() != context.parallelism as usize;
+            let is_rescaled = context.restarted_within.is_none()
+                && saved_parallelism(&context.restored) != context.parallelism;
             let count = count.unsigned_abs();
             match get(FORGOTTEN) {
                 Some(Value::Integer(forgotten)) if !is_rescaled => {
@@ -408,9 +444,7 @@ fn inherited(context: &SinkContext, home: &str) -> Vec<Inherited> {
     let (mut all, mut newer) = (Vec::new(), Vec::new());
     for state in &context.restored {
         let Some(fields) = state.values.first().and_then(Value::as_map) else { continue };
-        if let Some(Value::List(older)) = fields.get(INHERITED) {
-            all.extend(older.iter().filter_map(Inherited::read));
-        }
+        all.extend(inherited_by(state));
         if let Some(&Value::Integer(count)) = fields.get(REMOVED)
             && let Some(theirs) = fields.get(HOME).and_then(Value::as_text)
             && (theirs != home || state.subtask.0 >= context.parallelism)
@@ -468,4 +502,49 @@ pub fn read<T: redis::FromRedisValue>(answer: Answer) -> Result<T> {
     from_redis_value(answer).map_err(|error| {
         OperatorError::internal("a script in Redis gave a strange answer").because(RedisError::from(error))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_core::SubtaskIndex;
+    use weir_testkit::sink_contract::{context, divided};
+
+    use super::*;
+
+    /// Of 40 subtasks, after a rescale from 60.
+    fn state(index: u32, life: &str) -> SinkState {
+        let count = |subtask| Inherited { home: "home".to_owned(), subtask, count: subtask.into() }.save();
+        let number = || Value::Integer(index.into());
+        let value = Value::from([
+            (LIFE, life.into()),
+            (NUMBER, number()),
+            (NEWEST, number()),
+            (REMOVED, number()),
+            (FORGOTTEN, Value::Integer(0)),
+            (INHERITED, Value::List((40..60).filter(|_| index == 0).map(count).collect())),
+            (HOME, "home".into()),
+        ]);
+        SinkState { subtask: SubtaskIndex(index), values: vec![value], tables: Vec::new() }
+    }
+
+    #[test]
+    fn few_shares_tell_a_subtask_what_the_whole_state_does() {
+        for (parallelism, last_life) in [(40, "1 a"), (40, ""), (13, "1 a"), (100, "2 a"), (300, "1 a")] {
+            let whole = Vec::from_iter((0..39).map(|at| state(at, "1 a")).chain([state(39, last_life)]));
+            let divided = divided(&crate::RedisSink, &whole, parallelism);
+            assert!(divided.iter().flatten().count() <= 3 * 40 + parallelism as usize);
+            for (index, own) in (0..).zip(&divided) {
+                let read = |states: &[SinkState]| {
+                    let (subtask, restored) = (SubtaskIndex(index), states.to_vec());
+                    let context = SinkContext { subtask, parallelism, restored, ..context(&[].into(), 1) };
+                    let (saved, counts) = (Saved::read(states), inherited(&context, "home"));
+                    let removed = restored_removals(&context, "home", &counts).expect("ours");
+                    let checks_own = saved.numbers.contains(&index.into());
+                    let of_first = (index == 0).then_some((counts, saved.numbers));
+                    (saved.life, saved.newest, removed.count(), removed.forgotten(), checks_own, of_first)
+                };
+                assert_eq!(read(own), read(&whole), "{index} of {parallelism}");
+            }
+        }
+    }
 }

@@ -198,14 +198,15 @@ impl<'a> Job<'a> {
         for slot in 0..self.factory.slots(&self.settings).unwrap_or(0) {
             self.committer(Some(SubtaskIndex(slot))).await?.fence().await?;
         }
-        for subtask in 0..self.parallelism {
+        let states = crate::sink_contract::divided(self.factory, &self.states, self.parallelism);
+        for (subtask, restored) in (0..).zip(states) {
             let context = SinkContext {
                 job: self.id,
                 subtask: SubtaskIndex(subtask),
                 parallelism: self.parallelism,
                 key_groups: KeyGroupRange::of_subtask(subtask, self.parallelism, KEY_GROUPS),
                 input: Arc::clone(&self.input),
-                restored: self.states.clone(),
+                restored,
                 clock: Arc::new(SystemClock::default()),
                 ..context(&self.settings, self.attempt)
             };

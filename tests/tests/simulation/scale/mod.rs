@@ -40,7 +40,7 @@ struct Shape {
     /// Of the wide job.
     parallelism: u32,
     has_real_workers: bool,
-    /// Whether the wide job has a file sink, whose subtasks all restore the state of all.
+    /// Whether the wide job has a file sink, whose subtasks all save state.
     writes_files: bool,
 }
 
@@ -213,9 +213,12 @@ fn barriers_of_a_job_with_too_many_channels_do_not_overtake() {
     play(Shape { workers: 4, jobs: 1, parallelism: 257, ..Shape::FULL });
 }
 
-/// The bytes to workers show what the sizing page warns of: they grow with the square of the parallelism.
 #[test]
-#[ignore = "make test-long"]
-fn wide_job_with_a_file_sink_recovers() {
-    play(Shape { jobs: 1, writes_files: true, ..Shape::FULL });
+fn restore_of_a_file_sink_grows_no_faster_than_its_parallelism() {
+    let parallelism = weir_testkit::quick_or_long(64, 512);
+    let large = Shape { workers: 4, jobs: 1, parallelism, writes_files: true, ..Shape::FULL };
+    let runs = on_all_cores(&[large, Shape { parallelism: parallelism / 4, ..large }], |shape| play(*shape));
+    let [after, before] =
+        [0, 1].map(|run| runs[run].iter().map(|of| of.reading.bytes_to_workers).sum::<u64>());
+    assert!(after <= before * GROWTH_MAX, "the bytes to workers grow from {before} to {after}");
 }
