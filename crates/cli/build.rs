@@ -18,6 +18,10 @@ fn commit_of_checkout() -> Option<String> {
 }
 
 fn main() {
+    // Quick logins by SCRAM: see `native/scram.rs` of the Kafka connector.
+    if std::env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system == "linux") {
+        println!("cargo::rustc-link-arg-bins=-Wl,--wrap=rd_kafka_ssl_hmac");
+    }
     println!("cargo::rerun-if-env-changed=WEIR_COMMIT");
     let given = std::env::var("WEIR_COMMIT").ok().filter(|commit| !commit.is_empty());
     let commit = given.or_else(commit_of_checkout).unwrap_or_else(|| "unknown commit".to_owned());

@@ -41,9 +41,9 @@ impl Access {
     }
 
     /// A connection that is ready for requests.
-    pub fn connect(&mut self, address: &Address) -> Result<Broker, Unserved> {
+    pub fn connect(&self, address: &Address) -> Result<Broker, Unserved> {
         let mut broker = Broker::connect(address, self.tls.as_ref(), &self.client_id)?;
-        let Some(sasl) = &mut self.sasl else { return Ok(broker) };
+        let Some(sasl) = &self.sasl else { return Ok(broker) };
         let handshake = SaslHandshakeRequest::default().with_mechanism(sasl.mechanism().into());
         require_no_error(broker.ask(&handshake)?.error_code)?;
         sasl.log_in(&mut |message| {
@@ -61,7 +61,7 @@ impl Access {
     /// Replaces a connection whose login expires soon, or has expired. No request may be on its way.
     ///
     /// Within a connection, brokers would refuse a login as another principal, and two in one second.
-    pub fn renew(&mut self, broker: &mut Broker) -> Result<(), Unserved> {
+    pub fn renew(&self, broker: &mut Broker) -> Result<(), Unserved> {
         if broker.renewal_at.is_some_and(|at| self.clock.monotonic() >= at) {
             *broker = self.connect(&broker.address)?;
         }

@@ -114,9 +114,9 @@ impl Direct {
         starts: impl Iterator<Item = &'p PartitionStart> + Clone,
         clock: Arc<dyn Clock>,
     ) -> Result<Direct, Unserved> {
-        let mut access = Access::new(&settings.options, Arc::clone(&clock))?;
+        let access = Access::new(&settings.options, Arc::clone(&clock))?;
         let topics = starts.clone().map(|start| &*start.topic).collect();
-        let (metadata, asked) = metadata(&settings.options, &mut access, topics)?;
+        let (metadata, asked) = metadata(&settings.options, &access, topics)?;
         let mut described = BTreeMap::new();
         for topic in &metadata.topics {
             require_no_error(topic.error_code)?;
@@ -332,7 +332,7 @@ impl Direct {
 /// What the first broker that answers knows of some topics, and the connection to it.
 fn metadata(
     options: &DirectOptions,
-    access: &mut Access,
+    access: &Access,
     topics: BTreeSet<&str>,
 ) -> Result<(MetadataResponse, Broker), Unserved> {
     let named =

@@ -3,25 +3,23 @@
 //! **Source**: RFC 4616 (PLAIN), RFC 5802 (SCRAM), RFC 7628 (OAUTHBEARER). As in librdkafka, passwords are
 //! hashed as they are, without SASLprep.
 
-use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use openssl::hash::MessageDigest;
 use rdkafka::ClientConfig;
-use ring::{digest, hmac, pbkdf2};
+use ring::{digest, hmac};
 
 use super::{Unserved, require};
-use crate::login::{self, Login, renewal};
+use crate::login::{self, Login, renewal, salted};
 
 /// The properties that are followed here, besides those of `login`.
 pub const PROPERTIES: [&str; 3] = [login::MECHANISM, "sasl.password", "sasl.username"];
 /// From the least that Kafka stores to the most that librdkafka computes.
 const ITERATIONS: RangeInclusive<u32> = 4096..=1_000_000;
 
-/// A salt, and a count of iterations.
-type Salting = (Vec<u8>, NonZeroU32);
 /// Sends a message to the broker, and gives its answer.
 type Exchange<'e> = &'e mut dyn FnMut(String) -> Result<Bytes, Unserved>;
 
@@ -38,12 +36,9 @@ pub enum Sasl {
 /// A user of SCRAM.
 pub struct Scram {
     mechanism: &'static str,
-    algorithms: (hmac::Algorithm, pbkdf2::Algorithm),
+    algorithms: (hmac::Algorithm, MessageDigest),
     user: String,
     password: String,
-    /// The last salt and iterations, and the password hashed with them. That takes milliseconds, and all
-    /// brokers of a cluster name the same.
-    salted: Option<(Salting, Vec<u8>)>,
 }
 
 impl Sasl {
@@ -53,12 +48,12 @@ impl Sasl {
         let (user, password) = given.ok_or("there is no user with a password")?;
         let (mechanism, algorithms) = match config.get(login::MECHANISM) {
             Some("PLAIN") => return Ok(Sasl::Plain(format!("\0{user}\0{password}"))),
-            Some("SCRAM-SHA-256") => ("SCRAM-SHA-256", (hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256)),
-            Some("SCRAM-SHA-512") => ("SCRAM-SHA-512", (hmac::HMAC_SHA512, pbkdf2::PBKDF2_HMAC_SHA512)),
+            Some("SCRAM-SHA-256") => ("SCRAM-SHA-256", (hmac::HMAC_SHA256, MessageDigest::sha256())),
+            Some("SCRAM-SHA-512") => ("SCRAM-SHA-512", (hmac::HMAC_SHA512, MessageDigest::sha512())),
             _ => return Err("the mechanism of SASL is unknown".into()),
         };
         let (user, password) = (user.replace('=', "=3D").replace(',', "=2C"), password.to_owned());
-        Ok(Sasl::Scram(Scram { mechanism, algorithms, user, password, salted: None }))
+        Ok(Sasl::Scram(Scram { mechanism, algorithms, user, password }))
     }
 
     /// Its name for brokers.
@@ -71,7 +66,7 @@ impl Sasl {
     }
 
     /// Logs in at a broker that has agreed to the mechanism.
-    pub fn log_in(&mut self, exchange: Exchange<'_>) -> Result<(), Unserved> {
+    pub fn log_in(&self, exchange: Exchange<'_>) -> Result<(), Unserved> {
         let message = match self {
             Sasl::Plain(message) => message.clone(),
             Sasl::Scram(scram) => {
@@ -91,13 +86,15 @@ impl Sasl {
 }
 
 impl Scram {
-    fn log_in(&mut self, nonce: &str, exchange: Exchange<'_>) -> Result<(), Unserved> {
+    fn log_in(&self, nonce: &str, exchange: Exchange<'_>) -> Result<(), Unserved> {
         let first = format!("n={},r={nonce}", self.user);
         let challenge = exchange(format!("n,,{first}"))?;
         let challenge = std::str::from_utf8(&challenge)?;
         let [nonces, salt, iterations] = attributes(challenge, ["r=", "s=", "i="])?;
         require(nonces.len() > nonce.len() && nonces.starts_with(nonce), "a broker answers another login")?;
-        let salted = self.salted_password((STANDARD.decode(salt)?, iterations.parse()?))?;
+        let (salt, iterations) = (STANDARD.decode(salt)?, iterations.parse()?);
+        require(ITERATIONS.contains(&iterations), "a broker asks for too few or too many iterations")?;
+        let salted = salted::password(self.algorithms.1, self.password.as_bytes(), &salt, iterations)?;
         let key = |bytes: &[u8]| hmac::Key::new(self.algorithms.0, bytes);
         let [client, server] = [b"Client Key", b"Server Key"].map(|name| hmac::sign(&key(&salted), name));
         let stored = digest::digest(self.algorithms.0.digest_algorithm(), client.as_ref());
@@ -110,17 +107,6 @@ impl Scram {
         let [verifier] = attributes(std::str::from_utf8(&answer)?, ["v="])?;
         let verified = hmac::verify(&key(server.as_ref()), signed.as_bytes(), &STANDARD.decode(verifier)?);
         require(verified.is_ok(), "a broker does not know the password")
-    }
-
-    fn salted_password(&mut self, by: Salting) -> Result<Vec<u8>, Unserved> {
-        require(ITERATIONS.contains(&by.1.get()), "a broker asks for too few or too many iterations")?;
-        self.salted.take_if(|(known, _)| *known != by);
-        let (_, salted) = self.salted.get_or_insert_with(|| {
-            let mut salted = vec![0; self.algorithms.0.digest_algorithm().output_len()];
-            pbkdf2::derive(self.algorithms.1, by.1, &by.0, self.password.as_bytes(), &mut salted);
-            (by, salted)
-        });
-        Ok(salted.clone())
     }
 }
 
@@ -151,8 +137,8 @@ mod tests {
             "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096",
             "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=",
         ];
-        let mut user = scram("user");
-        let mut with = |right: &str, wrong: &str| {
+        let user = scram("user");
+        let with = |right: &str, wrong: &str| {
             let mut sent = Vec::new();
             let result = user.log_in("rOprNGfwEbeRWgbNEkqO", &mut |message| {
                 sent.push(message);

@@ -7,11 +7,13 @@
 //! bearer   tokens of an OIDC provider, or of a file
 //! msk      tokens that are signed with credentials of AWS
 //! renewal  one token for all clients with the same login, renewed by a timer
+//! salted   one hash of a password for all logins by SCRAM
 //! ```
 
 mod bearer;
 mod msk;
 pub mod renewal;
+pub mod salted;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -187,7 +187,7 @@ fn first_message_is_that_of_the_protocol_and_the_mechanism() {
         let connection = files.connection("", &format!("ssl.ca.location=TLS/ca.pem {properties}"));
         let _has_token = connection.consumer(&[], &[]).expect("a client");
         let options = DirectOptions::of(&connection, 100).expect("all properties are followed");
-        let mut sasl = Access::new(&options, Arc::new(SystemClock::default())).expect("it is right").sasl?;
+        let sasl = Access::new(&options, Arc::new(SystemClock::default())).expect("it is right").sasl?;
         let mut sent = sasl.mechanism().to_owned();
         let result = sasl.log_in(&mut |message| {
             sent += &message;
