@@ -28,6 +28,7 @@ use super::pin::pin;
 use super::reports::{FailureLocation, Reporter, failure};
 use crate::error::{DEPLOY_INVALID, TaskError, WORKER_LOST};
 use crate::snapshot::encode::of_store;
+use crate::snapshot::recent_output::RecentOutput;
 use crate::snapshot::sink_log::StoredPiece;
 
 /// One for each sink of each job.
@@ -266,6 +267,7 @@ fn committables(worker: &Worker, order: &v1::Publish) -> Result<Vec<Committable>
     let options = order.store_options.clone().into_iter().collect();
     let store = if has_pieces { Some(worker.stores.get(&order.store, &options)) } else { None };
     let store = store.transpose().map_err(|error| of_store(&error))?;
+    let store = store.map(|store| (store, worker.stores.recent_output()));
     order
         .committables
         .iter()
@@ -276,7 +278,7 @@ fn committables(worker: &Worker, order: &v1::Publish) -> Result<Vec<Committable>
 /// Reads a committable; its write-ahead output is in `store`.
 pub(super) fn read_committable(
     committable: v1::Committable,
-    store: Option<&Arc<dyn CheckpointStore>>,
+    store: Option<&(Arc<dyn CheckpointStore>, RecentOutput)>,
 ) -> Result<Committable, TaskError> {
     let (checkpoint, sequence) = (CheckpointId(committable.checkpoint_id), committable.sequence);
     let sections =
@@ -284,8 +286,9 @@ pub(super) fn read_committable(
     let (sink, subtask, description) = convert::committable_from_proto(committable)
         .map_err(|error| TaskError::internal(DEPLOY_INVALID, format!("unreadable committable: {error}")))?;
     let pieces = sections.into_iter().zip(store.into_iter().cycle());
-    let pieces = pieces.map(|(section, store)| {
-        Arc::new(StoredPiece { store: Arc::clone(store), section }) as Arc<dyn OutputPiece>
+    let pieces = pieces.map(|(section, (store, recent))| {
+        Arc::new(StoredPiece { store: Arc::clone(store), section, recent: recent.clone() })
+            as Arc<dyn OutputPiece>
     });
     Ok(Committable { sink, subtask, checkpoint, sequence, description, pieces: pieces.collect() })
 }

@@ -11,6 +11,7 @@ pub mod letters;
 pub mod objects;
 pub mod pieces;
 pub mod plan_hash;
+pub mod recent_output;
 pub mod restore;
 pub mod reuse;
 pub mod rollback;

@@ -8,6 +8,7 @@
 use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -22,6 +23,7 @@ use weir_proto::{convert, v1};
 use weir_state::{BufferShare, MemoryBudget};
 
 use super::encode::of_store;
+use super::recent_output::RecentOutput;
 use super::upload::Checkpointing;
 use crate::error::TaskError;
 
@@ -30,6 +32,8 @@ const UNSTORED_BYTES_MAX: u32 = 64 << 20;
 /// With little memory a subtask has one part in this many of the budget, but room for some pieces.
 const UNSTORED_PART: usize = 16;
 const UNSTORED_BYTES_MIN: u32 = 4 << 20;
+/// How long output stays in memory after its commit. Nobody tells a worker that another has published it.
+const PUBLICATION_WAIT: Duration = Duration::from_secs(5);
 
 /// The log of one sink subtask.
 pub struct SinkLog {
@@ -72,7 +76,9 @@ impl WriteAheadLog for SinkLog {
         let mut memory = self.budget.buffer();
         memory.set(bytes.len());
         let unstored = Mutex::new(Some(UnstoredBytes { bytes, _room: room, _memory: memory }));
-        let piece = Arc::new(LoggedPiece { checkpointing, unstored, stored: OnceCell::new() });
+        let (budget, control) = (Arc::clone(&self.budget), self.control.clone());
+        let piece =
+            Arc::new(LoggedPiece { checkpointing, unstored, stored: OnceCell::new(), budget, control });
         let storing = Arc::clone(&piece);
         self.control.spawn(async move {
             tokio::select! {
@@ -90,6 +96,20 @@ pub struct LoggedPiece {
     /// The bytes, until they are stored.
     unstored: Mutex<Option<UnstoredBytes>>,
     stored: OnceCell<SectionRef>,
+    budget: Arc<MemoryBudget>,
+    control: Handle,
+}
+
+/// A task forgets a piece when it is committed, which is before its publication.
+impl Drop for LoggedPiece {
+    fn drop(&mut self) {
+        let Some(section) = self.stored.take() else { return };
+        let (recent, clock) = (self.checkpointing.recent_output(), self.checkpointing.clock());
+        self.control.spawn(async move {
+            clock.sleep(PUBLICATION_WAIT).await;
+            recent.take(&section);
+        });
+    }
 }
 
 /// Bytes that are not stored yet, with what they take of the log's limit and of the worker's memory.
@@ -105,7 +125,9 @@ impl LoggedPiece {
         let storing = || async {
             let unstored = self.unstored.lock().as_ref().map(|unstored| unstored.bytes.clone());
             let bytes = unstored.expect("a piece keeps its bytes until its section is known");
-            self.checkpointing.store_output(&bytes, "").await
+            let (section, payload) = self.checkpointing.store_output(&bytes, "").await?;
+            self.checkpointing.recent_output().offer(&section, payload, &self.budget);
+            Ok::<_, CheckpointError>(section)
         };
         let section = self.stored.get_or_try_init(storing).await?.clone();
         // Not before: a savepoint that reads the piece at this moment needs one of the two.
@@ -158,7 +180,8 @@ impl OutputPiece for LoggedPiece {
             (Some(bytes), _) => Ok(bytes),
             (None, Some(section)) => {
                 let store = self.checkpointing.store("").map_err(|error| lost(&error.to_string()))?;
-                StoredPiece { store, section: section.clone() }.read().await
+                let recent = self.checkpointing.recent_output();
+                StoredPiece { store, section: section.clone(), recent }.read().await
             }
             (None, None) => Err(OperatorError::internal("a piece of output is neither in memory nor stored")),
         }
@@ -172,11 +195,16 @@ pub struct StoredPiece {
     pub store: Arc<dyn CheckpointStore>,
     /// Its section.
     pub section: SectionRef,
+    /// Where it is looked for first.
+    pub recent: RecentOutput,
 }
 
 #[async_trait]
 impl OutputPiece for StoredPiece {
     async fn read(&self) -> Result<Bytes> {
+        if let Some(bytes) = self.recent.take(&self.section) {
+            return Ok(bytes);
+        }
         self.store.get_section(&self.section).await.map_err(|error| {
             let is_gone = matches!(error, CheckpointError::NotFound { .. });
             let failed = lost(&self.section.object.path).because(error);
@@ -258,7 +286,7 @@ impl UnpublishedOutput {
                         .read()
                         .await
                         .map_err(|error| TaskError::external("sink-log", error.to_string()))?;
-                    piece.checkpointing.store_output(&bytes, directory).await
+                    piece.checkpointing.store_output(&bytes, directory).await.map(|(section, _)| section)
                 }
             };
             self.sections.push(section.map_err(|error| of_store(&error))?);

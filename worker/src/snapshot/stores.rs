@@ -11,6 +11,7 @@ use weir_core::random::SplitMix64;
 
 use super::buffers::ObjectBuffers;
 use super::copies::LocalCopies;
+use super::recent_output::RecentOutput;
 use crate::seed::Seeds;
 
 type Handles = BTreeMap<(String, Vec<(String, String)>), Weak<dyn CheckpointStore>>;
@@ -23,6 +24,7 @@ pub struct CheckpointStores {
     handles: Arc<Mutex<Handles>>,
     copies: Option<Arc<LocalCopies>>,
     buffers: ObjectBuffers,
+    output: RecentOutput,
 }
 
 /// Memory for state objects when the worker sets none (tests). **Units**: bytes.
@@ -32,7 +34,8 @@ impl CheckpointStores {
     /// Stores that are opened with `open`. Names of objects are random, from `seeds`.
     pub fn new(open: OpenStore, seeds: Seeds) -> Self {
         let buffers = ObjectBuffers::of_allowance(ALLOWANCE_BYTES);
-        CheckpointStores { open, seeds, handles: Arc::default(), copies: None, buffers }
+        let (handles, output) = Default::default();
+        CheckpointStores { open, seeds, handles, copies: None, buffers, output }
     }
 
     /// Uses this buffer pool for uploads.
@@ -44,6 +47,11 @@ impl CheckpointStores {
     /// The buffer pool of all tasks.
     pub fn buffers(&self) -> &ObjectBuffers {
         &self.buffers
+    }
+
+    /// The write-ahead output that need not be read from a store.
+    pub(crate) fn recent_output(&self) -> RecentOutput {
+        self.output.clone()
     }
 
     /// Keeps local copies of uploaded objects, and reads them first.

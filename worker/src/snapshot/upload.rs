@@ -6,13 +6,14 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use weir_checkpoint::layout;
 use weir_checkpoint::retention::ObjectOwner;
-use weir_checkpoint::state_object::SectionHeader;
+use weir_checkpoint::state_object::{ALIGNMENT, SectionHeader};
 use weir_checkpoint::{
     CheckpointError, CheckpointStore, Incarnation, SectionRef, StateObjectWriter, TaskState,
 };
@@ -29,6 +30,7 @@ use super::letters::LetterKeeper;
 use super::objects::{FullObject, StateObjects};
 use super::pieces::{EncodedTask, encode_all, section_at};
 use super::plan_hash::OperatorHashes;
+use super::recent_output::RecentOutput;
 use super::reuse::{CheckpointHistory, WrittenPieces};
 use super::rollback::KeptState;
 use super::stores::CheckpointStores;
@@ -42,6 +44,9 @@ const ORDERS_REMEMBERED: usize = 16;
 
 /// Pauses before write-ahead output is stored again, or state that is due is read again.
 pub const STORE_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(30));
+
+/// Smaller pieces of output are not worth the room that alignment takes. **Units**: bytes.
+const ALIGNED_BYTES_MIN: usize = 512 << 10;
 
 /// How late an object is stored by the planted mistake `manifest-before-last-object`.
 const PLANTED_PAUSE: Duration = Duration::from_millis(500);
@@ -432,24 +437,40 @@ impl Checkpointing {
         Ok(uploaded)
     }
 
-    /// Stores a piece of write-ahead output as an object of the job's checkpoints, or of a savepoint.
+    /// Stores a piece of write-ahead output as an object of the job's checkpoints, or of a savepoint. Returns
+    /// its section, and the payload of that.
     ///
     /// **Errors**: those of the store.
     pub(super) async fn store_output(
         &self,
         bytes: &[u8],
         savepoint_directory: &str,
-    ) -> Result<SectionRef, CheckpointError> {
+    ) -> Result<(SectionRef, Bytes), CheckpointError> {
         let inner = &self.inner;
         let url = if savepoint_directory.is_empty() { &inner.url } else { savepoint_directory };
         let (store, path) = (inner.stores.get(url, &inner.options)?, self.path(savepoint_directory));
         let mut object = StateObjectWriter::new();
+        // Aligned, it goes to a disk without a copy in the page cache. The second block is for the headers.
+        if bytes.len() >= ALIGNED_BYTES_MIN {
+            object.continue_in(Vec::with_capacity(bytes.len() + 2 * ALIGNMENT));
+        }
         let header =
             SectionHeader { table: "output".to_owned(), rows: 0, first_key_group: 0, last_key_group: 0 };
         let index = object.append(header, bytes)?;
-        let (bytes, mut sections) = object.finish(&path);
-        store.create(&path, bytes).await?;
-        Ok(sections.swap_remove(index))
+        let (object, mut sections) = object.finish(&path);
+        let payload = object.slice(object.len() - bytes.len()..);
+        store.create(&path, object).await?;
+        Ok((sections.swap_remove(index), payload))
+    }
+
+    /// The worker's output in memory.
+    pub(super) fn recent_output(&self) -> RecentOutput {
+        self.inner.stores.recent_output()
+    }
+
+    /// The worker's clock.
+    pub(super) fn clock(&self) -> Arc<dyn Clock> {
+        Arc::clone(&self.inner.clock)
     }
 
     /// Completes when the task is cancelled.

@@ -48,7 +48,8 @@ impl Bench {
     /// What a committer reads of this output from the store at `url`.
     async fn read(&self, output: &OutputState, url: &str) -> Bytes {
         let store = self.stores.get(url, &Default::default()).expect("a store");
-        StoredPiece { store, section: output.sections[0].clone() }.read().await.expect("it is there")
+        let (section, recent) = (output.sections[0].clone(), RecentOutput::default());
+        StoredPiece { store, section, recent }.read().await.expect("it is there")
     }
 }
 
@@ -99,8 +100,10 @@ async fn all_output_is_stored_after_an_outage() {
         () = waited => {}
     }
     output.refer("").await.expect("it is stored");
-    assert_eq!(&bench.read(&output.into_state(), &bench.url).await[..], b"rows");
-    assert!(bench.budget.used() < UNSTORED_BYTES_MAX as usize, "what is stored takes no memory");
+    let output = output.into_state();
+    assert_eq!(&bench.read(&output, &bench.url).await[..], b"rows");
+    bench.stores.recent_output().take(&output.sections[0]);
+    assert!(bench.budget.used() < UNSTORED_BYTES_MAX as usize, "what is published takes no memory");
     bench.cancel.cancel();
 }
 
@@ -127,4 +130,29 @@ async fn output_of_a_cancelled_task_is_given_up_while_its_attempt_goes_on() {
     bench.cancel.cancel();
     let all_room = bench.log.room.acquire_many(UNSTORED_BYTES_MAX);
     assert!(tokio::time::timeout(std::time::Duration::from_secs(20), all_room).await.is_ok());
+}
+
+#[tokio::test]
+async fn output_that_fits_is_published_from_memory_once_or_expires() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let bench = bench_with(&directory.path().join("store"), MemoryBudget::new(64 << 20));
+    let (store, mut pieces) =
+        (bench.stores.get(&bench.url, &Default::default()).expect("a store"), Vec::new());
+    for number in 0..3 {
+        let piece = bench.log.append(vec![number; 1 << 20].into()).await.expect("there is room");
+        let piece = (piece as Arc<dyn Any + Send + Sync>).downcast::<LoggedPiece>().expect("of this log");
+        let section = piece.store().await.expect("it is stored");
+        assert!(store.get_section(&section).await.expect("it is there") == vec![number; 1 << 20]);
+        store.delete(&section.object.path).await.expect("deletes");
+        pieces.push(StoredPiece { store: Arc::clone(&store), section, recent: bench.stores.recent_output() });
+    }
+    assert_eq!(bench.budget.used(), 2 << 20);
+    assert!(pieces[1].read().await.expect("it is in memory") == vec![1; 1 << 20]);
+    assert!(pieces[1].read().await.is_err() && pieces[2].read().await.is_err());
+    assert_eq!(bench.budget.used(), 1 << 20);
+    for _ in 0..100 {
+        bench.clock.advance(PUBLICATION_WAIT);
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(bench.budget.used(), 0, "another worker has published the first");
 }
