@@ -21,6 +21,9 @@ const NEAR_PART: u64 = 4;
 const HUGE_PAGES_FROM: u64 = 512 << 20;
 /// With less memory, all threads share one heap of the C library. **Units**: bytes.
 const OWN_HEAPS_FROM: u64 = 512 << 20;
+/// With this memory, each of those heaps keeps up to 8 MiB that are freed. Otherwise the kernel clears new
+/// pages for each burst of a Kafka producer. **Units**: bytes.
+const SPARE_PAGES_FROM: u64 = 1 << 30;
 /// The size from which a process gets huge pages. They would double the size of a small job from Kafka,
 /// and add 0.3 CPU-seconds to its start. **Units**: bytes.
 const LARGE_PROCESS: u64 = 256 << 20;
@@ -38,8 +41,11 @@ const PAUSE_MS: (u64, u64) = (20, 1000);
 ///
 /// **Units**: bytes; the default of a worker when absent.
 pub fn prepare(memory_bytes: Option<u64>) {
-    if memory_bytes.unwrap_or_else(weir_worker::memory::default_bytes) < OWN_HEAPS_FROM {
+    let memory_bytes = memory_bytes.unwrap_or_else(weir_worker::memory::default_bytes);
+    if memory_bytes < OWN_HEAPS_FROM {
         system::share_one_heap();
+    } else if memory_bytes >= SPARE_PAGES_FROM {
+        system::keep_spare_pages();
     }
 }
 
@@ -133,6 +139,12 @@ mod system {
         }
     }
 
+    /// glibc keeps twice the largest block that was freed. `mallopt` would end that adaptation.
+    pub(super) fn keep_spare_pages() {
+        // SAFETY: the block is freed once, and never used.
+        unsafe { libc::free(std::hint::black_box(libc::malloc(4 << 20))) }
+    }
+
     /// Those of mimalloc, and those of the C library, from which RocksDB and librdkafka allocate.
     pub(super) fn release_free_pages() {
         // SAFETY: any thread may call them at any time, and they touch no block that is in use.
@@ -153,6 +165,8 @@ mod system {
     pub(super) fn allow_huge_pages(_is_allowed: bool) {}
 
     pub(super) fn share_one_heap() {}
+
+    pub(super) fn keep_spare_pages() {}
 
     pub(super) fn release_free_pages() {}
 

@@ -5,6 +5,9 @@
 
 #![allow(unsafe_code, reason = "librdkafka is a C library")]
 
+pub mod produce;
+mod scram;
+
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, c_char, c_int};
 use std::fmt;

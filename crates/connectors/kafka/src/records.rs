@@ -17,6 +17,8 @@ use weir_operator_api::{OperatorError, Result};
 const VERSION: u8 = 2;
 /// The version without headers.
 const WITHOUT_HEADERS: u8 = 1;
+/// The bytes of a record before its key.
+pub const HEAD_BYTES: usize = 24;
 
 /// A record for a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,24 +1,30 @@
 //! A producer, and the first record that it could not deliver. `at_once` sends through it as rows come,
 //! and `publish` in transactions.
 
+mod requests;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use rdkafka::client::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::ConsumerGroupMetadata;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::metadata::Metadata;
-use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
+use rdkafka::producer::{BaseProducer, DeliveryResult, Producer, ProducerContext};
 use rdkafka::topic_partition_list::TopicPartitionList;
 use weir_operator_api::{CommitContext, Committable, OperatorError, Result};
 
-use crate::client::{EndsElsewhere, Logged, failed};
+use self::requests::Requests;
+use crate::client::{EndsElsewhere, Logged, failed, with_secrets};
 use crate::memory::{PRODUCER_BYTES, QueueLimits, publisher_bytes};
 use crate::native;
-use crate::records::{self, OutputRecord};
+use crate::native::produce::{self, LentPieces};
+use crate::records::OutputRecord;
 use crate::sink_settings::SinkSettings;
 
 /// Longest wait for deliveries before a look at what has failed.
@@ -28,6 +34,10 @@ const MISSING_MAX: u32 = 4;
 const MISSING_PAUSE: Duration = Duration::from_millis(200);
 /// Bytes of a record beside key and value.
 pub const OVERHEAD_BYTES: usize = 1024;
+/// The longest request to a partition, unless a record is longer. **Units**: bytes.
+const REQUEST_BYTES: usize = 1_000_000;
+/// The most that a request adds to a record. **Units**: bytes.
+const FRAMING_BYTES: usize = 36;
 
 /// A producer; cheap to clone.
 #[derive(Clone)]
@@ -35,17 +45,38 @@ pub struct Sender {
     producer: Arc<EndsElsewhere<Arc<BaseProducer<Delivered>>>>,
     topic: String,
     timeout: Duration,
+    /// The [`secrets_hash`] that it has logged in with.
+    secrets: u64,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 struct Delivered {
     logged: Logged,
-    failure: Arc<Mutex<Option<KafkaError>>>,
+    failure: Mutex<Option<KafkaError>>,
+    lent: LentPieces,
+    requests: Mutex<Requests>,
+    /// A connection has failed since the last commit.
+    was_cut_off: AtomicBool,
+}
+
+impl AsRef<LentPieces> for Delivered {
+    fn as_ref(&self) -> &LentPieces {
+        &self.lent
+    }
+}
+
+/// Changes when a secret in the properties is replaced.
+fn secrets_hash(settings: &SinkSettings) -> u64 {
+    let values = settings.connection.properties.values().filter_map(|value| with_secrets(value).ok());
+    values.fold(0, |hash, value| xxhash_rust::xxh3::xxh3_64_with_seed(value.as_bytes(), hash))
 }
 
 impl ClientContext for Delivered {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
-        self.logged.log(level, facility, message);
+        self.was_cut_off.fetch_or(facility == "FAIL", Relaxed);
+        if !self.requests.lock().hear(facility, message) {
+            self.logged.log(level, facility, message);
+        }
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
@@ -72,7 +103,8 @@ impl Sender {
         let queue = QueueLimits::of_producer(*PRODUCER_BYTES.end());
         let bytes_max = settings.record_bytes_max + OVERHEAD_BYTES;
         // A topic that takes only small records refuses large batches of them too.
-        let (bytes, batch) = (bytes_max.max(1_000_000).to_string(), bytes_max.min(1_000_000).to_string());
+        let (bytes, batch) =
+            (bytes_max.max(REQUEST_BYTES).to_string(), bytes_max.min(REQUEST_BYTES).to_string());
         let [records, kilobytes] = QueueLimits { bytes: queue.bytes.max(bytes_max), ..queue }.as_properties();
         let defaults = [
             ("batch.size", batch.as_str()),
@@ -90,9 +122,17 @@ impl Sender {
             // A delivered record frees its place at once, and not when somebody has heard of it.
             ("delivery.report.only.error", "true"),
         ];
-        owned.extend(transactional_id.map(|id| ("transactional.id", id)));
-        let producer = settings.connection.client(Delivered::default(), &defaults, &owned)?;
+        if let Some(id) = transactional_id {
+            owned.extend([("transactional.id", id), ("debug", requests::DEBUG_CONTEXT)]);
+        }
+        let secrets = secrets_hash(settings);
+        let producer: Arc<BaseProducer<Delivered>> =
+            settings.connection.client(Delivered::default(), &defaults, &owned)?;
+        if transactional_id.is_some() {
+            native::log_everything(producer.client());
+        }
         Ok(Sender {
+            secrets,
             producer: Arc::new(EndsElsewhere::new(producer)),
             topic: settings.topic.clone(),
             timeout: settings.timeout,
@@ -106,6 +146,22 @@ impl Sender {
     pub fn take_over(&self) -> Result<()> {
         let begun = self.producer.init_transactions(self.timeout * 3);
         begun.map_err(|error| self.failed("take over the producer of a sink slot", error))
+    }
+
+    /// Whether no request of its past transactions can still arrive. Brokers would take it for one of the
+    /// next: a late commit publishes half of that, and a late marker replaces its own.
+    pub fn is_settled(&self) -> bool {
+        self.serve_events();
+        self.producer.context().requests.lock().are_settled()
+    }
+
+    /// Whether a producer that has rested is as good as a new one: its secrets are current, its connections
+    /// have held, and a broker answers in time. That also tells it of new partitions. Blocks its thread.
+    pub fn is_ready(&self, settings: &SinkSettings, timeout: Duration) -> bool {
+        self.check().is_ok()
+            && !self.producer.context().was_cut_off.load(Relaxed)
+            && self.secrets == secrets_hash(settings)
+            && self.producer.client().fetch_metadata(Some(&self.topic), timeout).is_ok()
     }
 
     /// Begins a transaction.
@@ -131,7 +187,9 @@ impl Sender {
     /// **Errors**: the brokers do not answer; the producer was shut out.
     pub fn send_offsets(&self, offsets: &TopicPartitionList, group: &ConsumerGroupMetadata) -> Result<()> {
         let sent = self.producer.send_offsets_to_transaction(offsets, group, self.timeout);
-        sent.map_err(|error| self.failed("write a marker", error))
+        sent.map_err(|error| self.failed("write a marker", error))?;
+        self.producer.context().requests.lock().succeeded(requests::OFFSETS);
+        Ok(())
     }
 
     /// Commits the transaction. Blocks its thread.
@@ -139,14 +197,19 @@ impl Sender {
     /// **Errors**: it is not known then whether it is committed.
     pub fn commit(&self) -> Result<()> {
         let committed = self.producer.commit_transaction(self.timeout * 3);
-        committed.map_err(|error| self.failed("commit a transaction", error))
+        committed.map_err(|error| self.failed("commit a transaction", error))?;
+        self.serve_events();
+        self.producer.context().requests.lock().succeeded(requests::COMMIT);
+        self.producer.context().was_cut_off.store(false, Relaxed);
+        Ok(())
     }
 
     /// Sends the pieces of some output, in order, and waits until they are delivered.
     ///
     /// Records go in bursts, each when the one before is delivered. librdkafka sends nothing to a partition
     /// that has five records on their way, and as long as more wait there, one of its threads spins: two such
-    /// threads kept the broker beside them from answering, so that a job did a third of the work.
+    /// threads kept the broker beside them from answering, so that a job did a third of the work. So a burst
+    /// has one request for each partition.
     ///
     /// **Errors**: the output cannot be read, or a record could not be delivered.
     pub async fn send_all(&self, output: &[Committable], context: &CommitContext) -> Result<()> {
@@ -158,7 +221,7 @@ impl Sender {
         for piece in output.iter().flat_map(|committable| &committable.pieces) {
             let (sender, records) = (self.clone(), piece.read().await?);
             burst = blocking(move || sender.send_in_bursts(&records, burst)).await?;
-            let wanted = publisher_bytes(burst.partition_count);
+            let wanted = publisher_bytes(burst.requests.len());
             if memory.bytes() < *wanted.start() {
                 memory = context.memory.reserve(wanted);
                 burst.limits = QueueLimits::of_producer(memory.bytes());
@@ -173,7 +236,10 @@ impl Sender {
     ///
     /// **Errors**: a record could not be delivered.
     pub fn deliver(&self, lists: Vec<Vec<u8>>, limits: QueueLimits) -> Result<()> {
-        lists.into_iter().try_fold(Burst::new(limits), |burst, list| self.send_in_bursts(&list, burst))?;
+        lists
+            .into_iter()
+            .map(Bytes::from)
+            .try_fold(Burst::new(limits), |burst, list| self.send_in_bursts(&list, burst))?;
         self.wait_for_all()
     }
 
@@ -183,7 +249,7 @@ impl Sender {
     }
 
     /// Goes on with a burst, and returns the last one, which is not waited for. Blocks its thread.
-    fn send_in_bursts(&self, records: &[u8], mut burst: Burst) -> Result<Burst> {
+    fn send_in_bursts(&self, records: &Bytes, mut burst: Burst) -> Result<Burst> {
         let mut sent = 0;
         loop {
             sent = self.send_some(records, sent, |record| burst.takes(record))?;
@@ -191,7 +257,7 @@ impl Sender {
                 return self.check().map(|()| burst);
             }
             self.wait_for_all()?;
-            (burst.record_count, burst.bytes) = (0, 0);
+            burst.clear();
         }
     }
 
@@ -201,29 +267,20 @@ impl Sender {
     /// **Errors**: the producer refuses a record.
     fn send_some(
         &self,
-        records: &[u8],
+        records: &Bytes,
         from: usize,
-        mut takes: impl FnMut(OutputRecord<'_>) -> bool,
+        takes: impl FnMut(OutputRecord<'_>) -> bool,
     ) -> Result<usize> {
-        let was_empty = !self.is_under_way();
-        let mut is_first = true;
-        records::read(records, from, |record| {
-            if !takes(record) {
-                return Ok(false);
+        let was_empty = self.held_count() == 0;
+        let (end, refusal) = produce::queue(self.producer.client(), &self.topic, (records, from), takes)?;
+        let (what, code) = match refusal {
+            Some(code @ Code::QueueFull) if was_empty && end == from => {
+                ("queue a record that is larger than queue.buffering.max.kbytes".to_owned(), code)
             }
-            let has_room = self.try_send(record)?;
-            if !has_room && was_empty && is_first {
-                let what = "queue a record that is larger than queue.buffering.max.kbytes";
-                return Err(failed(what, KafkaError::MessageProduction(Code::QueueFull)));
-            }
-            is_first = false;
-            Ok(has_room)
-        })
-    }
-
-    /// Whether records are not delivered yet, or [`Sender::check`] has something to look at.
-    fn is_under_way(&self) -> bool {
-        self.held_count() > 0
+            None | Some(Code::QueueFull) => return Ok(end),
+            Some(code) => (format!("write to '{}'", self.topic), code),
+        };
+        Err(failed(&what, KafkaError::MessageProduction(code)))
     }
 
     /// Records and events that librdkafka holds.
@@ -233,33 +290,12 @@ impl Sender {
 
     /// Waits until everything is delivered. Blocks its thread.
     fn wait_for_all(&self) -> Result<()> {
-        while self.is_under_way() {
+        while self.held_count() > 0 {
             native::wait_for_deliveries(self.producer.client(), FAILURE_PAUSE);
             self.check()?;
         }
+        produce::release(self.producer.client());
         self.check()
-    }
-
-    /// Whether there was room for the record.
-    fn try_send(&self, record: OutputRecord<'_>) -> Result<bool> {
-        let mut message: BaseRecord<'_, [u8], [u8]> = BaseRecord::to(&self.topic).partition(record.partition);
-        message.key = record.key;
-        message.payload = record.value;
-        if record.time_ms >= 0 {
-            message = message.timestamp(record.time_ms);
-        }
-        if !record.headers.is_empty() {
-            let headers = records::read_headers(record.headers)?.into_iter();
-            message = message
-                .headers(headers.fold(OwnedHeaders::new(), |headers, (key, value)| {
-                    headers.insert(Header { key, value })
-                }));
-        }
-        match self.producer.send(message) {
-            Ok(()) => Ok(true),
-            Err((error, _)) if error.rdkafka_error_code() == Some(Code::QueueFull) => Ok(false),
-            Err((error, _)) => Err(failed(&format!("write to '{}'", self.topic), error)),
-        }
     }
 
     /// Waits until everything is delivered.
@@ -316,33 +352,44 @@ impl Sender {
     }
 
     fn serve_events(&self) {
-        self.producer.context().logged.serve(self.producer.client(), || self.producer.poll(Duration::ZERO));
+        let client = self.producer.client();
+        while native::event_count(client) > 0 {
+            client.context().logged.serve(client, || self.producer.poll(Duration::ZERO));
+        }
     }
 }
 
 /// Records that are on their way together.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Burst {
     limits: QueueLimits,
     record_count: usize,
     bytes: usize,
-    /// Up to the last partition that this burst or one before it has written to.
-    partition_count: usize,
+    /// The bytes of the request to each partition that this burst or one before it has written to.
+    requests: BTreeMap<i32, usize>,
 }
 
 impl Burst {
     fn new(limits: QueueLimits) -> Burst {
-        Burst { limits, record_count: 0, bytes: 0, partition_count: 0 }
+        Burst { limits, record_count: 0, bytes: 0, requests: BTreeMap::new() }
+    }
+
+    /// Begins the next one.
+    fn clear(&mut self) {
+        (self.record_count, self.bytes) = (0, 0);
+        self.requests.values_mut().for_each(|bytes| *bytes = 0);
     }
 
     /// Adds a record, unless the burst is full. The first may have any size.
     fn takes(&mut self, record: OutputRecord<'_>) -> bool {
         let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-        self.bytes += length(record.key) + length(record.value) + record.headers.len();
+        let bytes = length(record.key) + length(record.value) + record.headers.len();
+        self.bytes += bytes;
         self.record_count += 1;
-        self.partition_count = self.partition_count.max(usize::try_from(record.partition).unwrap_or(0) + 1);
+        let request = self.requests.entry(record.partition).or_default();
+        *request += bytes + FRAMING_BYTES;
         let fits = self.record_count <= self.limits.record_count && self.bytes <= self.limits.bytes;
-        fits || self.record_count == 1
+        fits && *request + OVERHEAD_BYTES <= REQUEST_BYTES || self.record_count == 1
     }
 }
 
@@ -350,4 +397,21 @@ impl Burst {
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(|error| OperatorError::internal("a call to Kafka panicked").because(error))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn burst_has_one_request_for_each_partition() {
+        let (mut burst, value) = (Burst::new(QueueLimits::of_producer(16 << 20)), vec![0; 300_000]);
+        let to =
+            |partition| OutputRecord { partition, time_ms: 1, key: None, value: Some(&value), headers: &[] };
+        let taken = [1, 3, 100].map(|count| {
+            burst.clear();
+            (0..100).take_while(|number| burst.takes(to(number % count))).count()
+        });
+        assert_eq!(taken, [3, 9, 13]);
+    }
 }

@@ -28,6 +28,7 @@ use weir_core::{Batch, Settings, Value};
 use weir_formats::messages::{EncodeMessages, Messages};
 use weir_formats::{Encode, json};
 use weir_operator_api::connector::SinkProperties;
+use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::places::Places;
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::rehearsal::{Scratch, ScratchContext};
@@ -43,10 +44,14 @@ use crate::memory::piece_bytes;
 use crate::partition_count::{self, PartitionCount};
 use crate::preflight;
 use crate::publish::{KafkaCommitter, PlainCommitter, description};
-use crate::records::{OutputRecord, partition_of};
+use crate::records::{HEAD_BYTES, OutputRecord, partition_of};
 use crate::sender::blocking;
 use crate::sink_settings::{Delivery, SinkSettings};
 use crate::updates::{Change, Updates};
+
+/// Records without key go on to the next partition after so many bytes, and after each batch. So a burst of
+/// `sender` fills the requests to several partitions.
+const RUN_BYTES: usize = 128 << 10;
 
 /// Makes sinks that write to Kafka.
 #[derive(Clone, Copy, Debug, Default)]
@@ -90,6 +95,10 @@ impl SinkFactory for KafkaSink {
 
     fn restarts_by_subtask(&self) -> bool {
         true
+    }
+
+    fn divide_state(&self, division: &Division<'_>) -> Option<Shares> {
+        Some(division.by_key_groups())
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
@@ -237,20 +246,33 @@ impl KafkaWriter {
         Ok(())
     }
 
+    /// Makes room for so many bytes at once: growing copies the buffer.
+    fn make_room(&mut self, bytes: usize) {
+        // A stream that has filled a piece fills the next one too.
+        if self.buffer.is_empty() && !self.pieces.is_empty() {
+            self.buffer.reserve_exact(piece_bytes(self.context.memory.limit()) * 3 / 2);
+        }
+        self.buffer.reserve(bytes);
+    }
+
     /// Adds the records of a batch to the buffer. Returns those that the topic would not take.
     fn add(&mut self, batch: &Batch) -> Result<Vec<BadRecord>> {
         let encoded = self.rows.values(&batch.records)?;
+        self.make_room(encoded.bytes.len() + batch.num_rows() * HEAD_BYTES);
         let all_keys = self.rows.keys.keys(&batch.records)?;
         let mut keys = all_keys.iter().peekable();
         let mut envelopes = self.settings.envelope.of(&batch.records)?;
         let mut values = encoded.iter();
         let (changes, now_ms) = (batch.changes(), self.context.clock.wall_unix_us() / 1000);
-        // Records without key fill one batch of a partition after the other. Changes must stay in order.
         let has_changes = self.settings.format.has_changes();
-        let without_key = if has_changes { 0 } else { self.next_partition };
-        self.next_partition = (without_key + 1) % self.partition_count;
+        let (mut without_key, mut run_end) = (0, 0);
         let (mut bad, mut event) = (Vec::new(), Vec::new());
         for row in 0..batch.num_rows() {
+            // Changes must stay in order.
+            if self.buffer.len() >= run_end && !has_changes {
+                (without_key, run_end) = (self.next_partition, self.buffer.len() + RUN_BYTES);
+                self.next_partition = (without_key + 1) % self.partition_count;
+            }
             let (plain, key) = (values.next().unwrap_or_default(), keys.next().flatten());
             let kind =
                 changes.and_then(|of| ChangeKind::from_i8(of.value(row))).unwrap_or(ChangeKind::Insert);
@@ -345,18 +367,13 @@ impl SinkWriter for KafkaWriter {
     async fn write(&mut self, batch: Batch) -> Result<Vec<BadRecord>> {
         let named = self.settings.envelope.last_partition(&batch.records);
         self.partition_count = self.partitions.for_batch(named).await;
-        let piece_bytes = piece_bytes(self.context.memory.limit());
-        if self.buffer.is_empty() && !self.pieces.is_empty() {
-            // A stream that has filled a piece fills the next one too, and growing would copy it.
-            self.buffer.reserve_exact(piece_bytes + piece_bytes / 2);
-        }
         let bad = self.add(&batch)?;
         if let Some(at_once) = &self.at_once {
             let records = std::mem::take(&mut self.buffer);
             at_once.send(records).await?;
         }
         self.count_memory();
-        if self.buffer.len() >= piece_bytes {
+        if self.buffer.len() >= piece_bytes(self.context.memory.limit()) {
             self.write_ahead().await?;
         }
         Ok(bad)
