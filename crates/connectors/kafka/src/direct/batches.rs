@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 
 use bytes::{Buf, Bytes};
+use lz4_flex::block::DecompressError::OutputTooSmall;
 use zstd::zstd_safe::DCtx;
 
 use super::{Unserved, require};
@@ -31,6 +32,9 @@ const KEPT_MAX: usize = 2 << 20;
 const SNAPPY_BLOCKS: &[u8] = b"\x82SNAPPY\0";
 /// How Java's producer and librdkafka begin a frame of LZ4: independent blocks of 64 KiB, without checksums.
 const LZ4_BLOCKS: &[u8] = b"\x04\x22\x4d\x18\x60\x40\x82";
+/// The default of Go's `pierrec/lz4`: independent blocks of 4 MiB, and a checksum of four bytes behind them.
+const LZ4_LARGE_BLOCKS: &[u8] = b"\x04\x22\x4d\x18\x64\x70\xb9";
+/// The least room that a block is given.
 const LZ4_BLOCK_BYTES: usize = 64 << 10;
 /// The bit in the length of a block that is not compressed.
 const LZ4_IS_STORED: u32 = 1 << 31;
@@ -257,9 +261,13 @@ impl BatchReader {
         let out = &mut self.decompressed;
         out.truncate(KEPT_MAX);
         out.shrink_to(KEPT_MAX);
-        match (attributes & CODEC, records.strip_prefix(LZ4_BLOCKS)) {
+        match (attributes & CODEC, records.split_at_checked(LZ4_BLOCKS.len())) {
             (0, _) => return Ok(records),
-            (3, Some(blocks)) => return lz4(blocks, out),
+            (3, Some((LZ4_BLOCKS, blocks))) => return lz4(blocks, out),
+            // As in Java's consumer, the checksum of the batch stands in for that of the frame.
+            (3, Some((LZ4_LARGE_BLOCKS, [blocks @ .., _, _, _, _]))) if self.checks_sums => {
+                return lz4(blocks, out);
+            }
             _ => out.clear(),
         }
         let mut read = |from: &mut dyn Read| from.take(DECOMPRESSED_MAX as u64 + 1).read_to_end(out);
@@ -281,18 +289,24 @@ impl BatchReader {
 }
 
 /// Writes over what `out` has, so that nothing is zeroed again. The crate's decoder of frames would allocate
-/// two buffers for each batch, and copy through both.
+/// two buffers of the largest block for each batch, and copy through both.
 fn lz4<'o>(mut blocks: &[u8], out: &'o mut Vec<u8>) -> Result<&'o [u8], Unserved> {
     let mut at = 0;
     while let length @ 1.. = blocks.try_get_u32_le()? {
         let block =
             blocks.split_off(..(length & !LZ4_IS_STORED) as usize).ok_or("a block of LZ4 is cut off")?;
-        out.resize(out.len().max(at + LZ4_BLOCK_BYTES), 0);
-        let room = &mut out[at..at + LZ4_BLOCK_BYTES];
+        out.resize(out.len().max(at + block.len().max(LZ4_BLOCK_BYTES)), 0);
         at += if length & LZ4_IS_STORED == 0 {
-            lz4_flex::block::decompress_into(block, room)?
+            loop {
+                match lz4_flex::block::decompress_into(block, &mut out[at..]) {
+                    Err(OutputTooSmall { .. }) if out.len() < DECOMPRESSED_MAX => {
+                        out.resize(DECOMPRESSED_MAX.min(2 * out.len()), 0);
+                    }
+                    written => break written?,
+                }
+            }
         } else {
-            room.get_mut(..block.len()).ok_or("a block of LZ4 is too large")?.copy_from_slice(block);
+            out[at..at + block.len()].copy_from_slice(block);
             block.len()
         };
         require(at <= DECOMPRESSED_MAX, "a batch is too large")?;

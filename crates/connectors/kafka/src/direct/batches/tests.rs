@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use kafka_protocol::records::{self, Compression, RecordBatchEncoder, RecordEncodeOptions, TimestampType};
+use lz4_flex::frame::{BlockSize, FrameInfo};
 use proptest::prelude::*;
 
 use super::*;
@@ -160,9 +161,13 @@ fn batch_that_decompresses_beyond_the_limit_is_not_served() {
 
 #[test]
 fn usual_frames_of_lz4_are_read_whole_or_not_at_all() {
+    check_frames(&FrameInfo::new().block_size(BlockSize::Max64KB), LZ4_BLOCKS);
+    check_frames(&FrameInfo::new().block_size(BlockSize::Max4MB).content_checksum(true), LZ4_LARGE_BLOCKS);
+}
+
+fn check_frames(info: &FrameInfo, start: &[u8]) {
     let framed = |bytes: &[u8]| {
-        let info = lz4_flex::frame::FrameInfo::new().block_size(lz4_flex::frame::BlockSize::Max64KB);
-        let mut lz4 = lz4_flex::frame::FrameEncoder::with_frame_info(info, Vec::new());
+        let mut lz4 = lz4_flex::frame::FrameEncoder::with_frame_info(info.clone(), Vec::new());
         lz4.write_all(bytes).expect("in memory");
         lz4.finish().expect("in memory")
     };
@@ -170,12 +175,17 @@ fn usual_frames_of_lz4_are_read_whole_or_not_at_all() {
     let noise = (0..70_000_u32).map(|at| xxhash_rust::xxh3::xxh3_64(&at.to_le_bytes()) as u8);
     let bytes: Vec<u8> = noise.chain(b"row".repeat(30_000)).collect();
     let mut reader = BatchReader::new(true);
-    for part in [&bytes[..], &bytes[5..9], &bytes[69_000..]] {
+    for part in [&bytes[..70_000], &bytes[..], &bytes[5..9], &bytes[69_000..]] {
         let frame = framed(part);
-        assert!(frame.starts_with(LZ4_BLOCKS) && reader.decompress(3, &frame).expect("it is whole") == part);
+        assert!(frame.starts_with(start) && reader.decompress(3, &frame).expect("it is whole") == part);
         for wrong in [&frame[..frame.len() - 4], &frame[..frame.len() - 5], &frame.repeat(2)] {
             assert!(reader.decompress(3, wrong).is_err());
         }
+    }
+    // A match at no distance, or before the block, would show bytes of an earlier batch.
+    for distance in [0, 1, 2] {
+        let frame = [LZ4_BLOCKS, &[10, 0, 0, 0, 0x14, b'a', distance, 0, 0x50], b"bcdef", &[0; 4]].concat();
+        assert_eq!(reader.decompress(3, &frame).is_ok(), distance == 1);
     }
     assert!(reader.decompress(3, &framed(&vec![0; DECOMPRESSED_MAX + 1])).is_err());
 }
