@@ -1,7 +1,7 @@
 //! A proxy between Kafka's clients and a broker, and between the broker and itself, that breaks transactions
 //! as networks and frozen processes do. It loses requests and answers, holds a request until another
-//! publisher is done, delivers a request of a broken connection while the next transaction is open, and is
-//! slow with the markers that end a transaction in its partitions.
+//! publisher is done, delivers an old request once more while the next transaction is open, and is slow
+//! with the markers that end a transaction in its partitions.
 //!
 //! Tests of `kafka_sink` start a broker behind it (`KafkaBroker::start_behind`). What happens follows from a
 //! seed, the `client.id` of the client, and how many requests of a kind it has sent. Clients that have not
@@ -26,8 +26,8 @@ use weir_operator_api::SystemClock;
 const FRAME_BYTES_MAX: usize = 64 << 20;
 /// The `client.id` of clients that have not set it.
 const UNNAMED: &str = "rdkafka";
-/// With this at the end of its `client.id`, a client must send each request to end a transaction twice. The
-/// first arrives in its next transaction. Nothing else happens to it.
+/// With this at the end of its `client.id`, each request of a client to end a transaction arrives once more
+/// in its next transaction, and nothing else happens to it.
 pub const REPEATED: &str = "-repeated";
 /// Longest time that a request is held.
 const HELD_MAX: Duration = Duration::from_secs(3);
@@ -51,8 +51,7 @@ enum Fate {
     LoseAnswer,
     /// As `LoseAnswer`. The markers that end the transaction wait until the client's successor has begun.
     LoseAnswerAndWait,
-    /// Its connection breaks, so the client sends it again. That one arrives at once, and the first while a
-    /// later transaction of the client is open. TCP by itself delivers nothing twice.
+    /// It arrives, and once more while a later transaction of the client is open.
     Repeat,
     /// It arrives when a successor of the client has ended its transaction.
     Hold,
@@ -71,8 +70,6 @@ struct Late {
 struct Line {
     seen: BTreeMap<i16, u64>,
     late: BTreeMap<i16, Late>,
-    /// Kinds of requests that the client is about to send again.
-    retried: BTreeSet<i16>,
     /// Producers that have begun.
     begun: watch::Sender<u64>,
     /// Requests to end a transaction that have arrived.
@@ -203,9 +200,7 @@ impl Schedule {
             _ => {}
         }
         let is_repeated = head.client.ends_with(REPEATED);
-        let is_retry = line.retried.remove(&head.kind);
         let fate = match (head.kind, draw) {
-            _ if is_retry => Fate::Pass,
             (END_TXN, _) if is_repeated => Fate::Repeat,
             _ if is_repeated => Fate::Pass,
             // Without that, the end of the transaction would hide what the late request did.
@@ -213,17 +208,14 @@ impl Schedule {
             (END_TXN, 0..3) | (TXN_OFFSET_COMMIT, 0..1) => Fate::LoseRequest,
             (END_TXN, 3..7) | (TXN_OFFSET_COMMIT, 1..2) => Fate::LoseAnswer,
             (END_TXN, 7..11) => Fate::LoseAnswerAndWait,
-            (END_TXN, 11..26 | 29..45) | (TXN_OFFSET_COMMIT, 2..14) => Fate::Repeat,
+            (END_TXN, 11..26 | 29..80) | (TXN_OFFSET_COMMIT, 2..14) => Fate::Repeat,
             (END_TXN, 26..29) | (TXN_OFFSET_COMMIT, 14..19) => Fate::Hold,
             (PRODUCE | INIT_PRODUCER_ID | ADD_PARTITIONS | ADD_OFFSETS, 0..1) => Fate::LoseRequest,
             (PRODUCE | INIT_PRODUCER_ID | ADD_PARTITIONS | ADD_OFFSETS, 1..2) => Fate::LoseAnswer,
             _ => Fate::Pass,
         };
         match fate {
-            Fate::Repeat => {
-                line.late.insert(head.kind, Late { frame: frame.to_vec(), ended });
-                line.retried.insert(head.kind);
-            }
+            Fate::Repeat => _ = line.late.insert(head.kind, Late { frame: frame.to_vec(), ended }),
             Fate::LoseAnswerAndWait => self.waits = Some((line.begun.subscribe(), *line.begun.borrow())),
             _ => {}
         }
@@ -261,10 +253,8 @@ async fn serve(client: TcpStream, side: usize, schedule: &Mutex<Schedule>) -> st
     let lost = Mutex::new(BTreeSet::new());
     let requests = async {
         while let Ok(Some(frame)) = read_frame(&mut from_client).await {
-            match is_passed_on(&frame, (side, upstream), schedule, &lost).await {
-                Ok(true) => to_server.write_all(&frame).await?,
-                Ok(false) => {}
-                Err(_) => break,
+            if is_passed_on(&frame, (side, upstream), schedule, &lost).await? {
+                to_server.write_all(&frame).await?;
             }
         }
         to_server.shutdown().await
@@ -283,8 +273,7 @@ async fn serve(client: TcpStream, side: usize, schedule: &Mutex<Schedule>) -> st
     requests.and(answers)
 }
 
-/// Carries out what the schedule says about a request. Returns whether it goes on to the broker. An error
-/// ends the connection.
+/// Carries out what the schedule says about a request. Returns whether it goes on to the broker.
 async fn is_passed_on(
     frame: &[u8],
     (side, upstream): (usize, SocketAddr),
@@ -328,8 +317,7 @@ async fn is_passed_on(
             lost.lock().expect("no holder panics").insert(head.correlation);
         }
         Fate::Hold => wait(ended, before).await,
-        Fate::Repeat => return Err(std::io::ErrorKind::ConnectionAborted.into()),
-        Fate::Pass => {}
+        Fate::Pass | Fate::Repeat => {}
     }
     if head.kind == END_TXN {
         lock(schedule).lines[&head.client].ended.send_modify(|ended| *ended += 1);

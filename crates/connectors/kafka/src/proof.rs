@@ -70,7 +70,7 @@ enum Savepoint {
 enum Waking {
     /// A network that loses nothing, and all the time that it needs: only the fence is in its way.
     Unhindered,
-    /// The same, and a successor that has frozen in its turn, after its first steps.
+    /// The same, and a successor that has frozen in its turn, after its first step.
     BesideSuccessor,
     /// The faults of the proxy, and the publishers of the next cut.
     AmongOthers,
@@ -138,8 +138,8 @@ impl OutputPiece for Freezing {
     }
 }
 
-/// Lets a publisher make one blocking call, and no other. Returns whether it has ended.
-async fn one_step(publisher: &mut (impl Future + Unpin)) -> bool {
+/// Lets a publisher make its first call to the brokers, and no other. Returns whether it has ended.
+async fn first_step(publisher: &mut (impl Future + Unpin)) -> bool {
     let mut is_begun = false;
     poll_fn(|context| match std::mem::replace(&mut is_begun, true) {
         true => Poll::Ready(false),
@@ -283,8 +283,7 @@ impl<'b> Publishing<'b> {
         // Whatever these publishers say, the topic tells what they have done.
         if waking == Waking::BesideSuccessor {
             let mut successor = Box::pin(self.publisher_with(settings, Some((cut, output.clone()))));
-            // Making a client can be a step of its own.
-            let has_ended = one_step(&mut successor).await || one_step(&mut successor).await;
+            let has_ended = first_step(&mut successor).await;
             drop(sleeper);
             let _ = timeout(patience, frozen).await;
             if !has_ended {
@@ -302,8 +301,8 @@ impl<'b> Publishing<'b> {
         Ok(())
     }
 
-    /// Two checkpoints are published in one go, and the request to commit the first is sent twice. The one
-    /// that was given up arrives when the records of the second are there, and their marker is not.
+    /// Two checkpoints are published in one go, and the request to commit the first arrives once more when
+    /// the records of the second are there, and their marker is not.
     async fn publish_with_late_commit(&mut self) -> Result<(), String> {
         while self.waiting.len() < 2 {
             self.prepare().await;

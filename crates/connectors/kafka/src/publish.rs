@@ -2,11 +2,11 @@
 //! marker in it that says what was published.
 //!
 //! librdkafka cannot go on with a transaction after a crash, and nobody can tell whether a commit without
-//! answer took place. So any doubt is met with a new producer. Its first call ends what an older one
+//! answer took place. So each publication begins with a new producer. Its first call ends what an older one
 //! has left in doubt, and shuts it out. Then the marker says what is missing (`CommitContext::unpublished`).
 //!
 //! ```text
-//! producer   weir-<incarnation>-<sink>-<slot>   brokers refuse late requests of an older one
+//! producer   weir-<incarnation>-<sink>-<slot>   a new one for each cut: late requests of the old are refused
 //! marker     the committed offset of a group of that name (`marker.rs`)
 //! ```
 //! Kafka lets the last producer win. So a publisher of an old attempt that wakes up also reads in the marker
@@ -15,8 +15,9 @@
 //! A marker lives as long as Kafka keeps the offsets of groups without members (7 days), counted from the
 //! last checkpoint. So each checkpoint writes it again, also without output.
 //!
-//! A slot keeps its producer as long as none of its requests can arrive late (`Sender::is_settled`). It need
-//! not fence again: whoever has used the slot since has shut it out, and its next transaction fails.
+//! A slot without output keeps its producer for that, and opens no connection. A late request of
+//! such a producer finds no records to publish. It can only bring back an earlier idle marker, which names
+//! the same output as the newest.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,7 +40,7 @@ use crate::sink_settings::{LostMarker, SinkSettings};
 const MARKER_TRIES: u32 = 10;
 const MARKER_PAUSE: Duration = Duration::from_millis(200);
 /// A producer that needs longer to take over may have met a broker that has died. So may a kept
-/// client that needs longer to answer.
+/// reader that needs longer to answer.
 const CLIENT_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Publishes through one sink slot.
@@ -50,32 +51,17 @@ pub struct KafkaCommitter {
     pub settings: SinkSettings,
     /// The slot.
     pub slot: SubtaskIndex,
-    /// The checkpoint that it has published last, and the clients that are left of that.
-    pub kept: Option<(CheckpointId, KeptClients)>,
+    /// The checkpoint that it has published last, and the client that is left of that.
+    pub kept: Option<(CheckpointId, KeptClient)>,
 }
 
-/// What a slot keeps from one transaction to the next.
-pub struct KeptClients {
-    sender: Sender,
-    /// An idle slot needs none.
-    reader: Option<MarkerGroup>,
-    place: MarkerPlace,
-    /// The marker that it has written last.
-    marker: Marker,
-}
-
-impl KeptClients {
-    fn new(Slot { sender, group, .. }: Slot, marker: Marker) -> KeptClients {
-        let place = group.place().clone();
-        KeptClients { sender, reader: (!marker.is_idle()).then_some(group), place, marker }
-    }
-}
-
-/// The clients that a transaction need not make.
-#[derive(Default)]
-struct Reused {
-    sender: Option<Sender>,
-    reader: Option<MarkerGroup>,
+/// The one client that a slot keeps from a checkpoint to the next.
+pub enum KeptClient {
+    /// After a fence, or a cut with output: the reader of the marker, and that marker. The producer must not
+    /// see another transaction.
+    Reader(MarkerGroup, Marker),
+    /// After a cut without: the producer, which has written nothing but idle markers, and the last of them.
+    Renewer(Sender, MarkerPlace, Marker),
 }
 
 /// The committer of a sink that sends at once. It only gets output from the time when the sink wrote ahead.
@@ -217,40 +203,9 @@ impl KafkaCommitter {
         Ok(&old.sender)
     }
 
-    /// The kept clients that may serve the next transaction of a cut.
-    async fn reuse(&self, kept: KeptClients, cut: &CommittedCut) -> Result<Reused> {
-        let (KeptClients { sender, reader, .. }, settings) = (kept, self.settings.clone());
-        // A savepoint goes through another producer, whose commit does not prove that this one has the slot.
-        let is_own = cut.incarnation == self.context.incarnation;
-        let is_trusted = planted(planted::PRODUCER_REUSED);
-        blocking(move || {
-            let is_safe = is_own && (is_trusted || sender.is_settled());
-            let is_usable = is_safe && sender.is_ready(&settings, CLIENT_AGE_MAX);
-            Ok(Reused { sender: is_usable.then_some(sender), reader })
-        })
-        .await
-    }
-
-    /// The slot of this job. Its marker is read with a kept producer too: anybody can delete or change that.
-    async fn own_slot(&self, Reused { sender, reader }: Reused) -> Result<Slot> {
-        let incarnation = self.context.incarnation;
-        let Some(sender) = sender else { return self.take_over(incarnation, reader).await };
-        self.context.control.advance()?;
-        let (settings, name) = (self.settings.clone(), self.name(incarnation));
-        let read = blocking(move || {
-            let group = reader.map_or_else(|| MarkerGroup::open(&settings, &name), Ok)?;
-            Ok(Slot { marker: group.read(CLIENT_AGE_MAX)?, sender, group })
-        });
-        match read.await {
-            Ok(slot) => Ok(slot),
-            // The transaction of another producer may hide it.
-            Err(_) => self.take_over(incarnation, None).await,
-        }
-    }
-
-    /// Takes the slot of this job, and checks that nothing is lost.
-    async fn begin(&self, kept: Reused) -> Result<(Slot, Marker)> {
-        let mut slot = self.own_slot(kept).await?;
+    /// Takes the slot of this job over, and checks that nothing is lost.
+    async fn begin(&self, kept: Option<MarkerGroup>) -> Result<(Slot, Marker)> {
+        let mut slot = self.take_over(self.context.incarnation, kept).await?;
         let topic_id = slot.sender.topic_id().await?;
         let is_lost = slot.marker.as_ref().is_some_and(|marker| !marker.is_of(&topic_id));
         if is_lost && slot.marker.take().is_some_and(|marker| marker.cut.is_some()) {
@@ -262,7 +217,7 @@ impl KafkaCommitter {
             let message = format!("'{}' is written by a newer attempt", self.settings.topic);
             return Err(OperatorError::external("sink-fenced", message));
         }
-        // Older releases could leave an earlier idle marker. `publish_each` checks that it lacks no output.
+        // An idle marker may be an earlier one. `publish_each` checks that it lacks no confirmed output.
         if marker.checkpoint < self.context.published && !marker.is_idle() {
             let (published, found) = (self.context.published, marker.checkpoint);
             let message = format!(
@@ -276,7 +231,7 @@ impl KafkaCommitter {
     }
 
     /// As [`KafkaCommitter::begin`], for a slot that was fenced before: it has a marker.
-    async fn begin_again(&self, kept: Reused) -> Result<(Slot, Marker)> {
+    async fn begin_again(&self, kept: Option<MarkerGroup>) -> Result<(Slot, Marker)> {
         let (slot, marker) = self.begin(kept).await?;
         if planted(planted::MARKER_NOT_READ) {
             return Ok((slot, Marker { checkpoint: self.context.published, cut: None, ..marker }));
@@ -368,45 +323,31 @@ impl KafkaCommitter {
         }
     }
 
-    /// Publishes a cut, with the clients that are kept from the one before, and keeps them for the next.
+    /// Publishes a cut, with the client that is kept from the one before, and keeps one for the next.
     async fn publish_cut(&mut self, cut: &CommittedCut, committables: Vec<Committable>) -> Result<()> {
-        let next = match self.kept.take().filter(|(checkpoint, _)| *checkpoint == self.context.published) {
-            Some((_, kept)) => self.publish_after(kept, cut, committables).await?,
-            None => self.publish_each(cut, committables, Reused::default(), None).await?,
+        let kept = self.kept.take().filter(|(checkpoint, _)| *checkpoint == self.context.published);
+        let next = match kept.map(|(_, client)| client) {
+            Some(KeptClient::Reader(group, marker)) => {
+                self.publish_each(cut, committables, (Some(group), marker.cut)).await?
+            }
+            Some(KeptClient::Renewer(sender, place, marker)) if self.is_idle(cut, &committables, &marker) => {
+                let marker = Marker { checkpoint: cut.checkpoint, ..marker };
+                match self.renew(&sender, &place, &marker).await {
+                    Ok(()) => Some(KeptClient::Renewer(sender, place, marker)),
+                    Err(error) => {
+                        tracing::debug!("the marker is renewed by a new producer: {}", error.message);
+                        drop(sender);
+                        self.publish_each(cut, committables, (None, marker.cut)).await?
+                    }
+                }
+            }
+            Some(KeptClient::Renewer(_, _, marker)) => {
+                self.publish_each(cut, committables, (None, marker.cut)).await?
+            }
+            None => self.publish_each(cut, committables, (None, None)).await?,
         };
-        // A commit succeeds also when the topic was deleted meanwhile, and its records are gone.
-        if let Some(next) = &next
-            && next.sender.topic_id().await? != next.marker.topic_id
-        {
-            return Err(self.topic_lost());
-        }
         self.kept = next.map(|next| (cut.checkpoint, next));
         Ok(())
-    }
-
-    /// No failure of a kept producer is the job's: it may be shut out, or have outlived its login.
-    async fn publish_after(
-        &self,
-        kept: KeptClients,
-        cut: &CommittedCut,
-        committables: Vec<Committable>,
-    ) -> Result<Option<KeptClients>> {
-        let (place, marker, written) = (kept.place.clone(), kept.marker.clone(), kept.marker.cut);
-        let reused = self.reuse(kept, cut).await?;
-        let tried = match reused.sender {
-            None => return self.publish_each(cut, committables, reused, written).await,
-            // It need not read its idle marker: whoever has written another has shut it out.
-            Some(sender) if marker.is_idle() && self.is_idle(cut, &committables, &marker) => {
-                self.context.control.advance()?;
-                let marker = Marker { checkpoint: cut.checkpoint, ..marker };
-                let renewed = self.transaction(&[], &sender, vec![(&place, marker.clone())]).await;
-                renewed.map(|()| Some(KeptClients { sender, reader: None, place, marker }))
-            }
-            Some(_) => self.publish_each(cut, committables.clone(), reused, written).await,
-        };
-        let Err(error) = &tried else { return tried };
-        tracing::debug!("a new producer publishes in the place of the kept one: {}", error.message);
-        self.publish_each(cut, committables, Reused::default(), written).await
     }
 
     /// Whether a cut follows a marker, and adds no output to it.
@@ -415,6 +356,20 @@ impl KafkaCommitter {
         self.context.unpublished(cut, marker.cut.as_ref(), committables.to_vec()).is_empty()
             && cut.incarnation == self.context.incarnation
             && cut.checkpoint > marker.checkpoint
+    }
+
+    /// Writes an idle marker with the producer that wrote the one before. It need not read that: whoever has
+    /// written another has shut this producer out.
+    async fn renew(&self, sender: &Sender, place: &MarkerPlace, marker: &Marker) -> Result<()> {
+        self.context.control.advance()?;
+        sender.check()?;
+        self.transaction(&[], sender, vec![(place, marker.clone())]).await?;
+        self.check_topic(sender, marker).await
+    }
+
+    /// A commit succeeds also when the topic was deleted meanwhile, and its records are gone.
+    async fn check_topic(&self, sender: &Sender, marker: &Marker) -> Result<()> {
+        if sender.topic_id().await? == marker.topic_id { Ok(()) } else { Err(self.topic_lost()) }
     }
 
     /// **Errors**: the marker of the slot is an earlier one, and lacks output that was confirmed.
@@ -440,21 +395,26 @@ impl KafkaCommitter {
         }
     }
 
-    /// One transaction for each checkpoint: after an outage there can be many, and each must end in time.
-    /// `written` is the last cut with output that this process knows to be in the marker. Returns the
-    /// clients to keep.
+    /// One transaction for each checkpoint: after an outage there can be many, and each must end in time. And
+    /// a new producer for each transaction. Brokers take a request for that of the running transaction when
+    /// it is of the same producer: an old order to commit, which the network has kept, would publish half.
+    /// `written` is the last cut with output that this process knows to be in the marker. Returns the client
+    /// to keep.
     async fn publish_each(
         &self,
         cut: &CommittedCut,
         committables: Vec<Committable>,
-        mut reused: Reused,
-        mut written: Option<CommittedCut>,
-    ) -> Result<Option<KeptClients>> {
+        (mut reader, mut written): (Option<MarkerGroup>, Option<CommittedCut>),
+    ) -> Result<Option<KeptClient>> {
         let mut left = committables;
         // A marker says that everything up to a checkpoint is published.
         left.sort_by_key(|committable| committable.checkpoint);
+        let mut used = None;
         loop {
-            let (own, marker) = self.begin_again(reused).await?;
+            let (own, marker) = match used.take().filter(|_| planted(planted::PRODUCER_REUSED)) {
+                Some(used) => used,
+                None => self.begin_again(reader.take()).await?,
+            };
             self.context.check_order(cut, marker.cut.as_ref())?;
             left = self.context.unpublished(cut, marker.cut.as_ref(), left);
             self.check_confirmed(&own, &left, written)?;
@@ -490,12 +450,15 @@ impl KafkaCommitter {
             }
             let through = self.sender_for(&own, old.as_ref().filter(|_| !output.is_empty())).await?;
             self.transaction(&output, through, markers).await?;
-            written = new.cut;
-            let kept = KeptClients::new(own, new);
             if is_last {
-                return Ok(Some(kept));
+                self.check_topic(&own.sender, &new).await?;
+                return Ok(Some(match output.is_empty() && new.is_idle() {
+                    true => KeptClient::Renewer(own.sender, own.group.place().clone(), new),
+                    false => KeptClient::Reader(own.group, new),
+                }));
             }
-            reused = self.reuse(kept, cut).await?;
+            (reader, written) = (Some(own.group.clone()), new.cut);
+            used = Some((own, new));
         }
     }
 }
@@ -507,10 +470,10 @@ impl SinkCommitter for KafkaCommitter {
     }
 
     async fn fence(&mut self) -> Result<()> {
-        self.kept = None;
-        let (slot, new) = self.begin(Reused::default()).await?;
+        let (slot, new) = self.begin(None).await?;
         self.transaction(&[], &slot.sender, vec![(slot.group.place(), new.clone())]).await?;
-        self.kept = Some((self.context.published, KeptClients::new(slot, new)));
+        // Not the producer: a late request could bring back this marker, which need not be an idle one.
+        self.kept = Some((self.context.published, KeptClient::Reader(slot.group, new)));
         Ok(())
     }
 

@@ -1,11 +1,8 @@
 //! A producer, and the first record that it could not deliver. `at_once` sends through it as rows come,
 //! and `publish` in transactions.
 
-mod requests;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,8 +16,7 @@ use rdkafka::producer::{BaseProducer, DeliveryResult, Producer, ProducerContext}
 use rdkafka::topic_partition_list::TopicPartitionList;
 use weir_operator_api::{CommitContext, Committable, OperatorError, Result};
 
-use self::requests::Requests;
-use crate::client::{EndsElsewhere, Logged, failed, with_secrets};
+use crate::client::{EndsElsewhere, Logged, failed};
 use crate::memory::{PRODUCER_BYTES, QueueLimits, publisher_bytes};
 use crate::native;
 use crate::native::produce::{self, LentPieces};
@@ -45,8 +41,6 @@ pub struct Sender {
     producer: Arc<EndsElsewhere<Arc<BaseProducer<Delivered>>>>,
     topic: String,
     timeout: Duration,
-    /// The [`secrets_hash`] that it has logged in with.
-    secrets: u64,
 }
 
 #[derive(Debug, Default)]
@@ -54,9 +48,6 @@ struct Delivered {
     logged: Logged,
     failure: Mutex<Option<KafkaError>>,
     lent: LentPieces,
-    requests: Mutex<Requests>,
-    /// A connection has failed since the last commit.
-    was_cut_off: AtomicBool,
 }
 
 impl AsRef<LentPieces> for Delivered {
@@ -65,18 +56,9 @@ impl AsRef<LentPieces> for Delivered {
     }
 }
 
-/// Changes when a secret in the properties is replaced.
-fn secrets_hash(settings: &SinkSettings) -> u64 {
-    let values = settings.connection.properties.values().filter_map(|value| with_secrets(value).ok());
-    values.fold(0, |hash, value| xxhash_rust::xxh3::xxh3_64_with_seed(value.as_bytes(), hash))
-}
-
 impl ClientContext for Delivered {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
-        self.was_cut_off.fetch_or(facility == "FAIL", Relaxed);
-        if !self.requests.lock().hear(facility, message) {
-            self.logged.log(level, facility, message);
-        }
+        self.logged.log(level, facility, message);
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
@@ -122,17 +104,9 @@ impl Sender {
             // A delivered record frees its place at once, and not when somebody has heard of it.
             ("delivery.report.only.error", "true"),
         ];
-        if let Some(id) = transactional_id {
-            owned.extend([("transactional.id", id), ("debug", requests::DEBUG_CONTEXT)]);
-        }
-        let secrets = secrets_hash(settings);
-        let producer: Arc<BaseProducer<Delivered>> =
-            settings.connection.client(Delivered::default(), &defaults, &owned)?;
-        if transactional_id.is_some() {
-            native::log_everything(producer.client());
-        }
+        owned.extend(transactional_id.map(|id| ("transactional.id", id)));
+        let producer = settings.connection.client(Delivered::default(), &defaults, &owned)?;
         Ok(Sender {
-            secrets,
             producer: Arc::new(EndsElsewhere::new(producer)),
             topic: settings.topic.clone(),
             timeout: settings.timeout,
@@ -146,22 +120,6 @@ impl Sender {
     pub fn take_over(&self) -> Result<()> {
         let begun = self.producer.init_transactions(self.timeout * 3);
         begun.map_err(|error| self.failed("take over the producer of a sink slot", error))
-    }
-
-    /// Whether no request of its past transactions can still arrive. Brokers would take it for one of the
-    /// next: a late commit publishes half of that, and a late marker replaces its own.
-    pub fn is_settled(&self) -> bool {
-        self.serve_events();
-        self.producer.context().requests.lock().are_settled()
-    }
-
-    /// Whether a producer that has rested is as good as a new one: its secrets are current, its connections
-    /// have held, and a broker answers in time. That also tells it of new partitions. Blocks its thread.
-    pub fn is_ready(&self, settings: &SinkSettings, timeout: Duration) -> bool {
-        self.check().is_ok()
-            && !self.producer.context().was_cut_off.load(Relaxed)
-            && self.secrets == secrets_hash(settings)
-            && self.producer.client().fetch_metadata(Some(&self.topic), timeout).is_ok()
     }
 
     /// Begins a transaction.
@@ -187,9 +145,7 @@ impl Sender {
     /// **Errors**: the brokers do not answer; the producer was shut out.
     pub fn send_offsets(&self, offsets: &TopicPartitionList, group: &ConsumerGroupMetadata) -> Result<()> {
         let sent = self.producer.send_offsets_to_transaction(offsets, group, self.timeout);
-        sent.map_err(|error| self.failed("write a marker", error))?;
-        self.producer.context().requests.lock().succeeded(requests::OFFSETS);
-        Ok(())
+        sent.map_err(|error| self.failed("write a marker", error))
     }
 
     /// Commits the transaction. Blocks its thread.
@@ -197,11 +153,7 @@ impl Sender {
     /// **Errors**: it is not known then whether it is committed.
     pub fn commit(&self) -> Result<()> {
         let committed = self.producer.commit_transaction(self.timeout * 3);
-        committed.map_err(|error| self.failed("commit a transaction", error))?;
-        self.serve_events();
-        self.producer.context().requests.lock().succeeded(requests::COMMIT);
-        self.producer.context().was_cut_off.store(false, Relaxed);
-        Ok(())
+        committed.map_err(|error| self.failed("commit a transaction", error))
     }
 
     /// Sends the pieces of some output, in order, and waits until they are delivered.
@@ -352,10 +304,7 @@ impl Sender {
     }
 
     fn serve_events(&self) {
-        let client = self.producer.client();
-        while native::event_count(client) > 0 {
-            client.context().logged.serve(client, || self.producer.poll(Duration::ZERO));
-        }
+        self.producer.context().logged.serve(self.producer.client(), || self.producer.poll(Duration::ZERO));
     }
 }
 
