@@ -3,11 +3,20 @@
 import json
 import os
 import sys
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from threading import Thread
 from unittest import TestCase
 from urllib.parse import urlparse
 
-from cluster import GATEWAY, Files, Refused, Session, eventually, output_of
+from cluster import GATEWAY, Files, Refused, Session, eventually, output_of, state
+
+
+class Webhook(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_response(204)
+        self.end_headers()
 
 
 class Dbt(TestCase):
@@ -15,11 +24,14 @@ class Dbt(TestCase):
         self.files, url = Files(self), urlparse(GATEWAY)
         output = {"type": "flink", "host": url.hostname, "port": url.port, "session_name": "dbt", "database": "d", "schema": "s"}
         self.write(".dbt/profiles.yml", {"config": {"send_anonymous_usage_stats": False}, "weir": {"target": "a", "outputs": {"a": output}}})
-        seeds = {"+connector_properties": self.files.sink}
-        self.write("dbt_project.yml", {"name": "shop", "version": "1.0", "config-version": 2, "profile": "weir", "seeds": seeds})
+        self.project(self.files.sink)
         config = {"type": "streaming", "connector_properties": self.files.source}
         table = {"name": "numbers", "config": config, "columns": [{"name": "n", "data_type": "INT"}]}
         self.write("models/sources.yml", {"version": 2, "sources": [{"name": "shop", "tables": [table]}]})
+
+    def project(self, sink: dict, types: dict | None = None, **more: object) -> None:
+        seeds = {"+connector_properties": sink, "+column_types": types or {}}
+        self.write("dbt_project.yml", {"name": "shop", "version": "1.0", "config-version": 2, "profile": "weir", "seeds": seeds, **more})
 
     def write(self, name, content):
         path = self.files.root / name
@@ -67,3 +79,26 @@ class Dbt(TestCase):
         self.write("tests/holds.sql", "SELECT * FROM {{ ref('known') }} WHERE v > 30")
         self.write("tests/fails.sql", "SELECT * FROM {{ ref('known') }} WHERE v > 10")
         self.assertRaisesRegex(Refused, "(?s)Got 2 results.*PASS=1 WARN=0 ERROR=1", self.dbt, "test")
+
+    def test_seed_is_not_rounded_or_repeated_with_any_comment(self) -> None:
+        self.write("seeds/prices.csv", "n,v\n1,10\n2,2.5\n")
+        self.assertRaisesRegex(Refused, "would round 2.5 in 'v'.*column_types", self.dbt, "seed")
+        self.project(self.files.sink, {"v": "DECIMAL(18, 6)"})
+        (self.files.root / ".dbt/flink-session.yml").unlink()
+        self.dbt("seed")
+        eventually(lambda: self.files.published() == [(1, 10), (2, 2.5)])
+        for comment in None, "ours", {"comment": "ours", "append": True}:
+            self.project(self.files.sink, None, **{"query-comment": comment})
+            self.assertRaisesRegex(Refused, "'prices' has rows already", self.dbt, "seed")
+
+    def test_seed_that_cannot_be_read_is_written_once(self) -> None:
+        server = HTTPServer(("127.0.0.1", 0), Webhook)
+        Thread(target=server.serve_forever, daemon=True).start()
+        self.addCleanup(server.server_close)
+        self.addCleanup(server.shutdown)
+        self.project({"connector": "http", "url": f"http://127.0.0.1:{server.server_port}/"})
+        self.write("seeds/posted.csv", "n,v\n1,10\n")
+        self.dbt("seed")
+        [job] = [job for job, name, *_ in Session().rows("SHOW JOBS") if name == "insert into posted"]
+        eventually(lambda: state(job) == "FINISHED")
+        self.assertRaisesRegex(Refused, f"job {job} has inserted into it", self.dbt, "seed")

@@ -8,7 +8,8 @@ use weir_tests::{Cluster, ClusterOptions, root, weir};
 
 /// Not under the time limit of one command: each wait in the file has its own.
 fn check(python: &str, file: &str) {
-    let environment = vec![("WEIR_TRUSTED_PROXIES".to_owned(), "127.0.0.1".to_owned())];
+    let names = ["WEIR_TRUSTED_PROXIES", "WEIR_HTTP_SINK_NETWORKS"];
+    let environment = names.map(|name| (name.to_owned(), "127.0.0.1".to_owned())).to_vec();
     let cluster = Cluster::with(1, 8, ClusterOptions { environment, ..ClusterOptions::patient() });
     let (_, ui) = cluster.coordinators[0].first_line.split_once("(web UI at ").expect("it has one");
     let mut tests = Command::new(python);

@@ -45,7 +45,7 @@ pub(super) async fn prepare_restore(
 }
 
 /// Whether a model that seems new could have had a job, which a full archive has dropped.
-fn may_be_forgotten(listed: &ListJobsResponse, name: &str) -> bool {
+pub(super) fn may_be_forgotten(listed: &ListJobsResponse, name: &str) -> bool {
     listed.is_archive_full && listed.jobs.iter().all(|job| job.name != name)
 }
 

@@ -1,27 +1,82 @@
-//! Refuses a seed of dbt whose table has rows. The adapter for Flink never empties it, so each run would add
-//! them again. Only the declaration tells that it is a seed, and the inserts follow if that succeeds.
+//! Refuses a seed of dbt that would repeat or round rows. The adapter for Flink never empties the table, and
+//! declares all numbers as `DECIMAL`. Ordinary SQL must append and round, and dbt's comment is optional, so
+//! seeds are known by the exact blanks that the adapter's templates leave.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weir_graph::SubmittedOperator;
-use weir_sql::{Session, Step};
+use weir_sql::syntax::tokenize;
+use weir_sql::{Session, SqlProblem, SqlType, Step};
 
 use super::Run;
 use super::catalog::declare;
+use super::dbt::may_be_forgotten;
 use crate::error::{ApiError, Result};
 use crate::route::Call;
 
 /// A query waits for slots, for a server that is away, and for open transactions.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How sources refuse a table that nothing has written yet.
+const MISSING: [&str; 2] = ["[file-not-found]", "does not exist"];
 
-/// The table, if a statement declares that of a seed. The comment of dbt is before or after it.
+/// The table, if a statement declares that of a seed. A comment of dbt is before or after it.
 fn seeded_table(statement: &str) -> Option<&str> {
-    let (before, rest) = statement.split_once(r#"/* {"app": "dbt","#)?;
-    let (comment, after) = rest.split_once("*/")?;
-    let declared =
-        [before, after].into_iter().find_map(|of| of.trim().strip_prefix("create table if not exists "))?;
-    comment.contains(r#""node_id": "seed."#).then_some(declared.split_once(" (")?.0)
+    let sql = if statement.starts_with("/* ") { statement.split_once("*/")?.1 } else { statement };
+    let (table, rest) = sql.trim_start().strip_prefix("create table if not exists ")?.split_once(" (")?;
+    let has_layout = rest.contains(") with (\n       '") && rest.contains("'\n      \n    )");
+    // For a project with a template of its own.
+    let has_comment =
+        statement.contains(r#"/* {"app": "dbt","#) && statement.contains(r#""node_id": "seed."#);
+    (has_layout || has_comment).then_some(table)
+}
+
+/// The table, and a value of each column with fractions, if a statement inserts the rows of a seed.
+fn seeded_fractions(statement: &str) -> Option<(&str, BTreeMap<&str, String>)> {
+    let insert = statement.strip_prefix("\n          insert into ")?.strip_suffix(")\n      ")?;
+    let (target, rows) = insert.split_once(") values\n          (")?;
+    let (table, columns) = target.split_once(" (")?;
+    let mut columns = columns.split(", ").map(|name| name.trim_matches('`')).cycle();
+    let (mut column, mut fractions) = (columns.next()?, BTreeMap::new());
+    // All values are literals, and the text of a string has its quotes.
+    for text in tokenize(rows).ok()?.iter().map(|of| of.token.to_string()) {
+        if text == "," {
+            column = columns.next()?;
+        } else if text.parse::<f64>().is_ok_and(|number| number.fract() > 0.0) {
+            fractions.entry(column).or_insert(text);
+        }
+    }
+    Some((table, fractions))
+}
+
+/// The last step of a script, which is only planned.
+async fn plan(call: &Call, session: &Session, script: &str) -> Result<Result<Option<Step>, Vec<SqlProblem>>> {
+    let planned = declare(call, &mut session.clone(), (script, &BTreeMap::new()), |_| Ok(())).await?;
+    Ok(planned.map(|(mut steps, _)| steps.pop()))
+}
+
+/// Checks an insert before it is submitted.
+pub(super) async fn check_fractions(call: &Call, session: &Session, statement: &str) -> Result<()> {
+    let seeded = seeded_fractions(statement).filter(|_| session.settings().is_batch());
+    let Some((table, fractions)) = seeded else { return Ok(()) };
+    let Ok(Some(Step::Rows { rows, .. })) = plan(call, session, &format!("DESCRIBE {table}")).await? else {
+        return Ok(());
+    };
+    let bare = SqlType::Decimal(10, 0).to_string();
+    let rounded = Vec::from_iter(rows.iter().filter_map(|row| match row.as_slice() {
+        [name, declared, ..] if *declared == bare => {
+            Some(format!("{} in '{name}'", fractions.get(name.as_str())?))
+        }
+        _ => None,
+    }));
+    if rounded.is_empty() {
+        return Ok(());
+    }
+    Err(ApiError::conflict(format!(
+        "DECIMAL would round {} of the seed '{table}': set its column_types, such as DECIMAL(18, 6), and \
+         delete ~/.dbt/flink-session.yml or drop the table, so that dbt declares it anew",
+        rounded.join(", ")
+    )))
 }
 
 /// Makes a source read what is there and end, without moving the offsets of a group.
@@ -37,26 +92,71 @@ fn read_once(source: &mut SubmittedOperator) {
     source.settings.retain(|name, _| !left_out.contains(&name.as_str()));
 }
 
-/// A table that cannot be read counts as empty: before the first seed, its directory or topic is missing.
-async fn has_rows(call: &Call, session: &Session, table: &str) -> Result<bool> {
-    let (select, mut session) = (format!("SELECT 1 FROM {table}"), session.clone());
-    let planned = declare(call, &mut session, (&select, &BTreeMap::new()), |_| Ok(())).await?;
-    let Some(Step::Select(mut job, result)) = planned.ok().and_then(|(mut steps, _)| steps.pop()) else {
-        return Ok(false);
+/// Whether an operator is a sink that holds more after it got the same rows again.
+fn repeats_rows(sink: &SubmittedOperator) -> bool {
+    match sink.kind.as_str() {
+        "dynamodb_sink" => false,
+        "elasticsearch_sink" => !sink.settings.contains_key("key"),
+        "redis_sink" => {
+            let commands = format!("{:?}", sink.settings.get("commands")).to_uppercase();
+            commands.contains("INCRBY") || commands.contains("PUBLISH ")
+        }
+        kind => kind.ends_with("_sink"),
+    }
+}
+
+/// Judges a table that cannot be read by the cluster's jobs, so that its first seed passes.
+async fn check_unwritten(call: &Call, session: &Session, table: &str) -> Result<()> {
+    // Its job has the name and the sink that those of the seed get.
+    let insert = format!(
+        "CREATE TEMPORARY TABLE weir_seed WITH ('connector' = 'datagen', 'number-of-rows' = '1') \
+         LIKE {table} (EXCLUDING ALL); INSERT INTO {table} SELECT * FROM weir_seed"
+    );
+    let why = match plan(call, session, &insert).await? {
+        Ok(Some(Step::Insert(job))) if job.job.operators.iter().any(repeats_rows) => {
+            let listed = call.cluster.listing().await?;
+            match listed.jobs.iter().find(|of| of.name == job.job.name) {
+                Some(of) => format!("job {} has inserted into it: give the seed a new alias", of.job_id),
+                None if may_be_forgotten(&listed, &job.job.name) => {
+                    "the cluster has forgotten its oldest jobs: use a plain INSERT".to_owned()
+                }
+                None => return Ok(()),
+            }
+        }
+        Ok(_) => return Ok(()),
+        Err(problems) => {
+            return Err(ApiError::conflict(
+                Vec::from_iter(problems.into_iter().map(|of| of.reason)).join("; "),
+            ));
+        }
     };
+    Err(ApiError::conflict(format!(
+        "the table of the seed '{table}' may have rows already, so leave it out with --exclude. Weir cannot \
+         read it, and {why} to write the rows all the same"
+    )))
+}
+
+/// `None` if the table cannot be read.
+async fn has_rows(call: &Call, session: &Session, table: &str) -> Result<Option<bool>> {
+    let planned = plan(call, session, &format!("SELECT 1 FROM {table}")).await?;
+    let Ok(Some(Step::Select(mut job, result))) = planned else { return Ok(None) };
     let declared = job.job.operators.clone();
     job.job.operators.iter_mut().for_each(read_once);
     if !job.is_bounded && job.job.operators == declared {
         return Err(ApiError::conflict("a query of it never ends: declare the seed without streaming reads"));
     }
-    let Some(mut query) = Run::default().query(call, job, result).await? else { return Ok(false) };
+    let mut run = Run::default();
+    let Some(mut query) = run.query(call, job, result).await? else {
+        let is_missing = run.problems.iter().all(|of| MISSING.iter().any(|text| of.reason.contains(text)));
+        return Ok(is_missing.then_some(false));
+    };
     let read = async {
         while let Some(rows) = query.next().await? {
             if !rows.is_empty() {
-                return Ok(true);
+                return Ok(Some(true));
             }
         }
-        Ok(false)
+        Ok(Some(false))
     };
     let late = "a query of it did not end within a minute: it needs a free slot and the table's server";
     call.gateway().within(QUERY_TIMEOUT, read).await.unwrap_or_else(|| Err(ApiError::conflict(late)))
@@ -66,8 +166,9 @@ async fn has_rows(call: &Call, session: &Session, table: &str) -> Result<bool> {
 pub(super) async fn check(call: &Call, session: &Session, statement: &str) -> Result<()> {
     let Some(table) = seeded_table(statement) else { return Ok(()) };
     let why = match has_rows(call, session, table).await {
-        Ok(false) => return Ok(()),
-        Ok(true) => "has rows already".to_owned(),
+        Ok(None) => return check_unwritten(call, session, table).await,
+        Ok(Some(false)) => return Ok(()),
+        Ok(Some(true)) => "has rows already".to_owned(),
         Err(error) => format!("may have rows already ({})", error.message()),
     };
     Err(ApiError::conflict(format!(
@@ -84,7 +185,12 @@ mod tests {
     fn only_the_declaration_of_a_seed_is_checked() {
         let comment = r#"/* {"app": "dbt", "target_name": "a", "node_id": "seed.shop.known"} */"#;
         let create = "\n    create table if not exists known (n DECIMAL) with ('connector' = 'print')\n";
+        let laid_out =
+            create.replace("('connector' = 'print')", "(\n       'connector' = 'print'\n      \n    )");
         for (parts, table) in [
+            (["", laid_out.as_str()], Some("known")),
+            (["/* ours */\n", &laid_out], Some("known")),
+            ([&laid_out, "/* ours */"], Some("known")),
             ([comment, create], Some("known")),
             ([create, comment], Some("known")),
             (["", create], None),
@@ -92,6 +198,30 @@ mod tests {
             ([&comment.replace("seed.", "model."), create], None),
         ] {
             assert_eq!(seeded_table(&parts.concat()), table);
+        }
+    }
+
+    #[test]
+    fn fractions_are_found_only_in_the_numbers_of_a_seed() {
+        let insert = "\n          insert into t (a, b, `c`, d) values\n          \
+                      ('x,1.5',1.0,2,1E-7),('2.5',1.5E+3,-2.50,3)\n      ";
+        let fractions = BTreeMap::from([("c", "2.50".to_owned()), ("d", "1E-7".to_owned())]);
+        assert_eq!(seeded_fractions(insert), Some(("t", fractions)));
+        assert_eq!(seeded_fractions(insert.trim()), None);
+    }
+
+    #[test]
+    fn only_sinks_that_replace_rows_take_a_seed_again() {
+        for (kind, setting, value, absorbs) in [
+            ("http_sink", "key", "n", false),
+            ("elasticsearch_sink", "index", "n", false),
+            ("elasticsearch_sink", "key", "n", true),
+            ("redis_sink", "commands", "SET {n} {v}", true),
+            ("redis_sink", "commands", "hincrby a {n} {v}", false),
+        ] {
+            let settings = BTreeMap::from([(setting.to_owned(), value.into())]);
+            let sink = SubmittedOperator { kind: kind.to_owned(), settings, ..Default::default() };
+            assert_eq!(!repeats_rows(&sink), absorbs, "{kind} {value}");
         }
     }
 }

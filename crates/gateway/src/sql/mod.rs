@@ -136,6 +136,8 @@ pub(crate) async fn run(
                 outcome
             }
             Step::Insert(mut job) => {
+                let checked = dbt_seed::check_fractions(call, session, &script).await;
+                let Some(()) = run.note(checked, Position::default()) else { break };
                 let path = dbt::prepare_restore(&call.cluster, &script, &mut job).await;
                 let Some(path) = run.note(path, Position::default()) else { break };
                 let Some(job_id) = run.submit(call, &job, path).await? else { break };
