@@ -24,9 +24,6 @@ const FIRST_LIMIT: usize = 100;
 const RETENTION_MIN_MS: i64 = 24 * HOUR_MS;
 /// More than clocks can differ while AWS accepts a signature.
 const SKEW_MS: i64 = HOUR_MS;
-/// How far a new job tries to get ahead of the expiry before it emits a record.
-const LEAD_MS: i64 = 60_000;
-pub const LEAD_PAGES_MAX: u32 = 10;
 /// A page can be empty though records follow. Before an expired record, all may be.
 const PEEK_PAGES_MAX: u32 = 10;
 /// An account gets twenty summaries in a second.
@@ -84,18 +81,38 @@ pub async fn iterator(
     found.ok_or_else(|| fault(ErrorKind::Unavailable, "the answer has no iterator"))
 }
 
-/// Asks for one record.
-pub async fn peek(stream: &Stream, shard: &Shard, seek: Json) -> Result<Option<Record>, AwsError> {
-    let mut iterator = iterator(stream, shard, seek, PATIENCE).await?;
-    for _ in 0..PEEK_PAGES_MAX {
+/// Asks for one record. Returns the last page.
+async fn peek(stream: &Stream, shard: &Shard, seek: Json) -> Result<Answer, AwsError> {
+    let (mut iterator, mut count) = (iterator(stream, shard, seek, PATIENCE).await?, 0);
+    loop {
         let request = json!({"ShardIterator": iterator, "Limit": 1});
         let page: Answer = stream.call("GetRecords", request, PATIENCE).await?;
+        count += 1;
+        let may_follow = page.records.is_empty() && page.millis_behind_latest != Some(0);
         match page.next_shard_iterator {
-            Some(next) if page.records.is_empty() && page.millis_behind_latest != Some(0) => iterator = next,
-            _ => return Ok(page.records.into_iter().next()),
+            Some(next) if may_follow && count < PEEK_PAGES_MAX => iterator = next,
+            _ => return Ok(page),
         }
     }
-    Ok(None)
+}
+
+/// Tries the rights to read.
+pub async fn try_reading(stream: &Stream, shard: &Shard) -> Result<(), AwsError> {
+    peek(stream, shard, json!({"ShardIteratorType": "LATEST"})).await.map(drop)
+}
+
+/// A time before which a shard has no record.
+pub async fn oldest_ms(stream: Arc<Stream>, shard: Shard) -> Result<i64, AwsError> {
+    let asked_ms = stream.now_ms();
+    let page = match peek(&stream, &shard, json!({"ShardIteratorType": "TRIM_HORIZON"})).await {
+        Err(error) if error.kind == ErrorKind::NotFound => return Ok(asked_ms),
+        page => page?,
+    };
+    Ok(match (page.records.first(), page.next_shard_iterator) {
+        (Some(first), _) => first.arrival_ms(),
+        (None, None) => asked_ms,
+        (None, Some(_)) => page.millis_behind_latest.map_or(0, |behind_ms| asked_ms - behind_ms),
+    })
 }
 
 /// About what they take in memory.
@@ -138,9 +155,7 @@ pub struct Shared {
 
 enum Failure {
     Request(AwsError),
-    /// The whole stream.
     Lost(String),
-    Expired(String),
 }
 
 impl From<AwsError> for Failure {
@@ -158,6 +173,11 @@ pub fn replaced(origin: &Origin, summary: &Summary) -> Option<String> {
 }
 
 impl Shared {
+    pub fn warn(&self, missed: &str) {
+        tracing::warn!("{missed}");
+        self.gauges.warn(LOST, missed);
+    }
+
     /// A summary of the job's own stream, no older than `since`.
     async fn summary(&self, since: Duration) -> Result<Summary, Failure> {
         let mut known = self.summary.lock().await;
@@ -180,8 +200,6 @@ pub struct Fetcher {
     pub shard: Shard,
     /// After all that was fetched.
     pub cursor: Cursor,
-    /// That of the job, unless [`Fetcher::begin`] has moved it.
-    start_ms: Option<i64>,
     iterator: Option<String>,
     limit: usize,
     /// The readers of a shard share its five requests in a second.
@@ -199,7 +217,6 @@ impl Fetcher {
             shared: Arc::clone(shared),
             shard: claim.shard.clone(),
             cursor: claim.least(),
-            start_ms: shared.origin.start_ms,
             iterator: None,
             limit: FIRST_LIMIT,
             interval: shared.settings.poll_interval * claim.reader_count(),
@@ -218,13 +235,9 @@ impl Fetcher {
         stream.clock.sleep(self.due.saturating_sub(stream.clock.monotonic())).await;
         let permit = Arc::clone(&shared.pages).acquire_owned().await.expect("nobody closes it");
         self.due = stream.clock.monotonic() + self.interval;
-        let begins = self.cursor.last.is_none() && !shared.settings.skips_lost;
-        let fetched = if begins { self.begin().await } else { self.attempt().await };
-        match fetched {
+        match self.attempt().await {
             Ok(fetched) => Ok((Fetcher { failures: 0, ..self }, Some((fetched, permit)))),
-            Err(Failure::Lost(why) | Failure::Expired(why)) => {
-                Err(OperatorError::external(LOST, self.missed(&why)).permanent())
-            }
+            Err(Failure::Lost(why)) => Err(OperatorError::external(LOST, self.missed(&why)).permanent()),
             Err(Failure::Request(error)) => {
                 self.failures += 1;
                 stream.endure(&error, self.failures).map(|()| (self, None))
@@ -237,6 +250,7 @@ impl Fetcher {
             Some(last) => {
                 format!("after number {} of {}", last.sequence.as_str(), time_text(last.arrival_ms))
             }
+            None if self.cursor.safe_ms > 0 => format!("from {} on", time_text(self.cursor.safe_ms)),
             None => "from its start".to_owned(),
         };
         format!(
@@ -244,41 +258,6 @@ impl Fetcher {
             self.shard.id(),
             self.shared.origin.stream
         )
-    }
-
-    /// Fetches the first records. The oldest of a full stream can expire between two requests, so it reads
-    /// ahead before any is emitted. Until then, a gap only moves the start.
-    async fn begin(&mut self) -> Result<Fetched, Failure> {
-        let shared = Arc::clone(&self.shared);
-        let (stream, summary) = (&shared.stream, shared.summary(Duration::ZERO).await?);
-        let mut all = self.attempt().await?;
-        for _ in 0..LEAD_PAGES_MAX {
-            let lead_ms = summary.horizon_ms(stream.now_ms()) + LEAD_MS;
-            // Never so in a child, or from a given time: none of their records may expire.
-            let is_at_risk = self.cursor.safe_ms < lead_ms && lead_ms <= all.from.safe_ms;
-            if !is_at_risk || !matches!(all.then, Then::More) || bytes_of(&all.records) >= PAGE_BYTES {
-                break;
-            }
-            stream.clock.sleep(self.due.saturating_sub(stream.clock.monotonic())).await;
-            self.due = stream.clock.monotonic() + self.interval;
-            match self.attempt().await {
-                Ok(next) => {
-                    let is_new = |record: &Record| next.from.is_before(&record.sequence, 0);
-                    all.records.extend(next.records.into_iter().filter(is_new));
-                    (all.behind_ms, all.then) = (next.behind_ms, next.then);
-                }
-                // One that lasts is reported by the next fetch.
-                Err(Failure::Request(_)) => {}
-                Err(lost @ Failure::Lost(_)) => return Err(lost),
-                Err(Failure::Expired(_)) => {
-                    (self.cursor, self.iterator) = (all.from.clone(), None);
-                    self.start_ms = Some(lead_ms);
-                    self.warn(&format!("the oldest are expiring, so it begins at {}", time_text(lead_ms)));
-                    return Ok(Fetched { records: Vec::new(), ..all });
-                }
-            }
-        }
-        Ok(all)
     }
 
     /// Moves only if all goes well.
@@ -303,7 +282,8 @@ impl Fetcher {
                 Then::End
             }
             None if next_shard_iterator.is_none() => {
-                Then::Children(self.successors(|shard| shard.parents.contains(&self.shard.number)).await?, 0)
+                let children = self.successors(|shard| shard.parents.contains(&self.shard.number)).await?;
+                Then::Children(children, self.shared.origin.start_ms.unwrap_or(0))
             }
             None if is_caught_up && end_ms.is_some() && self.is_open().await? == Some(true) => Then::End,
             None => Then::More,
@@ -335,7 +315,7 @@ impl Fetcher {
         let at_time =
             |time_ms: i64| json!({"ShardIteratorType": "AT_TIMESTAMP", "Timestamp": time_ms as f64 / 1e3});
         let quiet_ms = Some(self.cursor.caught_up_ms - SKEW_MS).filter(|time_ms| *time_ms > 0);
-        match (&self.cursor.last, quiet_ms.max(self.start_ms)) {
+        match (&self.cursor.last, quiet_ms.max(self.shared.origin.start_ms)) {
             (Some(last), _) if last.arrival_ms >= quiet_ms.unwrap_or(0).max(horizon_ms) => at_record(
                 if last.item == WHOLE { "AFTER_SEQUENCE_NUMBER" } else { "AT_SEQUENCE_NUMBER" },
                 last,
@@ -404,7 +384,7 @@ impl Fetcher {
             return Ok(true);
         }
         match peek(stream, &self.shard, at_record("AT_SEQUENCE_NUMBER", last)).await {
-            Ok(first) => Ok(first.is_some_and(|first| first.sequence == last.sequence)),
+            Ok(page) => Ok(page.records.first().is_some_and(|first| first.sequence == last.sequence)),
             Err(error) if error.kind == ErrorKind::NotFound || error.code == "InvalidArgumentException" => {
                 Ok(false)
             }
@@ -422,17 +402,12 @@ impl Fetcher {
             time_text(summary.horizon_ms(self.shared.stream.now_ms()))
         );
         if !self.shared.settings.skips_lost {
-            return Err(Failure::Expired(format!(
+            return Err(Failure::Lost(format!(
                 "{why}. To go on, set 'lost_records: skip' (SQL: 'scan.lost-records'). Skipped updates \
                  and deletes leave stale rows; a new job can start at a later time instead"
             )));
         }
-        self.warn(&why);
+        self.shared.warn(&self.missed(&why));
         Ok(())
-    }
-
-    fn warn(&self, why: &str) {
-        tracing::warn!("{}", self.missed(why));
-        self.shared.gauges.warn(LOST, &self.missed(why));
     }
 }

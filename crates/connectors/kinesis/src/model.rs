@@ -61,8 +61,6 @@ pub struct Model {
     pub distribution: &'static str,
     /// So many of the next pages are empty.
     pub empty_pages: u32,
-    /// After so many of the next pages, the record that follows expires.
-    pub overtaken_pages: u32,
 }
 
 impl Model {
@@ -84,7 +82,6 @@ impl Model {
             expired_ms: 0,
             distribution: "USER_PARTITION_KEY",
             empty_pages: 0,
-            overtaken_pages: 0,
         }));
         let served = Arc::clone(&model);
         let answer = move |request: aws_emulator::Request| {
@@ -206,10 +203,6 @@ impl Model {
         }));
         let (next, behind_ms) =
             unread.next().map_or((self.records.len(), 0), |(next, of)| (next, 1 + now_ms() - of.arrival_ms));
-        if self.overtaken_pages > 0 {
-            self.overtaken_pages -= 1;
-            self.expired_ms = self.records[next].arrival_ms + 1;
-        }
         let goes_on = behind_ms > 0 || self.shards[shard].closed_ms.is_none() || self.slips();
         let iterator = goes_on.then(|| json!([shard, next]).to_string());
         json!({"Records": records, "MillisBehindLatest": behind_ms, "NextShardIterator": iterator})

@@ -20,8 +20,8 @@ use weir_operator_api::{
 use crate::fetcher::{Fetched, Fetcher, PAGE_BYTES, Returned, Shared, Then};
 use crate::frontier::{Claim, Cursor, Frontier, join};
 use crate::page::{Decoded, Page};
-use crate::source_settings::{RECORD_BYTES_MAX, SourceSettings};
-use crate::stream::{SLOW, Stream};
+use crate::source_settings::{RECORD_BYTES_MAX, SourceSettings, Start};
+use crate::stream::{SLOW, Stream, time_text};
 
 const RESERVED_BYTES: RangeInclusive<usize> = 6 << 20..=24 << 20;
 /// A page is there in Base64 and decoded.
@@ -87,6 +87,16 @@ pub fn open(settings: SourceSettings, context: ReaderContext) -> Result<Box<dyn 
         pages: Arc::new(Semaphore::new(memory.bytes() / BYTES_PER_PAGE)),
         summary: None.into(),
     };
+    if let (Start::Earliest, Some(start_ms)) = (shared.settings.start, shared.origin.start_ms)
+        && frontier.0.values().all(|claim| claim.least() == Cursor::before_all(start_ms))
+    {
+        shared.warn(&format!(
+            "the job leaves out any records of '{}' before {}, which were about to expire at its submission: \
+             to read all of a full stream, raise its retention period first",
+            shared.origin.stream,
+            time_text(start_ms)
+        ));
+    }
     let mut reader = Reader {
         shared: Arc::new(shared),
         context,

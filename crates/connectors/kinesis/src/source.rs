@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use serde_json::json;
+use tokio::task::JoinSet;
 use weir_core::{OperatorUid, Settings, SplitIndex, Value};
 use weir_formats::convert::Conversion;
 use weir_operator_api::connector::SourceProperties;
@@ -15,11 +15,15 @@ use weir_operator_api::{
     OperatorError, ReaderContext, Result, SourceFactory, SourceReader, Split, SystemClock,
 };
 
-use crate::fetcher::{peek, replaced};
-use crate::frontier::{ALL_KEYS, Frontier, Origin, join, load};
+use crate::fetcher::{oldest_ms, replaced, try_reading};
+use crate::frontier::{ALL_KEYS, Frontier, Origin, Shard, join, load};
 use crate::options::SOURCE;
 use crate::source_settings::{SourceSettings, Start};
 use crate::stream::{Address, HOUR_MS, LOST, PATIENCE, SETUP, Stream, Summary, UNAVAILABLE, time_text};
+
+/// How long a new job has to begin on a full stream, and to complete a checkpoint.
+const LEAD_MS: i64 = 5 * 60_000;
+const PEEKS_AT_ONCE: usize = 100;
 
 type Given = BTreeMap<String, Value>;
 
@@ -27,11 +31,11 @@ type Given = BTreeMap<String, Value>;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KinesisSource;
 
-async fn look(given: &Given) -> Result<(SourceSettings, Stream, Summary)> {
+async fn look(given: &Given) -> Result<(SourceSettings, Arc<Stream>, Summary)> {
     let settings = SourceSettings::of_checked(given)?;
     let stream = Stream::new(&settings.address, Arc::new(SystemClock::default()))?;
     let summary = stream.summary(PATIENCE).await.map_err(|error| stream.address.failed(&error))?;
-    Ok((settings, stream, summary))
+    Ok((settings, Arc::new(stream), summary))
 }
 
 /// What a job misses whose start is older than the stream's retention.
@@ -44,6 +48,21 @@ fn expired_start(start: Start, summary: &Summary, now_ms: i64) -> Option<String>
             time_text(horizon_ms)
         )
     })
+}
+
+/// A time before which the shards have no record. The search ends at one before `enough_ms`.
+async fn oldest_of_all(stream: &Arc<Stream>, shards: &[Shard], enough_ms: i64) -> Result<i64> {
+    let mut least_ms = stream.now_ms();
+    for some in shards.chunks(PEEKS_AT_ONCE) {
+        let peeks = JoinSet::from_iter(some.iter().map(|shard| oldest_ms(Arc::clone(stream), shard.clone())));
+        for found in peeks.join_all().await {
+            least_ms = least_ms.min(found.map_err(|error| stream.address.failed(&error))?);
+        }
+        if least_ms < enough_ms {
+            break;
+        }
+    }
+    Ok(least_ms)
 }
 
 #[async_trait]
@@ -84,13 +103,18 @@ impl SourceFactory for KinesisSource {
         };
         let wanted = listed.into_iter().filter(|(_, is_open)| *is_open || settings.start != Start::Latest);
         let (shards, mut frontier) = (Vec::from_iter(wanted.map(|(shard, _)| shard)), Frontier::default());
-        frontier.enter(&ALL_KEYS, &shards, start_ms.unwrap_or(now_ms)).ok_or_else(|| {
+        // Every attempt must find the same first records, or stop: a sink may have rows of an earlier one.
+        let may_move = settings.start == Start::Earliest && !settings.skips_lost;
+        let lasting_ms = summary.horizon_ms(now_ms) + if may_move { LEAD_MS } else { 0 };
+        let oldest_ms = match start_ms {
+            Some(start_ms) => start_ms,
+            None => oldest_of_all(&stream, &shards, lasting_ms).await?.max(summary.created_ms()),
+        };
+        let start_ms = start_ms.or((may_move && oldest_ms < lasting_ms).then_some(lasting_ms));
+        frontier.enter(&ALL_KEYS, &shards, start_ms.unwrap_or(oldest_ms)).ok_or_else(|| {
             OperatorError::external(UNAVAILABLE, format!("'{name}' lacks shards: wait until it is ACTIVE"))
         })?;
-        // Tries the rights to read.
-        peek(&stream, &shards[shards.len() - 1], json!({"ShardIteratorType": "LATEST"}))
-            .await
-            .map_err(failed)?;
+        try_reading(&stream, &shards[shards.len() - 1]).await.map_err(failed)?;
         let origin = Origin {
             stream: name.clone(),
             created_ms: summary.created_ms(),

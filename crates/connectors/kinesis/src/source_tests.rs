@@ -14,7 +14,6 @@ use weir_testkit::source_contract::{ReadAttempt, SettingsMap, SleepClock, check,
 
 use crate::KinesisSource;
 use crate::aggregate::pack;
-use crate::fetcher::LEAD_PAGES_MAX;
 use crate::model::{Model, now_ms};
 use crate::stream::{HOUR_MS, LOST, SETUP, time_text};
 
@@ -258,53 +257,66 @@ async fn missing_right_or_stream_is_refused_at_submission() {
     assert!(KinesisSource.check_restore(&"in".into(), &settings, &[description]).is_err());
 }
 
-/// Twenty records that are due to expire, and a new one. A page has one.
-async fn full_stream() -> (Arc<parking_lot::Mutex<Model>>, SettingsMap) {
-    let (model, settings) = Model::start(1, &[&CSV[..], &[("max_records", "1")]].concat()).await;
-    for n in 0..=20 {
-        model.lock().age_ms = if n < 20 { 24 * HOUR_MS + 100 - n } else { 0 };
-        model.lock().put("a", format!("a,{n}"));
+/// Records that expire in so many minutes, in the second of two shards.
+async fn expiring_in(minutes: [i64; 4]) -> (Arc<parking_lot::Mutex<Model>>, SettingsMap) {
+    let (model, settings) = Model::start(2, &CSV).await;
+    for n in minutes {
+        model.lock().age_ms = 24 * HOUR_MS - n * 60_000;
+        model.lock().put("b", format!("b,{n}"));
     }
     (model, settings)
 }
 
 #[tokio::test]
-async fn new_job_moves_its_start_only_if_the_expiry_overtakes_it() {
-    for (overtaken_pages, is_faulty, first) in [(0, false, 0), (0, true, 0), (1, false, 20)] {
-        let (model, settings) = full_stream().await;
-        let splits = enumerate(&settings).await;
-        model.lock().overtaken_pages = overtaken_pages;
-        model.lock().is_faulty = is_faulty;
-        let mut reader = open(&settings, &splits, 0).await;
-        for n in first..=20 {
-            assert_eq!(row(&mut reader).await.unwrap(), format!("a,{n}"));
+async fn all_attempts_on_a_full_stream_begin_alike_and_say_where() {
+    let (model, mut settings) = expiring_in([0, 3, 6, 600]).await;
+    let splits = enumerate(&settings).await;
+    for _ in 0..2 {
+        let context = later(&settings, &splits, 0).await;
+        let (gauges, mut reader) = (context.gauges.clone(), KinesisSource.reader(context).await.unwrap());
+        assert!(format!("{gauges:?}").contains("leaves out any records of 's' before"));
+        for wanted in ["b,6", "b,600"] {
+            assert_eq!(row(&mut reader).await.unwrap(), wanted);
         }
+        model.lock().expired_ms = now_ms() - 24 * HOUR_MS + 1;
+    }
+    settings.insert("lost_records".into(), "skip".into());
+    assert_eq!(row(&mut open(&settings, &enumerate(&settings).await, 0).await).await.unwrap(), "b,3");
+}
+
+#[tokio::test]
+async fn restart_without_a_checkpoint_stops_once_the_start_has_expired() {
+    for (minutes, hours_left) in [([0, 90, 100, 600], 0), ([90, 95, 100, 600], 1)] {
+        let (model, mut settings) = expiring_in(minutes).await;
+        let splits = enumerate(&settings).await;
+        assert_eq!(row(&mut open(&settings, &splits, hours_left).await).await.unwrap(), "b,90");
+        model.lock().expired_ms = now_ms() - 22 * HOUR_MS;
+        let error = row(&mut open(&settings, &splits, 2).await).await.unwrap_err();
+        assert_eq!((error.code, error.retry), (LOST, RetryHint::GiveUp));
+        assert!(error.message.contains("in 's', from 2"), "{error}");
+        settings.insert("lost_records".into(), "skip".into());
+        assert_eq!(row(&mut open(&settings, &splits, 2).await).await.unwrap(), "b,600");
     }
 }
 
 #[tokio::test]
-async fn gap_after_the_first_row_stops_a_new_job() {
-    let (model, settings) = full_stream().await;
-    let mut reader = open(&settings, &enumerate(&settings).await, 0).await;
-    for n in 0..=LEAD_PAGES_MAX {
-        assert_eq!(row(&mut reader).await.unwrap(), format!("a,{n}"));
-        model.lock().expired_ms = now_ms() - HOUR_MS;
-    }
-    let error = row(&mut reader).await.unwrap_err();
-    assert!(error.code == LOST && error.message.contains("after number 10 of"), "{error}");
+async fn empty_pages_hide_no_old_record_at_submission() {
+    let (model, settings) = expiring_in([90, 95, 100, 600]).await;
+    model.lock().empty_pages = 12;
+    let splits = enumerate(&settings).await;
+    model.lock().expired_ms = now_ms() - 22 * HOUR_MS;
+    assert_eq!(row(&mut open(&settings, &splits, 2).await).await.unwrap_err().code, LOST);
 }
 
 #[tokio::test]
-async fn child_never_moves_its_start() {
-    let (model, settings) = full_stream().await;
-    model.lock().reshard(&[0]);
-    model.lock().records[1..].iter_mut().for_each(|record| record.shard = 1);
-    let mut reader = open(&settings, &enumerate(&settings).await, 0).await;
-    reader.hold_back(&BTreeSet::from([SplitIndex(FIRST_LANE.0 + 2)]));
-    assert_eq!(row(&mut reader).await.unwrap(), "a,0");
-    model.lock().overtaken_pages = 1;
-    assert_eq!(row(&mut reader).await.unwrap(), "a,1");
-    assert_eq!(row(&mut reader).await.unwrap_err().code, LOST);
+async fn parent_that_ended_before_the_start_may_expire() {
+    let (model, settings) = expiring_in([0; 4]).await;
+    model.lock().reshard(&[0, 1]);
+    model.lock().age_ms = 0;
+    model.lock().put("b", "b,1");
+    let splits = enumerate(&settings).await;
+    model.lock().expired_ms = now_ms() - 24 * HOUR_MS + 1;
+    assert_eq!(row(&mut open(&settings, &splits, 0).await).await.unwrap(), "b,1");
 }
 
 #[tokio::test]
