@@ -66,7 +66,8 @@ fn databases_are_the_namespaces_of_a_rest_catalog() {
     let with = format!("'catalog-type' = 'rest', 'uri' = '{}'", catalog.uri());
     let declared = ["north", "south"].map(|of| {
         format!(
-            "CREATE DATABASE {of}; CREATE TABLE {of}.users (v STRING) WITH ('connector' = 'iceberg', {with});
+            "CREATE DATABASE {of}; CREATE TABLE {of}.users (v STRING)
+             WITH ('connector' = 'iceberg', 'catalog-database' = '{of}', {with});
              INSERT INTO {of}.users VALUES ('{of}')"
         )
     });
