@@ -298,8 +298,8 @@ pub fn fits(manifest: &Manifest, plan: &JobPlan) -> bool {
 
 fn has_state(operator: &OperatorState) -> bool {
     operator.subtasks.iter().any(|subtask| {
-        // The end of the input is state of the task.
-        let notes = [INPUT_END_TABLE, weir_operator_api::target::TARGET_TABLE];
+        // The end of the input is state of the task. What a sink notes of its target holds no output.
+        let notes = [INPUT_END_TABLE, weir_operator_api::target::TARGET_TABLE, "split-updates"];
         let has_table = subtask.tables.iter().any(|table| !notes.contains(&table.name.as_str()));
         let is_empty = !has_table && subtask.splits.is_empty() && subtask.sink_states.is_empty();
         !is_empty || !subtask.committables.is_empty()

@@ -74,9 +74,8 @@ impl Intake<'_> {
         self.kinds.get(self.row).and_then(|kind| ChangeKind::from_i8(*kind)).unwrap_or(ChangeKind::Insert)
     }
 
-    /// Hears whether the buffer has `taken` the current row, or why not. The old row of a refused one stays:
-    /// `cancel_retraction` says whether the buffer still had that of the key. It may be a `-D`, since joins
-    /// update by `-D` and `+I`.
+    /// Hears whether the buffer has `taken` the current row, or why not. The old row of a refused `+U` stays:
+    /// `cancel_retraction` says whether the buffer still had its `-U`.
     ///
     /// **Errors**: those of [`SplitUpdates::refused`].
     pub fn settle(
@@ -93,8 +92,14 @@ impl Intake<'_> {
                 return Ok(());
             }
             Err(reason) => {
-                if !cancel_retraction() && self.kind() == ChangeKind::UpdateAfter {
-                    split.refused(key, &reason)?;
+                match self.kind() {
+                    ChangeKind::UpdateAfter => {
+                        if !cancel_retraction() {
+                            split.refused(key, &reason)?;
+                        }
+                    }
+                    ChangeKind::Insert => split.warn_of_refusal(),
+                    ChangeKind::UpdateBefore | ChangeKind::Delete => {}
                 }
                 let (one, mut json) = (self.batch.records.slice(self.row, 1), Vec::new());
                 JsonRows::new(one.schema_ref()).write(&one, &mut json)?;

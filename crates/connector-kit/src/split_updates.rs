@@ -1,12 +1,19 @@
 //! A refused update deletes nothing. A sink that still holds the first half of the update takes it back. One
 //! that has passed it on as a deletion cannot, and stops the job. One that cannot tell warns. *Pure*.
+//!
+//! Only a `+U` takes back, and only its `-U`. A join updates by `-D` and `+I`, but nothing tells those from a
+//! true deletion and a new row, and a true deletion must not be lost.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 
+use arrow_array::cast::AsArray;
+use arrow_array::types::UInt64Type;
+use arrow_array::{ArrayRef, RecordBatch, UInt64Array};
 use weir_connector_spec::{Setting, Takes, setting};
 use weir_core::{Changes, Settings};
-use weir_operator_api::{Gauges, OperatorError, Result, SinkContext};
+use weir_operator_api::{Gauges, OperatorError, Result, SinkContext, StateScope, StateTable};
 
 /// The setting that turns the stop into a warning. A sink declares and checks it with its others.
 pub const IGNORE_REFUSED_UPDATES: Setting = setting(
@@ -18,6 +25,8 @@ pub const IGNORE_REFUSED_UPDATES: Setting = setting(
 .in_sql();
 
 const CODE: &str = "update-refused";
+/// The coordinator knows this name, and lets a job leave the state behind with its sink.
+const TABLE: &str = "split-updates";
 
 /// How many keys are remembered at least. Twice as many take about a megabyte.
 const KEYS_KEPT: usize = 32_768;
@@ -25,7 +34,7 @@ const KEYS_KEPT: usize = 32_768;
 /// The keys whose last change is a `-U` that the sink has passed on as a deletion.
 ///
 /// An update that changes its key, or whose new row a filter drops, has no second half. So a key is forgotten
-/// at the second checkpoint after it, after many others, and at a restart unless the sink saves it.
+/// at the second checkpoint after it, or after many others.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct SplitUpdates {
@@ -38,10 +47,14 @@ pub struct SplitUpdates {
 }
 
 impl SplitUpdates {
-    /// Those of a writer that opens.
+    /// Those of a writer that opens, with the restored ones.
     pub fn new(context: &SinkContext) -> SplitUpdates {
         let is_ignored = Settings::new("", &context.settings).boolean(IGNORE_REFUSED_UPDATES.name);
+        let tables = context.restored.iter().flat_map(|state| &state.tables);
+        let batches = tables.filter(|table| table.name == TABLE).flat_map(|table| &table.batches);
+        let saved = batches.filter_map(|rows| rows.column_by_name("hash")?.as_primitive_opt::<UInt64Type>());
         SplitUpdates {
+            older: saved.flat_map(|hashes| hashes.values().iter().copied()).collect(),
             has_halves: matches!(Changes::of(&context.input), Changes::Full { .. }),
             is_ignored: is_ignored.unwrap_or(false),
             gauges: context.gauges.clone(),
@@ -76,27 +89,32 @@ impl SplitUpdates {
             return Err(OperatorError::user(CODE, message));
         }
         // The `-U` may be forgotten, or have had another key. But a filter may have dropped it, so no stop.
-        if self.has_halves {
-            let text = "the new row of an update is refused, and its old row, if the target had one, is \
-                        deleted: see the dead letters of the sink, and update those rows again";
-            self.gauges.warn(CODE, text);
-        }
+        self.warn_of_refusal();
         Ok(())
     }
 
-    /// To be called at each checkpoint.
-    pub fn age(&mut self) {
+    /// The sink refuses a row that may have been meant to replace a deleted one, as any `+I` may.
+    pub fn warn_of_refusal(&self) {
+        if self.has_halves {
+            let text = "a new row is refused, and its old row, if the target had one, is deleted: see the \
+                        dead letters of the sink, and update those rows again";
+            self.gauges.warn(CODE, text);
+        }
+    }
+
+    /// Returns the state for a checkpoint. A build that hashes otherwise only forgets the keys.
+    pub fn cut(&mut self) -> Result<Option<StateTable>> {
+        self.age();
+        if self.older.is_empty() {
+            return Ok(None);
+        }
+        let hashes: ArrayRef = Arc::new(UInt64Array::from_iter_values(self.older.iter().copied()));
+        let rows = RecordBatch::try_from_iter([("hash", hashes)])?;
+        Ok(Some(StateTable::new(TABLE, 1, StateScope::Shared, vec![rows])))
+    }
+
+    fn age(&mut self) {
         self.older = std::mem::take(&mut self.newer);
-    }
-
-    /// What a checkpoint may save after [`Self::age`]. A build that hashes otherwise only forgets the keys.
-    pub fn saved(&self) -> &BTreeSet<u64> {
-        &self.older
-    }
-
-    /// Takes what a subtask has saved.
-    pub fn restore(&mut self, saved: &[u64]) {
-        self.older.extend(saved);
     }
 
     fn forget(&mut self, key: &[u8]) -> bool {

@@ -86,12 +86,15 @@ pub fn last_changes(
             match &gathered[place.0].refusal {
                 Some(_) if places.get(index + 1).is_some_and(is_first_half) => {}
                 Some(reason) => split.refused(key(place).as_ref(), reason)?,
+                None if change(place) == Change::Refused => split.warn_of_refusal(),
                 None => split.accepted(key(place).as_ref()),
             }
         }
         let mut later: Option<RowPlace> = None;
         places.retain(|place| match (change(place), later.replace(*place)) {
-            (Change::Retract, Some(later)) => change(&later) != Change::Refused || key(&later) != key(place),
+            (Change::Retract, Some(later)) => {
+                gathered[later.0].refusal.is_none() || key(&later) != key(place)
+            }
             (own, _) => own != Change::Refused,
         });
         places.dedup_by(|one, two| key(one) == key(two));

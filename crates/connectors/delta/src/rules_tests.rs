@@ -116,6 +116,7 @@ async fn update_that_a_checkpoint_splits_stops_the_job_if_it_is_refused() {
     assert_eq!(job.write(rows).await.len(), 1);
     job.commit(&format!("3 3 {before}")).await;
     assert_eq!(table.rows(), ["1,5"]);
+    job.restart().await;
     assert_fails(job.end(&format!("3 - {after}")).await, "update-refused", "NOT NULL");
 }
 

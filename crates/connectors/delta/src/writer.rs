@@ -256,7 +256,7 @@ impl SinkWriter for DeltaWriter {
 
     async fn prepare(&mut self, cut: SinkCut) -> Result<PreparedOutput> {
         self.store_gathered().await?;
-        self.split.age();
+        let split = self.split.cut()?;
         if let Some(overwrite) = self.output.overwrite.clone() {
             return self.prepare_overwrite(overwrite, cut).await;
         }
@@ -271,6 +271,7 @@ impl SinkWriter for DeltaWriter {
         }
         if self.has_written && cut != SinkCut::End {
             prepared.tables.push(target::save(&self.layout.store.name, &self.output.table)?);
+            prepared.tables.extend(split);
         }
         Ok(prepared)
     }

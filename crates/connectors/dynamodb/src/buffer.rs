@@ -53,7 +53,9 @@ impl Buffer {
                 self.changes.entry(key.into()).or_insert(first)
             }
         };
-        (last.retraction, last.has_waited) = (Some(kind).filter(|kind| !kind.is_addition()), false);
+        // A second retraction is of a refused row, and taking it back must not undo the first.
+        let retraction = if last.retraction.is_some() { ChangeKind::Delete } else { kind };
+        (last.retraction, last.has_waited) = ((!kind.is_addition()).then_some(retraction), false);
         if kind.is_addition() {
             self.size_bytes -= last.item.capacity();
             last.item.clear();
@@ -63,9 +65,10 @@ impl Buffer {
         }
     }
 
-    /// The new row of a key is refused, so its old row stays. Returns whether it had the retraction.
+    /// The `+U` of a key is refused, so its old row stays. Returns whether it had the `-U`.
     pub fn cancel_retraction(&mut self, key: &str) -> bool {
-        self.changes.get_mut(key).is_some_and(|last| last.retraction.take().is_some())
+        let last = self.changes.get_mut(key);
+        last.and_then(|last| last.retraction.take_if(|kind| *kind == ChangeKind::UpdateBefore)).is_some()
     }
 
     /// Takes the changes out as a piece. If `more_follow`, the first half of an update waits once for the

@@ -78,8 +78,12 @@ async fn index_comes_or_goes() -> Migration {
 
 async fn not_a_number() -> RefusedUpdate {
     with_each_delivery(async |site| {
+        // The key 2 must be gone again.
+        for kind in ["-D", "-U"] {
+            let rows = format!("+I 2 2 | {kind} 2 2 | +I 2 NaN | -U 2 NaN | +U 2 NaN");
+            site.check(updating("k INT, x DOUBLE")).refused_update("+I 1 2", &rows).await;
+        }
         let site = site.with("flush_items", 1);
-        site.check(updating("k INT, x DOUBLE")).refused_update("+I 1 2", "-D 1 2 | +I 1 NaN").await;
         site.check(updating("k INT, x DOUBLE")).refused_update("+I 1 2", "-U 1 2 | +U 1 NaN").await
     })
     .await

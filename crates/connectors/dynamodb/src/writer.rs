@@ -4,9 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow_array::cast::AsArray;
-use arrow_array::types::UInt64Type;
-use arrow_array::{ArrayRef, RecordBatch, UInt64Array};
 use async_trait::async_trait;
 use futures::{TryStreamExt, stream};
 use weir_connector_kit::intake::{self, Collector, Intake};
@@ -14,7 +11,7 @@ use weir_connector_kit::split_updates::SplitUpdates;
 use weir_core::{Batch, ChangeKind, Value};
 use weir_operator_api::{
     BadRecord, BufferShare, CommitControl, OutputPiece, PreparedItem, PreparedOutput, Result, SinkContext,
-    SinkCut, SinkWriter, StateScope, StateTable, target,
+    SinkCut, SinkWriter, target,
 };
 
 use crate::buffer::{Buffer, Change, changes};
@@ -22,8 +19,6 @@ use crate::item::Items;
 use crate::table::{Link, Table, UNREACHABLE, parse};
 
 const BAD_RECORD: &str = "bad-record-dynamodb";
-/// The state that names the keys whose updates a checkpoint may have split.
-const SPLIT_TABLE: &str = "split-updates";
 /// How much is collected before it is handed on. With one more item, it is less than a request may have.
 const BUFFER_BYTES: usize = 8 << 20;
 
@@ -52,7 +47,7 @@ impl Writer {
             buffer: Buffer::default(),
             memory: context.memory.buffer(),
             since: Duration::ZERO,
-            split: restored_split(&context),
+            split: SplitUpdates::new(&context),
             written_ahead: Vec::new(),
             context,
         })
@@ -95,16 +90,6 @@ impl Writer {
         }
         Ok(())
     }
-}
-
-fn restored_split(context: &SinkContext) -> SplitUpdates {
-    let mut split = SplitUpdates::new(context);
-    let tables = context.restored.iter().flat_map(|state| &state.tables);
-    let batches = tables.filter(|table| table.name == SPLIT_TABLE).flat_map(|table| &table.batches);
-    for hashes in batches.filter_map(|rows| rows.column_by_name("hash")?.as_primitive_opt::<UInt64Type>()) {
-        split.restore(hashes.values());
-    }
-    split
 }
 
 async fn look(link: &Link, context: &SinkContext, known_id: Option<&str>) -> Result<Table> {
@@ -199,18 +184,12 @@ impl SinkWriter for Writer {
             self.look_again().await?;
         }
         self.hand_on(false).await?;
-        self.split.age();
         let (place, id, mut prepared) =
             (self.link.settings.place(), self.table.id(), PreparedOutput::default());
         if self.has_written {
             prepared.tables.push(target::save(&place, &id)?);
         }
-        if !self.split.saved().is_empty() {
-            let hashes: ArrayRef =
-                Arc::new(UInt64Array::from_iter_values(self.split.saved().iter().copied()));
-            let rows = RecordBatch::try_from_iter([("hash", hashes)])?;
-            prepared.tables.push(StateTable::new(SPLIT_TABLE, 1, StateScope::Shared, vec![rows]));
-        }
+        prepared.tables.extend(self.split.cut()?);
         if !self.written_ahead.is_empty() {
             let description = Value::from([("table", Value::Text(place)), ("id", Value::Text(id))]);
             prepared

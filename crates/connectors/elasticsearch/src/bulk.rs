@@ -122,7 +122,15 @@ impl Sender {
             let [place, document] = change.stored();
             self.contested.insert(place, document);
         }
-        self.set_aside(&refusals, control).await
+        self.set_aside(&refusals, control).await?;
+        let covering = refusals.iter().map(|(change, _)| *change).filter(|change| change.covers_delete);
+        let deletes = Vec::from_iter(covering.map(|of| Change {
+            action: Action::Delete,
+            document: &[],
+            whole: &[],
+            ..of
+        }));
+        self.set_aside(&self.send_all(&deletes, control).await?, control).await
     }
 
     /// Tries the contested changes again. Before a stop it waits: another subtask may yet free their ids.

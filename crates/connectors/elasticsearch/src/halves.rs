@@ -1,5 +1,7 @@
 //! First halves of updates wait for the second, also across a checkpoint. Sent as a delete, one would take
 //! along the fields that the job does not write. A filter or a new key leaves one alone for good. *Pure*.
+//!
+//! Any `-D` may be a first half too: joins, lookups and rankings update by `-D` and `+I`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +9,7 @@ use std::time::Duration;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
+use arrow_array::{ArrayRef, BooleanArray, Int64Array, RecordBatch, StringArray};
 use weir_core::KeyGroup;
 use weir_operator_api::{Result, SinkContext, StateScope, StateTable};
 
@@ -35,8 +37,10 @@ impl Progress {
     }
 }
 
-struct Half {
-    index: String,
+pub struct Half {
+    pub index: String,
+    /// Whether it deletes even if a refused `+U` follows.
+    pub is_delete: bool,
     key_hash: u64,
     since: Progress,
 }
@@ -60,6 +64,7 @@ impl Halves {
             let texts =
                 ["id", "index", "pattern"].map(|name| rows.column_by_name(name)?.as_string_opt::<i32>());
             let hashes = rows.column_by_name("key_hash").and_then(|of| of.as_primitive_opt::<Int64Type>());
+            let deletes = rows.column_by_name("is_delete").and_then(|of| of.as_boolean_opt());
             let ([Some(ids), Some(indexes), Some(patterns)], Some(hashes)) = (texts, hashes) else {
                 return Err(unreadable());
             };
@@ -68,7 +73,12 @@ impl Halves {
                 if let Some(index) = saved.or(settings.fixed_index())
                     && context.key_groups.contains(KeyGroup::of(hash, context.key_group_count))
                 {
-                    halves.hold(ids.value(row).as_bytes(), index, hash);
+                    halves.hold(
+                        ids.value(row).as_bytes(),
+                        index,
+                        hash,
+                        deletes.is_some_and(|of| of.value(row)),
+                    );
                 }
             }
         }
@@ -86,20 +96,22 @@ impl Halves {
             ("index", Arc::new(StringArray::from_iter_values(all().map(|half| &half.index)))),
             ("pattern", Arc::new(StringArray::from_iter_values(all().map(|_| pattern)))),
             ("key_hash", Arc::new(Int64Array::from_iter_values(all().map(|of| of.key_hash.cast_signed())))),
+            ("is_delete", Arc::new(BooleanArray::from_iter(all().map(|half| Some(half.is_delete))))),
         ])?;
         Ok(Some(StateTable::new(TABLE, 1, StateScope::Shared, vec![rows])))
     }
 
-    pub fn hold(&mut self, id: &[u8], index: &str, key_hash: u64) {
+    pub fn hold(&mut self, id: &[u8], index: &str, key_hash: u64, is_delete: bool) {
         self.size_bytes += ENTRY_BYTES + id.len() + index.len();
-        self.by_id.insert(id.to_owned(), Half { index: index.to_owned(), key_hash, since: self.now });
+        self.by_id
+            .insert(id.to_owned(), Half { index: index.to_owned(), is_delete, key_hash, since: self.now });
     }
 
-    /// Takes out the half of an id, and returns its index.
-    pub fn release(&mut self, id: &[u8]) -> Option<String> {
-        let Half { index, .. } = self.by_id.remove(id)?;
-        self.size_bytes -= ENTRY_BYTES + id.len() + index.len();
-        Some(index)
+    /// Takes out the half of an id.
+    pub fn release(&mut self, id: &[u8]) -> Option<Half> {
+        let half = self.by_id.remove(id)?;
+        self.size_bytes -= ENTRY_BYTES + id.len() + half.index.len();
+        Some(half)
     }
 
     /// Takes out the half of another key with the same id, whose document would be in the way.
@@ -108,7 +120,7 @@ impl Halves {
         let bare = &id[..=memchr::memchr(NOTE, id)?];
         let rival =
             self.by_id.range(bare.to_vec()..).next().filter(|(of, _)| of.starts_with(bare))?.0.clone();
-        self.release(&rival).map(|index| (rival, index))
+        self.release(&rival).map(|half| (rival, half.index))
     }
 
     /// Takes out the id and index of those that have waited enough; of all at the end of the input.

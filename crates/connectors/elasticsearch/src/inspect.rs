@@ -42,7 +42,15 @@ pub async fn preflight(
 
 /// A change whose first step cannot change a document.
 pub fn probe(action: Action, index: &[u8]) -> Change<'_> {
-    Change { action, id: b"\"weir-check\"", index, document: b"{\"", key: &[], whole: &[] }
+    Change {
+        action,
+        covers_delete: false,
+        id: b"\"weir-check\"",
+        index,
+        document: b"{\"",
+        key: &[],
+        whole: &[],
+    }
 }
 
 /// The error for the answer to a whole request.

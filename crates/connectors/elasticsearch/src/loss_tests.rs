@@ -89,6 +89,32 @@ async fn first_half_waits_across_a_checkpoint_and_goes_to_the_owner_of_its_key()
 }
 
 #[tokio::test]
+async fn outcome_of_a_retraction_and_a_new_row_is_the_same_with_a_restart_between_them() {
+    let (old, new) = ("t/a {id:a,other:7}", "t/a {id:a,other:7,n:2}");
+    let cases = [
+        ("-D a 1", "+I a 2", new),
+        ("-D a 1", "+I a 13", ""),
+        ("-D a 1", "+U a 13", ""),
+        ("-U a 1", "+I a 13", ""),
+        ("-U a 1", "+U a 13", old),
+        ("-D a 1", "+I a 13 | -U a 13 | +U a 13", ""),
+    ];
+    for (first, second, expected) in cases {
+        for parts in [vec![first, second], vec![&format!("{first} | {second}")]] {
+            let (mock, mut restored) = (Mock::start().await, Vec::new());
+            Direct::open(&mock.url, "key=id", "id STRING, other INT").await.send("+I a 7").await.unwrap();
+            mock.state().request_faults =
+                Some(Box::new(|lines| lines.contains(r#""n":13"#).then_some((413, ""))));
+            for rows in &parts {
+                let context = SinkContext { restored, ..direct(&mock, "ignore_refused=true") };
+                restored = run(context, rows, CUT).await.unwrap();
+            }
+            assert_eq!(mock.documents().concat(), expected, "{parts:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn slow_server_does_not_use_up_the_wait_of_a_first_half() {
     let (mock, clock) = (Mock::start().await, FakeClock::default());
     let context =

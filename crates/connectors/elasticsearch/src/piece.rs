@@ -13,6 +13,8 @@ use weir_operator_api::{OperatorError, Result};
 pub const ENTRY_BYTES: usize = 96;
 /// No JSON has this byte.
 pub const NOTE: u8 = 0x1f;
+/// Stands for the action of an upsert that [covers a delete](Change::covers_delete).
+const COVERING: u8 = b'r';
 
 /// What happens to a document.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,6 +30,8 @@ pub enum Action {
 #[derive(Clone, Copy, Debug)]
 pub struct Change<'a> {
     pub action: Action,
+    /// Whether it has taken the place of a delete, which is due if the server refuses the document.
+    pub covers_delete: bool,
     pub id: &'a [u8],
     pub index: &'a [u8],
     pub document: &'a [u8],
@@ -80,13 +84,15 @@ pub fn read(piece: &[u8]) -> Result<Vec<Change<'_>>> {
     while let Some(first) = lines.next() {
         let mut actions = [Action::Append, Action::Upsert, Action::Delete].into_iter();
         let action = actions.find(|action| first.first() == Some(&(*action as u8)));
+        let covers_delete = first.first() == Some(&COVERING);
+        let action = action.or(covers_delete.then_some(Action::Upsert));
         let (Some(action), Some(index), Some(document)) = (action, lines.next(), lines.next()) else {
             return Err(unreadable());
         };
         let [(id, key), (document, whole)] = [&first[1..], document].map(|line| {
             memchr::memchr(NOTE, line).map_or((line, &[][..]), |at| (&line[..at], &line[at + 1..]))
         });
-        changes.push(Change { action, id, index, document, key, whole });
+        changes.push(Change { action, covers_delete, id, index, document, key, whole });
     }
     Ok(changes)
 }
@@ -95,8 +101,8 @@ pub fn read(piece: &[u8]) -> Result<Vec<Change<'_>>> {
 #[derive(Default)]
 pub struct Buffer {
     appended: Vec<u8>,
-    /// By the lines of id and index. A deleted document is empty.
-    documents: BTreeMap<Vec<u8>, Box<[u8]>>,
+    /// By the lines of id and index, each with whether it was ever deleted. A deleted document is empty.
+    documents: BTreeMap<Vec<u8>, (Box<[u8]>, bool)>,
     /// What `documents` takes.
     keyed_bytes: usize,
     /// The rows since the last piece.
@@ -131,18 +137,26 @@ impl Buffer {
         place.extend_from_slice(id);
         write_index(index, &mut place);
         let entry_bytes = ENTRY_BYTES + place.len();
-        self.keyed_bytes += entry_bytes + document.len();
-        self.keyed_bytes -=
-            self.documents.insert(place, document.into()).map_or(0, |old| entry_bytes + old.len());
+        let (last, was_deleted) = self.documents.entry(place).or_insert_with(|| {
+            self.keyed_bytes += entry_bytes;
+            Default::default()
+        });
+        self.keyed_bytes = self.keyed_bytes + document.len() - last.len();
+        *last = document.into();
+        *was_deleted |= document.is_empty();
     }
 
     /// Ends a piece.
     pub fn take(&mut self) -> Bytes {
         let mut piece = std::mem::take(&mut self.appended);
         piece.reserve_exact(self.keyed_bytes - self.documents.len() * (ENTRY_BYTES - 2));
-        for (place, document) in std::mem::take(&mut self.documents) {
-            let action = if document.is_empty() { Action::Delete } else { Action::Upsert };
-            for part in [&[action as u8][..], &place, &document, b"\n"] {
+        for (place, (document, was_deleted)) in std::mem::take(&mut self.documents) {
+            let action = match was_deleted {
+                true if document.is_empty() => Action::Delete as u8,
+                true => COVERING,
+                false => Action::Upsert as u8,
+            };
+            for part in [&[action][..], &place, &document, b"\n"] {
                 piece.extend_from_slice(part);
             }
         }

@@ -213,7 +213,7 @@ async fn update_keeps_other_fields_even_if_a_flush_parts_its_halves() {
     let usual = context(&settings(&mock.url, "key=id delivery=at_least_once"), 1);
     let context = SinkContext { input: updating(ROWS), clock: Arc::new(clock.clone()), ..usual };
     let mut writer = ElasticsearchSink.writer(context).await.unwrap();
-    for (rows, seconds) in [("-U a 1 | -U b 1", 1), ("+U a 2", 4)] {
+    for (rows, seconds) in [("-U a 1 | -D b 1", 1), ("+U a 1 | -D a 1", 1), ("+I a 2", 3)] {
         writer.write(changes(ROWS, rows)).await.unwrap();
         clock.advance(Duration::from_secs(seconds));
         writer.flush().await.unwrap();

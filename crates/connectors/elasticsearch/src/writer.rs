@@ -125,7 +125,8 @@ impl Writer {
         let name_index = index.namer(rows, self.context.clock.wall_unix_us())?;
         let (mut id, mut index, mut bad) = (Vec::new(), String::new(), Vec::new());
         let mut hashes = Vec::new();
-        if kinds.is_some_and(|kinds| kinds.values().contains(&(ChangeKind::UpdateBefore as i8))) {
+        let retracts = |kind: &i8| ChangeKind::from_i8(*kind).is_some_and(|kind| !kind.is_addition());
+        if kinds.is_some_and(|kinds| kinds.values().iter().any(retracts)) {
             hash_columns(rows.project(key)?.columns(), &mut hashes)
                 .map_err(|error| OperatorError::user("sink-state", error.to_string()))?;
         }
@@ -143,14 +144,20 @@ impl Writer {
                 } else {
                     ids.write(row, &mut id)?;
                     let noted = whole(row).map(|note| [document, &note].concat());
-                    if let Some(before) = self.halves.release(&id).filter(|before| *before != index) {
-                        self.buffer.set(&id, &before, &[]);
+                    // The buffer lets a new document cover this delete, so the fields of others stay.
+                    if let Some(half) = self.halves.release(&id)
+                        && (half.index != index || half.is_delete || kind != ChangeKind::UpdateAfter)
+                    {
+                        self.buffer.set(&id, &half.index, &[]);
                     }
                     if let Some((rival, index)) = self.halves.release_rival(&id) {
                         self.buffer.set(&rival, &index, &[]);
                     }
                     match kind {
-                        ChangeKind::UpdateBefore => self.halves.hold(&id, &index, hashes[row]),
+                        ChangeKind::UpdateBefore => self.halves.hold(&id, &index, hashes[row], false),
+                        ChangeKind::Delete if self.sender.settings.merges => {
+                            self.halves.hold(&id, &index, hashes[row], true)
+                        }
                         ChangeKind::Delete => self.buffer.set(&id, &index, &[]),
                         _ => self.buffer.set(&id, &index, noted.as_deref().unwrap_or(document)),
                     }

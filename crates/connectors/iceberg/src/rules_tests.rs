@@ -66,6 +66,23 @@ async fn update_to_null() -> RefusedUpdate {
         .await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_insert_undoes_no_deletion_and_a_restart_hides_no_split_update() {
+    for is_split in [false, true] {
+        let ((_catalog, table, sink), input) = (start(), updating("k INT, n INT"));
+        let table = table.with("primary_key", list("k"));
+        table.job(1, &input).await;
+        table.alter(|columns| columns[1]["required"] = json!(true)).await;
+        let check =
+            SinkCheck::new(&sink, table.settings.clone(), input, async || table.rows("k INT; n INT").await);
+        if is_split {
+            check.history("+I 1 1 | -U 1 1", async || (), "+U 1 -", Outcome::Stops("its old row")).await;
+        } else {
+            check.refused_update("+I 1 1", "+I 2 2 | -D 2 2 | +I 2 - | +I 3 3 | -U 3 3 | +I 3 -").await;
+        }
+    }
+}
+
 async fn key_of_a_wider_type() -> EqualKeys {
     let (_catalog, table, sink) = start();
     table.job(1, &schema("k DECIMAL(9,2), n INT")).await.commit("1.50 0 | 2.00 0 | - 0").await;

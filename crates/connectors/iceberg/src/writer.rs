@@ -182,7 +182,7 @@ impl SinkWriter for IcebergWriter {
 
     async fn prepare(&mut self, cut: SinkCut) -> Result<PreparedOutput> {
         self.store_gathered().await?;
-        self.keyed.iter_mut().for_each(|keyed| keyed.split.age());
+        let split = self.keyed.as_mut().map_or(Ok(None), |keyed| keyed.split.cut())?;
         let mut prepared = PreparedOutput::default();
         if self.output.placed_files().next().is_some() {
             prepared.items.push(self.output.save().into());
@@ -194,6 +194,7 @@ impl SinkWriter for IcebergWriter {
         }
         if self.has_written && cut != SinkCut::End {
             prepared.tables.push(target::save(&self.catalog.table_url(), &self.output.table)?);
+            prepared.tables.extend(split);
         }
         Ok(prepared)
     }

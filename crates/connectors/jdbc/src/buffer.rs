@@ -85,6 +85,8 @@ impl Buffer {
                 self.changes.entry(key.into()).or_default()
             }
         };
+        // After another retraction, it is of a refused row, and taking it back must not undo that one.
+        let is_first_half = kind == Some(ChangeKind::UpdateBefore) && last.retracted.is_none();
         if line.is_empty() {
             last.retracted = Some(self.row_count);
         } else {
@@ -104,16 +106,17 @@ impl Buffer {
             self.change_bytes += last.line.capacity();
         }
         self.open_update_count -= usize::from(last.is_first_half);
-        last.is_first_half = kind == Some(ChangeKind::UpdateBefore);
+        last.is_first_half = is_first_half;
         self.open_update_count += usize::from(last.is_first_half);
         self.row_count += 1;
     }
 
-    /// The new row of a key is refused, so its old row stays. Returns whether it had the retraction.
+    /// The `+U` of a key is refused, so its old row stays. Returns whether it had the `-U`.
     pub fn cancel_retraction(&mut self, key: &[u8]) -> bool {
-        let Some(last) = self.changes.get_mut(key) else { return false };
-        self.open_update_count -= usize::from(std::mem::take(&mut last.is_first_half));
-        last.retracted.take().is_some()
+        let Some(last) = self.changes.get_mut(key).filter(|last| last.is_first_half) else { return false };
+        (last.is_first_half, last.retracted) = (false, None);
+        self.open_update_count -= 1;
+        true
     }
 
     /// The keys whose last change is the first half of an update.

@@ -72,7 +72,8 @@ pub async fn check_sink(settings: &SinkSettings, input: &Schema) -> Result<Vec<S
     let split = (settings.rejects && matches!(Changes::of(input), Changes::Full { .. })).then(|| {
         format!(
             "an update that goes to weir_rejects leaves its key without a row in {} if its halves arrive \
-             apart. Without 'sink.rejects' (in YAML 'rejects') the job stops instead",
+             apart, and an insert that goes there may undo the deletion before it. Without \
+             'sink.rejects' (in YAML 'rejects') the job stops instead",
             target.table.quoted
         )
     });

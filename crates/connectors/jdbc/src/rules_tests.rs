@@ -88,14 +88,14 @@ async fn new_label_and_wider_types() -> Migration {
 async fn text_too_long() -> RefusedUpdate {
     let database = postgres();
     database.sql("CREATE TABLE t (k INT PRIMARY KEY, v VARCHAR(1))");
-    // A checkpoint lies between the halves.
+    // A checkpoint and a restart lie between the halves.
     sink(&JdbcSink::default(), &database, "k INT, v STRING", &[])
-        .faulty_setup("+I 1 a | -U 1 a", async || (), "+U 1 aa", "deletion of its old row")
+        .history("+I 1 a | -U 1 a", async || (), "+U 1 aa", Outcome::Stops("deletion of its old row"))
         .await;
     database.sql("DROP TABLE weir_commits");
-    sink(&JdbcSink::default(), &database, "k INT, v STRING", &[])
-        .refused_update("+I 1 a | +I 2 b", "-U 1 a | +U 1 aa | -D 2 b | +I 2 bb")
-        .await
+    // The keys 2 and 3 must be gone again.
+    let rows = "-U 1 a | +U 1 aa | +I 2 b | -D 2 b | +I 2 bb | -U 2 bb | +U 2 cc | +I 3 c | -U 3 c | +I 3 cc";
+    sink(&JdbcSink::default(), &database, "k INT, v STRING", &[]).refused_update("+I 1 a", rows).await
 }
 
 async fn keys_in_lower_case() -> EqualKeys {

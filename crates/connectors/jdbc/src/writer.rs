@@ -280,7 +280,6 @@ impl SinkWriter for Writer {
             self.watch.due = Duration::ZERO;
         }
         self.hand_on().await?;
-        self.split.age();
         // Exactly once, it is the publisher that notices a replaced table.
         if std::mem::take(&mut self.has_committed) && self.target.table.keeps_id {
             self.look_again().await?;
@@ -293,6 +292,7 @@ impl SinkWriter for Writer {
             prepared.items.push(PreparedItem { description, pieces });
         }
         prepared.tables.extend(self.watch.save(table, &self.settings)?);
+        prepared.tables.extend(self.split.cut()?);
         Ok(prepared)
     }
 

@@ -172,6 +172,26 @@ async fn refused_update_writes_no_event_and_the_next_one_deletes_the_old_row() {
     assert_eq!(events, expected);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn tombstone_is_not_folded_into_a_refused_row() {
+    let (broker, long) = (with_topic(KafkaBroker::start()).await, "x".repeat(200));
+    let more = [
+        ("upsert", true.into()),
+        ("fold_updates", true.into()),
+        ("delivery", "at_least_once".into()),
+        ("key", "k".into()),
+        ("max_record_bytes", Value::Integer(100)),
+    ];
+    let input = updating("k BIGINT, v STRING");
+    let rows = read_rows(&input, &format!("1 a 3 | 1 b 0 | 1 b 3 | 1 {long} 0 | 1 {long} 1 | 1 {long} 2"));
+    let context = SinkContext { input, ..context(&settings(&broker, "t", &more), 1) };
+    let mut writer = KafkaSink.writer(context).await.expect("opens");
+    assert_eq!(writer.write(Batch::new(rows, 0)).await.expect("goes on").len(), 2);
+    writer.prepare(SinkCut::End).await.expect("delivers");
+    let values = broker.committed("t", 1).into_values().flatten();
+    assert_eq!(Vec::from_iter(values.map(|(_, value)| value.starts_with('{'))), [true, false]);
+}
+
 async fn no_right_to_write() -> FaultySetup {
     let broker = with_topic(KafkaBroker::start_with_rights()).await;
     let revoke = async || broker.allow_only("TOPIC", "t", &["DESCRIBE", "READ"]);

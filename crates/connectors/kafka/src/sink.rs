@@ -264,6 +264,7 @@ impl KafkaWriter {
         let mut envelopes = self.settings.envelope.of(&batch.records)?;
         let mut values = encoded.iter();
         let (changes, now_ms) = (batch.changes(), self.context.clock.wall_unix_us() / 1000);
+        let kind_of = |row| ChangeKind::from_i8(changes?.value(row));
         let has_changes = self.settings.format.has_changes();
         let (mut without_key, mut run_end) = (0, 0);
         let (mut bad, mut event) = (Vec::new(), Vec::new());
@@ -274,10 +275,11 @@ impl KafkaWriter {
                 self.next_partition = (without_key + 1) % self.partition_count;
             }
             let (plain, key) = (values.next().unwrap_or_default(), keys.next().flatten());
-            let kind =
-                changes.and_then(|of| ChangeKind::from_i8(of.value(row))).unwrap_or(ChangeKind::Insert);
+            let kind = kind_of(row).unwrap_or(ChangeKind::Insert);
             let (mut value, is_gone) = (plain, !kind.is_addition());
-            if self.settings.folds_updates && is_gone && key.is_some() && keys.peek() == Some(&key) {
+            let folds = self.settings.folds_updates && is_gone && key.is_some() && keys.peek() == Some(&key);
+            if folds && kind == ChangeKind::UpdateBefore && kind_of(row + 1) == Some(ChangeKind::UpdateAfter)
+            {
                 self.updates.open(key.unwrap_or_default(), &mut self.buffer);
                 continue;
             }
@@ -306,7 +308,10 @@ impl KafkaWriter {
             };
             let time_ms = time_ms.map_or(record.time_ms, |time| time.max(TIME_MIN_MS));
             let change = Change { kind, row: plain, record: OutputRecord { time_ms, ..record } };
-            if is_gone && self.updates.retract(change, refusal.is_some(), &mut self.buffer)? {
+            if folds && refusal.is_none() {
+                self.updates.fold(change.record, &mut self.buffer);
+            }
+            if folds || is_gone && self.updates.retract(change, refusal.is_some(), &mut self.buffer)? {
                 continue;
             }
             let Some(refusal) = refusal else {

@@ -49,6 +49,8 @@ pub struct Updates {
     open_key: Vec<u8>,
     /// A piece with its deletion; empty if it has none.
     held: Vec<u8>,
+    /// A piece with a tombstone that the next value of its key makes needless, unless that is refused.
+    folded: Vec<u8>,
     /// By the keys of their records.
     withheld: BTreeMap<Vec<u8>, Vec<Withheld>>,
     withheld_bytes: usize,
@@ -57,10 +59,11 @@ pub struct Updates {
 impl Updates {
     /// Restores the withheld deletions of the subtask's keys.
     pub fn new(context: &SinkContext, key: &[String]) -> Result<Updates> {
-        let (is_open, open_key, held, withheld, withheld_bytes) = Default::default();
+        let (is_open, open_key, held, folded, withheld, withheld_bytes) = Default::default();
         let split = SplitUpdates::new(context);
         let is_unique = Changes::of(&context.input).keys().is_some_and(|keys| keys.is_unique_by(key));
-        let mut updates = Updates { split, is_unique, is_open, open_key, held, withheld, withheld_bytes };
+        let mut updates =
+            Updates { split, is_unique, is_open, open_key, held, folded, withheld, withheld_bytes };
         let tables = context.restored.iter().flat_map(|state| &state.tables);
         for rows in tables.filter(|table| table.name == TABLE).flat_map(|table| &table.batches) {
             let damaged = || OperatorError::user("sink-state", format!("the state '{TABLE}' is damaged"));
@@ -78,6 +81,18 @@ impl Updates {
         self.pass_on(buffer);
         self.is_open = true;
         key.clone_into(&mut self.open_key);
+    }
+
+    /// Takes a tombstone that directly precedes another change of its key.
+    pub fn fold(&mut self, tombstone: OutputRecord<'_>, buffer: &mut Vec<u8>) {
+        self.pass_on(buffer);
+        self.folded.clear();
+        records::write(tombstone, &mut self.folded);
+    }
+
+    fn unfold(&mut self, buffer: &mut Vec<u8>) {
+        records::append(&self.folded, buffer);
+        self.folded.clear();
     }
 
     /// Writes the deletion that is held, without the rest of its update.
@@ -100,6 +115,7 @@ impl Updates {
 
     /// Takes a `-U` or `-D`. Returns whether it has a record: its own, or a withheld one.
     pub fn retract(&mut self, change: Change<'_>, is_refused: bool, buffer: &mut Vec<u8>) -> Result<bool> {
+        self.unfold(buffer);
         let (record, withheld) = (change.record, self.take_withheld(change, is_refused));
         let out = if let Some(key) = record.key.filter(|_| change.kind == ChangeKind::UpdateBefore) {
             self.open(key, buffer);
@@ -124,6 +140,7 @@ impl Updates {
 
     /// Writes a `+I` or `+U`.
     pub fn add(&mut self, record: OutputRecord<'_>, buffer: &mut Vec<u8>) {
+        self.folded.clear();
         if self.completes(record) {
             self.close(buffer);
         } else {
@@ -143,7 +160,9 @@ impl Updates {
         reason: &str,
         buffer: &mut Vec<u8>,
     ) -> Result<()> {
-        if self.completes(change.record) && self.withheld_bytes < WITHHELD_BYTES_MAX {
+        self.unfold(buffer);
+        let is_update = change.kind == ChangeKind::UpdateAfter;
+        if is_update && self.completes(change.record) && self.withheld_bytes < WITHHELD_BYTES_MAX {
             if let Some(key_hash) = key_hash.filter(|_| !self.held.is_empty()) {
                 self.withhold(Withheld {
                     key_hash,
@@ -156,10 +175,11 @@ impl Updates {
             return Ok(());
         }
         self.pass_on(buffer);
-        match change.kind {
-            ChangeKind::UpdateAfter => self.split.refused(change.record.key.unwrap_or_default(), reason),
-            _ => Ok(()),
+        if is_update {
+            return self.split.refused(change.record.key.unwrap_or_default(), reason);
         }
+        self.split.warn_of_refusal();
+        Ok(())
     }
 
     fn withhold(&mut self, deletion: Withheld) -> Result<()> {
@@ -195,9 +215,9 @@ impl Updates {
     /// Passes on what is held, and returns the state for a checkpoint.
     pub fn cut(&mut self, buffer: &mut Vec<u8>) -> Result<Vec<StateTable>> {
         self.pass_on(buffer);
-        self.split.age();
+        let mut tables = Vec::from_iter(self.split.cut()?);
         if self.withheld.is_empty() {
-            return Ok(Vec::new());
+            return Ok(tables);
         }
         let all = Vec::from_iter(self.withheld.values().flatten());
         let columns: [(&str, ArrayRef); 3] = [
@@ -205,7 +225,13 @@ impl Updates {
             ("row_hash", Arc::new(UInt32Array::from_iter_values(all.iter().map(|of| of.row_hash)))),
             ("piece", Arc::new(BinaryArray::from_iter_values(all.iter().map(|of| of.piece.as_slice())))),
         ];
-        Ok(vec![StateTable::new(TABLE, 1, StateScope::Shared, vec![RecordBatch::try_from_iter(columns)?])])
+        tables.push(StateTable::new(
+            TABLE,
+            1,
+            StateScope::Shared,
+            vec![RecordBatch::try_from_iter(columns)?],
+        ));
+        Ok(tables)
     }
 }
 
@@ -257,13 +283,26 @@ mod tests {
     }
 
     #[test]
+    fn refused_insert_takes_no_retraction_back() {
+        assert_eq!(run(&mut context(&BTreeMap::new(), 1), "-Ua +IB -UB +UC"), "-Ua");
+    }
+
+    #[test]
+    fn split_update_is_remembered_after_a_restart() {
+        let mut own = context(&BTreeMap::new(), 1);
+        run(&mut own, "-Ua");
+        let mut split = Updates::new(&own, &[]).expect("its own state").split;
+        assert_eq!(split.refused(b"k", "too long").unwrap_err().code, "update-refused");
+    }
+
+    #[test]
     fn old_row_stays_until_the_refused_one_is_retracted_also_after_a_rescale() {
         let mut own = context(&BTreeMap::new(), 1);
         assert_eq!(run(&mut own, "+Ia +Ix -Ua +UB"), "+Ia +Ix");
         assert_eq!(run(&mut own, "-Dx -UB +UC"), "-Dx");
         let mut other = SinkContext { key_groups: KeyGroupRange { start: 1, end: 2 }, ..own.clone() };
         assert_eq!(run(&mut other, "-DC"), "");
-        assert_eq!(run(&mut own, "-UC +Ud -Ud"), "-Ua +Ud -Ud");
+        assert_eq!(run(&mut own, "-UC +Ud -Dd"), "-Ua +Ud -Dd");
         assert!(own.restored[0].tables.is_empty());
     }
 
