@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weir_graph::SubmittedOperator;
-use weir_sql::syntax::tokenize;
-use weir_sql::{Session, SqlProblem, SqlType, Step};
+use weir_sql::{Session, SqlProblem, Step};
 
 use super::Run;
 use super::catalog::declare;
@@ -31,22 +30,36 @@ fn seeded_table(statement: &str) -> Option<&str> {
     (has_layout || has_comment).then_some(table)
 }
 
-/// The table, and a value of each column with fractions, if a statement inserts the rows of a seed.
-fn seeded_fractions(statement: &str) -> Option<(&str, BTreeMap<&str, String>)> {
-    let insert = statement.strip_prefix("\n          insert into ")?.strip_suffix(")\n      ")?;
-    let (target, rows) = insert.split_once(") values\n          (")?;
+/// The table, the columns and the rows, if a statement inserts those of a seed.
+fn seeded_rows(statement: &str) -> Option<(&str, &str, &str)> {
+    let (target, rows) =
+        statement.strip_prefix("\n          insert into ")?.split_once(") values\n          (")?;
     let (table, columns) = target.split_once(" (")?;
-    let mut columns = columns.split(", ").map(|name| name.trim_matches('`')).cycle();
-    let (mut column, mut fractions) = (columns.next()?, BTreeMap::new());
-    // All values are literals, and the text of a string has its quotes.
-    for text in tokenize(rows).ok()?.iter().map(|of| of.token.to_string()) {
-        if text == "," {
-            column = columns.next()?;
-        } else if text.parse::<f64>().is_ok_and(|number| number.fract() > 0.0) {
-            fractions.entry(column).or_insert(text);
-        }
+    Some((table, columns, rows.strip_suffix(")\n      ")?))
+}
+
+/// The rows without the quotes that dbt gives to the numbers of a column with `column_types`.
+///
+/// **Errors**: a value that a bare `DECIMAL` would round, with its column.
+fn exact_rows(rows: &str, columns: &str, types: &BTreeMap<&str, &str>) -> Result<String, String> {
+    const NUMERIC: [&str; 5] = ["DECIMAL", "DOUBLE", "FLOAT", "BIGINT", "INT"];
+    let (mut is_quoted, mut exact) = (false, Vec::new());
+    let values = rows.split(|mark: char| {
+        is_quoted ^= mark == '\'';
+        mark == ',' && !is_quoted
+    });
+    for (value, column) in values.zip(columns.split(", ").cycle()) {
+        let declared = types.get(column.trim_matches('`')).copied().unwrap_or_default();
+        let text = value.trim_matches(['(', ')']).trim_matches('\'');
+        exact.push(match text.parse::<f64>() {
+            Ok(number) if declared == "DECIMAL(10, 0)" && number.fract().abs() > 0.0 => {
+                return Err(format!("{text} in '{column}'"));
+            }
+            Ok(_) if NUMERIC.iter().any(|name| declared.starts_with(name)) => value.replace('\'', ""),
+            _ => value.to_owned(),
+        });
     }
-    Some((table, fractions))
+    Ok(exact.join(","))
 }
 
 /// The last step of a script, which is only planned.
@@ -55,28 +68,22 @@ async fn plan(call: &Call, session: &Session, script: &str) -> Result<Result<Opt
     Ok(planned.map(|(mut steps, _)| steps.pop()))
 }
 
-/// Checks an insert before it is submitted.
-pub(super) async fn check_fractions(call: &Call, session: &Session, statement: &str) -> Result<()> {
-    let seeded = seeded_fractions(statement).filter(|_| session.settings().is_batch());
-    let Some((table, fractions)) = seeded else { return Ok(()) };
+/// The statement to plan in the place of this one. Only the insert of a seed is changed, or refused.
+pub(super) async fn with_exact_numbers(call: &Call, session: &Session, statement: String) -> Result<String> {
+    let seeded = seeded_rows(&statement).filter(|_| session.settings().is_batch());
+    let Some((table, columns, values)) = seeded else { return Ok(statement) };
     let Ok(Some(Step::Rows { rows, .. })) = plan(call, session, &format!("DESCRIBE {table}")).await? else {
-        return Ok(());
+        return Ok(statement);
     };
-    let bare = SqlType::Decimal(10, 0).to_string();
-    let rounded = Vec::from_iter(rows.iter().filter_map(|row| match row.as_slice() {
-        [name, declared, ..] if *declared == bare => {
-            Some(format!("{} in '{name}'", fractions.get(name.as_str())?))
-        }
-        _ => None,
-    }));
-    if rounded.is_empty() {
-        return Ok(());
+    let types = rows.iter().filter_map(|row| Some((row.first()?.as_str(), row.get(1)?.as_str()))).collect();
+    match exact_rows(values, columns, &types) {
+        Ok(values) => Ok(format!("insert into {table} ({columns}) values ({values})")),
+        Err(rounded) => Err(ApiError::conflict(format!(
+            "DECIMAL would round {rounded} of the seed '{table}': set its column_types, such as \
+             DECIMAL(18, 6), and delete ~/.dbt/flink-session.yml or drop the table, so that dbt declares it \
+             anew"
+        ))),
     }
-    Err(ApiError::conflict(format!(
-        "DECIMAL would round {} of the seed '{table}': set its column_types, such as DECIMAL(18, 6), and \
-         delete ~/.dbt/flink-session.yml or drop the table, so that dbt declares it anew",
-        rounded.join(", ")
-    )))
 }
 
 /// Makes a source read what is there and end, without moving the offsets of a group.
@@ -202,12 +209,18 @@ mod tests {
     }
 
     #[test]
-    fn fractions_are_found_only_in_the_numbers_of_a_seed() {
-        let insert = "\n          insert into t (a, b, `c`, d) values\n          \
-                      ('x,1.5',1.0,2,1E-7),('2.5',1.5E+3,-2.50,3)\n      ";
-        let fractions = BTreeMap::from([("c", "2.50".to_owned()), ("d", "1E-7".to_owned())]);
-        assert_eq!(seeded_fractions(insert), Some(("t", fractions)));
-        assert_eq!(seeded_fractions(insert.trim()), None);
+    fn numbers_of_a_seed_are_exact_or_refused() {
+        let insert = "\n          insert into t (a, b) values\n          (1,2),(3,4)\n      ";
+        assert_eq!(seeded_rows(insert), Some(("t", "a, b", "1,2),(3,4")));
+        assert_eq!(seeded_rows(insert.trim()), None);
+        let types = BTreeMap::from([("a", "STRING"), ("b", "DECIMAL(10, 0)"), ("c", "DECIMAL(18, 6)")]);
+        for (rows, exact) in [
+            ("'x'',1.5',1.0,'-2.5'),('2.5',1.5E+3,'(1)'", Ok("'x'',1.5',1.0,-2.5),('2.5',1.5E+3,'(1)'")),
+            ("'x',1,1),('y',-2.50,1", Err("-2.50 in 'b'")),
+            ("'x',1E-7,1", Err("1E-7 in 'b'")),
+        ] {
+            assert_eq!(exact_rows(rows, "a, b, `c`", &types).as_deref().map_err(String::as_str), exact);
+        }
     }
 
     #[test]

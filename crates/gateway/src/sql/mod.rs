@@ -112,11 +112,14 @@ pub(crate) async fn run(
     script: String,
     parameters: BTreeMap<String, String>,
 ) -> Result<Run> {
+    let mut run = Run::default();
+    let script = dbt_seed::with_exact_numbers(call, session, script).await;
+    let Some(script) = run.note(script, Position::default()) else { return Ok(run) };
     let (steps, changes) = match declare(call, session, (&script, &parameters), check_jobs).await? {
         Ok(planned) => planned,
         Err(problems) => return Ok(Run { problems, ..Run::default() }),
     };
-    let mut run = Run { warnings: warnings(&steps), ..Run::default() };
+    run.warnings = warnings(&steps);
     for (index, step) in steps.into_iter().enumerate() {
         for change in changes.iter().filter(|change| change.step == index) {
             let made = ask_outside(call.cluster.jobs()?, change.request.clone(), tonic::Request::new).await;
@@ -136,8 +139,6 @@ pub(crate) async fn run(
                 outcome
             }
             Step::Insert(mut job) => {
-                let checked = dbt_seed::check_fractions(call, session, &script).await;
-                let Some(()) = run.note(checked, Position::default()) else { break };
                 let path = dbt::prepare_restore(&call.cluster, &script, &mut job).await;
                 let Some(path) = run.note(path, Position::default()) else { break };
                 let Some(job_id) = run.submit(call, &job, path).await? else { break };
