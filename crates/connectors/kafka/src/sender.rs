@@ -34,6 +34,8 @@ pub const OVERHEAD_BYTES: usize = 1024;
 const REQUEST_BYTES: usize = 1_000_000;
 /// The most that a request adds to a record. **Units**: bytes.
 const FRAMING_BYTES: usize = 36;
+/// librdkafka sends no request to a partition that has so many records on their way.
+const UNDER_WAY_MAX: usize = 5;
 
 /// A producer; cheap to clone.
 #[derive(Clone)]
@@ -41,6 +43,8 @@ pub struct Sender {
     producer: Arc<EndsElsewhere<Arc<BaseProducer<Delivered>>>>,
     topic: String,
     timeout: Duration,
+    /// The longest request that any `batch.size` gives.
+    request_bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -48,6 +52,8 @@ struct Delivered {
     logged: Logged,
     failure: Mutex<Option<KafkaError>>,
     lent: LentPieces,
+    /// The last burst of [`Sender::deliver`], which knows the partitions in use.
+    last_burst: Mutex<Option<Burst>>,
 }
 
 impl AsRef<LentPieces> for Delivered {
@@ -110,6 +116,7 @@ impl Sender {
             producer: Arc::new(EndsElsewhere::new(producer)),
             topic: settings.topic.clone(),
             timeout: settings.timeout,
+            request_bytes: settings.record_bytes_max.max(REQUEST_BYTES),
         })
     }
 
@@ -161,7 +168,7 @@ impl Sender {
     /// Records go in bursts, each when the one before is delivered. librdkafka sends nothing to a partition
     /// that has five records on their way, and as long as more wait there, one of its threads spins: two such
     /// threads kept the broker beside them from answering, so that a job did a third of the work. So a burst
-    /// has one request for each partition.
+    /// ends before a record that would wait, unless that leaves a partition idle for a round trip.
     ///
     /// **Errors**: the output cannot be read, or a record could not be delivered.
     pub async fn send_all(&self, output: &[Committable], context: &CommitContext) -> Result<()> {
@@ -169,11 +176,11 @@ impl Sender {
             return Ok(());
         }
         let mut memory = context.memory.reserve(PRODUCER_BYTES);
-        let mut burst = Burst::new(QueueLimits::of_producer(memory.bytes()));
+        let mut burst = Burst::new(QueueLimits::of_producer(memory.bytes()), self.request_bytes);
         for piece in output.iter().flat_map(|committable| &committable.pieces) {
             let (sender, records) = (self.clone(), piece.read().await?);
             burst = blocking(move || sender.send_in_bursts(&records, burst)).await?;
-            let wanted = publisher_bytes(burst.requests.len());
+            let wanted = publisher_bytes(burst.loads.len());
             if memory.bytes() < *wanted.start() {
                 memory = context.memory.reserve(wanted);
                 burst.limits = QueueLimits::of_producer(memory.bytes());
@@ -188,10 +195,14 @@ impl Sender {
     ///
     /// **Errors**: a record could not be delivered.
     pub fn deliver(&self, lists: Vec<Vec<u8>>, limits: QueueLimits) -> Result<()> {
-        lists
-            .into_iter()
-            .map(Bytes::from)
-            .try_fold(Burst::new(limits), |burst, list| self.send_in_bursts(&list, burst))?;
+        let last = &self.producer.context().last_burst;
+        let mut burst = last.lock().take().unwrap_or_else(|| Burst::new(limits, self.request_bytes));
+        burst.limits = limits;
+        for list in lists {
+            burst = self.send_in_bursts(&Bytes::from(list), burst)?;
+        }
+        burst.clear();
+        *last.lock() = Some(burst);
         self.wait_for_all()
     }
 
@@ -314,19 +325,29 @@ struct Burst {
     limits: QueueLimits,
     record_count: usize,
     bytes: usize,
-    /// The bytes of the request to each partition that this burst or one before it has written to.
-    requests: BTreeMap<i32, usize>,
+    request_bytes: usize,
+    /// Each partition that this burst or one before it has written to.
+    loads: BTreeMap<i32, PartitionLoad>,
+    /// A record waits in librdkafka, so the burst takes a second round trip anyway.
+    has_waiting: bool,
+}
+
+/// What a burst sends to one partition.
+#[derive(Debug, Default)]
+struct PartitionLoad {
+    record_count: usize,
+    last_request_bytes: usize,
 }
 
 impl Burst {
-    fn new(limits: QueueLimits) -> Burst {
-        Burst { limits, record_count: 0, bytes: 0, requests: BTreeMap::new() }
+    fn new(limits: QueueLimits, request_bytes: usize) -> Burst {
+        Burst { limits, record_count: 0, bytes: 0, request_bytes, loads: BTreeMap::new(), has_waiting: false }
     }
 
     /// Begins the next one.
     fn clear(&mut self) {
-        (self.record_count, self.bytes) = (0, 0);
-        self.requests.values_mut().for_each(|bytes| *bytes = 0);
+        (self.record_count, self.bytes, self.has_waiting) = (0, 0, false);
+        self.loads.values_mut().for_each(|load| *load = PartitionLoad::default());
     }
 
     /// Adds a record, unless the burst is full. The first may have any size.
@@ -335,10 +356,17 @@ impl Burst {
         let bytes = length(record.key) + length(record.value) + record.headers.len();
         self.bytes += bytes;
         self.record_count += 1;
-        let request = self.requests.entry(record.partition).or_default();
-        *request += bytes + FRAMING_BYTES;
+        let load = self.loads.entry(record.partition).or_default();
+        let is_full = load.last_request_bytes + bytes + FRAMING_BYTES + OVERHEAD_BYTES > self.request_bytes;
+        let would_wait = is_full && load.record_count >= UNDER_WAY_MAX;
+        load.record_count += 1;
+        load.last_request_bytes = bytes + FRAMING_BYTES + if is_full { 0 } else { load.last_request_bytes };
+        if would_wait && !self.has_waiting && self.loads.values().all(|load| load.record_count > 0) {
+            return false;
+        }
+        self.has_waiting |= would_wait;
         let fits = self.record_count <= self.limits.record_count && self.bytes <= self.limits.bytes;
-        fits && *request + OVERHEAD_BYTES <= REQUEST_BYTES || self.record_count == 1
+        fits || self.record_count == 1
     }
 }
 
@@ -352,15 +380,34 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send
 mod tests {
     use super::*;
 
-    #[test]
-    fn burst_has_one_request_for_each_partition() {
-        let (mut burst, value) = (Burst::new(QueueLimits::of_producer(16 << 20)), vec![0; 300_000]);
+    /// The records in each of the first five bursts, when partitions take turns after so many records.
+    fn bursts(request_bytes: usize, record_bytes: usize, partition_count: i32, run: i32) -> [usize; 5] {
+        let mut burst = Burst::new(QueueLimits::of_producer(16 << 20), request_bytes);
+        let value = vec![0; record_bytes];
         let to =
             |partition| OutputRecord { partition, time_ms: 1, key: None, value: Some(&value), headers: &[] };
-        let taken = [1, 3, 100].map(|count| {
+        let mut records = (0..10_000).map(|number| to(number / run % partition_count)).peekable();
+        std::array::from_fn(|_| {
             burst.clear();
-            (0..100).take_while(|number| burst.takes(to(number % count))).count()
-        });
-        assert_eq!(taken, [3, 9, 13]);
+            std::iter::from_fn(|| records.next_if(|record| burst.takes(*record))).count()
+        })
+    }
+
+    #[test]
+    fn burst_ends_before_a_record_that_would_wait() {
+        let taken = [1, 3, 100].map(|count| bursts(REQUEST_BYTES, 100_000, count, 1));
+        assert_eq!(taken, [[9; 5], [27; 5], [41; 5]]);
+        assert_eq!(bursts(3_000_000, 100_000, 1, 1), [29; 5]);
+    }
+
+    #[test]
+    fn large_records_share_a_round_trip() {
+        assert_eq!([300_000, 600_000].map(|bytes| bursts(REQUEST_BYTES, bytes, 1, 1)), [[6; 5], [5; 5]]);
+    }
+
+    /// A copy of a topic has such runs.
+    #[test]
+    fn long_runs_to_several_partitions_share_a_round_trip() {
+        assert_eq!(bursts(REQUEST_BYTES, 100_000, 4, 10), [9, 10, 41, 41, 41]);
     }
 }
