@@ -125,7 +125,13 @@ impl LoggedPiece {
         let storing = || async {
             let unstored = self.unstored.lock().as_ref().map(|unstored| unstored.bytes.clone());
             let bytes = unstored.expect("a piece keeps its bytes until its section is known");
-            let (section, payload) = self.checkpointing.store_output(&bytes, "").await?;
+            // The budget counts a piece once, also while a slow store has many on their way.
+            let replace = |copy| {
+                if let Some(unstored) = self.unstored.lock().as_mut() {
+                    unstored.bytes = copy;
+                }
+            };
+            let (section, payload) = self.checkpointing.store_output(bytes, "", replace).await?;
             self.checkpointing.recent_output().offer(&section, payload, &self.budget);
             Ok::<_, CheckpointError>(section)
         };
@@ -286,7 +292,7 @@ impl UnpublishedOutput {
                         .read()
                         .await
                         .map_err(|error| TaskError::external("sink-log", error.to_string()))?;
-                    piece.checkpointing.store_output(&bytes, directory).await.map(|(section, _)| section)
+                    piece.checkpointing.store_output(bytes, directory, drop).await.map(|(section, _)| section)
                 }
             };
             self.sections.push(section.map_err(|error| of_store(&error))?);

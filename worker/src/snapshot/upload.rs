@@ -438,13 +438,15 @@ impl Checkpointing {
     }
 
     /// Stores a piece of write-ahead output as an object of the job's checkpoints, or of a savepoint. Returns
-    /// its section, and the payload of that.
+    /// its section, and the payload of that. `copied` gets the payload before the upload, so that the caller
+    /// can free the original.
     ///
     /// **Errors**: those of the store.
     pub(super) async fn store_output(
         &self,
-        bytes: &[u8],
+        bytes: Bytes,
         savepoint_directory: &str,
+        copied: impl FnOnce(Bytes),
     ) -> Result<(SectionRef, Bytes), CheckpointError> {
         let inner = &self.inner;
         let url = if savepoint_directory.is_empty() { &inner.url } else { savepoint_directory };
@@ -456,9 +458,11 @@ impl Checkpointing {
         }
         let header =
             SectionHeader { table: "output".to_owned(), rows: 0, first_key_group: 0, last_key_group: 0 };
-        let index = object.append(header, bytes)?;
+        let index = object.append(header, &bytes)?;
         let (object, mut sections) = object.finish(&path);
         let payload = object.slice(object.len() - bytes.len()..);
+        drop(bytes);
+        copied(payload.clone());
         store.create(&path, object).await?;
         Ok((sections.swap_remove(index), payload))
     }

@@ -107,6 +107,20 @@ async fn all_output_is_stored_after_an_outage() {
     bench.cancel.cancel();
 }
 
+#[tokio::test]
+async fn piece_that_waits_for_the_store_is_in_memory_once() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let root = directory.path().join("store");
+    std::fs::write(&root, "in the way").expect("writes");
+    let (bench, original) = (bench(&root), Bytes::from(b"rows".to_vec()));
+    let piece = bench.log.append(original.clone()).await.expect("there is room");
+    // The upload begins.
+    tokio::task::yield_now().await;
+    assert!(original.is_unique(), "the log holds only the object");
+    assert_eq!(piece.read().await.expect("it is in memory"), original);
+    bench.cancel.cancel();
+}
+
 /// Windows that fire are no source that could be slowed down: two sinks once held all that a worker had.
 #[tokio::test]
 async fn sink_of_a_small_worker_waits_sooner() {
