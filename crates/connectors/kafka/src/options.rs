@@ -93,10 +93,9 @@ const WRITING: &[Setting] = &[
     IGNORE_REFUSED_UPDATES,
     // Each checkpoint costs each slot a transaction of some milliseconds.
     setting("slots", Integer(1, 256), "The maximum parallelism of an exactly-once sink.").or("8"),
-    // The default is that of brokers; the maximum is a little less than librdkafka can send.
     setting(
         "max_record_bytes",
-        Integer(100, 900_000_000),
+        Integer(100, RECORD_BYTES_MAX),
         "Longer records are bad. The topic's `max.message.bytes` must be slightly larger.",
     )
     .or("1000000"),
@@ -131,6 +130,7 @@ const OPTIONS: &[Setting] = &[
     option(TRUSTSTORE, Text, "Sets the property `ssl.ca.location`. It needs the type `PEM`."),
     option(TRUSTSTORE_TYPE, Choice(&["PEM"]), "JKS and PKCS12 are not read."),
     option("properties.ssl.truststore.*", Refused, "write 'properties.ssl.ca.location', with a file in PEM"),
+    option(REQUEST_SIZE, Text, "Raises `max_record_bytes`."),
     // Only the client for Java has these, or Weir sets them as its guarantees need.
     option("properties.acks", Ignored, ""),
     option("properties.buffer.memory", Ignored, ""),
@@ -140,7 +140,6 @@ const OPTIONS: &[Setting] = &[
     option("properties.flink.*", Ignored, ""),
     option("properties.max.block.ms", Ignored, ""),
     option("properties.max.poll.records", Ignored, ""),
-    option("properties.max.request.size", Ignored, ""),
     option("properties.partition.discovery.interval.ms", Ignored, ""),
     option("properties.*serializer", Ignored, ""),
     option(PROPERTIES, Text, "Sets `properties`."),
@@ -169,6 +168,12 @@ const OPTIONS: &[Setting] = &[
 
 /// The options that are passed to the client.
 pub const PROPERTIES: &str = "properties.*";
+/// The longest record, as Java's client names it.
+pub(crate) const REQUEST_SIZE: &str = "properties.max.request.size";
+/// The default of `max_record_bytes`, which suits that of brokers.
+pub(crate) const USUAL_RECORD_BYTES: usize = 1_000_000;
+/// A little less than librdkafka can send.
+pub(crate) const RECORD_BYTES_MAX: i64 = 900_000_000;
 /// The file of authorities, as Java's client names it.
 pub(crate) const TRUSTSTORE: &str = "properties.ssl.truststore.location";
 /// Its format, which is JKS unless this is set.

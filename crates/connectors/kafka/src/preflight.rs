@@ -17,6 +17,7 @@ use crate::client::{EndsElsewhere, Logged, REFUSED, TIMEOUT, TOPIC, explained, f
 use crate::limits::TopicLimits;
 use crate::marker::{Marker, MarkerGroup};
 use crate::native::{self, TopicRight};
+use crate::options::USUAL_RECORD_BYTES;
 use crate::sender::{OVERHEAD_BYTES, Sender, blocking};
 use crate::sink_settings::{Delivery, SinkSettings};
 
@@ -207,8 +208,8 @@ pub async fn answered_limits(settings: &SinkSettings) -> Option<TopicLimits> {
 }
 
 /// **Errors**: records that the topic would refuse, and with them every checkpoint.
-fn check_config(settings: &SinkSettings, config: &ConfigResource) -> Result<Option<String>> {
-    let topic = &settings.topic;
+fn check_config(settings: &SinkSettings, config: &ConfigResource) -> Result<Vec<String>> {
+    let (topic, mut risks) = (&settings.topic, Vec::new());
     let value = |name: &str| config.get(name).and_then(|entry| entry.value.as_deref());
     let number = |name: &str| value(name).and_then(|value| value.parse::<usize>().ok());
     let wrong = |message: String| Err(OperatorError::user(REFUSED, message));
@@ -216,10 +217,13 @@ fn check_config(settings: &SinkSettings, config: &ConfigResource) -> Result<Opti
         && settings.record_bytes_max + OVERHEAD_BYTES > most
     {
         let fits = most.saturating_sub(OVERHEAD_BYTES);
-        return wrong(format!(
-            "'{topic}' takes records of {most} bytes (max.message.bytes), and a longer one would stop the \
-             job: set max_record_bytes to {fits}, or let the topic take more"
-        ));
+        let takes = format!("'{topic}' takes records of {most} bytes (max.message.bytes)");
+        let fix = format!("set max_record_bytes to {fits}, or let the topic take more");
+        // Batches of small records grow to the usual size, and no further.
+        if fits < USUAL_RECORD_BYTES {
+            return wrong(format!("{takes}, and a longer one would stop the job: {fix}"));
+        }
+        risks.push(format!("{takes}, so longer ones are bad records: {fix}"));
     }
     let is_compacted = TopicLimits::of_config(config).is_compacted;
     if is_compacted && settings.key.is_empty() {
@@ -227,12 +231,13 @@ fn check_config(settings: &SinkSettings, config: &ConfigResource) -> Result<Opti
             "'{topic}' is compacted and takes no record without a key: name its columns (key)"
         ));
     }
-    Ok((settings.is_upsert && !is_compacted).then(|| {
+    risks.extend((settings.is_upsert && !is_compacted).then(|| {
         format!(
             "'{topic}' is not compacted (cleanup.policy), so the newest records of its keys expire like \
              all others"
         )
-    }))
+    }));
+    Ok(risks)
 }
 
 /// How a topic with so many replicas can lose what its brokers have acknowledged.

@@ -299,6 +299,9 @@ fn h8_what_does_not_suit_is_refused_and_what_is_risky_is_said() {
         let upsert = [("upsert", Value::Bool(true)), ("key", "k".into())];
         let risks = preflight(&broker, "results", &upsert).await.expect("it suits").join("\n");
         assert!(risks.contains("groups.exclude") && risks.contains("'results' is not compacted"), "{risks}");
+        let raised = [("max_record_bytes", Value::Integer(7_000_000))];
+        let risks = preflight(&broker, "results", &raised).await.expect("it suits").join("\n");
+        assert!(risks.contains("longer ones are bad records: set max_record_bytes to 1047564"), "{risks}");
         broker.create_topic_with("small", 1, &[("max.message.bytes", "20000")]).await;
         broker.create_topic_with("latest", 1, &[("cleanup.policy", "compact")]).await;
         let long = Value::from([("transaction.timeout.ms", "2000000".into())]);

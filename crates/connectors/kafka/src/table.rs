@@ -15,7 +15,9 @@ use weir_formats::table as formats;
 
 use crate::jaas;
 use crate::keys::KEY_FORMAT;
-use crate::options::{PROPERTIES, TRUSTSTORE, TRUSTSTORE_TYPE};
+use crate::options::{
+    PROPERTIES, RECORD_BYTES_MAX, REQUEST_SIZE, TRUSTSTORE, TRUSTSTORE_TYPE, USUAL_RECORD_BYTES,
+};
 
 const PREFIX: Setting = setting("prefix", weir_connector_spec::Takes::Text, "").sql("key.fields-prefix");
 /// The map in `key_format`.
@@ -114,6 +116,11 @@ impl TableRules for KafkaTables {
             return Err(table.wrong("topic", "a table that is written needs exactly one topic"));
         }
         draft.put("topic", &["topic"], text(table.option("topic").unwrap_or_default()));
+        // A lower one would make records bad that the topic takes.
+        let longest = table.option(REQUEST_SIZE).and_then(|bytes| bytes.trim().parse::<i64>().ok());
+        if let Some(bytes) = longest.filter(|bytes| *bytes > USUAL_RECORD_BYTES as i64) {
+            draft.put(REQUEST_SIZE, &["max_record_bytes"], Value::Integer(bytes.min(RECORD_BYTES_MAX)));
+        }
         let is_exact = table.option("sink.delivery-guarantee") == Some("exactly-once");
         draft.set("delivery", text(if is_exact { "exactly_once" } else { "at_least_once" }));
         let (key, mut not_in_value) = (self.key_columns(table)?, Vec::new());

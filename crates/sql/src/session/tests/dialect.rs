@@ -33,6 +33,29 @@ fn login(module: &str, password: &str) -> String {
 }
 
 #[test]
+fn request_size_of_java_raises_the_longest_record() {
+    check(
+        &(topic("k", "'properties.max.request.size' = '7000000'") + "INSERT INTO k SELECT * FROM k"),
+        expect![[r#"
+        job 'insert into k' {"pipeline.max-parallelism": "64"}
+          kafka_source
+            brokers: [b:1]
+            convert: flink
+            format: json
+            schema: [{name: k_id, type: STRING}, {name: id, type: INT}]
+            topic: [t]
+          project
+          kafka_sink
+            brokers: [b:1]
+            delivery: at_least_once
+            format: json
+            max_record_bytes: 7000000
+            topic: t
+    "#]],
+    );
+}
+
+#[test]
 fn a_login_for_java_becomes_user_and_password() {
     let module = "org.apache.flink.kafka.shaded.org.apache.kafka.common.security.scram.ScramLoginModule";
     let trust = ", 'properties.ssl.truststore.type' = 'PEM', 'properties.ssl.truststore.location' = '/ca'";
