@@ -1,6 +1,8 @@
 //! Fetches the records of one shard, and finds out whether some have expired unread. Kinesis does not tell:
 //! it goes on with the oldest that it has.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,6 +98,20 @@ async fn peek(stream: &Stream, shard: &Shard, seek: Json) -> Result<Answer, AwsE
     }
 }
 
+/// The first record from a place that may have expired.
+async fn find(stream: &Stream, shard: &Shard, seek: Json) -> Result<Option<Record>, AwsError> {
+    match peek(stream, shard, seek).await {
+        Ok(page) => Ok(page.records.into_iter().next()),
+        Err(error) if error.kind == ErrorKind::NotFound || error.code == "InvalidArgumentException" => {
+            Ok(None)
+        }
+        Err(error) if error.code == "ExpiredIteratorException" => {
+            Err(AwsError { kind: ErrorKind::Unavailable, ..error })
+        }
+        Err(error) => Err(error),
+    }
+}
+
 /// Tries the rights to read.
 pub async fn try_reading(stream: &Stream, shard: &Shard) -> Result<(), AwsError> {
     peek(stream, shard, json!({"ShardIteratorType": "LATEST"})).await.map(drop)
@@ -151,6 +167,8 @@ pub struct Shared {
     pub pages: Arc<Semaphore>,
     /// With the time at which it was asked for.
     pub summary: Mutex<Option<(Duration, Summary)>>,
+    /// The time of the oldest record that was found, by the retention then and the shard.
+    pub first_arrivals: Mutex<BTreeMap<(i64, u32), Option<i64>>>,
 }
 
 enum Failure {
@@ -176,6 +194,24 @@ impl Shared {
     pub fn warn(&self, missed: &str) {
         tracing::warn!("{missed}");
         self.gauges.warn(LOST, missed);
+    }
+
+    /// Whether some shard still has a record of this time or before.
+    async fn reaches_back(&self, time_ms: i64, summary: &Summary) -> Result<bool, AwsError> {
+        let mut known = self.first_arrivals.lock().await;
+        for (shard, _) in self.stream.shards().await? {
+            let first_ms = match known.entry((summary.retention_period_hours, shard.number)) {
+                Entry::Occupied(entry) => *entry.get(),
+                Entry::Vacant(entry) => {
+                    let first = find(&self.stream, &shard, json!({"ShardIteratorType": "TRIM_HORIZON"}));
+                    *entry.insert(first.await?.map(|first| first.arrival_ms()))
+                }
+            };
+            if first_ms.is_some_and(|first_ms| first_ms <= time_ms) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// A summary of the job's own stream, no older than `since`.
@@ -294,6 +330,7 @@ impl Fetcher {
             self.limit = (PAGE_BYTES * records.len()).div_ceil(bytes_of(&records));
         } else if let Some(behind_ms) = millis_behind_latest {
             self.cursor.safe_ms = from.safe_ms.max(asked_ms - behind_ms);
+            self.cursor.retention_hours = Some(summary.retention_period_hours);
             self.cursor.caught_up_ms = from.caught_up_ms.max(if is_caught_up { asked_ms } else { 0 });
         }
         self.iterator = next_shard_iterator;
@@ -334,7 +371,7 @@ impl Fetcher {
         if error.kind == ErrorKind::NotFound && self.is_open().await?.is_none() {
             let Cursor { last, safe_ms, .. } = &self.cursor;
             let mut safe_ms = *safe_ms;
-            if last.is_some() || safe_ms < summary.horizon_ms(self.shared.stream.now_ms()) {
+            if last.is_some() || !self.is_retained(&summary).await? {
                 self.expired(&summary)?;
                 safe_ms = self.shared.stream.now_ms();
             }
@@ -374,33 +411,39 @@ impl Fetcher {
         let horizon_ms = summary.horizon_ms(stream.now_ms());
         let Some(last) = &self.cursor.last else {
             let is_parent = |(shard, _): &(Shard, bool)| self.shard.parents.contains(&shard.number);
-            return Ok(safe_ms >= horizon_ms || stream.shards().await?.iter().any(is_parent));
+            return Ok(self.is_retained(summary).await? || stream.shards().await?.iter().any(is_parent));
         };
         // Retention that was raised after a long stop brings nothing back.
         let may_be_raised = self.iterator.is_none()
             && safe_ms < stream.now_ms() - RETENTION_MIN_MS
             && last.arrival_ms >= horizon_ms;
-        if safe_ms >= horizon_ms && !may_be_raised {
+        if !may_be_raised && self.is_retained(summary).await? {
             return Ok(true);
         }
-        match peek(stream, &self.shard, at_record("AT_SEQUENCE_NUMBER", last)).await {
-            Ok(page) => Ok(page.records.first().is_some_and(|first| first.sequence == last.sequence)),
-            Err(error) if error.kind == ErrorKind::NotFound || error.code == "InvalidArgumentException" => {
-                Ok(false)
-            }
-            Err(error) if error.code == "ExpiredIteratorException" => {
-                Err(AwsError { kind: ErrorKind::Unavailable, ..error })
-            }
-            Err(error) => Err(error),
-        }
+        let first = find(stream, &self.shard, at_record("AT_SEQUENCE_NUMBER", last)).await?;
+        Ok(first.is_some_and(|first| first.sequence == last.sequence))
+    }
+
+    /// Whether the stream has kept all since the cursor's time. Retention that was raised while nobody read
+    /// may have come too late, so it counts only with a record that is old enough.
+    async fn is_retained(&self, summary: &Summary) -> Result<bool, AwsError> {
+        let (now_ms, safe_ms) = (self.shared.stream.now_ms(), self.cursor.safe_ms);
+        let seen_hours = self.cursor.retention_hours.unwrap_or(self.shared.origin.retention_hours);
+        let is_sure =
+            self.iterator.is_some() || safe_ms >= now_ms - RETENTION_MIN_MS.max(seen_hours * HOUR_MS);
+        Ok(safe_ms >= summary.horizon_ms(now_ms)
+            && (is_sure || self.shared.reaches_back(safe_ms, summary).await?))
     }
 
     fn expired(&self, summary: &Summary) -> Result<(), Failure> {
-        let why = format!(
-            "they have expired, as the stream keeps {} hours, at most back to {}",
-            summary.retention_period_hours,
-            time_text(summary.horizon_ms(self.shared.stream.now_ms()))
-        );
+        let (hours, horizon_ms) =
+            (summary.retention_period_hours, summary.horizon_ms(self.shared.stream.now_ms()));
+        let why = if self.cursor.safe_ms < horizon_ms {
+            let back = time_text(horizon_ms);
+            format!("they have expired, as the stream keeps {hours} hours, at most back to {back}")
+        } else {
+            format!("they may have expired before the stream's retention became {hours} hours")
+        };
         if !self.shared.settings.skips_lost {
             return Err(Failure::Lost(format!(
                 "{why}. To go on, set 'lost_records: skip' (SQL: 'scan.lost-records'). Skipped updates \

@@ -84,6 +84,8 @@ pub struct Cursor {
     pub safe_ms: i64,
     /// When the shard last had no record after `last`.
     pub caught_up_ms: i64,
+    /// The stream's retention when an empty page last moved `safe_ms`.
+    pub retention_hours: Option<i64>,
 }
 
 impl Cursor {
@@ -92,7 +94,7 @@ impl Cursor {
     }
 
     pub fn after(last: Mark) -> Cursor {
-        Cursor { safe_ms: last.arrival_ms, last: Some(last), caught_up_ms: 0 }
+        Cursor { safe_ms: last.arrival_ms, last: Some(last), ..Cursor::default() }
     }
 
     pub fn is_before(&self, sequence: &Sequence, item: u32) -> bool {
@@ -221,6 +223,8 @@ impl Frontier {
 pub struct Origin {
     pub stream: String,
     pub created_ms: i64,
+    #[serde(default)]
+    pub retention_hours: i64,
     pub start_ms: Option<i64>,
     pub end_ms: Option<i64>,
     pub schema_versions: SchemaVersions,

@@ -86,6 +86,7 @@ pub fn open(settings: SourceSettings, context: ReaderContext) -> Result<Box<dyn 
         gauges: context.gauges.clone(),
         pages: Arc::new(Semaphore::new(memory.bytes() / BYTES_PER_PAGE)),
         summary: None.into(),
+        first_arrivals: Default::default(),
     };
     if let (Start::Earliest, Some(start_ms)) = (shared.settings.start, shared.origin.start_ms)
         && frontier.0.values().all(|claim| claim.least() == Cursor::before_all(start_ms))

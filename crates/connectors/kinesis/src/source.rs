@@ -118,6 +118,7 @@ impl SourceFactory for KinesisSource {
         let origin = Origin {
             stream: name.clone(),
             created_ms: summary.created_ms(),
+            retention_hours: summary.retention_period_hours,
             start_ms,
             end_ms: settings.is_bounded.then_some(now_ms),
             schema_versions: settings.format.schema_versions().await?,

@@ -374,3 +374,43 @@ async fn expired_start_is_refused_only_for_a_new_job_that_misses_records() {
     model.lock().created_s = now_ms() / 1000;
     enumerate(&settings).await;
 }
+
+#[tokio::test]
+async fn raised_retention_hides_no_gap_before_the_first_record() {
+    for start in ["earliest", "latest"] {
+        let (model, settings) = Model::start(2, &[&CSV[..], &[("start", start)]].concat()).await;
+        model.lock().age_ms = HOUR_MS;
+        model.lock().put("b", "b,0");
+        let splits = &enumerate(&settings).await[..1];
+        for hours in [1, 29] {
+            model.lock().age_ms = -hours * HOUR_MS;
+            model.lock().put("a", format!("a,{hours}"));
+        }
+        model.lock().retention_hours = 168;
+        assert_eq!(row(&mut open(&settings, splits, 30).await).await.unwrap(), "a,1", "raised in time");
+        model.lock().expired_ms = now_ms() + 6 * HOUR_MS;
+        assert_eq!(row(&mut open(&settings, splits, 30).await).await.unwrap_err().code, LOST);
+    }
+}
+
+#[tokio::test]
+async fn quiet_shard_relies_on_the_retention_that_it_last_saw() {
+    for (count, seen_hours) in [(0, 48), (1, 48), (1, 24), (0, 24)] {
+        let (model, settings) = Model::start(1, &CSV).await;
+        model.lock().age_ms = 20 * HOUR_MS;
+        (0..count).for_each(|_| model.lock().put("a", "a,0"));
+        let mut splits = enumerate(&settings).await;
+        model.lock().retention_hours = seen_hours;
+        let mut reader = open(&settings, &splits, 0).await;
+        while crate::frontier::join(&splits).unwrap().1.0[&0].least().caught_up_ms == 0 {
+            _ = tokio::time::timeout(Duration::from_millis(5), reader.next()).await;
+            splits = resume(&splits, reader.positions().unwrap());
+        }
+        model.lock().expired_ms = now_ms() + (30 - seen_hours) * HOUR_MS;
+        model.lock().retention_hours = 48;
+        model.lock().age_ms = -29 * HOUR_MS;
+        model.lock().put("a", "a,1");
+        let next = row(&mut open(&settings, &splits, 30).await).await;
+        assert_eq!(next.is_err_and(|error| error.code == LOST), seen_hours == 24, "after {count} records");
+    }
+}
