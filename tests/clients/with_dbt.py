@@ -83,13 +83,19 @@ class Dbt(TestCase):
     def test_seed_is_not_rounded_or_repeated_with_any_comment(self) -> None:
         self.write("seeds/prices.csv", "n,v\n1,10\n2,2.5\n")
         self.assertRaisesRegex(Refused, "would round 2.5 in 'v'.*column_types", self.dbt, "seed")
-        self.project(self.files.sink, {"v": "DECIMAL(18, 6)"})
+        self.project(self.files.sink, {"n": "SMALLINT", "v": "DECIMAL(18, 6)"})
         (self.files.root / ".dbt/flink-session.yml").unlink()
         self.dbt("seed")
         eventually(lambda: self.files.published() == [(1, 10), (2, 2.5)])
         for comment in None, "ours", {"comment": "ours", "append": True}:
             self.project(self.files.sink, None, **{"query-comment": comment})
             self.assertRaisesRegex(Refused, "'prices' has rows already", self.dbt, "seed")
+
+    def test_seed_is_refused_while_a_job_may_still_publish_rows(self) -> None:
+        [[job]] = Session().rows(self.files.tables() + "INSERT INTO copies SELECT n, 1 FROM numbers")
+        self.addCleanup(Session().rows, f"STOP JOB '{job}'")
+        self.write("seeds/copies.csv", "n,v\n1,10\n")
+        self.assertRaisesRegex(Refused, f"may get rows from job {job}", self.dbt, "seed")
 
     def test_seed_that_cannot_be_read_is_written_once(self) -> None:
         server = HTTPServer(("127.0.0.1", 0), Webhook)

@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weir_graph::SubmittedOperator;
+use weir_client::jobs::is_terminal;
+use weir_graph::{SubmittedJob, SubmittedOperator};
+use weir_proto::v1::ListJobsResponse;
 use weir_sql::{Session, SqlProblem, Step};
 
 use super::Run;
@@ -18,6 +20,8 @@ use crate::route::Call;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How sources refuse a table that nothing has written yet.
 const MISSING: [&str; 2] = ["[file-not-found]", "does not exist"];
+/// The `query-comment` by which a user says that no forgotten job has written the seed.
+const FIRST_SEED: &str = "first seed";
 
 /// The table, if a statement declares that of a seed. A comment of dbt is before or after it.
 fn seeded_table(statement: &str) -> Option<&str> {
@@ -38,9 +42,18 @@ fn seeded_rows(statement: &str) -> Option<(&str, &str, &str)> {
     Some((table, columns, rows.strip_suffix(")\n      ")?))
 }
 
+/// Whether the type is a `DECIMAL` that has too few digits for a number, and would store `NULL`.
+fn overflows(text: &str, number: f64, declared: &str) -> Option<bool> {
+    let (precision, scale) = declared.strip_prefix("DECIMAL(")?.split_once(')')?.0.split_once(", ")?;
+    // Written digits are counted, since a float rounds a long row of nines up.
+    let plain = if text.contains(['e', 'E']) { number.to_string() } else { text.to_owned() };
+    let whole = plain.trim_start_matches(['+', '-', '0']).split('.').next()?;
+    Some(whole.len() + scale.parse::<usize>().ok()? > precision.parse::<usize>().ok()?)
+}
+
 /// The rows without the quotes that dbt gives to the numbers of a column with `column_types`.
 ///
-/// **Errors**: a value that a bare `DECIMAL` would round, with its column.
+/// **Errors**: a bare `DECIMAL` would round a value, or any `DECIMAL` would lose it.
 fn exact_rows(rows: &str, columns: &str, types: &BTreeMap<&str, &str>) -> Result<String, String> {
     const NUMERIC: [&str; 5] = ["DECIMAL", "DOUBLE", "FLOAT", "BIGINT", "INT"];
     let (mut is_quoted, mut exact) = (false, Vec::new());
@@ -51,11 +64,21 @@ fn exact_rows(rows: &str, columns: &str, types: &BTreeMap<&str, &str>) -> Result
     for (value, column) in values.zip(columns.split(", ").cycle()) {
         let declared = types.get(column.trim_matches('`')).copied().unwrap_or_default();
         let text = value.trim_matches(['(', ')']).trim_matches('\'');
-        exact.push(match text.parse::<f64>() {
-            Ok(number) if declared == "DECIMAL(10, 0)" && number.fract().abs() > 0.0 => {
-                return Err(format!("{text} in '{column}'"));
+        let small = ["SMALLINT", "TINYINT"].into_iter().find(|name| declared.starts_with(name));
+        exact.push(match (text.parse::<f64>().ok().filter(|number| number.is_finite()), small) {
+            (Some(number), _) if declared == "DECIMAL(10, 0)" && number.fract().abs() > 0.0 => {
+                return Err(format!("DECIMAL would round {text} in '{column}'"));
             }
-            Ok(_) if NUMERIC.iter().any(|name| declared.starts_with(name)) => value.replace('\'', ""),
+            (Some(number), _) if overflows(text, number, declared) == Some(true) => {
+                return Err(format!("{declared} cannot hold {text} in '{column}'"));
+            }
+            // These have no literals. The cast of a string refuses what is out of range.
+            (_, Some(name)) if text.parse::<i64>().is_ok() => {
+                value.replace(&format!("'{text}'"), &format!("CAST('{text}' AS {name})"))
+            }
+            (Some(_), _) if NUMERIC.iter().any(|name| declared.starts_with(name)) => {
+                value.replace(&format!("'{text}'"), text)
+            }
             _ => value.to_owned(),
         });
     }
@@ -78,10 +101,10 @@ pub(super) async fn with_exact_numbers(call: &Call, session: &Session, statement
     let types = rows.iter().filter_map(|row| Some((row.first()?.as_str(), row.get(1)?.as_str()))).collect();
     match exact_rows(values, columns, &types) {
         Ok(values) => Ok(format!("insert into {table} ({columns}) values ({values})")),
-        Err(rounded) => Err(ApiError::conflict(format!(
-            "DECIMAL would round {rounded} of the seed '{table}': set its column_types, such as \
-             DECIMAL(18, 6), and delete ~/.dbt/flink-session.yml or drop the table, so that dbt declares it \
-             anew"
+        Err(why) => Err(ApiError::conflict(format!(
+            "{why} of the seed '{table}': set its column_types, such as DECIMAL(30, 10), and delete \
+             ~/.dbt/flink-session.yml or drop the table, so that dbt declares it anew. dbt sends 10,000 rows \
+             at a time: if the seed has more, also remove those that it has written"
         ))),
     }
 }
@@ -112,30 +135,29 @@ fn repeats_rows(sink: &SubmittedOperator) -> bool {
     }
 }
 
-/// Judges a table that cannot be read by the cluster's jobs, so that its first seed passes.
-async fn check_unwritten(call: &Call, session: &Session, table: &str) -> Result<()> {
-    // Its job has the name and the sink that those of the seed get.
+/// A job with the name and the sink that those of the seed get; `None` if they cannot repeat rows.
+async fn appending_job(call: &Call, session: &Session, table: &str) -> Result<Option<SubmittedJob>> {
     let insert = format!(
         "CREATE TEMPORARY TABLE weir_seed WITH ('connector' = 'datagen', 'number-of-rows' = '1') \
          LIKE {table} (EXCLUDING ALL); INSERT INTO {table} SELECT * FROM weir_seed"
     );
-    let why = match plan(call, session, &insert).await? {
-        Ok(Some(Step::Insert(job))) if job.job.operators.iter().any(repeats_rows) => {
-            let listed = call.cluster.listing().await?;
-            match listed.jobs.iter().find(|of| of.name == job.job.name) {
-                Some(of) => format!("job {} has inserted into it: give the seed a new alias", of.job_id),
-                None if may_be_forgotten(&listed, &job.job.name) => {
-                    "the cluster has forgotten its oldest jobs: use a plain INSERT".to_owned()
-                }
-                None => return Ok(()),
-            }
-        }
-        Ok(_) => return Ok(()),
+    match plan(call, session, &insert).await? {
+        Ok(Some(Step::Insert(job))) if job.job.operators.iter().any(repeats_rows) => Ok(Some(job.job)),
+        Ok(_) => Ok(None),
         Err(problems) => {
-            return Err(ApiError::conflict(
-                Vec::from_iter(problems.into_iter().map(|of| of.reason)).join("; "),
-            ));
+            Err(ApiError::conflict(Vec::from_iter(problems.into_iter().map(|of| of.reason)).join("; ")))
         }
+    }
+}
+
+/// Judges a table that cannot be read by the cluster's jobs of this name, so that its first seed passes.
+fn check_unwritten(listed: &ListJobsResponse, name: &str, table: &str, statement: &str) -> Result<()> {
+    let why = match listed.jobs.iter().find(|of| of.name == name) {
+        Some(of) => format!("job {} has inserted into it: give the seed a new alias", of.job_id),
+        None if may_be_forgotten(listed, name) && !statement.contains(&format!("/* {FIRST_SEED} */")) => {
+            format!("the cluster has forgotten its oldest jobs: run once with query-comment '{FIRST_SEED}'")
+        }
+        None => return Ok(()),
     };
     Err(ApiError::conflict(format!(
         "the table of the seed '{table}' may have rows already, so leave it out with --exclude. Weir cannot \
@@ -172,9 +194,19 @@ async fn has_rows(call: &Call, session: &Session, table: &str) -> Result<Option<
 /// Checks a statement that the session has carried out.
 pub(super) async fn check(call: &Call, session: &Session, statement: &str) -> Result<()> {
     let Some(table) = seeded_table(statement) else { return Ok(()) };
+    // Before the query: a job that ends during it may publish rows that it does not see.
+    let listed = call.cluster.listing().await?;
+    let job = appending_job(call, session, table).await;
     let why = match has_rows(call, session, table).await {
-        Ok(None) => return check_unwritten(call, session, table).await,
-        Ok(Some(false)) => return Ok(()),
+        Ok(None) => return job?.map_or(Ok(()), |job| check_unwritten(&listed, &job.name, table, statement)),
+        Ok(Some(false)) => {
+            // If no insert can be planned, that of the seed says why.
+            let Ok(Some(job)) = job else { return Ok(()) };
+            match listed.jobs.iter().find(|of| of.name == job.name && !is_terminal(of.state())) {
+                Some(of) => format!("may get rows from job {}, which must end first", of.job_id),
+                None => return Ok(()),
+            }
+        }
         Ok(Some(true)) => "has rows already".to_owned(),
         Err(error) => format!("may have rows already ({})", error.message()),
     };
@@ -216,11 +248,30 @@ mod tests {
         let types = BTreeMap::from([("a", "STRING"), ("b", "DECIMAL(10, 0)"), ("c", "DECIMAL(18, 6)")]);
         for (rows, exact) in [
             ("'x'',1.5',1.0,'-2.5'),('2.5',1.5E+3,'(1)'", Ok("'x'',1.5',1.0,-2.5),('2.5',1.5E+3,'(1)'")),
-            ("'x',1,1),('y',-2.50,1", Err("-2.50 in 'b'")),
-            ("'x',1E-7,1", Err("1E-7 in 'b'")),
+            ("'x',1,1),('y',-2.50,1", Err("DECIMAL would round -2.50 in 'b'")),
+            ("'x',1E-7,1", Err("DECIMAL would round 1E-7 in 'b'")),
+            ("'x',12345678901,1", Err("DECIMAL(10, 0) cannot hold 12345678901 in 'b'")),
+            ("'x',-1E+10,1", Err("DECIMAL(10, 0) cannot hold -1E+10 in 'b'")),
+            ("'007',-9999999999,'999999999999.999999'", Ok("'007',-9999999999,999999999999.999999")),
+            ("'),(',1,'NaN'),('',1,'1 + 1'", Ok("'),(',1,'NaN'),('',1,'1 + 1'")),
         ] {
             assert_eq!(exact_rows(rows, "a, b, `c`", &types).as_deref().map_err(String::as_str), exact);
         }
+    }
+
+    #[test]
+    fn small_integers_are_cast() {
+        let exact = exact_rows("'-1'),('2.5'", "a", &BTreeMap::from([("a", "TINYINT")]));
+        assert_eq!(exact.unwrap(), "CAST('-1' AS TINYINT)),('2.5'");
+    }
+
+    #[test]
+    fn comment_vouches_only_for_forgotten_jobs() {
+        let jobs = vec![weir_proto::v1::JobSummary { name: "known".into(), ..Default::default() }];
+        let listed = ListJobsResponse { jobs, is_archive_full: true };
+        let passes = |name, statement| check_unwritten(&listed, name, "t", statement).is_ok();
+        assert!(passes("new", "/* first seed */"));
+        assert!(!passes("new", "") && !passes("known", "/* first seed */"));
     }
 
     #[test]
