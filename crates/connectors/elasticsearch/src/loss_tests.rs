@@ -140,6 +140,16 @@ async fn lone_half_is_deleted_on_idle_input_without_a_flush_interval() {
     assert!(mock.numbers().is_empty());
 }
 
+#[tokio::test]
+async fn mass_delete_leaves_in_pieces_of_the_usual_size() {
+    let mock = Mock::start().await;
+    let mut writer = ElasticsearchSink.writer(direct(&mock, "delivery=exactly_once")).await.unwrap();
+    let rows = Vec::from_iter((0..15_000).map(|id| format!("-D k{id:0499} 1")));
+    writer.write(changes(ROWS, &rows.join(" | "))).await.unwrap();
+    let end = writer.prepare(SinkCut::End).await.unwrap();
+    assert_eq!(end.items[0].pieces.len(), 2);
+}
+
 /// Ends after it was checked once.
 #[derive(Debug)]
 struct Freezing(AtomicBool);

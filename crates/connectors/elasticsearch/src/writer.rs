@@ -187,10 +187,19 @@ impl Writer {
         size >= PIECE_BYTES || !writes_ahead && (is_full || is_late)
     }
 
-    /// Makes deletes of the halves whose second does not come.
-    fn delete_lone(&mut self, is_end: bool) {
+    /// Makes deletes of the halves whose second does not come. After a mass delete, they fill many pieces.
+    async fn delete_lone(&mut self, is_end: bool) -> Result<()> {
         self.count_time();
-        self.halves.lone(is_end).iter().for_each(|(id, index)| self.buffer.set(id, index, &[]));
+        let mut unsent = self.context.memory.buffer();
+        let (held_bytes, lone) = (self.halves.size_bytes, self.halves.lone(is_end));
+        unsent.set(held_bytes - self.halves.size_bytes);
+        for (id, index) in lone {
+            self.buffer.set(&id, &index, &[]);
+            if self.buffer.size_bytes() >= PIECE_BYTES {
+                self.hand_on().await?;
+            }
+        }
+        Ok(())
     }
 
     async fn hand_on(&mut self) -> Result<()> {
@@ -232,7 +241,7 @@ impl SinkWriter for Writer {
     }
 
     async fn flush(&mut self) -> Result<()> {
-        self.delete_lone(false);
+        self.delete_lone(false).await?;
         if self.is_due() { self.hand_on().await } else { Ok(()) }
     }
 
@@ -243,7 +252,7 @@ impl SinkWriter for Writer {
     }
 
     async fn prepare(&mut self, cut: SinkCut) -> Result<PreparedOutput> {
-        self.delete_lone(cut == SinkCut::End);
+        self.delete_lone(cut == SinkCut::End).await?;
         self.hand_on().await?;
         let pins = self.look().await?;
         let (index, place) = (&self.sender.settings.index, self.sender.settings.place());
