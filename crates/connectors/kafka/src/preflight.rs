@@ -219,7 +219,7 @@ fn check_config(settings: &SinkSettings, config: &ConfigResource) -> Result<Vec<
         let fits = most.saturating_sub(OVERHEAD_BYTES);
         let takes = format!("'{topic}' takes records of {most} bytes (max.message.bytes)");
         let fix = format!("set max_record_bytes to {fits}, or let the topic take more");
-        // Batches of small records grow to the usual size, and no further.
+        // Batches of small records grow to the usual size.
         if fits < USUAL_RECORD_BYTES {
             return wrong(format!("{takes}, and a longer one would stop the job: {fix}"));
         }

@@ -43,7 +43,7 @@ pub struct Sender {
     producer: Arc<EndsElsewhere<Arc<BaseProducer<Delivered>>>>,
     topic: String,
     timeout: Duration,
-    /// The longest request that any `batch.size` gives.
+    /// The longest request that `batch.size` allows.
     request_bytes: usize,
 }
 
@@ -112,11 +112,12 @@ impl Sender {
         ];
         owned.extend(transactional_id.map(|id| ("transactional.id", id)));
         let producer = settings.connection.client(Delivered::default(), &defaults, &owned)?;
+        let given = settings.connection.properties.get("batch.size").and_then(|bytes| bytes.parse().ok());
         Ok(Sender {
             producer: Arc::new(EndsElsewhere::new(producer)),
             topic: settings.topic.clone(),
             timeout: settings.timeout,
-            request_bytes: settings.record_bytes_max.max(REQUEST_BYTES),
+            request_bytes: settings.record_bytes_max.min(given.unwrap_or(0)).max(REQUEST_BYTES),
         })
     }
 

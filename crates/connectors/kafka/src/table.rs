@@ -120,6 +120,12 @@ impl TableRules for KafkaTables {
         let longest = table.option(REQUEST_SIZE).and_then(|bytes| bytes.trim().parse::<i64>().ok());
         if let Some(bytes) = longest.filter(|bytes| *bytes > USUAL_RECORD_BYTES as i64) {
             draft.put(REQUEST_SIZE, &["max_record_bytes"], Value::Integer(bytes.min(RECORD_BYTES_MAX)));
+            // Batches of small records must not grow with it: the topic may take less.
+            let (batch, usual) = ("properties.batch.size", USUAL_RECORD_BYTES);
+            let is_large = |bytes: &str| bytes.trim().parse::<usize>().is_ok_and(|bytes| bytes > usual);
+            if table.option(batch).is_some_and(is_large) {
+                draft.put(batch, &["properties", "batch.size"], text(usual.to_string()));
+            }
         }
         let is_exact = table.option("sink.delivery-guarantee") == Some("exactly-once");
         draft.set("delivery", text(if is_exact { "exactly_once" } else { "at_least_once" }));

@@ -34,14 +34,16 @@ fn login(module: &str, password: &str) -> String {
 
 #[test]
 fn request_size_of_java_raises_the_longest_record() {
+    let sizes = "'properties.max.request.size' = '7000000', 'properties.batch.size' = '2000000'";
     check(
-        &(topic("k", "'properties.max.request.size' = '7000000'") + "INSERT INTO k SELECT * FROM k"),
+        &(topic("k", sizes) + "INSERT INTO k SELECT * FROM k"),
         expect![[r#"
         job 'insert into k' {"pipeline.max-parallelism": "64"}
           kafka_source
             brokers: [b:1]
             convert: flink
             format: json
+            properties: {batch.size: 2000000}
             schema: [{name: k_id, type: STRING}, {name: id, type: INT}]
             topic: [t]
           project
@@ -50,6 +52,7 @@ fn request_size_of_java_raises_the_longest_record() {
             delivery: at_least_once
             format: json
             max_record_bytes: 7000000
+            properties: {batch.size: 1000000}
             topic: t
     "#]],
     );
