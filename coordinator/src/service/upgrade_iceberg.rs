@@ -17,7 +17,7 @@ const SINK: &str = "iceberg_sink";
 const OLD_TYPES: &str = "until the cluster is upgraded, new columns get the types of Weir 0.1: a map whose \
                          keys are no texts is a list, and a row with a TIMESTAMP has no times with a zone";
 
-/// A new job without the setting that warns of a namespace which no option has named.
+/// A new job without the namespaces that no option has named. A restored one stays at the tables it had.
 pub(super) async fn with_old_namespaces(graph: v1::JobGraph, context: &CoordinatorContext) -> v1::JobGraph {
     let mut plain = graph.clone();
     use_default_database(&mut plain);
@@ -29,7 +29,7 @@ fn use_default_database(graph: &mut v1::JobGraph) {
     for operator in tables {
         let Ok(mut settings) = convert::struct_to_map(operator.settings.clone()) else { continue };
         if settings.remove("database_is_implied") == Some(Value::Bool(true)) {
-            // Named, so that a new worker creates the table as an old one does.
+            // Named, so that a table which a new worker creates still stands in after the upgrade.
             settings.insert("database".to_owned(), "default_database".into());
             operator.settings = Some(convert::map_to_struct(&settings));
         }

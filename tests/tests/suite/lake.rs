@@ -154,7 +154,7 @@ os._exit(0)";
 }
 
 #[test]
-fn namespace_is_the_default_in_every_database() {
+fn namespace_is_the_database_unless_the_restored_job_had_none() {
     let (catalog, cluster) = (IcebergCatalog::start(), Cluster::with(1, 4, ClusterOptions::patient()));
     let [_, iceberg] = options(&catalog);
     let run = |table: &str, more: &[&str]| {
@@ -170,17 +170,29 @@ fn namespace_is_the_default_in_every_database() {
     // Its sink has the uid of `north.users` and no namespace, as that had in an earlier release.
     let savepoint = run("north_users", &[]);
     run("north.users", &["-s", &savepoint]);
-    let north = format!(
-        "CREATE DATABASE north; USE north; CREATE TABLE t (n INT) WITH ({iceberg});
-         CREATE TABLE own (n INT) WITH ({iceberg}, 'catalog-database' = 'north', 'catalog-table' = 't');"
+    let north = format!("CREATE DATABASE north; USE north; CREATE TABLE users (n INT) WITH ({iceberg});");
+    let said = fail(command(&["sql", "-e", &format!("{north} SELECT * FROM users")]));
+    assert!(said.contains("'north.users' does not exist, and"), "{said}");
+    let count = "SELECT 'counted ' || CAST(COUNT(*) AS STRING) || '.' FROM users";
+    assert!(sql(&format!("{north} INSERT INTO users VALUES (1); {count}")).contains("counted 1."));
+
+    let create = "
+import sys, pyarrow as pa
+from pyiceberg.catalog.rest import RestCatalog
+RestCatalog('test', uri=sys.argv[1]).create_table('default_database.old', pa.schema([('n', pa.int32())]))";
+    python::run(create, &[&catalog.uri()]);
+    let append = format!(
+        "CREATE TABLE users (n INT) WITH ({iceberg}, 'catalog-table' = 'old');
+         INSERT INTO users VALUES (1); {count}"
     );
-    sql(&format!("{north} INSERT INTO own VALUES (10)"));
-    let said = fail(command(&["sql", "-e", &format!("{north} SELECT * FROM t")]));
-    assert!(said.contains("'default_database.t' does not exist, and"), "{said}");
-    let append = "INSERT INTO t VALUES (1); SELECT 'sum ' || CAST(SUM(n) AS STRING) || '.' FROM t";
-    for sum in ["sum 1.", "sum 2."] {
-        let said = sql(&format!("{north} {append}"));
-        assert!(said.contains(sum), "{said}");
+    let said = sql(&format!("{append}; CREATE DATABASE north; USE north; {append}"));
+    assert!(said.contains("counted 2."), "a table that an earlier release may have meant stands in: {said}");
+
+    python::run(&create.replace("default_database", "north"), &[&catalog.uri()]);
+    let both = format!("{north} CREATE TABLE `old` (n INT) WITH ({iceberg});");
+    for statement in ["SELECT * FROM `old`", "INSERT INTO `old` VALUES (1)"] {
+        let said = fail(command(&["sql", "-e", &format!("{both} {statement}")]));
+        assert!(said.contains("'catalog-database' = 'north' or 'default_database'"), "{said}");
     }
 }
 

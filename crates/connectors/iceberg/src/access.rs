@@ -47,7 +47,7 @@ pub struct Access {
     pub headers: Vec<Header>,
     pub login: Login,
     pub name: TableName,
-    /// Whether the namespace is the default, though the table has another database in SQL.
+    /// Whether the namespace is the database in SQL.
     pub is_namespace_implied: bool,
     pub s3: BucketAccess,
 }
@@ -73,17 +73,6 @@ pub enum Vending {
 }
 
 impl Access {
-    /// What a person should know who expects the database in SQL to be the namespace, as in Flink.
-    pub fn namespace_risk(&self) -> Option<String> {
-        self.is_namespace_implied.then(|| {
-            format!(
-                "the tables of this name in all SQL databases are {}, and share its rows: choose a namespace \
-                 with 'catalog-database'",
-                self.name
-            )
-        })
-    }
-
     pub fn read(settings: &Settings<'_>, own: Declared<'_, '_>) -> Access {
         let is_directory = own.value::<&str>("catalog_type") == "hadoop";
         let warehouse: Option<String> = own.get("warehouse");

@@ -10,6 +10,7 @@ use weir_operator_api::{OperatorError, Result};
 
 use crate::catalog::{Catalog, TRIES_MAX, Table};
 use crate::columns;
+use crate::namesake::EXACT_KEY;
 use crate::partition::{self, Partitioner, is_avro_name};
 use crate::sink_settings::SinkSettings;
 
@@ -73,7 +74,7 @@ pub fn creation(settings: &SinkSettings, input: &Fields) -> Result<Json> {
     }
     let mut properties = settings.properties.clone();
     properties.insert("format-version".into(), "2".into());
-    properties.extend(settings.is_guarded.then(|| (GUARDED_KEY.into(), "true".into())));
+    properties.extend(settings.is_exact.then(|| (EXACT_KEY.into(), "true".into())));
     Ok(json!({
         "name": name.table,
         "schema": { "type": "struct", "schema-id": 0, "fields": fields, "identifier-field-ids": identifiers },
@@ -85,9 +86,6 @@ pub fn creation(settings: &SinkSettings, input: &Fields) -> Result<Json> {
 
 /// The table property by which a new row replaces that of its key.
 pub const UPSERTS_KEY: &str = "write.upsert.enabled";
-
-/// The property of a table that is newer than Weir 0.1, so that no job may ignore its [`UPSERTS_KEY`].
-pub const GUARDED_KEY: &str = "weir.guards-upserts";
 
 /// Whether this value of [`UPSERTS_KEY`] turns it on.
 pub fn is_on(value: Option<&str>) -> bool {
@@ -104,7 +102,7 @@ pub fn identifiers(table: &Table) -> Vec<&str> {
 /// Checks that a sink without a key may append. The way in which it writes is fixed at submission.
 pub fn check_appends(table: Option<&Table>, settings: &SinkSettings) -> Result<()> {
     // A plan for Weir 0.1 has no key, and does not show that its script has turned upserts off.
-    let table = table.filter(|of| !settings.primary_key.is_empty() || of.property(GUARDED_KEY).is_some());
+    let table = table.filter(|of| !settings.primary_key.is_empty() || of.property(EXACT_KEY).is_some());
     let reason = match settings.upserts {
         Some(true) if settings.primary_key.is_empty() => {
             "is to get upserts, and has no key: declare a PRIMARY KEY (in YAML 'primary_key')"

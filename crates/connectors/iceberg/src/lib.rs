@@ -33,6 +33,7 @@ mod definition;
 mod lost_tags;
 mod maintenance;
 mod marker;
+mod namesake;
 mod receipt;
 mod replaced_columns;
 mod retire;

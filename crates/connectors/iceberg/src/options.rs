@@ -17,11 +17,15 @@ pub const DEFAULT_DATABASE: &str = "default_database";
 pub const IMPLIED_DATABASE: &str = "database_is_implied";
 
 const TABLE: &[Setting] = &[
-    setting("database", Text, "The table's namespace, with dots between its levels.")
+    setting("database", Text, "The table's namespace, with dots between its levels. SQL takes its database.")
         .or(DEFAULT_DATABASE)
         .sql("catalog-database"),
-    setting(IMPLIED_DATABASE, Boolean, "Warns that the namespace is not the database in SQL. SQL sets it.")
-        .or("false"),
+    setting(
+        IMPLIED_DATABASE,
+        Boolean,
+        "Lets an earlier table of this name in `default_database` stand in. SQL sets it.",
+    )
+    .or("false"),
     setting("table", Text, "The table's name in the catalog. Required, except that SQL has its own name.")
         .sql("catalog-table"),
 ];
@@ -125,8 +129,9 @@ impl TableRules for IcebergTables {
     }
 
     fn carry_over(&self, before: &BTreeMap<String, Value>, settings: &mut BTreeMap<String, Value>) {
-        if !before.contains_key(IMPLIED_DATABASE) {
-            settings.remove(IMPLIED_DATABASE);
+        let had_default = before.get("database").is_none_or(|name| name.as_text() == Some(DEFAULT_DATABASE));
+        if had_default && settings.remove(IMPLIED_DATABASE) == Some(Value::Bool(true)) {
+            settings.remove("database");
         }
     }
 }
@@ -138,11 +143,8 @@ fn locate(draft: &mut Draft<'_>) {
         draft.set("table", text(draft.table.own_name));
     }
     if let Some(database) = database_of(draft.table).filter(|_| !draft.settings.contains_key("database")) {
-        // Scripts for Weir 0.1, which had only REST catalogs, mean the default namespace in every database.
-        match draft.settings.get("catalog_type").and_then(Value::as_text) {
-            Some("hadoop") => draft.set("database", text(database)),
-            _ => draft.set(IMPLIED_DATABASE, Value::Bool(true)),
-        }
+        draft.set("database", text(database));
+        draft.set(IMPLIED_DATABASE, Value::Bool(true));
     }
 }
 
@@ -150,42 +152,4 @@ fn locate(draft: &mut Draft<'_>) {
 fn database_of<'a>(table: &SqlTable<'a>) -> Option<&'a str> {
     let qualifier = table.name.strip_suffix(table.own_name)?.strip_suffix('.')?;
     qualifier.rsplit('.').next().filter(|name| *name != DEFAULT_DATABASE && qualifier != "cluster.default")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::sink_settings::SinkSettings;
-
-    #[test]
-    fn database_is_the_namespace_only_in_a_directory() {
-        let uri = ("uri", "http://127.0.0.1:1");
-        let mut connectors = weir_connector_spec::Connectors::default();
-        connectors.add(&ICEBERG);
-        for (name, given, namespace, warns) in [
-            ("users", &[uri][..], DEFAULT_DATABASE, false),
-            ("north.users", &[uri], DEFAULT_DATABASE, true),
-            ("north.users", &[uri, ("catalog-database", "south")], "south", false),
-            ("north.users", &[("catalog-type", "hadoop"), ("warehouse", "/lake")], "north", false),
-        ] {
-            let (position, given) = (Default::default(), given.iter().chain(&[("connector", "iceberg")]));
-            let table = SqlTable {
-                name,
-                own_name: "users",
-                position,
-                columns: Vec::new(),
-                metadata: Vec::new(),
-                primary_key: &[],
-                partitioned_by: &[],
-                options: &given.map(|(key, of)| (key.to_string(), (of.to_string(), position))).collect(),
-                connectors: &connectors,
-                read_yaml: |text| Ok(text.into()),
-            };
-            let mut draft = Draft::new(&table, SINK).unwrap();
-            locate(&mut draft);
-            let access = SinkSettings::of(&draft.settings).access;
-            assert_eq!(access.name.namespace, [namespace]);
-            assert_eq!(access.namespace_risk().is_some(), warns);
-        }
-    }
 }

@@ -16,7 +16,8 @@ use weir_testkit::FakeClock;
 use crate::access::Access;
 use crate::catalog::Backend;
 use crate::commit_tests::metadata_of;
-use crate::definition::{GUARDED_KEY, check_appends, creation};
+use crate::definition::{check_appends, creation};
+use crate::namesake::EXACT_KEY;
 use crate::rest::Rest;
 use crate::sink_settings::SinkSettings;
 use crate::sql_catalog::IcebergCatalogs;
@@ -225,13 +226,13 @@ async fn lent_key_is_first_after_a_fallback_and_in_a_created_catalog() {
 }
 
 #[tokio::test]
-async fn table_of_a_rolling_upgrade_is_not_guarded() {
+async fn table_of_a_rolling_upgrade_can_stand_in() {
     let (_, _, table) = start().await;
-    let is_guarded = |of: &TestTable| {
+    let is_exact = |of: &TestTable| {
         let request = creation(&SinkSettings::of(&of.settings), &Default::default()).unwrap();
-        request["properties"][GUARDED_KEY] == "true"
+        request["properties"][EXACT_KEY] == "true"
     };
-    assert!(is_guarded(&table) && !is_guarded(&table.with("database", "default_database")));
+    assert!(is_exact(&table) && !is_exact(&table.with("database", "default_database")));
 }
 
 /// Opening a store sends it no request.

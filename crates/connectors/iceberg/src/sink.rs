@@ -17,10 +17,11 @@ use weir_s3::S3Environment;
 use crate::catalog::Catalog;
 use crate::commit::IcebergCommitter;
 use crate::definition::UPSERTS_KEY;
+use crate::options::DEFAULT_DATABASE;
 use crate::sink_settings::{SinkSettings, written_fields};
 use crate::store::Store;
 use crate::writer::IcebergWriter;
-use crate::{definition, maintenance};
+use crate::{definition, maintenance, namesake};
 
 /// Makes sinks that write Iceberg tables.
 #[derive(Default)]
@@ -67,7 +68,7 @@ impl SinkFactory for IcebergSink {
         let settings = SinkSettings::of(settings);
         let (key, input) = (settings.key(input), written_fields(input));
         let catalog = Catalog::connect(&settings.access).await?;
-        let mut risks = Vec::from_iter(settings.access.namespace_risk());
+        let mut risks = Vec::from_iter(namesake::risk(&settings.access).await?);
         let table = catalog.load().await?;
         if key.is_empty() {
             definition::check_appends(table.as_ref(), &settings)?;
@@ -86,7 +87,11 @@ impl SinkFactory for IcebergSink {
         settings: &BTreeMap<String, Value>,
     ) -> Result<BTreeMap<String, Value>> {
         let (settings, mut added) = (SinkSettings::of(settings), BTreeMap::new());
-        let table = Catalog::connect(&settings.access).await?.load().await?;
+        let mut table = namesake::inherited(&settings.access).await?;
+        match table {
+            Some(_) => _ = added.insert("database".to_owned(), Value::from(DEFAULT_DATABASE)),
+            None => table = Catalog::connect(&settings.access).await?.load().await?,
+        }
         // The plan must know the key, to send each to one subtask.
         let asks = definition::is_on(table.as_ref().and_then(|table| table.property(UPSERTS_KEY)));
         if asks && settings.upserts.is_none() {

@@ -24,9 +24,9 @@ pub struct SinkSettings {
     pub primary_key: Vec<String>,
     /// Those of a table that the sink creates.
     pub properties: BTreeMap<String, String>,
-    /// Whether that table gets [`crate::definition::GUARDED_KEY`]. A sink that names the default namespace,
-    /// as in a rolling upgrade, creates it as Weir 0.1 did.
-    pub is_guarded: bool,
+    /// Whether that table stands in for no other. A sink that names the namespace of Weir 0.1 creates it as
+    /// 0.1 did, so that a script finds it again after a rolling upgrade.
+    pub is_exact: bool,
     pub types: TableTypes,
     /// Whether a new row replaces that of its key; `None` leaves that to the table.
     pub upserts: Option<bool>,
@@ -49,7 +49,7 @@ impl SinkSettings {
             partition_by: own.value("partition_by"),
             primary_key: own.value("primary_key"),
             properties,
-            is_guarded: settings.get("database").and_then(Value::as_text) != Some(DEFAULT_DATABASE),
+            is_exact: settings.get("database").and_then(Value::as_text) != Some(DEFAULT_DATABASE),
             types: TableTypes::read(&own),
             upserts: own.get("upsert_enabled").or(asks.then_some(true)),
             ignores_rollbacks: own.value("ignore_rollbacks"),

@@ -19,6 +19,7 @@ use weir_s3::S3Environment;
 use crate::catalog::{Catalog, Table};
 use crate::cursor::{Cursor, Found, Position, Share};
 use crate::error::{SNAPSHOT_LOST, restore, save};
+use crate::namesake;
 use crate::route::{Increments, Route, Stage};
 use crate::scan::Pin;
 use crate::source_settings::{SourceSettings, Start, TABLE_SCAN};
@@ -70,7 +71,10 @@ impl IcebergSource {
         let Some(first) = splits.first() else { return Ok(VecDeque::new()) };
         let (share, access) = (restore::<Share>(&first.description)?, &settings.access);
         let catalog = Catalog::connect(access).await?;
-        let table = catalog.load().await?.ok_or_else(|| access.name.lost("was dropped or renamed"))?;
+        let table = match namesake::load(access).await?.filter(|of| share.pin.check(of).is_ok()) {
+            Some(namesake) => namesake,
+            None => catalog.load().await?.ok_or_else(|| access.name.lost("was dropped or renamed"))?,
+        };
         let route = self.route(settings, (catalog, table), &share, memory).await?;
         let cursor = |split: &Split| {
             let position = split.position.as_ref().map(restore).transpose()?.unwrap_or_default();
@@ -114,8 +118,15 @@ impl SourceFactory for IcebergSource {
     ) -> Result<Vec<Split>> {
         let settings = Arc::new(SourceSettings::of(settings)?);
         let catalog = Catalog::connect(&settings.access).await?;
-        let Some(table) = catalog.load().await? else {
-            return Err(settings.access.name.refused(match settings.access.namespace_risk() {
+        let mut table = namesake::inherited(&settings.access).await?;
+        match table.as_ref().map(|of| of.name.to_string()) {
+            Some(name) => {
+                tracing::warn!("{name} stands in for {}: set 'catalog-database'", settings.access.name)
+            }
+            None => table = catalog.load().await?,
+        }
+        let Some(table) = table else {
+            return Err(settings.access.name.refused(match namesake::risk(&settings.access).await? {
                 Some(risk) => format!("does not exist, and {risk}"),
                 None => {
                     "does not exist: correct its name or namespace, or first start the job that creates it"
@@ -140,15 +151,14 @@ impl SourceFactory for IcebergSource {
     }
 
     async fn input_warnings(&self, settings: &BTreeMap<String, Value>) -> Vec<String> {
-        let Ok(settings) = SourceSettings::of(settings) else { return Vec::new() };
-        let left_out = (settings.start == Some(Start::Latest { is_default: true })).then(|| {
+        let is_default = |of: &SourceSettings| of.start == Some(Start::Latest { is_default: true });
+        Vec::from_iter(SourceSettings::of(settings).ok().filter(is_default).map(|settings| {
             format!(
                 "a new job leaves out the rows that {} had before its latest snapshot: to read them, set \
                  'starting-strategy' = '{TABLE_SCAN}'",
                 settings.access.name
             )
-        });
-        left_out.into_iter().chain(settings.access.namespace_risk()).collect()
+        }))
     }
 
     fn check_restore(

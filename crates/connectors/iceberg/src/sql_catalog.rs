@@ -168,7 +168,7 @@ impl SqlCatalog {
         let (mut properties, primary_key) = (table.properties.clone(), table.primary_key.clone());
         let location = properties.remove("location");
         let settings =
-            SinkSettings { properties, primary_key, is_guarded: true, ..SinkSettings::of(&settings) };
+            SinkSettings { properties, primary_key, is_exact: true, ..SinkSettings::of(&settings) };
         let mut request = definition::creation(&settings, &input)?;
         if request["schema"]["identifier-field-ids"].as_array().map_or(0, Vec::len) < table.primary_key.len()
         {

@@ -66,8 +66,7 @@ fn databases_are_the_namespaces_of_a_rest_catalog() {
     let with = format!("'catalog-type' = 'rest', 'uri' = '{}'", catalog.uri());
     let declared = ["north", "south"].map(|of| {
         format!(
-            "CREATE DATABASE {of}; CREATE TABLE {of}.users (v STRING)
-             WITH ('connector' = 'iceberg', 'catalog-database' = '{of}', {with});
+            "CREATE DATABASE {of}; CREATE TABLE {of}.users (v STRING) WITH ('connector' = 'iceberg', {with});
              INSERT INTO {of}.users VALUES ('{of}')"
         )
     });
