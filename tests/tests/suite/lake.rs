@@ -188,6 +188,10 @@ RestCatalog('test', uri=sys.argv[1]).create_table('default_database.old', pa.sch
     let said = sql(&format!("{append}; CREATE DATABASE north; USE north; {append}"));
     assert!(said.contains("counted 2."), "a table that an earlier release may have meant stands in: {said}");
 
+    let savepoint = run("north.later", &[]);
+    python::run(&create.replace(".old", ".later"), &[&catalog.uri()]);
+    run("north.later", &["-s", &savepoint]);
+
     python::run(&create.replace("default_database", "north"), &[&catalog.uri()]);
     let both = format!("{north} CREATE TABLE `old` (n INT) WITH ({iceberg});");
     for statement in ["SELECT * FROM `old`", "INSERT INTO `old` VALUES (1)"] {

@@ -133,6 +133,10 @@ impl TableRules for IcebergTables {
         if had_default && settings.remove(IMPLIED_DATABASE) == Some(Value::Bool(true)) {
             settings.remove("database");
         }
+        // A sink has chosen its namespace. That of a source, which has a schema, is in its splits.
+        if before.get("database") == settings.get("database") && !settings.contains_key("schema") {
+            settings.remove(IMPLIED_DATABASE);
+        }
     }
 }
 
