@@ -161,8 +161,9 @@ fn namespace_is_the_database_unless_the_restored_job_had_none() {
         let script = format!(
             "SET 'execution.checkpointing.interval' = '200 ms'; CREATE DATABASE north;
              CREATE TABLE g (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '20');
-             CREATE TABLE {table} (n INT) WITH ({iceberg}, 'catalog-table' = 'users');
-             INSERT INTO {table} SELECT * FROM g"
+             CREATE TABLE {table} (n INT) WITH ({iceberg}, 'catalog-table' = '{}');
+             INSERT INTO {table} SELECT * FROM g",
+            &table["north.".len()..]
         );
         let said = succeed(cluster.client(&[&["sql", "-d", "-e", &script], more].concat()));
         stop(&cluster, &catalog, said.split_whitespace().last().expect("its id"))
