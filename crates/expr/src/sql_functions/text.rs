@@ -99,7 +99,10 @@ pub(super) const KERNELS: &[Kernel] = &[
     Kernel("sql_overlay", &[Text, Text, Long, Long], Gives::Text, Nulls::Strict, overlay),
     Kernel("sql_replace", &[Text, Text, Text], Gives::Text, Nulls::Strict, |call| {
         let (texts, old, new) = (call.text(0), call.text(1), call.text(2));
-        call.give_texts(|row, out| join((call, out), texts.at(row).split(old.at(row)), new.at(row)))
+        call.give_texts(|row, out| match old.at(row).as_bytes() {
+            [byte] => join((call, out), split_at_ascii(texts.at(row), *byte), new.at(row)),
+            _ => join((call, out), texts.at(row).split(old.at(row)), new.at(row)),
+        })
     }),
     Kernel("sql_translate", &[Text, Text, Text], Gives::Text, Nulls::Own, |call| {
         let (texts, old, new) = (call.text(0), call.text(1), call.text(2));
@@ -208,9 +211,16 @@ fn split_index<'a>(text: &'a str, separator: &str, index: usize) -> Option<&'a s
     match separator.as_bytes() {
         _ if text.is_empty() => None,
         [] => text.split(char::is_whitespace).nth(index),
-        [byte] => text.split(char::from(*byte)).nth(index),
+        [byte] => split_at_ascii(text, *byte).nth(index),
         _ => text.split(separator).nth(index),
     }
+}
+
+/// `str::split`, with vector instructions.
+fn split_at_ascii(text: &str, separator: u8) -> impl Iterator<Item = &str> {
+    let mut start = 0;
+    let ends = memchr::memchr_iter(separator, text.as_bytes()).chain([text.len()]);
+    ends.map(move |end| &text[std::mem::replace(&mut start, end + 1)..end])
 }
 
 fn locate(sought: &str, text: &str, first: i64) -> i64 {
