@@ -182,7 +182,7 @@ pub struct Collected {
     /// together.
     last: Option<((usize, i32), usize)>,
     /// Empty lines for new runs.
-    spare: Vec<Vec<u8>>,
+    pub spare: Vec<Vec<u8>>,
 }
 
 impl Collected {

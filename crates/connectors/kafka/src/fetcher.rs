@@ -105,6 +105,8 @@ pub struct Fetcher {
     waiting: Vec<PartitionStart>,
     /// The offset of a damaged record, and how often it was met.
     damaged: BTreeMap<(String, i32), (i64, u32)>,
+    /// Lines that the last fetch did not need: fetches of one and of two runs take turns.
+    spare: Option<Vec<u8>>,
     _memory: Reservation,
 }
 
@@ -212,6 +214,7 @@ impl Fetcher {
             missing: MissingIds::default(),
             waiting: Vec::new(),
             damaged: BTreeMap::new(),
+            spare: None,
             _memory: options.memory,
         })
     }
@@ -238,6 +241,7 @@ impl Fetcher {
     /// **Errors**: `kafka-offsets-lost`, `kafka-topic`, `kafka-damaged`, `kafka-refused`. A broker that is
     /// away is none.
     pub fn fetch(&mut self, mut changes: FetchChanges) -> Result<Vec<FetchedRun>> {
+        changes.spare.extend(self.spare.take());
         let mut collected = Collected::new(std::mem::take(&mut changes.spare));
         self.apply(changes)?;
         self.check_connections()?;
@@ -251,7 +255,8 @@ impl Fetcher {
             return Ok(Vec::new());
         }
         self.density.on_fetched(collected.count(), self.clock.monotonic());
-        let Collected { mut runs, errors, .. } = collected;
+        let Collected { mut runs, errors, spare, .. } = collected;
+        self.spare = spare.into_iter().max_by_key(Vec::capacity).filter(|_| self.density.is_dense());
         for run in &mut runs {
             if let Some(partition) = self.partitions.iter_mut().find(|known| known.split == run.split) {
                 partition.pass(run);

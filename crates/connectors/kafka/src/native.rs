@@ -3,10 +3,12 @@
 //!
 //! Taking messages one by one costs more than decoding them.
 
-#![allow(unsafe_code, reason = "librdkafka is a C library")]
+#![allow(unsafe_code, reason = "librdkafka and the options of sockets are called through C")]
 
 pub mod produce;
 mod scram;
+#[cfg(target_os = "linux")]
+pub mod socket;
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, c_char, c_int};

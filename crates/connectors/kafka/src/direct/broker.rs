@@ -19,6 +19,8 @@ use weir_core::address::Reach;
 
 use super::tls::Tls;
 use super::{Unserved, require};
+#[cfg(target_os = "linux")]
+use crate::native::socket::wait_for_bytes;
 
 /// Longest wait for a connection, or for the next bytes on it. The other brokers are not read meanwhile.
 const SILENCE_MAX: Duration = Duration::from_secs(if cfg!(test) { 30 } else { 3 });
@@ -28,6 +30,11 @@ const ANSWER_BYTES_MAX: usize = 100_000_000;
 const KEPT_MAX: usize = 4 << 20;
 /// What one system call reads for TLS. OpenSSL would make two for each record of 16 KiB.
 const READ_AHEAD_BYTES: usize = 64 << 10;
+/// The most that TLS has taken from the socket and not handed out: that, and a record.
+const BUFFERED_MAX: usize = READ_AHEAD_BYTES + (17 << 10);
+/// A large answer is read in parts of this size, each when it has arrived, or after this wait.
+const PART_BYTES: usize = 512 << 10;
+const PART_WAIT_MS: u16 = 10;
 
 /// A host and a port.
 pub type Address = (String, u16);
@@ -208,13 +215,25 @@ impl Broker {
         frame.reserve_exact(kept.saturating_sub(frame.len()));
         frame.resize(kept, 0);
         frame.shrink_to_fit();
-        let read = self.stream.read_exact(&mut frame[..length]);
-        read.map_err(|error| format!("an answer is cut off: {error}"))?;
+        self.read_in_parts(&mut frame[..length]).map_err(|error| format!("an answer is cut off: {error}"))?;
         buffer.0 = frame.into();
         let mut rest = buffer.0.slice(..length);
         let header = ResponseHeader::decode(&mut rest, R::Response::header_version(R::VERSION))?;
         require(header.correlation_id == self.request_number, "an answer is to another request")?;
         Ok(R::Response::decode(&mut rest, R::VERSION)?)
+    }
+
+    fn read_in_parts(&mut self, answer: &mut [u8]) -> io::Result<()> {
+        let mut unbuffered = answer.len().saturating_sub(BUFFERED_MAX);
+        for part in answer.chunks_mut(PART_BYTES) {
+            #[cfg(target_os = "linux")]
+            if unbuffered > READ_AHEAD_BYTES {
+                wait_for_bytes(self.stream.socket(), unbuffered.min(part.len()), PART_WAIT_MS)?;
+            }
+            self.stream.read_exact(part)?;
+            unbuffered = unbuffered.saturating_sub(part.len());
+        }
+        Ok(())
     }
 }
 
