@@ -115,7 +115,7 @@ const NEW_SETTINGS: &[(&str, &[&str])] = &[
             "time_zone_is_implied",
         ],
     ),
-    ("kafka_sink", &["ignore_refused_updates"]),
+    ("kafka_sink", &["ignore_refused_updates", "max_request_bytes"]),
     ("lookup", &["has_unknown_rows", "keep_results", "state_ttl"]),
     ("kinesis", &["*"]),
     ("kinesis-legacy", &["*"]),
@@ -165,8 +165,10 @@ const NEW_KEYS: &[&str] = &[
     rocksdb::PREFIX,
 ];
 
-/// The job without the conditions that are pushed into its sources, and without its keys for RocksDB, if the
-/// cluster has an older process. They only save work.
+/// Settings that planning adds, and without which a job runs as in the release before.
+const HINTS: [&str; 2] = [NEEDED_ROWS.name, "max_request_bytes"];
+
+/// The job without [`HINTS`], and without its keys for RocksDB, if the cluster has an older process.
 pub(super) async fn without_new_hints(graph: v1::JobGraph, context: &CoordinatorContext) -> v1::JobGraph {
     let Some(plain) = without_hints(&graph) else { return graph };
     if older_process(context).await.is_some() { plain } else { graph }
@@ -183,8 +185,11 @@ pub(super) async fn with_derived_ttl(graph: v1::JobGraph, context: &CoordinatorC
 /// `None` if it has none.
 fn without_hints(graph: &v1::JobGraph) -> Option<v1::JobGraph> {
     let mut plain = graph.clone();
-    let sources = plain.operators.iter_mut().filter(|of| is_new(&of.kind, NEEDED_ROWS.name));
-    let hint_count = sources.filter_map(|of| of.settings.as_mut()?.fields.remove(NEEDED_ROWS.name)).count();
+    let mut hint_count = 0;
+    for hint in HINTS {
+        let hinted = plain.operators.iter_mut().filter(|of| is_new(&of.kind, hint));
+        hint_count += hinted.filter_map(|of| of.settings.as_mut()?.fields.remove(hint)).count();
+    }
     plain.config.retain(|key, _| !key.starts_with(rocksdb::PREFIX));
     (hint_count > 0 || plain.config.len() < graph.config.len()).then_some(plain)
 }
@@ -321,12 +326,14 @@ mod tests {
     #[test]
     fn hint_is_dropped_and_a_new_value_is_found() {
         let job = |kind: &str| {
-            let settings = BTreeMap::from([(NEEDED_ROWS.name.to_owned(), Value::List(Vec::new()))]);
+            let settings = HINTS.map(|hint| (hint.to_owned(), Value::List(Vec::new()))).into();
             let settings = Some(convert::map_to_struct(&settings));
             let operators = vec![v1::Operator { kind: kind.to_owned(), settings, ..Default::default() }];
             v1::JobGraph { operators, ..Default::default() }
         };
-        assert_eq!(without_hints(&without_hints(&job("jdbc_source")).unwrap()), None);
+        for kind in ["jdbc_source", "kafka_sink"] {
+            assert_eq!(without_hints(&without_hints(&job(kind)).unwrap()), None);
+        }
         assert_eq!(without_hints(&job("own_source")), None);
         let mut tuned = job("own_source");
         tuned.config.insert("state.backend.rocksdb.thread.num".to_owned(), "4".to_owned());

@@ -4,6 +4,7 @@
 use rdkafka::admin::ConfigResource;
 
 use crate::sender::OVERHEAD_BYTES;
+use crate::sink_settings::SinkSettings;
 
 /// Code of records that lack what the topic demands.
 pub const NO_RECORD: &str = "bad-record-kafka";
@@ -65,14 +66,14 @@ impl TopicLimits {
         }
     }
 
-    /// Why a record of so many bytes is refused, if it is: a code and a message. `own_max` is the sink's.
-    pub fn refusal_of_size(
-        &self,
-        topic: &str,
-        bytes: usize,
-        own_max: usize,
-    ) -> Option<(&'static str, String)> {
+    /// Why a record of so many bytes is refused, if it is: a code and a message.
+    pub fn refusal_of_size(&self, sink: &SinkSettings, bytes: usize) -> Option<(&'static str, String)> {
+        let (topic, is_told) = (&sink.topic, self.record_bytes_max < usize::MAX);
+        let own_max = if is_told { sink.record_bytes_max } else { sink.unchecked_bytes_max };
         let (most, setting) = match own_max <= self.record_bytes_max {
+            true if own_max < sink.record_bytes_max => {
+                (own_max, "max_record_bytes; max_request_bytes needs the right DESCRIBE_CONFIGS")
+            }
             true => (own_max, "max_record_bytes"),
             false => (self.record_bytes_max, "max.message.bytes"),
         };
@@ -108,6 +109,22 @@ mod tests {
 
     fn limits(name: &str, value: &'static str) -> TopicLimits {
         TopicLimits::of(|asked| (asked == name).then_some(value))
+    }
+
+    #[test]
+    fn request_size_counts_only_where_the_topic_tells_its_limit() {
+        let takes = |sizes: &[(&str, i64)]| {
+            let sizes = sizes.iter().map(|(name, bytes)| (*name, weir_core::Value::Integer(*bytes)));
+            let all = sizes.chain([("brokers", "b:1".into()), ("topic", "t".into())]);
+            let sink = SinkSettings::of_checked(&all.map(|(name, value)| (name.to_owned(), value)).collect());
+            let sink = sink.expect("they are right");
+            let topics = ["9000000", "1048588", "untold"].map(|bytes| limits("max.message.bytes", bytes));
+            topics.map(|topic| topic.refusal_of_size(&sink, 2_000_000).is_none())
+        };
+        let request = ("max_request_bytes", 7_000_000);
+        assert_eq!(takes(&[request]), [true, false, false]);
+        assert_eq!(takes(&[("max_record_bytes", 7_000_000)]), [true, false, true]);
+        assert_eq!(takes(&[request, ("max_record_bytes", 1_500_000)]), [false; 3]);
     }
 
     /// Old data in order has records right at the limit. They passed here, and then stopped the publication.

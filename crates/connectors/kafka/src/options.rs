@@ -100,6 +100,11 @@ const WRITING: &[Setting] = &[
     )
     .or("1000000"),
     setting(
+        "max_request_bytes",
+        Integer(100, RECORD_BYTES_MAX),
+        "Replaces the default of `max_record_bytes`, if the topic tells its own limit (DESCRIBE_CONFIGS).",
+    ),
+    setting(
         "lost_marker",
         Choice(&["fail", "publish", "skip"]),
         "What happens to a savepoint's output whose marker has expired. `publish` may duplicate it, and \
@@ -130,7 +135,7 @@ const OPTIONS: &[Setting] = &[
     option(TRUSTSTORE, Text, "Sets the property `ssl.ca.location`. It needs the type `PEM`."),
     option(TRUSTSTORE_TYPE, Choice(&["PEM"]), "JKS and PKCS12 are not read."),
     option("properties.ssl.truststore.*", Refused, "write 'properties.ssl.ca.location', with a file in PEM"),
-    option(REQUEST_SIZE, Text, "Raises `max_record_bytes`."),
+    option(REQUEST_SIZE, Text, "Sets `max_request_bytes`, if it is above 1000000."),
     // Only the client for Java has these, or Weir sets them as its guarantees need.
     option("properties.acks", Ignored, ""),
     option("properties.buffer.memory", Ignored, ""),

@@ -4,6 +4,7 @@
 //! The rights of a sink with transactions are tried: a producer and a group whose names begin with
 //! `weir-preflight` do what those of the job will do, and take it back. Kafka has no request that tells them.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -45,11 +46,11 @@ pub async fn sink(settings: &SinkSettings) -> Result<Vec<String>> {
         }
         try_transaction(&asked)?;
         // The first transaction of a cluster makes the topics in which Kafka keeps them.
-        topic(&asked)
+        if replicas.has_internal { Ok(replicas) } else { topic(&asked) }
     })
     .await?;
-    let mut risks = replicas.risks(settings);
-    match topic_config(settings, &settings.topic).await.and_then(told) {
+    let (mut risks, admin) = (replicas.risks(settings), admin(settings).await);
+    match topic_config(&admin, &settings.topic).await.and_then(told) {
         Ok(config) => {
             risks.extend(check_config(settings, &config)?);
             risks.extend(risks_of_loss(&settings.topic, &config, replicas.least));
@@ -63,7 +64,7 @@ pub async fn sink(settings: &SinkSettings) -> Result<Vec<String>> {
     if let Some(least) = replicas.least_internal.filter(|_| settings.delivery == Delivery::ExactlyOnce) {
         for topic in INTERNAL {
             // Few clients may read these settings, so it is no risk of its own that this one may not.
-            if let Ok(Some(config)) = topic_config(settings, topic).await {
+            if let Ok(Some(config)) = topic_config(&admin, topic).await {
                 risks.extend(risks_of_loss(topic, &config, least));
             }
         }
@@ -93,6 +94,8 @@ struct Replicas {
     least: usize,
     /// The same of the topics in which Kafka keeps transactions and offsets.
     least_internal: Option<usize>,
+    /// Whether both of those exist.
+    has_internal: bool,
     is_mirrored: bool,
 }
 
@@ -123,6 +126,7 @@ fn topic(settings: &SinkSettings) -> Result<Replicas> {
     Ok(Replicas {
         least: found,
         least_internal: INTERNAL.iter().filter_map(|name| least(&metadata, name)).min(),
+        has_internal: INTERNAL.iter().all(|name| least(&metadata, name).is_some()),
         is_mirrored: metadata.topics().iter().any(|topic| is_mirrored(topic.name())),
     })
 }
@@ -170,13 +174,18 @@ fn try_transaction(settings: &SinkSettings) -> Result<()> {
     Sender::new(settings, Some(&name))?.take_over()
 }
 
+type Admin = EndsElsewhere<Arc<AdminClient<Logged>>>;
+
+async fn admin(settings: &SinkSettings) -> Result<Admin> {
+    let connection = settings.connection.clone();
+    blocking(move || connection.client(Logged::default(), &[], &[])).await.map(EndsElsewhere::new)
+}
+
 /// The settings of a topic; `None` if the brokers answer, and tell none.
 ///
 /// **Errors**: why there is no answer, in words.
-async fn topic_config(settings: &SinkSettings, topic: &str) -> Result<Option<ConfigResource>, String> {
-    let connection = settings.connection.clone();
-    let client = blocking(move || connection.client::<_, AdminClient<_>>(Logged::default(), &[], &[])).await;
-    let client = EndsElsewhere::new(client.map_err(|error| error.to_string())?);
+async fn topic_config(admin: &Result<Admin>, topic: &str) -> Result<Option<ConfigResource>, String> {
+    let client = admin.as_ref().map_err(ToString::to_string)?;
     let options = AdminOptions::new().request_timeout(Some(CONFIG_TIMEOUT));
     let asked = client.describe_configs(&[ResourceSpecifier::Topic(topic)], &options).await;
     let found = asked.map_err(|error| error.to_string())?.pop();
@@ -190,13 +199,9 @@ fn told(config: Option<ConfigResource>) -> Result<ConfigResource, String> {
 }
 
 /// What a topic demands of its records now. One that does not tell was checked when the job was submitted.
-pub async fn limits(settings: &SinkSettings) -> TopicLimits {
-    answered_limits(settings).await.unwrap_or_default()
-}
-
-/// As [`limits`], but `None` if the brokers do not answer. Then nobody knows whether a refusal is for good.
+/// `None` if the brokers do not answer. Then nobody knows whether a refusal is for good.
 pub async fn answered_limits(settings: &SinkSettings) -> Option<TopicLimits> {
-    let answer = topic_config(settings, &settings.topic).await;
+    let answer = topic_config(&admin(settings).await, &settings.topic).await;
     let is_answered = answer.is_ok();
     match answer.and_then(told) {
         Ok(config) => Some(TopicLimits::of_config(&config)),

@@ -14,6 +14,7 @@
 //! | `key_format`, `not_in_value`, `fold_updates` | see `docs/connectors/kafka.md` | |
 //! | `slots` | most subtasks of an exactly-once sink; each costs a transaction per checkpoint | 8 |
 //! | `max_record_bytes` | longest record; longer ones are bad records | 1,000,000 |
+//! | `max_request_bytes` | replaces that default, if the topic tells its own limit | none |
 //! | `lost_marker` | `fail`, or what to do with unpublished output of a savepoint when nobody can say whether it was published: `publish` or `skip` | `fail` |
 
 use std::collections::BTreeMap;
@@ -102,34 +103,7 @@ impl SinkFactory for KafkaSink {
     }
 
     async fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>> {
-        let settings = SinkSettings::of_checked(&context.settings)?;
-        let asked = settings.clone();
-        // A topic that is missing is an error now, and not at the first checkpoint.
-        let partition_count = blocking(move || partition_count::ask(&asked)).await?;
-        let limits = preflight::limits(&settings).await;
-        let at_once = match settings.delivery {
-            Delivery::ExactlyOnce => None,
-            Delivery::AtLeastOnce => {
-                let (settings, memory) = (settings.clone(), Arc::clone(&context.memory));
-                Some(blocking(move || AtOnce::new(&settings, limits, &memory)).await?)
-            }
-        };
-        let (producer, clock) = (at_once.as_ref().map(AtOnce::sender), Arc::clone(&context.clock));
-        Ok(Box::new(KafkaWriter {
-            needs_key: settings.is_upsert || limits.is_compacted && !settings.key.is_empty(),
-            limits,
-            rows: RowEncoder::new(&context.input, &settings).await?,
-            memory: context.memory.buffer(),
-            partitions: PartitionCount::new(partition_count, &settings, producer, clock),
-            updates: Updates::new(&context, &settings.key)?,
-            context,
-            settings,
-            partition_count,
-            next_partition: 0,
-            buffer: Vec::new(),
-            pieces: Vec::new(),
-            at_once,
-        }))
+        Ok(Box::new(KafkaWriter::open(context).await?))
     }
 
     /// As the default, with the cures of this sink: one that sent at once can have had any parallelism.
@@ -220,6 +194,8 @@ struct KafkaWriter {
     /// Whether the topic refuses records without a key, and with them their checkpoint.
     needs_key: bool,
     limits: TopicLimits,
+    /// Long records need the topic's limit, and the brokers have not answered the question for it.
+    lacks_size: bool,
     settings: SinkSettings,
     rows: RowEncoder,
     partitions: PartitionCount,
@@ -238,6 +214,39 @@ struct KafkaWriter {
 }
 
 impl KafkaWriter {
+    async fn open(context: SinkContext) -> Result<KafkaWriter> {
+        let settings = SinkSettings::of_checked(&context.settings)?;
+        let asked = settings.clone();
+        // A topic that is missing is an error now, and not at the first checkpoint.
+        let partition_count = blocking(move || partition_count::ask(&asked)).await?;
+        let answered = preflight::answered_limits(&settings).await;
+        let limits = answered.unwrap_or_default();
+        let at_once = match settings.delivery {
+            Delivery::ExactlyOnce => None,
+            Delivery::AtLeastOnce => {
+                let (settings, memory) = (settings.clone(), Arc::clone(&context.memory));
+                Some(blocking(move || AtOnce::new(&settings, limits, &memory)).await?)
+            }
+        };
+        let (producer, clock) = (at_once.as_ref().map(AtOnce::sender), Arc::clone(&context.clock));
+        Ok(KafkaWriter {
+            needs_key: settings.is_upsert || limits.is_compacted && !settings.key.is_empty(),
+            limits,
+            lacks_size: answered.is_none() && settings.unchecked_bytes_max < settings.record_bytes_max,
+            rows: RowEncoder::new(&context.input, &settings).await?,
+            memory: context.memory.buffer(),
+            partitions: PartitionCount::new(partition_count, &settings, producer, clock),
+            updates: Updates::new(&context, &settings.key)?,
+            context,
+            settings,
+            partition_count,
+            next_partition: 0,
+            buffer: Vec::new(),
+            pieces: Vec::new(),
+            at_once,
+        })
+    }
+
     async fn write_ahead(&mut self) -> Result<()> {
         let records = std::mem::take(&mut self.buffer);
         self.pieces.push(self.context.log.append(records.into()).await?);
@@ -255,9 +264,18 @@ impl KafkaWriter {
         self.buffer.reserve(bytes);
     }
 
+    /// Asks again before a record may be refused for a missing answer. Half is left for its key and headers.
+    async fn ask_for_size(&mut self, encoded: &Messages) {
+        if self.lacks_size
+            && encoded.iter().any(|value| value.len() > self.settings.unchecked_bytes_max / 2)
+            && let Some(limits) = preflight::answered_limits(&self.settings).await
+        {
+            (self.limits.record_bytes_max, self.lacks_size) = (limits.record_bytes_max, false);
+        }
+    }
+
     /// Adds the records of a batch to the buffer. Returns those that the topic would not take.
-    fn add(&mut self, batch: &Batch) -> Result<Vec<BadRecord>> {
-        let encoded = self.rows.values(&batch.records)?;
+    fn add(&mut self, batch: &Batch, encoded: Messages) -> Result<Vec<BadRecord>> {
         self.make_room(encoded.bytes.len() + batch.num_rows() * HEAD_BYTES);
         let all_keys = self.rows.keys.keys(&batch.records)?;
         let mut keys = all_keys.iter().peekable();
@@ -347,7 +365,7 @@ impl KafkaWriter {
         let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
         let bytes = length(record.key) + length(record.value) + record.headers.len();
         let topic = &self.settings.topic;
-        if let Some(refusal) = self.limits.refusal_of_size(topic, bytes, self.settings.record_bytes_max) {
+        if let Some(refusal) = self.limits.refusal_of_size(&self.settings, bytes) {
             return Some(refusal);
         }
         if self.needs_key && record.key.is_none() {
@@ -372,7 +390,9 @@ impl SinkWriter for KafkaWriter {
     async fn write(&mut self, batch: Batch) -> Result<Vec<BadRecord>> {
         let named = self.settings.envelope.last_partition(&batch.records);
         self.partition_count = self.partitions.for_batch(named).await;
-        let bad = self.add(&batch)?;
+        let encoded = self.rows.values(&batch.records)?;
+        self.ask_for_size(&encoded).await;
+        let bad = self.add(&batch, encoded)?;
         if let Some(at_once) = &self.at_once {
             let records = std::mem::take(&mut self.buffer);
             at_once.send(records).await?;
@@ -427,6 +447,22 @@ mod tests {
     use arrow_array::{ArrayRef, TimestampMicrosecondArray};
 
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "make test-long"]
+    async fn long_record_is_not_bad_because_the_brokers_did_not_answer_once() {
+        let broker = weir_testkit::KafkaBroker::start();
+        broker.create_topic_with("t", 1, &[("max.message.bytes", "3000000")]).await;
+        let more = [("max_request_bytes", Value::Integer(7_000_000)), ("delivery", "at_least_once".into())];
+        let texts = arrow_array::StringArray::from_iter_values([2, 4].map(|mb| "x".repeat(mb << 20)));
+        let rows = RecordBatch::try_from_iter([("v", Arc::new(texts) as ArrayRef)]).expect("one column");
+        let context = weir_testkit::sink_contract::context(&crate::tests::settings(&broker, "t", &more), 1);
+        let opened = KafkaWriter::open(SinkContext { input: rows.schema(), ..context }).await.expect("opens");
+        let mut writer = KafkaWriter { limits: TopicLimits::default(), lacks_size: true, ..opened };
+        let bad = writer.write(Batch::new(rows, 0)).await.expect("goes on");
+        writer.prepare(SinkCut::End).await.expect("delivers");
+        assert_eq!((bad.len(), broker.end_of("t", 0)), (1, 1));
+    }
 
     #[test]
     fn rows_whose_columns_are_all_in_the_key_have_empty_values() {

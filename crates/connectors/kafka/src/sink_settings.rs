@@ -64,6 +64,8 @@ pub struct SinkSettings {
     pub slots: u32,
     /// The longest record, key and value together. **Units**: bytes.
     pub record_bytes_max: usize,
+    /// The same for a topic that does not tell its limit, where a record that is too long stops the job.
+    pub unchecked_bytes_max: usize,
     /// What happens to output of a savepoint whose marker is lost.
     pub lost_marker: LostMarker,
     /// Longest wait for an answer of the brokers.
@@ -97,7 +99,9 @@ impl SinkSettings {
                 .problem("partition", "the records of an updated row must stay in the partition of its key");
         }
         // Also where they are not needed, so that a parameter of a job can choose the delivery.
-        let (slots, record_bytes_max) = (own.value("slots"), own.value("max_record_bytes"));
+        let (slots, own_max) = (own.value("slots"), own.value::<usize>("max_record_bytes"));
+        let requested = own.get("max_request_bytes").filter(|_| settings.get("max_record_bytes").is_none());
+        let record_bytes_max = requested.unwrap_or(own_max);
         let lost_marker = match own.get("lost_marker") {
             Some("publish") => LostMarker::Publish,
             Some("skip") => LostMarker::Skip,
@@ -116,6 +120,7 @@ impl SinkSettings {
             delivery,
             slots,
             record_bytes_max,
+            unchecked_bytes_max: own_max.min(record_bytes_max),
             lost_marker,
             timeout: TIMEOUT,
         })

@@ -119,7 +119,7 @@ impl TableRules for KafkaTables {
         // A lower one would make records bad that the topic takes.
         let longest = table.option(REQUEST_SIZE).and_then(|bytes| bytes.trim().parse::<i64>().ok());
         if let Some(bytes) = longest.filter(|bytes| *bytes > USUAL_RECORD_BYTES as i64) {
-            draft.put(REQUEST_SIZE, &["max_record_bytes"], Value::Integer(bytes.min(RECORD_BYTES_MAX)));
+            draft.put(REQUEST_SIZE, &["max_request_bytes"], Value::Integer(bytes.min(RECORD_BYTES_MAX)));
             // Batches of small records must not grow with it: the topic may take less.
             let (batch, usual) = ("properties.batch.size", USUAL_RECORD_BYTES);
             let is_large = |bytes: &str| bytes.trim().parse::<usize>().is_ok_and(|bytes| bytes > usual);

@@ -51,7 +51,7 @@ fn request_size_of_java_raises_the_longest_record() {
             brokers: [b:1]
             delivery: at_least_once
             format: json
-            max_record_bytes: 7000000
+            max_request_bytes: 7000000
             properties: {batch.size: 1000000}
             topic: t
     "#]],
