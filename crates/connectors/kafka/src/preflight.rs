@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rdkafka::admin::{AdminClient, AdminOptions, ConfigResource, ResourceSpecifier};
 use rdkafka::consumer::{BaseConsumer, Consumer};
-use rdkafka::error::KafkaError;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::metadata::Metadata;
 use weir_operator_api::{OperatorError, Result};
 
@@ -188,6 +188,9 @@ async fn topic_config(admin: &Result<Admin>, topic: &str) -> Result<Option<Confi
     let client = admin.as_ref().map_err(ToString::to_string)?;
     let options = AdminOptions::new().request_timeout(Some(CONFIG_TIMEOUT));
     let asked = client.describe_configs(&[ResourceSpecifier::Topic(topic)], &options).await;
+    if matches!(asked, Err(KafkaError::AdminOp(Code::UnsupportedFeature | Code::UnsupportedVersion))) {
+        return Ok(None);
+    }
     let found = asked.map_err(|error| error.to_string())?.pop();
     let config = found.ok_or("no answer")?.map_err(|error| error.to_string())?;
     // The crate drops the error of a single topic, and gives no settings instead.

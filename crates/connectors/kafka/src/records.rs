@@ -35,6 +35,13 @@ pub struct OutputRecord<'r> {
     pub headers: &'r [u8],
 }
 
+impl OutputRecord<'_> {
+    /// Key, value and headers together.
+    pub fn size_bytes(self) -> usize {
+        self.key.unwrap_or_default().len() + self.value.unwrap_or_default().len() + self.headers.len()
+    }
+}
+
 /// Name and value of a header.
 pub type WrittenHeader<'r> = (&'r str, Option<&'r [u8]>);
 

@@ -353,8 +353,7 @@ impl Burst {
 
     /// Adds a record, unless the burst is full. The first may have any size.
     fn takes(&mut self, record: OutputRecord<'_>) -> bool {
-        let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-        let bytes = length(record.key) + length(record.value) + record.headers.len();
+        let bytes = record.size_bytes();
         self.bytes += bytes;
         self.record_count += 1;
         let load = self.loads.entry(record.partition).or_default();

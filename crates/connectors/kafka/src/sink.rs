@@ -39,6 +39,7 @@ use weir_operator_api::{
 };
 
 use crate::at_once::AtOnce;
+use crate::client::UNREACHABLE;
 use crate::keys::KeyEncoder;
 use crate::limits::{NO_RECORD, TIME_MIN_MS, TopicLimits};
 use crate::memory::piece_bytes;
@@ -194,8 +195,8 @@ struct KafkaWriter {
     /// Whether the topic refuses records without a key, and with them their checkpoint.
     needs_key: bool,
     limits: TopicLimits,
-    /// Long records need the topic's limit, and the brokers have not answered the question for it.
-    lacks_size: bool,
+    /// Whether the brokers have answered the question for `limits`, if only with a refusal.
+    is_answered: bool,
     settings: SinkSettings,
     rows: RowEncoder,
     partitions: PartitionCount,
@@ -232,7 +233,7 @@ impl KafkaWriter {
         Ok(KafkaWriter {
             needs_key: settings.is_upsert || limits.is_compacted && !settings.key.is_empty(),
             limits,
-            lacks_size: answered.is_none() && settings.unchecked_bytes_max < settings.record_bytes_max,
+            is_answered: answered.is_some(),
             rows: RowEncoder::new(&context.input, &settings).await?,
             memory: context.memory.buffer(),
             partitions: PartitionCount::new(partition_count, &settings, producer, clock),
@@ -264,18 +265,23 @@ impl KafkaWriter {
         self.buffer.reserve(bytes);
     }
 
-    /// Asks again before a record may be refused for a missing answer. Half is left for its key and headers.
-    async fn ask_for_size(&mut self, encoded: &Messages) {
-        if self.lacks_size
-            && encoded.iter().any(|value| value.len() > self.settings.unchecked_bytes_max / 2)
-            && let Some(limits) = preflight::answered_limits(&self.settings).await
-        {
-            (self.limits.record_bytes_max, self.lacks_size) = (limits.record_bytes_max, false);
+    /// **Errors**: only a missing answer stands against the record, and the next attempt asks again.
+    fn check_size_is_known(&self, record: OutputRecord<'_>) -> Result<()> {
+        let SinkSettings { topic, unchecked_bytes_max, record_bytes_max, .. } = &self.settings;
+        let bytes = record.size_bytes();
+        if self.is_answered || bytes <= *unchecked_bytes_max || bytes > *record_bytes_max {
+            return Ok(());
         }
+        let message = format!(
+            "the brokers have not answered whether '{topic}' takes a record of {bytes} bytes; if they never \
+             do, set max_record_bytes (in SQL 'weir.sink.max_record_bytes')"
+        );
+        Err(OperatorError::external(UNREACHABLE, message))
     }
 
     /// Adds the records of a batch to the buffer. Returns those that the topic would not take.
-    fn add(&mut self, batch: &Batch, encoded: Messages) -> Result<Vec<BadRecord>> {
+    fn add(&mut self, batch: &Batch) -> Result<Vec<BadRecord>> {
+        let encoded = self.rows.values(&batch.records)?;
         self.make_room(encoded.bytes.len() + batch.num_rows() * HEAD_BYTES);
         let all_keys = self.rows.keys.keys(&batch.records)?;
         let mut keys = all_keys.iter().peekable();
@@ -319,6 +325,7 @@ impl KafkaWriter {
                 value: (has_changes || !is_gone).then_some(value),
                 headers: &headers,
             };
+            self.check_size_is_known(record)?;
             let refused = encoded.refused.get(&row).filter(|_| !is_gone).or(all_keys.refusal(row));
             let refusal = match refused {
                 Some(reason) => Some((NO_RECORD, reason.clone())),
@@ -362,10 +369,8 @@ impl KafkaWriter {
     /// Why the brokers would not take a record, and with it its whole checkpoint. The tombstone of a row
     /// that was too long passes: the topic may still have a shorter version of it.
     fn refusal(&self, record: OutputRecord<'_>, now_ms: i64) -> Option<(&'static str, String)> {
-        let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-        let bytes = length(record.key) + length(record.value) + record.headers.len();
         let topic = &self.settings.topic;
-        if let Some(refusal) = self.limits.refusal_of_size(&self.settings, bytes) {
+        if let Some(refusal) = self.limits.refusal_of_size(&self.settings, record.size_bytes()) {
             return Some(refusal);
         }
         if self.needs_key && record.key.is_none() {
@@ -390,9 +395,7 @@ impl SinkWriter for KafkaWriter {
     async fn write(&mut self, batch: Batch) -> Result<Vec<BadRecord>> {
         let named = self.settings.envelope.last_partition(&batch.records);
         self.partition_count = self.partitions.for_batch(named).await;
-        let encoded = self.rows.values(&batch.records)?;
-        self.ask_for_size(&encoded).await;
-        let bad = self.add(&batch, encoded)?;
+        let bad = self.add(&batch)?;
         if let Some(at_once) = &self.at_once {
             let records = std::mem::take(&mut self.buffer);
             at_once.send(records).await?;
@@ -457,8 +460,12 @@ mod tests {
         let texts = arrow_array::StringArray::from_iter_values([2, 4].map(|mb| "x".repeat(mb << 20)));
         let rows = RecordBatch::try_from_iter([("v", Arc::new(texts) as ArrayRef)]).expect("one column");
         let context = weir_testkit::sink_contract::context(&crate::tests::settings(&broker, "t", &more), 1);
-        let opened = KafkaWriter::open(SinkContext { input: rows.schema(), ..context }).await.expect("opens");
-        let mut writer = KafkaWriter { limits: TopicLimits::default(), lacks_size: true, ..opened };
+        let context = SinkContext { input: rows.schema(), ..context };
+        let opened = KafkaWriter::open(context.clone()).await.expect("opens");
+        let mut unanswered = KafkaWriter { limits: TopicLimits::default(), is_answered: false, ..opened };
+        let error = unanswered.write(Batch::new(rows.clone(), 0)).await.expect_err("it does not guess");
+        assert_eq!(error.retry, weir_core::RetryHint::RestartFromCheckpoint);
+        let mut writer = KafkaWriter::open(context).await.expect("opens");
         let bad = writer.write(Batch::new(rows, 0)).await.expect("goes on");
         writer.prepare(SinkCut::End).await.expect("delivers");
         assert_eq!((bad.len(), broker.end_of("t", 0)), (1, 1));
