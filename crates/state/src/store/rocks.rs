@@ -14,6 +14,7 @@ use super::{Entries, Result, StateStore, StateStoreError};
 
 mod blocks;
 mod files;
+mod ingestion;
 mod options;
 mod table;
 

@@ -4,7 +4,7 @@
 //! Each file is therefore compared with the checksum that RocksDB recorded when the file was new.
 
 use std::collections::BTreeMap;
-use std::ffi::CStr;
+use std::ffi::{CStr, c_char};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -41,6 +41,21 @@ fn is_needed(name: &str) -> bool {
     name == "CURRENT" || name.strip_prefix("MANIFEST-").or(name.strip_suffix(SST)).is_some_and(is_number)
 }
 
+/// # Safety
+/// It is null, or an error that RocksDB has handed over.
+#[allow(unsafe_code, reason = "the C interface of RocksDB allocates its errors")]
+pub(super) unsafe fn take_error(error: *mut c_char) -> std::result::Result<(), String> {
+    if error.is_null() {
+        return Ok(());
+    }
+    // SAFETY: as the caller says.
+    unsafe {
+        let reason = CStr::from_ptr(error).to_string_lossy().into_owned();
+        ffi::rocksdb_free(error.cast());
+        Err(reason)
+    }
+}
+
 /// The CRC32C of each file for which the manifest has one.
 #[allow(unsafe_code, reason = "only the C interface of RocksDB has the checksums of files")]
 fn recorded_checksums(db: &DB) -> std::result::Result<BTreeMap<String, u32>, String> {
@@ -52,11 +67,7 @@ fn recorded_checksums(db: &DB) -> std::result::Result<BTreeMap<String, u32>, Str
         ffi::rocksdb_livefiles_storage_info_options_set_include_checksum_info(options, 1);
         let files = ffi::rocksdb_get_livefiles_storage_info(db.as_raw_ptr(), options, &raw mut error);
         ffi::rocksdb_livefiles_storage_info_options_destroy(options);
-        if !error.is_null() {
-            let reason = CStr::from_ptr(error).to_string_lossy().into_owned();
-            ffi::rocksdb_free(error.cast());
-            return Err(reason);
-        }
+        take_error(error)?;
         let mut checksums = BTreeMap::new();
         for at in 0..ffi::rocksdb_livefiles_storage_info_count(files) {
             let function = ffi::rocksdb_livefiles_storage_info_file_checksum_func_name(files, at);

@@ -7,9 +7,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{
-    CompactionDecision, DB, ErrorKind, IngestExternalFileOptions, Options, ReadOptions, SstFileWriter,
-};
+use rocksdb::{CompactionDecision, DB, Options, ReadOptions, SstFileWriter};
 
 use super::COLUMN;
 use super::files::RocksFiles;
@@ -85,10 +83,7 @@ impl Directory {
     }
 
     pub(super) fn failed(&self, doing: &'static str) -> impl Fn(rocksdb::Error) -> StateError + '_ {
-        move |error| {
-            let is_damage = error.kind() == ErrorKind::Corruption || error.as_ref().contains("No such file");
-            failure(&self.path, doing, error.into_string(), is_damage)
-        }
+        move |error| rocks_failure(&self.path, doing, error.into_string())
     }
 }
 
@@ -109,6 +104,11 @@ fn failure(place: &Path, doing: &'static str, reason: String, is_damage: bool) -
         true => StateError::Damaged { place, reason },
         false => StateStoreError { place, doing, reason }.into(),
     }
+}
+
+pub(super) fn rocks_failure(place: &Path, doing: &'static str, reason: String) -> StateError {
+    let is_damage = reason.starts_with("Corruption") || reason.contains("No such file");
+    failure(place, doing, reason, is_damage)
 }
 
 pub(super) fn io_failed(place: &Path, doing: &'static str) -> impl Fn(std::io::Error) -> StateError {
@@ -202,9 +202,7 @@ impl TableStore for RocksTable {
         if files.paths.is_empty() {
             return Ok(());
         }
-        let mut options = IngestExternalFileOptions::default();
-        options.set_move_files(true);
-        self.db.ingest_external_file_opts(&options, files.paths).map_err(failed)
+        super::ingestion::ingest(&self.db, &self.directory.path, &files.paths)
     }
 
     fn get(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<()> {
