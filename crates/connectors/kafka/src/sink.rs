@@ -266,16 +266,22 @@ impl KafkaWriter {
     }
 
     /// **Errors**: only a missing answer stands against the record, and the next attempt asks again.
-    fn check_size_is_known(&self, record: OutputRecord<'_>) -> Result<()> {
-        let SinkSettings { topic, unchecked_bytes_max, record_bytes_max, .. } = &self.settings;
-        let bytes = record.size_bytes();
-        if self.is_answered || bytes <= *unchecked_bytes_max || bytes > *record_bytes_max {
+    fn check_unanswered(&self, record: OutputRecord<'_>, now_ms: i64) -> Result<()> {
+        if self.is_answered {
             return Ok(());
         }
-        let message = format!(
-            "the brokers have not answered whether '{topic}' takes a record of {bytes} bytes; if they never \
-             do, set max_record_bytes (in SQL 'weir.sink.max_record_bytes')"
-        );
+        let SinkSettings { topic, unchecked_bytes_max, record_bytes_max, envelope, .. } = &self.settings;
+        let (bytes, time_ms) = (record.size_bytes(), record.time_ms);
+        let what = if bytes > *unchecked_bytes_max && bytes <= *record_bytes_max {
+            format!("{bytes} bytes; if they never do, set max_record_bytes ('weir.sink.max_record_bytes')")
+        } else if envelope.timestamp.is_some()
+            && self.limits.refusal_of_time(topic, time_ms, now_ms).is_some()
+        {
+            format!("the time {time_ms} ms; if they never do, filter such rows out")
+        } else {
+            return Ok(());
+        };
+        let message = format!("the brokers have not answered whether '{topic}' takes a record with {what}");
         Err(OperatorError::external(UNREACHABLE, message))
     }
 
@@ -325,7 +331,7 @@ impl KafkaWriter {
                 value: (has_changes || !is_gone).then_some(value),
                 headers: &headers,
             };
-            self.check_size_is_known(record)?;
+            self.check_unanswered(record, now_ms)?;
             let refused = encoded.refused.get(&row).filter(|_| !is_gone).or(all_keys.refusal(row));
             let refusal = match refused {
                 Some(reason) => Some((NO_RECORD, reason.clone())),
@@ -453,7 +459,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "make test-long"]
-    async fn long_record_is_not_bad_because_the_brokers_did_not_answer_once() {
+    async fn record_is_not_bad_because_the_brokers_did_not_answer_once() {
         let broker = weir_testkit::KafkaBroker::start();
         broker.create_topic_with("t", 1, &[("max.message.bytes", "3000000")]).await;
         let more = [("max_request_bytes", Value::Integer(7_000_000)), ("delivery", "at_least_once".into())];
@@ -465,6 +471,9 @@ mod tests {
         let mut unanswered = KafkaWriter { limits: TopicLimits::default(), is_answered: false, ..opened };
         let error = unanswered.write(Batch::new(rows.clone(), 0)).await.expect_err("it does not guess");
         assert_eq!(error.retry, weir_core::RetryHint::RestartFromCheckpoint);
+        unanswered.settings.envelope.timestamp = Some("at".to_owned());
+        let at = |time_ms| OutputRecord { partition: 0, time_ms, key: None, value: None, headers: &[] };
+        assert_eq!([1, 1 << 40].map(|ms| unanswered.check_unanswered(at(ms), 0).is_ok()), [true, false]);
         let mut writer = KafkaWriter::open(context).await.expect("opens");
         let bad = writer.write(Batch::new(rows, 0)).await.expect("goes on");
         writer.prepare(SinkCut::End).await.expect("delivers");
