@@ -104,8 +104,10 @@ fn runner(planned: &PlannedOperator, factor: i64) -> Runner {
 /// Both emit the same, also if the run spills, and goes on from a checkpoint at another parallelism.
 fn compare(columns: &str, settings: &str, run: &RandomRun) {
     let planned = operator(columns, settings);
-    let built_in = crate::updating_runs::runner(&planned, 8192).run(&run.script);
-    assert_eq!(runner(&planned, 1).run(&run.script), built_in, "{settings}");
+    // They may pause after different numbers of rows.
+    let emitted = |mut runner: Runner| runner.run(&run.script).replace("  (more)\n", "");
+    let built_in = emitted(crate::updating_runs::runner(&planned, 8192));
+    assert_eq!(emitted(runner(&planned, 1)), built_in, "{settings}");
     let (inputs, output) = (planned.inputs.clone(), planned.output.clone());
     let make = |context: &OperatorContext| Ok(own(&planned, context, 1));
     KeyedCase { inputs, output, keys: vec![vec![0]], make: &make }.check_at(run);
