@@ -49,7 +49,7 @@ pub(super) async fn check(
         Ok(graph) => graph,
         Err(all) => return Ok(started_earlier(key, context).await.map(CheckedJob::Started).ok_or(all)),
     };
-    let graph = upgrade::without_new_hints(graph, context).await;
+    let (graph, ignored) = upgrade::without_new_hints(graph, context).await;
     let graph = if request.is_none() { upgrade::with_derived_ttl(graph, context).await } else { graph };
     let graph = if request.is_none() { with_old_namespaces(graph, context).await } else { graph };
     let mut prepared = match prepare(graph, request, context).await {
@@ -64,6 +64,7 @@ pub(super) async fn check(
     }
     Ok(match prepared {
         Ok((mut job, found)) => {
+            job.risks.extend(ignored);
             if let Some((origin, point)) = &found {
                 let repeats = repeated_output(&job, (origin, &point.manifest), key, context);
                 job.risks.extend(repeats);
@@ -80,7 +81,7 @@ pub(super) async fn verdicts(
     context: &CoordinatorContext,
 ) -> Result<v1::CheckJobResponse, Status> {
     let (graph, request) = read(request)?;
-    let graph = upgrade::without_new_hints(graph, context).await;
+    let (graph, ignored) = upgrade::without_new_hints(graph, context).await;
     let graph = if request.is_none() { upgrade::with_derived_ttl(graph, context).await } else { graph };
     let graph = if request.is_none() { with_old_namespaces(graph, context).await } else { graph };
     let examined = match sealed(graph, Owner::Job, context.meta.as_ref()).await {
@@ -89,6 +90,7 @@ pub(super) async fn verdicts(
     };
     let (verdicts, problems, risks) = match examined {
         Ok((job, found, mut judgement)) => {
+            judgement.risks.extend(ignored);
             if let Some((origin, point)) = &found {
                 judgement.risks.extend(repeated_output(&job, (origin, &point.manifest), None, context));
             }

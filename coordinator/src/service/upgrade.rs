@@ -166,12 +166,19 @@ const NEW_KEYS: &[&str] = &[
 ];
 
 /// Settings that planning adds, and without which a job runs as in the release before.
-const HINTS: [&str; 2] = [NEEDED_ROWS.name, "max_request_bytes"];
+const HINTS: [&str; 2] = [NEEDED_ROWS.name, REQUEST_BYTES];
+const REQUEST_BYTES: &str = "max_request_bytes";
 
-/// The job without [`HINTS`], and without its keys for RocksDB, if the cluster has an older process.
-pub(super) async fn without_new_hints(graph: v1::JobGraph, context: &CoordinatorContext) -> v1::JobGraph {
-    let Some(plain) = without_hints(&graph) else { return graph };
-    if older_process(context).await.is_some() { plain } else { graph }
+/// The job without [`HINTS`] and its keys for RocksDB, and the risks of that, if the cluster has an older
+/// process. A refusal would break scripts that the release before runs.
+pub(super) async fn without_new_hints(
+    graph: v1::JobGraph,
+    context: &CoordinatorContext,
+) -> (v1::JobGraph, Vec<Problem>) {
+    match without_hints(&graph) {
+        Some(plain) if older_process(context).await.is_some() => plain,
+        _ => (graph, Vec::new()),
+    }
 }
 
 /// A new job with TTLs for the steps that the planner adds, unless the cluster has an older process.
@@ -183,15 +190,31 @@ pub(super) async fn with_derived_ttl(graph: v1::JobGraph, context: &CoordinatorC
 }
 
 /// `None` if it has none.
-fn without_hints(graph: &v1::JobGraph) -> Option<v1::JobGraph> {
-    let mut plain = graph.clone();
-    let mut hint_count = 0;
-    for hint in HINTS {
-        let hinted = plain.operators.iter_mut().filter(|of| is_new(&of.kind, hint));
-        hint_count += hinted.filter_map(|of| of.settings.as_mut()?.fields.remove(hint)).count();
+fn without_hints(graph: &v1::JobGraph) -> Option<(v1::JobGraph, Vec<Problem>)> {
+    let risk = |operator: &str, field: &str, more: &str| {
+        let reason = format!(
+            "the job runs without this setting until it is submitted again after the upgrade to {}{more}",
+            weir_proto::VERSION
+        );
+        Problem { operator: operator.to_owned(), field: field.to_owned(), reason, nearest: None }
+    };
+    let (mut plain, mut risks) = (graph.clone(), Vec::new());
+    for operator in &mut plain.operators {
+        let Some(fields) = operator.settings.as_mut().map(|of| &mut of.fields) else { continue };
+        for hint in HINTS.into_iter().filter(|hint| is_new(&operator.kind, hint)) {
+            let is_dropped = fields.remove(hint).is_some();
+            if is_dropped && hint == REQUEST_BYTES && !fields.contains_key("max_record_bytes") {
+                let more = ", so rows above 1 MB are bad records despite 'properties.max.request.size': set \
+                    max_record_bytes ('weir.sink.max_record_bytes') 1024 below the topic's max.message.bytes";
+                risks.push(risk(&operator.uid, hint, more));
+            }
+        }
     }
-    plain.config.retain(|key, _| !key.starts_with(rocksdb::PREFIX));
-    (hint_count > 0 || plain.config.len() < graph.config.len()).then_some(plain)
+    for key in graph.config.keys().filter(|key| key.starts_with(rocksdb::PREFIX)) {
+        plain.config.remove(key);
+        risks.extend(rocksdb::why_ignored(key).is_none().then(|| risk("", key, "")));
+    }
+    (plain != *graph).then_some((plain, risks))
 }
 
 /// A problem for each new setting of the job, if the cluster has an older process.
@@ -331,13 +354,16 @@ mod tests {
             let operators = vec![v1::Operator { kind: kind.to_owned(), settings, ..Default::default() }];
             v1::JobGraph { operators, ..Default::default() }
         };
-        for kind in ["jdbc_source", "kafka_sink"] {
-            assert_eq!(without_hints(&without_hints(&job(kind)).unwrap()), None);
+        let fields = |risks: Vec<Problem>| Vec::from_iter(risks.into_iter().map(|risk| risk.field)).join(" ");
+        for (kind, warned) in [("jdbc_source", ""), ("kafka_sink", REQUEST_BYTES)] {
+            let (plain, risks) = without_hints(&job(kind)).unwrap();
+            assert_eq!((without_hints(&plain), fields(risks).as_str()), (None, warned));
         }
         assert_eq!(without_hints(&job("own_source")), None);
         let mut tuned = job("own_source");
         tuned.config.insert("state.backend.rocksdb.thread.num".to_owned(), "4".to_owned());
-        assert_eq!(without_hints(&tuned), Some(job("own_source")));
+        let (plain, risks) = without_hints(&tuned).unwrap();
+        assert_eq!((plain, fields(risks).as_str()), (job("own_source"), "state.backend.rocksdb.thread.num"));
         for (start, count) in [("initial", 0), ("snapshot", 1)] {
             let settings = BTreeMap::from([("start".to_owned(), Value::from(start))]);
             assert_eq!(new_settings("postgres_cdc_source", &settings).len(), count);
