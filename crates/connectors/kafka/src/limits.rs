@@ -43,6 +43,15 @@ impl Default for TopicLimits {
 }
 
 impl TopicLimits {
+    /// Those of a topic that tells that it takes every record.
+    pub const WIDEST: TopicLimits = TopicLimits {
+        is_compacted: false,
+        record_bytes_max: usize::MAX - OVERHEAD_BYTES,
+        is_stamped: true,
+        ahead_max_ms: i64::MAX,
+        behind_max_ms: i64::MAX,
+    };
+
     /// The limits in the settings of a topic.
     pub fn of_config(config: &ConfigResource) -> TopicLimits {
         TopicLimits::of(|name| config.get(name).and_then(|entry| entry.value.as_deref()))

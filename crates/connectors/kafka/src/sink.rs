@@ -266,23 +266,19 @@ impl KafkaWriter {
     }
 
     /// **Errors**: only a missing answer stands against the record, and the next attempt asks again.
-    fn check_unanswered(&self, record: OutputRecord<'_>, now_ms: i64) -> Result<()> {
+    fn sure_refusal(&self, record: OutputRecord<'_>, now_ms: i64) -> Result<Option<(&'static str, String)>> {
+        let Some((code, why)) = self.refusal(&self.limits, record, now_ms) else { return Ok(None) };
         if self.is_answered {
-            return Ok(());
+            return Ok(Some((code, why)));
         }
-        let SinkSettings { topic, unchecked_bytes_max, record_bytes_max, envelope, .. } = &self.settings;
-        let (bytes, time_ms) = (record.size_bytes(), record.time_ms);
-        let what = if bytes > *unchecked_bytes_max && bytes <= *record_bytes_max {
-            format!("{bytes} bytes; if they never do, set max_record_bytes ('weir.sink.max_record_bytes')")
-        } else if envelope.timestamp.is_some()
-            && self.limits.refusal_of_time(topic, time_ms, now_ms).is_some()
-        {
-            format!("the time {time_ms} ms; if they never do, filter such rows out")
-        } else {
-            return Ok(());
-        };
-        let message = format!("the brokers have not answered whether '{topic}' takes a record with {what}");
-        Err(OperatorError::external(UNREACHABLE, message))
+        let message = format!(
+            "the brokers have not answered what '{}' takes, and by Kafka's defaults a record is bad: {why}. \
+             If they never answer, filter such rows out; for long ones, set max_record_bytes \
+             ('weir.sink.max_record_bytes') 1024 below the topic's max.message.bytes",
+            self.settings.topic
+        );
+        let refusal = self.refusal(&TopicLimits::WIDEST, record, now_ms);
+        refusal.map(Some).ok_or_else(|| OperatorError::external(UNREACHABLE, message))
     }
 
     /// Adds the records of a batch to the buffer. Returns those that the topic would not take.
@@ -331,11 +327,10 @@ impl KafkaWriter {
                 value: (has_changes || !is_gone).then_some(value),
                 headers: &headers,
             };
-            self.check_unanswered(record, now_ms)?;
             let refused = encoded.refused.get(&row).filter(|_| !is_gone).or(all_keys.refusal(row));
             let refusal = match refused {
                 Some(reason) => Some((NO_RECORD, reason.clone())),
-                None => self.refusal(record, now_ms),
+                None => self.sure_refusal(record, now_ms)?,
             };
             let time_ms = time_ms.map_or(record.time_ms, |time| time.max(TIME_MIN_MS));
             let change = Change { kind, row: plain, record: OutputRecord { time_ms, ..record } };
@@ -374,9 +369,14 @@ impl KafkaWriter {
 
     /// Why the brokers would not take a record, and with it its whole checkpoint. The tombstone of a row
     /// that was too long passes: the topic may still have a shorter version of it.
-    fn refusal(&self, record: OutputRecord<'_>, now_ms: i64) -> Option<(&'static str, String)> {
+    fn refusal(
+        &self,
+        limits: &TopicLimits,
+        record: OutputRecord<'_>,
+        now_ms: i64,
+    ) -> Option<(&'static str, String)> {
         let topic = &self.settings.topic;
-        if let Some(refusal) = self.limits.refusal_of_size(&self.settings, record.size_bytes()) {
+        if let Some(refusal) = limits.refusal_of_size(&self.settings, record.size_bytes()) {
             return Some(refusal);
         }
         if self.needs_key && record.key.is_none() {
@@ -392,7 +392,7 @@ impl KafkaWriter {
         }
         // Other times are those of clocks, and a clock that has jumped must not make records bad.
         self.settings.envelope.timestamp.as_ref()?;
-        self.limits.refusal_of_time(topic, record.time_ms, now_ms)
+        limits.refusal_of_time(topic, record.time_ms, now_ms)
     }
 }
 
@@ -473,7 +473,9 @@ mod tests {
         assert_eq!(error.retry, weir_core::RetryHint::RestartFromCheckpoint);
         unanswered.settings.envelope.timestamp = Some("at".to_owned());
         let at = |time_ms| OutputRecord { partition: 0, time_ms, key: None, value: None, headers: &[] };
-        assert_eq!([1, 1 << 40].map(|ms| unanswered.check_unanswered(at(ms), 0).is_ok()), [true, false]);
+        assert_eq!([1, 1 << 40].map(|ms| unanswered.sure_refusal(at(ms), 0).is_ok()), [true, false]);
+        let homeless = unanswered.sure_refusal(OutputRecord { partition: 9, ..at(1 << 40) }, 0);
+        assert!(matches!(homeless, Ok(Some((NO_RECORD, _)))), "no answer would save it");
         let mut writer = KafkaWriter::open(context).await.expect("opens");
         let bad = writer.write(Batch::new(rows, 0)).await.expect("goes on");
         writer.prepare(SinkCut::End).await.expect("delivers");
