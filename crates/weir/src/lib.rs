@@ -299,3 +299,20 @@ impl EngineBuilder {
         Ok(Engine { registry, functions: functions?, has_exports: true })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::core::address::{AddressGuard, Reach};
+    use crate::kit::guard::hosts::{self, GuardedNames, HostError};
+
+    /// `scripts/semver` cannot follow this re-export.
+    #[tokio::test]
+    async fn kit_exports_hosts_as_released() {
+        let guard: Result<AddressGuard, String> = hosts::guard(Reach::Private);
+        let names = GuardedNames(guard.unwrap());
+        assert_eq!(hosts::check(&names.0, "127.0.0.1"), Ok::<(), String>(()));
+        let found = hosts::resolve(&names.0, "127.0.0.1", 1_u16).await;
+        let found = found.map_err(|(HostError::Unknown(why) | HostError::Refused(why))| why);
+        assert_eq!(found, Ok::<_, String>(vec![std::net::SocketAddr::from(([127, 0, 0, 1], 1))]));
+    }
+}
