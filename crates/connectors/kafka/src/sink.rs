@@ -267,18 +267,19 @@ impl KafkaWriter {
 
     /// **Errors**: only a missing answer stands against the record, and the next attempt asks again.
     fn sure_refusal(&self, record: OutputRecord<'_>, now_ms: i64) -> Result<Option<(&'static str, String)>> {
-        let Some((code, why)) = self.refusal(&self.limits, record, now_ms) else { return Ok(None) };
-        if self.is_answered {
-            return Ok(Some((code, why)));
+        let refusal = self.refusal(&self.limits, record, now_ms);
+        if refusal.is_none() || self.is_answered {
+            return Ok(refusal);
         }
-        let message = format!(
-            "the brokers have not answered what '{}' takes, and by Kafka's defaults a record is bad: {why}. \
-             If they never answer, filter such rows out; for long ones, set max_record_bytes \
-             ('weir.sink.max_record_bytes') 1024 below the topic's max.message.bytes",
-            self.settings.topic
-        );
-        let refusal = self.refusal(&TopicLimits::WIDEST, record, now_ms);
-        refusal.map(Some).ok_or_else(|| OperatorError::external(UNREACHABLE, message))
+        self.refusal(&TopicLimits::WIDEST, record, now_ms).map(Some).ok_or_else(|| {
+            let (topic, bytes, time_ms) = (&self.settings.topic, record.size_bytes(), record.time_ms);
+            let message = format!(
+                "the brokers have not answered whether '{topic}' takes a record of {bytes} bytes with the \
+                 time {time_ms} ms; if they never do, filter such rows out, or for long ones set \
+                 max_record_bytes ('weir.sink.max_record_bytes') 1024 below the topic's max.message.bytes"
+            );
+            OperatorError::external(UNREACHABLE, message)
+        })
     }
 
     /// Adds the records of a batch to the buffer. Returns those that the topic would not take.
