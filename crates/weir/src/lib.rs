@@ -312,6 +312,7 @@ mod tests {
         let names = GuardedNames(guard.unwrap());
         assert_eq!(hosts::check(&names.0, "127.0.0.1"), Ok::<(), String>(()));
         let found = hosts::resolve(&names.0, "127.0.0.1", 1_u16).await;
+        assert!(found.is_ok(), "{found:?}");
         let found = found.map_err(|(HostError::Unknown(why) | HostError::Refused(why))| why);
         assert_eq!(found, Ok::<_, String>(vec![std::net::SocketAddr::from(([127, 0, 0, 1], 1))]));
     }
