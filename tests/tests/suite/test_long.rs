@@ -8,10 +8,11 @@ use std::process::Command;
 use weir_testkit::python::output_of;
 use weir_tests::root;
 
-const CALLED: &str = "scripts/services scripts/test scripts/cargo scripts/mirror scripts/kubernetes \
-                      scripts/try-rust-job scripts/dist scripts/try-dist deploy/check .cargo/bin/cargo";
+const CALLED: &str = "scripts/setup scripts/services scripts/test scripts/cargo scripts/mirror \
+                      scripts/kubernetes scripts/try-rust-job scripts/dist scripts/try-dist deploy/check \
+                      .cargo/bin/cargo";
 const STAND_IN: &str = r#"#!/bin/bash
-[[ $0 == scripts/services ]] || echo "$PROPTEST_RNG_SEED $0 $*"
+[[ $0 == scripts/setup || $0 == scripts/services ]] || echo "$PROPTEST_RNG_SEED $0 $*"
 [[ "$0 $*" != *"$FAILING"* ]]
 "#;
 
@@ -40,8 +41,9 @@ fn only_failed_parts_run_again_until_a_file_changes() {
     }
 
     let (has_passed, all) = run(repository, "hash:3/");
-    assert!(!has_passed && all.last().unwrap().contains("try-dist"), "{all:?}");
-    assert_eq!(run(repository, "hash:3/"), (false, vec![all[2].clone()]));
+    assert!(!has_passed && all.last().unwrap().contains("kubernetes"), "{all:?}");
+    let failed = all.iter().find(|call| call.contains("hash:3/")).unwrap();
+    assert_eq!(run(repository, "hash:3/"), (false, vec![failed.clone()]));
     for changed in ["untracked", ".gitignore"] {
         fs::write(repository.join(changed), "/target\n\n").unwrap();
         assert_eq!(run(repository, "hash:3/").1.len(), all.len(), "{changed}");
