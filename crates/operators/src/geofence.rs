@@ -158,7 +158,7 @@ impl GeofenceOperator {
                 break;
             }
             let report = report?;
-            if self.fences.lacks_fix(report.position, report.time) {
+            if self.fences.lacks_fix(report.position, report.time, columns.of_key(*id)) {
                 self.rows_without_fix += 1;
             } else if self.events.report((columns, *id), report, &self.fences) && columns.is_deleted(*id) {
                 emptied.push(*id);

@@ -11,8 +11,12 @@ use weir_graph::geofence::Fence;
 use weir_graph::rules::Book;
 use weir_operator_api::{OperatorError, Result};
 
-/// With a fence within this distance, 0/0 is a place, as in made-up data. The nearest land is 570 km away.
+use super::stays::Stay;
+
+/// Only made-up fences have a point this near 0/0. The nearest land is 570 km away.
 const NEAR_ZERO_M: f64 = 500_000.0;
+/// Of latitude, and near the equator of longitude too.
+const METRES_PER_DEGREE: f64 = 111_195.0;
 
 /// A box of a shape, with the shape's place in the list.
 type Boxed = GeomWithData<Rectangle<[f64; 2]>, usize>;
@@ -24,6 +28,7 @@ pub(super) struct Shape {
     pub(super) area: Area,
     /// The event times for which it counts. Those of the versions of one fence do not overlap.
     times: Range<i64>,
+    is_near_zero: bool,
 }
 
 #[derive(Default)]
@@ -47,26 +52,32 @@ impl Fences {
                 || Area::around(span.rule.geometry.as_deref().unwrap_or_default(), span.rule.radius_m);
             let area = known.remove(&(Arc::clone(&fence), version)).map_or_else(parse, Ok);
             let area = area.map_err(|reason| OperatorError::internal(format!("{}: {reason}", span.rule)))?;
-            self.shapes.push(Shape { fence, version, area, times: span.from..span.until });
+            let is_near_zero = lies_near_zero(&area);
+            self.shapes.push(Shape { fence, version, area, times: span.from..span.until, is_near_zero });
         }
         let boxes = self.shapes.iter().enumerate().flat_map(|(index, shape)| {
             shape.area.boxes().map(move |[from, to]| Boxed::new(Rectangle::from_corners(from, to), index))
         });
         self.boxes = RTree::bulk_load(boxes.collect());
-        let is_near_zero = |shape: &&Shape| {
-            shape.area.covers(Position::ZERO) || shape.area.has_border_within(Position::ZERO, NEAR_ZERO_M)
-        };
         self.times_near_zero =
-            self.shapes.iter().filter(is_near_zero).map(|shape| shape.times.clone()).collect();
+            self.shapes.iter().filter(|shape| shape.is_near_zero).map(|shape| shape.times.clone()).collect();
         let bytes = |shape: &Shape| size_of::<Shape>() + shape.fence.len() + shape.area.size_bytes();
         self.bytes = self.shapes.iter().map(bytes).sum::<usize>()
             + 2 * self.boxes.size() * size_of::<RTreeNode<Boxed>>();
         Ok(())
     }
 
-    /// Whether a position at a time only says that its tracker had no fix.
-    pub(super) fn lacks_fix(&self, position: Position, time: i64) -> bool {
-        position == Position::ZERO && !self.times_near_zero.iter().any(|times| times.contains(&time))
+    /// Whether a position at a time only says that its tracker had no fix. A fence near 0/0 makes that a
+    /// place, but not for a key that has one of its `stays` in a fence far away.
+    pub(super) fn lacks_fix(&self, position: Position, time: i64, stays: &[Stay]) -> bool {
+        // Whether a stay that has ended is still listed depends on the timing of watermarks.
+        let is_far_away = |stay: &Stay| {
+            stay.leave_at.is_none_or(|leave_at| leave_at >= time)
+                && self.shape_of(&stay.fence, time).is_some_and(|shape| !shape.is_near_zero)
+        };
+        position == Position::ZERO
+            && (!self.times_near_zero.iter().any(|times| times.contains(&time))
+                || stays.iter().any(is_far_away))
     }
 
     /// Finds the shapes that cover a position at a time, in the order of their fences.
@@ -99,4 +110,18 @@ impl Fences {
     pub(super) fn size_bytes(&self) -> usize {
         self.bytes
     }
+}
+
+/// Whether it covers 0/0 or has a point near it. A radius or a long edge does not count: those of real fences
+/// on the coast reach far out to sea.
+fn lies_near_zero(area: &Area) -> bool {
+    if area.covers(Position::ZERO) {
+        return true;
+    }
+    // This spares most fences the copy of their points.
+    if !area.has_border_within(Position::ZERO, NEAR_ZERO_M) {
+        return false;
+    }
+    let mut points = area.polygons().into_iter().flatten().chain(area.lines()).flatten();
+    points.any(|[lon, lat]| lon.hypot(lat) * METRES_PER_DEGREE <= NEAR_ZERO_M)
 }

@@ -95,6 +95,10 @@ impl Stays {
         self.keys[id as usize].stays.is_empty()
     }
 
+    pub(super) fn of_key(&self, id: u32) -> &[Stay] {
+        &self.keys[id as usize].stays
+    }
+
     fn next_timer(&self, id: u32) -> Option<i64> {
         self.keys[id as usize].stays.iter().filter_map(Stay::timer).min()
     }

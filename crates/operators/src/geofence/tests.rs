@@ -230,6 +230,22 @@ fn zero_is_no_position_unless_a_fence_lies_near_it() {
 }
 
 #[test]
+fn large_fence_in_the_gulf_of_guinea_does_not_make_zero_a_position() {
+    for region in [
+        "geometry: 'POINT (-0.2 5.6)', radius_m: 150000",
+        "geometry: 'POLYGON ((-18 4, 15 4, 15 20, -18 20, -18 4))'",
+        "geometry: 'POLYGON ((-20 -35, 52 -35, 52 38, -20 38, -20 -35))'",
+    ] {
+        let depot = "{id: accra, geometry: 'POINT (-0.2 5.6)', radius_m: 200}";
+        let mut subtask = subtask(&format!("fences: [{depot}, {{id: region, {region}}}]"));
+        // `x` is at the depot, and `y` on the road.
+        let script = "rows x 5.6 -0.2 1 | y 6 -0.2 2 | x 0 0 3 | y 0 0 4\nwm 9";
+        let expected = ["x accra 1 enter 1", "x region 1 enter 1", "y region 1 enter 2"];
+        assert_eq!(events(&mut subtask, script), expected, "{region}");
+    }
+}
+
+#[test]
 fn key_leaves_only_after_its_time_outside() {
     let run = |rows: &str| {
         let mut subtask = subtask(&format!("leave_after: 10 s, dwell: 20 s, {TWO}"));
