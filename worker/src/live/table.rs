@@ -29,6 +29,9 @@ const OTHER_STATUS: &str = "(other)";
 const STATUS_CHARS_MAX: usize = 64;
 /// A row that is further ahead of the clock has a wrong time, and must not hide its key's next rows.
 const LEAD_US_MAX: i64 = 5 * 60 * 1_000_000;
+/// No upload is five years old. A row that is this far behind its key's comes from a clock that was reset or
+/// has rolled over, and would otherwise stay hidden with all that follow it.
+const LAG_US_MAX: i64 = 5 * 365 * 86_400 * 1_000_000;
 /// What a place takes besides its row and key, with its entry in the index.
 const PLACE_BYTES: usize = size_of::<Place>() + 40;
 /// The name and version of the table in checkpoints: when each key came, how often its row is there, and the
@@ -372,7 +375,9 @@ impl LiveTable {
 /// Whether a row of one event time replaces that of another. Of equal times, or without times, the last wins.
 fn replaces(new: Option<i64>, shown: Option<i64>, now_unix_us: i64) -> bool {
     let is_ahead = |time: i64| time > now_unix_us.saturating_add(LEAD_US_MAX);
-    new.zip(shown).is_none_or(|(new, shown)| new >= shown || (is_ahead(shown) && !is_ahead(new)))
+    new.zip(shown).is_none_or(|(new, shown)| {
+        new >= shown || (is_ahead(shown) && !is_ahead(new)) || shown.saturating_sub(new) > LAG_US_MAX
+    })
 }
 
 /// With blanks around each value, so that a search can ask for a whole one.

@@ -167,6 +167,13 @@ fn row_from_the_future_does_not_hold_its_key() {
 }
 
 #[test]
+fn clock_that_rolls_over_does_not_freeze_its_key() {
+    let rows = ["a 48 11 before 20", "a 50 11 rolled -619315170", "a 49 11 stored -619315175"];
+    assert_eq!(shown_after(MAP, &rows), "a rolled 50");
+    assert_eq!(shown_after(MAP, &["a 48 11 present 20", "a 50 11 stored -31536000"]), "a present 48");
+}
+
+#[test]
 fn point_stays_at_the_newest_fix() {
     let mut rows = ["a 48 11 parked 10", "a 49 11 driving 20", "a 0 0 lost 30"];
     for _ in 0..rows.len() {
