@@ -173,7 +173,11 @@ fn keys(rows: &Rows<'_>, names: &[Ident], events: &[Column]) -> Result<Items> {
 fn option(rows: &mut Rows<'_>, name: &str, expr: &Expr) -> Result<(&'static str, Value)> {
     let expected = |what: &str| SqlProblem::new(expr.span(), format!("{name} must be {what}"));
     if name == "MARGIN_M" {
-        let metres = rows.lower(expr)?.as_number().and_then(|digits| digits.parse().ok());
+        let margin = rows.lower(expr)?;
+        // A number with an exponent is a DOUBLE, whose digits only the literal has.
+        let digits = margin.as_number().map_or_else(|| expr.to_string(), str::to_owned);
+        let metres = digits.parse::<f64>().ok();
+        let metres = metres.filter(|metres| margin.sql_type.is_numeric() && metres.is_finite());
         let metres = metres.ok_or_else(|| expected("a number of metres, like 50"))?;
         return Ok(("margin_m", Value::from_f64(metres)));
     }
