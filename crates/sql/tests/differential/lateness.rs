@@ -50,7 +50,7 @@ const CORRECTED: [&str; 14] = [
 ];
 
 /// These take corrected rows as they take any updates, or follow the advice of a refusal.
-const UPDATING: [&str; 10] = [
+const UPDATING: [&str; 11] = [
     "SELECT k, SUM(ABS(step)) FROM steps GROUP BY k",
     "SELECT DISTINCT step FROM steps",
     "SELECT k, step FROM steps QUALIFY ROW_NUMBER() OVER (PARTITION BY k ORDER BY ts DESC) = 1",
@@ -65,6 +65,8 @@ const UPDATING: [&str; 10] = [
     AND CAST(b.ts AS TIMESTAMP(3)) BETWEEN a.ts AND a.ts + INTERVAL '3' SECOND",
     "SELECT a.k, b.k, a.total FROM tens a JOIN tens b
     ON CAST(a.window_end AS TIMESTAMP(3)) = b.window_end AND a.total < b.total",
+    "SELECT a.k, a.v, b.v AS w FROM t0 a JOIN t1 b ON a.k = b.k AND b.ts <= a.ts
+    QUALIFY ROW_NUMBER() OVER (PARTITION BY a.k, a.ts ORDER BY b.ts DESC) = 1",
 ];
 
 const EARLY: [&str; 3] = [

@@ -14,8 +14,10 @@ use crate::scalar::quoted;
 use crate::settings::ALLOW_LATENESS;
 
 /// The way on for a join by time.
-const AS_REGULAR_JOIN: &str =
-    "CAST the times in its condition, which makes it a regular join, and give that a longer STATE_TTL";
+const AS_REGULAR_JOIN: &str = "CAST the times in its condition, which makes it a regular join, and give \
+    that a STATE_TTL that covers the interval or window plus the lateness";
+/// A lookup would give the present version, and not that of the row's time.
+const AS_RANKED_JOIN: &str = "join all versions up to the row's time and keep the newest by ROW_NUMBER()";
 
 /// The [`Stream::result_key`] of an operator with these key columns.
 pub(super) fn result_key(step: Step<'_>, key: &[String]) -> Vec<String> {
@@ -129,9 +131,7 @@ impl Emitter<'_> {
             Method::Regular => return None,
             Method::Window { ends, .. } => (ends, ("a window join", AS_REGULAR_JOIN)),
             Method::Interval { times, .. } => (times, ("an interval join", AS_REGULAR_JOIN)),
-            Method::Temporal { times, .. } => {
-                (times, ("a temporal join", "look the rows up FOR SYSTEM_TIME AS OF a processing time"))
-            }
+            Method::Temporal { times, .. } => (times, ("a temporal join", AS_RANKED_JOIN)),
         };
         let admits = |side: usize| self.plan.admits_late(self.input_facts(step, side), &times[side]);
         (admits(0) || admits(1)).then_some(refusal)
@@ -151,7 +151,7 @@ impl Emitter<'_> {
         let [ttl, lateness] = [ttl_us, lateness_us].map(duration);
         let reason = format!(
             "this {what} forgets rows after {}, and late rows can change them for {}: make its time to live \
-             ('table.exec.state.ttl') at least as long as '{ALLOW_LATENESS}'",
+             (a STATE_TTL hint, or 'table.exec.state.ttl') at least as long as '{ALLOW_LATENESS}'",
             ttl.as_text().unwrap_or_default(),
             lateness.as_text().unwrap_or_default()
         );
@@ -164,7 +164,10 @@ impl Emitter<'_> {
             Op::Aggregate(Aggregate { span: Span::Unbounded { ttl_us }, .. }) if input.is_corrected => {
                 ("group", *ttl_us)
             }
-            Op::Join(join) if input.is_corrected => ("join", join.ttl_us[side]),
+            // A late row of the other side looks for partners as old as itself.
+            Op::Join(join) if input.is_corrected || join.method == Method::Regular => {
+                ("join", join.ttl_us[side])
+            }
             Op::Lookup(_) if input.is_corrected => ("lookup", self.settings.state_ttl_us()),
             Op::Rank(rank) if input.window_among(&rank.partition).is_none() => match rank.ranking(input) {
                 Ranking::Last(time) if self.plan.admits_late(input, time) => {
