@@ -38,6 +38,8 @@ const ORDER_AGAIN: Duration = Duration::from_secs(3);
 /// What is known of the job before it runs.
 pub(super) struct Shape {
     pub(super) is_paced: bool,
+    /// As [`Findings::is_old_release`].
+    pub(super) is_old_release: bool,
     pub(super) has_results_at_end: bool,
     /// Each upgrade of a node is a further fault.
     pub(super) upgraded_nodes: usize,
@@ -302,6 +304,7 @@ impl Subject for Runs<'_> {
             notes: treatments(&lock(&self.rehearsal)),
             asides: self.shape.asides.clone(),
             has_results_at_end: self.shape.has_results_at_end,
+            is_old_release: self.shape.is_old_release,
             failed_orders: lock(&self.failed_orders).clone(),
             ..found
         });
