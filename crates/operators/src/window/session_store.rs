@@ -71,7 +71,9 @@ impl SessionStore {
     pub(crate) fn new(gap: i64, allowed_lateness: i64) -> Self {
         SessionStore {
             gap,
-            allowed_lateness,
+            // A row at the very end of a session joins it, and is within the lateness for a microsecond
+            // longer than the session's last one.
+            allowed_lateness: allowed_lateness.saturating_add((allowed_lateness > 0).into()),
             newest: Vec::new(),
             sessions: Vec::new(),
             free: Vec::new(),

@@ -301,6 +301,15 @@ fn check(steps: &[&str], events: &[Event], tick_ms: u64) {
     assert_eq!(corrected.rows(), sorted.rows(), "at the end");
 }
 
+#[test]
+fn row_at_the_end_of_a_session_joins_it_in_the_last_microsecond_of_its_lateness() {
+    // The session ends at 1024, and the watermark is at 1083.
+    let events =
+        [Event::Rows(vec![(0, 1, 18)]), Event::Watermark(83), Event::Rows(vec![(0, 2, 1 - LATENESS_US)])];
+    check(&[SESSIONS, FINAL], &events, 0);
+    check(&[SESSIONS, TUMBLE], &events, 0);
+}
+
 macro_rules! equal_to_sorted_input {
     ($($name:ident: $steps:expr,)+) => {
         proptest! {

@@ -44,7 +44,9 @@ impl Model {
     }
 
     fn is_late(&self, session: &Session) -> bool {
-        session.last() + self.gap - 1 + self.allowed_lateness <= self.watermark
+        let end = session.last() + self.gap;
+        let closes_at = if self.allowed_lateness > 0 { end + self.allowed_lateness } else { end - 1 };
+        closes_at <= self.watermark
     }
 
     /// Joins sessions until none touch.
