@@ -42,6 +42,7 @@ use crate::rewind::forget_clocks;
 mod arrival;
 mod lead;
 mod quiet;
+mod senders;
 pub mod tracker;
 
 use arrival::{ArrivalGuard, arrival_times_in};
@@ -477,7 +478,7 @@ impl Operator for Watermark {
         Ok(Progress::Done)
     }
 
-    /// Six numbers per split.
+    /// Six numbers per split, and up to two of its senders.
     fn snapshot(&mut self) -> Result<Vec<StateTable>> {
         let (splits, ended) = self.tracker.snapshot();
         let numbers = |number: fn(&SplitState) -> i64| -> ArrayRef {
@@ -495,13 +496,19 @@ impl Operator for Watermark {
             flags(|split| split.gave_rows),
             flags(|split| split.is_idle),
         ];
-        let ended = self.ended.shared_table(vec![Arc::new(Int64Array::from(vec![ended.0]))])?;
+        let mut ended = self.ended.shared_table(vec![Arc::new(Int64Array::from(vec![ended.0]))])?;
+        if let Some(guard) = &self.guard {
+            guard.senders_to_store(&splits).write(&mut ended);
+        }
         Ok(vec![self.splits.shared_table(columns)?, ended])
     }
 
     fn restore(&mut self, mut tables: Vec<StateTable>, _watermark: EventTime) -> Result<()> {
         if planted(planted::WATERMARK_NOT_RESTORED) {
             return Ok(());
+        }
+        if let Some(guard) = &mut self.guard {
+            guard.restore_senders(&tables);
         }
         // A split may have run away while others held the watermark, or before a drain. No restore is refused
         // for that, since no step has kept its time.

@@ -16,9 +16,11 @@ use weir_core::key_hash::hash_columns;
 use weir_core::{ArrivalTimes, Batch, Clock, EventTime, Provenance, SplitIndex};
 use weir_graph::descriptor::{DISORDER_UNBOUNDED, WatermarkStrategy};
 use weir_operator_api::{OperatorContext, Result};
+use weir_state::StateTable;
 
 use super::lead::{CommonLead, RowTimes};
-use super::tracker::WatermarkTracker;
+use super::senders::{SeenIn, StoredSenders};
+use super::tracker::{SplitState, WatermarkTracker};
 use super::{TimedRows, to_event_time};
 
 /// A split without rows for so long is [settled](CommonLead::settle).
@@ -64,6 +66,8 @@ pub struct ArrivalGuard {
     splits: BTreeMap<Option<SplitIndex>, SplitClocks>,
     /// The lead of the split that was finished last. Small files could not each learn their own.
     inherited: Option<CommonLead>,
+    /// They count for the splits that have had no rows since the restore.
+    restored_senders: StoredSenders,
     /// When the unsettled splits will have been silent for long enough, by the monotonic clock.
     settle_at: BTreeMap<Option<SplitIndex>, Duration>,
 }
@@ -85,6 +89,7 @@ impl ArrivalGuard {
             clock: context.clock.clone(),
             splits: BTreeMap::new(),
             inherited: None,
+            restored_senders: StoredSenders::default(),
             settle_at: BTreeMap::new(),
         }))
     }
@@ -159,6 +164,28 @@ impl ArrivalGuard {
         was_unsettled
     }
 
+    /// The punctual senders of these open splits, and of the one that was finished last.
+    pub fn senders_to_store(&self, splits: &[SplitState]) -> StoredSenders {
+        let mut stored = StoredSenders::default();
+        for seen_in in splits.iter().map(|split| SeenIn::Split(split.index)).chain([SeenIn::Finished]) {
+            stored.add(seen_in, self.punctual_senders(seen_in));
+        }
+        stored
+    }
+
+    /// Learns the punctual senders of a checkpoint.
+    pub fn restore_senders(&mut self, tables: &[StateTable]) {
+        self.restored_senders.read(tables);
+    }
+
+    fn punctual_senders(&self, seen_in: SeenIn) -> Vec<u64> {
+        let lead = match seen_in {
+            SeenIn::Split(split) => self.splits.get(&split).map(|known| &known.lead),
+            SeenIn::Finished => self.inherited.as_ref(),
+        };
+        lead.map_or_else(|| self.restored_senders.get(seen_in), CommonLead::punctual_senders)
+    }
+
     /// When the next split is to be settled, by the monotonic clock.
     pub fn wake_at(&self) -> Option<Duration> {
         self.settle_at.values().min().copied()
@@ -194,11 +221,17 @@ impl ArrivalGuard {
         let has_arrival_times = 2 * (0..sampled_count).filter(is_plausible).count() > sampled_count;
         let arrival_us = capped(arrival_times(&rows.batch, self.column, has_arrival_times)?.get(0), now_us);
         let resumed = |reached_us| CommonLead::resumed(self.tolerance_us, reached_us, arrival_us);
-        let lead = own_us
+        let mut lead = own_us
             .map(resumed)
             .or_else(|| self.inherited.clone())
             .or_else(|| finished_us.map(resumed).map(CommonLead::inherited))
             .unwrap_or_else(|| CommonLead::beginning_at(self.tolerance_us, arrival_us));
+        if lead.is_punctual() {
+            let sources = [SeenIn::Split(rows.batch.split), SeenIn::Finished];
+            for sender in sources.into_iter().flat_map(|seen_in| self.punctual_senders(seen_in)) {
+                lead.note_sender(Some(sender));
+            }
+        }
         Ok(SplitClocks { lead, has_arrival_times })
     }
 }

@@ -173,6 +173,27 @@ fn rows_of_a_fast_clock_stay_early_in_the_next_file_and_after_a_restore() {
     }
 }
 
+#[test]
+fn fast_clock_that_reports_alone_after_restarts_is_followed_only_if_it_was_the_only_sender() {
+    let keyed = WatermarkStrategy { sender_key: vec!["received".to_owned()], ..strategy() };
+    let night = vec![format!("{} 2", NOW + 9000); 300].join(" | ");
+    for (other_sender, expected) in [(1, NOW + 1), (2, NOW + 9000)] {
+        for (ending, split) in [("", 0), ("split finish 0", 1)] {
+            let mut subtask = Subtask::new(&keyed);
+            subtask.run(&format!("split add 0\nrows#0 {NOW} {other_sender} | {NOW} 2\n{ending}"));
+            // The second restart comes before any row.
+            for _ in 0..2 {
+                let tables = subtask.runner.snapshot();
+                subtask = Subtask::new(&keyed);
+                subtask.runner.restore(tables, EventTime::MIN).expect("the state fits");
+                subtask.run(&format!("split add {split}"));
+            }
+            let script = format!("rows#{split} {night}\nclock 5\nrows#{split} {} 1", NOW + 1);
+            assert_eq!(subtask.run(&script), Some(expected), "sender {other_sender}, split {split}");
+        }
+    }
+}
+
 fn advancing() -> Subtask {
     Subtask::new(&WatermarkStrategy { advance_when_idle: Some(60 * SECOND), ..strategy() })
 }

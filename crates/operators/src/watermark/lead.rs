@@ -14,7 +14,8 @@
 //! only delays results, so a lead that has been steady gets much credit. A sender that is early alone uses
 //! up none, if the job has a key by which that can be seen.
 //!
-//! Nothing of this is in checkpoints: [`CommonLead::resumed`] derives it from the restored watermark.
+//! Checkpoints keep only the punctual senders. [`CommonLead::resumed`] derives the rest from the restored
+//! watermark.
 
 use std::collections::VecDeque;
 
@@ -144,6 +145,11 @@ impl CommonLead {
     /// Whether [`CommonLead::note_sender`] can tell it anything new.
     pub fn lacks_senders(&self) -> bool {
         self.agreeing_senders[1].is_none()
+    }
+
+    /// The first senders of rows that were not early, if the split is punctual.
+    pub fn punctual_senders(&self) -> Vec<u64> {
+        self.agreeing_senders.iter().flatten().copied().filter(|_| self.is_punctual()).collect()
     }
 
     /// A row of this sender was not early.
