@@ -40,7 +40,7 @@ struct Lane {
     quiet_until: Duration,
     /// The time up to which it is read, since its first answer.
     reached_ms: i64,
-    /// When an answer last said that it has no more records. **Units**: microseconds since 1970.
+    /// When a request last found no more records. **Units**: microseconds since 1970.
     caught_up_unix_us: Option<i64>,
 }
 
@@ -179,10 +179,10 @@ impl Reader {
         }
     }
 
-    /// A shard has no more records. The reader is caught up as far as all its shards are.
-    fn note_caught_up(&mut self, shard: u32) {
+    /// A shard had no more records at this time. The reader is caught up as far as all its shards are.
+    fn note_caught_up(&mut self, shard: u32, caught_up_ms: i64) {
         if let Some(lane) = self.lanes.get_mut(&shard) {
-            lane.caught_up_unix_us = Some(self.context.clock.wall_unix_us());
+            lane.caught_up_unix_us = Some(caught_up_ms * 1000);
         }
         let least = self.lanes.values().map(|lane| lane.caught_up_unix_us).min().flatten();
         if let Some(unix_us) = least.filter(|_| self.lanes.len() == self.frontier.0.len()) {
@@ -202,7 +202,7 @@ impl Reader {
     fn receive(&mut self, (fetcher, fetched): Returned) {
         let shard = fetcher.shard.number;
         self.note_lag(&fetcher, fetched.as_ref().map(|(fetched, _)| fetched.behind_ms));
-        let Some((Fetched { from, records, behind_ms, then }, memory)) = fetched else {
+        let Some((Fetched { from, records, then, .. }, memory)) = fetched else {
             return self.parked.push(fetcher);
         };
         let claim = &self.frontier.0[&shard];
@@ -211,8 +211,9 @@ impl Reader {
             return self.parked.push(Fetcher::new(&self.shared, claim));
         }
         let (page, after) = (Page::new(records, claim, &self.shared.settings), fetcher.cursor.clone());
-        if page.is_done() && behind_ms == 0 && matches!(then, Then::More) {
-            self.note_caught_up(shard);
+        // The time of the request counts: under back pressure, its answer may have waited for long.
+        if page.is_done() && after.caught_up_ms > 0 && matches!(then, Then::More) {
+            self.note_caught_up(shard, after.caught_up_ms);
         }
         self.parked.extend(matches!(then, Then::More).then_some(fetcher));
         self.open = Some(OpenPage { page, shard, is_prepared: false, after, then, _memory: memory });

@@ -221,6 +221,28 @@ async fn quiet_shard_outlives_its_last_record_and_shows_its_lag() {
 }
 
 #[tokio::test]
+async fn reader_is_caught_up_only_to_its_request_if_it_takes_the_answer_later() {
+    let (model, settings) = Model::start(1, &CSV).await;
+    model.lock().put("a", "a,1");
+    let context = later(&settings, &enumerate(&settings).await, 0).await;
+    let clock = Arc::clone(&context.clock);
+    let mut reader = KinesisSource.reader(context).await.unwrap();
+    row(&mut reader).await.unwrap();
+    // The next request starts, and then the task waits an hour for its sink. No further request follows.
+    tokio::task::yield_now().await;
+    let blocked_at_us = clock.wall_unix_us();
+    clock.sleep(Duration::from_secs(3600)).await;
+    reader.hold_back(&BTreeSet::from([FIRST_LANE]));
+    let caught_up_us = loop {
+        _ = tokio::time::timeout(Duration::from_millis(5), reader.next()).await;
+        if let Some(caught_up_us) = reader.stall().caught_up() {
+            break caught_up_us;
+        }
+    };
+    assert!((blocked_at_us - 60_000_000..=blocked_at_us).contains(&caught_up_us), "{caught_up_us}");
+}
+
+#[tokio::test]
 async fn aggregate_of_amazons_library_gives_rows_with_metadata() {
     // By `aws-kinesis-agg`. Its second message has a hash key in the upper half.
     let record = "84mawgoBYQoBYhInMTcwMTQxMTgzNDYwNDY5MjMxNzMxNjg3MzAzNzE1ODg0MTA1NzMzGgcIABoDYSwxGgkIARAA\
