@@ -28,6 +28,9 @@ const NEW_SETTINGS: &SettingsByKind = &[
 /// How the configuration keys begin that it lacks.
 const NEW_KEYS: &[&str] = &["execution.state-recovery.rewind-watermark"];
 
+/// The functions of expressions that it lacks, in lower case.
+const NEW_FUNCTIONS: &[&str] = &["geo_shape_distance_m"];
+
 /// Whether a worker of the release before cannot run the job.
 pub(crate) fn is_too_new(graph: &v1::JobGraph) -> bool {
     !new_fields(graph).is_empty()
@@ -49,6 +52,20 @@ fn is_listed(list: &SettingsByKind, kind: &str, setting: &str) -> bool {
     list.iter().any(|(listed, names)| *listed == kind && (names.contains(&setting) || *names == ["*"]))
 }
 
+/// Whether a setting has an expression that calls one of [`NEW_FUNCTIONS`].
+fn calls_new_function(value: &Value) -> bool {
+    match value {
+        Value::Text(text) => {
+            let text = text.to_ascii_lowercase();
+            let mut before_parentheses = text.split('(').rev().skip(1).map(str::trim_end);
+            before_parentheses.any(|before| NEW_FUNCTIONS.iter().any(|name| before.ends_with(name)))
+        }
+        Value::List(items) => items.iter().any(calls_new_function),
+        Value::Map(fields) => fields.values().any(calls_new_function),
+        _ => false,
+    }
+}
+
 fn listed_settings(list: &SettingsByKind, kind: &str, settings: &BTreeMap<String, Value>) -> Vec<String> {
     if is_listed(list, kind, "*") {
         return vec!["kind".to_owned()];
@@ -56,7 +73,8 @@ fn listed_settings(list: &SettingsByKind, kind: &str, settings: &BTreeMap<String
     let mut found = Vec::new();
     for (name, value) in settings {
         let is_listed_value = |text| is_listed(list, kind, &format!("{name}={text}"));
-        if is_listed(list, kind, name) || value.as_text().is_some_and(is_listed_value) {
+        let is_new = is_listed(list, kind, name) || value.as_text().is_some_and(is_listed_value);
+        if is_new || calls_new_function(value) {
             found.push(name.clone());
         } else if let Value::Map(inner) = value
             && let Some(kind) = inner.get("kind").and_then(Value::as_text)
@@ -127,6 +145,15 @@ mod tests {
     #[test]
     fn lists_are_those_of_this_release() {
         weir_proto::version::check("the release before", RELEASE_BEFORE).expect("begin the lists anew");
+    }
+
+    #[test]
+    fn setting_is_new_if_it_calls_a_new_function() {
+        let found = |value: Value| listed_settings(&[], "any", &BTreeMap::from([("it".to_owned(), value)]));
+        let call = Value::from("round(GEO_SHAPE_DISTANCE_M (route, lat, lon)) > 500");
+        assert_eq!(found(call.clone()), ["it"]);
+        assert_eq!(found(Value::List(vec![Value::from([("define", call)])])), ["it"]);
+        assert!(found(Value::from("round(speed) AS geo_shape_distance_m")).is_empty(), "it names a column");
     }
 
     #[test]
