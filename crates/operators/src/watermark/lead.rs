@@ -11,8 +11,8 @@
 //!
 //! The common lead has a *credit*, which rows that agree with it raise and early rows use up. Without credit,
 //! the split adopts the lead of its early rows. Adopting a lead wrongly loses rows, while adopting it late
-//! only delays results, so a lead that has been steady gets much credit. A sender that is early alone uses
-//! up none, if the job has a key by which that can be seen.
+//! only delays results, so a lead that has been steady gets much credit. A sender that is alone with its lead
+//! uses up none, if the job has a key by which that can be seen.
 //!
 //! Checkpoints keep only the punctual senders. [`CommonLead::resumed`] derives the rest from the restored
 //! watermark.
@@ -214,6 +214,18 @@ impl CommonLead {
         is_leap || self.agreeing_senders.iter().flatten().any(|other| *other != sender)
     }
 
+    /// Whether an early row adds nothing to those of its sender: it follows one of them, or it has a lead
+    /// that only they have, as when several wrong clocks report in turn.
+    fn repeats_its_sender(&self, row: RowTimes) -> bool {
+        let previous = self.early_rows.back().filter(|_| self.run.is_some());
+        if previous.is_some_and(|previous| previous.sender == row.sender) {
+            return true;
+        }
+        let has_same_lead = |other: &&RowTimes| (other.lead_us - row.lead_us).abs() <= self.tolerance_us;
+        let mut alike = self.early_rows.iter().filter(has_same_lead).peekable();
+        alike.peek().is_some() && alike.all(|other| other.sender == row.sender)
+    }
+
     /// No more rows come for now. A simulation is believed without them, or its last windows would stay
     /// open. Returns how far time has come by that.
     pub fn settle(&mut self) -> Option<i64> {
@@ -271,9 +283,7 @@ impl CommonLead {
     #[cold]
     fn judge_early(&mut self, row: RowTimes) -> Verdict {
         let common_us = self.lead_us;
-        let previous = self.early_rows.back().filter(|_| self.run.is_some());
-        let is_alone =
-            previous.is_some_and(|previous| previous.sender == row.sender) && self.is_contradicted(row);
+        let is_alone = self.is_contradicted(row) && self.repeats_its_sender(row);
         let run = self.run.get_or_insert(EarlyRun::new(row, self.reached_us));
         // Another wrong clock leaps to another lead. A simulation rises in steps like its first one.
         let is_gradual = row.lead_us - common_us <= 3 * (run.top_lead_us - common_us);

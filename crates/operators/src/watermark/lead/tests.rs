@@ -169,6 +169,17 @@ fn one_sender_never_outweighs_the_others() {
 }
 
 #[test]
+fn wrong_clocks_that_disagree_do_not_outweigh_the_others_in_a_night() {
+    for errors in [[HOUR, 2 * HOUR], [9 * YEAR, 120]] {
+        let mut lead = CommonLead::new(TOLERANCE);
+        judged(&mut lead, &sent_by(&[1, 2], fleet(&[0; 2], -120..0)));
+        let night = sent_by(&[3, 4], fleet(&errors, 0..1441));
+        assert_eq!(judged(&mut lead, &night), (12 * HOUR - 30, night.len()));
+        assert_eq!(lead.settle(), None);
+    }
+}
+
+#[test]
 fn sender_that_is_years_ahead_is_not_followed_at_the_start_or_after_a_restore() {
     let mut fresh = CommonLead::new(TOLERANCE);
     judged(&mut fresh, &sent_by(&[1], fleet(&[9 * YEAR], 0..2)));
