@@ -310,7 +310,7 @@ impl Operator for Corrected {
 
     fn spill(&mut self) -> Result<()> {
         self.waiting.spill()?;
-        Ok(self.histories.spill()?)
+        self.histories.spill()
     }
 
     fn spill_oldest(&mut self) -> Result<bool> {

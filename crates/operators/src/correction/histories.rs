@@ -13,7 +13,7 @@ use weir_state::layout::RestoredTables;
 use weir_state::{FOREVER, FrozenTable, KeyIds, KeyedMemory, KeyedState};
 
 use super::difference::surviving_rows;
-use super::history::{Block, EntryKind, Head, push_row};
+use super::history::{Block, EntryKind, Head, SMALL_BLOCK_BYTES, push_row};
 use super::replay::{Outcome, PackedRows, Replayer, Span};
 use crate::key_records::{self, Records};
 use crate::mini_batch::signs;
@@ -33,6 +33,8 @@ pub(super) struct Histories {
     keys_at_once: usize,
     /// When the last rows entered the job. Results get this time too.
     origin_us: i64,
+    /// More rows of a checkpoint may come, so no record may change yet.
+    is_restoring: bool,
     output: SchemaRef,
 }
 
@@ -60,6 +62,7 @@ impl Histories {
             lateness_us,
             keys_at_once: context.stores.sizes().forgotten_at_once,
             origin_us: context.clock.wall_unix_us(),
+            is_restoring: false,
             output: Arc::clone(&context.output),
         })
     }
@@ -142,6 +145,7 @@ impl Histories {
         span: Span,
         out: &mut dyn Output,
     ) -> Result<()> {
+        self.is_restoring = false;
         let mut heads = self.heads.open();
         heads.before_change(ids)?;
         let states = ids.iter().map(|id| heads.columns.get(*id).state.as_slice());
@@ -231,7 +235,7 @@ impl Histories {
             let sealed = head.ends.get(head.ends.partition_point(|end| *end < time)).copied();
             sealed.ok_or_else(|| head.open_block().clone())
         })?;
-        let end = match end_or_open {
+        let mut end = match end_or_open {
             Ok(end) => end,
             Err(mut open) => {
                 open.end = reached;
@@ -239,13 +243,21 @@ impl Histories {
             }
         };
         let mut blocks = self.blocks.open();
-        let mut columns = key.to_vec();
-        columns.push(Arc::new(Int64Array::from(vec![end])));
-        blocks.load_keys(&columns, 1)?;
-        let id = blocks.keys.ids()[0];
-        let block = blocks.columns.is_live(id).then(|| blocks.columns.get(id).clone());
-        blocks.drop_unused_keys();
-        Ok(block.map_or(FoundBlock::Expired(end), FoundBlock::Sealed))
+        loop {
+            let mut columns = key.to_vec();
+            columns.push(Arc::new(Int64Array::from(vec![end])));
+            blocks.load_keys(&columns, 1)?;
+            let id = blocks.keys.ids()[0];
+            if !blocks.columns.is_live(id) {
+                blocks.drop_unused_keys();
+                return Ok(FoundBlock::Expired(end));
+            }
+            let block = blocks.columns.get(id);
+            if block.start < time {
+                return Ok(FoundBlock::Sealed(block.clone()));
+            }
+            end = block.start;
+        }
     }
 
     /// Puts blocks in the place of those that covered the same time. With the `present` state of the key and
@@ -292,6 +304,7 @@ impl Histories {
         horizon: i64,
         rewind: Option<impl Fn(&[u8]) -> Result<Vec<u8>>>,
     ) -> Result<()> {
+        self.is_restoring = true;
         self.blocks.open().columns.now = horizon;
         for mut rows in tables.take(self.heads.layout())? {
             if let Some(rewind) = &rewind {
@@ -309,13 +322,40 @@ impl Histories {
         Ok(())
     }
 
-    /// Heads are read with every row of their key, so they go only if the blocks would free too little.
-    pub(super) fn spill(&mut self) -> weir_state::Result<()> {
-        const BLOCKS_PART: usize = 8;
-        let before = self.blocks.size_bytes();
+    /// Writes to disk until that has freed a good part: sealed blocks, then open ones, then heads, which are
+    /// read with every row of their key.
+    pub(super) fn spill(&mut self) -> Result<()> {
+        const FREED_PART: usize = 8;
+        let wanted_bytes = self.size_bytes().saturating_sub(self.heads.size_bytes() / FREED_PART);
         self.blocks.open().spill()?;
-        let freed = before.saturating_sub(self.blocks.size_bytes());
-        if freed <= self.heads.size_bytes() / BLOCKS_PART { self.heads.open().spill() } else { Ok(()) }
+        if self.size_bytes() >= wanted_bytes && !self.is_restoring {
+            self.seal_open_blocks()?;
+            self.blocks.open().spill()?;
+        }
+        if self.size_bytes() >= wanted_bytes {
+            self.heads.open().spill()?;
+        }
+        Ok(())
+    }
+
+    fn seal_open_blocks(&mut self) -> Result<()> {
+        let heads = self.heads.open();
+        let can_seal = |id: &u32| heads.columns.get(*id).can_seal(SMALL_BLOCK_BYTES);
+        let ids: Vec<u32> = heads.held_ids().filter(can_seal).collect();
+        drop(heads);
+        for ids in ids.chunks(self.keys_at_once) {
+            let mut heads = self.heads.open();
+            heads.before_change(ids)?;
+            let mut sealed = Vec::new();
+            for id in ids {
+                sealed.extend(heads.columns.get_mut(*id).seal(SMALL_BLOCK_BYTES));
+                heads.columns.note_change(*id);
+            }
+            let keys = heads.keys.columns_of(ids)?;
+            drop(heads);
+            self.store_blocks(keys, sealed)?;
+        }
+        Ok(())
     }
 
     pub(super) fn spill_oldest(&mut self) -> Result<bool> {

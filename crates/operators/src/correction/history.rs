@@ -2,14 +2,15 @@
 //!
 //! Its recent past is cut into **blocks**. A block has the state at its start, and the rows and results up to
 //! its end, where the next one starts. The newest block is open and lies in the key's **head**. The others
-//! are records of their own, which no step reads unless a late row comes.
+//! are records of their own, which no step reads unless a late row comes. The head lists the ends of only
+//! some of them, so that it stays small. The start of a block leads to the one before it.
 //!
 //! ```text
 //! state    its rows in the operator's table, each as: length (u32) | packed row
 //! block    start | end | length of the state | state | entries
 //! entry    0 for a row, 1 for a result (u8) | time | length (u32) | packed row
-//! head     ran until | due | kept until | number of blocks | their ends | length of the state | state |
-//!          open block
+//! head     ran until | due | kept until | unlisted blocks | number of ends | ends | length of the state |
+//!          state | open block
 //! ```
 //! Numbers are little-endian, and have 64 bits unless noted. **Checkpoints have these formats.**
 
@@ -22,6 +23,11 @@ use crate::key_records::{Record, take_number};
 /// A block is sealed when its entries have this many bytes, and at least as many as a state. So the open
 /// blocks of all keys stay small, and states take at most half of a history.
 pub(super) const BLOCK_BYTES: usize = if cfg!(test) { 100 } else { 2048 };
+
+/// When memory is short, a block is sealed with this many.
+pub(super) const SMALL_BLOCK_BYTES: usize = BLOCK_BYTES / 8;
+/// A head skips at most this many blocks in a row in its list of ends.
+const UNLISTED_MAX: i64 = if cfg!(test) { 2 } else { 7 };
 
 /// Appends a row to a state.
 pub(super) fn push_row(state: &mut Vec<u8>, row: &[u8]) {
@@ -134,8 +140,10 @@ pub(super) struct Head {
     pub(super) state_due: i64,
     /// The watermark at which no late row can need its past any more; [`FOREVER`] if it has none.
     pub(super) kept_until: i64,
-    /// The ends of its sealed blocks, ascending. The first ones may have expired.
+    /// The ends of some sealed blocks and of the newest one, ascending. The first ones may have expired.
     pub(super) ends: VecDeque<i64>,
+    /// No more blocks than this lie between the last two of them.
+    unlisted: i64,
     /// Absent while it would have no entries.
     pub(super) open: Option<Block>,
 }
@@ -148,6 +156,7 @@ impl Default for Head {
             state_due: FOREVER,
             kept_until: FOREVER,
             ends: VecDeque::new(),
+            unlisted: 0,
             open: None,
         }
     }
@@ -188,10 +197,26 @@ impl Head {
         self.kept_until = until.saturating_add(lateness_us).min(FOREVER - 1);
         let horizon = until.saturating_sub(lateness_us);
         while self.ends.pop_front_if(|end| *end <= horizon).is_some() {}
-        let full_bytes = BLOCK_BYTES.max(self.state.len());
-        let mut sealed = self.open.take_if(|open| open.entry_bytes() >= full_bytes)?;
-        sealed.end = until;
-        self.ends.push_back(until);
+        self.seal(BLOCK_BYTES)
+    }
+
+    /// Whether the open block has so many bytes of entries, and at least as many as a state.
+    pub(super) fn can_seal(&self, bytes_min: usize) -> bool {
+        self.open.as_ref().is_some_and(|open| open.entry_bytes() >= bytes_min.max(self.state.len()))
+    }
+
+    /// Takes the open block if it [can be sealed](Head::can_seal).
+    pub(super) fn seal(&mut self, bytes_min: usize) -> Option<Block> {
+        let can_seal = self.can_seal(bytes_min);
+        let mut sealed = self.open.take_if(|_| can_seal)?;
+        sealed.end = self.ran_until;
+        if self.unlisted < UNLISTED_MAX {
+            self.ends.pop_back();
+            self.unlisted += 1;
+        } else {
+            self.unlisted = 0;
+        }
+        self.ends.push_back(sealed.end);
         Some(sealed)
     }
 }
@@ -200,7 +225,8 @@ impl Record for Head {
     const HAS_TIMER: bool = true;
 
     fn encode(&self, bytes: &mut Vec<u8>) {
-        push_numbers(bytes, [self.ran_until, self.state_due, self.kept_until, self.ends.len() as i64]);
+        push_numbers(bytes, [self.ran_until, self.state_due, self.kept_until, self.unlisted]);
+        push_numbers(bytes, [self.ends.len() as i64]);
         push_numbers(bytes, self.ends.iter().copied());
         push_numbers(bytes, [self.state.len() as i64]);
         bytes.extend_from_slice(&self.state);
@@ -213,12 +239,13 @@ impl Record for Head {
         let ran_until = take_number(&mut bytes)?;
         let state_due = take_number(&mut bytes)?;
         let kept_until = take_number(&mut bytes)?;
-        let block_count = take_number(&mut bytes)?;
-        let ends = (0..block_count).map(|_| take_number(&mut bytes)).collect::<Option<_>>()?;
+        let unlisted = take_number(&mut bytes)?;
+        let end_count = take_number(&mut bytes)?;
+        let ends = (0..end_count).map(|_| take_number(&mut bytes)).collect::<Option<_>>()?;
         let state_length = usize::try_from(take_number(&mut bytes)?).ok()?;
         let (state, open) = bytes.split_at_checked(state_length)?;
         let open = if open.is_empty() { None } else { Some(Block::decode(open)?) };
-        Some(Head { state: state.to_vec(), ran_until, state_due, kept_until, ends, open })
+        Some(Head { state: state.to_vec(), ran_until, state_due, kept_until, ends, unlisted, open })
     }
 
     fn heap_bytes(&self) -> usize {
@@ -228,5 +255,20 @@ impl Record for Head {
 
     fn due(&self) -> i64 {
         self.state_due.min(self.kept_until)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn head_lists_every_third_block_and_the_newest() {
+        let mut head = Head::default();
+        for time in 1..=10 {
+            head.open_block().push(EntryKind::Row, time, &[0; BLOCK_BYTES]);
+            assert!(head.finish_run(time, 100).is_some());
+        }
+        assert_eq!(head.ends, [2, 5, 8, 10]);
     }
 }

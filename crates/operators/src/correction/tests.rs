@@ -115,6 +115,24 @@ fn past_of_idle_keys_is_forgotten_with_the_lateness() {
 }
 
 #[test]
+fn spill_writes_open_blocks_before_heads_and_late_rows_find_them() {
+    let mut running = runner(&operator(APPENDING, STEPS), 100);
+    for time in 1..=10 {
+        running.run(&format!("rows a {time} {0}\nwm {0}", 2 * time));
+        running.operator().spill().expect("the store is there");
+    }
+    let tables = running.snapshot();
+    let blocks = tables.iter().find(|table| table.name == "history-blocks").expect("it is a table");
+    assert_eq!(blocks.num_rows(), 10, "each row has a block of its own");
+    expect![[r#"
+        main +I a 0 3 1
+        main -U a 2 4 1
+        main +U a 2 4 0
+    "#]]
+    .assert_eq(&emitted(&mut running, "rows a 0 3"));
+}
+
+#[test]
 fn key_keeps_its_state_and_begins_a_new_past_when_time_goes_back() {
     let planned = operator(APPENDING, STEPS);
     let mut before = runner(&planned, 100);
