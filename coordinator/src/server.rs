@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::service::interceptor::InterceptedService;
@@ -197,7 +198,13 @@ impl BoundCoordinator {
     /// **Errors**: jobs that cannot be read, a server that ended by itself, a replicated log that this
     /// coordinator cannot keep. **Cancel safety**: dropping the future ends the servers at once, but not the
     /// masters of jobs: use `shutdown`.
-    pub async fn serve(self, shutdown: CancellationToken) -> Result<(), CoordinatorError> {
+    #[inline(never)]
+    pub fn serve(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), CoordinatorError>> {
+        // Boxed, so that this crate compiles it, and not each crate that awaits it.
+        Box::pin(self.serve_until(shutdown))
+    }
+
+    async fn serve_until(self, shutdown: CancellationToken) -> Result<(), CoordinatorError> {
         let BoundCoordinator { equipment, seat, data_dir, checkpoint_dir, seed, listener, http, routes } =
             self;
         let local_addr = listener.address;

@@ -65,6 +65,6 @@ pub(crate) async fn run(own: &ArgMatches) -> anyhow::Result<()> {
         workers: options.scale_workers.map(scaling),
     };
     let shutdown = signals::shutdown()?;
-    let controller = Box::pin(weir_controller::run(config, Arc::new(SystemClock::default())));
+    let controller = weir_controller::run(config, Arc::new(SystemClock::default()));
     shutdown.run_until_cancelled(controller).await.unwrap_or(Ok(()))
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use futures::future::LocalBoxFuture;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use weir_core::Clock;
 
@@ -40,7 +41,13 @@ pub struct ControllerConfig {
 /// Runs the controller until the future is dropped, which is safe at any point.
 ///
 /// **Errors**: at the start, Kubernetes cannot be reached, lacks the resource type, or denies access to it.
-pub async fn run(config: ControllerConfig, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
+#[inline(never)]
+pub fn run(config: ControllerConfig, clock: Arc<dyn Clock>) -> LocalBoxFuture<'static, anyhow::Result<()>> {
+    // Boxed, so that this crate compiles it, and not each crate that awaits it.
+    Box::pin(control(config, clock))
+}
+
+async fn control(config: ControllerConfig, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
     let mut access = access(config.kubeconfig.as_deref()).await?;
     access.default_namespace = config.namespace.unwrap_or(access.default_namespace);
     access.read_timeout = Some(READ_TIMEOUT);

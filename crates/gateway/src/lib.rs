@@ -22,6 +22,7 @@ mod sql;
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use weir_core::Clock;
 use weir_graph::Catalog;
 use weir_proto::net::Network;
@@ -113,7 +114,14 @@ pub fn router(config: GatewayConfig) -> axum::Router {
 /// Serves the routes and `/healthz` on a listener of their own.
 ///
 /// **Errors**: the server has ended by itself.
-pub async fn serve(listener: weir_proto::net::Listener, config: GatewayConfig) -> std::io::Result<()> {
-    let routes = router(config).route("/healthz", axum::routing::get(|| async { "ok\n" }));
-    axum::serve(listener, routes.into_make_service_with_connect_info::<weir_proto::net::Origin>()).await
+#[inline(never)]
+pub fn serve(
+    listener: weir_proto::net::Listener,
+    config: GatewayConfig,
+) -> BoxFuture<'static, std::io::Result<()>> {
+    // Boxed, so that this crate compiles it, and not each crate that awaits it.
+    Box::pin(async move {
+        let routes = router(config).route("/healthz", axum::routing::get(|| async { "ok\n" }));
+        axum::serve(listener, routes.into_make_service_with_connect_info::<weir_proto::net::Origin>()).await
+    })
 }

@@ -17,6 +17,7 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::runtime::{Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -116,7 +117,18 @@ impl Addresses {
 /// their own, except in a simulation. Returns when all tasks, ports and threads of the worker are closed.
 ///
 /// **Errors**: a port that is in use, an invalid address, or a coordinator that refuses this worker.
-pub async fn run(
+#[inline(never)]
+pub fn run(
+    config: WorkerConfig,
+    registry: Registry,
+    clock: Arc<dyn Clock>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<(), WorkerError>> {
+    // Boxed, so that this crate compiles it, and not each crate that awaits it.
+    Box::pin(run_until(config, registry, clock, shutdown))
+}
+
+async fn run_until(
     config: WorkerConfig,
     registry: Registry,
     clock: Arc<dyn Clock>,
