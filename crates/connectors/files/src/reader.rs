@@ -215,9 +215,10 @@ impl FileReader {
         let count = if self.pacer.is_unlimited() {
             left
         } else {
-            let column =
-                self.settings.pace.event_time.as_ref().and_then(|pace| rows.column_by_name(&pace.column));
-            let time = |row: usize| column.and_then(|column| event_time_us(column.as_ref(), start + row));
+            let pace = self.settings.pace.event_time.as_ref();
+            let column = pace.and_then(|pace| rows.column_by_name(&pace.column));
+            let newest_us = self.pacer.newest_us();
+            let time = |row: usize| awaited_time_us(column?.as_ref(), start + row, newest_us, pace?.speedup);
             let due = self.pacer.next_due_rows(self.context.clock.as_ref(), left, time).await;
             // A position is never within a record, so the rows of one change event stay together.
             let last = paced.ends.get(start + due - 1);
@@ -324,6 +325,29 @@ impl SourceReader for FileReader {
         }
         SplitStart::InTurn
     }
+}
+
+/// The event time that the pace waits for at a row of a batch. A row of a wrong clock has none: it leaps far
+/// ahead of the rows that were emitted, and later rows fall into the gap. A night stays empty.
+fn awaited_time_us(column: &dyn Array, row: usize, newest_us: Option<i64>, speedup: f64) -> Option<i64> {
+    const HOUR_US: i64 = 3_600_000_000;
+    const WEEK_US: i64 = 7 * 24 * HOUR_US;
+    const LOOKAHEAD_ROWS: usize = 256;
+    const LAST_ROWS: usize = 8;
+    let time_us = event_time_us(column, row)?;
+    let newest_us = newest_us.unwrap_or(time_us);
+    let leap_us = time_us.saturating_sub(newest_us);
+    if leap_us <= HOUR_US {
+        return Some(time_us);
+    }
+    let gap = newest_us..time_us - HOUR_US;
+    let mut later_times =
+        (row + 1..column.len()).take(LOOKAHEAD_ROWS).filter_map(|later| event_time_us(column, later));
+    let is_contradicted = later_times.any(|later_us| gap.contains(&later_us));
+    // Too few rows follow the last ones to tell. If such a long gap is real, the next batch waits for it.
+    let is_among_last = row > 0 && row + LAST_ROWS >= column.len();
+    let is_doubtful = is_among_last && leap_us > WEEK_US && leap_us as f64 / speedup > HOUR_US as f64;
+    (!is_contradicted && !is_doubtful).then_some(time_us)
 }
 
 fn event_time_us(column: &dyn Array, row: usize) -> Option<i64> {

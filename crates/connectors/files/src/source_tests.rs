@@ -286,11 +286,17 @@ fn dropped_calls_lose_no_row() {
     });
 }
 
-/// Reads a file of 100 rows. Returns the rows per batch and the time at the end.
+/// Reads a file of 100 rows.
 fn read_paced(more: &[(&str, Value)]) -> (Vec<usize>, Duration) {
+    read_numbers_paced(&Vec::from_iter(0..100), more)
+}
+
+/// Reads a file with these numbers. Returns the rows per batch and the time at the end.
+fn read_numbers_paced(numbers: &[i64], more: &[(&str, Value)]) -> (Vec<usize>, Duration) {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("a.json");
-    std::fs::write(&path, lines(0..100)).expect("writes");
+    let text: String = numbers.iter().map(|number| lines(*number..number + 1)).collect();
+    std::fs::write(&path, text).expect("writes");
     let settings = settings(&path, more);
     let clock = Arc::new(SleepClock::default());
     let read = runtime().block_on(async {
@@ -299,7 +305,7 @@ fn read_paced(more: &[(&str, Value)]) -> (Vec<usize>, Duration) {
         context.clock = Arc::<SleepClock>::clone(&clock);
         read_context(context).await.expect("reads")
     });
-    assert_eq!(read.numbers(), (0..100).collect::<Vec<_>>());
+    assert_eq!(read.numbers(), numbers);
     (read.batches.iter().map(|(_, rows)| rows.num_rows()).collect(), clock.monotonic())
 }
 
@@ -315,6 +321,25 @@ fn rate_and_event_time_hold_rows_back() {
     let (rows, end) = read_paced(&[("pace", pace)]);
     assert_eq!(rows, [1; 100]);
     assert!((990..992).contains(&end.as_millis()), "{end:?}");
+}
+
+#[test]
+fn pace_waits_for_a_night_but_not_for_a_wrong_clock() {
+    const HOUR: i64 = 3600;
+    const YEAR: i64 = 365 * 24 * HOUR;
+    let cases: [(&[i64], i64); 5] = [
+        (&[0, 1, 9 * YEAR, 9 * YEAR + 1, 2, 3], 3),
+        (&[0, 1, 2 * HOUR, 2, 3], 3),
+        (&[0, 1, 2, 9 * YEAR], 2),
+        (&[0, 2, 8 * HOUR, 1, 8 * HOUR + 1], 8 * HOUR + 1),
+        (&[0, 1, 8 * HOUR], 8 * HOUR),
+    ];
+    for (times_s, expected_s) in cases {
+        let times_ms: Vec<i64> = times_s.iter().map(|time_s| time_s * 1000).collect();
+        let pace = Value::from([("event_time", "n".into()), ("speedup", Value::Float(1.0))]);
+        let (_, end) = read_numbers_paced(&times_ms, &[("pace", pace)]);
+        assert_eq!(end.as_secs_f64().round() as i64, expected_s, "{times_s:?}");
+    }
 }
 
 #[test]
