@@ -33,6 +33,17 @@ fn wire() -> Vec<String> {
     lines
 }
 
+/// Without `java_package`, the classes that were generated from a release are in `weir.v1`. They stay there.
+#[test]
+fn every_file_names_its_packages_and_moves_no_java_class() {
+    let files = FileDescriptorSet::decode(weir_proto::FILE_DESCRIPTOR_SET).expect("descriptors").file;
+    for file in files.iter().filter(|file| file.package() == "weir.v1") {
+        let options = file.options.clone().unwrap_or_default();
+        assert_eq!((options.go_package(), options.java_package()), ("weir/v1", "weir.v1"), "{}", file.name());
+        assert!(!options.java_multiple_files() && options.java_outer_classname.is_none(), "{}", file.name());
+    }
+}
+
 fn short(name: &str) -> &str {
     name.trim_start_matches(".weir.v1.")
 }
