@@ -211,9 +211,19 @@ pub async fn connect(
 /// What a program without TLS is told at a port that speaks it.
 pub(crate) const SPEAKS_TLS: &str = "this port speaks TLS: give --tls-cert, --tls-key and --tls-ca";
 
+/// What tonic writes before the HTTP status of an answer that is no gRPC. It has that status in no field.
+const BEFORE_HTTP_STATUS: [&str; 2] =
+    ["while receiving response with status: ", "mapped from HTTP status code "];
+
 /// Why a request failed. When its connection broke, the message alone would be `http2 error`.
 pub fn reason(status: &tonic::Status) -> String {
     let message = status.message();
+    if let Some((_, answer)) = BEFORE_HTTP_STATUS.iter().find_map(|before| message.split_once(*before)) {
+        return format!(
+            "this port answers with HTTP status {answer}, and not with gRPC. If it is the port of the web \
+             UI, name the coordinator's --listen address instead, whose port is 6123 by default"
+        );
+    }
     let causes = std::error::Error::source(status).map(weir_core::error::chain).unwrap_or_default();
     match causes.last() {
         Some(cause) if cause.contains(SPEAKS_TLS) => SPEAKS_TLS.to_owned(),
@@ -388,6 +398,24 @@ mod tests {
         };
         let outcome = first_answer(try_once).await.map_err(|error| error.kind());
         (began.elapsed().as_millis(), outcome)
+    }
+
+    #[tokio::test]
+    async fn port_of_a_web_server_is_named_as_the_mistake() {
+        for body in ["", r#"{"message": "there is no such route"}"#] {
+            let listener = Tcp.listen((Ipv4Addr::LOCALHOST, 0).into()).await.expect("a free port");
+            let endpoint = Endpoint::from_shared(format!("http://{}", listener.address)).expect("an address");
+            let not_found = move || async move { (axum::http::StatusCode::NOT_FOUND, body) };
+            let router: axum::Router = axum::Router::new().fallback(not_found);
+            let server = tokio::spawn(axum::serve(listener, router).into_future());
+            let network: Arc<dyn Network> = Arc::new(Tcp);
+            let channel = connect(&endpoint, &network).await.expect("a connection");
+            let mut client = crate::v1::job_service_client::JobServiceClient::new(channel);
+            let status =
+                client.get_cluster(crate::v1::GetClusterRequest {}).await.expect_err("it is no gRPC");
+            assert!(reason(&status).starts_with("this port answers with HTTP status 404"), "{status}");
+            server.abort();
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -191,6 +191,9 @@ fn endpoint(address: &str, keep_alive: Duration) -> anyhow::Result<Endpoint> {
 
 async fn channel_kept_alive(address: &str, keep_alive: Duration) -> anyhow::Result<Channel> {
     let address = address.strip_prefix("http://").unwrap_or(address).trim_end_matches('/');
+    if !address.contains(':') {
+        bail!("'{address}' is not an address; expected host:port, such as 127.0.0.1:6123");
+    }
     let channel = net::connect(&endpoint(address, keep_alive)?, &network().await?).await;
     channel.map_err(|error| {
         anyhow!(error).context(format!(
@@ -227,6 +230,14 @@ mod tests {
     use weir_proto::v1;
 
     use super::*;
+
+    #[tokio::test]
+    async fn host_or_port_alone_is_no_address() {
+        for address in ["localhost", "6123"] {
+            let error = channel(address).await.expect_err("a part is missing");
+            assert!(error.to_string().contains("expected host:port"), "{error}");
+        }
+    }
 
     /// `weir worker drain --timeout` once waited until TCP gave up: about 15 minutes.
     #[tokio::test]
