@@ -13,6 +13,7 @@ use weir_core::{Problem, Settings, Value};
 use crate::limits::{OPERATORS_MAX, PARALLELISM_MAX};
 use crate::submitted::{SubmittedJob, SubmittedOperator};
 
+mod commas;
 mod dead_letters;
 mod parameters;
 mod tree;
@@ -62,7 +63,9 @@ fn read_with(
     add_defaults: impl FnOnce(&mut BTreeMap<String, Value>),
 ) -> Result<Document, Vec<Problem>> {
     let mut problems = Vec::new();
-    let mut root = match tree::read(text, file_name, &mut problems) {
+    let tree = tree::read(text, file_name, &mut problems);
+    problems.extend(tree.iter().flat_map(|root| commas::split_values(root, text)));
+    let mut root = match tree {
         Some(Value::Map(root)) => root,
         Some(Value::Null) => {
             return Err(vec![problem(file_name, "is empty; docs/jobs/job-file.md has an example")]);

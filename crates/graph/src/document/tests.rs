@@ -294,3 +294,39 @@ operators:
     assert_eq!(inner("schema_registry", "password"), Value::from("${env:REGISTRY_PASSWORD}"));
     assert_eq!(job(text, &[]).operators[1].settings["password"], Value::from("${env:REDIS_PASSWORD}"));
 }
+
+#[test]
+fn values_that_yaml_cuts_at_a_comma_get_a_hint_of_quotes() {
+    let text = "
+name: j
+operators:
+  - uid: in
+    kind: kafka_source
+    schema: [id BIGINT, total DECIMAL(12,2), tags MAP<STRING, INT>, {name: tax, type: DECIMAL(4, 2)}]
+  - {uid: p, kind: project, input: in, columns: [id, concat(')', id) AS label]}
+";
+    check(
+        text,
+        &[],
+        expect![[r#"
+            operators[0].schema[1]: inside [ ] or { }, YAML ends a value at each comma: put it in quotes, as "total DECIMAL(12,2)"
+            operators[0].schema[3]: inside [ ] or { }, YAML ends a value at each comma: put it in quotes, as "tags MAP<STRING, INT>"
+            operators[0].schema[5].type: inside [ ] or { }, YAML ends a value at each comma: put it in quotes, as "DECIMAL(4, 2)"
+            operators[1].columns[1]: inside [ ] or { }, YAML ends a value at each comma: put it in quotes, as "concat(')', id) AS label"
+        "#]],
+    );
+}
+
+#[test]
+fn brackets_that_are_meant_get_no_hint_of_quotes() {
+    let text = r#"
+name: j
+operators:
+  - {uid: in, kind: file_source, nulls: ["(", ")", it's, that's], user: a(b, password: c)d}
+  - {uid: p, kind: project, input: in, columns: [arrow<b, c>d, "f(a, b)"]}
+  - uid: f
+    kind: filter
+    predicate: f(a, b)
+"#;
+    assert_eq!(job(text, &[]).operators.len(), 3);
+}

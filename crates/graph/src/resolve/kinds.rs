@@ -82,7 +82,10 @@ impl TypedOperator {
 pub(super) fn resolve(kind: &OperatorKind, kind_name: &str, context: &Context<'_>) -> Option<TypedOperator> {
     match kind {
         OperatorKind::Source => {
-            let source = context.catalog.source(kind_name, context.settings)?;
+            let Some(source) = context.catalog.source(kind_name, context.settings) else {
+                context.allow_declared_settings(kind_name);
+                return None;
+            };
             let mut typed = TypedOperator::new(source.schema);
             typed.parallelism_max = source.parallelism_max;
             typed.can_project = source.can_project;
@@ -220,6 +223,14 @@ impl Context<'_> {
             }
         }
         (fields.len() == names.len()).then_some(fields)
+    }
+
+    /// A source that has met a problem, such as a wrong schema, may not have come to read its other settings.
+    /// They are not unknown for that.
+    fn allow_declared_settings(&self, kind_name: &str) {
+        let Some((connector, kind)) = self.catalog.descriptions().of_kind(kind_name) else { return };
+        let groups = connector.formats.iter().map(|format| format.read).chain([kind.settings]);
+        groups.flatten().copied().flatten().for_each(|setting| self.settings.allow(setting.name));
     }
 
     fn sink(&self, kind_name: &str) -> Option<TypedOperator> {
