@@ -133,7 +133,7 @@ pub enum Command {
     Token(TokenCommand),
     /// Show who has changed what, and who was refused.
     Audit(Target),
-    /// Check the format of a job file without a cluster.
+    /// Check a SQL script, or the format of a job file, without a cluster.
     Validate(JobFile),
     /// List the connectors, or show the settings and SQL options of one.
     Connectors(crate::connectors::ConnectorOptions),
@@ -194,12 +194,12 @@ pub struct Target {
 /// A job file and its parameters.
 #[derive(Args, Debug)]
 pub struct JobFile {
-    /// The job: YAML or JSON (docs/jobs/job-file.md).
+    /// The job: a SQL script, or a job file in YAML or JSON; `-` is standard input.
     pub file: PathBuf,
     /// Subtasks of each operator that sets no parallelism: sets parallelism.default.
     #[arg(short = 'p', long, value_name = "N", value_parser = parallelism())]
     pub parallelism: Option<u32>,
-    /// Fills ${name} in the job file, or sets a configuration key (docs/reference/configuration.md).
+    /// Fills ${name} in the file, or sets a configuration key (docs/reference/configuration.md).
     #[arg(short = 'D', value_name = "NAME=VALUE", value_parser = definition)]
     pub definitions: Vec<(String, String)>,
 }

@@ -23,6 +23,7 @@ use weir_faults::verdict::Verdict;
 use weir_sql::tables::is_secret_option;
 
 use self::arguments::ChaosOptions;
+use crate::job_file::{JobText, Language};
 use crate::named::declared;
 use crate::output::{duration_ms, error_text, number, warning};
 use crate::signals::{self, EXIT_BY_SIGNAL};
@@ -59,7 +60,8 @@ async fn test(options: ChaosOptions) -> anyhow::Result<i32> {
     }
     let mut scenario = scenario(&options)?;
     let given = (&options.definitions[..], options.parallelism);
-    let (mut job, ..) = declared::plan(&options.file, given, &options.coordinator, false).await?;
+    let file = JobText::read(&options.file, Language::Sql)?;
+    let (mut job, ..) = declared::plan(file, given, &options.coordinator, false).await?;
     if job.name.is_empty() {
         job.name.clone_from(&scenario.name);
     }

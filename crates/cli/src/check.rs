@@ -6,17 +6,23 @@ use weir_graph::SubmittedJob;
 use weir_proto::convert::problem_from_proto;
 use weir_proto::v1;
 
-use crate::arguments::{RestoreOptions, RunOptions};
+use crate::arguments::{JobFile, RestoreOptions};
+use crate::job_file::JobText;
 use crate::output::{RefusedJob, line, warning};
 use crate::table::{Align, Table};
 use crate::{job_file, run};
 
-/// `weir run --check`.
+/// `--check` with a job file.
 ///
 /// **Errors**: the job would be refused.
-pub(crate) async fn job(options: RunOptions) -> anyhow::Result<()> {
-    let job = job_file::complete(&options.job).await?;
-    let problems = show(&job, &options.restore, &options.target.coordinator, None).await?;
+pub(crate) async fn job(
+    options: &JobFile,
+    file: JobText,
+    restore: &RestoreOptions,
+    address: &str,
+) -> anyhow::Result<()> {
+    let (job, _) = job_file::complete_text(options, file).await?;
+    let problems = show(&job, restore, address, None).await?;
     if problems.is_empty() { Ok(()) } else { Err(RefusedJob { problems }.into()) }
 }
 

@@ -8,12 +8,14 @@ use std::io::Write;
 use anyhow::{Context, bail};
 use weir_client::dead_letters::{self, Counts, Filter, KeptLetters, Places};
 use weir_client::{connection, jobs};
+use weir_graph::SubmittedJob;
 use weir_operator_api::BadRecord;
 
 use self::arguments::{DlqCommand, FilterOptions, ListOptions, PlaceOptions, ReplayOptions, ShowOptions};
 use self::listing::Listing;
 use crate::arguments::{COORDINATOR_DEFAULT, JobFile};
-use crate::job_file;
+use crate::job_file::{self, Language};
+use crate::named::declared;
 use crate::output::{line, number, warning};
 
 /// `weir dlq`, with the default coordinator.
@@ -21,13 +23,14 @@ pub async fn run(command: DlqCommand) -> anyhow::Result<()> {
     run_at(command, COORDINATOR_DEFAULT).await
 }
 
-/// `weir dlq`. The coordinator is asked only about a job that is named by its id.
+/// `weir dlq`. The coordinator is asked about a job that is named by its id, and for a script that uses its
+/// catalog.
 pub async fn run_at(command: DlqCommand, coordinator: &str) -> anyhow::Result<()> {
     let (DlqCommand::List(ListOptions { place, .. })
     | DlqCommand::Show(ShowOptions { place, .. })
     | DlqCommand::Replay(ReplayOptions { place, .. })) = &command;
     let Some(prefix) = job_id(place) else {
-        let places = places(place)?;
+        let places = places(place, coordinator).await?;
         return run_on(command, &places).await;
     };
     if let DlqCommand::Replay(ReplayOptions { again: false, dry_run: false, .. }) = command {
@@ -72,11 +75,24 @@ fn job_id(options: &PlaceOptions) -> Option<&str> {
     name.filter(|name| !name.contains('/') && ![".yaml", ".yml", ".json"].iter().any(|of| name.ends_with(of)))
 }
 
-fn places(options: &PlaceOptions) -> anyhow::Result<Places> {
-    let job = options.job.clone().map(|file| {
-        job_file::read(&JobFile { file, parallelism: None, definitions: options.definitions.clone() })
-    });
-    Places::find(job.transpose()?, options.letters.as_deref())
+async fn places(options: &PlaceOptions, coordinator: &str) -> anyhow::Result<Places> {
+    let Some(file) = options.job.clone() else { return Places::find(None, options.letters.as_deref()) };
+    let named = JobFile { file, parallelism: None, definitions: options.definitions.clone() };
+    Places::find(Some(read_job(&named, coordinator).await?), options.letters.as_deref())
+}
+
+/// The job of a job file or a script.
+async fn read_job(options: &JobFile, coordinator: &str) -> anyhow::Result<SubmittedJob> {
+    let file = job_file::text_of(options)?;
+    if file.language == Language::Yaml {
+        return Ok(job_file::parse(options, file)?.0);
+    }
+    let given = (&options.definitions[..], None);
+    let (mut job, ..) = declared::plan(file, given, coordinator, false).await?;
+    if job.name.is_empty() {
+        job.name = options.file.display().to_string();
+    }
+    Ok(job)
 }
 
 fn filter(FilterOptions { code, operator }: FilterOptions) -> Filter {

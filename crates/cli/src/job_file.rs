@@ -1,40 +1,53 @@
 //! Reads job files and applies `-D` and `-p`.
 
+mod text;
+
 use std::collections::BTreeMap;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use weir_graph::SubmittedJob;
 use weir_graph::document;
 use weir_proto::v1::JobDocument;
 
+pub(crate) use self::text::{JobText, Language};
 use crate::arguments::JobFile;
 use crate::output::{RefusedJob, line};
 
 /// Reads a job file.
 ///
-/// **Errors**: a file that cannot be read, a name that is given twice, or all problems of the file
-/// ([`RefusedJob`]).
+/// **Errors**: a file that cannot be read or is a SQL script, a name that is given twice, or all problems of
+/// the file ([`RefusedJob`]).
 pub fn read(options: &JobFile) -> anyhow::Result<SubmittedJob> {
-    Ok(read_with_text(options)?.0)
+    Ok(parse(options, text_of(options)?)?.0)
 }
 
-fn read_with_text(options: &JobFile) -> anyhow::Result<(SubmittedJob, JobDocument)> {
+/// The text of the file that the options name.
+pub(crate) fn text_of(options: &JobFile) -> anyhow::Result<JobText> {
+    JobText::read(&options.file, Language::Yaml)
+}
+
+/// The job of a text, and the document that the web UI shows of it.
+pub(crate) fn parse(options: &JobFile, file: JobText) -> anyhow::Result<(SubmittedJob, JobDocument)> {
+    let JobText { name, text, language } = file;
+    if language == Language::Sql {
+        bail!("'{name}' is a SQL script, and this needs a job file in YAML or JSON (docs/jobs/job-file.md)");
+    }
     let given = definitions(&options.definitions, options.parallelism)?;
-    let name = options.file.display().to_string();
-    let text =
-        std::fs::read_to_string(&options.file).with_context(|| format!("read the job file '{name}'"))?;
     let document = document::read(&text, &given, &name).map_err(|problems| RefusedJob { problems })?;
     Ok((document.job, weir_client::documents::of_job_file(text, given)))
 }
 
 /// Reads a job file for a submission: with the code and the models of its functions.
 pub async fn complete(options: &JobFile) -> anyhow::Result<SubmittedJob> {
-    Ok(complete_with_text(options).await?.0)
+    Ok(complete_text(options, text_of(options)?).await?.0)
 }
 
-/// As [`complete`], with the file as it was read. A pipe cannot be read twice.
-pub(crate) async fn complete_with_text(options: &JobFile) -> anyhow::Result<(SubmittedJob, JobDocument)> {
-    let (mut job, text) = read_with_text(options)?;
+/// As [`parse`], for a submission.
+pub(crate) async fn complete_text(
+    options: &JobFile,
+    file: JobText,
+) -> anyhow::Result<(SubmittedJob, JobDocument)> {
+    let (mut job, text) = parse(options, file)?;
     tokio::task::spawn_blocking(move || crate::engine().complete(&mut job).map(|()| (job, text))).await?
 }
 
@@ -59,9 +72,13 @@ pub fn definitions(
     Ok(given)
 }
 
-/// `weir validate`.
+/// `weir validate` with a job file.
 pub fn validate(options: &JobFile) -> anyhow::Result<()> {
-    let job = read(options)?;
+    validate_text(options, text_of(options)?)
+}
+
+pub(crate) fn validate_text(options: &JobFile, file: JobText) -> anyhow::Result<()> {
+    let (job, _) = parse(options, file)?;
     line(&format!(
         "'{}' reads as a job: {} operators. Kinds, columns and expressions are checked when it is submitted.",
         job.name,

@@ -8,12 +8,14 @@ pub mod arguments;
 mod chaos;
 mod check;
 pub mod client;
+mod command_line;
 pub mod connectors;
 #[cfg(feature = "kubernetes")]
 mod controller;
 pub mod coordinators;
 mod demo;
 pub mod dlq;
+mod either_language;
 pub mod events;
 mod exit;
 mod gateway;
@@ -47,7 +49,7 @@ pub mod workers;
 
 use std::sync::OnceLock;
 
-use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
+use clap::{ArgMatches, FromArgMatches, Subcommand};
 use weir::Engine;
 pub use weir::embedded;
 use weir_coordinator::CoordinatorError;
@@ -97,7 +99,8 @@ fn memory_of(matches: &ArgMatches) -> Option<u64> {
 
 /// Reads the arguments, runs the command, and prints errors on standard error.
 pub fn main() -> ! {
-    let matches = Arguments::command().get_matches();
+    let words = Vec::from_iter(std::env::args_os());
+    let matches = command_line::parse(&words).unwrap_or_else(|error| error.exit());
     let arguments = match matches.subcommand() {
         Some((name, own)) if !Command::has_subcommand(name) => state::common_arguments(own),
         _ => Arguments::from_arg_matches(&matches),
@@ -171,12 +174,11 @@ async fn execute(mut command: Command, matches: &ArgMatches) -> anyhow::Result<(
             None => servers::worker(worker.options).await,
         },
         Command::Local(local) => match local.command {
-            Some(LocalCommand::Run(options)) => run::local(options).await,
+            Some(LocalCommand::Run(options)) => either_language::local(options).await,
             None => servers::local(local.options).await,
         },
-        Command::Run(options) if options.check => check::job(options).await,
-        Command::Run(options) => run::remote(options).await,
-        Command::Sql(options) => sql::run(*options).await,
+        Command::Run(options) => either_language::remote(options).await,
+        Command::Sql(options) => either_language::sql(*options).await,
         Command::Diff(options) => sql::diff::run(*options).await,
         Command::List(options) => client::list(&options).await,
         Command::Info(options) => client::info(&options).await,
@@ -195,7 +197,7 @@ async fn execute(mut command: Command, matches: &ArgMatches) -> anyhow::Result<(
         Command::Txn(TransactionCommand::Abort(options)) => transactions::abort(&options).await,
         #[cfg(not(feature = "kafka"))]
         Command::Txn(_) => anyhow::bail!("this program was built without Kafka"),
-        Command::Validate(options) => job_file::validate(&options),
+        Command::Validate(options) => either_language::validate(options).await,
         Command::Connectors(options) => connectors::run(&options),
         Command::Completions { shell } => manual::completions(shell),
         Command::Man { directory } => manual::pages(&directory),

@@ -5,16 +5,15 @@ use std::io::Write;
 use std::path::Path;
 
 use anyhow::Context;
-use clap::CommandFactory;
 use clap_complete::Shell;
 
-use crate::arguments::Arguments;
+use crate::command_line;
 
 /// Writes the completions for a shell to standard output.
 pub fn completions(shell: Shell) -> anyhow::Result<()> {
     // Whole before it is written: the generator panics when it cannot write, as in `| head`.
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Arguments::command(), "weir", &mut script);
+    clap_complete::generate(shell, &mut command_line::definition(), "weir", &mut script);
     match std::io::stdout().lock().write_all(&script) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error).context("write"),
         _ => Ok(()),
@@ -24,7 +23,7 @@ pub fn completions(shell: Shell) -> anyhow::Result<()> {
 /// Writes a manual page for every command into a directory.
 pub fn pages(directory: &Path) -> anyhow::Result<()> {
     let written = std::fs::create_dir_all(directory)
-        .and_then(|()| clap_mangen::generate_to(Arguments::command(), directory));
+        .and_then(|()| clap_mangen::generate_to(command_line::definition(), directory));
     written.with_context(|| format!("write the manual pages to {}", directory.display()))
 }
 

@@ -22,7 +22,7 @@ use crate::{check, rewind};
 
 pub(crate) fn commands() -> Vec<clap::Command> {
     let all = NamedCommand::augment_subcommands(clap::Command::new("weir"));
-    // Their own places in the help would mix them with the first of the others.
+    // Their own places in the manual page would mix them with the first of the others.
     all.get_subcommands().map(|command| command.clone().display_order(None)).collect()
 }
 

@@ -18,7 +18,7 @@ use weir_proto::{leader, v1};
 use crate::arguments::{LocalRunOptions, RestoreOptions, RunOptions};
 use crate::client::{self, Client};
 use crate::embedded::{Cluster, ClusterOptions};
-use crate::job_file;
+use crate::job_file::{self, JobText};
 use crate::output::{line, warning};
 use crate::progress::ProgressLine;
 use crate::report::{failure, is_terminal};
@@ -40,11 +40,16 @@ pub(crate) enum OnSignal {
     Cancel,
 }
 
-/// `weir run`.
+/// `weir run` with a job file.
 ///
 /// **Errors**: the job was refused, or did not finish.
 pub async fn remote(options: RunOptions) -> anyhow::Result<()> {
-    let (job, text) = job_file::complete_with_text(&options.job).await?;
+    let file = job_file::text_of(&options.job)?;
+    remote_text(options, file).await
+}
+
+pub(crate) async fn remote_text(options: RunOptions, file: JobText) -> anyhow::Result<()> {
+    let (job, text) = job_file::complete_text(&options.job, file).await?;
     let (client, job_id) = submit_to_leaders(&job, &options.restore, &options.target.coordinator).await?;
     let signals = (!options.detached).then(Signals::listen);
     line(&format!("Job has been submitted with JobID {job_id}"));
@@ -105,11 +110,16 @@ enum LostCoordinator {
     Silent { job_id: String, state: &'static str },
 }
 
-/// `weir local run`.
+/// `weir local run` with a job file.
 ///
 /// **Errors**: the job was refused or did not finish, or the cluster does not start.
 pub async fn local(options: LocalRunOptions) -> anyhow::Result<()> {
-    let (mut job, text) = job_file::complete_with_text(&options.job).await?;
+    let file = job_file::text_of(&options.job)?;
+    local_text(options, file).await
+}
+
+pub(crate) async fn local_text(options: LocalRunOptions, file: JobText) -> anyhow::Result<()> {
+    let (mut job, text) = job_file::complete_text(&options.job, file).await?;
     forget_checkpoints(&mut job);
     let mut signals = Signals::listen()?;
     let (mut cluster, _directory) = start_temporary_cluster(options.memory, options.http).await?;

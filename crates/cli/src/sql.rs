@@ -26,21 +26,39 @@ pub(crate) use self::catalog::{cluster_catalog, new_session};
 use self::cluster::SqlCluster;
 pub(crate) use self::transcript::Transcript;
 use crate::arguments::{RestoreOptions, Target};
+use crate::job_file::{JobText, Language};
 use crate::output::{RefusedJob, line, warning};
 use crate::run::{MAY_BE_ACCEPTED, OnSignal, follow_leaders, print_outcome};
 use crate::signals::Signals;
 use crate::{check, job_file};
 
-/// `weir sql`.
+/// `weir sql` with a script, or a shell.
 ///
 /// **Errors**: a script was refused, or one of its jobs did not finish.
 pub async fn run(options: SqlOptions) -> anyhow::Result<()> {
-    let script = match (&options.file, &options.execute) {
-        (Some(file), _) => Some(read(file)?),
-        (None, Some(text)) => Some(("-e".to_owned(), text.clone())),
-        (None, None) if std::io::stdin().is_terminal() => None,
-        (None, None) => Some(read(Path::new("-"))?),
+    let script = input(&options)?;
+    run_input(options, script).await
+}
+
+/// What the options say to run; `None` for a shell.
+pub(crate) fn input(options: &SqlOptions) -> anyhow::Result<Option<JobText>> {
+    let path = match (&options.file, &options.execute) {
+        (Some(file), _) => file.as_path(),
+        (None, Some(text)) => {
+            return Ok(Some(JobText { name: "-e".to_owned(), text: text.clone(), language: Language::Sql }));
+        }
+        (None, None) if std::io::stdin().is_terminal() => return Ok(None),
+        (None, None) => Path::new("-"),
     };
+    if path.extension().is_none() && path.to_string_lossy().contains(' ') && !path.exists() {
+        bail!("there is no such file; to run statements from the command line, write -e before them");
+    }
+    JobText::read(path, Language::Sql).map(Some)
+}
+
+/// Runs a script that is read already; without one, a shell.
+pub(crate) async fn run_input(options: SqlOptions, script: Option<JobText>) -> anyhow::Result<()> {
+    let script = script.map(JobText::into_script).transpose()?;
     if script.is_none() && options.restore.from_savepoint.is_some() {
         bail!("a savepoint belongs to the job of a script: name that with -f");
     }
@@ -52,15 +70,24 @@ pub async fn run(options: SqlOptions) -> anyhow::Result<()> {
     result.and(stopped)
 }
 
-/// The name and the text of a script; `-` is standard input.
-pub(crate) fn read(file: &Path) -> anyhow::Result<(String, String)> {
-    if file == Path::new("-") {
-        let text = std::io::read_to_string(std::io::stdin()).context("read standard input")?;
-        return Ok(("standard input".to_owned(), text));
-    }
-    let name = file.display().to_string();
-    let text = std::fs::read_to_string(file).with_context(|| format!("read the script '{name}'"))?;
-    Ok((name, text))
+/// `weir validate` with a script: plans it, and carries nothing out.
+pub(crate) async fn validate(options: SqlOptions, script: JobText) -> anyhow::Result<()> {
+    let script = script.into_script()?;
+    check_definitions(&options.definitions, None, Some(&script))?;
+    let (name, text) = script;
+    let mut runner = Runner::new(options)?;
+    let numbered = runner.transcript.add(&name, &text);
+    let steps = runner.prepare(numbered).await?;
+    steps.iter().flat_map(Step::warnings).for_each(|problem| warning(&runner.transcript.warning(&problem)));
+    let count = steps.iter().filter(|step| matches!(step, Step::Insert(_) | Step::Select(..))).count();
+    let jobs = if count == 1 { "job" } else { "jobs" };
+    line(&format!("'{name}' is a valid script with {count} {jobs}. Nothing was started."));
+    Ok(())
+}
+
+/// The name and the text of a script that declares tables; `-` is standard input.
+fn read(file: &Path) -> anyhow::Result<(String, String)> {
+    JobText::read(file, Language::Sql)?.into_script()
 }
 
 /// Refuses a key that is misspelled. Other names that no script has bring only a warning, since the same
@@ -152,14 +179,11 @@ impl Runner {
                 self.change_outside(change).await?;
             }
             match step {
-                Step::Done(text) => {
-                    for said in text.lines() {
-                        match said.starts_with("warning: ") {
-                            true => warning(said),
-                            false if self.is_shell => line(said),
-                            false => {}
-                        }
+                Step::Done(ref text) => {
+                    if self.is_shell {
+                        text.lines().filter(|said| !said.starts_with("warning: ")).for_each(line);
                     }
+                    step.warnings().iter().for_each(|problem| warning(&self.transcript.warning(problem)));
                 }
                 Step::Text(text) => line(&text),
                 Step::Rows { columns, rows } => line(&grid::table(&columns, &rows)),
@@ -216,7 +240,7 @@ impl Runner {
 
     async fn submit(&mut self, job: &PreparedJob, restore: &RestoreOptions) -> anyhow::Result<String> {
         for problem in &job.warnings {
-            warning(&format!("warning: {}", self.transcript.show(problem)));
+            warning(&self.transcript.warning(problem));
         }
         let submitting = self.cluster.submit(&job.job, restore);
         let submitted = match (self.is_shell, &self.options.coordinator) {

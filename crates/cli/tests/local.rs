@@ -2,6 +2,8 @@
 
 #[path = "local/diff.rs"]
 mod diff;
+#[path = "local/languages.rs"]
+mod languages;
 
 use std::process::{Command, Output, Stdio};
 

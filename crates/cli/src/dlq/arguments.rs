@@ -37,7 +37,7 @@ pub enum DlqCommand {
 /// Where dead letters are.
 #[derive(Args, Debug)]
 pub struct PlaceOptions {
-    /// The job file, for the letters that its sinks write; or the job's name or id, for all others.
+    /// The job file or script, for the letters that its sinks write; or the job's name or id, for all others.
     #[arg(required_unless_present = "letters")]
     pub job: Option<PathBuf>,
     /// Fills ${name} in the job file, as for `weir run`.

@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
-use clap::{Arg, ArgAction, Command, CommandFactory};
+use clap::{Arg, ArgAction, Command};
 use expect_test::expect_file;
 use weir_core::metric::{GROUPS, Kind};
 use weir_graph::config::KEYS;
 
-use crate::arguments::Arguments;
+use crate::command_line;
 
 const MARK: &str = "<!-- The rest is generated: UPDATE_EXPECT=1 cargo test -p weir-cli reference -->\n";
 
@@ -25,7 +25,7 @@ const KEY_SECTIONS: &[(&str, &[&str])] = &[
 
 #[test]
 fn page_of_the_command_line_is_current() {
-    let mut weir = Arguments::command();
+    let mut weir = command_line::definition();
     weir.build();
     let mut text = format!("\n## Commands\n{}", subcommands(&weir, "weir"));
     text += &format!("\n## Options of all commands\n{}", arguments(weir.get_arguments()));

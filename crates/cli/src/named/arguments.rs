@@ -95,7 +95,7 @@ pub(crate) struct Change {
 pub(crate) struct ApplyOptions {
     #[command(flatten)]
     pub(super) target: Target,
-    /// A job file (.yaml, .yml, .json), or a SQL script; `-` reads a script from standard input.
+    /// The job: a SQL script, or a job file in YAML or JSON; `-` is standard input.
     #[arg(short = 'f', long)]
     pub(super) file: PathBuf,
     /// Default: `pipeline.name` of the script or `name` of the job file, or else the file's name.

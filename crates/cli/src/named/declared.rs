@@ -1,7 +1,5 @@
 //! Reads and plans the file of `weir apply`, here, where its functions and models are.
 
-use std::path::Path;
-
 use anyhow::Context;
 use weir_client::documents;
 use weir_core::Problem;
@@ -11,6 +9,7 @@ use weir_proto::v1;
 use weir_sql::PreparedJob;
 
 use super::arguments::ApplyOptions;
+use crate::job_file::{JobText, Language};
 use crate::output::{RefusedJob, warning};
 use crate::sql::{self, Transcript};
 use crate::{engine, job_file};
@@ -48,16 +47,13 @@ impl Places {
     }
 }
 
-fn is_job_file(path: &Path) -> bool {
-    path.extension().is_some_and(|own| ["yaml", "yml", "json"].iter().any(|of| own.eq_ignore_ascii_case(of)))
-}
-
 /// The job with its name, and its text.
 ///
 /// **Errors**: all problems of the file.
 pub(super) async fn read(options: &ApplyOptions) -> anyhow::Result<(SubmittedJob, v1::JobDocument, Places)> {
     let given = (&options.definitions[..], options.parallelism);
-    let (mut job, document, places) = plan(&options.file, given, &options.target.coordinator, true).await?;
+    let file = JobText::read(&options.file, Language::Sql)?;
+    let (mut job, document, places) = plan(file, given, &options.target.coordinator, true).await?;
     if let Some(name) = &options.name {
         job.name.clone_from(name);
     } else if job.name.is_empty() {
@@ -71,19 +67,19 @@ pub(super) async fn read(options: &ApplyOptions) -> anyhow::Result<(SubmittedJob
 
 /// The same for any command, with the values of `-D` and `-p`. The job's name may be empty.
 pub(crate) async fn plan(
-    path: &Path,
+    file: JobText,
     (definitions, parallelism): (&[(String, String)], Option<u32>),
     coordinator: &str,
     runs_there: bool,
 ) -> anyhow::Result<(SubmittedJob, v1::JobDocument, Places)> {
     let parameters = job_file::definitions(definitions, parallelism)?;
-    let file = sql::read(path)?;
-    Ok(if is_job_file(path) {
-        let read = read_declaration(&file.1, &parameters, &file.0);
+    Ok(if file.language == Language::Yaml {
+        let read = read_declaration(&file.text, &parameters, &file.name);
         let mut job = read.map_err(|problems| RefusedJob { problems })?.job;
         let job = tokio::task::spawn_blocking(move || engine().complete(&mut job).map(|()| job)).await??;
-        (job, documents::of_job_file(file.1, parameters), Places(None))
+        (job, documents::of_job_file(file.text, parameters), Places(None))
     } else {
+        let file = file.into_script()?;
         sql::check_definitions(definitions, None, Some(&file))?;
         let mut session = sql::new_session(runs_there.then(|| coordinator.to_owned()));
         let mut transcript = Transcript::default();
@@ -94,7 +90,7 @@ pub(crate) async fn plan(
         let document = documents::of_script((script.clone(), parameters.clone()));
         let planning = move || session.prepare_declaration(&script, &parameters, &engine().local_catalog());
         let job = tokio::task::spawn_blocking(planning).await?.map_err(|all| transcript.refusal(&all))?;
-        job.warnings.iter().for_each(|found| warning(&format!("warning: {}", transcript.show(found))));
+        job.warnings.iter().for_each(|found| warning(&transcript.warning(found)));
         (job.job.clone(), document, Places(Some((transcript, job))))
     })
 }

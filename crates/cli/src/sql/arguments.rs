@@ -10,8 +10,8 @@ use crate::arguments::{RestoreOptions, definition, memory, parallelism};
 /// Arguments of `weir sql`.
 #[derive(Args, Debug, Default)]
 pub struct SqlOptions {
-    /// Run this script and end; - is standard input. Without -f or -e, a terminal gets a shell, and any other
-    /// standard input is a script.
+    /// Run this script or job file and end; - is standard input. Without a file or -e, a terminal gets a
+    /// shell, and any other standard input is read as the file.
     #[arg(short = 'f', long, value_name = "FILE")]
     pub file: Option<PathBuf>,
     /// Run these statements and end.

@@ -51,6 +51,14 @@ impl Transcript {
         Some((place, number))
     }
 
+    /// A warning as people read it. That of a statement without a job, such as `SET`, has its place only in
+    /// its text, with the line counted through the session.
+    pub(crate) fn warning(&self, problem: &SqlProblem) -> String {
+        let placed = split_position(&problem.reason)
+            .and_then(|(position, reason)| Some(format!("{}: {reason}", self.place(position)?.0)));
+        format!("warning: {}", placed.unwrap_or_else(|| self.show(problem)))
+    }
+
     /// Where a problem is, what it is, and its line with a caret.
     pub(crate) fn show(&self, problem: &SqlProblem) -> String {
         let reason = SqlProblem { position: Default::default(), ..problem.clone() };
@@ -67,6 +75,13 @@ impl Transcript {
         let (margin, indent) = (" ".repeat(number.len()), " ".repeat(indent));
         format!("{place}: {reason}\n  {number} | {shown}\n  {margin} | {indent}^")
     }
+}
+
+/// The position and the rest of a problem that was turned into text.
+fn split_position(shown: &str) -> Option<(Position, &str)> {
+    let (line, rest) = shown.strip_prefix("line ")?.split_once(", column ")?;
+    let (column, reason) = rest.split_once(": ")?;
+    Some((Position { line: line.parse().ok()?, column: column.parse().ok()? }, reason))
 }
 
 /// A text without the white space and the comments at its beginning.
@@ -160,6 +175,17 @@ mod tests {
                 .show(&SqlProblem::new(Position { line: line.lines().count() as u32, column: 1 }, "no"));
             assert!(found.contains(shown), "{found}");
         }
+    }
+
+    #[test]
+    fn warnings_count_the_lines_of_their_own_input() {
+        let mut transcript = Transcript::default();
+        transcript.add("init.sql", "SET 'a' = '1';\n");
+        transcript.add("job.sql", "SET 'b' = '2';");
+        let placed = SqlProblem::new(Position { line: 3, column: 5 }, "'b' has no effect: it is unknown");
+        let as_text = SqlProblem::new(Position::default(), placed.to_string());
+        assert_eq!(transcript.warning(&as_text), "warning: job.sql:1:5: 'b' has no effect: it is unknown");
+        assert_eq!(transcript.warning(&placed), format!("warning: {}", transcript.show(&placed)));
     }
 
     #[test]

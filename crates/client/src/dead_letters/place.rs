@@ -80,6 +80,22 @@ fn text(value: &Value) -> String {
 /// Operators that pass dead letters on as they are.
 const PASSING: [&str; 3] = ["filter", "key_by", "union"];
 
+/// Whether an operator passes dead letters on. SQL puts a `project` before their table, which does so if the
+/// table has all columns in their order. It may round the times.
+fn is_passing(operator: &SubmittedOperator) -> bool {
+    let keeps = |(item, column): (&Value, &str)| {
+        let (name, column_type) = column.split_once(' ').unwrap_or_default();
+        let value = item.as_text().and_then(|item| item.strip_suffix(format!(" AS \"{name}\"").as_str()));
+        value.is_some_and(|value| column_type == "TIMESTAMP" || value.trim_matches('"') == name)
+    };
+    match operator.settings.get("columns") {
+        Some(Value::List(items)) if operator.kind == "project" => {
+            items.len() == COLUMNS.len() && items.iter().zip(COLUMNS).all(keeps)
+        }
+        _ => PASSING.contains(&operator.kind.as_str()),
+    }
+}
+
 /// The operators whose input has dead letters.
 pub(super) fn takers(job: &SubmittedJob) -> BTreeSet<&str> {
     let mut takers: BTreeSet<&str> = BTreeSet::new();
@@ -87,7 +103,7 @@ pub(super) fn takers(job: &SubmittedJob) -> BTreeSet<&str> {
         let before = takers.len();
         let passes_on = |uid: &str, takers: &BTreeSet<&str>| {
             let from = job.operators.iter().find(|operator| operator.uid == uid);
-            takers.contains(uid) && from.is_some_and(|from| PASSING.contains(&from.kind.as_str()))
+            takers.contains(uid) && from.is_some_and(is_passing)
         };
         for operator in &job.operators {
             let has_letters = |input: &String| input.ends_with(".dead_letter") || passes_on(input, &takers);
@@ -113,8 +129,9 @@ pub(super) fn of_job(job: &SubmittedJob) -> anyhow::Result<Vec<LetterPlace>> {
     if places.is_empty() {
         bail!(
             "job '{}' writes its dead letters nowhere that this command reads: give it `dead_letters` with a \
-             kafka_sink, file_sink or append_sink (docs/jobs/dead-letters.md), or name files with --letters. \
-             Letters that no sink takes are found by the job's id: `weir dlq list JOB_ID`",
+             kafka_sink, file_sink or append_sink (docs/jobs/dead-letters.md), in SQL a 'dead-letters.table' \
+             with all columns, or name files with --letters. Letters that no sink takes are found by the \
+             job's id: `weir dlq list JOB_ID`",
             job.name
         );
     }
