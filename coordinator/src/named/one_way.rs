@@ -1,7 +1,7 @@
 //! Finds the changes after which the revision before cannot go on from the newest state.
 
 use weir_graph::plan::PlannedRole;
-use weir_graph::state_change::{LOCATING, operators_with_state, verdicts};
+use weir_graph::state_change::{LOCATING, operators_with_state, verdicts, without_advice};
 use weir_graph::{Catalog, JobPlan, PlannedOperator};
 
 use crate::catalog::ConnectorCatalog;
@@ -46,6 +46,6 @@ fn obstacle(before: &JobPlan, after: &JobPlan, catalog: &dyn Catalog) -> Option<
         return Some(format!("the old place of '{}' would lack the rows since the change", sink.uid));
     }
     let problem = verdicts(after, before, catalog).into_iter().flat_map(|verdict| verdict.problems).next()?;
-    let reason = problem.reason.split("; undo the change").next().unwrap_or_default();
+    let reason = without_advice(&problem.reason);
     Some(format!("'{}' could not take its state back: {reason}", problem.operator))
 }

@@ -22,6 +22,7 @@ use weir_checkpoint::{
 use weir_core::{Changes, CheckpointId, OperatorUid, Problem, SubtaskIndex};
 use weir_graph::descriptor::{CHANGELOG, LAST_ROWS};
 use weir_graph::plan::PlannedRole;
+use weir_graph::state_change::NO_SUCH_UID;
 use weir_graph::{JobPlan, Phase, PlannedOperator, Vertex};
 use weir_operator_api::division::Shares;
 use weir_operator_api::{SinkState, Split};
@@ -253,9 +254,11 @@ fn problems(
         |state: &&OperatorState| !claimed.contains(&state.uid) && !is_local(&state.uid) && has_state(state);
     if unclaimed == UnclaimedState::Refused {
         for state in manifest.operators.iter().filter(is_lost) {
-            let reason = "the checkpoint has state of this operator and the job has no such uid; \
-                          --allowNonRestoredState leaves it out";
-            problems.push(problem(state.uid.as_str(), "", reason.to_owned()));
+            let reason = format!(
+                "the checkpoint has state of this operator and {NO_SUCH_UID} --allowNonRestoredState leaves \
+                 it out"
+            );
+            problems.push(problem(state.uid.as_str(), "", reason));
         }
     }
     problems

@@ -18,6 +18,7 @@ pub mod join;
 pub mod join_schema;
 pub mod limits;
 pub mod lookup;
+pub mod notation;
 pub mod over;
 pub mod pattern;
 pub mod plan;

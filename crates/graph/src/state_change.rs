@@ -24,7 +24,9 @@ use crate::catalog::Catalog;
 use crate::correction::Results;
 use crate::descriptor::{OperatorKind, WindowAggregate, WindowTopN};
 use crate::join::is_hidden;
+use crate::notation::{self, Notation};
 use crate::plan::{JobPlan, Phase, PlannedOperator, PlannedRole};
+use crate::window::WindowSpec;
 
 mod call;
 mod correction;
@@ -50,17 +52,20 @@ pub use keeping::{KeepingDefaults, keeping_defaults};
 pub use lifetimes::short_lifetimes;
 pub use lineage::family_of;
 pub use rewired::rewired;
-pub use verdict::{LOCATING, NEW_UID, NEW_UIDS_BEFORE, Verdict, operators_with_state, verdicts};
+pub use verdict::{
+    LOCATING, NEW_UID, NEW_UIDS_BEFORE, NO_SUCH_UID, Verdict, operators_with_state, verdicts, without_advice,
+};
 
 /// Every reason why operators of `new` cannot use the state of the operators with the same uid in `old`.
 ///
 /// Operators whose kind has changed are skipped: their whole state is rejected elsewhere.
 pub fn state_changes(old: &JobPlan, new: &JobPlan, catalog: &dyn Catalog) -> Vec<Problem> {
     let before = stateful_operators(old);
+    let notation = notation_of(lineage::is_generated(new));
     let mut problems = Vec::new();
     for (uid, new) in stateful_operators(new) {
         if let Some(old) = before.get(uid).filter(|old| old.kind == new.kind) {
-            problems.extend(operator_changes(old, new, catalog));
+            problems.extend(operator_changes(old, new, notation, catalog));
         }
     }
     problems
@@ -74,9 +79,18 @@ fn stateful_operators(plan: &JobPlan) -> BTreeMap<&OperatorUid, &PlannedOperator
     stateful.map(|operator| (&operator.uid, operator)).collect()
 }
 
-fn operator_changes(old: &PlannedOperator, new: &PlannedOperator, catalog: &dyn Catalog) -> Vec<Problem> {
+fn notation_of(is_generated: bool) -> Notation {
+    if is_generated { Notation::Sql } else { Notation::JobFile }
+}
+
+fn operator_changes(
+    old: &PlannedOperator,
+    new: &PlannedOperator,
+    notation: Notation,
+    catalog: &dyn Catalog,
+) -> Vec<Problem> {
     let uid = new.uid.as_str();
-    let mut found = Changes { uid, problems: Vec::new() };
+    let mut found = Changes { uid, notation, problems: Vec::new() };
     let read =
         |operator: &PlannedOperator| OperatorKind::read_planned(&operator.kind, uid, &operator.settings);
     match (read(old), read(new)) {
@@ -91,6 +105,7 @@ fn operator_changes(old: &PlannedOperator, new: &PlannedOperator, catalog: &dyn 
 
 struct Changes<'a> {
     uid: &'a str,
+    notation: Notation,
     problems: Vec<Problem>,
 }
 
@@ -103,13 +118,27 @@ impl Changes<'_> {
     /// A setting that the meaning of the state depends on.
     fn same<T: PartialEq>(&mut self, field: &str, was: &T, is: &T, spell: impl Fn(&T) -> String) {
         if was != is {
-            let (was, is) = (spell(was), spell(is));
-            self.add(field, format!("the state was kept with {was}, the job has {is}; {NEW_UID}"));
+            self.differs(field, &spell(was), &spell(is));
         }
     }
 
+    fn differs(&mut self, field: &str, was: &str, is: &str) {
+        self.add(field, format!("the state was kept with {was}, the job has {is}; {NEW_UID}"));
+    }
+
     fn duration(&mut self, field: &str, was: i64, is: i64) {
-        self.same(field, &was, &is, |micros| format!("{micros} us"));
+        self.same(field, &was, &is, |micros| notation::duration(*micros));
+    }
+
+    /// A duration that SQL writes as an `INTERVAL`.
+    fn interval(&mut self, field: &str, was: i64, is: i64) {
+        let notation = self.notation;
+        self.same(field, &was, &is, |micros| notation.interval(*micros));
+    }
+
+    fn same_window(&mut self, was: WindowSpec, is: WindowSpec) {
+        let notation = self.notation;
+        self.same("window", &was, &is, |window| notation.window(*window));
     }
 
     fn compare(
@@ -124,7 +153,7 @@ impl Changes<'_> {
         match (was, is) {
             (Window(was), Window(is)) => self.window((was, first.0), (is, first.1), catalog),
             (WindowJoin(was), WindowJoin(is)) => {
-                self.same("window", &was.window, &is.window, |window| format!("{window:?}"));
+                self.same_window(was.window, is.window);
                 self.same("join", &was.join_type, &is.join_type, |join| format!("{join:?}").to_lowercase());
                 let keys =
                     [("left_key", &was.left_key, &is.left_key), ("right_key", &was.right_key, &is.right_key)];
@@ -155,7 +184,7 @@ impl Changes<'_> {
                 self.rows(first);
             }
             (Absence(was), Absence(is)) => {
-                self.duration("timeout", was.timeout, is.timeout);
+                self.interval("timeout", was.timeout, is.timeout);
                 self.same("processing_time", &was.processing_time, &is.processing_time, bool::to_string);
                 self.keys("key", (&was.key, &is.key), first);
                 self.rows(first);
@@ -173,7 +202,7 @@ impl Changes<'_> {
                 }
             }
             (QualityResults(was), QualityResults(is)) => {
-                self.same("window", &was.window, &is.window, |window| format!("{window:?}"));
+                self.same_window(was.window, is.window);
             }
             (AppendOnly(was), AppendOnly(is)) => {
                 let spell = |results: &Results| format!("{results:?}").to_lowercase();
@@ -274,7 +303,7 @@ impl Changes<'_> {
         (is, new): (&WindowAggregate, &Schema),
         catalog: &dyn Catalog,
     ) {
-        self.same("window", &was.window, &is.window, |window| format!("{window:?}"));
+        self.same_window(was.window, is.window);
         self.duration("allowed_lateness", was.allowed_lateness, is.allowed_lateness);
         self.keys("key", (&was.key, &is.key), (old, new));
         let read = |calls: &[String], schema: &Schema| -> BTreeMap<String, (String, TypedAggregate)> {

@@ -144,12 +144,11 @@ impl LastRows {
 
     /// Adds the rows of this subtask from the table of the sink, which has those of all subtasks.
     fn restore_sink_table(&mut self, table: &StateTable) -> Result<()> {
-        let columns = |rows: &RecordBatch| -> Vec<_> {
-            rows.schema_ref()
-                .fields()
-                .iter()
-                .map(|field| (field.name().clone(), field.data_type().clone()))
-                .collect()
+        let columns = |rows: &RecordBatch| -> String {
+            let spell = |field: &FieldRef| {
+                format!("{} {}", field.name(), weir_core::data_type::name(field.data_type()))
+            };
+            Vec::from_iter(rows.schema_ref().fields().iter().map(spell)).join(", ")
         };
         let column = |field: &FieldRef| {
             let (name, data_type) = (field.name().clone(), field.data_type().clone());
@@ -165,7 +164,7 @@ impl LastRows {
             let rows = read.map_err(|error| {
                 let (found, name) = (columns(rows), &table.name);
                 let message = format!(
-                    "the last row per key cannot be restored: table '{name}' has the columns {found:?}"
+                    "the last row per key cannot be restored: table '{name}' has the columns ({found})"
                 );
                 OperatorError::user("sink-state", message).because(error)
             })?;

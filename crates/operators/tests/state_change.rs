@@ -127,6 +127,7 @@ fn window_refuses_other_meanings() {
                key: [k], aggregates: [max(v) AS m, sum(v) AS s]";
     let (problems, restored) = change(old, ("k INT, v INT", hop));
     assert_eq!(problems.len(), 2, "{problems:?}");
+    assert!(problems[0].contains("the job has {type: hop, slide: 5 s, size: 10 s};"), "{problems:?}");
     assert!(problems[0].starts_with("operator 'op', window: ") && problems[1].contains("allowed_lateness"));
     assert!(restored.is_err());
 }
@@ -161,8 +162,8 @@ fn rows_take_new_columns_that_may_be_null() {
     refused(
         ("k INT, v INT", kinds[1], ROWS),
         ("k INT, v INT", "kind: absence, input: wm, key: [k], timeout: 20 s"),
-        &["operator 'op', timeout: the state was kept with 10000000 us, the job has 20000000 us; give the \
-             operator a new uid"],
+        &["operator 'op', timeout: the state was kept with 10 s, the job has 20 s; give the operator a new \
+             uid"],
     );
     refused(
         ("k INT, v INT", kinds[3], ROWS),

@@ -3,7 +3,7 @@
 
 use weir_core::Problem;
 use weir_graph::SubmittedOperator;
-use weir_graph::state_change::{NEW_UID, NEW_UIDS_BEFORE};
+use weir_graph::state_change::{NEW_UID, NEW_UIDS_BEFORE, NO_SUCH_UID};
 
 use crate::job::text;
 use crate::problem::{Position, SqlProblem};
@@ -29,7 +29,7 @@ const ADVICE: [(&str, &str); 3] = [
     (NEW_UID, "start this step without state: rename its view or sink table, or move it into a new view,"),
     (NEW_UIDS_BEFORE, "read that input anew: rename the views and tables that update it,"),
     (
-        "the job has no such uid;",
+        NO_SUCH_UID,
         "the script no longer has this step in a view or table of that name: put new INSERTs last, undo a \
          renaming, or",
     ),

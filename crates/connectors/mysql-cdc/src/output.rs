@@ -82,10 +82,11 @@ impl Output {
         }
         self.decoder.push(row.iter().map(|value| value.as_ref().map(String::as_bytes))).map_err(
             |reason| {
-                let key: Vec<_> = row[self.settings.fields.len()..].iter().flatten().collect();
+                let key = row[self.settings.fields.len()..].iter().flatten();
+                let key = Vec::from_iter(key.map(|value| value.escape_debug().to_string())).join(", ");
                 let Position { database, table, .. } = &self.position;
                 not_ready(
-                    format!("in the row {key:?} of {database}.{table}, {reason}"),
+                    format!("in the row ({key}) of {database}.{table}, {reason}"),
                     "declare a type that fits",
                 )
             },

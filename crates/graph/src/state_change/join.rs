@@ -25,8 +25,10 @@ impl Changes<'_> {
         let is_plain =
             is.join_type == JoinType::Inner && !old.iter().chain(new).any(|input| is_changing(input));
         if !is.is_timed() && !is_plain {
-            let [was, is] = [was, is].map(|join| normalized(join.condition.as_deref().unwrap_or("true")));
-            self.same("condition", &was, &is, |sql| format!("'{sql}'"));
+            let [was, is] = [was, is].map(|join| join.condition.as_deref().unwrap_or("true"));
+            if normalized(was) != normalized(is) {
+                self.differs("condition", &format!("'{was}'"), &format!("'{is}'"));
+            }
         }
         // The watermark that was sent is a promise that rests on these.
         if let (
@@ -34,8 +36,8 @@ impl Changes<'_> {
             JoinTiming::Interval { lower: new_lower, upper: new_upper, event_time: new_time },
         ) = (&was.timing, &is.timing)
         {
-            self.duration("lower", *lower, *new_lower);
-            self.duration("upper", *upper, *new_upper);
+            self.interval("lower", *lower, *new_lower);
+            self.interval("upper", *upper, *new_upper);
             self.same("event_time", event_time, new_time, |side| SIDES[*side].to_owned());
         }
     }

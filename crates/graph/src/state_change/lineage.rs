@@ -118,7 +118,7 @@ impl<'a> Lineage<'a> {
             let all = plan.vertices.iter().flat_map(|vertex| &vertex.operators);
             all.filter(|operator| operator.phase != Phase::Local)
         };
-        let is_generated = operators().all(|operator| family(operator).is_some());
+        let is_generated = is_generated(plan);
         let mut lineage = Lineage { steps: Vec::new(), positions: BTreeMap::new(), is_generated };
         let senders = senders(plan);
         for operator in operators() {
@@ -190,6 +190,12 @@ impl<'a> Lineage<'a> {
 /// `<owner>-<kind>`, with a number from the second one on.
 pub(super) fn family(operator: &PlannedOperator) -> Option<&str> {
     family_of(operator.uid.as_str(), &operator.kind)
+}
+
+/// Whether a planner has named all operators, as that of SQL does.
+pub(super) fn is_generated(plan: &JobPlan) -> bool {
+    let mut operators = plan.vertices.iter().flat_map(|vertex| &vertex.operators);
+    operators.all(|operator| operator.phase == Phase::Local || family(operator).is_some())
 }
 
 /// The uid without its number, if it has the form that a planner gives to an operator of this kind.

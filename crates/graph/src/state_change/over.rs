@@ -7,6 +7,7 @@ use weir_core::data_type;
 
 use super::{Changes, normalized};
 use crate::catalog::Catalog;
+use crate::notation::Notation;
 use crate::over::{Frame, Over, OverCall};
 
 impl Changes<'_> {
@@ -30,8 +31,8 @@ impl Changes<'_> {
         if was.order_by.is_some() {
             return;
         }
-        let calls = described_calls(is, new, catalog);
-        for (name, was) in described_calls(was, old, catalog) {
+        let calls = described_calls(is, new, self.notation, catalog);
+        for (name, was) in described_calls(was, old, self.notation, catalog) {
             let reason = match calls.get(&name) {
                 Some(is) if normalized(is) == normalized(&was) => continue,
                 Some(is) => {
@@ -48,12 +49,17 @@ impl Changes<'_> {
 }
 
 /// Everything that the state of each call depends on, by the name of the call.
-fn described_calls(over: &Over, schema: &Schema, catalog: &dyn Catalog) -> BTreeMap<String, String> {
+fn described_calls(
+    over: &Over,
+    schema: &Schema,
+    notation: Notation,
+    catalog: &dyn Catalog,
+) -> BTreeMap<String, String> {
     let describe = |call: &OverCall| {
         let typed = catalog.aggregate(&call.aggregate, schema).ok()?;
         let frame = match call.frame {
             Frame::Rows(Some(count)) => format!("rows {count}"),
-            Frame::Range(Some(length)) => format!("range {length} us"),
+            Frame::Range(Some(length)) => format!("range {}", notation.interval(length)),
             Frame::Rows(None) => "rows unbounded".to_owned(),
             Frame::Range(None) => "range unbounded".to_owned(),
             Frame::Between(_) => "between two ends".to_owned(),

@@ -3,7 +3,7 @@
 
 use arrow_schema::Schema;
 
-use super::{Changes, list};
+use super::{Changes, NEW_UID, list};
 use crate::Catalog;
 use crate::pattern::navigation::{Condition, Formulas};
 use crate::pattern::{Pattern, RowsPerMatch};
@@ -20,8 +20,8 @@ impl Changes<'_> {
         self.same("pattern", &was.variables, &is.variables, |names| format!("the variables {}", list(names)));
         if was.rows == RowsPerMatch::One && is.rows != RowsPerMatch::One {
             let reason = "state has only some columns of the rows of open matches, so it cannot give all \
-                          rows per match; give the operator a new uid";
-            self.add("rows", reason.to_owned());
+                          rows per match";
+            self.add("rows", format!("{reason}; {NEW_UID}"));
         }
         // Rows wait for the watermark with all their columns. Rows of matches have only some of them.
         self.rows((old, new));
@@ -35,8 +35,8 @@ impl Changes<'_> {
         for (name, conditions) in is.variables.iter().zip(before.conditions.iter().zip(&now.conditions)) {
             if let (Condition::Running(_), Condition::Row(_) | Condition::Neighbours(_)) = conditions {
                 let reason = "the condition read the match, so rows in state do not say whether they meet \
-                              it; give the operator a new uid";
-                self.add(&format!("define.{name}"), reason.to_owned());
+                              it";
+                self.add(&format!("define.{name}"), format!("{reason}; {NEW_UID}"));
             }
         }
     }

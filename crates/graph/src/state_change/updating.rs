@@ -27,19 +27,19 @@ impl Changes<'_> {
             key.iter().filter_map(|name| schema.field_with_name(name).ok()).map(spelled).collect()
         };
         self.same("key", &keys(&was.key, old), &keys(&is.key, new), |key| list(key));
-        let calls = |calls: &[String], schema: &Schema| -> Vec<String> {
+        let calls = |calls: &[String], schema: &Schema, spell: fn(&str) -> String| -> Vec<String> {
             let call = |sql: &String| match catalog.aggregate(sql, schema).ok().and_then(|call| call.argument)
             {
-                Some(argument) => {
-                    format!("{} over {}", normalized(sql), data_type::name(&argument.data_type))
-                }
-                None => normalized(sql),
+                Some(argument) => format!("{} over {}", spell(sql), data_type::name(&argument.data_type)),
+                None => spell(sql),
             };
             calls.iter().map(call).collect()
         };
-        self.same("aggregates", &calls(&was.aggregates, old), &calls(&is.aggregates, new), |calls| {
-            list(calls)
-        });
+        if calls(&was.aggregates, old, normalized) != calls(&is.aggregates, new, normalized) {
+            let before = calls(&was.aggregates, old, str::to_owned);
+            let now = calls(&is.aggregates, new, str::to_owned);
+            self.differs("aggregates", &list(&before), &list(&now));
+        }
     }
 
     pub(super) fn running_top_n(&mut self, (was, is): (&TopN, &TopN), schemas: (&Schema, &Schema)) {
@@ -95,8 +95,9 @@ impl Changes<'_> {
     }
 
     fn same_order(&mut self, (was, is): (&[String], &[String])) {
-        let [was, is] = [was, is].map(|items| items.iter().map(|item| normalized(item)).collect::<Vec<_>>());
-        self.same("order_by", &was, &is, |items| list(items));
+        if was.iter().map(|item| normalized(item)).ne(is.iter().map(|item| normalized(item))) {
+            self.differs("order_by", &list(was), &list(is));
+        }
     }
 
     /// A `changelog` that took over would not know the rows that have left.

@@ -21,8 +21,8 @@ use super::call::new_code;
 use super::derived_ttl::is_relay;
 use super::lineage::{Lineage, Step, Stream, family, is_finer};
 use super::meaning::{Digest, Meaning, digest};
-use super::operator_changes;
 use super::places::{Unions, rivals};
+use super::{notation_of, operator_changes};
 use crate::catalog::Catalog;
 use crate::descriptor::OperatorKind;
 use crate::join::visible;
@@ -32,6 +32,8 @@ use crate::plan::{JobPlan, PlannedRole};
 pub const NEW_UID: &str = "give the operator a new uid";
 /// The advice for a new operator that would miss rows. SQL puts its own in its place.
 pub const NEW_UIDS_BEFORE: &str = "give new uids to the operators that update its input";
+/// Why no operator takes some state. SQL puts its own words in its place.
+pub const NO_SUCH_UID: &str = "the job has no such uid;";
 const UNDO: &str = "undo the change";
 /// After an earlier edit, the recomputed rows can differ from the kept ones. No plan shows such an edit.
 const DROPS_ROWS: &str = "under 'table.exec.state.derived-ttl' it would drop its rows, which could then be \
@@ -89,6 +91,11 @@ pub fn verdicts(old: &JobPlan, new: &JobPlan, catalog: &dyn Catalog) -> Vec<Verd
         }
     }
     verdicts
+}
+
+/// The cause alone, from the reason of one of [`Verdict::problems`].
+pub fn without_advice(reason: &str) -> &str {
+    reason.split_once(&format!("; {UNDO}")).map_or(reason, |(cause, _)| cause)
 }
 
 fn judged(old: &Lineage<'_>, new: &Lineage<'_>, catalog: &dyn Catalog) -> Vec<Verdict> {
@@ -208,7 +215,8 @@ impl Judge<'_> {
             return self.refuse("", &may_have_changed_places(&both));
         }
         if step.operator.role == PlannedRole::Operator {
-            for problem in operator_changes(before.operator, step.operator, catalog) {
+            let notation = notation_of(self.new.is_generated);
+            for problem in operator_changes(before.operator, step.operator, notation, catalog) {
                 self.refuse(&problem.field, &problem.reason);
             }
         }

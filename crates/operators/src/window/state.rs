@@ -15,8 +15,8 @@ use arrow_schema::DataType;
 use weir_core::batch::event_time_type;
 use weir_core::key_hash::hash_columns;
 use weir_core::{EventTime, KeyGroupRange};
-use weir_graph::WindowSpec;
 use weir_graph::window_schema::{SESSION_LAST, SESSION_START, SLICE_START};
+use weir_graph::{WindowSpec, notation};
 use weir_operator_api::{OperatorContext, OperatorError, Result};
 use weir_state::layout::{Column, Layout, RestoredTables, StateRows, group_of};
 use weir_state::{KeyTable, StateError, StateTable};
@@ -108,6 +108,7 @@ impl GroupShape {
 
 /// The windows of the state, and how far they have come.
 pub(crate) fn windows_table(window: WindowSpec, allowed_lateness: i64, watermark: i64) -> Result<StateTable> {
+    // Checkpoints hold this text, so it cannot change. Messages show it by `shown_window`.
     let name = match window {
         WindowSpec::Tumble { size, offset } => format!("tumble size {size} us, offset {offset} us"),
         WindowSpec::Hop { size, slide, offset } => {
@@ -127,6 +128,16 @@ pub(crate) fn windows_table(window: WindowSpec, allowed_lateness: i64, watermark
     Ok(windows().shared_table(columns)?)
 }
 
+/// A window as [`windows_table`] stores it, with its microseconds in the units that users write.
+fn shown_window(stored: &str, allowed_lateness: i64) -> String {
+    let in_units = |part: &str| {
+        let (name, micros) = part.strip_suffix(" us")?.rsplit_once(' ')?;
+        Some(format!("{name} {}", notation::duration(micros.parse().ok()?)))
+    };
+    let parts = stored.split(", ").map(|part| in_units(part).unwrap_or_else(|| part.to_owned()));
+    format!("{}, allowed lateness {}", Vec::from_iter(parts).join(", "), notation::duration(allowed_lateness))
+}
+
 /// Compares the windows of a checkpoint with those of the job.
 ///
 /// **Errors**: `state-incompatible` if they differ: the rows of a slice cannot be separated again.
@@ -141,11 +152,9 @@ pub(crate) fn check_windows(restored: &mut RestoredTables, own: &StateTable) -> 
         for row in 0..rows.row_count {
             if names.value(row) != name || latenesses.value(row) != lateness.value(0) {
                 let message = format!(
-                    "the windows of the checkpoint ({}, allowed lateness {} us) are not those of the job \
-                     ({name}, allowed lateness {} us)",
-                    names.value(row),
-                    latenesses.value(row),
-                    lateness.value(0)
+                    "the windows of the checkpoint ({}) are not those of the job ({})",
+                    shown_window(names.value(row), latenesses.value(row)),
+                    shown_window(name, lateness.value(0))
                 );
                 return Err(StateError::incompatible(message).into());
             }

@@ -291,6 +291,29 @@ fn harmless_changes_are_accepted() {
     .assert_eq(&found.join("\n"));
 }
 
+#[test]
+fn refusals_speak_sql() {
+    let counts = windows("COUNT(*)", "GROUP BY");
+    let over = "SELECT COUNT(v) OVER (PARTITION BY k ORDER BY ts RANGE BETWEEN INTERVAL '5' SECOND \
+                PRECEDING AND CURRENT ROW) FROM t0";
+    let join = "SELECT a.v FROM t0 a JOIN t1 b ON a.k = b.k AND b.ts BETWEEN a.ts AND a.ts + \
+                INTERVAL '5' SECOND";
+    let longer = ["'5' SECOND", "'1' MINUTE"];
+    for (query, edit, said) in [
+        (counts.as_str(), longer, "TUMBLE(INTERVAL '5' SECOND), the job has TUMBLE(INTERVAL '1' MINUTE);"),
+        (over, longer, "range INTERVAL '1' MINUTE"),
+        (join, longer, "INTERVAL '5' SECOND, the job has INTERVAL '1' MINUTE;"),
+        ("SELECT k, COUNT(*) FROM t0 GROUP BY k", ["COUNT(*)", "COUNT(v)"], "kept with [count(*) AS "),
+    ] {
+        let tables = Tables::draw(&mut Dice::new(0), Needs::default()).declarations();
+        let old = format!("{tables}{query}");
+        let new = format!("{tables}{}", query.replace(edit[0], edit[1]));
+        let change = Change::plan(&old, &new, Dice::new(0)).expect("both are right");
+        let problems = Vec::from_iter(change.verdicts.iter().flat_map(|verdict| &verdict.problems));
+        assert!(problems.iter().any(|problem| problem.reason.contains(said)), "{problems:?}");
+    }
+}
+
 fn assert_refused(query: &str, edit: [&str; 2], reason: &str) {
     let found = verdicts(query, edit);
     assert!(found.lines().any(|line| line.contains("REFUSED") && line.contains(reason)), "{edit:?}\n{found}");

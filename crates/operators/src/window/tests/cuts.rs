@@ -347,8 +347,8 @@ fn other_windows_functions_and_keys_are_refused() {
     assert!(refused(&WindowAggregate { key: vec!["v".to_owned()], ..least.clone() }).contains("'key.k'"));
     let other = WindowAggregate { window: WindowSpec::Tumble { size: 5 * S, offset: 0 }, ..least.clone() };
     expect_test::expect![
-        "the windows of the checkpoint (tumble size 10000000 us, offset 0 us, allowed lateness 0 us) are not \
-         those of the job (tumble size 5000000 us, offset 0 us, allowed lateness 0 us)"
+        "the windows of the checkpoint (tumble size 10 s, offset 0 s, allowed lateness 0 s) are not \
+         those of the job (tumble size 5 s, offset 0 s, allowed lateness 0 s)"
     ]
     .assert_eq(&refused(&other));
     assert!(
