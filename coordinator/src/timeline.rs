@@ -210,7 +210,7 @@ impl Timeline {
 
     /// The path of the last savepoint.
     pub(crate) fn last_savepoint(&self) -> Option<&str> {
-        Some(self.newest(EventKind::Savepoint)?.text.split_once(": ")?.1)
+        self.newest(EventKind::Savepoint)?.savepoint()
     }
 
     /// The failure that led to the last restart.
@@ -263,6 +263,15 @@ mod tests {
 
     fn size(timeline: &Timeline) -> usize {
         timeline.events().iter().map(JobEvent::encoded_len).sum()
+    }
+
+    #[test]
+    fn path_of_a_savepoint_outlives_the_cut_of_its_sentence() {
+        let path = "/long".repeat(TEXT_BYTES_MAX);
+        let completed = event(EventKind::Savepoint, format!("it is complete: {path}"));
+        let mut timeline = Timeline::default();
+        timeline.push(JobEvent { savepoint_path: path.clone(), ..completed });
+        assert_eq!(timeline.last_savepoint(), Some(path.as_str()));
     }
 
     #[test]

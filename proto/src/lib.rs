@@ -4,6 +4,7 @@
 
 pub mod convert;
 pub mod door;
+mod events;
 mod json;
 pub mod leader;
 pub mod net;

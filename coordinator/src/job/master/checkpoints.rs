@@ -343,8 +343,15 @@ impl Master {
         self.trace_checkpoint(checkpoint_id);
         tracing::info!(checkpoint = %ended.id, path, "savepoint completed");
         let duration_ms = Some(millis(duration));
+        // A coordinator of 0.2 that takes over finds the path after the first ": ".
         let text = format!("savepoint {checkpoint_id} is complete, and belongs to you: {path}");
-        self.tell(JobEvent { checkpoint_id, duration_ms, ..event(EventKind::Savepoint, text) });
+        let savepoint_path = path.clone();
+        self.tell(JobEvent {
+            checkpoint_id,
+            duration_ms,
+            savepoint_path,
+            ..event(EventKind::Savepoint, text)
+        });
         match ended.request {
             Some(CheckpointRequest::Savepoint(_, reply)) => {
                 let _ = reply.send(Ok(TakenCheckpoint { checkpoint_id, path, duration }));

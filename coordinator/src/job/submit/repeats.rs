@@ -18,12 +18,12 @@ use crate::timeline::EventKind;
 /// Adds to the event of a submission where the job starts. Only this event outlives the job's metadata.
 pub(crate) fn note_origin(submitted: &mut JobEvent, origin: &Origin, manifest: &Manifest) {
     submitted.checkpoint_id = manifest.checkpoint.0;
-    submitted.text +=
-        &format!(", which goes on from {} in {}", named(manifest.checkpoint.0, manifest.job), origin.store);
-}
-
-fn named(checkpoint_id: u64, job: JobId) -> String {
-    format!("checkpoint {checkpoint_id} of job {job}")
+    submitted.origin_job_id = manifest.job.to_string();
+    // A coordinator of 0.2 that takes over finds the job by "checkpoint N of job ID".
+    submitted.text += &format!(
+        ", which goes on from checkpoint {} of job {} in {}",
+        manifest.checkpoint.0, manifest.job, origin.store
+    );
 }
 
 /// The risk that `job` repeats output. `key` is that of its request, which may have started it already.
@@ -63,8 +63,6 @@ pub(crate) fn repeated_output(
 
 /// The job that wrote the manifest, and those that went on from it or from a later one; oldest first.
 fn lineage(origin: &Origin, manifest: &Manifest, context: &CoordinatorContext) -> Vec<JobId> {
-    // Older coordinators name no job. The store of a savepoint is its own directory.
-    let by_store = format!("from checkpoint {} in {}", manifest.checkpoint, origin.store);
     let mut jobs = vec![manifest.job];
     for id in context.table.summaries().iter().rev().filter_map(|job| job.job_id.parse().ok()) {
         let events = context.table.events(id, None).and_then(|of| of.timeline).unwrap_or_default().events;
@@ -72,10 +70,13 @@ fn lineage(origin: &Origin, manifest: &Manifest, context: &CoordinatorContext) -
             continue;
         };
         let descends = match start.checkpoint_id {
-            0 => manifest.kind == CheckpointKind::Savepoint && start.text.ends_with(&by_store),
+            // Older coordinators name no job. The store of a savepoint is its own directory.
+            0 => {
+                manifest.kind == CheckpointKind::Savepoint
+                    && start.goes_on_from_store(manifest.checkpoint.0, &origin.store)
+            }
             from => {
-                from >= manifest.checkpoint.0
-                    && jobs.iter().any(|job| start.text.contains(&named(from, *job)))
+                from >= manifest.checkpoint.0 && jobs.iter().any(|job| start.goes_on_from(&job.to_string()))
             }
         };
         jobs.extend(descends.then_some(id));

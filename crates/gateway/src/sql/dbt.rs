@@ -3,7 +3,7 @@
 //! and write its rows again.
 
 use weir_client::jobs::{is_terminal, state_name};
-use weir_proto::v1::{JobState, JobSummary, ListJobsResponse};
+use weir_proto::v1::{JobEvent, JobState, JobSummary, ListJobsResponse};
 use weir_sql::PreparedJob;
 use weir_sql::settings::JOB_NAME;
 
@@ -56,7 +56,7 @@ async fn last_state(cluster: &Cluster, jobs: Vec<JobSummary>, name: &str) -> Res
     let refused = |why: String| Err(ApiError::conflict(format!("the model '{name}' {why}")));
     let is_gone = || refused(format!("has left no state: {OTHER_START}"));
     // The submission of a job that ended before its first checkpoint. It names the job that it went on from.
-    let mut origin: Option<String> = None;
+    let mut origin: Option<JobEvent> = None;
     for summary in jobs.into_iter().filter(|job| job.name == name) {
         let (job_id, state) = (&summary.job_id, summary.state());
         if !is_terminal(state) || state == JobState::Suspended {
@@ -67,7 +67,7 @@ async fn last_state(cluster: &Cluster, jobs: Vec<JobSummary>, name: &str) -> Res
         if !has_finished && job.checkpoints.is_none_or(|of| of.completed_count == 0) {
             match job.timeline.into_iter().flat_map(|of| of.events).find(|event| event.kind == "submitted") {
                 Some(event) if event.checkpoint_id == 0 && origin.is_none() => return Ok(None),
-                Some(event) => _ = origin.get_or_insert(event.text),
+                Some(event) => _ = origin.get_or_insert(event),
                 None => return is_gone(),
             }
             continue;
@@ -76,7 +76,7 @@ async fn last_state(cluster: &Cluster, jobs: Vec<JobSummary>, name: &str) -> Res
         // A job that has finished may have published rows after its last checkpoint.
         let path =
             if has_finished { retained.savepoint } else { retained.checkpoints.pop().unwrap_or_default() };
-        let is_newest = !path.is_empty() && origin.is_none_or(|text| text.contains(job_id));
+        let is_newest = !path.is_empty() && origin.is_none_or(|event| event.goes_on_from(job_id));
         return if is_newest { Ok(Some(path)) } else { is_gone() };
     }
     if origin.is_some() { is_gone() } else { Ok(None) }
