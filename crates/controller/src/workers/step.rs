@@ -11,8 +11,19 @@ use weir_proto::v1::{WorkerDetails, WorkerState};
 
 use super::WorkerScaling;
 
-/// Tells the controller's drains from those of people, which it never undoes.
-pub(super) const REASON: &str = "the controller removes this worker";
+/// Ends the reason of the controller's drains, and so tells them from those of people, which it never undoes.
+/// It is no field, because coordinators of every release store the reason and nothing else.
+const DRAIN_MARK: &str = "[controller-scale-down]";
+/// The whole reason that a controller of 0.2 gives, and looks for in the reasons of others.
+pub(super) const RELEASED_REASON: &str = "the controller removes this worker";
+
+pub(super) fn drain_reason() -> String {
+    format!("{RELEASED_REASON} {DRAIN_MARK}")
+}
+
+fn is_own_drain(worker: &WorkerDetails) -> bool {
+    worker.reason.ends_with(DRAIN_MARK) || worker.reason == RELEASED_REASON
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct WorkerPod {
@@ -81,7 +92,7 @@ pub(super) fn next_step(target: Option<u32>, replicas: u32, pods: &[WorkerPod]) 
     let mut pods: Vec<&WorkerPod> = pods.iter().collect();
     pods.sort_by_key(|pod| (pod.is_ready, pod.worker.as_ref().map(cost), pod.name.clone()));
     let (leaving, staying) = pods.split_at(pods.len().saturating_sub(target as usize));
-    let needed = ids(staying, |worker| worker.reason.contains(REASON));
+    let needed = ids(staying, is_own_drain);
     if !needed.is_empty() {
         return Some(Step::Uncordon(needed));
     }
@@ -102,14 +113,14 @@ pub(super) fn next_step(target: Option<u32>, replicas: u32, pods: &[WorkerPod]) 
 /// Workers that get no tasks leave first, and then those with the fewest.
 fn cost(worker: &WorkerDetails) -> (bool, bool, u32) {
     let used = worker.slots_total.saturating_sub(worker.slots_available);
-    (worker.state() == WorkerState::Active, worker.reason.contains(REASON), used)
+    (worker.state() == WorkerState::Active, is_own_drain(worker), used)
 }
 
 fn drain(leaving: &[&WorkerPod]) -> Option<Step> {
     // All in one order, so that each job moves once.
     let active = ids(leaving, |worker| worker.state() == WorkerState::Active);
     if !active.is_empty() {
-        return Some(Step::Drain { workers: active, reason: REASON.to_owned() });
+        return Some(Step::Drain { workers: active, reason: drain_reason() });
     }
     let mut workers = leaving.iter().filter_map(|pod| pod.worker.as_ref());
     let cordoned = workers.find(|worker| worker.state() == WorkerState::Cordoned)?;

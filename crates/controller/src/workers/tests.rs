@@ -2,7 +2,7 @@
 
 use weir_proto::v1::WorkerState::{self, Active, Cordoned, Drained, Draining};
 
-use super::step::REASON;
+use super::step::{RELEASED_REASON, drain_reason};
 use super::*;
 
 fn pod(name: &str, state: WorkerState, used: u32) -> WorkerPod {
@@ -15,7 +15,7 @@ fn pod(name: &str, state: WorkerState, used: u32) -> WorkerPod {
         reason: match state {
             Active => String::new(),
             Cordoned => "a new disk".to_owned(),
-            _ => REASON.to_owned(),
+            _ => drain_reason(),
         },
         ..Default::default()
     };
@@ -39,7 +39,7 @@ fn step(target: u32, other: WorkerPod) -> Option<Step> {
 
 #[test]
 fn replicas_fall_only_after_the_idlest_worker_is_drained_and_marked() {
-    let drain = Step::Drain { workers: vec!["b".into()], reason: REASON.into() };
+    let drain = Step::Drain { workers: vec!["b".into()], reason: drain_reason() };
     assert_eq!(step(1, pod("b", Active, 1)), Some(drain));
     assert_eq!(step(1, pod("b", Drained, 0)), Some(Step::Mark(vec![("b".into(), true)])));
     assert_eq!(step(1, marked(pod("b", Draining, 1))), None);
@@ -53,6 +53,19 @@ fn returning_demand_undoes_a_drain_but_no_cordon_of_a_person() {
     assert_eq!(step(2, pod("b", Cordoned, 4)), None);
     let drain = Step::Drain { workers: vec!["b".into()], reason: "a new disk".into() };
     assert_eq!(step(1, pod("b", Cordoned, 4)), Some(drain));
+}
+
+#[test]
+fn own_drains_are_known_by_their_mark_or_the_whole_reason_of_a_release() {
+    for (reason, is_undone) in [
+        ("in other words [controller-scale-down]", true),
+        (RELEASED_REASON, true),
+        ("a new disk, before the controller removes this worker", false),
+    ] {
+        let mut drained = pod("b", Drained, 0);
+        drained.worker.as_mut().expect("it is registered").reason = reason.to_owned();
+        assert_eq!(step(2, drained), is_undone.then(|| Step::Uncordon(vec!["b".into()])), "{reason}");
+    }
 }
 
 #[test]
