@@ -155,7 +155,7 @@ fn drop_unknown_hints(submission: &mut v1::SubmitJobRequest, problems: &[v1::Pro
 }
 
 fn is_unknown_setting(problem: &v1::Problem) -> bool {
-    problem.reason.starts_with("unknown field")
+    weir_graph::is_unknown_field(&problem.reason)
 }
 
 fn name_other_version(problems: &mut [v1::Problem], theirs: &str) {

@@ -234,7 +234,7 @@ impl JobOptions {
         // Checked here with all keys. Their effect is in the settings of the planned operators.
         TtlOptions::read(&settings);
         rewind::check(&settings);
-        let unknown = |problem: &Problem| problem.reason.starts_with("unknown field");
+        let unknown = |problem: &Problem| crate::is_unknown_field(&problem.reason);
         let (unknown, wrong): (Vec<_>, Vec<_>) = settings.finish().into_iter().partition(unknown);
         problems.extend(wrong);
         problems.extend(unknown.into_iter().map(|problem| Problem {

@@ -37,6 +37,7 @@ pub use weir_connector_spec::time_zone;
 #[doc(hidden)]
 pub use weir_connector_spec::written_secret;
 pub mod topology;
+mod unknown_field;
 pub mod updating;
 pub mod window;
 pub mod window_schema;
@@ -48,4 +49,6 @@ pub use descriptor::OperatorKind;
 pub use plan::{Edge, JobPlan, OutputTag, Partitioning, Phase, PlannedOperator, Route, Target, Vertex};
 pub use properties::Properties;
 pub use submitted::{SubmittedJob, SubmittedOperator};
+#[doc(hidden)]
+pub use unknown_field::is_unknown_field;
 pub use window::WindowSpec;

@@ -143,7 +143,7 @@ impl Sink {
         let settings = Settings::new("", &scratch.source_settings);
         let described = source.describe(&settings);
         for problem in settings.finish() {
-            if !problem.reason.starts_with("unknown field") {
+            if !weir_graph::is_unknown_field(&problem.reason) {
                 return Err(format!("its rows cannot be read back ({problem})"));
             }
             remove(&mut scratch.source_settings, &problem.field);

@@ -13,6 +13,7 @@ pub mod settings;
 pub mod submission;
 pub mod syntax;
 pub mod tables;
+mod unknown_name;
 
 pub use problem::{Position, Result, SqlProblem};
 pub use session::{ClusterCatalog, JobCommand, PreparedJob, ResultStream, Session, Step};

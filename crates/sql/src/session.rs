@@ -39,7 +39,7 @@ use crate::sql_type::Column;
 use crate::syntax::statement::{self, Statement};
 use crate::syntax::table::TableDeclaration;
 use crate::syntax::{script, tokenize};
-use crate::{limits, tables};
+use crate::{limits, tables, unknown_name};
 
 /// How often a statement is read again to find more of its wrong names.
 const READINGS_MAX: usize = 10;
@@ -308,8 +308,8 @@ impl Preparation<'_> {
     /// Who uses a table with wrong options meets the first of them. This adds the others.
     fn with_wrong_options(&self, mut problems: Vec<SqlProblem>) -> Vec<SqlProblem> {
         for table in self.session.catalog.tables.values() {
-            let mark = format!("table '{}'", table.name);
-            if problems.iter().any(|problem| problem.reason.starts_with(&mark)) {
+            // This only saves the check of the other tables.
+            if problems.iter().any(|problem| problem.reason.contains(&table.name)) {
                 let wrong = tables::check(table).0;
                 if wrong.first().is_some_and(|first| problems.contains(first)) {
                     problems.extend(wrong.into_iter().skip(1));
@@ -331,11 +331,11 @@ impl Preparation<'_> {
         }
         let (mut tokens, mut mended, first_count) = (tokens.to_vec(), 0, problems.len());
         for reading in 0..=READINGS_MAX {
-            // What else is wrong may be so only with the name that was guessed.
-            let is_of_name = |reason: &str| reason.starts_with("there is no") || reason.contains("' has no ");
             for problem in self.problems_of_queries(&tokens) {
                 let is_new = problems.iter().all(|known| known.position != problem.position);
-                if is_new && problem.position.line > 0 && (reading == 0 || is_of_name(&problem.reason)) {
+                // What else is wrong may be so only with the name that was guessed.
+                let is_sure = reading == 0 || unknown_name::is_cause_of(&problem);
+                if is_new && is_sure && problem.position.line > 0 {
                     problems.push(problem);
                 }
             }

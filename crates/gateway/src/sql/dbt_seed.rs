@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weir_client::jobs::is_terminal;
+use weir_core::Settings;
 use weir_graph::{SubmittedJob, SubmittedOperator};
 use weir_proto::v1::ListJobsResponse;
 use weir_sql::{Session, SqlProblem, Step};
@@ -128,8 +129,9 @@ fn repeats_rows(sink: &SubmittedOperator) -> bool {
         "dynamodb_sink" => false,
         "elasticsearch_sink" => !sink.settings.contains_key("key"),
         "redis_sink" => {
-            let commands = format!("{:?}", sink.settings.get("commands")).to_uppercase();
-            commands.contains("INCRBY") || commands.contains("PUBLISH ")
+            let commands = Settings::new("", &sink.settings).texts("commands").unwrap_or_default();
+            let verbs = commands.iter().filter_map(|command| command.split_whitespace().next());
+            verbs.map(str::to_uppercase).any(|verb| verb.contains("INCRBY") || verb.contains("PUBLISH"))
         }
         kind => kind.ends_with("_sink"),
     }
@@ -281,6 +283,8 @@ mod tests {
             ("elasticsearch_sink", "index", "n", false),
             ("elasticsearch_sink", "key", "n", true),
             ("redis_sink", "commands", "SET {n} {v}", true),
+            ("redis_sink", "commands", "SET last_publish {v}", true),
+            ("redis_sink", "commands", "publish news {v}", false),
             ("redis_sink", "commands", "hincrby a {n} {v}", false),
         ] {
             let settings = BTreeMap::from([(setting.to_owned(), value.into())]);

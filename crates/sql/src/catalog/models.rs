@@ -7,9 +7,10 @@ use std::sync::Arc;
 use weir_core::Value;
 
 use super::namespace::{Address, Database, Namespace};
-use crate::problem::{Result, SqlProblem};
+use crate::problem::Result;
 use crate::syntax::Path;
 use crate::syntax::model::ModelDeclaration;
+use crate::unknown_name;
 
 /// The models of all databases.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +59,7 @@ impl Models {
     pub fn find(&self, path: &Path, namespace: &Namespace, from: &Database) -> Result<(&ModelName, &Model)> {
         let [temporary, permanent] = [true, false].map(|is| ModelName::of(path, is, namespace, from));
         self.0.get_key_value(&temporary).or_else(|| self.0.get_key_value(&permanent)).ok_or_else(|| {
-            SqlProblem::new(path.name.position, format!("there is no model '{}'", permanent.key()))
+            unknown_name::problem(path.name.position, format!("model '{}'", permanent.key()))
                 .near(&permanent.name, self.names_in(&permanent.database).map(|of| of.name.as_str()))
         })
     }

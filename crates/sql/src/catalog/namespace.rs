@@ -10,6 +10,7 @@ use std::fmt;
 
 use crate::problem::{Position, Result, SqlProblem};
 use crate::syntax::{Name, Path};
+use crate::unknown_name;
 
 const DEFAULT_CATALOG: &str = "default_catalog";
 const DEFAULT_DATABASE: &str = "default_database";
@@ -139,7 +140,7 @@ impl Namespace {
             self.catalog(catalog)?;
         }
         let position = names.last().map(|name| name.position).unwrap_or_default();
-        let problem = SqlProblem::new(position, format!("there is no database '{database}'"));
+        let problem = unknown_name::problem(position, format!("database '{database}'"));
         Err(problem.near(&database.name, self.databases_of(&database.catalog)))
     }
 
@@ -157,7 +158,7 @@ impl Namespace {
     pub fn catalog(&self, name: &Name) -> Result<&Properties> {
         self.check_cluster(&name.text, name.position)?;
         self.catalogs.get(&name.text).ok_or_else(|| {
-            SqlProblem::new(name.position, format!("there is no catalog '{}'", name.text))
+            unknown_name::problem(name.position, format!("catalog '{}'", name.text))
                 .near(&name.text, self.catalogs.keys().map(String::as_str))
         })
     }
@@ -229,7 +230,7 @@ impl Namespace {
         let elsewhere =
             self.addresses.values().filter(|of| of.name == *text).find_map(|of| of.database.as_ref());
         let hint = elsewhere.map(|database| format!("; the database '{database}' has one of that name"));
-        SqlProblem::new(*position, format!("there is no {what} '{key}'{}", hint.unwrap_or_default()))
+        unknown_name::problem(*position, format!("{what} '{key}'{}", hint.unwrap_or_default()))
             .near(text, names.into_iter().chain(listed).chain(others.iter().copied()))
     }
 }

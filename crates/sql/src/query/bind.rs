@@ -40,6 +40,7 @@ use crate::problem::{Position, Result, SqlProblem};
 use crate::scalar::{self, Scalar};
 use crate::settings::SessionSettings;
 use crate::sql_type::Column;
+use crate::unknown_name;
 
 /// Most queries within each other, those of views included.
 const DEPTH_MAX: usize = 200;
@@ -336,8 +337,8 @@ fn orderings(order_by: &[OrderByExpr], rows: &mut Rows<'_>, items: &mut Items) -
             Expr::Value(value) if matches!(value.value, Value::Number(..)) => {
                 let index =
                     value.to_string().parse::<usize>().ok().filter(|index| (1..=visible).contains(index));
-                let reason = || format!("there is no column {value}: the query has {visible}");
-                items[index.ok_or_else(|| SqlProblem::new(value.span, reason()))? - 1].1.clone()
+                let what = || format!("column {value}: the query has {visible}");
+                items[index.ok_or_else(|| unknown_name::problem(value.span, what()))? - 1].1.clone()
             }
             expr => rows.lower(expr)?,
         };

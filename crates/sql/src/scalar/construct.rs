@@ -15,6 +15,7 @@ use super::{
 use crate::limits::too_large;
 use crate::problem::{Position, Result, SqlProblem};
 use crate::sql_type::SqlType;
+use crate::unknown_name;
 
 /// Types an expression and writes it in the language of job graphs.
 pub fn lower(expr: &Expr, scope: &mut dyn Scope) -> Result<Scalar> {
@@ -60,7 +61,9 @@ fn construct(expr: &Expr, scope: &mut dyn Scope) -> Result<Scalar> {
             let text = typed.value.value.clone().into_string().unwrap_or_default();
             literal::typed(&typed.data_type.to_string(), &text)
         }
-        Expr::Identifier(_) | Expr::CompoundIdentifier(_) => refuse(format!("there is no column '{expr}'")),
+        Expr::Identifier(_) | Expr::CompoundIdentifier(_) => {
+            Err(unknown_name::problem(Position::default(), format!("column '{expr}'")))
+        }
         Expr::CompoundFieldAccess { root, access_chain } => access(root, access_chain, scope),
         Expr::BinaryOp { .. } => chain(expr, scope),
         Expr::UnaryOp { op, expr } => unary(*op, expr, scope),

@@ -12,6 +12,7 @@ use super::{
 use crate::problem::{Position, Result, SqlProblem};
 use crate::sql_type::SqlType;
 use crate::syntax;
+use crate::unknown_name;
 
 /// A form of a function: its names with blanks between them, its parameters, and what it becomes.
 pub(super) struct Form(pub(super) &'static str, pub(super) &'static [Takes], pub(super) Becomes);
@@ -228,7 +229,7 @@ fn misfit(name: &str, forms: &[&Form], arguments: &[Scalar], functions: &Functio
         ));
     }
     if forms.is_empty() {
-        return problem(format!("there is no function {name}")).near(name, function_names_with(functions));
+        return unknown_name::function(name).near(name, function_names_with(functions));
     }
     let usage = |form: &&Form| {
         format!("({})", form.1.iter().map(|takes| takes.name()).collect::<Vec<_>>().join(", "))

@@ -18,6 +18,7 @@ use crate::syntax::Name;
 use crate::syntax::function::FunctionDeclaration;
 use crate::syntax::statement::Statement;
 use crate::tables::{JOB_PARAMETERS, has_secret_parameter};
+use crate::unknown_name;
 
 impl Session {
     fn is_built_in(&self, name: &str) -> bool {
@@ -52,8 +53,7 @@ impl Session {
     /// Where expressions know only the built-in functions, one in Python seems not to exist.
     pub(super) fn with_misplaced_calls(&self, mut problems: Vec<SqlProblem>) -> Vec<SqlProblem> {
         for problem in &mut problems {
-            let name =
-                problem.reason.rsplit_once("there is no function ").map(|(_, name)| name.to_lowercase());
+            let name = unknown_name::function_in(problem).map(str::to_lowercase);
             if let Some(external) = name.and_then(|name| self.catalog.external.get(&name)) {
                 *problem = external.misplaced(problem.position);
             }

@@ -25,6 +25,7 @@ use crate::query::parse::TABLE_FUNCTIONS;
 use crate::query::plan::{Call, Invocation, JoinKind, Results, UserFunction};
 use crate::scalar::{self, Scalar};
 use crate::sql_type::{Column, SqlType};
+use crate::unknown_name;
 
 /// The calls whose results some rows have.
 #[derive(Default)]
@@ -393,7 +394,7 @@ impl<'a> Binder<'a> {
         let Some(external) = externals.get(&text.to_lowercase()) else {
             let known = TABLE_FUNCTIONS.split(' ').map(str::to_owned);
             let known = Vec::from_iter(known.chain(externals.keys().map(|name| name.to_uppercase())));
-            let problem = SqlProblem::new(name.span, format!("there is no table function '{text}'"));
+            let problem = unknown_name::problem(name.span, format!("table function '{text}'"));
             return Err(problem.near(&text.to_uppercase(), known.iter().map(String::as_str)));
         };
         if !external.loaded(name.span.into())?.signature.is_table {

@@ -18,6 +18,7 @@ use crate::scalar::{self, Scalar};
 use crate::sql_type::{Column, SqlType};
 use crate::syntax::Path;
 use crate::tables;
+use crate::unknown_name;
 
 /// What the name of a table ends with to mean its late rows.
 const LATE: &str = "$late";
@@ -69,7 +70,7 @@ impl<'a> Binder<'a> {
         let reason = "UNNEST can read a column of the outer query only if it is alone in its FROM: \
                       test for an item with ARRAY_CONTAINS(array, item), or write CROSS JOIN UNNEST(array) \
                       in the outer query";
-        let is_found = problem.reason.starts_with("there is no") && !parts(arrays, is_cause).is_empty();
+        let is_found = unknown_name::is_cause_of(problem) && !parts(arrays, is_cause).is_empty();
         is_found.then(|| SqlProblem::new(problem.position, reason))
     }
 

@@ -13,6 +13,7 @@ use crate::problem::{Result, SqlProblem};
 use crate::query::ast::{Item, Select};
 use crate::scalar::{self, Scalar, Scope};
 use crate::sql_type::SqlType;
+use crate::unknown_name;
 
 /// What is wrong in the items, `WHERE`, `GROUP BY` and `HAVING`, given the rows of `FROM`.
 pub(super) fn mistakes(select: &Select, rows: Rows<'_>) -> Vec<SqlProblem> {
@@ -44,7 +45,7 @@ impl Reader<'_> {
         self.has_guessed = false;
         let problem = lower(expr, self).err().map(|problem| problem.or_at(expr.span()));
         let is_sure =
-            |problem: &SqlProblem| !self.has_guessed || problem.reason.starts_with("there is no function");
+            |problem: &SqlProblem| !self.has_guessed || unknown_name::function_in(problem).is_some();
         let problem = problem.filter(is_sure);
         self.problems.extend(problem);
     }

@@ -19,6 +19,7 @@ use crate::query::formula::{column_of, free_name, named, number};
 use crate::query::plan::{Call, Frame, NodeId, Op, Ordering, Over, Rank};
 use crate::scalar::{self, Scalar};
 use crate::sql_type::SqlType;
+use crate::unknown_name;
 
 const RANKS: [&str; 3] = ["row_number", "rank", "dense_rank"];
 
@@ -273,7 +274,7 @@ fn spec_of(call: &Function, select: &Select) -> Result<WindowSpec> {
     let mut visible = select.windows.as_slice();
     while let Some(name) = spec.window_name.take() {
         let Some(index) = visible.iter().position(|(own, _)| own.value == name.value) else {
-            let problem = SqlProblem::new(name.span, format!("there is no window '{}'", name.value));
+            let problem = unknown_name::problem(name.span, format!("window '{}'", name.value));
             return Err(problem.near(&name.value, visible.iter().map(|(own, _)| own.value.as_str())));
         };
         let base = visible[index].1.clone();

@@ -21,6 +21,7 @@ use crate::query::plan::{Comparison, Condition, Items, NodeId, Plan, Term, Test}
 use crate::scalar::{self, Scalar, Scope};
 use crate::sql_type::SqlType;
 use crate::syntax;
+use crate::unknown_name;
 
 /// What the columns of the outer query begin with in a subquery, until the two are joined.
 pub(super) const OUTER: &str = "$outer.";
@@ -182,17 +183,16 @@ impl<'a> Rows<'a> {
             return self.unknown(&parts[table - 1..=table]);
         }
         match parts.get(1) {
-            None => SqlProblem::new(parts[0].span, format!("there is no column '{first}'"))
+            None => unknown_name::problem(parts[0].span, format!("column '{first}'"))
                 .near(first, all().map(|field| field.name.as_str())),
             Some(column) if of_table().next().is_some() => {
-                SqlProblem::new(column.span, format!("'{first}' has no column '{}'", column.value))
+                unknown_name::column_of_table(column.span, first, &column.value)
                     .near(&column.value, of_table())
             }
-            Some(_) => SqlProblem::new(parts[0].span, format!("there is no table or column '{first}' here"))
-                .near(
-                    first,
-                    all().flat_map(|field| field.qualifier.iter().chain([&field.name])).map(String::as_str),
-                ),
+            Some(_) => unknown_name::problem(parts[0].span, format!("table or column '{first}' here")).near(
+                first,
+                all().flat_map(|field| field.qualifier.iter().chain([&field.name])).map(String::as_str),
+            ),
         }
     }
 

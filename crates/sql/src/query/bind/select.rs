@@ -20,6 +20,7 @@ use crate::query::formula::{FreeNames, column_of};
 use crate::query::plan::{Condition, Items, Op, Ordering};
 use crate::scalar::{self, Scalar};
 use crate::sql_type::SqlType;
+use crate::unknown_name;
 
 /// For how long the state that comes from each relation is kept, by its alias or name. **Units**:
 /// microseconds.
@@ -274,7 +275,7 @@ fn all(rows: &Rows<'_>, position: Position, path: &[Ident]) -> Result<Items> {
     let row = rows.column(path).ok();
     let Some(row @ Scalar { sql_type: SqlType::Row(fields) | SqlType::Structured(_, fields), .. }) = &row
     else {
-        let problem = SqlProblem::new(position, format!("there is no table '{}' here", qualifier.value));
+        let problem = unknown_name::problem(position, format!("table '{}' here", qualifier.value));
         return Err(
             problem.near(&qualifier.value, rows.fields.iter().filter_map(|field| field.qualifier.as_deref()))
         );

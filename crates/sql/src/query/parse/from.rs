@@ -9,6 +9,7 @@ use crate::problem::{Result, SqlProblem};
 use crate::query::ast::{Alias, Constraint, Factor, From, Join, Source, TableCall, WindowCall};
 use crate::query::plan::JoinKind;
 use crate::syntax::{Name, Path};
+use crate::unknown_name;
 
 const WINDOW_FUNCTIONS: &str = "TUMBLE HOP CUMULATE SESSION";
 
@@ -192,7 +193,7 @@ impl Reader {
     /// The arguments of a table function that is not built in. Only those take tables.
     fn declared_function(&mut self, name: Ident) -> Result<Source> {
         if is_one_of(self.peek(1), "TABLE") || *self.peek(2) == Token::RArrow {
-            let problem = SqlProblem::new(name.span, format!("there is no table function '{}'", name.value));
+            let problem = unknown_name::problem(name.span, format!("table function '{}'", name.value));
             return Err(problem.near(&name.value.to_uppercase(), TABLE_FUNCTIONS.split(' ')));
         }
         let arguments = self.enclosed(|reader| match reader.peek(0) {

@@ -13,6 +13,7 @@ use crate::query::formula::formula;
 use crate::query::parse::pattern::FINAL;
 use crate::scalar::{self, AggregatePart, Scalar, Scope, quoted};
 use crate::sql_type::{Column, SqlType};
+use crate::unknown_name;
 
 /// The call that gives the event time of a match.
 pub(super) const MATCH_TIME: &str = "match_rowtime()";
@@ -117,7 +118,7 @@ impl MatchRows<'_> {
     fn column(&self, name: &Ident) -> Result<Scalar> {
         match self.columns.iter().find(|column| column.name == name.value) {
             Some(column) => Ok(Scalar { is_nullable: true, ..Scalar::column(column) }),
-            None => Err(SqlProblem::new(name.span, format!("there is no column '{}'", name.value))
+            None => Err(unknown_name::problem(name.span, format!("column '{}'", name.value))
                 .near(&name.value, self.columns.iter().map(|column| column.name.as_str()))),
         }
     }
