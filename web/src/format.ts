@@ -1,5 +1,6 @@
 // Figures and tables as text.
 import type { Finding } from "./api";
+import { withControls } from "./controls";
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
@@ -33,7 +34,8 @@ export const preciseTime = (unixMs: number): string => `${time(unixMs)}.${`${uni
 
 export function finding({ operator, field, reason, nearest }: Finding): string {
   const place = [operator, field].filter(Boolean).join(", ");
-  return `${place ? `${place}: ${reason}` : sentence(reason)}${nearest ? ` (did you mean '${nearest}'?)` : ""}`;
+  const said = withControls(reason);
+  return `${place ? `${place}: ${said}` : sentence(said)}${nearest ? ` (did you mean '${nearest}'?)` : ""}`;
 }
 
 /** A spreadsheet would run a cell that begins like a formula, so such a cell gets an apostrophe before it. */

@@ -2,6 +2,7 @@
 import { createContext, type ComponentChildren, type JSX } from "preact";
 import { useContext, useEffect, useRef, useState } from "preact/hooks";
 import { request, type Caller, type Health, type Refusal } from "./api";
+import { withControls } from "./controls";
 import { csv, sentence } from "./format";
 import type { Connection } from "./socket";
 
@@ -60,12 +61,12 @@ export function Empty({ title, children }: { title: string } & Children): JSX.El
 }
 
 export function Problem({ children }: Children): JSX.Element {
-  return <div class="notice bad" role="alert">{typeof children === "string" ? sentence(children) : children}</div>;
+  return <div class="notice bad" role="alert">{typeof children === "string" ? sentence(withControls(children)) : children}</div>;
 }
 
 /** A sentence of the cluster, in which names stand in backticks. */
 export function Said({ text }: { text: string }): JSX.Element {
-  return <>{sentence(text).split("`").map((part, at) => (at % 2 ? <code>{part}</code> : part))}</>;
+  return <>{sentence(withControls(text)).split("`").map((part, at) => (at % 2 ? <code>{part}</code> : part))}</>;
 }
 
 export function Badge({ health, children }: { health: Health } & Children): JSX.Element {

@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { mkdirSync, readFileSync, readdirSync, renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, describe, it } from "node:test";
+import { transformSync } from "esbuild";
 import { Cluster, browser, eventually } from "./cluster.js";
 import { startProxy } from "./proxy.js";
 import { MARKUP, openTab } from "./tab.js";
@@ -19,6 +20,21 @@ FROM TUMBLE(TABLE orders, DESCRIPTOR(t), INTERVAL '1' SECOND)
 WHERE ${where}
 GROUP BY window_start, window_end, ${key};
 `;
+
+it("names the console's controls in the place of commands", async () => {
+  const { code } = transformSync(readFileSync(new URL("../src/controls.ts", import.meta.url), "utf8"), { loader: "ts" });
+  const { withControls } = await import(`data:text/javascript,${encodeURIComponent(code)}`);
+  for (const [said, shown] of [
+    ["start it empty with --discard o-window [state-incompatible]", "start it empty with “Discard its state” [state-incompatible]"],
+    ["keep its name, or pass --discard sums", "keep its name, or tick “Discard its state”"],
+    ["pass --discard for each step that they had", "tick “Discard its state” for each step that they had"],
+    ["--discard has no effect", "“Discard its state” has no effect"],
+    ["`weir rollback --discard out` gives that up", "“Discard its state” gives that up"],
+    ["`weir history orders` shows them", "“Revisions” shows them"],
+    ["apply it with --fresh, or not", "apply it with --fresh on the command line, or not"],
+    ["raise --memory", "raise --memory"],
+  ]) assert.equal(withControls(said), shown);
+});
 
 describe("console", () => {
   let cluster, chromium, proxy, page, see, press, type, order, check;
@@ -97,6 +113,8 @@ operators:
     await type(orders({ key: "amount" }));
     await press("Review and apply");
     await see("Does not fit");
+    await see("start it empty with “Discard its state”");
+    assert.doesNotMatch(await dialog().getByRole("status").first().textContent(), /--discard/);
     assert.ok(await dialog().getByRole("button", { name: "Apply" }).isDisabled());
     await check("refused");
     for (const box of await dialog().getByLabel("Discard its state").all()) await box.check();

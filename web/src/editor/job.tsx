@@ -37,7 +37,7 @@ function Loaded({ path, options, original }: Props & { original: JobDocument }):
         <div><Editor editing={editing} /></div>
         <div class="card options">
           {options({ language: original.language, text: editing.text, parameters })}
-          <Field label="Parameters" hint="One NAME=VALUE per line, as with -D.">
+          <Field label="Parameters" hint="One NAME=VALUE per line, for ${NAME} in the text or a configuration key.">
             <textarea rows={3} spellcheck={false} defaultValue={parameterLines(original.parameters)} onInput={(event) => setParameters(read(event.currentTarget.value))} />
           </Field>
           {editing.text !== original.text && <p>The text is edited. <button class="link" onClick={() => editing.replace(original.text)}>Undo all edits</button></p>}

@@ -58,7 +58,7 @@ export function SubmitPage(): JSX.Element {
       <div class="beside">
         <div><Editor editing={editing} /></div>
         <div class="card options">
-          <Field label="Parameters" hint="One NAME=VALUE per line, as with -D. Paths are those of the workers.">
+          <Field label="Parameters" hint="One NAME=VALUE per line, for ${NAME} in the text or a configuration key. Paths are those of the workers.">
             <textarea rows={6} spellcheck={false} onInput={(event) => setParameters(event.currentTarget.value)} />
           </Field>
           <Field label="Start from a savepoint" hint="Its directory. Empty to start without state.">

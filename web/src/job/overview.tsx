@@ -2,6 +2,7 @@
 import type { JSX } from "preact";
 import { useState } from "preact/hooks";
 import { may, type Job, type Sample, type Scaling, type UntimelyKey, type Vertex } from "../api";
+import { withControls } from "../controls";
 import { bytes, compact, count, duration, percent, plural, rate, sentence, time } from "../format";
 import { Card, Figures, Meter, Said, Table, useCaller } from "../parts";
 import { Chart } from "./chart";
@@ -80,7 +81,7 @@ export function Overview({ job, samples, now, home }: { job: Job; samples: Sampl
   const cost = vitals.cpu_s_per_million_records;
   return (
     <>
-      {job.risks.map((risk) => <div class="notice warning">{sentence(`${risk.operator && `${risk.operator}: `}${risk.reason}`)}</div>)}
+      {job.risks.map((risk) => <div class="notice warning">{sentence(`${risk.operator && `${risk.operator}: `}${withControls(risk.reason)}`)}</div>)}
       <Figures all={[
         ["Records in", rate(vitals.records_in_per_s)],
         ["Records out", rate(vitals.records_out_per_s)],

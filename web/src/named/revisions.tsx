@@ -2,6 +2,7 @@
 import type { JSX } from "preact";
 import { useState } from "preact/hooks";
 import { may, namedPath, revisionPath, type Health, type NamedJob, type Revision } from "../api";
+import { withControls } from "../controls";
 import { duration, sentence, time } from "../format";
 import { Badge, Card, Table, useCaller } from "../parts";
 import { Review } from "./review";
@@ -10,7 +11,7 @@ import { Differences, JobText } from "./text";
 const HEALTHS: Record<string, Health> = { STABLE: "GOOD", FAILED: "BAD" };
 
 function notes({ failure, copy_of, one_way }: Revision): string {
-  return [failure, copy_of && `rollback to revision ${copy_of}`, one_way && `one-way: ${one_way}`].filter(Boolean).map((note) => sentence(`${note}`)).join(". ");
+  return [failure, copy_of && `rollback to revision ${copy_of}`, one_way && `one-way: ${one_way}`].filter(Boolean).map((note) => sentence(withControls(`${note}`))).join(". ");
 }
 
 function Chosen({ named: { name, revisions }, number }: { named: NamedJob; number: number }): JSX.Element {
