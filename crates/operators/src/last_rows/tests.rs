@@ -114,4 +114,5 @@ fn rows_that_the_sink_kept_are_taken_over() {
     let other = read_rows(&schema("k STRING, w STRING"), "b x");
     let refused = self::runner(1).restore(vec![of_sink(other)], EventTime::MIN).expect_err("another column");
     assert_eq!(refused.code, "sink-state");
+    assert!(refused.message.contains("has the columns (k STRING, w STRING)"), "{}", refused.message);
 }
