@@ -15,13 +15,16 @@ use crate::limits::GRAPH_BYTES_MAX;
 /// What references to secrets begin with, after the `${`.
 const SECRETS: [&str; 2] = ["env:", "file:"];
 /// Settings in which connectors look secrets up. Elsewhere a reference is a mistake.
-const SECRET_SETTINGS: [&str; 9] = [
+const SECRET_SETTINGS: [&str; 12] = [
     ".properties.",
     ".schema_registry.",
     ".headers.",
     ".body",
     ".url",
     ".password",
+    ".sentinel_password",
+    ".token",
+    ".credential",
     ".api_key",
     "access_key",
     "secret_key",

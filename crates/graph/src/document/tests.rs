@@ -293,6 +293,10 @@ operators:
     assert_eq!(inner("properties", "sasl.password"), Value::from("${file:/run/secrets/kafka}"));
     assert_eq!(inner("schema_registry", "password"), Value::from("${env:REGISTRY_PASSWORD}"));
     assert_eq!(job(text, &[]).operators[1].settings["password"], Value::from("${env:REDIS_PASSWORD}"));
+    for setting in ["sentinel_password", "token", "credential"] {
+        let renamed = job(&text.replace("api_key", setting), &[]);
+        assert_eq!(renamed.operators[2].settings[setting], Value::from("${env:SEARCH_KEY}"));
+    }
 }
 
 #[test]
