@@ -17,7 +17,8 @@ use super::derived_id;
 use crate::places::DataSetUse;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const PRODUCER: &str = concat!(env!("CARGO_PKG_REPOSITORY"), "/tree/v", env!("CARGO_PKG_VERSION"));
+/// The specification asks for a URI, which need not be an address.
+const PRODUCER: &str = concat!("urn:weir:", env!("CARGO_PKG_VERSION"));
 const SPECIFICATION: &str = "https://openlineage.io/spec";
 /// Most dependencies in an event, of about 200 bytes each. Their number can be the square of the columns.
 const DEPENDENCIES_MAX: usize = 10_000;
