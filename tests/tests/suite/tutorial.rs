@@ -23,6 +23,7 @@ const PLACEHOLDERS: [(&str, &str); 2] =
     [("JOB", "submitted with JobID "), ("SAVEPOINT", "Savepoint completed. Path: ")];
 /// Parts of the commands that only read, and are repeated until a running job has the expected result.
 const REPEATABLE: [&str; 3] = ["sort running-totals/", "weir info ", "scan.bounded.mode"];
+const HERE_DOCUMENT: &str = "<<'EOF'";
 
 /// A block of commands, and the output that the page shows for it.
 struct Step {
@@ -165,6 +166,26 @@ fn readme_job_prints_what_the_readme_shows() {
     // The commands without output build and test Weir.
     for step in steps("README.md").iter().filter(|step| step.output.is_some()) {
         terminal.run(step);
+    }
+}
+
+/// Other pages write their files and scripts in the shell too. Their remaining commands only show a usage.
+#[test]
+fn examples_in_the_shell_print_what_their_pages_show() {
+    let mut search = Command::new("grep");
+    search.current_dir(root()).args(["-rlF", HERE_DOCUMENT]);
+    search.args(["docs/concepts", "docs/connectors", "docs/errors", "docs/jobs", "docs/sql"]);
+    for page in succeed(search).lines() {
+        let text = std::fs::read_to_string(root().join(page)).expect("the page");
+        let blocks = Vec::from_iter(text.split("```").skip(1).step_by(2));
+        let mut terminal = Terminal::new();
+        for (index, block) in blocks.iter().enumerate() {
+            let Some(commands) = block.strip_prefix("sh\n") else { continue };
+            let output = blocks.get(index + 1).and_then(|next| next.strip_prefix("text\n"));
+            if output.is_some() || commands.contains(HERE_DOCUMENT) {
+                terminal.run(&Step { commands: commands.to_owned(), output: output.map(str::to_owned) });
+            }
+        }
     }
 }
 
