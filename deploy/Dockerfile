@@ -5,16 +5,20 @@
 
 ARG RUST_IMAGE=rust:1.94-bookworm
 ARG BASE_IMAGE=debian:bookworm-slim
-# `prebuilt` compiles nothing, and takes the file `weir` in the root of the context.
+# `prebuilt` compiles nothing, and takes the file `weir` in the root of the context. That image has no manual.
 ARG BINARY=build
 
 FROM ${RUST_IMAGE} AS build
 WORKDIR /weir
 # What the C and C++ in our libraries needs; changes seldom.
 COPY scripts/setup scripts/setup
-RUN scripts/setup
+RUN scripts/setup python
 COPY . .
-RUN scripts/web install
+# Before the build, whose cache takes the place of the directory `target`.
+RUN scripts/web install \
+ && scripts/docs \
+ && mkdir -p /out/bin /out/share/doc/weir \
+ && mv target/docs/site /out/share/doc/weir/manual
 # The caches of the builder keep what is compiled, so that only what has changed is compiled again. The binary loses its
 # symbols for debuggers, nearly half of its size, and keeps the names of functions, which say where it has crashed.
 # For `weir --version`.
@@ -22,10 +26,10 @@ ARG WEIR_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/weir/target \
     WEIR_REQUIRE_WEB_UI=1 cargo build --release --locked -p weir-cli --features static-openssl \
- && strip --strip-debug -o /usr/local/bin/weir target/release/weir
+ && strip --strip-debug -o /out/bin/weir target/release/weir
 
 FROM scratch AS prebuilt
-COPY --chmod=755 weir /usr/local/bin/weir
+COPY --chmod=755 weir /out/bin/weir
 
 # hadolint ignore=DL3006
 FROM ${BINARY} AS binary
@@ -55,9 +59,9 @@ RUN apt-get update \
  && ln -s /opt/python/lib/python3*/site-packages/onnxruntime/capi/libonnxruntime.so.* /usr/local/lib/
 ENV PATH=/opt/python/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 USER 10001:10001
-COPY --from=binary /usr/local/bin/weir /usr/local/bin/weir
+COPY --from=binary /out/ /usr/local/
 
 FROM base AS slim
 # A number, so that Kubernetes can see that it is not root.
 USER 10001:10001
-COPY --from=binary /usr/local/bin/weir /usr/local/bin/weir
+COPY --from=binary /out/ /usr/local/
