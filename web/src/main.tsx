@@ -76,6 +76,7 @@ function Frame({ caller }: { caller: Caller }): JSX.Element {
           {SECTIONS.filter(([, , role]) => may(caller, role)).map(([section, label]) => (
             <a href={`#/${section}`} aria-current={section === path[0] ? "page" : undefined}>{label}</a>
           ))}
+          <a href="manual/" target="_blank">Manual</a>
         </nav>
         <span class="muted">{caller.has_token ? `${caller.name} · ${caller.role.toLowerCase()} · ` : ""}Times in UTC</span>
         <button class="quiet" onClick={switchTheme}>{other === "dark" ? "Dark" : "Light"} theme</button>

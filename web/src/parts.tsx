@@ -69,6 +69,11 @@ export function Said({ text }: { text: string }): JSX.Element {
   return <>{sentence(withControls(text)).split("`").map((part, at) => (at % 2 ? <code>{part}</code> : part))}</>;
 }
 
+/** An error code, as a link to its page in the manual. */
+export function ErrorCode({ code }: { code: string }): JSX.Element {
+  return <a href={`manual/docs/errors/${encodeURIComponent(code)}.html`} target="_blank"><code class="whole">{code}</code></a>;
+}
+
 export function Badge({ health, children }: { health: Health } & Children): JSX.Element {
   return <span class={`badge ${health.toLowerCase()}`}>{typeof children === "string" ? sentence(children.toLowerCase()) : children}</span>;
 }

@@ -197,7 +197,8 @@ operators:
     await check("named-jobs");
     await follow("strict");
     await page.locator(".diagnosis.bad").getByRole("alert").waitFor();
-    await see("docs/errors/bad-record-json.md");
+    const explained = await page.getByRole("link", { name: "bad-record-json", exact: true }).getAttribute("href");
+    assert.match((await cluster.http("GET", `/${explained}`)).text, /# bad-record-json[^]*make docs/);
     await check("named-failed");
     const { job_id } = await named("strict");
     await order("Start again", "Start again");

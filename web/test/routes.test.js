@@ -6,7 +6,7 @@ import { after, before, describe, it } from "node:test";
 import { Cluster, SMALL_JOB, eventually } from "./cluster.js";
 
 const ROLES = ["nobody", "viewer", "operator", "admin"];
-const PUBLIC = ["/", "/assets/{name}", "/api/openapi.json", "/api/login", "/api/logout"];
+const PUBLIC = ["/", "/assets/{name}", "/manual", "/manual/", "/manual/{path}", "/api/openapi.json", "/api/login", "/api/logout"];
 const OF_ADMINS = /^\/api\/(tokens|audit|workers\/)|^\/savepoint-disposal/;
 const WITH_ROWS = /\/live\/|dead-letters|rules|fences|data-sets|^\/api\/.*\/(document|logs|rows|revisions)\b|^\/api\/sql|^\/sessions/;
 const NO_JOB = "0".repeat(32);
@@ -29,7 +29,7 @@ describe("routes", () => {
   const tokens = { nobody: "" };
 
   before(async () => {
-    cluster = await Cluster.start({ env: (directory) => ({ WEIR_JOB_FILES: (files = join(directory, "files")) }) });
+    cluster = await Cluster.start({ env: (directory) => ({ WEIR_JOB_FILES: (files = join(directory, "files")), WEIR_MANUAL_DIR: join(directory, "site") }) });
     mkdirSync(files);
     job = await cluster.run(SMALL_JOB);
   });
@@ -64,6 +64,25 @@ describe("routes", () => {
         }
       }
     }
+  });
+
+  it("serves the manual to everybody, and no file beside it", async () => {
+    const get = (path) => cluster.http("GET", path, { token: "" });
+    const site = join(cluster.directory, "site");
+    mkdirSync(join(site, "docs/errors"), { recursive: true });
+    writeFileSync(join(site, "index.html"), "first page");
+    assert.match((await get("/manual/")).text, /run `make docs`/);
+    assert.match((await get("/manual/docs/errors/sink-io.html")).text, /# sink-io/);
+    writeFileSync(join(site, "docs/errors/index.html"), "all codes");
+    assert.equal((await get("/manual")).headers.location, "manual/");
+    assert.equal((await get("/manual/")).text, "first page");
+    const { text, headers } = await get("/manual/docs/errors/");
+    assert.deepEqual([text, headers["content-type"]], ["all codes", "text/html; charset=utf-8"]);
+    assert.match(headers["content-security-policy"], /^default-src 'self';.* style-src 'self' 'unsafe-inline';/);
+    const beside = join(cluster.directory, "beside.txt");
+    writeFileSync(beside, "private");
+    symlinkSync(beside, join(site, "link.txt"));
+    for (const name of ["..%2Fbeside.txt", encodeURIComponent(beside), "link.txt", "docs", "%00"]) assert.equal((await get(`/manual/${name}`)).status, 404, name);
   });
 
   it("keeps a token to its jobs, its role and its time, and writes it down", async () => {

@@ -18,6 +18,7 @@ pub mod dlq;
 mod either_language;
 pub mod events;
 mod exit;
+mod explain;
 mod gateway;
 pub mod job_file;
 pub mod lag;
@@ -83,6 +84,7 @@ fn further_commands() -> impl Iterator<Item = clap::Command> {
     let single = [
         standby::command(),
         state::command(),
+        explain::command(),
         #[cfg(target_os = "linux")]
         chaos::command(),
         #[cfg(feature = "kubernetes")]
@@ -101,7 +103,9 @@ fn memory_of(matches: &ArgMatches) -> Option<u64> {
 pub fn main() -> ! {
     let words = Vec::from_iter(std::env::args_os());
     let matches = command_line::parse(&words).unwrap_or_else(|error| error.exit());
+    weir::gateway::set_error_pages(explain::PAGES);
     let arguments = match matches.subcommand() {
+        Some((explain::NAME, own)) => explain::main(own),
         Some((name, own)) if !Command::has_subcommand(name) => state::common_arguments(own),
         _ => Arguments::from_arg_matches(&matches),
     };
@@ -130,7 +134,7 @@ pub fn main() -> ! {
         Ok(()) => libc::EXIT_SUCCESS,
         Err(error) if error.is::<sql::diff::Different>() => libc::EXIT_FAILURE,
         Err(error) => {
-            eprintln!("{}", output::error_text(&error));
+            eprintln!("{}", explain::failure_text(&error));
             match error.downcast_ref::<CoordinatorError>() {
                 Some(error) if error.is_removed() => EXIT_REMOVED,
                 Some(CoordinatorError::NeedsPeers { .. }) => EXIT_USAGE,

@@ -282,7 +282,7 @@ pub fn failure(failure: &v1::Failure) -> String {
         text += &format!("             {cause}{link}\n");
     }
     text + &format!(
-        "             whose fault: {}; what to do: docs/errors/{}.md\n",
+        "             whose fault: {}; what to do: weir explain {}\n",
         failure.domain, failure.code
     )
 }
@@ -429,7 +429,7 @@ mod tests {
             Failure    sink-io in operator 'out', subtask 0 of 'out', worker w1, 1970-01-01 00:00:02 UTC
                          cannot write 'out.csv'
                          caused by: no space left
-                         whose fault: external; what to do: docs/errors/sink-io.md
+                         whose fault: external; what to do: weir explain sink-io
 
             Checkpoints 7 completed, 1 failed, 3 left-over objects deleted; the newest at file:///chk/j/i/chk-7
             Checkpoint  Kind        Status     Triggered            Duration  Trigger  Alignment  Freeze  Write  Upload  Commit    Size    New  In flight

@@ -11,7 +11,7 @@ const NAME: &str = "rewind-watermark";
 pub(crate) fn flag() -> Arg {
     Arg::new(NAME).long(NAME).action(ArgAction::SetTrue).help(
         "Reset restored watermarks that lie in the future, and keep the state. Windows can fire again \
-         (docs/errors/watermark-ahead.md)",
+         (`weir explain watermark-ahead`)",
     )
 }
 

@@ -42,15 +42,7 @@ fn file(call: &Call, name: &str) -> Result<Response> {
     let (_, zipped) = FILES.iter().find(|(known, _)| *known == name).ok_or_else(|| {
         ApiError::not_found("the web UI has no such file: reload the page if Weir was upgraded")
     })?;
-    let kind = match name.rsplit('.').next() {
-        Some("html") => "text/html; charset=utf-8",
-        Some("js") => "text/javascript; charset=utf-8",
-        Some("css") => "text/css; charset=utf-8",
-        Some("svg") => "image/svg+xml",
-        Some("json") => "application/json",
-        _ => "text/plain; charset=utf-8",
-    };
-    let headers = [(header::CONTENT_TYPE, kind), (header::VARY, "accept-encoding")];
+    let headers = [(header::CONTENT_TYPE, content_type(name)), (header::VARY, "accept-encoding")];
     if guard::text(&call.request.headers, header::ACCEPT_ENCODING).is_some_and(|all| all.contains("gzip")) {
         return Ok(
             (headers, [(header::CONTENT_ENCODING, "gzip")], Bytes::from_static(zipped)).into_response()
@@ -59,4 +51,17 @@ fn file(call: &Call, name: &str) -> Result<Response> {
     let mut plain = Vec::new();
     flate2::read::GzDecoder::new(*zipped).read_to_end(&mut plain).map_err(ApiError::internal)?;
     Ok((headers, plain).into_response())
+}
+
+/// The media type of a file, by the end of its name.
+pub(crate) fn content_type(name: &str) -> &'static str {
+    match name.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        Some("png") => "image/png",
+        Some("json") => "application/json",
+        _ => "text/plain; charset=utf-8",
+    }
 }

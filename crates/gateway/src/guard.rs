@@ -22,7 +22,7 @@ const LOGINS_MAX: u32 = 10;
 /// Addresses whose failures are counted in a minute.
 const ADDRESSES_MAX: usize = 10_000;
 
-/// The headers of every answer.
+/// The headers of every answer that has none of its own.
 pub(crate) const ANSWER_HEADERS: [(HeaderName, HeaderValue); 3] = [
     (
         header::CONTENT_SECURITY_POLICY,

@@ -14,6 +14,7 @@ mod cluster;
 mod error;
 mod flink;
 mod guard;
+mod manual;
 mod openapi;
 mod positions;
 mod route;
@@ -28,6 +29,8 @@ use weir_graph::Catalog;
 use weir_proto::net::Network;
 
 pub use crate::cluster::AnyCoordinator;
+#[doc(hidden)]
+pub use crate::manual::set_error_pages;
 
 /// Who may use the routes of a gateway, as follows from how it listens.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -15,7 +15,7 @@ pub(crate) fn document() -> Value {
         for route in &group.routes {
             let mut operation = operation(route, &mut schemas);
             operation["tags"] = json!([group.name]);
-            paths[route.path][route.method.as_str().to_lowercase()] = operation;
+            paths[template(route)][route.method.as_str().to_lowercase()] = operation;
         }
     }
     let named =
@@ -31,6 +31,11 @@ pub(crate) fn document() -> Value {
     })
 }
 
+/// The path of a route. OpenAPI has no mark for a parameter that takes several segments.
+fn template(route: &Route) -> String {
+    route.path.replace("{*", "{")
+}
+
 /// A schema in the dialect of OpenAPI 3.0.
 fn written(mut schema: Schema, schemas: &mut SchemaGenerator) -> Value {
     schemas.visitors_mut().for_each(|visitor| visitor.visit_schema(&mut schema));
@@ -39,7 +44,8 @@ fn written(mut schema: Schema, schemas: &mut SchemaGenerator) -> Value {
 
 fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Value {
     let content = |schema: Value| json!({"application/json": {"schema": schema}});
-    let names = route.path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
+    let path = template(route);
+    let names = path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
     let segment = |name| json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}});
     let mut parameters: Vec<Value> = names.map(segment).collect();
     let (input, (status, output)) = (written((route.input)(schemas), schemas), (route.output)(schemas));

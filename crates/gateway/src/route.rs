@@ -26,7 +26,7 @@ use weir_proto::v1::{self, TokenRole as Role};
 
 use crate::cluster::Cluster;
 use crate::error::{ApiError, Result};
-use crate::{Gateway, api, assets, flink, guard, sql};
+use crate::{Gateway, api, assets, flink, guard, manual, sql};
 
 /// A job file or script of 4 MiB, and what JSON adds to it.
 const BODY_BYTES_MAX: usize = 5 << 20;
@@ -288,9 +288,10 @@ pub(crate) struct Group {
     pub(crate) routes: Vec<Route>,
 }
 
-pub(crate) fn groups() -> [Group; 4] {
+pub(crate) fn groups() -> [Group; 5] {
     [
         Group { name: "Web UI", prefixes: &[""], routes: assets::routes() },
+        Group { name: "Manual", prefixes: &[""], routes: manual::routes() },
         Group { name: "Weir", prefixes: &[""], routes: api::routes() },
         Group { name: "Flink REST", prefixes: &["", "/v1"], routes: flink::routes() },
         Group { name: "SQL Gateway", prefixes: &["", "/v1", "/v2", "/v3", "/v4"], routes: sql::routes() },
@@ -318,7 +319,9 @@ pub(crate) fn router(gateway: &Arc<Gateway>) -> Router {
             ApiError::new(StatusCode::METHOD_NOT_ALLOWED, format!("the route has no such method; {listed}"))
         })
         .layer(axum::middleware::map_response(|mut response: Response| async move {
-            response.headers_mut().extend(guard::ANSWER_HEADERS);
+            for (name, value) in guard::ANSWER_HEADERS {
+                response.headers_mut().entry(name).or_insert(value);
+            }
             response
                 .headers_mut()
                 .entry(header::CACHE_CONTROL)

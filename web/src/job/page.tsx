@@ -8,7 +8,7 @@ import { NamedOrders } from "../named/orders";
 import { Revisions } from "../named/revisions";
 import { nameFor, statusOf, statusOfRun } from "../named/status";
 import { JobText } from "../named/text";
-import { Badge, Confirm, Empty, Field, Lazy, Loading, NeedsRole, Problem, Said, Session, useCaller, useFetch, useTitle } from "../parts";
+import { Badge, Confirm, Empty, ErrorCode, Field, Lazy, Loading, NeedsRole, Problem, Said, Session, useCaller, useFetch, useTitle } from "../parts";
 import type { Live } from "../socket";
 import { Checkpoints, Timeline } from "./history";
 import { Logs, RowSample } from "./inspect";
@@ -171,7 +171,7 @@ export function JobPage({ idOrName, live, tab }: { idOrName: string; live: Live;
       <div class={`notice diagnosis ${status.health.toLowerCase()}`}>
         <Said text={status.diagnosis} />.
         {named?.alarm && <p role="alert"><Said text={named.alarm} />. {failed && failed.job_id !== id && <a href={`#/jobs/${failed.job_id}`}>Open the run of revision {failed.number}</a>}</p>}
-        {job?.failure && <p>{!named?.alarm.includes(job.failure.code) && `${sentence(job.failure.chain.join(": "))}. `}What to do: <code>docs/errors/{job.failure.code}.md</code></p>}
+        {job?.failure && <p>{!named?.alarm.includes(job.failure.code) && `${sentence(job.failure.chain.join(": "))}. `}What to do: <ErrorCode code={job.failure.code} /></p>}
         {named?.owner && <p>A controller manages this job, and may undo what is changed here.</p>}
         {namesake && <p>{ran ? `This is a run of revision ${ran.number} of` : "See also"} the named job <a href={`#/jobs/${namesake.name}`}>{namesake.name}</a>.</p>}
       </div>

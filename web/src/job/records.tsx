@@ -3,7 +3,7 @@ import type { JSX } from "preact";
 import { useState } from "preact/hooks";
 import { may, type Job, type LiveRows, type LiveSink } from "../api";
 import { bytes, count, plural, sentence, time } from "../format";
-import { Badge, Card, Download, Empty, Loading, Meter, Problem, Rows, Table, useCaller, useFetch, type Fetched } from "../parts";
+import { Badge, Card, Download, Empty, ErrorCode, Loading, Meter, Problem, Rows, Table, useCaller, useFetch, type Fetched } from "../parts";
 
 /** The rows of a live sink, anew each second. `null` asks for none. */
 export function useLiveRows(job: Job, sink: LiveSink, filter: Record<string, string> | null): Fetched<LiveRows> {
@@ -78,7 +78,7 @@ export function DeadLetters({ job }: { job: Job }): JSX.Element {
         {reasons.length === 0 ? <Empty title={job.bad_records > 0 ? "None since then" : "No bad records"} /> : (
           <Table label="Reasons" columns={["Operator", "Code", "Records#", "First example"]} rows={reasons.sort((a, b) => b.count - a.count).map((reason) => [
             reason.operator,
-            <code class="whole">{reason.code}</code>,
+            <ErrorCode code={reason.code} />,
             count(reason.count),
             reason.first_message || <span class="muted">Only operators see records</span>,
           ])} />

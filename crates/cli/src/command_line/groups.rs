@@ -14,7 +14,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Operate a cluster",
         &["coordinator", "worker", "gateway", "controller", "coordinators", "token", "audit", "standby"],
     ),
-    ("Documentation and shell", &["man", "completions"]),
+    ("Documentation and shell", &["explain", "man", "completions"]),
 ];
 
 pub(super) fn with_grouped_help(weir: Command) -> Command {

@@ -105,7 +105,7 @@ pub fn one(letter: &Letter) -> String {
         ("Letter", Some(letter.id().to_string())),
         ("Job", letter.job.clone()),
         ("Operator", Some(letter.operator.clone())),
-        ("Code", Some(format!("{}; what to do: docs/errors/{0}.md", letter.code))),
+        ("Code", Some(format!("{}; what to do: weir explain {0}", letter.code))),
         ("Message", Some(letter.reason().to_owned())),
         ("Refused", letter.refused_row().map(str::to_owned)),
         ("Source", place),
@@ -157,7 +157,7 @@ mod tests {
             Letter     fae40cb1189f55bc
             Job        trucks
             Operator   reports
-            Code       bad-record-json; what to do: docs/errors/bad-record-json.md
+            Code       bad-record-json; what to do: weir explain bad-record-json
             Message    line 7: expected a number
             Source     a.json, 7
             Failed     1970-01-01 00:00:02 UTC
