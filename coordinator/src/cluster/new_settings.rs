@@ -19,6 +19,8 @@ const NEW_SETTINGS: &SettingsByKind = &[
     ("first_by_key", &["allowed_lateness"]),
     ("append_only", &["*"]),
     ("live", &["keep"]),
+    ("file_source", &["usual_nulls"]),
+    ("file", &["usual_nulls"]),
     ("group_aggregate", &["late_after"]),
     ("top_n", &["late_after"]),
     ("fleet", &["offline", "offline_duration", "newest_first", "repeated_uploads", "no_fix", "night"]),

@@ -4,6 +4,8 @@
 mod diff;
 #[path = "local/languages.rs"]
 mod languages;
+#[path = "local/own_file.rs"]
+mod own_file;
 
 use std::process::{Command, Output, Stdio};
 

@@ -29,6 +29,11 @@ const DATES: [&str; 10] = [
 const TIMES: [&str; 4] = ["%I:%M:%S%.f %p", "%I:%M %p", "%H:%M:%S%.f", "%H:%M"];
 /// What may separate thousands.
 const GROUP_MARKS: [char; 7] = [',', '.', ' ', '\u{a0}', '\u{202f}', '\'', '’'];
+/// What people, spreadsheets, databases, R and pandas write for a missing value. `NaN` is a number.
+const USUAL_NULLS: [&str; 17] = [
+    "", "n/a", "na", "n.a.", "#n/a", "<na>", "nat", "null", "(null)", "\\n", "none", "nil", "-", "--", "–",
+    "—", "?",
+];
 
 const OPEN_DATE: &str = "the date can be read in several ways: give the pattern of the column in the setting \
                          'timestamps', like \"dd/MM/yyyy HH:mm:ss\" or \"MM/dd/yy\"";
@@ -37,19 +42,26 @@ const OPEN_NUMBER: &str =
 const OTHER_MARK: &str = "the decimal mark is not that of the file: see the setting 'decimal'";
 const OTHER_PATTERN: &str = "expected a valid time with the pattern that the setting 'timestamps' gives";
 
-/// What a source says about the spelling of values: the settings `timestamps` and `decimal`.
+/// What a source says about the spelling of values: the settings `timestamps`, `decimal` and `usual_nulls`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Notation {
     patterns: BTreeMap<String, Vec<Item<'static>>>,
     decimal: Option<char>,
+    has_usual_nulls: bool,
 }
 
 impl Notation {
+    /// That of a source with no other setting than `usual_nulls`.
+    pub(crate) fn with_usual_nulls() -> Notation {
+        Notation { has_usual_nulls: true, ..Notation::default() }
+    }
+
     /// Reads the settings that a format has, after recording problems.
     pub fn read(settings: &Settings<'_>, format: &str, schema: &Schema) -> Notation {
         let mut notation = Notation::default();
         if format == "csv" {
             notation.decimal = settings.choice("decimal", &[".", ","]).and_then(|mark| mark.chars().next());
+            notation.has_usual_nulls = settings.boolean("usual_nulls").unwrap_or(false);
         }
         if settings.nested("timestamps").is_none() {
             return notation;
@@ -85,7 +97,8 @@ impl Notation {
             let pattern = self.patterns.get(field.name()).cloned();
             let decimal = self.decimal.filter(|_| matches!(kind, Kind::Whole | Kind::Fraction));
             let is_binding = pattern.is_some() || decimal == Some(',');
-            ColumnNotation { kind, pattern, decimal, open: Open::Usual, is_binding }
+            let has_usual_nulls = self.has_usual_nulls && kind != Kind::Other;
+            ColumnNotation { kind, pattern, decimal, open: Open::Usual, is_binding, has_usual_nulls }
         };
         schema.fields().iter().map(column).collect()
     }
@@ -156,6 +169,7 @@ pub struct ColumnNotation {
     decimal: Option<char>,
     open: Open,
     is_binding: bool,
+    has_usual_nulls: bool,
 }
 
 /// A value in the usual spelling; `None` if it has no spelling that is known here.
@@ -168,6 +182,12 @@ impl ColumnNotation {
     #[inline]
     pub fn is_binding(&self) -> bool {
         self.is_binding
+    }
+
+    /// Whether a value that does not have the type of the column stands for null.
+    #[cold]
+    pub(crate) fn is_null(&self, raw: &[u8]) -> bool {
+        self.has_usual_nulls && is_usual_null(raw)
     }
 
     /// Whether its values are dates or times.
@@ -244,6 +264,11 @@ impl ColumnNotation {
             (_, with_point, with_comma) => Ok(with_point.or(with_comma)),
         }
     }
+}
+
+/// Whether a text is a usual spelling of a missing number or date.
+pub(crate) fn is_usual_null(raw: &[u8]) -> bool {
+    USUAL_NULLS.iter().any(|word| word.as_bytes().eq_ignore_ascii_case(raw.trim_ascii()))
 }
 
 /// A number with this decimal mark, with a point for it and without marks between its thousands.
@@ -369,7 +394,8 @@ fn time_of_day(text: &str) -> Option<(NaiveTime, &str)> {
     found.map(|(time, rest)| (time, rest.trim_start()))
 }
 
-fn is_open_date(value: &str) -> bool {
+/// Whether a text begins like a date in which day and month may have either order.
+pub(crate) fn is_open_date(value: &str) -> bool {
     let date = value.split([' ', 'T']).next().unwrap_or_default().trim_end_matches(',');
     ['/', '-', '.'].into_iter().any(|mark| {
         let digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit()).then_some(part.len());

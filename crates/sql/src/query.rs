@@ -13,11 +13,13 @@ mod parse;
 mod plan;
 #[cfg(test)]
 mod tests;
+mod uses;
 
 use sqlparser::tokenizer::TokenWithSpan;
 
 pub(crate) use self::bind::{BoundViews, shifted};
 pub(crate) use self::files::{files, paths};
+pub(crate) use self::uses::{ColumnUses, Names};
 use crate::catalog::SqlCatalog;
 use crate::job::JobBuilder;
 use crate::problem::{Position, Result, SqlProblem};

@@ -8,6 +8,7 @@ mod containers;
 mod declaration;
 mod declare;
 mod explain;
+mod file_types;
 mod files;
 mod functions;
 mod jobs;
@@ -38,7 +39,7 @@ use crate::settings::{DEAD_LETTERS, RESTORE_PATH, SessionSettings};
 use crate::sql_type::Column;
 use crate::syntax::statement::{self, Statement};
 use crate::syntax::table::TableDeclaration;
-use crate::syntax::{script, tokenize};
+use crate::syntax::{Path, script, tokenize};
 use crate::{limits, tables, unknown_name};
 
 /// How often a statement is read again to find more of its wrong names.
@@ -140,6 +141,8 @@ pub struct Session {
     cluster: cluster::Mirror,
     outside: outside::Outside,
     infer_table: Option<InferTable>,
+    /// What was found in the files that statements have named, by the keys of their tables.
+    files: BTreeMap<String, (Path, FileTable)>,
     settings: SessionSettings,
     /// The time zone in which the computed columns of the tables were written.
     zone_of_tables: String,
@@ -288,7 +291,7 @@ impl Preparation<'_> {
                     }
                     self.reload_functions(&statement);
                     let unread = self.declare_outside(&statement).map_err(|problem| vec![problem])?;
-                    self.take_noted(statement, written).map_err(|found| match unread {
+                    self.take_with_files(statement, written).map_err(|found| match unread {
                         Some(problem) => vec![self.answers.failure.insert(problem).clone()],
                         None => self.with_further_problems(self.with_wrong_options(found), tokens),
                     })

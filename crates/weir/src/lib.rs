@@ -152,6 +152,10 @@ impl Engine {
                 columns: found.columns,
                 partitioned_by: found.partitioned_by,
                 options: found.options,
+                guessed_types: found.text_columns.guessed_types,
+                date_patterns: found.text_columns.date_patterns,
+                rounded: found.text_columns.rounded,
+                doubts: found.text_columns.doubts,
             })
         })
     }

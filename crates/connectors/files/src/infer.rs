@@ -9,7 +9,7 @@ use arrow_schema::Schema;
 use weir_connector_spec::{Column, SqlType};
 use weir_core::error::report;
 use weir_core::{Settings, Value};
-use weir_formats::csv::{self, CsvColumns, CsvSyntax};
+use weir_formats::csv::{self, CsvColumns, CsvSample, CsvSyntax, TextColumns};
 use weir_formats::json::JsonColumns;
 use weir_formats::parquet::{ParquetColumns, columns_of};
 use weir_operator_api::{OperatorError, job_files};
@@ -36,6 +36,8 @@ pub struct InferredTable {
     pub partitioned_by: Vec<String>,
     /// Its options.
     pub options: BTreeMap<String, String>,
+    /// Which of its columns of text hold numbers or dates.
+    pub text_columns: TextColumns,
 }
 
 /// Reads the columns of a Delta table from its path and the configuration of a job.
@@ -89,6 +91,7 @@ pub fn infer_table_with(
     }
     let mut options = vec![("connector", "filesystem".to_owned()), ("path", path.to_owned())];
     options.push(("format", format.to_owned()));
+    let mut text_columns = TextColumns::default();
     // Flink's conversions would cut a later 1.5 to 1. With these it is a bad record.
     let mut columns = match format {
         "parquet" => sample.of_parquet()?,
@@ -97,12 +100,17 @@ pub fn infer_table_with(
             sample.of_json()?
         }
         _ => {
-            let found = sample.of_csv()?;
+            let (found, samples) = sample.of_csv()?;
             let delimiter = found.as_ref().and_then(|found| found.delimiter);
             options.push(("weir.source.convert", "none".to_owned()));
             options.push(("weir.header", delimiter.is_none().to_string()));
             options.extend(delimiter.map(|mark| ("csv.field-delimiter", char::from(mark).to_string())));
-            found.map(|found| found.columns()).unwrap_or_default()
+            let columns = found.map(|found| found.columns()).unwrap_or_default();
+            text_columns = TextColumns::of(&columns, &samples);
+            if !text_columns.guessed_types.is_empty() || sample.may_be_partial(&samples) {
+                options.push(("weir.source.usual_nulls", "true".to_owned()));
+            }
+            columns
         }
     };
     if columns.is_empty() {
@@ -117,14 +125,14 @@ pub fn infer_table_with(
         |name: &String| Column { name: name.clone(), sql_type: SqlType::String, is_nullable: true };
     columns.extend(partitioned_by.iter().map(of_directory));
     let options = options.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
-    Ok(InferredTable { columns, partitioned_by, options })
+    Ok(InferredTable { columns, partitioned_by, options, text_columns })
 }
 
 fn delta_table(path: &str, schema: &Schema) -> Result<InferredTable, String> {
     let columns = columns_of(schema).map_err(|reason| no_columns(path, &reason))?;
     let options = [("connector", "delta"), ("table-path", path)];
     let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-    Ok(InferredTable { columns, partitioned_by: Vec::new(), options })
+    Ok(InferredTable { columns, partitioned_by: Vec::new(), options, text_columns: TextColumns::default() })
 }
 
 impl Sample {
@@ -217,9 +225,10 @@ impl Sample {
         found.finish().map_err(|reason| no_columns(&self.settings.paths.concat(), &reason))
     }
 
-    /// `None` if all files are blank.
-    fn of_csv(&self) -> Result<Option<CsvColumns>, String> {
+    /// The columns of all files, or `None` if all are blank; and what each of them begins with.
+    fn of_csv(&self) -> Result<(Option<CsvColumns>, Vec<CsvSample>), String> {
         let mut all: Option<CsvColumns> = None;
+        let mut samples = Vec::new();
         for file in &self.files {
             let (mut text, is_cut) = self.text(file)?;
             if csv::has_return_line_ends(&text, CsvSyntax::default(), true) {
@@ -231,11 +240,17 @@ impl Sample {
             if text.trim_ascii().is_empty() {
                 continue;
             }
-            let found = CsvColumns::of(&text)
-                .and_then(|found| all.get_or_insert_with(|| found.clone()).merge(&found));
-            found.map_err(|reason| no_columns(&file.path, &reason))?;
+            let refused = |reason: String| no_columns(&file.path, &reason);
+            let columns = CsvColumns::of(&text).map_err(refused)?;
+            all.get_or_insert_with(|| columns.clone()).merge(&columns).map_err(refused)?;
+            samples.push(CsvSample { path: file.path.clone(), front: text, columns });
         }
-        Ok(all)
+        Ok((all, samples))
+    }
+
+    /// Whether there may be more files, or more text. A text that was cut has lost only its last line.
+    fn may_be_partial(&self, samples: &[CsvSample]) -> bool {
+        self.files.len() == FILES_MAX || samples.iter().any(|of| of.front.len() > SAMPLE_BYTES / 2)
     }
 
     fn of_parquet(&self) -> Result<Vec<Column>, String> {
@@ -354,6 +369,72 @@ mod tests {
             the columns of 'a.csv' cannot be found: its header has the column 'a' twice; declare them by CREATE TABLE
         "#]]
         .assert_eq(&each("a.csv", &texts));
+    }
+
+    /// What is found of the column of text `c` in files that have these values in it.
+    fn second_look(files: &[&[&str]]) -> String {
+        let directory = tempfile::tempdir().expect("a directory");
+        for (number, values) in files.iter().enumerate() {
+            let rows = Vec::from_iter(values.iter().map(|value| format!("1,{value}\n")));
+            let file = directory.path().join(format!("{number}.csv"));
+            std::fs::write(file, format!("id,c\n{}", rows.concat())).expect("writes");
+        }
+        let root = format!("{}/", directory.path().display());
+        let table = infer_table(&format!("{root}*.csv"), &BTreeMap::new()).expect("it has columns");
+        assert_eq!(table.columns[1].sql_type, SqlType::String, "{files:?}");
+        let TextColumns { guessed_types, date_patterns, doubts, .. } = table.text_columns;
+        let types = guessed_types.into_values().map(|of| of.to_string());
+        Vec::from_iter(types.chain(date_patterns.into_values()).chain(doubts.into_values()))
+            .join(" ")
+            .replace(&root, "")
+    }
+
+    #[test]
+    fn missing_values_and_the_order_of_dates_leave_a_column_its_type() {
+        let cases: [(&[&str], &str); 14] = [
+            (&["1250.50", "n/a", "NULL", "\"\"", "#N/A", "-"], "DOUBLE"),
+            (&["7", " NA"], "BIGINT"),
+            (&["\"1,250.50\"", "\\N"], "DOUBLE"),
+            (&["2026-03-14", "NaT"], "DATE"),
+            (&["11/2/2026 17:45", "3/14/2026 8:15", "n/a"], "TIMESTAMP(6) M/d/yyyy H:mm"),
+            (&["02-11-2026", "14-03-2026"], "DATE d-M-yyyy"),
+            (&["3/14/26 3:07 PM"], "TIMESTAMP(6) M/d/yy h:mm a"),
+            // These are meant to be text.
+            (&["NA", "EU", "NA"], ""),
+            (&["NA", "NA"], ""),
+            (&["true", "NA"], ""),
+            (&["80331", "01067", "n/a"], ""),
+            (&["555 123 4567", "555 765 4321"], ""),
+            (&["20-45-77", "40-47-84"], ""),
+            (&["rye", "spelt", "7"], ""),
+        ];
+        for (values, expected) in cases {
+            assert_eq!(second_look(&[values]), expected, "{values:?}");
+        }
+        assert_eq!(second_look(&[&["1/2/2026"], &["13/2/2026"]]), "DATE d/M/yyyy");
+        assert_eq!(second_look(&[&["1"], &["n/a"], &["0.5"]]), "DOUBLE");
+    }
+
+    #[test]
+    fn column_that_stays_text_has_its_cell_named() {
+        let cases: [(&[&str], &str); 7] = [
+            (&["1", "n/a", "2", "#DIV/0!"], "'#DIV/0!' in line 5 of '0.csv' is no number"),
+            (&["2026-03-14", "soon"], "'soon' in line 3 of '0.csv' is no date"),
+            (&["3/14/2026", "2/30/2026"], "'2/30/2026' in line 3 of '0.csv' is no date of the form M/d/yyyy"),
+            (&["1/2/2026", "3/4/2026"], "write TO_DATE(`c`, 'M/d/yyyy') or TO_DATE(`c`, 'd/M/yyyy')"),
+            (&["14/03/26"], "write TO_DATE(`c`, 'd/M/yy') or TO_DATE(`c`, 'yy/M/d')"),
+            (&["1.2.34"], "'1.2.34' in line 2 of '0.csv' can be read in several ways"),
+            (&["\"1,234\"", "n/a"], "the decimal mark of '1,234' in line 2 of '0.csv'"),
+        ];
+        for (values, expected) in cases {
+            let found = second_look(&[values]);
+            assert!(found.starts_with("the column 'c' is text") && found.contains(expected), "{found}");
+        }
+        assert_eq!(
+            second_look(&[&["1/2/2026", "3/14/2026"], &["14/3/2026"]]),
+            "the column 'c' is text, because '14/3/2026' in line 2 of '1.csv' has day and month in \
+             another order than '3/14/2026' in line 3 of '0.csv': write all its dates in one order"
+        );
     }
 
     #[test]

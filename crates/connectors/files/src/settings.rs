@@ -174,7 +174,7 @@ impl SourceSettings {
         // They are known settings also if the schema or the format is wrong.
         settings.has(METADATA);
         if schema.is_none() || format.is_none() {
-            ["decimal", "empty_rows", "padding", "timestamps"]
+            ["decimal", "empty_rows", "padding", "timestamps", "usual_nulls"]
                 .into_iter()
                 .for_each(|field| settings.allow(field));
         }

@@ -370,6 +370,10 @@ impl Decoder {
             } else if let Err(reason) =
                 self.options.push_in(self.notations.get(index), column, raw, conversion)
             {
+                if field.is_nullable() && self.notations.get(index).is_some_and(|of| of.is_null(raw)) {
+                    column.push_null();
+                    continue;
+                }
                 let type_name = weir_core::data_type::name(field.data_type());
                 let found = String::from_utf8_lossy(&raw[..raw.len().min(100)]);
                 return Err(format!("column '{}' ({type_name}): {reason}, found '{found}'", field.name()));

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use arrow_array::RecordBatch;
 use arrow_schema::{Field, Schema};
 use weir_connector_spec::{Column, SqlType};
 
@@ -14,7 +15,7 @@ use super::{CsvOptions, CsvSyntax, Decoder, Dialect, Guesses};
 use crate::convert::Conversion;
 use crate::infer::{COLUMNS_MAX, TYPES, TypeEvidence, column, is_exact_double, too_many_columns};
 use crate::notation::{ColumnNotation, Notation};
-use crate::{Decode, DecodePosition};
+use crate::{BadText, Decode, DecodePosition};
 
 /// Records that show the delimiter and the header.
 const LAYOUT_RECORDS: usize = 200;
@@ -27,6 +28,18 @@ pub struct CsvColumns {
     /// The delimiter, if there is no header by which a job finds it.
     pub delimiter: Option<u8>,
     fields: Vec<(String, TypeEvidence)>,
+    /// That of the first file.
+    syntax: CsvSyntax,
+    /// The values of the first file, by the names of their columns.
+    cells: BTreeMap<String, Vec<Cell>>,
+}
+
+/// A field of a sample, without the blanks around it.
+#[derive(Clone, Debug)]
+pub(super) struct Cell {
+    /// Where its record begins, from 1.
+    pub(super) line: usize,
+    pub(super) text: String,
 }
 
 impl CsvColumns {
@@ -53,15 +66,21 @@ impl CsvColumns {
         let is_data = of_all.iter().zip(first).any(|(of, value)| is_typed(of) && !value.is_empty())
             && keeps_types(&of_body, &of_all)
             && !names_years(first, body);
-        let mut found = match is_data {
-            true => CsvColumns {
-                delimiter: Some(syntax.delimiter),
-                fields: (1..).map(|number: usize| format!("column{number}")).zip(of_all).collect(),
-            },
-            false => CsvColumns { delimiter: None, fields: named(first, of_body)? },
-        };
         let syntax = CsvSyntax { is_padded: !is_data && is_padded(syntax, line), ..syntax };
-        while found.widen_unread(front, syntax)? {}
+        let mut found = if is_data {
+            let names: Vec<String> = (1..=width).map(|number| format!("column{number}")).collect();
+            let cells = cells(front, syntax, &names, &rows[at..]);
+            let fields = names.into_iter().zip(of_all).collect();
+            CsvColumns { delimiter: Some(syntax.delimiter), fields, syntax, cells }
+        } else {
+            CsvColumns {
+                delimiter: None,
+                fields: named(first, of_body)?,
+                syntax,
+                cells: cells(front, syntax, first, body),
+            }
+        };
+        while found.widen_unread(front)? {}
         Ok(found)
     }
 
@@ -84,11 +103,19 @@ impl CsvColumns {
         self.fields.iter().map(|(name, of)| column(name.clone(), of.sql_type())).collect()
     }
 
-    /// Reads the sample as a job does, and widens the columns that cannot be read. Returns whether there were
-    /// any: a number like `1,234` means something only beside the others of its file.
-    fn widen_unread(&mut self, front: &[u8], syntax: CsvSyntax) -> Result<bool, String> {
-        let fields = self.fields.iter().map(|(name, of)| Field::new(name, of.sql_type().arrow(), true));
-        let (schema, mut options) = (Arc::new(Schema::new(fields.collect::<Vec<_>>())), options(syntax));
+    pub(super) fn cells(&self, name: &str) -> &[Cell] {
+        self.cells.get(name).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Reads the sample as a job with these columns does. Returns its rows and its bad records.
+    pub(super) fn decode(
+        &self,
+        front: &[u8],
+        columns: &[Column],
+        notation: &Notation,
+    ) -> Result<(RecordBatch, Vec<BadText>), String> {
+        let fields = columns.iter().map(|of| Field::new(&of.name, of.sql_type.arrow(), true));
+        let (schema, mut options) = (Arc::new(Schema::new(fields.collect::<Vec<_>>())), options(self.syntax));
         let mut text = front;
         if self.delimiter.is_none() {
             let dialect = Dialect::of(front, &schema, &options, Guesses { delimiter: true, padding: true });
@@ -96,14 +123,20 @@ impl CsvColumns {
             text = &text[super::blank_lines(text).0..];
         }
         let decoder = Decoder::new(schema, options).map_err(|error| error.to_string())?;
-        let (mut decoder, mut position) =
-            (decoder.with_notation(&Notation::default()), DecodePosition::default());
+        let (mut decoder, mut position) = (decoder.with_notation(notation), DecodePosition::default());
         if self.delimiter.is_none() {
             position.at = decoder.set_header(text)?;
         }
         decoder.learn_notations(text);
         let mut bad = Vec::new();
         decoder.decode(text, &mut position, usize::MAX, &mut bad).map_err(|error| error.to_string())?;
+        Ok((decoder.take().map_err(|error| error.to_string())?, bad))
+    }
+
+    /// Widens the columns that a job cannot read. Returns whether there were any: a number like `1,234` means
+    /// something only beside the others of its file.
+    fn widen_unread(&mut self, front: &[u8]) -> Result<bool, String> {
+        let (_, bad) = self.decode(front, &self.columns(), &Notation::default())?;
         let mut has_widened = false;
         for (name, evidence) in &mut self.fields {
             let mark = format!("column '{name}' (");
@@ -182,14 +215,47 @@ fn layout(front: &[u8]) -> (CsvSyntax, usize) {
     found.map_or((CsvSyntax::default(), 1), |((_, width), syntax)| (syntax, width))
 }
 
-fn evidence(rows: &[(&[u8], Vec<String>)], width: usize) -> Vec<TypeEvidence> {
+/// The fields of rows that are parts of `front`, as a job finds them, by the names of their columns.
+fn cells(
+    front: &[u8],
+    syntax: CsvSyntax,
+    names: &[String],
+    rows: &[(&[u8], Vec<String>)],
+) -> BTreeMap<String, Vec<Cell>> {
+    let mut columns: Vec<Vec<Cell>> = vec![Vec::new(); names.len()];
+    let (mut counted, mut line) = (0, 1);
+    let (mut fields, mut scratch) = (Vec::new(), Vec::new());
+    for (record, _) in rows {
+        let start = record.as_ptr().addr() - front.as_ptr().addr();
+        line += memchr::memchr_iter(b'\n', &front[counted..start]).count();
+        counted = start;
+        if syntax.split(record, &mut fields).is_err() || fields.len() != names.len() {
+            continue;
+        }
+        for (column, (range, is_quoted)) in columns.iter_mut().zip(&fields) {
+            let raw = syntax.text(&record[range.clone()], *is_quoted, &mut scratch);
+            column.push(Cell { line, text: String::from_utf8_lossy(raw.trim_ascii()).into_owned() });
+        }
+    }
+    let names = names.iter().map(|name| if name.is_empty() { UNNAMED.to_owned() } else { name.clone() });
+    names.zip(columns).collect()
+}
+
+/// Tells whether a value may be one of a type.
+pub(super) fn type_test() -> impl Fn(&str, &SqlType) -> bool {
     let fields: Vec<Field> = TYPES.iter().map(|of| Field::new("", of.arrow(), true)).collect();
     let notations = Notation::default().columns(&Schema::new(fields));
-    let notation = |of: &SqlType| TYPES.iter().zip(&notations).find(|(own, _)| *own == of).map(|both| both.1);
+    move |value: &str, of: &SqlType| {
+        TYPES.iter().zip(&notations).any(|(own, notation)| own == of && may_be(value, of, notation))
+    }
+}
+
+fn evidence(rows: &[(&[u8], Vec<String>)], width: usize) -> Vec<TypeEvidence> {
+    let may_be = type_test();
     let mut found = vec![TypeEvidence::default(); width];
     for (_, row) in rows {
         for (evidence, value) in found.iter_mut().zip(row).filter(|(_, value)| !value.is_empty()) {
-            evidence.add(value, |of| notation(of).is_some_and(|notation| may_be(value, of, notation)));
+            evidence.add(value, |of| may_be(value, of));
         }
     }
     found

@@ -1,11 +1,13 @@
 //! CSV as in RFC 4180. `decode.rs` reads it, `encode.rs` writes it, `record.rs` finds the ends of records
-//! and fields, `dialect.rs` how a file was saved, and `infer.rs` its columns.
+//! and fields, `dialect.rs` how a file was saved, `infer.rs` its columns, and `text_columns.rs` which
+//! of its texts are numbers or dates.
 
 mod decode;
 mod dialect;
 mod encode;
 mod infer;
 mod record;
+mod text_columns;
 
 use weir_core::Settings;
 
@@ -14,6 +16,7 @@ pub use dialect::{Dialect, Guesses, begins_with_names, ends_with_totals, has_ret
 pub use encode::{CsvHeader, CsvMarks, Encoder};
 pub use infer::CsvColumns;
 pub use record::{CsvSyntax, blank_lines};
+pub use text_columns::{CsvSample, TextColumns};
 
 /// The settings that make a [`CsvSyntax`].
 pub const SYNTAX_FIELDS: [&str; 5] = ["delimiter", "quote", "escape", "item_delimiter", "comments"];

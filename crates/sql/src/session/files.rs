@@ -1,7 +1,7 @@
 //! Declares a table for each file that a statement names by its path. The session reads no file itself: its
 //! owner may give it a function that does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weir_core::Value;
 
@@ -9,7 +9,7 @@ use super::relations::Relation;
 use super::{Checked, Session};
 use crate::problem::SqlProblem;
 use crate::query;
-use crate::sql_type::Column;
+use crate::sql_type::{Column, SqlType};
 use crate::syntax::statement::{Shown, Statement};
 use crate::syntax::table::{ColumnDeclaration, Definition, TableDeclaration};
 use crate::syntax::{Name, Path};
@@ -23,6 +23,14 @@ pub struct FileTable {
     pub partitioned_by: Vec<String>,
     /// Its options, the connector among them.
     pub options: BTreeMap<String, String>,
+    /// The types that columns of text have instead, unless a statement uses their text.
+    pub guessed_types: BTreeMap<String, SqlType>,
+    /// The patterns by which the source reads some of those.
+    pub date_patterns: BTreeMap<String, String>,
+    /// Those whose guessed type does not keep all digits.
+    pub rounded: BTreeSet<String>,
+    /// For the columns that stay text though most values are numbers or dates: the cause and the fix.
+    pub doubts: BTreeMap<String, String>,
 }
 
 /// Looks into the files of a path, with the configuration of the session's jobs. An error says why it cannot.
@@ -84,11 +92,47 @@ impl Session {
             refused(reason.to_owned())
         })?;
         let found = infer(&path.name.text, &self.settings.job_config()).map_err(refused)?;
+        self.declare_found(path, &found, &BTreeSet::new())?;
+        let key = self.address(path).map_err(|problem| vec![problem])?.key();
+        self.files.insert(key, (path.clone(), found));
+        Ok(())
+    }
+
+    /// Declares the table of a path. Its columns get their guessed types, unless they are among the `texts`.
+    pub(super) fn declare_found(
+        &mut self,
+        path: &Path,
+        found: &FileTable,
+        texts: &BTreeSet<String>,
+    ) -> Checked<()> {
+        let (mut columns, mut options) = (found.columns.clone(), found.options.clone());
+        for column in columns.iter_mut().filter(|column| !texts.contains(&column.name)) {
+            if let Some(guessed) = found.guessed_types.get(&column.name) {
+                column.sql_type = guessed.clone();
+            }
+        }
+        let mut patterns = found.date_patterns.clone();
+        patterns.retain(|name, _| !texts.contains(name));
+        if !patterns.is_empty() {
+            options.insert("weir.source.timestamps".to_owned(), yaml_map(&patterns));
+        }
         let address = self.address(path).map_err(|problem| vec![problem])?;
-        let name = Name { text: address.key(), position };
-        let declaration = TableDeclaration::found(name, found.columns, found.partitioned_by, found.options);
+        let name = Name { text: address.key(), position: path.name.position };
+        let declaration = TableDeclaration::found(name, columns, found.partitioned_by.clone(), options);
         let (table, _) = self.checked_table(&declaration)?;
         self.set_visible(address, Relation::Table(Box::new((table, declaration))));
         Ok(())
     }
+}
+
+/// The value of an option that is a map. A name from a header may have any character.
+fn yaml_map(entries: &BTreeMap<String, String>) -> String {
+    let escaped = |character: char| match character {
+        '"' | '\\' => format!("\\{character}"),
+        _ if character.is_control() => format!("\\u{:04x}", u32::from(character)),
+        _ => character.to_string(),
+    };
+    let quoted = |text: &str| format!("\"{}\"", String::from_iter(text.chars().map(escaped)));
+    let entries = entries.iter().map(|(name, value)| format!("{}: {}", quoted(name), quoted(value)));
+    format!("{{{}}}", Vec::from_iter(entries).join(", "))
 }

@@ -5,6 +5,7 @@ mod catalogs;
 mod client;
 mod cluster;
 mod dialect;
+mod file_types;
 mod jobs;
 mod models;
 mod outside;

@@ -1,0 +1,57 @@
+//! Tests of `weir sql` on a CSV file without a table: its rows, and the advice of its warnings.
+
+use std::process::{Command, Stdio};
+
+const PAYMENTS: &str =
+    "id,amount,paid\n1,1250.50,3/14/2026 8:15\n2,99.90,11/2/2026 17:45\n3,n/a,1/25/2026 9:00\n";
+
+/// Runs a script beside `a.csv`. Returns the rows of its results with their headers, and standard error.
+fn run(file: &str, script: &str) -> (Vec<String>, String) {
+    let directory = tempfile::tempdir().expect("a directory");
+    std::fs::write(directory.path().join("a.csv"), file).expect("write the file");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_weir"));
+    command.args(["sql", "-e", script]).current_dir(directory.path()).env_remove("RUST_LOG");
+    let output = command.stdin(Stdio::null()).output().expect("weir runs");
+    let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{errors}");
+    let shown = String::from_utf8(output.stdout).expect("text");
+    let row = |line: &str| Vec::from_iter(line.trim_matches('|').split('|').map(str::trim)).join(",");
+    (shown.lines().filter(|line| line.starts_with('|')).map(row).collect(), errors)
+}
+
+#[test]
+fn numbers_and_dates_are_typed_and_can_still_be_parsed() {
+    let script = "SELECT MAX(amount) AS a, COUNT(amount) AS n, MAX(paid) AS p FROM 'a.csv';
+        SELECT amount AS a, TO_TIMESTAMP(paid, 'M/d/yyyy H:mm') AS p FROM 'a.csv' WHERE amount = 'n/a'";
+    let (rows, errors) = run(PAYMENTS, script);
+    assert_eq!(rows, ["a,n,p", "1250.5,2,2026-11-02 17:45:00.000000", "a,p", "n/a,2026-01-25 09:00:00.000"]);
+    assert!(!errors.contains("warning"), "{errors}");
+}
+
+#[test]
+fn missing_number_beyond_the_sample_is_null() {
+    let filled = format!("2,{}\n", "x".repeat(10_000)).repeat(110);
+    let (rows, _) = run(&format!("n,s\n{filled}n/a,NA\n"), "SELECT s FROM 'a.csv' WHERE n IS NULL");
+    assert_eq!(rows, ["s", "NA"]);
+}
+
+#[test]
+fn expression_that_a_warning_gives_reads_the_column() {
+    for (values, end, largest) in [
+        ("9\n10.5\npending\nn/a", ", which", "10.5"),
+        ("$99.90\n\"$1,250.50\"", ", which", "1250.5"),
+        ("2026-03-14\n2026-11-02\nsoon", ", which", "2026-11-02"),
+        ("3/14/2026\n11/2/2026\nsoon", ", which", "2026-11-02"),
+        ("3/4/2026\n11/2/2026\nn/a", " or ", "2026-11-02"),
+        ("\"9,000\"\n\"10,500\"", ", and", "10500.0"),
+    ] {
+        let rows = Vec::from_iter(values.lines().map(|value| format!("1,{value}\n")));
+        let file = format!("id,c\n{}", rows.concat());
+        let (_, warning) = run(&file, "SELECT MAX(c) FROM 'a.csv'");
+        let advice = warning.split_once("write ").and_then(|(_, rest)| rest.split_once(end));
+        let (expression, _) = advice.expect(&warning);
+        let (rows, errors) = run(&file, &format!("SELECT MAX({expression}) AS m FROM 'a.csv'"));
+        assert_eq!(rows, ["m", largest], "{expression}");
+        assert!(!errors.contains("warning"), "{errors}");
+    }
+}

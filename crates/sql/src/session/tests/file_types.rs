@@ -1,0 +1,86 @@
+//! Which columns of a file a statement gets as text, and what it is told of them.
+
+use std::collections::BTreeMap;
+
+use super::{Session, Step, prepare};
+use crate::session::FileTable;
+use crate::sql_type::{Column, SqlType};
+
+/// Its files have numbers with `n/a` in `amount` and `serial`, dates in `paid`, and a stray cell in `fee`.
+fn session() -> Session {
+    Session::new().with_files(|path, _| {
+        let options = [("connector", "filesystem"), ("format", "csv"), ("path", path)];
+        let text =
+            |name: &str| Column { name: name.to_owned(), sql_type: SqlType::String, is_nullable: true };
+        let guessed = [("amount", SqlType::Double), ("serial", SqlType::Double), ("paid", SqlType::Date)];
+        let mut options = BTreeMap::from(options.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        options.insert("weir.source.convert".to_owned(), "none".to_owned());
+        Ok(FileTable {
+            columns: ["amount", "serial", "paid", "fee", "note"].map(text).into(),
+            partitioned_by: Vec::new(),
+            options,
+            guessed_types: guessed.map(|(name, sql_type)| (name.to_owned(), sql_type)).into(),
+            date_patterns: [("paid".to_owned(), "M/d/yyyy".to_owned())].into(),
+            rounded: ["serial".to_owned()].into(),
+            doubts: [("fee".to_owned(), "'fee' has a stray cell".to_owned())].into(),
+        })
+    })
+}
+
+/// The columns that the last job of a script reads as numbers or dates, and its warnings.
+fn typed_and_warnings(script: &str) -> (String, String) {
+    let steps = prepare(&mut session(), script).expect(script);
+    let Some(Step::Insert(prepared) | Step::Select(prepared, _)) = steps.last() else { panic!("{script}") };
+    let source = prepared.job.operators.iter().find(|of| of.kind == "file_source").expect("a source");
+    let weir_core::Value::List(columns) = &source.settings["schema"] else { panic!("{script}") };
+    let columns = columns.iter().map(|column| column.as_map().expect("a column"));
+    let typed = columns.filter(|column| column["type"].as_text() != Some("STRING"));
+    let typed: Vec<&str> = typed.filter_map(|column| column["name"].as_text()).collect();
+    assert_eq!(source.settings.contains_key("timestamps"), typed.contains(&"paid"), "{script}");
+    let warnings: Vec<&str> = prepared.warnings.iter().map(|warning| warning.reason.as_str()).collect();
+    (typed.join(" "), warnings.join("\n"))
+}
+
+#[test]
+fn column_has_its_guessed_type_unless_the_statement_uses_its_text() {
+    let view = "CREATE VIEW v AS SELECT amount AS a, paid FROM 'f'; SELECT MAX(a), MAX(paid) FROM v;";
+    for (script, expected) in [
+        ("SELECT MAX(amount), MAX(paid) FROM 'f'", "amount paid"),
+        ("SELECT * FROM 'f'", "amount serial paid"),
+        ("SELECT COUNT(*) FROM 'f'", ""),
+        ("SELECT CAST(amount AS INT), TRY_CAST(paid AS DATE) FROM 'f'", "amount paid"),
+        ("SELECT CAST(serial AS DECIMAL(38, 20)) FROM 'f'", ""),
+        ("SELECT TRY_CAST(amount AS DOUBLE), paid FROM 'f'", "paid"),
+        ("SELECT SUM(amount), MAX(TO_DATE(paid, 'M/d/yyyy')) FROM 'f'", "amount"),
+        ("SELECT NULLIF(amount, 'n/a'), serial FROM 'f' WHERE paid LIKE '3/%'", "serial"),
+        ("SELECT paid FROM 'f' WHERE amount <> 'n/a'", "paid"),
+        ("SELECT amount || '!', CAST(paid AS VARCHAR(4)) FROM 'f'", ""),
+        ("SELECT amount || '!', amount + 1 FROM 'f'", "amount"),
+        ("SELECT paid FROM 'f' WHERE amount = note", "paid"),
+        (format!("{view} SELECT CONCAT(a, '!'), paid FROM v").as_str(), "paid"),
+        (format!("{view} SELECT a, TO_DATE(paid, 'M/d/yyyy') FROM v").as_str(), "amount"),
+        ("CREATE TABLE o (s STRING) WITH ('connector' = 'print'); INSERT INTO o SELECT paid FROM 'f'", ""),
+    ] {
+        assert_eq!(typed_and_warnings(script).0, expected, "{script}");
+    }
+}
+
+#[test]
+fn statement_is_told_of_the_text_that_it_does_not_parse() {
+    for (query, expected) in [
+        ("SELECT * FROM 'f'", "'fee' has a stray cell"),
+        ("SELECT MAX(fee) FROM 'f' WHERE TRY_CAST(fee AS DOUBLE) > 0", "'fee' has a stray cell"),
+        ("SELECT MAX(amount) FROM 'f' WHERE amount <> 'n/a'", "'amount' of 'f' is sorted by its letters"),
+    ] {
+        assert!(typed_and_warnings(query).1.contains(expected), "{query}");
+    }
+    for query in [
+        "SELECT MAX(amount) FROM 'f'",
+        "SELECT MAX(TRY_CAST(fee AS DOUBLE)) FROM 'f'",
+        "SELECT TRY_CAST(amount AS DOUBLE) AS amount FROM 'f' ORDER BY amount",
+    ] {
+        assert_eq!(typed_and_warnings(query).1, "", "{query}");
+    }
+    let problems = prepare(&mut session(), "SELECT SUM(fee) FROM 'f'").expect_err("it is text");
+    assert!(problems.iter().any(|problem| problem.reason == "'fee' has a stray cell"), "{problems:?}");
+}
