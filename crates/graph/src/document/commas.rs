@@ -9,6 +9,8 @@ use super::problem;
 const PIECES_MAX: usize = 20;
 /// The words after which `<` opens the parameters of a type. Elsewhere it compares.
 const GENERIC_TYPES: [&str; 3] = ["ARRAY", "MAP", "ROW"];
+/// The lists whose items are SQL. An item of another list, such as a path, may leave a bracket open.
+const SQL_LISTS: [&str; 6] = ["aggregates", "arguments", "calls", "columns", "measures", "schema"];
 
 /// A problem for each value of `root` that is only the first piece of what `source` has there.
 pub(super) fn split_values(root: &Value, source: &str) -> Vec<Problem> {
@@ -30,8 +32,11 @@ fn collect_unclosed<'a>(value: &'a Value, path: &str, pieces: &mut Vec<(String, 
             pieces.push((path.to_owned(), text.as_str()));
         }
         Value::List(items) => {
+            let has_sql = path.rsplit('.').next().is_some_and(|name| SQL_LISTS.contains(&name));
             for (index, item) in items.iter().enumerate() {
-                collect_unclosed(item, &format!("{path}[{index}]"), pieces);
+                if has_sql || item.as_text().is_none() {
+                    collect_unclosed(item, &format!("{path}[{index}]"), pieces);
+                }
             }
         }
         Value::Map(fields) => {
@@ -59,11 +64,12 @@ fn whole_value<'a>(piece: &str, source: &'a str) -> Option<&'a str> {
 fn first_value(text: &str) -> Option<&str> {
     let mut parentheses = 0usize;
     let mut angles = 0usize;
-    let mut is_quoted = false;
+    let mut open_quote: Option<char> = None;
     for (at, letter) in text.char_indices() {
         match letter {
-            '\'' => is_quoted = !is_quoted,
-            _ if is_quoted => {}
+            _ if open_quote == Some(letter) => open_quote = None,
+            _ if open_quote.is_some() => {}
+            '\'' | '"' | '`' => open_quote = Some(letter),
             '(' => parentheses += 1,
             ')' => parentheses = parentheses.saturating_sub(1),
             '<' if ends_with_generic_type(&text[..at]) => angles += 1,

@@ -328,9 +328,11 @@ name: j
 operators:
   - {uid: in, kind: file_source, nulls: ["(", ")", it's, that's], user: a(b, password: c)d}
   - {uid: p, kind: project, input: in, columns: [arrow<b, c>d, "f(a, b)"]}
+  - {uid: more, kind: file_source, path: [x(1.json, y).json]}
+  - {uid: named, kind: project, input: more, columns: [a AS "size (w", b AS "h)", a AS `(`, b AS `)`]}
   - uid: f
     kind: filter
     predicate: f(a, b)
 "#;
-    assert_eq!(job(text, &[]).operators.len(), 3);
+    assert_eq!(job(text, &[]).operators.len(), 5);
 }
