@@ -71,8 +71,9 @@ async fn run_on(command: DlqCommand, places: &Places) -> anyhow::Result<()> {
 
 /// The name or id of the job. A file of that name comes first.
 fn job_id(options: &PlaceOptions) -> Option<&str> {
-    let name = options.job.as_ref().filter(|file| options.letters.is_none() && !file.is_file())?.to_str();
-    name.filter(|name| !name.contains('/') && ![".yaml", ".yml", ".json"].iter().any(|of| name.ends_with(of)))
+    let name = options.job.as_ref().filter(|file| options.letters.is_none() && !file.is_file())?.to_str()?;
+    let has_extension = [".yaml", ".yml", ".json"].iter().any(|extension| name.ends_with(extension));
+    (name != "-" && !name.contains('/') && !has_extension).then_some(name)
 }
 
 async fn places(options: &PlaceOptions, coordinator: &str) -> anyhow::Result<Places> {

@@ -90,6 +90,12 @@ fn dead_letters_of_a_script_are_found_in_its_table() {
     assert!(listed.contains("bad-record-json"), "{listed}");
 }
 
+#[test]
+fn dlq_takes_a_dash_for_standard_input() {
+    let refusal = Project::new().weir("dlq list -", false);
+    assert!(refusal.contains("standard input: is empty"), "{refusal}");
+}
+
 #[cfg(feature = "kafka")]
 #[test]
 fn wrong_schema_makes_no_valid_setting_unknown() {
