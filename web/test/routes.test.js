@@ -73,7 +73,7 @@ describe("routes", () => {
     writeFileSync(join(site, "index.html"), "first page");
     assert.match((await get("/manual/")).text, /run `make docs`/);
     assert.match((await get("/manual/docs/errors/sink-io.html")).text, /# sink-io/);
-    writeFileSync(join(site, "docs/errors/index.html"), "all codes");
+    writeFileSync(join(site, "docs/errors", "index.html"), "all codes");
     assert.equal((await get("/manual")).headers.location, "manual/");
     assert.equal((await get("/manual/")).text, "first page");
     const { text, headers } = await get("/manual/docs/errors/");

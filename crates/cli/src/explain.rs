@@ -42,7 +42,7 @@ fn codes() -> impl Iterator<Item = &'static str> {
     PAGES.iter().map(|(code, _)| *code)
 }
 
-/// The page of a code, which may be written as messages have it: `[code]` or `docs/errors/code.md`.
+/// The page of a code, which may be written as messages have it: in brackets, or as the path of its page.
 fn explanation(given: &str) -> anyhow::Result<String> {
     let code = given.trim_matches(['[', ']']).trim_start_matches("docs/errors/").trim_end_matches(".md");
     let Some((_, page)) = PAGES.iter().find(|(known, _)| known.eq_ignore_ascii_case(code)) else {

@@ -15,8 +15,8 @@ use crate::route::{Call, Nothing, PUBLIC, Route};
 const DIRECTORY: &str = "WEIR_MANUAL_DIR";
 /// Where packages put the site, seen from the parent of the program's directory.
 const INSTALLED: &str = "share/doc/weir/manual";
-/// Tells the site from a directory that was named by mistake, whose files must not become public.
-const LANDMARK: &str = "docs/errors/index.html";
+/// Where the site has the pages of errors.
+const ERRORS: &str = "docs/errors/";
 const INDEX: &str = "index.html";
 const HOW_TO_GET: &str = "This Weir has no copy of the manual. Packages and the image contain one. In a \
     checkout, run `make docs`, and start Weir with WEIR_MANUAL_DIR set to the path of target/docs/site.";
@@ -66,7 +66,8 @@ async fn site() -> Option<PathBuf> {
         Some(named) => PathBuf::from(named),
         None => std::env::current_exe().ok()?.parent()?.parent()?.join(INSTALLED),
     };
-    tokio::fs::metadata(directory.join(LANDMARK)).await.ok()?;
+    // A directory that was named by mistake lacks this page, and its files must not become public.
+    tokio::fs::metadata(directory.join(ERRORS).join(INDEX)).await.ok()?;
     tokio::fs::canonicalize(directory).await.ok()
 }
 
@@ -83,7 +84,7 @@ async fn read(site: &Path, name: &str) -> Option<Vec<u8>> {
 }
 
 fn without_site(name: &str) -> Result<Response> {
-    let code = name.strip_prefix("docs/errors/").and_then(|file| file.strip_suffix(".html"));
+    let code = name.strip_prefix(ERRORS).and_then(|file| file.strip_suffix(".html"));
     let pages = ERROR_PAGES.get().copied().unwrap_or_default();
     let text = match pages.iter().find(|(known, _)| Some(*known) == code) {
         Some((_, markdown)) => markdown.replace('&', "&amp;").replace('<', "&lt;"),
