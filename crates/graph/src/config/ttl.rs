@@ -19,8 +19,8 @@ pub(super) const KEYS: &[Key] = &[
         default: AUTO,
         doc: "Whether the TTL of a step also bounds the \
               [`changelog` after it](../sql/state-ttl.md#steps-that-the-planner-adds): `enabled` or \
-              `disabled`. `auto` enables it for a SQL job that starts without state, unless the cluster has \
-              a process of Weir 0.1. A restored job keeps the choice of its checkpoint.",
+              `disabled`. `auto` enables it for a SQL job that starts without state. A restored job keeps \
+              the choice of its checkpoint.",
     },
     Key {
         name: CHANGELOG_TTL,
