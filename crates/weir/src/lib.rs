@@ -156,6 +156,7 @@ impl Engine {
                 date_patterns: found.text_columns.date_patterns,
                 rounded: found.text_columns.rounded,
                 doubts: found.text_columns.doubts,
+                is_partial: found.is_partial,
             })
         })
     }

@@ -36,6 +36,13 @@ fn missing_number_beyond_the_sample_is_null() {
 }
 
 #[test]
+fn stray_cell_beyond_the_sample_keeps_its_row_where_it_is_only_shown() {
+    let filled = format!("2,{}\n", "x".repeat(10_000)).repeat(110);
+    let file = format!("n,s\n1,first\nn/a,second\n{filled}pending,last\n");
+    assert_eq!(run(&file, "SELECT n FROM 'a.csv' WHERE s = 'last'").0, ["n", "pending"]);
+}
+
+#[test]
 fn expression_that_a_warning_gives_reads_the_column() {
     for (values, end, largest) in [
         ("9\n10.5\npending\nn/a", ", which", "10.5"),

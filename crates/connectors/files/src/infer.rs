@@ -38,6 +38,8 @@ pub struct InferredTable {
     pub options: BTreeMap<String, String>,
     /// Which of its columns of text hold numbers or dates.
     pub text_columns: TextColumns,
+    /// Whether its CSV files may have rows beyond the sample.
+    pub is_partial: bool,
 }
 
 /// Reads the columns of a Delta table from its path and the configuration of a job.
@@ -92,6 +94,7 @@ pub fn infer_table_with(
     let mut options = vec![("connector", "filesystem".to_owned()), ("path", path.to_owned())];
     options.push(("format", format.to_owned()));
     let mut text_columns = TextColumns::default();
+    let mut is_partial = false;
     // Flink's conversions would cut a later 1.5 to 1. With these it is a bad record.
     let mut columns = match format {
         "parquet" => sample.of_parquet()?,
@@ -107,7 +110,8 @@ pub fn infer_table_with(
             options.extend(delimiter.map(|mark| ("csv.field-delimiter", char::from(mark).to_string())));
             let columns = found.map(|found| found.columns()).unwrap_or_default();
             text_columns = TextColumns::of(&columns, &samples);
-            if !text_columns.guessed_types.is_empty() || sample.may_be_partial(&samples) {
+            is_partial = sample.may_be_partial(&samples);
+            if !text_columns.guessed_types.is_empty() || is_partial {
                 options.push(("weir.source.usual_nulls", "true".to_owned()));
             }
             columns
@@ -125,14 +129,15 @@ pub fn infer_table_with(
         |name: &String| Column { name: name.clone(), sql_type: SqlType::String, is_nullable: true };
     columns.extend(partitioned_by.iter().map(of_directory));
     let options = options.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
-    Ok(InferredTable { columns, partitioned_by, options, text_columns })
+    Ok(InferredTable { columns, partitioned_by, options, text_columns, is_partial })
 }
 
 fn delta_table(path: &str, schema: &Schema) -> Result<InferredTable, String> {
     let columns = columns_of(schema).map_err(|reason| no_columns(path, &reason))?;
     let options = [("connector", "delta"), ("table-path", path)];
     let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-    Ok(InferredTable { columns, partitioned_by: Vec::new(), options, text_columns: TextColumns::default() })
+    let text_columns = TextColumns::default();
+    Ok(InferredTable { columns, partitioned_by: Vec::new(), options, text_columns, is_partial: false })
 }
 
 impl Sample {

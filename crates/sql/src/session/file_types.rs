@@ -8,7 +8,8 @@ use crate::problem::SqlProblem;
 use crate::query::{self, BoundViews, ColumnUses, Names};
 use crate::sql_type::SqlType;
 use crate::syntax::Path;
-use crate::syntax::statement::{Statement, beginning};
+use crate::syntax::statement::{Statement, Work, beginning};
+use crate::syntax::table::Definition;
 
 /// What a statement reads, also through views.
 #[derive(Default)]
@@ -18,6 +19,8 @@ struct Reading {
     /// The files among them.
     files: Vec<(Path, FileTable)>,
     uses: ColumnUses,
+    /// The columns of its tables, and the aliases of its items. Other names were given by position.
+    known_names: Names,
 }
 
 impl Reading {
@@ -29,6 +32,10 @@ impl Reading {
     fn wanted_as_text(&self) -> Names {
         let uses = &self.uses;
         let [spelled, cast, tried] = [&uses.spelled, &uses.cast, &uses.tried].map(|of| uses.with_aliases(of));
+        if self.has_unknown(&spelled) {
+            return self.guessed();
+        }
+        let matched = uses.with_aliases(&uses.matched);
         let mut texts = Names::new();
         for (_, file) in &self.files {
             let is_text = |name: &&String| {
@@ -36,15 +43,52 @@ impl Reading {
                     || cast.contains(*name) && file.rounded.contains(*name)
                     // It also takes what the sample has not shown. But no cast reads 3/14/2026.
                     || tried.contains(*name) && !file.date_patterns.contains_key(*name)
+                    // The same date may be spelled in several ways, and only a type finds them equal.
+                    || matched.contains(*name) && file.guessed_types[*name].is_numeric()
             };
             texts.extend(file.guessed_types.keys().filter(is_text).cloned());
         }
         texts
     }
 
+    /// Whether one of these names may stand for any column, as in `WITH t (a, b)`.
+    fn has_unknown(&self, names: &Names) -> bool {
+        names.iter().any(|name| !self.known_names.contains(name) && !name.starts_with("window_"))
+    }
+
+    /// The columns that a statement only passes on, where a type could do harm: a value beyond the sample
+    /// would cost its row, and later statements may parse the columns of a new table.
+    fn passed_on_as_text(&self, statement: &Statement) -> Names {
+        let mut examined = self.uses.examined.clone();
+        let mut texts = Names::new();
+        let is_query =
+            matches!(statement, Statement::Run(Work::Query(_)) | Statement::Explain(Work::Query(_)));
+        let mut has_new_table = false;
+        if let Statement::CreateTable(_, table) = statement {
+            has_new_table = true;
+            for column in &table.columns {
+                match column.definition {
+                    Definition::Typed { sql_type: SqlType::String, .. } => {
+                        texts.insert(column.name.text.clone())
+                    }
+                    _ => examined.insert(column.name.text.clone()),
+                };
+            }
+        }
+        if self.uses.examines_unnamed || self.has_unknown(&self.uses.examined) {
+            return texts;
+        }
+        let examined = self.uses.with_aliases(&examined);
+        for (_, file) in self.files.iter().filter(|(_, file)| has_new_table || is_query && file.is_partial) {
+            texts.extend(file.guessed_types.keys().filter(|name| !examined.contains(*name)).cloned());
+        }
+        texts
+    }
+
     /// What the user should know of the columns that are text, by their names.
-    fn notes(&self, texts: &Names) -> BTreeMap<&String, String> {
+    fn notes(&self, texts: &Names, has_new_table: bool) -> BTreeMap<&String, String> {
         let (ordered, parsed) = (self.uses.ordered(), self.uses.with_aliases(&self.uses.parsed));
+        let examined = self.uses.with_aliases(&self.uses.examined);
         let mut notes = BTreeMap::new();
         for (path, file) in &self.files {
             for (name, doubt) in &file.doubts {
@@ -52,11 +96,18 @@ impl Reading {
                     notes.insert(name, doubt.clone());
                 }
             }
-            for (name, sql_type) in &file.guessed_types {
-                if texts.contains(name) && ordered.contains(name) {
+            for (name, sql_type) in file.guessed_types.iter().filter(|(name, _)| texts.contains(*name)) {
+                if ordered.contains(name) {
                     let note = format!(
                         "the column '{name}' of '{}' is sorted by its letters, because this statement \
                          also uses it as text: without that use it is a {sql_type}, and n/a is NULL",
+                        path.name.text
+                    );
+                    notes.insert(name, note);
+                } else if has_new_table && self.uses.reads(name) && !examined.contains(name) {
+                    let note = format!(
+                        "the column '{name}' of '{}' is copied as text: if you declare it as {sql_type} in \
+                         the new table, it has that type, and n/a is NULL",
                         path.name.text
                     );
                     notes.insert(name, note);
@@ -82,6 +133,9 @@ impl Session {
                 }
             }
         }
+        let tables = reading.keys.iter().filter_map(|key| self.catalog.tables.get(key));
+        let columns = tables.flat_map(|table| &table.columns).map(|column| column.column.name.clone());
+        reading.known_names = columns.chain(reading.uses.aliases.iter().cloned()).collect();
         reading
     }
 
@@ -92,6 +146,9 @@ impl Session {
         let texts: Names =
             columns.filter(|of| of.sql_type == SqlType::String).map(|of| of.name.clone()).collect();
         let texts = reading.uses.with_aliases(&texts);
+        if reading.uses.has_natural_join {
+            return texts;
+        }
         reading.uses.compared.iter().flatten().filter(|name| texts.contains(*name)).cloned().collect()
     }
 }
@@ -106,7 +163,7 @@ impl Preparation<'_> {
         let reading = self.session.reading(&statement);
         let texts = self.choose_texts(&statement, &reading)?;
         let position = statement.queries().first().map(|query| beginning(query)).unwrap_or_default();
-        let notes = reading.notes(&texts);
+        let notes = reading.notes(&texts, matches!(statement, Statement::CreateTable(..)));
         let problem = |note: &String| SqlProblem::new(position, note.as_str());
         let first_step = self.steps.len();
         if let Err(mut problems) = self.take_noted(statement, written) {
@@ -131,22 +188,44 @@ impl Preparation<'_> {
         let unread: Names = guessed.iter().filter(|name| !reading.uses.reads(name)).cloned().collect();
         let mut wanted = &unread | &reading.wanted_as_text();
         wanted.extend(self.session.compared_texts(reading));
-        if self.is_valid_with(statement, reading, &wanted) {
-            return self.declare_with_texts(reading, &wanted);
+        wanted.extend(reading.passed_on_as_text(statement));
+        if let Some(texts) = self.with_needed_texts(statement, reading, &wanted) {
+            return self.declare_with_texts(reading, &texts);
         }
-        let named: Vec<&String> =
-            guessed.difference(&wanted).filter(|name| reading.uses.words.contains(*name)).collect();
-        let with_one_more = named.iter().map(|name| &wanted | &Names::from([(*name).clone()]));
-        let mut choices = with_one_more.chain([&wanted | &guessed]);
-        let Some(mut texts) = choices.find(|texts| self.is_valid_with(statement, reading, texts)) else {
+        // One of the wanted columns needs its type, as in `PRINTF('%.2f', amount)`.
+        let Some(mut texts) = self.with_needed_texts(statement, reading, &unread) else {
             return self.declare_with_texts(reading, &unread);
         };
+        for name in &wanted {
+            if texts.insert(name.clone()) && !self.is_valid_with(statement, reading, &texts) {
+                texts.remove(name);
+            }
+        }
+        self.declare_with_texts(reading, &texts)
+    }
+
+    /// Adds to some columns of text those without which the statement is refused. `None` if that is no help.
+    fn with_needed_texts(
+        &mut self,
+        statement: &Statement,
+        reading: &Reading,
+        given: &Names,
+    ) -> Option<Names> {
+        if self.is_valid_with(statement, reading, given) {
+            return Some(given.clone());
+        }
+        let guessed = reading.guessed();
+        let named: Vec<&String> =
+            guessed.difference(given).filter(|name| reading.uses.words.contains(*name)).collect();
+        let with_one_more = named.iter().map(|name| given | &Names::from([(*name).clone()]));
+        let mut choices = with_one_more.chain([given | &guessed]);
+        let mut texts = choices.find(|texts| self.is_valid_with(statement, reading, texts))?;
         for name in &named {
             if texts.remove(*name) && !self.is_valid_with(statement, reading, &texts) {
                 texts.insert((*name).clone());
             }
         }
-        self.declare_with_texts(reading, &texts)
+        Some(texts)
     }
 
     fn is_valid_with(&mut self, statement: &Statement, reading: &Reading, texts: &Names) -> bool {

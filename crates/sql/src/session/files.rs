@@ -31,6 +31,8 @@ pub struct FileTable {
     pub rounded: BTreeSet<String>,
     /// For the columns that stay text though most values are numbers or dates: the cause and the fix.
     pub doubts: BTreeMap<String, String>,
+    /// Whether the files may have rows beyond the sample.
+    pub is_partial: bool,
 }
 
 /// Looks into the files of a path, with the configuration of the session's jobs. An error says why it cannot.
@@ -110,6 +112,10 @@ impl Session {
             if let Some(guessed) = found.guessed_types.get(&column.name) {
                 column.sql_type = guessed.clone();
             }
+        }
+        // A cluster of 0.2 refuses this setting, so a job has it only if it may need it.
+        if !found.is_partial && found.guessed_types.keys().all(|name| texts.contains(name)) {
+            options.remove("weir.source.usual_nulls");
         }
         let mut patterns = found.date_patterns.clone();
         patterns.retain(|name, _| !texts.contains(name));

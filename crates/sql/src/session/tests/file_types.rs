@@ -7,6 +7,7 @@ use crate::session::FileTable;
 use crate::sql_type::{Column, SqlType};
 
 /// Its files have numbers with `n/a` in `amount` and `serial`, dates in `paid`, and a stray cell in `fee`.
+/// The file `large` goes on beyond the sample.
 fn session() -> Session {
     Session::new().with_files(|path, _| {
         let options = [("connector", "filesystem"), ("format", "csv"), ("path", path)];
@@ -23,6 +24,7 @@ fn session() -> Session {
             date_patterns: [("paid".to_owned(), "M/d/yyyy".to_owned())].into(),
             rounded: ["serial".to_owned()].into(),
             doubts: [("fee".to_owned(), "'fee' has a stray cell".to_owned())].into(),
+            is_partial: path == "large",
         })
     })
 }
@@ -63,6 +65,45 @@ fn column_has_its_guessed_type_unless_the_statement_uses_its_text() {
     ] {
         assert_eq!(typed_and_warnings(script).0, expected, "{script}");
     }
+}
+
+#[test]
+fn text_is_found_behind_subqueries_choices_and_other_names() {
+    for (script, expected) in [
+        ("SELECT paid FROM 'f' WHERE amount IN (SELECT note FROM 'f')", "paid"),
+        ("SELECT serial FROM 'f' WHERE amount = TRIM(note) OR paid = UPPER(note)", "serial"),
+        ("SELECT paid FROM 'f' WHERE amount NOT IN ('1', '2')", "paid"),
+        ("SELECT CASE amount WHEN note THEN paid END FROM 'f'", "paid"),
+        ("SELECT note FROM 'f' WHERE amount = 7 AND paid = '2026-03-14'", "amount paid"),
+        ("SELECT COALESCE(amount, serial) || '!', paid FROM 'f'", "paid"),
+        ("SELECT MAX(CASE WHEN note = 'x' THEN amount END) FROM 'f'", "amount"),
+        ("SELECT JSON_OBJECT('a' VALUE amount), PRINTF('%s', paid) FROM 'f'", ""),
+        ("SELECT amount || '!', amount + 1, TO_DATE(paid, 'M/d/yyyy') FROM 'f'", "amount"),
+        ("WITH t (a) AS (SELECT amount FROM 'f') SELECT a || '!' FROM t", ""),
+    ] {
+        assert_eq!(typed_and_warnings(script).0, expected, "{script}");
+    }
+}
+
+#[test]
+fn column_that_is_only_passed_on_stays_text_in_a_large_file_and_a_new_table() {
+    let copy = "WITH ('connector' = 'print') AS SELECT amount, paid FROM 'f'";
+    for (script, expected) in [
+        ("SELECT * FROM 'large'".to_owned(), ""),
+        ("SELECT paid, MAX(amount) FROM 'large' GROUP BY paid".to_owned(), "amount"),
+        ("SELECT * FROM 'large' WHERE amount IS NULL".to_owned(), "amount"),
+        ("SELECT amount FROM 'large' ORDER BY 1 LIMIT 3".to_owned(), "amount"),
+        ("CREATE VIEW v (a) AS SELECT amount FROM 'large'; SELECT MAX(a) FROM v".to_owned(), "amount"),
+        (format!("CREATE TABLE o {copy}"), ""),
+        (format!("CREATE TABLE o (amount DOUBLE, paid STRING) {copy}"), "amount"),
+    ] {
+        assert_eq!(typed_and_warnings(&script).0, expected, "{script}");
+    }
+    let (_, warnings) = typed_and_warnings(&format!("CREATE TABLE o {copy}"));
+    assert!(
+        warnings.contains("'amount' of 'f' is copied as text: if you declare it as DOUBLE"),
+        "{warnings}"
+    );
 }
 
 #[test]
