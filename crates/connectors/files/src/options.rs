@@ -80,7 +80,7 @@ const WRITING: &[Setting] = &[
         Choice(&["none", "gzip", "zstd", "snappy"]),
         "By default that of the extension, or `none`. Only Avro has `snappy`.",
     ),
-    setting("upsert_key", Texts, "Writes only the final row of each key; by default the key of the input."),
+    setting("upsert_key", Texts, "Writes only the final row of each key. An input that updates needs it."),
     setting("partition_by", Texts, "Columns that name subdirectories."),
     NULL_NAME,
     setting(
