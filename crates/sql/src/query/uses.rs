@@ -40,6 +40,8 @@ pub struct ColumnUses {
     reads_unnamed: bool,
     /// Whether one may sort or compare columns that are not among the `examined`, as `ORDER BY 1` does.
     pub examines_unnamed: bool,
+    /// Whether one names columns by their position, as `UNION` and `WITH t (a, b)` do.
+    pub renames_by_position: bool,
     /// Whether one has a `NATURAL JOIN`.
     pub has_natural_join: bool,
     /// Those that are part of an expression, and not just selected or grouped by.
@@ -84,7 +86,9 @@ impl ColumnUses {
                 self.add_body(&query.body, &queries);
                 self.add_order(&query.order_by, &queries);
                 query.order_by.iter().for_each(|by| self.add_expression(&by.expr, &queries));
-                self.reads_unnamed |= query.with.iter().any(|(alias, _)| !alias.columns.is_empty());
+                let renames = query.with.iter().any(|(alias, _)| !alias.columns.is_empty());
+                self.reads_unnamed |= renames;
+                self.renames_by_position |= renames;
             }
             Ok(())
         });
@@ -114,6 +118,7 @@ impl ColumnUses {
         match body {
             Body::Select(select) => self.add_select(select, queries),
             Body::Set(first, steps) => {
+                self.renames_by_position = true;
                 self.add_body(first, queries);
                 steps.iter().for_each(|step| self.add_body(&step.right, queries));
             }
@@ -157,7 +162,9 @@ impl ColumnUses {
 
     fn add_from(&mut self, from: &From, queries: &[Query]) {
         for factor in std::iter::once(&from.first).chain(from.joins.iter().map(|join| &join.right)) {
-            self.reads_unnamed |= factor.alias.as_ref().is_some_and(|alias| !alias.columns.is_empty());
+            let renames = factor.alias.as_ref().is_some_and(|alias| !alias.columns.is_empty());
+            self.reads_unnamed |= renames;
+            self.renames_by_position |= renames;
             if let Source::Nested(inner) = &factor.source {
                 self.add_from(inner, queries);
             }

@@ -79,6 +79,11 @@ impl Reading {
             return texts;
         }
         let examined = self.uses.with_aliases(&examined);
+        // A column that seems to be only passed on may be examined under another's name.
+        let needs_types = !self.uses.ordered().is_empty() || !examined.is_disjoint(&self.guessed());
+        if self.uses.renames_by_position && needs_types {
+            return texts;
+        }
         for (_, file) in self.files.iter().filter(|(_, file)| has_new_table || is_query && file.is_partial) {
             texts.extend(file.guessed_types.keys().filter(|name| !examined.contains(*name)).cloned());
         }
