@@ -518,6 +518,13 @@ mod tests {
     }
 
     #[test]
+    fn directory_below_a_file_has_nothing_to_sweep() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let hidden = OutputStorage::Disk.hidden_files(&file.path().join("out")).expect("lists");
+        assert!(hidden.is_empty());
+    }
+
+    #[test]
     fn publisher_that_wakes_after_the_sweep_leaves_no_record() {
         let directory = tempfile::tempdir().expect("a directory");
         let (disk, directory) = (OutputStorage::Disk, directory.path());

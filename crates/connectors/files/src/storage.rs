@@ -122,7 +122,9 @@ impl OutputStorage {
         match self {
             OutputStorage::Disk => {
                 let entries = match fs::read_dir(directory) {
-                    Err(error) if error.kind() == ErrorKind::NotFound => return Ok(found),
+                    Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                        return Ok(found);
+                    }
                     entries => entries.map_err(|error| sink_io("list", directory, error))?,
                 };
                 for entry in entries {
