@@ -10,7 +10,8 @@ const PIECES_MAX: usize = 20;
 /// The words after which `<` opens the parameters of a type. Elsewhere it compares.
 const GENERIC_TYPES: [&str; 3] = ["ARRAY", "MAP", "ROW"];
 /// The lists whose items are SQL. An item of another list, such as a path, may leave a bracket open.
-const SQL_LISTS: [&str; 6] = ["aggregates", "arguments", "calls", "columns", "measures", "schema"];
+const SQL_LISTS: [&str; 7] =
+    ["aggregates", "arguments", "calls", "columns", "measures", "partition_by", "schema"];
 
 /// A problem for each value of `root` that is only the first piece of what `source` has there.
 pub(super) fn split_values(root: &Value, source: &str) -> Vec<Problem> {

@@ -308,6 +308,7 @@ operators:
     kind: kafka_source
     schema: [id BIGINT, total DECIMAL(12,2), tags MAP<STRING, INT>, {name: tax, type: DECIMAL(4, 2)}]
   - {uid: p, kind: project, input: in, columns: [id, concat(')', id) AS label]}
+  - {uid: out, kind: iceberg_sink, input: p, partition_by: [bucket(16, id)]}
 ";
     check(
         text,
@@ -317,6 +318,7 @@ operators:
             operators[0].schema[3]: inside [ ] or { }, YAML ends a value at each comma: put it in quotes, as "tags MAP<STRING, INT>"
             operators[0].schema[5].type: inside [ ] or { }, YAML ends a value at each comma: put it in quotes, as "DECIMAL(4, 2)"
             operators[1].columns[1]: inside [ ] or { }, YAML ends a value at each comma: put it in quotes, as "concat(')', id) AS label"
+            operators[2].partition_by[0]: inside [ ] or { }, YAML ends a value at each comma: put it in quotes, as "bucket(16, id)"
         "#]],
     );
 }
