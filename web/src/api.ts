@@ -84,6 +84,7 @@ export interface Job extends Plan {
   timeline: { events: JobEvent[]; forgotten_count: number } | null;
   live_sinks: LiveSink[];
   restart_count: number;
+  last_restart_cause: Failure | null;
   source_records: number;
   late_records: number;
   bad_records: number;

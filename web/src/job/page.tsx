@@ -172,6 +172,9 @@ export function JobPage({ idOrName, live, tab }: { idOrName: string; live: Live;
         <Said text={status.diagnosis} />.
         {named?.alarm && <p role="alert"><Said text={named.alarm} />. {failed && failed.job_id !== id && <a href={`#/jobs/${failed.job_id}`}>Open the run of revision {failed.number}</a>}</p>}
         {job?.failure && <p>{!named?.alarm.includes(job.failure.code) && `${sentence(job.failure.chain.join(": "))}. `}What to do: <ErrorCode code={job.failure.code} /></p>}
+        {job?.last_restart_cause && !job.failure && status.diagnosis.includes(job.last_restart_cause.code) && (
+          <p>What to do: <ErrorCode code={job.last_restart_cause.code} /></p>
+        )}
         {named?.owner && <p>A controller manages this job, and may undo what is changed here.</p>}
         {namesake && <p>{ran ? `This is a run of revision ${ran.number} of` : "See also"} the named job <a href={`#/jobs/${namesake.name}`}>{namesake.name}</a>.</p>}
       </div>
