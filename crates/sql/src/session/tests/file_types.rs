@@ -94,7 +94,11 @@ fn column_that_is_only_passed_on_stays_text_in_a_large_file_and_a_new_table() {
         ("SELECT * FROM 'large' WHERE amount IS NULL".to_owned(), "amount"),
         ("SELECT amount FROM 'large' ORDER BY 1 LIMIT 3".to_owned(), "amount"),
         ("CREATE VIEW v (a) AS SELECT amount FROM 'large'; SELECT MAX(a) FROM v".to_owned(), "amount"),
-        ("WITH t (note) AS (SELECT amount FROM 'large') SELECT MAX(note) FROM t".to_owned(), "amount"),
+        // A name that is given by position may stand for any column.
+        (
+            "WITH t (note) AS (SELECT amount FROM 'large') SELECT MAX(note) FROM t".to_owned(),
+            "amount serial paid",
+        ),
         (format!("CREATE TABLE o {copy}"), ""),
         (format!("CREATE TABLE o (amount DOUBLE, paid STRING) {copy}"), "amount"),
     ] {
