@@ -5,7 +5,8 @@
 
 ARG RUST_IMAGE=rust:1.94-bookworm
 ARG BASE_IMAGE=debian:bookworm-slim
-# `prebuilt` compiles nothing, and takes the file `weir` in the root of the context. That image has no manual.
+# `prebuilt` compiles nothing, and takes the file `weir` in the root of the context.
+# `prebuilt-with-manual` also takes the directory `manual` there, a copy of the site that `make docs` builds.
 ARG BINARY=build
 
 FROM ${RUST_IMAGE} AS build
@@ -30,6 +31,9 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
 
 FROM scratch AS prebuilt
 COPY --chmod=755 weir /out/bin/weir
+
+FROM prebuilt AS prebuilt-with-manual
+COPY manual /out/share/doc/weir/manual
 
 # hadolint ignore=DL3006
 FROM ${BINARY} AS binary
