@@ -9,6 +9,7 @@
 //! nothing of the master. The modules in `master/` are the steps that involve several owners.
 
 mod adopt;
+mod backpressure;
 mod bad_records;
 mod checkpoints;
 mod deploy;
@@ -31,7 +32,9 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use weir_core::planted::{self, planted};
-use weir_core::{AttemptNumber, CheckpointId, Clock, ErrorDomain, FencingToken, JobId, WorkerId};
+use weir_core::{
+    AttemptNumber, CheckpointId, Clock, ErrorDomain, FencingToken, JobId, OperatorUid, WorkerId,
+};
 use weir_operator_api::Registry;
 use weir_proto::net::Network;
 use weir_proto::v1;
@@ -61,6 +64,7 @@ use super::slots::Slots;
 use super::state::{JobState, TaskKey, TaskState};
 use super::submit::{PreparedJob, RestorePoint};
 use super::table::JobTable;
+use super::throttle::SinkThrottle;
 use crate::checkpoint::stores::CheckpointStores;
 use crate::cluster::Cluster;
 use crate::export::Exports;
@@ -219,6 +223,8 @@ pub(crate) struct Master {
     checkpointing: Checkpointing,
     retention: Retention,
     publishing: Publishing,
+    /// Of the sinks that have had output in this attempt.
+    throttles: BTreeMap<OperatorUid, SinkThrottle>,
     orders: Orders,
     /// Its sources have ended at its last checkpoint.
     has_handed_over: bool,
@@ -292,6 +298,7 @@ impl Master {
             checkpointing: Checkpointing::new(options, next_checkpoint),
             retention: Retention::default(),
             publishing: Publishing::default(),
+            throttles: BTreeMap::new(),
             orders: Orders::default(),
             has_handed_over: false,
             poison: PoisonRecords::default(),
@@ -323,7 +330,7 @@ impl Master {
         while self.lifecycle.stage() != Stage::Over {
             self.scaling_tick();
             let wakes = [self.deadline, self.checkpoint_wake(), self.output_late_at(), self.regions_wake()];
-            let wake_at = wakes.into_iter().flatten().min();
+            let wake_at = wakes.into_iter().flatten().chain(self.throttle_wake()).min();
             let remaining = wake_at.map(|at| at.saturating_sub(self.now()));
             let clock = Arc::clone(&self.context.clock);
             tokio::select! {
@@ -335,6 +342,7 @@ impl Master {
                 () = clock.sleep(remaining.unwrap_or_default()), if remaining.is_some() => self.wake(),
             }
             self.regions_tick();
+            self.throttle_tick();
             self.checkpoint_tick();
         }
         self.end().await;

@@ -39,6 +39,7 @@ mod slots;
 mod spans;
 pub(crate) mod submit;
 pub(crate) mod table;
+mod throttle;
 pub(crate) mod vitals;
 
 pub use crate::states as state;

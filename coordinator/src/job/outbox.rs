@@ -1,10 +1,13 @@
-//! The outbox: committed output that is not confirmed to be published. Each commit adds one cut, and cuts are
-//! published strictly in order. Pure: the master sends the orders, and passes the answers of workers.
+//! The outbox: committed output that is not confirmed to be published. Each commit adds one cut. Every sink
+//! has a queue of its own, so a slow sink delays no other, and a cut is confirmed when all sinks have
+//! published it. Pure: the master sends the orders, and passes the answers of workers.
 //!
-//! A cut that fails stays in front, because later cuts may depend on it. Publishing the same output again
-//! changes nothing, so a cut is sent again until it is confirmed.
+//! A cut repeats all output that is not confirmed. So a new cut replaces one that still waits in a queue.
+//!
+//! An order that fails stays in front, because later output may depend on it. Publishing the same output
+//! again changes nothing, so an order is sent again until it is confirmed.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use weir_core::{OperatorUid, WorkerId};
 use weir_proto::v1::{Committable, CommittedCut, Failure};
@@ -23,8 +26,12 @@ pub const FENCE: u64 = u64::MAX;
 pub struct CommittedOutput {
     /// Its name.
     pub cut: CommittedCut,
-    /// What each sink publishes. A sink with sink slots is always in it: its markers move with every cut.
+    /// What each sink publishes. A sink with sink slots is always in it, so that its markers stay recent.
     pub by_sink: BTreeMap<OperatorUid, Vec<Committable>>,
+    /// The sinks that publish through sink slots.
+    pub with_slots: BTreeSet<OperatorUid>,
+    /// The sinks that publish in step with others, each with the sink whose queue they share.
+    pub shared_queues: BTreeMap<OperatorUid, OperatorUid>,
 }
 
 /// What an answer leads to.
@@ -36,35 +43,92 @@ pub enum OutboxStep {
     Wait,
     /// Send the order again after a pause; this number of tries has failed.
     Retry(u32),
-    /// The first cut is published, and the next one is the first now.
-    Confirmed(u64),
-    /// The first cut cannot be published.
+    /// A queue has published a cut. [`Outbox::begin`] says what follows.
+    Published,
+    /// A cut cannot be published.
     Failed(Failure),
 }
 
-#[derive(Debug)]
-struct WaitingCut {
+/// What the sinks of one queue publish of a cut.
+#[derive(Debug, Default)]
+struct QueuedCut {
     checkpoint: u64,
     cut: CommittedCut,
+    /// The position in the outbox of the oldest cut that it stands for.
+    oldest_position: u64,
+    /// Whether it has more than the output that it repeats.
+    has_new_output: bool,
+    has_slots: bool,
     publication: Publication,
+    has_begun: bool,
 }
 
-/// Cuts that are committed and not confirmed, oldest first.
+#[derive(Debug, Default)]
+struct SinkQueue {
+    cuts: VecDeque<QueuedCut>,
+}
+
+impl SinkQueue {
+    fn push(&mut self, mut next: QueuedCut) {
+        // Slots publish side by side, so only separate orders keep one from running ahead of the others. It
+        // would make their records late for readers, or delete a parent row before its children are written.
+        let has_several_slots = next.has_slots && next.publication.writer_count() > 1;
+        let is_replaced = |waiting: &mut QueuedCut| {
+            let must_stay_apart = has_several_slots && waiting.has_new_output && next.has_new_output;
+            !waiting.has_begun && next.checkpoint != END && !must_stay_apart
+        };
+        if let Some(replaced) = self.cuts.pop_back_if(is_replaced) {
+            next.oldest_position = replaced.oldest_position;
+            next.has_new_output |= replaced.has_new_output;
+        }
+        self.cuts.push_back(next);
+    }
+}
+
+/// Cuts that are committed and not confirmed.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    cuts: VecDeque<WaitingCut>,
-    has_begun: bool,
+    /// Their positions and checkpoint ids, oldest first.
+    cuts: VecDeque<(u64, u64)>,
+    next_position: u64,
+    newest_checkpoint: u64,
+    /// Comes before all queues.
+    fence: Option<QueuedCut>,
+    queues: BTreeMap<OperatorUid, SinkQueue>,
+    /// The newest checkpoint of each sink, which may be ahead of the confirmed ones.
+    published: BTreeMap<OperatorUid, u64>,
+    /// No attempt follows, so the other sinks publish a cut before its failure is reported.
+    is_ending: bool,
+    /// Such a failure, with the position of its cut.
+    failure: Option<(u64, Failure)>,
 }
 
 impl Outbox {
     /// Adds a committed cut.
     pub fn push(&mut self, checkpoint: u64, output: CommittedOutput) {
-        let mut publication = Publication::default();
+        let position = self.next_position;
+        let mut by_queue: BTreeMap<OperatorUid, QueuedCut> = BTreeMap::new();
         for (sink, committables) in output.by_sink {
-            publication.add_sink(sink);
-            publication.add_output(committables);
+            let queue = output.shared_queues.get(&sink).unwrap_or(&sink).clone();
+            let queued = by_queue.entry(queue).or_insert_with(|| QueuedCut {
+                checkpoint,
+                cut: output.cut.clone(),
+                oldest_position: position,
+                ..QueuedCut::default()
+            });
+            queued.has_new_output |=
+                committables.iter().any(|one| one.checkpoint_id > self.newest_checkpoint);
+            queued.has_slots |= output.with_slots.contains(&sink);
+            queued.publication.add_sink(sink);
+            queued.publication.add_output(committables);
         }
-        self.cuts.push_back(WaitingCut { checkpoint, cut: output.cut, publication });
+        for (queue, queued) in by_queue {
+            self.queues.entry(queue).or_default().push(queued);
+        }
+        self.cuts.push_back((position, checkpoint));
+        self.next_position += 1;
+        self.newest_checkpoint = checkpoint;
+        self.is_ending |= checkpoint == END;
     }
 
     /// An attempt begins: before anything is published, these sinks are fenced against older attempts.
@@ -72,22 +136,22 @@ impl Outbox {
         if sinks.is_empty() {
             return;
         }
-        let mut publication = Publication::default();
-        sinks.into_iter().for_each(|sink| publication.add_sink(sink));
-        self.cuts.push_front(WaitingCut { checkpoint: FENCE, cut: CommittedCut::default(), publication });
-        self.has_begun = false;
+        self.again();
+        let mut fence = QueuedCut { checkpoint: FENCE, ..QueuedCut::default() };
+        sinks.into_iter().for_each(|sink| fence.publication.add_sink(sink));
+        self.fence = Some(fence);
     }
 
-    /// Forgets everything. A new attempt adds the output of the checkpoint that it restores.
+    /// Forgets all cuts. A new attempt adds the output of the checkpoint that it restores.
     pub fn clear(&mut self) {
-        self.cuts.clear();
-        self.has_begun = false;
+        *self = Outbox { published: std::mem::take(&mut self.published), ..Outbox::default() };
     }
 
     /// Output that is committed and not confirmed, by sink.
     pub fn unpublished(&self) -> BTreeMap<OperatorUid, Vec<Committable>> {
         let mut by_sink: BTreeMap<OperatorUid, Vec<Committable>> = BTreeMap::new();
-        for (sink, output) in self.cuts.iter().flat_map(|cut| cut.publication.unpublished()) {
+        let all = self.queues.values().flat_map(|queue| &queue.cuts);
+        for (sink, output) in all.flat_map(|queued| queued.publication.unpublished()) {
             by_sink.entry(sink.clone()).or_default().extend(output);
         }
         by_sink.retain(|_, output| !output.is_empty());
@@ -97,69 +161,86 @@ impl Outbox {
 
     /// Whether everything is confirmed.
     pub fn is_empty(&self) -> bool {
-        self.cuts.is_empty()
+        self.front().is_none()
     }
 
-    /// The checkpoint id of the first cut.
+    /// The checkpoint id of the oldest cut that is not confirmed.
     pub fn front(&self) -> Option<u64> {
-        self.cuts.front().map(|waiting| waiting.checkpoint)
+        let oldest = self.cuts.front().map(|(_, checkpoint)| *checkpoint);
+        self.fence.as_ref().map(|fence| fence.checkpoint).or(oldest)
     }
 
-    /// The name of the first cut.
-    pub fn cut(&self) -> Option<CommittedCut> {
-        self.cuts.front().map(|waiting| waiting.cut.clone())
-    }
-
-    /// Begins to publish the first cut, if that was not done: returns the sinks to send, in order. A cut
-    /// without sinks is confirmed at once; then this returns its checkpoint id as the error.
+    /// Begins to publish the first cut of each queue, if that was not done: returns the sinks to send. While
+    /// there are cuts that all sinks have published, it confirms those first, and returns the checkpoint id
+    /// of the newest as the error.
     pub fn begin(&mut self) -> Result<Vec<OperatorUid>, u64> {
-        match self.cuts.front_mut() {
-            Some(_) if self.has_begun => Ok(Vec::new()),
-            Some(WaitingCut { checkpoint, publication, .. }) => {
-                let owed = publication.begin();
-                if owed.is_empty() {
-                    let checkpoint = *checkpoint;
-                    self.cuts.pop_front();
-                    return Err(checkpoint);
-                }
-                self.has_begun = true;
-                Ok(owed)
-            }
-            None => Ok(Vec::new()),
+        if let Some(checkpoint) = self.take_confirmed() {
+            return Err(checkpoint);
         }
+        let mut owed = Vec::new();
+        for queued in self.current_mut().filter(|queued| !queued.has_begun) {
+            queued.has_begun = true;
+            owed.extend(queued.publication.begin());
+        }
+        Ok(owed)
     }
 
-    /// The first cut is to be sent again, whatever its sinks have answered.
+    fn take_confirmed(&mut self) -> Option<u64> {
+        let open = self.current().map(|queued| queued.oldest_position).min().unwrap_or(u64::MAX);
+        let (_, mut newest) = self.cuts.pop_front_if(|(position, _)| *position < open)?;
+        let follows = |(position, checkpoint): &mut (u64, u64)| *position < open && *checkpoint != END;
+        while let Some((_, checkpoint)) = self.cuts.pop_front_if(follows) {
+            newest = checkpoint;
+        }
+        Some(newest)
+    }
+
+    /// The first cuts are to be sent again, whatever their sinks have answered.
     pub fn again(&mut self) {
-        self.has_begun = false;
+        self.failure = None;
+        self.current_mut().for_each(|queued| queued.has_begun = false);
     }
 
     /// The job ends: committed output is sent once more. Without any, the sinks need no fence.
     pub fn no_attempt_follows(&mut self) {
-        if self.cuts.iter().all(|waiting| waiting.checkpoint == FENCE) {
-            self.cuts.clear();
+        if self.cuts.is_empty() {
+            self.fence = None;
         }
+        self.is_ending = true;
         self.again();
     }
 
-    /// Whether the order for this sink of the first cut is to be sent.
-    pub fn is_owed(&self, sink: &OperatorUid) -> bool {
-        self.has_begun && self.cuts.front().is_some_and(|waiting| waiting.publication.is_owed(sink))
+    /// The checkpoint id and the committables of the order that is to be sent for a sink, if there is one.
+    pub fn owed(&self, sink: &OperatorUid) -> Option<(u64, Vec<Committable>)> {
+        let queued = self.current().find(|queued| queued.has_begun && queued.publication.is_owed(sink))?;
+        Some((queued.checkpoint, queued.publication.committables(sink)))
     }
 
-    /// The committables of a sink in the first cut.
-    pub fn committables(&self, sink: &OperatorUid) -> Vec<Committable> {
-        self.cuts.front().map_or_else(Vec::new, |waiting| waiting.publication.committables(sink))
+    /// The name of the cut that a sink publishes next.
+    pub fn cut(&self, sink: &OperatorUid) -> Option<CommittedCut> {
+        self.current().find(|queued| queued.publication.has(sink)).map(|queued| queued.cut.clone())
+    }
+
+    /// The newest checkpoint that a sink is known to have published; 0 for none.
+    pub fn published(&self, sink: &OperatorUid) -> u64 {
+        self.published.get(sink).copied().unwrap_or(0)
     }
 
     /// Remembers which worker gets the order for a sink; returns the id of the order.
     pub fn sent(&mut self, sink: &OperatorUid, worker: WorkerId) -> u64 {
-        self.cuts.front_mut().map_or(0, |waiting| waiting.publication.sent(sink, worker))
+        let queued = self.current_mut().find(|queued| queued.publication.has(sink));
+        queued.map_or(0, |queued| queued.publication.sent(sink, worker))
     }
 
-    /// Sinks of the first cut that have not answered.
+    /// Sinks of the oldest cut that have not answered.
     pub fn unanswered(&self) -> Vec<String> {
-        self.cuts.front().map_or_else(Vec::new, |waiting| waiting.publication.unanswered())
+        let oldest = self.current().map(|queued| queued.oldest_position).min().unwrap_or(0);
+        self.unanswered_until(oldest)
+    }
+
+    fn unanswered_until(&self, position: u64) -> Vec<String> {
+        let older = self.current().filter(|queued| queued.oldest_position <= position);
+        older.flat_map(|queued| queued.publication.unanswered()).collect()
     }
 
     /// A worker has answered the order for a sink of a cut.
@@ -170,105 +251,63 @@ impl Outbox {
         asked: (&WorkerId, u64),
         failure: Option<Failure>,
     ) -> OutboxStep {
-        match self.cuts.front_mut() {
-            Some(front) if front.checkpoint == checkpoint && self.has_begun => {
-                let step = front.publication.answered(sink, asked, failure);
-                self.step(step)
+        let queued = self.current_mut().find(|queued| queued.publication.has(sink));
+        let Some(queued) = queued.filter(|queued| queued.checkpoint == checkpoint && queued.has_begun) else {
+            return OutboxStep::Ignore;
+        };
+        let position = queued.oldest_position;
+        match queued.publication.answered(sink, asked, failure) {
+            PublicationStep::Ignore => OutboxStep::Ignore,
+            PublicationStep::Wait => OutboxStep::Wait,
+            PublicationStep::Retry(tries) => OutboxStep::Retry(tries),
+            PublicationStep::AllAnswered(Some(failure)) if !self.is_ending => OutboxStep::Failed(failure),
+            PublicationStep::AllAnswered(Some(failure)) => {
+                self.failure.get_or_insert((position, failure));
+                self.due_failure().unwrap_or(OutboxStep::Wait)
             }
-            _ => OutboxStep::Ignore,
+            PublicationStep::AllAnswered(None) => {
+                self.remove_published(sink);
+                self.due_failure().unwrap_or(OutboxStep::Published)
+            }
         }
+    }
+
+    fn remove_published(&mut self, sink: &OperatorUid) {
+        if self.fence.take().is_some() {
+            return;
+        }
+        for queue in self.queues.values_mut() {
+            let Some(done) = queue.cuts.pop_front_if(|queued| queued.publication.has(sink)) else { continue };
+            for sink in done.publication.sinks() {
+                let published = self.published.entry(sink.clone()).or_default();
+                *published = done.checkpoint.max(*published);
+            }
+        }
+    }
+
+    fn due_failure(&self) -> Option<OutboxStep> {
+        let (position, failure) = self.failure.as_ref()?;
+        self.unanswered_until(*position).is_empty().then(|| OutboxStep::Failed(failure.clone()))
     }
 
     /// A worker is lost: returns the sinks whose orders must go to another one.
     pub fn worker_lost(&mut self, worker: &WorkerId) -> Vec<OperatorUid> {
-        self.cuts.front_mut().map_or_else(Vec::new, |waiting| waiting.publication.worker_lost(worker))
+        self.current_mut().flat_map(|queued| queued.publication.worker_lost(worker)).collect()
     }
 
-    fn step(&mut self, step: PublicationStep) -> OutboxStep {
-        match step {
-            PublicationStep::Ignore => OutboxStep::Ignore,
-            PublicationStep::Wait => OutboxStep::Wait,
-            PublicationStep::Retry(tries) => OutboxStep::Retry(tries),
-            PublicationStep::AllAnswered(Some(failure)) => OutboxStep::Failed(failure),
-            PublicationStep::AllAnswered(None) => {
-                self.has_begun = false;
-                let front = self.cuts.pop_front();
-                front.map_or(OutboxStep::Ignore, |front| OutboxStep::Confirmed(front.checkpoint))
-            }
-        }
+    /// The fence, or else the first cut of each queue.
+    fn current(&self) -> impl Iterator<Item = &QueuedCut> {
+        let queues = self.queues.values().filter(|_| self.fence.is_none());
+        self.fence.iter().chain(queues.filter_map(|queue| queue.cuts.front()))
+    }
+
+    fn current_mut(&mut self) -> impl Iterator<Item = &mut QueuedCut> {
+        let is_fenced = self.fence.is_none();
+        let queues = self.queues.values_mut().filter(move |_| is_fenced);
+        self.fence.iter_mut().chain(queues.filter_map(|queue| queue.cuts.front_mut()))
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-    use weir_core::ErrorDomain;
-
-    use super::*;
-
-    fn cut(sinks: &[u8]) -> CommittedOutput {
-        let of_sink = |sink: &u8| {
-            let committable = Committable { operator: sink.to_string(), ..Committable::default() };
-            (OperatorUid(sink.to_string()), vec![committable])
-        };
-        CommittedOutput { by_sink: sinks.iter().map(of_sink).collect(), ..CommittedOutput::default() }
-    }
-
-    proptest! {
-        /// Carries a7 of the failure list: answers that are late, lost or mixed up never put a cut before an
-        /// earlier one.
-        #[test]
-        fn a7_cuts_are_confirmed_in_order_each_once(
-            cuts in prop::collection::vec(prop::collection::btree_set(0..3u8, 0..3), 1..6),
-            answers in prop::collection::vec((0..7u64, 0..3u8, 0..4u8), 0..120),
-        ) {
-            let mut outbox = Outbox::default();
-            for (index, sinks) in (1u64..).zip(&cuts) {
-                outbox.push(index, cut(&sinks.iter().copied().collect::<Vec<_>>()));
-            }
-            let worker = WorkerId::from("w");
-            let mut orders: BTreeMap<OperatorUid, u64> = BTreeMap::new();
-            let mut confirmed = Vec::new();
-            let mut published: Vec<(u64, String)> = Vec::new();
-            for (checkpoint, sink, outcome) in answers {
-                match outbox.begin() {
-                    Err(checkpoint) => confirmed.push(checkpoint),
-                    Ok(owed) => {
-                        for sink in owed {
-                            let order = outbox.sent(&sink, worker.clone());
-                            orders.insert(sink, order);
-                        }
-                    }
-                }
-                let sink = OperatorUid(sink.to_string());
-                let failure = (outcome == 0)
-                    .then(|| Failure { domain: ErrorDomain::External.to_string(), ..Failure::default() });
-                let progress = outbox.answered(
-                    checkpoint,
-                    &sink,
-                    (&worker, orders.get(&sink).copied().unwrap_or(0)),
-                    failure,
-                );
-                // The last answer of a cut may report that another sink failed; this one is published all the
-                // same.
-                if outcome != 0 && progress != OutboxStep::Ignore {
-                    published.push((checkpoint, sink.0.clone()));
-                }
-                match progress {
-                    OutboxStep::Retry(_) => {
-                        _ = orders.insert(sink.clone(), outbox.sent(&sink, worker.clone()))
-                    }
-                    OutboxStep::Failed(_) => outbox.again(),
-                    OutboxStep::Confirmed(done) => confirmed.push(done),
-                    OutboxStep::Wait | OutboxStep::Ignore => {}
-                }
-            }
-            prop_assert!(confirmed.iter().copied().eq(1..=confirmed.len() as u64), "{confirmed:?}");
-            for checkpoint in confirmed {
-                for sink in &cuts[checkpoint as usize - 1] {
-                    prop_assert!(published.contains(&(checkpoint, sink.to_string())));
-                }
-            }
-        }
-    }
-}
+#[path = "outbox_tests.rs"]
+mod tests;

@@ -174,6 +174,19 @@ impl Plans {
         self.sinks_where(|factory, sink| factory.is_some_and(|factory| factory.writes_ahead(&sink.settings)))
     }
 
+    /// The sinks that publish in step, each with the first sink of its kind.
+    pub(super) fn shared_queues(&self) -> BTreeMap<OperatorUid, OperatorUid> {
+        let mut first_by_kind = BTreeMap::new();
+        let mut queues = BTreeMap::new();
+        for sink in self.operators(PlannedRole::Sink) {
+            if self.registry.sink(&sink.kind).is_some_and(|factory| factory.publishes_in_step()) {
+                let first = *first_by_kind.entry(&sink.kind).or_insert(&sink.uid);
+                queues.insert(sink.uid.clone(), first.clone());
+            }
+        }
+        queues
+    }
+
     /// The sinks for which a rescale is a risk, and which.
     pub(super) fn rescale_risks(&self) -> Vec<(OperatorUid, &'static str)> {
         let risk = |sink: &PlannedOperator| self.registry.sink(&sink.kind)?.rescale_risk(&sink.settings);

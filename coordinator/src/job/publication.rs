@@ -93,6 +93,21 @@ impl Publication {
         owed
     }
 
+    /// Whether a sink takes part.
+    pub fn has(&self, sink: &OperatorUid) -> bool {
+        self.sinks.contains_key(sink)
+    }
+
+    /// The sinks that take part.
+    pub fn sinks(&self) -> impl Iterator<Item = &OperatorUid> {
+        self.sinks.keys()
+    }
+
+    /// How many subtasks of these sinks have output.
+    pub fn writer_count(&self) -> usize {
+        self.sinks.values().map(|output| output.committables.len()).sum()
+    }
+
     /// Whether the order for a sink is to be sent.
     pub fn is_owed(&self, sink: &OperatorUid) -> bool {
         self.sinks.get(sink).is_some_and(|output| output.status == SinkStatus::Owed)

@@ -57,7 +57,8 @@ impl Publishing {
         });
         if !sinks.is_empty() {
             let by_sink = sinks.into_iter().map(|sink| (sink, Vec::new())).collect();
-            self.outbox.push(manifest.checkpoint.0, CommittedOutput { cut: cut_of(manifest), by_sink });
+            let output = CommittedOutput { cut: cut_of(manifest), by_sink, ..CommittedOutput::default() };
+            self.outbox.push(manifest.checkpoint.0, output);
         }
     }
 
@@ -70,10 +71,11 @@ impl Publishing {
     ) {
         let output = manifest.map(|manifest| {
             let mut by_sink = committables(manifest);
-            for sink in job.sinks_with_slots().map(|(sink, _)| sink).chain(sinks) {
+            let with_slots = BTreeSet::from_iter(job.sinks_with_slots().map(|(sink, _)| sink));
+            for sink in with_slots.iter().cloned().chain(sinks) {
                 by_sink.entry(sink).or_default();
             }
-            CommittedOutput { cut: cut_of(manifest), by_sink }
+            CommittedOutput { cut: cut_of(manifest), by_sink, with_slots, shared_queues: job.shared_queues() }
         });
         self.outbox.push(checkpoint, output.unwrap_or_default());
     }
@@ -148,10 +150,7 @@ impl Publishing {
     pub(super) fn owed(&self, sink: &OperatorUid) -> Option<(u64, Vec<v1::Committable>)> {
         match &self.discards {
             Some(discards) => discards.is_owed(sink).then(|| (END, discards.committables(sink))),
-            None => self
-                .outbox
-                .is_owed(sink)
-                .then(|| (self.outbox.front().unwrap_or(END), self.outbox.committables(sink))),
+            None => self.outbox.owed(sink),
         }
     }
 

@@ -144,7 +144,7 @@ async fn output_that_is_late_is_told_with_the_sink_that_holds_it_up() {
     served.clock.advance(Duration::from_secs(9));
     assert_eq!(kinds(&events(&mut served, &id).await).len(), 3, "it is not late yet");
     let told = until_told(&mut served, &id, "publication-delayed").await;
-    assert!(told[3].text.contains("no answer from out"), "{}", told[3].text);
+    assert!(told[3].text.contains("the sink `out` is still publishing"), "{}", told[3].text);
     served.clock.advance(Duration::from_secs(5));
     worker.answer(&publish, None).await;
     let told = until_told(&mut served, &id, "publication-resumed").await;

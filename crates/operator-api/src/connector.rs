@@ -383,6 +383,12 @@ pub trait SinkFactory: Send + Sync {
         self.slots(settings).is_some()
     }
 
+    /// Whether rows of one such sink may refer to rows of another, as by a foreign key. The sinks of this kind
+    /// in a job then publish each checkpoint together. Other sinks do not wait for each other.
+    fn publishes_in_step(&self) -> bool {
+        false
+    }
+
     /// Describes a place that stands in for the destination in `weir chaos --scratch`. Pure.
     ///
     /// **Errors**: why there is none. The sink's rows are captured then.

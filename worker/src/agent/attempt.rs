@@ -451,7 +451,13 @@ impl Attempts {
     pub(crate) fn notify(&self, key: AttemptKey, order: v1::Notify) {
         let attempt = self.live.get(&DeploymentKey::new(key, order.token.as_ref()));
         if let Some(orders) = attempt.and_then(|attempt| attempt.orders.get(&task_key(order.task).ok()?)) {
-            let _ = orders.try_send(TaskOrder::Notice { operator: order.operator, text: order.text });
+            let _ = orders.try_send(match order.allowance {
+                Some(v1::SinkAllowance { rows, valid_for_ms }) => {
+                    let valid_for = std::time::Duration::from_millis(valid_for_ms);
+                    TaskOrder::Allowance { sink: order.operator, rows, valid_for }
+                }
+                None => TaskOrder::Notice { operator: order.operator, text: order.text },
+            });
         }
     }
 

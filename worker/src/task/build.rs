@@ -472,7 +472,8 @@ impl TaskParts {
                     let uid = planned[node].uid.clone();
                     // Sinks may go on with the delivery of restored rows, also when no new ones come.
                     let (due, uncommitted) = (Some(self.environment.clock.monotonic()), VecDeque::new());
-                    sinks.push(TaskSink { uid, writer, node, due, prepared: None, uncommitted });
+                    let allowance = super::allowance::SinkAllowance::default();
+                    sinks.push(TaskSink { uid, writer, node, due, prepared: None, uncommitted, allowance });
                     NodeBody::Sink(sinks.len() - 1)
                 }
             };

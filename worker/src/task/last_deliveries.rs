@@ -34,6 +34,8 @@ pub struct LastDeliveries {
     replaceable: Vec<usize>,
     /// The newest barrier that `agent` has ordered. It counts if none came through the input.
     pub ordered: Option<Barrier>,
+    /// When it was ordered.
+    pub ordered_at: Duration,
     /// How long the savepoint of a stop waits.
     last_wait: Duration,
     /// Until when the current one waits.
@@ -47,6 +49,7 @@ impl LastDeliveries {
             ending: Vec::new(),
             replaceable: Vec::new(),
             ordered: None,
+            ordered_at: Duration::ZERO,
             last_wait: LAST_WAIT_MAX.min(checkpoint_timeout / 2),
             wait_until: None,
         }
@@ -70,6 +73,12 @@ impl TaskRunner {
     pub fn awaits_last_barrier(&self) -> bool {
         let ordered = self.last_deliveries.ordered;
         ordered.is_some_and(|barrier| barrier.passage.is_last() && barrier.checkpoint >= self.next_checkpoint)
+    }
+
+    /// When a barrier that is still behind the task's input has waited as long as that of a stop would.
+    pub(super) fn barrier_overdue_at(&self) -> Option<Duration> {
+        let LastDeliveries { ordered, ordered_at, last_wait, .. } = &self.last_deliveries;
+        ordered.filter(|barrier| barrier.checkpoint >= self.next_checkpoint).map(|_| *ordered_at + *last_wait)
     }
 
     /// A sink has its last rows. The end is passed on when they are delivered or refused.
@@ -122,7 +131,8 @@ impl TaskRunner {
                 }
                 Some(TaskOrder::Completed { checkpoint, .. }) => self.completed(checkpoint),
                 Some(TaskOrder::Aborted(checkpoint)) => self.overtake_timer.passed(checkpoint),
-                Some(TaskOrder::AddSplits(_) | TaskOrder::Notice { .. }) | None => {}
+                Some(TaskOrder::AddSplits(_) | TaskOrder::Notice { .. } | TaskOrder::Allowance { .. })
+                | None => {}
             }
             for node in std::mem::take(&mut self.last_deliveries.ending) {
                 self.end_sink(node)?;

@@ -2,6 +2,7 @@
 //! tasks; a task knows no coordinator.
 
 mod acceptance;
+mod allowance;
 pub mod bad_log;
 mod batch_limit;
 pub mod build;

@@ -240,7 +240,11 @@ impl OperatorLoop<'_> {
             }
             TaskOrder::Completed { checkpoint, .. } => self.runner.completed(*checkpoint),
             // Barriers arrive through the channels, as long as these are open.
-            TaskOrder::Trigger { barrier, .. } => self.runner.last_deliveries.ordered = Some(*barrier),
+            TaskOrder::Trigger { barrier, .. } => {
+                self.runner.last_deliveries.ordered = Some(*barrier);
+                self.runner.last_deliveries.ordered_at = self.runner.clock.monotonic();
+            }
+            TaskOrder::Allowance { sink, rows, valid_for } => self.runner.allow(sink, *rows, *valid_for),
             TaskOrder::Notice { operator, text } => self.runner.chain.notice(operator, text),
             TaskOrder::AddSplits(_) => {}
         }

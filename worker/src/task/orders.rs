@@ -1,11 +1,13 @@
 //! Orders to a running task. `agent` sends them; the task loops handle them between two elements.
 
+use std::time::Duration;
+
 use weir_core::{Barrier, CheckpointId};
 use weir_operator_api::Split;
 
 /// Orders that may wait for a task. An order is dropped when the queue is full. A trigger is then declined. A
 /// lost confirmation only delays cleanup. A lost abort is made up for by the barrier of the next checkpoint.
-/// New splits and notices are sent again.
+/// New splits and notices are sent again, and allowances expire.
 pub const ORDERS_MAX: usize = 64;
 
 /// An order to one task.
@@ -36,6 +38,15 @@ pub enum TaskOrder {
         operator: String,
         /// In its own format.
         text: String,
+    },
+    /// A sink whose publication is slow takes only so many more rows.
+    Allowance {
+        /// Its uid.
+        sink: String,
+        /// How many.
+        rows: u64,
+        /// After this time there is no limit.
+        valid_for: Duration,
     },
 }
 

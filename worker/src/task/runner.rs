@@ -13,6 +13,7 @@ use weir_core::{Barrier, Batch, CheckpointId, Clock, EdgeId, EventTime, Operator
 use weir_operator_api::{BadRecord, PreparedOutput, SinkCut, SinkReport, SinkWriter, dead_letter};
 use weir_state::{FrozenShare, FrozenTable, MemoryShare, StateTable};
 
+use super::allowance::SinkAllowance;
 use super::chain::{Chain, PendingOutput};
 use super::counters::{TaskActivity, TaskCounters};
 use super::last_deliveries::LastDeliveries;
@@ -56,6 +57,8 @@ pub struct TaskSink {
     pub prepared: Option<PreparedOutput>,
     /// What it prepared since the last checkpoint that is known to be committed.
     pub uncommitted: VecDeque<UnpublishedOutput>,
+    /// How many rows it may take while its publication is slow.
+    pub allowance: SinkAllowance,
 }
 
 /// Takes the snapshots of a task, and its refusals. `agent` writes and reports them.
@@ -214,7 +217,7 @@ impl TaskRunner {
                 if self.chain.is_unfinished() && !self.is_cutting {
                     // An operator that has more to emit could fill the memory, and no barrier can pass it.
                     let counters = Arc::clone(&self.counters);
-                    counters.watch(TaskActivity::BackPressured, self.room()).await?;
+                    counters.watch(TaskActivity::BackPressured, self.room_for_deliveries()).await?;
                 }
                 let letters = dead_letter::are_letters(batch.records.schema_ref()).then(|| batch.clone());
                 let mut bad = self.write(sink, batch).await?;
@@ -229,7 +232,7 @@ impl TaskRunner {
                 self.take_refused(sink)?;
                 self.replace_lost_rows(sink)
             }
-            PendingOutput::SinkBarrier { sink, node, checkpoint, is_last } => {
+            PendingOutput::SinkBarrier { sink, node, checkpoint, is_last, watermark } => {
                 let began = self.clock.monotonic();
                 if is_last {
                     self.deliver_last(sink).await?;
@@ -237,6 +240,7 @@ impl TaskRunner {
                 // Their dead letters go before the barrier, and the state has them no more.
                 self.take_refused(sink)?;
                 let TaskSink { uid, writer, prepared, uncommitted, .. } = &mut self.sinks[sink];
+                writer.note_watermark(watermark);
                 let output =
                     self.counters.watch_operator(node, writer.prepare(SinkCut::Checkpoint(checkpoint))).await;
                 let mut output = output.map_err(|error| TaskError::of_operator(uid, &error))?;
@@ -254,10 +258,31 @@ impl TaskRunner {
         }
     }
 
-    /// Waits until all sinks that deliver in the background have room for more rows. The loops of the task
-    /// wait here before they take input, and let barriers pass meanwhile: a checkpoint does not wait for
-    /// the system behind a sink. **Cancel safety**: loses nothing.
+    /// Waits until all sinks have room for more rows. The loops of the task wait here before they take input,
+    /// and let barriers pass meanwhile: a checkpoint does not wait for the system behind a sink.
+    /// **Cancel safety**: loses nothing.
     pub async fn room(&mut self) -> Result<(), TaskError> {
+        // A barrier that cannot overtake must not time out behind rows that could be written ahead.
+        let overdue_at = self.barrier_overdue_at().unwrap_or(Duration::MAX);
+        for sink in &mut self.sinks {
+            let opens_at = sink.allowance.closed_until().min(overdue_at);
+            if !opens_at.is_zero() && opens_at > self.clock.monotonic() {
+                let _wait = self.counters.wait_for(sink.node);
+                TaskRunner::wait_for_deadline(Some(opens_at), self.clock.as_ref()).await;
+            }
+        }
+        self.room_for_deliveries().await
+    }
+
+    /// Limits the input of a sink.
+    pub fn allow(&mut self, sink: &str, rows: u64, valid_for: Duration) {
+        if let Some(sink) = self.sinks.iter_mut().find(|known| known.uid.as_str() == sink) {
+            sink.allowance = SinkAllowance::new(rows, self.clock.monotonic() + valid_for);
+        }
+    }
+
+    /// Waits for the sinks that deliver in the background. They need no order to go on.
+    async fn room_for_deliveries(&mut self) -> Result<(), TaskError> {
         for TaskSink { uid, writer, node, .. } in &mut self.sinks {
             if let Some(background) = writer.background() {
                 let _wait = self.counters.wait_for(*node);
@@ -311,9 +336,10 @@ impl TaskRunner {
 
     /// Passes rows to a sink. Returns those that it refuses.
     async fn write(&mut self, sink: usize, batch: Batch) -> Result<Vec<BadRecord>, TaskError> {
-        let TaskSink { uid, writer, node, due, .. } = &mut self.sinks[sink];
+        let TaskSink { uid, writer, node, due, allowance, .. } = &mut self.sinks[sink];
         self.chain.sink_begins(*node, &batch);
         let rows = batch.num_rows();
+        allowance.spend(rows);
         let written = self.counters.watch_operator(*node, writer.write(batch)).await;
         self.sinks_quiet_at = self.clock.monotonic() + self.flush_interval;
         *due = Some(self.sinks_quiet_at);
@@ -640,6 +666,7 @@ impl TaskRunner {
     pub async fn prepare(&mut self) -> Result<FinishedTask, TaskError> {
         let mut prepared = FinishedTask { operators: self.chain.ended(), ..FinishedTask::default() };
         for TaskSink { uid, writer, node, uncommitted, .. } in &mut self.sinks {
+            writer.note_watermark(self.chain.watermark_of(*node));
             let output = self.counters.watch_operator(*node, writer.prepare(SinkCut::End)).await;
             let output = output.map_err(|error| TaskError::of_operator(uid, &error))?;
             let last = UnpublishedOutput::of_cut(self.next_checkpoint, output.items);

@@ -198,6 +198,7 @@ fn task() -> TestTask {
         due: Some(Duration::ZERO),
         prepared: None,
         uncommitted: VecDeque::new(),
+        allowance: SinkAllowance::default(),
     };
     let runner = TaskRunner {
         chain: Chain::new(&plan, parts, Arc::clone(&shared), 0),
@@ -583,6 +584,45 @@ async fn savepoint_of_a_stop_does_not_wait_for_room() {
         ends(&mut running).await;
     }
     assert_eq!(alerts.said(), ["3 rows", "saves 3", "hands over"]);
+}
+
+#[tokio::test]
+async fn sink_takes_its_allowance_and_has_no_limit_when_that_ends() {
+    let TestTask { mut runner, clock, .. } = task();
+    runner.allow("alerts", 5, Duration::from_secs(30));
+    for is_full in [false, true] {
+        runner.chain.process(0, rows(3)).expect("takes them");
+        runner.send_output().await.expect("writes");
+        assert_eq!(runner.is_full(), is_full);
+    }
+    clock.advance(Duration::from_secs(30));
+    assert!(!runner.is_full());
+}
+
+#[tokio::test]
+async fn barrier_that_cannot_overtake_outlasts_an_allowance() {
+    let TestTask { mut runner, clock, alerts, .. } = task();
+    let mut gate = Gate::new(Arc::clone(&runner.overtake_timer));
+    let schema = rows(0).records.schema();
+    let input = ChannelInput { input: 0, schema, edge: "e".into(), sender: SubtaskIndex(0) };
+    let sender = gate.open_local(input, 1 << 20);
+    let (orders, mut ordered) = mpsc::channel(4);
+    let barrier = Barrier { passage: Passage::Waits, ..cut(1).barrier };
+    for element in
+        [StreamElement::Batch(rows(3)), StreamElement::Barrier(barrier), StreamElement::Batch(rows(4))]
+    {
+        sender.push(element, 1);
+    }
+    runner.allow("alerts", 0, Duration::from_secs(600));
+    let mut running = pin!(operator_task::run(&mut runner, &mut gate, &mut ordered));
+    orders.try_send(TaskOrder::Trigger { barrier, after: AfterBarrier::GoOn }).expect("has room");
+    waits(&mut running).await;
+    assert_eq!(alerts.said(), [""; 0]);
+    clock.advance(Duration::from_secs(10));
+    waits(&mut running).await;
+    let said = alerts.said();
+    assert_eq!(said[..2], ["3 rows", "saves 3"]);
+    assert!(!said.contains(&"4 rows".to_owned()), "{said:?}");
 }
 
 /// Ten seconds for each sink of a chain were more than the whole savepoint may take.

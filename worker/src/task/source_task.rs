@@ -269,6 +269,10 @@ async fn obey(runner: &mut TaskRunner, source: &mut TaskSource, order: TaskOrder
             runner.chain.notice(&operator, &text);
             return Ok(false);
         }
+        TaskOrder::Allowance { sink, rows, valid_for } => {
+            runner.allow(&sink, rows, valid_for);
+            return Ok(false);
+        }
         TaskOrder::AddSplits(splits) => {
             add_splits(runner, source, splits)?;
             runner.send_output().await?;

@@ -383,6 +383,7 @@ impl Master {
         self.publishing.forget_uncommitted();
         self.failover.cut_taken(LastCut::Checkpoint);
         self.retention.committed(&manifest);
+        self.count_committed_rows(&manifest);
         if !planted(planted::NOTIFIED_IS_COMMITTED) {
             self.publishing.push(checkpoint.0, Some(&manifest), &self.job);
         }
@@ -417,7 +418,7 @@ impl Master {
             for (task, _) in self.lifecycle.tasks().filter(|(of, _)| snapshot.guarded.contains(&of.vertex)) {
                 let Some(link) = self.attempt.link_of(task) else { continue };
                 let (token, operator) = (Some(self.task_token(task)), snapshot.source.0.clone());
-                link.notify(v1::Notify { token, task: Some(task.into()), operator, text: String::new() });
+                link.notify(v1::Notify { token, task: Some(task.into()), operator, ..v1::Notify::default() });
             }
         }
     }

@@ -125,6 +125,7 @@ impl Master {
         let attempt = self.ledger.next().attempt.saturating_add(1);
         self.attempt.set_token(FencingToken { term: self.context.term, attempt: AttemptNumber(attempt) });
         self.publishing.attempt_begins();
+        self.throttles.clear();
         if self.ledger.durable().end.is_some() {
             // This attempt only publishes. The counters and the placement of the last tasks stay valid.
             return self.persist(None, Command::AttemptBegun { attempt, graph: None });

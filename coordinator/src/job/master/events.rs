@@ -479,13 +479,36 @@ impl Master {
             self.story.publishing = front.map(|cut| (cut, waiting.get(&cut).copied().unwrap_or(now)));
             self.story.committed_at = waiting;
         }
+        self.show_output_delay();
     }
 
     /// A sink could not publish.
     pub(super) fn note_publish_failure(&mut self, sink: &OperatorUid, failure: Option<&Failure>) {
         if let Some(failure) = failure {
             self.story.publish_failure = format!("{sink}: {} ({})", failure.chain.join(": "), failure.code);
+            self.show_output_delay();
         }
+    }
+
+    /// Keeps the diagnosis of late output up to date. The event only says how the delay began.
+    pub(super) fn show_output_delay(&self) {
+        if self.story.is_output_late {
+            self.record.lock().watch.output_delay = self.why_output_waits();
+        }
+    }
+
+    /// Empty if none waits.
+    fn why_output_waits(&self) -> String {
+        if !self.story.publish_failure.is_empty() {
+            return self.story.publish_failure.clone();
+        }
+        let of_sink = |sink: String| match self.throttles.get(&OperatorUid(sink.clone())) {
+            Some(throttle) if throttle.is_limited() => {
+                format!("the target of the sink `{sink}` is slow, so the input of that sink is held back")
+            }
+            _ => format!("the sink `{sink}` is still publishing"),
+        };
+        Vec::from_iter(self.publishing.outbox().unanswered().into_iter().map(of_sink)).join(", and ")
     }
 
     /// When committed output will be late.
@@ -506,10 +529,8 @@ impl Master {
             Some(FENCE) => ("the output of earlier attempts".to_owned(), 0),
             front => (format!("the output of checkpoint {}", front.unwrap_or(0)), front.unwrap_or(0)),
         };
-        let why = match self.story.publish_failure.as_str() {
-            "" => format!("no answer from {}", self.publishing.outbox().unanswered().join(", ")),
-            failure => failure.to_owned(),
-        };
+        let why = self.why_output_waits();
+        self.show_output_delay();
         let waited = duration_ms(millis(LATE_AFTER));
         let text = format!("{what} is committed, and not visible after {waited}: {why}");
         self.tell(JobEvent { checkpoint_id, ..event(EventKind::PublicationDelayed, text) });

@@ -1,4 +1,4 @@
-//! Publishes committed output, cut after cut, through the outbox. When the job ends for good, discards the
+//! Publishes committed output, sink by sink, through the outbox. When the job ends for good, discards the
 //! output that is not committed. `publishing.rs` keeps the state.
 //!
 //! Sinks with hidden output are swept at every end. A job that finishes first writes down that all is
@@ -125,11 +125,11 @@ impl Master {
         }
     }
 
-    /// Publishes the first cut. If the outbox is empty then, continues with what waited for that.
+    /// Publishes the first cut of each sink. If the outbox is empty then, continues with what waited for that.
     pub(super) fn drain_outbox(&mut self) {
         loop {
             match self.publishing.begin_cut() {
-                Err(END | FENCE) => {}
+                Err(END) => {}
                 Err(checkpoint) => self.confirmed(checkpoint),
                 Ok(owed) => {
                     owed.iter().for_each(|sink| self.publish(sink));
@@ -276,12 +276,17 @@ impl Master {
         };
         let order_id = self.publishing.sent(sink, link.worker().clone());
         self.publish_orders.insert(sink.clone(), (order_id, self.wall_unix_us(), link.clone()));
+        let now = self.now();
+        if let Some(throttle) = self.throttles.get_mut(sink).filter(|_| checkpoint != FENCE) {
+            throttle.sent(checkpoint, now);
+        }
+        // What was just confirmed counts at once: the next cut repeats its output. A sink may be ahead of others.
+        let published = self.ledger.next().published.0.max(self.publishing.outbox().published(sink));
         link.publish(v1::Publish {
             order_id,
-            cut: self.publishing.outbox().cut().filter(|_| !is_discarding && checkpoint != FENCE),
+            cut: self.publishing.outbox().cut(sink).filter(|_| !is_discarding && checkpoint != FENCE),
             incarnation: self.ledger.durable().incarnation.to_string(),
-            // What was just confirmed counts at once: the next cut repeats its output.
-            published_checkpoint_id: self.ledger.next().published.0,
+            published_checkpoint_id: published,
             store: self.restore.foreign_store(checkpoint).unwrap_or(self.job.store.url()).to_owned(),
             store_options: self.job.plan.options.checkpoints.store.clone().into_iter().collect(),
             slot_count: slots.map_or(0, |(_, count)| count),
@@ -312,7 +317,13 @@ impl Master {
         self.trace_publication(worker, &answer);
         let (sink, asked) = (OperatorUid(answer.operator), (worker, answer.order_id));
         self.note_publish_failure(&sink, answer.failure.as_ref());
+        let has_succeeded = answer.failure.is_none();
         let step = self.publishing.answered(answer.checkpoint_id, &sink, asked, answer.failure);
+        let is_stale = matches!(step, PublishingStep::Publish(OutboxStep::Ignore));
+        let now = self.now();
+        if let Some(throttle) = self.throttles.get_mut(&sink).filter(|_| has_succeeded && !is_stale) {
+            throttle.published(now);
+        }
         self.publishing_step(&sink, step);
     }
 
@@ -324,11 +335,8 @@ impl Master {
             Publish(OutboxStep::Retry(tries)) | Discard(PublicationStep::Retry(tries)) => {
                 self.retry(sink, tries)
             }
-            Publish(OutboxStep::Confirmed(checkpoint)) => {
+            Publish(OutboxStep::Published) => {
                 self.failover.publication_progressed(self.now());
-                if checkpoint != END && checkpoint != FENCE {
-                    self.confirmed(checkpoint);
-                }
                 self.drain_outbox();
             }
             Publish(OutboxStep::Failed(failure)) => {

@@ -212,6 +212,7 @@ impl Master {
                     task: Some(task.into()),
                     operator: operator.operator.clone(),
                     text: all_since.to_string(),
+                    allowance: None,
                 });
             }
         }

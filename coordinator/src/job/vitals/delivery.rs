@@ -55,10 +55,11 @@ pub(super) fn of_sinks(vertices: &[VertexDetails]) -> Option<JobFinding> {
     Some(JobFinding { is_grave: waited_ms >= GRAVE_MS, ..Kind::UndeliveredOutput.found(text) })
 }
 
-pub(super) fn of_publication(timeline: &Timeline, now_unix_ms: i64) -> Option<JobFinding> {
+pub(super) fn of_publication(timeline: &Timeline, cause: &str, now_unix_ms: i64) -> Option<JobFinding> {
     let delay = timeline.output_delay()?;
     let began_unix_ms = delay.at_unix_ms - LATE_MS;
-    let text = format!("its output has been late {}: {}", since(began_unix_ms, now_unix_ms), delay.text);
+    let cause = if cause.is_empty() { &delay.text } else { cause };
+    let text = format!("its output has been late {}: {cause}", since(began_unix_ms, now_unix_ms));
     Some(JobFinding {
         is_grave: now_unix_ms - began_unix_ms >= GRAVE_MS,
         ..Kind::UndeliveredOutput.found(text)
@@ -92,9 +93,11 @@ mod tests {
         ] {
             let mut timeline = Timeline::default();
             timeline.push(JobEvent { checkpoint_id, ..event(EventKind::PublicationDelayed, "out is down") });
-            assert!(of_publication(&timeline, 0).is_some_and(|found| found.text.ends_with("out is down")));
+            for (cause, shown) in [("", "out is down"), ("out is slow", "out is slow")] {
+                assert!(of_publication(&timeline, cause, 0).is_some_and(|found| found.text.ends_with(shown)));
+            }
             timeline.push(event(next, ""));
-            assert_eq!(of_publication(&timeline, 0).is_some(), is_found, "{next:?}");
+            assert_eq!(of_publication(&timeline, "", 0).is_some(), is_found, "{next:?}");
         }
     }
 

@@ -24,6 +24,8 @@ pub(crate) struct Watch {
     pinned: PinnedSteps,
     /// Sinks whose output no checkpoint will publish.
     pub(in crate::job) withheld_sinks: Vec<String>,
+    /// Why output is late at present; empty if only the timeline knows.
+    pub(in crate::job) output_delay: String,
     /// What the autoscaler advises, while the job runs.
     pub(crate) scaling: Option<Scaling>,
     findings: Vec<JobFinding>,
@@ -39,6 +41,7 @@ impl Watch {
             holds,
             pinned,
             withheld_sinks: Vec::new(),
+            output_delay: String::new(),
             scaling: None,
             findings: Vec::new(),
         }
@@ -73,7 +76,7 @@ impl Watch {
             self.streak.look(timeline, now_unix_ms),
             slots_awaited
                 .map(|count| Kind::WaitsForSlots.found(format!("waits for slots: it needs {count}"))),
-            delivery::of_publication(timeline, now_unix_ms)
+            delivery::of_publication(timeline, &self.output_delay, now_unix_ms)
                 .or_else(|| delivery::of_sinks(vertices))
                 .or_else(|| delivery::of_withheld(vertices, &self.withheld_sinks)),
             bad,
