@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
@@ -20,7 +21,7 @@ use weir_operator_api::{
 use crate::external::{System, request};
 use crate::invariants::{Invariant, OpenWriter};
 use crate::scenario::PARALLELISM_MAX;
-use crate::world::{World, world};
+use crate::world::{World, below, ms_below, world};
 
 type SlotName = (Incarnation, Option<SubtaskIndex>);
 
@@ -29,7 +30,40 @@ type SlotName = (Incarnation, Option<SubtaskIndex>);
 pub struct Broker {
     /// What readers of committed rows see. No golden job has two equal rows.
     pub rows: BTreeSet<String>,
+    pub slowness: Option<Slowness>,
     slots: BTreeMap<SlotName, Slot>,
+}
+
+/// What publishing costs at a slow broker.
+#[derive(Clone, Copy)]
+pub struct Slowness {
+    per_transaction: Duration,
+    per_row: Duration,
+}
+
+impl Slowness {
+    /// A broker that is slow to commit, or one with a quota.
+    pub fn draw() -> Slowness {
+        match below(3) {
+            0 => Slowness { per_transaction: ms_below(15_000), per_row: Duration::ZERO },
+            _ => {
+                Slowness { per_transaction: Duration::ZERO, per_row: Duration::from_millis(300 + below(600)) }
+            }
+        }
+    }
+}
+
+/// Waits for a slow broker, which now and then refuses the request instead.
+async fn pay(cost: impl FnOnce(Slowness) -> Duration) -> Result<()> {
+    let Some(slowness) = world(|world| world.broker.slowness) else { return Ok(()) };
+    if below(40) == 0 {
+        world(|world| world.count("request: to the broker, is throttled", ""));
+        return Err(OperatorError::external("sink-io", "too many requests"));
+    }
+    let time = cost(slowness);
+    world(|world| world.disturb(time));
+    tokio::time::sleep(time).await;
+    Ok(())
 }
 
 #[derive(Default)]
@@ -200,11 +234,15 @@ impl SinkCommitter for Committer {
         if left.is_empty() {
             return Ok(());
         }
+        let mut row_count = 0;
         for committable in left {
             for piece in committable.pieces {
-                producer.send(String::from_utf8_lossy(&piece.read().await?).into_owned()).await?;
+                let rows = String::from_utf8_lossy(&piece.read().await?).into_owned();
+                row_count += rows.lines().count() as u32;
+                producer.send(rows).await?;
             }
         }
+        pay(|slowness| slowness.per_transaction + slowness.per_row * row_count).await?;
         self.0.control.advance()?;
         producer.commit(Marker { cut: Some(*cut), ..marker }).await
     }

@@ -55,6 +55,9 @@ impl Subscriber for Recorder {
             if let Some(term) = text.strip_prefix(LEADS).and_then(|term| term.parse().ok()) {
                 world.leads(term);
             }
+            if text.starts_with("the input of a sink is limited") {
+                world.count("check: a slow target limits the input of its sink", "");
+            }
             if let Some(rest) = text.strip_prefix("named job changed phase=") {
                 world.phase_begins(rest);
             }

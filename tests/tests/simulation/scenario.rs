@@ -23,6 +23,8 @@ pub const PORT: u16 = 7070;
 pub const PARALLELISM_MAX: u32 = 4;
 /// Faults and orders begin within this time, which is about what an undisturbed job takes.
 const SPAN_MS: u64 = 5500;
+/// How much longer a job with a slow target reads. Its input is limited only after ten seconds.
+pub const SLOW_TARGET_STRETCH: u32 = 8;
 
 /// The address of a host.
 pub fn address(host: Host) -> String {
@@ -85,13 +87,15 @@ pub enum Kind {
     LastSteps,
     /// No checkpoint can be written, until the user cancels the job.
     Outage,
+    /// The broker is slow or has a quota, while processes fail and the user gives orders.
+    SlowTarget,
     /// A named job is upgraded, rolled back and suspended. The leader of three is killed in every phase.
     Upgrades,
 }
 
 impl Kind {
     /// All of them.
-    pub const ALL: [Kind; 23] = {
+    pub const ALL: [Kind; 24] = {
         use Kind::*;
         [
             Mixed,
@@ -116,6 +120,7 @@ impl Kind {
             Submission,
             LastSteps,
             Outage,
+            SlowTarget,
             Upgrades,
         ]
     };
@@ -295,6 +300,7 @@ impl Scenario {
                 Scenario { job: Job::Endings, orders: at_times(&[Order::StopAndResume], 3), ..calm }
             }
             Kind::Upgrades => Scenario::upgrades(calm),
+            Kind::SlowTarget => Scenario::slow_target(calm),
             Kind::StopHangs => Scenario { job: Job::Endings, ..calm },
             Kind::Idleness => Scenario {
                 job: Job::Idling,
@@ -348,6 +354,16 @@ impl Scenario {
             coordinators: &COORDINATORS[..3],
             job: draw(&[Job::Windows, Job::Forward, Job::Pairs, Job::Endings]),
             failures: at_places(&fail_point::ALL, below(3)),
+            ..calm
+        }
+    }
+
+    fn slow_target(calm: Scenario) -> Scenario {
+        Scenario {
+            job: draw(&[Job::Forward, Job::Forward, Job::Windows]),
+            coordinators: &COORDINATORS[..draw(&[1, 3])],
+            faults: stretched(at_times(&[Fault::Crash, Fault::Pause, Fault::BrokerTrouble], below(3))),
+            orders: stretched(at_times(&[Order::Savepoint, Order::StopAndResume, Order::Rescale], below(2))),
             ..calm
         }
     }
@@ -406,6 +422,10 @@ fn at_times<T: Copy>(all: &[T], count: u64) -> Vec<(Duration, T)> {
     let mut drawn: Vec<_> = (0..count).map(|_| (ms_below(SPAN_MS), draw(all))).collect();
     drawn.sort_by_key(|(at, _)| *at);
     drawn
+}
+
+fn stretched<T>(events: Vec<(Duration, T)>) -> Vec<(Duration, T)> {
+    events.into_iter().map(|(at, event)| (at * SLOW_TARGET_STRETCH, event)).collect()
 }
 
 /// From the publication of its end a job needs some hundred milliseconds until nothing of it is left.

@@ -16,6 +16,7 @@ use weir_operator_api::{
 };
 
 use crate::golden::{ROWS, at_ms};
+use crate::scenario::SLOW_TARGET_STRETCH;
 use crate::world::{ms_below, world};
 
 /// Row `id` is in partition `id % PARTITIONS`.
@@ -23,6 +24,16 @@ const PARTITIONS: u32 = 5;
 const BATCH_ROWS: usize = 6;
 /// Longest time between two batches of a partition.
 const PAUSE_MS_MAX: u64 = 1000;
+
+fn draw_pause() -> Duration {
+    let pause = ms_below(PAUSE_MS_MAX);
+    if world(|world| world.broker.slowness.is_none()) {
+        return pause;
+    }
+    let stretched = pause * SLOW_TARGET_STRETCH;
+    world(|world| world.disturb(stretched));
+    stretched
+}
 
 fn schema() -> SchemaRef {
     Arc::new(Schema::new(["id", "at"].map(|name| Field::new(name, DataType::Int64, true)).to_vec()))
@@ -75,7 +86,7 @@ impl SourceFactory for TopicSource {
         let partition = |split: &Split| Partition {
             split: split.index,
             next_id: next_id(split.index, split.position.as_ref()),
-            due_at: context.clock.monotonic() + ms_below(PAUSE_MS_MAX),
+            due_at: context.clock.monotonic() + draw_pause(),
             is_finished: false,
         };
         Ok(Box::new(Reader {
@@ -114,7 +125,7 @@ impl SourceReader for Reader {
             return Ok(SourceEvent::SplitFinished(partition.split));
         };
         partition.next_id = last + i64::from(PARTITIONS);
-        partition.due_at = self.clock.monotonic() + ms_below(PAUSE_MS_MAX);
+        partition.due_at = self.clock.monotonic() + draw_pause();
         let times: Vec<i64> = ids.iter().copied().map(at_ms).collect();
         let columns = [ids, times].map(|values| Arc::new(Int64Array::from(values)) as ArrayRef);
         let batch = Batch::new(RecordBatch::try_new(schema(), columns.to_vec())?, self.clock.wall_unix_us());

@@ -70,6 +70,10 @@ impl User {
         if self.scenario.kind == Kind::Upgrades {
             return self.upgrades().await;
         }
+        if self.scenario.kind == Kind::SlowTarget {
+            let slowness = crate::broker::Slowness::draw();
+            world(|world| world.broker.slowness = Some(slowness));
+        }
         let id = self.submit("").await?;
         if !self.scenario.is_troubled_at_once {
             self.wait_for(&id, JobState::Running).await?;
@@ -91,6 +95,7 @@ impl User {
             | Kind::AdoptionPanics
             | Kind::Submission
             | Kind::LastSteps
+            | Kind::SlowTarget
             | Kind::MasterPanics => self.gives_orders(id).await,
             Kind::Savepoint => self.restores_savepoint(&id).await,
             Kind::CancelAtEnd => {
