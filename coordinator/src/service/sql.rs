@@ -238,11 +238,9 @@ fn sort_out(
     for (index, step) in steps.into_iter().enumerate() {
         let mut result = v1::SqlResult::default();
         match step {
-            Step::Done(text) => {
-                let warnings = text.lines().filter_map(|line| line.strip_prefix("warning: "));
-                let warning = |reason: &str| problem_to_proto(&SqlProblem::new(Position::default(), reason));
-                answer.warnings.extend(warnings.map(warning));
-                result.text = text.lines().next().unwrap_or_default().to_owned();
+            Step::Done(text, warnings) => {
+                answer.warnings.extend(warnings.iter().map(problem_to_proto));
+                result.text = text;
             }
             Step::Text(text) => result.text = text,
             Step::Rows { columns, rows } => {

@@ -78,7 +78,7 @@ pub(crate) async fn validate(options: SqlOptions, script: JobText) -> anyhow::Re
     let mut runner = Runner::new(options)?;
     let numbered = runner.transcript.add(&name, &text);
     let steps = runner.prepare(numbered).await?;
-    steps.iter().flat_map(Step::warnings).for_each(|problem| warning(&runner.transcript.warning(&problem)));
+    steps.iter().flat_map(|step| runner.transcript.warnings_of(step)).for_each(|text| warning(&text));
     let count = steps.iter().filter(|step| matches!(step, Step::Insert(_) | Step::Select(..))).count();
     let jobs = if count == 1 { "job" } else { "jobs" };
     line(&format!("'{name}' is a valid script with {count} {jobs}. Nothing was started."));
@@ -179,11 +179,11 @@ impl Runner {
                 self.change_outside(change).await?;
             }
             match step {
-                Step::Done(ref text) => {
+                Step::Done(ref text, _) => {
                     if self.is_shell {
-                        text.lines().filter(|said| !said.starts_with("warning: ")).for_each(line);
+                        line(text);
                     }
-                    step.warnings().iter().for_each(|problem| warning(&self.transcript.warning(problem)));
+                    self.transcript.warnings_of(&step).iter().for_each(|text| warning(text));
                 }
                 Step::Text(text) => line(&text),
                 Step::Rows { columns, rows } => line(&grid::table(&columns, &rows)),
@@ -197,7 +197,8 @@ impl Runner {
                     let view = view::View::new(&job, &result)?;
                     job.send_result(&result, weir_proto::RESULT_SINK);
                     let job_id = self.submit(&job, &RestoreOptions::default()).await?;
-                    query::show(&self.cluster.address().await?, &job_id, view, &mut self.signals).await?;
+                    let address = self.cluster.address().await?;
+                    query::show(&address, &job_id, view, &job.sampled_files, &mut self.signals).await?;
                 }
             }
         }
@@ -285,13 +286,17 @@ impl Runner {
         }
         match (self.options.detached, waits) {
             (true, _) => {}
-            (false, true) => self.follow(&job_id).await?,
+            (false, true) => {
+                let ended = self.follow(&job_id).await?;
+                query::print_advice_on_types(&ended, &job.sampled_files);
+            }
             (false, false) => self.unbounded.push(job_id),
         }
         Ok(())
     }
 
-    async fn follow(&mut self, job_id: &str) -> anyhow::Result<()> {
+    /// Waits for a job, and returns it if it has finished.
+    async fn follow(&mut self, job_id: &str) -> anyhow::Result<weir_proto::v1::JobDetails> {
         let outlives_script = self.options.coordinator.is_some() && !self.is_shell;
         let on_signal = if outlives_script { OnSignal::Leave } else { OnSignal::Cancel };
         let address = self.cluster.address().await?;
@@ -300,6 +305,7 @@ impl Runner {
             ended = follow_leaders(client, (job_id, &address), &mut self.signals, on_signal) => ended?,
             error = self.cluster.broken() => return Err(error),
         };
-        print_outcome(&ended, self.options.summary.as_deref())
+        print_outcome(&ended, self.options.summary.as_deref())?;
+        Ok(ended)
     }
 }

@@ -19,7 +19,7 @@ use sqlparser::tokenizer::TokenWithSpan;
 
 pub(crate) use self::bind::{BoundViews, shifted};
 pub(crate) use self::files::{files, paths};
-pub(crate) use self::uses::{ColumnUses, Names};
+pub(crate) use self::uses::{ColumnUses, Names, ResultColumns};
 use crate::catalog::SqlCatalog;
 use crate::job::JobBuilder;
 use crate::problem::{Position, Result, SqlProblem};

@@ -51,8 +51,8 @@ type Checked<T> = Result<T, Vec<SqlProblem>>;
 /// What a statement asks of the caller.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// Nothing: the text says what was done. Lines that begin with `warning: ` may follow.
-    Done(String),
+    /// Nothing: the text says what was done, and the problems are warnings.
+    Done(String, Vec<SqlProblem>),
     /// To show a table.
     Rows {
         /// The names of its columns.
@@ -71,14 +71,16 @@ pub enum Step {
 }
 
 impl Step {
+    /// That of a statement which is carried out without a warning.
+    fn done(text: String) -> Step {
+        Step::Done(text, Vec::new())
+    }
+
     /// What its user should know.
     pub fn warnings(&self) -> Vec<SqlProblem> {
         match self {
             Step::Insert(job) | Step::Select(job, _) => job.warnings.clone(),
-            Step::Done(text) => {
-                let reasons = text.lines().filter_map(|line| line.strip_prefix("warning: "));
-                reasons.map(|reason| SqlProblem::new(Position::default(), reason)).collect()
-            }
+            Step::Done(_, warnings) => warnings.clone(),
             _ => Vec::new(),
         }
     }
@@ -107,6 +109,8 @@ pub struct PreparedJob {
     pub job: SubmittedJob,
     /// What its user should know.
     pub warnings: Vec<SqlProblem>,
+    /// The paths of its files whose types come from a sample that may not hold all rows.
+    pub sampled_files: Vec<String>,
     /// Whether it ends by itself.
     pub is_bounded: bool,
     /// The settings of the session at its statement.
@@ -422,7 +426,7 @@ impl Preparation<'_> {
                     None => self.session.settings = SessionSettings::default(),
                 }
                 self.set_parameters();
-                Step::Done(
+                Step::done(
                     key.map_or("all keys are reset".to_owned(), |key| format!("'{}' is reset", key.text)),
                 )
             }
@@ -472,7 +476,7 @@ fn names_any(tokens: &[TokenWithSpan], names: &BTreeSet<String>) -> bool {
 }
 
 fn done(text: String, warnings: impl IntoIterator<Item = SqlProblem>) -> Step {
-    Step::Done(warnings.into_iter().fold(text, |text, warning| format!("{text}\nwarning: {warning}")))
+    Step::Done(text, warnings.into_iter().collect())
 }
 
 #[cfg(test)]

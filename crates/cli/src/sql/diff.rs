@@ -108,7 +108,7 @@ async fn declare(runner: &mut Runner, name: &str, text: &str) -> anyhow::Result<
     let script = runner.transcript.add(name, text);
     for step in runner.prepare(script).await? {
         match step {
-            Step::Done(text) => text.lines().filter(|said| said.starts_with("warning: ")).for_each(warning),
+            Step::Done(..) => runner.transcript.warnings_of(&step).iter().for_each(|text| warning(text)),
             Step::Text(_) | Step::Rows { .. } => {}
             Step::Command(..) => bail!("'{name}' lists or stops jobs, which a comparison does not"),
             Step::Insert(_) | Step::Select(..) => bail!(

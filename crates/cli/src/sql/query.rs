@@ -71,6 +71,7 @@ pub(super) async fn show(
     address: &str,
     job_id: &str,
     mut view: View,
+    sampled_files: &[String],
     signals: &mut Signals,
 ) -> anyhow::Result<()> {
     let mut query = Query { client: client::connect(address).await?, job_id, clock: SystemClock::default() };
@@ -92,6 +93,7 @@ pub(super) async fn show(
         if let Some(job) = job.filter(|job| job.late_records + job.bad_records > 0) {
             let (late, bad) = (number(job.late_records), number(job.bad_records));
             warning(&format!("Left out: {late} late and {bad} bad records{}.", dropped(&job)));
+            print_advice_on_types(&job, sampled_files);
         }
     }
     match (end?, ended) {
@@ -102,6 +104,21 @@ pub(super) async fn show(
         // All rows have come when the job fails because its source has rejected every record.
         (End::Complete, Some(job)) if job.failure.is_some() => print_outcome(&job, None),
         _ => written.map(drop),
+    }
+}
+
+/// Says how to keep the rows that a job has lost, if it reads files whose types were guessed from a sample.
+pub(super) fn print_advice_on_types(job: &v1::JobDetails, sampled_files: &[String]) {
+    if job.bad_records == 0 {
+        return;
+    }
+    for path in sampled_files {
+        warning(&format!(
+            "The types of '{path}' are guessed from a sample. To keep a row whose cell does not fit, correct \
+             the cell, or declare a table with that column as STRING and without a date pattern: start from \
+             SHOW CREATE TABLE '{}'.",
+            path.replace('\'', "''")
+        ));
     }
 }
 

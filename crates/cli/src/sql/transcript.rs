@@ -8,7 +8,7 @@ use std::ops::Range;
 use anyhow::anyhow;
 use unicode_width::UnicodeWidthChar;
 use weir_sql::tables::is_secret_option;
-use weir_sql::{Position, SqlProblem};
+use weir_sql::{Position, SqlProblem, Step};
 
 /// Characters of a line that are shown on each side of a problem.
 const CONTEXT_CHARS: usize = 100;
@@ -51,12 +51,24 @@ impl Transcript {
         Some((place, number))
     }
 
-    /// A warning as people read it. That of a statement without a job, such as `SET`, has its place only in
-    /// its text, with the line counted through the session.
+    /// A warning as people read it.
     pub(crate) fn warning(&self, problem: &SqlProblem) -> String {
-        let placed = split_position(&problem.reason)
-            .and_then(|(position, reason)| Some(format!("{}: {reason}", self.place(position)?.0)));
-        format!("warning: {}", placed.unwrap_or_else(|| self.show(problem)))
+        format!("warning: {}", self.show(problem))
+    }
+
+    /// The warnings of a step. A statement without a job, such as `SET`, gets one line for each.
+    pub(crate) fn warnings_of(&self, step: &Step) -> Vec<String> {
+        let Step::Done(_, warnings) = step else {
+            return step.warnings().iter().map(|problem| self.warning(problem)).collect();
+        };
+        let one_line = |problem: &SqlProblem| {
+            let reason = SqlProblem { position: Position::default(), ..problem.clone() };
+            match self.place(problem.position) {
+                Some((place, _)) => format!("warning: {place}: {reason}"),
+                None => format!("warning: {reason}"),
+            }
+        };
+        warnings.iter().map(one_line).collect()
     }
 
     /// Where a problem is, what it is, and its line with a caret.
@@ -75,13 +87,6 @@ impl Transcript {
         let (margin, indent) = (" ".repeat(number.len()), " ".repeat(indent));
         format!("{place}: {reason}\n  {number} | {shown}\n  {margin} | {indent}^")
     }
-}
-
-/// The position and the rest of a problem that was turned into text.
-fn split_position(shown: &str) -> Option<(Position, &str)> {
-    let (line, rest) = shown.strip_prefix("line ")?.split_once(", column ")?;
-    let (column, reason) = rest.split_once(": ")?;
-    Some((Position { line: line.parse().ok()?, column: column.parse().ok()? }, reason))
 }
 
 /// A text without the white space and the comments at its beginning.
@@ -183,8 +188,8 @@ mod tests {
         transcript.add("init.sql", "SET 'a' = '1';\n");
         transcript.add("job.sql", "SET 'b' = '2';");
         let placed = SqlProblem::new(Position { line: 3, column: 5 }, "'b' has no effect: it is unknown");
-        let as_text = SqlProblem::new(Position::default(), placed.to_string());
-        assert_eq!(transcript.warning(&as_text), "warning: job.sql:1:5: 'b' has no effect: it is unknown");
+        let step = Step::Done("'b' is set".to_owned(), vec![placed.clone()]);
+        assert_eq!(transcript.warnings_of(&step), ["warning: job.sql:1:5: 'b' has no effect: it is unknown"]);
         assert_eq!(transcript.warning(&placed), format!("warning: {}", transcript.show(&placed)));
     }
 

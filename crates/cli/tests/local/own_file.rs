@@ -43,6 +43,19 @@ fn stray_cell_beyond_the_sample_keeps_its_row_where_it_is_only_shown() {
 }
 
 #[test]
+fn stray_cell_beyond_the_sample_costs_its_row_only_in_a_column_that_needs_its_type() {
+    let filled = format!("2,2,{}\n", "x".repeat(10_000)).repeat(110);
+    let file = format!("n,m,s\nn/a,n/a,first\n{filled}10,pending,last\n");
+    let (rows, errors) = run(&file, "WITH t (s) AS (SELECT n FROM 'a.csv') SELECT MAX(s) AS top FROM t");
+    assert_eq!(rows, ["top", "10"], "{errors}");
+    assert!(!errors.contains("sample"), "{errors}");
+    let (_, errors) = run(&file, "SELECT MAX(m) FROM 'a.csv'");
+    for part in ["line 113: column 'm'", "'pending'", "as STRING", "SHOW CREATE TABLE 'a.csv'"] {
+        assert!(errors.contains(part), "{part} is not in:\n{errors}");
+    }
+}
+
+#[test]
 fn expression_that_a_warning_gives_reads_the_column() {
     for (values, end, largest) in [
         ("9\n10.5\npending\nn/a", ", which", "10.5"),

@@ -129,7 +129,7 @@ pub(crate) async fn run(
             }
         }
         let outcome = match step {
-            Step::Done(text) => Outcome::Done(text.lines().next().unwrap_or_default().to_owned()),
+            Step::Done(text, _) => Outcome::Done(text),
             Step::Text(text) => Outcome::Text(text),
             Step::Rows { columns, rows } => Outcome::Rows { columns, rows },
             Step::Command(command, at) => {

@@ -123,7 +123,7 @@ struct Statement {
 async fn configure(call: Call, Statement { statement, .. }: Statement) -> Answer {
     let session = call.gateway().sessions.of(&call)?;
     let mut declared = session.declared.lock().await;
-    let check = |steps: &[Step]| match steps.iter().all(|step| matches!(step, Step::Done(_))) {
+    let check = |steps: &[Step]| match steps.iter().all(|step| matches!(step, Step::Done(..))) {
         true => Ok(()),
         false => Err("only CREATE, ALTER, DROP, SET, RESET and USE configure a session"),
     };

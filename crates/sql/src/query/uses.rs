@@ -1,5 +1,7 @@
 //! Finds what queries do with columns, by their names alone. The session asks before it gives the columns of
-//! a file their types. It must not know tables, so two columns of one name are one.
+//! a file their types. It knows only the order of a table's columns, so two columns of one name are one.
+
+mod positions;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -10,9 +12,10 @@ use sqlparser::ast::{
 };
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::ast::{Body, Constraint, From, Item, Query, Select, Source};
+use self::positions::ColumnsOfPath;
+pub use self::positions::ResultColumns;
+use super::ast::{Body, Constraint, From, Item, Query, QueryIndex, Select, Source};
 use super::{on_large_stack, parse};
-use crate::syntax::script::is_word;
 
 /// The functions that take any type, and whose result shows how a value is written.
 const TEXT_FUNCTIONS: &str = "CONCAT CONCAT_WS IS_ALPHA IS_DECIMAL IS_DIGIT PRINTF HASH_CODE JSON_ARRAY \
@@ -36,17 +39,11 @@ pub type Names = BTreeSet<String>;
 pub struct ColumnUses {
     /// All words of the queries.
     pub words: Names,
-    /// Whether one reads columns without naming them, as `*` does.
-    reads_unnamed: bool,
-    /// Whether one may sort or compare columns that are not among the `examined`, as `ORDER BY 1` does.
-    pub examines_unnamed: bool,
-    /// Whether one names columns by their position, as `UNION` and `WITH t (a, b)` do.
-    pub renames_by_position: bool,
-    /// Whether one has a `NATURAL JOIN`.
-    pub has_natural_join: bool,
+    /// Those that are read though no word may name them, as behind `*`.
+    read_unnamed: Names,
     /// Those that are part of an expression, and not just selected or grouped by.
     pub examined: Names,
-    /// The names that `AS` gives to items.
+    /// The names that `AS` or a list of names gives to items.
     pub aliases: Names,
     /// Those that become text, whatever their type is.
     pub spelled: Names,
@@ -56,6 +53,8 @@ pub struct ColumnUses {
     pub tried: Names,
     /// Those that are tested for equality with a text in quotes.
     pub matched: Names,
+    /// Those for which such a text ends in a blank.
+    pub matched_padded: Names,
     /// The operands of any cast, and of the functions that read or clean a text.
     pub parsed: Names,
     /// Those that are sorted, or whose order decides a result.
@@ -66,37 +65,49 @@ pub struct ColumnUses {
     pub compared: Vec<[String; 2]>,
     /// Columns and their aliases.
     renamed: Vec<[String; 2]>,
+    /// The subqueries of the current query whose results are operands.
+    operand_queries: Vec<QueryIndex>,
 }
 
 impl ColumnUses {
-    /// Counts a query. Nothing but its words if it cannot be read, which binding it reports.
-    pub fn add(&mut self, tokens: &[TokenWithSpan]) {
+    /// Counts a query, and returns its columns. Nothing but its words counts if it cannot be read, which
+    /// binding it reports.
+    pub fn add(&mut self, tokens: &[TokenWithSpan], columns_of: ColumnsOfPath) -> ResultColumns {
         for TokenWithSpan { token, .. } in tokens {
             if let Token::Word(word) = token {
                 self.words.insert(word.value.clone());
             }
-            self.has_natural_join |= is_word(token, "NATURAL");
-            self.reads_unnamed |= is_word(token, "TABLE") || self.has_natural_join;
-            self.examines_unnamed |=
-                is_word(token, "MATCH_RECOGNIZE") || is_word(token, "DESCRIPTOR") || self.has_natural_join;
         }
-        let _ = on_large_stack(|| {
+        let columns = on_large_stack(|| {
             let queries = parse::parse(tokens)?.all;
             for query in &queries {
                 self.add_body(&query.body, &queries);
                 self.add_order(&query.order_by, &queries);
                 query.order_by.iter().for_each(|by| self.add_expression(&by.expr, &queries));
-                let renames = query.with.iter().any(|(alias, _)| !alias.columns.is_empty());
-                self.reads_unnamed |= renames;
-                self.renames_by_position |= renames;
             }
-            Ok(())
+            let mut results = positions::follow(self, &queries, columns_of);
+            let operands = self.operand_queries.drain(..).filter_map(|index| results.get(index));
+            self.examined.extend(operands.flat_map(ResultColumns::names));
+            Ok(results.pop().unwrap_or_default())
         });
+        columns.unwrap_or_default()
     }
 
-    /// Whether a column may be read.
-    pub fn reads(&self, name: &str) -> bool {
-        self.reads_unnamed || self.words.contains(name)
+    /// Counts columns as read, such as those of the statement's result.
+    pub fn add_read(&mut self, columns: &ResultColumns) {
+        self.read_unnamed.extend(columns.names());
+    }
+
+    /// Counts the names that a list gives to the columns of a query, as in `CREATE VIEW v (a, b)`.
+    pub fn add_names(&mut self, columns: &ResultColumns, names: &ResultColumns) {
+        self.match_by_position(columns, names);
+        self.aliases.extend(names.names());
+    }
+
+    /// The columns that may be read, under all their names.
+    pub fn read(&self) -> Names {
+        let named = &self.words | &self.examined;
+        self.with_aliases(&(&named | &self.read_unnamed))
     }
 
     /// The columns whose order matters, under all their names.
@@ -118,7 +129,6 @@ impl ColumnUses {
         match body {
             Body::Select(select) => self.add_select(select, queries),
             Body::Set(first, steps) => {
-                self.renames_by_position = true;
                 self.add_body(first, queries);
                 steps.iter().for_each(|step| self.add_body(&step.right, queries));
             }
@@ -128,10 +138,7 @@ impl ColumnUses {
 
     fn add_select(&mut self, select: &Select, queries: &[Query]) {
         for item in &select.items {
-            let Item::One(expr, alias) = item else {
-                self.reads_unnamed = true;
-                continue;
-            };
+            let Item::One(expr, alias) = item else { continue };
             if name_of(expr).is_none() {
                 self.add_expression(expr, queries);
             }
@@ -154,7 +161,6 @@ impl ColumnUses {
 
     fn add_order(&mut self, order_by: &[OrderByExpr], queries: &[Query]) {
         for by in order_by {
-            self.examines_unnamed |= matches!(by.expr, Expr::Value(_));
             self.examined.extend(columns_in(&by.expr, queries));
             self.ordered.extend(columns_in(&by.expr, queries));
         }
@@ -162,9 +168,6 @@ impl ColumnUses {
 
     fn add_from(&mut self, from: &From, queries: &[Query]) {
         for factor in std::iter::once(&from.first).chain(from.joins.iter().map(|join| &join.right)) {
-            let renames = factor.alias.as_ref().is_some_and(|alias| !alias.columns.is_empty());
-            self.reads_unnamed |= renames;
-            self.renames_by_position |= renames;
             if let Source::Nested(inner) = &factor.source {
                 self.add_from(inner, queries);
             }
@@ -173,11 +176,18 @@ impl ColumnUses {
             match &join.constraint {
                 Constraint::On(condition) => self.add_expression(condition, queries),
                 Constraint::Using(names) => {
-                    self.examined.extend(names.iter().map(|name| name.value.clone()));
-                    self.compared.extend(names.iter().map(|name| [name.value.clone(), name.value.clone()]));
+                    self.add_join_columns(names.iter().map(|name| name.value.clone()))
                 }
                 Constraint::None | Constraint::Natural => {}
             }
+        }
+    }
+
+    /// Counts the columns of `USING` or `NATURAL JOIN`, which both sides have.
+    fn add_join_columns(&mut self, names: impl IntoIterator<Item = String>) {
+        for name in names {
+            self.examined.insert(name.clone());
+            self.compared.push([name.clone(), name]);
         }
     }
 
@@ -191,6 +201,9 @@ impl ColumnUses {
     /// Counts what an expression does with its own operands.
     fn add_part(&mut self, expr: &Expr, queries: &[Query]) {
         self.examined.extend(columns_in(expr, queries));
+        if let Expr::Subquery(subquery) | Expr::InSubquery { subquery, .. } = expr {
+            self.operand_queries.extend(parse::index_of(subquery).ok());
+        }
         match expr {
             Expr::Cast { kind, expr: operand, data_type, .. } => {
                 let names = columns_in(operand, queries);
@@ -252,6 +265,9 @@ impl ColumnUses {
             } else if others.iter().copied().any(is_computed_text) {
                 self.spelled.extend(names);
             } else if others.iter().copied().any(is_quoted_text) {
+                if others.iter().copied().any(is_padded_text) {
+                    self.matched_padded.extend(names.iter().cloned());
+                }
                 self.matched.extend(names);
             }
         }
@@ -341,6 +357,11 @@ fn is_computed_text(expr: &Expr) -> bool {
         Expr::Function(call) => is_call_of(call, FUNCTIONS_GIVING_TEXT),
         _ => false,
     }
+}
+
+fn is_padded_text(expr: &Expr) -> bool {
+    let Expr::Value(literal) = expr else { return false };
+    matches!(&literal.value, Value::SingleQuotedString(text) if text.ends_with(' '))
 }
 
 fn is_quoted_text(expr: &Expr) -> bool {

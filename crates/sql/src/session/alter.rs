@@ -23,7 +23,7 @@ impl Session {
         let (Alter { what, path, may_be_missing, change }, one) = (alter, |problem| vec![problem]);
         let address = self.address(&path).map_err(one)?;
         if may_be_missing && !self.catalog.namespace.addresses.contains_key(&address.key()) {
-            return Ok(Step::Done(format!("there was no '{}'", address.key())));
+            return Ok(Step::done(format!("there was no '{}'", address.key())));
         }
         let key = self.key_of(what, &path).map_err(one)?;
         let (mut warnings, is_temporary) = (Vec::new(), self.temporary.contains_key(&key));

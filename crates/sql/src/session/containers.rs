@@ -23,7 +23,7 @@ impl Session {
 
     pub(super) fn act_on_catalog(&mut self, name: &Name, action: Action) -> Result<Step> {
         let (namespace, text) = (&mut self.catalog.namespace, &name.text);
-        let said = |what: &str| Ok(Step::Done(format!("catalog '{text}' {what}")));
+        let said = |what: &str| Ok(Step::done(format!("catalog '{text}' {what}")));
         let mut properties = match (namespace.catalog(name).cloned(), &action) {
             (Ok(_), Action::Create { may_exist: true, .. }) => return said("exists already"),
             (Ok(_), Action::Create { .. }) => return Err(exists("catalog", text, name.position)),
@@ -65,7 +65,7 @@ impl Session {
         let namespace = &mut self.catalog.namespace;
         let database = namespace.database(names, &namespace.current);
         let position = names.last().map(|name| name.position).unwrap_or_default();
-        let said = |what: &str| Ok(Step::Done(format!("database '{database}' {what}")));
+        let said = |what: &str| Ok(Step::done(format!("database '{database}' {what}")));
         match (namespace.existing_database(names, &namespace.current), &action) {
             (Ok(_), Action::Create { may_exist: true, .. }) => return said("exists already"),
             (Ok(_), Action::Create { .. }) => {

@@ -27,7 +27,7 @@ impl Preparation<'_> {
     ) -> Checked<Option<Work>> {
         let (session, path, one) = (&mut self.session, &creation.path, |problem| vec![problem]);
         let Some(address) = session.free_address(creation).map_err(one)? else {
-            self.steps.push(Step::Done(format!("'{}' exists already", path.name.text)));
+            self.steps.push(Step::done(format!("'{}' exists already", path.name.text)));
             return Ok(None);
         };
         let key = address.key();
@@ -158,7 +158,7 @@ impl Session {
         bound: &mut query::BoundViews,
     ) -> Result<Step> {
         let Some(address) = self.free_address(creation)? else {
-            return Ok(Step::Done(format!("'{}' exists already", creation.path.name.text)));
+            return Ok(Step::done(format!("'{}' exists already", creation.path.name.text)));
         };
         let key = address.key();
         let view = self.view(&key, view.query, &view.columns, bound)?;

@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checked, FileTable, Preparation, Session, Step};
+use crate::catalog::{SqlCatalog, View};
 use crate::problem::SqlProblem;
-use crate::query::{self, BoundViews, ColumnUses, Names};
+use crate::query::{self, BoundViews, ColumnUses, Names, ResultColumns};
 use crate::sql_type::SqlType;
 use crate::syntax::Path;
 use crate::syntax::statement::{Statement, Work, beginning};
@@ -13,13 +14,15 @@ use crate::syntax::table::Definition;
 
 /// What a statement reads, also through views.
 #[derive(Default)]
-struct Reading {
+pub(super) struct Reading {
     /// The keys of its tables and views.
     keys: BTreeSet<String>,
     /// The files among them.
     files: Vec<(Path, FileTable)>,
-    uses: ColumnUses,
-    /// The columns of its tables, and the aliases of its items. Other names were given by position.
+    pub(super) uses: ColumnUses,
+    /// The columns that it may read.
+    read: Names,
+    /// The columns of its tables, and the aliases of its items.
     known_names: Names,
 }
 
@@ -51,7 +54,7 @@ impl Reading {
         texts
     }
 
-    /// Whether one of these names may stand for any column, as in `WITH t (a, b)`.
+    /// Whether one of these names may stand for any column, as a measure of `MATCH_RECOGNIZE` does.
     fn has_unknown(&self, names: &Names) -> bool {
         names.iter().any(|name| !self.known_names.contains(name) && !name.starts_with("window_"))
     }
@@ -75,15 +78,7 @@ impl Reading {
                 };
             }
         }
-        if self.uses.examines_unnamed || self.has_unknown(&self.uses.examined) {
-            return texts;
-        }
         let examined = self.uses.with_aliases(&examined);
-        // A column that seems to be only passed on may be examined under another's name.
-        let needs_types = !self.uses.ordered().is_empty() || !examined.is_disjoint(&self.guessed());
-        if self.uses.renames_by_position && needs_types {
-            return texts;
-        }
         for (_, file) in self.files.iter().filter(|(_, file)| has_new_table || is_query && file.is_partial) {
             texts.extend(file.guessed_types.keys().filter(|name| !examined.contains(*name)).cloned());
         }
@@ -97,7 +92,7 @@ impl Reading {
         let mut notes = BTreeMap::new();
         for (path, file) in &self.files {
             for (name, doubt) in &file.doubts {
-                if ordered.contains(name) || self.uses.reads(name) && !parsed.contains(name) {
+                if ordered.contains(name) || self.read.contains(name) && !parsed.contains(name) {
                     notes.insert(name, doubt.clone());
                 }
             }
@@ -109,7 +104,7 @@ impl Reading {
                         path.name.text
                     );
                     notes.insert(name, note);
-                } else if has_new_table && self.uses.reads(name) && !examined.contains(name) {
+                } else if has_new_table && self.read.contains(name) && !examined.contains(name) {
                     let note = format!(
                         "the column '{name}' of '{}' is copied as text: if you declare it as {sql_type} in \
                          the new table, it has that type, and n/a is NULL",
@@ -124,20 +119,34 @@ impl Reading {
 }
 
 impl Session {
-    fn reading(&self, statement: &Statement) -> Reading {
-        let (namespace, mut reading) = (&self.catalog.namespace, Reading::default());
-        let mut queries = Vec::from_iter(statement.queries().into_iter().map(|of| (of, &namespace.current)));
-        while let Some((tokens, database)) = queries.pop() {
-            reading.uses.add(tokens);
-            for path in query::paths(tokens) {
-                let Ok(key) = namespace.address(&path, database).map(|of| of.key()) else { continue };
+    pub(super) fn reading(&self, statement: &Statement) -> Reading {
+        let namespace = &self.catalog.namespace;
+        let mut reading = Reading::default();
+        // Each query, with its view if it has one.
+        let mut queries =
+            Vec::from_iter(statement.queries().into_iter().map(|tokens| (tokens, None::<&View>)));
+        while let Some((tokens, view)) = queries.pop() {
+            let database = view.map_or(&namespace.current, |view| &view.database);
+            let key_of = |path: &Path| namespace.address(path, database).ok().map(|address| address.key());
+            let catalog = &self.catalog;
+            let columns_of =
+                |path: &Path| key_of(path).map(|key| column_names(catalog, &key)).unwrap_or_default();
+            let columns = reading.uses.add(tokens, &columns_of);
+            match view {
+                Some(view) => {
+                    let names = ResultColumns::named(column_names(catalog, &view.name));
+                    reading.uses.add_names(&columns, &names);
+                }
+                None => reading.uses.add_read(&columns),
+            }
+            for key in query::paths(tokens).iter().filter_map(key_of) {
                 if reading.keys.insert(key.clone()) {
                     reading.files.extend(self.files.get(&key).cloned());
-                    queries
-                        .extend(self.catalog.views.get(&key).map(|of| (of.tokens.as_slice(), &of.database)));
+                    queries.extend(catalog.views.get(&key).map(|view| (view.tokens.as_slice(), Some(view))));
                 }
             }
         }
+        reading.read = reading.uses.read();
         let tables = reading.keys.iter().filter_map(|key| self.catalog.tables.get(key));
         let columns = tables.flat_map(|table| &table.columns).map(|column| column.column.name.clone());
         reading.known_names = columns.chain(reading.uses.aliases.iter().cloned()).collect();
@@ -151,17 +160,24 @@ impl Session {
         let texts: Names =
             columns.filter(|of| of.sql_type == SqlType::String).map(|of| of.name.clone()).collect();
         let texts = reading.uses.with_aliases(&texts);
-        if reading.uses.has_natural_join {
-            return texts;
-        }
         reading.uses.compared.iter().flatten().filter(|name| texts.contains(*name)).cloned().collect()
     }
+}
+
+/// The names of the columns of a table or view.
+fn column_names(catalog: &SqlCatalog, key: &str) -> Vec<String> {
+    if let Some(view) = catalog.views.get(key) {
+        return view.columns.iter().map(|column| column.name.clone()).collect();
+    }
+    let columns = catalog.tables.get(key).into_iter().flat_map(|table| &table.columns);
+    columns.map(|column| column.column.name.clone()).collect()
 }
 
 impl Preparation<'_> {
     /// Types the columns of a statement's files, carries it out, and tells of those that are text.
     pub(super) fn take_with_files(&mut self, statement: Statement, written: &str) -> Checked<()> {
-        let has_findings = |file: &FileTable| !file.guessed_types.is_empty() || !file.doubts.is_empty();
+        let has_findings =
+            |file: &FileTable| file.is_partial || !file.guessed_types.is_empty() || !file.doubts.is_empty();
         if !self.session.files.values().any(|(_, file)| has_findings(file)) {
             return self.take_noted(statement, written);
         }
@@ -178,6 +194,8 @@ impl Preparation<'_> {
         }
         if let Some(Step::Insert(job) | Step::Select(job, _)) = self.steps[first_step..].last_mut() {
             job.warnings.extend(notes.values().map(problem));
+            let sampled = reading.files.iter().filter(|(_, file)| file.is_partial);
+            job.sampled_files = sampled.map(|(path, _)| path.name.text.clone()).collect();
         }
         Ok(())
     }
@@ -190,7 +208,7 @@ impl Preparation<'_> {
         }
         self.declare_with_texts(reading, &Names::new())?;
         // A value beyond the sample must not cost a row if nothing reads it.
-        let unread: Names = guessed.iter().filter(|name| !reading.uses.reads(name)).cloned().collect();
+        let unread = &guessed - &reading.read;
         let mut wanted = &unread | &reading.wanted_as_text();
         wanted.extend(self.session.compared_texts(reading));
         wanted.extend(reading.passed_on_as_text(statement));

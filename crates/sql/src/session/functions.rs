@@ -44,7 +44,7 @@ impl Session {
         let (text, key) = (&name.text, name.text.to_lowercase());
         // One that is built in may have been declared.
         if self.catalog.external.remove(&key).is_some() || may_be_missing || self.is_built_in(text) {
-            return Ok(Step::Done(format!("function '{text}' is no longer declared")));
+            return Ok(Step::done(format!("function '{text}' is no longer declared")));
         }
         let problem = SqlProblem::new(name.position, format!("there is no function '{text}' to drop"));
         Err(problem.near(&key, self.catalog.external.keys().map(String::as_str)))
@@ -72,7 +72,7 @@ impl Preparation<'_> {
             Ok(done(format!("function '{text}' is there"), [SqlProblem::new(position, warning)]))
         };
         match (self.session.catalog.external.contains_key(&name), may_exist) {
-            (true, true) => return Ok(Step::Done(format!("function '{text}' is there"))),
+            (true, true) => return Ok(Step::done(format!("function '{text}' is there"))),
             (true, false) => return refused(format!("there is a function '{text}' already; DROP it before")),
             (false, _) => {}
         }
@@ -102,7 +102,7 @@ impl Preparation<'_> {
         }
         let external = External { name: name.clone(), identifier: identifier.text, has_built_in_name, found };
         self.session.catalog.external.insert(name, external);
-        Ok(Step::Done(format!("function '{text}' is created")))
+        Ok(Step::done(format!("function '{text}' is created")))
     }
 
     /// Reads the functions anew before the first query of a script, and after their settings have changed: a

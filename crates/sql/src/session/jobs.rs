@@ -127,6 +127,7 @@ impl Preparation<'_> {
             Vec::from_iter(problems.map(|problem| constants::placed(problem, work, settings.time_zone())))
         })?;
         let prepared = PreparedJob {
+            sampled_files: Vec::new(),
             job,
             warnings: [plan.warnings, builder.warnings].concat(),
             is_bounded,

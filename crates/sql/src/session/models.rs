@@ -69,7 +69,7 @@ impl Session {
         }
         let key = name.key();
         match self.catalog.models.0.contains_key(&name) {
-            true if *may_exist => return Ok(Step::Done(format!("model '{key}' exists already"))),
+            true if *may_exist => return Ok(Step::done(format!("model '{key}' exists already"))),
             true => {
                 let reason =
                     format!("the model '{key}' exists already: DROP it first, or write IF NOT EXISTS");
@@ -86,7 +86,7 @@ impl Session {
         let function =
             completion.map_err(|why| SqlProblem::new(position, format!("model '{key}': {why}")))?;
         self.catalog.models.0.insert(name, Model { declaration, function: Arc::new(function.settings) });
-        Ok(Step::Done(format!("model '{key}' is created")))
+        Ok(Step::done(format!("model '{key}' is created")))
     }
 
     /// As with tables, `TEMPORARY` need not be right where only one has the name.
@@ -98,7 +98,7 @@ impl Session {
             (models.contains_key(&temporary), models.contains_key(&permanent));
         let key = permanent.key();
         if *may_be_missing && !has_temporary && (*is_temporary || !has_permanent) {
-            return Ok(Step::Done(format!("there was no '{key}'")));
+            return Ok(Step::done(format!("there was no '{key}'")));
         }
         if !is_temporary && has_temporary && has_permanent {
             let reason =
@@ -107,7 +107,7 @@ impl Session {
         }
         let name = self.model(path)?.0.clone();
         self.catalog.models.0.remove(&name);
-        Ok(Step::Done(format!("model '{key}' is dropped")))
+        Ok(Step::done(format!("model '{key}' is dropped")))
     }
 
     fn show_models(&self, within: &[Name], pattern: Option<&NamePattern>) -> Result<Step> {

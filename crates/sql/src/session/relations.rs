@@ -170,7 +170,7 @@ impl Session {
     pub(super) fn remove(&mut self, removal: &Removal) -> Result<Step> {
         let Removal { what, path, is_temporary, may_be_missing } = removal;
         if let Some(key) = self.remove_unreadable(removal) {
-            return Ok(Step::Done(format!("{what} '{key}' is dropped")));
+            return Ok(Step::done(format!("{what} '{key}' is dropped")));
         }
         let key = self.address(path)?.key();
         let is_there = match is_temporary {
@@ -178,7 +178,7 @@ impl Session {
             false => self.catalog.namespace.addresses.contains_key(&key),
         };
         if *may_be_missing && !is_there {
-            return Ok(Step::Done(format!("there was no '{key}'")));
+            return Ok(Step::done(format!("there was no '{key}'")));
         }
         if !is_temporary && self.temporary.get(&key).is_some_and(Option::is_some) {
             let reason =
@@ -187,6 +187,6 @@ impl Session {
         }
         self.key_of(what, path)?;
         self.forget(&key);
-        Ok(Step::Done(format!("{what} '{key}' is dropped")))
+        Ok(Step::done(format!("{what} '{key}' is dropped")))
     }
 }

@@ -155,7 +155,7 @@ fn check(script: &str, expected: Expect) {
     let mut session = Session::new();
     prepare(&mut session, TABLES).expect("the tables are right");
     let text = |step: &Step| match step {
-        Step::Done(text) => text.split_once('\n').map(|(_, warnings)| warnings.to_owned()),
+        Step::Done(_, warnings) => warning_lines(warnings),
         Step::Text(text) => Some(text.clone()),
         Step::Rows { columns, rows } => {
             let lines = std::iter::once(columns).chain(rows).map(|row| row.join(" | "));
@@ -171,6 +171,12 @@ fn check(script: &str, expected: Expect) {
         Err(problems) => problems.iter().map(ToString::to_string).collect(),
     };
     expected.assert_eq(&(lines.join("\n") + "\n"));
+}
+
+/// `None` if there are no warnings.
+fn warning_lines(warnings: &[crate::SqlProblem]) -> Option<String> {
+    let lines = Vec::from_iter(warnings.iter().map(|warning| format!("warning: {warning}")));
+    (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
 #[test]

@@ -159,7 +159,7 @@ impl Preparation<'_> {
         }
         let request = self.session.request(Verb::DropTable, &database, &name.text);
         self.note(CatalogRequest { may_be_done: *may_be_missing, ..request }, &database, name.position)?;
-        Ok(Step::Done(format!("table '{key}' is dropped; its files stay")))
+        Ok(Step::done(format!("table '{key}' is dropped; its files stay")))
     }
 
     /// A statement about a catalog or a database of any kind.
@@ -198,6 +198,6 @@ impl Preparation<'_> {
             (Action::Drop { may_be_missing: true, .. }, false) => "was not there",
             _ => return Err(SqlProblem::new(at, format!("there is no database '{database}'"))),
         };
-        Ok(Step::Done(format!("database '{database}' {what}")))
+        Ok(Step::done(format!("database '{database}' {what}")))
     }
 }

@@ -31,7 +31,7 @@ fn run(kept: &mut ClusterCatalog, script: &str) -> String {
 
 fn shown(session: &mut Session, script: &str) -> String {
     let text = |step: &Step| match step {
-        Step::Done(text) => text.split_once('\n').map(|(_, warnings)| warnings.to_owned()),
+        Step::Done(_, warnings) => super::warning_lines(warnings),
         Step::Text(text) => Some(text.clone()),
         Step::Rows { rows, .. } => Some(Vec::from_iter(rows.iter().map(|row| row.join(" "))).join(", ")),
         Step::Insert(prepared) | Step::Select(prepared, _) => Some(format!("{:?}", prepared.job.operators)),

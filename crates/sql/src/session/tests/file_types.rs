@@ -94,11 +94,7 @@ fn column_that_is_only_passed_on_stays_text_in_a_large_file_and_a_new_table() {
         ("SELECT * FROM 'large' WHERE amount IS NULL".to_owned(), "amount"),
         ("SELECT amount FROM 'large' ORDER BY 1 LIMIT 3".to_owned(), "amount"),
         ("CREATE VIEW v (a) AS SELECT amount FROM 'large'; SELECT MAX(a) FROM v".to_owned(), "amount"),
-        // A name that is given by position may stand for any column.
-        (
-            "WITH t (note) AS (SELECT amount FROM 'large') SELECT MAX(note) FROM t".to_owned(),
-            "amount serial paid",
-        ),
+        ("WITH t (note) AS (SELECT amount FROM 'large') SELECT MAX(note) FROM t".to_owned(), "amount"),
         (format!("CREATE TABLE o {copy}"), ""),
         (format!("CREATE TABLE o (amount DOUBLE, paid STRING) {copy}"), "amount"),
     ] {
@@ -109,6 +105,40 @@ fn column_that_is_only_passed_on_stays_text_in_a_large_file_and_a_new_table() {
         warnings.contains("'amount' of 'f' is copied as text: if you declare it as DOUBLE"),
         "{warnings}"
     );
+}
+
+#[test]
+fn column_is_followed_by_its_position_and_no_other_gets_a_type() {
+    let other = "CREATE TABLE k (price DOUBLE, n STRING) WITH ('connector' = 'datagen');";
+    let sink = "CREATE TABLE o (x DOUBLE) WITH ('connector' = 'print');";
+    for (script, expected) in [
+        ("SELECT MAX(c) FROM 'large' AS t (a, b, c, d, e)", "paid"),
+        ("WITH t (a, b, c, d, e) AS (SELECT * FROM 'large') SELECT MAX(b) FROM t", "serial"),
+        (
+            "WITH t (a, b) AS (SELECT paid, amount FROM 'large') SELECT * FROM (SELECT * FROM t) ORDER BY 2",
+            "amount",
+        ),
+        ("CREATE VIEW v (note, b) AS SELECT amount, paid FROM 'large'; SELECT MAX(note) FROM v", "amount"),
+        ("SELECT MAX(amount) FROM (SELECT * FROM 'large' UNION ALL SELECT * FROM 'large')", "amount"),
+        (
+            "SELECT MAX(x) FROM (SELECT amount AS x, paid FROM 'large' UNION SELECT serial, paid FROM 'large')",
+            "amount serial",
+        ),
+        (
+            format!("{other} SELECT amount, serial FROM 'large' UNION ALL SELECT * FROM k WHERE price > 1")
+                .as_str(),
+            "amount",
+        ),
+        ("SELECT * FROM 'large' ORDER BY 3 LIMIT 1", "paid"),
+        ("SELECT b.* FROM 'large' a JOIN 'large' b USING (note) ORDER BY 1 LIMIT 1", "amount"),
+        ("SELECT MAX(amount0) FROM (SELECT * FROM 'large' a JOIN 'large' b ON a.note = b.note)", "amount"),
+        ("SELECT * FROM 'large' NATURAL JOIN (SELECT amount FROM 'large')", "amount"),
+        ("SELECT MAX(x) FROM 'large', UNNEST(ARRAY[amount]) AS t (x)", "amount"),
+        ("SELECT * FROM 'large' WHERE TIMESTAMPDIFF(DAY, paid, CURRENT_DATE) > 1", "paid"),
+        (format!("{sink} INSERT INTO o SELECT amount FROM (SELECT * FROM 'large')").as_str(), "amount"),
+    ] {
+        assert_eq!(typed_and_warnings(script).0, expected, "{script}");
+    }
 }
 
 #[test]
