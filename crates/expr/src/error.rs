@@ -4,6 +4,15 @@ use arrow_schema::DataType;
 use datafusion_common::DataFusionError;
 use weir_core::{ErrorDomain, RetryHint};
 
+/// What stands before the failure in the text of [`ExpressionError::ConstantFails`].
+const BEFORE_CONSTANT_FAILURE: &str = "' fails for every row: ";
+
+/// The failure, if a text has an [`ExpressionError::ConstantFails`] at its end. The check of a job gives its
+/// problems only as text.
+pub fn constant_failure(reason: &str) -> Option<&str> {
+    reason.split_once(BEFORE_CONSTANT_FAILURE).map(|(_, failure)| failure)
+}
+
 /// Why a text is not an expression over a schema. The user can fix all of these except
 /// [`ExpressionError::Internal`].
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -111,7 +120,7 @@ pub enum ExpressionError {
         message: String,
     },
     /// A part without columns that fails for every row.
-    #[error("'{part}' fails for every row: {message}")]
+    #[error("'{part}{BEFORE_CONSTANT_FAILURE}{message}")]
     ConstantFails {
         /// The part.
         part: String,

@@ -56,7 +56,7 @@ mod bounded;
 
 pub use aggregate::{AddedAggregate, AggregateCode, CARRIED_AGGREGATE, UserCall};
 pub use area::{Area, Position};
-pub use error::{EvaluationError, ExpressionError};
+pub use error::{EvaluationError, ExpressionError, constant_failure};
 pub use expression::{Expression, RowResults};
 pub use function::{Function, FunctionError, FunctionType, NullHandling};
 pub use items::{AggregateCall, SelectItem, aggregate_call, order_item, select_item};

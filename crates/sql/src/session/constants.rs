@@ -12,13 +12,10 @@ use crate::query::on_large_stack;
 use crate::syntax::statement::Work;
 use crate::{scalar, syntax};
 
-/// What `weir-expr` says between such a constant and its failure.
-const FAILS: &str = "' fails for every row: ";
-
 /// A problem of an operator in the words and at the place of the script, if it is that of a constant. One
 /// that is not written in the statement, but in a view or a table, keeps the place of its operator.
 pub(super) fn placed(problem: SqlProblem, work: &Work, zone: &str) -> SqlProblem {
-    let Some((_, failure)) = problem.reason.split_once(FAILS) else { return problem };
+    let Some(failure) = weir_expr::constant_failure(&problem.reason) else { return problem };
     let mut search = Search { failure, zone };
     let found = on_large_stack(|| match work {
         Work::Query(tokens) => Ok(search.within(tokens)),
