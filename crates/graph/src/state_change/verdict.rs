@@ -35,6 +35,8 @@ pub const NEW_UIDS_BEFORE: &str = "give new uids to the operators that update it
 /// Why no operator takes some state. SQL puts its own words in its place.
 pub const NO_SUCH_UID: &str = "the job has no such uid;";
 const UNDO: &str = "undo the change";
+/// Begins the name that SQL gives to a key which is an expression. No script has that name.
+const COMPUTED_KEY: &str = "$key";
 /// After an earlier edit, the recomputed rows can differ from the kept ones. No plan shows such an edit.
 const DROPS_ROWS: &str = "under 'table.exec.state.derived-ttl' it would drop its rows, which could then be \
     retracted with other values ('table.exec.state.changelog-ttl' bounds them without that)";
@@ -140,7 +142,30 @@ struct Judge<'a> {
 
 impl Judge<'_> {
     fn problem(&self, field: &str, reason: String) -> Problem {
+        let reason = self.with_key_expressions(reason);
         Problem { operator: self.verdict.uid.clone(), field: field.to_owned(), reason, nearest: None }
+    }
+
+    /// Puts the expressions of computed keys in the place of their names.
+    fn with_key_expressions(&self, mut text: String) -> String {
+        let steps = self.old.restored_by(self.step.operator).into_iter().chain([self.step]);
+        let columns = steps.flat_map(|step| &step.inputs).flat_map(|input| input.columns.iter());
+        let mut expressions: BTreeMap<&str, &str> = BTreeMap::new();
+        for (name, meaning) in columns.filter(|(name, _)| self.is_computed_key(name)) {
+            let expression = expressions.entry(name.as_str()).or_insert(&meaning.text);
+            if **expression != *meaning.text {
+                *expression = "an expression";
+            }
+        }
+        // `$key10` goes before `$key1`.
+        for (name, expression) in expressions.into_iter().rev() {
+            text = text.replace(name, expression);
+        }
+        text
+    }
+
+    fn is_computed_key(&self, name: &str) -> bool {
+        self.new.is_generated && name.starts_with(COMPUTED_KEY)
     }
 
     fn refuse(&mut self, field: &str, reason: &str) {
@@ -182,6 +207,7 @@ impl Judge<'_> {
     }
 
     fn note(&mut self, note: String) {
+        let note = self.with_key_expressions(note);
         if !self.verdict.notes.contains(&note) {
             self.verdict.notes.push(note);
         }
@@ -412,9 +438,13 @@ impl Judge<'_> {
                 continue;
             }
             let what = if keys.contains(name) { "key" } else { "column" };
+            let subject = match self.is_computed_key(name) {
+                true => "a key".to_owned(),
+                false => format!("the {what} '{name}'"),
+            };
             let change = match old.text == new.text {
-                true => format!("the {what} '{name}' ({}) now comes from another step or input", old.text),
-                false => format!("the {what} '{name}' was {} and is now {}", old.text, new.text),
+                true => format!("{subject} ({}) now comes from another step or input", old.text),
+                false => format!("{subject} was {} and is now {}", old.text, new.text),
             };
             let is_swapped =
                 || held.iter().any(|other| was.columns.get(*other).is_some_and(|of| of.digest == new.digest));

@@ -203,6 +203,7 @@ fn changes_of_meaning_are_refused() {
     let found = [
         verdicts(union, [union, "SELECT * FROM large UNION ALL SELECT * FROM small"]),
         verdicts(keys, ["BY k + 1, w + 1", "BY w + 1, k + 1"]),
+        verdicts("SELECT SUM(v) FROM t0 GROUP BY k * w", ["BY k * w", "BY k * w, v"]),
         verdicts(sums, ["total > 1", "total > 5"]),
         verdicts(
             "SELECT k FROM t0 EXCEPT ALL SELECT k FROM t1",
@@ -223,8 +224,12 @@ fn changes_of_meaning_are_refused() {
         query-project-2~changelog REFUSED: its input updates rows
         result-hash REFUSED: two branches of its input have changed in different ways
 
-        query-group_aggregate REFUSED: the key '$key0' was (k + CAST(1 AS INT)) and is now (w + CAS
+        query-group_aggregate REFUSED: a key was (k + CAST(1 AS INT)) and is now (w + CAST(1 AS INT
         query-project-2~changelog REFUSED: the state was kept with [EXPR$0, EXPR$1], the job has [EXPR$
+
+        query-group_aggregate REFUSED: the state was kept with [(k * w) INT], the job has [(k * w)
+        query-group_aggregate~changelog REFUSED: the state was kept with [(k * w)], the job has [(k * w), v]
+        result-hash: it gets other rows from now on
 
         query-group_aggregate REFUSED: its input updates rows
         query-project-2~changelog: it gets other rows from now on
@@ -374,7 +379,7 @@ fn table(columns: &str) -> String {
 fn window_keeps_its_time_column() {
     let old = table("sent TIMESTAMP(3)") + &windows("COUNT(*)", "GROUP BY").replace("t0", "m");
     let new = old.replace("FOR ts AS ts", "FOR sent AS sent").replace("(ts)", "(sent)");
-    assert_refused(&old, [&old, &new], "its event time was ts and is now sent");
+    assert_refused(&old, [&old, &new], "its event time was sql_cut(ts, 3) and is now sql_cut(sent");
 }
 
 #[test]
