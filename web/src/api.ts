@@ -20,6 +20,7 @@ export interface Vitals {
   records_in_per_s: number;
   records_out_per_s: number;
   bottleneck_vertex_id: number | null;
+  findings: { kind: string }[];
   scaling: Scaling | null;
   cpu_s_per_million_records: number | null;
   untimely_keys: UntimelyKey[];
@@ -55,7 +56,7 @@ export interface Edge {
   back_pressured: number;
 }
 export interface Plan { vertices: Vertex[]; edges: Edge[] }
-export interface Failure { code: string; chain: string[]; operator: string }
+export interface Failure { code: string; chain: string[]; operator: string; failed_at_unix_ms: number }
 export interface Checkpoint {
   checkpoint_id: number;
   status: string;

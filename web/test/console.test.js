@@ -1,6 +1,6 @@
 // What the person on call does, in a real browser and below a proxy's path prefix. Later tests use the jobs of earlier ones.
 import assert from "node:assert/strict";
-import { mkdirSync, readFileSync, readdirSync, renameSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, readdirSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, describe, it } from "node:test";
 import { transformSync } from "esbuild";
@@ -185,6 +185,21 @@ operators:
     assert.deepEqual(copied(), ["1", "2"]);
     await order("Delete", "Delete job");
     await region("Ended jobs").getByText("Is deleted, and keeps its state").waitFor();
+  });
+
+  it("links a job that keeps restarting to the page of its error", async () => {
+    const blocked = join(cluster.directory, "no-directory");
+    writeFileSync(blocked, "");
+    const text = copier("restless").text
+      .replace("type: none", "type: fixed-delay, restart-strategy.fixed-delay.attempts: 1000")
+      .replace(join(cluster.directory, "restless-out"), join(blocked, "out"));
+    const { results } = await cluster.json("POST", "/api/jobs", { text });
+    const id = results[0].job_id;
+    await cluster.until(id, ({ restart_count }) => restart_count > 0);
+    await open(`/jobs/${id}`);
+    await page.locator(".diagnosis").getByRole("link", { name: "sink-io", exact: true }).waitFor();
+    rmSync(blocked);
+    cluster.weir("cancel", id);
   });
 
   it("shows a failed job with its alarm, which another parameter mends", async () => {

@@ -17,6 +17,8 @@ import { DeadLetters, LiveTable, Rules } from "./records";
 import { State } from "./state";
 
 const OF_OPERATORS = ["rules", "live", "logs", "rows", "data-sets", "definition", "edit"];
+/** For so long after a restart, the coordinator says that the job has just recovered. */
+const RECENT_RESTART_MS = 10_000;
 
 const hasKind = (job: Job, wanted: string): boolean => job.vertices.some((vertex) => vertex.metrics.operators.some(({ kind }) => kind === wanted));
 /** Nobody would read the rows of a query, and unpublished output needs `weir publish`. */
@@ -120,6 +122,13 @@ function Tabs({ job, isNamed, home, tab }: { job: Job | null; isNamed: boolean; 
   );
 }
 
+/** Whether the cause of the last restart still explains how the job is doing. */
+function isTroubledByRestart({ summary, vitals, failure, last_restart_cause: cause }: Job, nowUnixMs: number): boolean {
+  if (!cause || failure || summary.ended_at_unix_ms !== 0 || vitals.health === "GOOD") return false;
+  const isRecent = nowUnixMs - cause.failed_at_unix_ms < RECENT_RESTART_MS;
+  return isRecent || summary.running_task_count === 0 || vitals.findings.some(({ kind }) => kind === "repeated-failures");
+}
+
 /** Under a name, the page follows the job from run to run. Under an id it shows that run. */
 export function JobPage({ idOrName, live, tab }: { idOrName: string; live: Live; tab: string[] }): JSX.Element {
   const { caller, connection } = useContext(Session);
@@ -172,7 +181,7 @@ export function JobPage({ idOrName, live, tab }: { idOrName: string; live: Live;
         <Said text={status.diagnosis} />.
         {named?.alarm && <p role="alert"><Said text={named.alarm} />. {failed && failed.job_id !== id && <a href={`#/jobs/${failed.job_id}`}>Open the run of revision {failed.number}</a>}</p>}
         {job?.failure && <p>{!named?.alarm.includes(job.failure.code) && `${sentence(job.failure.chain.join(": "))}. `}What to do: <ErrorCode code={job.failure.code} /></p>}
-        {job?.last_restart_cause && !job.failure && status.diagnosis.includes(job.last_restart_cause.code) && (
+        {job?.last_restart_cause && isTroubledByRestart(job, now) && (
           <p>What to do: <ErrorCode code={job.last_restart_cause.code} /></p>
         )}
         {named?.owner && <p>A controller manages this job, and may undo what is changed here.</p>}
