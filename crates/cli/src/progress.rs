@@ -20,12 +20,19 @@ pub struct ProgressLine {
     is_terminal: bool,
     previous: Option<(Duration, u64)>,
     is_line_open: bool,
+    /// The restarts that have been told.
+    restart_count: u32,
 }
 
 impl ProgressLine {
     /// Checks whether standard error is a terminal.
     pub fn on_standard_error() -> Self {
-        ProgressLine { is_terminal: std::io::stderr().is_terminal(), previous: None, is_line_open: false }
+        ProgressLine {
+            is_terminal: std::io::stderr().is_terminal(),
+            previous: None,
+            is_line_open: false,
+            restart_count: 0,
+        }
     }
 
     /// Time between two updates.
@@ -35,6 +42,9 @@ impl ProgressLine {
 
     /// Shows the status of the job at `now` (a monotonic time).
     pub fn show(&mut self, job: &v1::JobDetails, now: Duration) {
+        if let Some(notice) = self.restart_notice(job) {
+            self.say(&notice);
+        }
         let previous = self.previous.replace((now, job.source_records));
         let text = status(job, rate(previous, now, job.source_records));
         let says_nothing = job.source_records == 0 && job.waiting_for.is_empty();
@@ -47,6 +57,18 @@ impl ProgressLine {
         } else {
             eprintln!("{text}");
         }
+    }
+
+    /// Why the job restarts, if it has done so since the last look.
+    fn restart_notice(&mut self, job: &v1::JobDetails) -> Option<String> {
+        let cause = job.last_restart_cause.as_ref().filter(|_| job.restart_count > self.restart_count)?;
+        self.restart_count = job.restart_count;
+        Some(format!(
+            "The job restarts (restart {}) after {code}: {}; what to do: weir explain {code}",
+            job.restart_count,
+            cause.chain.join(": "),
+            code = cause.code
+        ))
     }
 
     /// Prints a message and removes the status line.
@@ -165,6 +187,25 @@ mod tests {
     fn waiting_job_says_what_it_waits_for() {
         let waiting = v1::JobDetails { waiting_for: "needs 4 slots, 2 are free".into(), ..job() };
         assert_eq!(status(&waiting, None), "RUNNING  needs 4 slots, 2 are free");
+    }
+
+    #[test]
+    fn each_restart_is_told_once() {
+        let cause =
+            v1::Failure { code: "sink-io".into(), chain: vec!["disk full".into()], ..Default::default() };
+        let restarted = |restart_count| v1::JobDetails {
+            restart_count,
+            last_restart_cause: Some(cause.clone()),
+            ..job()
+        };
+        let mut progress = ProgressLine::on_standard_error();
+        assert_eq!(progress.restart_notice(&job()), None);
+        assert_eq!(
+            progress.restart_notice(&restarted(1)).as_deref(),
+            Some("The job restarts (restart 1) after sink-io: disk full; what to do: weir explain sink-io")
+        );
+        assert_eq!(progress.restart_notice(&restarted(1)), None);
+        assert!(progress.restart_notice(&restarted(3)).is_some());
     }
 
     #[test]
