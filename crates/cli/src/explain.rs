@@ -12,7 +12,7 @@ use crate::{exit, output};
 pub(crate) const NAME: &str = "explain";
 /// Each code with its page in Markdown, ordered by code.
 pub(crate) const PAGES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/error_pages.rs"));
-const ABOUT_LINKS: &str = "Links name pages of the manual, which the web UI's address serves below /manual/.";
+const ABOUT_LINKS: &str = "See also; the web UI's address serves the paths:";
 
 /// The command. It is no variant of `Command`, which other programs match exhaustively.
 pub(crate) fn command() -> clap::Command {
@@ -52,10 +52,49 @@ fn explanation(given: &str) -> anyhow::Result<String> {
         };
         bail!("there is no error code '{}'; {advice}", code.escape_debug());
     };
-    if !page.contains("](") {
-        return Ok((*page).to_owned());
+    Ok(with_footnotes(page))
+}
+
+/// A page for a terminal: each link becomes its text and a number, which a list at the end explains.
+fn with_footnotes(page: &str) -> String {
+    let mut text = String::new();
+    let mut places: Vec<String> = Vec::new();
+    let mut rest = page;
+    while let Some((before, label, target, after)) = first_link(rest) {
+        let place = place_of(target);
+        let index = places.iter().position(|known| *known == place).unwrap_or(places.len());
+        if index == places.len() {
+            places.push(place);
+        }
+        text += &format!("{before}{label} [{}]", index + 1);
+        rest = after;
     }
-    Ok(format!("{}\n{ABOUT_LINKS}", page.replace("](../", "](docs/")))
+    text += rest;
+    if !places.is_empty() {
+        text += &format!("\n{ABOUT_LINKS}");
+    }
+    for (index, place) in places.iter().enumerate() {
+        text += &format!("\n[{}] {place}", index + 1);
+    }
+    text
+}
+
+/// What is before the first link of Markdown, its label, its target, and what is after it.
+fn first_link(text: &str) -> Option<(&str, &str, &str, &str)> {
+    let (start, end) = text.split_once("](")?;
+    let (before, label) = start.rsplit_once('[')?;
+    let (target, after) = end.split_once(')')?;
+    Some((before, label, target, after))
+}
+
+/// Where a user finds the target of a link: by this command, or in the manual's site.
+fn place_of(target: &str) -> String {
+    match target.strip_prefix("../") {
+        Some(path) => {
+            format!("/manual/docs/{}", path.replace("README.md", "index.md").replace(".md", ".html"))
+        }
+        None => format!("weir explain {}", target.split_once(".md").map_or(target, |(code, _)| code)),
+    }
 }
 
 /// The text with which a command fails. If the error has a code, the text ends with the way to its page.
@@ -86,7 +125,31 @@ mod tests {
     fn code_is_explained_however_a_message_spells_it() {
         for given in ["sink-io", "SINK-IO", "[sink-io]", "docs/errors/sink-io.md"] {
             let page = explanation(given).expect("a page");
-            assert!(page.starts_with("# sink-io\n") && page.contains("](docs/connectors/s3.md"), "{page}");
+            assert!(
+                page.starts_with("# sink-io\n") && page.contains("] /manual/docs/connectors/s3.html"),
+                "{page}"
+            );
+        }
+    }
+
+    #[test]
+    fn links_become_footnotes() {
+        let page = "a[0]: see [the\nformats](../formats/README.md#dates), [sink-io](sink-io.md), [it](sink-io.md).\n";
+        let expected = format!(
+            "a[0]: see the\nformats [1], sink-io [2], it [2].\n\n{ABOUT_LINKS}\n\
+             [1] /manual/docs/formats/index.html#dates\n[2] weir explain sink-io"
+        );
+        assert_eq!(with_footnotes(page), expected);
+    }
+
+    #[test]
+    fn no_page_keeps_a_link_or_names_a_code_that_is_not_there() {
+        for (code, page) in PAGES {
+            let text = with_footnotes(page);
+            assert!(!text.contains("]("), "{code}");
+            for (_, other) in text.lines().filter_map(|line| line.split_once("] weir explain ")) {
+                assert!(codes().any(|known| known == other), "{code}: {other}");
+            }
         }
     }
 
