@@ -4,6 +4,7 @@ pub mod arguments;
 mod listing;
 
 use std::io::Write;
+use std::path::Path;
 
 use anyhow::{Context, bail};
 use weir_client::dead_letters::{self, Counts, Filter, KeptLetters, Places};
@@ -72,7 +73,7 @@ async fn run_on(command: DlqCommand, places: &Places) -> anyhow::Result<()> {
 /// The name or id of the job. A file of that name comes first.
 fn job_id(options: &PlaceOptions) -> Option<&str> {
     let name = options.job.as_ref().filter(|file| options.letters.is_none() && !file.is_file())?.to_str()?;
-    let has_extension = [".yaml", ".yml", ".json"].iter().any(|extension| name.ends_with(extension));
+    let has_extension = job_file::language_of_extension(Path::new(name)).is_some();
     (name != "-" && !name.contains('/') && !has_extension).then_some(name)
 }
 

@@ -9,7 +9,7 @@ use weir_graph::SubmittedJob;
 use weir_graph::document;
 use weir_proto::v1::JobDocument;
 
-pub(crate) use self::text::{JobText, Language};
+pub(crate) use self::text::{JobText, Language, language_of_extension};
 use crate::arguments::JobFile;
 use crate::output::{RefusedJob, line};
 

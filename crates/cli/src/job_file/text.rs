@@ -66,7 +66,7 @@ fn language_of_text(text: &str) -> Option<Language> {
     (is_statement || first.starts_with("/*")).then_some(Language::Sql)
 }
 
-fn language_of_extension(path: &Path) -> Option<Language> {
+pub(crate) fn language_of_extension(path: &Path) -> Option<Language> {
     match path.extension()?.to_str()?.to_ascii_lowercase().as_str() {
         "yaml" | "yml" | "json" => Some(Language::Yaml),
         "sql" => Some(Language::Sql),

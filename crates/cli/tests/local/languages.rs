@@ -96,6 +96,29 @@ fn dlq_takes_a_dash_for_standard_input() {
     assert!(refusal.contains("standard input: is empty"), "{refusal}");
 }
 
+#[test]
+fn dlq_says_that_a_script_is_missing() {
+    let refusal = Project::new().weir("dlq list -m 127.0.0.1:1 nope.sql", false);
+    assert!(refusal.contains("read the file 'nope.sql'"), "{refusal}");
+}
+
+#[cfg(feature = "iceberg")]
+#[test]
+fn partition_transform_is_valid_in_the_quotes_that_the_refusal_shows() {
+    let project = Project::new();
+    let job = "name: lake
+operators:
+  - {uid: in, kind: file_source, path: in.json, format: json, schema: [n INT]}
+  - {uid: out, kind: iceberg_sink, input: in, uri: 'http://127.0.0.1:1', table: t, partition_by: [bucket(16, n)]}
+";
+    project.write("job.yaml", job);
+    let refusal = project.weir("validate job.yaml", false);
+    let advice = refusal.lines().find_map(|line| line.split_once("put it in quotes, as "));
+    let (_, quoted) = advice.expect(&refusal);
+    project.write("job.yaml", &job.replace("bucket(16, n)", quoted));
+    project.weir("validate job.yaml", true);
+}
+
 #[cfg(feature = "kafka")]
 #[test]
 fn wrong_schema_makes_no_valid_setting_unknown() {
