@@ -150,6 +150,7 @@ impl Model {
 
     fn list(&mut self, request: &Json) -> Json {
         assert_ne!(request["NextToken"].is_null(), request["StreamName"].is_null());
+        assert!(request["NextToken"].is_null() || request["StreamARN"].is_null(), "AWS refuses both");
         let first = request["NextToken"].as_str().map_or(0, |token| token.parse().unwrap());
         let count = self.shards.len() - usize::from(self.slips());
         let id = |number: &usize| format!("shardId-{number:012}");

@@ -436,3 +436,11 @@ async fn quiet_shard_relies_on_the_retention_that_it_last_saw() {
         assert_eq!(next.is_err_and(|error| error.code == LOST), seen_hours == 24, "after {count} records");
     }
 }
+
+#[tokio::test]
+async fn stream_that_is_named_by_its_arn_lists_several_pages_of_shards() {
+    let arn = [("stream", "arn:aws:kinesis:us-east-1:000000000000:stream/s")];
+    let (_model, by_arn) = Model::start(20, &[&CSV[..], &arn].concat()).await;
+    let (_model, by_name) = Model::start(20, &CSV).await;
+    assert_eq!(enumerate(&by_arn).await.len(), enumerate(&by_name).await.len());
+}

@@ -158,10 +158,14 @@ impl Stream {
 
     /// Names the stream in a request. Another account's needs its ARN, and older emulators know only names.
     pub fn named(&self, mut request: Json) -> Json {
+        // AWS refuses any name beside the token of a further page.
+        if request.get("NextToken").is_some() {
+            return request;
+        }
         if let Some(arn) = &self.address.arn {
             request["StreamARN"] = json!(arn);
         }
-        if request.get("NextToken").or(request.get("ShardIterator")).is_none() {
+        if request.get("ShardIterator").is_none() {
             request["StreamName"] = json!(self.address.name);
         }
         request
