@@ -3,6 +3,7 @@
 
 pub mod guard;
 pub mod intake;
+pub mod local_path;
 pub mod nothing;
 pub mod pace;
 pub mod pattern;

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use arrow_schema::{Schema, SchemaRef};
 use async_trait::async_trait;
+use weir_connector_kit::local_path;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::{Batch, Settings, SinkInput, Value};
 use weir_formats::csv::CsvHeader;
@@ -63,6 +64,8 @@ impl AppendSettings {
         let path = settings.required_text("path");
         if weir_s3::address::is_s3(&path) {
             settings.problem("path", "files in a bucket cannot grow: use file_sink, or write to a disk");
+        } else {
+            local_path::check(settings, "path", &path, "a path on the file systems of the workers");
         }
         // `a.csv/` is a directory.
         let by_name = if path.ends_with('/') { None } else { format_of_name(&path) };

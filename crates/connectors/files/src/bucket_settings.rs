@@ -2,16 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use weir_connector_kit::local_path;
 use weir_core::Settings;
 use weir_s3::S3Options;
 use weir_s3::address::{is_s3, split};
 use weir_s3::options::{KEYS, S3_ALLOW_HTTP, S3_ENDPOINT, S3_PATH_STYLE};
 
-/// Reads how buckets are reached, and checks those of the `paths` that are in one. The planner has filled in
-/// the job's keys where the operator has none.
+/// Reads how buckets are reached, and checks that each of the `paths` is in one or on a disk. The planner has
+/// filled in the job's keys where the operator has none.
 pub fn read_s3(settings: &Settings<'_>, paths: &[String]) -> S3Options {
     let has_gaps =
         |rest: &str| rest.trim_end_matches('/').split('/').any(|part| matches!(part, "" | "." | ".."));
+    for path in paths.iter().filter(|path| !is_s3(path)) {
+        local_path::check(settings, "path", path, "a path on the file systems of the workers, or s3://");
+    }
     for path in paths.iter().filter(|path| is_s3(path)) {
         match split(path) {
             Err(error) => settings.problem("path", error.to_string()),

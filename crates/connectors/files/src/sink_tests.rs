@@ -115,7 +115,7 @@ async fn sweep(settings: &SettingsMap) {
     committer_of(settings).await.sweep(leftovers).await.expect("sweeps");
 }
 
-async fn committer_of(settings: &SettingsMap) -> Box<dyn SinkCommitter> {
+pub(super) async fn committer_of(settings: &SettingsMap) -> Box<dyn SinkCommitter> {
     let context = CommitContext {
         job: JobId(0xdb),
         sink: "out".into(),
@@ -411,5 +411,21 @@ fn subtask_that_restarts_alone_removes_its_own_leftovers_and_no_part_of_others()
         let mut texts: Vec<String> = parts.map(|(_, text)| text).collect();
         texts.sort();
         assert_eq!(texts, ["again,1.5\n", "other,1.5\n"]);
+    }
+}
+
+#[test]
+fn address_of_another_store_is_no_local_path() {
+    let sinks: [&dyn SinkFactory; 2] = [&SINK, &crate::AppendSink];
+    for (path, says) in
+        [("gs://bucket/out.json", "'gs:' is not supported"), ("file:///out.json", "leave out")]
+    {
+        for sink in sinks {
+            let map = settings(Path::new(path), &[]);
+            let settings = Settings::new("out", &map);
+            sink.describe(&settings, &plain_schema());
+            let problems = settings.finish();
+            assert!(problems.iter().any(|problem| problem.reason.contains(says)), "{problems:?}");
+        }
     }
 }

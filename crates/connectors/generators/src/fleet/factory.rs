@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use weir_connector_kit::local_path;
 use weir_core::settings::nearest;
 use weir_core::{OperatorUid, Settings, SplitIndex, Value};
 use weir_operator_api::connector::SourceProperties;
@@ -40,6 +41,10 @@ impl FleetSettings {
         let speedup = read_speedup(settings, trucks, interval_ms);
         let truth_path = own.get::<String>("truth_path").filter(|path| !path.is_empty());
         let truth_directory = own.get::<String>("truth_directory").filter(|path| !path.is_empty());
+        for (field, path) in [("truth_path", &truth_path), ("truth_directory", &truth_directory)] {
+            let path = path.as_deref().unwrap_or_default();
+            local_path::check(settings, field, path, "a path on the file systems of the workers");
+        }
         let troubles = read_troubles(settings, start_unix_ms.unwrap_or_default());
         let read = FleetSettings {
             seed,
