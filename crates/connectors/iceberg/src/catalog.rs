@@ -72,6 +72,17 @@ impl Table {
         self.metadata.properties().get(key).map(String::as_str)
     }
 
+    /// The directory of new data and delete files, with a slash at its end.
+    ///
+    /// **Source**: `LocationProviders` of Apache Iceberg, which also has the property's older name.
+    pub fn data_directory(&self) -> String {
+        let named = self.property("write.data.path").or(self.property("write.folder-storage.path"));
+        match named.filter(|path| !path.is_empty()) {
+            Some(path) => format!("{}/", path.trim_end_matches('/')),
+            None => self.path("data", ""),
+        }
+    }
+
     /// The path of a file in one of the table's directories.
     pub fn path(&self, directory: &str, file: &str) -> String {
         format!("{}/{directory}/{file}", self.metadata.location().trim_end_matches('/'))

@@ -33,6 +33,8 @@ use crate::{definition, lost_tags, maintenance, receipt, retire};
 
 /// Files that are checked or deleted at once.
 const FILES_AT_ONCE: usize = 8;
+/// Commits between two warnings of snapshots that pile up.
+const RISK_INTERVAL: i64 = 100;
 
 /// Output that is never published stays as orphan files, because a savepoint may need it. What it keeps from
 /// one publication to the next only saves work.
@@ -138,6 +140,12 @@ impl IcebergCommitter {
             if settings.maintains {
                 expired = maintenance::expiry(catalog, &table, now_ms).await?;
                 updates.extend(expired.iter().map(maintenance::removal));
+                if table.metadata.next_sequence_number() % RISK_INTERVAL == 0
+                    && let Some(risk) = maintenance::risk(&table)
+                {
+                    tracing::warn!("{risk}");
+                    context.control.warn(&risk);
+                }
             }
             // A directory takes any change for a conflict.
             if !expired.is_empty() && !settings.access.is_directory {
@@ -251,7 +259,7 @@ impl IcebergCommitter {
                 spent.remove(listed.file.path());
                 listed.deletes().for_each(|deletes| _ = spent.remove(&deletes.file.path));
             }
-            self.foreign.spare(&now, &mut spent).await?;
+            self.foreign.spare(&now, expired, &mut spent).await?;
         }
         let delete = |path: String| async move {
             control.advance()?;

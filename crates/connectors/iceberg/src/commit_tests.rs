@@ -247,15 +247,19 @@ pub fn metadata_of(count: i64, properties: &serde_json::Value) -> serde_json::Va
     })
 }
 
-/// The updates that expire snapshots of such a table.
-fn expiry_of(count: i64, properties: &serde_json::Value) -> Vec<serde_json::Value> {
-    let table = Table {
+fn table_of(metadata: serde_json::Value) -> Table {
+    Table {
         name: TableName { namespace: Vec::new(), table: String::new() },
-        metadata: serde_json::from_value(metadata_of(count, properties)).expect("is metadata"),
+        metadata: serde_json::from_value(metadata).expect("is metadata"),
         references: Default::default(),
         is_planned_by_server: false,
         grant: None,
-    };
+    }
+}
+
+/// The updates that expire snapshots of such a table.
+fn expiry_of(count: i64, properties: &serde_json::Value) -> Vec<serde_json::Value> {
+    let table = table_of(metadata_of(count, properties));
     maintenance::expired(&table, 2000 * count).iter().flatten().map(maintenance::removal).collect()
 }
 
@@ -272,4 +276,19 @@ fn l10_each_expired_snapshot_has_its_own_update() {
 fn l10_frequent_commits_expire_young_snapshots_unless_the_table_has_an_age() {
     assert_eq!(expiry_of(10_001, &json!({})), [removal(1)]);
     assert!(expiry_of(10_001, &json!({ "history.expire.max-snapshot-age-ms": "86400000" })).is_empty());
+}
+
+#[test]
+fn snapshot_of_another_client_expires_only_if_it_is_a_plain_append() {
+    let with_second = |summary: serde_json::Value| {
+        let mut metadata = metadata_of(300, &json!({ "history.expire.max-snapshot-age-ms": "0" }));
+        metadata["snapshots"][1]["summary"] = summary;
+        let table = table_of(metadata);
+        let expired = maintenance::expired(&table, 600_000).expect("the table allows it");
+        (expired.len(), maintenance::risk(&table).is_some())
+    };
+    assert_eq!(with_second(json!({ "operation": "append", "added-records": "1" })), (200, false));
+    let of_flink = json!({ "operation": "append", "flink.max-committed-checkpoint-id": "7" });
+    assert_eq!(with_second(of_flink), (0, true));
+    assert_eq!(with_second(json!({ "operation": "replace" })), (0, true));
 }

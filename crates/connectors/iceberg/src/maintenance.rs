@@ -1,11 +1,12 @@
 //! Keeps the metadata of a table from growing with each commit. Both steps are part of the commit itself, so
-//! they conflict with nothing. They leave alone the manifests and snapshots of other clients.
+//! they conflict with nothing. They leave alone the manifests of other clients, and those of their
+//! snapshots that are more than plain appends.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use iceberg::spec::{ManifestContentType, ManifestFile, ManifestStatus, SnapshotRef};
+use iceberg::spec::{ManifestContentType, ManifestFile, ManifestStatus, Operation, SnapshotRef};
 use serde_json::{Value as Json, json};
 use weir_operator_api::{CommitControl, Result};
 use xxhash_rust::xxh3::xxh3_64;
@@ -23,6 +24,24 @@ const AGE_MS_MAX: i64 = 5 * 24 * 3_600_000;
 const SNAPSHOTS_MAX: usize = 10_000;
 /// Most manifests that one commit merges, and most snapshots that it expires.
 const STEPS_MAX: usize = 200;
+/// How the keys begin by which a summary counts files and rows, or names its writer.
+const DESCRIPTIVE_KEYS: [&str; 15] = [
+    "added-",
+    "app-id",
+    "app-name",
+    "changed-partition-count",
+    "engine-name",
+    "engine-version",
+    "entries-processed",
+    "iceberg-version",
+    "manifests-",
+    "partition-summaries-included",
+    "partitions.",
+    "spark.app.id",
+    "total-",
+    "trino_query_id",
+    "trino_user",
+];
 
 fn is_off(table: &Table, key: &str) -> bool {
     table.property(key).is_some_and(|value| !value.eq_ignore_ascii_case("true"))
@@ -90,11 +109,6 @@ async fn merge(snapshot: &mut NewSnapshot, content: ManifestContentType) -> Resu
 /// tag since `table` was loaded, so it is loaded again. For a still later one, see [`crate::lost_tags`].
 pub async fn expiry(catalog: &Catalog, table: &Table, now_ms: i64) -> Result<Vec<SnapshotRef>> {
     if expired(table, now_ms).is_none_or(|expired| expired.is_empty()) {
-        if table.metadata.next_sequence_number() % 100 == 0
-            && let Some(risk) = risk(table)
-        {
-            tracing::warn!("{risk}");
-        }
         return Ok(Vec::new());
     }
     Ok(catalog.load().await?.and_then(|table| expired(&table, now_ms)).unwrap_or_default())
@@ -108,11 +122,22 @@ pub fn removal(snapshot: &SnapshotRef) -> Json {
 
 /// The warning for a table whose snapshots nobody seems to expire.
 pub fn risk(table: &Table) -> Option<String> {
-    let (count, name) = (table.metadata.snapshots().len(), &table.name);
-    (count > SNAPSHOTS_MAX + STEPS_MAX).then(|| {
+    let count = table.metadata.snapshots().len();
+    let now_ms = table.metadata.last_updated_ms();
+    let is_stuck = match Retention::of(table) {
+        Some(retention) => {
+            let is_overdue = |snapshot: &&SnapshotRef| retention.is_too_old(snapshot, now_ms);
+            let overdue_count = table.metadata.snapshots().filter(is_overdue).count();
+            overdue_count > STEPS_MAX && expired(table, now_ms).is_none_or(|expired| expired.is_empty())
+        }
+        None => false,
+    };
+    (is_stuck || count > SNAPSHOTS_MAX + STEPS_MAX).then(|| {
         format!(
-            "{name} has {count} snapshots, which slow each commit down. The sink expires none from a tag or \
-             a snapshot of another client on: expire them with another engine"
+            "{} has {count} snapshots, which slow each commit down. The sink expires none from a tag on, or \
+             from a snapshot of another client that is more than a plain append: expire them with another \
+             engine",
+            table.name
         )
     })
 }
@@ -139,9 +164,13 @@ pub async fn spent_files(
         paths.extend(serde_json::from_slice::<Vec<String>>(&list).unwrap_or_default());
     }
     // Files elsewhere were imported, and may belong to another table too.
-    let directory = table.path("data", "");
+    let own_directory = table.path("data", "");
+    // Several tables may name one data path, so there only the files that Weir has written count.
+    let own_files = format!("{}{ENGINE}-", table.data_directory());
+    let is_below = |rest: &str| rest.split('/').all(|part| part != "..");
     paths.retain(|path| {
-        path.strip_prefix(&directory).is_some_and(|rest| rest.split('/').all(|part| part != ".."))
+        path.strip_prefix(&own_directory).is_some_and(is_below)
+            || path.strip_prefix(&own_files).is_some_and(|rest| !rest.contains('/'))
     });
     Ok(paths)
 }
@@ -151,11 +180,18 @@ pub async fn spent_files(
 pub struct ForeignFiles(BTreeMap<i64, BTreeSet<u64>>);
 
 impl ForeignFiles {
-    /// Takes them out of `spent`. It reads each snapshot once.
-    pub async fn spare(&mut self, now: &NewSnapshot, spent: &mut BTreeSet<String>) -> Result<()> {
+    /// Takes them out of `spent`, also those of snapshots that have just `expired`: later ones may still have
+    /// them. It reads each snapshot once.
+    pub async fn spare(
+        &mut self,
+        now: &NewSnapshot,
+        expired: &[SnapshotRef],
+        spent: &mut BTreeSet<String>,
+    ) -> Result<()> {
         let metadata = &now.table.metadata;
         self.0.retain(|id, _| metadata.snapshot_by_id(*id).is_some());
-        for foreign in Vec::from_iter(metadata.snapshots().filter(|of| !is_own(of))) {
+        let snapshots = metadata.snapshots().chain(expired);
+        for foreign in Vec::from_iter(snapshots.filter(|snapshot| !is_own(snapshot))) {
             let added = match self.0.entry(foreign.snapshot_id()) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => new.insert(added_by(now, foreign).await?),
@@ -229,33 +265,69 @@ pub async fn delete_files(
     Ok(())
 }
 
-/// The oldest snapshots, as far as they are Weir's and the table's retention allows; `None` if its rules are
-/// not known to allow any.
-///
-/// A snapshot of another client ends that, and so does its parent: it may have that client's marker, and
-/// whoever expires the two can tell by them which data files are no longer needed. None is skipped, because
-/// other clients take the snapshots before a gap for rolled back.
-pub fn expired(table: &Table, now_ms: i64) -> Option<Vec<SnapshotRef>> {
-    let has_other_branch = table.references.iter().any(|(name, of)| name != "main" && of["type"] != "tag");
-    if has_other_branch || is_off(table, "gc.enabled") {
-        return None;
+/// The rules of a table for its history.
+struct Retention {
+    age_ms_max: i64,
+    /// Whether the table sets that age itself.
+    has_age: bool,
+    kept_count: usize,
+}
+
+impl Retention {
+    /// `None` if they are not known to let any snapshot expire.
+    fn of(table: &Table) -> Option<Retention> {
+        let has_other_branch =
+            table.references.iter().any(|(name, reference)| name != "main" && reference["type"] != "tag");
+        if has_other_branch || is_off(table, "gc.enabled") {
+            return None;
+        }
+        let of_branch = |key: &str| table.references.get("main").and_then(|main| main[key].as_i64());
+        let property = |key: &str| format!("history.expire.{key}");
+        let rule = |key: &str, default| of_branch(key).or_else(|| number(table, &property(key), default));
+        Some(Retention {
+            age_ms_max: rule(AGE_KEY, AGE_MS_MAX)?,
+            has_age: of_branch(AGE_KEY).is_some() || table.property(&property(AGE_KEY)).is_some(),
+            kept_count: rule("min-snapshots-to-keep", 1)?.max(1) as usize,
+        })
     }
-    let of_branch = |key: &str| table.references.get("main").and_then(|main| main[key].as_i64());
-    let property = |key: &str| format!("history.expire.{key}");
-    let rule = |key: &str, default| of_branch(key).or_else(|| number(table, &property(key), default));
-    let (age_ms_max, kept_count) = (rule(AGE_KEY, AGE_MS_MAX)?, rule("min-snapshots-to-keep", 1)?);
-    let has_age = of_branch(AGE_KEY).is_some() || table.property(&property(AGE_KEY)).is_some();
+
+    fn is_too_old(&self, snapshot: &SnapshotRef, now_ms: i64) -> bool {
+        snapshot.timestamp_ms() <= now_ms.saturating_sub(self.age_ms_max)
+    }
+}
+
+/// Whether a snapshot only adds files, and notes nothing that its writer may look for again, as the
+/// checkpoint of Flink or the offsets of Kafka Connect.
+fn is_plain_append(snapshot: &SnapshotRef) -> bool {
+    let summary = snapshot.summary();
+    let is_descriptive = |key: &String| DESCRIPTIVE_KEYS.iter().any(|start| key.starts_with(start));
+    summary.operation == Operation::Append && summary.additional_properties.keys().all(is_descriptive)
+}
+
+/// The oldest snapshots, as far as the table's retention allows; `None` if its rules are not known to allow
+/// any.
+///
+/// A snapshot of another client ends that, and so does its parent, unless it is a plain append to `main`. It
+/// may have that client's marker, and whoever expires the two can tell by them which data files are no longer
+/// needed. None is skipped, because other clients take the snapshots before a gap for rolled back.
+pub fn expired(table: &Table, now_ms: i64) -> Option<Vec<SnapshotRef>> {
+    let retention = Retention::of(table)?;
     let mut history = Vec::from_iter(table.metadata.snapshots());
     history.sort_by_key(|snapshot| snapshot.sequence_number());
-    let foreign = history.iter().filter(|snapshot| !is_own(snapshot));
-    let mut kept = BTreeSet::from_iter(foreign.filter_map(|snapshot| snapshot.parent_snapshot_id()));
+    let lineage = BTreeSet::from_iter(table.lineage().map(|snapshot| snapshot.snapshot_id()));
+    let mut kept = BTreeSet::new();
+    for foreign in history.iter().filter(|snapshot| !is_own(snapshot)) {
+        if !is_plain_append(foreign) || !lineage.contains(&foreign.snapshot_id()) {
+            kept.insert(foreign.snapshot_id());
+            kept.extend(foreign.parent_snapshot_id());
+        }
+    }
     kept.extend(table.references.values().filter_map(|reference| reference["snapshot-id"].as_i64()));
-    kept.extend(table.lineage().take(kept_count.max(1) as usize).map(|snapshot| snapshot.snapshot_id()));
-    let surplus = if has_age { 0 } else { history.len().saturating_sub(SNAPSHOTS_MAX) };
+    kept.extend(table.lineage().take(retention.kept_count).map(|snapshot| snapshot.snapshot_id()));
+    let surplus = if retention.has_age { 0 } else { history.len().saturating_sub(SNAPSHOTS_MAX) };
     let may_go = |(index, snapshot): &(usize, &SnapshotRef)| {
-        is_own(snapshot)
-            && !kept.contains(&snapshot.snapshot_id())
-            && (*index < surplus || snapshot.timestamp_ms() <= now_ms.saturating_sub(age_ms_max))
+        !kept.contains(&snapshot.snapshot_id())
+            && (*index < surplus || retention.is_too_old(snapshot, now_ms))
     };
     let expired = history.into_iter().take(STEPS_MAX).enumerate().take_while(may_go);
     Some(expired.map(|(_, snapshot)| Arc::clone(snapshot)).collect())

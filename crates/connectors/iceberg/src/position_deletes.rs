@@ -32,7 +32,7 @@ pub async fn write(snapshot: &NewSnapshot, data: &LiveFile, rows: &RoaringTreema
     snapshot.control.advance()?;
     let (data_path, own) = (data.path().to_owned(), rows.clone());
     let bytes = blocking(move || encode(&data_path, &own).map_err(unencodable)).await?;
-    let path = snapshot.table.path("data", &format!("{ENGINE}-{}-deletes.parquet", Uuid::new_v4()));
+    let path = format!("{}{ENGINE}-{}-deletes.parquet", snapshot.table.data_directory(), Uuid::new_v4());
     let bounds = |row: Option<u64>| {
         [
             (DELETED_PATH_ID, Datum::string(data.path())),

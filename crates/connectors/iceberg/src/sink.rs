@@ -74,7 +74,8 @@ impl SinkFactory for IcebergSink {
             definition::check_appends(table.as_ref(), &settings)?;
         }
         let Some(table) = table else { return Ok(risks) };
-        Store::open(&table, &settings.access.s3, self.environment.as_ref()).await?;
+        let store = Store::open(&table, &settings.access.s3, self.environment.as_ref()).await?;
+        store.check_path(&table.data_directory()).await?;
         let added = definition::new_columns(&table, &settings, &input)?;
         risks.extend(definition::risks(&table, &input, &added));
         risks.extend(definition::differences(&table, &settings, key));

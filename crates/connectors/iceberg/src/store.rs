@@ -69,9 +69,13 @@ impl Store {
             store.has_fallen_back = (store.vended.is_some() && s3.vending == Vending::Unasked)
                 .then(|| Arc::clone(&grant.catalog.has_fallen_back));
         }
-        let path = table.path("metadata", "");
-        store.checked("reach", &path, store.call(&path, |_| std::future::ready(Ok(()))).await?)?;
+        store.check_path(&table.path("metadata", "")).await?;
         Ok(store)
+    }
+
+    /// Checks that jobs may use a path. It sends no request to a bucket.
+    pub async fn check_path(&self, path: &str) -> Result<()> {
+        self.checked("reach", path, self.call(path, |_| std::future::ready(Ok(()))).await?)
     }
 
     /// The files at a location, without the help of a catalog.

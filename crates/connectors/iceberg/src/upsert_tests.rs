@@ -68,8 +68,9 @@ async fn named_and_stored(table: &TestTable) -> [BTreeSet<String>; 2] {
             );
         }
     }
-    let files = std::fs::read_dir(table.path("data", "").trim_start_matches("file://")).into_iter().flatten();
-    [named, files.map(|file| table.path("data", &file.unwrap().file_name().to_string_lossy())).collect()]
+    let directory = table.data_directory();
+    let files = std::fs::read_dir(directory.trim_start_matches("file://")).into_iter().flatten();
+    [named, files.map(|file| format!("{directory}{}", file.unwrap().file_name().display())).collect()]
 }
 
 async fn operations(table: &TestTable) -> String {
@@ -173,6 +174,12 @@ async fn upserts_stay_right_beside_other_writers_expiry_and_rollbacks() {
     let table = |name| keyed(&catalog, name);
     bounds_hide_no_null_key(&TestTable::new(&catalog, "nulls")).await;
     expiry_deletes_what_nothing_needs(&table("expiry")).await;
+    let data_path = format!("file://{}/elsewhere", catalog.directory().display());
+    let properties = Value::from([("write.data.path", data_path.as_str().into())]);
+    let relocated = table("relocated").with("table_properties", properties);
+    expiry_deletes_what_nothing_needs(&relocated).await;
+    let [named, _] = named_and_stored(&relocated).await;
+    assert!(named.iter().all(|path| path.starts_with(&data_path)), "{named:?}");
     old_snapshot_keeps_a_file_that_was_added_again(&catalog, &table("again")).await;
     rollback_brings_files_back_that_expiry_then_keeps(&table("back")).await;
     equality_deletes_stay_in_force(&table("equality")).await;
@@ -213,9 +220,16 @@ print(table.current_snapshot().snapshot_id)";
         job.commit(rows).await;
     }
     let repaired = Value::Integer(pyiceberg(catalog, &json!({}), ADD).parse().expect("an id"));
+    job.commit("3 0 0 0").await;
+    let later = table.load().await.metadata.current_snapshot_id().expect("has one");
     table.set_properties(json!({ AGE: "-60000" })).await;
-    job.commit("1 0 1 2").await;
     assert_eq!(table.with("snapshot_id", repaired).rows(READ).await, ["1,0,0", "2,0,0"]);
+    job.commit("1 0 1 2").await;
+    assert_eq!(table.load().await.metadata.snapshots().len(), 2, "the other client's append has expired");
+    assert_eq!(
+        table.with("snapshot_id", Value::Integer(later)).rows(READ).await,
+        ["1,0,0", "2,0,0", "3,0,0"]
+    );
 }
 
 async fn rollback_brings_files_back_that_expiry_then_keeps(table: &TestTable) {

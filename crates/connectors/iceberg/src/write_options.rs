@@ -72,7 +72,6 @@ pub const OPTIONS: &[Setting] = &[
     option("history.*", Text, PROPERTY),
     option("gc.*", Text, PROPERTY),
     option("engine.*", Text, PROPERTY),
-    option("write.data.path", Ignored, ""),
     option("write.metadata.path", Ignored, ""),
     option("distribution-mode", Ignored, ""),
     option("range-distribution-*", Ignored, ""),

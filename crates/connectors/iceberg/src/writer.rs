@@ -61,7 +61,7 @@ impl IcebergWriter {
         let (schema, spec) = (table.metadata.current_schema(), table.metadata.default_partition_spec());
         let partitioner = Partitioner::new(spec, schema).map_err(|reason| table.name.refused(reason))?;
         let conversion = Conversion::to_table(schema.as_struct());
-        let directory = table.path("data", "");
+        let directory = table.data_directory();
         let key =
             Vec::from_iter(key.iter().filter_map(|name| Some(schema.as_struct().field_by_name(name)?.id)));
         let keys = (!key.is_empty()).then(|| KeyLayout::new(schema, &key, &store, &directory)).transpose()?;
