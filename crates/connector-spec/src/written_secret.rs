@@ -27,7 +27,7 @@ pub const COPIED: &str = "a sealed secret serves only the job that it was submit
 
 /// What the keys of options end with whose whole values are credentials, with `-` for `.` and `_`.
 const CREDENTIALS: &str = "password passphrase secret secret-key secretkey secret-access-key access-key-id \
-                           accesskeyid api-key token credential key-pem";
+                           accesskeyid api-key token credential key-pem keystore-key";
 /// What the names of such headers contain.
 pub const HEADERS: [&str; 8] =
     ["auth", "cookie", "credential", "key", "password", "secret", "signature", "token"];

@@ -81,6 +81,11 @@ impl KafkaBroker {
         KafkaBroker::start_advertising(|own| own, "")
     }
 
+    /// A broker that creates the topics which producers ask for.
+    pub fn start_creating_topics() -> KafkaBroker {
+        KafkaBroker::start_advertising(|own| own, "auto.create.topics.enable=true\n")
+    }
+
     /// A broker where everybody may do everything, except with what [`KafkaBroker::allow_only`] names.
     pub fn start_with_rights() -> KafkaBroker {
         KafkaBroker::start_advertising(|own| own, RIGHTS)

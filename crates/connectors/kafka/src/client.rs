@@ -21,6 +21,7 @@ use weir_core::Settings;
 use weir_core::address::{AddressGuard, Reach, host_of};
 use weir_operator_api::{OperatorError, Result};
 
+use crate::java_properties::with_line_breaks;
 use crate::login::{self, Login, renewal};
 use crate::native::{self, NativeClient};
 
@@ -206,6 +207,7 @@ impl Connection {
             }
             let filled = with_secrets(value)?;
             check_file(name, &filled)?;
+            let filled = if name.ends_with(".pem") { with_line_breaks(&filled) } else { filled };
             config.set(first_name(name), filled);
         }
         // OpenSSL reads these variables itself. Without them it looks where it was built to be installed.

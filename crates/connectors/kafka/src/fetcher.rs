@@ -175,7 +175,7 @@ impl Fetcher {
         let limits = QueueLimits::of_reader(options.memory.bytes());
         let client = ClientSettings {
             connection: settings.connection.clone(),
-            group: settings.group.clone(),
+            group: settings.group.clone().filter(|_| settings.commits_offsets),
             is_uncommitted_read: settings.is_uncommitted_read,
             limits,
         };

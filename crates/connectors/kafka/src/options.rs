@@ -7,8 +7,8 @@ use weir_connector_spec::Takes::{
 use weir_connector_spec::{Connector, Kind, Metadata, Setting, SqlType, Takes, option, setting};
 use weir_formats::options as formats;
 
-use crate::jaas;
 use crate::table::{KafkaTables, headers_type};
+use crate::{ids, jaas, java_properties};
 
 /// How source and sink reach the brokers.
 pub const CONNECTION: &[Setting] = &[
@@ -41,6 +41,9 @@ const READING: &[Setting] = &[
         "A consumer group that receives the offsets of each checkpoint, and the last ones.",
     )
     .sql("properties.group.id"),
+    setting("commit_offsets", Boolean, "`false` leaves the offsets of that group as they are.")
+        .sql("properties.commit.offsets.on.checkpoint")
+        .or("true"),
     setting(
         "offset_reset",
         Choice(&["earliest", "latest", "fail"]),
@@ -68,7 +71,7 @@ const READING: &[Setting] = &[
 ];
 
 const WRITING: &[Setting] = &[
-    setting("topic", Text, "One topic, which must exist.").required(),
+    setting("topic", Text, "One topic. It must exist, unless the brokers create topics.").required(),
     setting("format", Text, "The format of the values.").or("json"),
     setting(
         "delivery",
@@ -93,6 +96,18 @@ const WRITING: &[Setting] = &[
     IGNORE_REFUSED_UPDATES,
     // Each checkpoint costs each slot a transaction of some milliseconds.
     setting("slots", Integer(1, 256), "The maximum parallelism of an exactly-once sink.").or("8"),
+    setting(
+        ids::PREFIX,
+        Text,
+        "What the transactional ids and the groups of an exactly-once sink begin with.",
+    )
+    .sql("sink.transactional-id-prefix"),
+    setting(
+        ids::PREFIX_IS_REFUSED,
+        Boolean,
+        "Set at submission: the sink has rights only without that prefix.",
+    ),
+    setting(ids::EARLIER_PREFIX, Text, "Set at a restore: the prefix of the job in the checkpoint."),
     setting(
         "max_record_bytes",
         Integer(100, RECORD_BYTES_MAX),
@@ -132,21 +147,7 @@ const OPTIONS: &[Setting] = &[
     option(jaas::KEY, Text, "A login as Kafka's Java client takes it.").secret(),
     option(jaas::HANDLERS[0], Text, "Kafka's class for OIDC, or one of `aws-msk-iam-auth`."),
     option(jaas::HANDLERS[1], Text, "The same."),
-    option(TRUSTSTORE, Text, "Sets the property `ssl.ca.location`. It needs the type `PEM`."),
-    option(TRUSTSTORE_TYPE, Choice(&["PEM"]), "JKS and PKCS12 are not read."),
-    option("properties.ssl.truststore.*", Refused, "write 'properties.ssl.ca.location', with a file in PEM"),
     option(REQUEST_SIZE, Text, "Sets `max_request_bytes`, if it is above 1000000."),
-    // Only the client for Java has these, or Weir sets them as its guarantees need.
-    option("properties.acks", Ignored, ""),
-    option("properties.buffer.memory", Ignored, ""),
-    option("properties.enable.auto.commit", Ignored, ""),
-    option("properties.enable.idempotence", Ignored, ""),
-    option("properties.fetch.max.wait.ms", Ignored, ""),
-    option("properties.flink.*", Ignored, ""),
-    option("properties.max.block.ms", Ignored, ""),
-    option("properties.max.poll.records", Ignored, ""),
-    option("properties.partition.discovery.interval.ms", Ignored, ""),
-    option("properties.*serializer", Ignored, ""),
     option(PROPERTIES, Text, "Sets `properties`."),
     option(
         "scan.startup.mode",
@@ -166,7 +167,6 @@ const OPTIONS: &[Setting] = &[
     option("sink.delivery-guarantee", Choice(&["at-least-once", "exactly-once", "none"]), "Sets `delivery`.")
         .or("at-least-once"),
     option("sink.partitioner", Ignored, ""),
-    option("sink.transactional-id-prefix", Ignored, ""),
     option("sink.transaction-naming-strategy", Ignored, ""),
     option("sink.buffer-flush.*", Ignored, ""),
 ];
@@ -179,10 +179,6 @@ pub(crate) const REQUEST_SIZE: &str = "properties.max.request.size";
 pub(crate) const USUAL_RECORD_BYTES: usize = 1_000_000;
 /// A little less than librdkafka can send.
 pub(crate) const RECORD_BYTES_MAX: i64 = 900_000_000;
-/// The file of authorities, as Java's client names it.
-pub(crate) const TRUSTSTORE: &str = "properties.ssl.truststore.location";
-/// Its format, which is JKS unless this is set.
-pub(crate) const TRUSTSTORE_TYPE: &str = "properties.ssl.truststore.type";
 
 const OF_UPSERTS: &[Setting] = &[
     option("key.fields", Refused, "the key is the PRIMARY KEY"),
@@ -225,7 +221,7 @@ pub const SINK: Kind = Kind::new("kafka_sink", &[CONNECTION, WRITING, KEYS]).wit
 pub const KAFKA: Connector = Connector {
     source: Some(&SOURCE),
     sink: Some(&SINK),
-    options: &[OPTIONS],
+    options: &[java_properties::OPTIONS, OPTIONS],
     formats: formats::OF_MESSAGES,
     metadata: METADATA,
     tables: Some(&KafkaTables { is_upsert: false }),
@@ -236,7 +232,7 @@ pub const KAFKA: Connector = Connector {
 pub const UPSERT_KAFKA: Connector = Connector {
     name: "upsert-kafka",
     help: "Topics of Apache Kafka in which a record replaces the row with its `PRIMARY KEY`.",
-    options: &[OF_UPSERTS, OPTIONS],
+    options: &[OF_UPSERTS, java_properties::OPTIONS, OPTIONS],
     is_keyed: true,
     tables: Some(&KafkaTables { is_upsert: true }),
     ..KAFKA

@@ -86,6 +86,23 @@ impl KnownCount {
     }
 }
 
+/// The count for a writer that opens. The first one of a job lets the brokers create a missing topic. For a
+/// later one that topic was deleted.
+///
+/// **Errors**: as [`ask`].
+pub async fn at_start(settings: &SinkSettings, is_first: bool) -> Result<i32> {
+    let asked = settings.clone();
+    match blocking(move || ask(&asked)).await {
+        Err(error) if error.code == TOPIC && is_first => {}
+        count => return count,
+    }
+    let asked = settings.clone();
+    let producer = blocking(move || Sender::new(&asked, None)).await?;
+    producer.ask_to_create_topic().await?;
+    let topic = settings.topic.clone();
+    blocking(move || of_metadata(&producer.metadata()?, &topic)).await
+}
+
 /// Asks with a new client. Blocks its thread.
 ///
 /// **Errors**: the topic is missing; the brokers do not answer.

@@ -169,7 +169,8 @@ pub fn discover(settings: &SourceSettings, known: &[Value]) -> Result<Vec<Value>
 ///
 /// **Errors**: the brokers do not answer, or refuse.
 pub fn commit(settings: &SourceSettings, last: &[(PartitionSplit, i64)]) -> Result<()> {
-    let Some(group) = settings.group.as_deref().filter(|_| !last.is_empty()) else { return Ok(()) };
+    let group = settings.group.as_deref().filter(|_| settings.commits_offsets);
+    let Some(group) = group.filter(|_| !last.is_empty()) else { return Ok(()) };
     let client = connect_as(settings, group)?;
     let names: Vec<_> = last.iter().map(|(split, _)| (split.topic.clone(), split.partition)).collect();
     let (ids, mut list) = (topic_ids(&client, &names)?, TopicPartitionList::new());

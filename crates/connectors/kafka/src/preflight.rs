@@ -1,8 +1,10 @@
 //! What a job needs of Kafka, asked when it is submitted. What would stop the job later refuses it now; what
 //! can lose records is said to the person who submits it. The coordinator asks.
 //!
-//! The rights of a sink with transactions are tried: a producer and a group whose names begin with
-//! `weir-preflight` do what those of the job will do, and take it back. Kafka has no request that tells them.
+//! The rights of a sink with transactions are tried: a producer and a group whose names begin like those of
+//! the job do what those will do, and take it back. Kafka has no request that tells them.
+//!
+//! A dry run asks too, so a missing topic is left to the job: its first producer has the brokers create it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -12,6 +14,7 @@ use rdkafka::admin::{AdminClient, AdminOptions, ConfigResource, ResourceSpecifie
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::metadata::Metadata;
+use weir_core::RetryHint;
 use weir_operator_api::{OperatorError, Result};
 
 use crate::client::{EndsElsewhere, Logged, REFUSED, TIMEOUT, TOPIC, explained, failed};
@@ -22,9 +25,6 @@ use crate::options::USUAL_RECORD_BYTES;
 use crate::sender::{OVERHEAD_BYTES, Sender, blocking};
 use crate::sink_settings::{Delivery, SinkSettings};
 
-/// Group of the tries, and how their transactional ids begin. The rights of a sink are for names that begin
-/// with `weir-`.
-const NAME: &str = "weir-preflight";
 /// Longest wait for the settings of a topic.
 const CONFIG_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many transactions this process has tried.
@@ -39,17 +39,27 @@ const MIRRORED: [&str; 2] = ["mm2-offset-syncs.", ".checkpoints.internal"];
 /// **Errors**: what would stop the job: a missing topic or right, records that the topic would refuse.
 pub async fn sink(settings: &SinkSettings) -> Result<Vec<String>> {
     let asked = settings.clone();
-    let replicas = blocking(move || {
-        let replicas = topic(&asked)?;
+    let found = blocking(move || {
+        let found = topic(&asked)?;
+        let FoundTopic::Present(replicas) = &found else { return Ok(found) };
         if asked.delivery == Delivery::AtLeastOnce {
-            return Ok(replicas);
+            return Ok(found);
         }
-        try_transaction(&asked)?;
+        try_transaction(&asked, &found)?;
         // The first transaction of a cluster makes the topics in which Kafka keeps them.
-        if replicas.has_internal { Ok(replicas) } else { topic(&asked) }
+        if replicas.has_internal { Ok(found) } else { topic(&asked) }
     })
     .await?;
-    let (mut risks, admin) = (replicas.risks(settings), admin(settings).await);
+    let admin = admin(settings).await;
+    let mut risks = Vec::from_iter(refused_prefix(settings));
+    let replicas = match found {
+        FoundTopic::Present(replicas) => replicas,
+        FoundTopic::Missing(missing) => {
+            risks.push(check_creation(settings, &admin, missing).await?);
+            return Ok(risks);
+        }
+    };
+    risks.extend(replicas.risks(settings));
     match topic_config(&admin, &settings.topic).await.and_then(told) {
         Ok(config) => {
             risks.extend(check_config(settings, &config)?);
@@ -72,6 +82,60 @@ pub async fn sink(settings: &SinkSettings) -> Result<Vec<String>> {
     Ok(risks)
 }
 
+/// Whether the brokers refuse the transactions of a sink with its prefix, and accept them without. Blocks its
+/// thread.
+///
+/// **Errors**: the brokers do not answer, or a right on the topic is missing.
+pub fn refuses_only_prefix(mut settings: SinkSettings) -> Result<bool> {
+    if settings.id_prefixes.own.is_empty() || settings.delivery == Delivery::AtLeastOnce {
+        return Ok(false);
+    }
+    let found = topic(&settings)?;
+    if !try_transaction(&settings, &found).is_err_and(|error| error.code == REFUSED) {
+        return Ok(false);
+    }
+    settings.id_prefixes.own.clear();
+    Ok(try_transaction(&settings, &found).is_ok())
+}
+
+fn refused_prefix(settings: &SinkSettings) -> Option<String> {
+    let prefix = settings.id_prefixes.refused.as_ref()?;
+    Some(format!(
+        "the brokers refuse transactional ids or groups that begin with '{prefix}', so those of this job \
+         begin with 'weir-': grant WRITE on such ids and READ on such groups, or leave the prefix out"
+    ))
+}
+
+/// The warning for a topic that the brokers will create.
+///
+/// **Errors**: they are not known to create topics, or refuse transactions.
+async fn check_creation(
+    settings: &SinkSettings,
+    admin: &Result<Admin>,
+    missing: MissingTopic,
+) -> Result<String> {
+    let topic = &settings.topic;
+    let near = missing.near.as_ref().map_or(String::new(), |near| format!("; did you mean '{near}'?"));
+    let config = config_of(admin, ResourceSpecifier::Broker(missing.broker)).await.ok().flatten();
+    let creates =
+        config.as_ref().and_then(|config| config.get("auto.create.topics.enable")?.value.as_deref());
+    let allows = settings.connection.properties.get("allow.auto.create.topics");
+    if creates != Some("true") || allows.is_some_and(|word| word.eq_ignore_ascii_case("false")) {
+        return Err(OperatorError::user(
+            TOPIC,
+            format!("there is no topic '{topic}': create it first{near}"),
+        ));
+    }
+    if settings.delivery == Delivery::ExactlyOnce {
+        let asked = settings.clone();
+        blocking(move || try_transaction(&asked, &FoundTopic::Missing(missing))).await?;
+    }
+    Ok(format!(
+        "there is no topic '{topic}', so the brokers will create it with their defaults for partitions, \
+         replicas and retention{near}"
+    ))
+}
+
 /// Checks the rights on some topics.
 ///
 /// **Errors**: the first that is missing.
@@ -88,6 +152,19 @@ pub fn check_rights(client: &BaseConsumer<Logged>, topics: &[&str], needed: &[To
     Ok(())
 }
 
+/// What the brokers say of the topic of a sink.
+enum FoundTopic {
+    Present(Replicas),
+    Missing(MissingTopic),
+}
+
+struct MissingTopic {
+    /// A topic with a similar name.
+    near: Option<String>,
+    /// The id of a broker.
+    broker: i32,
+}
+
 /// How often records are kept, and what else the names of topics tell.
 struct Replicas {
     /// Of the partition that has the fewest.
@@ -99,7 +176,7 @@ struct Replicas {
     is_mirrored: bool,
 }
 
-fn topic(settings: &SinkSettings) -> Result<Replicas> {
+fn topic(settings: &SinkSettings) -> Result<FoundTopic> {
     let name = &settings.topic;
     settings.connection.check_names()?;
     let client = settings.connection.consumer(&[], &[])?;
@@ -113,8 +190,8 @@ fn topic(settings: &SinkSettings) -> Result<Replicas> {
     let Some(found) = least(&metadata, name) else {
         let names = metadata.topics().iter().map(|topic| topic.name());
         let near = weir_core::settings::nearest(name, names);
-        let near = near.map_or(String::new(), |near| format!("; did you mean '{near}'?"));
-        return Err(OperatorError::user(TOPIC, format!("there is no topic '{name}': create it first{near}")));
+        let broker = metadata.brokers().first().map_or(0, |broker| broker.id());
+        return Ok(FoundTopic::Missing(MissingTopic { near, broker }));
     };
     // Markers belong to the topic, and Kafka takes them only from those who may read it.
     let needed = match settings.delivery {
@@ -123,12 +200,12 @@ fn topic(settings: &SinkSettings) -> Result<Replicas> {
     };
     check_rights(&client, &[name], needed)?;
     let is_mirrored = |topic: &str| MIRRORED.iter().any(|part| topic.contains(part));
-    Ok(Replicas {
+    Ok(FoundTopic::Present(Replicas {
         least: found,
         least_internal: INTERNAL.iter().filter_map(|name| least(&metadata, name)).min(),
         has_internal: INTERNAL.iter().all(|name| least(&metadata, name).is_some()),
         is_mirrored: metadata.topics().iter().any(|topic| is_mirrored(topic.name())),
-    })
+    }))
 }
 
 impl Replicas {
@@ -152,26 +229,45 @@ impl Replicas {
             );
         }
         if self.is_mirrored {
-            risks.push(
-                "MirrorMaker seems to copy this cluster: exclude groups that begin with 'weir-' \
-                 (groups.exclude), because markers mean nothing on another cluster"
-                    .to_owned(),
-            );
+            risks.push(format!(
+                "MirrorMaker seems to copy this cluster: exclude groups that begin with '{}' \
+                 (groups.exclude), because markers mean nothing on another cluster",
+                settings.id_prefixes.beginning()
+            ));
         }
         risks
     }
 }
 
 /// Does what a publication does, without a record, and takes it back.
-fn try_transaction(settings: &SinkSettings) -> Result<()> {
+fn try_transaction(settings: &SinkSettings, topic: &FoundTopic) -> Result<()> {
+    let beginning = settings.id_prefixes.beginning();
+    let group = format!("{beginning}preflight");
     // Two that use one name at a time would shut each other out.
-    let name = format!("{NAME}-{}-{}", std::process::id(), TRIED.fetch_add(1, Relaxed));
-    let sender = Sender::new(settings, Some(&name))?;
-    sender.take_over()?;
-    sender.begin()?;
-    MarkerGroup::open(settings, NAME)?.place().write(&sender, &Marker::default())?;
-    // Aborts the transaction.
-    Sender::new(settings, Some(&name))?.take_over()
+    let name = format!("{group}-{}-{}", std::process::id(), TRIED.fetch_add(1, Relaxed));
+    let transact = || {
+        let sender = Sender::new(settings, Some(&name))?;
+        sender.take_over()?;
+        let markers = MarkerGroup::open(settings, &group)?;
+        // No marker can be written for a missing topic. Reading one needs a right on the group too.
+        if matches!(topic, FoundTopic::Missing(_)) {
+            return markers.read(settings.timeout).map(drop);
+        }
+        sender.begin()?;
+        markers.place().write(&sender, &Marker::default())?;
+        // Aborts the transaction.
+        Sender::new(settings, Some(&name))?.take_over()
+    };
+    transact().map_err(|mut error| {
+        // A refusal that is permanent is about a setting, and names it.
+        if error.code == REFUSED && error.retry != RetryHint::GiveUp {
+            error.message += &format!(
+                "; the sink needs WRITE on transactional ids and READ on groups that begin with \
+                 '{beginning}', or another 'transactional_id_prefix' ('sink.transactional-id-prefix')"
+            );
+        }
+        error
+    })
 }
 
 type Admin = EndsElsewhere<Arc<AdminClient<Logged>>>;
@@ -181,13 +277,20 @@ async fn admin(settings: &SinkSettings) -> Result<Admin> {
     blocking(move || connection.client(Logged::default(), &[], &[])).await.map(EndsElsewhere::new)
 }
 
-/// The settings of a topic; `None` if the brokers answer, and tell none.
+async fn topic_config(admin: &Result<Admin>, topic: &str) -> Result<Option<ConfigResource>, String> {
+    config_of(admin, ResourceSpecifier::Topic(topic)).await
+}
+
+/// The settings of a topic or a broker; `None` if the brokers answer, and tell none.
 ///
 /// **Errors**: why there is no answer, in words.
-async fn topic_config(admin: &Result<Admin>, topic: &str) -> Result<Option<ConfigResource>, String> {
+async fn config_of(
+    admin: &Result<Admin>,
+    resource: ResourceSpecifier<'_>,
+) -> Result<Option<ConfigResource>, String> {
     let client = admin.as_ref().map_err(ToString::to_string)?;
     let options = AdminOptions::new().request_timeout(Some(CONFIG_TIMEOUT));
-    let asked = client.describe_configs(&[ResourceSpecifier::Topic(topic)], &options).await;
+    let asked = client.describe_configs(&[resource], &options).await;
     if matches!(asked, Err(KafkaError::AdminOp(Code::UnsupportedFeature | Code::UnsupportedVersion))) {
         return Ok(None);
     }

@@ -6,7 +6,7 @@
 //! has left in doubt, and shuts it out. Then the marker says what is missing (`CommitContext::unpublished`).
 //!
 //! ```text
-//! producer   weir-<incarnation>-<sink>-<slot>   a new one for each cut: late requests of the old are refused
+//! producer   named after the slot (`ids.rs`); a new one for each cut: late requests of the old are refused
 //! marker     the committed offset of a group of that name (`marker.rs`)
 //! ```
 //! Kafka lets the last producer win. So a publisher of an old attempt that wakes up also reads in the marker
@@ -109,7 +109,7 @@ struct Slot {
 impl KafkaCommitter {
     /// The name of the slot's producer and group in an incarnation of the job.
     pub fn name(&self, incarnation: Incarnation) -> String {
-        format!("weir-{incarnation}-{}-{}", self.context.sink, self.slot.0)
+        self.settings.id_prefixes.of_slot(&self.context, incarnation, self.slot)
     }
 
     /// Shuts out every producer of the slot, ends what it has left in doubt, then reads the marker. It can
@@ -206,6 +206,9 @@ impl KafkaCommitter {
     /// Takes the slot of this job over, and checks that nothing is lost.
     async fn begin(&self, kept: Option<MarkerGroup>) -> Result<(Slot, Marker)> {
         let mut slot = self.take_over(self.context.incarnation, kept).await?;
+        if slot.marker.is_none() && self.context.published == CheckpointId(0) {
+            slot.sender.ask_to_create_topic().await?;
+        }
         let topic_id = slot.sender.topic_id().await?;
         let is_lost = slot.marker.as_ref().is_some_and(|marker| !marker.is_of(&topic_id));
         if is_lost && slot.marker.take().is_some_and(|marker| marker.cut.is_some()) {

@@ -28,6 +28,12 @@ const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 /// How often a topic must be missing before it counts as deleted, and the pause between.
 const MISSING_MAX: u32 = 4;
 const MISSING_PAUSE: Duration = Duration::from_millis(200);
+/// How often a topic is asked for that the brokers are to create.
+const CREATION_TRIES: u32 = 25;
+/// Readers of committed records wait so long for a transaction whose producer has died.
+pub const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
+/// The lowest quota that a transaction allows for. **Units**: bytes per second.
+const QUOTA_MIN: f64 = 20_000.0;
 /// Bytes of a record beside key and value.
 pub const OVERHEAD_BYTES: usize = 1024;
 /// The longest request to a partition, unless a record is longer. **Units**: bytes.
@@ -276,6 +282,24 @@ impl Sender {
     pub fn metadata(&self) -> Result<Metadata> {
         let found = self.producer.client().fetch_metadata(Some(&self.topic), self.timeout);
         found.map_err(|error| self.failed(&format!("look for the topic '{}'", self.topic), error))
+    }
+
+    /// Has brokers that create topics do so, and waits some seconds for the topic. Unlike a consumer, a
+    /// producer asks for that with each request for metadata.
+    ///
+    /// **Errors**: the brokers do not answer.
+    pub async fn ask_to_create_topic(&self) -> Result<()> {
+        let sender = self.clone();
+        blocking(move || {
+            for _ in 0..CREATION_TRIES {
+                if sender.metadata()?.topics().iter().any(|topic| !topic.partitions().is_empty()) {
+                    break;
+                }
+                sender.producer.poll(MISSING_PAUSE);
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// The id of the topic, where the brokers have one.

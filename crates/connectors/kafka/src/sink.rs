@@ -4,7 +4,7 @@
 //! | setting | meaning | default |
 //! |---|---|---|
 //! | `brokers`, `properties` | as for `kafka_source` | |
-//! | `topic` | the topic, which must exist | required |
+//! | `topic` | the topic, which must exist unless the brokers create topics | required |
 //! | `format` | `json`, `debezium-json` (changes), `raw` (one column as it is), or `avro` with a `schema_registry` | `json` |
 //! | `key` | columns of the key: one as its text, several as a JSON object | no key |
 //! | `timestamp`, `partition` | columns with the time and the partition of the record | when its row came; by the key |
@@ -40,6 +40,7 @@ use weir_operator_api::{
 
 use crate::at_once::AtOnce;
 use crate::client::UNREACHABLE;
+use crate::ids;
 use crate::keys::KeyEncoder;
 use crate::limits::{NO_RECORD, TIME_MIN_MS, TopicLimits};
 use crate::memory::piece_bytes;
@@ -93,6 +94,16 @@ impl SinkFactory for KafkaSink {
 
     async fn preflight(&self, settings: &BTreeMap<String, Value>) -> Result<Vec<String>> {
         preflight::sink(&SinkSettings::of_checked(settings)?).await
+    }
+
+    /// Releases up to 0.2 ignored the prefix of SQL, so their users may have rights only without it.
+    async fn settings_at_submission(
+        &self,
+        settings: &BTreeMap<String, Value>,
+    ) -> Result<BTreeMap<String, Value>> {
+        let settings = SinkSettings::of_checked(settings)?;
+        let is_refused = blocking(move || preflight::refuses_only_prefix(settings)).await?;
+        Ok(BTreeMap::from_iter(is_refused.then(|| (ids::PREFIX_IS_REFUSED.to_owned(), Value::Bool(true)))))
     }
 
     fn restarts_by_subtask(&self) -> bool {
@@ -217,9 +228,9 @@ struct KafkaWriter {
 impl KafkaWriter {
     async fn open(context: SinkContext) -> Result<KafkaWriter> {
         let settings = SinkSettings::of_checked(&context.settings)?;
-        let asked = settings.clone();
-        // A topic that is missing is an error now, and not at the first checkpoint.
-        let partition_count = blocking(move || partition_count::ask(&asked)).await?;
+        // A topic that stays missing is an error now, and not at the first checkpoint.
+        let is_first = context.token.attempt.0 <= 1 || context.restored.is_empty();
+        let partition_count = partition_count::at_start(&settings, is_first).await?;
         let answered = preflight::answered_limits(&settings).await;
         let limits = answered.unwrap_or_default();
         let at_once = match settings.delivery {

@@ -12,6 +12,7 @@ use weir_operator_api::{OperatorError, Result};
 
 use crate::client::{Connection, TIMEOUT};
 use crate::envelope::EnvelopeSettings;
+use crate::ids::IdPrefixes;
 use crate::keys::{KEY_FORMAT, KeyFormat, read_own_format};
 use crate::limits::TopicLimits;
 use crate::options::SINK;
@@ -62,6 +63,8 @@ pub struct SinkSettings {
     pub delivery: Delivery,
     /// Sink slots.
     pub slots: u32,
+    /// What their names begin with.
+    pub id_prefixes: IdPrefixes,
     /// The longest record, key and value together. **Units**: bytes.
     pub record_bytes_max: usize,
     /// The same for a topic that does not tell its limit, where a record that is too long stops the job.
@@ -108,6 +111,8 @@ impl SinkSettings {
             _ => LostMarker::Fail,
         };
         Some(SinkSettings {
+            sending_time_max: transaction_timeout / 3,
+            id_prefixes: IdPrefixes::read(settings),
             key_format: read_key_format(settings, (&topic, &key), format.as_ref()),
             connection,
             topic,

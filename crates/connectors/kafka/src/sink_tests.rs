@@ -22,7 +22,7 @@ use crate::records::{self, OutputRecord};
 use crate::sender::Sender;
 use crate::sink_settings::SinkSettings;
 use crate::tests::{read_all, settings, source, tokio_run};
-use crate::{KafkaSink, KafkaSource, transactions};
+use crate::{KafkaSink, KafkaSource, ids, partition_count, transactions};
 
 /// Rows with a time, a partition and a trace each.
 fn rows() -> RecordBatch {
@@ -370,8 +370,16 @@ fn h8_missing_rights_are_named_at_submission() {
         let error = KafkaSource.enumerate(&"in".into(), &source(&broker, "unread", &[]), 1).await;
         let error = error.expect_err("a right is missing");
         assert_eq!(error.message, "the right READ on the topic 'unread' is missing");
+        let mut prefixed = settings(&broker, "open", &[(ids::PREFIX, "team".into())]);
+        assert_eq!(KafkaSink.settings_at_submission(&prefixed).await.expect("asks").len(), 0);
+        broker.allow_only("GROUP", "team-weir-preflight", &["DESCRIBE"]);
+        prefixed.extend(KafkaSink.settings_at_submission(&prefixed).await.expect("asks"));
+        let risks = KafkaSink.preflight(&prefixed).await.expect("it has rights without the prefix");
+        assert!(risks[0].contains("so those of this job begin with 'weir-'"), "{risks:?}");
         broker.allow_only("GROUP", "weir-preflight", &["DESCRIBE"]);
+        preflight(&broker, "open", &[(ids::PREFIX, "other".into())]).await.expect("it needs only its own");
         let error = preflight(&broker, "open", &[]).await.expect_err("markers cannot be written");
+        assert!(error.message.contains("groups that begin with 'weir-'"), "{error}");
         assert_eq!(error.code, "kafka-refused", "{error}");
     });
 }
@@ -411,5 +419,51 @@ fn transactions_are_listed_and_ended() {
         })
         .await
         .expect("nothing panicked");
+    });
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn job_with_another_prefix_finds_what_its_savepoint_has_published() {
+    let broker = KafkaBroker::start();
+    tokio_run(async {
+        broker.create_topic("t", 1).await;
+        let before = settings(&broker, "t", &[("slots", Value::Integer(1))]);
+        let mut old = SinkHarness::open(&KafkaSink, before.clone(), 1).await;
+        old.write(0, vec![1, 2, 3]).await;
+        let savepoint = old.savepoint().await;
+        let mut prefixed = before.clone();
+        prefixed.insert(ids::PREFIX.to_owned(), "team".into());
+        ids::carry_over(&before, &mut prefixed);
+        // The first job publishes the output of the savepoint, and the second must not repeat it.
+        for (job, row) in [(0xdd, 4), (0xde, 5)] {
+            let mut new = SinkHarness::begin_with(&KafkaSink, prefixed.clone(), (&savepoint, job)).await;
+            new.write(0, vec![row]).await;
+            new.end(false).await;
+        }
+        assert_eq!(broker.settled("t", 1)[&0].len(), 5);
+        let slots = transactions::list(&broker.address().to_string(), &BTreeMap::new()).expect("it answers");
+        let with_prefix = slots.iter().filter(|slot| slot.id.starts_with("team-weir-"));
+        assert_eq!((slots.len(), with_prefix.count()), (3, 2), "{slots:?}");
+    });
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn missing_topic_is_created_by_the_job_and_not_by_its_check() {
+    let broker = KafkaBroker::start_creating_topics();
+    tokio_run(async {
+        for delivery in ["exactly_once", "at_least_once"] {
+            let map =
+                settings(&broker, delivery, &[("delivery", delivery.into()), ("slots", Value::Integer(2))]);
+            let risks = KafkaSink.preflight(&map).await.expect("the broker creates topics");
+            assert!(risks.concat().contains("the brokers will create it"), "{risks:?}");
+            let read = SinkSettings::of_checked(&map).expect("they are right");
+            assert!(partition_count::at_start(&read, false).await.is_err(), "it is still missing");
+            let mut harness = SinkHarness::open(&KafkaSink, map, 1).await;
+            harness.write(0, vec![1, 2, 3]).await;
+            harness.end(false).await;
+            assert_eq!(broker.committed_at_least(3, delivery, 1)[&0].len(), 3);
+        }
     });
 }

@@ -138,6 +138,8 @@ pub struct SourceSettings {
     pub skips_lost_records: bool,
     /// The consumer group that gets the offsets of checkpoints.
     pub group: Option<String>,
+    /// Whether it does. Otherwise it only gives the start.
+    pub commits_offsets: bool,
     /// How often to look for new partitions; `None` when the source ends.
     pub discovery_interval: Option<Duration>,
 }
@@ -169,6 +171,7 @@ impl SourceSettings {
         }
         let lost_records = SOURCE.on(settings).get::<&str>("lost_records");
         let group = settings.text("group");
+        let commits_offsets = SOURCE.on(settings).value("commit_offsets");
         let (values, format) = (values?, format?);
         keys.iter_mut().for_each(|keys| keys.fit_to_values(settings, &format));
         let rows = match &keys {
@@ -191,6 +194,7 @@ impl SourceSettings {
             end,
             skips_lost_records: lost_records == Some("skip"),
             group,
+            commits_offsets,
             is_uncommitted_read: isolation == Some("read_uncommitted"),
         })
     }

@@ -1,6 +1,6 @@
 //! A SQL table of `kafka` or `upsert-kafka` as settings of its source and sink.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chrono::{DateTime, SecondsFormat};
 use weir_connector_spec::RecordPart::{Key, Value as Values};
@@ -13,11 +13,9 @@ use weir_core::settings::parse_duration;
 use weir_formats::json::Envelope;
 use weir_formats::table as formats;
 
-use crate::jaas;
 use crate::keys::KEY_FORMAT;
-use crate::options::{
-    PROPERTIES, RECORD_BYTES_MAX, REQUEST_SIZE, TRUSTSTORE, TRUSTSTORE_TYPE, USUAL_RECORD_BYTES,
-};
+use crate::options::{PROPERTIES, RECORD_BYTES_MAX, REQUEST_SIZE, USUAL_RECORD_BYTES};
+use crate::{ids, jaas, java_properties};
 
 const PREFIX: Setting = setting("prefix", weir_connector_spec::Takes::Text, "").sql("key.fields-prefix");
 /// The map in `key_format`.
@@ -35,7 +33,7 @@ impl TableRules for KafkaTables {
     }
 
     fn check(&self, table: &SqlTable<'_>) -> Result<()> {
-        truststore(table)?;
+        java_properties::translate(table)?;
         jaas::properties(table).map(drop)
     }
 
@@ -166,6 +164,10 @@ impl TableRules for KafkaTables {
         }
         Ok(())
     }
+
+    fn carry_over(&self, before: &BTreeMap<String, Value>, settings: &mut BTreeMap<String, Value>) {
+        ids::carry_over(before, settings);
+    }
 }
 
 impl KafkaTables {
@@ -258,23 +260,10 @@ fn set_properties(draft: &mut Draft<'_>) -> Result<()> {
     for (name, value) in jaas::properties(table)? {
         draft.put(jaas::KEY, &["properties", name], text(value));
     }
-    if let Some(path) = truststore(table)? {
-        draft.put(TRUSTSTORE, &["properties", "ssl.ca.location"], text(path));
+    for property in java_properties::translate(table)? {
+        draft.put(property.option, &["properties", property.name], text(property.value));
     }
     Ok(())
-}
-
-/// The file of authorities, if the table names it as Java's client does.
-fn truststore<'a>(table: &SqlTable<'a>) -> Result<Option<&'a str>> {
-    let reason =
-        match [TRUSTSTORE, TRUSTSTORE_TYPE, "properties.ssl.ca.location"].map(|key| table.option(key)) {
-            [Some(_), None, _] => {
-                format!("JKS is not read: name a file in PEM, and set '{TRUSTSTORE_TYPE}' = 'PEM'")
-            }
-            [Some(_), _, Some(_)] => "leave out either this or 'properties.ssl.ca.location'".to_owned(),
-            [path, ..] => return Ok(path),
-        };
-    Err(table.wrong(TRUSTSTORE, reason))
 }
 
 /// Whether keys are raw.

@@ -12,15 +12,11 @@ use weir_core::{CheckpointId, Value};
 use weir_operator_api::{OperatorError, Result};
 
 use crate::client::{TIMEOUT, explained, failed};
+pub use crate::ids::owner;
 use crate::marker::Marker;
 use crate::native::{self, Unstable};
 use crate::sender::Sender;
 use crate::sink_settings::SinkSettings;
-
-/// What the names of all producers of sinks begin with.
-const PREFIX: &str = "weir-";
-/// Digits of an incarnation.
-const INCARNATION_DIGITS: usize = 32;
 
 /// A sink slot, as Kafka knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,14 +37,6 @@ pub struct SinkSlot {
     pub attempt: Option<u32>,
     /// A transaction is open, or about to end. Readers of committed records wait for it.
     pub has_open_transaction: bool,
-}
-
-/// Incarnation and sink in the name of a producer; `None` for producers of others.
-pub fn owner(id: &str) -> Option<(&str, &str)> {
-    let (incarnation, rest) = id.strip_prefix(PREFIX)?.split_at_checked(INCARNATION_DIGITS)?;
-    let (sink, slot) = rest.strip_prefix('-')?.rsplit_once('-')?;
-    let is_one = incarnation.bytes().all(|digit| digit.is_ascii_hexdigit()) && slot.parse::<u32>().is_ok();
-    is_one.then_some((incarnation, sink))
 }
 
 fn settings(brokers: &str, properties: &BTreeMap<String, String>, topic: &str) -> Result<SinkSettings> {
@@ -113,21 +101,4 @@ pub fn list(brokers: &str, properties: &BTreeMap<String, String>) -> Result<Vec<
 /// **Errors**: the brokers do not answer, or refuse.
 pub fn abort(brokers: &str, properties: &BTreeMap<String, String>, id: &str) -> Result<()> {
     Sender::new(&settings(brokers, properties, "-")?, Some(id))?.take_over()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_of_producers_tell_their_job_and_sink() {
-        let incarnation = "000000000000000000000000000000ab";
-        assert_eq!(owner(&format!("weir-{incarnation}-out-3")), Some((incarnation, "out")));
-        assert_eq!(owner(&format!("weir-{incarnation}-a-b-12")), Some((incarnation, "a-b")));
-        for other in
-            ["weir-preflight", "connect-a-0", "weir-ab-out-3", "weir-", &format!("weir-{incarnation}-3")]
-        {
-            assert_eq!(owner(other), None, "{other}");
-        }
-    }
 }

@@ -86,6 +86,41 @@ fn a_login_for_java_becomes_user_and_password() {
 }
 
 #[test]
+fn properties_of_java_get_the_names_of_librdkafka() {
+    let options = "'properties.ssl.endpoint.identification.algorithm' = '', \
+                   'properties.client.id.prefix' = 'c', \
+                   'properties.ssl.keystore.type' = 'PEM', 'properties.ssl.keystore.location' = '/me.pem', \
+                   'properties.ssl.truststore.certificates' = '${file:/ca}'";
+    check(
+        &(topic("k", options) + "INSERT INTO k SELECT * FROM k"),
+        expect![[r#"
+        job 'insert into k' {"pipeline.max-parallelism": "64"}
+          kafka_source
+            brokers: [b:1]
+            convert: flink
+            format: json
+            properties: {client.id: c, ssl.ca.pem: ${file:/ca}, ssl.certificate.location: /me.pem, ssl.endpoint.identification.algorithm: none, ssl.key.location: /me.pem}
+            schema: [{name: k_id, type: STRING}, {name: id, type: INT}]
+            topic: [t]
+          project
+          kafka_sink
+            brokers: [b:1]
+            delivery: at_least_once
+            format: json
+            properties: {client.id: c, ssl.ca.pem: ${file:/ca}, ssl.certificate.location: /me.pem, ssl.endpoint.identification.algorithm: none, ssl.key.location: /me.pem}
+            topic: t
+    "#]],
+    );
+    let only_newest = topic("k", "'properties.ssl.enabled.protocols' = 'TLSv1.3'");
+    check(
+        &(only_newest + "TABLE k"),
+        expect![[r#"
+        line 2, column 1: table 'k', 'properties.ssl.enabled.protocols': the client cannot rule out TLS 1.2: add 'TLSv1.2', and let the brokers demand more
+    "#]],
+    );
+}
+
+#[test]
 fn a_login_that_is_refused_is_not_shown() {
     let plain = "org.apache.kafka.common.security.plain.PlainLoginModule";
     let tables = [

@@ -1,0 +1,120 @@
+//! The names that an exactly-once sink uses on its brokers, as transactional ids and as consumer groups
+//! (pure). Rights on a shared cluster are given by how names begin, so a sink may have a prefix.
+//!
+//! ```text
+//! sink slot   [<prefix>-]weir-<incarnation>-<sink>-<slot>
+//! submission  [<prefix>-]weir-preflight
+//! ```
+//! A job that starts from a savepoint also uses the slots of the job before, under the prefix of that.
+
+use std::collections::BTreeMap;
+
+use weir_core::{Incarnation, Settings, SubtaskIndex, Value};
+use weir_operator_api::CommitContext;
+
+use crate::options::SINK;
+
+/// The setting with the prefix.
+pub const PREFIX: &str = "transactional_id_prefix";
+/// The setting that says that the brokers refuse that prefix, and accept names without one.
+pub const PREFIX_IS_REFUSED: &str = "id_prefix_is_refused";
+/// The setting with the prefix of the job in the checkpoint.
+pub const EARLIER_PREFIX: &str = "earlier_id_prefix";
+/// What follows the prefix.
+const WEIR: &str = "weir-";
+/// Digits of an incarnation.
+const INCARNATION_DIGITS: usize = 32;
+
+/// The prefixes of a sink. An empty one is none.
+#[derive(Clone, Debug, Default)]
+pub struct IdPrefixes {
+    /// That of this job.
+    pub own: String,
+    /// The one that it has asked for in vain.
+    pub refused: Option<String>,
+    /// That of the job whose savepoint it has started from, if that may differ.
+    earlier: Option<String>,
+}
+
+impl IdPrefixes {
+    /// Reads them, after recording problems.
+    pub fn read(settings: &Settings<'_>) -> IdPrefixes {
+        let declared = SINK.on(settings);
+        let asked = declared.value::<String>(PREFIX);
+        let earlier = declared.get(EARLIER_PREFIX);
+        match declared.value(PREFIX_IS_REFUSED) {
+            true => IdPrefixes { own: String::new(), refused: Some(asked), earlier },
+            false => IdPrefixes { own: asked, refused: None, earlier },
+        }
+    }
+
+    /// What all names of this job begin with.
+    pub fn beginning(&self) -> String {
+        beginning(&self.own)
+    }
+
+    /// The name of a slot's producer and group in an incarnation of the job.
+    pub fn of_slot(&self, context: &CommitContext, incarnation: Incarnation, slot: SubtaskIndex) -> String {
+        let earlier = self.earlier.as_ref().filter(|_| incarnation != context.incarnation);
+        let beginning = beginning(earlier.unwrap_or(&self.own));
+        format!("{beginning}{incarnation}-{}-{}", context.sink, slot.0)
+    }
+}
+
+fn beginning(prefix: &str) -> String {
+    if prefix.is_empty() { WEIR.to_owned() } else { format!("{prefix}-{WEIR}") }
+}
+
+/// Tells a restored sink the prefix that it had `before`. Under another one it would miss the markers, and
+/// would not shut out the old job.
+pub fn carry_over(before: &BTreeMap<String, Value>, settings: &mut BTreeMap<String, Value>) {
+    settings.remove(EARLIER_PREFIX);
+    if before.contains_key(PREFIX) || settings.contains_key(PREFIX) {
+        let earlier = IdPrefixes::read(&Settings::new("", before)).own;
+        settings.insert(EARLIER_PREFIX.to_owned(), Value::Text(earlier));
+    }
+}
+
+/// Incarnation and sink in the name of a producer; `None` for producers of others.
+pub fn owner(id: &str) -> Option<(&str, &str)> {
+    id.match_indices(WEIR).find_map(|(start, _)| {
+        let (incarnation, rest) = id[start + WEIR.len()..].split_at_checked(INCARNATION_DIGITS)?;
+        let (sink, slot) = rest.strip_prefix('-')?.rsplit_once('-')?;
+        let is_slot =
+            incarnation.bytes().all(|digit| digit.is_ascii_hexdigit()) && slot.parse::<u32>().is_ok();
+        is_slot.then_some((incarnation, sink))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_producers_tell_their_job_and_sink() {
+        let incarnation = "000000000000000000000000000000ab";
+        assert_eq!(owner(&format!("weir-{incarnation}-out-3")), Some((incarnation, "out")));
+        assert_eq!(owner(&format!("weir-{incarnation}-a-b-12")), Some((incarnation, "a-b")));
+        assert_eq!(owner(&format!("weir-team-weir-{incarnation}-out-3")), Some((incarnation, "out")));
+        for other in
+            ["weir-preflight", "connect-a-0", "weir-ab-out-3", "weir-", &format!("weir-{incarnation}-3")]
+        {
+            assert_eq!(owner(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn restored_sink_learns_the_prefix_that_was_in_use() {
+        let with_prefix = |prefix: &str| BTreeMap::from([(PREFIX.to_owned(), Value::from(prefix))]);
+        let earlier = |before: &BTreeMap<String, Value>, mut settings: BTreeMap<String, Value>| {
+            carry_over(before, &mut settings);
+            IdPrefixes::read(&Settings::new("", &settings)).earlier
+        };
+        let mut refused = with_prefix("a");
+        refused.insert(PREFIX_IS_REFUSED.to_owned(), Value::Bool(true));
+        assert_eq!(earlier(&BTreeMap::new(), BTreeMap::new()), None);
+        assert_eq!(earlier(&BTreeMap::new(), with_prefix("b")).as_deref(), Some(""));
+        assert_eq!(earlier(&with_prefix("a"), BTreeMap::new()).as_deref(), Some("a"));
+        assert_eq!(earlier(&refused, with_prefix("a")).as_deref(), Some(""));
+    }
+}
