@@ -121,8 +121,8 @@ pub fn check(table: &SqlTable<'_>) -> (Vec<SqlProblem>, Vec<SqlProblem>) {
         problems.push(table.refused(format!("'{name}' cannot partition by {transform}: make that a column")));
     }
     if !table.partitioned_by.is_empty() && !table.rules().is_partitioned(table) {
-        let reason = "PARTITIONED BY has no effect on writing: only a file system gets directories, and \
-                      files in a bucket with 'sink.partition-directories' = 'true'";
+        let reason = "PARTITIONED BY has no effect on writing: for directories, use 'filesystem' with \
+                      'sink.partition-directories' = 'true'";
         warnings.push(table.refused(reason));
     }
     problems.sort_by_key(|problem| problem.position);

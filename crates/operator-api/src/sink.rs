@@ -16,7 +16,8 @@ use arrow_schema::SchemaRef;
 use async_trait::async_trait;
 use bytes::Bytes;
 use weir_core::{
-    Batch, CheckpointId, Clock, FencingToken, JobId, KeyGroupRange, OperatorUid, SubtaskIndex, Value,
+    Batch, CheckpointId, Clock, EventTime, FencingToken, JobId, KeyGroupRange, OperatorUid, SubtaskIndex,
+    Value,
 };
 use weir_state::{MemoryBudget, StateTable};
 
@@ -178,6 +179,10 @@ pub trait SinkWriter: Send {
     fn has_lost_rows(&mut self) -> bool {
         false
     }
+
+    /// Tells the watermark of the input, right before each [`SinkWriter::prepare`]. It is [`EventTime::MAX`]
+    /// if the input is complete, and not when a job is only stopped with a savepoint.
+    fn note_watermark(&mut self, _watermark: EventTime) {}
 
     /// Makes everything written so far durable, still invisible, and returns what to publish. Rows may follow
     /// a checkpoint, but not the end. Waiting here holds up the stream.

@@ -91,6 +91,8 @@ pub enum PendingOutput {
         checkpoint: CheckpointId,
         /// The job ends after it.
         is_last: bool,
+        /// The sink's watermark at the barrier.
+        watermark: EventTime,
     },
     /// A sink has received its last rows. The task calls [`Chain::sink_ended`] after the bad records of those
     /// rows.
@@ -306,6 +308,11 @@ impl Chain {
     /// The final snapshots of the operators; they have no state rows.
     pub fn ended(&self) -> Vec<OperatorSnapshot> {
         self.nodes.iter().map(|node| node.snapshot(self.subtask, true)).collect()
+    }
+
+    /// Input watermark of an operator.
+    pub fn watermark_of(&self, node: usize) -> EventTime {
+        self.nodes[node].watermark_in
     }
 
     /// Input watermark of the head operator.
@@ -550,7 +557,9 @@ impl Chain {
                 NodeBody::Source => self.freeze(index, checkpoint),
                 NodeBody::Sink(sink) => {
                     let is_last = self.passage.is_last();
-                    let barrier = PendingOutput::SinkBarrier { sink, node: index, checkpoint, is_last };
+                    let watermark = node.watermark_in;
+                    let barrier =
+                        PendingOutput::SinkBarrier { sink, node: index, checkpoint, is_last, watermark };
                     self.pending.push_back(barrier);
                 }
             },

@@ -259,6 +259,27 @@ impl Bucket {
         self.repeated(ask).map(drop).map_err(|error| self.failed("use", directory, &error))
     }
 
+    /// Whether readers see an object directly in a directory.
+    ///
+    /// **Errors**: `sink-io`.
+    pub fn has_visible_object(&self, directory: &Path) -> Result<bool> {
+        let prefix = self.prefix(directory)?;
+        let is_visible = |object: &ObjectMeta| {
+            let name = object.location.as_ref().strip_prefix(&prefix).unwrap_or_default();
+            object.size > 0 && !name.starts_with(['.', '_'])
+        };
+        let mut token = None;
+        loop {
+            let ask = || self.inner.store.list_paginated(Some(&prefix), one_page(token.clone()));
+            let page = self.repeated(ask).map_err(|error| self.failed("list", directory, &error))?;
+            let is_found = page.result.objects.iter().any(is_visible);
+            if is_found || page.page_token.is_none() {
+                return Ok(is_found);
+            }
+            token = page.page_token;
+        }
+    }
+
     /// Starts an upload of about `bytes`, or of at most [`UNSIZED_BYTES_MAX`].
     ///
     /// **Errors**: `sink-io`.

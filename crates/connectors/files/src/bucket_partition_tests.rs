@@ -14,6 +14,7 @@ use weir_testkit::sink_contract::{AttemptEnd, SinkHarness, SinkStep, batch, cont
 use weir_testkit::source_contract::SettingsMap;
 
 use crate::bucket_kit::{Store, on_each_server, run, settings};
+use crate::bucket_layout;
 use crate::bucket_source_tests::{SOURCE, to_the_end};
 use crate::bucket_tests::{runner, sink};
 use crate::sink_contract_tests::{cancelled, sorted};
@@ -24,6 +25,7 @@ on_each_server!(
     savepoint_keeps_its_uploads_until_it_is_disposed_of,
     many_and_odd_values_come_back_from_the_source_and_pyarrow,
     too_many_uploads_stop_the_job_and_are_aborted,
+    table_gets_directories_unless_it_has_output_without_them,
     promotion_fences_the_primary_and_notices_a_missing_partition,
 );
 
@@ -182,4 +184,25 @@ fn promotion_fences_the_primary_and_notices_a_missing_partition(server: &Store) 
         server.delete(&format!("frozen/{}", note.expect("there is a note")));
     };
     run(check("frozen").promotion_before_publication(["1 1", "2 2"], hide_note));
+}
+
+fn table_gets_directories_unless_it_has_output_without_them(server: &Store) {
+    for key in ["flat/part-0.csv", "deep/k=1/part-0.csv", "deep/_metadata", "deep.csv"] {
+        server.put(key, "1\n");
+    }
+    let flat = |directory: &str| settings(server.address(), directory, &[("format", "csv".into())]);
+    let is_partitioned = |directory: &str, before: Option<SettingsMap>| {
+        let mut map = flat(directory);
+        map.insert(bucket_layout::IF_NEW.to_owned(), Value::from([("partition_by", "k".into())]));
+        before.iter().for_each(|before| bucket_layout::carry_over(before, &mut map));
+        let added = run(sink(server).settings_at_submission(&map)).expect("lists");
+        map.extend(added.clone());
+        let risks = run(sink(server).preflight(&map)).expect("asks nothing");
+        assert_eq!(risks.is_empty(), added.contains_key("partition_by"), "{risks:?}");
+        added.contains_key("partition_by")
+    };
+    assert_eq!(["new", "deep", "flat"].map(|directory| is_partitioned(directory, None)), [true, true, false]);
+    assert!(!is_partitioned("new", Some(flat("new/"))), "a reader may have taken the files of that job");
+    assert!(is_partitioned("new", Some(flat("flat"))), "it has another path");
+    assert!(is_partitioned("flat", Some(by_key(server, "flat"))));
 }

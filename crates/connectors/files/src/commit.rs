@@ -24,6 +24,13 @@ pub enum FileCommit {
     },
     /// Join the parts of a single file and give it its visible name.
     JoinParts(JoinedFile),
+    /// Write the success file of a partition, once the parts of this cut are visible.
+    MarkPartition {
+        /// The directory of the sink.
+        directory: PathBuf,
+        /// The partition in it, like `a=1/b=2/`.
+        partition: String,
+    },
     /// The input has ended: create the directory if there was no output, and remove hidden parts of earlier
     /// attempts.
     CloseDirectory {
@@ -67,7 +74,9 @@ impl FileCommit {
         match self {
             FileCommit::RenamePart(part) => Some((&part.in_progress, &part.target)),
             FileCommit::CompleteUpload { target, .. } => Some((target, target)),
-            FileCommit::JoinParts(_) | FileCommit::CloseDirectory { .. } => None,
+            FileCommit::JoinParts(_)
+            | FileCommit::MarkPartition { .. }
+            | FileCommit::CloseDirectory { .. } => None,
         }
     }
 
@@ -93,6 +102,9 @@ impl FileCommit {
                 ("mark", join.mark.as_str().into()),
                 ("is_parquet", join.is_parquet.into()),
             ]),
+            FileCommit::MarkPartition { directory, partition } => {
+                Value::from([("directory", path_text(directory)?), ("success", partition.as_str().into())])
+            }
             FileCommit::CloseDirectory { directory, mark, token } => Value::from([
                 ("close", path_text(directory)?),
                 ("mark", mark.as_str().into()),
@@ -121,6 +133,9 @@ impl FileCommit {
         let path = |name: &str| text(name).map(PathBuf::from);
         if let (Some(in_progress), Some(target)) = (path("from"), path("to")) {
             return Some(FileCommit::RenamePart(PartPaths { in_progress, target }));
+        }
+        if let Some(partition) = text("success") {
+            return Some(FileCommit::MarkPartition { directory: path("directory")?, partition });
         }
         if let Some(directory) = path("close") {
             let token = FencingToken {

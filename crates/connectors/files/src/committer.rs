@@ -45,6 +45,7 @@ use crate::sink_state::{FilePart, part_path};
 use crate::staged::{StagedFile, warn_if_taken, warn_of_doubt};
 use crate::staged_upload::StagedUpload;
 use crate::storage::{OutputStorage, OutputStorages};
+use crate::success::SuccessFiles;
 use crate::{private, retire};
 
 /// Publishes the output of file sinks.
@@ -102,9 +103,12 @@ impl SinkCommitter for FileCommitter {
     async fn publish(&mut self, cut: &CommittedCut, committables: Vec<Committable>) -> Result<()> {
         let are_confirmed: Vec<bool> = committables.iter().map(|one| self.is_confirmed(cut, one)).collect();
         let (mut storages, mark, own) = (self.storages(), self.mark(), self.own()?);
+        let success_files = self.settings.as_ref().and_then(|settings| settings.success_files.clone());
         run(move || {
             let commits: Vec<_> = read(&committables, own.as_ref())?.into_iter().zip(are_confirmed).collect();
-            publish(&commits, (&mark, own.as_ref()), &mut storages)
+            publish(&commits, (&mark, own.as_ref()), &mut storages)?;
+            let Some((success_files, (directory, _))) = success_files.zip(own) else { return Ok(()) };
+            mark_partitions(&commits, &success_files, &directory, &mut storages)
         })
         .await
     }
@@ -202,12 +206,14 @@ fn publish(
     for (commit, is_confirmed) in commits {
         storages.control.advance()?;
         let shown = match commit {
+            // Cuts repeat it until the slowest sink of the job has published them.
+            _ if *is_confirmed && commit.part_to_show().is_some() => Ok(()),
             FileCommit::RenamePart(part) => rename_part(part),
             FileCommit::CompleteUpload { target, upload } => {
                 bucket_of(target, storages)?.complete(target, upload)
             }
             FileCommit::JoinParts(whole) => publish_file(whole, mark, storages),
-            FileCommit::CloseDirectory { .. } => Ok(()),
+            FileCommit::MarkPartition { .. } | FileCommit::CloseDirectory { .. } => Ok(()),
         };
         let part = commit.part_to_show().and_then(|(hidden, target)| Some((home_of(hidden)?, target)));
         let Some(((directory, name), target)) = part else {
@@ -219,11 +225,11 @@ fn publish(
             begun.insert(name.to_owned());
             continue;
         };
-        let was_shown = error.code == "sink-part-lost" && (*is_confirmed || begun.contains(name));
+        let was_shown = error.code == "sink-part-lost" && begun.contains(name);
         if !was_shown || storages.of(target)?.size(target)?.is_some() {
             return Err(error);
         }
-        if !*is_confirmed && pins_of(directory, &storages.of(directory)?, &mut known)?.is_in_doubt(name) {
+        if pins_of(directory, &storages.of(directory)?, &mut known)?.is_in_doubt(name) {
             warn_of_doubt(target, &storages.control);
         } else {
             tracing::info!("'{}' is gone: it was published, and its reader has taken it", target.display());
@@ -248,6 +254,28 @@ fn publish(
             }
             close_directory(directory, (mark, *token), storages)?;
         }
+    }
+    Ok(())
+}
+
+/// Writes success files. Only in the sink's `own` directory: a savepoint may name any.
+fn mark_partitions(
+    commits: &[MaybeConfirmed],
+    success_files: &SuccessFiles,
+    own: &Path,
+    storages: &mut OutputStorages,
+) -> Result<()> {
+    let mut partitions = BTreeSet::new();
+    for (commit, _) in commits.iter().filter(|(_, is_confirmed)| !is_confirmed) {
+        if let FileCommit::MarkPartition { directory, partition } = commit
+            && directory == own
+        {
+            partitions.insert(partition);
+        }
+    }
+    for partition in partitions {
+        storages.control.advance()?;
+        success_files.write(&storages.of(own)?, &own.join(partition))?;
     }
     Ok(())
 }

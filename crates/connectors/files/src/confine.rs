@@ -57,6 +57,10 @@ pub fn check_commit(commit: &FileCommit, own: Option<(&Path, Option<&str>)>) -> 
             require(is_part, target, "it is no part of a directory")
         }
         FileCommit::JoinParts(whole) => check_join(whole, own),
+        FileCommit::MarkPartition { directory, partition } => {
+            let is_below = Path::new(partition).components().all(is_partition);
+            require(is_below, &directory.join(partition), "it is no partition")
+        }
         FileCommit::CloseDirectory { directory, mark, .. } => check_mark(mark, directory),
     }
 }
@@ -64,14 +68,16 @@ pub fn check_commit(commit: &FileCommit, own: Option<(&Path, Option<&str>)>) -> 
 fn check_rename(PartPaths { in_progress, target }: &PartPaths, own: Option<&Path>) -> Result<()> {
     let visible = name_of(in_progress).and_then(|name| name.strip_prefix('.')?.strip_suffix(IN_PROGRESS));
     require(visible.is_some_and(is_visible_part), in_progress, "it is no hidden part of a directory")?;
-    let is_partition =
-        |part: Component| matches!(part, Component::Normal(name) if name.as_encoded_bytes().contains(&b'='));
     let is_below = in_progress.parent().zip(target.parent()).is_some_and(|(directory, partition)| {
         partition.strip_prefix(directory).is_ok_and(|below| below.components().all(is_partition))
             // Whoever wrote the savepoint may have made that directory too, with links in it.
             && (own == Some(directory) || real(partition).starts_with(real(directory)))
     });
     require(is_below && name_of(target) == visible, target, "it is not where its part belongs")
+}
+
+fn is_partition(part: Component<'_>) -> bool {
+    matches!(part, Component::Normal(name) if name.as_encoded_bytes().contains(&b'='))
 }
 
 fn check_join(whole: &JoinedFile, own: Option<(&Path, Option<&str>)>) -> Result<()> {

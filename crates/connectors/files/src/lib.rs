@@ -15,12 +15,14 @@
 //! and `append_log.rs` appends to growing files. `partitions.rs` names directories after values, for both.
 //! `published.rs` lets commands read what a sink has published in a bucket. `staged.rs` shows a joined file
 //! exactly once, and `staged_upload.rs` in a bucket. `confine.rs` checks the paths that come out of a
-//! savepoint, for source and sink.
+//! savepoint, for source and sink. `success.rs` marks partitions for their readers, and `bucket_layout.rs`
+//! decides whether a SQL table in a bucket gets any.
 
 pub mod append_log;
 pub mod append_sink;
 pub mod blocks;
 pub mod bucket;
+mod bucket_layout;
 mod bucket_settings;
 pub mod commit;
 pub mod committer;
@@ -56,6 +58,7 @@ pub mod source;
 mod staged;
 mod staged_upload;
 pub mod storage;
+mod success;
 mod table;
 pub mod text;
 mod unread;
@@ -103,5 +106,7 @@ mod source_saved_tests;
 mod source_schema_tests;
 #[cfg(test)]
 mod source_tests;
+#[cfg(test)]
+mod success_tests;
 #[cfg(test)]
 mod types_tests;

@@ -7,8 +7,8 @@ use weir_connector_spec::Takes::{
 use weir_connector_spec::{Connector, Kind, Metadata, Setting, SqlType, option, setting};
 use weir_formats::options as formats;
 
-use crate::partitions;
 use crate::table::FileTables;
+use crate::{bucket_layout, partitions, success};
 
 const FORMAT: Setting = setting("format", Text, "The format; by default that of the extension.");
 const HEADER: Setting =
@@ -82,6 +82,12 @@ const WRITING: &[Setting] = &[
     ),
     setting("upsert_key", Texts, "Writes only the final row of each key. An input that updates needs it."),
     setting("partition_by", Texts, "Columns that name subdirectories."),
+    setting(
+        bucket_layout::IF_NEW,
+        Structure,
+        "Set by SQL: the settings of partitions, which hold unless the path has output without them.",
+    ),
+    setting(bucket_layout::STAYS_FLAT, Boolean, "Set at submission: the path has such output."),
     NULL_NAME,
     setting(
         "roll_bytes",
@@ -108,7 +114,8 @@ const OPTIONS: &[Setting] = &[
     option(
         "sink.partition-directories",
         Boolean,
-        "Whether `PARTITIONED BY` sets the sink's `partition_by`. By default only on a file system.",
+        "Whether `PARTITIONED BY` sets the sink's `partition_by`. By default it does, unless a path in a \
+         bucket has output without partitions.",
     ),
     option("sink.rolling-policy.file-size", Text, "Sets `roll_bytes`, as in `128MB`."),
     option("sink.rolling-policy.check-interval", Ignored, ""),
@@ -129,7 +136,7 @@ const RELOAD: &[Setting] =
 pub const SOURCE: Kind =
     Kind::new("file_source", &[formats::SCHEMA, READING, WATCH, SCANNING, S3, pace::SETTINGS]);
 /// `file_sink`.
-pub const SINK: Kind = Kind::new("file_sink", &[WRITING, S3]).with_pending_output();
+pub const SINK: Kind = Kind::new("file_sink", &[WRITING, success::SETTINGS, S3]).with_pending_output();
 /// The lookup table `file`.
 pub const LOOKUP: Kind = Kind::new("file", &[formats::SCHEMA, READING, SCANNING, S3, RELOAD]);
 /// `append_sink`.

@@ -196,6 +196,12 @@ impl Partitions {
     }
 }
 
+/// The columns and values that the directories of a partition like `a=1/b=2/` name.
+pub(crate) fn values_in(partition: &str) -> Vec<(String, String)> {
+    let pairs = partition.split('/').filter_map(|directory| directory.split_once('='));
+    pairs.map(|(column, value)| (unescaped(column), unescaped(value))).collect()
+}
+
 fn refused(row: &Batch, message: String) -> Result<BadRecord> {
     let mut line = Vec::new();
     JsonRows::new(row.records.schema_ref()).write(&row.records, &mut line)?;

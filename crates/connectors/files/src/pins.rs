@@ -458,7 +458,7 @@ fn names_of(output: &PinnedOutput, own: &Path) -> Result<HiddenNames> {
             FileCommit::JoinParts(whole) => {
                 whole.parts.iter().for_each(|part| add(&mut names, &part_path(&whole.directory, &part.name)));
             }
-            FileCommit::CloseDirectory { .. } => {}
+            FileCommit::MarkPartition { .. } | FileCommit::CloseDirectory { .. } => {}
         }
     }
     for value in output.states.iter().flat_map(|state| &state.values) {

@@ -36,11 +36,18 @@ use weir_operator_api::{
 use weir_s3::{RequestLimits, S3Environment, S3Options};
 
 use crate::bucket::{BucketAccess, LIMITS, RequestFailure, unusable};
+use crate::bucket_layout;
 use crate::committer::FileCommitter;
 use crate::confine::check_parts;
+use crate::partitions::PARTITION_BY;
 use crate::sink_settings::{SinkSettings, visible_schema};
 use crate::sink_state::FileSinkState;
+use crate::success::{self, SuccessFiles};
 use crate::writer::FileSinkWriter;
+
+const ROLLS_AT_CHECKPOINTS: &str = "each checkpoint also ends the open parts, so 'roll_interval' \
+                                    ('sink.rolling-policy.rollover-interval') only makes them smaller: for \
+                                    fewer files, take checkpoints less often";
 
 /// Makes file sinks.
 #[derive(Clone, Debug)]
@@ -80,19 +87,35 @@ impl SinkFactory for FileSink {
     fn describe(&self, settings: &Settings<'_>, input: &Schema) -> Option<SinkProperties> {
         let read = SinkSettings::read(settings)?;
         read.check_input(settings, input);
+        let waits = read.success_files.as_ref().is_some_and(SuccessFiles::waits);
         Some(SinkProperties {
             parallelism_max: read.is_single_file.then_some(1),
             takes_store_keys: read.is_in_bucket(),
             takes: read.upsert_key.map_or(SinkInput::NewRows, SinkInput::LastRows),
-            partition_by: None,
+            partition_by: read.partition_by.filter(|_| waits),
         })
     }
 
-    /// An earlier release wrote parts into a path like `out.txt`, and no file can replace that directory.
+    async fn preflight(&self, settings: &BTreeMap<String, Value>) -> Result<Vec<String>> {
+        let mut risks = success::risks(&Settings::new("", settings), settings.contains_key(PARTITION_BY));
+        risks.extend(bucket_layout::risk(settings));
+        risks.extend(settings.contains_key("roll_interval").then(|| ROLLS_AT_CHECKPOINTS.to_owned()));
+        Ok(risks)
+    }
+
     async fn settings_at_submission(
         &self,
         settings: &BTreeMap<String, Value>,
     ) -> Result<BTreeMap<String, Value>> {
+        if settings.contains_key(bucket_layout::IF_NEW) {
+            let sink = SinkSettings::read(&Settings::new("", settings))
+                .ok_or_else(|| OperatorError::internal("the settings of a file sink were not checked"))?;
+            let access = self.access(sink.s3.clone());
+            check_host(&sink, &access).await?;
+            let settings = settings.clone();
+            return crate::committer::run(move || bucket_layout::decide(&settings, &sink, &access)).await;
+        }
+        // An earlier release wrote parts into a path like `out.txt`, and no file can replace that directory.
         let path = settings.get("path").and_then(Value::as_text).unwrap_or_default();
         let is_directory = settings.contains_key("format")
             && [".txt", ".avro", ".binpb"].iter().any(|ending| path.ends_with(ending))

@@ -22,6 +22,7 @@ use weir_operator_api::{OperatorError, Result, SinkState};
 use weir_s3::S3Options;
 
 use crate::bucket::unusable;
+use crate::bucket_layout;
 use crate::bucket_settings::read_s3;
 use crate::compression::Compression;
 use crate::options::SINK;
@@ -29,6 +30,7 @@ use crate::part::PartKind;
 use crate::partitions::{PARTITION_BY, Partitions, read_null_name};
 use crate::settings::format_of_name;
 use crate::sink_state::FileSinkState;
+use crate::success::SuccessFiles;
 
 /// The formats that are written.
 #[cfg(feature = "schemas")]
@@ -66,6 +68,8 @@ pub struct SinkSettings {
     pub partition_by: Option<Vec<String>>,
     /// What stands for null in the names of directories, if it is not the default.
     pub null_partition: Option<String>,
+    /// When partitions get success files, if they do.
+    pub success_files: Option<SuccessFiles>,
     /// Size at which a part is finished.
     pub roll_bytes: Option<u64>,
     /// Age at which a part is finished.
@@ -117,6 +121,8 @@ impl SinkSettings {
                 );
             }
         }
+        let success_files = SuccessFiles::read(settings).filter(|_| partition_by.is_some());
+        bucket_layout::check(settings);
         let s3 = read_s3(settings, std::slice::from_ref(&path));
         if path.is_empty() {
             return None;
@@ -137,6 +143,7 @@ impl SinkSettings {
             upsert_key,
             partition_by,
             null_partition: read_null_name(settings),
+            success_files,
             roll_bytes,
             roll_interval,
             s3,

@@ -12,6 +12,7 @@ use weir_operator_api::division::{Division, Share, Shares};
 use weir_operator_api::{OperatorError, Result, SinkState};
 
 use crate::names::PartId;
+use crate::success::WaitingPartitions;
 
 /// Writers of earlier attempts that are saved. Parts of a directory are published before the next attempt has
 /// a checkpoint, so the last attempt would be enough. But a checkpoint that is kept for long may need older
@@ -128,6 +129,8 @@ pub struct FileSinkState {
     pub earlier: Option<Box<FileSinkState>>,
     /// The parts of a single file, in order.
     pub parts: Vec<FilePart>,
+    /// The partitions that wait for their success files.
+    pub waiting: WaitingPartitions,
     /// The input has ended, everything was prepared, and no more rows can follow.
     pub is_finished: bool,
 }
@@ -153,6 +156,11 @@ impl FileSinkState {
         let directory = self.directory.as_ref().and_then(|directory| directory.to_str());
         value.extend(directory.map(|directory| ("directory", directory.into())));
         value.extend(self.earlier.as_ref().map(|earlier| ("earlier", earlier.to_value())));
+        if !self.waiting.is_empty() {
+            let waiting =
+                self.waiting.iter().map(|(name, since_us)| (name.clone(), Value::Text(since_us.to_string())));
+            value.push(("waiting", Value::Map(waiting.collect())));
+        }
         value.extend(self.kind.as_deref().map(|kind| ("kind", kind.into())));
         Value::Map(value.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
     }
@@ -181,6 +189,9 @@ impl FileSinkState {
             }
             if !one.parts.is_empty() {
                 saved.fits(&one)?;
+            }
+            if one.directory == saved.directory {
+                saved.waiting.extend(one.waiting);
             }
             let elsewhere = one.directory.filter(|directory| Some(directory) != saved.directory.as_ref());
             saved.parts.extend(one.parts.into_iter().map(|part| match &elsewhere {
@@ -249,6 +260,9 @@ impl FileSinkState {
             let term = fields.get("term")?.as_text()?.parse().ok()?;
             let token = FencingToken { term, attempt: AttemptNumber(number("attempt")?) };
             saved.covered.cover(token, SubtaskIndex(number("subtask")?), number("parts")?);
+        }
+        for (partition, since_us) in map.get("waiting").and_then(Value::as_map).into_iter().flatten() {
+            saved.waiting.insert(partition.clone(), since_us.as_text()?.parse().ok()?);
         }
         for item in list("parts")? {
             saved.parts.push(FilePart::of_value(item)?);

@@ -9,14 +9,17 @@ use weir_connector_spec::{
 use weir_core::Value;
 use weir_formats::table as formats;
 
+use crate::bucket_layout;
+use crate::partitions::PARTITION_BY;
+
+const DIRECTORIES: &str = "sink.partition-directories";
+
 /// The rules of tables of files.
 pub struct FileTables;
 
 impl TableRules for FileTables {
     fn is_partitioned(&self, table: &SqlTable<'_>) -> bool {
-        // Released scripts write whole rows into the top of a bucket's path, and their readers expect that.
-        let asked = table.option("sink.partition-directories");
-        asked.map_or(!path(table).contains("://"), |word| word.eq_ignore_ascii_case("true"))
+        !directory_columns(table).is_empty() || is_partitioned_if_new(table)
     }
 
     fn is_base64(&self, table: &SqlTable<'_>, column: &Column) -> bool {
@@ -63,9 +66,14 @@ impl TableRules for FileTables {
             draft.set("partition_by", texts(directory_columns(table)));
         }
         formats::set_values_for_writing(draft, false)?;
-        let in_files = table.columns.iter().filter(|column| !directory_columns(table).contains(&column.name));
-        let fields: Vec<_> = in_files.map(|column| (column.name.as_str(), *column)).collect();
-        formats::set_written_schema(draft, RecordPart::Value, &fields);
+        set_written_schema(draft, directory_columns(table));
+        if is_partitioned_if_new(table) {
+            let mut partitioned =
+                Draft { table, kind: draft.kind, settings: BTreeMap::new(), origins: BTreeMap::new() };
+            partitioned.set(PARTITION_BY, texts(table.partitioned_by));
+            set_written_schema(&mut partitioned, table.partitioned_by);
+            draft.set(bucket_layout::IF_NEW, Value::Map(partitioned.settings));
+        }
         set_header(draft);
         let key = "sink.rolling-policy.file-size";
         if let Some(size) = table.option(key) {
@@ -73,6 +81,10 @@ impl TableRules for FileTables {
             draft.put(key, &["roll_bytes"], Value::Integer(bytes));
         }
         Ok(())
+    }
+
+    fn carry_over(&self, before: &BTreeMap<String, Value>, settings: &mut BTreeMap<String, Value>) {
+        bucket_layout::carry_over(before, settings);
     }
 
     fn replaced_file<'s>(&self, settings: &'s BTreeMap<String, Value>) -> Option<&'s str> {
@@ -100,6 +112,13 @@ fn set_reading(draft: &mut Draft<'_>, columns: &[Column]) -> Result<()> {
     Ok(())
 }
 
+/// Sets the schema of files that lack the columns of their directories.
+fn set_written_schema(draft: &mut Draft<'_>, of_directories: &[String]) {
+    let in_files = draft.table.columns.iter().filter(|column| !of_directories.contains(&column.name));
+    let fields: Vec<_> = in_files.map(|column| (column.name.as_str(), *column)).collect();
+    formats::set_written_schema(draft, RecordPart::Value, &fields);
+}
+
 /// Flink's CSV has no header.
 fn set_header(draft: &mut Draft<'_>) {
     if draft.table.format_name(RecordPart::Value) == "csv" {
@@ -123,9 +142,37 @@ fn checked_path(table: &SqlTable<'_>) -> Result<String> {
     Ok(path)
 }
 
-/// The columns after whose values a sink names directories.
+/// The columns after whose values a sink names directories, whatever its path already has.
 fn directory_columns<'a>(table: &SqlTable<'a>) -> &'a [String] {
-    if FileTables.is_partitioned(table) { table.partitioned_by } else { &[] }
+    let asked = table.option(DIRECTORIES).map(|word| word.eq_ignore_ascii_case("true"));
+    if asked.unwrap_or(!path(table).contains("://")) { table.partitioned_by } else { &[] }
+}
+
+/// Whether the layout is left to the submission: see [`bucket_layout`]. A table that released versions could
+/// write, and that directories might not suit, stays flat.
+fn is_partitioned_if_new(table: &SqlTable<'_>) -> bool {
+    let names_directory = |column: &&&Column| table.partitioned_by.contains(&column.name);
+    let can_name_directory = |column: &&Column| {
+        !matches!(
+            column.sql_type,
+            SqlType::Bytes
+                | SqlType::Array(_)
+                | SqlType::Map(..)
+                | SqlType::Multiset(_)
+                | SqlType::Row(_)
+                | SqlType::Structured(..)
+        )
+    };
+    let has_own_layout = table.format_option(RecordPart::Value, "schema").is_some()
+        || table
+            .under("weir.")
+            .iter()
+            .any(|(key, ..)| key.ends_with(PARTITION_BY) || key.ends_with("avro_schema"));
+    path(table).contains("://")
+        && table.option(DIRECTORIES).is_none()
+        && (1..table.columns.len()).contains(&table.partitioned_by.len())
+        && table.columns.iter().filter(names_directory).all(can_name_directory)
+        && !has_own_layout
 }
 
 /// A size as Flink writes it.

@@ -10,8 +10,8 @@ use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use async_trait::async_trait;
 use tokio::task::JoinHandle;
-use weir_core::Batch;
 use weir_core::batch::CHANGE_COLUMN;
+use weir_core::{Batch, EventTime};
 use weir_formats::Encode;
 use weir_operator_api::{
     BadRecord, BufferShare, CommitControl, OperatorError, PreparedItem, PreparedOutput, Result, SinkContext,
@@ -79,6 +79,8 @@ pub struct FileSinkWriter {
     ended: Vec<(PartPaths, FinishedFile)>,
     /// The state that the next cut saves.
     saved: FileSinkState,
+    /// The watermark at the next cut.
+    watermark: EventTime,
 }
 
 /// The part that is being written.
@@ -159,6 +161,8 @@ impl FileSinkWriter {
         if context.subtask.0 > 0 && context.restarted_within.is_none() {
             // The first subtask saves the covered parts of earlier attempts and jobs, for all subtasks.
             (saved.covered, saved.earlier) = Default::default();
+            // It also takes over their partitions. Where these wait, all subtasks have the same watermark.
+            saved.waiting.clear();
         }
         Ok(FileSinkWriter {
             storage: storages.of(names.directory())?,
@@ -181,6 +185,7 @@ impl FileSinkWriter {
             unprepared: Vec::new(),
             ended: Vec::new(),
             saved,
+            watermark: EventTime::MIN,
         })
     }
 
@@ -485,7 +490,11 @@ impl FileSinkWriter {
             Some(upload) => FileCommit::CompleteUpload { target: paths.target, upload },
             None => FileCommit::RenamePart(paths),
         };
+        let due = self.take_due_partitions(&ended);
         let mut commits: Vec<FileCommit> = ended.into_iter().map(commit).collect();
+        for partition in due {
+            commits.push(FileCommit::MarkPartition { directory: directory.clone(), partition });
+        }
         // Every subtask: any of them may be the last to publish, some checkpoints after the others.
         if cut == SinkCut::End {
             // It removes the hidden parts of all older tokens, maybe while other subtasks still write.
@@ -493,6 +502,22 @@ impl FileSinkWriter {
             commits.push(FileCommit::CloseDirectory { directory, mark, token });
         }
         Ok(commits)
+    }
+
+    /// The partitions that get their success files with a cut that has these parts.
+    fn take_due_partitions(&mut self, ended: &[(PartPaths, FinishedFile)]) -> Vec<String> {
+        let Some(success_files) = &self.settings.success_files else {
+            self.saved.waiting.clear();
+            return Vec::new();
+        };
+        let now_us = self.context.clock.wall_unix_us();
+        let directories = ended.iter().filter_map(|(paths, _)| paths.target.parent());
+        for partition in
+            directories.filter_map(|directory| directory.strip_prefix(self.names.directory()).ok())
+        {
+            self.saved.waiting.entry(format!("{}/", partition.display())).or_insert(now_us);
+        }
+        success_files.take_due(&mut self.saved.waiting, self.watermark, now_us, &self.context.gauges)
     }
 
     /// The state that a cut saves.
@@ -541,6 +566,10 @@ impl SinkWriter for FileSinkWriter {
             self.add(batch.with_columns(rows), &mut bad).await?;
         }
         Ok(bad)
+    }
+
+    fn note_watermark(&mut self, watermark: EventTime) {
+        self.watermark = watermark;
     }
 
     async fn prepare(&mut self, cut: SinkCut) -> Result<PreparedOutput> {
