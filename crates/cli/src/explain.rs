@@ -134,7 +134,8 @@ mod tests {
 
     #[test]
     fn links_become_footnotes() {
-        let page = "a[0]: see [the\nformats](../formats/README.md#dates), [sink-io](sink-io.md), [it](sink-io.md).\n";
+        let page = "a[0]: see [the\nformats](../formats/README.md#dates), \
+                    [sink-io](sink-io.md), [it](sink-io.md).\n";
         let expected = format!(
             "a[0]: see the\nformats [1], sink-io [2], it [2].\n\n{ABOUT_LINKS}\n\
              [1] /manual/docs/formats/index.html#dates\n[2] weir explain sink-io"

@@ -121,7 +121,8 @@ fn column_is_followed_by_its_position_and_no_other_gets_a_type() {
         ("CREATE VIEW v (note, b) AS SELECT amount, paid FROM 'large'; SELECT MAX(note) FROM v", "amount"),
         ("SELECT MAX(amount) FROM (SELECT * FROM 'large' UNION ALL SELECT * FROM 'large')", "amount"),
         (
-            "SELECT MAX(x) FROM (SELECT amount AS x, paid FROM 'large' UNION SELECT serial, paid FROM 'large')",
+            "SELECT MAX(x) FROM (SELECT amount AS x, paid FROM 'large' \
+             UNION SELECT serial, paid FROM 'large')",
             "amount serial",
         ),
         (
