@@ -5,15 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use weir_core::random::SplitMix64;
-use weir_core::{Backoff, Clock, Random};
+use weir_connector_kit::retry;
+use weir_core::Clock;
 use weir_s3::S3Environment;
 
 use crate::credentials::Credentials;
 use crate::endpoint::Link;
 use crate::{Access, AwsError, ErrorKind, Service};
-
-const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(5));
 
 /// The client of one service. Its clones share connections and credentials.
 #[derive(Clone, Debug)]
@@ -76,7 +74,6 @@ impl Client {
 
     /// Waits after this many failures in a row: from 50 ms to 5 s, with jitter.
     pub async fn back_off(&self, failures: u32) {
-        let draw = SplitMix64::new(self.clock.monotonic().as_nanos() as u64).unit();
-        self.clock.sleep(BACKOFF.pause(failures, draw)).await;
+        self.clock.sleep(retry::pause(retry::BACKOFF, failures, self.clock.as_ref())).await;
     }
 }

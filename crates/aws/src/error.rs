@@ -4,6 +4,7 @@ use std::fmt;
 
 use object_store::aws::AwsCredential;
 use serde::Deserialize;
+use weir_connector_kit::retry::StatusClass;
 
 const MESSAGE_CHARS_MAX: usize = 600;
 
@@ -88,11 +89,11 @@ impl AwsError {
             "InvalidSignature" | "IncompleteSignature" | "MissingAuthenticationToken" => ErrorKind::Denied,
             "ResourceNotFound" => ErrorKind::NotFound,
             "RequestTimeout" | "InternalFailure" | "ResourceInUse" => ErrorKind::Unavailable,
-            _ => match status {
-                429 => ErrorKind::Throttled,
-                408 | 500.. => ErrorKind::Unavailable,
-                401 | 403 => ErrorKind::Denied,
-                _ => ErrorKind::Invalid,
+            _ => match StatusClass::of(status) {
+                StatusClass::Throttled => ErrorKind::Throttled,
+                StatusClass::Unavailable => ErrorKind::Unavailable,
+                StatusClass::Denied => ErrorKind::Denied,
+                StatusClass::Lasting => ErrorKind::Invalid,
             },
         };
         let cut = |text: &str| text.chars().take(MESSAGE_CHARS_MAX).collect();

@@ -1,5 +1,6 @@
 //! What formats and connectors share: references to secrets, the guards of addresses and key files, pacing,
-//! patterns of names, the intake of rows, and split updates. It must not know a format or a connector.
+//! retries, patterns of names, the intake of rows, and split updates. It must not know a format or a
+//! connector.
 
 pub mod guard;
 pub mod intake;
@@ -7,5 +8,6 @@ pub mod local_path;
 pub mod nothing;
 pub mod pace;
 pub mod pattern;
+pub mod retry;
 pub mod secret;
 pub mod split_updates;

@@ -5,6 +5,7 @@
 use std::error::Error as _;
 use std::io;
 
+use weir_connector_kit::retry;
 use weir_operator_api::OperatorError;
 
 /// Error code of a database that may answer later.
@@ -22,8 +23,24 @@ pub fn unreachable(message: impl Into<String>) -> OperatorError {
     OperatorError::external(UNREACHABLE, message)
 }
 
+/// The error of a refused login, which a running job tries again.
+pub fn refused_login(message: impl Into<String>) -> OperatorError {
+    retry::refused_login(REFUSED, message)
+}
+
+/// The error for an answer of PostgreSQL with this SQLSTATE.
+pub fn of_state(state: &str, message: String) -> OperatorError {
+    if is_passing(state) {
+        unreachable(message)
+    } else if state.starts_with("28") {
+        refused_login(message)
+    } else {
+        refused(message)
+    }
+}
+
 /// Whether the same request may succeed later, after an error with this SQLSTATE.
-pub fn is_passing(state: &str) -> bool {
+fn is_passing(state: &str) -> bool {
     // Connections, rollbacks and deadlocks, resources, shutdowns and cancellations, the operating system.
     let is_passing_class = ["08", "40", "53", "57", "58"].iter().any(|class| state.starts_with(class));
     // A standby during a failover, two timeouts of transactions, an object in use, a lock that is taken.
@@ -37,7 +54,7 @@ pub fn failure(doing: impl AsRef<str>, error: tokio_postgres::Error) -> Operator
         let state = said.code().code();
         let detail = said.detail().map(|detail| format!(" ({detail})")).unwrap_or_default();
         let message = format!("{message}: {}{detail} [{state}]", said.message());
-        return if is_passing(state) { unreachable(message) } else { refused(message) };
+        return of_state(state, message);
     }
     let passes = match error.source().map(|cause| cause.downcast_ref::<io::Error>()) {
         Some(Some(cause)) => is_passing_io(cause),

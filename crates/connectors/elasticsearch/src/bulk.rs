@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{Mutex, Semaphore};
-use weir_core::random::SplitMix64;
-use weir_core::{Clock, Random};
+use weir_connector_kit::retry;
+use weir_core::Clock;
 use weir_operator_api::{BadRecord, CommitControl, OperatorError, Result};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -255,8 +255,7 @@ impl Sender {
     }
 
     async fn pause(&self, number: u32) -> Duration {
-        let draw = SplitMix64::new(self.client.clock.wall_unix_us().cast_unsigned()).unit();
-        let pause = self.settings.backoff.pause(number, draw);
+        let pause = retry::pause(self.settings.backoff, number, self.client.clock.as_ref());
         self.client.clock.sleep(pause).await;
         pause
     }

@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use weir_connector_kit::guard::hosts::{self, HostError};
 use weir_connector_kit::guard::private;
+use weir_connector_kit::retry::{StatusClass, refused_login};
 use weir_connector_kit::secret;
 use weir_core::Clock;
 use weir_core::address::Reach;
@@ -290,5 +291,6 @@ pub fn setup_error(index: &str, Answer { status, error, .. }: &Answer) -> Operat
     };
     let message = format!("the index {index} cannot be written ({error}): {fix}");
     // The next try reads the secrets and certificates again, which may have been changed.
-    if matches!(status, 401 | 495) { OperatorError::external(REFUSED, message) } else { refused(message) }
+    let is_login = StatusClass::of(*status) == StatusClass::Denied || *status == 495;
+    if is_login { refused_login(REFUSED, message) } else { refused(message) }
 }

@@ -9,13 +9,13 @@ use std::io::Write;
 use std::sync::Arc;
 
 use serde::Deserialize;
+use weir_connector_kit::retry::StatusClass;
 
 use crate::document::{has_wide_number, is_of_other_key, merge};
 use crate::piece::{Action, Change};
 
 /// What a status of 400 says if the index is at fault, and not the document.
-const FAULTS_OF_SETUP: [&str; 8] = [
-    "index_closed_exception",
+const FAULTS_OF_SETUP: [&str; 7] = [
     "routing_missing_exception",
     "validation_exception",
     "document_source_missing_exception",
@@ -101,13 +101,14 @@ impl Answer {
 
     /// What an error means.
     pub fn trouble(&self) -> Trouble {
-        match (self.status, self.error.kind.as_str()) {
-            // A full disk has the status 429, and must be reported.
-            (_, "cluster_block_exception") => Trouble::Passing,
-            (429, _) => Trouble::Busy,
-            (_, "fail_processor_exception") | (413, _) => Trouble::Refused,
-            (408 | 500.., _) => Trouble::Passing,
-            (400, _) => {
+        match (StatusClass::of(self.status), self.error.kind.as_str()) {
+            // A full disk has the status 429, and must be reported. An index is closed to get an analyzer.
+            (_, "cluster_block_exception" | "index_closed_exception") => Trouble::Passing,
+            (StatusClass::Throttled, _) => Trouble::Busy,
+            (_, "fail_processor_exception") => Trouble::Refused,
+            (StatusClass::Unavailable, _) => Trouble::Passing,
+            _ if self.status == 413 => Trouble::Refused,
+            _ if self.status == 400 => {
                 let said = self.error.to_string();
                 let is_of_setup = FAULTS_OF_SETUP.iter().any(|fault| said.starts_with(fault));
                 if is_of_setup { Trouble::Setup } else { Trouble::Refused }

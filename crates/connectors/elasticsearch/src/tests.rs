@@ -297,7 +297,9 @@ async fn large_request_is_halved_and_a_refused_document_stops_or_is_set_aside() 
     assert_says(&mock.documents()[0], "place:/t/99");
     for fault in [(400, "index_closed_exception"), (429, "cluster_block_exception")] {
         mock.state().item_faults = Some(Box::new(move |_| Some(fault)));
-        assert_says(send("ignore_refused=true retries=1").await.unwrap_err(), fault.1);
+        let error = send("ignore_refused=true retries=1").await.unwrap_err();
+        assert_eq!((error.code, error.retry), ("search-unavailable", RetryHint::RestartFromCheckpoint));
+        assert_says(error, fault.1);
     }
 }
 

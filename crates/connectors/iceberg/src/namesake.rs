@@ -1,13 +1,12 @@
 //! Keeps scripts at their tables that were written for Weir 0.1, where `north.users` in SQL was the table
 //! `users` in `default_database`. That namesake stands in for a table that its own namespace lacks.
 
-use weir_core::RetryHint;
 use weir_operator_api::Result;
 
 use crate::access::Access;
 use crate::catalog::{Catalog, Table};
-use crate::error::CATALOG;
 use crate::options::DEFAULT_DATABASE;
+use crate::session::is_forbidden;
 
 /// The property of a table that was created for the name that it has, and so stands in for no other.
 pub const EXACT_KEY: &str = "weir.exact-namespace";
@@ -15,7 +14,7 @@ pub const EXACT_KEY: &str = "weir.exact-namespace";
 /// The table, if there is one that the job has the right to see.
 async fn visible(access: &Access) -> Result<Option<Table>> {
     match Catalog::connect(access).await?.load().await {
-        Err(error) if error.code == CATALOG && error.retry == RetryHint::GiveUp => Ok(None),
+        Err(error) if is_forbidden(&error) => Ok(None),
         loaded => loaded,
     }
 }

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use weir_connector_spec::written_secret::carried;
-use weir_core::{Clock, Value};
+use weir_core::{Clock, RetryHint, Value};
 use weir_operator_api::catalog::CatalogFactory;
 use weir_s3::S3Environment;
 use weir_testkit::FakeClock;
@@ -87,7 +87,9 @@ fn assert_sent(mock: &Shared, parts: &[&str]) {
 async fn token_lasts_until_it_expires_or_is_refused() {
     let ((mock, _, table), clock) = (start().await, FakeClock::default());
     let (rest, access) = connect(&table.with("credential", &*carried("secret", "me:hush")), &clock).await;
-    for (seconds, refusal, token) in [(0, 200, 1), (80, 200, 1), (15, 200, 2), (0, 401, 3), (0, 419, 4)] {
+    for (seconds, refusal, token) in
+        [(0, 200, 1), (80, 200, 1), (15, 200, 2), (0, 401, 3), (0, 419, 4), (0, 403, 5)]
+    {
         clock.advance(Duration::from_secs(seconds));
         mock.lock().refusals = vec![refusal];
         rest.load(&access.name).await.expect("loads");
@@ -96,6 +98,18 @@ async fn token_lasts_until_it_expires_or_is_refused() {
     mock.lock().refusals = vec![401; 2];
     assert_fails(rest.load(&access.name).await, "iceberg-catalog", "Bearer ***");
     assert_eq!(rest.namespaces(&[]).await.unwrap(), ["a", "b"]);
+}
+
+#[tokio::test]
+async fn throttled_request_is_repeated_and_a_forbidden_one_may_pass() {
+    let (mock, _, table) = start().await;
+    let catalog = table.catalog().await;
+    mock.lock().refusals = vec![429; 2];
+    let loaded = catalog.load().await.expect("loads").expect("is there");
+    mock.lock().refusals = vec![403, 429];
+    let error = catalog.commit(&loaded, Vec::new(), Vec::new()).await.unwrap_err();
+    assert!(crate::session::is_forbidden(&error), "{error:?}");
+    assert_eq!(error.retry, RetryHint::RestartFromCheckpoint);
 }
 
 #[tokio::test]

@@ -1,18 +1,21 @@
 //! Sends requests to a REST catalog, and keeps the login for them.
 //!
 //! It connects only to addresses that jobs may reach, and follows no redirect. It repeats a request only if
-//! the login was refused: otherwise only the caller can tell whether a commit has arrived.
+//! that was throttled or its login was refused: otherwise only the caller can tell whether a commit has
+//! arrived.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::lock::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
-use reqwest::{Method, RequestBuilder, StatusCode, Url};
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
+use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 use serde_json::Value as Json;
 use weir_connector_kit::guard::hosts;
+use weir_connector_kit::retry::{self, StatusClass};
 use weir_connector_kit::secret;
 use weir_core::Clock;
 use weir_core::address::Reach;
@@ -24,6 +27,8 @@ use crate::error::{CATALOG, blocking};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a throttled request is repeated.
+const PATIENCE: Duration = Duration::from_secs(20);
 /// A login is not kept for longer, so that a changed secret is read.
 const LIFETIME_MAX: Duration = Duration::from_secs(3600);
 /// The metadata of a table with some 100,000 snapshots.
@@ -57,6 +62,27 @@ impl Answer {
     pub fn unless(self, expected: StatusCode) -> Result<Option<Vec<u8>>> {
         (self.status != expected).then_some(self.body).transpose()
     }
+
+    fn is_denied(&self) -> bool {
+        StatusClass::of(self.status.as_u16()) == StatusClass::Denied
+    }
+}
+
+/// The cause of an error whose answer had the status 403.
+#[derive(Debug)]
+struct Forbidden(String);
+
+impl fmt::Display for Forbidden {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Forbidden {}
+
+/// Whether the catalog has answered that the client lacks a right.
+pub fn is_forbidden(error: &OperatorError) -> bool {
+    error.source.as_ref().is_some_and(|cause| cause.is::<Forbidden>())
 }
 
 /// What a login has given.
@@ -129,15 +155,15 @@ impl Session {
         let pass = self.pass(false).await?;
         let answer = self.exchange(&call.what, request(&pass), &pass).await?;
         // The job has not asked for the token of a table, so its own login comes first.
-        if let Some(token) = call.token.filter(|_| matches!(answer.status.as_u16(), 401 | 403 | 419)) {
+        if let Some(token) = call.token.filter(|_| answer.is_denied()) {
             let mut lent = pass.clone();
             lent.set(AUTHORIZATION, "Bearer ", token)?;
             let second = self.exchange(&call.what, request(&lent), &lent).await?;
-            if !matches!(second.status.as_u16(), 401 | 403 | 419) {
+            if !second.is_denied() {
                 return Ok(second);
             }
         }
-        if !matches!(answer.status.as_u16(), 401 | 419) {
+        if !answer.is_denied() {
             return Ok(answer);
         }
         let new = self.pass(true).await?;
@@ -195,12 +221,33 @@ impl Session {
         Ok(pass)
     }
 
+    /// Sends a request, and repeats it while the catalog throttles it and patience lasts.
+    async fn send_patiently(&self, request: RequestBuilder) -> Result<Response, String> {
+        let deadline = self.clock.monotonic() + PATIENCE;
+        let mut failures = 0;
+        loop {
+            let Some(copy) = request.try_clone() else { return self.http.send(request).await };
+            let response = self.http.send(copy).await?;
+            if StatusClass::of(response.status().as_u16()) != StatusClass::Throttled {
+                return Ok(response);
+            }
+            failures += 1;
+            let least_pause = retry::pause(retry::BACKOFF, failures, self.clock.as_ref());
+            let pause = asked_pause(&response).unwrap_or_default().max(least_pause);
+            if pause > deadline.saturating_sub(self.clock.monotonic()) {
+                return Ok(response);
+            }
+            self.clock.sleep(pause).await;
+        }
+    }
+
     async fn exchange(&self, what: &str, request: RequestBuilder, pass: &Pass) -> Result<Answer> {
         let failed = |reason: String| {
             let secrets = pass.secrets.iter().filter(|secret| !secret.is_empty());
             self.failed(what, &secrets.fold(reason, |reason, secret| reason.replace(secret, "***")))
         };
-        let (mut response, mut body) = (self.http.send(request).await.map_err(failed)?, Vec::new());
+        let mut response = self.send_patiently(request).await.map_err(failed)?;
+        let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| failed(weir_http::reason(error)))? {
             body.extend_from_slice(&chunk);
             if body.len() > ANSWER_BYTES_MAX {
@@ -215,12 +262,11 @@ impl Session {
         let body: Json = serde_json::from_slice(&body).unwrap_or_default();
         let said = [&body["error"]["message"], &body["error_description"], &body["error"]];
         let said = said.into_iter().find_map(Json::as_str).map(|said| format!(": {said}"));
-        let error = failed(format!("it answered {status}{}", said.unwrap_or_default()));
-        // A secret that has expired may be renewed, but a missing right needs a person.
-        Ok(Answer {
-            status,
-            body: Err(if status == StatusCode::FORBIDDEN { error.permanent() } else { error }),
-        })
+        let mut error = failed(format!("it answered {status}{}", said.unwrap_or_default()));
+        if let Some(cause) = error.source.take_if(|_| status == StatusCode::FORBIDDEN) {
+            error = error.because(Forbidden(cause.to_string()));
+        }
+        Ok(Answer { status, body: Err(error) })
     }
 
     pub fn json(&self, what: &str, body: &[u8]) -> Result<Json> {
@@ -231,6 +277,12 @@ impl Session {
         OperatorError::external(CATALOG, format!("the catalog at {} did not {what}", self.access.uri))
             .because(String::from_iter(reason.chars().take(SHOWN_CHARS_MAX)))
     }
+}
+
+/// The seconds of the header `Retry-After`.
+fn asked_pause(response: &Response) -> Option<Duration> {
+    let seconds = response.headers().get(RETRY_AFTER)?.to_str().ok()?;
+    seconds.trim().parse().ok().map(Duration::from_secs)
 }
 
 fn refused(reason: String) -> OperatorError {

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use weir_connector_kit::retry;
 use weir_connector_spec::time_zone::TimeZone;
-use weir_core::Clock;
+use weir_core::{Backoff, Clock};
 use weir_operator_api::{OperatorError, Result};
 use weir_postgres::{UNREACHABLE, refused, unreachable};
 
@@ -15,7 +16,8 @@ use crate::table::{Table, Target};
 
 /// The longest wait for an answer. A frozen server keeps its connections open.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(300);
-const PAUSE_SECONDS_MAX: u32 = 10;
+/// Longer than those of single requests, since `sink.max-retries` allows few tries.
+const PAUSES: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(10));
 
 /// An open connection.
 pub struct Link {
@@ -106,7 +108,7 @@ impl Retries {
         }
         if self.failed > 0 {
             tracing::warn!(error = %error, "a transaction has failed again, and is repeated");
-            clock.sleep(Duration::from_secs(self.failed.min(PAUSE_SECONDS_MAX).into())).await;
+            clock.sleep(retry::pause(PAUSES, self.failed, clock)).await;
         }
         self.failed += 1;
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use weir_core::{Settings, Value};
+use weir_core::{RetryHint, Settings, Value};
 use weir_operator_api::{OperatorError, Result, SinkFactory};
 use weir_postgres::SslMode;
 use weir_testkit::source_contract::SettingsMap;
@@ -197,5 +197,13 @@ async fn certificates_and_logins_are_checked() {
             checked(&database.settings("t", &[("user", "stranger")]), Address::read).expect("is right");
         let error = error_of(Link::open(&stranger).await, "database-refused");
         assert!(!format!("{error:?}").contains(PostgresServer::PASSWORD));
+        assert_eq!(error.retry, RetryHint::RestartFromCheckpoint, "the password may be in rotation");
     }
+}
+
+#[test]
+fn full_mysql_server_is_tried_again_although_it_names_no_sql_state() {
+    let message = "Too many connections".to_owned();
+    let answer = mysql_async::ServerError { code: 1040, message, state: "HY000".to_owned() };
+    assert_eq!(crate::mysql::failure("connect", answer.into()).code, "database-unreachable");
 }

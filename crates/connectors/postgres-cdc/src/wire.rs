@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use weir_core::Clock;
 use weir_operator_api::{OperatorError, Result};
 use weir_postgres::values::SESSION_SETTINGS;
-use weir_postgres::{Socket, is_passing, refused, unreachable};
+use weir_postgres::{Socket, of_state, refused, unreachable};
 
 use crate::settings::SourceSettings;
 
@@ -277,7 +277,7 @@ impl Incoming {
             }
         }
         let message = format!("{} says: {said} [{state}]", self.dialer.settings.server);
-        if is_passing(&state) { unreachable(message) } else { refused(message) }
+        of_state(&state, message)
     }
 }
 

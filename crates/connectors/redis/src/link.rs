@@ -12,17 +12,15 @@ use std::time::Duration;
 use futures::future::join_all;
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, RedisError, Value};
-use weir_core::backoff::Backoff;
+use weir_connector_kit::retry;
 use weir_core::{Clock, metric};
-use weir_operator_api::{Gauges, OperatorError, Result, SinkContext};
+use weir_operator_api::{Gauges, Result, SinkContext};
 
 use crate::connect::{Believe, connect};
 use crate::failure::Failure;
 use crate::scripts;
 use crate::sink_settings::{Address, shown};
 
-/// Pauses between tries.
-const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(5));
 /// How often the wait for an answer may double.
 const DOUBLINGS_MAX: u32 = 4;
 /// How often the log says that the job still waits.
@@ -112,7 +110,7 @@ impl Link {
         match failure {
             Failure::Passing(error) => Ok((answers, Some(error))),
             Failure::Login(error) if !self.is_first_login => {
-                Err(OperatorError::external(error.code, error.message))
+                Err(retry::refused_login(error.code, error.message))
             }
             Failure::Login(error) | Failure::Lasting(error) => Err(error),
         }
@@ -141,9 +139,7 @@ impl Link {
         self.gauges.set(metric::REDIS_WAITING, &[], (now.saturating_sub(since).as_millis() as f64).max(1.0));
         self.failures = self.failures.saturating_add(1);
         self.expiries = if error.is_timeout() { DOUBLINGS_MAX.min(self.expiries + 1) } else { 0 };
-        // Any spread will do: it only keeps the subtasks of a job apart.
-        let draw = f64::from(self.clock.wall_unix_us().unsigned_abs() as u32 % 1024) / 1024.0;
-        self.clock.sleep(BACKOFF.pause(self.failures, draw)).await;
+        self.clock.sleep(retry::pause(retry::BACKOFF, self.failures, self.clock.as_ref())).await;
     }
 
     fn answers_again(&mut self) {

@@ -10,6 +10,7 @@ use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use reqwest::{Certificate, Method, RequestBuilder, StatusCode, Url};
 use serde_json::{Value, json};
 use weir_connector_kit::guard::{hosts, private};
+use weir_connector_kit::retry::StatusClass;
 use weir_core::address::Reach;
 use weir_core::residency::{self, Destination, Endpoint};
 use weir_http::{Builder, GuardedClient, Proxies};
@@ -311,7 +312,9 @@ impl Registry {
                 request = request.header(CONTENT_TYPE, MEDIA_TYPE).body(body.clone());
             }
             match answer(&self.client, request).await {
-                Ok((status, answer)) if !is_passing(status) => return Ok((status, answer)),
+                Ok((status, answer)) if !StatusClass::of(status.as_u16()).is_passing() => {
+                    return Ok((status, answer));
+                }
                 Ok((status, answer)) => {
                     failure = Some(unreachable(url, &format!("{status}: {}", said(&answer))));
                 }
@@ -324,11 +327,6 @@ impl Registry {
 
 fn check_residency(url: &Url) -> std::result::Result<(), String> {
     residency::check(&Destination::server(Endpoint::of_http(url.as_str())))
-}
-
-/// Whether another address, or a later request, may have another answer.
-fn is_passing(status: StatusCode) -> bool {
-    status.is_server_error() || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS)
 }
 
 async fn answer(

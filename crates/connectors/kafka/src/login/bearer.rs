@@ -9,6 +9,7 @@ use reqwest::header::ACCEPT;
 use reqwest::{Method, RequestBuilder, StatusCode, Url};
 use serde_json::Value;
 use weir_connector_kit::guard::{hosts, private};
+use weir_connector_kit::retry::StatusClass;
 use weir_core::address::Reach;
 use weir_http::{Builder, GuardedClient, Proxies};
 use weir_operator_api::{OperatorError, Result};
@@ -59,7 +60,7 @@ impl OidcClient {
             if !secret.is_empty() {
                 said = said.replace(&secret, "***");
             }
-            let is_passing = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+            let is_passing = StatusClass::of(status.as_u16()).is_passing();
             let code = if is_passing { UNREACHABLE } else { REFUSED };
             return Err(OperatorError::external(code, format!("{what}: it answers {status}{said}")));
         }
