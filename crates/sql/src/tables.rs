@@ -90,6 +90,12 @@ pub fn own_table(table: &Table) -> Result<Option<OwnTable>> {
     table.rules().own_table(&table)
 }
 
+/// Whether the source of a table declares a setting.
+pub fn source_takes(table: &Table, setting: &str) -> bool {
+    let source = declared(table).connector().ok().and_then(|connector| connector.source);
+    source.is_some_and(|kind| kind.has(setting))
+}
+
 /// Checks the options of a table. Returns the problems, and warnings of options without an effect.
 pub fn check(table: &Table) -> (Vec<SqlProblem>, Vec<SqlProblem>) {
     let (mut problems, mut warnings) = weir_connector_spec::check::check(&declared(table));

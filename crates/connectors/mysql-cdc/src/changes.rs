@@ -371,7 +371,8 @@ impl Stream<'_> {
             false => [(ChangeKind::Delete, old), (ChangeKind::Insert, new)],
         };
         for (kind, row) in rows {
-            row.map_or(Ok(()), |row| self.output.push(kind, row, &layout.shapes, commit_us))?;
+            let Some(row) = row else { continue };
+            self.output.push(kind, row, &layout.shapes, &self.table.columns, commit_us)?;
         }
         Ok(())
     }

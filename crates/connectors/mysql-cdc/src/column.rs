@@ -33,6 +33,7 @@ impl Shape {
             Shape::Number(_) => "numeric",
             Shape::Float => "float4",
             Shape::Double => "float8",
+            Shape::Text if is_set_type(declared) => "_text",
             Shape::Text | Shape::Json => "text",
             Shape::Bytes(_) => "bytea",
             Shape::Date => "date",
@@ -57,15 +58,32 @@ impl Shape {
     }
 
     /// Makes of a printed value what the decoder takes for the declared type.
-    pub fn adapt(self, text: String, declared: &DataType) -> Option<String> {
+    pub fn adapt(self, text: String, declared: &DataType, is_strict: bool) -> Option<String> {
         match (self, declared) {
             (_, DataType::Utf8) => Some(text),
+            (_, DataType::List(_)) => Some(labels_as_array(&text)),
+            // The decoder refuses it.
+            (_, DataType::Boolean) if is_strict && text != "0" && text != "1" => Some(text),
             (_, DataType::Boolean) => Some(if text == "0" { "f" } else { "t" }.to_owned()),
             (Shape::Date | Shape::Datetime(_) | Shape::Timestamp(_), _) if text.contains("-00") => None,
             (Shape::Timestamp(_), _) => Some(text + "+00"),
             _ => Some(text),
         }
     }
+}
+
+/// Whether it is `ARRAY<STRING>`, as which a `SET` can be read.
+pub fn is_set_type(declared: &DataType) -> bool {
+    matches!(declared, DataType::List(item) if *item.data_type() == DataType::Utf8)
+}
+
+/// The labels of a `SET`, which cannot contain commas, as PostgreSQL prints an array.
+fn labels_as_array(labels: &str) -> String {
+    if labels.is_empty() {
+        return "{}".to_owned();
+    }
+    let escaped = labels.replace('\\', r"\\").replace('"', r#"\""#);
+    format!(r#"{{"{}"}}"#, escaped.replace(',', r#"",""#))
 }
 
 /// The character sets that Weir converts exactly as the server does.

@@ -6,7 +6,7 @@ use std::fmt;
 use regex::Regex;
 use weir_operator_api::Result;
 
-use crate::column::{Column, Shape, encoding};
+use crate::column::{Column, Shape, encoding, is_set_type};
 use crate::position::{Key, Position, Row};
 use crate::session::{Session, changed, literal, not_ready, quote};
 
@@ -222,7 +222,10 @@ async fn read_columns(session: &mut Session<'_>, table: &mut Table) -> Result<()
     for field in &settings.fields {
         let column = named(field.name())?;
         let problem = format!("the column '{}' of {table} has the type {}", column.name, column.type_name);
-        column.shape.check(field).map_err(|fix| not_ready(problem, fix))?;
+        column.shape.check(field).map_err(|fix| not_ready(&problem, fix))?;
+        if is_set_type(field.data_type()) && column.type_name != "set" {
+            return Err(not_ready(problem, format!("declare '{}' as STRING", field.name())));
+        }
         table.columns.push(column);
     }
     Ok(())

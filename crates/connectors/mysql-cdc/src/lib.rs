@@ -10,6 +10,7 @@
 //! inspect     can this table be followed?
 //! column      types, and how keys are compared
 //! layout      rows of the log -> printed values, with `value` and `json`
+//! geometry    spatial values as JSON
 //! statement   what a logged statement does to the table
 //! prepared    has an XA transaction from before the start written it?
 //! output      rows -> batches, each with the position after it
@@ -23,6 +24,7 @@
 
 mod changes;
 mod column;
+mod geometry;
 mod gtid;
 mod inspect;
 mod json;

@@ -72,6 +72,13 @@ const READING: &[Setting] = &[
     )
     .in_sql()
     .or("fail"),
+    setting(
+        "strict_booleans",
+        Boolean,
+        "Stops at a number other than 0 and 1. `LIKE` takes it from a catalog.",
+    )
+    .in_sql()
+    .or("false"),
     setting("time_ordered", Boolean, "Lets the watermark follow the snapshot, whose rows can then be late.")
         .in_sql()
         .or("false"),

@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow_array::{ArrayRef, Int8Array, RecordBatch, StringArray};
-use arrow_schema::SchemaRef;
+use arrow_schema::{DataType, SchemaRef};
 use tokio::sync::mpsc;
+use weir_connector_jdbc::mysql_client::bytes;
 use weir_core::batch::{EventTimeArray, event_time_type};
 use weir_core::{Batch, ChangeKind, Clock, SplitIndex};
 use weir_operator_api::{BufferShare, OperatorError, ReaderContext, Result};
 use weir_postgres::values::RowDecoder;
 
-use crate::column::Shape;
+use crate::column::{Column, Shape};
+use crate::geometry;
 use crate::position::{Position, Row};
 use crate::session::not_ready;
 use crate::settings::{Metadata, SourceSettings};
@@ -23,6 +25,9 @@ pub const ROWS: SplitIndex = SplitIndex(0);
 const QUEUED_STEPS_MAX: usize = 2;
 /// A batch ends with the change that makes it this large. **Units**: bytes of printed values.
 const BATCH_BYTES: usize = 1 << 20;
+
+const STRICT_FIX: &str = "declare it as TINYINT, as a catalog does with ?tinyInt1isBit=false in its URL, or \
+                          set 'strict-booleans' = 'false' to read it as true";
 
 /// Rows, if there are any, and the position after them.
 pub type Step = (Option<Batch>, Position);
@@ -73,22 +78,39 @@ impl Output {
     }
 
     /// Adds a row. One that does not fit stops the job: without it, later changes of its key would be wrong.
-    pub fn push(&mut self, kind: ChangeKind, mut row: Row, shapes: &[Shape], commit_us: i64) -> Result<()> {
+    /// `shapes` are those with which it was written, and `columns` those that the table has now.
+    pub fn push(
+        &mut self,
+        kind: ChangeKind,
+        mut row: Row,
+        shapes: &[Shape],
+        columns: &[Column],
+        commit_us: i64,
+    ) -> Result<()> {
         if self.is_muted {
             return Ok(());
         }
-        for ((value, shape), field) in row.iter_mut().zip(shapes).zip(&self.settings.fields) {
-            *value = value.take().and_then(|text| shape.adapt(text, field.data_type()));
+        let is_strict = self.settings.has_strict_booleans;
+        for (index, field) in self.settings.fields.iter().enumerate() {
+            let Some(text) = row[index].take() else { continue };
+            let is_geometry = self.position.has_json_geometries
+                && shapes[index] == Shape::Bytes(0)
+                && *field.data_type() == DataType::Utf8
+                && geometry::is_spatial(&columns[index].type_name);
+            let json = if is_geometry { bytes(&text).as_deref().and_then(geometry::print) } else { None };
+            row[index] = json.or_else(|| shapes[index].adapt(text, field.data_type(), is_strict));
         }
         self.decoder.push(row.iter().map(|value| value.as_ref().map(String::as_bytes))).map_err(
             |reason| {
                 let key = row[self.settings.fields.len()..].iter().flatten();
                 let key = Vec::from_iter(key.map(|value| value.escape_debug().to_string())).join(", ");
                 let Position { database, table, .. } = &self.position;
-                not_ready(
-                    format!("in the row ({key}) of {database}.{table}, {reason}"),
-                    "declare a type that fits",
-                )
+                let fix = if is_strict && reason.ends_with("BOOLEAN") {
+                    STRICT_FIX
+                } else {
+                    "declare a type that fits"
+                };
+                not_ready(format!("in the row ({key}) of {database}.{table}, {reason}"), fix)
             },
         )?;
         if self.rows.is_empty() {

@@ -13,6 +13,7 @@ use weir_operator_api::{OperatorError, Result};
 use weir_postgres::values::is_readable;
 use weir_postgres::{LocalTimes, Server};
 
+use crate::column::is_set_type;
 use crate::gtid::GtidSet;
 use crate::options::SOURCE;
 
@@ -61,6 +62,8 @@ pub struct SourceSettings {
     pub ignores_log_filters: bool,
     pub trusts_migrations: bool,
     pub verify_interval: Duration,
+    /// Whether a number other than 0 and 1 does not fit a `BOOLEAN`.
+    pub has_strict_booleans: bool,
     pub is_time_ordered: bool,
     pub page_rows: u64,
     pub segment_duration: Duration,
@@ -93,6 +96,7 @@ impl SourceSettings {
             ignores_log_filters: own.value::<&str>("log_filters") == "ignore",
             trusts_migrations: own.value::<&str>("migrations") == "trust",
             verify_interval: own.value("verify_interval"),
+            has_strict_booleans: own.value("strict_booleans"),
             is_time_ordered: own.value("time_ordered"),
             page_rows: own.value("page_rows"),
             segment_duration: own.value("segment_duration"),
@@ -109,9 +113,9 @@ impl SourceSettings {
         if self.silence_timeout < SILENCE_MIN {
             settings.problem("silence_timeout", "expected at least 2 s");
         }
-        for field in
-            self.fields.iter().filter(|of| of.data_type().is_nested() || !is_readable(of.data_type()))
-        {
+        let has_type =
+            |declared: &DataType| is_set_type(declared) || !declared.is_nested() && is_readable(declared);
+        for field in self.fields.iter().filter(|field| !has_type(field.data_type())) {
             let name = field.name();
             settings.problem("schema", format!("MySQL lacks the type of '{name}': declare it as STRING"));
         }

@@ -6,7 +6,7 @@ use weir_core::ChangeKind;
 use weir_operator_api::Result;
 use weir_postgres::checksum::Checksum;
 
-use crate::column::Shape;
+use crate::column::{Column, Shape};
 use crate::gtid::GtidSet;
 use crate::output::Output;
 use crate::position::{Key, Row, Segment};
@@ -58,7 +58,7 @@ async fn read_segment(mut view: View<'_>, segment: Segment, output: &mut Output)
     let index = position.segments.len();
     position.segments.push(segment);
     let shapes = table.columns.iter().map(|of| of.shape).collect();
-    let mut rows = SegmentRows { settings, output, shapes, index };
+    let mut rows = SegmentRows { settings, output, shapes, columns: table.columns.clone(), index };
     let mut has_more = view.page(&mut rows).await?;
     while has_more && rows.output.clock.monotonic() - began < settings.segment_duration {
         has_more = view.page(&mut rows).await?;
@@ -76,6 +76,7 @@ struct SegmentRows<'a> {
     settings: &'a SourceSettings,
     output: &'a mut Output,
     shapes: Vec<Shape>,
+    columns: Vec<Column>,
     index: usize,
 }
 
@@ -84,7 +85,7 @@ impl Rows for SegmentRows<'_> {
         if let Some(checksum) = &mut self.output.position.checksum {
             checksum.add(&row, &self.settings.fields, 1);
         }
-        self.output.push(ChangeKind::Insert, row, &self.shapes, 0)?;
+        self.output.push(ChangeKind::Insert, row, &self.shapes, &self.columns, 0)?;
         Ok(self.output.is_full())
     }
 

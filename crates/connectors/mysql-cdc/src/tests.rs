@@ -218,6 +218,25 @@ async fn snapshot_beside_writers_agrees_with_the_log() {
     assert_eq!(job.rows, output.rows.into_values().flatten().collect());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn geometry_is_json_a_set_is_an_array_and_a_strict_boolean_has_two_values() {
+    let server = server(&[], ONE_ROW);
+    let insert = |id: u8, flag: u8| {
+        server.sql(&format!(r#"INSERT INTO t VALUES ({id}, POINT(13.5, 52), 'a,"b', {flag})"#));
+    };
+    server.sql(r#"DROP TABLE t; CREATE TABLE t (id int PRIMARY KEY, g point, s set('a', '"b'), f bool)"#);
+    insert(1, 1);
+    let columns = ["id INT", "g STRING", "s ARRAY<STRING>", "f BOOLEAN"];
+    let mut job = Job::started(&server, &columns, &[("strict_booleans", "true")]).await;
+    insert(2, 1);
+    job.catch_up(&server).await.unwrap();
+    let values = r#"{"coordinates":[13.5,52],"type":"Point","srid":0},[a, "b],true"#;
+    assert_eq!(job.rows, BTreeSet::from([1, 2].map(|id| format!("{id},{values}"))));
+    insert(3, 2);
+    assert_stops(job.catch_up(&server).await, "column 'f' has the value '2'");
+}
+
 /// A type, what it is declared as besides `STRING`, whether it can be a key, and values.
 const TYPES: &[(&str, &str, bool, &str)] = &[
     ("tinyint(1)", "BOOLEAN", true, "0; -128"),

@@ -124,6 +124,7 @@ impl Session {
         if let Some(like) = declaration.like.take() {
             let (_, other) = self.declared("table", &like.table)?;
             declaration = like::merged(declaration, &like, other)?;
+            keep_strict_booleans(&mut declaration, other, &self.catalog);
         }
         let position = declaration.name.position;
         let named = |text: &str| Name { text: text.to_owned(), position };
@@ -249,6 +250,25 @@ fn without_columns(declaration: &TableDeclaration, catalog: &SqlCatalog) -> Tabl
         options: options.map(|(key, value)| (key.text.clone(), (value.clone(), key.position))).collect(),
         connectors: catalog.connectors.clone(),
     })
+}
+
+/// A catalog calls MySQL's `TINYINT(1)` a `BOOLEAN`, and makes its table refuse other numbers than 0 and 1.
+/// The user has not chosen that type, so the check goes with the column, also without the other options.
+fn keep_strict_booleans(own: &mut TableDeclaration, other: &TableDeclaration, catalog: &SqlCatalog) {
+    const OPTION: &str = "strict-booleans";
+    let is_strict =
+        |(key, value): &(Name, String)| key.text == "strict-types" && value.eq_ignore_ascii_case("true");
+    let is_boolean = |column: &ColumnDeclaration| {
+        matches!(column.definition, Definition::Typed { sql_type: SqlType::Boolean, .. })
+    };
+    let table = without_columns(own, catalog);
+    if other.options.iter().any(is_strict)
+        && other.columns.iter().any(is_boolean)
+        && !table.options.contains_key(OPTION)
+        && tables::source_takes(&table, "strict_booleans")
+    {
+        own.options.push((Name { text: OPTION.to_owned(), position: own.name.position }, "true".to_owned()));
+    }
 }
 
 /// Gives a table its columns and its watermark, and checks what names them.
