@@ -6,6 +6,7 @@ pub mod checksum;
 mod connect;
 mod failure;
 mod local_times;
+mod padding;
 mod server;
 pub mod stored;
 mod tls;
@@ -13,6 +14,7 @@ pub mod values;
 
 pub use catalog::{Column, Table, TableName, UniqueIndex, quote};
 pub use connect::{Connection, Socket};
-pub use failure::{REFUSED, UNREACHABLE, failure, is_passing, refused, unreachable};
+pub use failure::{REFUSED, UNREACHABLE, failure, of_state, refused, refused_login, unreachable};
 pub use local_times::{FIRST_TIMESTAMP, LAST_TIMESTAMP, LocalTimes, Shift};
+pub use padding::Padding;
 pub use server::{Server, SslMode, is_reference};

@@ -141,6 +141,15 @@ impl RowDecoder {
         Ok(RowDecoder { columns: columns.collect::<Result<_, _>>()?, row_count: 0, text_bytes: 0 })
     }
 
+    /// Drops the trailing blanks of a field that is a text. Call it before the first row.
+    pub fn trim(&mut self, name: &str) {
+        for (field, column, _) in &mut self.columns {
+            if field.name() == name && *field.data_type() == DataType::Utf8 {
+                *column = Box::new(Strings::new(Content::TrimmedText));
+            }
+        }
+    }
+
     /// Adds a row: one value per field, `None` for null. Missing values count as null.
     ///
     /// **Errors**: a sentence that names the column and the value that does not fit. The row is left out, and
@@ -249,9 +258,8 @@ fn column(declared: &DataType, shift: Shift, leeway: Leeway) -> Option<Box<dyn C
                 timestamp(text, shift).or_else(|| infinite(text, leeway))
             })
         }
-        DataType::Utf8 | DataType::Binary => {
-            Box::new(Strings { is_text: *declared == DataType::Utf8, bytes: Vec::new(), ends: Ends::new() })
-        }
+        DataType::Utf8 => Box::new(Strings::new(Content::Text)),
+        DataType::Binary => Box::new(Strings::new(Content::Bytes)),
         DataType::List(item) => {
             let items = column(item.data_type(), shift, leeway)?;
             Box::new(Lists { item: Arc::clone(item), items, leeway, ends: Ends::new() })
@@ -349,16 +357,31 @@ impl Ends {
     }
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Content {
+    Text,
+    TrimmedText,
+    Bytes,
+}
+
 struct Strings {
-    is_text: bool,
+    content: Content,
     bytes: Vec<u8>,
     ends: Ends,
 }
 
+impl Strings {
+    fn new(content: Content) -> Strings {
+        Strings { content, bytes: Vec::new(), ends: Ends::new() }
+    }
+}
+
 impl Column for Strings {
     fn push(&mut self, text: &[u8]) -> Option<()> {
-        if self.is_text {
-            self.bytes.extend_from_slice(std::str::from_utf8(text).ok()?.as_bytes());
+        if self.content != Content::Bytes {
+            let text = std::str::from_utf8(text).ok()?;
+            let text = if self.content == Content::TrimmedText { text.trim_end_matches(' ') } else { text };
+            self.bytes.extend_from_slice(text.as_bytes());
         } else {
             for pair in text.strip_prefix(b"\\x")?.chunks(2) {
                 let digit = |index: usize| char::from(*pair.get(index)?).to_digit(16);
@@ -379,7 +402,7 @@ impl Column for Strings {
 
     fn finish(&mut self) -> ArrayRef {
         let ((offsets, nulls), bytes) = (self.ends.finish(), std::mem::take(&mut self.bytes).into());
-        if self.is_text {
+        if self.content != Content::Bytes {
             Arc::new(StringArray::new(offsets, bytes, nulls))
         } else {
             Arc::new(BinaryArray::new(offsets, bytes, nulls))

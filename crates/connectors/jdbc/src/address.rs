@@ -9,7 +9,7 @@ use weir_connector_spec::time_zone::TimeZone;
 use weir_core::{Settings, Value};
 use weir_operator_api::places::Places;
 use weir_operator_api::{OperatorError, Result};
-use weir_postgres::{LocalTimes, Server, SslMode, TableName, is_reference};
+use weir_postgres::{LocalTimes, Padding, Server, SslMode, TableName, is_reference};
 
 use crate::dialect::Dialect;
 use crate::mysql::MySql;
@@ -32,6 +32,8 @@ pub struct Address {
     pub zero_dates: ZeroDates,
     /// The setting `strict_types` of a reader.
     pub is_strict: bool,
+    /// What a reader does with `char(n)`.
+    pub padding: Padding,
 }
 
 /// What MySQL's dates with a month or day of zero become.
@@ -84,13 +86,22 @@ impl Address {
             settings.problem("user", "is missing: expected the name of a user of the database");
         }
         let table = TableName { schema: table.schema.or(schema), ..table };
-        Some(Address { dialect, server, table, times, zero_dates, is_strict: false })
+        Some(Address {
+            dialect,
+            server,
+            table,
+            times,
+            zero_dates,
+            is_strict: false,
+            padding: Padding::default(),
+        })
     }
 
     /// As [`Address::read`], for a scan or a lookup.
     pub fn of_reader(settings: &Settings<'_>) -> Option<Address> {
         let is_strict = Declared::new(&[READING], settings).value("strict_types");
-        Some(Address { is_strict, ..Address::read(settings)? })
+        let padding = Padding::read(settings);
+        Some(Address { is_strict, padding, ..Address::read(settings)? })
     }
 }
 

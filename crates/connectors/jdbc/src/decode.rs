@@ -2,11 +2,11 @@
 
 use arrow_schema::{DataType, Field, FieldRef, Fields};
 use weir_operator_api::{BadRecord, OperatorError, Result};
-use weir_postgres::refused;
 use weir_postgres::values::RowDecoder;
+use weir_postgres::{Padding, refused};
 
 use crate::address::{Address, ZeroDates};
-use crate::dialect::Row;
+use crate::dialect::{Row, list};
 use crate::table::{Column, Holds, Target};
 use crate::writer::BAD_RECORD;
 
@@ -37,6 +37,24 @@ pub fn asked_fields(address: &Address, fields: &Fields, target: &Target) -> Fiel
     fields.iter().zip(&target.columns).map(asked).collect()
 }
 
+/// The warning for columns that keep their padding although nobody has chosen that.
+pub fn padding_risk(address: &Address, fields: &Fields, target: &Target) -> Option<String> {
+    let is_padded = |(field, column): &(&FieldRef, &Column)| {
+        column.printed_as == Padding::TYPE_NAME
+            && column.type_name != "character(1)"
+            && !address.padding.trims(field.name(), &column.printed_as)
+    };
+    let padded = fields.iter().zip(&target.columns).filter(is_padded);
+    let names = list(padded, ", ", |(field, _)| format!("'{}'", field.name()));
+    (!names.is_empty() && !address.padding.is_chosen()).then(|| {
+        format!(
+            "{} fills {names} up with blanks, so a shorter value does not equal the same text from \
+             elsewhere. Set 'char-padding' (in YAML 'char_padding') to 'trim' to drop them, or to 'keep'",
+            target.table.quoted
+        )
+    })
+}
+
 impl<'a> Decoder<'a> {
     /// `target` has the column of each field.
     pub fn new(address: &Address, fields: &'a Fields, target: &'a Target) -> Result<Decoder<'a>> {
@@ -53,7 +71,13 @@ impl<'a> Decoder<'a> {
                 _ => {}
             }
         }
-        let rows = RowDecoder::for_job(fields, &address.times, &exact).map_err(OperatorError::internal)?;
+        let mut rows =
+            RowDecoder::for_job(fields, &address.times, &exact).map_err(OperatorError::internal)?;
+        for (field, column) in fields.iter().zip(&target.columns) {
+            if address.padding.trims(field.name(), &column.printed_as) {
+                rows.trim(field.name());
+            }
+        }
         let Address { zero_dates, is_strict, .. } = *address;
         Ok(Decoder { rows, fields, target, zero_dates, dates, is_strict, flags })
     }

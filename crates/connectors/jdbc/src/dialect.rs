@@ -139,6 +139,11 @@ pub trait Session: Send {
     /// The statements that give the user those of these rights that it lacks.
     async fn missing_grants(&mut self, target: &Target, rights: &[&str]) -> Result<Vec<String>>;
 
+    /// A collation in which only the same texts are equal, if the default one is not such.
+    async fn exact_collation(&mut self) -> Result<Option<String>> {
+        Ok(None)
+    }
+
     /// The names of the tables that a table refers to, or else of those that refer to it.
     async fn relatives(&mut self, table: &Table, are_parents: bool) -> Result<Vec<String>>;
 

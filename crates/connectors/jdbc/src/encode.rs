@@ -13,7 +13,7 @@ use arrow_array::{Array, ArrowPrimitiveType};
 use arrow_buffer::NullBuffer;
 use arrow_schema::DataType;
 use chrono::{Datelike, NaiveDate};
-use weir_postgres::{LAST_TIMESTAMP, Shift};
+use weir_postgres::{FIRST_TIMESTAMP, LAST_TIMESTAMP, Shift};
 
 use crate::piece::{NULL, escape};
 use crate::table::{Characters, Column, Holds, TextLimits};
@@ -26,7 +26,11 @@ const ROUNDED: &str = "a key is not rounded";
 const TOO_LONG: &str = "the value is too long";
 const HAS_NUL: &str = "the value has the character NUL";
 
-/// The last instant of MySQL's `TIMESTAMP`.
+/// The times that stand for none: that of a snapshot's rows, and the infinities.
+const PLACEHOLDER_TIMES: [i64; 3] = [0, FIRST_TIMESTAMP, LAST_TIMESTAMP];
+/// The first instant of MySQL's `TIMESTAMP`.
+const FIRST_OF_1970: i64 = 1_000_000;
+/// Its last.
 const LAST_OF_2038: i64 = (1 << 31) * 1_000_000 - 1;
 /// What MySQL's `latin1` has in the place of the code points from 128 to 159.
 const WESTERN_SIGNS: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
@@ -297,8 +301,13 @@ fn fitted(us: i64, digits: usize, last: i64, excess: Digits) -> Result<i64, &'st
 fn timestamp(us: i64, holds: &Holds, style: Style, out: &mut Vec<u8>) -> Checked {
     let (us, has_offset, has_any_year) = match *holds {
         Holds::Timestamp { digits, is_instant, has_any_year } => {
-            let (us, ends_in_2038) = (style.shift.to_database(us, is_instant), is_instant && !has_any_year);
-            require(!ends_in_2038 || (1_000_000..=LAST_OF_2038).contains(&us), OUT_OF_RANGE)?;
+            let ends_in_2038 = is_instant && !has_any_year;
+            let is_placeholder = style.digits == Digits::Value && PLACEHOLDER_TIMES.contains(&us);
+            let mut us = style.shift.to_database(us, is_instant);
+            if ends_in_2038 && is_placeholder {
+                us = us.clamp(FIRST_OF_1970, LAST_OF_2038);
+            }
+            require(!ends_in_2038 || (FIRST_OF_1970..=LAST_OF_2038).contains(&us), OUT_OF_RANGE)?;
             let last = if ends_in_2038 { LAST_OF_2038 } else { LAST_TIMESTAMP };
             (fitted(us, digits, last, style.digits)?, is_instant && has_any_year, has_any_year)
         }

@@ -18,6 +18,7 @@ use weir_postgres::refused;
 use weir_postgres::values::suggestion;
 
 use crate::address::{Address, checked};
+use crate::decode::padding_risk;
 use crate::decode::{Decoder, asked_fields};
 use crate::dialect::{Cause, Row};
 use crate::encode::{Digits, Encoder, Style};
@@ -65,7 +66,8 @@ impl LookupFactory for JdbcLookup {
         let table = checked(settings, |settings| JdbcTable::read(settings, key))?;
         let checking = async {
             let (mut link, target) = table.connect().await?;
-            link.check_rights(&target, &["SELECT"]).await.map(|()| Vec::new())
+            link.check_rights(&target, &["SELECT"]).await?;
+            Ok(Vec::from_iter(padding_risk(&table.address, table.schema.fields(), &target)))
         };
         or_risk(checking.await)
     }

@@ -14,7 +14,7 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, DriverError, Error, IoError, OptsBuilder, SslOpts, Value};
 use weir_connector_spec::time_zone::TimeZone;
 use weir_operator_api::{OperatorError, Result};
-use weir_postgres::{Server, SslMode, TableName, UNREACHABLE, refused, unreachable};
+use weir_postgres::{Server, SslMode, TableName, UNREACHABLE, refused, refused_login, unreachable};
 
 use crate::dialect::{CONSTRAINT, Cause, Dialect, Listed, Parameter, Row, Session, Statement, list};
 use crate::encode::hexadecimal;
@@ -44,6 +44,11 @@ const INDEXES: &str = "
     SELECT index_name, column_name, sub_part FROM information_schema.statistics
     WHERE table_schema = ? AND table_name = ? AND non_unique = 0
     ORDER BY index_name <> 'PRIMARY', index_name, seq_in_index";
+/// MySQL has the first and MariaDB the second. The last, which all have, ignores trailing blanks.
+const EXACT_COLLATION: &str = "
+    SELECT collation_name FROM information_schema.collations
+    WHERE collation_name IN ('utf8mb4_0900_bin', 'utf8mb4_nopad_bin', 'utf8mb4_bin')
+    ORDER BY collation_name = 'utf8mb4_bin', collation_name LIMIT 1";
 const PARENTS: &str = "
     SELECT referenced_table_name FROM information_schema.key_column_usage
     WHERE table_schema = ? AND table_name = ? AND referenced_table_schema = table_schema";
@@ -86,7 +91,7 @@ impl Dialect for MySql {
 
     fn type_for(&self, given: &DataType, is_key: bool) -> String {
         match given {
-            DataType::Utf8 if is_key => "VARCHAR(255) COLLATE utf8mb4_bin".to_owned(),
+            DataType::Utf8 if is_key => "VARCHAR(255)".to_owned(),
             DataType::Utf8 | DataType::Null => "LONGTEXT".to_owned(),
             DataType::Binary => if is_key { "VARBINARY(255)" } else { "LONGBLOB" }.to_owned(),
             DataType::Time64(_) => "TIME(6)".to_owned(),
@@ -293,7 +298,8 @@ fn values(parameters: Vec<Parameter<'_>>) -> Result<Vec<Value>> {
     parameters.into_iter().map(value).collect()
 }
 
-fn bytes(printed: &str) -> Option<Vec<u8>> {
+/// The bytes that [`print_value`] has printed in hexadecimal.
+pub fn bytes(printed: &str) -> Option<Vec<u8>> {
     let pairs = printed.strip_prefix("\\x")?.as_bytes().chunks(2);
     pairs.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
@@ -345,6 +351,12 @@ pub fn failure(doing: &str, error: Error) -> OperatorError {
             match said.code {
                 // A full disk, too little memory, too many connections, a lock wait, a replica, idleness.
                 1021 | 1037 | 1041 | 1114 | 1203 | 1205 | 1226 | 1290 | 1836 | 4031 => unreachable(message),
+                // No free connection, thread or undo slot. Before the handshake an error has no SQL state.
+                1040 | 1135 | 1637 => unreachable(message),
+                // A shutdown, the offline mode, a server that starts, a killed session.
+                1053 | 3032 | 3168 | 3169 => unreachable(message),
+                // A wrong or expired password, or a locked account.
+                1045 | 1698 | 1820 | 1862 | 3118 | 3955 | 4151 => refused_login(message),
                 // Cut off, or no value of the character set; and what a trigger signals, or MySQL's CHECK.
                 1265 | 1366 | 1644 | 3819 => OperatorError::user(CONSTRAINT, message),
                 1062 | 1586 => OperatorError::user(CONSTRAINT, message).because(Cause::Taken),
@@ -474,6 +486,10 @@ impl Session for MySqlSession {
         )])
     }
 
+    async fn exact_collation(&mut self) -> Result<Option<String>> {
+        Ok(self.ask(EXACT_COLLATION, &[]).await?.concat().pop().flatten())
+    }
+
     async fn relatives(&mut self, table: &Table, are_parents: bool) -> Result<Vec<String>> {
         let named = [table.name.schema.as_deref().unwrap_or_default(), table.name.name.as_str()];
         let rows = self.ask(if are_parents { PARENTS } else { CHILDREN }, &named).await?;
@@ -593,6 +609,7 @@ fn column(row: &Row) -> Column {
         is_nullable: text(3) == "YES",
         has_default: row[4].is_some() || extra.contains("auto_increment"),
         is_generated: extra.contains(" GENERATED"),
+        is_auto_increment: extra.contains("auto_increment"),
     }
 }
 

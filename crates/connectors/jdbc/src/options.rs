@@ -4,7 +4,7 @@ use weir_connector_kit::split_updates::IGNORE_REFUSED_UPDATES;
 use weir_connector_spec::Takes::{Boolean, Choice, Duration, Ignored, Integer, Refused, Text, Texts};
 use weir_connector_spec::{Connector, Kind, NEEDED_ROWS, Setting, option, setting};
 use weir_formats::options::SCHEMA;
-use weir_postgres::{LocalTimes, SslMode};
+use weir_postgres::{LocalTimes, Padding, SslMode};
 
 use crate::sql::JdbcTables;
 
@@ -95,13 +95,16 @@ const OPTIONS: &[Setting] = &[
 ];
 
 /// `jdbc_source`.
-pub const SOURCE: Kind =
-    Kind::new("jdbc_source", &[CONNECTION, LocalTimes::SETTINGS, SCHEMA, READING, SCANNING, HISTORY]);
+pub const SOURCE: Kind = Kind::new(
+    "jdbc_source",
+    &[CONNECTION, LocalTimes::SETTINGS, SCHEMA, READING, Padding::SETTINGS, SCANNING, HISTORY],
+);
 /// `jdbc_sink`.
 pub const SINK: Kind =
     Kind::new("jdbc_sink", &[CONNECTION, LocalTimes::SETTINGS, WRITING, HISTORY]).with_pending_output();
 /// The lookup table `jdbc`.
-pub const LOOKUP: Kind = Kind::new("jdbc", &[CONNECTION, LocalTimes::SETTINGS, SCHEMA, READING]);
+pub const LOOKUP: Kind =
+    Kind::new("jdbc", &[CONNECTION, LocalTimes::SETTINGS, SCHEMA, READING, Padding::SETTINGS]);
 
 /// Tables of a database.
 pub const JDBC: Connector = Connector {

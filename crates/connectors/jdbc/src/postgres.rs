@@ -499,6 +499,7 @@ fn column(of: &catalog::Column, traits: &tokio_postgres::Row) -> Column {
         is_nullable: of.is_nullable,
         has_default: of.has_default,
         is_generated: of.is_generated || of.is_always_identity,
+        is_auto_increment: false,
     }
 }
 

@@ -1,6 +1,6 @@
 //! Compares a sink with its table. What is missing is refused with the statement that adds it.
 
-use arrow_schema::{Fields, Schema};
+use arrow_schema::{DataType, Field, Fields, Schema};
 use weir_core::Changes;
 use weir_core::batch::is_changing;
 use weir_operator_api::Result;
@@ -11,7 +11,7 @@ use crate::link::{Link, in_time, missing};
 use crate::marker::COMMITS;
 use crate::own_table::REJECTS;
 use crate::sink::{SinkSettings, written};
-use crate::table::{Compares, Holds, Target, names};
+use crate::table::{Column, Compares, Holds, Target, names};
 
 /// A database that the coordinator does not reach is only a risk: it may be back soon, and workers check too.
 pub fn or_risk(checked: Result<Vec<String>>) -> Result<Vec<String>> {
@@ -52,14 +52,8 @@ pub async fn check_sink(settings: &SinkSettings, input: &Schema) -> Result<Vec<S
             link.check_rights(&table, own.rights).await?;
         }
     }
-    let collated = target.key_columns().into_iter().filter(|column| column.compares == Compares::Collated);
-    let risks = collated.map(|column| {
-        format!(
-            "the collation of '{}' in {} can take different keys for equal, such as 'a' and 'A': they \
-             share one row, and a delete of either removes it. A binary collation keeps them apart",
-            column.name, target.table.quoted
-        )
-    });
+    let mut risks = collation_risks(&mut link, &target).await?;
+    risks.extend(zone_risk(settings, &written(input), &target));
     let has_uuid = target.key_columns().iter().any(|column| column.holds == Holds::Uuid);
     let single = (has_uuid && settings.is_ordered == Some(true) && !target.ties_rows()).then(|| {
         format!(
@@ -77,14 +71,56 @@ pub async fn check_sink(settings: &SinkSettings, input: &Schema) -> Result<Vec<S
             target.table.quoted
         )
     });
-    Ok(risks.chain(single).chain(split).collect())
+    Ok(risks.into_iter().chain(single).chain(split).collect())
+}
+
+async fn collation_risks(link: &mut Link, target: &Target) -> Result<Vec<String>> {
+    let mut risks = Vec::new();
+    for column in target.key_columns() {
+        let example = match column.compares {
+            Compares::Collated => "'a' and 'A'",
+            // A type of a fixed length pads in any collation.
+            Compares::Padded if column.type_name.starts_with("varchar") => "'a' and 'a '",
+            Compares::Padded | Compares::Bytes => continue,
+        };
+        let cure = match in_time(link.session.exact_collation()).await? {
+            Some(name) => format!("The collation {name}"),
+            None => "The type text in a deterministic collation".to_owned(),
+        };
+        risks.push(format!(
+            "the collation of '{}' in {} can take different keys for equal, such as {example}: they share \
+             one row, and a delete of either removes it. {cure} keeps them apart",
+            column.name, target.table.quoted
+        ));
+    }
+    Ok(risks)
+}
+
+/// Weir 0.1 always converted in UTC, so a table that it has filled would get mixed times.
+fn zone_risk(settings: &SinkSettings, fields: &Fields, target: &Target) -> Option<String> {
+    let is_converted = |field: &Field, column: &Column| match (field.data_type(), &column.holds) {
+        (DataType::Timestamp(..), Holds::Timestamp { is_instant, .. }) => {
+            settings.address.times.of(field.name()).applies(*is_instant)
+        }
+        _ => false,
+    };
+    let converted = fields.iter().zip(&target.columns).filter(|(field, column)| is_converted(field, column));
+    let names = list(converted, ", ", |(_, column)| format!("'{}'", column.name));
+    (settings.has_implied_zone && !names.is_empty()).then(|| {
+        format!(
+            "values for {names} of {} are converted between instants and local times in the zone of \
+             'table.local-time-zone', where Weir 0.1 used UTC. To match the rows that are there, name their \
+             zone in the table's option 'time-zone'",
+            target.table.quoted
+        )
+    })
 }
 
 /// The columns that a sink writes, if the table is fit for that.
 pub async fn target(link: &mut Link, settings: &SinkSettings, fields: &Fields) -> Result<Target> {
     let SinkSettings { address, key, .. } = settings;
     let Some(table) = in_time(link.session.describe(&address.table)).await? else {
-        return Err(missing(address, &format!(": run {}", creation(settings, fields))));
+        return Err(missing(address, &format!(": run {}", creation(link, settings, fields).await?)));
     };
     let (dialect, quoted) = (address.dialect, &table.quoted);
     if let Some(reason) = &table.unwritable {
@@ -94,17 +130,19 @@ pub async fn target(link: &mut Link, settings: &SinkSettings, fields: &Fields) -
         return Err(refused(format!("{quoted} would lose in a crash what it got exactly once: {cure}")));
     }
     for field in fields {
-        let fitting = dialect.type_for(field.data_type(), key.contains(field.name()));
-        let column = table.column(field.name()).map_err(|error| {
-            refused(format!(
-                "{error}: run ALTER TABLE {quoted} ADD {} {fitting}",
-                dialect.quote(field.name())
-            ))
-        })?;
+        let column = match table.column(field.name()) {
+            Ok(column) => column,
+            Err(error) => {
+                let name = dialect.quote(field.name());
+                let fitting = fitting_type(link, key, field).await?;
+                return Err(refused(format!("{error}: run ALTER TABLE {quoted} ADD {name} {fitting}")));
+            }
+        };
         if column.is_generated {
             return Err(refused(format!("{quoted} generates its column '{}': leave it out", column.name)));
         }
         if !column.holds.takes(field.data_type()) {
+            let fitting = fitting_type(link, key, field).await?;
             let cure = format!("cast it in the job, or make the column {fitting}");
             return Err(refused(table.mismatch(field, column, &cure)));
         }
@@ -121,7 +159,10 @@ pub async fn target(link: &mut Link, settings: &SinkSettings, fields: &Fields) -
     }
     // No unique index would find such a row again.
     target.key.iter().for_each(|index| target.columns[*index].is_nullable = false);
-    if !key.is_empty() {
+    if key.is_empty() {
+        // Only for appends: an upsert would give an existing row another number.
+        target.columns.iter_mut().for_each(|column| column.is_nullable |= column.is_auto_increment);
+    } else {
         check_key(settings, &target)?;
     }
     Ok(target)
@@ -140,14 +181,32 @@ fn check_key(settings: &SinkSettings, target: &Target) -> Result<()> {
     Ok(())
 }
 
-fn creation(settings: &SinkSettings, fields: &Fields) -> String {
+/// The type of a column that takes all values of a field, and keeps different keys apart.
+async fn fitting_type(link: &mut Link, key: &[String], field: &Field) -> Result<String> {
+    let is_key = key.contains(field.name());
+    let mut fitting = link.dialect.type_for(field.data_type(), is_key);
+    if is_key
+        && *field.data_type() == DataType::Utf8
+        && let Some(collation) = in_time(link.session.exact_collation()).await?
+    {
+        fitting += &format!(" COLLATE {collation}");
+    }
+    Ok(fitting)
+}
+
+async fn creation(link: &mut Link, settings: &SinkSettings, fields: &Fields) -> Result<String> {
     let (dialect, key) = (settings.address.dialect, &settings.key);
-    let mut columns = list(fields, ", ", |field| {
-        let of = dialect.type_for(field.data_type(), key.contains(field.name()));
-        format!("{} {of}", dialect.quote(field.name()))
-    });
+    let mut definitions = Vec::new();
+    for field in fields {
+        definitions.push(format!(
+            "{} {}",
+            dialect.quote(field.name()),
+            fitting_type(link, key, field).await?
+        ));
+    }
+    let mut columns = definitions.join(", ");
     if !key.is_empty() {
         columns += &format!(", PRIMARY KEY ({})", list(key, ", ", |name| dialect.quote(name)));
     }
-    format!("CREATE TABLE {} ({columns})", dialect.quote_table(&settings.address.table))
+    Ok(format!("CREATE TABLE {} ({columns})", dialect.quote_table(&settings.address.table)))
 }

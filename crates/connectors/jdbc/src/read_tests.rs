@@ -232,3 +232,19 @@ async fn scan_without_a_key_goes_on_from_a_released_position() {
     source_contract::read(reader.as_mut(), usize::MAX, &mut output).await.unwrap();
     assert_eq!(output.rows.into_values().flatten().collect::<Vec<_>>(), ["b "]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn only_char_columns_that_are_compared_or_chosen_lose_their_padding() {
+    let database = Database::Postgres(weir_testkit::PostgresServer::start());
+    database.sql("CREATE TABLE t (a CHAR(3), b CHAR(3), c TEXT); INSERT INTO t VALUES ('a', 'b', 'c ')");
+    for (choice, row, is_warned) in
+        [(None, "a,b  ,c ", true), (Some("trim"), "a,b,c ", false), (Some("keep"), "a  ,b  ,c ", false)]
+    {
+        let mut settings = database.settings("t", &[("schema", "a STRING, b STRING, c STRING")]);
+        settings.insert("compared_columns".to_owned(), texts(["a", "c"]));
+        settings.extend(choice.map(|choice| ("char_padding".to_owned(), choice.into())));
+        let warnings = JdbcSource.input_warnings(&settings).await.concat();
+        assert_eq!(warnings.contains("fills 'b' up"), is_warned, "{warnings}");
+        weir_testkit::rules::SourceCheck::new(&JdbcSource, settings).values(&[row]).await;
+    }
+}

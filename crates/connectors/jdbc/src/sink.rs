@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use arrow_schema::{Fields, Schema};
 use async_trait::async_trait;
+use weir_connector_spec::time_zone::ZONE_IS_IMPLIED;
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::settings::nearest;
 use weir_core::{Changes, Settings, SinkInput, Value};
@@ -37,6 +38,8 @@ pub struct SinkSettings {
     pub rejects: bool,
     /// Whether one subtask writes all changes; `None` if nobody has asked for that.
     pub is_ordered: Option<bool>,
+    /// Whether its time zone is only that of the SQL session.
+    pub has_implied_zone: bool,
     ignores_replacement: bool,
 }
 
@@ -63,6 +66,7 @@ impl SinkSettings {
             retries,
             rejects,
             is_ordered,
+            has_implied_zone: settings.boolean(ZONE_IS_IMPLIED.name) == Some(true),
             ignores_replacement,
         })
     }
@@ -152,6 +156,10 @@ impl SinkFactory for JdbcSink {
 
     fn slots(&self, settings: &BTreeMap<String, Value>) -> Option<u32> {
         checked(settings, SinkSettings::read).ok()?.slots
+    }
+
+    fn publishes_in_step(&self) -> bool {
+        true
     }
 
     fn scratch(&self, context: ScratchContext<'_>) -> Result<Scratch, String> {

@@ -15,6 +15,7 @@ use crate::tests::{Database, error_of, on_both};
 
 on_both!(
     odd_names_and_bytes_arrive,
+    advised_table_keeps_keys_apart_and_an_implied_zone_is_a_risk,
     g12_values_arrive_rounded_or_as_dead_letters,
     g12_rows_that_break_constraints_stop_the_job_or_are_set_aside,
     g13_upserts_fold_changes_and_survive_each_other,
@@ -85,7 +86,7 @@ async fn g12_values_arrive_rounded_or_as_dead_letters(database: Database) {
             ("TEXT CHARACTER SET utf8mb3", "STRING", "ä", "😀", "ä"),
             ("DOUBLE(5,2)", "DOUBLE", "0.251", "999.996", "0.25"),
             ("ENUM('a', 'b')", "STRING", "b", "c", "b"),
-            ("TIMESTAMP NULL", "TIMESTAMP", "", "0 | 2147483648", ""),
+            ("TIMESTAMP NULL", "TIMESTAMP", "", "-1 | 2147483648", ""),
         ]);
     }
     for (index, (column, declared, fitting, refused, shown)) in cases.into_iter().enumerate() {
@@ -268,4 +269,29 @@ async fn g13_what_is_missing_is_refused_with_the_statement_that_adds_it(database
         );
         assert!(error.message.contains(reason), "{error}");
     }
+}
+
+async fn advised_table_keeps_keys_apart_and_an_implied_zone_is_a_risk(database: Database) {
+    let input = schema("k STRING, at TIMESTAMP");
+    let risks = async |more: &[(&str, &str)]| {
+        let settings = database.settings("t", &[&[AT_ONCE, ("key", "k")], more].concat());
+        JdbcSink::default().preflight_with_input(&settings, &input).await
+    };
+    let refusal = error_of(risks(&[]).await, "database-refused").message;
+    database.sql(refusal.split_once(": run ").unwrap().1);
+    database.sql("INSERT INTO t (k) VALUES ('tea'), ('tea '), ('Tea')");
+
+    let zone = ("time_zone", "Europe/Berlin");
+    assert_eq!(risks(&[zone]).await.unwrap().concat(), "");
+    let implied = risks(&[zone, ("time_zone_is_implied", "true")]).await.unwrap().concat();
+    assert!(implied.starts_with("values for 'at' of"), "{implied}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn mysql_numbers_a_null_and_gets_its_nearest_time_for_a_placeholder() {
+    let database = Database::MariaDb(weir_testkit::MariaDbServer::start());
+    database.sql("CREATE TABLE t (id BIGINT AUTO_INCREMENT PRIMARY KEY, changed TIMESTAMP NULL)");
+    let rows = read_rows(&schema("id BIGINT, changed TIMESTAMP"), "- 0\n- -62135596800");
+    assert_eq!(write(&database.settings("t", &[AT_ONCE]), rows).await.unwrap().concat(), "");
+    assert_eq!(database.sql("SELECT id, UNIX_TIMESTAMP(changed) FROM t ORDER BY id"), "1|1\n2|1");
 }

@@ -21,6 +21,7 @@ use weir_postgres::refused;
 use weir_postgres::values::RowDecoder;
 
 use crate::address::{Address, checked};
+use crate::decode::padding_risk;
 use crate::dialect::Statement;
 use crate::history::{History, identity};
 use crate::link::Link;
@@ -110,6 +111,29 @@ async fn has_rows_outside(address: &Address, column: &str, first: i64, last: i64
     Ok(!link.rows(Statement { sql, values: Vec::new() }).await?.is_empty())
 }
 
+/// Jobs that share a table by their bounds would each get the nulls, so no range has them.
+async fn risk_of_ranges(SourceSettings { address, ranges, .. }: &SourceSettings) -> Option<String> {
+    let Range { column, first, .. } = ranges.first()?;
+    let last = ranges.last()?.last;
+    let search = has_rows_outside(address, column, *first, last);
+    let has = match tokio::time::timeout(SEARCH_TIMEOUT, search).await {
+        Ok(Ok(false)) => return None,
+        Ok(Ok(true)) => "has",
+        _ => "may have",
+    };
+    Some(format!(
+        "{} {has} rows that the scan does not read, since their '{column}' is null or not between {first} \
+         and {last}. To read all rows, partition by a column without nulls, with wider bounds",
+        address.table
+    ))
+}
+
+async fn risk_of_padding(SourceSettings { address, schema, .. }: &SourceSettings) -> Option<String> {
+    let describing = async { Link::open(address).await?.table(address).await };
+    let table = tokio::time::timeout(SEARCH_TIMEOUT, describing).await.ok()?.ok()?;
+    padding_risk(address, schema.fields(), &table.readable(schema.fields(), &[]).ok()?)
+}
+
 /// Makes sources that read a table of a database once.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct JdbcSource;
@@ -168,26 +192,10 @@ impl SourceFactory for JdbcSource {
         Ok((0..).zip(ranges).map(split).collect())
     }
 
-    /// Jobs that share a table by their bounds would each get the nulls, so no range has them.
     async fn input_warnings(&self, settings: &BTreeMap<String, Value>) -> Vec<String> {
-        let Ok(SourceSettings { address, ranges, .. }) = checked(settings, SourceSettings::read) else {
-            return Vec::new();
-        };
-        let Some((Range { column, first, .. }, Range { last, .. })) = ranges.first().zip(ranges.last())
-        else {
-            return Vec::new();
-        };
-        let search = has_rows_outside(&address, column, *first, *last);
-        let has = match tokio::time::timeout(SEARCH_TIMEOUT, search).await {
-            Ok(Ok(false)) => return Vec::new(),
-            Ok(Ok(true)) => "has",
-            _ => "may have",
-        };
-        vec![format!(
-            "{} {has} rows that the scan does not read, since their '{column}' is null or not between \
-             {first} and {last}. To read all rows, partition by a column without nulls, with wider bounds",
-            address.table
-        )]
+        let Ok(settings) = checked(settings, SourceSettings::read) else { return Vec::new() };
+        let (of_ranges, of_padding) = tokio::join!(risk_of_ranges(&settings), risk_of_padding(&settings));
+        of_ranges.into_iter().chain(of_padding).collect()
     }
 
     fn check_restore(

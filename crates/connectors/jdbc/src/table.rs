@@ -101,6 +101,8 @@ pub struct Column {
     pub is_nullable: bool,
     pub has_default: bool,
     pub is_generated: bool,
+    /// Whether the database puts the next number in the place of a null.
+    pub is_auto_increment: bool,
 }
 
 /// A table or view.

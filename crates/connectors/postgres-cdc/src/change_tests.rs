@@ -347,3 +347,20 @@ async fn g9_old_row_has_the_default_of_a_column_that_was_added() {
     job.catch_up(&database).await;
     assert_eq!(job.seen.changes, ["+I 1,7", "-D 1,7"]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn padding_is_dropped_in_snapshot_and_changes_for_as_long_as_the_state_lasts() {
+    let database = server(&[]);
+    create(&database, "t", "code char(5), note text");
+    database.psql("INSERT INTO t VALUES (1, 'DE', 'a '), (2, 'FR', 'b')");
+    let padded = settings(&database, "t", &["id INT", "code STRING", "note STRING"], 1);
+    let mut job = Job::started(&database, &with(&padded, &[("char_padding", "trim")])).await;
+    database.psql("UPDATE t SET code = 'IT' WHERE id = 2");
+    job.catch_up(&database).await;
+    job.assert_rows(&database, "SELECT id, code::text, note FROM t");
+
+    job.restore(&job.checkpoint());
+    job.settings = padded;
+    let error = job.failure().await;
+    assert!(error.message.contains("'code' without its padding"), "{error}");
+}

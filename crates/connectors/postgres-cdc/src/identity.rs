@@ -36,6 +36,8 @@ pub struct Identity {
     pub declared: BTreeMap<String, String>,
     /// The time zone of each column that is converted between instants and local times.
     pub zones: BTreeMap<String, String>,
+    /// The columns of the type `char(n)` that are read without their padding.
+    pub trimmed: Vec<String>,
     /// Texts that statements change. Weir 0.1 stored none.
     ///
     /// | Key | Text |
@@ -197,6 +199,7 @@ impl Identity {
             ("partitions", map(&self.partitions)),
             ("declared", map(&self.declared)),
             ("zones", map(&self.zones)),
+            ("trimmed", list(&self.trimmed)),
             ("stamps", map(&self.stamps)),
         ];
         Value::Map(own.into_iter().chain(more).map(|(name, value)| (name.to_owned(), value)).collect())
@@ -214,6 +217,7 @@ impl Identity {
             partitions: of_map(field(value, "partitions")?)?,
             declared: optional(value, "declared", of_map)?.unwrap_or_default(),
             zones: optional(value, "zones", of_map)?.unwrap_or_default(),
+            trimmed: optional(value, "trimmed", of_list)?.unwrap_or_default(),
             stamps: optional(value, "stamps", of_map)?.unwrap_or_default(),
         })
     }

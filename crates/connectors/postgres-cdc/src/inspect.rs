@@ -176,7 +176,7 @@ impl Followed {
         } else if let Some(column) = differing(&now.collations, &was.collations).next() {
             format!("has another collation for the key '{column}'")
         } else {
-            return self.check_zones(was);
+            return self.check_zones(was).and_then(|()| self.check_padding(was));
         };
         Err(changed(settings, what))
     }
@@ -192,6 +192,20 @@ impl Followed {
             format!(
                 "keep its type and set 'time-zone' to '{zone}' on the job's tables, or start without state"
             ),
+        ))
+    }
+
+    /// The same holds for a text with and without its padding.
+    fn check_padding(&self, was: &Identity) -> Result<()> {
+        let Identity { types, trimmed, .. } = &self.identity;
+        let mut kept = types.keys().filter(|name| was.types.get(*name) == types.get(*name));
+        let Some(column) = kept.find(|name| was.trimmed.contains(name) != trimmed.contains(name)) else {
+            return Ok(());
+        };
+        let how = if was.trimmed.contains(column) { "without" } else { "with" };
+        Err(not_ready(
+            format!("the job's state has the column '{column}' {how} its padding"),
+            "leave 'char-padding' as it was, or start without state",
         ))
     }
 
@@ -308,6 +322,9 @@ async fn check_columns(
         check_column(column, base_type, declared, is_sent)?;
         if declared.is_some_and(|field| settings.is_shifted(field, base_type)) {
             identity.zones.insert(column.name.clone(), settings.zone_name.clone());
+        }
+        if declared.is_some() && settings.padding.trims(&column.name, base_type) {
+            identity.trimmed.push(column.name.clone());
         }
         identity.types.insert(column.name.clone(), type_signature(column.type_oid, column.type_modifier));
         identity.numbers.insert(column.name.clone(), row.get(4));

@@ -11,7 +11,7 @@ use weir_connector_spec::{
 };
 use weir_core::Value;
 use weir_formats::options::SCHEMA;
-use weir_postgres::{LocalTimes, SslMode};
+use weir_postgres::{LocalTimes, Padding, SslMode};
 
 const CONNECTION: &[Setting] = &[
     setting("hostname", Text, "The primary server.").in_sql().required(),
@@ -134,7 +134,7 @@ const METADATA: &[Metadata] = &[
 
 /// The source.
 pub const SOURCE: Kind =
-    Kind::new("postgres_cdc_source", &[CONNECTION, SCHEMA, READING, LocalTimes::SETTINGS]);
+    Kind::new("postgres_cdc_source", &[CONNECTION, SCHEMA, READING, LocalTimes::SETTINGS, Padding::SETTINGS]);
 
 /// The connector.
 pub const POSTGRES_CDC: Connector = Connector {
@@ -172,6 +172,14 @@ impl TableRules for PostgresTables {
 
     fn for_select(&self, settings: &mut BTreeMap<String, Value>) {
         settings.entry("temporary_slot".to_owned()).or_insert(Value::Bool(true));
+    }
+
+    /// A retraction must equal the row that was emitted, whatever the query compares now.
+    fn carry_over(&self, before: &BTreeMap<String, Value>, settings: &mut BTreeMap<String, Value>) {
+        match before.get(Padding::COMPARED_COLUMNS) {
+            Some(columns) => settings.insert(Padding::COMPARED_COLUMNS.to_owned(), columns.clone()),
+            None => settings.remove(Padding::COMPARED_COLUMNS),
+        };
     }
 
     fn source(&self, draft: &mut Draft<'_>, read: &BTreeSet<&str>) -> Result<()> {

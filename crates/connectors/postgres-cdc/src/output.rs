@@ -73,6 +73,11 @@ impl Output {
         }
     }
 
+    /// Drops the trailing blanks of these columns. Call it before the first row.
+    pub fn trim(&mut self, columns: &[String]) {
+        columns.iter().for_each(|name| self.decoder.trim(name));
+    }
+
     /// The values of a row's primary key, which follow those of the declared columns.
     pub fn key_of(&self, row: &Row) -> Key {
         let values = row[self.settings.fields.len()..].iter();

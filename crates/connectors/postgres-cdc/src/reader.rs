@@ -252,6 +252,7 @@ impl Follower {
             self.submission.identity.clone()
         };
         followed.check_same(&was, settings)?;
+        output.trim(&followed.identity.trimmed);
         if settings.start == Start::Snapshot {
             return self.read_once(&guard, &followed, position, &mut output).await;
         }

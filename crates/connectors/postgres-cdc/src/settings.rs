@@ -11,7 +11,7 @@ use weir_formats::changes::METADATA_NEEDS_KEY;
 use weir_formats::schema::read_schema;
 use weir_operator_api::{OperatorError, Result};
 use weir_postgres::values::RowDecoder;
-use weir_postgres::{LocalTimes, Server, TableName};
+use weir_postgres::{LocalTimes, Padding, Server, TableName};
 
 use crate::options::SOURCE;
 
@@ -61,6 +61,7 @@ pub struct SourceSettings {
     pub times: LocalTimes,
     /// The name of their zone.
     pub zone_name: String,
+    pub padding: Padding,
     /// The columns that are read from the table.
     pub fields: Fields,
     /// The declared key; may be empty.
@@ -110,6 +111,7 @@ impl SourceSettings {
         let may_publish = own.value::<&str>("create_publication") != "disabled";
         let (is_slot_temporary, has_failover) = (own.value("temporary_slot"), own.value("slot_failover"));
         let (times, zone_name) = (LocalTimes::read(settings), own.value("time_zone"));
+        let padding = Padding::read(settings);
         let declared = read_schema(settings)?;
         // Of a deleted row, an upsert may know only the key.
         let is_nullable = |field: &Field| !key.contains(field.name()) && (is_upsert || field.is_nullable());
@@ -133,6 +135,7 @@ impl SourceSettings {
             may_publish,
             times,
             zone_name,
+            padding,
             fields,
             key,
             metadata: metadata.into_iter().map(|(_, field)| field).collect(),

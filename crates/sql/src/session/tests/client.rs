@@ -111,3 +111,45 @@ fn older_options_of_the_registry_take_effect() {
         INSERT INTO t VALUES (1)"));
     assert!(text.contains("subject: own") && text.contains("ca: ca.pem"), "{text}");
 }
+
+const JDBC: &str =
+    "'connector' = 'jdbc', 'url' = 'jdbc:postgresql://db/x', 'table-name' = 't', 'username' = 'u'";
+
+#[test]
+fn tables_of_databases_learn_which_columns_are_compared_with_literals() {
+    for (query, expected) in [
+        ("SELECT * FROM orders", ""),
+        ("SELECT * FROM orders WHERE status = 'OPEN' AND id = '1'", "status"),
+        ("SELECT * FROM renamed WHERE state NOT IN ('NEW', 'OPEN')", "status"),
+        ("SELECT * FROM orders WHERE status IN ('OPEN', 'OPEN  ')", ""),
+        ("SELECT * FROM orders WHERE RTRIM(status) = 'OPEN'", ""),
+        ("SELECT id FROM orders JOIN states ON status = code WHERE code = 'OPEN'", "code status"),
+    ] {
+        let job = job(&format!(
+            "CREATE TABLE orders (id INT, status STRING, note STRING) WITH ({JDBC});
+             CREATE TABLE states (code STRING) WITH ({JDBC});
+             CREATE VIEW renamed (state) AS SELECT status FROM orders; {query}"
+        ));
+        let mut names = Vec::new();
+        for operator in &job.operators {
+            if let Some(Value::List(columns)) = operator.settings.get("compared_columns") {
+                names.extend(columns.iter().filter_map(Value::as_text));
+            }
+        }
+        names.sort_unstable();
+        assert_eq!(names.join(" "), expected, "{query}");
+    }
+}
+
+#[test]
+fn like_takes_the_check_of_booleans_along_without_the_options() {
+    for (strict, is_taken) in [("true", true), ("false", false)] {
+        let script = format!(
+            "CREATE TABLE found (flag BOOLEAN) WITH ({JDBC}, 'strict-types' = '{strict}');
+             CREATE TABLE t WITH ('connector' = 'mysql-cdc') LIKE found (EXCLUDING OPTIONS);
+             SHOW CREATE TABLE t"
+        );
+        let Some(Step::Text(shown)) = run(&script).unwrap().pop() else { panic!("it shows a text") };
+        assert_eq!(shown.contains("'strict-booleans' = 'true'"), is_taken, "{shown}");
+    }
+}
