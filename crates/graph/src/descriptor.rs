@@ -18,7 +18,7 @@ use crate::process::{PROCESS, Process};
 use crate::quality::Quality;
 use crate::rules::{RULE_INPUT, RULES, RULES_CHECK, RULES_SAMPLE, Rules};
 use crate::time::{ProcessingTime, ShiftTime, SignedRows, TimeOperator};
-use crate::updating::{FinalRows, GroupAggregate, Rank, TopN, UpsertByKey};
+use crate::updating::{EVERY_CHANGE, FinalRows, GroupAggregate, MERGING_KINDS, Rank, TopN, UpsertByKey};
 use crate::window::WindowSpec;
 use crate::window_schema::{WINDOW_END, WINDOW_START};
 
@@ -523,11 +523,20 @@ fn window_rank(settings: &Settings<'_>) -> Rank {
     rank.unwrap_or(if ties == Some(true) { Rank::Rank } else { Rank::RowNumber })
 }
 
+/// The setting by which SQL tells a submission how earlier releases planned the job. No operator reads it.
+pub const EARLIER_PLAN: &str = "earlier_plan";
+
 impl OperatorKind {
     /// Reads the settings of a built-in kind; `None` when `kind` is not one. Problems are recorded in
     /// `settings`, whose `finish` the caller must call.
     pub fn read(kind: &str, settings: &Settings<'_>) -> Option<OperatorKind> {
         check_lateness(kind, settings);
+        if MERGING_KINDS.contains(&kind) {
+            settings.boolean(EVERY_CHANGE);
+        }
+        if settings.has(EARLIER_PLAN) {
+            settings.allow(EARLIER_PLAN);
+        }
         OF_JOBS.iter().chain(OF_PLANNER).find(|(name, _)| *name == kind).map(|(_, read)| read(settings))
     }
 

@@ -13,6 +13,11 @@ use crate::descriptor::{columns, state_ttl};
 /// Long enough to fold thousands of changes of a hot key, and too short for a person to notice.
 const FLUSH_INTERVAL_US: i64 = 100_000;
 
+/// The setting by which an operator emits each change of a key, instead of merging those that come together.
+pub const EVERY_CHANGE: &str = "every_change";
+/// The kinds that take [`EVERY_CHANGE`].
+pub const MERGING_KINDS: [&str; 5] = ["group_aggregate", "join", "last_by_key", "top_n", "upsert_by_key"];
+
 /// When folded changes leave, and when keys are forgotten. **Units**: microseconds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Folding {

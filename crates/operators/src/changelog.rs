@@ -1,6 +1,6 @@
 //! Full changes for upserts: before a row replaces another one, the old row is retracted as it was. Built by
-//! `create`. The planner puts it before operators and sinks that need retractions. The changes of one batch
-//! are combined: a key has at most one row before and one after.
+//! `create`. The planner puts it before operators and sinks that need retractions. Every upsert is passed
+//! on, also if its batch has another one of its key.
 //!
 //! With a TTL it forgets rows without emitting anything. The next upsert of such a key is an insertion, and
 //! its deletion is dropped. **Source**: as Flink's `ChangelogNormalize`, but in event time.
@@ -19,7 +19,7 @@ use weir_state::expiry::TOUCHED;
 use weir_state::{ByteSlices, FrozenTable, StateTable, steps};
 
 use crate::forgotten::Forgotten;
-use crate::kept_rows::{DiskLookup, KeptRows};
+use crate::kept_rows::{Applied, DiskLookup, KeptRows};
 use crate::long_rows::BATCH_BYTES;
 use crate::planted::RETRACTION_LOST;
 use marks::Marks;
@@ -87,7 +87,8 @@ impl Changelog {
 
 impl Operator for Changelog {
     fn process(&mut self, _input: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
-        emit_changes(&mut self.kept, &self.output, (&batch, Removals::OfKnownRows, self.equal_rows), out)?;
+        let rules = (Applied::Every, Removals::OfKnownRows, self.equal_rows);
+        emit_changes(&mut self.kept, &self.output, &batch, rules, out)?;
         Ok(Progress::Done)
     }
 
@@ -170,12 +171,13 @@ pub(crate) enum EqualRows {
 pub(crate) fn emit_changes(
     kept: &mut KeptRows,
     output: &SchemaRef,
-    (batch, removals, equal_rows): (&Batch, Removals, EqualRows),
+    batch: &Batch,
+    (applied, removals, equal_rows): (Applied, Removals, EqualRows),
     out: &mut dyn Output,
 ) -> Result<()> {
     let (mut kinds, mut rows) = (Vec::with_capacity(batch.num_rows()), ByteSlices::default());
     let loses_deletions = planted(RETRACTION_LOST);
-    kept.apply(batch, DiskLookup::Rows, |before, now, came| {
+    kept.apply(batch, (applied, DiskLookup::Rows), |before, now, came| {
         let cause = Some(came).filter(|_| now.is_none() && removals == Removals::All);
         let is_same = before == now && cause.is_none() && equal_rows == EqualRows::Dropped;
         if is_same || loses_deletions && now.is_none() {

@@ -1,7 +1,9 @@
 //! Builds the operator of a planned descriptor. The worker calls it once per operator of a chain. No other
 //! place knows all kinds.
 
+use weir_core::Value;
 use weir_graph::correction::reruns_keys;
+use weir_graph::updating::EVERY_CHANGE;
 use weir_graph::{OperatorKind, PlannedOperator};
 use weir_operator_api::{Operator, OperatorContext, OperatorError, Result};
 
@@ -22,46 +24,57 @@ pub fn create(planned: &PlannedOperator, context: OperatorContext) -> Result<Box
     if reruns_keys(planned) {
         return crate::correction::create(planned, &kind, &context);
     }
+    if planned.settings.get(EVERY_CHANGE) == Some(&Value::Bool(true)) {
+        return crate::every_change::wrap(of_kind(kind.clone(), planned, &context)?, &kind, &context);
+    }
+    of_kind(kind, planned, &context)
+}
+
+fn of_kind(
+    kind: OperatorKind,
+    planned: &PlannedOperator,
+    context: &OperatorContext,
+) -> Result<Box<dyn Operator>> {
     match kind {
-        OperatorKind::Window(descriptor) => window::create(&descriptor, planned.phase, &context),
-        OperatorKind::Filter(descriptor) => filter::create(&descriptor, &context),
-        OperatorKind::Project(descriptor) => project::create(&descriptor, &context),
-        OperatorKind::FlatMap(descriptor) => flat_map::create(&descriptor, &context),
-        OperatorKind::Union => union::create(&context),
+        OperatorKind::Window(descriptor) => window::create(&descriptor, planned.phase, context),
+        OperatorKind::Filter(descriptor) => filter::create(&descriptor, context),
+        OperatorKind::Project(descriptor) => project::create(&descriptor, context),
+        OperatorKind::FlatMap(descriptor) => flat_map::create(&descriptor, context),
+        OperatorKind::Union => union::create(context),
         OperatorKind::KeyBy(_) => key_by::create(),
-        OperatorKind::Watermark(descriptor) => watermark::create(&descriptor, &context),
-        OperatorKind::Time(descriptor) => crate::time::create(&descriptor, &context),
-        OperatorKind::ChangeTime(descriptor) => crate::time::create_for_changes(&descriptor, &context),
-        OperatorKind::WindowJoin(descriptor) => window_join::create(&descriptor, &context),
-        OperatorKind::Join(descriptor) => crate::join::create(&descriptor, &context),
+        OperatorKind::Watermark(descriptor) => watermark::create(&descriptor, context),
+        OperatorKind::Time(descriptor) => crate::time::create(&descriptor, context),
+        OperatorKind::ChangeTime(descriptor) => crate::time::create_for_changes(&descriptor, context),
+        OperatorKind::WindowJoin(descriptor) => window_join::create(&descriptor, context),
+        OperatorKind::Join(descriptor) => crate::join::create(&descriptor, context),
         OperatorKind::Lookup(ref descriptor) => {
-            around(&kind, &context, |of| crate::lookup::create(descriptor, of))
+            around(&kind, context, |of| crate::lookup::create(descriptor, of))
         }
         OperatorKind::Call(ref descriptor) => {
-            around(&kind, &context, |of| crate::call::create(descriptor, of))
+            around(&kind, context, |of| crate::call::create(descriptor, of))
         }
-        OperatorKind::WindowTopN(descriptor) => top_n::create(&descriptor, &context),
-        OperatorKind::LastByKey(descriptor) => last_by_key::create(&descriptor, &context),
-        OperatorKind::GroupAggregate(descriptor) => crate::group_aggregate::create(&descriptor, &context),
-        OperatorKind::TopN(descriptor) => crate::running_top_n::create(&descriptor, &context),
-        OperatorKind::UpsertByKey(descriptor) => crate::running_top_n::create_upsert(&descriptor, &context),
-        OperatorKind::FinalRows(descriptor) => crate::final_rows::create(&descriptor, &context),
-        OperatorKind::AppendOnly(descriptor) => crate::append_only::create(&descriptor, &context),
-        OperatorKind::FirstByKey(descriptor) => first_by_key::create(&descriptor, &context),
-        OperatorKind::Absence(descriptor) => absence::create(&descriptor, &context),
-        OperatorKind::Rules(descriptor) => crate::rules::create(&descriptor, &context),
-        OperatorKind::RulesSample => crate::rules::sample::create(&context),
-        OperatorKind::RulesCheck(descriptor) => crate::rules::check::create(&descriptor, &context),
-        OperatorKind::Geofence(descriptor) => crate::geofence::create(&descriptor, &context),
-        OperatorKind::FencesCheck(descriptor) => crate::geofence::check::create(&descriptor, &context),
-        OperatorKind::Over(descriptor) => crate::over::create(&descriptor, &context),
-        OperatorKind::Pattern(descriptor) => crate::pattern::create(&descriptor, &context),
-        OperatorKind::Process(descriptor) => crate::process::create(&descriptor, &planned.settings, &context),
-        OperatorKind::Quality(descriptor) => quality::create(&descriptor, &context),
-        OperatorKind::QualityResults(descriptor) => quality_results::create(&descriptor, &context),
-        OperatorKind::Changelog(descriptor) => changelog::create(&descriptor, &context),
-        OperatorKind::LastRows(descriptor) => last_rows::create(&descriptor, &context),
-        OperatorKind::NewestRows(descriptor) => newest_rows::create(&descriptor, &context),
+        OperatorKind::WindowTopN(descriptor) => top_n::create(&descriptor, context),
+        OperatorKind::LastByKey(descriptor) => last_by_key::create(&descriptor, context),
+        OperatorKind::GroupAggregate(descriptor) => crate::group_aggregate::create(&descriptor, context),
+        OperatorKind::TopN(descriptor) => crate::running_top_n::create(&descriptor, context),
+        OperatorKind::UpsertByKey(descriptor) => crate::running_top_n::create_upsert(&descriptor, context),
+        OperatorKind::FinalRows(descriptor) => crate::final_rows::create(&descriptor, context),
+        OperatorKind::AppendOnly(descriptor) => crate::append_only::create(&descriptor, context),
+        OperatorKind::FirstByKey(descriptor) => first_by_key::create(&descriptor, context),
+        OperatorKind::Absence(descriptor) => absence::create(&descriptor, context),
+        OperatorKind::Rules(descriptor) => crate::rules::create(&descriptor, context),
+        OperatorKind::RulesSample => crate::rules::sample::create(context),
+        OperatorKind::RulesCheck(descriptor) => crate::rules::check::create(&descriptor, context),
+        OperatorKind::Geofence(descriptor) => crate::geofence::create(&descriptor, context),
+        OperatorKind::FencesCheck(descriptor) => crate::geofence::check::create(&descriptor, context),
+        OperatorKind::Over(descriptor) => crate::over::create(&descriptor, context),
+        OperatorKind::Pattern(descriptor) => crate::pattern::create(&descriptor, context),
+        OperatorKind::Process(descriptor) => crate::process::create(&descriptor, &planned.settings, context),
+        OperatorKind::Quality(descriptor) => quality::create(&descriptor, context),
+        OperatorKind::QualityResults(descriptor) => quality_results::create(&descriptor, context),
+        OperatorKind::Changelog(descriptor) => changelog::create(&descriptor, context),
+        OperatorKind::LastRows(descriptor) => last_rows::create(&descriptor, context),
+        OperatorKind::NewestRows(descriptor) => newest_rows::create(&descriptor, context),
         OperatorKind::Source | OperatorKind::Sink => Err(OperatorError::internal(format!(
             "'{}' of kind '{}' is a connector, not an operator",
             planned.uid, planned.kind

@@ -69,6 +69,13 @@ pub(crate) enum DiskLookup {
     None,
 }
 
+/// Which changes of a key in one batch are applied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Applied {
+    Every,
+    Last,
+}
+
 impl KeptRows {
     /// No rows yet. `name` is that of the table in checkpoints.
     pub(crate) fn new(name: &'static str, key: &[String], context: &OperatorContext) -> Result<Self> {
@@ -101,15 +108,14 @@ impl KeptRows {
         Ok(KeptRows { state, visible, codec, expired_count: 0 })
     }
 
-    /// Applies the last change of each key of a batch, in the order of these changes. `changed` gets the row
-    /// before and after each change, and the one that came. Without a look-up on disk, the row before may be
-    /// missing.
+    /// Applies changes of a batch in their order. `changed` gets the row before and after each change, and
+    /// the one that came. Without a look-up on disk, the row before may be missing.
     ///
     /// **Errors**: the store cannot read.
     pub(crate) fn apply(
         &mut self,
         batch: &Batch,
-        lookup: DiskLookup,
+        (applied, lookup): (Applied, DiskLookup),
         mut changed: impl FnMut(Option<&[u8]>, Option<&[u8]>, &[u8]),
     ) -> Result<()> {
         let mut state = self.state.open();
@@ -117,7 +123,10 @@ impl KeptRows {
             DiskLookup::Rows => state.load(&batch.records)?,
             DiskLookup::None => state.load_blind(&batch.records)?,
         }
-        let touched = state.last_rows();
+        let touched = match applied {
+            Applied::Every => (0u32..).zip(state.keys.ids().iter().copied()).collect(),
+            Applied::Last => state.last_rows(),
+        };
         let rows: Vec<u32> = touched.iter().map(|(row, _)| *row).collect();
         let encoded = self.codec.encode(&batch.records.project(&self.visible)?, &rows)?;
         let (kinds, times) = (batch.changes(), batch.event_times());
@@ -137,9 +146,16 @@ impl KeptRows {
             });
             match after.filter(|_| !is_over) {
                 Some(after) => rows.set(id, after),
-                None => deleted.push(id),
+                None => {
+                    rows.remove(id);
+                    deleted.push(id);
+                }
             }
         }
+        // A key may have been deleted twice, or have come again.
+        deleted.sort_unstable();
+        deleted.dedup();
+        deleted.retain(|id| rows.get(*id).is_none());
         state.remove(&deleted)?;
         state.shrink();
         Ok(())

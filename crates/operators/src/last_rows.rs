@@ -14,7 +14,7 @@ use weir_state::layout::{Column, Layout, RestoredTables};
 use weir_state::row_codec::RowCodec;
 use weir_state::{FrozenTable, KeySort, KeyedColumns, StateScope, StateSpace, StateStores, StateTable};
 
-use crate::kept_rows::{AllRows, DiskLookup, KeptRows};
+use crate::kept_rows::{AllRows, Applied, DiskLookup, KeptRows};
 use crate::long_rows::BATCH_BYTES;
 
 /// Rows that are read from disk before it is known how long they are.
@@ -174,7 +174,11 @@ impl LastRows {
             let own: BooleanArray =
                 hashes.iter().map(|hash| Some(range.contains(KeyGroup::of(*hash, count)))).collect();
             let own = filter_record_batch(&rows, &own)?;
-            self.kept.apply(&Batch::new(own, self.origin_us), DiskLookup::None, |_, _, _| {})?;
+            self.kept.apply(
+                &Batch::new(own, self.origin_us),
+                (Applied::Last, DiskLookup::None),
+                |_, _, _| {},
+            )?;
         }
         Ok(())
     }
@@ -183,7 +187,7 @@ impl LastRows {
 impl Operator for LastRows {
     fn process(&mut self, _input: usize, batch: Batch, _out: &mut dyn Output) -> Result<Progress> {
         self.origin_us = batch.origin_us;
-        self.kept.apply(&batch, DiskLookup::None, |_, _, _| {})?;
+        self.kept.apply(&batch, (Applied::Last, DiskLookup::None), |_, _, _| {})?;
         Ok(Progress::Done)
     }
 

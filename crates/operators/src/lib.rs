@@ -52,6 +52,7 @@ mod correction;
 #[cfg(test)]
 mod cut_runs;
 mod drained;
+mod every_change;
 mod forgotten;
 mod functions;
 mod kept_results;

@@ -28,7 +28,7 @@ use weir_state::{FrozenTable, StateTable};
 
 use crate::changelog::{EqualRows, Removals, emit_changes};
 use crate::forgotten::Forgotten;
-use crate::kept_rows::{AllRows, DiskLookup, KeptRows};
+use crate::kept_rows::{AllRows, Applied, DiskLookup, KeptRows};
 
 /// Builds the operator of one subtask.
 pub fn create(kept: &descriptor::NewestRows, context: &OperatorContext) -> Result<Box<dyn Operator>> {
@@ -74,12 +74,13 @@ impl Operator for NewestRows {
     fn process(&mut self, _input: usize, batch: Batch, out: &mut dyn Output) -> Result<Progress> {
         self.origin_us = batch.origin_us;
         if self.is_changing {
-            emit_changes(&mut self.kept, &self.output, (&batch, Removals::All, EqualRows::Dropped), out)?;
+            let rules = (Applied::Last, Removals::All, EqualRows::Dropped);
+            emit_changes(&mut self.kept, &self.output, &batch, rules, out)?;
             return Ok(Progress::Done);
         }
         match batch.event_times() {
             Some(times) => self.kept.apply_newest(&batch, times)?,
-            None => self.kept.apply(&batch, DiskLookup::None, |_, _, _| {})?,
+            None => self.kept.apply(&batch, (Applied::Last, DiskLookup::None), |_, _, _| {})?,
         }
         out.emit(batch);
         Ok(Progress::Done)

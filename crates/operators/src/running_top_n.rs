@@ -135,6 +135,7 @@ fn build_over(
         is_upsert: top.is_upsert(),
         has_rank: top.rank_column.is_some(),
         is_finished: false,
+        is_appending: !is_changing(input),
         retracts: top.folding.retracts,
         expired_keys,
         has_replacements: false,
@@ -207,6 +208,8 @@ struct RunningTopN<L: Lists> {
     repeats: bool,
     has_rank: bool,
     is_finished: bool,
+    /// Whether no row of the input is taken back, so that no conflict ends.
+    is_appending: bool,
     /// Whether the row in a place is taken back before it is replaced.
     retracts: bool,
     expired_keys: ExpiredKeys,
@@ -373,7 +376,7 @@ impl<L: Lists> RunningTopN<L> {
     /// Fails if a key has had different rows for too long, or has them at the end of the input.
     fn check_conflicts(&mut self) -> Result<()> {
         let (now, mut state) = (self.clock.monotonic(), self.state.open());
-        let patience = if self.is_finished { Duration::ZERO } else { CONFLICT_PATIENCE };
+        let patience = if self.is_finished || self.is_appending { Duration::ZERO } else { CONFLICT_PATIENCE };
         let Some(id) = state.columns.contents.lasting_conflict(now, patience) else { return Ok(()) };
         let columns = state.keys.columns_of(&[id])?;
         let key = columns.iter().map(|column| Ok(array_value_to_string(column, 0)?));
@@ -416,6 +419,10 @@ impl<L: Lists> Folded for RunningTopN<L> {
 
     fn next_changes(&mut self) -> Result<Option<RecordBatch>> {
         if !self.ready.is_empty() || self.gather()? {
+            if self.is_appending {
+                // The row that conflicts must not reach a sink.
+                self.check_conflicts()?;
+            }
             return Ok(self.ready.pop_front().or_else(|| Some(RecordBatch::new_empty(self.output.clone()))));
         }
         (self.shown, self.flushed, self.has_replacements) = (ShownRows::default(), 0, false);

@@ -315,7 +315,8 @@ impl KafkaWriter {
             let (plain, key) = (values.next().unwrap_or_default(), keys.next().flatten());
             let kind = kind_of(row).unwrap_or(ChangeKind::Insert);
             let (mut value, is_gone) = (plain, !kind.is_addition());
-            let folds = self.settings.folds_updates && is_gone && key.is_some() && keys.peek() == Some(&key);
+            let is_followed = key.is_some() && keys.peek() == Some(&key);
+            let folds = self.settings.folds_updates && is_followed && self.updates.may_be_replaced(kind);
             if folds && kind == ChangeKind::UpdateBefore && kind_of(row + 1) == Some(ChangeKind::UpdateAfter)
             {
                 self.updates.open(key.unwrap_or_default(), &mut self.buffer);

@@ -76,6 +76,12 @@ impl Updates {
         Ok(updates)
     }
 
+    /// Whether a row of this kind is replaced by a next row of its key. Where the input has one row for each
+    /// key, a `-D` is a change by itself. Only joins, which keep no key, write updates with it.
+    pub fn may_be_replaced(&self, kind: ChangeKind) -> bool {
+        kind == ChangeKind::UpdateBefore || kind == ChangeKind::Delete && !self.is_unique
+    }
+
     /// Holds the first half of an update, which has no record so far.
     pub fn open(&mut self, key: &[u8], buffer: &mut Vec<u8>) {
         self.pass_on(buffer);

@@ -37,7 +37,7 @@ const NAMING: [&str; 8] = [
 /// Settings that are expressions.
 const COMPUTING: [&str; 2] = ["condition", "order_by"];
 /// Settings that do not decide which rows an operator gives.
-const INCIDENTAL: [&str; 18] = [
+const INCIDENTAL: [&str; 19] = [
     "aggregates",
     "functions",
     "calls",
@@ -50,6 +50,7 @@ const INCIDENTAL: [&str; 18] = [
     "changes",
     "feeder",
     "flush_interval",
+    "every_change",
     "two_phase",
     "cache",
     "request_keys",

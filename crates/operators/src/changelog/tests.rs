@@ -37,8 +37,10 @@ fn rows_are_retracted_as_they_were() {
     expect![[r#"
         > rows a 1 1 0 | b 2 1 0 | a 3 2 2
           main (k v t)
+          main +I a 1 1
           main +I b 2 1
-          main +I a 3 2
+          main -U a 1 1
+          main +U a 3 2
         > rows a 4 3 2 | b 9 9 3 | c 9 9 3
           main -U a 3 2
           main +U a 4 3

@@ -210,6 +210,14 @@ fn retraction_of_a_hidden_row_leaves_the_expired_key_in_the_sink() {
 }
 
 #[test]
+fn conflict_of_new_rows_is_an_error_before_either_leaves() {
+    let mut runner = runner(&operator(APPENDING, "kind: upsert_by_key, key: [k]"), 100);
+    runner.run("rows a 1 1 | a 2 1");
+    let first_step = runner.operator().on_barrier(&mut Recorder::default());
+    assert_eq!(first_step.expect_err("neither row is ever taken back").code, "key-conflict");
+}
+
+#[test]
 fn conflict_is_an_error_when_it_lasts() {
     let planned = operator(UPDATING, "kind: upsert_by_key, key: [k]");
     let conflict = "rows a 1 1 0 | a 2 1 2 | b 1 1 0 | b 1 1 0\nclock 1";
