@@ -401,8 +401,11 @@ fn read_format(
         }
         None => {
             if !settings.has("format") {
-                settings
-                    .problem("format", "is missing and the path does not tell it: expected json, csv or raw");
+                let formats = FORMATS.join(", ");
+                settings.problem(
+                    "format",
+                    format!("is missing and the path does not tell it: expected one of {formats}"),
+                );
             }
             None
         }
