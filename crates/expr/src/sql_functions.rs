@@ -18,6 +18,7 @@ mod json;
 mod json_path;
 mod like;
 mod math;
+mod moments;
 mod parts;
 mod printf;
 mod random;
@@ -46,6 +47,7 @@ use weir_core::data_type;
 
 use call::Call;
 pub use like::{like_pattern, similar_regex};
+pub use moments::MOMENT_PIECES;
 pub use time_format::without_brackets;
 
 /// What the names of these functions begin with.
@@ -63,6 +65,7 @@ pub(crate) fn all() -> impl Iterator<Item = Arc<ScalarUDF>> {
         json::KERNELS,
         like::KERNELS,
         math::KERNELS,
+        moments::KERNELS,
         parts::KERNELS,
         printf::KERNELS,
         random::KERNELS,
