@@ -18,11 +18,22 @@ const NEW_SETTINGS: &SettingsByKind = &[
     ("pattern", &["allowed_lateness"]),
     ("first_by_key", &["allowed_lateness"]),
     ("append_only", &["*"]),
+    ("jdbc_source", &["char_padding", "compared_columns"]),
+    ("jdbc", &["char_padding", "compared_columns"]),
+    ("postgres_cdc_source", &["char_padding", "compared_columns"]),
+    ("mysql_cdc_source", &["strict_booleans"]),
     ("live", &["keep"]),
     ("file_source", &["usual_nulls"]),
     ("file", &["usual_nulls"]),
-    ("group_aggregate", &["late_after"]),
-    ("top_n", &["late_after"]),
+    ("file_sink", &["partitioned_if_new", "stays_flat", "commit_policies", "success_file", "commit_trigger"]),
+    ("file_sink", &["commit_delay", "partition_time", "partition_time_format", "partition_time_zone"]),
+    ("kafka_source", &["commit_offsets"]),
+    ("kafka_sink", &["transactional_id_prefix", "id_prefix_is_refused", "earlier_id_prefix"]),
+    ("group_aggregate", &["late_after", "every_change"]),
+    ("top_n", &["late_after", "every_change"]),
+    ("upsert_by_key", &["every_change"]),
+    ("last_by_key", &["every_change"]),
+    ("join", &["every_change"]),
     ("fleet", &["offline", "offline_duration", "newest_first", "repeated_uploads", "no_fix", "night"]),
     ("fleet", &["fast_clocks", "slow_clocks", "rolled_over_clocks", "clock_error_max", "truth_directory"]),
 ];
@@ -31,7 +42,7 @@ const NEW_SETTINGS: &SettingsByKind = &[
 const NEW_KEYS: &[&str] = &["execution.state-recovery.rewind-watermark"];
 
 /// The functions of expressions that it lacks, in lower case.
-const NEW_FUNCTIONS: &[&str] = &["geo_shape_distance_m"];
+const NEW_FUNCTIONS: &[&str] = &["sql_moment", "sql_spread", "geo_shape_distance_m"];
 
 /// Whether a worker of the release before cannot run the job.
 pub(crate) fn is_too_new(graph: &v1::JobGraph) -> bool {

@@ -4,6 +4,7 @@
 mod carried;
 mod declarations;
 mod derived_ttl;
+mod earlier_plan;
 mod functions;
 mod origin;
 mod repeats;
@@ -26,7 +27,7 @@ use weir_graph::{JobOptions, JobPlan, SubmittedJob};
 use weir_operator_api::{Split, job_files};
 use weir_proto::{convert, v1};
 
-pub(crate) use self::derived_ttl::with_derived_ttl;
+pub(crate) use self::earlier_plan::{as_planned_earlier, for_older_processes};
 pub(crate) use self::origin::{adapted, discarded_uid, owner_of};
 pub(crate) use self::repeats::{note_origin, repeated_output};
 pub(crate) use self::residency::plan_to_run;
@@ -167,6 +168,10 @@ pub(crate) async fn examine(
         None => None,
     };
     let manifest = found.as_ref().map(|(_, point)| &*point.manifest);
+    let (graph, plan_risks) = earlier_plan::settled(&job.graph, manifest);
+    if graph != job.graph {
+        job = plan(graph, context).await?;
+    }
     let (job, ttl_risks) = derived_ttl::settled(job, manifest, context).await?;
     let (mut job, retraction_risks) = retractions::secured(job, manifest, context).await?;
     let mut judgement = Judgement::default();
@@ -186,7 +191,7 @@ pub(crate) async fn examine(
     if let Some(found) = &mut found {
         rewind::settle(&job, found, occasion, context.clock.wall_unix_us(), &mut judgement);
     }
-    judgement.risks.extend(ttl_risks.into_iter().chain(retraction_risks));
+    judgement.risks.extend([plan_risks, ttl_risks, retraction_risks].concat());
     judgement.risks.extend(single_reader::detached_watermarks(&job.plan, &context.registry));
     Ok((job, found, judgement))
 }

@@ -20,7 +20,7 @@ use crate::job::failure;
 use crate::job::master::CoordinatorContext;
 use crate::job::submit::{
     Judgement, Occasion, PreparedJob, RestorePoint, RestoreRequest, adapted, discarded_uid, examine,
-    owner_of, store_keys, whole_job, with_derived_ttl,
+    owner_of, store_keys, whole_job,
 };
 use crate::meta::Origin;
 use crate::named_book::{Book, Revision, Source};
@@ -74,7 +74,7 @@ pub(crate) async fn examine_revision(
     let mut succession = match read_state(book, revision, &graph, context).await? {
         Some(state) => take_over(book, revision, (graph, state), context).await?,
         None => {
-            let (job, found, judgement) = examine(with_derived_ttl(graph), None, context).await?;
+            let (job, found, judgement) = examine(graph, None, context).await?;
             Succession { job, found, judgement, one_way: String::new() }
         }
     };

@@ -10,9 +10,7 @@ use super::upgrade;
 use crate::job::launch::{self, NotLaunched};
 use crate::job::master::CoordinatorContext;
 use crate::job::request_key::RequestKey;
-use crate::job::submit::{
-    PreparedJob, RestorePoint, RestoreRequest, examine, prepare, repeated_output, with_derived_ttl,
-};
+use crate::job::submit::{PreparedJob, RestorePoint, RestoreRequest, examine, prepare, repeated_output};
 use crate::job::table::NotAdmitted;
 use crate::meta::Origin;
 use crate::recovery::plan::UnclaimedState;
@@ -50,7 +48,7 @@ pub(super) async fn check(
         Ok(graph) => graph,
         Err(all) => return Ok(started_earlier(key, context).await.map(CheckedJob::Started).ok_or(all)),
     };
-    let graph = if request.is_none() { with_derived_ttl(graph) } else { graph };
+    let (graph, upgrade_risks) = upgrade::fitted(graph, context).await;
     let mut prepared = prepare(graph, request, context).await;
     if let Ok((job, _)) = &prepared {
         let problems = upgrade::problems(&job.graph, context).await;
@@ -60,6 +58,7 @@ pub(super) async fn check(
     }
     Ok(match prepared {
         Ok((mut job, found)) => {
+            job.risks.extend(upgrade_risks);
             if let Some((origin, point)) = &found {
                 let repeats = repeated_output(&job, (origin, &point.manifest), key, context);
                 job.risks.extend(repeats);
@@ -76,7 +75,7 @@ pub(super) async fn verdicts(
     context: &CoordinatorContext,
 ) -> Result<v1::CheckJobResponse, Status> {
     let (graph, request) = read(request)?;
-    let graph = if request.is_none() { with_derived_ttl(graph) } else { graph };
+    let (graph, upgrade_risks) = upgrade::fitted(graph, context).await;
     let examined = match sealed(graph, Owner::Job, context.meta.as_ref()).await {
         Ok(graph) => examine(graph, request, context).await,
         Err(problems) => Err(problems),
@@ -86,6 +85,7 @@ pub(super) async fn verdicts(
             if let Some((origin, point)) = &found {
                 judgement.risks.extend(repeated_output(&job, (origin, &point.manifest), None, context));
             }
+            judgement.risks.extend(upgrade_risks);
             judgement.problems.extend(upgrade::problems(&job.graph, context).await);
             (judgement.verdicts, judgement.problems, judgement.risks)
         }

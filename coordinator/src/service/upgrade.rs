@@ -1,5 +1,5 @@
 //! Refuses a job with a new setting while a process of the release before could get it. An older worker would
-//! fail the job, and so would an older next leader.
+//! fail the job, and so would an older next leader. What SQL adds unasked is left out instead.
 
 use weir_core::Problem;
 use weir_proto::v1::{self, WorkerState};
@@ -7,7 +7,28 @@ use weir_proto::v1::{self, WorkerState};
 use crate::cluster::new_settings::new_fields;
 use crate::cluster::releases::is_older;
 use crate::job::master::CoordinatorContext;
+use crate::job::submit::{for_older_processes, whole_job};
 use crate::members;
+
+/// The job as the release before planned its script, with a warning, if the cluster has an older process.
+pub(super) async fn fitted(
+    graph: v1::JobGraph,
+    context: &CoordinatorContext,
+) -> (v1::JobGraph, Vec<Problem>) {
+    let earlier = for_older_processes(&graph);
+    if earlier == graph {
+        return (graph, Vec::new());
+    }
+    let Some((who, version)) = older_process(context).await else { return (graph, Vec::new()) };
+    let reason = format!(
+        "{who} has version {version}, so the job runs as that release planned it: it may merge the changes \
+         of a key, lose digits of a variance, keep the microseconds of looked-up times, and ignore the \
+         prefixes, success files and partitions in S3 of its sinks. Submit it again after the \
+         upgrade to {}",
+        weir_proto::VERSION
+    );
+    (earlier, whole_job("", reason))
+}
 
 /// A problem for each new setting of the job, if the cluster has an older process.
 pub(super) async fn problems(graph: &v1::JobGraph, context: &CoordinatorContext) -> Vec<Problem> {

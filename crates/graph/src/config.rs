@@ -25,7 +25,7 @@ pub use letters::{FAIL_ON_FIRST, LetterOptions, costs_data};
 pub use restart::{FailoverStrategy, RestartStrategy};
 pub use rewind::{REWIND_WATERMARK, asks_for_rewind, latest_plausible_watermark};
 pub(crate) use ttl::TtlOptions;
-pub use ttl::{CHANGELOG_TTL, DERIVED_TTL, ENABLED, enables_derived_ttl};
+pub use ttl::{CHANGELOG_TTL, DERIVED_TTL, ENABLED, inherits_derived_ttl};
 
 /// A configuration key with its documentation.
 #[derive(Clone, Copy, Debug)]

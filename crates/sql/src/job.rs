@@ -8,8 +8,9 @@ use weir_core::Value;
 use weir_graph::SubmittedOperator;
 use weir_graph::limits::OPERATORS_MAX;
 
+use crate::earlier_plan::PRECISION_SUFFIX;
 use crate::limits::too_many_operators;
-use crate::problem::{Position, Result};
+use crate::problem::{Position, Result, SqlProblem};
 
 /// Most bytes of a uid that a name of the script may take.
 const STEM_BYTES_MAX: usize = 120;
@@ -26,8 +27,10 @@ pub struct JobBuilder {
     pub origins: BTreeMap<(String, String), (String, Position)>,
     /// The operators whose rows are sorted. Who reads only such rows has one subtask, and keeps their order.
     pub sorted: BTreeSet<String>,
+    /// The aggregates and rankings of its queries whose results update.
+    pub summaries: BTreeSet<String>,
     /// Options of its tables that do not do what they do in Flink.
-    pub warnings: Vec<crate::problem::SqlProblem>,
+    pub warnings: Vec<SqlProblem>,
 }
 
 impl JobBuilder {
@@ -62,6 +65,28 @@ impl JobBuilder {
             settings: settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
         });
         uid
+    }
+
+    /// Adds the project that cuts the times of a source to their precision, and returns its uid. That has a
+    /// form of its own, so that the step can be left out again and no other step changes its number.
+    pub(crate) fn add_precision(&mut self, source: &str, position: Position, items: Vec<String>) -> String {
+        let uid = format!("{source}{PRECISION_SUFFIX}");
+        self.positions.insert(uid.clone(), position);
+        self.operators.push(SubmittedOperator {
+            uid: uid.clone(),
+            kind: "project".to_owned(),
+            parallelism: None,
+            inputs: vec![source.to_owned()],
+            settings: [("columns".to_owned(), texts(items))].into(),
+        });
+        uid
+    }
+
+    /// Adds a warning, unless the job has it: a table may be read several times.
+    pub(crate) fn warn(&mut self, warning: SqlProblem) {
+        if !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
     }
 
     /// Refuses the job at the place of its first operator that is one too many.

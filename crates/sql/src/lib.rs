@@ -3,6 +3,8 @@
 //! checked and run like any other job.
 
 pub mod catalog;
+pub mod earlier_plan;
+mod every_change;
 pub mod job;
 pub mod lateness;
 mod limits;
@@ -16,6 +18,7 @@ pub mod tables;
 mod unknown_name;
 
 pub use problem::{Position, Result, SqlProblem};
+pub use session::padding::COMPARED_COLUMNS;
 pub use session::{ClusterCatalog, JobCommand, PreparedJob, ResultStream, Session, Step};
 pub use settings::SessionSettings;
 pub use sql_type::{Column, SqlType};

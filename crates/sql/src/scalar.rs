@@ -26,6 +26,7 @@ mod special;
 mod spelling;
 mod text;
 mod time;
+mod variance;
 mod write;
 mod written_cast;
 
@@ -36,6 +37,7 @@ use weir_expr::Functions;
 
 pub use aggregate::{AggregatePart, aggregate, is_aggregate, running_aggregate};
 pub(crate) use aggregate::{carried_arguments, is_aggregate_among};
+pub(crate) use cast::without_hidden_digits;
 pub use cast::{assign, cast, common_type, null};
 pub use collection::field;
 pub(crate) use compare::type_of_text_beside;
@@ -46,6 +48,7 @@ pub use literal::interval_us;
 pub(crate) use random::has_seed;
 pub use random::is_random;
 pub(crate) use spelling::{parse_special, parse_test, unit_as_alias};
+pub(crate) use variance::{SPREAD_CALL, earlier_variance};
 pub(crate) use write::probe;
 
 use crate::problem::Result;

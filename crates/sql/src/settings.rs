@@ -22,6 +22,7 @@ use keys::{MINI_BATCH, MINI_BATCH_LATENCY, STATE_TTL, TIME_ZONE, Takes};
 #[derive(Clone, Debug, Default)]
 pub struct SessionSettings {
     values: BTreeMap<String, (String, Position)>,
+    plans_as_earlier: bool,
 }
 
 impl SessionSettings {
@@ -38,6 +39,40 @@ impl SessionSettings {
     /// For how long updates may be gathered, if mini-batches are asked for. **Units**: microseconds.
     pub fn mini_batch_us(&self) -> Option<i64> {
         self.duration_us(MINI_BATCH_LATENCY).filter(|_| self.get(MINI_BATCH) == Some("true"))
+    }
+
+    /// Whether the script asks for every change of its results.
+    pub fn has_mini_batches_off(&self) -> bool {
+        let has_no_latency =
+            self.get(MINI_BATCH_LATENCY).is_some() && self.duration_us(MINI_BATCH_LATENCY).is_none();
+        self.get(MINI_BATCH) == Some("false") || has_no_latency
+    }
+
+    /// A warning for each key that another one leaves without effect. A script may set them in any order, so
+    /// `SET` cannot tell.
+    pub(crate) fn overruled_keys(&self) -> Vec<SqlProblem> {
+        let dependent = [
+            (MINI_BATCH_LATENCY, MINI_BATCH, self.get(MINI_BATCH) == Some("true")),
+            (keys::EARLY_FIRE_DELAY, EARLY_FIRE, self.get(EARLY_FIRE) == Some("true")),
+            (ALLOW_LATENESS, keys::LATE_FIRE, self.get(keys::LATE_FIRE) != Some("false")),
+        ];
+        let overruled =
+            dependent.into_iter().filter(|(key, _, is_on)| !is_on && self.duration_us(key).is_some());
+        let warning = |(key, switch, _): (&str, &str, bool)| {
+            let reason = format!("'{key}' has no effect unless '{switch}' is 'true'");
+            SqlProblem::new(self.position(key).unwrap_or_default(), reason)
+        };
+        overruled.map(warning).collect()
+    }
+
+    /// Whether the plan is the one that fits the state of earlier releases: see [`crate::earlier_plan`].
+    pub(crate) fn plans_as_earlier(&self) -> bool {
+        self.plans_as_earlier
+    }
+
+    /// These settings for that plan.
+    pub(crate) fn for_earlier_plan(&self) -> SessionSettings {
+        SessionSettings { plans_as_earlier: true, ..self.clone() }
     }
 
     /// After how long without rows a split holds no watermark back. **Units**: microseconds.

@@ -1,11 +1,11 @@
 //! Decides what `table.exec.state.derived-ttl: auto` means for a submitted job.
 //!
-//! In SQL, Flink's key bounds the whole job. In a job file, `state_ttl` bounds only its operator. A restored
-//! job goes on as it ran, since a `changelog` can neither drop its rows nor get them back.
+//! A derived TTL omits retractions, so a job has to ask for it. A restored job goes on as it ran, since a
+//! `changelog` can neither drop its rows nor get them back.
 
 use weir_checkpoint::Manifest;
 use weir_core::Problem;
-use weir_graph::config::{CHANGELOG_TTL, DERIVED_TTL, ENABLED, enables_derived_ttl};
+use weir_graph::config::{CHANGELOG_TTL, DERIVED_TTL, ENABLED, inherits_derived_ttl};
 use weir_graph::state_change::{family_of, may_have_derived_ttl};
 use weir_proto::v1;
 
@@ -14,10 +14,10 @@ use crate::job::master::CoordinatorContext;
 use crate::job::plans::as_it_was;
 
 fn is_auto(graph: &v1::JobGraph) -> bool {
-    enables_derived_ttl(graph.config.get(DERIVED_TTL).map(String::as_str))
+    inherits_derived_ttl(graph.config.get(DERIVED_TTL).map(String::as_str))
 }
 
-/// Whether `auto` enables the key if the job starts without state.
+/// Whether it is a SQL job with a TTL, whose author may expect that to bound all state, as in Flink.
 fn wants_derived_ttl(graph: &v1::JobGraph) -> bool {
     let has_ttl = |of: &v1::Operator| {
         of.settings.iter().flat_map(|all| all.fields.keys()).any(|name| name.ends_with("state_ttl"))
@@ -29,16 +29,14 @@ fn wants_derived_ttl(graph: &v1::JobGraph) -> bool {
         && telling.all(|of| family_of(&of.uid, &of.kind).is_some())
 }
 
-/// The graph of a job that starts without state.
-pub(crate) fn with_derived_ttl(mut graph: v1::JobGraph) -> v1::JobGraph {
-    if wants_derived_ttl(&graph) {
-        graph.config.insert(DERIVED_TTL.to_owned(), ENABLED.to_owned());
-    }
-    graph
+fn with_derived_ttl(graph: &v1::JobGraph) -> v1::JobGraph {
+    let mut derived = graph.clone();
+    derived.config.insert(DERIVED_TTL.to_owned(), ENABLED.to_owned());
+    derived
 }
 
-/// The job with the choice of the `manifest` that it starts from, and a warning if that leaves state
-/// unbounded which `EXPLAIN` does not mark.
+/// The job with the choice of the `manifest` that it starts from, and a warning if state is unbounded
+/// that the key would bound.
 ///
 /// **Errors**: it cannot be planned with that choice.
 pub(super) async fn settled(
@@ -49,21 +47,24 @@ pub(super) async fn settled(
     let mut risks = Vec::new();
     // An old graph that cannot be read is reported with the state.
     let before = manifest.filter(|_| is_auto(&job.graph)).and_then(|of| as_it_was(of, &job).ok());
-    if let Some(before) = before {
-        let mut derived = job.graph.clone();
-        derived.config.insert(DERIVED_TTL.to_owned(), ENABLED.to_owned());
-        if before.config.get(DERIVED_TTL).is_some_and(|value| value.eq_ignore_ascii_case(ENABLED)) {
-            job = plan(derived, context).await?;
-        } else if wants_derived_ttl(&job.graph) && !job.graph.config.contains_key(CHANGELOG_TTL) {
-            let fresh = plan(derived, context).await?;
-            if may_have_derived_ttl(&fresh.plan) {
-                let reason = format!(
-                    "the job goes on as in its checkpoint, so its TTL does not bound its changelog steps: \
-                     set '{CHANGELOG_TTL}' to bound them"
-                );
-                risks = whole_job(DERIVED_TTL, reason);
-            }
-        }
+    let choice = before.as_ref().and_then(|before| before.config.get(DERIVED_TTL));
+    if choice.is_some_and(|value| value.eq_ignore_ascii_case(ENABLED)) {
+        job = plan(with_derived_ttl(&job.graph), context).await?;
+    } else if wants_derived_ttl(&job.graph)
+        && !job.graph.config.contains_key(CHANGELOG_TTL)
+        && may_have_derived_ttl(&plan(with_derived_ttl(&job.graph), context).await?.plan)
+    {
+        let reason = match manifest {
+            Some(_) => format!(
+                "the job goes on as in its checkpoint, so its TTL does not bound its changelog steps: \
+                 set '{CHANGELOG_TTL}' to bound them"
+            ),
+            None => format!(
+                "the job's TTL does not bound its changelog steps: set this key to '{ENABLED}' to bound \
+                 them, or to 'disabled' to retract the old result of a key that returns after any time"
+            ),
+        };
+        risks = whole_job(DERIVED_TTL, reason);
     }
     if !may_have_derived_ttl(&job.plan) {
         // An older coordinator would refuse the stored job for a key that does nothing.
@@ -82,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ttls_are_derived_for_a_sql_job_that_has_one_and_does_not_object() {
+    fn derived_ttl_is_suggested_to_a_sql_job_that_has_a_ttl_and_has_not_chosen() {
         let job = |uid: &str, setting: &str| {
             let settings = BTreeMap::from([(setting.to_owned(), Value::from("1 h"))]);
             let settings = Some(convert::map_to_struct(&settings));

@@ -12,7 +12,7 @@ use weir_proto::v1::{self, ApplyOutcome, NamedJobPhase as Phase};
 
 use super::{NamedJobs, to_its_end};
 use crate::job::replacing::{replacing_sink, with_settings_at_submission};
-use crate::job::submit::{repeated_output, whole_job, with_functions};
+use crate::job::submit::{as_planned_earlier, repeated_output, whole_job, with_functions};
 use crate::named::{Rejection, Succession, check_connectors, check_forgotten, examine_revision};
 use crate::named_book::{Application, Book, Declaration, Novelty, Revision};
 use crate::sealing::{self, Owner};
@@ -91,6 +91,19 @@ fn digest(graph: &v1::JobGraph) -> String {
     digest.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// The digest of the present revision if an earlier release made that of the same script, and else the own.
+fn digest_among(graph: &v1::JobGraph, book: &Book, risks: &mut Vec<Problem>) -> String {
+    let own = digest(graph);
+    let earlier = digest(&as_planned_earlier(graph));
+    if own == earlier || book.revision(book.target).is_none_or(|present| present.shown.digest != earlier) {
+        return own;
+    }
+    let reason = "the job goes on with the plan that it was applied with, which lacks corrections of this \
+                  release: docs/operating/upgrade.md says how it gets them";
+    risks.extend(whole_job("", reason.to_owned()));
+    earlier
+}
+
 fn application(request: v1::ApplyJobRequest, graph: &v1::JobGraph, shown: v1::Revision) -> Application {
     let revision = Revision {
         shown: v1::Revision { status: v1::RevisionStatus::Pending.into(), ..shown },
@@ -156,13 +169,19 @@ impl NamedJobs {
         {
             risks.extend(whole_job(RETENTION, "it has no effect: a named job keeps its state".to_owned()));
         }
-        let mut graph = match self.completed(graph, copy_of > 0).await {
+        let graph = match self.completed(graph, copy_of > 0).await {
             Ok(graph) => graph,
             Err(problems) => return Ok(v1::ApplyJobResponse { problems: placed(&problems), ..answer }),
         };
+        let (mut graph, upgrade_risks) = upgrade::fitted(graph, &self.context).await;
+        risks.extend(upgrade_risks);
         let applied_at_unix_ms = self.context.clock.wall_unix_us() / 1000;
         let book = self.book_of(&name);
-        let digest = book.revision(copy_of).map_or_else(|| digest(&graph), |of| of.shown.digest.clone());
+        let digest = match book.revision(copy_of) {
+            Some(copied) => copied.shown.digest.clone(),
+            None if request.fresh => digest(&graph),
+            None => digest_among(&graph, &book, &mut risks),
+        };
         let shown = v1::Revision { digest, applied_by, applied_at_unix_ms, copy_of, ..Default::default() };
         let has_savepoint = !request.restore_path.is_empty();
         let mut application = application(request, &graph, shown);

@@ -4,8 +4,8 @@ use weir_core::Settings;
 
 use super::{Key, duration};
 
-/// Whether the TTL of its input bounds a `changelog`. Planning takes `auto` for `disabled`, since a
-/// stored job must keep its plan: a submission decides, with [`enables_derived_ttl`].
+/// Whether the TTL of its input bounds a `changelog`. Planning takes `auto` for `disabled`; a restore
+/// replaces it by the choice of its checkpoint.
 pub const DERIVED_TTL: &str = "table.exec.state.derived-ttl";
 /// The value of [`DERIVED_TTL`] that turns it on.
 pub const ENABLED: &str = "enabled";
@@ -19,8 +19,8 @@ pub(super) const KEYS: &[Key] = &[
         default: AUTO,
         doc: "Whether the TTL of a step also bounds the \
               [`changelog` after it](../sql/state-ttl.md#steps-that-the-planner-adds): `enabled` or \
-              `disabled`. `auto` enables it for a SQL job that starts without state. A restored job keeps \
-              the choice of its checkpoint.",
+              `disabled`. With `auto`, a restored job keeps the choice of its checkpoint, and any other \
+              job has it disabled.",
     },
     Key {
         name: CHANGELOG_TTL,
@@ -30,8 +30,8 @@ pub(super) const KEYS: &[Key] = &[
     },
 ];
 
-/// Whether a job with this value of [`DERIVED_TTL`] leaves it to the submission to write [`ENABLED`].
-pub fn enables_derived_ttl(value: Option<&str>) -> bool {
+/// Whether a job with this value of [`DERIVED_TTL`] takes the choice of the checkpoint that it restores.
+pub fn inherits_derived_ttl(value: Option<&str>) -> bool {
     value.is_none_or(|value| value.eq_ignore_ascii_case(AUTO))
 }
 

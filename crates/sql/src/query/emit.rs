@@ -110,6 +110,9 @@ pub(super) fn emit(
             inputs.iter_mut().for_each(|input| input.result_key.clear());
         }
         let mut stream = emitter.node(step, inputs).map_err(|problem| problem.or_at(step.node.place.1))?;
+        if matches!(step.node.op, Op::Aggregate(_) | Op::Rank(_)) && step.node.facts.is_updating {
+            emitter.job.summaries.insert(stream.uid.clone());
+        }
         stream.values.retain(|name, _| step.needed.contains(name) || name.starts_with(LATE));
         if reader_counts[id] > 1 {
             emitter.share(&mut stream);
@@ -261,7 +264,10 @@ impl<'a> Emitter<'a> {
         let (source, conditions) = (self.job.operators.len(), self.needed_rows.remove(&step.id));
         stream.uid = tables::source(&table, &read, options, self.settings, self.job)?;
         if let Some(conditions) = conditions.filter(|all| !all.is_empty() && tables::skips_rows(&table)) {
-            self.job.operators[source].settings.insert(NEEDED_ROWS.name.to_owned(), Value::List(conditions));
+            let widened = conditions.into_iter().map(|condition| push_down::before_cut(condition, &table));
+            self.job.operators[source]
+                .settings
+                .insert(NEEDED_ROWS.name.to_owned(), Value::List(widened.collect()));
         }
         stream.clock = table.watermark.as_ref().map(|watermark| watermark.column.clone());
         if self.late_columns.contains_key(name) {

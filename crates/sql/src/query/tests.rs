@@ -242,7 +242,8 @@ fn ranking_by_processing_time_sets_ties_only_for_the_time_of_changes() {
 fn projections_that_double_a_value_do_not_double_its_text() {
     let query =
         (0..40).fold("SELECT v FROM a".to_owned(), |inner, _| format!("SELECT v + v AS v FROM ({inner})"));
-    assert_eq!(outcome(&declared(), &query).last().expect("a plan").matches("project").count(), 40);
+    // One more cuts the times of the table.
+    assert_eq!(outcome(&declared(), &query).last().expect("a plan").matches("project").count(), 41);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Flink's aggregates as expressions over the few that operators compute. The planner calls it for groups,
 //! windows, `OVER` and patterns. It must not know how their operators work.
 
+use super::variance::{is_rounded, is_variance};
 use super::write::{self, fill, long, refuse};
 use super::{Scalar, arithmetic, cast, collection, compare, json};
 use crate::problem::Result;
@@ -96,33 +97,22 @@ pub fn aggregate(
         _ if is_distinct => {
             refuse(format!("{name} takes no DISTINCT; select the distinct rows in a subquery"))
         }
-        _ if of.is_approximate() => parts.split_spread(&name, value),
-        _ => parts.spread(&name, value),
+        _ => parts.variance(&name, value),
     }
 }
 
 /// As [`aggregate`], for `OVER` and patterns. There Flink computes the variance of exact numbers in their own
-/// type, and so rounds at each step. Wide decimals are left to `DOUBLE`: their squares would overflow.
+/// type, and so rounds at each step.
 pub fn running_aggregate(
     name: &str,
     is_distinct: bool,
     arguments: Vec<Scalar>,
     part: &mut dyn FnMut(AggregatePart) -> Scalar,
 ) -> Result<Scalar> {
-    const WHOLE_DIGITS_MAX: u8 = 12;
     let name = name.to_uppercase();
-    let is_spread = !is_distinct && (name.starts_with("STDDEV") || name.starts_with("VAR"));
-    let is_rounded = |sql_type: &SqlType| match sql_type {
-        SqlType::Decimal(precision, scale) => *precision <= scale + WHOLE_DIGITS_MAX,
-        other => other.is_integer(),
-    };
     match arguments.as_slice() {
-        [value] if is_spread && is_rounded(&value.sql_type) => {
-            Parts { is_distinct, part }.rounded_spread(&name, value)
-        }
-        // There Flink too takes the plain sum of the squares.
-        [value] if is_spread && value.sql_type.is_approximate() => {
-            Parts { is_distinct, part }.spread(&name, value)
+        [value] if !is_distinct && is_variance(&name) && is_rounded(&value.sql_type) => {
+            Parts { is_distinct, part }.rounded_variance(&name, value)
         }
         _ => aggregate(&name, is_distinct, arguments, part),
     }
@@ -158,18 +148,19 @@ fn counted(mut values: Vec<Scalar>, is_distinct: bool) -> Result<Option<Scalar>>
     }
 }
 
-struct Parts<'a> {
-    is_distinct: bool,
-    part: &'a mut dyn FnMut(AggregatePart) -> Scalar,
+/// Asks for the aggregates of operators that one of SQL needs.
+pub(super) struct Parts<'a> {
+    pub(super) is_distinct: bool,
+    pub(super) part: &'a mut dyn FnMut(AggregatePart) -> Scalar,
 }
 
 impl Parts<'_> {
-    fn count(&mut self, argument: Option<Scalar>) -> Scalar {
+    pub(super) fn count(&mut self, argument: Option<Scalar>) -> Scalar {
         let (is_distinct, sql_type) = (self.is_distinct && argument.is_some(), SqlType::BigInt);
         (self.part)(AggregatePart { function: "count", is_distinct, argument, sql_type, is_nullable: false })
     }
 
-    fn sum(&mut self, value: &Scalar) -> Scalar {
+    pub(super) fn sum(&mut self, value: &Scalar) -> Scalar {
         let sql_type = match value.sql_type {
             SqlType::Decimal(_, scale) => SqlType::Decimal(38, scale),
             SqlType::Float | SqlType::Double => SqlType::Double,
@@ -316,80 +307,9 @@ impl Parts<'_> {
             of => cast::cast(arithmetic::binary(sum, '/', count)?, &of, "UTC"),
         }
     }
-
-    /// The sums of the squares and of the values, as `DOUBLE`, and their number.
-    fn moments(&mut self, value: &Scalar) -> Result<[Scalar; 3]> {
-        let double = cast::cast(value.clone(), &SqlType::Double, "UTC")?;
-        let squares = self.sum(&fill("sql_math({}, 'SQUARE')", &[&double], SqlType::Double));
-        Ok([squares, self.sum(&double), self.count(Some(value.clone()))])
-    }
-
-    /// Variance and standard deviation.
-    fn spread(&mut self, name: &str, value: &Scalar) -> Result<Scalar> {
-        let [squares, sum, count] = self.moments(value)?;
-        let variance = write::call("sql_variance", &[&squares, &sum, &count, &lost(name)], SqlType::Double);
-        spread_of(name, variance, value)
-    }
-
-    /// The same with more digits, for values that lie close together, like the latitudes of one town.
-    fn split_spread(&mut self, name: &str, value: &Scalar) -> Result<Scalar> {
-        let double = cast::cast(value.clone(), &SqlType::Double, "UTC")?;
-        let sums = ["HEAD SQUARE", "HEAD", "TAIL SQUARE", "TAIL"].map(|part| {
-            self.sum(&write::call("sql_math", &[&double, &write::string(part)], SqlType::Double))
-        });
-        let counts = [self.count(Some(value.clone())), lost(name)];
-        let operands: Vec<&Scalar> = sums.iter().chain(&counts).collect();
-        spread_of(name, write::call("sql_split_variance", &operands, SqlType::Double), value)
-    }
-
-    /// The same with divisions that cut integers off and round decimals.
-    fn rounded_spread(&mut self, name: &str, value: &Scalar) -> Result<Scalar> {
-        let (binary, lost) = (arithmetic::binary, lost(name));
-        if value.sql_type.is_integer() {
-            // As `DOUBLE` these are exact for all whose squares fit an `INT`, and others do not overflow.
-            let [squares, sum, count] = self.moments(value)?;
-            let plain = write::call("sql_variance", &[&squares, &sum, &count, &lost], SqlType::Double);
-            let level = binary(binary(sum.clone(), '*', sum)?, '/', count.clone())?;
-            // Only the plain variance knows how much of the difference of two large sums is rounding.
-            let template = "CASE WHEN {} = 0 THEN CAST(0 AS DOUBLE) \
-                            ELSE sql_variance({} - floor({}), CAST(0 AS DOUBLE), {}, {}) END";
-            let variance = fill(template, &[&plain, &squares, &level, &count, &lost], SqlType::Double);
-            return spread_of(name, variance, value);
-        }
-        let wide = cast::cast(value.clone(), &mean_type(&value.sql_type), "UTC")?;
-        let squares = self.sum(&binary(wide.clone(), '*', wide.clone())?);
-        let (sum, count) = (self.sum(&wide), self.count(Some(value.clone())));
-        // The types of Flink's divisors differ, and with them the digits of the quotients.
-        let divisor = match name.ends_with("_POP") {
-            true => cast::cast(count.clone(), &wide.sql_type, "UTC")?,
-            false => fill("nullif({} - {}, 0)", &[&count, &lost], SqlType::BigInt).or_null(),
-        };
-        let level = binary(binary(sum.clone(), '*', sum)?, '/', count)?;
-        let spread = cast::cast(binary(squares, '-', level)?, &wide.sql_type, "UTC")?;
-        // Rounding may leave a little less than nothing of equal values.
-        let is_below = fill("({} < 0)", &[&spread], SqlType::Boolean);
-        let zero = cast::cast(long(0), &spread.sql_type, "UTC")?;
-        let spread = compare::case(None, vec![is_below], vec![zero, spread], "UTC")?;
-        spread_of(name, binary(spread, '/', divisor)?, value)
-    }
 }
 
-/// By how much the divisor of a variance is less than the number of values.
-fn lost(name: &str) -> Scalar {
-    long(i64::from(!name.ends_with("_POP")))
-}
-
-/// The result of the aggregate of this name over a value, given the variance.
-fn spread_of(name: &str, variance: Scalar, value: &Scalar) -> Result<Scalar> {
-    let mut result = variance.or_null();
-    if name.starts_with("STDDEV") {
-        let double = cast::cast(result, &SqlType::Double, "UTC")?;
-        result = fill("sql_math({}, 'SQRT')", &[&double], SqlType::Double);
-    }
-    cast::cast(result, &mean_type(&value.sql_type), "UTC")
-}
-
-fn mean_type(of: &SqlType) -> SqlType {
+pub(super) fn mean_type(of: &SqlType) -> SqlType {
     match of {
         SqlType::Decimal(_, scale) => SqlType::Decimal(38, (*scale).max(6)),
         other => other.clone(),

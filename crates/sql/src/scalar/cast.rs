@@ -268,6 +268,19 @@ pub(super) fn with_text_keys(value: &Scalar) -> Scalar {
     if to == value.sql_type { value.clone() } else { call("sql_cast", &[value, &type_name(&to)], to.clone()) }
 }
 
+/// A value from outside, whose times may have more digits of the second than their types, without those.
+pub(crate) fn without_hidden_digits(value: Scalar) -> Scalar {
+    let kept_digits =
+        |of: &SqlType| of.second_digits().filter(|digits| *digits < COLUMN_DIGITS && *of != SqlType::Date);
+    if value.sql_type.is_nested() {
+        return parts::change(value, |part| Some((format!("sql_cut|{}", kept_digits(part)?), part.clone())));
+    }
+    match kept_digits(&value.sql_type) {
+        Some(digits) => call("sql_cut", &[&value, &long(digits.into())], value.sql_type.clone()),
+        None => value,
+    }
+}
+
 fn time(value: Scalar, to: &SqlType, zone: &str, function: &str) -> Scalar {
     let stays_instant = matches!((&value.sql_type, to), (SqlType::TimestampLtz(_), SqlType::TimestampLtz(_)));
     let had = value.sql_type.second_digits().unwrap_or(COLUMN_DIGITS).min(COLUMN_DIGITS);

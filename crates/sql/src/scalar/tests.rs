@@ -258,11 +258,10 @@ fn aggregates_are_expressions_over_their_parts() {
         ("AVG", "i", "NULL 0", "sum(\"i\") count(\"i\"): INT => NULL"),
         ("AVG", "d", "8 3", "sum(\"d\") count(\"d\"): DECIMAL(38, 6) => 2.666667"),
         ("AVG", "f", "7 2", "sum(\"f\") count(\"f\"): DOUBLE => 3.5"),
-        ("VAR_POP", "f", "21 7 0 0 3", "DOUBLE => 1.5555555555555556"),
-        ("STDDEV_SAMP", "f", "21 7 0 0 3", "DOUBLE => 1.5275252316519468"),
-        ("VAR_SAMP", "f", "1 1 0 0 1", "DOUBLE => NULL"),
-        // Three times 500.10.
-        ("STDDEV_POP", "d", "750300.0300000001E0 1500.3E0 3", "DECIMAL(38, 6) => 0.000000"),
+        ("VAR_POP", "f", "21 0 0 0 7 0 0 3", "DOUBLE => 1.5555555555555556"),
+        ("STDDEV_SAMP", "f", "21 0 0 0 7 0 0 3", "DOUBLE => 1.5275252316519468"),
+        ("VAR_SAMP", "f", "1 0 0 0 1 0 0 1", "DOUBLE => NULL"),
+        ("STDDEV_POP", "d", "21 0 0 0 7 0 0 3", "DECIMAL(38, 6) => 1.247219"),
         ("$SUM0", "d", "NULL", "DECIMAL(38, 2) => 0.00"),
         ("last_value", "s", "NULL", "last(\"s\"): STRING => NULL"),
         ("SUM", "s", "", "SUM takes a number, not STRING"),
@@ -292,7 +291,7 @@ fn single_value_of_several_rows_fails() {
 
 #[test]
 fn running_variance_of_exact_numbers_rounds_at_each_step() {
-    // The answers are the sum of the squares, the sum and the count.
+    // The answers are the sum of the squares, the sum and the count. Only decimals have no pieces of sums.
     for (name, argument, answers, expected) in [
         // 0.01, 0.01 and 0.02: this is the root of 0.000034; that of the exact variance is 0.005774.
         ("STDDEV_SAMP", "d", "0.0006 0.04 3", "DECIMAL(38, 6) => 0.005831"),
@@ -303,12 +302,15 @@ fn running_variance_of_exact_numbers_rounds_at_each_step() {
         ("STDDEV_POP", "d", "NULL NULL 0", "DECIMAL(38, 6) => NULL"),
         ("STDDEV_POP", "d", "0.000002 0.003 3", "DECIMAL(38, 6) => 0.000000"),
         // 1 and 2: 5 - 9 / 2 is 1.
-        ("VAR_SAMP", "i", "5 3 2", "INT => 1"),
-        ("VAR_SAMP", "f", "5 3 2", "DOUBLE => 0.5"),
-        // Equal values whose sum of squares is rounded up by one step of `DOUBLE`.
-        ("STDDEV_POP", "i", "12000000000000002048E0 6E9 3", "INT => 0"),
+        ("VAR_SAMP", "i", "5 0 0 0 3 0 0 2", "INT => 1"),
+        ("VAR_SAMP", "f", "5 0 0 0 3 0 0 2", "DOUBLE => 0.5"),
         // The squares of 1E16 and -1E16 fit no decimal.
-        ("STDDEV_POP", "CAST(d AS DECIMAL(20, 0))", "2E32 0 2", "DECIMAL(38, 6) => 10000000000000000.000000"),
+        (
+            "STDDEV_POP",
+            "CAST(d AS DECIMAL(20, 0))",
+            "2E32 0 0 0 0 0 0 2",
+            "DECIMAL(38, 6) => 10000000000000000.000000",
+        ),
     ] {
         let mut answers = answers.split(' ');
         let result = running_aggregate(name, false, vec![lowered(argument).unwrap()], &mut |part| {

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weir_core::batch::dead_letter_schema;
 use weir_core::{Problem, data_type};
-use weir_graph::config::{DERIVED_TTL, ENABLED, enables_derived_ttl};
 use weir_graph::limits::INPUTS_MAX;
 use weir_graph::topology::ALL_DEAD_LETTERS;
 use weir_graph::{JobPlan, SubmittedJob, SubmittedOperator};
@@ -15,6 +14,7 @@ use super::declare::{constant, find, once_each};
 use super::lifetimes::bound_upserts;
 use super::{Checked, Preparation, PreparedJob, ResultStream, Step, constants, overwrite};
 use crate::catalog::Table;
+use crate::earlier_plan::{self, EarlierPlan};
 use crate::job::{JobBuilder, texts};
 use crate::problem::{Position, Result, SqlProblem};
 use crate::query::{self, Corrections, QueryInput, QueryOutput, QueryPlan};
@@ -24,7 +24,7 @@ use crate::sql_type::{Column, SqlType};
 use crate::syntax::statement::{Insert, Work, beginning};
 use crate::syntax::{Name, Path};
 use crate::tables::{self, SinkRows};
-use crate::{lateness, limits};
+use crate::{every_change, lateness, limits};
 
 /// The sink that stands for the caller while the job of a query is checked.
 pub(super) const CALLER: &str = "caller";
@@ -66,6 +66,25 @@ impl Preparation<'_> {
     }
 
     pub(super) fn plan(&mut self, work: &Work) -> Checked<PlannedJob> {
+        let mut planned = self.plan_in_mode(work)?;
+        let operators = &mut planned.prepared.job.operators;
+        if earlier_plan::may_differ(operators) {
+            let for_earlier = self.session.settings.for_earlier_plan();
+            let settings = std::mem::replace(&mut self.session.settings, for_earlier);
+            let earlier = self.plan_in_mode(work);
+            self.session.settings = settings;
+            // The caller of a query attaches its sink to the result of the present plan.
+            let uid_of = |result: &Option<ResultStream>| result.as_ref().map(|result| result.uid.clone());
+            if let Some(earlier) =
+                earlier.ok().filter(|earlier| uid_of(&earlier.result) == uid_of(&planned.result))
+            {
+                EarlierPlan::between(operators, &earlier.prepared.job.operators).attach(operators);
+            }
+        }
+        Ok(planned)
+    }
+
+    fn plan_in_mode(&mut self, work: &Work) -> Checked<PlannedJob> {
         if !matches!(work, Work::Inserts(inserts) if inserts.iter().any(Insert::overwrites)) {
             return self.plan_as_set(work);
         }
@@ -107,15 +126,16 @@ impl Preparation<'_> {
         for operator in builder.operators.iter_mut().filter(|_| result.is_some()) {
             self.session.catalog.connectors.rules_of_kind(&operator.kind).for_select(&mut operator.settings);
         }
+        self.session.name_compared_columns(work, &mut builder.operators);
         lateness::follow_order_of_files(&mut builder.operators, &self.session.catalog.connectors);
         let settings = &self.session.settings;
+        // A batch gives only final rows.
+        if settings.has_mini_batches_off() && !(settings.is_batch() && is_bounded) {
+            every_change::everywhere(&mut builder.operators);
+        }
         let name = settings.get(JOB_NAME).map_or(name, str::to_owned);
         let job = SubmittedJob { name, config: settings.job_config(), operators: builder.operators.clone() };
         let mut checked = job.clone();
-        // `EXPLAIN` shows the plan that a submission gets.
-        if enables_derived_ttl(settings.get(DERIVED_TTL)) {
-            checked.config.insert(DERIVED_TTL.to_owned(), ENABLED.into());
-        }
         checked.operators.extend(result.iter().map(|result| SubmittedOperator {
             uid: CALLER.to_owned(),
             kind: weir_connector_spec::DISCARDING_SINK.to_owned(),
@@ -129,7 +149,7 @@ impl Preparation<'_> {
         let prepared = PreparedJob {
             sampled_files: Vec::new(),
             job,
-            warnings: [plan.warnings, builder.warnings].concat(),
+            warnings: [settings.overruled_keys(), plan.warnings, builder.warnings].concat(),
             is_bounded,
             settings: settings.clone(),
             positions: builder.positions,

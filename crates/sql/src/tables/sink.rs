@@ -8,6 +8,7 @@ use weir_core::Value;
 
 use super::{add, declared, metadata, retyped, set_parallelism};
 use crate::catalog::{Origin, Table, TableColumn};
+use crate::every_change;
 use crate::job::{JobBuilder, duration, text, texts};
 use crate::problem::{Position, Result, SqlProblem};
 use crate::query::{Corrections, ResultVersion};
@@ -17,6 +18,11 @@ use crate::sql_type::{Column, SqlType};
 
 /// The option by which a table takes one version of each corrected result. It is no setting of the sink.
 pub const SINK_RESULTS: &str = "weir.sink.results";
+
+/// The option, and the meaning of the clause `ON CONFLICT`, that says which row of a key is written.
+const ON_CONFLICT: &str = "sink.on-conflict";
+/// The setting of a sink that writes each change as a record of a log.
+const OF_LOGS: &str = "fold_updates";
 
 /// The rows that go into a table. They have its [`written_columns`].
 #[derive(Clone, Debug)]
@@ -74,7 +80,7 @@ pub fn key_of_newest_rows(table: &Table) -> Vec<String> {
     let is_writable = view.connector().is_ok_and(|connector| connector.sink.is_some());
     let replaces = is_writable
         && matches!(view.rules().accepts(&view), Accepts::Upserts | Accepts::UpsertsByTime { .. })
-        && view.option("sink.on-conflict").is_none_or(|choice| choice == "newest");
+        && view.option(ON_CONFLICT).is_none_or(|choice| choice == "newest");
     if replaces { table.primary_key.clone() } else { Vec::new() }
 }
 
@@ -121,16 +127,45 @@ pub fn sink_of_partition(
     if !partition.is_empty() {
         draft.set("overwrite_partition", Value::Map(partition));
     }
+    warn_of_unenforced_key(view, &rows, job);
     if settings.is_batch() && rows.is_updating && rows.is_bounded {
         rows.uid = job.add((&table.name, rows.position), "final_rows", &[&rows.uid], []);
         rows.is_updating = false;
     }
     convert(table, view, &mut rows, settings.time_zone(), job)?;
     rows.uid = with_fitting_changes(view, &rows, job)?;
+    if rows.is_updating && kind.has(OF_LOGS) {
+        every_change::before_log(&rows.uid, job);
+    }
     let input = without_null_rows(table, &rows, settings, job);
     add(draft, "sink", &[&input], job)?;
     let key = view.option("write-parallelism").map_or("sink.parallelism", |_| "write-parallelism");
     set_parallelism(view, key, job, job.operators.len() - 1)
+}
+
+/// Only a table that keeps one row for each key has conflicts. Files get all final rows of a query.
+fn warn_of_unenforced_key(table: &SqlTable<'_>, rows: &SinkRows, job: &mut JobBuilder) {
+    let key = table.primary_key;
+    let accepts = table.rules().accepts(table);
+    let cause = match accepts {
+        _ if key.is_empty() => "it has no PRIMARY KEY".to_owned(),
+        Accepts::Upserts | Accepts::UpsertsByTime { .. } => return,
+        _ => format!("'{}' writes every row, whatever its key", table.connector_name()),
+    };
+    let is_unique = || rows.keys.iter().any(|known| known.iter().all(|name| key.contains(name)));
+    let may_repeat_key =
+        matches!(accepts, Accepts::FinalRows) && rows.is_updating && !key.is_empty() && !is_unique();
+    let (clause, position) = match table.options.get(ON_CONFLICT) {
+        Some((_, position)) => ("ON CONFLICT", *position),
+        None if may_repeat_key => ("PRIMARY KEY", rows.position),
+        None => return,
+    };
+    let reason = format!(
+        "table '{}': {clause} has no effect, since {cause}; deduplicate in the query to keep one row of each \
+         key",
+        table.name
+    );
+    job.warn(SqlProblem::new(position, reason));
 }
 
 /// Gives columns the types in which the connector takes them.
@@ -216,6 +251,9 @@ fn with_fitting_changes(table: &SqlTable<'_>, rows: &SinkRows, job: &mut JobBuil
         };
         Err(SqlProblem::new(rows.position, reason))
     };
+    let on_conflict = table.option(ON_CONFLICT).unwrap_or("newest");
+    // Of new rows, the sink itself keeps the newest.
+    let must_choose = !key.is_empty() && !is_proven && (rows.is_updating || on_conflict != "newest");
     Ok(match (accepts, rows.is_updating) {
         (Accepts::FinalRows, true) if rows.is_bounded => job.add(owner, "final_rows", &[&rows.uid], []),
         (Accepts::FinalRows, true) => {
@@ -224,9 +262,8 @@ fn with_fitting_changes(table: &SqlTable<'_>, rows: &SinkRows, job: &mut JobBuil
         (Accepts::NewRows(unless), true) => {
             return refusal(format!("a table of '{}' takes only new rows{unless}", table.connector_name()));
         }
-        (Accepts::Upserts | Accepts::UpsertsByTime { .. }, true) if !key.is_empty() && !is_proven => {
-            let on_conflict = text(table.option("sink.on-conflict").unwrap_or("newest"));
-            let mut settings = vec![("key", texts(key)), ("on_conflict", on_conflict)];
+        (Accepts::Upserts | Accepts::UpsertsByTime { .. }, _) if must_choose => {
+            let mut settings = vec![("key", texts(key)), ("on_conflict", text(on_conflict))];
             // A key with the event time in it gets no change once the lateness has passed.
             if let Some(Corrections { event_time: Some(time), lifetime_us }) = &rows.corrections
                 && key.contains(time)

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weir_connector_spec::{Draft, Kind, NEEDED_ROWS, SqlTable, check};
+use weir_connector_spec::{Draft, Kind, NEEDED_ROWS, OwnTable, SqlTable, check};
 use weir_core::Value;
 use weir_graph::JobOptions;
 use weir_graph::config::FAIL_ON_FIRST;
@@ -12,7 +12,7 @@ use super::{add, declared, metadata, retyped, scan, set_parallelism, with_hints}
 use crate::catalog::{Origin, Table, TableColumn, Watermark};
 use crate::job::{JobBuilder, duration, text, texts};
 use crate::problem::{Position, Result, SqlProblem};
-use crate::scalar::{Scalar, quoted};
+use crate::scalar::{self, Scalar, quoted};
 use crate::settings::SessionSettings;
 use crate::sql_type::{Column, SqlType};
 
@@ -34,10 +34,19 @@ fn warn_of_parse_errors(table: &Table, settings: &SessionSettings, job: &mut Job
                  To fail as Flink does, SET '{FAIL_ON_FIRST}' = 'true'",
                 table.name
             );
-            let warning = SqlProblem::new(*position, reason);
-            if !job.warnings.contains(&warning) {
-                job.warnings.push(warning);
-            }
+            job.warn(SqlProblem::new(*position, reason));
+        }
+    }
+}
+
+/// Without a watermark, its options have nothing to act on.
+fn warn_of_watermark_options(table: &Table, job: &mut JobBuilder) {
+    let is_of_watermark =
+        |key: &str| key.starts_with("scan.watermark.") || key.starts_with("weir.watermark.");
+    for (key, (_, position)) in &table.options {
+        if table.watermark.is_none() && is_of_watermark(key) {
+            let reason = format!("table '{}': '{key}' has no effect, since it has no WATERMARK", table.name);
+            job.warn(SqlProblem::new(*position, reason));
         }
     }
 }
@@ -54,6 +63,7 @@ pub fn source(
     let table = &with_hints(table, hints)?;
     let (view, first) = (&declared(table), job.operators.len());
     warn_of_parse_errors(table, settings, job);
+    warn_of_watermark_options(table, job);
     let progress = progress_column(table, settings);
     let mut needed = needed.clone();
     needed.extend(arrival_column(table, view)?);
@@ -69,6 +79,9 @@ pub fn source(
     let mut draft = reader(view, &read)?;
     draft.set_time_zone(settings.time_zone());
     let mut uid = add(draft, "source", &[], job)?;
+    if let Some(items) = in_precision(table, view, &read)? {
+        uid = job.add_precision(&uid, table.position, items);
+    }
     let owner = (table.name.as_str(), table.position);
     if read.contains(CLOCK) {
         let clock = [("column", text(CLOCK)), ("event_time", Value::Bool(false))];
@@ -96,6 +109,37 @@ pub fn source(
     }
     set_parallelism(view, "scan.parallelism", job, first)?;
     Ok(uid)
+}
+
+/// The columns that are read of a source, with their times cut to the declared precision. `None` if they have
+/// no such times. Sources give microseconds, which would tell apart times that look the same.
+fn in_precision(table: &Table, view: &SqlTable<'_>, read: &BTreeSet<&str>) -> Result<Option<Vec<String>>> {
+    let own = view.rules().own_table(view)?;
+    // Two rows of the source must not get the same key.
+    let is_key = |name: &String| super::source_changes(table) && table.primary_key.contains(name);
+    let mut items = Vec::new();
+    let mut has_cut = false;
+    for TableColumn { column, origin } in &table.columns {
+        let (stored, may_be_finer) = match (origin, &own) {
+            _ if !read.contains(column.name.as_str()) => continue,
+            (Origin::Physical, Some(own)) => {
+                let found = own_column(view, own, column)?;
+                let is_finer = found.sql_type.is_timestamp()
+                    && column.sql_type.is_timestamp()
+                    && found.sql_type.second_digits() > column.sql_type.second_digits();
+                (&found.name, is_finer)
+            }
+            (Origin::Physical, None) => (&column.name, !is_key(&column.name)),
+            // Its connector says which precision it has, and it is cast.
+            (Origin::Metadata { .. }, _) => (&column.name, false),
+            _ => continue,
+        };
+        let value = Scalar::column(&Column { name: stored.clone(), ..column.clone() });
+        let value = if may_be_finer { scalar::without_hidden_digits(value) } else { value };
+        has_cut |= value.as_column().is_none();
+        items.push(format!("{} AS {}", value.text(), quoted(stored)));
+    }
+    Ok(has_cut.then_some(items))
 }
 
 /// Whether the source of a table is told which rows are needed. Any row may move a watermark.
@@ -184,13 +228,7 @@ fn converted_columns(table: &Table, view: &SqlTable<'_>, zone: &str) -> Result<B
         let (name, sql_type) = match (metadata(of), origin, &own) {
             (Some(of), ..) => (&column.name, rules.metadata_type(view, of)?),
             (_, Origin::Physical, Some(own)) => {
-                let plain = |name: &str| name.replace('_', "").to_lowercase();
-                let found = own.columns.iter().find(|own| plain(&own.name) == plain(&column.name));
-                let found = found.ok_or_else(|| {
-                    let names = own.columns.iter().map(|own| own.name.as_str());
-                    view.refused(format!("its source has no column '{}'", column.name))
-                        .near(&column.name, names)
-                })?;
+                let found = own_column(view, own, column)?;
                 // A generator has no zone: its times are the same under both names.
                 let is_time = |of: &SqlType| matches!(of, SqlType::Timestamp(_) | SqlType::TimestampLtz(_));
                 let of = if is_time(&found.sql_type) && is_time(&column.sql_type) { column } else { found };
@@ -209,6 +247,15 @@ fn converted_columns(table: &Table, view: &SqlTable<'_>, zone: &str) -> Result<B
         converted.insert(column.name.clone(), retyped(view, column, read, &column.sql_type, zone)?);
     }
     Ok(converted)
+}
+
+/// The column of a connector that a declared one stands for.
+fn own_column<'a>(view: &SqlTable<'_>, own: &'a OwnTable, column: &Column) -> Result<&'a Column> {
+    let plain = |name: &str| name.replace('_', "").to_lowercase();
+    own.columns.iter().find(|own| plain(&own.name) == plain(&column.name)).ok_or_else(|| {
+        let names = own.columns.iter().map(|own| own.name.as_str());
+        view.refused(format!("its source has no column '{}'", column.name)).near(&column.name, names)
+    })
 }
 
 fn watermarks<'a>(

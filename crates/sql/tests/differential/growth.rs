@@ -108,7 +108,7 @@ fn marks(settings: &str, query: &str) -> Vec<String> {
 fn state_of_every_operator_stays_flat_under_a_ttl() {
     for query in FLAT {
         assert_eq!(growing(&plan(query, ENABLED)), [""; 0], "{query}");
-        assert_eq!(marks("", query), [""; 0], "{query}");
+        assert_eq!(marks(&format!("SET '{DERIVED_TTL}' = '{ENABLED}';"), query), [""; 0], "{query}");
     }
 }
 

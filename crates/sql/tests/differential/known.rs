@@ -253,6 +253,17 @@ fn variance_of_values_that_lie_close_together_keeps_its_digits() {
     // Of 5, 5, 5 and 7 it is 0.75.
     check("SELECT CAST(ROUND(VAR_POP(100000 + v * 1e-1) * 1e8) AS BIGINT) FROM t0", &["750000"]);
     check("SELECT CAST(STDDEV_SAMP(v * 10.37e0) * 1e18 AS BIGINT) FROM t0 WHERE v = 5", &["0"]);
+    // Microseconds since 1970: 500, 500, 500 and 700 after a constant.
+    for value in ["1772438400000000 + v * 100", "1772438400000000e0 + v * 100"] {
+        let variance = format!("CAST(VAR_POP({value}) AS BIGINT)");
+        check(&format!("SELECT {variance} FROM t0"), &["7500"]);
+        let windows = "TUMBLE(TABLE t0, DESCRIPTOR(ts), INTERVAL '1' HOUR)";
+        check(&format!("SELECT {variance} FROM {windows} GROUP BY window_start, window_end"), &["7500"]);
+        let running = format!("CAST(VAR_POP({value}) OVER (ORDER BY ts) AS BIGINT)");
+        check(&format!("SELECT x FROM (SELECT k, {running} AS x FROM t0) WHERE k = 3"), &["7500"]);
+        // The greatest values of the keys end as 700 and 500.
+        check(&format!("SELECT {variance} FROM (SELECT MAX(v) AS v FROM t0 GROUP BY k)"), &["10000"]);
+    }
 }
 
 #[test]

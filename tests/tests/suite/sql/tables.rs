@@ -388,6 +388,55 @@ async fn topics_are_read_from_the_offsets_of_a_group_and_hold_upserts() {
     assert!(fail(sql(&(tables + script), &[])).contains("the group 'new' has no offset"));
 }
 
+#[tokio::test]
+async fn topic_gets_every_change_of_rows_that_come_together() {
+    let broker = KafkaBroker::start();
+    for topic in ["users", "joined", "copied", "counted"] {
+        broker.create_topic(topic, 1).await;
+    }
+    let versions = [Some(r#"{"n":1}"#), Some(r#"{"n":2}"#), None, Some(r#"{"n":3}"#)];
+    broker.produce("users", &versions.map(|value| (0, "ada", value)));
+    let table = |topic: &str| {
+        format!(
+            "CREATE TABLE {topic} (k STRING PRIMARY KEY NOT ENFORCED, n BIGINT)
+             WITH ('connector' = 'upsert-kafka', 'topic' = '{topic}',
+               'properties.bootstrap.servers' = '{}', 'scan.bounded.mode' = 'latest-offset',
+               'key.format' = 'raw', 'value.format' = 'json', 'value.fields-include' = 'EXCEPT_KEY');",
+            broker.address()
+        )
+    };
+    let script = ["users", "joined", "copied", "counted"].map(table).concat()
+        + "CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen',
+             'fields.n.kind' = 'sequence', 'fields.n.start' = '1', 'fields.n.end' = '3');
+           INSERT INTO copied SELECT * FROM users;
+           INSERT INTO joined SELECT 'ada', a.n FROM numbers a LEFT JOIN numbers b ON a.n = b.n + 10;
+           SET 'table.exec.mini-batch.enabled' = 'false';
+           INSERT INTO counted SELECT 'ada', COUNT(*) FROM numbers;";
+    succeed(sql(&script, &[]));
+    let values = |topic: &str| {
+        let records = broker.committed(topic, 1);
+        Vec::from_iter(records[&0].iter().map(|(_, value)| value.as_str())).join(" ")
+    };
+    assert_eq!(values("copied"), r#"{"n":1} {"n":2} - {"n":3}"#);
+    assert_eq!(["joined", "counted"].map(values), [r#"{"n":1} {"n":2} {"n":3}"#; 2]);
+}
+
+#[test]
+fn times_are_read_in_the_precision_of_their_columns_also_by_a_lookup() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("pings").display().to_string();
+    std::fs::write(&path, "a,2026-03-02 08:00:05.123456\na,2026-03-02 08:00:05.123999\n")
+        .expect("is written");
+    let script = "
+        CREATE TABLE pings (k STRING, ts TIMESTAMP(3), p AS PROCTIME())
+        WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = 'csv');
+        CREATE TABLE known (k STRING, ts TIMESTAMP(3))
+        WITH ('connector' = 'filesystem', 'path' = '${path}', 'format' = 'csv');
+        SELECT b.ts, COUNT(*) FROM pings a JOIN known FOR SYSTEM_TIME AS OF a.p b ON a.k = b.k AND a.ts >= b.ts
+        GROUP BY a.ts, b.ts;";
+    assert_eq!(rows(sql(script, &[("path", &path)])), ["2026-03-02 08:00:05.123 4"]);
+}
+
 /// The key of the second table is not that of its query: several groups may have one count.
 #[tokio::test]
 async fn changes_that_are_written_as_events_of_debezium_are_read_as_the_same_table() {

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use sqlparser::ast::{Expr, Ident, Spanned};
 use sqlparser::tokenizer::TokenWithSpan;
 use weir_core::Value;
-use weir_expr::Functions;
 use weir_graph::pattern::{IS_FINAL, IS_TIMEOUT, MATCH_ID, STATE_TTL_DEFAULT_US};
 
 use self::rows::{MATCH_TIME, MatchRows};
@@ -18,7 +17,7 @@ use crate::job::{duration, text, texts};
 use crate::problem::{Result, SqlProblem};
 use crate::query::formula::{column_of, free_name, named};
 use crate::query::parse::pattern::{Clause, clause};
-use crate::query::plan::{Items, Op, Ready, Time};
+use crate::query::plan::{Items, Op, Plan, Ready, Time};
 use crate::scalar::{self, Scalar, quoted};
 use crate::sql_type::{Column, SqlType};
 
@@ -51,7 +50,7 @@ impl<'a> Binder<'a> {
         let clause = clause(tokens)?;
         self.check_combinations(&clause)?;
         let sequences = self.sequences(&mut input, &clause)?;
-        let mut expressions = expressions(&clause, &sequences, self.plan.zone, &self.plan.catalog.functions)?;
+        let mut expressions = expressions(&clause, &sequences, &self.plan)?;
         let limits = self.limits(&clause)?;
         let mut columns = result_columns(&clause, &sequences, &expressions)?;
         let shown = columns.iter().map(|column| (column.name.clone(), Scalar::column(column))).collect();
@@ -177,12 +176,7 @@ fn no_variable(name: &Ident, known: &[String]) -> SqlProblem {
 }
 
 /// Checks the names of variables and subsets, and lowers the conditions and measures.
-fn expressions(
-    clause: &Clause,
-    sequences: &Sequences,
-    zone: &str,
-    functions: &Functions,
-) -> Result<Expressions> {
+fn expressions(clause: &Clause, sequences: &Sequences, plan: &Plan<'_>) -> Result<Expressions> {
     let check = |name: &Ident, known: &[String]| match known.contains(&name.value) {
         true => Ok(()),
         false => Err(no_variable(name, known)),
@@ -206,8 +200,9 @@ fn expressions(
         columns,
         variables: &variables,
         time,
-        zone,
-        functions,
+        zone: plan.zone,
+        functions: &plan.catalog.functions,
+        plans_as_earlier: plan.plans_as_earlier(),
         is_in_condition: true,
         argument: None,
     };

@@ -12,7 +12,7 @@ use crate::job::{duration, text, texts};
 use crate::problem::{Result, SqlProblem};
 use crate::query::formula::all_of;
 use crate::query::plan::Lookup;
-use crate::scalar::{Scalar, quoted};
+use crate::scalar::{self, Scalar, quoted};
 use crate::settings::with_unit;
 use crate::tables::{self, LookupTable};
 
@@ -78,6 +78,10 @@ impl Emitter<'_> {
         for (stored, column) in &lookup.columns {
             if step.needed.contains(&column.name) || read.contains(column.name.as_str()) {
                 columns.push(format!("{} AS {}", quoted(stored), quoted(&input.add_column(column))));
+                if !self.settings.plans_as_earlier() {
+                    let value = scalar::without_hidden_digits(input.lower(&Scalar::column(column)));
+                    input.values.insert(column.name.clone(), value);
+                }
             }
         }
         let (mut settings, is_constant) = table_settings(

@@ -10,6 +10,7 @@ use sqlparser::dialect::GenericDialect;
 use sqlparser::parser::Parser;
 use weir_core::Value;
 
+use crate::catalog::Table;
 use crate::job::texts;
 use crate::query::plan::{NodeId, Op, Plan};
 use crate::scalar::Scalar;
@@ -58,6 +59,42 @@ fn at_scan(
         id = plan.nodes[id].inputs[0];
     }
     None
+}
+
+/// A condition for the source of a table. That has the times before they are cut to their precision, and so
+/// up to a second later than the query sees them.
+pub(super) fn before_cut(condition: Value, table: &Table) -> Value {
+    let Value::List(items) = condition else { return condition };
+    let Some(words) = items.iter().map(Value::as_text).collect::<Option<Vec<&str>>>() else {
+        return Value::List(items.into_iter().map(|item| before_cut(item, table)).collect());
+    };
+    widened(&words, table).unwrap_or(Value::List(items))
+}
+
+/// `None` if the test holds for the source as it is.
+fn widened(test: &[&str], table: &Table) -> Option<Value> {
+    const SECONDS_LENGTH: usize = "2026-03-14 08:00:05".len();
+    let [sign, name, times @ ..] = test else { return None };
+    let column = &table.columns.iter().find(|declared| declared.column.name == *name)?.column;
+    let digits =
+        column.sql_type.second_digits().filter(|digits| column.sql_type.is_timestamp() && *digits < 6)?;
+    let earliest = *times.iter().min()?;
+    let any_time = texts(["IS NOT NULL", *name]);
+    let Some((second, rest)) = times.iter().max()?.split_at_checked(SECONDS_LENGTH) else {
+        return Some(any_time);
+    };
+    let zone = rest.trim_start_matches(|c: char| c == '.' || c.is_ascii_digit());
+    let fraction = rest[..rest.len() - zone.len()].trim_start_matches('.').trim_end_matches('0');
+    let is_in_precision = fraction.len() <= usize::from(digits);
+    let end = format!("{second}.999999{zone}");
+    let until_end = texts(["<=", *name, end.as_str()]);
+    match *sign {
+        "<" | "<>" if is_in_precision => None,
+        "<" | "<=" => Some(until_end),
+        "=" => Some(joined("AND", [texts([">=", *name, earliest]), until_end])),
+        "<>" => Some(any_time),
+        _ => None,
+    }
 }
 
 fn simple_form(text: &str) -> Option<Value> {

@@ -54,7 +54,7 @@ fn clause_becomes_the_settings_of_a_pattern() {
         SUBSET U = (A, B) DEFINE A AS v > PREV(v), END AS SUM(U.v) > END.v)";
     expect![[r#"
         k INT, t TIMESTAMP_LTZ(3), v BIGINT, c STRING, n BIGINT, u BIGINT, mean BIGINT, x INT, tag STRING, last_one STRING, tags ARRAY<STRING>, place ROW<x INT>, p TIMESTAMP_LTZ(3)
-        file_source watermark processing_time project pattern project
+        file_source project watermark processing_time project pattern project
         after_match_skip: to END
         define: {A: (v > prev(v)), END: (sum(U.v) > END.v)}
         measures: [classifier() AS c, match_number() AS n, FINAL count(U.*) AS u, (sum(END.v) / count(END.v)) AS mean, prev(first(sql_field(A.place, 'x'), 1), 2) AS x, next(sql_item(B.tags, 1)) AS tag, FINAL last(classifier()) AS last_one]
@@ -77,7 +77,7 @@ fn time_of_a_match_is_a_time_attribute() {
         GROUP BY window_start, window_end";
     expect![[r#"
         n BIGINT
-        file_source watermark processing_time project pattern filter project window project
+        file_source project watermark processing_time project pattern filter project window project
         after_match_skip: to next row
         define: {B: (v > 0)}
         emit_timeout: true
@@ -96,7 +96,7 @@ fn provisional_matches_are_upserts() {
         PATTERN (A{3}) WITHIN INTERVAL '5' SECOND EMIT EARLY)";
     expect![[r#"
         k INT, found TIMESTAMP_LTZ(3), match_id STRING, is_final BOOLEAN
-        file_source watermark project pattern project
+        file_source project watermark project pattern project
         after_match_skip: to next row
         emit_early: true
         measures: [match_rowtime() AS found]

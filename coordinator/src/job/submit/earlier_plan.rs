@@ -1,0 +1,113 @@
+//! Decides where a SQL job runs as Weir 0.2 planned its script (pure): on state that such a plan has left,
+//! and in a cluster that still has a process of that release.
+
+use prost::Message;
+use weir_checkpoint::Manifest;
+use weir_core::Problem;
+use weir_graph::SubmittedOperator;
+use weir_graph::state_change::family_of;
+use weir_graph::updating::EVERY_CHANGE;
+use weir_proto::{convert, v1};
+use weir_sql::COMPARED_COLUMNS;
+use weir_sql::earlier_plan::{EarlierPlan, keep_microseconds};
+
+use super::whole_job;
+
+/// The graph that fits the state of the `manifest`, and a warning for each correction that it lacks.
+pub(super) fn settled(graph: &v1::JobGraph, manifest: Option<&Manifest>) -> (v1::JobGraph, Vec<Problem>) {
+    // An old graph that cannot be read is reported with the state.
+    let before = manifest.and_then(|manifest| v1::JobGraph::decode(manifest.graph.clone()).ok());
+    let before = before.and_then(|graph| convert::job_from_proto(graph).ok());
+    let before = before.map(|job| job.operators).unwrap_or_default();
+    let had = |uid: &str| before.iter().any(|operator| operator.uid == uid);
+    let mut risks = Vec::new();
+    let graph = edited(graph, |operators| {
+        if let Some(earlier) = EarlierPlan::detach(operators)
+            && earlier.was_run_by(&before, operators)
+        {
+            earlier.apply(operators);
+            let reason = "the job goes on as in its checkpoint, where variances of close values lose digits \
+                          and looked-up times keep their microseconds: start it without state to correct \
+                          that";
+            risks.extend(whole_job("", reason.to_owned()));
+        }
+        // A cut time would not find the rows and keys that state has under the whole one.
+        for source in keep_microseconds(operators, |source, step| had(source) && !had(step)) {
+            let reason = "as in the checkpoint, its times keep their microseconds whatever their precision: \
+                          start the job without state to cut them";
+            risks.push(Problem {
+                operator: source,
+                field: String::new(),
+                reason: reason.to_owned(),
+                nearest: None,
+            });
+        }
+    });
+    (graph, risks)
+}
+
+/// The graph without the corrections that need a process of this release.
+pub(crate) fn for_older_processes(graph: &v1::JobGraph) -> v1::JobGraph {
+    edited(graph, |operators| {
+        undo_new_settings(operators, |_| true);
+        operators.iter_mut().for_each(ignore_as_before);
+    })
+}
+
+/// Takes from a sink of SQL the settings whose options Weir 0.2 accepted and ignored.
+fn ignore_as_before(sink: &mut SubmittedOperator) {
+    let ignored: &[&str] = match sink.kind.as_str() {
+        _ if family_of(&sink.uid, &sink.kind).is_none() => &[],
+        "kafka_sink" => &["transactional_id_prefix"],
+        "file_sink" => &[
+            "partitioned_if_new",
+            "commit_policies",
+            "success_file",
+            "commit_trigger",
+            "commit_delay",
+            "partition_time",
+            "partition_time_format",
+            "partition_time_zone",
+        ],
+        _ => &[],
+    };
+    sink.settings.retain(|name, _| !ignored.contains(&name.as_str()));
+}
+
+/// The graph that Weir 0.2 made of the same script, unless that switches mini-batches off.
+pub(crate) fn as_planned_earlier(graph: &v1::JobGraph) -> v1::JobGraph {
+    let is_unasked = |operator: &SubmittedOperator| {
+        operator.kind != "last_by_key" && !operator.settings.contains_key("flush_interval")
+    };
+    edited(graph, |operators| {
+        undo_new_settings(operators, is_unasked);
+        keep_microseconds(operators, |_, _| true);
+    })
+}
+
+fn undo_new_settings(operators: &mut Vec<SubmittedOperator>, may_merge: impl Fn(&SubmittedOperator) -> bool) {
+    if let Some(earlier) = EarlierPlan::detach(operators) {
+        earlier.apply(operators);
+    }
+    for operator in operators {
+        operator.settings.remove(COMPARED_COLUMNS);
+        if let Some(weir_core::Value::Map(looked_up)) = operator.settings.get_mut("table") {
+            looked_up.remove(COMPARED_COLUMNS);
+        }
+        // In a job file, its author has written the setting.
+        if family_of(&operator.uid, &operator.kind).is_some() && may_merge(operator) {
+            operator.settings.remove(EVERY_CHANGE);
+        }
+    }
+}
+
+/// Planning reports a graph that cannot be read.
+fn edited(graph: &v1::JobGraph, edit: impl FnOnce(&mut Vec<SubmittedOperator>)) -> v1::JobGraph {
+    let Ok(mut job) = convert::job_from_proto(graph.clone()) else { return graph.clone() };
+    let given = job.operators.clone();
+    edit(&mut job.operators);
+    if job.operators == given {
+        return graph.clone();
+    }
+    v1::JobGraph { operators: convert::job_to_proto(&job).operators, ..graph.clone() }
+}

@@ -1,0 +1,134 @@
+//! Variances and standard deviations as expressions over sums and a count, which every operator can add up,
+//! merge and take back. `aggregate` calls it.
+
+use weir_expr::MOMENT_PIECES;
+
+use super::aggregate::{AggregatePart, Parts, mean_type};
+use super::write::{self, fill, long};
+use super::{Scalar, arithmetic, cast, compare};
+use crate::problem::Result;
+use crate::sql_type::SqlType;
+
+/// How the calls begin that only these variances have.
+pub(crate) const SPREAD_CALL: &str = "sql_spread(";
+
+/// Whether the aggregate of this name, in capitals, is a variance or its root.
+pub(super) fn is_variance(name: &str) -> bool {
+    name.starts_with("STDDEV") || name.starts_with("VAR")
+}
+
+/// Whether a running variance is computed in this type. The squares of wide decimals would overflow.
+pub(super) fn is_rounded(sql_type: &SqlType) -> bool {
+    const WHOLE_DIGITS_MAX: u8 = 12;
+    match sql_type {
+        SqlType::Decimal(precision, scale) => *precision <= scale + WHOLE_DIGITS_MAX,
+        other => other.is_integer(),
+    }
+}
+
+impl Parts<'_> {
+    /// The sum of the squared distances from the mean, and the number of values.
+    fn spread(&mut self, value: &Scalar) -> Result<[Scalar; 2]> {
+        let double = as_double(value)?;
+        let piece =
+            |index: usize| write::call("sql_moment", &[&double, &long(index as i64)], SqlType::Double);
+        let sums: Vec<Scalar> = (0..MOMENT_PIECES).map(|index| self.sum(&piece(index))).collect();
+        let count = self.count(Some(value.clone()));
+        let operands: Vec<&Scalar> = sums.iter().chain([&count]).collect();
+        Ok([write::call("sql_spread", &operands, SqlType::Double), count])
+    }
+
+    /// A variance or a standard deviation.
+    pub(super) fn variance(&mut self, name: &str, value: &Scalar) -> Result<Scalar> {
+        let [spread, count] = self.spread(value)?;
+        result(name, mean_spread(name, &spread, &count), value)
+    }
+
+    /// The same with divisions that cut integers off and round decimals.
+    pub(super) fn rounded_variance(&mut self, name: &str, value: &Scalar) -> Result<Scalar> {
+        if value.sql_type.is_integer() {
+            let [spread, count] = self.spread(value)?;
+            // What is subtracted from the sum of squares is cut off, so the rest is rounded up.
+            let spread = fill("sql_math({}, 'CEIL')", &[&spread], SqlType::Double);
+            return result(name, mean_spread(name, &spread, &count), value);
+        }
+        let binary = arithmetic::binary;
+        let wide = cast::cast(value.clone(), &mean_type(&value.sql_type), "UTC")?;
+        let squares = self.sum(&binary(wide.clone(), '*', wide.clone())?);
+        let sum = self.sum(&wide);
+        let count = self.count(Some(value.clone()));
+        // The types of Flink's divisors differ, and with them the digits of the quotients.
+        let divisor = match name.ends_with("_POP") {
+            true => cast::cast(count.clone(), &wide.sql_type, "UTC")?,
+            false => fill("nullif({} - {}, 0)", &[&count, &lost(name)], SqlType::BigInt).or_null(),
+        };
+        let level = binary(binary(sum.clone(), '*', sum)?, '/', count)?;
+        let spread = cast::cast(binary(squares, '-', level)?, &wide.sql_type, "UTC")?;
+        // Rounding may leave a little less than nothing of equal values.
+        let is_below = fill("({} < 0)", &[&spread], SqlType::Boolean);
+        let zero = cast::cast(long(0), &spread.sql_type, "UTC")?;
+        let spread = compare::case(None, vec![is_below], vec![zero, spread], "UTC")?;
+        result(name, binary(spread, '/', divisor)?, value)
+    }
+}
+
+/// A variance from the rounded sums that the state of Weir 0.2 has. `None` for other aggregates, and where
+/// the sums are still the same. The call has been checked before.
+pub(crate) fn earlier_variance(
+    name: &str,
+    is_running: bool,
+    arguments: &[Scalar],
+    part: &mut dyn FnMut(AggregatePart) -> Scalar,
+) -> Result<Option<Scalar>> {
+    let name = &name.to_uppercase();
+    let [value] = arguments else { return Ok(None) };
+    let is_in_own_type = is_running && is_rounded(&value.sql_type);
+    if !is_variance(name) || is_in_own_type && !value.sql_type.is_integer() {
+        return Ok(None);
+    }
+    let mut parts = Parts { is_distinct: false, part };
+    let double = as_double(value)?;
+    let lost = lost(name);
+    if !is_running && value.sql_type.is_approximate() {
+        let sums = ["HEAD SQUARE", "HEAD", "TAIL SQUARE", "TAIL"].map(|piece| {
+            parts.sum(&write::call("sql_math", &[&double, &write::string(piece)], SqlType::Double))
+        });
+        let count = parts.count(Some(value.clone()));
+        let operands: Vec<&Scalar> = sums.iter().chain([&count, &lost]).collect();
+        return result(name, write::call("sql_split_variance", &operands, SqlType::Double), value).map(Some);
+    }
+    let squares = parts.sum(&fill("sql_math({}, 'SQUARE')", &[&double], SqlType::Double));
+    let sum = parts.sum(&double);
+    let count = parts.count(Some(value.clone()));
+    let mut variance = write::call("sql_variance", &[&squares, &sum, &count, &lost], SqlType::Double);
+    if is_in_own_type {
+        let level = arithmetic::binary(arithmetic::binary(sum.clone(), '*', sum)?, '/', count.clone())?;
+        let template = "CASE WHEN {} = 0 THEN CAST(0 AS DOUBLE) \
+                        ELSE sql_variance({} - floor({}), CAST(0 AS DOUBLE), {}, {}) END";
+        variance = fill(template, &[&variance, &squares, &level, &count, &lost], SqlType::Double);
+    }
+    result(name, variance, value).map(Some)
+}
+
+fn as_double(value: &Scalar) -> Result<Scalar> {
+    cast::cast(value.clone(), &SqlType::Double, "UTC")
+}
+
+/// By how much the divisor of a variance is less than the number of values.
+fn lost(name: &str) -> Scalar {
+    long(i64::from(!name.ends_with("_POP")))
+}
+
+/// The variance, which is null for too few values.
+fn mean_spread(name: &str, spread: &Scalar, count: &Scalar) -> Scalar {
+    fill("sql_variance({}, CAST(0 AS DOUBLE), {}, {})", &[spread, count, &lost(name)], SqlType::Double)
+}
+
+/// The result of the aggregate of this name over a value, given the variance.
+fn result(name: &str, variance: Scalar, value: &Scalar) -> Result<Scalar> {
+    let mut result = variance.or_null();
+    if name.starts_with("STDDEV") {
+        result = fill("sql_math({}, 'SQRT')", &[&as_double(&result)?], SqlType::Double);
+    }
+    cast::cast(result, &mean_type(&value.sql_type), "UTC")
+}

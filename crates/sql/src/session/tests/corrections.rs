@@ -1,0 +1,143 @@
+//! Which changes reach a sink, times in their precision, and the way back to the plans of Weir 0.2.
+
+use weir_graph::SubmittedOperator;
+use weir_graph::updating::EVERY_CHANGE;
+
+use super::*;
+use crate::earlier_plan::{EarlierPlan, keep_microseconds};
+
+const SINKS: &str = "
+    CREATE TABLE topic (page STRING PRIMARY KEY NOT ENFORCED, n BIGINT) WITH ('connector' = 'upsert-kafka',
+      'topic' = 't', 'properties.bootstrap.servers' = 'localhost:1', 'key.format' = 'json', 'value.format' = 'json');
+    CREATE TABLE cache (page STRING PRIMARY KEY NOT ENFORCED, n BIGINT)
+    WITH ('connector' = 'redis', 'url' = 'redis://localhost:1');
+    CREATE TABLE shown (page STRING, n BIGINT) WITH ('connector' = 'print');";
+
+fn planned(script: &str) -> PreparedJob {
+    let steps = prepare(&mut Session::new(), &format!("{TABLES}{SINKS}{script}"));
+    match steps.unwrap_or_else(|problems| panic!("{script}: {problems:?}")).pop() {
+        Some(Step::Insert(prepared) | Step::Select(prepared, _)) => prepared,
+        other => panic!("no job: {other:?}"),
+    }
+}
+
+fn operators(script: &str) -> Vec<SubmittedOperator> {
+    planned(script).job.operators
+}
+
+fn setting(operators: &[SubmittedOperator], name: &str) -> String {
+    let values = operators.iter().filter_map(|operator| operator.settings.get(name));
+    values.map(|value| value.to_string().replace(['"', '\\'], "")).collect()
+}
+
+#[test]
+fn kafka_gets_every_change_unless_mini_batches_merge_an_aggregate_or_a_ranking() {
+    let joined = "SELECT a.page, b.id FROM clicks a LEFT JOIN clicks b ON a.id = b.id";
+    let counted = "SELECT page, COUNT(*) FROM clicks GROUP BY page, id";
+    let latest =
+        "SELECT page, id FROM clicks QUALIFY ROW_NUMBER() OVER (PARTITION BY page ORDER BY t DESC) = 1";
+    let off = "SET 'table.exec.mini-batch.enabled' = 'false';";
+    let no_latency = "SET 'table.exec.mini-batch.allow-latency' = '0';";
+    for (settings, table, query, expected) in [
+        ("", "topic", joined, "join upsert_by_key"),
+        ("", "cache", joined, ""),
+        ("", "topic", counted, ""),
+        ("", "topic", latest, ""),
+        (off, "topic", counted, "group_aggregate upsert_by_key"),
+        (off, "topic", latest, "last_by_key"),
+        (no_latency, "shown", counted, "group_aggregate"),
+    ] {
+        let all = operators(&format!("{settings} INSERT INTO {table} {query}"));
+        let unmerged = all.iter().filter(|operator| operator.settings.contains_key(EVERY_CHANGE));
+        let kinds = Vec::from_iter(unmerged.map(|operator| operator.kind.as_str()));
+        assert_eq!(kinds.join(" "), expected, "{settings} {table} {query}");
+    }
+}
+
+#[test]
+fn conflict_clause_holds_for_new_rows_or_warns() {
+    for (table, action, rule, warns) in [
+        ("topic", "NOTHING", "first", false),
+        ("cache", "ERROR", "error", false),
+        ("topic", "DEDUPLICATE", "", false),
+        ("shown", "NOTHING", "", true),
+    ] {
+        let prepared =
+            planned(&format!("INSERT INTO {table} SELECT page, id FROM clicks ON CONFLICT DO {action}"));
+        assert_eq!(setting(&prepared.job.operators, "on_conflict"), rule, "{table} {action}");
+        let has_warning = prepared.warnings.iter().any(|warning| warning.reason.contains("ON CONFLICT"));
+        assert_eq!(has_warning, warns, "{table} {action}");
+    }
+}
+
+#[test]
+fn job_without_the_cut_of_its_times_is_that_of_microseconds() {
+    let script = |digits: u8| {
+        format!(
+            "CREATE TABLE pings (ts TIMESTAMP({digits}), stops ARRAY<ROW<opens TIME({digits})>>)
+             WITH ('connector' = 'filesystem', 'path' = 'in.json', 'format' = 'json');
+             INSERT INTO shown SELECT 'all', COUNT(stops) FROM pings GROUP BY ts"
+        )
+    };
+    let mut cut = operators(&script(3));
+    let columns = setting(&cut, "columns");
+    assert!(columns.contains("sql_cut(ts, ") && columns.contains("sql_cut|3"), "{columns}");
+    assert_eq!(keep_microseconds(&mut cut, |_, _| true), ["pings-file_source"]);
+    assert_eq!(cut, operators(&script(6)));
+}
+
+#[test]
+fn source_skips_no_row_whose_cut_time_meets_a_condition() {
+    let table = "CREATE TABLE pings (ts TIMESTAMP(3))
+        WITH ('connector' = 'jdbc', 'url' = 'jdbc:postgresql://localhost:1/db', 'table-name' = 'pings');";
+    for (test, time, expected) in [
+        ("=", "05.123", "[[AND, [>=, ts, 05.123], [<=, ts, 05.999999]]]"),
+        ("<=", "05.123", "[[<=, ts, 05.999999]]"),
+        ("<", "05.123", "[[<, ts, 05.123]]"),
+        ("<", "05.1235", "[[<=, ts, 05.999999]]"),
+        ("<>", "05.1235", "[[IS NOT NULL, ts]]"),
+    ] {
+        let query = format!("SELECT ts FROM pings WHERE ts {test} TIMESTAMP '2026-03-14 08:00:{time}'");
+        let pushed = setting(&operators(&format!("{table}{query}")), "needed_rows");
+        assert_eq!(pushed.replace("2026-03-14 08:00:", ""), expected, "{query}");
+    }
+}
+
+#[test]
+fn earlier_variance_is_for_jobs_that_had_its_sums() {
+    let insert =
+        |calls: &str| operators(&format!("INSERT INTO shown SELECT page, {calls} FROM clicks GROUP BY page"));
+    let mut present = insert("VAR_POP(id)");
+    let mut earlier = present.clone();
+    EarlierPlan::detach(&mut earlier).expect("the plans differ").apply(&mut earlier);
+    let released = "[sum(sql_math(CAST(id AS DOUBLE), 'SQUARE')) AS sum_id, \
+                    sum(CAST(id AS DOUBLE)) AS sum_id0, count(id) AS count_id]";
+    assert_eq!(setting(&earlier, "aggregates"), released);
+    assert!(setting(&earlier, "columns").contains("sql_variance(sum_id, sum_id0, count_id, 0)"));
+    let differences = EarlierPlan::detach(&mut present).expect("the plans differ");
+    let had_run =
+        [&earlier, &present, &insert("COUNT(id)")].map(|before| differences.was_run_by(before, &present));
+    assert_eq!(had_run, [true, false, false]);
+}
+
+#[test]
+fn key_or_option_without_effect_gives_a_warning() {
+    let keyed = "CREATE TABLE best (page STRING PRIMARY KEY NOT ENFORCED, n BIGINT)
+        WITH ('connector' = 'filesystem', 'path' = 'out', 'format' = 'csv');
+        INSERT INTO best SELECT page, COUNT(*) FROM clicks GROUP BY page";
+    let idle = "CREATE TABLE g (n INT) WITH ('connector' = 'datagen', 'scan.watermark.idle-timeout' = '1 s');
+        SELECT n FROM g";
+    let latency = "SET 'table.exec.mini-batch.allow-latency' = '5 s';";
+    for (script, expected) in [
+        (format!("{latency} SELECT 1"), Some("mini-batch.enabled")),
+        (format!("{latency} SET 'table.exec.mini-batch.enabled' = 'true'; SELECT 1"), None),
+        ("SET 'table.exec.emit.early-fire.delay' = '5 s'; SELECT 1".to_owned(), Some("early-fire.enabled")),
+        (idle.to_owned(), Some("no WATERMARK")),
+        (format!("{keyed}, id"), Some("PRIMARY KEY has no effect")),
+        (keyed.to_owned(), None),
+    ] {
+        let warnings = planned(&script).warnings;
+        assert_eq!(warnings.len(), usize::from(expected.is_some()), "{script}: {warnings:?}");
+        assert!(expected.is_none_or(|part| warnings[0].reason.contains(part)), "{warnings:?}");
+    }
+}
