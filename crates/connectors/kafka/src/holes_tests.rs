@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -51,6 +52,23 @@ impl OutputPiece for Late {
     }
 }
 
+/// A piece whose store fails after the first read.
+#[derive(Debug)]
+struct ReadOnce {
+    piece: Arc<dyn OutputPiece>,
+    is_read: AtomicBool,
+}
+
+#[async_trait]
+impl OutputPiece for ReadOnce {
+    async fn read(&self) -> Result<Bytes> {
+        if self.is_read.swap(true, Ordering::Relaxed) {
+            return Err(OperatorError::external("sink-log", "the store is away"));
+        }
+        self.piece.read().await
+    }
+}
+
 /// Lets something happen after the first record of a cut was sent, and before the second is.
 fn meanwhile(cut: &mut Cut, happens: impl Future<Output = ()> + Send + 'static) {
     let pieces = &mut cut.1[0].pieces;
@@ -77,6 +95,36 @@ fn values(broker: &KafkaBroker, topic: &str) -> Vec<String> {
 fn code(published: Result<()>) -> (&'static str, RetryHint) {
     let error: OperatorError = published.expect_err("it is refused");
     (error.code, error.retry)
+}
+
+/// Each transaction sends one burst. The publisher dies in the second piece, and another goes on: of the same
+/// job, or of two jobs in turn that start from its checkpoint.
+#[test]
+fn h18_output_that_outlasts_a_transaction_is_divided_and_sent_once() {
+    let broker = KafkaBroker::start();
+    let padded = Vec::from_iter((0..24).map(|number| format!("{number}{}", " ".repeat(100_000))));
+    let rows = Vec::from_iter(padded.iter().map(|value| (KEY, value.as_str())));
+    tokio_run(async {
+        for (topic, successors) in [("divided", 0), ("resumed", 2)] {
+            let seen = || Vec::from_iter(values(&broker, topic).iter().map(|value| value.trim().to_owned()));
+            let mut job = job(&broker, topic).await;
+            job.settings.sending_time_max = Duration::ZERO;
+            job.prepare_pieces(&[&rows[..12], &rows[12..]]).await;
+            let cut = job.complete();
+            let mut dying = cut.clone();
+            let piece = Arc::clone(&cut.1[0].pieces[1]);
+            dying.1[0].pieces[1] = Arc::new(ReadOnce { piece, is_read: AtomicBool::new(false) });
+            job.publisher(Some(dying)).await.expect_err("the store is away");
+            assert!((13..24).contains(&seen().len()), "{:?}", seen());
+            for _ in 0..successors {
+                job.next_job();
+                job.publisher(None).await.expect("fences");
+                job.publisher(Some(cut.clone())).await.expect("publishes");
+            }
+            job.publisher(Some(cut)).await.expect("publishes");
+            assert_eq!(seen(), Vec::from_iter((0..24).map(|number| number.to_string())));
+        }
+    });
 }
 
 #[test]

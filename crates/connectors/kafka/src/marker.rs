@@ -4,8 +4,10 @@
 //! ```text
 //! offset   of the topic's first partition: the last checkpoint, with or without output
 //! text     weir-kafka 1 <newest attempt> <id of the topic> [<last cut with output>]
+//!          weir-kafka 2 <newest attempt> <id of the topic> <cut> <piece> <offset> [<last cut with output>]
 //! ```
-//! The text is a format that outlives the program.
+//! The text is a format that outlives the program. Version 2 is written only while a checkpoint is published
+//! in part: a release that cannot read it must stop, or it would send that part again.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -24,6 +26,7 @@ use crate::sink_settings::SinkSettings;
 
 /// What a marker begins with: format and version.
 const MAGIC: &str = "weir-kafka 1";
+const MAGIC_WITH_PART: &str = "weir-kafka 2";
 /// Stands for the id of a topic where brokers have none.
 const NO_ID: &str = "-";
 
@@ -38,6 +41,47 @@ pub struct Marker {
     pub cut: Option<CommittedCut>,
     /// The id of the topic, where the brokers have one.
     pub topic_id: Option<String>,
+    /// What is published of the next checkpoint with output.
+    pub part: Option<PublishedPart>,
+}
+
+/// A place in the output that a slot has of one checkpoint.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct OutputPosition {
+    /// Which piece, from 0.
+    pub piece: usize,
+    /// Where a record of that piece begins, or 0. **Units**: bytes.
+    pub offset: usize,
+}
+
+/// The first part of output that is too large for one transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PublishedPart {
+    /// Names the output, with the checkpoint that it was prepared for.
+    pub cut: CommittedCut,
+    /// Where the rest begins.
+    pub end: OutputPosition,
+}
+
+fn token_text(token: FencingToken) -> String {
+    format!("{} {}", token.term, token.attempt)
+}
+
+fn cut_text(cut: CommittedCut) -> String {
+    format!("{} {} {}", cut.incarnation, token_text(cut.attempt), cut.checkpoint)
+}
+
+fn read_token(term: &str, attempt: &str) -> Option<FencingToken> {
+    Some(FencingToken { term: term.parse().ok()?, attempt: AttemptNumber(attempt.parse().ok()?) })
+}
+
+fn read_cut(words: &[&str]) -> Option<CommittedCut> {
+    let [incarnation, term, attempt, checkpoint] = words else { return None };
+    Some(CommittedCut {
+        incarnation: Incarnation::from_str(incarnation).ok()?,
+        attempt: read_token(term, attempt)?,
+        checkpoint: CheckpointId(checkpoint.parse().ok()?),
+    })
 }
 
 impl Marker {
@@ -53,34 +97,32 @@ impl Marker {
     }
 
     fn text(&self) -> String {
-        let token = |token: FencingToken| format!("{} {}", token.term, token.attempt);
-        let (newest, topic_id) = (token(self.newest), self.topic_id.as_deref().unwrap_or(NO_ID));
-        let Some(CommittedCut { incarnation, attempt, checkpoint }) = self.cut else {
-            return format!("{MAGIC} {newest} {topic_id}");
-        };
-        format!("{MAGIC} {newest} {topic_id} {incarnation} {} {checkpoint}", token(attempt))
+        let magic = if self.part.is_some() { MAGIC_WITH_PART } else { MAGIC };
+        let mut text =
+            format!("{magic} {} {}", token_text(self.newest), self.topic_id.as_deref().unwrap_or(NO_ID));
+        if let Some(PublishedPart { cut, end }) = self.part {
+            text += &format!(" {} {} {}", cut_text(cut), end.piece, end.offset);
+        }
+        if let Some(cut) = self.cut {
+            text += &format!(" {}", cut_text(cut));
+        }
+        text
     }
 
     /// `None` for a text that is no marker.
     pub fn read(checkpoint: CheckpointId, text: &str) -> Option<Marker> {
-        let words: Vec<&str> = text.strip_prefix(MAGIC)?.split_whitespace().collect();
-        let token = |term: &str, attempt: &str| {
-            Some(FencingToken { term: term.parse().ok()?, attempt: AttemptNumber(attempt.parse().ok()?) })
-        };
-        let [term, attempt, topic_id, cut @ ..] = words.as_slice() else {
-            return None;
-        };
-        let cut = match cut {
-            [] => None,
-            [incarnation, term, attempt, checkpoint] => Some(CommittedCut {
-                incarnation: Incarnation::from_str(incarnation).ok()?,
-                attempt: token(term, attempt)?,
-                checkpoint: CheckpointId(checkpoint.parse().ok()?),
-            }),
-            _ => return None,
-        };
+        let with_part = text.strip_prefix(MAGIC_WITH_PART);
+        let words: Vec<&str> = with_part.or(text.strip_prefix(MAGIC))?.split_whitespace().collect();
+        let ([term, attempt, topic_id], mut rest) = words.split_first_chunk()?;
+        let mut part = None;
+        if with_part.is_some() {
+            let [cut @ .., piece, offset] = rest.split_off(..6)? else { return None };
+            let end = OutputPosition { piece: piece.parse().ok()?, offset: offset.parse().ok()? };
+            part = Some(PublishedPart { cut: read_cut(cut)?, end });
+        }
+        let cut = if rest.is_empty() { None } else { Some(read_cut(rest)?) };
         let topic_id = Some((*topic_id).to_owned()).filter(|id| id != NO_ID);
-        Some(Marker { newest: token(term, attempt)?, checkpoint, cut, topic_id })
+        Some(Marker { newest: read_token(term, attempt)?, checkpoint, cut, topic_id, part })
     }
 }
 
@@ -205,9 +247,19 @@ mod tests {
             checkpoint: CheckpointId(17),
         };
         let (checkpoint, topic_id) = (CheckpointId(19), Some("0f".to_owned()));
-        let whole = Marker { newest: token(4, 5), checkpoint, cut: Some(cut), topic_id };
+        let whole = Marker { newest: token(4, 5), checkpoint, cut: Some(cut), topic_id, part: None };
         let bare = Marker { cut: None, topic_id: None, ..whole.clone() };
+        let part = Some(PublishedPart { cut, end: OutputPosition { piece: 6, offset: 70 } });
         for (marker, text) in [
+            (
+                Marker { part, ..bare.clone() },
+                "weir-kafka 2 4 5 - 000000000000000000000000000000ab 3 2 17 6 70",
+            ),
+            (
+                Marker { part, ..whole.clone() },
+                "weir-kafka 2 4 5 0f 000000000000000000000000000000ab 3 2 17 6 70 \
+                 000000000000000000000000000000ab 3 2 17",
+            ),
             (whole, "weir-kafka 1 4 5 0f 000000000000000000000000000000ab 3 2 17"),
             (bare, "weir-kafka 1 4 5 -"),
         ] {

@@ -350,29 +350,40 @@ impl<'b> Publishing<'b> {
         }
         let rows: Vec<(&str, &str)> =
             rows.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-        self.prepare_rows(&rows).await;
+        // Two pieces, so that the output can be divided.
+        let (first, second) = rows.split_at(rows.len().min(6));
+        self.prepare_pieces(&[first, second]).await;
     }
 
     /// Prepares keys and values for a checkpoint.
     pub(super) async fn prepare_rows(&mut self, rows: &[(&str, &str)]) {
+        self.prepare_pieces(&[rows]).await;
+    }
+
+    /// The same with a piece for each list.
+    pub(super) async fn prepare_pieces(&mut self, lists: &[&[(&str, &str)]]) {
         self.checkpoint += 1;
-        let mut piece = Vec::new();
-        for (key, value) in rows {
-            let (key, value) = (key.as_bytes(), value.as_bytes());
-            let partition = partition_of(key, PARTITIONS);
-            let (key, value) = (Some(key), Some(value));
-            let record = OutputRecord { partition, time_ms: 0, key, value, headers: &[] };
-            records::write(record, &mut piece);
-        }
-        if !piece.is_empty() {
+        let mut pieces: Vec<Arc<dyn OutputPiece>> = Vec::new();
+        for rows in lists.iter().filter(|rows| !rows.is_empty()) {
+            let mut piece = Vec::new();
+            for (key, value) in *rows {
+                let (key, value) = (key.as_bytes(), value.as_bytes());
+                let partition = partition_of(key, PARTITIONS);
+                let (key, value) = (Some(key), Some(value));
+                let record = OutputRecord { partition, time_ms: 0, key, value, headers: &[] };
+                records::write(record, &mut piece);
+            }
             let piece = MemoryLog.append(piece.into()).await.expect("it is memory");
+            pieces.push(Arc::new(Noticed { piece, reads: self.reads.clone() }));
+        }
+        if !pieces.is_empty() {
             self.waiting.push(Committable {
                 sink: "out".into(),
                 subtask: SubtaskIndex(0),
                 checkpoint: CheckpointId(self.checkpoint),
                 sequence: 0,
                 description: description(&self.topic),
-                pieces: vec![Arc::new(Noticed { piece, reads: self.reads.clone() })],
+                pieces,
             });
         }
     }

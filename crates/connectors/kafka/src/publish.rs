@@ -1,5 +1,6 @@
 //! Publishes what a checkpoint has committed: one short transaction per sink slot and checkpoint, with a
-//! marker in it that says what was published.
+//! marker in it that says what was published. Output that takes too long, as under a quota, is divided among
+//! several transactions.
 //!
 //! librdkafka cannot go on with a transaction after a crash, and nobody can tell whether a commit without
 //! answer took place. So each publication begins with a new producer. Its first call ends what an older one
@@ -31,9 +32,9 @@ use weir_operator_api::{
 };
 
 use crate::client::{REFUSED, TOPIC, UNREACHABLE};
-use crate::marker::{Marker, MarkerGroup, MarkerPlace};
+use crate::marker::{Marker, MarkerGroup, MarkerPlace, OutputPosition, PublishedPart};
 use crate::preflight;
-use crate::sender::{Sender, blocking};
+use crate::sender::{Sender, SentOutput, blocking};
 use crate::sink_settings::{LostMarker, SinkSettings};
 
 /// How often the marker is asked for while brokers start, and the pause between.
@@ -183,7 +184,7 @@ impl KafkaCommitter {
         let topic_id = slot.sender.topic_id().await?;
         let found = slot.marker.filter(|marker| marker.is_of(&topic_id)).unwrap_or_default();
         let marker = Marker { newest: RETIRED, topic_id, ..found };
-        self.transaction(&[], &slot.sender, vec![(slot.group.place(), marker.clone())]).await?;
+        self.transaction(&slot.sender, slot.group.place(), &marker).await?;
         Ok(marker)
     }
 
@@ -294,15 +295,29 @@ impl KafkaCommitter {
         }
     }
 
-    /// Publishes the output of one checkpoint, and the markers.
-    async fn transaction(
-        &self,
-        output: &[Committable],
-        sender: &Sender,
-        markers: Vec<(&MarkerPlace, Marker)>,
-    ) -> Result<()> {
+    /// Publishes a marker alone.
+    async fn transaction(&self, sender: &Sender, place: &MarkerPlace, marker: &Marker) -> Result<()> {
         sender.begin()?;
-        sender.send_all(output, &self.context).await.map_err(|error| sender.cause_of(error))?;
+        self.commit(sender, vec![(place, marker.clone())]).await
+    }
+
+    /// Where the unpublished part of one checkpoint's output begins, according to these slots.
+    fn start_of(
+        &self,
+        cut: &CommittedCut,
+        output: &[Committable],
+        slots: [Option<&Slot>; 2],
+    ) -> OutputPosition {
+        let is_of_output = |part: &PublishedPart| {
+            output.first().is_some_and(|first| first.checkpoint == part.cut.checkpoint)
+                && self.context.unpublished(cut, Some(&part.cut), output.to_vec()).is_empty()
+        };
+        let parts = slots.into_iter().flatten().filter_map(|slot| slot.marker.as_ref()?.part);
+        parts.filter(is_of_output).map(|part| part.end).max().unwrap_or_default()
+    }
+
+    /// Ends the open transaction with the markers.
+    async fn commit(&self, sender: &Sender, markers: Vec<(&MarkerPlace, Marker)>) -> Result<()> {
         for (place, marker) in markers {
             self.write_marker(sender.clone(), place.clone(), marker).await?;
         }
@@ -315,7 +330,7 @@ impl KafkaCommitter {
     /// broker that it has dropped. A producer that is given up never commits, and the next shuts it out.
     async fn write_marker(&self, sender: Sender, place: MarkerPlace, marker: Marker) -> Result<()> {
         // librdkafka lives on the real clock. It gets the time to tell a reason of its own.
-        let (clock, patience) = (SystemClock::default(), self.settings.timeout * 3 / 2);
+        let (clock, patience) = (SystemClock::default(), sender.timeout() * 3 / 2);
         tokio::select! {
             written = blocking(move || place.write(&sender, &marker)) => written,
             () = clock.sleep(patience) => {
@@ -366,7 +381,7 @@ impl KafkaCommitter {
     async fn renew(&self, sender: &Sender, place: &MarkerPlace, marker: &Marker) -> Result<()> {
         self.context.control.advance()?;
         sender.check()?;
-        self.transaction(&[], sender, vec![(place, marker.clone())]).await?;
+        self.transaction(sender, place, marker).await?;
         self.check_topic(sender, marker).await
     }
 
@@ -419,6 +434,7 @@ impl KafkaCommitter {
                 None => self.begin_again(reader.take()).await?,
             };
             self.context.check_order(cut, marker.cut.as_ref())?;
+            self.context.check_order(cut, marker.part.map(|part| part.cut).as_ref())?;
             left = self.context.unpublished(cut, marker.cut.as_ref(), left);
             self.check_confirmed(&own, &left, written)?;
             let mut old = None;
@@ -432,11 +448,19 @@ impl KafkaCommitter {
             let oldest = left.first().map_or(cut.checkpoint, |committable| committable.checkpoint);
             let later = left.split_off(left.partition_point(|committable| committable.checkpoint == oldest));
             let output = std::mem::replace(&mut left, later);
-            let is_last = left.is_empty();
+            let through = self.sender_for(&own, old.as_ref().filter(|_| !output.is_empty())).await?;
+            let from = self.start_of(cut, &output, [Some(&own), old.as_ref()]);
+            through.begin()?;
+            let sent = through.send_all(&output, from, self.settings.sending_time_max, &self.context).await;
+            let SentOutput { rest, sender } = sent.map_err(|error| through.cause_of(error))?;
+            let is_last = left.is_empty() && rest.is_none();
             let done = CommittedCut { checkpoint: if is_last { cut.checkpoint } else { oldest }, ..*cut };
+            let part = rest.map(|end| PublishedPart { cut: done, end });
+            let keeps_cut = part.is_some() || output.is_empty() && old.is_none();
             let new = Marker {
                 checkpoint: if is_last { cut.checkpoint } else { marker.checkpoint },
-                cut: if output.is_empty() && old.is_none() { marker.cut } else { Some(done) },
+                cut: if keeps_cut { marker.cut } else { Some(done) },
+                part: if output.is_empty() { marker.part } else { part },
                 ..marker
             };
             let mut markers = vec![(own.group.place(), new.clone())];
@@ -444,21 +468,24 @@ impl KafkaCommitter {
             if let Some(old) = old.as_ref().filter(|_| !output.is_empty()) {
                 let before = old.marker.clone().unwrap_or_default();
                 if before.checkpoint < done.checkpoint {
-                    let (checkpoint, topic_id) = (done.checkpoint, new.topic_id.clone());
-                    markers.push((
-                        old.group.place(),
-                        Marker { checkpoint, cut: Some(done), topic_id, ..before },
-                    ));
+                    let mut moved = Marker { topic_id: new.topic_id.clone(), part, ..before };
+                    if part.is_none() {
+                        moved.checkpoint = done.checkpoint;
+                        moved.cut = Some(done);
+                    }
+                    markers.push((old.group.place(), moved));
                 }
             }
-            let through = self.sender_for(&own, old.as_ref().filter(|_| !output.is_empty())).await?;
-            self.transaction(&output, through, markers).await?;
+            self.commit(&sender, markers).await?;
             if is_last {
-                self.check_topic(&own.sender, &new).await?;
+                self.check_topic(&sender, &new).await?;
                 return Ok(Some(match output.is_empty() && new.is_idle() {
                     true => KeptClient::Renewer(own.sender, own.group.place().clone(), new),
                     false => KeptClient::Reader(own.group, new),
                 }));
+            }
+            if part.is_some() {
+                left.splice(0..0, output);
             }
             (reader, written) = (Some(own.group.clone()), new.cut);
             used = Some((own, new));
@@ -474,7 +501,7 @@ impl SinkCommitter for KafkaCommitter {
 
     async fn fence(&mut self) -> Result<()> {
         let (slot, new) = self.begin(None).await?;
-        self.transaction(&[], &slot.sender, vec![(slot.group.place(), new.clone())]).await?;
+        self.transaction(&slot.sender, slot.group.place(), &new).await?;
         // Not the producer: a late request could bring back this marker, which need not be an idle one.
         self.kept = Some((self.context.published, KeptClient::Reader(slot.group, new)));
         Ok(())

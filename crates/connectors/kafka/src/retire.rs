@@ -60,7 +60,10 @@ pub async fn retire(primary: &PrimarySink, step: Step) -> Result<Outlook> {
             format!("{target} has no id at these brokers, so it cannot be told from a mirror that lags");
         return Ok(Outlook::new(Effect::MayLack, text));
     }
-    let last = markers.iter().map(|marker| primary.checkpoint_of(marker.cut)).max();
+    let last = markers
+        .iter()
+        .map(|marker| primary.checkpoint_of(marker.part.map(|part| part.cut).or(marker.cut)))
+        .max();
     Ok(primary.published_until(last.unwrap_or_default(), &target))
 }
 

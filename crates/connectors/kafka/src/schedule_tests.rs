@@ -32,6 +32,10 @@ fn play(broker: &KafkaBroker, seed: u64, cuts: usize, mistake: Option<&'static s
     let topic = format!("{}-{seed}", mistake.unwrap_or("right"));
     let played = runtime.block_on(async {
         let mut publishing = Publishing::start(broker, &topic, seed, TIMEOUT).await;
+        if mistake.is_none() && seed % 2 == 1 {
+            // Each piece gets a transaction, as under a quota.
+            publishing.settings.sending_time_max = Duration::ZERO;
+        }
         if mistake.is_some() {
             // What is wrong stays wrong, so this only ends the wait sooner.
             publishing.cuts_per_look = 1;

@@ -17,6 +17,7 @@ use rdkafka::topic_partition_list::TopicPartitionList;
 use weir_operator_api::{CommitContext, Committable, OperatorError, Result};
 
 use crate::client::{EndsElsewhere, Logged, failed};
+use crate::marker::OutputPosition;
 use crate::memory::{PRODUCER_BYTES, QueueLimits, publisher_bytes};
 use crate::native;
 use crate::native::produce::{self, LentPieces};
@@ -51,6 +52,15 @@ pub struct Sender {
     timeout: Duration,
     /// The longest request that `batch.size` allows.
     request_bytes: usize,
+}
+
+/// What [`Sender::send_all`] has done.
+pub struct SentOutput {
+    /// Where the records begin that there was no time for.
+    pub rest: Option<OutputPosition>,
+    /// The same producer with longer timeouts, to end the transaction. A broker with a quota accepts the last
+    /// records, and then answers nothing until they are paid for.
+    pub sender: Sender,
 }
 
 #[derive(Debug, Default)]
@@ -100,6 +110,7 @@ impl Sender {
         let (bytes, batch) =
             (bytes_max.max(REQUEST_BYTES).to_string(), bytes_max.min(REQUEST_BYTES).to_string());
         let [records, kilobytes] = QueueLimits { bytes: queue.bytes.max(bytes_max), ..queue }.as_properties();
+        let transaction_timeout = TRANSACTION_TIMEOUT.as_millis().to_string();
         let defaults = [
             ("batch.size", batch.as_str()),
             ("batch.num.messages", records.as_str()),
@@ -107,8 +118,7 @@ impl Sender {
             ("queue.buffering.max.ms", "100"),
             ("queue.buffering.max.messages", records.as_str()),
             ("queue.buffering.max.kbytes", kilobytes.as_str()),
-            // Readers of committed records wait for a transaction whose producer has died.
-            ("transaction.timeout.ms", "60000"),
+            ("transaction.timeout.ms", transaction_timeout.as_str()),
         ];
         let mut owned = vec![
             ("enable.idempotence", "true"),
@@ -134,6 +144,11 @@ impl Sender {
     pub fn take_over(&self) -> Result<()> {
         let begun = self.producer.init_transactions(self.timeout * 3);
         begun.map_err(|error| self.failed("take over the producer of a sink slot", error))
+    }
+
+    /// How long it waits for an answer.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
     }
 
     /// Begins a transaction.
@@ -170,7 +185,8 @@ impl Sender {
         committed.map_err(|error| self.failed("commit a transaction", error))
     }
 
-    /// Sends the pieces of some output, in order, and waits until they are delivered.
+    /// Sends the pieces of some output from a position on, in order, and waits until they are delivered. After
+    /// `time_max` it begins no other burst.
     ///
     /// Records go in bursts, each when the one before is delivered. librdkafka sends nothing to a partition
     /// that has five records on their way, and as long as more wait there, one of its threads spins: two such
@@ -178,23 +194,49 @@ impl Sender {
     /// ends before a record that would wait, unless that leaves a partition idle for a round trip.
     ///
     /// **Errors**: the output cannot be read, or a record could not be delivered.
-    pub async fn send_all(&self, output: &[Committable], context: &CommitContext) -> Result<()> {
+    pub async fn send_all(
+        &self,
+        output: &[Committable],
+        from: OutputPosition,
+        time_max: Duration,
+        context: &CommitContext,
+    ) -> Result<SentOutput> {
         if output.is_empty() {
-            return Ok(());
+            return Ok(SentOutput { rest: None, sender: self.clone() });
         }
+        let ends_at = context.clock.monotonic() + time_max;
         let mut memory = context.memory.reserve(PRODUCER_BYTES);
         let mut burst = Burst::new(QueueLimits::of_producer(memory.bytes()), self.request_bytes);
-        for piece in output.iter().flat_map(|committable| &committable.pieces) {
-            let (sender, records) = (self.clone(), piece.read().await?);
-            burst = blocking(move || sender.send_in_bursts(&records, burst)).await?;
+        let pieces = Vec::from_iter(output.iter().flat_map(|committable| &committable.pieces));
+        let mut next = from;
+        let mut sent_bytes = 0;
+        while let Some(piece) = pieces.get(next.piece) {
+            let records = piece.read().await?;
+            let length = records.len();
+            let sender = self.clone();
+            let clock = Arc::clone(&context.clock);
+            let has_time = move || clock.monotonic() < ends_at;
+            let offset = next.offset;
+            (burst, next.offset) =
+                blocking(move || sender.send_in_bursts(&records, offset, burst, has_time)).await?;
+            sent_bytes += next.offset - offset;
+            if next.offset == length {
+                next = OutputPosition { piece: next.piece + 1, offset: 0 };
+            }
             let wanted = publisher_bytes(burst.loads.len());
             if memory.bytes() < *wanted.start() {
                 memory = context.memory.reserve(wanted);
                 burst.limits = QueueLimits::of_producer(memory.bytes());
             }
             context.control.advance()?;
+            if context.clock.monotonic() >= ends_at {
+                break;
+            }
         }
-        self.flush().await
+        self.flush().await?;
+        let muted = Duration::from_secs_f64(sent_bytes as f64 / QUOTA_MIN).min(time_max * 2);
+        let sender = Sender { timeout: self.timeout + muted, ..self.clone() };
+        Ok(SentOutput { rest: Some(next).filter(|rest| rest.piece < pieces.len()), sender })
     }
 
     /// Sends lists of records in as few bursts as the limits allow, and waits until they are delivered.
@@ -206,7 +248,7 @@ impl Sender {
         let mut burst = last.lock().take().unwrap_or_else(|| Burst::new(limits, self.request_bytes));
         burst.limits = limits;
         for list in lists {
-            burst = self.send_in_bursts(&Bytes::from(list), burst)?;
+            (burst, _) = self.send_in_bursts(&Bytes::from(list), 0, burst, || true)?;
         }
         burst.clear();
         *last.lock() = Some(burst);
@@ -218,16 +260,25 @@ impl Sender {
         self.producer.context().failure.lock().get_or_insert(KafkaError::Canceled);
     }
 
-    /// Goes on with a burst, and returns the last one, which is not waited for. Blocks its thread.
-    fn send_in_bursts(&self, records: &Bytes, mut burst: Burst) -> Result<Burst> {
-        let mut sent = 0;
+    /// Goes on with a burst, and returns the last one, which is not waited for, with the offset of the first
+    /// record that there was no time for. Blocks its thread.
+    fn send_in_bursts(
+        &self,
+        records: &Bytes,
+        mut sent: usize,
+        mut burst: Burst,
+        has_time: impl Fn() -> bool,
+    ) -> Result<(Burst, usize)> {
         loop {
             sent = self.send_some(records, sent, |record| burst.takes(record))?;
             if sent == records.len() {
-                return self.check().map(|()| burst);
+                return self.check().map(|()| (burst, sent));
             }
             self.wait_for_all()?;
             burst.clear();
+            if !has_time() {
+                return Ok((burst, sent));
+            }
         }
     }
 

@@ -73,6 +73,8 @@ pub struct SinkSettings {
     pub lost_marker: LostMarker,
     /// Longest wait for an answer of the brokers.
     pub timeout: Duration,
+    /// How long a transaction takes new records. It must deliver them and commit before brokers abort it.
+    pub sending_time_max: Duration,
 }
 
 impl SinkSettings {
@@ -110,6 +112,9 @@ impl SinkSettings {
             Some("skip") => LostMarker::Skip,
             _ => LostMarker::Fail,
         };
+        let timeout_ms = connection.properties.get("transaction.timeout.ms").and_then(|ms| ms.parse().ok());
+        let transaction_timeout =
+            timeout_ms.map_or(crate::sender::TRANSACTION_TIMEOUT, Duration::from_millis);
         Some(SinkSettings {
             sending_time_max: transaction_timeout / 3,
             id_prefixes: IdPrefixes::read(settings),
