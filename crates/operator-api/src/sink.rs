@@ -268,9 +268,10 @@ pub trait SinkCommitter: Send {
         Ok(())
     }
 
-    /// Publishes the output of one cut, in the given order. Cuts come in order. A sink slot gets every cut,
-    /// also one without output for it, so that its marker stays recent. Publishing includes fencing: the
-    /// worker that was asked before may still be at work.
+    /// Publishes the output of one cut, in the given order. Cuts come in order. Of those that have waited
+    /// for a slow sink only the newest comes, with the output of all. A sink slot also gets cuts without
+    /// output for it, so that its marker stays recent. Publishing includes fencing: the worker that was asked
+    /// before may still be at work.
     ///
     /// The first cut of a job that starts from a savepoint is of the incarnation that wrote it, whose
     /// publishers may still be at work. Where slots and markers have names by incarnation, the slot of the
