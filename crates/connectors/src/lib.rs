@@ -33,6 +33,8 @@ mod database_values_tests;
 mod description_tests;
 #[cfg(test)]
 mod lookup_contract;
+#[cfg(test)]
+mod option_effect_tests;
 
 use weir_operator_api::Registry;
 
