@@ -23,6 +23,7 @@ use keys::{MINI_BATCH, MINI_BATCH_LATENCY, STATE_TTL, TIME_ZONE, Takes};
 pub struct SessionSettings {
     values: BTreeMap<String, (String, Position)>,
     plans_as_earlier: bool,
+    keeps_microseconds: bool,
 }
 
 impl SessionSettings {
@@ -70,7 +71,17 @@ impl SessionSettings {
         self.plans_as_earlier
     }
 
-    /// These settings for that plan.
+    /// Whether times are cut to the precision of their columns when they are read.
+    pub(crate) fn cuts_times(&self) -> bool {
+        !self.keeps_microseconds
+    }
+
+    /// These settings for a job that does not cut them.
+    pub(crate) fn keeping_microseconds(&self) -> SessionSettings {
+        SessionSettings { keeps_microseconds: true, ..self.clone() }
+    }
+
+    /// These settings for the plan of earlier releases.
     pub(crate) fn for_earlier_plan(&self) -> SessionSettings {
         SessionSettings { plans_as_earlier: true, ..self.clone() }
     }

@@ -110,6 +110,10 @@ impl Meaning {
             });
         match last_column {
             Some(column) if column.digest == digest => column.clone(),
+            // SQL cuts a time to its precision, which no script has written: `sql_cut(ts, 3)`.
+            Some(column) if matches!(words, [function, _, _, _, _, _] if function.is("sql_cut")) => {
+                Meaning { digest, conjuncts, is_finer, ..Meaning::new((), &column.text) }
+            }
             _ => Meaning { digest, conjuncts, is_finer, ..Meaning::new((), &text) },
         }
     }

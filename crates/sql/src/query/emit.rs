@@ -264,7 +264,11 @@ impl<'a> Emitter<'a> {
         let (source, conditions) = (self.job.operators.len(), self.needed_rows.remove(&step.id));
         stream.uid = tables::source(&table, &read, options, self.settings, self.job)?;
         if let Some(conditions) = conditions.filter(|all| !all.is_empty() && tables::skips_rows(&table)) {
-            let widened = conditions.into_iter().map(|condition| push_down::before_cut(condition, &table));
+            let cuts_times = self.settings.cuts_times();
+            let widened = conditions.into_iter().map(|condition| match cuts_times {
+                true => push_down::before_cut(condition, &table),
+                false => condition,
+            });
             self.job.operators[source]
                 .settings
                 .insert(NEEDED_ROWS.name.to_owned(), Value::List(widened.collect()));

@@ -133,6 +133,11 @@ pub fn sink_of_partition(
         rows.is_updating = false;
     }
     convert(table, view, &mut rows, settings.time_zone(), job)?;
+    if !rows.is_updating && view.option(ON_CONFLICT).is_some_and(|choice| choice != "newest") {
+        // A row that is not written must not take its key from a later one.
+        rows.uid = without_null_rows(table, &rows, settings, job);
+        rows.nullable.clear();
+    }
     rows.uid = with_fitting_changes(view, &rows, job)?;
     if rows.is_updating && kind.has(OF_LOGS) {
         every_change::before_log(&rows.uid, job);

@@ -79,7 +79,8 @@ pub fn source(
     let mut draft = reader(view, &read)?;
     draft.set_time_zone(settings.time_zone());
     let mut uid = add(draft, "source", &[], job)?;
-    if let Some(items) = in_precision(table, view, &read)? {
+    job.has_whole_time_key |= has_time_in_key(table);
+    if let Some(items) = in_precision(table, view, &read)?.filter(|_| settings.cuts_times()) {
         uid = job.add_precision(&uid, table.position, items);
     }
     let owner = (table.name.as_str(), table.position);
@@ -111,12 +112,21 @@ pub fn source(
     Ok(uid)
 }
 
+/// Whether values of this type can have a fraction of a second.
+pub fn has_fraction(sql_type: &SqlType) -> bool {
+    sql_type.second_digits().is_some() && *sql_type != SqlType::Date
+}
+
+/// Whether a table of changes has a time in its key. Cut, two of its rows could get the same key.
+fn has_time_in_key(table: &Table) -> bool {
+    let mut key = table.columns.iter().filter(|declared| table.primary_key.contains(&declared.column.name));
+    super::source_changes(table) && key.any(|declared| has_fraction(&declared.column.sql_type))
+}
+
 /// The columns that are read of a source, with their times cut to the declared precision. `None` if they have
 /// no such times. Sources give microseconds, which would tell apart times that look the same.
 fn in_precision(table: &Table, view: &SqlTable<'_>, read: &BTreeSet<&str>) -> Result<Option<Vec<String>>> {
     let own = view.rules().own_table(view)?;
-    // Two rows of the source must not get the same key.
-    let is_key = |name: &String| super::source_changes(table) && table.primary_key.contains(name);
     let mut items = Vec::new();
     let mut has_cut = false;
     for TableColumn { column, origin } in &table.columns {
@@ -129,7 +139,7 @@ fn in_precision(table: &Table, view: &SqlTable<'_>, read: &BTreeSet<&str>) -> Re
                     && found.sql_type.second_digits() > column.sql_type.second_digits();
                 (&found.name, is_finer)
             }
-            (Origin::Physical, None) => (&column.name, !is_key(&column.name)),
+            (Origin::Physical, None) => (&column.name, true),
             // Its connector says which precision it has, and it is cast.
             (Origin::Metadata { .. }, _) => (&column.name, false),
             _ => continue,

@@ -379,7 +379,7 @@ fn table(columns: &str) -> String {
 fn window_keeps_its_time_column() {
     let old = table("sent TIMESTAMP(3)") + &windows("COUNT(*)", "GROUP BY").replace("t0", "m");
     let new = old.replace("FOR ts AS ts", "FOR sent AS sent").replace("(ts)", "(sent)");
-    assert_refused(&old, [&old, &new], "its event time was sql_cut(ts, 3) and is now sql_cut(sent");
+    assert_refused(&old, [&old, &new], "its event time was ts and is now sent");
 }
 
 #[test]

@@ -74,11 +74,13 @@ impl Emitter<'_> {
             ..Wanted::default()
         };
         let left_key = self.prepare(&mut input, wanted);
+        self.job.has_whole_time_key |=
+            lookup.key.iter().any(|(_, value)| tables::has_fraction(&value.sql_type));
         let mut columns = Vec::new();
         for (stored, column) in &lookup.columns {
             if step.needed.contains(&column.name) || read.contains(column.name.as_str()) {
                 columns.push(format!("{} AS {}", quoted(stored), quoted(&input.add_column(column))));
-                if !self.settings.plans_as_earlier() {
+                if self.settings.cuts_times() && !self.settings.plans_as_earlier() {
                     let value = scalar::without_hidden_digits(input.lower(&Scalar::column(column)));
                     input.values.insert(column.name.clone(), value);
                 }

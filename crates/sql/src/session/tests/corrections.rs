@@ -87,6 +87,34 @@ fn job_without_the_cut_of_its_times_is_that_of_microseconds() {
 }
 
 #[test]
+fn job_with_a_time_in_a_key_that_stays_whole_cuts_no_time() {
+    let tables = "
+        CREATE TABLE pings (ts TIMESTAMP(3), seen AS PROCTIME())
+        WITH ('connector' = 'filesystem', 'path' = 'in.json', 'format' = 'json');
+        CREATE TABLE changes (ts TIMESTAMP(3) PRIMARY KEY NOT ENFORCED)
+        WITH ('connector' = 'filesystem', 'path' = 'changes.json', 'format' = 'debezium-json');
+        CREATE TABLE stored (ts TIMESTAMP(3))
+        WITH ('connector' = 'jdbc', 'url' = 'jdbc:postgresql://localhost:1/db', 'table-name' = 'stored');";
+    for (other, is_cut) in
+        [("pings", true), ("changes", false), ("stored FOR SYSTEM_TIME AS OF p.seen", false)]
+    {
+        let all = operators(&format!("{tables} SELECT o.ts FROM pings p JOIN {other} AS o ON p.ts = o.ts"));
+        assert_eq!(setting(&all, "columns").contains("sql_cut"), is_cut, "{other}");
+    }
+}
+
+#[test]
+fn row_with_a_forbidden_null_does_not_take_its_key() {
+    let all = operators(
+        "CREATE TABLE firsts (page STRING PRIMARY KEY NOT ENFORCED, n BIGINT NOT NULL)
+         WITH ('connector' = 'redis', 'url' = 'redis://localhost:1');
+         INSERT INTO firsts SELECT page, NULLIF(id, 0) FROM clicks ON CONFLICT DO NOTHING",
+    );
+    let kinds = Vec::from_iter(all.iter().map(|operator| operator.kind.as_str()));
+    assert!(kinds.ends_with(&["filter", "upsert_by_key", "redis_sink"]), "{kinds:?}");
+}
+
+#[test]
 fn source_skips_no_row_whose_cut_time_meets_a_condition() {
     let table = "CREATE TABLE pings (ts TIMESTAMP(3))
         WITH ('connector' = 'jdbc', 'url' = 'jdbc:postgresql://localhost:1/db', 'table-name' = 'pings');";
