@@ -2,6 +2,7 @@
 //! they conflict with nothing. They leave alone the manifests of other clients, and those of their
 //! snapshots that are more than plain appends.
 
+use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -304,6 +305,17 @@ fn is_plain_append(snapshot: &SnapshotRef) -> bool {
     summary.operation == Operation::Append && summary.additional_properties.keys().all(is_descriptive)
 }
 
+/// Sorts snapshots by their sequence numbers. All that a table got in format version 1 have 0, so their place
+/// in the `lineage` (newest first) orders those: the clocks of their writers may disagree. Those outside of
+/// it come first, so that nothing expires past them.
+fn sort_oldest_first(history: &mut [&SnapshotRef], lineage: &[i64]) {
+    let depths = BTreeMap::from_iter(lineage.iter().enumerate().map(|(depth, id)| (*id, depth)));
+    history.sort_by_cached_key(|snapshot| {
+        let depth = depths.get(&snapshot.snapshot_id()).copied();
+        (snapshot.sequence_number(), depth.map(Reverse), snapshot.timestamp_ms())
+    });
+}
+
 /// The oldest snapshots, as far as the table's retention allows; `None` if its rules are not known to allow
 /// any.
 ///
@@ -313,8 +325,9 @@ fn is_plain_append(snapshot: &SnapshotRef) -> bool {
 pub fn expired(table: &Table, now_ms: i64) -> Option<Vec<SnapshotRef>> {
     let retention = Retention::of(table)?;
     let mut history = Vec::from_iter(table.metadata.snapshots());
-    history.sort_by_key(|snapshot| snapshot.sequence_number());
-    let lineage = BTreeSet::from_iter(table.lineage().map(|snapshot| snapshot.snapshot_id()));
+    let lineage = Vec::from_iter(table.lineage().map(|snapshot| snapshot.snapshot_id()));
+    sort_oldest_first(&mut history, &lineage);
+    let lineage = BTreeSet::from_iter(lineage);
     let mut kept = BTreeSet::new();
     for foreign in history.iter().filter(|snapshot| !is_own(snapshot)) {
         if !is_plain_append(foreign) || !lineage.contains(&foreign.snapshot_id()) {
@@ -331,4 +344,32 @@ pub fn expired(table: &Table, now_ms: i64) -> Option<Vec<SnapshotRef>> {
     };
     let expired = history.into_iter().take(STEPS_MAX).enumerate().take_while(may_go);
     Some(expired.map(|(_, snapshot)| Arc::clone(snapshot)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use iceberg::spec::{Snapshot, Summary};
+
+    use super::*;
+
+    fn append(id: i64, sequence: i64, timestamp_ms: i64) -> SnapshotRef {
+        let summary = Summary { operation: Operation::Append, additional_properties: Default::default() };
+        let snapshot = Snapshot::builder()
+            .with_snapshot_id(id)
+            .with_sequence_number(sequence)
+            .with_timestamp_ms(timestamp_ms)
+            .with_manifest_list("unused.avro")
+            .with_summary(summary)
+            .build();
+        Arc::new(snapshot)
+    }
+
+    #[test]
+    fn snapshots_without_sequence_numbers_are_ordered_by_lineage() {
+        let snapshots =
+            [append(3, 0, 20), append(4, 1, 5), append(1, 0, 20), append(9, 0, 30), append(2, 0, 10)];
+        let mut history = Vec::from_iter(&snapshots);
+        sort_oldest_first(&mut history, &[4, 3, 2, 1]);
+        assert_eq!(Vec::from_iter(history.iter().map(|snapshot| snapshot.snapshot_id())), [9, 1, 2, 3, 4]);
+    }
 }
