@@ -11,13 +11,16 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use weir_core::Value;
 use weir_core::error::report;
-use weir_operator_api::Result;
+use weir_operator_api::{Result, SinkFactory};
 use weir_s3::{S3Encryption, S3Environment, S3Options};
 use weir_testkit::s3_server::credentials;
 
 use super::bucket::{Bucket, BucketAccess, RequestFailure};
-use super::bucket_kit::{limits, options};
+use super::bucket_kit::{limits, options, settings};
+use super::bucket_layout::{IF_NEW, STAYS_FLAT};
+use super::sink::FileSink;
 
 const ROLES: &str = "get /latest/meta-data/iam/security-credentials/";
 const CREDENTIALS: &str = r#"{"AccessKeyId": "role-key", "SecretAccessKey": "role-secret",
@@ -98,6 +101,22 @@ async fn machine_without_a_role_is_told_what_to_set() {
     let (address, _) = serve(false).await;
     let report = report(&upload(address, None).await.expect_err("it has no credentials"));
     assert!(report.contains("set AWS_ACCESS_KEY_ID") && report.contains("~/.aws"), "{report}");
+}
+
+#[tokio::test]
+async fn table_stays_flat_if_the_coordinator_has_no_access() {
+    let (address, _) = answering(String::new(), |_| (403, "")).await;
+    let without_role = ("AWS_EC2_METADATA_SERVICE_ENDPOINT".to_owned(), format!("http://{address}/"));
+    let partitions = Value::from([("partition_by", Value::from("k"))]);
+    let planned = settings(address, "out", &[("format", "csv".into()), (IF_NEW, partitions)]);
+    for environment in [
+        S3Environment::of([]),
+        S3Environment::of([without_role]),
+        S3Environment::of(credentials("some-key", "some-secret")),
+    ] {
+        let added = FileSink::with(environment, limits()).settings_at_submission(&planned).await;
+        assert_eq!(Vec::from_iter(added.expect("is accepted").into_keys()), [STAYS_FLAT]);
+    }
 }
 
 #[tokio::test]

@@ -1,16 +1,19 @@
 //! Whether `PARTITIONED BY` gives a SQL table in a bucket directories, if no option says so. Releases up to
 //! 0.2 wrote whole rows into the top of the path, and no reader takes both layouts at once. So a sink keeps
-//! that flat layout where its path has such files, or its checkpoint's job has written them.
+//! that flat layout where its path has such files, or its checkpoint's job has written them. It also does
+//! where the coordinator may not look, because those releases needed access only on the workers.
 //!
 //! SQL plans the flat sink, with the settings of the partitioned one in [`IF_NEW`]. The submission decides,
 //! and the job keeps the decision.
 
 use std::collections::BTreeMap;
 
+use tokio::runtime::Handle;
+use weir_core::error::report;
 use weir_core::{Settings, Value};
 use weir_operator_api::Result;
 
-use crate::bucket::{Bucket, BucketAccess};
+use crate::bucket::{Bucket, BucketAccess, RequestFailure};
 use crate::options::SINK;
 use crate::partitions::PARTITION_BY;
 use crate::sink_settings::SinkSettings;
@@ -59,29 +62,50 @@ pub fn carry_over(before: &SettingsMap, settings: &mut SettingsMap) {
 /// The settings that a submission adds, also for a decision that is made: a named job keeps only these.
 /// Blocks its thread.
 ///
-/// **Errors**: the path cannot be listed.
+/// **Errors**: the store does not answer.
 pub fn decide(settings: &SettingsMap, sink: &SinkSettings, access: &BucketAccess) -> Result<SettingsMap> {
     let is_partitioned = match decision(settings) {
         Some(is_partitioned) => is_partitioned,
         None if sink.is_single_file => false,
         None if !sink.is_in_bucket() => true,
-        None => {
-            let (directory, _) = sink.split_path()?;
-            let has_files =
-                Bucket::open(&sink.path, access).and_then(|bucket| bucket.has_visible_object(&directory));
-            !has_files.map_err(|mut error| {
-                error.message += ", to see whether it has files without partitions: give the coordinator \
-                                  access, or set 'sink.partition-directories'";
-                error
-            })?
-        }
+        None => !may_have_flat_files(sink, access)?,
     };
     Ok(recorded(settings, is_partitioned))
 }
 
+/// Whether the path has files at its top, or this process may not find out. A failure that may pass is an
+/// error, so that it does not settle the layout for good.
+fn may_have_flat_files(sink: &SinkSettings, access: &BucketAccess) -> Result<bool> {
+    let without_access = |reason: String| {
+        tracing::warn!("'{}' gets no partitions, because it cannot be listed: {reason}", sink.path);
+        Ok(true)
+    };
+    let (directory, _) = sink.split_path()?;
+    let bucket = match Bucket::open(&sink.path, access) {
+        Ok(bucket) => bucket,
+        Err(error) => return without_access(report(&error)),
+    };
+    // Only a request tells whether the machine has a role.
+    if let Err(error) = Handle::current().block_on(bucket.store().credentials().get_credential()) {
+        return without_access(bucket.cause(&error).to_string());
+    }
+    match bucket.has_visible_object(&directory) {
+        Ok(has_files) => Ok(has_files),
+        Err(error) if RequestFailure::of(&error).is_some_and(|failure| failure.is_refusal) => {
+            without_access(report(&error))
+        }
+        Err(mut error) => {
+            error.message += ", to see whether it has files without partitions: give the coordinator \
+                              access, or set 'sink.partition-directories'";
+            Err(error)
+        }
+    }
+}
+
 /// The warning of a sink that stays flat.
 pub fn risk(settings: &SettingsMap) -> Option<String> {
-    let text = "PARTITIONED BY has no effect on writing, because the path is that of one file, or already \
-                has output without partitions: for directories, write to a new path";
+    let text = "PARTITIONED BY has no effect on writing, because the path is that of one file, already has \
+                output without partitions, or may not be listed by the coordinator: for directories, write \
+                to a new path, and set 'sink.partition-directories' to 'true'";
     settings.contains_key(STAYS_FLAT).then(|| text.to_owned())
 }

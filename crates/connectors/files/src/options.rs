@@ -87,7 +87,11 @@ const WRITING: &[Setting] = &[
         Structure,
         "Set by SQL: the settings of partitions, which hold unless the path has output without them.",
     ),
-    setting(bucket_layout::STAYS_FLAT, Boolean, "Set at submission: the path has such output."),
+    setting(
+        bucket_layout::STAYS_FLAT,
+        Boolean,
+        "Set at submission: the path has such output, or the coordinator may not list it.",
+    ),
     NULL_NAME,
     setting(
         "roll_bytes",
