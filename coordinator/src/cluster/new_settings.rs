@@ -28,7 +28,7 @@ const NEW_SETTINGS: &SettingsByKind = &[
     ("file_sink", &["partitioned_if_new", "stays_flat", "commit_policies", "success_file", "commit_trigger"]),
     ("file_sink", &["commit_delay", "partition_time", "partition_time_format", "partition_time_zone"]),
     ("kafka_source", &["commit_offsets"]),
-    ("kafka_sink", &["transactional_id_prefix", "id_prefix_is_refused", "earlier_id_prefix"]),
+    ("kafka_sink", &["transactional_id_prefix", "ignore_id_prefix", "earlier_id_prefix"]),
     ("group_aggregate", &["late_after", "every_change"]),
     ("top_n", &["late_after", "every_change"]),
     ("upsert_by_key", &["every_change"]),

@@ -16,8 +16,8 @@ use crate::options::SINK;
 
 /// The setting with the prefix.
 pub const PREFIX: &str = "transactional_id_prefix";
-/// The setting that says that the brokers refuse that prefix, and accept names without one.
-pub const PREFIX_IS_REFUSED: &str = "id_prefix_is_refused";
+/// The setting that says whether the sink goes without that prefix. If absent, the submission decides.
+pub const IGNORE_PREFIX: &str = "ignore_id_prefix";
 /// The setting with the prefix of the job in the checkpoint.
 pub const EARLIER_PREFIX: &str = "earlier_id_prefix";
 /// What follows the prefix.
@@ -30,8 +30,8 @@ const INCARNATION_DIGITS: usize = 32;
 pub struct IdPrefixes {
     /// That of this job.
     pub own: String,
-    /// The one that it has asked for in vain.
-    pub refused: Option<String>,
+    /// The one that it has asked for and goes without.
+    pub ignored: Option<String>,
     /// That of the job whose savepoint it has started from, if that may differ.
     earlier: Option<String>,
 }
@@ -42,9 +42,10 @@ impl IdPrefixes {
         let declared = SINK.on(settings);
         let asked = declared.value::<String>(PREFIX);
         let earlier = declared.get(EARLIER_PREFIX);
-        match declared.value(PREFIX_IS_REFUSED) {
-            true => IdPrefixes { own: String::new(), refused: Some(asked), earlier },
-            false => IdPrefixes { own: asked, refused: None, earlier },
+        if declared.value::<bool>(IGNORE_PREFIX) && !asked.is_empty() {
+            IdPrefixes { own: String::new(), ignored: Some(asked), earlier }
+        } else {
+            IdPrefixes { own: asked, ignored: None, earlier }
         }
     }
 
@@ -67,10 +68,16 @@ fn beginning(prefix: &str) -> String {
 
 /// Tells a restored sink the prefix that it had `before`. Under another one it would miss the markers, and
 /// would not shut out the old job.
+///
+/// A sink that had none goes on without, unless [`IGNORE_PREFIX`] says otherwise: releases up to 0.2 ignored
+/// the prefix of SQL, so the rights and MirrorMaker's exclusions of their jobs are for `weir-`.
 pub fn carry_over(before: &BTreeMap<String, Value>, settings: &mut BTreeMap<String, Value>) {
     settings.remove(EARLIER_PREFIX);
     if before.contains_key(PREFIX) || settings.contains_key(PREFIX) {
         let earlier = IdPrefixes::read(&Settings::new("", before)).own;
+        if earlier.is_empty() && settings.contains_key(PREFIX) {
+            settings.entry(IGNORE_PREFIX.to_owned()).or_insert(Value::Bool(true));
+        }
         settings.insert(EARLIER_PREFIX.to_owned(), Value::Text(earlier));
     }
 }
@@ -111,10 +118,32 @@ mod tests {
             IdPrefixes::read(&Settings::new("", &settings)).earlier
         };
         let mut refused = with_prefix("a");
-        refused.insert(PREFIX_IS_REFUSED.to_owned(), Value::Bool(true));
+        refused.insert(IGNORE_PREFIX.to_owned(), Value::Bool(true));
         assert_eq!(earlier(&BTreeMap::new(), BTreeMap::new()), None);
         assert_eq!(earlier(&BTreeMap::new(), with_prefix("b")).as_deref(), Some(""));
         assert_eq!(earlier(&with_prefix("a"), BTreeMap::new()).as_deref(), Some("a"));
         assert_eq!(earlier(&refused, with_prefix("a")).as_deref(), Some(""));
+    }
+
+    #[test]
+    fn restored_sink_that_had_no_prefix_gets_one_only_on_request() {
+        let prefixed = BTreeMap::from([(PREFIX.to_owned(), Value::from("team"))]);
+        let restored = |before: &BTreeMap<String, Value>, given: &BTreeMap<String, Value>| {
+            let mut settings = given.clone();
+            carry_over(before, &mut settings);
+            settings
+        };
+        let beginning =
+            |settings: &BTreeMap<String, Value>| IdPrefixes::read(&Settings::new("", settings)).beginning();
+        let kept = restored(&BTreeMap::new(), &prefixed);
+        assert_eq!(beginning(&kept), "weir-");
+        assert_eq!(beginning(&restored(&kept, &prefixed)), "weir-", "also at the next restore");
+
+        let mut insisting = prefixed.clone();
+        insisting.insert(IGNORE_PREFIX.to_owned(), Value::Bool(false));
+        let switched = restored(&kept, &insisting);
+        assert_eq!(beginning(&switched), "team-weir-");
+        assert_eq!(switched[EARLIER_PREFIX], Value::from(""));
+        assert_eq!(beginning(&restored(&switched, &prefixed)), "team-weir-");
     }
 }

@@ -103,9 +103,10 @@ const WRITING: &[Setting] = &[
     )
     .sql("sink.transactional-id-prefix"),
     setting(
-        ids::PREFIX_IS_REFUSED,
+        ids::IGNORE_PREFIX,
         Boolean,
-        "Set at submission: the sink has rights only without that prefix.",
+        "Whether the sink goes without that prefix. By default it does if it is restored from a job without \
+         one, or has rights only without it.",
     ),
     setting(ids::EARLIER_PREFIX, Text, "Set at a restore: the prefix of the job in the checkpoint."),
     setting(

@@ -51,7 +51,7 @@ pub async fn sink(settings: &SinkSettings) -> Result<Vec<String>> {
     })
     .await?;
     let admin = admin(settings).await;
-    let mut risks = Vec::from_iter(refused_prefix(settings));
+    let mut risks = Vec::from_iter(ignored_prefix(settings));
     let replicas = match found {
         FoundTopic::Present(replicas) => replicas,
         FoundTopic::Missing(missing) => {
@@ -98,11 +98,14 @@ pub fn refuses_only_prefix(mut settings: SinkSettings) -> Result<bool> {
     Ok(try_transaction(&settings, &found).is_ok())
 }
 
-fn refused_prefix(settings: &SinkSettings) -> Option<String> {
-    let prefix = settings.id_prefixes.refused.as_ref()?;
+fn ignored_prefix(settings: &SinkSettings) -> Option<String> {
+    let prefix =
+        settings.id_prefixes.ignored.as_ref().filter(|_| settings.delivery == Delivery::ExactlyOnce)?;
     Some(format!(
-        "the brokers refuse transactional ids or groups that begin with '{prefix}', so those of this job \
-         begin with 'weir-': grant WRITE on such ids and READ on such groups, or leave the prefix out"
+        "the transactional ids and groups of this job begin with 'weir-', because it is restored from a job \
+         without a prefix, or the brokers refuse those that begin with '{prefix}'. To use the prefix, grant \
+         WRITE on such ids and READ on such groups, exclude the groups from MirrorMaker, and set \
+         'ignore_id_prefix' ('weir.sink.ignore_id_prefix') to false; otherwise leave the prefix out"
     ))
 }
 

@@ -101,9 +101,13 @@ impl SinkFactory for KafkaSink {
         &self,
         settings: &BTreeMap<String, Value>,
     ) -> Result<BTreeMap<String, Value>> {
+        // A decision that is made is repeated, because a named job keeps only what is returned here.
+        if let Some(decision) = settings.get(ids::IGNORE_PREFIX) {
+            return Ok(BTreeMap::from([(ids::IGNORE_PREFIX.to_owned(), decision.clone())]));
+        }
         let settings = SinkSettings::of_checked(settings)?;
         let is_refused = blocking(move || preflight::refuses_only_prefix(settings)).await?;
-        Ok(BTreeMap::from_iter(is_refused.then(|| (ids::PREFIX_IS_REFUSED.to_owned(), Value::Bool(true)))))
+        Ok(BTreeMap::from_iter(is_refused.then(|| (ids::IGNORE_PREFIX.to_owned(), Value::Bool(true)))))
     }
 
     fn restarts_by_subtask(&self) -> bool {

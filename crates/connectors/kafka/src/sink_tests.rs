@@ -434,6 +434,7 @@ fn job_with_another_prefix_finds_what_its_savepoint_has_published() {
         let savepoint = old.savepoint().await;
         let mut prefixed = before.clone();
         prefixed.insert(ids::PREFIX.to_owned(), "team".into());
+        prefixed.insert(ids::IGNORE_PREFIX.to_owned(), Value::Bool(false));
         ids::carry_over(&before, &mut prefixed);
         // The first job publishes the output of the savepoint, and the second must not repeat it.
         for (job, row) in [(0xdd, 4), (0xde, 5)] {
