@@ -400,6 +400,7 @@ fn keys_of_flink_become_the_configuration_of_jobs() {
                 path: in.json
                 recursive: true
                 schema: [{name: id, type: INT}, {name: page, type: STRING}, {name: t, type: TIMESTAMP}]
+              project
               watermark
                 column: t
                 idle_timeout: 1 min
@@ -429,6 +430,7 @@ fn files_get_the_final_rows_of_a_query_that_updates() {
                 path: in.json
                 recursive: true
                 schema: [{name: page, type: STRING}, {name: t, type: TIMESTAMP}]
+              project
               watermark
                 column: t
                 max_out_of_orderness: 5 s
@@ -529,6 +531,7 @@ fn topics_are_read_and_written_by_their_keys() {
               project
               project
               upsert_by_key
+                every_change: true
                 key: [owner]
                 on_conflict: error
               kafka_sink
@@ -707,6 +710,8 @@ fn explain_says_which_changes_flow_and_what_bounds_state() {
     expect![[r#"
         vertex 0, parallelism 1
           clicks-file_source: file_source of id, page, t
+            -> clicks-file_source-precision-project: append (+I)
+          clicks-file_source-precision-project: project
             -> clicks-watermark: append (+I)
           clicks-watermark: watermark
             -> counts-project: append (+I)

@@ -418,7 +418,7 @@ fn new_branch_needs_its_key_computed_before_the_union() {
         format!("CREATE VIEW f AS (SELECT {column} AS x, ts FROM t0); {counts}")
     };
     let edit = ["FROM t0)", "FROM t0 UNION ALL SELECT LOWER(s), ts FROM t1)"];
-    assert_refused(&script("s", "UPPER(x)"), edit, "the key");
+    assert_refused(&script("s", "UPPER(x)"), edit, "a key was");
     assert_accepted(&script("UPPER(s)", "x"), edit);
 }
 

@@ -108,6 +108,7 @@ fn predictions_follow_the_columns_of_their_input() {
                 recursive: true
                 schema: [{name: id, type: INT}, {name: page, type: STRING}, {name: t, type: TIMESTAMP}]
                 split_bytes: 9223372036854775807
+              project
               watermark
                 column: t
                 max_out_of_orderness: 5 s
@@ -126,6 +127,7 @@ fn predictions_follow_the_columns_of_their_input() {
                 path: in.json
                 recursive: true
                 schema: [{name: page, type: STRING}, {name: t, type: TIMESTAMP}]
+              project
               watermark
                 column: t
                 max_out_of_orderness: unbounded
