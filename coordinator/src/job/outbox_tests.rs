@@ -1,3 +1,5 @@
+//! The order in which the outbox sends cuts to each sink, and confirms them.
+
 use proptest::prelude::*;
 use weir_core::ErrorDomain;
 

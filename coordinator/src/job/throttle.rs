@@ -1,8 +1,8 @@
 //! Bounds the unpublished output of a sink by limiting its input. Pure: the master sends the allowances.
 //!
-//! Time passes in periods of one checkpoint interval, and of ten seconds at least. A target whose every commit
-//! takes longer gets longer periods. A sink that publishes within a period has no limit. Otherwise two rules
-//! apply:
+//! Time passes in periods of one checkpoint interval, and of ten seconds at least. A target whose every
+//! commit takes longer gets longer periods. A sink that publishes within a period has no limit. Otherwise two
+//! rules apply:
 //!
 //! - It is *held* while committed output has waited too long for its turn. Publication goes on without the
 //!   tasks, so a hold always ends.
@@ -21,7 +21,8 @@ const COMMIT_PATIENCE_PERIODS: u32 = 6;
 const PACED_PERIODS: u32 = 3;
 /// How often a sink with a limit gets an allowance.
 const RENEWAL: Duration = Duration::from_secs(10);
-/// When a task forgets an allowance. A new leader does not know of it, and the order that lifts it can be lost.
+/// When a task forgets an allowance. A new leader does not know of it, and the order that lifts it can be
+/// lost.
 const VALIDITY: Duration = Duration::from_secs(30);
 
 /// What each subtask of a sink may take.
@@ -180,8 +181,8 @@ mod tests {
         was_limited: bool,
     }
 
-    /// Copies an endless backlog, from the second minute on, with a checkpoint each second. `cost` is the time
-    /// that the target takes for some rows at a given second.
+    /// Copies an endless backlog, from the second minute on, with a checkpoint each second. `cost` is the
+    /// time that the target takes for some rows at a given second.
     fn copy(writes_ahead: bool, cost: impl Fn(u64, u64) -> Duration) -> Outcome {
         let mut throttle = SinkThrottle::new(Some(Duration::from_secs(1)), writes_ahead);
         let mut outcome = Outcome { published_per_second: 0, most_unpublished: 0, was_limited: false };

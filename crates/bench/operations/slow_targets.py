@@ -92,7 +92,11 @@ def slow_catalog(directory: Path, stack: ExitStack) -> tuple[int, int]:
         def forward(self) -> None:
             body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
             time.sleep(COMMIT_S if self.command == "POST" else 0)
-            status, answer = ask(port, self.command, self.path, body or None)
+            try:
+                status, answer = ask(port, self.command, self.path, body or None)
+            except ConnectionError:
+                # The catalog is stopped before the job.
+                status, answer = 503, b""
             self.send_response_only(status)
             self.send_header("Content-Length", str(len(answer)))
             self.end_headers()

@@ -383,8 +383,8 @@ pub trait SinkFactory: Send + Sync {
         self.slots(settings).is_some()
     }
 
-    /// Whether rows of one such sink may refer to rows of another, as by a foreign key. The sinks of this kind
-    /// in a job then publish each checkpoint together. Other sinks do not wait for each other.
+    /// Whether rows of one such sink may refer to rows of another, as by a foreign key. The sinks of this
+    /// kind in a job then publish each checkpoint together. Other sinks do not wait for each other.
     fn publishes_in_step(&self) -> bool {
         false
     }

@@ -125,7 +125,7 @@ impl Master {
         }
     }
 
-    /// Publishes the first cut of each sink. If the outbox is empty then, continues with what waited for that.
+    /// Publishes the first cut of each sink. If none is left, continues with what waited for that.
     pub(super) fn drain_outbox(&mut self) {
         loop {
             match self.publishing.begin_cut() {
@@ -280,7 +280,8 @@ impl Master {
         if let Some(throttle) = self.throttles.get_mut(sink).filter(|_| checkpoint != FENCE) {
             throttle.sent(checkpoint, now);
         }
-        // What was just confirmed counts at once: the next cut repeats its output. A sink may be ahead of others.
+        // What was just confirmed counts at once: the next cut repeats its output. A sink may be ahead
+        // of others.
         let published = self.ledger.next().published.0.max(self.publishing.outbox().published(sink));
         link.publish(v1::Publish {
             order_id,

@@ -185,8 +185,8 @@ impl Sender {
         committed.map_err(|error| self.failed("commit a transaction", error))
     }
 
-    /// Sends the pieces of some output from a position on, in order, and waits until they are delivered. After
-    /// `time_max` it begins no other burst.
+    /// Sends the pieces of some output from a position on, in order, and waits until they are delivered.
+    /// After `time_max` it begins no other burst.
     ///
     /// Records go in bursts, each when the one before is delivered. librdkafka sends nothing to a partition
     /// that has five records on their way, and as long as more wait there, one of its threads spins: two such
