@@ -534,9 +534,6 @@ impl OperatorKind {
         if MERGING_KINDS.contains(&kind) {
             settings.boolean(EVERY_CHANGE);
         }
-        if settings.has(EARLIER_PLAN) {
-            settings.allow(EARLIER_PLAN);
-        }
         OF_JOBS.iter().chain(OF_PLANNER).find(|(name, _)| *name == kind).map(|(_, read)| read(settings))
     }
 
@@ -550,6 +547,7 @@ impl OperatorKind {
     ) -> Result<OperatorKind, String> {
         let settings = Settings::new(uid, settings);
         settings.allow(RERUNS_KEYS);
+        settings.allow(EARLIER_PLAN);
         let mut read = OperatorKind::read(kind, &settings)
             .ok_or_else(|| format!("operator '{uid}': unknown kind '{kind}'"));
         if let Ok(OperatorKind::Watermark(strategy)) = &mut read {

@@ -12,7 +12,7 @@ const OF_KAFKA: &str = "properties.sasl.password properties.ssl.key.password pro
     properties.sasl.oauthbearer.client.secret properties.sasl.aws.secret.access.key \
     properties.sasl.aws.session.token properties.ssl.keystore.password properties.sasl.jaas.config \
     properties.sasl.oauthbearer.assertion.private.key.passphrase avro-confluent.basic-auth.user-info \
-    avro-confluent.bearer-auth.token";
+    avro-confluent.bearer-auth.token properties.ssl.keystore.key";
 const OF_AWS: &str = "aws.credentials.basic.accesskeyid aws.credentials.basic.secretkey \
     aws.credentials.role.provider.basic.accesskeyid aws.credentials.role.provider.basic.secretkey";
 const OF_ICEBERG: &str = "token credential s3.access-key-id s3.secret-access-key rest.auth.basic.password \
