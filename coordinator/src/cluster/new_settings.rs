@@ -21,7 +21,7 @@ const NEW_SETTINGS: &SettingsByKind = &[
     ("jdbc_source", &["char_padding", "compared_columns"]),
     ("jdbc", &["char_padding", "compared_columns"]),
     ("postgres_cdc_source", &["char_padding", "compared_columns"]),
-    ("mysql_cdc_source", &["strict_booleans"]),
+    ("mysql_cdc_source", &["strict_booleans", "strict_booleans_by_default", "json_geometries"]),
     ("live", &["keep"]),
     ("file_source", &["usual_nulls"]),
     ("file", &["usual_nulls"]),

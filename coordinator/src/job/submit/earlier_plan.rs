@@ -54,10 +54,16 @@ pub(crate) fn for_older_processes(graph: &v1::JobGraph) -> v1::JobGraph {
     })
 }
 
+/// The graph without the options of sinks that Weir 0.2 accepted and ignored.
+pub(crate) fn without_ignored_options(graph: &v1::JobGraph) -> v1::JobGraph {
+    edited(graph, |operators| operators.iter_mut().for_each(ignore_as_before))
+}
+
 /// Takes from a sink of SQL the settings whose options Weir 0.2 accepted and ignored.
 fn ignore_as_before(sink: &mut SubmittedOperator) {
     let ignored: &[&str] = match sink.kind.as_str() {
         _ if family_of(&sink.uid, &sink.kind).is_none() => &[],
+        "iceberg_sink" => return ignore_data_path(sink),
         "kafka_sink" => &["transactional_id_prefix"],
         "file_sink" => &[
             "partitioned_if_new",
@@ -74,7 +80,18 @@ fn ignore_as_before(sink: &mut SubmittedOperator) {
     sink.settings.retain(|name, _| !ignored.contains(&name.as_str()));
 }
 
-/// The graph that Weir 0.2 made of the same script, unless that switches mini-batches off.
+fn ignore_data_path(sink: &mut SubmittedOperator) {
+    const PROPERTIES: &str = "table_properties";
+    if let Some(weir_core::Value::Map(properties)) = sink.settings.get_mut(PROPERTIES)
+        && properties.remove("write.data.path").is_some()
+        && properties.is_empty()
+    {
+        sink.settings.remove(PROPERTIES);
+    }
+}
+
+/// The graph that Weir 0.2 made of the same script, unless that switches mini-batches off or has options
+/// that [`without_ignored_options`] removes.
 pub(crate) fn as_planned_earlier(graph: &v1::JobGraph) -> v1::JobGraph {
     let is_unasked = |operator: &SubmittedOperator| {
         operator.kind != "last_by_key" && !operator.settings.contains_key("flush_interval")
@@ -95,8 +112,15 @@ fn undo_new_settings(operators: &mut Vec<SubmittedOperator>, may_merge: impl Fn(
             looked_up.remove(COMPARED_COLUMNS);
         }
         // In a job file, its author has written the setting.
-        if family_of(&operator.uid, &operator.kind).is_some() && may_merge(operator) {
+        if family_of(&operator.uid, &operator.kind).is_none() {
+            continue;
+        }
+        if may_merge(operator) {
             operator.settings.remove(EVERY_CHANGE);
+        }
+        if operator.kind == "mysql_cdc_source" {
+            operator.settings.remove("strict_booleans_by_default");
+            operator.settings.remove("json_geometries");
         }
     }
 }

@@ -12,7 +12,9 @@ use weir_proto::v1::{self, ApplyOutcome, NamedJobPhase as Phase};
 
 use super::{NamedJobs, to_its_end};
 use crate::job::replacing::{replacing_sink, with_settings_at_submission};
-use crate::job::submit::{as_planned_earlier, repeated_output, whole_job, with_functions};
+use crate::job::submit::{
+    as_planned_earlier, repeated_output, whole_job, with_functions, without_ignored_options,
+};
 use crate::named::{Rejection, Succession, check_connectors, check_forgotten, examine_revision};
 use crate::named_book::{Application, Book, Declaration, Novelty, Revision};
 use crate::sealing::{self, Owner};
@@ -91,19 +93,6 @@ fn digest(graph: &v1::JobGraph) -> String {
     digest.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The digest of the present revision if an earlier release made that of the same script, and else the own.
-fn digest_among(graph: &v1::JobGraph, book: &Book, risks: &mut Vec<Problem>) -> String {
-    let own = digest(graph);
-    let earlier = digest(&as_planned_earlier(graph));
-    if own == earlier || book.revision(book.target).is_none_or(|present| present.shown.digest != earlier) {
-        return own;
-    }
-    let reason = "the job goes on with the plan that it was applied with, which lacks corrections of this \
-                  release: docs/operating/upgrade.md says how it gets them";
-    risks.extend(whole_job("", reason.to_owned()));
-    earlier
-}
-
 fn application(request: v1::ApplyJobRequest, graph: &v1::JobGraph, shown: v1::Revision) -> Application {
     let revision = Revision {
         shown: v1::Revision { status: v1::RevisionStatus::Pending.into(), ..shown },
@@ -180,7 +169,7 @@ impl NamedJobs {
         let digest = match book.revision(copy_of) {
             Some(copied) => copied.shown.digest.clone(),
             None if request.fresh => digest(&graph),
-            None => digest_among(&graph, &book, &mut risks),
+            None => self.digest_among(&graph, &document, &book, &mut risks).await,
         };
         let shown = v1::Revision { digest, applied_by, applied_at_unix_ms, copy_of, ..Default::default() };
         let has_savepoint = !request.restore_path.is_empty();
@@ -219,6 +208,38 @@ impl NamedJobs {
         };
         let warnings = [planned.warnings.clone(), placed(&risks)].concat();
         Ok(v1::ApplyJobResponse { outcome: outcome.into(), revision, warnings, ..answer })
+    }
+
+    /// The digest of the present revision if an earlier release made that of the same script, and else the
+    /// own.
+    async fn digest_among(
+        &self,
+        graph: &v1::JobGraph,
+        document: &v1::JobDocument,
+        book: &Book,
+        risks: &mut Vec<Problem>,
+    ) -> String {
+        let own = digest(graph);
+        let present = book.revision(book.target).map(|present| present.shown.digest.clone());
+        let Some(present) = present.filter(|present| *present != own) else { return own };
+        let earlier = as_planned_earlier(graph);
+        // Only the text tells an option that was ignored from one that its author has just added.
+        let is_same_script = digest(&earlier) == present
+            || digest(&without_ignored_options(&earlier)) == present
+                && self.is_present_document(document, book).await;
+        if !is_same_script {
+            return own;
+        }
+        let reason = "the job goes on with the plan that it was applied with, which lacks corrections of \
+                      this release: docs/operating/upgrade.md says how it gets them";
+        risks.extend(whole_job("", reason.to_owned()));
+        present
+    }
+
+    /// A revision that cannot be read counts as another, which costs at most a restart.
+    async fn is_present_document(&self, document: &v1::JobDocument, book: &Book) -> bool {
+        let present = self.context.named.declaration(&book.name, book.target).await;
+        present.is_ok_and(|present| present.document == sealing::without_secrets(document))
     }
 
     /// With its functions, and its secrets sealed. Those of a stored revision are sealed already.

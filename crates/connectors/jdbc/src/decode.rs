@@ -37,21 +37,30 @@ pub fn asked_fields(address: &Address, fields: &Fields, target: &Target) -> Fiel
     fields.iter().zip(&target.columns).map(asked).collect()
 }
 
-/// The warning for columns that keep their padding although nobody has chosen that.
+/// The warning for columns that keep or lose their padding although nobody has chosen that.
 pub fn padding_risk(address: &Address, fields: &Fields, target: &Target) -> Option<String> {
-    let is_padded = |(field, column): &(&FieldRef, &Column)| {
-        column.printed_as == Padding::TYPE_NAME
-            && column.type_name != "character(1)"
-            && !address.padding.trims(field.name(), &column.printed_as)
+    let names = |is_trimmed: bool| {
+        let is_named = |(field, column): &(&FieldRef, &Column)| {
+            column.printed_as == Padding::TYPE_NAME
+                && column.type_name != "character(1)"
+                && address.padding.trims(field.name(), &column.printed_as) == is_trimmed
+        };
+        let named = fields.iter().zip(&target.columns).filter(is_named);
+        Some(list(named, ", ", |(field, _)| format!("'{}'", field.name()))).filter(|names| !names.is_empty())
     };
-    let padded = fields.iter().zip(&target.columns).filter(is_padded);
-    let names = list(padded, ", ", |(field, _)| format!("'{}'", field.name()));
-    (!names.is_empty() && !address.padding.is_chosen()).then(|| {
+    let table = &target.table.quoted;
+    let padded = names(false).map(|names| {
         format!(
-            "{} fills {names} up with blanks, so a shorter value does not equal the same text from \
-             elsewhere. Set 'char-padding' (in YAML 'char_padding') to 'trim' to drop them, or to 'keep'",
-            target.table.quoted
+            "{table} fills {names} up with blanks, so a shorter value does not equal the same text from \
+             elsewhere. "
         )
+    });
+    let trimmed = names(true).map(|names| {
+        format!("{table} is read without the blanks that fill up {names}, for a comparison with a literal. ")
+    });
+    let findings: String = padded.into_iter().chain(trimmed).collect();
+    (!findings.is_empty() && !address.padding.is_chosen()).then(|| {
+        format!("{findings}Set 'char-padding' (in YAML 'char_padding') to 'trim' to drop them, or to 'keep'")
     })
 }
 

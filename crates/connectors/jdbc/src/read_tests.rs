@@ -245,6 +245,7 @@ async fn only_char_columns_that_are_compared_or_chosen_lose_their_padding() {
         settings.extend(choice.map(|choice| ("char_padding".to_owned(), choice.into())));
         let warnings = JdbcSource.input_warnings(&settings).await.concat();
         assert_eq!(warnings.contains("fills 'b' up"), is_warned, "{warnings}");
+        assert_eq!(warnings.contains("that fill up 'a',"), is_warned, "{warnings}");
         weir_testkit::rules::SourceCheck::new(&JdbcSource, settings).values(&[row]).await;
     }
 }

@@ -1,6 +1,6 @@
 //! The connector `mysql-cdc`, with all its settings and options.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weir_connector_jdbc::mysql_client::Url;
 use weir_connector_spec::Takes::{
@@ -11,8 +11,14 @@ use weir_connector_spec::{
     Connector, Draft, Kind, Metadata, Result, Scan, Setting, SqlTable, SqlType, TableRules, option, setting,
     text, texts,
 };
+use weir_core::Value;
 use weir_formats::options::SCHEMA;
 use weir_postgres::{LocalTimes, SslMode};
+
+/// The setting that `LIKE` adds unasked, and that `strict_booleans` overrules.
+pub const STRICT_BY_DEFAULT: &str = "strict_booleans_by_default";
+/// The setting that SQL adds to each source. Weir 0.2 gave the bytes.
+pub const JSON_GEOMETRIES: &str = "json_geometries";
 
 const CONNECTION: &[Setting] = &[
     setting("hostname", Text, "The server.").in_sql().required(),
@@ -72,12 +78,19 @@ const READING: &[Setting] = &[
     )
     .in_sql()
     .or("fail"),
+    setting("strict_booleans", Boolean, "Stops at a new value of a `BOOLEAN` other than 0 and 1.").in_sql(),
     setting(
-        "strict_booleans",
+        STRICT_BY_DEFAULT,
         Boolean,
-        "Stops at a number other than 0 and 1. `LIKE` takes it from a catalog.",
+        "Set by `LIKE` from a catalog. A job with state from without it goes on so.",
     )
     .in_sql()
+    .or("false"),
+    setting(
+        JSON_GEOMETRIES,
+        Boolean,
+        "Set by SQL: a spatial value in a `STRING` is JSON. A job with state keeps its form.",
+    )
     .or("false"),
     setting("time_ordered", Boolean, "Lets the watermark follow the snapshot, whose rows can then be late.")
         .in_sql()
@@ -171,10 +184,22 @@ impl TableRules for MysqlTables {
         Scan { is_bounded, has_changes: !is_bounded, ..Scan::default() }
     }
 
+    fn carry_over(&self, before: &BTreeMap<String, Value>, settings: &mut BTreeMap<String, Value>) {
+        if !before.contains_key(STRICT_BY_DEFAULT) {
+            settings.remove(STRICT_BY_DEFAULT);
+        }
+        // A retraction must equal the row that was emitted.
+        match before.get(JSON_GEOMETRIES) {
+            Some(is_json) => settings.insert(JSON_GEOMETRIES.to_owned(), is_json.clone()),
+            None => settings.remove(JSON_GEOMETRIES),
+        };
+    }
+
     fn source(&self, draft: &mut Draft<'_>, read: &BTreeSet<&str>) -> Result<()> {
         let table = draft.table;
         let is_needed = |name: &str| read.contains(name) || table.primary_key.iter().any(|key| key == name);
         draft.set_schema(table.columns_to_read(is_needed, &[]));
+        draft.set(JSON_GEOMETRIES, Value::Bool(true));
         if !table.primary_key.is_empty() {
             draft.set("key", texts(table.primary_key));
         }
@@ -196,5 +221,22 @@ impl TableRules for MysqlTables {
         };
         draft.settings.entry("start".to_owned()).or_insert_with(|| text(start));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restored_source_gets_no_default_that_it_lacked() {
+        let new = BTreeMap::from(
+            [STRICT_BY_DEFAULT, JSON_GEOMETRIES].map(|name| (name.to_owned(), Value::Bool(true))),
+        );
+        for before in [BTreeMap::new(), new.clone()] {
+            let mut settings = new.clone();
+            MysqlTables.carry_over(&before, &mut settings);
+            assert_eq!(settings, before);
+        }
     }
 }

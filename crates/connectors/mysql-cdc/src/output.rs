@@ -90,10 +90,12 @@ impl Output {
         if self.is_muted {
             return Ok(());
         }
-        let is_strict = self.settings.has_strict_booleans;
+        // An old row must pass, or the update that repairs its value would stop the job.
+        let is_new = matches!(kind, ChangeKind::Insert | ChangeKind::UpdateAfter);
+        let is_strict = self.settings.has_strict_booleans && is_new;
         for (index, field) in self.settings.fields.iter().enumerate() {
             let Some(text) = row[index].take() else { continue };
-            let is_geometry = self.position.has_json_geometries
+            let is_geometry = self.settings.has_json_geometries
                 && shapes[index] == Shape::Bytes(0)
                 && *field.data_type() == DataType::Utf8
                 && geometry::is_spatial(&columns[index].type_name);

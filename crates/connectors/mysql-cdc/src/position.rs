@@ -63,9 +63,6 @@ pub struct Position {
     pub doubt: Option<String>,
     /// The transactions that a scan has cleared of doubt before they were emitted.
     pub cleared: GtidSet,
-    /// Whether a geometry is JSON in a `STRING`. Weir 0.2 gave its bytes, which retractions must repeat.
-    #[serde(default)]
-    pub has_json_geometries: bool,
 }
 
 impl Position {

@@ -15,7 +15,7 @@ use weir_postgres::{LocalTimes, Server};
 
 use crate::column::is_set_type;
 use crate::gtid::GtidSet;
-use crate::options::SOURCE;
+use crate::options::{JSON_GEOMETRIES, SOURCE, STRICT_BY_DEFAULT};
 
 /// The server sends a sign of life once a second.
 const SILENCE_MIN: Duration = Duration::from_secs(2);
@@ -64,6 +64,8 @@ pub struct SourceSettings {
     pub verify_interval: Duration,
     /// Whether a number other than 0 and 1 does not fit a `BOOLEAN`.
     pub has_strict_booleans: bool,
+    /// Whether a geometry in a `STRING` is JSON, and not its bytes.
+    pub has_json_geometries: bool,
     pub is_time_ordered: bool,
     pub page_rows: u64,
     pub segment_duration: Duration,
@@ -96,7 +98,8 @@ impl SourceSettings {
             ignores_log_filters: own.value::<&str>("log_filters") == "ignore",
             trusts_migrations: own.value::<&str>("migrations") == "trust",
             verify_interval: own.value("verify_interval"),
-            has_strict_booleans: own.value("strict_booleans"),
+            has_strict_booleans: own.get("strict_booleans").unwrap_or(own.value(STRICT_BY_DEFAULT)),
+            has_json_geometries: own.value(JSON_GEOMETRIES),
             is_time_ordered: own.value("time_ordered"),
             page_rows: own.value("page_rows"),
             segment_duration: own.value("segment_duration"),

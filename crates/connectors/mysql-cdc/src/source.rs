@@ -120,7 +120,6 @@ async fn submit(settings: &SourceSettings) -> Result<Position> {
         follows_log: settings.follows_log(),
         is_in_snapshot: matches!(settings.start, Start::Initial | Start::Snapshot),
         done,
-        has_json_geometries: true,
         ..Position::default()
     };
     table.check_position(&position)?;

@@ -228,7 +228,8 @@ async fn geometry_is_json_a_set_is_an_array_and_a_strict_boolean_has_two_values(
     server.sql(r#"DROP TABLE t; CREATE TABLE t (id int PRIMARY KEY, g point, s set('a', '"b'), f bool)"#);
     insert(1, 1);
     let columns = ["id INT", "g STRING", "s ARRAY<STRING>", "f BOOLEAN"];
-    let mut job = Job::started(&server, &columns, &[("strict_booleans", "true")]).await;
+    let settings = [("strict_booleans", "true"), ("json_geometries", "true")];
+    let mut job = Job::started(&server, &columns, &settings).await;
     insert(2, 1);
     job.catch_up(&server).await.unwrap();
     let values = r#"{"coordinates":[13.5,52],"type":"Point","srid":0},[a, "b],true"#;

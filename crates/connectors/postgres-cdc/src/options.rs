@@ -174,14 +174,6 @@ impl TableRules for PostgresTables {
         settings.entry("temporary_slot".to_owned()).or_insert(Value::Bool(true));
     }
 
-    /// A retraction must equal the row that was emitted, whatever the query compares now.
-    fn carry_over(&self, before: &BTreeMap<String, Value>, settings: &mut BTreeMap<String, Value>) {
-        match before.get(Padding::COMPARED_COLUMNS) {
-            Some(columns) => settings.insert(Padding::COMPARED_COLUMNS.to_owned(), columns.clone()),
-            None => settings.remove(Padding::COMPARED_COLUMNS),
-        };
-    }
-
     fn source(&self, draft: &mut Draft<'_>, read: &BTreeSet<&str>) -> Result<()> {
         let table = draft.table;
         let is_needed = |name: &str| read.contains(name) || table.primary_key.iter().any(|key| key == name);

@@ -255,7 +255,7 @@ fn without_columns(declaration: &TableDeclaration, catalog: &SqlCatalog) -> Tabl
 /// A catalog calls MySQL's `TINYINT(1)` a `BOOLEAN`, and makes its table refuse other numbers than 0 and 1.
 /// The user has not chosen that type, so the check goes with the column, also without the other options.
 fn keep_strict_booleans(own: &mut TableDeclaration, other: &TableDeclaration, catalog: &SqlCatalog) {
-    const OPTION: &str = "strict-booleans";
+    const OPTION: &str = "strict-booleans-by-default";
     let is_strict =
         |(key, value): &(Name, String)| key.text == "strict-types" && value.eq_ignore_ascii_case("true");
     let is_boolean = |column: &ColumnDeclaration| {
@@ -265,7 +265,7 @@ fn keep_strict_booleans(own: &mut TableDeclaration, other: &TableDeclaration, ca
     if other.options.iter().any(is_strict)
         && other.columns.iter().any(is_boolean)
         && !table.options.contains_key(OPTION)
-        && tables::source_takes(&table, "strict_booleans")
+        && tables::source_takes(&table, "strict_booleans_by_default")
     {
         own.options.push((Name { text: OPTION.to_owned(), position: own.name.position }, "true".to_owned()));
     }

@@ -1,37 +1,97 @@
 //! Tells the tables of databases which of their columns a statement compares with a literal. PostgreSQL fills
 //! a `char(n)` up with blanks, so `status = 'OPEN'` finds its rows only if the reader drops those.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use sqlparser::tokenizer::TokenWithSpan;
 use weir_connector_spec::Connectors;
 use weir_core::Value;
 use weir_graph::SubmittedOperator;
 
 use super::Session;
 use crate::job::texts;
-use crate::query::Names;
+use crate::query::{Names, QueryOutput};
 use crate::syntax::statement::{Statement, Work};
 
 /// A source or lookup table that declares this setting gets the columns.
 pub const COMPARED_COLUMNS: &str = "compared_columns";
 
 impl Session {
-    pub(super) fn name_compared_columns(&self, work: &Work, operators: &mut [SubmittedOperator]) {
+    /// `outputs` has the result of each query of the `work`.
+    pub(super) fn name_compared_columns(
+        &self,
+        work: &Work,
+        outputs: &[QueryOutput],
+        operators: &mut [SubmittedOperator],
+    ) {
         let connectors = &self.catalog.connectors;
-        let tables = Vec::from_iter(operators.iter_mut().filter_map(|one| table_settings(one, connectors)));
+        let mut tables = BTreeMap::new();
+        for operator in operators.iter_mut() {
+            if let Some(columns) = table_settings(operator, connectors).map(|table| text_columns(table)) {
+                tables.insert(operator.uid.clone(), columns);
+            }
+        }
         if tables.is_empty() {
             return;
         }
-        let uses = self.reading(&Statement::Run(work.clone())).uses;
-        // Both sides of a join must be trimmed alike. A literal that ends in a blank expects the padding.
-        let compared = &uses.with_compared(&uses.matched) - &uses.with_compared(&uses.matched_padded);
-        for settings in tables {
-            let names = &text_columns(settings) & &compared;
-            if !names.is_empty() {
+        let upstreams = Vec::from_iter(outputs.iter().map(|output| upstream(&output.uid, operators)));
+        let mut trimmed = self.trimmed_columns(work, &upstreams, &tables);
+        for operator in operators {
+            if let Some(names) = trimmed.remove(&operator.uid).filter(|names| !names.is_empty())
+                && let Some(settings) = table_settings(operator, connectors)
+            {
                 settings.entry(COMPARED_COLUMNS.to_owned()).or_insert(texts(names));
             }
         }
     }
+
+    /// Those of the text columns of the `tables` that are trimmed, by the uid of their operator. `upstreams`
+    /// has the operators of each query.
+    fn trimmed_columns(
+        &self,
+        work: &Work,
+        upstreams: &[BTreeSet<String>],
+        tables: &BTreeMap<String, Names>,
+    ) -> BTreeMap<String, Names> {
+        let statement = Statement::Run(work.clone());
+        let uses_of =
+            |tokens: &[TokenWithSpan]| self.reading(&Statement::Run(Work::Query(tokens.to_vec()))).uses;
+        let queries = Vec::from_iter(statement.queries().into_iter().map(uses_of));
+        // A literal that ends in a blank expects the padding, and its table may be shared with other queries.
+        let all_uses = self.reading(&statement).uses;
+        let padded = all_uses.with_compared(&all_uses.matched_padded);
+        let mut trimmed = BTreeMap::<String, Names>::new();
+        // Both sides of a join must be trimmed alike, also if another query has caused the trimming of one.
+        loop {
+            let before = trimmed.clone();
+            for (uses, upstream) in queries.iter().zip(upstreams) {
+                let mut names = uses.matched.clone();
+                names.extend(upstream.iter().filter_map(|uid| trimmed.get(uid)).flatten().cloned());
+                let compared = &uses.with_compared(&names) - &padded;
+                for (uid, columns) in tables.iter().filter(|(uid, _)| upstream.contains(*uid)) {
+                    trimmed.entry(uid.clone()).or_default().extend(columns & &compared);
+                }
+            }
+            if trimmed == before {
+                return trimmed;
+            }
+        }
+    }
+}
+
+/// The uids of the operators whose rows reach an output, with that of its own operator.
+fn upstream(output: &str, operators: &[SubmittedOperator]) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    let mut pending = vec![output];
+    while let Some(input) = pending.pop() {
+        let uid = input.split_once('.').map_or(input, |(uid, _side_output)| uid);
+        if found.insert(uid.to_owned())
+            && let Some(operator) = operators.iter().find(|operator| operator.uid == uid)
+        {
+            pending.extend(operator.inputs.iter().map(String::as_str));
+        }
+    }
+    found
 }
 
 /// The settings of the table that an operator reads or looks up, if they take the columns.

@@ -142,6 +142,21 @@ fn tables_of_databases_learn_which_columns_are_compared_with_literals() {
 }
 
 #[test]
+fn comparison_leaves_the_tables_of_other_inserts_alone() {
+    let job = job(&format!(
+        "CREATE TABLE filtered (status STRING) WITH ({JDBC});
+         CREATE TABLE copied (status STRING) WITH ({JDBC});
+         CREATE TABLE dropped (status STRING) WITH ('connector' = 'blackhole');
+         EXECUTE STATEMENT SET BEGIN
+           INSERT INTO dropped SELECT status FROM filtered WHERE status = 'OPEN';
+           INSERT INTO dropped SELECT status FROM copied;
+         END"
+    ));
+    let trimming = job.operators.iter().filter(|operator| operator.settings.contains_key("compared_columns"));
+    assert_eq!(Vec::from_iter(trimming.map(|operator| operator.uid.as_str())), ["filtered-jdbc_source"]);
+}
+
+#[test]
 fn like_takes_the_check_of_booleans_along_without_the_options() {
     for (strict, is_taken) in [("true", true), ("false", false)] {
         let script = format!(
@@ -150,6 +165,6 @@ fn like_takes_the_check_of_booleans_along_without_the_options() {
              SHOW CREATE TABLE t"
         );
         let Some(Step::Text(shown)) = run(&script).unwrap().pop() else { panic!("it shows a text") };
-        assert_eq!(shown.contains("'strict-booleans' = 'true'"), is_taken, "{shown}");
+        assert_eq!(shown.contains("'strict-booleans-by-default' = 'true'"), is_taken, "{shown}");
     }
 }
