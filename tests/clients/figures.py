@@ -10,7 +10,7 @@ class Figures(TestCase):
         bounded = ENDLESS.replace("'rows-per-second' = '20'", "'number-of-rows' = '11'")
         Session().rows(bounded, {"pipeline.name": "eleven", "parallelism.default": "2", "table.dml-sync": "true"})
         first, second = (f"GET /jobs/eleven/vertices/{of['id']}" for of in call("GET /jobs/eleven")["vertices"])
-        [name] = [of["id"] for of in call(f"{first}/subtasks/metrics") if "datagen" in of["id"] and of["id"].endswith("RecordsOut")]
+        [name] = [of["id"] for of in call(f"{first}/subtasks/metrics") if "datagen." in of["id"] and of["id"].endswith("RecordsOut")]
         self.assertEqual(call(f"{first}/subtasks/metrics?get={name}&agg=min,MAX,sum"), [{"id": name, "min": 5, "max": 6, "sum": 11}])
         self.assertEqual(call(f"{first}/subtasks/metrics?get={name}&agg=sum&subtasks=1-9"), [{"id": name, "sum": 5}])
         self.assertEqual(call(f"{first}/metrics?get=0.{name},unknown"), [{"id": f"0.{name}", "value": "6"}])
