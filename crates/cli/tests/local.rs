@@ -89,7 +89,7 @@ operators:
     assert!(output.status.success(), "{errors}");
     assert_eq!(std::fs::read_to_string(path("out.csv")).expect("it is there"), "id,status\n1,paid\n");
     let hash = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(hash.starts_with("orders 1 "), "one row is left: {hash}");
+    assert!(hash.starts_with("orders 5 4 "), "of five rows, all but one are retracted: {hash}");
 }
 
 #[test]
