@@ -33,7 +33,7 @@ use weir_operator_api::promotion::{RETIRED, retired};
 use weir_operator_api::{CommitContext, Committable, CommittedCut, OperatorError, Result, SinkCommitter};
 
 use crate::client::{REFUSED, TOPIC, UNREACHABLE};
-use crate::direct::Coordinators;
+use crate::direct::{Coordinators, DisputedCoordinator};
 use crate::marker::{Marker, MarkerGroup, MarkerPlace, OutputPosition, PublishedPart};
 use crate::preflight;
 use crate::sender::{Sender, blocking};
@@ -195,6 +195,7 @@ impl KafkaCommitter {
                 (None, committed.map(|(offset, text)| Marker::of_committed(offset, &text)).transpose()?)
             }
             (Err(reason), Route::Direct) => return Err(unserved(reason)),
+            (Err(reason), _) if reason.is::<DisputedCoordinator>() => return Err(unserved(reason)),
             (Err(reason), Route::Library(kept)) => {
                 tracing::debug!("librdkafka reads the marker: {reason}");
                 let is_quick = self.context.clock.monotonic().saturating_sub(began) < CLIENT_AGE_MAX;

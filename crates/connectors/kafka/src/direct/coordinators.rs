@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,6 +49,18 @@ enum KeyType {
     Group = 0,
     Transaction = 1,
 }
+
+/// Brokers name different coordinators for a group. No client may read its marker then: it could be old.
+#[derive(Debug)]
+pub struct DisputedCoordinator;
+
+impl fmt::Display for DisputedCoordinator {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("the brokers disagree on which of them coordinates the sink's consumer group")
+    }
+}
+
+impl std::error::Error for DisputedCoordinator {}
 
 /// The way to the coordinators of some slots; cheap to clone. All its calls block their thread.
 #[derive(Clone)]
@@ -121,6 +134,8 @@ impl Coordinators {
 
     /// As [`MarkerProducer::committed`], after librdkafka has taken over. That does not tell which broker has
     /// served it, so any other broker must confirm the group's coordinator.
+    ///
+    /// **Errors**: [`DisputedCoordinator`], among others.
     pub fn committed(&self, place: &MarkerPlace) -> Result<Option<(i64, String)>, Unserved> {
         let coordinator = self.connections.lock().confirmed_coordinator(&place.group)?;
         self.committed_at(&coordinator, place)
@@ -275,17 +290,22 @@ impl Connections {
     /// The coordinator of a group, if another broker names it now. One that is cut off would name itself.
     fn confirmed_coordinator(&mut self, group: &str) -> Result<Address, Unserved> {
         let known = self.coordinator(KeyType::Group, group)?;
-        let cluster = self.ask_any(&MetadataRequest::default().with_topics(Some(Vec::new())))?;
+        confirm(known, |candidate| self.named_by_witness(candidate, group))
+    }
+
+    /// The coordinator of a group according to another broker than the `candidate`. The candidate lists the
+    /// brokers: if it is the true coordinator, it leaves out those that are cut off.
+    fn named_by_witness(&mut self, candidate: &Address, group: &str) -> Result<Address, Unserved> {
+        let request = MetadataRequest::default().with_topics(Some(Vec::new()));
+        let cluster = self.ask(std::slice::from_ref(candidate), &request)?;
         let mut brokers: Vec<Address> = Vec::new();
         for broker in &cluster.brokers {
             brokers.push((broker.host.as_str().to_owned(), broker.port.try_into()?));
         }
         // Only a cluster's single broker confirms itself. An open connection is preferred.
         let witness =
-            brokers.iter().min_by_key(|broker| (**broker == known, !self.open.contains_key(*broker)));
-        let named = self.look_up(witness, KeyType::Group, group)?;
-        require(named == known, "the coordinator of the group has moved")?;
-        Ok(named)
+            brokers.iter().min_by_key(|broker| (*broker == candidate, !self.open.contains_key(*broker)));
+        self.look_up(witness, KeyType::Group, group)
     }
 
     /// Asks this broker, or any, for a coordinator, and remembers the answer.
@@ -356,5 +376,38 @@ impl Connections {
         self.access.renew(broker)?;
         broker.limit_silence(self.timeout)?;
         Ok(broker)
+    }
+}
+
+/// The coordinator that a witness agrees with: the `known` one, or the one to which the group has moved.
+fn confirm(
+    known: Address,
+    mut named_by_witness: impl FnMut(&Address) -> Result<Address, Unserved>,
+) -> Result<Address, Unserved> {
+    let named = named_by_witness(&known)?;
+    if named == known || named_by_witness(&named).is_ok_and(|again| again == named) {
+        return Ok(named);
+    }
+    Err(DisputedCoordinator.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The port of the confirmed broker, if that of the known one is 1 and witnesses name these in turn.
+    fn confirmed_port(answers: &[u16]) -> Result<u16, Unserved> {
+        let mut answers = answers.iter().map(|port| (String::new(), *port));
+        let confirmed = confirm((String::new(), 1), |_| answers.next().ok_or("no answer".into()));
+        confirmed.map(|(_, port)| port)
+    }
+
+    #[test]
+    fn coordinator_that_has_moved_is_followed_and_a_disputed_one_is_not() {
+        assert_eq!(confirmed_port(&[1]).unwrap(), 1);
+        assert_eq!(confirmed_port(&[2, 2]).unwrap(), 2);
+        assert!(confirmed_port(&[2, 1]).unwrap_err().is::<DisputedCoordinator>());
+        assert!(confirmed_port(&[2]).unwrap_err().is::<DisputedCoordinator>());
+        assert!(!confirmed_port(&[]).unwrap_err().is::<DisputedCoordinator>());
     }
 }

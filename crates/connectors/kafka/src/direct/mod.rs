@@ -33,7 +33,7 @@ use access::Access;
 use batches::{BatchReader, Batches, FetchPosition};
 use broker::{AnswerBuffer, Broker};
 pub use choice::{Attempts, DirectOptions};
-pub use coordinators::{Coordinators, MarkerProducer};
+pub use coordinators::{Coordinators, DisputedCoordinator, MarkerProducer};
 
 /// Why librdkafka has to take over. It is only logged.
 pub type Unserved = Box<dyn std::error::Error + Send + Sync>;
