@@ -41,34 +41,30 @@ pub async fn sink(settings: &SinkSettings) -> Result<Vec<String>> {
     let asked = settings.clone();
     let found = blocking(move || {
         let found = topic(&asked)?;
-        let FoundTopic::Present(replicas) = &found else { return Ok(found) };
-        if asked.delivery == Delivery::AtLeastOnce {
+        if found.missing.is_some() || asked.delivery == Delivery::AtLeastOnce {
             return Ok(found);
         }
         try_transaction(&asked, &found)?;
         // The first transaction of a cluster makes the topics in which Kafka keeps them.
-        if replicas.has_internal { Ok(found) } else { topic(&asked) }
+        if found.replicas.has_internal { Ok(found) } else { topic(&asked) }
     })
     .await?;
     let mut risks = Vec::from_iter(ignored_prefix(settings));
-    let replicas = match found {
-        FoundTopic::Present(replicas) => replicas,
-        FoundTopic::Missing(missing) => {
-            risks.push(check_creation(settings, missing).await?);
-            return Ok(risks);
-        }
-    };
+    risks.extend(check_creation(settings, &found).await?);
+    let replicas = found.replicas;
     risks.extend(replicas.risks(settings));
-    match topic_config(settings, &settings.topic).await.and_then(told) {
-        Ok(config) => {
-            risks.extend(check_config(settings, &config)?);
-            risks.extend(risks_of_loss(&settings.topic, &config, replicas.least));
+    if let Some(least) = replicas.least {
+        match topic_config(settings, &settings.topic).await.and_then(told) {
+            Ok(config) => {
+                risks.extend(check_config(settings, &config)?);
+                risks.extend(risks_of_loss(&settings.topic, &config, least));
+            }
+            Err(reason) => risks.push(format!(
+                "the settings of '{}' cannot be read ({reason}): nobody has checked min.insync.replicas, \
+                 max.message.bytes and unclean elections",
+                settings.topic
+            )),
         }
-        Err(reason) => risks.push(format!(
-            "the settings of '{}' cannot be read ({reason}): nobody has checked min.insync.replicas, \
-             max.message.bytes and unclean elections",
-            settings.topic
-        )),
     }
     if let Some(least) = replicas.least_internal.filter(|_| settings.delivery == Delivery::ExactlyOnce) {
         for topic in INTERNAL {
@@ -111,7 +107,8 @@ fn ignored_prefix(settings: &SinkSettings) -> Option<String> {
 /// The warning for a topic that the brokers will create.
 ///
 /// **Errors**: they are not known to create topics, or refuse transactions.
-async fn check_creation(settings: &SinkSettings, missing: MissingTopic) -> Result<String> {
+async fn check_creation(settings: &SinkSettings, found: &FoundTopic) -> Result<Option<String>> {
+    let Some(missing) = &found.missing else { return Ok(None) };
     let topic = &settings.topic;
     let near = missing.near.as_ref().map_or(String::new(), |near| format!("; did you mean '{near}'?"));
     let config = config_of(settings, Resource::Broker(missing.broker)).await.unwrap_or_default();
@@ -125,12 +122,13 @@ async fn check_creation(settings: &SinkSettings, missing: MissingTopic) -> Resul
     }
     if settings.delivery == Delivery::ExactlyOnce {
         let asked = settings.clone();
-        blocking(move || try_transaction(&asked, &FoundTopic::Missing(missing))).await?;
+        let found = found.clone();
+        blocking(move || try_transaction(&asked, &found)).await?;
     }
-    Ok(format!(
+    Ok(Some(format!(
         "there is no topic '{topic}', so the brokers will create it with their defaults for partitions, \
          replicas and retention{near}"
-    ))
+    )))
 }
 
 /// Checks the rights on some topics.
@@ -150,11 +148,13 @@ pub fn check_rights(client: &BaseConsumer<Logged>, topics: &[&str], needed: &[To
 }
 
 /// What the brokers say of the topic of a sink.
-enum FoundTopic {
-    Present(Replicas),
-    Missing(MissingTopic),
+#[derive(Clone)]
+struct FoundTopic {
+    missing: Option<MissingTopic>,
+    replicas: Replicas,
 }
 
+#[derive(Clone)]
 struct MissingTopic {
     /// A topic with a similar name.
     near: Option<String>,
@@ -163,9 +163,10 @@ struct MissingTopic {
 }
 
 /// How often records are kept, and what else the names of topics tell.
+#[derive(Clone)]
 struct Replicas {
-    /// Of the partition that has the fewest.
-    least: usize,
+    /// Of the partition that has the fewest, if the topic exists.
+    least: Option<usize>,
     /// The same of the topics in which Kafka keeps transactions and offsets.
     least_internal: Option<usize>,
     /// Whether both of those exist.
@@ -186,31 +187,32 @@ fn find_topic(client: &BaseConsumer<Logged>, settings: &SinkSettings) -> Result<
         let topic = metadata.topics().iter().find(|topic| topic.name() == name)?;
         topic.partitions().iter().map(|partition| partition.replicas().len()).min()
     };
-    let Some(found) = least(&metadata, name) else {
+    let is_mirrored = |topic: &str| MIRRORED.iter().any(|part| topic.contains(part));
+    let replicas = Replicas {
+        least: least(&metadata, name),
+        least_internal: INTERNAL.iter().filter_map(|name| least(&metadata, name)).min(),
+        has_internal: INTERNAL.iter().all(|name| least(&metadata, name).is_some()),
+        is_mirrored: metadata.topics().iter().any(|topic| is_mirrored(topic.name())),
+    };
+    if replicas.least.is_none() {
         let names = metadata.topics().iter().map(|topic| topic.name());
         let near = weir_core::settings::nearest(name, names);
         let broker = metadata.brokers().first().map_or(0, |broker| broker.id());
-        return Ok(FoundTopic::Missing(MissingTopic { near, broker }));
-    };
+        return Ok(FoundTopic { missing: Some(MissingTopic { near, broker }), replicas });
+    }
     // Markers belong to the topic, and Kafka takes them only from those who may read it.
     let needed = match settings.delivery {
         Delivery::ExactlyOnce => [TopicRight::Write, TopicRight::Read].as_slice(),
         Delivery::AtLeastOnce => &[TopicRight::Write],
     };
     check_rights(client, &[name], needed)?;
-    let is_mirrored = |topic: &str| MIRRORED.iter().any(|part| topic.contains(part));
-    Ok(FoundTopic::Present(Replicas {
-        least: found,
-        least_internal: INTERNAL.iter().filter_map(|name| least(&metadata, name)).min(),
-        has_internal: INTERNAL.iter().all(|name| least(&metadata, name).is_some()),
-        is_mirrored: metadata.topics().iter().any(|topic| is_mirrored(topic.name())),
-    }))
+    Ok(FoundTopic { missing: None, replicas })
 }
 
 impl Replicas {
     fn risks(&self, settings: &SinkSettings) -> Vec<String> {
         let (mut risks, topic) = (Vec::new(), &settings.topic);
-        if self.least < 2 {
+        if self.least.is_some_and(|least| least < 2) {
             risks.push(format!(
                 "a partition of '{topic}' has 1 replica: what was written is gone with its broker; three are \
                  usual"
@@ -248,7 +250,7 @@ fn try_transaction(settings: &SinkSettings, topic: &FoundTopic) -> Result<()> {
         let sender = Sender::new(settings, Some(&name))?;
         sender.take_over()?;
         // No marker can be written for a missing topic. Reading one needs a right on the group too.
-        if matches!(topic, FoundTopic::Missing(_)) {
+        if topic.missing.is_some() {
             return MarkerGroup::open(settings, &group)?.read(settings.timeout).map(drop);
         }
         sender.begin()?;

@@ -397,7 +397,25 @@ fn h8_missing_rights_are_named_at_submission() {
         let error = preflight(&broker, "open", &[]).await.expect_err("markers cannot be written");
         assert!(error.message.contains("groups that begin with 'weir-'"), "{error}");
         assert_eq!(error.code, "kafka-refused", "{error}");
+        refused_sink_publishes_when_it_uses_its_prefix(&broker).await;
     });
+}
+
+/// Follows the advice for a restored sink that has rights only under its prefix.
+async fn refused_sink_publishes_when_it_uses_its_prefix(broker: &KafkaBroker) {
+    let before = settings(broker, "open", &[]);
+    let mut restored = settings(broker, "open", &[(ids::PREFIX, "other".into())]);
+    ids::carry_over(&before, &mut restored);
+    let error = KafkaSink.preflight(&restored).await.expect_err("it goes without its prefix");
+    assert!(error.message.contains("('weir.sink.ignore_id_prefix') set to false"), "{error}");
+
+    restored.insert(ids::IGNORE_PREFIX.to_owned(), Value::Bool(false));
+    ids::carry_over(&before, &mut restored);
+    KafkaSink.preflight(&restored).await.expect("it uses its prefix");
+    let mut harness = SinkHarness::open(&KafkaSink, restored, 1).await;
+    harness.write(0, vec![1, 2, 3]).await;
+    harness.end(false).await;
+    assert_eq!(broker.settled("open", 1)[&0].len(), 3);
 }
 
 #[test]
@@ -482,5 +500,7 @@ fn missing_topic_is_created_by_the_job_and_not_by_its_check() {
             harness.end(false).await;
             assert_eq!(broker.committed_at_least(3, delivery, 1)[&0].len(), 3);
         }
+        let risks = preflight(&broker, "missing", &[]).await.expect("the broker creates topics");
+        assert!(risks.concat().contains("transactions or offsets with 1 replica"), "{risks:?}");
     });
 }
