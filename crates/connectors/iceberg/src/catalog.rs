@@ -8,7 +8,7 @@ use iceberg::spec::{SnapshotRef, TableMetadata};
 use serde::Deserialize;
 use serde_json::Value as Json;
 use weir_operator_api::catalog::Properties;
-use weir_operator_api::{OperatorError, Result, SystemClock};
+use weir_operator_api::{OperatorError, Result, SystemClock, job_files};
 use weir_s3::address::{canonical, is_s3};
 
 use crate::access::Access;
@@ -20,6 +20,9 @@ use crate::vended::Grant;
 
 /// The property with the directory of manifests.
 pub const METADATA_PATH_KEY: &str = "write.metadata.path";
+/// The warning for that property in a directory catalog.
+pub const UNUSED_METADATA_PATH: &str =
+    "it has no effect. A 'hadoop' catalog keeps all metadata in the table's location";
 /// Most commits in a row that other writers may win. The engine tries again after a pause.
 pub const TRIES_MAX: usize = 32;
 
@@ -81,7 +84,7 @@ impl Table {
     pub fn data_directory(&self) -> String {
         let is_in_s3 = is_s3(self.metadata.location());
         let named = DATA_PATH_KEYS.into_iter().find_map(|key| self.property(key));
-        match named.filter(|path| !path.is_empty() && has_usable_scheme(path, is_in_s3)) {
+        match named.filter(|path| !path.is_empty() && is_writable(path, is_in_s3)) {
             Some(path) => format!("{}/", path.trim_end_matches('/')),
             None => self.path("data", ""),
         }
@@ -91,7 +94,7 @@ impl Table {
     /// cannot reach is ignored.
     pub fn metadata_path(&self, file: &str) -> String {
         let is_in_s3 = is_s3(self.metadata.location());
-        match self.property(METADATA_PATH_KEY).filter(|path| has_usable_scheme(path, is_in_s3)) {
+        match self.property(METADATA_PATH_KEY).filter(|path| is_writable(path, is_in_s3)) {
             Some(path) => format!("{}/{file}", path.trim_end_matches('/')),
             None => self.path("metadata", file),
         }
@@ -104,8 +107,9 @@ impl Table {
 }
 
 /// Whether Weir can write to such a path. A table in S3 has no files on the workers.
-fn has_usable_scheme(path: &str, is_table_in_s3: bool) -> bool {
-    is_s3(&canonical(path.to_owned())) || !is_table_in_s3 && local_path(path).is_some()
+fn is_writable(path: &str, is_table_in_s3: bool) -> bool {
+    let is_allowed = |file: &str| job_files::check_path(file).is_ok();
+    is_s3(&canonical(path.to_owned())) || !is_table_in_s3 && local_path(path).is_some_and(is_allowed)
 }
 
 /// The properties that name the directory of data files.
@@ -123,9 +127,16 @@ pub fn directory_risk(
     path: Option<&str>,
     is_table_in_s3: bool,
 ) -> Option<String> {
-    let path = path.filter(|path| !path.is_empty() && !has_usable_scheme(path, is_table_in_s3))?;
+    let path = path.filter(|path| !path.is_empty() && !is_writable(path, is_table_in_s3))?;
+    let advice = match local_path(path).filter(|_| !is_table_in_s3) {
+        Some(_) => {
+            "; add it to WEIR_JOB_FILES if it has files already, since upserts and maintenance read them"
+        }
+        None => "",
+    };
     Some(format!(
-        "{name} has the {key} '{path}', which Weir cannot write to, so those files go to the table's location"
+        "{name} has the {key} '{path}', which Weir cannot write to, so those files go to the table's \
+         location{advice}"
     ))
 }
 
@@ -202,7 +213,7 @@ pub fn contended(name: &TableName) -> OperatorError {
 
 #[cfg(test)]
 mod tests {
-    use super::has_usable_scheme;
+    use super::is_writable;
 
     #[test]
     fn only_buckets_and_the_disk_of_a_local_table_take_manifests() {
@@ -212,8 +223,8 @@ mod tests {
             ("hdfs://namenode/manifests", false, false),
             ("", false, false),
         ] {
-            assert_eq!(has_usable_scheme(path, false), of_local_table, "{path}");
-            assert_eq!(has_usable_scheme(path, true), of_table_in_s3, "{path}");
+            assert_eq!(is_writable(path, false), of_local_table, "{path}");
+            assert_eq!(is_writable(path, true), of_table_in_s3, "{path}");
         }
     }
 }

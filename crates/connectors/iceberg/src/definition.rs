@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 use weir_core::data_type;
 use weir_operator_api::{OperatorError, Result};
 
-use crate::catalog::{Catalog, TRIES_MAX, Table};
+use crate::catalog::{Catalog, METADATA_PATH_KEY, TRIES_MAX, Table};
 use crate::columns;
 use crate::namesake::EXACT_KEY;
 use crate::partition::{self, Partitioner, is_avro_name};
@@ -73,6 +73,9 @@ pub fn creation(settings: &SinkSettings, input: &Fields) -> Result<Json> {
             .push(json!({ "source-id": source, "field-id": id, "name": own, "transform": transform }));
     }
     let mut properties = settings.properties.clone();
+    if settings.has_unused_metadata_path() {
+        properties.remove(METADATA_PATH_KEY);
+    }
     properties.insert("format-version".into(), "2".into());
     properties.extend(settings.is_exact.then(|| (EXACT_KEY.into(), "true".into())));
     Ok(json!({

@@ -206,3 +206,14 @@ async fn sql_creates_lists_and_drops_in_both_catalogs() {
         assert_fails(IcebergCatalogs.open(&texts(&[option])), "iceberg-catalog", words);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn table_in_a_directory_is_created_without_a_metadata_path() {
+    let (directory, table) = in_directory();
+    let elsewhere = directory.path().join("manifests");
+    let properties = weir_core::Value::from([("write.metadata.path", elsewhere.to_str().unwrap().into())]);
+    let table = table.with("table_properties", properties);
+    table.job(1, &schema(N)).await.commit("7").await;
+    assert_eq!(table.load().await.property("write.metadata.path"), None);
+    assert_eq!(table.rows(N).await, ["7"]);
+}

@@ -12,7 +12,7 @@ use weir_operator_api::{CommitContext, Result, SinkCommitter, SinkContext, SinkW
 use weir_s3::S3Environment;
 use weir_s3::address::is_s3;
 
-use crate::catalog::{Catalog, DIRECTORY_KEYS, directory_risk};
+use crate::catalog::{Catalog, DIRECTORY_KEYS, METADATA_PATH_KEY, UNUSED_METADATA_PATH, directory_risk};
 use crate::commit::IcebergCommitter;
 use crate::definition::UPSERTS_KEY;
 use crate::options::DEFAULT_DATABASE;
@@ -79,8 +79,12 @@ impl ConfiguredSink for ConfiguredIcebergSink {
         }
         let name = &settings.access.name;
         let Some(table) = table else {
-            // The table would keep a directory that jobs may not use, and refuse the corrected job too.
+            // The table would keep a directory that jobs may not use, also for the corrected job.
             for property in DIRECTORY_KEYS {
+                if property == METADATA_PATH_KEY && settings.has_unused_metadata_path() {
+                    risks.push(format!("{property}: {UNUSED_METADATA_PATH}"));
+                    continue;
+                }
                 let asked = settings.properties.get(property).map(String::as_str);
                 if let Some(path) = asked.filter(|path| local_path(path).is_some()) {
                     let store = Store::at(path, name, &settings.access.s3, self.environment.as_ref())?;

@@ -11,6 +11,7 @@ use weir_core::{Changes, Settings, Value, data_type};
 use weir_formats::parquet::TableTypes;
 
 use crate::access::Access;
+use crate::catalog::METADATA_PATH_KEY;
 use crate::definition::{UPSERTS_KEY, is_on};
 use crate::options::{DEFAULT_DATABASE, SINK};
 use crate::{columns, partition};
@@ -62,6 +63,11 @@ impl SinkSettings {
     /// Reads settings that are checked already.
     pub fn of(settings: &BTreeMap<String, Value>) -> SinkSettings {
         SinkSettings::read(&Settings::new("", settings))
+    }
+
+    /// Java's clients refuse to commit to a table of a directory catalog that has a metadata path.
+    pub fn has_unused_metadata_path(&self) -> bool {
+        self.access.is_directory && self.properties.contains_key(METADATA_PATH_KEY)
     }
 
     /// The columns by which rows replace others; none for appends. As in Flink, a primary key alone does

@@ -10,7 +10,7 @@ use weir_connector_spec::{Draft, Setting, SqlProblem, SqlTable, option, setting,
 use weir_core::Value;
 
 use crate::access_options::is_directory;
-use crate::catalog::METADATA_PATH_KEY;
+use crate::catalog::{METADATA_PATH_KEY, UNUSED_METADATA_PATH};
 use crate::definition::{UPSERTS_KEY, is_on};
 
 pub const SETTINGS: &[Setting] = &[
@@ -89,8 +89,7 @@ pub const OPTIONS: &[Setting] = &[
 /// Java's clients refuse to commit to a table of a `hadoop` catalog that has this property.
 pub fn unused_metadata_path(table: &SqlTable<'_>) -> Option<SqlProblem> {
     let is_unused = table.option(METADATA_PATH_KEY).is_some() && matches!(is_directory(table), Ok(true));
-    let reason = "it has no effect. A 'hadoop' catalog keeps all metadata in the table's location";
-    is_unused.then(|| table.wrong(METADATA_PATH_KEY, reason))
+    is_unused.then(|| table.wrong(METADATA_PATH_KEY, UNUSED_METADATA_PATH))
 }
 
 /// Sets what no single option gives.
