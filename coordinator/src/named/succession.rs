@@ -258,8 +258,8 @@ pub(crate) async fn take_over(
     if let Some(before) = judgement.before.as_ref().filter(|_| book.state.writer > 0) {
         judgement.problems.extend(ending_sources(before, &job.plan, context));
     }
-    let mut unpublished = Vec::from_iter(committables(&manifest).into_keys().map(|sink| sink.0));
-    unpublished.retain(|sink| !origin.published_sinks.contains(sink));
+    let owed = adapted(manifest.clone(), &Origin { discarded: Default::default(), ..origin.clone() });
+    let mut unpublished = Vec::from_iter(committables(&owed).into_keys().map(|sink| sink.0));
     let waiting = manifest.operators.iter().filter(|operator| {
         operator.subtasks.iter().flat_map(|of| &of.tables).any(|table| table.name == REQUESTS_TABLE)
     });
