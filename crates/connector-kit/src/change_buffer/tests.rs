@@ -194,9 +194,22 @@ async fn held_rows_are_restored_by_the_owners_of_their_keys() {
     }
     rows.sort();
     assert_eq!(rows, all);
-    let changed = SinkContext { input: updating("k STRING, other INT"), ..restored };
-    let refused = ChangeBuffer::partitioned(&changed, &["k".to_owned()], sink.target).err().unwrap();
-    assert_eq!(refused.code, "state-incompatible");
+}
+
+#[tokio::test]
+async fn changed_job_starts_after_the_unchanged_one_has_written_its_held_rows() {
+    let open_changed = |restored: SinkContext| {
+        let changed = SinkContext { input: updating("k STRING, other INT"), ..restored };
+        ChangeBuffer::partitioned(&changed, &["k".to_owned()], TargetKind::Table)
+    };
+    let mut sink = TestSink::new(TargetKind::Table);
+    sink.write("-D a 1 | +I b 1").await;
+    assert_eq!(open_changed(sink.checkpoint().await).err().unwrap().code, "state-incompatible");
+
+    let mut unchanged = sink.restarted().await;
+    // The barrier of a savepoint overtakes nothing.
+    assert_eq!(unchanged.lull(Lull::NothingInFlight).await, "-D a 1 | +I b 1");
+    assert!(open_changed(unchanged.checkpoint().await).is_ok());
 }
 
 #[tokio::test]
