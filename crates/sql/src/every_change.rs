@@ -9,16 +9,21 @@ use weir_graph::updating::{EVERY_CHANGE, MERGING_KINDS};
 
 use crate::job::{JobBuilder, duration};
 
-/// For a sink whose readers see each change: nothing before it merges, unless the query sums up or ranks.
+/// For a sink whose readers see each change: nothing merges the rows that reach it without being summed up or
+/// ranked. So payments that are joined with the latest row of their user all arrive.
 pub(crate) fn before_log(input: &str, job: &mut JobBuilder) {
-    let mut upstream = BTreeSet::from([input.to_owned()]);
-    for operator in job.operators.iter().rev() {
-        if upstream.contains(&operator.uid) {
-            upstream.extend(operator.inputs.iter().cloned());
+    let mut summarised = job.summaries.clone();
+    for operator in job.operators.iter().filter(|operator| !operator.inputs.is_empty()) {
+        if operator.inputs.iter().all(|uid| summarised.contains(uid)) {
+            summarised.insert(operator.uid.clone());
         }
     }
-    if upstream.is_disjoint(&job.summaries) {
-        job.operators.iter_mut().filter(|operator| upstream.contains(&operator.uid)).for_each(stop_merging);
+    let mut upstream = BTreeSet::from([input.to_owned()]);
+    for operator in job.operators.iter_mut().rev() {
+        if upstream.contains(&operator.uid) && !summarised.contains(&operator.uid) {
+            upstream.extend(operator.inputs.iter().cloned());
+            stop_merging(operator);
+        }
     }
 }
 
