@@ -48,31 +48,6 @@ pub fn keep_microseconds(
     sources
 }
 
-/// The columns whose times only one of two jobs cuts, each after the uid of its source. Sources that cut
-/// nothing `before` are left to [`keep_microseconds`].
-pub fn changed_cuts(before: &[SubmittedOperator], operators: &[SubmittedOperator]) -> Vec<(String, String)> {
-    let mut changed = Vec::new();
-    for source in operators {
-        let step = format!("{}{PRECISION_SUFFIX}", source.uid);
-        let Some(earlier) = find(before, &step) else { continue };
-        let present = find(operators, &step).map(cuts_by_column);
-        for (column, was_cut) in cuts_by_column(earlier) {
-            let is_cut = present.as_ref().map_or(Some(false), |cuts| cuts.get(column).copied());
-            if is_cut.is_some_and(|is_cut| is_cut != was_cut) {
-                changed.push((source.uid.clone(), column.to_owned()));
-            }
-        }
-    }
-    changed
-}
-
-/// Whether the step that cuts times does so, for each of its columns.
-fn cuts_by_column(step: &SubmittedOperator) -> BTreeMap<&str, bool> {
-    let columns = step.settings.get("columns").map(items).unwrap_or_default();
-    let named = columns.iter().filter_map(|column| column.as_text()?.rsplit_once(" AS "));
-    named.map(|(value, name)| (name.trim_matches('"'), value.contains("sql_cut"))).collect()
-}
-
 /// Whether the earlier plan may have other differences than those of [`keep_microseconds`].
 pub(crate) fn may_differ(operators: &[SubmittedOperator]) -> bool {
     let calls = |operator: &SubmittedOperator, start: &str| {

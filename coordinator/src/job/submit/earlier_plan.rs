@@ -9,7 +9,7 @@ use weir_graph::state_change::family_of;
 use weir_graph::updating::EVERY_CHANGE;
 use weir_proto::{convert, v1};
 use weir_sql::COMPARED_COLUMNS;
-use weir_sql::earlier_plan::{EarlierPlan, changed_cuts, keep_microseconds};
+use weir_sql::earlier_plan::{EarlierPlan, keep_microseconds};
 
 use super::whole_job;
 
@@ -36,15 +36,6 @@ pub(super) fn settled(graph: &v1::JobGraph, manifest: Option<&Manifest>) -> (v1:
             let reason = "as in the checkpoint, its times keep their microseconds whatever their precision: \
                           start the job without state to cut them";
             risks.push(risk_of(source, reason.to_owned()));
-        }
-        // The earlier form is no remedy: a lookup by a cut time would miss its row.
-        for (source, column) in changed_cuts(&before, operators) {
-            let reason = format!(
-                "the times in '{column}' are cut to their precision in only one of the checkpoint and this \
-                 job, so new rows may not find their keys and rows in state: if state has these times, \
-                 start the job without it"
-            );
-            risks.push(risk_of(source, reason));
         }
         risks.extend(operators.iter_mut().filter_map(|sink| keep_all_partitions(sink, &before)));
     });

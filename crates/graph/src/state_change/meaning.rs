@@ -20,6 +20,9 @@ pub(super) type Columns = BTreeMap<String, Meaning>;
 /// Most characters of an expression in a message.
 const TEXT_CHARS_MAX: usize = 100;
 
+/// That of a time which is not cut.
+const FULL_PRECISION: u8 = 6;
+
 /// Words after which a parenthesis begins no arguments.
 const KEYWORDS: [&str; 13] = [
     "and", "or", "not", "when", "then", "else", "in", "like", "between", "from", "where", "distinct", "case",
@@ -47,6 +50,8 @@ pub(super) struct Meaning {
     /// Whether it reads a column of a source that was `FLOAT` and is now `DOUBLE`. The same text, such as
     /// `0.1`, then gives another number than before.
     pub(super) is_finer: bool,
+    /// For messages: the fewest digits of a second to which SQL cuts a time that it reads.
+    pub(super) precision: u8,
 }
 
 impl Meaning {
@@ -56,7 +61,15 @@ impl Meaning {
             Some((end, _)) => format!("{}...", &text[..end]).into(),
             None => text.into(),
         };
-        Meaning { digest, conjuncts: digest, text, branches: Rc::new([]), is_padded: false, is_finer: false }
+        Meaning {
+            digest,
+            conjuncts: digest,
+            text,
+            branches: Rc::new([]),
+            is_padded: false,
+            is_finer: false,
+            precision: FULL_PRECISION,
+        }
     }
 
     /// Of an expression over `columns`. An `AS name` at its end does not count.
@@ -77,6 +90,7 @@ impl Meaning {
         let words = split_alias(&words).0;
         let (mut open, mut group) = (Vec::new(), Group::default());
         let (mut text, mut last_column, mut is_finer) = (String::new(), None, false);
+        let mut precision = FULL_PRECISION;
         for (at, word) in words.iter().enumerate() {
             let column = column_at(words, at, columns).map(|(_, meaning)| meaning);
             // A character has at most four bytes.
@@ -88,6 +102,7 @@ impl Meaning {
                 group.parts.push((column.digest, column.conjuncts));
                 conditions.extend((column.digest != column.conjuncts).then_some(column.conjuncts));
                 is_finer |= column.is_finer;
+                precision = precision.min(column.precision);
                 last_column = Some(column);
             } else if word.is("(") || word.is("case") {
                 let is_call = word.is("(") && at > 0 && is_function(&words[at - 1]);
@@ -112,9 +127,10 @@ impl Meaning {
             Some(column) if column.digest == digest => column.clone(),
             // SQL cuts a time to its precision, which no script has written: `sql_cut(ts, 3)`.
             Some(column) if matches!(words, [function, _, _, _, _, _] if function.is("sql_cut")) => {
-                Meaning { digest, conjuncts, is_finer, ..Meaning::new((), &column.text) }
+                let precision = words[4].text.parse().unwrap_or(FULL_PRECISION);
+                Meaning { digest, conjuncts, is_finer, precision, ..Meaning::new((), &column.text) }
             }
-            _ => Meaning { digest, conjuncts, is_finer, ..Meaning::new((), &text) },
+            _ => Meaning { digest, conjuncts, is_finer, precision, ..Meaning::new((), &text) },
         }
     }
 

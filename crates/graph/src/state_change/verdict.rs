@@ -443,6 +443,12 @@ impl Judge<'_> {
                 false => format!("the {what} '{name}'"),
             };
             let change = match old.text == new.text {
+                true if old.precision != new.precision => {
+                    format!(
+                        "{subject} comes from times whose precision was {} and is now {}",
+                        old.precision, new.precision
+                    )
+                }
                 true => format!("{subject} ({}) now comes from another step or input", old.text),
                 false => format!("{subject} was {} and is now {}", old.text, new.text),
             };

@@ -1,10 +1,12 @@
 //! Which changes reach a sink, times in their precision, and the way back to the plans of Weir 0.2.
 
 use weir_graph::SubmittedOperator;
+use weir_graph::plan::plan;
+use weir_graph::state_change::verdicts;
 use weir_graph::updating::EVERY_CHANGE;
 
 use super::*;
-use crate::earlier_plan::{EarlierPlan, changed_cuts, keep_microseconds};
+use crate::earlier_plan::{EarlierPlan, keep_microseconds};
 
 const SINKS: &str = "
     CREATE TABLE topic (page STRING PRIMARY KEY NOT ENFORCED, n BIGINT) WITH ('connector' = 'upsert-kafka',
@@ -36,10 +38,12 @@ fn kafka_gets_every_change_unless_mini_batches_merge_an_aggregate_or_a_ranking()
     let counted = "SELECT page, COUNT(*) FROM clicks GROUP BY page, id";
     let latest =
         "SELECT page, id FROM clicks QUALIFY ROW_NUMBER() OVER (PARTITION BY page ORDER BY t DESC) = 1";
+    let enriched = format!("SELECT a.page, b.id FROM clicks a LEFT JOIN ({latest}) b ON a.page = b.page");
     let off = "SET 'table.exec.mini-batch.enabled' = 'false';";
     let no_latency = "SET 'table.exec.mini-batch.allow-latency' = '0';";
     for (settings, table, query, expected) in [
         ("", "topic", joined, "join upsert_by_key"),
+        ("", "topic", enriched.as_str(), "join upsert_by_key"),
         ("", "cache", joined, ""),
         ("", "topic", counted, ""),
         ("", "topic", latest, ""),
@@ -82,11 +86,32 @@ fn job_without_the_cut_of_its_times_is_that_of_microseconds() {
     let mut cut = operators(&script(3));
     let columns = setting(&cut, "columns");
     assert!(columns.contains("sql_cut(ts, ") && columns.contains("sql_cut|3"), "{columns}");
-    assert!(changed_cuts(&cut, &cut).is_empty());
-    let changed = changed_cuts(&cut, &operators(&script(6)));
-    assert_eq!(Vec::from_iter(changed.iter().map(|(_, column)| column.as_str())), ["stops", "ts"]);
     assert_eq!(keep_microseconds(&mut cut, |_, _| true), ["pings-file_source"]);
     assert_eq!(cut, operators(&script(6)));
+}
+
+#[test]
+fn another_precision_is_refused_only_for_times_in_state() {
+    let refusals = |query: &str, digits: u8| {
+        let [old, new] = [3, digits].map(|digits| {
+            let script = format!(
+                "CREATE TABLE pings (truck STRING, ts TIMESTAMP({digits}))
+                 WITH ('connector' = 'filesystem', 'path' = 'in.json', 'format' = 'json');
+                 INSERT INTO shown {query}"
+            );
+            plan(&planned(&script).job, &FakeConnectors).expect("it is right")
+        });
+        let problems = verdicts(&old, &new, &FakeConnectors).into_iter().flat_map(|verdict| verdict.problems);
+        String::from_iter(problems.map(|problem| problem.reason))
+    };
+    for digits in [0, 6] {
+        for key in ["ts", "ts + INTERVAL '1' HOUR"] {
+            let reason = refusals(&format!("SELECT 'all', COUNT(*) FROM pings GROUP BY {key}"), digits);
+            assert!(reason.contains(&format!("precision was 3 and is now {digits}")), "{reason}");
+        }
+        let filtered = "SELECT truck, COUNT(*) FROM pings WHERE ts IS NOT NULL GROUP BY truck";
+        assert_eq!(refusals(filtered, digits), "");
+    }
 }
 
 #[test]
