@@ -4,6 +4,7 @@
 use prost::Message;
 use weir_checkpoint::Manifest;
 use weir_core::Problem;
+use weir_core::settings::parse_duration;
 use weir_graph::SubmittedOperator;
 use weir_graph::state_change::family_of;
 use weir_graph::updating::EVERY_CHANGE;
@@ -108,13 +109,18 @@ fn ignore_paths(sink: &mut SubmittedOperator) {
 /// The graph that Weir 0.2 made of the same script, unless that switches mini-batches off or has options
 /// that [`without_ignored_options`] removes.
 pub(crate) fn as_planned_earlier(graph: &v1::JobGraph) -> v1::JobGraph {
-    let is_unasked = |operator: &SubmittedOperator| {
-        operator.kind != "last_by_key" && !operator.settings.contains_key("flush_interval")
-    };
     edited(graph, |operators| {
         undo_new_settings(operators, is_unasked);
         keep_microseconds(operators, |_, _| true);
     })
+}
+
+/// Whether an operator that emits every change does so for Kafka, and not because mini-batches are off.
+fn is_unasked(operator: &SubmittedOperator) -> bool {
+    let interval = operator.settings.get("flush_interval").and_then(weir_core::Value::as_text);
+    let flushes_at_once =
+        interval.is_some_and(|text| parse_duration(text).is_ok_and(|delay| delay.is_zero()));
+    operator.kind != "last_by_key" && !flushes_at_once
 }
 
 fn undo_new_settings(operators: &mut Vec<SubmittedOperator>, may_merge: impl Fn(&SubmittedOperator) -> bool) {
@@ -149,4 +155,19 @@ fn edited(graph: &v1::JobGraph, edit: impl FnOnce(&mut Vec<SubmittedOperator>)) 
         return graph.clone();
     }
     v1::JobGraph { operators: convert::job_to_proto(&job).operators, ..graph.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn latency_of_mini_batches_asks_for_every_change_only_if_it_is_zero() {
+        let with_interval = |interval: &str| SubmittedOperator {
+            settings: [("flush_interval".to_owned(), interval.into())].into(),
+            ..SubmittedOperator::default()
+        };
+        assert!(is_unasked(&with_interval("1 s")));
+        assert!(!is_unasked(&with_interval("0 d")));
+    }
 }
