@@ -2,9 +2,14 @@
 //! systems suit them. What would stop the job later refuses it now; what is only risky, there or in the plan,
 //! is said to the person who submits it.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use futures::future::join_all;
-use weir_core::Problem;
+use weir_checkpoint::CheckpointStore;
+use weir_checkpoint::store::local_directory;
 use weir_core::error::report;
+use weir_core::{Clock, Problem};
 use weir_graph::call::{Call, aggregate, provider_of};
 use weir_graph::lookup::Lookup;
 use weir_graph::plan::PlannedRole;
@@ -13,6 +18,9 @@ use weir_operator_api::{OperatorError, Registry};
 
 use crate::config::seconds;
 use crate::splits::enumerate::SplitListing;
+
+/// How long a submission waits for the trial of its checkpoint store.
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const NO_CHECKPOINTS: &str = "the job takes no checkpoints, so nobody sees this output before the job ends: \
                               set execution.checkpointing.interval";
@@ -93,6 +101,35 @@ pub(crate) async fn preflight(plan: &JobPlan, listing: &SplitListing) -> Result<
         }
     }
     if problems.is_empty() { Ok(risks) } else { Err(problems) }
+}
+
+/// Tries the checkpoint store, unless the job has no checkpoints or leaves them in the coordinator's
+/// directory. A failure is only a risk, since a job runs on while its checkpoints fail.
+pub(crate) async fn store_risk(
+    plan: &JobPlan,
+    store: &Arc<dyn CheckpointStore>,
+    clock: &dyn Clock,
+) -> Option<Problem> {
+    let options = &plan.options.checkpoints;
+    if options.interval.is_none() || options.dir.is_none() && local_directory(store.url()).is_some() {
+        return None;
+    }
+    // A slow trial goes on by itself, and so removes its object.
+    let tried = Arc::clone(store);
+    let trial = tokio::spawn(async move { tried.check().await });
+    let reason = tokio::select! {
+        biased;
+        checked = trial => {
+            checked.ok()?.err().map(|error| format!("{} [{}]", report(&error), error.code()))?
+        }
+        () = clock.sleep(STORE_TIMEOUT) => format!(
+            "the checkpoint store '{}' did not answer within {}: check s3.endpoint and the network",
+            store.url(),
+            seconds(STORE_TIMEOUT)
+        ),
+    };
+    let field = "execution.checkpointing.dir".to_owned();
+    Some(Problem { operator: String::new(), field, reason, nearest: None })
 }
 
 #[cfg(test)]

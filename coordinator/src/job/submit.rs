@@ -37,7 +37,7 @@ use self::state::judge;
 pub(crate) use self::state::{Judgement, forget_foreign_watermarks};
 use super::claims::OutputClaims;
 use super::master::CoordinatorContext;
-use super::preflight::preflight;
+use super::preflight::{preflight, store_risk};
 use super::replacing;
 use crate::catalog::ConnectorCatalog;
 use crate::meta::Origin;
@@ -119,6 +119,7 @@ pub(crate) async fn prepare(
     }
     job.splits = enumerate(&job.plan, &known, &context.listing()).await?;
     job.risks = preflight(&job.plan, &context.listing()).await?;
+    job.risks.extend(store_risk(&job.plan, &job.store, context.clock.as_ref()).await);
     job.risks.extend(judgement.risks);
     if let Some((_, point)) = &found {
         job.risks.extend(restore_warnings(&point.manifest, &job.plan, &context.listing()).await);

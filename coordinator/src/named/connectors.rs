@@ -7,7 +7,7 @@ use weir_graph::plan::PlannedRole;
 use super::one_way::counterpart;
 use super::succession::Succession;
 use crate::job::master::CoordinatorContext;
-use crate::job::preflight::preflight;
+use crate::job::preflight::{preflight, store_risk};
 use crate::splits::enumerate::check_input;
 use crate::splits::positions::restore_warnings;
 
@@ -23,6 +23,7 @@ pub(crate) async fn check_connectors(
         Ok(risks) => (risks, Vec::new()),
         Err(problems) => (Vec::new(), problems),
     };
+    risks.extend(store_risk(&job.plan, &job.store, context.clock.as_ref()).await);
     let all = Vec::from_iter(job.plan.operators_in(PlannedRole::Source));
     let checks = Vec::from_iter(all.iter().map(|source| check_input(source, listing)));
     for (source, checked) in all.into_iter().zip(join_all(checks).await) {

@@ -495,3 +495,14 @@ async fn neighbouring_sections_are_one_request_and_damage_repeats_it() {
     assert_eq!(store.get_sections(&sections).await.expect("hurt once"), payloads);
     assert_eq!(proxy.seen("GET") - before, 3);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn objects_are_deleted_from_a_store_without_bulk_deletion() {
+    let server = S3Server::start().await;
+    let proxy = FaultProxy::start(server.address()).await;
+    let store = open_with(&options(&server, &proxy), 1);
+    proxy.next("POST", [Fault::Status { code: 400, applied: false }]);
+    store.put_new("chk-1/manifest", bytes(10, 1)).await.expect("it is stored");
+    store.delete("chk-1/manifest").await.expect("it is deleted");
+    assert_eq!(store.list("").await.expect("it answers"), []);
+}

@@ -7,11 +7,13 @@ pub mod address;
 pub mod client;
 mod credentials;
 pub mod options;
+mod signed;
 mod transport;
 pub mod uploads;
 
 pub use client::{BACKOFF, RequestLimits, client, destination_of};
 pub use options::{S3Encryption, S3Environment, S3Options};
+pub use signed::SignedRequests;
 pub use transport::is_untrusted;
 pub use uploads::{OpenUpload, OpenUploadLister};
 

@@ -4,11 +4,10 @@
 
 use std::sync::Arc;
 
-use object_store::aws::{AmazonS3, AwsAuthorizer};
-use object_store::client::{HttpClient, HttpConnector, HttpRequest, HttpRequestBody};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use object_store::aws::AmazonS3;
+use reqwest::Method;
 
-use crate::client::resolve_endpoint;
+use crate::signed::{RequestError, SignedRequests, escape};
 use crate::{RequestLimits, S3Environment, S3Error, S3Options};
 
 /// Most uploads of one prefix. More means a wrong prefix.
@@ -28,10 +27,7 @@ pub struct OpenUpload {
 /// Lists the open uploads of a bucket.
 #[derive(Clone, Debug)]
 pub struct OpenUploadLister {
-    bucket_url: String,
-    region: String,
-    store: Arc<AmazonS3>,
-    http: HttpClient,
+    requests: SignedRequests,
 }
 
 /// Why the uploads cannot be listed.
@@ -60,14 +56,10 @@ impl OpenUploadLister {
     pub fn new(
         store: Arc<AmazonS3>,
         bucket: &str,
-        (options, environment): (&S3Options, &S3Environment),
+        access: (&S3Options, &S3Environment),
         limits: &RequestLimits,
     ) -> Result<OpenUploadLister, S3Error> {
-        let endpoint = resolve_endpoint(bucket, options, environment)?;
-        let (transport, connections) = endpoint.transport(limits);
-        let http = transport.connect(&connections);
-        let http = http.map_err(|error| S3Error::new(bucket, weir_core::error::report(&error)))?;
-        Ok(OpenUploadLister { bucket_url: endpoint.bucket_url, region: endpoint.region, store, http })
+        Ok(OpenUploadLister { requests: SignedRequests::new(store, bucket, access, limits)? })
     }
 
     /// The open uploads whose keys begin with `prefix`; on MinIO only those with this very key. Does not
@@ -93,29 +85,14 @@ impl OpenUploadLister {
     }
 
     async fn ask(&self, prefix: &str, marker: Option<&OpenUpload>) -> Result<String, ListUploadsError> {
-        let mut url = format!("{}?uploads=&prefix={}", self.bucket_url, escape(prefix));
+        let mut query = format!("?uploads=&prefix={}", escape(prefix));
         if let Some(OpenUpload { key, id }) = marker {
-            url.push_str(&format!("&key-marker={}&upload-id-marker={}", escape(key), escape(id)));
+            query.push_str(&format!("&key-marker={}&upload-id-marker={}", escape(key), escape(id)));
         }
-        let mut request = HttpRequest::new(HttpRequestBody::empty());
-        *request.uri_mut() =
-            url.parse().map_err(|error| ListUploadsError::because("the address is no URL", error))?;
-        let credential = self.store.credentials().get_credential().await;
-        let credential =
-            credential.map_err(|error| ListUploadsError::because("there are no credentials", error))?;
-        AwsAuthorizer::new(&credential, "s3", &self.region).authorize(&mut request, None);
-        let answer = self.http.execute(request).await;
-        let answer = answer.map_err(|error| ListUploadsError::because("no answer", error))?;
-        let status = answer.status();
-        let body = answer.into_body().bytes().await;
-        let body = body.map_err(|error| ListUploadsError::because("the answer broke off", error))?;
-        let text = String::from_utf8_lossy(&body).into_owned();
-        match status.is_success() {
-            true => Ok(text),
-            false => {
-                Err(ListUploadsError::new(format!("the store answers with status code: {status}: {text}")))
-            }
-        }
+        self.requests.send(Method::GET, &query).await.map_err(|error| match error {
+            RequestError::Unanswered(reason, source) => ListUploadsError::because(reason, source),
+            refusal => ListUploadsError::new(refusal.to_string()),
+        })
     }
 }
 
@@ -150,12 +127,6 @@ impl UploadPage {
         }
         Ok(UploadPage { uploads: list.uploads, next: next.map(|(key, id)| OpenUpload { key, id }) })
     }
-}
-
-/// Escapes a text for a query: everything except letters, digits and `-_.~`, as the signature requires.
-fn escape(text: &str) -> impl std::fmt::Display + '_ {
-    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
-    utf8_percent_encode(text, ESCAPED)
 }
 
 #[cfg(test)]

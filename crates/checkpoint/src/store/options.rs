@@ -8,6 +8,10 @@ use crate::Result;
 
 pub use weir_s3::{S3Environment, S3Options};
 
+/// Concurrent requests of one job.
+const REQUESTS_MIN: usize = 8;
+const REQUESTS_PER_CORE: usize = 4;
+
 /// Options of a store. They bound every wait, request and read.
 #[derive(Clone, PartialEq, Debug)]
 pub struct StoreOptions {
@@ -34,7 +38,7 @@ impl Default for StoreOptions {
             call_deadline: Duration::from_secs(120),
             request_timeout: Duration::from_secs(30),
             connect_timeout: Duration::from_secs(5),
-            requests_in_flight_max: 8,
+            requests_in_flight_max: REQUESTS_MIN,
             range_bytes: 8 << 20,
             s3: S3Options::default(),
             environment: S3Environment::default(),
@@ -48,6 +52,9 @@ impl StoreOptions {
     /// **Errors**: `StoreUrl` for an unknown key or a value that cannot be read.
     pub fn from_config(keys: &BTreeMap<String, String>) -> Result<StoreOptions> {
         let s3 = S3Options::from_config(keys)?;
-        Ok(StoreOptions { s3, environment: S3Environment::of_process(), ..StoreOptions::default() })
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let requests_in_flight_max = REQUESTS_MIN.max(cores * REQUESTS_PER_CORE);
+        let environment = S3Environment::of_process();
+        Ok(StoreOptions { s3, environment, requests_in_flight_max, ..StoreOptions::default() })
     }
 }

@@ -18,7 +18,7 @@ use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
 use tokio::sync::Semaphore;
 use weir_core::{Clock, Random};
-use weir_s3::BACKOFF;
+use weir_s3::{BACKOFF, SignedRequests};
 
 use super::outcome::{Comparison, StoredBytes, classify};
 use super::verified::{self, RangeReader};
@@ -38,6 +38,7 @@ const CHECK_DEADLINE_MAX: Duration = Duration::from_secs(20);
 #[derive(Clone)]
 pub struct ObjectStoreCheckpoints {
     store: Arc<dyn ObjectStore>,
+    requests: SignedRequests,
     url: String,
     prefix: String,
     call_deadline: Duration,
@@ -72,9 +73,11 @@ impl ObjectStoreCheckpoints {
             connect_timeout: options.connect_timeout,
             requests_in_flight_max: options.requests_in_flight_max,
         };
-        let store = weir_s3::client(&url, bucket, (&options.s3, &options.environment), &limits)?;
+        let access = (&options.s3, &options.environment);
+        let store = Arc::new(weir_s3::client(&url, bucket, access, &limits)?);
         Ok(ObjectStoreCheckpoints {
-            store: Arc::new(store),
+            requests: SignedRequests::new(Arc::clone(&store), bucket, access, &limits)?,
+            store,
             url,
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
             call_deadline: options.call_deadline,
@@ -100,7 +103,7 @@ impl ObjectStoreCheckpoints {
         &self,
         operation: &'static str,
         path: &str,
-        last: &Mutex<Option<CheckpointError>>,
+        last: &Mutex<Option<String>>,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let outcome = match select(pin!(work), self.clock.sleep(self.call_deadline)).await {
@@ -109,7 +112,7 @@ impl ObjectStoreCheckpoints {
         };
         let after = format!("no success within {:?}", self.call_deadline);
         let source: Cause = match outcome {
-            Some(error) => format!("{after}; the last failure: {}", weir_core::error::report(&error)).into(),
+            Some(cause) => format!("{after}; the last failure: {cause}").into(),
             None => after.into(),
         };
         Err(CheckpointError::Unreachable { place: self.place(path), operation, source })
@@ -129,7 +132,7 @@ impl ObjectStoreCheckpoints {
 
     async fn until_reached<T, F: Future<Output = Result<T>>>(
         &self,
-        last: &Mutex<Option<CheckpointError>>,
+        last: &Mutex<Option<String>>,
         request: impl Fn() -> F,
     ) -> Result<T> {
         for failures in 1u32.. {
@@ -137,7 +140,7 @@ impl ObjectStoreCheckpoints {
             let outcome = request().await;
             drop(permit);
             match outcome {
-                Err(error @ CheckpointError::Unreachable { .. }) => remember_failure(last, error),
+                Err(error @ CheckpointError::Unreachable { .. }) => remember_failure(last, &error),
                 outcome => return outcome,
             }
             self.back_off(failures).await;
@@ -156,7 +159,7 @@ impl ObjectStoreCheckpoints {
         &self,
         path: &str,
         bytes: &Bytes,
-        last: &Mutex<Option<CheckpointError>>,
+        last: &Mutex<Option<String>>,
     ) -> Result<()> {
         let key = self.key(path)?;
         let place = self.place(path);
@@ -169,7 +172,7 @@ impl ObjectStoreCheckpoints {
                 Ok(_) => return Ok(()),
                 Err(error) => classify("put", &place, error),
             };
-            remember_failure(last, copy_of_failure(&failure));
+            remember_failure(last, &failure);
             match self.resolve_put(&key, &place, bytes, last).await {
                 Ok(true) => return Ok(()),
                 // The object does not exist: the put was refused or lost, or was in conflict with another one
@@ -198,7 +201,7 @@ impl ObjectStoreCheckpoints {
         key: &Path,
         place: &str,
         ours: &Bytes,
-        last: &Mutex<Option<CheckpointError>>,
+        last: &Mutex<Option<String>>,
     ) -> Result<bool> {
         let mut before = None;
         for read in 1u32.. {
@@ -345,8 +348,9 @@ impl CheckpointStore for ObjectStoreCheckpoints {
     async fn delete(&self, path: &str) -> Result<()> {
         let (key, place) = (self.key(path)?, self.place(path));
         let (key, place) = (&key, place.as_str());
-        let delete =
-            || async move { self.store.delete(key).await.map_err(|error| classify("delete", place, error)) };
+        let delete = || async move {
+            self.requests.delete(key.as_ref()).await.map_err(|error| classify("delete", place, error))
+        };
         match self.repeated("delete", path, delete).await {
             Err(CheckpointError::NotFound { .. }) => Ok(()),
             outcome => outcome,
@@ -388,14 +392,10 @@ impl ObjectStoreCheckpoints {
     }
 }
 
-fn remember_failure(last: &Mutex<Option<CheckpointError>>, error: CheckpointError) {
-    *last.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
-}
-
-/// The text of an error as a new error, to be reported when the deadline comes first.
-fn copy_of_failure(error: &CheckpointError) -> CheckpointError {
-    let source = weir_core::error::report(error).into();
-    CheckpointError::Unreachable { place: String::new(), operation: "put", source }
+/// Keeps the cause for the error at the deadline, which names the object itself.
+fn remember_failure(last: &Mutex<Option<String>>, error: &CheckpointError) {
+    let cause = weir_core::error::report(std::error::Error::source(error).unwrap_or(error));
+    *last.lock().unwrap_or_else(PoisonError::into_inner) = Some(cause);
 }
 
 /// Whether another put cannot help.
