@@ -30,10 +30,12 @@ pub struct WorkerConfig {
     pub advertise: Option<String>,
     /// Where it serves `/metrics`, `/healthz` and `/readyz`; `None` for nowhere.
     pub http: Option<SocketAddr>,
-    /// Threads that process records, at least 1.
+    /// Most threads that process the records of one job, at least 1.
     pub data_threads: usize,
     /// Its whole memory, see [`crate::memory`]. **Units**: bytes.
     pub memory_bytes: u64,
+    /// The size at which the system would kill it, if that is known. **Units**: bytes.
+    pub memory_limit_bytes: Option<u64>,
     /// Longest time that a source or sink may take to open.
     pub open_timeout: Duration,
     /// Longest wait between two attempts to reach the coordinator.
@@ -79,6 +81,7 @@ impl WorkerConfig {
             http: None,
             data_threads: std::thread::available_parallelism().map_or(2, usize::from),
             memory_bytes: crate::memory::default_bytes(),
+            memory_limit_bytes: crate::memory::system_limit_bytes(),
             open_timeout: Duration::from_secs(30),
             reconnect_wait_max: Duration::from_secs(1),
             drain_timeout: Duration::ZERO,

@@ -37,9 +37,6 @@ pub enum WorkerError {
         /// The configured address.
         address: String,
     },
-    /// The threads for tasks could not be started.
-    #[error("cannot start the data threads")]
-    Threads(#[source] std::io::Error),
     /// The coordinator refused this worker.
     #[error("the coordinator refused this worker: {reason}")]
     Refused {
@@ -89,6 +86,10 @@ pub const WORKER_LOST: &str = "worker-lost";
 pub const SOURCE_BUSY: &str = "checkpoint-source-busy";
 /// Code of a deploy order that this worker cannot carry out.
 pub const DEPLOY_INVALID: &str = "deploy-invalid";
+/// Code of a job that would have its worker killed for its memory.
+pub const STATE_MEMORY: &str = "state-memory";
+/// Code of a job for which the system has no threads.
+pub const WORKER_THREADS: &str = "worker-threads";
 /// Code of a full or damaged disk under spilled state.
 pub const STATE_STORE: &str = "state-store";
 

@@ -12,6 +12,8 @@ pub const LEAST_BYTES: u64 = 128 << 20;
 /// What a process needs whatever it runs: up to 70 MiB of code, and stacks and the heaps of its
 /// threads. **Units**: bytes.
 const PROCESS_BYTES: u64 = 112 << 20;
+/// By so much a healthy process may exceed its memory. **Units**: bytes.
+const EXCESS_BYTES: u64 = 64 << 20;
 
 /// The parts of a worker's memory. **Units**: bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,13 +37,23 @@ pub fn divide(bytes: u64) -> MemoryDivision {
 
 /// The default memory of a worker: half of that of the machine, or of what its container or service may use.
 pub fn default_bytes() -> u64 {
+    system_limit_bytes().map_or(FALLBACK_BYTES, |bytes| bytes / SHARE_OF_MACHINE).max(LEAST_BYTES)
+}
+
+/// The size of the process from which a job fails for state that stays in memory: half way from the worker's
+/// memory to the limit at which it would be killed. **Units**: bytes.
+pub fn ceiling(memory_bytes: u64, limit_bytes: u64) -> u64 {
+    memory_bytes.midpoint(limit_bytes).max(memory_bytes.max(2 * LEAST_BYTES).saturating_add(EXCESS_BYTES))
+}
+
+/// The memory of the machine, or what the container or service of this process may use.
+pub fn system_limit_bytes() -> Option<u64> {
     let read = |path: &Path| std::fs::read_to_string(path).ok();
     let machine = read(Path::new("/proc/meminfo")).and_then(|text| kibibytes(&text, "MemTotal:"));
     let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
     // Where nothing limits a group, the file has a word, or a number that no machine has.
     let limits = limit_files(&groups).into_iter().filter_map(|file| read(&file)?.trim().parse().ok());
-    let memory = machine.map(|kibibytes| kibibytes << 10).into_iter().chain(limits).min();
-    memory.map_or(FALLBACK_BYTES, |bytes: u64| bytes / SHARE_OF_MACHINE).max(LEAST_BYTES)
+    machine.map(|kibibytes| kibibytes << 10).into_iter().chain(limits).min()
 }
 
 /// The memory that this process has now, as the system counts it, if it tells.

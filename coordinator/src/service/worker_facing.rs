@@ -281,7 +281,16 @@ impl WorkerFacing {
                 let now = self.context.clock.monotonic();
                 let aligned = self.alignment.lock().heard(link.worker(), &beat.tasks, now);
                 let may_leave = self.context.cluster.may_leave(link);
-                link.answer(v1::HeartbeatAnswered { sequence, reports_taken, aligned, may_leave });
+                let mut ended_jobs = beat.jobs_with_unused_copies;
+                ended_jobs
+                    .retain(|id| id.parse().is_ok_and(|job| self.context.table.ended_job(job).is_some()));
+                link.answer(v1::HeartbeatAnswered {
+                    sequence,
+                    reports_taken,
+                    aligned,
+                    may_leave,
+                    ended_jobs,
+                });
                 self.count(beat.tasks);
                 Ok(())
             }

@@ -601,3 +601,19 @@ async fn restart_waits_for_the_pause_of_its_strategy() {
     served.until_state(&id, JobState::Failed, nothing).await;
     served.ended().await;
 }
+
+#[tokio::test]
+async fn store_is_tried_at_submission() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut served = Served::start(dir.path()).await;
+    std::fs::write(dir.path().join("file"), "").expect("the directory is ours");
+    for (name, risk_count) in [("file", 1), ("directory", 0)] {
+        let mut graph = job(1, 1);
+        let store = dir.path().join(name).display().to_string();
+        graph.config.insert("execution.checkpointing.dir".to_owned(), store);
+        let request = v1::SubmitJobRequest { job: Some(graph), ..Default::default() };
+        let answer = served.client.submit_job(request).await.expect("it answers").into_inner();
+        assert_eq!((answer.problems.len(), answer.risks.len()), (0, risk_count), "{answer:?}");
+    }
+    served.ended().await;
+}

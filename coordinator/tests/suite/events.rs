@@ -287,3 +287,20 @@ async fn job_that_is_given_up_says_why_in_one_place() {
     assert_eq!(told[6].failure, details.failure);
     served.ended().await;
 }
+
+#[tokio::test]
+async fn objects_that_the_store_has_lost_are_told() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut served = Served::start(dir.path()).await;
+    let mut worker = FakeWorker::attach(&served, "a", 1).await;
+    let id = served.submit(job(1, 2)).await;
+    let deploy = worker.run_alone().await;
+    served.until_state(&id, JobState::Running, nothing).await;
+    interval(&served);
+    let mut answer = acknowledgement(&deploy, &deploy.tasks[0], worker.trigger().await.checkpoint_id);
+    answer.stats.get_or_insert_default().lost_object_count = 2;
+    worker.send(Report::CheckpointAcknowledged(answer)).await;
+    let told = until_told(&mut served, &id, "warning").await;
+    assert!(of_kind(&told, "warning").text.contains("lifecycle rules"), "{told:?}");
+    served.ended().await;
+}

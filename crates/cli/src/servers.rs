@@ -87,6 +87,7 @@ pub async fn worker(options: WorkerOptions) -> anyhow::Result<()> {
     (config.network, config.http_network) = (networks.cluster, networks.http);
     weir::trim::start(options.memory).context("watch the memory of the process")?;
     config.memory_bytes = options.memory.unwrap_or(config.memory_bytes);
+    config.memory_limit_bytes = options.memory_limit.or(config.memory_limit_bytes);
     config.drain_timeout = options.drain_timeout;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     service_manager::waits(&format!("waits for a coordinator at {}", options.coordinator));

@@ -1,14 +1,21 @@
 //! One memory budget per worker. Tasks say how much state they hold. The budget says which of them puts state
 //! on disk, and how slowly sources read. It does not know what the memory is for.
 //!
+//! Each job has an account. It may use all that is free, and its *fair share* is an equal part among the jobs
+//! that hold memory. When memory is short, only the largest job and those above their share spill or pause.
+//!
 //! Decisions are pure functions of the sums, so that no two tasks wait for each other. [`must_spill`] names
 //! at least one task while the budget is exceeded. [`pause`] slows sources down the more, the further it is
 //! exceeded.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use parking_lot::Mutex;
+use weir_core::JobId;
 
 /// Less than this is not worth writing to disk.
 const SPILL_BYTES_MIN: usize = 1 << 20;
@@ -18,28 +25,52 @@ const SPILL_BYTES_MIN: usize = 1 << 20;
 const SPILL_PART_MIN: usize = 16;
 /// Above this share of the limit sources slow down. Below it, spilling gets its chance first.
 const SLOW_PERCENT: usize = 110;
+/// Above this share of the limit, large tasks spill even within the fair share of their job: the job that has
+/// borrowed the memory does not give it back.
+const FAR_OVER_PERCENT: usize = 125;
 /// Reservations share one part in this many of the limit. What they take beyond it does not count: it would
 /// leave no memory to state.
 const RESERVED_PART: usize = 2;
 /// A reservation takes one part in this many of what is left for them: nobody knows how many more will come.
 const RESERVATION_PART: usize = 8;
 
-/// Memory for state, shared by all tasks of a worker.
+/// Memory for state, shared by all tasks of a worker. Each job sees it through its own account.
 #[derive(Debug)]
 pub struct MemoryBudget {
     limit: usize,
+    worker: Arc<WorkerMemory>,
+    job: Arc<MemoryUsage>,
+}
+
+#[derive(Debug, Default)]
+struct WorkerMemory {
+    total: MemoryUsage,
+    jobs: Mutex<BTreeMap<JobId, Weak<MemoryUsage>>>,
+    /// Copies of state that wait for being written to a checkpoint.
+    copied: CopiedBytes,
+    /// What clients of outside systems may fill.
+    reserved: AtomicUsize,
+}
+
+/// What one job holds, or all together.
+#[derive(Debug, Default)]
+struct MemoryUsage {
     used: AtomicUsize,
     holders: AtomicUsize,
     /// The part of `used` that has stayed in memory when its task spilled.
     unspillable: AtomicUsize,
     /// State that has left its task while a checkpoint reads it.
     frozen: AtomicUsize,
-    /// Copies of state that wait for being written to a checkpoint.
-    copied: CopiedBytes,
     /// Output that sinks buffer. No spill frees it.
     buffered: AtomicUsize,
-    /// What clients of outside systems may fill.
-    reserved: AtomicUsize,
+    /// The part of [`WorkerMemory::copied`] that is of this job.
+    copied: Arc<AtomicUsize>,
+}
+
+impl MemoryUsage {
+    fn bytes(&self) -> usize {
+        [&self.used, &self.frozen, &self.buffered, &self.copied].iter().map(|bytes| bytes.load(Relaxed)).sum()
+    }
 }
 
 impl MemoryBudget {
@@ -54,10 +85,41 @@ impl MemoryBudget {
     ///
     /// **Units**: `limit` in bytes.
     pub fn with_copies(limit: usize, copied: CopiedBytes) -> Arc<Self> {
-        let (used, holders) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        let (frozen, buffered) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        let (unspillable, reserved) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        Arc::new(MemoryBudget { limit, used, holders, unspillable, frozen, copied, buffered, reserved })
+        let worker = Arc::new(WorkerMemory { copied, ..WorkerMemory::default() });
+        Arc::new(MemoryBudget { limit, worker, job: Arc::default() })
+    }
+
+    /// The same budget, with the account of a job.
+    pub fn of_job(&self, job: JobId) -> Arc<Self> {
+        let mut jobs = self.worker.jobs.lock();
+        jobs.retain(|_, usage| usage.strong_count() > 0);
+        let usage = jobs.get(&job).and_then(Weak::upgrade).unwrap_or_default();
+        jobs.insert(job, Arc::downgrade(&usage));
+        Arc::new(MemoryBudget { limit: self.limit, worker: Arc::clone(&self.worker), job: usage })
+    }
+
+    /// Changes a counter of the job and of the worker by the difference of two amounts.
+    fn book(&self, counter: fn(&MemoryUsage) -> &AtomicUsize, before: usize, after: usize) {
+        for usage in [&*self.job, &self.worker.total] {
+            counter(usage).fetch_add(after.wrapping_sub(before), Relaxed);
+        }
+    }
+
+    /// How many other jobs hold more than so many bytes.
+    fn count_others_above(&self, bytes: usize) -> usize {
+        let jobs = self.worker.jobs.lock();
+        let others = jobs.values().filter_map(Weak::upgrade).filter(|usage| !Arc::ptr_eq(usage, &self.job));
+        others.filter(|usage| usage.bytes() > bytes).count()
+    }
+
+    /// Whether the job has to give way when memory is short.
+    fn is_borrower(&self) -> bool {
+        let own = self.job.bytes();
+        self.count_others_above(own) == 0 || own > self.limit / (1 + self.count_others_above(SPILL_BYTES_MIN))
+    }
+
+    fn is_far_exceeded_by(&self, bytes: usize) -> bool {
+        bytes / FAR_OVER_PERCENT > self.limit / 100
     }
 
     /// A budget that is never exceeded.
@@ -72,31 +134,33 @@ impl MemoryBudget {
 
     /// What is held. **Units**: bytes.
     pub fn used(&self) -> usize {
-        self.used.load(Relaxed) + self.beside_tasks()
+        self.worker.total.used.load(Relaxed) + self.beside_tasks()
     }
 
     /// Whether the tasks hold less than half of what the limit leaves to them.
     pub fn is_half_free(&self) -> bool {
-        self.used.load(Relaxed) < self.limit.saturating_sub(self.beside_tasks()) / 2
+        self.worker.total.used.load(Relaxed) < self.limit.saturating_sub(self.beside_tasks()) / 2
     }
 
     /// What no task can free: copies for checkpoints, state that they read, buffered output, reservations.
     fn beside_tasks(&self) -> usize {
-        self.on_its_way_out() + self.reserved.load(Relaxed).min(self.limit / RESERVED_PART)
+        self.on_its_way_out() + self.worker.reserved.load(Relaxed).min(self.limit / RESERVED_PART)
     }
 
     fn on_its_way_out(&self) -> usize {
-        self.frozen.load(Relaxed) + self.copied.get() + self.buffered.load(Relaxed)
+        self.worker.total.frozen.load(Relaxed)
+            + self.worker.copied.get()
+            + self.worker.total.buffered.load(Relaxed)
     }
 
     /// What is held without reservations: they may be empty, and no pause frees them.
     pub(crate) fn filled(&self) -> usize {
-        self.used.load(Relaxed) + self.on_its_way_out()
+        self.worker.total.used.load(Relaxed) + self.on_its_way_out()
     }
 
-    /// How long a source waits before it reads its next batch.
+    /// How long a source of the job waits before it reads its next batch.
     pub fn pause(&self) -> Option<Duration> {
-        pause(self.filled(), self.limit)
+        pause(self.filled(), self.limit).filter(|_| self.is_borrower())
     }
 
     /// A share of the budget for one task, at first empty.
@@ -114,9 +178,9 @@ impl MemoryBudget {
     ///
     /// **Units**: bytes.
     pub fn reserve(self: &Arc<Self>, wanted: RangeInclusive<usize>) -> Reservation {
-        let left = (self.limit / RESERVED_PART).saturating_sub(self.reserved.load(Relaxed));
+        let left = (self.limit / RESERVED_PART).saturating_sub(self.worker.reserved.load(Relaxed));
         let bytes = (left / RESERVATION_PART).min(*wanted.end()).max(*wanted.start());
-        self.reserved.fetch_add(bytes, Relaxed);
+        self.worker.reserved.fetch_add(bytes, Relaxed);
         Reservation { budget: Arc::clone(self), bytes }
     }
 }
@@ -137,7 +201,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.budget.reserved.fetch_sub(self.bytes, Relaxed);
+        self.budget.worker.reserved.fetch_sub(self.bytes, Relaxed);
     }
 }
 
@@ -152,8 +216,7 @@ pub struct BufferShare {
 impl BufferShare {
     /// The buffer holds this much now. **Units**: bytes.
     pub fn set(&mut self, bytes: usize) {
-        self.budget.buffered.fetch_add(bytes, Relaxed);
-        self.budget.buffered.fetch_sub(self.bytes, Relaxed);
+        self.budget.book(|usage| &usage.buffered, self.bytes, bytes);
         self.bytes = bytes;
     }
 }
@@ -168,13 +231,20 @@ impl Drop for BufferShare {
 #[derive(Clone, Debug, Default)]
 pub struct CopiedBytes {
     total: Arc<AtomicUsize>,
+    of_job: Arc<AtomicUsize>,
 }
 
 impl CopiedBytes {
+    /// The same, whose copies also count in the account of a job.
+    pub(crate) fn charged_to(&self, budget: &MemoryBudget) -> CopiedBytes {
+        CopiedBytes { total: Arc::clone(&self.total), of_job: Arc::clone(&budget.job.copied) }
+    }
+
     /// Counts a copy until the result is dropped.
     pub fn add(&self, bytes: usize) -> CopiedShare {
         self.total.fetch_add(bytes, Relaxed);
-        CopiedShare { total: Arc::clone(&self.total), bytes }
+        self.of_job.fetch_add(bytes, Relaxed);
+        CopiedShare { counted: self.clone(), bytes }
     }
 
     /// All copies there are. **Units**: bytes.
@@ -186,13 +256,14 @@ impl CopiedBytes {
 /// One copy of state for a checkpoint.
 #[derive(Debug)]
 pub struct CopiedShare {
-    total: Arc<AtomicUsize>,
+    counted: CopiedBytes,
     pub(crate) bytes: usize,
 }
 
 impl Drop for CopiedShare {
     fn drop(&mut self) {
-        self.total.fetch_sub(self.bytes, Relaxed);
+        self.counted.total.fetch_sub(self.bytes, Relaxed);
+        self.counted.of_job.fetch_sub(self.bytes, Relaxed);
     }
 }
 
@@ -207,17 +278,8 @@ pub struct MemoryShare {
 impl MemoryShare {
     /// The task holds this much now. **Units**: bytes.
     pub fn set(&mut self, bytes: usize) {
-        let budget = &self.budget;
-        if bytes >= self.own {
-            budget.used.fetch_add(bytes - self.own, Relaxed);
-        } else {
-            budget.used.fetch_sub(self.own - bytes, Relaxed);
-        }
-        match (self.own > 0, bytes > 0) {
-            (false, true) => _ = budget.holders.fetch_add(1, Relaxed),
-            (true, false) => _ = budget.holders.fetch_sub(1, Relaxed),
-            _ => {}
-        }
+        self.budget.book(|usage| &usage.used, self.own, bytes);
+        self.budget.book(|usage| &usage.holders, usize::from(self.own > 0), usize::from(bytes > 0));
         self.own = bytes;
         self.set_unspillable(self.unspillable.min(bytes));
     }
@@ -228,13 +290,25 @@ impl MemoryShare {
     }
 
     fn set_unspillable(&mut self, bytes: usize) {
-        let change = bytes.wrapping_sub(std::mem::replace(&mut self.unspillable, bytes));
-        self.budget.unspillable.fetch_add(change, Relaxed);
+        self.budget.book(|usage| &usage.unspillable, self.unspillable, bytes);
+        self.unspillable = bytes;
     }
 
-    /// Whether spills have left more than half of the worker's limit in memory.
+    /// Whether spills have left more than half of the worker's limit in memory, and this job has a large part
+    /// of the memory.
     pub fn is_much_unspillable(&self) -> bool {
-        self.budget.unspillable.load(Relaxed) > self.budget.limit / 2
+        self.budget.worker.total.unspillable.load(Relaxed) > self.budget.limit / 2
+            && self.budget.is_borrower()
+    }
+
+    /// Whether the state of the task's job alone is far above the worker's limit.
+    pub fn is_job_far_over_limit(&self) -> bool {
+        self.budget.is_far_exceeded_by(self.budget.job.used.load(Relaxed))
+    }
+
+    /// Whether the task holds enough to be asked to spill.
+    pub fn may_have_to_spill(&self) -> bool {
+        self.own >= SPILL_BYTES_MIN
     }
 
     /// What the task holds. **Units**: bytes.
@@ -247,7 +321,7 @@ impl MemoryShare {
         FrozenShare { budget: Arc::clone(&self.budget), most: self.own, left: AtomicUsize::new(0) }
     }
 
-    /// How long a source of this worker waits before its next batch.
+    /// How long a source of its job waits before its next batch.
     pub fn pause(&self) -> Option<Duration> {
         self.budget.pause()
     }
@@ -260,10 +334,16 @@ impl MemoryShare {
     /// Whether this task is to put state on disk now.
     pub fn must_spill(&self) -> bool {
         let budget = &self.budget;
-        let used = budget.used.load(Relaxed);
+        let total = &budget.worker.total;
         let limit = budget.limit.saturating_sub(budget.beside_tasks()).max(budget.limit / SPILL_PART_MIN);
-        let is_worth_it = budget.frozen.load(Relaxed) == 0 || self.own >= budget.limit / SPILL_PART_MIN;
-        is_worth_it && must_spill(self.own, used, limit, budget.holders.load(Relaxed))
+        let is_large = self.own >= budget.limit / SPILL_PART_MIN;
+        let is_worth_it = total.frozen.load(Relaxed) == 0 || is_large;
+        let is_far_over = budget.is_far_exceeded_by(budget.filled());
+        let of_job = budget.job.used.load(Relaxed);
+        let left_to_job = limit.saturating_sub(total.used.load(Relaxed).saturating_sub(of_job));
+        is_worth_it
+            && must_spill(self.own, of_job, left_to_job, budget.job.holders.load(Relaxed))
+            && (is_large && is_far_over || budget.is_borrower())
     }
 
     /// As [`MemoryShare::must_spill`], for a task that restores. It cannot count on those with more state:
@@ -290,13 +370,13 @@ impl FrozenShare {
         let left = self.left.load(Relaxed);
         let more = bytes.min(self.most - left);
         self.left.store(left + more, Relaxed);
-        self.budget.frozen.fetch_add(more, Relaxed);
+        self.budget.book(|usage| &usage.frozen, left, left + more);
     }
 }
 
 impl Drop for FrozenShare {
     fn drop(&mut self) {
-        self.budget.frozen.fetch_sub(self.left.load(Relaxed), Relaxed);
+        self.budget.book(|usage| &usage.frozen, self.left.load(Relaxed), 0);
     }
 }
 
@@ -349,7 +429,7 @@ mod tests {
         [20, 60].into_iter().for_each(|bytes| tasks[1].set(bytes));
         assert!(!tasks[0].is_much_unspillable());
         drop(tasks);
-        assert_eq!(budget.unspillable.load(Relaxed), 0);
+        assert_eq!(budget.worker.total.unspillable.load(Relaxed), 0);
     }
 
     #[test]
@@ -360,6 +440,36 @@ mod tests {
         assert_eq!((state.must_spill(), state.pause()), (true, None));
         state.set(110 << 20);
         assert!(state.pause().is_some());
+    }
+
+    #[test]
+    fn only_jobs_above_their_share_spill_and_pause() {
+        let budget = MemoryBudget::new(100 << 20);
+        let mut tasks = [1, 1, 1, 2, 3].map(|job| budget.of_job(JobId(job)).share());
+        let mut hold = |amounts_mib: [usize; 5]| {
+            tasks.iter_mut().zip(amounts_mib).for_each(|(task, mib)| task.set(mib << 20));
+            tasks.each_ref().map(|task| match (task.must_spill(), task.pause().is_some()) {
+                (true, true) => "both",
+                (true, false) => "spills",
+                (false, true) => "pauses",
+                (false, false) => "",
+            })
+        };
+        assert_eq!(hold([30, 30, 30, 5, 0]), [""; 5]);
+        assert_eq!(hold([30, 30, 15, 40, 0]), ["both", "both", "pauses", "", ""]);
+        assert_eq!(hold([60, 0, 0, 55, 0]), ["both", "pauses", "pauses", "both", ""]);
+        assert_eq!(hold([170, 0, 0, 20, 2]), ["both", "pauses", "pauses", "spills", ""]);
+    }
+
+    #[test]
+    fn copies_for_a_slow_checkpoint_pause_their_own_job() {
+        let stores = crate::StateStores::in_memory();
+        let budget = MemoryBudget::with_copies(100 << 20, stores.copied_bytes());
+        let [slow, neighbour] = [1, 2].map(|job| budget.of_job(JobId(job)));
+        let mut task = neighbour.share();
+        task.set(45 << 20);
+        let _copy = stores.with_budget(Arc::clone(&slow)).copied_bytes().add(70 << 20);
+        assert!(slow.pause().is_some() && neighbour.pause().is_none());
     }
 
     proptest! {
@@ -376,7 +486,7 @@ mod tests {
             let is_worth_it = held.iter().any(|bytes| *bytes >= SPILL_BYTES_MIN);
             prop_assert_eq!(spilling > 0, used > limit && is_worth_it);
             drop(shares);
-            prop_assert_eq!((budget.used(), budget.holders.load(Relaxed)), (0, 0));
+            prop_assert_eq!((budget.used(), budget.worker.total.holders.load(Relaxed)), (0, 0));
         }
 
         /// State that leaves a task while a checkpoint reads it counts exactly once until it is written.

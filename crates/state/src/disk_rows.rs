@@ -333,6 +333,17 @@ impl DiskRows {
         Ok(due)
     }
 
+    /// Has the store free the space of garbage, and makes a generation of what that has left.
+    pub(crate) fn reclaim(&mut self) {
+        let Some(database) = self.database.as_ref().filter(|database| !database.has_failed) else { return };
+        if database.store.reclaim(&format::rows_of(self.key_groups)) {
+            let linked = self.link(Arc::clone(&database.store));
+            if let Err(error) = self.damage.note(linked) {
+                tracing::warn!("expired state stays in checkpoints until the next spill: {error}");
+            }
+        }
+    }
+
     /// What is on disk at a barrier.
     pub(crate) fn generation(&self, now: i64, newest_version: Option<i64>) -> Option<Generation> {
         let barrier = AtBarrier { horizon: self.next_horizon(now), newest_version, plan: 0 };
@@ -379,6 +390,7 @@ impl DiskRows {
             let (old, own) = (format::rows_of(linked.key_groups), format::rows_of(self.key_groups));
             store.ingest(&[old.start..own.start, own.end..old.end], &mut |_| Ok(()))?;
             opened.link(store)?;
+            opened.reclaim();
         }
         (0..opened.clocks.len()).try_for_each(|clock| opened.pop_due(clock, i64::MIN, 0).map(drop))?;
         Ok(opened)

@@ -577,6 +577,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
     ///
     /// **Errors**: rows that cannot be copied; a damaged store.
     pub fn freeze(&mut self) -> Result<FrozenTable> {
+        self.state.disk.reclaim();
         self.state.disk.check()?;
         if self.state.restore == Restore::ByOrigin {
             self.state.restore = Restore::ByKey;

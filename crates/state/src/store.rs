@@ -243,7 +243,8 @@ impl StateStores {
 
     /// Copies that checkpoints hold of all state that may go here. The worker's memory budget counts them.
     pub fn copied_bytes(&self) -> CopiedBytes {
-        self.inner.copied_bytes.clone()
+        let all = &self.inner.copied_bytes;
+        self.budget.as_ref().map_or_else(|| all.clone(), |budget| all.charged_to(budget))
     }
 
     /// What the filters of all tables in this store hold. Their tasks report it to the budget.

@@ -4,6 +4,8 @@
 //! Regions that restart are deployed beside the tasks of their attempt that run on. Orders about the attempt
 //! reach them all.
 
+mod wiring;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
@@ -11,29 +13,27 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
-use weir_core::{Barrier, CheckpointId, Clock, Passage, SplitIndex, VertexId, WorkerId};
-use weir_graph::{Edge, JobPlan, Vertex};
+use weir_core::{Barrier, CheckpointId, JobId, Passage, SplitIndex, VertexId, WorkerId};
+use weir_graph::{JobPlan, Vertex};
 use weir_operator_api::{OperatorMetrics, Split};
 use weir_proto::v1::worker_message::Message;
 use weir_proto::v1::{self, TaskState};
 use weir_proto::{convert, convert::ConvertError};
 
+use self::wiring::ChannelWiring;
 use super::Worker;
 use super::reports::{DeploymentKey, FailureLocation, ReportedTask, Reporter};
 use super::snapshots::{TaskSnapshots, free_abandoned, read_restores};
-use crate::channel::ChannelKey;
 use crate::crash_report::with_crash_label;
-use crate::error::{DEPLOY_INVALID, SOURCE_BUSY, TaskError};
-use crate::exchange::receiver::AttemptInbox;
-use crate::exchange::{AttemptKey, ChannelSender, ExchangeLink};
+use crate::error::{DEPLOY_INVALID, SOURCE_BUSY, TaskError, WORKER_THREADS};
+use crate::exchange::{AttemptKey, ExchangeLink};
 use crate::http;
-use crate::input::gate::ChannelInput;
-use crate::input::{Gate, GateSender, OvertakeTimer};
-use crate::output::{EdgeWriter, Partitioner, WriterOptions};
+use crate::input::OvertakeTimer;
 use crate::snapshot::plan_hash::{operator_hashes, plan_hash};
 use crate::snapshot::rollback::PointOwner;
 use crate::snapshot::throttle::CpuShare;
@@ -44,7 +44,6 @@ use crate::task::runner::SnapshotHandler;
 use crate::task::supervise::{Milestone, Outcome, Signals, StopMode, supervise};
 use crate::task::{Environment, SourcePart, SourceWatermarks, SuspectGuard, TaskCounters, TaskParts};
 use crate::task_key::TaskKey;
-use crate::watermark_steps::WatermarkSteps;
 
 /// How long the last reports of a finished attempt are kept while a coordinator is connected: by then it has
 /// made them durable. Without a coordinator they are kept for the next one.
@@ -53,6 +52,7 @@ const FINISHED_KEPT: Duration = Duration::from_secs(10);
 /// The tasks of one order to deploy.
 struct Attempt {
     plan: Arc<JobPlan>,
+    threads: Arc<Handle>,
     signals: Signals,
     /// Each cancels one task, with its uploads. A task that fails cancels its own.
     cancels: BTreeMap<TaskKey, CancellationToken>,
@@ -144,7 +144,11 @@ impl Attempts {
         for (_, earlier) in self.live.iter_mut().filter(|(live, _)| live.attempt() == key.attempt()) {
             tasks.iter().for_each(|task| earlier.replace(task));
         }
-        let deployed = Deployment::read(key, order).and_then(|deployment| self.build(deployment));
+        let deployed = Deployment::read(key, order).and_then(|deployment| {
+            let threads = self.threads_for(&deployment)?;
+            self.live.insert(key, self.build(deployment, threads)?);
+            Ok(())
+        });
         if let Err(error) = deployed {
             tracing::error!(job = %key.job, "cannot deploy: {error}");
             for task in tasks {
@@ -168,7 +172,13 @@ impl Attempts {
         }
     }
 
-    fn build(&mut self, mut deployment: Deployment) -> Result<(), TaskError> {
+    fn threads_for(&self, deployment: &Deployment) -> Result<Arc<Handle>, TaskError> {
+        let beside: usize = self.of(deployment.key.attempt()).map(|(_, other)| other.cancels.len()).sum();
+        let threads = self.worker.threads.lease(deployment.key.job, deployment.tasks.len() + beside);
+        threads.map_err(|error| TaskError::external(WORKER_THREADS, format!("cannot start threads: {error}")))
+    }
+
+    fn build(&self, mut deployment: Deployment, threads: Arc<Handle>) -> Result<Attempt, TaskError> {
         // The lease ends the tasks at the latest.
         let cancel = self.worker.lease.tasks();
         let checkpointing = self.checkpointing(&deployment, cancel.clone())?;
@@ -184,6 +194,7 @@ impl Attempts {
         let ((start, started), (stop, stopped)) = (watch::channel(false), watch::channel(None));
         let mut attempt = Attempt {
             plan: Arc::clone(&deployment.plan),
+            threads,
             cancels: deployment.tasks.iter().map(|task| (*task, cancel.child_token())).collect(),
             signals: Signals { cancel, start: started, stop: stopped },
             start,
@@ -238,8 +249,7 @@ impl Attempts {
             self.spawn(&attempt, reported, parts, (ordered, answers));
         }
         attempt.tasks.close();
-        self.live.insert(deployment.key, attempt);
-        Ok(())
+        Ok(attempt)
     }
 
     /// What the tasks need for checkpoints, if the job takes any.
@@ -326,7 +336,7 @@ impl Attempts {
             (reported.task, vertex),
             task.instrument(crate::inspect::span(reported.attempt.job)),
         );
-        self.worker.data.spawn(attempt.tasks.track_future(task));
+        attempt.threads.spawn(attempt.tasks.track_future(task));
     }
 
     /// Starts the tasks of an attempt and opens its streams to other workers.
@@ -365,11 +375,15 @@ impl Attempts {
             AfterBarrier::GoOn => Passage::MayOvertake,
         };
         let barrier = Barrier { checkpoint, passage };
-        let (savepoint_directory, base) = (order.savepoint_directory, CheckpointId(order.base_checkpoint_id));
-        let may_be_native = order.may_be_native;
         checkpointing.allow_held_changes(order.may_hold_changes);
-        checkpointing
-            .ordered(checkpoint, TriggerOrder { arrived_at, savepoint_directory, base, may_be_native });
+        let trigger = TriggerOrder {
+            arrived_at,
+            savepoint_directory: order.savepoint_directory,
+            base: CheckpointId(order.base_checkpoint_id),
+            may_be_native: order.may_be_native,
+            checks_objects: order.checks_objects,
+        };
+        checkpointing.ordered(checkpoint, trigger);
         for (task, orders) in &attempt.orders {
             let is_source = attempt.plan.inputs_of(task.vertex).next().is_none();
             let is_sent = orders.try_send(TaskOrder::Trigger { barrier, after }).is_ok();
@@ -507,6 +521,20 @@ impl Attempts {
         free_abandoned(&self.worker);
     }
 
+    /// The ids of the jobs whose local copies no task here has used for a while.
+    pub(crate) fn jobs_with_unused_copies(&self) -> Vec<String> {
+        let is_used = |job: JobId| {
+            let mut writers = self.live.values().flat_map(|attempt| &attempt.checkpointing);
+            self.live.keys().any(|key| key.job == job) || writers.any(|writer| writer.uses_copies_of(job))
+        };
+        self.worker
+            .copies
+            .iter()
+            .flat_map(|copies| copies.unused(is_used))
+            .map(|job| job.to_string())
+            .collect()
+    }
+
     /// Drops the reports of finished attempts that the connected coordinator has had time to make durable.
     pub(crate) fn forget_finished(&mut self) {
         let now = self.worker.environment.clock.monotonic();
@@ -606,6 +634,7 @@ impl Deployment {
     /// A leader of 0.1 never allows split keys, and may move the job to a worker that cannot read them.
     fn environment(&self, worker: &Worker) -> Environment {
         let mut environment = worker.environment.clone();
+        environment.budget = environment.budget.of_job(self.key.job);
         environment.stores = environment.stores.tuned(&self.plan.options.rocksdb.option_string());
         environment.stores = environment.stores.with_budget(Arc::clone(&environment.budget));
         let points = worker.points.clone();
@@ -670,119 +699,4 @@ impl Deployment {
 
 fn invalid(message: impl Into<String>) -> TaskError {
     TaskError::internal(DEPLOY_INVALID, message)
-}
-
-/// Connects the tasks of one attempt on this worker, to each other and to other workers.
-struct ChannelWiring<'a> {
-    worker: &'a WorkerId,
-    deployment: &'a Deployment,
-    /// By edge.
-    edge_names: Vec<Arc<str>>,
-    /// Sending ends of channels within this worker, until their tasks are built.
-    local: BTreeMap<ChannelKey, GateSender>,
-    overtake_timers: BTreeMap<TaskKey, Arc<OvertakeTimer>>,
-    clock: Arc<dyn Clock>,
-    links: BTreeMap<WorkerId, ExchangeLink>,
-    inbox: AttemptInbox,
-}
-
-impl<'a> ChannelWiring<'a> {
-    fn new(
-        worker: &'a WorkerId,
-        deployment: &'a Deployment,
-        cancel: CancellationToken,
-        clock: Arc<dyn Clock>,
-    ) -> Self {
-        let inbox = AttemptInbox::new(cancel);
-        let edge_names = deployment.plan.edge_names().into_iter().map(Arc::from).collect();
-        let (local, overtake_timers, links) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        ChannelWiring { worker, deployment, edge_names, local, overtake_timers, clock, links, inbox }
-    }
-
-    fn location(&self, task: TaskKey) -> Result<&'a (WorkerId, String), TaskError> {
-        let missing = || invalid(format!("the order does not say where task {task:?} runs"));
-        self.deployment.locations.get(&task).ok_or_else(missing)
-    }
-
-    fn gate(&mut self, task: TaskKey) -> Result<Gate, TaskError> {
-        let plan = &self.deployment.plan;
-        let setup = self.deployment.checkpoints.as_ref();
-        let timeout = setup.map(|setup| Duration::from_millis(u64::from(setup.aligned_timeout_ms)));
-        let timeout = timeout.filter(|timeout| !timeout.is_zero());
-        let overtake_timer = Arc::new(OvertakeTimer::new(Arc::clone(&self.clock), timeout));
-        self.overtake_timers.insert(task, Arc::clone(&overtake_timer));
-        let (mut gate, credit_bytes) = (Gate::new(overtake_timer), plan.options.credit_bytes);
-        // With a watermark after every row, each keeps its place among the rows. A flush interval of zero
-        // is no reason: merging makes no row wait, and such a job has the smallest batches of all.
-        if !plan.options.watermark_interval.is_zero() {
-            gate.merge_up_to(plan.options.batch_rows, WatermarkSteps::of_job(plan));
-        }
-        for edge in plan.inputs_of(task.vertex) {
-            let name = &self.edge_names[edge.id.index()];
-            if edge.partitioning == weir_graph::Partitioning::Broadcast {
-                gate.set_broadcast(edge.input);
-            }
-            let (senders, receivers) = parallelism(plan, edge);
-            for source in (0..senders)
-                .filter(|from| edge.receivers(*from, senders, receivers).contains(&task.subtask.0))
-            {
-                let source = TaskKey { vertex: edge.source, subtask: weir_core::SubtaskIndex(source) };
-                let key = ChannelKey { edge: edge.id, source: source.subtask, target: task.subtask };
-                let (schema, edge_name) = (edge.schema.clone(), Arc::clone(name));
-                let input =
-                    ChannelInput { input: edge.input, schema, edge: edge_name, sender: source.subtask };
-                if self.location(source)?.0 == *self.worker {
-                    self.local.insert(key, gate.open_local(input, credit_bytes));
-                } else {
-                    self.inbox.open(&mut gate, key, input, credit_bytes);
-                }
-            }
-        }
-        Ok(gate)
-    }
-
-    fn writers(&mut self, task: TaskKey) -> Result<BTreeMap<weir_core::EdgeId, EdgeWriter>, TaskError> {
-        let plan = &self.deployment.plan;
-        let options = WriterOptions {
-            batch_rows: plan.options.batch_rows,
-            flush_interval: plan.options.flush_interval,
-        };
-        let mut writers = BTreeMap::new();
-        for edge in plan.outputs_of(task.vertex) {
-            let (senders, receivers) = parallelism(plan, edge);
-            let mut channels = Vec::new();
-            for target in edge.receivers(task.subtask.0, senders, receivers) {
-                let target = TaskKey { vertex: edge.target, subtask: weir_core::SubtaskIndex(target) };
-                let key = ChannelKey { edge: edge.id, source: task.subtask, target: target.subtask };
-                channels.push(self.channel(key, target)?);
-            }
-            let first = task.subtask.index();
-            let partitioner =
-                Partitioner::new(&edge.partitioning, channels.len(), plan.options.key_group_count, first);
-            let writer =
-                EdgeWriter::new(partitioner, channels, options).sending_at(WatermarkSteps::of_job(plan));
-            let writer = writer.carrying_provenance(plan.carries_provenance(edge));
-            let is_exact = plan.vertices[task.vertex.index()].has_watermark_per_row();
-            writers.insert(edge.id, if is_exact { writer.keeping_rows_late() } else { writer });
-        }
-        Ok(writers)
-    }
-
-    fn channel(&mut self, key: ChannelKey, target: TaskKey) -> Result<ChannelSender, TaskError> {
-        let (worker, address) = self.location(target)?;
-        if worker == self.worker {
-            let gate = self
-                .local
-                .remove(&key)
-                .ok_or_else(|| invalid(format!("task {target:?} is not in the order")))?;
-            return Ok(ChannelSender::local(key, gate));
-        }
-        let link = self.links.entry(worker.clone()).or_insert_with(|| ExchangeLink::new(address));
-        Ok(link.channel(key, self.deployment.plan.options.credit_bytes))
-    }
-}
-
-fn parallelism(plan: &JobPlan, edge: &Edge) -> (u32, u32) {
-    let of = |vertex: weir_core::VertexId| plan.vertices[vertex.index()].parallelism;
-    (of(edge.source), of(edge.target))
 }

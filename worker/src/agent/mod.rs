@@ -12,13 +12,14 @@ mod publish;
 mod reports;
 mod session;
 mod snapshots;
+mod threads;
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::runtime::{Handle, Runtime};
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::interceptor::InterceptedService;
@@ -32,6 +33,7 @@ use weir_state::{MemoryBudget, StateStores, StepSizes};
 pub(crate) use self::attempt::Attempts;
 use self::lease::Lease;
 pub(crate) use self::reports::Reporter;
+use self::threads::DataThreads;
 use crate::config::WorkerConfig;
 use crate::error::WorkerError;
 use crate::exchange::transport::{
@@ -48,9 +50,6 @@ use crate::snapshot::copies::LocalCopies;
 use crate::snapshot::rollback::RollbackPoints;
 use crate::task::build::Environment;
 use crate::{http, memory};
-
-/// Time that data threads get to end at a shutdown, after their tasks have ended.
-const THREADS_END: Duration = Duration::from_secs(2);
 
 /// Time between two checks whether a coordinator has taken this worker.
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -69,11 +68,13 @@ pub(crate) struct Worker {
     /// Network to the coordinator.
     pub(crate) network: Arc<dyn Network>,
     /// Threads that process records.
-    pub(crate) data: Handle,
+    pub(crate) threads: Arc<DataThreads>,
     /// Everything that is spawned on the control threads for jobs.
     pub(crate) spawned: TaskTracker,
     /// Checkpoint stores.
     pub(crate) stores: CheckpointStores,
+    /// Its copies of uploaded state.
+    pub(crate) copies: Option<Arc<LocalCopies>>,
     /// What it keeps of the checkpoints of its tasks.
     pub(crate) points: RollbackPoints,
     /// Publications under way.
@@ -141,14 +142,8 @@ async fn run_until(
         None => None,
     };
     let addresses = Addresses::of(&config, data.address, web.as_ref().map(|web| web.address))?;
-    let threads = match config.simulated {
-        Some(_) => None,
-        None => Some(data_threads(config.data_threads)?),
-    };
-    let data_handle = threads.as_ref().map_or_else(Handle::current, |threads| threads.handle().clone());
     let (results, live) = (ResultSink::default(), LiveSink::default());
-    let worker =
-        assemble(&config, registry.with_sink(results.clone()).with_sink(live.clone()), clock, data_handle);
+    let worker = assemble(&config, registry.with_sink(results.clone()).with_sink(live.clone()), clock);
     tracing::info!(worker = %worker.id, data = %addresses.data, slots = config.slots, "worker starts");
     let closed = CancellationToken::new();
     let servers = TaskTracker::new();
@@ -193,8 +188,9 @@ async fn run_until(
     closed.cancel();
     servers.close();
     servers.wait().await;
-    if let Some(threads) = threads {
-        let ended = tokio::task::spawn_blocking(move || threads.shutdown_timeout(THREADS_END)).await;
+    if config.simulated.is_none() {
+        let threads = Arc::clone(&worker.threads);
+        let ended = tokio::task::spawn_blocking(move || threads.shut_down()).await;
         if let Err(error) = ended {
             tracing::error!("data threads did not end: {error}");
         }
@@ -204,7 +200,7 @@ async fn run_until(
 }
 
 /// Creates the parts of a worker. Nothing runs yet.
-fn assemble(config: &WorkerConfig, registry: Registry, clock: Arc<dyn Clock>, data: Handle) -> Worker {
+fn assemble(config: &WorkerConfig, registry: Registry, clock: Arc<dyn Clock>) -> Worker {
     let memory = memory::divide(config.memory_bytes);
     let seeds = Seeds::new(config.simulated.as_ref().map(|simulated| simulated.seed), Arc::clone(&clock));
     let (stores, state) = match &config.simulated {
@@ -217,11 +213,13 @@ fn assemble(config: &WorkerConfig, registry: Registry, clock: Arc<dyn Clock>, da
             (CheckpointStores::of_process(Arc::clone(&clock), seeds.clone()), state)
         }
     };
-    let mut stores = stores.with_buffers(ObjectBuffers::of_allowance(memory.objects));
-    match LocalCopies::new(&config.data_dir.join("copies"), Arc::clone(&clock), seeds.random()) {
-        Ok(copies) => stores = stores.with_copies(copies),
-        Err(error) => tracing::warn!("no local copies of checkpoints are kept: {error}"),
-    }
+    let copies = LocalCopies::new(&config.data_dir.join("copies"), Arc::clone(&clock), seeds.random());
+    let copies =
+        copies.inspect_err(|error| tracing::warn!("no local copies of checkpoints are kept: {error}"));
+    let copies = copies.ok().map(Arc::new);
+    let stores = stores.with_buffers(ObjectBuffers::of_allowance(memory.objects)).with_copies(copies.clone());
+    let is_real = config.simulated.is_none();
+    let memory_limit = config.memory_limit_bytes.filter(|_| is_real);
     Worker {
         // New with every start.
         id: WorkerId(format!("worker-{:016x}", seeds.random().next_u64())),
@@ -233,30 +231,22 @@ fn assemble(config: &WorkerConfig, registry: Registry, clock: Arc<dyn Clock>, da
             control: Handle::current(),
             open_timeout: config.open_timeout,
             budget: MemoryBudget::with_copies(memory.tables, state.copied_bytes()),
+            memory_ceiling: memory_limit.map(|limit| memory::ceiling(config.memory_bytes, limit)),
             stores: state,
             taps: Taps::default(),
         },
-        points: RollbackPoints::default(),
+        points: RollbackPoints::beside(copies.clone()),
+        copies,
         inbox: Inbox::default(),
         transport: Arc::new(TonicTransport(Arc::clone(&config.network))),
         network: Arc::clone(&config.network),
-        data,
+        threads: Arc::new(DataThreads::new(is_real.then_some(config.data_threads))),
         spawned: TaskTracker::new(),
         stores,
         publications: publish::Publications::default(),
         lease: Arc::new(Lease::new(clock)),
         leaving: CancellationToken::new(),
     }
-}
-
-fn data_threads(count: usize) -> Result<Runtime, WorkerError> {
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(count.max(1))
-        .thread_stack_size(crate::task::STACK_BYTES)
-        .thread_name("weir-data")
-        .enable_all()
-        .build()
-        .map_err(WorkerError::Threads)
 }
 
 async fn serve_data(

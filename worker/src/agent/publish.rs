@@ -12,7 +12,7 @@ use tracing::Instrument;
 use weir_checkpoint::CheckpointStore;
 use weir_checkpoint::output::decode_sections;
 use weir_core::fail_point::{self, reached};
-use weir_core::{CheckpointId, Incarnation, OperatorUid, SubtaskIndex};
+use weir_core::{CheckpointId, Incarnation, JobId, OperatorUid, SubtaskIndex};
 use weir_operator_api::committers::Committers;
 use weir_operator_api::{
     CommitContext, CommitControl, Committable, CommittedCut, OperatorError, OutputPiece, SinkFactory,
@@ -180,7 +180,7 @@ async fn carry_out(worker: &Worker, order: v1::Publish, control: &CommitControl)
         memory: Arc::clone(&worker.environment.budget),
         clock: worker.environment.clock.clone(),
     };
-    let committables = committables(worker, &order)?;
+    let committables = committables(worker, job, &order)?;
     let factory = factory(worker, &order.kind)?;
     let failed = |error| TaskError::of_operator(&uid, &error);
     weir_operator_api::job_files::check(
@@ -262,10 +262,10 @@ pub(super) fn factory(worker: &Worker, kind: &str) -> Result<Arc<dyn SinkFactory
     worker.environment.registry.sink(kind).cloned().ok_or_else(missing)
 }
 
-fn committables(worker: &Worker, order: &v1::Publish) -> Result<Vec<Committable>, TaskError> {
+fn committables(worker: &Worker, job: JobId, order: &v1::Publish) -> Result<Vec<Committable>, TaskError> {
     let has_pieces = order.committables.iter().any(|committable| !committable.sections.is_empty());
     let options = order.store_options.clone().into_iter().collect();
-    let store = if has_pieces { Some(worker.stores.get(&order.store, &options)) } else { None };
+    let store = if has_pieces { Some(worker.stores.of_job(job).get(&order.store, &options)) } else { None };
     let store = store.transpose().map_err(|error| of_store(&error))?;
     let store = store.map(|store| (store, worker.stores.recent_output()));
     order

@@ -402,8 +402,15 @@ impl<'a> Session<'a> {
         let (tasks, is_leaving) = (self.attempts.counters(), self.leaving.asked.is_cancelled());
         let budget = &self.worker.environment.budget;
         let (memory_used_bytes, memory_max_bytes) = (budget.used() as u64, budget.limit() as u64);
-        let beat =
-            v1::Heartbeat { sequence, tasks, orders_taken, is_leaving, memory_used_bytes, memory_max_bytes };
+        let beat = v1::Heartbeat {
+            sequence,
+            tasks,
+            orders_taken,
+            is_leaving,
+            memory_used_bytes,
+            memory_max_bytes,
+            jobs_with_unused_copies: self.attempts.jobs_with_unused_copies(),
+        };
         WorkerMessage { message: Some(Message::Heartbeat(beat)), sequence: 0 }
     }
 
@@ -507,6 +514,7 @@ impl<'a> Session<'a> {
     fn answered(&mut self, answer: &v1::HeartbeatAnswered) {
         self.unacknowledged.taken(answer.reports_taken);
         self.attempts.aligned(&answer.aligned);
+        super::snapshots::remove_obsolete_copies(self.worker, &answer.ended_jobs);
         if answer.may_leave {
             self.leaving.allowed.cancel();
         }

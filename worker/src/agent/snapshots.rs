@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio_util::sync::DropGuard;
 use tokio_util::task::TaskTracker;
 use weir_checkpoint::{CheckpointStore, TaskState};
 use weir_core::CheckpointId;
@@ -40,6 +41,8 @@ pub(crate) struct TaskSnapshots {
     /// Answers on their way. The end of the task is reported after them: the coordinator concludes from an
     /// end without an answer that the task has not seen the barrier.
     pub(crate) answers: TaskTracker,
+    /// The task drops it at its end, which then waits for no aborted checkpoint.
+    pub(crate) _running: DropGuard,
 }
 
 impl SnapshotHandler for TaskSnapshots {
@@ -101,7 +104,18 @@ impl TaskSnapshots {
     ) -> Self {
         let (worker, reporter, vertex) = (worker.clone(), reporter.clone(), vertex.to_owned());
         let (history, points, answers) = (Arc::default(), TaskPoints::default(), TaskTracker::new());
-        TaskSnapshots { worker, reporter, reported, vertex, checkpointing, history, points, answers }
+        let _running = checkpointing.while_task_runs();
+        TaskSnapshots {
+            worker,
+            reporter,
+            reported,
+            vertex,
+            checkpointing,
+            history,
+            points,
+            answers,
+            _running,
+        }
     }
 
     fn acknowledged(
@@ -176,5 +190,14 @@ pub(super) fn free_abandoned(worker: &Worker) {
     if worker.points.has_expired(now) {
         let points = worker.points.clone();
         worker.spawned.spawn(weir_blocking::spawn(move || points.drop_expired(now)));
+    }
+}
+
+/// Removes the local copies of these ended jobs, and those that no task has used for long.
+pub(super) fn remove_obsolete_copies(worker: &Worker, ended_jobs: &[String]) {
+    let Some(copies) = worker.copies.clone() else { return };
+    let obsolete = copies.take_obsolete(|job| ended_jobs.contains(&job.to_string()));
+    if !obsolete.is_empty() {
+        worker.spawned.spawn(weir_blocking::spawn(move || copies.remove(&obsolete)));
     }
 }

@@ -4,13 +4,16 @@
 //!
 //! An object needs only one buffer, also for its upload. So a task that waits for a buffer holds none, and
 //! tasks cannot deadlock. Buffers are reused, so that their pages are allocated once.
+//!
+//! Uploads to a failing store hold their buffers for minutes. So a job that has no buffer never waits for the
+//! pool: it gets a small one of its own.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 /// Smallest and largest target size of an object, whatever the memory of the worker. **Units**: bytes.
 const OBJECT_BYTES: (usize, usize) = (4 << 20, 32 << 20);
@@ -27,6 +30,8 @@ const SLACK_BYTES: usize = 256 << 10;
 #[derive(Clone, Debug)]
 pub struct ObjectBuffers {
     shared: Arc<Shared>,
+    /// How many buffers the job has.
+    held_count: watch::Sender<usize>,
 }
 
 #[derive(Debug)]
@@ -37,11 +42,13 @@ struct Shared {
     idle: Mutex<Vec<Vec<u8>>>,
 }
 
-/// The right to one buffer of the pool.
+/// The right to one buffer.
 #[derive(Debug)]
 pub struct BufferPermit {
     shared: Arc<Shared>,
-    _permit: OwnedSemaphorePermit,
+    held_count: watch::Sender<usize>,
+    /// `None` for a buffer of the job's own.
+    pooled: Option<OwnedSemaphorePermit>,
 }
 
 /// The bytes of a full object. Its buffer returns to the pool when they are dropped.
@@ -65,7 +72,13 @@ impl ObjectBuffers {
     pub fn new(object_bytes: usize, count: usize) -> Self {
         let count = count.clamp(BUFFERS_MIN, Semaphore::MAX_PERMITS);
         let permits = Arc::new(Semaphore::new(count));
-        ObjectBuffers { shared: Arc::new(Shared { object_bytes, count, permits, idle: Mutex::default() }) }
+        let shared = Arc::new(Shared { object_bytes, count, permits, idle: Mutex::default() });
+        ObjectBuffers { shared, held_count: watch::Sender::new(0) }
+    }
+
+    /// The same pool, for another job.
+    pub fn of_another_job(&self) -> Self {
+        ObjectBuffers { shared: Arc::clone(&self.shared), held_count: watch::Sender::new(0) }
     }
 
     /// Target size of an object. **Units**: bytes.
@@ -86,23 +99,61 @@ impl ObjectBuffers {
     /// Waits for a buffer, first come, first served. `None` when the receiver of full objects is gone.
     /// Blocks: never call it on a thread of a runtime.
     pub fn acquire<T>(&self, runtime: &Handle, full: &mpsc::Sender<T>) -> Option<(Vec<u8>, BufferPermit)> {
-        let permits = Arc::clone(&self.shared.permits);
-        let permit = permits.clone().try_acquire_owned().ok().or_else(|| {
+        let permit = self.try_permit().or_else(|| {
             runtime.block_on(async {
                 tokio::select! {
                     biased;
                     () = full.closed() => None,
-                    permit = permits.acquire_owned() => permit.ok(),
+                    pooled = Arc::clone(&self.shared.permits).acquire_owned() => self.permit(pooled.ok()),
+                    own = self.own_permit() => own,
                 }
             })
         })?;
-        let idle = self.shared.idle.lock().pop();
-        let buffer = idle.unwrap_or_else(|| Vec::with_capacity(self.shared.object_bytes + SLACK_BYTES));
-        Some((buffer, BufferPermit { shared: Arc::clone(&self.shared), _permit: permit }))
+        let idle = permit.pooled.as_ref().and_then(|_| self.shared.idle.lock().pop());
+        Some((idle.unwrap_or_else(|| Vec::with_capacity(permit.object_bytes() + SLACK_BYTES)), permit))
+    }
+
+    fn try_permit(&self) -> Option<BufferPermit> {
+        self.permit(Arc::clone(&self.shared.permits).try_acquire_owned().ok())
+    }
+
+    /// Waits until the job has no buffer.
+    async fn own_permit(&self) -> Option<BufferPermit> {
+        let mut counts = self.held_count.subscribe();
+        loop {
+            if let Some(permit) = self.permit(None) {
+                return Some(permit);
+            }
+            counts.changed().await.ok()?;
+        }
+    }
+
+    /// Counts a buffer of the pool, or else one of the job's own if it has no other.
+    fn permit(&self, pooled: Option<OwnedSemaphorePermit>) -> Option<BufferPermit> {
+        let is_granted = self.held_count.send_if_modified(|count| {
+            let is_granted = pooled.is_some() || *count == 0;
+            *count += usize::from(is_granted);
+            is_granted
+        });
+        let shared = Arc::clone(&self.shared);
+        is_granted.then(|| BufferPermit { shared, held_count: self.held_count.clone(), pooled })
+    }
+}
+
+impl Drop for BufferPermit {
+    fn drop(&mut self) {
+        self.pooled = None;
+        self.held_count.send_modify(|count| *count -= 1);
     }
 }
 
 impl BufferPermit {
+    /// Target size of the object in its buffer. **Units**: bytes.
+    pub fn object_bytes(&self) -> usize {
+        let usual = self.shared.object_bytes;
+        if self.pooled.is_some() { usual } else { usual.min(OBJECT_BYTES.0) }
+    }
+
     /// The bytes of a finished object, which starts at `start` of the buffer. The buffer returns to the pool
     /// when the last clone of the bytes is dropped.
     pub fn into_bytes(permit: Option<BufferPermit>, bytes: Vec<u8>, start: usize) -> Bytes {
@@ -116,7 +167,8 @@ impl BufferPermit {
     fn give_back(&self, mut buffer: Vec<u8>) {
         let most = self.shared.object_bytes + 2 * SLACK_BYTES;
         let mut idle = self.shared.idle.lock();
-        if buffer.capacity() <= most && idle.len() < IDLE_MAX.min(self.shared.count) {
+        if self.pooled.is_some() && buffer.capacity() <= most && idle.len() < IDLE_MAX.min(self.shared.count)
+        {
             buffer.clear();
             idle.push(buffer);
         }
@@ -141,6 +193,8 @@ impl Drop for PooledBytes {
 mod tests {
     use std::time::Duration;
 
+    use futures::FutureExt;
+
     use super::*;
 
     #[test]
@@ -154,6 +208,20 @@ mod tests {
         assert_eq!(of(1 << 30), (32, 4));
         assert_eq!(of(16 << 30), (32, 64));
         assert_eq!(of(1 << 20), (4, 2), "one to fill and one to upload, however little there is");
+    }
+
+    #[test]
+    fn job_gets_one_small_buffer_while_another_holds_the_pool() {
+        let stuck = ObjectBuffers::new(32 << 20, 2);
+        let held = Vec::from_iter(std::iter::from_fn(|| stuck.try_permit()));
+        assert_eq!(held.len(), 2);
+        let healthy = stuck.of_another_job();
+        let first = healthy.try_permit().expect("it has none yet");
+        assert_eq!(first.object_bytes(), 4 << 20);
+        let mut second = Box::pin(healthy.own_permit());
+        assert!(second.as_mut().now_or_never().is_none());
+        drop(first);
+        assert!(second.now_or_never().flatten().is_some());
     }
 
     #[tokio::test]

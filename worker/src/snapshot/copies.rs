@@ -6,7 +6,7 @@
 //! checksum in the manifest. A missing, torn or damaged copy is read from the store. So copies are written
 //! without a sync, and a lost copy costs a download.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use weir_checkpoint::{
     CheckpointError, CheckpointStore, ListedObject, LocalCheckpoints, ObjectRef, SectionRef, StoreOptions,
     layout,
@@ -22,7 +23,9 @@ use weir_core::random::SplitMix64;
 use weir_core::{Clock, JobId};
 use weir_proto::v1;
 
-/// Copies of other jobs are removed after this time.
+/// The copies of an ended job stay for this long, since the next run of a named job restores from them.
+const UNUSED_AFTER: Duration = Duration::from_secs(10);
+/// Unused copies are removed after this time, even if nobody says that their job has ended.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(6 * 3600);
 /// Extension of a copy that is being written.
 const UNFINISHED: &str = "unfinished";
@@ -32,6 +35,14 @@ pub struct LocalCopies {
     root: PathBuf,
     files: LocalCheckpoints,
     clock: Arc<dyn Clock>,
+    /// The jobs that have copies, and when a task last used those, monotonic.
+    used_at: Mutex<BTreeMap<JobId, Duration>>,
+}
+
+impl std::fmt::Debug for LocalCopies {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LocalCopies").field("root", &self.root).finish_non_exhaustive()
+    }
 }
 
 impl LocalCopies {
@@ -46,7 +57,10 @@ impl LocalCopies {
         let root = std::path::absolute(root).unwrap_or_else(|_| root.to_owned());
         let (options, random) = (StoreOptions::default(), Box::new(random));
         let files = LocalCheckpoints::new(root.clone(), &options, Arc::clone(&clock), random)?;
-        Ok(LocalCopies { root, files: files.through_page_cache(), clock })
+        let directories = std::fs::read_dir(&root).into_iter().flatten().flatten();
+        let jobs = directories.filter_map(|directory| directory.file_name().to_str()?.parse().ok());
+        let used_at = Mutex::new(jobs.map(|job| (job, clock.monotonic())).collect());
+        Ok(LocalCopies { root, files: files.through_page_cache(), clock, used_at })
     }
 
     /// Keeps a copy of an object that is in the store. A failure is logged and costs the copy.
@@ -55,6 +69,8 @@ impl LocalCopies {
             tracing::warn!("no local copy is kept: {error}");
             return;
         }
+        let job = path.split('/').next().and_then(|directory| directory.parse::<JobId>().ok());
+        self.used_at.lock().extend(job.map(|job| (job, self.clock.monotonic())));
         let (file, unfinished) = (self.root.join(path), self.root.join(format!("{path}.{UNFINISHED}")));
         let write = move || -> std::io::Result<()> {
             if let Some(directory) = file.parent() {
@@ -74,23 +90,53 @@ impl LocalCopies {
         }
     }
 
-    /// Removes the copies of a job except `kept`, and old copies of other jobs.
+    /// Removes the copies of a job except `kept`.
     pub async fn retain(&self, job: JobId, kept: &BTreeSet<String>) {
-        let listed = match self.files.list("").await {
+        let listed = match self.files.list(&layout::job_prefix(job)).await {
             Ok(listed) => listed,
             Err(error) => return tracing::warn!("local copies cannot be listed: {error}"),
         };
-        let oldest_ms = self.clock.wall_unix_us() / 1000 - FORGOTTEN_AFTER.as_millis() as i64;
-        let of_job = layout::job_prefix(job);
-        let is_old = |object: &ListedObject| match object.path.starts_with(&of_job) {
-            true => !kept.contains(&object.path),
-            false => object.modified_unix_ms < oldest_ms,
-        };
-        for object in listed.iter().filter(|object| is_old(object)) {
+        for object in listed.iter().filter(|object| !kept.contains(&object.path)) {
             if let Err(error) = self.files.delete(&object.path).await {
                 tracing::debug!(path = object.path, "a local copy cannot be removed: {error}");
             }
         }
+    }
+
+    /// Notes whose copies are in use now. Returns the jobs whose copies have not been for a while.
+    pub fn unused(&self, is_used: impl Fn(JobId) -> bool) -> Vec<JobId> {
+        let now = self.clock.monotonic();
+        let mut used_at = self.used_at.lock();
+        used_at.iter_mut().filter(|(job, _)| is_used(**job)).for_each(|(_, time)| *time = now);
+        used_at.iter().filter(|(_, time)| now >= **time + UNUSED_AFTER).map(|(job, _)| *job).collect()
+    }
+
+    /// Forgets the jobs whose copies nobody will use, and returns them for [`LocalCopies::remove`].
+    pub fn take_obsolete(&self, has_ended: impl Fn(JobId) -> bool) -> Vec<JobId> {
+        let now = self.clock.monotonic();
+        let is_obsolete = |job: &JobId, used_at: &mut Duration| {
+            now >= *used_at + if has_ended(*job) { UNUSED_AFTER } else { FORGOTTEN_AFTER }
+        };
+        self.used_at.lock().extract_if(.., is_obsolete).map(|(job, _)| job).collect()
+    }
+
+    /// Removes all copies of some jobs, and waits for the disk. Returns whether there were any.
+    pub fn remove(&self, jobs: &[JobId]) -> bool {
+        let mut has_removed = false;
+        for job in jobs {
+            match std::fs::remove_dir_all(self.root.join(layout::job_prefix(*job))) {
+                Ok(()) => has_removed = true,
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                Err(error) => tracing::warn!(%job, "local copies cannot be removed: {error}"),
+            }
+        }
+        has_removed
+    }
+
+    /// The same for all jobs.
+    pub fn remove_all(&self) -> bool {
+        let jobs = Vec::from_iter(self.used_at.lock().keys().copied());
+        self.remove(&jobs)
     }
 
     /// The payloads of some sections of one object.
@@ -324,7 +370,27 @@ mod tests {
         bench.copies.retain(JobId(1), &BTreeSet::from([path(1, "b")])).await;
         let there = |job, name| bench.directory.path().join(path(job, name)).exists();
         assert_eq!((there(1, "a"), there(1, "b")), (false, true));
-        // The clock of the test is in the past, so a file that was written today is not old.
         assert!(there(2, "c"));
+    }
+
+    #[tokio::test]
+    async fn copies_go_soon_after_their_job_has_ended_and_never_while_they_are_used() {
+        let bench = bench();
+        for job in 1..=3 {
+            bench.write(&path(job, "a"), "rows").await;
+        }
+        let clock = FakeClock::default();
+        let restarted =
+            LocalCopies::new(bench.directory.path(), Arc::new(clock.clone()), SplitMix64::new(2)).unwrap();
+        let left_after = |time: Duration| {
+            clock.advance(time);
+            restarted.unused(|job| job == JobId(1));
+            restarted.remove(&restarted.take_obsolete(|job| job != JobId(3)));
+            Vec::from_iter((1..=3).filter(|job| bench.directory.path().join(path(*job, "a")).exists()))
+        };
+        assert_eq!(left_after(UNUSED_AFTER / 2), [1, 2, 3]);
+        assert_eq!(left_after(UNUSED_AFTER), [1, 3]);
+        assert_eq!(left_after(FORGOTTEN_AFTER), [1]);
+        assert!(restarted.remove_all() && !restarted.remove_all());
     }
 }

@@ -8,6 +8,7 @@ pub mod encode;
 pub mod in_flight;
 pub mod input_end;
 pub mod letters;
+mod lost_objects;
 pub mod objects;
 pub mod pieces;
 pub mod plan_hash;

@@ -103,7 +103,9 @@ impl StateObjects {
             self.use_pooled_buffer()?;
         }
         // The buffer has no room for another section.
-        if self.open.len_bytes() + self.section_bytes() > self.buffers.object_bytes() {
+        let full_bytes =
+            self.open.permit.as_ref().map_or(self.buffers.object_bytes(), BufferPermit::object_bytes);
+        if self.open.len_bytes() + self.section_bytes() > full_bytes {
             self.close()?;
         }
         if let Some(throttle) = &mut self.throttle {

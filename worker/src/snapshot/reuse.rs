@@ -5,15 +5,23 @@
 //! than half of it is still referenced, or when there are many small ones. Then its pieces are written again,
 //! unless they are larger than the objects that this frees. So a checkpoint takes about twice its size at
 //! most, in few objects.
+//!
+//! Small tables have no numbers, and are encoded at each barrier. Their object is not uploaded if the
+//! checkpoint before has one with the same bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use weir_checkpoint::SectionRef;
+use weir_checkpoint::{ObjectRef, SectionRef};
 use weir_core::{CheckpointId, OperatorUid};
 
 /// Small objects that a checkpoint may refer to, before the smaller half is merged. Each layer of a table
 /// may be in one, and the table merges its layers itself.
 const SMALL_OBJECTS_MAX: usize = 16;
+/// No larger object is small, since that is all that a job gets while others hold the pool of buffers.
+const SMALL_BYTES_MAX: u64 = 2 << 20;
+/// An unchanged object is uploaded again at this age. Lifecycle rules count days, so none reaches it.
+const UNCHANGED_AGE_MAX: Duration = Duration::from_secs(3600);
 
 /// Rows of one operator: its uid, the table, and the number of the rows.
 pub type PieceKey = (OperatorUid, String, u64);
@@ -21,23 +29,60 @@ pub type PieceKey = (OperatorUid, String, u64);
 /// The numbered rows of a task's checkpoint, with their sections.
 pub type WrittenPieces = BTreeMap<PieceKey, Vec<SectionRef>>;
 
-/// The checkpoints of one task that a later one may build on: the last base, and those that were written
-/// since. Checkpoints are taken one at a time, so the next order names one of them as its base, and all
-/// others have failed. A limit on their number once evicted the base after four failures. From then on each
-/// checkpoint wrote all state, to a store that was overloaded already.
+/// An object that a checkpoint has encoded.
+#[derive(Clone, Debug)]
+pub struct EncodedObject {
+    /// Where it is stored.
+    pub object: ObjectRef,
+    /// When it was uploaded, monotonic.
+    pub uploaded_at: Duration,
+}
+
+/// What one checkpoint of a task has in the store.
+#[derive(Clone, Debug, Default)]
+pub struct StoredState {
+    /// Its numbered rows.
+    pub pieces: WrittenPieces,
+    /// The objects that it has encoded itself.
+    pub encoded: Vec<EncodedObject>,
+}
+
+impl StoredState {
+    /// All its objects, some more than once.
+    pub fn objects(&self) -> impl Iterator<Item = &ObjectRef> {
+        let of_pieces = self.pieces.values().flatten().map(|section| &section.object);
+        of_pieces.chain(self.encoded.iter().map(|encoded| &encoded.object))
+    }
+}
+
+impl From<WrittenPieces> for StoredState {
+    fn from(pieces: WrittenPieces) -> Self {
+        StoredState { pieces, encoded: Vec::new() }
+    }
+}
+
+/// The checkpoints of one task that a later one may build on: the base, and the newest that was written on
+/// top of it. If that one has failed, its objects still stay until another checkpoint completes. So a task
+/// whose state takes longer than one time-out to upload catches up.
 #[derive(Debug, Default)]
 pub struct CheckpointHistory {
-    checkpoints: BTreeMap<CheckpointId, WrittenPieces>,
+    /// Objects that the store has lost, and of which the coordinator has not heard.
+    pub lost_count: u64,
+    base: CheckpointId,
+    checkpoints: BTreeMap<CheckpointId, StoredState>,
     /// The checkpoint that the task has restored, and those of its pieces whose numbers still hold.
     restored: Option<(CheckpointId, WrittenPieces)>,
 }
 
 impl CheckpointHistory {
-    /// The rows that a checkpoint on top of `base` may refer to again. Forgets all other checkpoints.
-    /// `full_bytes` is the target size of objects.
-    pub fn reusable(&mut self, base: CheckpointId, full_bytes: u64) -> WrittenPieces {
-        self.checkpoints.retain(|checkpoint, _| *checkpoint == base);
-        let Some(pieces) = self.checkpoints.get(&base) else { return WrittenPieces::new() };
+    /// What a checkpoint on top of `base` may refer to again. `full_bytes` is the target size of objects.
+    pub fn reusable(&mut self, base: CheckpointId, full_bytes: u64, now: Duration) -> StoredState {
+        let is_same_base = std::mem::replace(&mut self.base, base) == base;
+        let failed = self.checkpoints.keys().next_back().copied().filter(|_| is_same_base);
+        self.checkpoints.retain(|checkpoint, _| *checkpoint == base || Some(*checkpoint) == failed);
+        let Some(StoredState { pieces, encoded }) = self.checkpoints.values().next_back() else {
+            return StoredState::default();
+        };
         let kept = worth_keeping(pieces.values().flatten(), full_bytes);
         let is_kept = |sections: &Vec<SectionRef>| {
             let objects = sections.iter().map(|section| (&section.object.path, section.object.length));
@@ -45,11 +90,36 @@ impl CheckpointHistory {
             let bytes: u64 = sections.iter().map(|section| section.length).sum();
             freed.is_empty() || bytes > freed.values().sum::<u64>()
         };
-        pieces
-            .iter()
-            .filter(|(_, sections)| is_kept(sections))
-            .map(|(key, pieces)| (key.clone(), pieces.clone()))
-            .collect()
+        let mut pieces = pieces.clone();
+        pieces.retain(|_, sections| is_kept(sections));
+        // No section may stand in a checkpoint twice, as an old piece and as a new one with the same rows.
+        let of_pieces = BTreeSet::from_iter(pieces.values().flatten().map(|section| &section.object.path));
+        let mut encoded = encoded.clone();
+        encoded.retain(|earlier| {
+            now < earlier.uploaded_at + UNCHANGED_AGE_MAX && !of_pieces.contains(&earlier.object.path)
+        });
+        StoredState { pieces, encoded }
+    }
+
+    /// What the task has stored for a checkpoint.
+    pub fn stored(&self, checkpoint: CheckpointId) -> Option<&StoredState> {
+        self.checkpoints.get(&checkpoint)
+    }
+
+    /// What it has stored for the newest checkpoint that has failed on top of `base`.
+    pub fn failed(&self, base: CheckpointId) -> Option<&StoredState> {
+        let (newest, stored) = self.checkpoints.last_key_value()?;
+        (self.base == base && *newest > base).then_some(stored)
+    }
+
+    /// The store has lost the objects with these paths, so their rows are written again.
+    pub fn forget(&mut self, lost: &BTreeSet<String>) {
+        self.lost_count += lost.len() as u64;
+        let is_lost = |object: &ObjectRef| lost.contains(&object.path);
+        for StoredState { pieces, encoded } in self.checkpoints.values_mut() {
+            pieces.retain(|_, sections| !sections.iter().any(|section| is_lost(&section.object)));
+            encoded.retain(|earlier| !is_lost(&earlier.object));
+        }
     }
 
     /// The task has restored these pieces without giving their numbers another meaning.
@@ -65,8 +135,8 @@ impl CheckpointHistory {
     }
 
     /// Records a checkpoint that was written.
-    pub fn record(&mut self, checkpoint: CheckpointId, pieces: WrittenPieces) {
-        self.checkpoints.insert(checkpoint, pieces);
+    pub fn record(&mut self, checkpoint: CheckpointId, stored: impl Into<StoredState>) {
+        self.checkpoints.insert(checkpoint, stored.into());
     }
 }
 
@@ -80,7 +150,8 @@ fn worth_keeping<'a>(sections: impl Iterator<Item = &'a SectionRef>, full_bytes:
     }
     named.retain(|_, (live, length)| *live * 2 >= *length);
     let lengths = named.iter().map(|(path, (_, length))| (*length, *path));
-    let small: BTreeSet<(u64, &str)> = lengths.filter(|(length, _)| *length < full_bytes / 2).collect();
+    let small_bytes = SMALL_BYTES_MAX.min(full_bytes / 2);
+    let small: BTreeSet<(u64, &str)> = lengths.filter(|(length, _)| *length < small_bytes).collect();
     if small.len() > SMALL_OBJECTS_MAX {
         small.into_iter().rev().skip(SMALL_OBJECTS_MAX / 2).for_each(|(_, path)| _ = named.remove(path));
     }
@@ -90,7 +161,6 @@ fn worth_keeping<'a>(sections: impl Iterator<Item = &'a SectionRef>, full_bytes:
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use weir_checkpoint::ObjectRef;
 
     use super::*;
 
@@ -111,12 +181,22 @@ mod tests {
         for id in 1..4 {
             history.record(CheckpointId(id), WrittenPieces::from([(key(id), vec![section(id, 100, 90)])]));
         }
-        assert_eq!(history.reusable(CheckpointId(2), FULL_BYTES).into_keys().collect::<Vec<_>>(), [key(2)]);
+        assert_eq!(
+            history
+                .reusable(CheckpointId(2), FULL_BYTES, Duration::ZERO)
+                .pieces
+                .into_keys()
+                .collect::<Vec<_>>(),
+            [key(2)]
+        );
         assert!(
-            history.reusable(CheckpointId(1), FULL_BYTES).is_empty(),
+            history.reusable(CheckpointId(1), FULL_BYTES, Duration::ZERO).pieces.is_empty(),
             "older checkpoints than a base are forgotten"
         );
-        assert!(history.reusable(CheckpointId(9), FULL_BYTES).is_empty(), "a base of another attempt");
+        assert!(
+            history.reusable(CheckpointId(9), FULL_BYTES, Duration::ZERO).pieces.is_empty(),
+            "a base of another attempt"
+        );
     }
 
     #[test]
@@ -132,20 +212,18 @@ mod tests {
         assert_eq!(are_given, [[true; 2], [false; 2]]);
     }
 
-    /// However many checkpoints fail, the next one writes only what has changed since the last completed one.
     #[test]
-    fn base_outlives_any_number_of_failed_checkpoints() {
+    fn failed_checkpoint_is_built_on_only_while_its_base_is_the_newest() {
         let mut history = CheckpointHistory::default();
-        history.record(CheckpointId(1), WrittenPieces::from([(key(1), vec![section(1, 100, 90)])]));
+        let pieces = |id: u64| WrittenPieces::from([(key(id), vec![section(id, 100, 90)])]);
+        history.record(CheckpointId(1), pieces(1));
         for id in 2..100 {
-            assert_eq!(
-                history.reusable(CheckpointId(1), FULL_BYTES).into_keys().collect::<Vec<_>>(),
-                [key(1)],
-                "{id}"
-            );
-            history.record(CheckpointId(id), WrittenPieces::from([(key(id), vec![section(id, 100, 90)])]));
-            assert!(history.checkpoints.len() <= 2, "the failed ones are forgotten");
+            assert_eq!(history.reusable(CheckpointId(1), FULL_BYTES, Duration::ZERO).pieces, pieces(id - 1));
+            history.record(CheckpointId(id), pieces(id));
+            assert!(history.checkpoints.len() <= 3, "earlier failed ones are forgotten");
         }
+        // A new leader finds the commit of which the old one had no answer.
+        assert_eq!(history.reusable(CheckpointId(98), FULL_BYTES, Duration::ZERO).pieces, pieces(98));
     }
 
     /// The oldest layer of a table is one piece, whose last rows share an object with others.
@@ -160,7 +238,7 @@ mod tests {
         pieces.extend((10..40).map(|number| (key(number), vec![section(number, number, number)])));
         let mut history = CheckpointHistory::default();
         history.record(CheckpointId(1), pieces);
-        let reusable = history.reusable(CheckpointId(1), FULL_BYTES);
+        let reusable = history.reusable(CheckpointId(1), FULL_BYTES, Duration::ZERO).pieces;
         assert_eq!([1, 2, 3, 10].map(|it| reusable.contains_key(&key(it))), [true, true, false, false]);
     }
 
@@ -179,7 +257,7 @@ mod tests {
                     next += 1;
                     numbers.insert(piece, next);
                 }
-                let reusable = history.reusable(CheckpointId(id - 1), FULL_BYTES);
+                let reusable = history.reusable(CheckpointId(id - 1), FULL_BYTES, Duration::ZERO).pieces;
                 let known = |number: &u64| reusable.get(&key(*number)).cloned();
                 let new_count = numbers.values().filter(|number| known(number).is_none()).count();
                 let object_length = new_count as u64 * length;
@@ -192,7 +270,7 @@ mod tests {
                     objects.map(|object| (object.path.clone(), object.length)).collect();
                 let full = numbers.len() as u64 * length;
                 prop_assert!(objects.values().sum::<u64>() <= 3 * full, "{objects:?} for {full} bytes");
-                let large_count = objects.values().filter(|length| **length >= FULL_BYTES / 2).count();
+                let large_count = objects.values().filter(|length| **length >= SMALL_BYTES_MAX).count();
                 prop_assert!(objects.len() - large_count <= SMALL_OBJECTS_MAX + 1, "{objects:?}");
                 history.record(CheckpointId(id), pieces);
             }

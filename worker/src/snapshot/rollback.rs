@@ -15,6 +15,7 @@ use weir_checkpoint::SectionRef;
 use weir_core::{CheckpointId, JobId, OperatorUid};
 use weir_state::Offer;
 
+use super::copies::LocalCopies;
 use super::restore::KeyedSection;
 use super::reuse::WrittenPieces;
 use crate::task_key::TaskKey;
@@ -121,9 +122,15 @@ pub struct RollbackPoints {
     runs: Arc<Mutex<BTreeMap<PointOwner, Arc<Mutex<RunPoints>>>>>,
     /// Held while tables are freed: a task that is short of memory waits for them, and does not spill.
     freeing: Arc<Mutex<()>>,
+    copies: Option<Arc<LocalCopies>>,
 }
 
 impl RollbackPoints {
+    /// Those of a worker whose local copies also go when the disk is full.
+    pub fn beside(copies: Option<Arc<LocalCopies>>) -> Self {
+        RollbackPoints { copies, ..RollbackPoints::default() }
+    }
+
     /// A task is deployed. Returns where it keeps its points, and what its last run has left. Without an
     /// `owner` it keeps none, and can still ask others to give way.
     pub fn begin(&self, owner: Option<PointOwner>) -> (TaskPoints, LeftPoints) {
@@ -152,9 +159,10 @@ impl RollbackPoints {
         self.runs.lock().retain(|_, run| run.try_lock().is_none_or(|run| !run.is_over(now)));
     }
 
-    /// The disk is full: drops the generations of all tasks. Whether there were any.
+    /// The disk is full: drops the local copies, and the generations of all tasks. Whether there were any.
     pub fn free_disk(&self) -> bool {
-        self.drop_all(KeptState::is_on_disk)
+        let had_copies = self.copies.as_ref().is_some_and(|copies| copies.remove_all());
+        self.drop_all(KeptState::is_on_disk) || had_copies
     }
 
     /// Drops some points of all tasks. Whether there were any.

@@ -1,24 +1,25 @@
-//! The open checkpoint stores of a worker, one per address and settings, and the buffer pool for state
-//! objects. All tasks share them.
+//! The open checkpoint stores of a worker, and the buffer pool for state objects. Each job has its own handle
+//! of a store, so that its requests do not queue behind those of others.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use weir_checkpoint::{CheckpointError, CheckpointStore, OpenStore, StoreOptions};
-use weir_core::Clock;
 use weir_core::random::SplitMix64;
+use weir_core::{Clock, JobId};
 
 use super::buffers::ObjectBuffers;
 use super::copies::LocalCopies;
 use super::recent_output::RecentOutput;
 use crate::seed::Seeds;
 
-type Handles = BTreeMap<(String, Vec<(String, String)>), Weak<dyn CheckpointStore>>;
+type Handles = BTreeMap<(Option<JobId>, String, Vec<(String, String)>), Weak<dyn CheckpointStore>>;
 
 /// Open stores; cheap to clone.
 #[derive(Clone)]
 pub struct CheckpointStores {
+    job: Option<JobId>,
     open: OpenStore,
     seeds: Seeds,
     handles: Arc<Mutex<Handles>>,
@@ -35,7 +36,12 @@ impl CheckpointStores {
     pub fn new(open: OpenStore, seeds: Seeds) -> Self {
         let buffers = ObjectBuffers::of_allowance(ALLOWANCE_BYTES);
         let (handles, output) = Default::default();
-        CheckpointStores { open, seeds, handles, copies: None, buffers, output }
+        CheckpointStores { job: None, open, seeds, handles, copies: None, buffers, output }
+    }
+
+    /// The same with the handles of a job, and with a claim to a buffer.
+    pub fn of_job(&self, job: JobId) -> Self {
+        CheckpointStores { job: Some(job), buffers: self.buffers.of_another_job(), ..self.clone() }
     }
 
     /// Uses this buffer pool for uploads.
@@ -55,8 +61,8 @@ impl CheckpointStores {
     }
 
     /// Keeps local copies of uploaded objects, and reads them first.
-    pub fn with_copies(mut self, copies: LocalCopies) -> Self {
-        self.copies = Some(Arc::new(copies));
+    pub fn with_copies(mut self, copies: Option<Arc<LocalCopies>>) -> Self {
+        self.copies = copies;
         self
     }
 
@@ -88,8 +94,11 @@ impl CheckpointStores {
         url: &str,
         options: &BTreeMap<String, String>,
     ) -> Result<Arc<dyn CheckpointStore>, CheckpointError> {
-        let key =
-            (url.to_owned(), options.iter().map(|(name, value)| (name.clone(), value.clone())).collect());
+        let key = (
+            self.job,
+            url.to_owned(),
+            options.iter().map(|(name, value)| (name.clone(), value.clone())).collect(),
+        );
         let mut handles = self.handles.lock();
         if let Some(store) = handles.get(&key).and_then(Weak::upgrade) {
             return Ok(store);

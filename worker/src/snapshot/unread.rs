@@ -10,20 +10,19 @@
 //! A section that is unread now was unread at every barrier before. So the newest completed checkpoint always
 //! names it, and retention never deletes it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt};
 use tokio_util::task::AbortOnDropHandle;
 use weir_checkpoint::layout::{self, ObjectName};
 use weir_checkpoint::retention::ObjectOwner;
 use weir_checkpoint::state_object::SectionHeader;
-use weir_checkpoint::{CheckpointError, CheckpointStore, SectionRef, TaskState};
-use weir_core::{KeyGroupRange, OperatorUid};
+use weir_checkpoint::{CheckpointStore, SectionRef, TaskState};
+use weir_core::{CheckpointId, KeyGroupRange, OperatorUid};
 use weir_state::native::LiveRows;
 
 use super::encode::of_store;
+use super::lost_objects::StoreListings;
 use super::objects::{SectionPosition, StateObjects};
 use super::restore::{FETCHES, FetchedSection, KeyedSection, SectionReader};
 use crate::error::TaskError;
@@ -72,17 +71,17 @@ impl KeyedRestore {
     /// Takes out the sections whose objects the store does not list with their length; all if it lists
     /// nothing. Local copies may still have them, but no checkpoint may name them again.
     pub async fn take_missing(&mut self) -> Self {
-        let sections = self.unread.sections().iter().map(|keyed| &keyed.section);
-        let listing = self.reader.control.spawn(stored_lengths(Arc::clone(&self.reader.store), sections));
-        let listed = match AbortOnDropHandle::new(listing).await {
-            Ok(listed) => listed.map_err(|error| weir_core::error::report(&error)),
+        let objects = self.unread.sections().iter().map(|keyed| keyed.section.object.clone()).collect();
+        let store = Arc::clone(&self.reader.store);
+        let listing =
+            async move { StoreListings::default().lost(store.as_ref(), CheckpointId(0), objects).await };
+        let lost = match AbortOnDropHandle::new(self.reader.control.spawn(listing)).await {
+            Ok(lost) => lost.map_err(|error| weir_core::error::report(&error)),
             Err(error) => Err(error.to_string()),
         };
-        let listed = listed.unwrap_or_else(|error| {
-            tracing::warn!("all state is restored before the task runs: {error}");
-            BTreeMap::new()
-        });
-        self.take(|keyed| !is_stored(&keyed.section, &listed))
+        let lost =
+            lost.inspect_err(|error| tracing::warn!("all state is restored before the task runs: {error}"));
+        self.take(|keyed| lost.as_ref().ok().is_none_or(|lost| lost.contains(&keyed.section.object.path)))
     }
 
     /// The sections of this table give only the rows that are `live`.
@@ -123,29 +122,6 @@ impl KeyedRestore {
     pub fn unread(&self) -> UnreadSections {
         self.unread.clone()
     }
-}
-
-/// The lengths of the objects in the directories of these sections, by path.
-pub(super) fn stored_lengths<'s>(
-    store: Arc<dyn CheckpointStore>,
-    sections: impl Iterator<Item = &'s SectionRef>,
-) -> BoxFuture<'static, Result<BTreeMap<String, u64>, CheckpointError>> {
-    let paths = sections.map(|section| &section.object.path);
-    let directories: BTreeSet<String> =
-        paths.filter_map(|path| Some(path[..=path.rfind('/')?].to_owned())).collect();
-    Box::pin(async move {
-        let mut lengths = BTreeMap::new();
-        for directory in directories {
-            let listed = store.list(&directory).await?;
-            lengths.extend(listed.into_iter().map(|object| (object.path, object.length)));
-        }
-        Ok(lengths)
-    })
-}
-
-/// Whether [`stored_lengths`] has the whole object of a section.
-pub(super) fn is_stored(section: &SectionRef, lengths: &BTreeMap<String, u64>) -> bool {
-    lengths.get(&section.object.path) == Some(&section.object.length)
 }
 
 /// A section with rows of other subtasks would be restored twice, and objects of a savepoint or of another

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use weir_checkpoint::layout;
 use weir_checkpoint::retention::ObjectOwner;
 use weir_checkpoint::state_object::{ALIGNMENT, SectionHeader};
@@ -28,16 +28,17 @@ use weir_proto::v1;
 use super::copies::{CopiedStore, LocalCopies, RestoredBytes};
 use super::encode::of_store;
 use super::letters::LetterKeeper;
+use super::lost_objects::{CHECK_INTERVAL, StoreListings};
 use super::objects::{FullObject, StateObjects};
 use super::pieces::{EncodedTask, encode_all, section_at};
 use super::plan_hash::OperatorHashes;
 use super::recent_output::RecentOutput;
-use super::reuse::{CheckpointHistory, WrittenPieces};
+use super::reuse::{CheckpointHistory, EncodedObject, StoredState, WrittenPieces};
 use super::rollback::KeptState;
 use super::stores::CheckpointStores;
 use super::take::TaskSnapshot;
 use super::throttle::{CpuShare, Throttle};
-use super::unread::{UnreadSections, is_stored, stored_lengths};
+use super::unread::UnreadSections;
 use crate::error::TaskError;
 
 /// Trigger orders that are remembered for barriers that arrive later.
@@ -53,7 +54,7 @@ const ALIGNED_BYTES_MIN: usize = 512 << 10;
 const PLANTED_PAUSE: Duration = Duration::from_millis(500);
 
 /// An order to take a checkpoint.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct TriggerOrder {
     /// When it arrived, monotonic.
     pub arrived_at: Duration,
@@ -63,6 +64,8 @@ pub struct TriggerOrder {
     pub base: CheckpointId,
     /// Whether all that may restore it can read the [native form](weir_state::native).
     pub may_be_native: bool,
+    /// Whether it first checks that the store still has the objects of its base.
+    pub checks_objects: bool,
 }
 
 /// What the tasks of one attempt share for their checkpoints.
@@ -73,6 +76,10 @@ pub struct Checkpointing {
     cpu_share: Option<Arc<CpuShare>>,
     plans: Arc<OperatorHashes>,
     letters: Option<Arc<LetterKeeper>>,
+    /// Held while a checkpoint of the task is uploaded, so that the next one can build on it.
+    turn: Arc<tokio::sync::Mutex<()>>,
+    /// Cancelled when the task takes no further checkpoint.
+    task_ended: CancellationToken,
 }
 
 struct Inner {
@@ -95,6 +102,38 @@ struct Inner {
     given_up: watch::Sender<CheckpointId>,
     /// What the newest order allows. A barrier may reach a sink before its own order does.
     may_hold_changes: AtomicBool,
+    /// When an order has last checked for lost objects, monotonic.
+    checked_at: Mutex<Duration>,
+    listings: tokio::sync::Mutex<StoreListings>,
+}
+
+/// The objects of one snapshot on their way to the store.
+#[derive(Default)]
+struct UploadProgress {
+    /// Those of the checkpoint before. Each can stand for one new object with the same bytes.
+    earlier: Vec<EncodedObject>,
+    stored: Vec<EncodedObject>,
+    /// Whether it has had to wait for the upload of an aborted checkpoint.
+    is_delayed: bool,
+}
+
+impl UploadProgress {
+    /// Whether it goes on after an abort. A delayed one would pass its delay on to the next checkpoint.
+    fn is_worth_finishing(&self) -> bool {
+        !self.stored.is_empty() && !self.is_delayed
+    }
+
+    /// Moves the sections of a new object to an earlier one with the same bytes, if there is one.
+    fn refer_to_earlier(&mut self, sections: &mut [SectionRef]) -> bool {
+        let new = &sections[0].object;
+        let is_same = |earlier: &mut EncodedObject| {
+            earlier.object.length == new.length && earlier.object.checksum == new.checksum
+        };
+        let Some(earlier) = self.earlier.extract_if(.., is_same).next() else { return false };
+        sections.iter_mut().for_each(|section| section.object.clone_from(&earlier.object));
+        self.stored.push(earlier);
+        true
+    }
 }
 
 /// The part of a checkpoint that a task has written.
@@ -125,6 +164,7 @@ impl Checkpointing {
             TaskError::internal(crate::error::DEPLOY_INVALID, format!("unreadable order to deploy: {error}"))
         })?;
         let options: BTreeMap<String, String> = setup.store_options.clone().into_iter().collect();
+        let stores = stores.of_job(job);
         let store = stores.get(&setup.store, &options).map_err(|error| of_store(&error))?;
         let inner = Inner {
             job,
@@ -141,6 +181,8 @@ impl Checkpointing {
             orders: watch::channel(BTreeMap::new()).0,
             given_up: watch::channel(CheckpointId(0)).0,
             may_hold_changes: AtomicBool::new(false),
+            checked_at: Mutex::new(clock.monotonic()),
+            listings: tokio::sync::Mutex::default(),
             clock,
         };
         Ok(Checkpointing {
@@ -149,6 +191,8 @@ impl Checkpointing {
             cpu_share: None,
             plans: Arc::default(),
             letters: None,
+            turn: Arc::default(),
+            task_ended: CancellationToken::new(),
         })
     }
 
@@ -192,7 +236,12 @@ impl Checkpointing {
 
     /// The same for one task, whose uploads end with `cancel` while those of other regions go on.
     pub fn of_task(&self, cancel: CancellationToken) -> Self {
-        Checkpointing { cancel, ..self.clone() }
+        Checkpointing { cancel, turn: Arc::default(), task_ended: CancellationToken::new(), ..self.clone() }
+    }
+
+    /// Aborted checkpoints are uploaded for the task's next one only until this is dropped.
+    pub fn while_task_runs(&self) -> DropGuard {
+        self.task_ended.clone().drop_guard()
     }
 
     /// Other tasks of the attempt run on this worker already: neither removes the local copies of the other,
@@ -207,7 +256,14 @@ impl Checkpointing {
     }
 
     /// A trigger order arrived: snapshots of this checkpoint may be uploaded.
-    pub fn ordered(&self, checkpoint: CheckpointId, order: TriggerOrder) {
+    pub fn ordered(&self, checkpoint: CheckpointId, mut order: TriggerOrder) {
+        if order.savepoint_directory.is_empty() {
+            let mut checked_at = self.inner.checked_at.lock();
+            order.checks_objects |= order.arrived_at >= *checked_at + CHECK_INTERVAL;
+            if order.checks_objects {
+                *checked_at = order.arrived_at;
+            }
+        }
         self.inner.orders.send_modify(|orders| {
             orders.insert(checkpoint, order);
             while orders.len() > ORDERS_REMEMBERED {
@@ -216,7 +272,7 @@ impl Checkpointing {
         });
     }
 
-    /// This checkpoint and older ones will not be completed: stops writing them and removes the local copies
+    /// This checkpoint and older ones will not be completed: gives them up, and removes the local copies
     /// of this one. Copies were once kept until the next checkpoint completed, and grew with each failed
     /// checkpoint of an outage.
     pub fn abort(&self, checkpoint: CheckpointId) -> impl Future<Output = ()> + Send + use<> {
@@ -268,6 +324,14 @@ impl Checkpointing {
             .extend(state.object_paths().map(str::to_owned));
     }
 
+    /// Whether its tasks restore objects of this job, or have written any.
+    pub fn uses_copies_of(&self, job: JobId) -> bool {
+        let prefix = layout::job_prefix(job);
+        let written = self.inner.written.lock();
+        let mut first_paths = written.values().filter_map(|paths| paths.range(prefix.clone()..).next());
+        first_paths.any(|path| path.starts_with(&prefix))
+    }
+
     /// Whose objects in `store` the checkpoints of this attempt can name; `None` if they go to another store.
     pub fn owner_in(&self, store: &dyn CheckpointStore) -> Option<ObjectOwner> {
         let Inner { job, incarnation, .. } = *self.inner;
@@ -284,6 +348,9 @@ impl Checkpointing {
 
     /// Encodes and uploads the snapshot of one task; `None` when it is cancelled or the checkpoint is
     /// aborted meanwhile. `history` is the task's.
+    ///
+    /// An aborted checkpoint that has stored an object is uploaded to its end. Otherwise state that takes
+    /// longer than one time-out would start from nothing each time.
     pub async fn write(
         &self,
         snapshot: TaskSnapshot,
@@ -291,23 +358,40 @@ impl Checkpointing {
     ) -> Option<Result<WrittenSnapshot, TaskError>> {
         let checkpoint = snapshot.checkpoint;
         let mut given_up = self.inner.given_up.subscribe();
+        let progress = Mutex::<UploadProgress>::default();
         let is_given_up = async {
-            if given_up.wait_for(|given_up| *given_up >= checkpoint).await.is_err() {
-                std::future::pending::<()>().await;
+            let is_closed = given_up.wait_for(|given_up| *given_up >= checkpoint).await.is_err();
+            if is_closed || progress.lock().is_worth_finishing() {
+                self.task_ended.cancelled().await;
             }
         };
-        tokio::select! {
+        let written = tokio::select! {
             biased;
             () = self.cancel.cancelled() => None,
             () = is_given_up => None,
-            written = self.carry_out(snapshot, history) => Some(written),
+            written = self.carry_out(snapshot, history, &progress) => Some(written),
+        }?;
+        if self.is_aborted(checkpoint) {
+            if let Err(error) = written {
+                tracing::warn!(%checkpoint, "the upload of an aborted checkpoint has failed: {error}");
+            }
+            return None;
         }
+        Some(written.map(|mut written| {
+            written.stats.lost_object_count = std::mem::take(&mut history.lock().lost_count);
+            written
+        }))
+    }
+
+    fn is_aborted(&self, checkpoint: CheckpointId) -> bool {
+        *self.inner.given_up.borrow() >= checkpoint
     }
 
     async fn carry_out(
         &self,
         snapshot: TaskSnapshot,
         history: &Mutex<CheckpointHistory>,
+        progress: &Mutex<UploadProgress>,
     ) -> Result<WrittenSnapshot, TaskError> {
         let inner = &self.inner;
         let checkpoint = snapshot.checkpoint;
@@ -332,18 +416,21 @@ impl Checkpointing {
         }
         let unread = std::mem::take(&mut snapshot.unread);
         let is_savepoint = !order.savepoint_directory.is_empty();
-        let (buffers, known) = (inner.stores.buffers(), self.known_pieces(&order, history).await);
+        progress.lock().is_delayed = self.turn.try_lock().is_err();
+        let turn = if is_savepoint { None } else { Some(self.turn.lock().await) };
+        let known = self.reusable(checkpoint, &order, history).await;
+        progress.lock().earlier = known.encoded;
         let began = inner.clock.monotonic();
-        let (objects, full) = StateObjects::new(buffers.clone(), Handle::current());
+        let (objects, full) = StateObjects::new(inner.stores.buffers().clone(), Handle::current());
         // Somebody waits for a savepoint.
         let (share, clock) = (self.cpu_share.clone().filter(|_| !is_savepoint), Arc::clone(&inner.clock));
         let plans = (order.may_be_native && !is_savepoint).then(|| self.plans());
         let encoding = weir_blocking::spawn(move || {
             let objects =
                 objects.throttled(share.map(|share| Throttle::begin(share, clock, order.arrived_at)));
-            encode_all(snapshot, channels, plans.as_deref(), &known, objects)
+            encode_all(snapshot, channels, plans.as_deref(), &known.pieces, objects)
         });
-        let uploaded = self.upload(full, &order, &mut stats).await;
+        let uploaded = self.upload(full, &order, progress, &mut stats).await;
         let uploaded_at = inner.clock.monotonic();
         let encoded = encoding
             .await
@@ -360,30 +447,51 @@ impl Checkpointing {
         self.unread_for(&order, unread, &mut stats).await?.add_to(&mut state)?;
         stats.bytes = state.section_bytes();
         if !is_savepoint {
-            history.lock().record(checkpoint, pieces);
-            self.keep_copies(checkpoint, &state);
+            let encoded = std::mem::take(&mut progress.lock().stored);
+            history.lock().record(checkpoint, StoredState { pieces, encoded });
+            if !self.is_aborted(checkpoint) {
+                self.keep_copies(checkpoint, &state);
+            }
         }
+        drop(turn);
         reached(fail_point::UPLOADED).await;
         Ok(WrittenSnapshot { state, stats, base: order.base, kept: (!is_savepoint).then_some(kept) })
     }
 
-    /// The rows that the checkpoint of this order need not write. A savepoint refers to no earlier objects.
-    async fn known_pieces(&self, order: &TriggerOrder, history: &Mutex<CheckpointHistory>) -> WrittenPieces {
+    /// What the checkpoint of this order need not write. A savepoint refers to no earlier objects.
+    async fn reusable(
+        &self,
+        checkpoint: CheckpointId,
+        order: &TriggerOrder,
+        history: &Mutex<CheckpointHistory>,
+    ) -> StoredState {
+        let inner = &self.inner;
         if !order.savepoint_directory.is_empty() {
-            return WrittenPieces::new();
+            return StoredState::default();
         }
-        let restored = history.lock().unchecked(order.base);
-        if let Some(mut pieces) = restored {
-            // Nobody has read them, so nobody would have noticed that the store has lost them.
-            match stored_lengths(Arc::clone(&self.inner.store), pieces.values().flatten()).await {
-                Ok(listed) => {
-                    pieces.retain(|_, sections| sections.iter().all(|section| is_stored(section, &listed)));
-                    history.lock().record(order.base, pieces);
+        // A restore may not have read its pieces, so they count only once they are checked.
+        let restored = history.lock().unchecked(order.base).map(StoredState::from);
+        let objects_of = |stored: &StoredState| Vec::from_iter(stored.objects().cloned());
+        let of_failed = history.lock().failed(order.base).map(objects_of);
+        let of_base = history.lock().stored(order.base).filter(|_| order.checks_objects).map(objects_of);
+        let store = inner.store.as_ref();
+        let lost = match (of_failed, restored.as_ref().map(objects_of).or(of_base)) {
+            // Nobody knows that these are needed, and they may be newer than the listing of another task.
+            (Some(objects), _) => StoreListings::default().lost(store, checkpoint, objects).await,
+            (None, Some(objects)) => {
+                let lost = inner.listings.lock().await.lost(store, checkpoint, objects).await;
+                if let Some(checked) = restored.filter(|_| lost.is_ok()) {
+                    history.lock().record(order.base, checked);
                 }
-                Err(error) => tracing::warn!("this checkpoint writes all state again: {error}"),
+                lost
             }
+            (None, None) => Ok(BTreeSet::new()),
+        };
+        match lost {
+            Ok(lost) => history.lock().forget(&lost),
+            Err(error) => tracing::warn!("cannot check that the store still has earlier state: {error}"),
         }
-        history.lock().reusable(order.base, self.inner.stores.buffers().object_bytes() as u64)
+        history.lock().reusable(order.base, inner.stores.buffers().object_bytes() as u64, order.arrived_at)
     }
 
     /// Unread sections as the checkpoint of this order can name them: a savepoint gets copies.
@@ -397,7 +505,9 @@ impl Checkpointing {
             return Ok(unread);
         }
         let (objects, full) = StateObjects::new(self.inner.stores.buffers().clone(), Handle::current());
-        let (uploaded, positions) = tokio::join!(self.upload(full, order, stats), unread.copy_to(objects));
+        let progress = Mutex::default();
+        let (uploaded, positions) =
+            tokio::join!(self.upload(full, order, &progress, stats), unread.copy_to(objects));
         // An upload that failed also stops the copying, so its error comes first.
         let sections = uploaded?;
         let copies = positions?.into_iter().map(|position| section_at(&sections, position));
@@ -420,13 +530,18 @@ impl Checkpointing {
         &self,
         mut full: mpsc::Receiver<FullObject>,
         order: &TriggerOrder,
+        progress: &Mutex<UploadProgress>,
         stats: &mut v1::CheckpointStats,
     ) -> Result<Vec<Vec<SectionRef>>, TaskError> {
         let store = self.store(&order.savepoint_directory)?;
         let (mut uploaded, mut waited) = (Vec::new(), Duration::ZERO);
         while let Some(object) = full.recv().await {
             let path = self.path(&order.savepoint_directory);
-            let (bytes, sections) = object.finish(&path);
+            let (bytes, mut sections) = object.finish(&path);
+            if progress.lock().refer_to_earlier(&mut sections) {
+                uploaded.push(sections);
+                continue;
+            }
             stats.new_bytes += bytes.len() as u64;
             let began = self.inner.clock.monotonic();
             if planted(planted::MANIFEST_BEFORE_LAST_OBJECT) {
@@ -440,9 +555,12 @@ impl Checkpointing {
             }
             let copied = bytes.clone();
             store.create(&path, bytes).await.map_err(|error: CheckpointError| of_store(&error))?;
-            if let Some(copies) = self.inner.copies.as_ref().filter(|_| order.savepoint_directory.is_empty())
-            {
-                copies.keep(&path, copied).await;
+            if order.savepoint_directory.is_empty() {
+                let object = sections[0].object.clone();
+                progress.lock().stored.push(EncodedObject { object, uploaded_at: began });
+                if let Some(copies) = &self.inner.copies {
+                    copies.keep(&path, copied).await;
+                }
             }
             waited += self.inner.clock.monotonic().saturating_sub(began);
             uploaded.push(sections);

@@ -34,6 +34,7 @@ use super::chain::{Chain, NodeBody};
 use super::counters::TaskCounters;
 use super::detached_watermark;
 use super::last_deliveries::LastDeliveries;
+use super::memory_guard::MemoryGuard;
 use super::native::{NativeRestore, RestoreRecord};
 use super::ranges;
 use super::runner::{SnapshotHandler, TaskRunner, TaskSink};
@@ -86,6 +87,8 @@ pub struct Environment {
     pub open_timeout: Duration,
     /// Memory for the state of all tasks.
     pub budget: Arc<MemoryBudget>,
+    /// See [`crate::memory::ceiling`].
+    pub memory_ceiling: Option<u64>,
     /// Stores for state that does not fit into memory.
     pub stores: StateStores,
     /// Where the rows of tasks are sampled.
@@ -492,6 +495,7 @@ impl TaskParts {
             freeze: Duration::ZERO,
             memory: self.environment.budget.share(),
             frozen: Weak::new(),
+            memory_guard: MemoryGuard::new(self.environment.memory_ceiling),
             unread: None,
             points: self.rollback.0,
             spill_after: Duration::ZERO,

@@ -453,6 +453,15 @@ impl Chain {
         self.nodes.iter().map(of).sum()
     }
 
+    /// The operator with the most state in memory, and its bytes.
+    pub fn largest_state(&self) -> Option<(OperatorUid, usize)> {
+        let sizes = self.nodes.iter().filter_map(|node| match &node.body {
+            NodeBody::Operator(Some(operator)) => Some((node.uid.clone(), operator.state_bytes())),
+            _ => None,
+        });
+        sizes.max_by_key(|(_, bytes)| *bytes)
+    }
+
     /// Spills the state of the operators to disk, where they support it. An unfinished one cannot. Those
     /// beside it spill only if they have a good part of the state, or they would write many tiny files.
     ///

@@ -12,6 +12,7 @@ mod detached_watermark;
 mod hot_key;
 mod last_deliveries;
 mod listening;
+mod memory_guard;
 pub mod native;
 pub mod operator_task;
 pub mod orders;

@@ -30,7 +30,7 @@ use super::{TestTask, planned, task};
 use crate::error::{STATE_STORE, TaskError};
 use crate::snapshot::restore::{self, KeyedRows, SectionReader, fetches_for};
 use crate::snapshot::rollback::KeptState;
-use crate::snapshot::rollback::tests::{snapshot_of, writer_in};
+use crate::snapshot::rollback::tests::{snapshot_of, writer_in, writer_with_objects_of};
 use crate::snapshot::unread::KeyedRestore;
 use crate::snapshot::upload::WrittenSnapshot;
 use crate::snapshot::{Checkpointing, TaskSnapshot, TriggerOrder};
@@ -203,8 +203,7 @@ impl Subtask {
 }
 
 fn order(may_be_native: bool) -> TriggerOrder {
-    let (arrived_at, savepoint_directory, base) = (Duration::ZERO, String::new(), CheckpointId(0));
-    TriggerOrder { arrived_at, savepoint_directory, base, may_be_native }
+    TriggerOrder { may_be_native, ..TriggerOrder::default() }
 }
 
 fn store() -> (Checkpointing, tempfile::TempDir) {
@@ -312,6 +311,82 @@ async fn only_changes_are_written_also_after_a_restore_with_or_without_kept_file
         next.restore(third.state, 1, Vec::new()).await;
         next.assert_counts();
     }
+}
+
+#[tokio::test]
+async fn lost_object_is_replaced_on_request_and_after_a_minute() {
+    let requested = TriggerOrder { checks_objects: true, ..order(true) };
+    let later = TriggerOrder { arrived_at: Duration::from_secs(61), ..order(true) };
+    for checking in [requested, later] {
+        let (writer, _directory) = store();
+        let task = Subtask::new(&writer, 0, 1);
+        let [first, _] = task.play(order(true)).await;
+        let lost = &sections(&first.state, "t~files")[0].object.path;
+        writer.store("").unwrap().delete(lost).await.unwrap();
+        let mended = task.write(3, task.freeze(), checking).await.expect("it is stored");
+        assert_eq!(mended.stats.lost_object_count, 1);
+        let mut next = Subtask::new(&writer, 0, 1);
+        next.restore(mended.state, 1, Vec::new()).await;
+        next.assert_counts();
+    }
+}
+
+#[tokio::test]
+async fn objects_of_a_failed_checkpoint_are_checked_before_the_next_refers_to_them() {
+    let (writer, _directory) = store();
+    let task = Subtask::new(&writer, 0, 1);
+    let [_, failed] = task.play(order(true)).await;
+    writer.store("").unwrap().delete(&sections(&failed.state, "t")[0].object.path).await.unwrap();
+    let checkpoint = CheckpointId(3);
+    writer.ordered(checkpoint, TriggerOrder { base: CheckpointId(1), ..order(true) });
+    let snapshot = TaskSnapshot { checkpoint, ..snapshot_of(task.freeze()) };
+    let written = writer.write(snapshot, &task.record.history).await.unwrap().unwrap();
+    let mut next = Subtask::new(&writer, 0, 1);
+    next.restore(written.state, 1, Vec::new()).await;
+    next.assert_counts();
+}
+
+#[tokio::test]
+async fn unchanged_rows_without_numbers_are_uploaded_once_an_hour() {
+    let (writer, _directory) = store();
+    let task = Subtask::new(&writer, 0, 1);
+    task.play(order(false)).await;
+    for (id, minutes, is_uploaded) in [(3, 0, false), (4, 59, false), (5, 61, true)] {
+        let order = TriggerOrder { arrived_at: Duration::from_mins(minutes), ..order(false) };
+        let written = task.write(id, task.freeze(), order).await.expect("it is stored");
+        assert_eq!(written.stats.new_bytes > 0, is_uploaded, "after {minutes} minutes");
+        let mut next = Subtask::new(&writer, 0, 1);
+        next.restore(written.state, 1, Vec::new()).await;
+        next.assert_counts();
+    }
+}
+
+#[tokio::test]
+async fn checkpoint_that_times_out_is_uploaded_to_its_end_for_the_next() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let writer = writer_with_objects_of(1024, directory.path());
+    let task = Subtask::new(&writer, 0, 1);
+    for keys in [KEYS, 0..200, 0..20] {
+        task.count(keys);
+    }
+    let aborting = writer.clone();
+    let mut table = task.freeze();
+    table.pieces.push(FrozenPiece::Later(Arc::new(move || {
+        drop(aborting.abort(CheckpointId(1)));
+        Ok(Vec::new())
+    })));
+    writer.ordered(CheckpointId(1), order(true));
+    writer.ordered(CheckpointId(2), order(true));
+    let following = TaskSnapshot { checkpoint: CheckpointId(2), ..snapshot_of(task.freeze()) };
+    let history = &task.record.history;
+    let (aborted, written) =
+        tokio::join!(biased; writer.write(snapshot_of(table), history), writer.write(following, history));
+    assert!(aborted.is_none());
+    let written = written.expect("it goes on").expect("it is stored");
+    assert!(written.stats.new_bytes < written.stats.bytes / 2, "{:?}", written.stats);
+    let mut next = Subtask::new(&writer, 0, 1);
+    next.restore(written.state, 1, Vec::new()).await;
+    next.assert_counts();
 }
 
 #[tokio::test]

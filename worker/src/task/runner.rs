@@ -20,6 +20,7 @@ use super::allowance::SinkAllowance;
 use super::chain::{Chain, PendingOutput};
 use super::counters::{TaskActivity, TaskCounters};
 use super::last_deliveries::LastDeliveries;
+use super::memory_guard::MemoryGuard;
 use super::unread_state::UnreadState;
 use crate::error::{STATE_STORE, TaskError};
 use crate::input::{InFlightElements, OvertakeTimer};
@@ -30,6 +31,8 @@ use crate::snapshot::{OperatorSnapshot, TaskSnapshot, input_end};
 
 /// How often the size of the state is measured.
 const STATE_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a task without input asks whether others need its memory.
+const IDLE_STATE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a task takes input between two parts of a spill.
 const INPUT_TURN: Duration = Duration::from_millis(5);
 /// After the state store has failed, state stays in memory for this time before the next try.
@@ -92,7 +95,7 @@ pub struct FinishedTask {
 pub enum SpillGoal {
     /// Until the budget asks for no more.
     Enough,
-    /// Sources are slowed down already. An idle task does not spill, so beside a large one this task would
+    /// Sources are slowed down already. A blocked task does not spill, so beside a large one this task would
     /// stop at the average again and again, and they would stay slow.
     All,
 }
@@ -123,6 +126,8 @@ pub struct TaskRunner {
     pub memory: MemoryShare,
     /// The part of it that belongs to the newest snapshot, until that is written.
     pub frozen: Weak<FrozenShare>,
+    /// Fails the task before its worker is killed.
+    pub memory_guard: MemoryGuard,
     /// Restored state that is still in its checkpoint.
     pub unread: Option<UnreadState>,
     /// What the worker keeps of its checkpoints.
@@ -391,6 +396,9 @@ impl TaskRunner {
         if !(self.is_short(MemoryShare::must_spill) || was_all) || now < self.spill_after {
             return Ok(());
         }
+        if !was_all {
+            self.check_ceiling(now)?;
+        }
         let goal = if was_all || self.memory.pause().is_some() { SpillGoal::All } else { SpillGoal::Enough };
         while self.chain.spill_oldest() {
             self.measure_state();
@@ -508,7 +516,10 @@ impl TaskRunner {
                 self.spill_after = now + SPILL_AGAIN;
             }
             Ok(()) if self.chain.is_unfinished() => {}
-            Ok(()) => self.memory.has_spilled(),
+            Ok(()) => {
+                self.memory.has_spilled();
+                self.warn_of_unspillable_state();
+            }
         }
         Ok(())
     }
@@ -522,7 +533,8 @@ impl TaskRunner {
     }
 
     fn spill_due(&self) -> Option<Duration> {
-        self.spilling.map(|_| self.state_due)
+        let when_idle = self.memory.may_have_to_spill().then_some(self.state_due + IDLE_STATE_INTERVAL);
+        self.spilling.map(|_| self.state_due).or(when_idle)
     }
 
     fn sinks_due(&self) -> Option<Duration> {
@@ -632,7 +644,8 @@ impl TaskRunner {
         }
         let alignment = aligned_at.saturating_sub(began_at);
         let (freeze, passed) = (self.freeze, self.chain.passed());
-        let frozen_share = Arc::new(self.memory.frozen());
+        // An aborted checkpoint may still read the memory, and outlast this one.
+        let frozen_share = self.frozen.upgrade().unwrap_or_else(|| Arc::new(self.memory.frozen()));
         self.frozen = Arc::downgrade(&frozen_share);
         snapshots.snapshot_taken(TaskSnapshot {
             checkpoint,

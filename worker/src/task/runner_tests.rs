@@ -224,6 +224,7 @@ fn task() -> TestTask {
         points: Default::default(),
         spill_after: Duration::ZERO,
         spilling: None,
+        memory_guard: Default::default(),
         overtake_timer: Arc::new(OvertakeTimer::new(Arc::clone(&shared), Some(Duration::from_millis(100)))),
         is_cutting: false,
         completed_count: 0,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use weir_core::{Batch, Clock};
+use weir_core::{Batch, Clock, JobId};
 use weir_graph::plan::PlannedRole;
 use weir_graph::{PlannedOperator, Route, Target};
 use weir_operator_api::{Operator, OperatorError, OperatorMetrics, Output, OutputTag, Progress, Result};
@@ -11,9 +11,10 @@ use weir_state::MemoryBudget;
 use weir_testkit::FakeClock;
 
 use super::{TestTask, planned, task};
-use crate::error::STATE_STORE;
+use crate::error::{STATE_MEMORY, STATE_STORE};
 use crate::snapshot::rollback::tests::OneTask;
 use crate::task::chain::{Chain, NodeBody};
+use crate::task::memory_guard::MemoryGuard;
 use crate::task::runner::{SPILL_AGAIN, STATE_INTERVAL, TaskRunner};
 
 const MIB: usize = 1 << 20;
@@ -25,6 +26,7 @@ struct Held {
     /// State that can leave a MiB at a time, and other state.
     in_parts: usize,
     whole: usize,
+    unspillable: usize,
     written: usize,
     /// It moves while a part is written.
     slow_disk: Option<FakeClock>,
@@ -62,7 +64,7 @@ impl Operator for Holder {
 
     fn state_bytes(&self) -> usize {
         let held = self.0.lock();
-        (held.in_parts + held.whole) * MIB
+        (held.in_parts + held.whole + held.unspillable) * MIB
     }
 }
 
@@ -115,7 +117,7 @@ async fn checkpoint_does_not_drain_the_state_before_sources_slow_down() {
     let frozen = Arc::new(task.runner.memory.frozen());
     task.runner.frozen = Arc::downgrade(&frozen);
     assert_eq!([2, 2].map(|by| task.grow(by)), [1, 2]);
-    assert!(task.runner.deadline().is_some(), "it goes on without input");
+    assert_eq!(task.runner.deadline(), Some(task.runner.state_due), "it goes on without input");
     assert!(task.grow(BUDGET / 10) > BUDGET);
 }
 
@@ -135,7 +137,7 @@ async fn long_spill_leaves_time_for_input_and_ends_without_any() {
         let mut task = Spilling::new(Held::default());
         task.held.lock().slow_disk = Some(task.clock.clone());
         assert_eq!(task.grow(bytes), 2);
-        while let Some(deadline) = task.runner.deadline() {
+        while let Some(deadline) = task.runner.spilling.and(task.runner.deadline()) {
             let before = task.held.lock().written;
             assert!(deadline > task.clock.monotonic(), "input has no turn");
             task.clock.advance(deadline - task.clock.monotonic());
@@ -213,4 +215,47 @@ async fn state_behind_an_operator_that_emits_for_long_is_spilled_meanwhile() {
     runner.chain.end().expect("it begins to emit");
     runner.send_output().await.expect("it emits all");
     assert!(held.lock().written > 4 * BUDGET);
+}
+
+#[tokio::test]
+async fn quiet_job_gives_back_the_memory_that_it_has_borrowed() {
+    let budget = MemoryBudget::new(BUDGET * MIB);
+    let mut quiet = Spilling::new(Held::default());
+    quiet.runner.memory = budget.of_job(JobId(1)).share();
+    assert_eq!(quiet.grow(90), 0);
+    let mut neighbour = budget.of_job(JobId(2)).share();
+    neighbour.set(15 * MIB);
+    quiet.clock.advance(quiet.runner.deadline().expect("it looks again") - quiet.clock.monotonic());
+    quiet.runner.flush_due().await.expect("the task goes on");
+    assert_eq!(quiet.held.lock().written, 5);
+}
+
+#[tokio::test]
+async fn state_that_cannot_spill_is_named_and_fails_its_job_only_above_the_ceiling() {
+    for (ceiling, budget, is_failed) in [(1, BUDGET, true), (u64::MAX, BUDGET, false), (1, 2 * BUDGET, false)]
+    {
+        let mut task = Spilling::new(Held { unspillable: 170, ..Held::default() });
+        task.runner.memory = MemoryBudget::new(budget * MIB).share();
+        task.runner.memory_guard = MemoryGuard::new(Some(ceiling));
+        task.grow(0);
+        let is_warned = task.metrics.gauges.warnings().iter().any(|(_, text)| text.contains("170 MiB"));
+        assert_eq!(is_warned, budget == BUDGET);
+        task.grow(0);
+        task.clock.advance(STATE_INTERVAL);
+        let failure = task.runner.look_at_state().err().map(|error| (error.code, error.operator));
+        assert_eq!(failure, is_failed.then(|| (STATE_MEMORY, Some("join".into()))));
+    }
+}
+
+#[tokio::test]
+async fn state_that_spills_fails_no_job_in_a_process_that_is_large_for_other_reasons() {
+    let mut task = Spilling::new(Held::default());
+    task.runner.memory_guard = MemoryGuard::new(Some(1));
+    for (burst, pause_s) in [(115, 0), (200, 60)] {
+        for _ in 0..5 {
+            task.clock.advance(std::time::Duration::from_secs(pause_s));
+            task.grow(burst);
+        }
+    }
+    assert_eq!(task.held.lock().written, 5 * 315);
 }

@@ -46,6 +46,9 @@ use crate::worker_link::Drain;
 const OWING_NAMED_MAX: usize = 3;
 /// Pause before the master retries a checkpoint that it needs, if the job has no periodic ones.
 const NEEDED_PAUSE: Duration = Duration::from_secs(1);
+const LOST_OBJECTS: &str = "the checkpoint store has lost some of its state, which is now uploaded again. \
+                            Earlier checkpoints may be incomplete: exclude the directory from lifecycle \
+                            rules and clean-ups [checkpoint-not-found]";
 
 impl Master {
     /// When [`Master::checkpoint_tick`] has something to do.
@@ -115,6 +118,8 @@ impl Master {
             after_barrier: after_barrier(request.as_ref()).into(),
             base_checkpoint_id: self.ledger.durable().latest().map_or(0, |latest| latest.checkpoint.0),
             may_be_native: true,
+            // After an upgrade, a rescale or a move, the tasks that could replace a lost object are gone.
+            checks_objects: request.is_some(),
             may_hold_changes: self.context.cluster.older_workers().is_empty(),
             is_aligned: savepoint.is_some()
                 || !may_overtake(&self.job.plan)
@@ -166,6 +171,10 @@ impl Master {
         match KeptState::decode(&answer.state, "answer to a checkpoint") {
             Ok(state) => {
                 let stats = answer.stats.unwrap_or_default();
+                if stats.lost_object_count > 0 {
+                    let vertex = self.job.plan.vertices[task.vertex.index()].name.clone();
+                    self.tell_warning(&vertex, LOST_OBJECTS, LOST_OBJECTS);
+                }
                 self.record.lock().history.task_answered(&self.job.plan, task, &state, Some(stats));
                 self.gather(|pending| pending.acknowledged(task, state, &stats))
             }

@@ -16,6 +16,7 @@ mod blocks;
 mod files;
 mod ingestion;
 mod options;
+mod reclaim;
 mod table;
 
 use blocks::{Blocks, Sweeper};

@@ -41,6 +41,13 @@ pub trait TableStore: Send + Sync {
     /// From now on compactions may delete the entries whose [expiry](split_expiry) is less than `horizon`.
     fn expire(&self, horizon: i64);
 
+    /// Frees the space of expired and deleted entries in the background, if that is worth rewriting the
+    /// others. `rows` has whole key groups, and those outside of it are deleted. Returns whether the files
+    /// have shrunk since the last call.
+    fn reclaim(&self, _rows: &KeyRange) -> bool {
+        false
+    }
+
     /// Its files as they are now. Later writes and compactions do not change them.
     fn link(&self) -> Result<Box<dyn TableFiles>>;
 }

@@ -132,3 +132,32 @@ fn files_with_other_names_are_refused() {
         }
     }
 }
+
+#[cfg(feature = "rocksdb")]
+#[test]
+fn quiet_table_frees_expired_rows_and_those_of_other_key_groups() -> Result<()> {
+    let (_, store, _directory) = stores().pop().expect("the last is RocksDB");
+    let row = |number: u32| {
+        let key = [&[0, (number / 1000) as u8][..], &number.to_be_bytes()].concat();
+        let noise = (0..32).flat_map(|word| mix(u64::from(number) * 32 + word).to_le_bytes());
+        (key, value(i64::from(number % 1000), &Vec::from_iter(noise)))
+    };
+    let rows = Vec::from_iter((0..8000).map(row));
+    for (horizon, group_count) in [(750, 8), (0, 2)] {
+        let table = store.table_files().open()?;
+        let size = || table.link().map(|files| files.list().iter().map(|(_, bytes)| bytes).sum::<u64>());
+        let own = vec![0, 0]..vec![0, group_count];
+        ingest(&*table, &[], &rows)?;
+        ingest(&*table, std::slice::from_ref(&(own.end.clone()..vec![0, 8])), &[])?;
+        let size_before = size()?;
+        assert!(!table.reclaim(&own));
+        table.expire(horizon);
+        let has_shrunk = (0..6000).any(|_| {
+            std::thread::park_timeout(std::time::Duration::from_millis(5));
+            table.reclaim(&own)
+        });
+        assert!(has_shrunk && size()? < size_before / 3, "{} of {size_before} bytes", size()?);
+        assert_eq!(contents(&*table)?.len(), 2000);
+    }
+    Ok(())
+}

@@ -147,8 +147,13 @@ fn files_outlive_memory_and_go_when_their_task_does_not_come_back() {
 
 /// Writes the checkpoints of the operator `op`, whose plan has the hash 1.
 pub(crate) fn writer_in(directory: &std::path::Path) -> Checkpointing {
+    writer_with_objects_of(32 << 20, directory)
+}
+
+pub(crate) fn writer_with_objects_of(object_bytes: usize, directory: &std::path::Path) -> Checkpointing {
     let clock = Arc::new(FakeClock::default());
     let stores = CheckpointStores::of_process(clock.clone(), Seeds::new(Some(1), clock.clone()));
+    let stores = stores.with_buffers(crate::snapshot::buffers::ObjectBuffers::new(object_bytes, 4));
     let store = format!("file://{}", directory.display());
     let setup = v1::CheckpointSetup { store, incarnation: "1".repeat(32), ..Default::default() };
     let owner = (JobId(1), FencingToken { term: 1, attempt: AttemptNumber(1) });
@@ -193,11 +198,7 @@ async fn point_stands_for_the_rows_in_memory_and_not_for_those_on_disk() {
     let snapshot = snapshot_of(table.open().freeze().expect("it is copied"));
     let directory = tempfile::tempdir().expect("a directory");
     let writer = writer_in(directory.path());
-    let (arrived_at, savepoint_directory, base) = (Duration::ZERO, String::new(), CheckpointId(0));
-    writer.ordered(
-        CheckpointId(1),
-        TriggerOrder { arrived_at, savepoint_directory, base, may_be_native: false },
-    );
+    writer.ordered(CheckpointId(1), TriggerOrder::default());
     let written = writer.write(snapshot, &Mutex::default()).await.expect("it goes on").expect("it is stored");
     let all = &written.state.operators[0].state.tables[0].sections;
     let own = &written.kept.expect("it is no savepoint")[0].sections;

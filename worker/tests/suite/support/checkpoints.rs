@@ -229,6 +229,7 @@ impl Job {
             base_checkpoint_id: 0,
             may_be_native: true,
             may_hold_changes: true,
+            checks_objects: false,
             is_aligned: self.is_aligned,
         };
         cluster.order_all(Order::TriggerCheckpoint(order)).await;

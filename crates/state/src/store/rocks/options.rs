@@ -13,6 +13,8 @@ const METADATA_BLOCK_BYTES: usize = 4 << 10;
 const BLOB_FILE_BYTES: u64 = 64 << 20;
 /// Checkpoints hold SST files, so a newer RocksDB must not change their format by itself.
 const SST_FORMAT_VERSION: i32 = 6;
+/// Three of them compact, so that one long compaction does not let the files of all tables pile up.
+const BACKGROUND_JOBS_MIN: usize = 4;
 
 /// The cache of all databases of a worker. **Units**: `memory` in bytes, with the write buffers.
 pub(super) fn cache(memory: usize) -> Cache {
@@ -37,8 +39,8 @@ fn set_common(options: &mut Options, cache: &Cache) {
     blocks.set_bloom_filter(10.0, false);
     blocks.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
     options.set_block_based_table_factory(&blocks);
-    // Three of them compact, so that one long compaction does not let the files of all tables pile up.
-    options.set_max_background_jobs(4);
+    let jobs = std::thread::available_parallelism().map_or(1, usize::from).max(BACKGROUND_JOBS_MIN);
+    options.set_max_background_jobs(jobs as i32);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_max_open_files(256);
 }

@@ -11,6 +11,7 @@ use rocksdb::{CompactionDecision, DB, Options, ReadOptions, SstFileWriter};
 
 use super::COLUMN;
 use super::files::RocksFiles;
+use super::reclaim::{Reclaimer, wait_for_compactions};
 use crate::store::table::{KeyRange, Put, TableFiles, TableStore, Visit, split_expiry};
 use crate::{Result, StateError, StateStoreError};
 
@@ -38,7 +39,9 @@ pub(super) struct Directory {
 
 /// One database.
 pub(super) struct RocksTable {
-    pub(super) db: DB,
+    /// It is the first field, so that its thread has ended when the database is closed.
+    reclaimer: Mutex<Reclaimer>,
+    pub(super) db: Arc<DB>,
     horizon: Arc<AtomicI64>,
     /// One that is only read is scanned once, and must not push the blocks of others out of the cache.
     is_writable: bool,
@@ -127,8 +130,9 @@ impl RocksTable {
             if is_expired { CompactionDecision::Remove } else { CompactionDecision::Keep }
         });
         let db = DB::open_cf_with_opts(&options, &directory.path, [(COLUMN, options.clone())]);
-        let db = db.map_err(directory.failed("open"))?;
-        Ok(RocksTable { db, horizon, is_writable: true, directory: Arc::new(directory) }.counted())
+        let db = Arc::new(db.map_err(directory.failed("open"))?);
+        let reclaimer = Mutex::new(Reclaimer::new(Arc::clone(&db)));
+        Ok(RocksTable { reclaimer, db, horizon, is_writable: true, directory: Arc::new(directory) }.counted())
     }
 
     /// Adds it to the databases of [`Tables::property`].
@@ -146,8 +150,15 @@ impl RocksTable {
         let options = &directory.tables.options;
         let columns = [(COLUMN, options.clone())];
         let db = DB::open_cf_with_opts_for_read_only(options, &directory.path, columns, false);
-        let db = db.map_err(directory.failed("open"))?;
-        Ok(RocksTable { db, horizon: Arc::default(), is_writable: false, directory: Arc::clone(directory) })
+        let db = Arc::new(db.map_err(directory.failed("open"))?);
+        let reclaimer = Mutex::new(Reclaimer::new(Arc::clone(&db)));
+        Ok(RocksTable {
+            reclaimer,
+            db,
+            horizon: Arc::default(),
+            is_writable: false,
+            directory: Arc::clone(directory),
+        })
     }
 }
 
@@ -202,6 +213,7 @@ impl TableStore for RocksTable {
         if files.paths.is_empty() {
             return Ok(());
         }
+        wait_for_compactions(&self.db);
         super::ingestion::ingest(&self.db, &self.directory.path, &files.paths)
     }
 
@@ -233,9 +245,13 @@ impl TableStore for RocksTable {
         self.horizon.store(horizon, Relaxed);
     }
 
+    fn reclaim(&self, rows: &KeyRange) -> bool {
+        self.is_writable && self.reclaimer.lock().poll(rows, self.horizon.load(Relaxed))
+    }
+
     fn link(&self) -> Result<Box<dyn TableFiles>> {
         let directory = self.directory.tables.directory();
-        let linked = Checkpoint::new(&self.db).and_then(|it| it.create_checkpoint(&directory.path));
+        let linked = Checkpoint::new(&*self.db).and_then(|it| it.create_checkpoint(&directory.path));
         linked.map_err(self.directory.failed("write"))?;
         Ok(Box::new(RocksFiles::linked(directory)?))
     }
