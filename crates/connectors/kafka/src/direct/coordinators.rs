@@ -5,8 +5,8 @@
 //! It judges no failure, and repeats no request whose answer is missing. `publish` then begins again with
 //! librdkafka, whose producer shuts this one out.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +42,8 @@ static CONNECTIONS: Shared<Mutex<Connections>> = Shared::new();
 /// For lists of bootstrap addresses in which one has failed: that which has answered instead. It outlasts
 /// [`CONNECTIONS`], or a silent broker would hold up output at each renewal.
 static LAST_ANSWERED: Mutex<BTreeMap<Vec<Address>, Address>> = Mutex::new(BTreeMap::new());
+/// By bootstrap addresses, the groups on whose coordinator brokers have disagreed, until they agree.
+static DISPUTED_GROUPS: Mutex<BTreeMap<Vec<Address>, BTreeSet<String>>> = Mutex::new(BTreeMap::new());
 
 /// What a coordinator is in charge of, by its number in the protocol.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -289,8 +291,10 @@ impl Connections {
 
     /// The coordinator of a group, if another broker names it now. One that is cut off would name itself.
     fn confirmed_coordinator(&mut self, group: &str) -> Result<Address, Unserved> {
-        let known = self.coordinator(KeyType::Group, group)?;
-        confirm(known, |candidate| self.named_by_witness(candidate, group))
+        let known = self.coordinator(KeyType::Group, group);
+        let confirmed =
+            known.and_then(|known| confirm(known, |candidate| self.named_by_witness(candidate, group)));
+        track_dispute(DISPUTED_GROUPS.lock().entry(self.bootstrap.clone()).or_default(), group, confirmed)
     }
 
     /// The coordinator of a group according to another broker than the `candidate`. The candidate lists the
@@ -391,6 +395,20 @@ fn confirm(
     Err(DisputedCoordinator.into())
 }
 
+/// Keeps a dispute open through other failures, after which librdkafka would read the marker unconfirmed.
+fn track_dispute(
+    disputed_groups: &mut BTreeSet<String>,
+    group: &str,
+    confirmed: Result<Address, Unserved>,
+) -> Result<Address, Unserved> {
+    let was_disputed = disputed_groups.remove(group);
+    if confirmed.as_ref().is_err_and(|reason| was_disputed || reason.is::<DisputedCoordinator>()) {
+        disputed_groups.insert(group.to_owned());
+        return Err(DisputedCoordinator.into());
+    }
+    confirmed
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -409,5 +427,17 @@ mod tests {
         assert!(confirmed_port(&[2, 1]).unwrap_err().is::<DisputedCoordinator>());
         assert!(confirmed_port(&[2]).unwrap_err().is::<DisputedCoordinator>());
         assert!(!confirmed_port(&[]).unwrap_err().is::<DisputedCoordinator>());
+    }
+
+    #[test]
+    fn dispute_lasts_through_failed_connections_until_brokers_agree() {
+        let mut disputed_groups = BTreeSet::new();
+        let tries: [&[u16]; 5] = [&[], &[2], &[], &[1], &[]];
+        let are_disputed = tries.map(|answers| {
+            let confirmed = confirmed_port(answers).map(|port| (String::new(), port));
+            let tracked = track_dispute(&mut disputed_groups, "group", confirmed);
+            tracked.is_err_and(|reason| reason.is::<DisputedCoordinator>())
+        });
+        assert_eq!(are_disputed, [false, true, true, false, false]);
     }
 }
