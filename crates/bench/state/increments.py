@@ -86,15 +86,22 @@ def local(weir: Weir, data: Path) -> Iterator[Local]:
         process.wait()
 
 
-def script(keys: int, changes: Path) -> str:
+def tables(keys: int, changes: Path) -> list[str]:
+    """`made` has each key once, `changed` the rows of new files in a directory, and `dropped` takes results."""
     made = {"connector": "datagen", "rows-per-second": "0", "fields.p.length": str(VALUE_BYTES)}
     made |= {"fields.k.kind": "sequence", "fields.k.start": "1", "fields.k.end": str(keys)}
     watched = {"connector": "filesystem", "format": "csv", "source.monitor-interval": "100 ms"}
-    lines = [
-        "SET 'execution.checkpointing.interval' = '1 d';",
+    return [
         create("made", "k BIGINT, p STRING", made),
         create("changed", "k BIGINT, p STRING", watched | {"path": str(changes).replace("'", "''")}),
         create("dropped", "k BIGINT, n BIGINT, p STRING", {"connector": "blackhole"}),
+    ]
+
+
+def script(keys: int, changes: Path) -> str:
+    lines = [
+        "SET 'execution.checkpointing.interval' = '1 d';",
+        *tables(keys, changes),
         create("printed", "k BIGINT, n BIGINT", {"connector": "print"}),
         "CREATE VIEW answer AS SELECT k, COUNT(*) AS n, LAST_VALUE(p) AS p",
         "FROM (SELECT * FROM made UNION ALL SELECT * FROM changed) GROUP BY k;",

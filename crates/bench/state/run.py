@@ -13,8 +13,8 @@ import time
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
@@ -22,13 +22,19 @@ from statistics import mean, median
 from threading import Event, Thread
 from typing import TypeVar
 
+from bucket import slow_bucket
+from cluster import Cluster, cluster_on_s3
 from engines import ROOT, Flink, OverLimitError, Run, Weir, flink_cluster
 from increments import new_bytes
-from workloads import BACKFILL, IN_MEMORY, LARGE_KEYS, ON_DISK, Workload, remaining
+from neighbours import latencies
+from stored import Totals, idle_traffic, uploads
+from workloads import BACKFILL, GROWING, IN_MEMORY, LARGE_KEYS, ON_DISK, Workload, remaining
 
 # No workload spills with this.
 AMPLE_MIB = 12_288
 FLINK_HEAP_MIB = 1024
+GROWTH_MIB = 8192
+NEED_BASELINE = ("memory/", "recovery/", "restore/")
 WARM_UP_EVENTS = 200_000
 RECOVERED = {"window": [], "aggregate": ["--state=group_aggregate"], "rows": ["--state=whole_rows"]}
 T = TypeVar("T")
@@ -85,9 +91,11 @@ class Bench:
             sys.exit(f"The sample is empty or differs: see {self.directory}\nSurplus: {surplus}\nMissing: {missing}")
         return run
 
-    def on_weir(self, label: str, workload: Workload, memory_mib: int, settings: dict[str, str]) -> Run:
+    def on_weir(
+        self, label: str, workload: Workload, memory_mib: int, settings: dict[str, str], parallelism: int = 1
+    ) -> Run:
         binary = self.options.baseline if label == "baseline" else self.options.weir
-        run = Weir(binary, self.directory, memory_mib).run(workload.script(settings), parallelism=1)
+        run = Weir(binary, self.directory, memory_mib).run(workload.script(settings), parallelism)
         checkpoints = json.loads((self.directory / "weir.json").read_text())["checkpoints"]
         largest = max((one["bytes"] for one in checkpoints["latest"]), default=0)
         more = f" of up to {largest / 2**20:.0f} MiB, {checkpoints['failed']} failed"
@@ -195,6 +203,69 @@ class Bench:
         seconds = " against ".join(f"{median(side):.2f} s" for side in zip(*pairs, strict=True))
         return f"{figure([a / b for a, b in pairs], 'times the pause', 2, 1)}; {seconds}"
 
+    def cluster(self, binary: Path, memory_mib: int) -> AbstractContextManager[Cluster]:
+        return cluster_on_s3(Weir(binary, self.directory, memory_mib), self.options.interval or 10)
+
+    def upload(self, memory_mib: int, is_rescale: bool) -> str:
+        runs = []
+        for _ in range(self.options.pairs):
+            with self.cluster(self.options.weir, memory_mib) as cluster:
+                runs.append(run := uploads(cluster, 1e9 * self.options.scale, is_rescale))
+            say(f"{run.stored_bytes:,} bytes stored; {run.until_first_bytes:,} and {run.until_third_bytes:,} uploaded")
+        shares = [100 * run.until_third_bytes / run.stored_bytes for run in runs]
+        first = median(100 * run.until_first_bytes / run.stored_bytes for run in runs)
+        unit = f"% of {median(run.stored_bytes for run in runs) / 1e6:.0f} MB"
+        return f"{figure(shares, unit, 10, 1)}; {first:.2f} % until the first checkpoint"
+
+    def idle(self, state_bytes: float) -> str:
+        puts = []
+        for _ in range(self.options.pairs):
+            with self.cluster(self.options.weir, AMPLE_MIB) as cluster:
+                traffic = idle_traffic(cluster, state_bytes, max(3, round(10 * self.options.scale)))
+            puts.append(traffic["PUT"])
+            say("for a checkpoint: " + ", ".join(f"{name} {amount:,.1f}" for name, amount in sorted(traffic.items())))
+        return figure(puts, "PUTs for a checkpoint", 3, 1)
+
+    def restore_s(self, binary: Path, memory_mib: int) -> float:
+        with self.cluster(binary, memory_mib) as cluster:
+            job = Totals(cluster, 2e9 * self.options.scale, parallelism=1)
+            seconds, read_bytes = job.restore()
+        say(f"{binary}: {seconds:.2f} s; {job.stored_bytes:,} bytes stored, {read_bytes:,} read")
+        return seconds
+
+    def restore(self, memory_mib: int) -> str:
+        own, other = (partial(self.restore_s, side, memory_mib) for side in (self.options.weir, self.options.baseline))
+        pairs = self.pairs(own, other)
+        seconds = " against ".join(f"{median(side):.2f} s" for side in zip(*pairs, strict=True))
+        return f"{figure([a / b for a, b in pairs], 'times the time', 0.7, 0.3)}; {seconds}"
+
+    def neighbour(self, exhausts_memory: bool) -> str:
+        runs = []
+        for _ in range(self.options.pairs):
+            with self.cluster(self.options.weir, self.options.memory) as cluster:
+                runs.append(run := latencies(cluster, exhausts_memory, max(2, 60 * self.options.scale)))
+            say(f"p99 {run.beside_p99_ms:.1f} ms; {run.busy_cores:.1f} cores, {run.state_share:.0%} of the state share")
+        alone = median(run.alone_p99_ms for run in runs)
+        return f"{figure([run.beside_p99_ms for run in runs], 'ms at p99', 250, 25)}; {alone:.2f} ms alone"
+
+    def on_s3(self, workload: Workload) -> Run:
+        with slow_bucket(self.directory) as bucket:
+            run = self.on_weir("weir", workload, GROWTH_MIB, self.interval(10) | bucket.settings(), parallelism=2)
+            traffic = bucket.traffic()
+        say(f"{traffic['up']:,} bytes uploaded by {traffic['PUT']} PUTs")
+        return run
+
+    def tenfold(self, small: Workload) -> str:
+        large = replace(small, events=10 * small.events)
+        # Memory that no run has used lately is slow on a virtual machine, so each pair follows a large run.
+        self.control(small)
+        self.control(large)
+        pairs = [(self.on_s3(small), self.on_s3(large)) for _ in range(self.options.pairs)]
+        if not all(b.checkpoints for _, b in pairs):
+            sys.exit("A large run has completed no checkpoint: raise --scale, or lower --interval")
+        by_cpu = figure([10 * a.cpu_s / b.cpu_s for a, b in pairs], "times the rate per CPU-second", 0.35, 0.9)
+        return f"{by_cpu}; {median(10 * a.wall_s / b.wall_s for a, b in pairs):.2f} by the clock"
+
     def cases(self) -> dict[str, Callable[[], str]]:
         suites: list[tuple[str, Callable[[Workload], str], dict[str, Workload]]] = [
             ("memory", self.in_memory, IN_MEMORY),
@@ -202,16 +273,24 @@ class Bench:
             ("ttl", self.with_ttl, ON_DISK),
             ("peak", self.peak, ON_DISK | LARGE_KEYS),
             ("stall", self.stall, {"backfill": BACKFILL}),
+            ("growth", self.tenfold, GROWING),
         ]
+        places = {"memory": AMPLE_MIB, "disk": self.options.memory}
         return {
             **{
                 f"{suite}/{name}": partial(measure, workload.scaled(self.options.scale))
                 for suite, measure, workloads in suites
                 for name, workload in workloads.items()
             },
-            "checkpoint/memory": partial(self.checkpoint, AMPLE_MIB),
-            "checkpoint/disk": partial(self.checkpoint, self.options.memory),
+            **{f"checkpoint/{place}": partial(self.checkpoint, mib) for place, mib in places.items()},
             **{f"recovery/{name}": partial(self.recovery, state) for name, state in RECOVERED.items()},
+            **{f"upgrade/{place}": partial(self.upload, mib, is_rescale=False) for place, mib in places.items()},
+            **{f"rescale/{place}": partial(self.upload, mib, is_rescale=True) for place, mib in places.items()},
+            "idle/small": partial(self.idle, 32e3),
+            "idle/large": partial(self.idle, 1e8 * self.options.scale),
+            **{f"restore/{place}": partial(self.restore, mib) for place, mib in places.items()},
+            "neighbour/memory": partial(self.neighbour, exhausts_memory=True),
+            "neighbour/cpu": partial(self.neighbour, exhausts_memory=False),
         }
 
 
@@ -222,7 +301,7 @@ def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="scripts/bench-state", description=__doc__)
     add = parser.add_argument
     add("--weir", type=path, required=True, help="the binary to measure (default: builds it)")
-    add("--baseline", type=path, help="the binary to compare with in the suites memory and recovery")
+    add("--baseline", type=path, help="the binary to compare with in the suites memory, recovery and restore")
     add("--weir-bench", type=path, help="for the suite recovery (default: beside --weir)")
     add("--out", type=path, default=ROOT / "target/bench", help="directory for results and state (target/bench)")
     add("--only", help="suites or cases, with commas between them: memory,ttl/join")
@@ -257,10 +336,10 @@ def selected(names: list[str], options: argparse.Namespace) -> list[str]:
         if unknown := wanted.difference(names, (name.split("/")[0] for name in names)):
             sys.exit(f"--only: no case is named {min(unknown)!r}; they are {', '.join(names)}")
         names = [name for name in names if wanted & {name, name.split("/")[0]}]
-    if not options.baseline and (compared := [name for name in names if name.startswith(("memory/", "recovery/"))]):
+    if not options.baseline and (compared := [name for name in names if name.startswith(NEED_BASELINE)]):
         if options.only:
             sys.exit(f"{compared[0]} needs --baseline PATH")
-        say("Without --baseline, the suites memory and recovery are left out.")
+        say("Without --baseline, the suites memory, recovery and restore are left out.")
         names = [name for name in names if name not in compared]
     if any(name.startswith("recovery/") for name in names) and not options.weir_bench.is_file():
         sys.exit(f"There is no file {options.weir_bench}: the suite recovery needs --weir-bench PATH")

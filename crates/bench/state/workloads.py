@@ -26,6 +26,7 @@ class Workload:
     payload: str = WIDE
     compared: str | None = None
     sampled: str = "MOD(k, 1009) = 0"
+    auction_columns: str = "id BIGINT"
 
     def scaled(self, factor: float) -> "Workload":
         return replace(self, events=max(1, round(self.events * factor / 50_000)) * 50_000)
@@ -43,7 +44,7 @@ class Workload:
         lines = [
             *(f"SET '{key}' = '{value}';" for key, value in settings.items()),
             create("bid", ", ".join(example("q18")[0]["bid"]), generator("bid", self.events)),
-            create("auction", "id BIGINT", generator("auction", self.events)),
+            create("auction", self.auction_columns, generator("auction", self.events)),
             create("dropped", self.result, {"connector": "blackhole"}),
             create("printed", compared, printing),
             f"CREATE VIEW keyed AS SELECT {SCATTERED} AS k, price, {self.payload} AS p, `dateTime` FROM bid;",
@@ -73,6 +74,23 @@ def remaining(output: str, key_columns: int) -> Counter[str]:
 def nexmark(query: str, events: int, compared: str) -> Workload:
     tables, select = example(query)
     return Workload(select, ", ".join(tables["result"]), events, 2, WIDE, compared, "MOD(auction, 1009) = 0")
+
+
+def q20(events: int) -> Workload:
+    tables, select = example("q20")
+    # Both tables have some of the names, which a view cannot take.
+    listed, rest = select.removeprefix("SELECT ").split("\nFROM ")
+    named = [
+        f"{value} AS {column.split()[0]}" for value, column in zip(listed.split(","), tables["result"], strict=True)
+    ]
+    return Workload(
+        f"SELECT {','.join(named)} FROM {rest}",
+        ", ".join(tables["result"]),
+        events,
+        compared="auction BIGINT, bidder BIGINT, price BIGINT, bextra STRING, itemName STRING",
+        sampled="MOD(price, 1009) = 0",
+        auction_columns=", ".join(tables["auction"]),
+    )
 
 
 def last(order: str, events: int, payload: str) -> Workload:
@@ -145,3 +163,4 @@ ON_DISK = {
     "q19": nexmark("q19", 33_000_000, "auction BIGINT, rn BIGINT, price BIGINT"),
 }
 LARGE_KEYS = {"join-key": JOIN_KEY, "ranking-key": RANKING}
+GROWING = {"q20": q20(4_000_000)}
