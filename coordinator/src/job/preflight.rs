@@ -123,7 +123,8 @@ pub(crate) async fn store_risk(
             checked.ok()?.err().map(|error| format!("{} [{}]", report(&error), error.code()))?
         }
         () = clock.sleep(STORE_TIMEOUT) => format!(
-            "the checkpoint store '{}' did not answer within {}: check s3.endpoint and the network",
+            "the checkpoint store '{}' did not answer within {}: check its endpoint, the network and the \
+             coordinator's credentials",
             store.url(),
             seconds(STORE_TIMEOUT)
         ),

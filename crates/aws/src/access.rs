@@ -1,13 +1,14 @@
-//! Where a job finds a service, and who it is there (pure).
+//! Where a job finds a service, and who it is there.
 
 use std::time::Duration;
 
 use weir_connector_spec::Declared;
 use weir_core::Settings;
 use weir_core::residency::Destination;
+use weir_s3::{S3Environment, is_region};
 
 use crate::Service;
-use crate::endpoint::{Endpoint, is_region};
+use crate::endpoint::Endpoint;
 use crate::options::CONNECTION;
 
 /// The settings of [`CONNECTION`].
@@ -44,9 +45,19 @@ pub(crate) const ACCESS_KEY: &str = "AWS_ACCESS_KEY_ID";
 impl Access {
     /// Reads the settings, and records their problems. `implied_region` is that of an ARN, if there is one.
     pub fn read(service: Service, settings: &Settings<'_>, implied_region: Option<&str>) -> Option<Access> {
+        Access::read_in(&S3Environment::of_process(), service, settings, implied_region)
+    }
+
+    /// The environment gives the region if nothing else does.
+    pub(crate) fn read_in(
+        environment: &S3Environment,
+        service: Service,
+        settings: &Settings<'_>,
+        implied_region: Option<&str>,
+    ) -> Option<Access> {
         CONNECTION.iter().for_each(|setting| settings.allow(setting.name));
         let own = Declared::new(&[CONNECTION], settings);
-        let region = read_region(settings, implied_region)?;
+        let region = read_region(settings, implied_region, environment)?;
         let assumes_role = own.get::<&str>("credentials") == Some("ASSUME_ROLE");
         let identity = read_identity(settings, if assumes_role { "role_" } else { "" });
         let allows_http = own.value::<bool>("allow_http") || matches!(identity, Identity::Keys { .. });
@@ -100,11 +111,16 @@ impl Access {
     }
 }
 
-fn read_region(settings: &Settings<'_>, implied: Option<&str>) -> Option<String> {
+fn read_region(
+    settings: &Settings<'_>,
+    implied: Option<&str>,
+    environment: &S3Environment,
+) -> Option<String> {
     // Emulators take any name.
     let is_name = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-    let reason = match settings.text("region").or(implied.map(str::to_owned)) {
-        None => "is missing: expected a region, such as eu-west-1".to_owned(),
+    let given = settings.text("region").or(implied.map(str::to_owned));
+    let reason = match given.or_else(|| environment.region()) {
+        None => "is missing: expected a region, such as eu-west-1, here or in AWS_REGION".to_owned(),
         Some(region) if implied.is_some_and(|implied| implied != region) => {
             format!("the ARN names another region, {}", implied.unwrap_or_default())
         }

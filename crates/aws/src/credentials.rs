@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 use weir_connector_kit::secret;
 use weir_core::Clock;
 use weir_core::error::report;
-use weir_s3::{RequestLimits, S3Environment, S3Options};
+use weir_s3::{OWN_PROFILE, RequestLimits, S3Environment, S3Options};
 
 use crate::access::{ACCESS_KEY, IDENTITY_FILE, Identity, Role, reference};
 use crate::endpoint::Link;
@@ -73,6 +73,7 @@ fn require(environment: &S3Environment, name: &str, wanted: Option<&str>) -> Res
         None => "it is not set",
         Some(value) if wanted.is_some_and(|wanted| wanted != value) => "it names another role than the job",
         Some(_) if name == IDENTITY_FILE && environment.get(ACCESS_KEY).is_some() => "keys there come first",
+        Some(_) if environment.get(OWN_PROFILE).is_some() => "WEIR_AWS_PROFILE comes first",
         Some(_) => return Ok(()),
     };
     Err(format!(

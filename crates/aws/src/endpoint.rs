@@ -10,6 +10,7 @@ use reqwest::{Method, Url};
 use weir_core::address::{Reach, number};
 use weir_core::residency::{self, Destination};
 use weir_http::{Builder, GuardedClient, Proxies};
+use weir_s3::is_region;
 
 use crate::{AwsError, ErrorKind};
 
@@ -21,15 +22,6 @@ pub(crate) struct Endpoint {
     service: &'static str,
     pub(crate) region: String,
     url: Url,
-}
-
-/// Whether a text looks like `us-gov-west-1`. With `s3` in its place, a host would be somebody's bucket.
-pub(crate) fn is_region(text: &str) -> bool {
-    let is_word = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_lowercase());
-    text.rsplit_once('-').is_some_and(|(words, digits)| {
-        let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-        words.contains('-') && words.split('-').all(is_word) && is_number
-    })
 }
 
 impl Endpoint {

@@ -16,10 +16,14 @@ use crate::{Access, Client, ErrorKind, KINESIS};
 
 /// Reads settings like `a=b c=d`.
 fn read(text: &str) -> Result<Access, String> {
+    read_in(&S3Environment::default(), text)
+}
+
+fn read_in(environment: &S3Environment, text: &str) -> Result<Access, String> {
     let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
     let map = BTreeMap::from_iter(pairs.map(|(name, value)| (name.to_owned(), Value::from(value))));
     let settings = Settings::new("", &map);
-    let access = Access::read(KINESIS, &settings, None);
+    let access = Access::read_in(environment, KINESIS, &settings, None);
     settings.finish().first().map_or_else(|| Ok(access.unwrap()), |problem| Err(problem.to_string()))
 }
 
@@ -59,6 +63,20 @@ fn wrong_settings_are_named() {
     }
 }
 
+#[tokio::test]
+async fn profile_gives_keys_and_the_region_that_a_job_lacks() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let profile = "[default]\naws_access_key_id = of-file\naws_secret_access_key = s\nregion = eu-west-3";
+    std::fs::write(&file, profile).unwrap();
+    let variable = ("AWS_SHARED_CREDENTIALS_FILE".to_owned(), file.path().display().to_string());
+    let environment = S3Environment::of([variable]);
+    assert_eq!(read_in(&environment, "region=eu-west-1").unwrap().region(), "eu-west-1");
+    let access = read_in(&environment, "endpoint=http://127.0.0.1:0").unwrap();
+    assert_eq!(access.region(), "eu-west-3");
+    let credentials = Credentials::new(&access, &environment).unwrap();
+    assert_eq!(credentials.keys(&FakeClock::default()).await.unwrap().key_id, "of-file");
+}
+
 #[test]
 fn hosts_of_amazon_are_told_from_those_of_its_customers() {
     for (expected, url) in [
@@ -82,6 +100,7 @@ fn job_gets_neither_the_role_of_the_machine_for_its_own_server_nor_another_ident
         ("", &keys[..], None),
         ("", &[], Some("no credentials")),
         ("credentials=ENV_VAR", &identity, Some("it is not set")),
+        ("credentials=ENV_VAR", &[keys[0], keys[1], "WEIR_AWS_PROFILE"], Some("PROFILE comes first")),
         ("credentials=WEB_IDENTITY_TOKEN role_arn=other", &identity, Some("another role")),
     ] {
         let access = read(&format!("region=a endpoint=http://127.0.0.1:0 {more}")).unwrap();

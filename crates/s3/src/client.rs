@@ -1,6 +1,7 @@
 //! Creates the client of a bucket from options and credentials, and refuses those that cannot work. It sends
 //! no requests.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::aws::{
@@ -12,8 +13,9 @@ use weir_core::residency::{self, Destination, Endpoint};
 use weir_core::{Backoff, Settings};
 
 use crate::address::{is_s3, split};
-use crate::credentials::{self, CredentialSource};
+use crate::credentials;
 use crate::options::{S3_ENDPOINT, S3_REGION};
+use crate::region::{REGION_DEFAULT, UnlocatedBucket};
 use crate::transport::Transport;
 use crate::{S3Encryption, S3Environment, S3Error, S3Options};
 
@@ -38,6 +40,20 @@ pub struct RequestLimits {
     pub requests_in_flight_max: usize,
 }
 
+impl RequestLimits {
+    pub(crate) fn retries(&self) -> RetryConfig {
+        RetryConfig {
+            backoff: BackoffConfig {
+                init_backoff: BACKOFF.first,
+                max_backoff: BACKOFF.max,
+                base: BACKOFF.multiplier,
+            },
+            max_retries: RETRIES_MAX,
+            retry_timeout: self.call_deadline.min(RETRY_TIMEOUT_MAX),
+        }
+    }
+}
+
 /// Creates the client for one bucket. Errors name it `url`.
 ///
 /// **Errors**: an option that cannot be used, and what to set instead; a bucket outside the residency list.
@@ -59,7 +75,7 @@ pub fn credential_provider(
     access: (&S3Options, &S3Environment),
     limits: &RequestLimits,
 ) -> Result<AwsCredentialProvider, S3Error> {
-    Ok(build(service, "none", access, limits)?.credentials().clone())
+    Ok(endpoint_and_credentials(service, "none", access, limits)?.1)
 }
 
 /// Where a connector with these `s3.*` settings finds a path; `None` if that is not in S3.
@@ -84,45 +100,40 @@ fn destination(
     Ok(endpoint.map_or(Destination::Unknown, |endpoint| Destination::Bucket(bucket.to_owned(), endpoint)))
 }
 
+fn endpoint_and_credentials(
+    url: &str,
+    bucket: &str,
+    (options, environment): (&S3Options, &S3Environment),
+    limits: &RequestLimits,
+) -> Result<(ResolvedEndpoint, AwsCredentialProvider), S3Error> {
+    let endpoint = resolve_endpoint(bucket, options, environment)?;
+    let (host, guard) = host(bucket, (options, environment))?;
+    guard.check_number(&host).map_err(|reason| S3Error::new("s3.endpoint", reason))?;
+    let transport = Transport::new(limits, !endpoint.is_loopback);
+    let provider = credentials::provider(environment, endpoint.is_amazon, &endpoint.region, transport);
+    Ok((endpoint, provider.map_err(|reason| S3Error::new(url, reason))?))
+}
+
 fn build(
     url: &str,
     bucket: &str,
     (options, environment): (&S3Options, &S3Environment),
     limits: &RequestLimits,
 ) -> Result<AmazonS3, S3Error> {
-    let endpoint = resolve_endpoint(bucket, options, environment)?;
-    let (host, guard) = host(bucket, (options, environment))?;
-    guard.check_number(&host).map_err(|reason| S3Error::new("s3.endpoint", reason))?;
-    let source = credentials::source(environment, endpoint.is_amazon);
-    let source = source.map_err(|reason| S3Error::new(url, reason))?;
+    let (endpoint, credentials) = endpoint_and_credentials(url, bucket, (options, environment), limits)?;
+    let (transport, connections) = endpoint.transport(&credentials, limits);
     let unusable = |error: object_store::Error| S3Error::new(url, weir_core::error::report(&error));
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
         .with_region(&endpoint.region)
         .with_virtual_hosted_style_request(!options.path_style)
         .with_conditional_put(S3ConditionalPut::ETagMatch)
-        .with_retry(RetryConfig {
-            backoff: BackoffConfig {
-                init_backoff: BACKOFF.first,
-                max_backoff: BACKOFF.max,
-                base: BACKOFF.multiplier,
-            },
-            max_retries: RETRIES_MAX,
-            retry_timeout: limits.call_deadline.min(RETRY_TIMEOUT_MAX),
-        });
+        .with_credentials(credentials)
+        .with_retry(limits.retries());
     if let Some(address) = &endpoint.address {
         builder = builder.with_endpoint(address);
     }
     let mut settings: Vec<(AmazonS3ConfigKey, &str)> = Vec::new();
-    match source {
-        CredentialSource::Environment => {
-            let given = |(name, key)| Some((key, environment.get(name)?));
-            settings.extend(credentials::CLIENT_KEYS.into_iter().filter_map(given));
-        }
-        CredentialSource::InstanceRole(address) => {
-            builder = builder.with_credentials(credentials::instance_role(address).map_err(unusable)?);
-        }
-    }
     let (algorithm, key_id) = match &options.encryption {
         None => (None, None),
         Some(S3Encryption::S3) => (Some("AES256"), None),
@@ -134,7 +145,6 @@ fn build(
         settings.extend(value.map(|value| (key, value)));
     }
     builder = settings.into_iter().fold(builder, |builder, (key, value)| builder.with_config(key, value));
-    let (transport, connections) = endpoint.transport(limits);
     builder.with_http_connector(transport).with_client_options(connections).build().map_err(unusable)
 }
 
@@ -161,6 +171,8 @@ pub(crate) struct ResolvedEndpoint {
     is_plain: bool,
     is_loopback: bool,
     is_amazon: bool,
+    /// The bucket, and whether it is in the path, if it may be in another region of Amazon.
+    unlocated: Option<(String, bool)>,
     /// The bucket's own URL.
     pub(crate) bucket_url: String,
 }
@@ -173,8 +185,8 @@ pub(crate) fn resolve_endpoint(
     options: &S3Options,
     environment: &S3Environment,
 ) -> Result<ResolvedEndpoint, S3Error> {
-    let region = options.region.as_deref().or_else(|| environment.get("AWS_REGION"));
-    let region = region.or_else(|| environment.get("AWS_DEFAULT_REGION")).unwrap_or("us-east-1").to_owned();
+    let region = options.region.clone().or_else(|| environment.region());
+    let region = region.unwrap_or_else(|| REGION_DEFAULT.to_owned());
     let Some(endpoint) = &options.endpoint else {
         // It becomes part of the host.
         if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
@@ -190,9 +202,14 @@ pub(crate) fn resolve_endpoint(
             is_plain: false,
             is_loopback: false,
             is_amazon: true,
+            unlocated: options.region.is_none().then(|| (bucket.to_owned(), options.path_style)),
             bucket_url,
         });
     };
+    // It becomes part of a header.
+    if region.contains(char::is_control) {
+        return Err(S3Error::new("s3.region", "it has a line break or another control character"));
+    }
     let endpoint = endpoint.trim_end_matches('/');
     let host = endpoint_host(endpoint)?;
     let is_plain = endpoint.starts_with("http://");
@@ -206,13 +223,24 @@ pub(crate) fn resolve_endpoint(
         false => (of_bucket.clone(), of_bucket),
     };
     let (is_loopback, is_amazon) = (is_loopback(host), !is_plain && is_amazon_s3(host));
-    Ok(ResolvedEndpoint { region, address: Some(address), is_plain, is_loopback, is_amazon, bucket_url })
+    let address = Some(address);
+    Ok(ResolvedEndpoint { region, address, is_plain, is_loopback, is_amazon, unlocated: None, bucket_url })
 }
 
 impl ResolvedEndpoint {
     /// What makes the connections, and the options to give it.
-    pub(crate) fn transport(&self, limits: &RequestLimits) -> (Transport, ClientOptions) {
-        let transport = Transport { limits: limits.clone(), uses_proxy: !self.is_loopback };
+    pub(crate) fn transport(
+        &self,
+        credentials: &AwsCredentialProvider,
+        limits: &RequestLimits,
+    ) -> (Transport, ClientOptions) {
+        let mut transport = Transport::new(limits, !self.is_loopback);
+        transport.unlocated = self.unlocated.clone().map(|(name, path_style)| UnlocatedBucket {
+            name,
+            assumed_region: self.region.clone(),
+            path_style,
+            credentials: Arc::clone(credentials),
+        });
         (transport, ClientOptions::new().with_allow_http(self.is_plain))
     }
 }
@@ -245,7 +273,7 @@ fn endpoint_host(endpoint: &str) -> Result<&str, S3Error> {
     })
 }
 
-fn is_loopback(host: &str) -> bool {
+pub(crate) fn is_loopback(host: &str) -> bool {
     let address = host.trim_matches(['[', ']']);
     host == "localhost" || address.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback())
 }
@@ -253,6 +281,18 @@ fn is_loopback(host: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn region_is_looked_for_only_in_amazon_and_if_the_job_names_none() {
+        let environment = S3Environment::of([("AWS_REGION".to_owned(), "eu-west-1".to_owned())]);
+        let is_unlocated = |(region, endpoint): (Option<&str>, Option<&str>)| {
+            let [region, endpoint] = [region, endpoint].map(|text| text.map(str::to_owned));
+            let options = S3Options { region, endpoint, ..S3Options::default() };
+            resolve_endpoint("bucket", &options, &environment).unwrap().unlocated.is_some()
+        };
+        let cases = [(None, None), (Some("eu-west-2"), None), (None, Some("https://store.invalid"))];
+        assert_eq!(cases.map(is_unlocated), [true, false, false]);
+    }
 
     #[test]
     fn hosts_of_amazon_s3_are_told_from_those_of_its_customers() {

@@ -1,12 +1,15 @@
 //! The options of an S3 store, from configuration keys and the environment. Credentials come only from the
-//! environment and are never printed.
+//! environment and the profiles that it leads to, and are never printed.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use weir_core::address::Reach;
+use weir_core::buckets::{AZURE_ENDPOINT, GS_ENDPOINT};
 
-use crate::{S3Error, credentials};
+use crate::S3Error;
+use crate::credentials::{self, CredentialSource};
+use crate::profile::Profile;
 
 /// Key of [`S3Options::endpoint`].
 pub const S3_ENDPOINT: &str = "s3.endpoint";
@@ -21,8 +24,16 @@ pub const S3_SSE_TYPE: &str = "s3.sse.type";
 /// Key of the id in [`S3Encryption::Kms`].
 pub const S3_KMS_KEY_ID: &str = "s3.sse.kms.key-id";
 /// All keys.
-pub const KEYS: [&str; 6] =
-    [S3_ENDPOINT, S3_REGION, S3_PATH_STYLE, S3_ALLOW_HTTP, S3_SSE_TYPE, S3_KMS_KEY_ID];
+pub const KEYS: [&str; 8] = [
+    S3_ENDPOINT,
+    S3_REGION,
+    S3_PATH_STYLE,
+    S3_ALLOW_HTTP,
+    S3_SSE_TYPE,
+    S3_KMS_KEY_ID,
+    GS_ENDPOINT,
+    AZURE_ENDPOINT,
+];
 
 /// How the store is asked to encrypt new objects.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,7 +52,7 @@ pub enum S3Encryption {
 pub struct S3Options {
     /// Address of a server that is not Amazon's: `http://127.0.0.1:9000`.
     pub endpoint: Option<String>,
-    /// Region; `AWS_REGION` or `us-east-1` when not given.
+    /// Region. When not given, Amazon is asked for it; other stores get that of the process, or `us-east-1`.
     pub region: Option<String>,
     /// `http://endpoint/bucket/...` instead of `http://bucket.endpoint/...`. Most servers need it, except
     /// Amazon's.
@@ -50,6 +61,10 @@ pub struct S3Options {
     pub allow_http: bool,
     /// The default of the bucket applies when absent.
     pub encryption: Option<S3Encryption>,
+    /// Address of the server for `gs://`, if that is not the usual one.
+    pub gs_endpoint: Option<String>,
+    /// The same for `abfss://`.
+    pub azure_endpoint: Option<String>,
 }
 
 impl S3Options {
@@ -72,6 +87,8 @@ impl S3Options {
             }
         }
         let text = |key: &str| keys.get(key).filter(|value: &&String| !value.is_empty());
+        options.gs_endpoint = text(GS_ENDPOINT).cloned();
+        options.azure_endpoint = text(AZURE_ENDPOINT).cloned();
         options.encryption = match (text(S3_SSE_TYPE).map(String::as_str), text(S3_KMS_KEY_ID)) {
             (Some("sse-kms"), key_id) => Some(S3Encryption::Kms { key_id: key_id.cloned() }),
             (_, Some(_)) => {
@@ -86,12 +103,14 @@ impl S3Options {
 }
 
 /// The credentials in the environment. `Debug` prints the names of variables, never their values.
-#[derive(Clone, PartialEq, Eq, Default)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct S3Environment(BTreeMap<String, String>);
 
 /// Variables that are used. An endpoint is never taken from the environment; a proxy is, by the client.
 fn known_variables() -> impl Iterator<Item = &'static str> {
-    credentials::variables().chain(["AWS_REGION", "AWS_DEFAULT_REGION", Reach::Private.variable()])
+    credentials::variables()
+        .chain(["AWS_REGION", "AWS_DEFAULT_REGION", Reach::Private.variable()])
+        .chain(crate::clouds::variables())
 }
 
 /// Variables whose values are never shown.
@@ -113,7 +132,20 @@ impl S3Environment {
     /// Replaces secrets in a text. A store that refuses a session token repeats it in its answer.
     pub fn without_secrets(&self, text: &str) -> String {
         let secrets = SECRETS.iter().filter_map(|name| self.get(name));
-        secrets.fold(text.to_owned(), |text, secret| text.replace(secret, "***"))
+        secrets.fold(crate::clouds::without_secrets(self, text), |text, secret| text.replace(secret, "***"))
+    }
+
+    /// The region of the process: that of its variables, or of the profile that they name for credentials.
+    /// No other profile counts, since a store that is not Amazon's may insist on the default region.
+    pub fn region(&self) -> Option<String> {
+        self.region_of_variables().map(str::to_owned).or_else(|| match credentials::source(self) {
+            Ok(CredentialSource::Profile) => Profile::of(self).ok()?.region.clone(),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn region_of_variables(&self) -> Option<&str> {
+        self.get("AWS_REGION").or_else(|| self.get("AWS_DEFAULT_REGION"))
     }
 
     /// One variable.

@@ -45,7 +45,7 @@ impl SignedRequests {
         limits: &RequestLimits,
     ) -> Result<SignedRequests, S3Error> {
         let endpoint = resolve_endpoint(bucket, options, environment)?;
-        let (transport, connections) = endpoint.transport(limits);
+        let (transport, connections) = endpoint.transport(store.credentials(), limits);
         let http = transport.connect(&connections);
         let http = http.map_err(|error| S3Error::new(bucket, weir_core::error::report(&error)))?;
         Ok(SignedRequests { bucket_url: endpoint.bucket_url, region: endpoint.region, store, http })

@@ -10,6 +10,7 @@ use weir_core::error::report;
 use weir_http::{Builder, Proxies};
 
 use crate::RequestLimits;
+use crate::region::{RegionFinder, TOKEN_HEADER, UnlocatedBucket};
 
 /// Whether a request has failed because the server's certificate is not accepted. Rustls tells it through
 /// the layers above only by its text.
@@ -22,7 +23,15 @@ pub fn is_untrusted(error: &dyn std::error::Error) -> bool {
 pub(crate) struct Transport {
     pub(crate) limits: RequestLimits,
     /// Whether a proxy that the environment names is used.
-    pub(crate) uses_proxy: bool,
+    uses_proxy: bool,
+    /// The bucket of all requests, if its region is to be found.
+    pub(crate) unlocated: Option<UnlocatedBucket>,
+}
+
+impl Transport {
+    pub(crate) fn new(limits: &RequestLimits, uses_proxy: bool) -> Transport {
+        Transport { limits: limits.clone(), uses_proxy, unlocated: None }
+    }
 }
 
 impl HttpConnector for Transport {
@@ -44,7 +53,11 @@ impl HttpConnector for Transport {
         // The services for credentials are link-local, so callers check the store's host.
         let client = Builder::new(proxies).and_then(|builder| builder.tune(tuned).unguarded());
         let failed = |reason: String| object_store::Error::Generic { store: "S3", source: reason.into() };
-        Ok(HttpClient::new(Connections(client.map_err(failed)?)))
+        let http = HttpClient::new(Connections(client.map_err(failed)?));
+        Ok(match &self.unlocated {
+            Some(bucket) => HttpClient::new(RegionFinder::new(bucket.clone(), http)),
+            None => http,
+        })
     }
 }
 
@@ -54,10 +67,20 @@ struct Connections(reqwest::Client);
 #[async_trait]
 impl HttpService for Connections {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let token = request.headers().get(TOKEN_HEADER).cloned();
         // The library would repeat it until the deadline, like every failure to connect.
-        HttpService::call(&self.0, request).await.map_err(|error| match is_untrusted(&error) {
-            true => HttpError::new(HttpErrorKind::Unknown, error),
-            false => error,
-        })
+        let answer =
+            HttpService::call(&self.0, request).await.map_err(|error| match is_untrusted(&error) {
+                true => HttpError::new(HttpErrorKind::Unknown, error),
+                false => error,
+            })?;
+        // A store that refuses a session token repeats it, and errors repeat the store.
+        let token = token.filter(|_| matches!(answer.status().as_u16(), 400 | 403));
+        let Some(token) = token else { return Ok(answer) };
+        let (head, body) = answer.into_parts();
+        // The status tells enough if the text breaks off.
+        let body = body.bytes().await.unwrap_or_default();
+        let text = String::from_utf8_lossy(&body).replace(&*String::from_utf8_lossy(token.as_bytes()), "***");
+        Ok(HttpResponse::from_parts(head, text.into()))
     }
 }

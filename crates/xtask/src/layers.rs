@@ -32,7 +32,7 @@ const ROOMS: &[(&str, &[&str], &[&str])] = &[
     ("weir-sql", &["weir-connector-spec", "weir-core", "weir-graph", "weir-expr"], &["tokio", "tonic"]),
     ("weir-state", &["weir-core"], &["tokio", "prost", "tonic", "object_store"]),
     ("weir-http", &["weir-core"], &["prost", "tonic"]),
-    ("weir-s3", &["weir-core", "weir-http"], &["tokio", "prost", "tonic"]),
+    ("weir-s3", &["weir-core", "weir-http"], &["prost", "tonic"]),
     (
         "weir-aws",
         &["weir-connector-kit", "weir-connector-spec", "weir-core", "weir-http", "weir-s3"],
