@@ -88,6 +88,8 @@ pub const SOURCE_BUSY: &str = "checkpoint-source-busy";
 pub const DEPLOY_INVALID: &str = "deploy-invalid";
 /// Code of a job that would have its worker killed for its memory.
 pub const STATE_MEMORY: &str = "state-memory";
+/// Code of a job whose state keeps a full disk from other jobs.
+pub const STATE_DISK: &str = "state-disk";
 /// Code of a job for which the system has no threads.
 pub const WORKER_THREADS: &str = "worker-threads";
 /// Code of a full or damaged disk under spilled state.

@@ -113,6 +113,17 @@ pub fn record_memory(used: usize, limit: usize, on_disk: u64) {
     metrics::gauge!(metric::STATE_ON_DISK).set(on_disk as f64);
 }
 
+/// Records what one job holds of the worker's memory. **Units**: bytes.
+pub(crate) fn record_job_memory(job: JobId, name: &str, bytes: u64) {
+    let labels = [("job", job.to_string()), ("job_name", name.to_owned())];
+    metrics::gauge!(metric::JOB_MEMORY, &labels).set(bytes as f64);
+}
+
+/// Records the size of the local copies of one job. **Units**: bytes.
+pub(crate) fn record_copies(job: JobId, bytes: u64) {
+    metrics::gauge!(metric::LOCAL_COPIES, "job" => job.to_string()).set(bytes as f64);
+}
+
 /// Records the properties of RocksDB. As in Flink, each metric is named after its property.
 pub(crate) fn record_rocksdb(property: impl Fn(&str) -> u64) {
     for one in metric::GROUPS.iter().flat_map(|group| group.metrics) {

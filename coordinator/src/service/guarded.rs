@@ -128,6 +128,7 @@ impl Guarded {
 
 /// The reasons of bad records quote them, and rows are not for viewers.
 fn without_rows(mut job: v1::JobDetails, caller: &v1::Caller) -> v1::JobDetails {
+    job.vitals.iter_mut().for_each(|vitals| hide_other_jobs(vitals, caller));
     if caller.role() < Operator {
         job.dropped_reason.clear();
         job.vitals.iter_mut().for_each(hide_keys);
@@ -144,6 +145,12 @@ fn without_rows(mut job: v1::JobDetails, caller: &v1::Caller) -> v1::JobDetails 
         }
     }
     job
+}
+
+fn hide_other_jobs(vitals: &mut v1::Vitals, caller: &v1::Caller) {
+    if !caller.jobs.is_empty() {
+        crate::job::vitals::hide_neighbours(vitals);
+    }
 }
 
 fn hide_keys(vitals: &mut v1::Vitals) {
@@ -230,7 +237,10 @@ impl JobService for Guarded {
     async fn list_vitals(&self, request: Request<v1::ListJobsRequest>) -> Answer<v1::ListVitalsResponse> {
         let caller = self.admit(&request, Viewer, "view", "")?;
         let mut answer = self.admin.list_vitals(request).await?;
-        answer.get_mut().jobs.iter_mut().flat_map(|job| &mut job.vitals).for_each(hide_keys);
+        for vitals in answer.get_mut().jobs.iter_mut().flat_map(|job| &mut job.vitals) {
+            hide_keys(vitals);
+            hide_other_jobs(vitals, &caller);
+        }
         answer.get_mut().jobs.retain(|job| job.summary.as_ref().is_some_and(|job| is_visible(job, &caller)));
         Ok(answer)
     }
@@ -358,6 +368,19 @@ impl JobService for Guarded {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn token_for_some_jobs_learns_nothing_of_a_neighbour() {
+        let text = "is slowed down by the job `payroll`".to_owned();
+        let found = v1::JobFinding { kind: "neighbour".to_owned(), text: text.clone(), is_grave: false };
+        let vitals = Some(v1::Vitals { diagnosis: text, findings: vec![found], ..Default::default() });
+        let job = v1::JobDetails { vitals, ..Default::default() };
+        let seen = ["", "fraud-*"].map(|jobs| {
+            let caller = v1::Caller { role: Operator.into(), jobs: jobs.to_owned(), ..Default::default() };
+            format!("{:?}", without_rows(job.clone(), &caller)).matches("payroll").count()
+        });
+        assert_eq!(seen, [2, 0]);
+    }
 
     #[test]
     fn viewers_see_no_hot_or_untimely_key() {

@@ -291,6 +291,7 @@ impl WorkerFacing {
                     may_leave,
                     ended_jobs,
                 });
+                self.note_shortages(&beat.shortages);
                 self.count(beat.tasks);
                 Ok(())
             }
@@ -332,6 +333,16 @@ impl WorkerFacing {
             // The mailbox of a job that has just ended may be closed.
             Some(handle) => drop(handle.mailbox.send(message).await),
             None => tracing::debug!(?message, "ignored a message about a job that does not run"),
+        }
+    }
+
+    fn note_shortages(&self, shortages: &[v1::Shortage]) {
+        let now_unix_ms = self.context.clock.wall_unix_us() / 1000;
+        for shortage in shortages {
+            let job = shortage.job_id.parse::<JobId>().ok();
+            if let Some(handle) = job.and_then(|id| self.context.table.live(id)) {
+                handle.record.lock().watch.shortages.note(shortage, now_unix_ms);
+            }
         }
     }
 

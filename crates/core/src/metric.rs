@@ -149,6 +149,10 @@ declare! {
         STATE_MEMORY_MAX = Gauge("weir_worker_stateMemoryMaxBytes");
         /// Bytes of state on the worker's disk.
         STATE_ON_DISK = Gauge("weir_worker_stateOnDiskBytes");
+        /// A job's part of `stateMemoryUsedBytes`: its state, copies for checkpoints, and buffered output.
+        JOB_MEMORY = Gauge("weir_worker_jobMemoryBytes", "job", "job_name");
+        /// Bytes of the local copies of a job's checkpoints, measured every 30 seconds.
+        LOCAL_COPIES = Gauge("weir_worker_localCopiesBytes", "job");
         /// Bytes of restored state, by origin: `memory`, `copy` (the worker's disk) or `store`.
         RESTORED_BYTES = Counter("weir_worker_restoredBytes", "from");
     }
@@ -255,6 +259,8 @@ declare! {
         BAD_RECORDS_BY_CODE = Gauge("numBadRecordsByCode", "code");
         /// Any operator or sink: milliseconds of this attempt in which it worked, or its task waited for it.
         SPENT_TIME = Gauge("spentTimeMs");
+        /// Any operator that has spilled: bytes of its state on the worker's disk, roughly.
+        SPILLED_BYTES = Gauge("spilledBytes");
         /// `call`: milliseconds of this attempt that its Python process or model has been on a processor.
         CALL_CPU_TIME = Gauge("callCpuTimeMs");
         /// `watermark`: the index of the split with the least watermark, or -1.

@@ -68,6 +68,10 @@ struct MemoryUsage {
 }
 
 impl MemoryUsage {
+    fn state_bytes(&self) -> usize {
+        self.used.load(Relaxed)
+    }
+
     fn bytes(&self) -> usize {
         [&self.used, &self.frozen, &self.buffered, &self.copied].iter().map(|bytes| bytes.load(Relaxed)).sum()
     }
@@ -105,17 +109,18 @@ impl MemoryBudget {
         }
     }
 
-    /// How many other jobs hold more than so many bytes.
-    fn count_others_above(&self, bytes: usize) -> usize {
+    /// How many other jobs hold more than so many bytes, by some measure.
+    fn count_others_above(&self, bytes: usize, measure: fn(&MemoryUsage) -> usize) -> usize {
         let jobs = self.worker.jobs.lock();
         let others = jobs.values().filter_map(Weak::upgrade).filter(|usage| !Arc::ptr_eq(usage, &self.job));
-        others.filter(|usage| usage.bytes() > bytes).count()
+        others.filter(|usage| measure(usage) > bytes).count()
     }
 
     /// Whether the job has to give way when memory is short.
-    fn is_borrower(&self) -> bool {
+    pub(crate) fn is_borrower(&self) -> bool {
         let own = self.job.bytes();
-        self.count_others_above(own) == 0 || own > self.limit / (1 + self.count_others_above(SPILL_BYTES_MIN))
+        let count_above = |bytes| self.count_others_above(bytes, MemoryUsage::bytes);
+        count_above(own) == 0 || own > self.limit / (1 + count_above(SPILL_BYTES_MIN))
     }
 
     fn is_far_exceeded_by(&self, bytes: usize) -> bool {
@@ -135,6 +140,22 @@ impl MemoryBudget {
     /// What is held. **Units**: bytes.
     pub fn used(&self) -> usize {
         self.worker.total.used.load(Relaxed) + self.beside_tasks()
+    }
+
+    /// What the job holds, without reservations. **Units**: bytes.
+    pub fn job_bytes(&self) -> usize {
+        self.job.bytes()
+    }
+
+    /// The part of that which is the state of its tasks. **Units**: bytes.
+    pub fn job_state_bytes(&self) -> usize {
+        self.job.state_bytes()
+    }
+
+    /// Whether the job pays for a lack of memory: its sources pause, or it spills within its fair share.
+    pub fn is_slowed(&self) -> bool {
+        let is_large = self.job_state_bytes() >= SPILL_BYTES_MIN.max(self.limit / SPILL_PART_MIN);
+        self.pause().is_some() || is_large && self.is_far_exceeded_by(self.filled())
     }
 
     /// Whether the tasks hold less than half of what the limit leaves to them.
@@ -301,9 +322,12 @@ impl MemoryShare {
             && self.budget.is_borrower()
     }
 
-    /// Whether the state of the task's job alone is far above the worker's limit.
-    pub fn is_job_far_over_limit(&self) -> bool {
-        self.budget.is_far_exceeded_by(self.budget.job.used.load(Relaxed))
+    /// Whether the state of all jobs is far above the worker's limit, and the task's job has the most of it.
+    /// Several jobs can have the worker killed before one of them is that large alone.
+    pub fn is_job_to_blame(&self) -> bool {
+        let budget = &self.budget;
+        budget.is_far_exceeded_by(budget.worker.total.state_bytes())
+            && budget.count_others_above(budget.job_state_bytes(), MemoryUsage::state_bytes) == 0
     }
 
     /// Whether the task holds enough to be asked to spill.
@@ -459,6 +483,18 @@ mod tests {
         assert_eq!(hold([30, 30, 15, 40, 0]), ["both", "both", "pauses", "", ""]);
         assert_eq!(hold([60, 0, 0, 55, 0]), ["both", "pauses", "pauses", "both", ""]);
         assert_eq!(hold([170, 0, 0, 20, 2]), ["both", "pauses", "pauses", "spills", ""]);
+    }
+
+    #[test]
+    fn largest_job_is_to_blame_when_several_exceed_the_limit_together() {
+        let budget = MemoryBudget::new(100 << 20);
+        let jobs = [1, 2, 3, 4].map(|job| budget.of_job(JobId(job)));
+        let mut tasks = jobs.each_ref().map(|job| job.share());
+        tasks.iter_mut().zip([80, 90, 10, 1]).for_each(|(task, mib)| task.set(mib << 20));
+        assert_eq!(tasks.each_ref().map(MemoryShare::is_job_to_blame), [false, true, false, false]);
+        assert_eq!(jobs.each_ref().map(|job| job.is_slowed()), [true, true, true, false]);
+        tasks[0].set(0);
+        assert!(!tasks[1].is_job_to_blame() && !jobs[1].is_slowed());
     }
 
     #[test]

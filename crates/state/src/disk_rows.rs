@@ -13,6 +13,7 @@ use arrow_select::take::take_arrays;
 use weir_core::KeyGroupRange;
 
 use crate::layout::{Layout, group_of};
+use crate::store::DiskCharge;
 use crate::store::table::{KeyRange, TableStore};
 use crate::{
     ByteSlices, KeyIds, KeyedColumns, KeyedContext, KeyedMemory, Result, StateError, StateStores, steps,
@@ -61,9 +62,14 @@ struct Database {
     newest: Arc<Linked>,
     /// A write has failed, and `store` only reads `newest`.
     has_failed: bool,
+    _charge: DiskCharge,
 }
 
 impl Database {
+    fn new(store: Arc<dyn TableStore>, newest: Arc<Linked>, stores: &StateStores) -> Self {
+        Database { store, _charge: stores.charge(&*newest.files), newest, has_failed: false }
+    }
+
     /// Drops a store whose write has failed: it may have the rows all the same, and may refuse all others.
     fn go_back(&mut self) -> Result<()> {
         if !self.has_failed {
@@ -238,7 +244,7 @@ impl DiskRows {
             damage: self.damage.clone(),
         };
         linked.number(self.database.as_ref().map(|database| &*database.newest), &mut self.next_piece);
-        self.database = Some(Database { store, newest: Arc::new(linked), has_failed: false });
+        self.database = Some(Database::new(store, Arc::new(linked), &self.stores));
         Ok(())
     }
 
@@ -385,7 +391,7 @@ impl DiskRows {
             ..*self
         };
         if linked.key_groups == self.key_groups {
-            opened.database = Some(Database { store, newest: Arc::clone(linked), has_failed: false });
+            opened.database = Some(Database::new(store, Arc::clone(linked), &self.stores));
         } else {
             let (old, own) = (format::rows_of(linked.key_groups), format::rows_of(self.key_groups));
             store.ingest(&[old.start..own.start, own.end..old.end], &mut |_| Ok(()))?;

@@ -57,8 +57,9 @@ impl Growth {
     /// Counts anew after a spill. The input goes on if that has failed: the task reports a full disk when it
     /// has to spill itself.
     ///
-    /// **Errors**: that of the spill, once memory is half over its budget and no cache is left on the disk.
-    /// Slower sources do not slow one input down, so it would grow until the process is killed.
+    /// **Errors**: that of the spill, once memory is half over its budget, the job is above its share, and no
+    /// cache is left on the disk. Slower sources do not slow one input down, so it would grow until the
+    /// process is killed.
     pub fn note_spill<E: Display>(&mut self, result: Result<(), E>) -> Result<(), E> {
         let Err(error) = result else {
             self.reset();
@@ -75,7 +76,10 @@ impl Growth {
     fn is_far_over_budget(&self) -> bool {
         // The budget has not seen what the current step has added.
         let now = self.others.unwrap_or(0) + self.bytes;
-        self.stores.budget().is_some_and(|budget| budget.filled().max(now) / 3 > budget.limit() / 2)
+        self.stores.budget().is_some_and(|budget| {
+            let half = budget.limit() / 2;
+            budget.filled().max(now) / 3 > half && (self.bytes > half || budget.is_borrower())
+        })
     }
 
     /// Counts anew, because the task has its chance to spill.
@@ -120,6 +124,20 @@ mod tests {
             growth.must_spill_within_step(mib << 20);
             assert_eq!(growth.note_spill(FULL), Ok(()));
         }
+    }
+
+    #[test]
+    fn full_disk_fails_no_step_for_the_memory_of_another_job() {
+        let budget = MemoryBudget::new(800 << 20);
+        let mut neighbour = budget.of_job(weir_core::JobId(1)).share();
+        neighbour.set(1300 << 20);
+        let mut growth =
+            Growth::new(&StateStores::in_memory().with_budget(budget.of_job(weir_core::JobId(2))));
+        let results = [100, 401].map(|mib| {
+            growth.must_spill_within_step(mib << 20);
+            growth.note_spill(FULL)
+        });
+        assert_eq!(results, [Ok(()), FULL]);
     }
 
     #[test]

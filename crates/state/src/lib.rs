@@ -77,6 +77,6 @@ pub use sizes::{StepSizes, grown_bytes, steps};
 pub use slot_index::SlotIndex;
 pub use sorted_lists::SortedLists;
 pub use state_table::{FrozenPiece, FrozenTable, Offer, StateScope, StateTable};
-pub use store::{StateSpace, StateStoreError, StateStores};
+pub use store::{DiskAccount, StateSpace, StateStoreError, StateStores};
 pub use undo_log::RollbackPoint;
 pub use word_rows::WordRows;

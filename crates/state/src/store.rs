@@ -14,12 +14,15 @@ use parking_lot::Mutex;
 
 use crate::{CopiedBytes, MemoryBudget, StepSizes};
 
+mod account;
 mod memory_table;
 mod released;
 #[cfg(feature = "rocksdb")]
 pub mod rocks;
 pub mod table;
 
+pub use account::DiskAccount;
+pub(crate) use account::DiskCharge;
 use memory_table::{MemoryDisk, MemoryFiles};
 use table::TableFiles;
 
@@ -157,6 +160,7 @@ pub struct StateStores {
     splits_keys: bool,
     budget: Option<Arc<MemoryBudget>>,
     free_disk: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
+    account: DiskAccount,
 }
 
 struct Inner {
@@ -199,6 +203,7 @@ impl StateStores {
             table_options: Arc::default(),
             budget: None,
             free_disk: None,
+            account: DiskAccount::default(),
         }
     }
 
@@ -225,6 +230,17 @@ impl StateStores {
     #[must_use]
     pub fn with_caches(self, free_disk: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         StateStores { free_disk: Some(Arc::new(free_disk)), ..self }
+    }
+
+    /// The same store, for an operator whose spilled state counts in this account.
+    #[must_use]
+    pub fn with_account(self, account: DiskAccount) -> Self {
+        StateStores { account, ..self }
+    }
+
+    /// Counts the files of a table until the result is dropped.
+    pub(crate) fn charge(&self, files: &dyn TableFiles) -> DiskCharge {
+        self.account.charge(files.list().iter().map(|(_, length)| length).sum())
     }
 
     pub(crate) fn free_disk(&self) -> bool {
@@ -303,7 +319,8 @@ impl StateStores {
     pub fn space(&self) -> Result<StateSpace> {
         let store = self.store()?;
         let number = self.inner.next_space.fetch_add(1, Relaxed);
-        Ok(StateSpace { own: Arc::new(Own { store, number }) })
+        let charge = Mutex::new(self.account.charge(0));
+        Ok(StateSpace { own: Arc::new(Own { store, number, charge }) })
     }
 
     /// Bytes in the store. **Units**: bytes.
@@ -327,6 +344,7 @@ pub struct StateSpace {
 struct Own {
     store: Arc<dyn StateStore>,
     number: u64,
+    charge: Mutex<DiskCharge>,
 }
 
 impl std::fmt::Debug for StateSpace {
@@ -351,8 +369,11 @@ impl StateSpace {
 
     /// As [`StateStore::put`].
     pub fn put(&self, entries: Entries) -> Result<()> {
-        let entries = entries.into_iter().map(|(key, value)| (self.key(&key), value)).collect();
-        self.own.store.put(&entries)
+        let entries: Entries = entries.into_iter().map(|(key, value)| (self.key(&key), value)).collect();
+        self.own.store.put(&entries)?;
+        let bytes: usize = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
+        self.own.charge.lock().add(bytes as u64, entries.len() as u64);
+        Ok(())
     }
 
     /// As [`StateStore::get`].
@@ -375,6 +396,8 @@ impl StateSpace {
     /// As [`StateStore::delete`].
     pub fn delete<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<()> {
         let keys: Vec<_> = keys.iter().map(|key| self.key(key.as_ref())).collect();
-        self.own.store.delete(&keys)
+        self.own.store.delete(&keys)?;
+        self.own.charge.lock().remove(keys.len() as u64);
+        Ok(())
     }
 }

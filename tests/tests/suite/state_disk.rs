@@ -78,15 +78,48 @@ fn keys_of_a_job_reach_its_rocksdb_and_the_worker_has_metrics() {
     eventually("keys are counted", || metric("estimate_num_keys") > 1000.0);
     assert!(metric("block_cache_usage") > 0.0);
     assert!((1e6..2e7).contains(&metric("block_cache_capacity")), "it is the worker's cache");
+    eventually("the job has an account", || {
+        ["operator_spilledBytes", "jobMemoryBytes"]
+            .iter()
+            .all(|name| cluster.workers[0].metric(name) > 1000.0)
+    });
 }
 
-/// The worker spills to a small file system in a mount namespace of its own, which the test fills.
-fn outlives_full_disk(step: &str) {
+/// As [`cluster`], but the worker spills to a file system of this size, in a mount namespace of its own.
+fn cluster_with_disk(size: &str) -> (Cluster, String) {
     let (mut cluster, state) = cluster();
     std::fs::create_dir_all(&state).expect("the directory is ours");
-    let (mount, place) = (r#"mount -t tmpfs -o size=2g weir "$0" && exec "$@""#, state.display().to_string());
+    let mount = format!(r#"mount -t tmpfs -o size={size} weir "$0" && exec "$@""#);
+    let place = state.display().to_string();
     cluster.weir =
-        wrapped(&["unshare", "--map-root-user", "--mount", "sh", "-c", mount, &place], &cluster.weir);
+        wrapped(&["unshare", "--map-root-user", "--mount", "sh", "-c", &mount, &place], &cluster.weir);
+    (cluster, place)
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn job_that_fills_the_disk_is_named_and_fails_alone() {
+    let (mut cluster, _) = cluster_with_disk("128m");
+    cluster.add_worker(2);
+    let submit = |name: &str, step: &str, definitions: &[(&str, &str)]| {
+        let file = cluster.layout.directory.join(format!("{name}.yaml"));
+        let text = large_state::job(step).replace("large state", name);
+        std::fs::write(&file, text).expect("the directory is ours");
+        cluster.submit(&[&file.display().to_string()], definitions)
+    };
+    let large = submit("large", WINDOWS, &[]);
+    cluster.wait_for(&large, "full disk, the largest part in `counts`");
+    let small = submit("small", GROUPS, &[("events", "2500000"), ("keys", "50000")]);
+    cluster.wait_for(&small, "is slowed down by the job `large`");
+    cluster.wait_for(&large, "gave up after state-disk in `counts`");
+    assert_right(&cluster, &small, 50_000);
+    let events = succeed(cluster.client(&["events", &small]));
+    assert!(!events.contains("ran again"), "{events}");
+}
+
+/// The test fills the disk.
+fn outlives_full_disk(step: &str) {
+    let (mut cluster, place) = cluster_with_disk("2g");
     let id = spill(&mut cluster, step, &[("events", "7500000"), ("keys", "150000"), ("pace", "100000")]);
     let inside = PathBuf::from(format!("/proc/{}/root{place}", cluster.workers[0].id()));
     let (mut ballast, zeros) = (File::create(inside.join("ballast")).expect("it has room"), vec![0; 1 << 20]);

@@ -4,6 +4,7 @@
 //! Regions that restart are deployed beside the tasks of their attempt that run on. Orders about the attempt
 //! reach them all.
 
+mod accounts;
 mod wiring;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,7 @@ use weir_proto::{convert, convert::ConvertError};
 use self::wiring::ChannelWiring;
 use super::Worker;
 use super::reports::{DeploymentKey, FailureLocation, ReportedTask, Reporter};
+use super::shortages::Shortages;
 use super::snapshots::{TaskSnapshots, free_abandoned, read_restores};
 use crate::crash_report::with_crash_label;
 use crate::error::{DEPLOY_INVALID, SOURCE_BUSY, TaskError, WORKER_THREADS};
@@ -111,6 +113,7 @@ pub(crate) struct Attempts {
     reporter: Reporter,
     live: BTreeMap<DeploymentKey, Attempt>,
     ended: BTreeMap<DeploymentKey, FinishedAttempt>,
+    shortages: Shortages,
 }
 
 /// A deploy order in domain types.
@@ -129,7 +132,8 @@ struct Deployment {
 impl Attempts {
     /// No attempts yet.
     pub(crate) fn new(worker: Worker, reporter: Reporter) -> Self {
-        Attempts { worker, reporter, live: BTreeMap::new(), ended: BTreeMap::new() }
+        let shortages = Shortages::default();
+        Attempts { worker, reporter, live: BTreeMap::new(), ended: BTreeMap::new(), shortages }
     }
 
     /// Deploys the tasks of an order. An invalid order is reported as the failure of its tasks.
@@ -312,6 +316,11 @@ impl Attempts {
                 report(change).boxed()
             };
             let outcome = supervise(parts, signals, orders, reached).await;
+            let outcome = match (outcome, counters.account.eviction.get()) {
+                (Outcome::Canceled, Some(error)) => Outcome::Failed(error.clone()),
+                (outcome, _) => outcome,
+            };
+            *counters.account.largest_state.lock() = None;
             match &outcome {
                 Outcome::Finished(_) => tracing::info!(%job, vertex, %subtask, "task finished"),
                 Outcome::Canceled => tracing::info!(%job, vertex, %subtask, "task canceled"),
@@ -381,6 +390,8 @@ impl Attempts {
             savepoint_directory: order.savepoint_directory,
             base: CheckpointId(order.base_checkpoint_id),
             may_be_native: order.may_be_native,
+            may_be_packed: order.may_be_packed,
+            inline_bytes_max: order.inline_bytes_max as usize,
             checks_objects: order.checks_objects,
         };
         checkpointing.ordered(checkpoint, trigger);

@@ -3,6 +3,7 @@
 
 mod attempt;
 mod coordinators;
+mod copy_sizes;
 mod fence;
 mod functions;
 mod lease;
@@ -11,10 +12,12 @@ mod pin;
 mod publish;
 mod reports;
 mod session;
+mod shortages;
 mod snapshots;
 mod threads;
 
 use std::net::{Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +34,7 @@ use weir_state::store::MemoryStore;
 use weir_state::{MemoryBudget, StateStores, StepSizes};
 
 pub(crate) use self::attempt::Attempts;
+use self::copy_sizes::keep_measuring;
 use self::lease::Lease;
 pub(crate) use self::reports::Reporter;
 use self::threads::DataThreads;
@@ -54,6 +58,10 @@ use crate::{http, memory};
 /// Time between two checks whether a coordinator has taken this worker.
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The directories of spilled state and of local copies, below that of the worker.
+const STATE: &str = "state";
+const COPIES: &str = "copies";
+
 /// Simulated jobs have a few keys, and their tables are layered and rolled back as large ones are.
 const SIMULATED_SIZES: StepSizes =
     StepSizes { shared_min: 4, rollback_bytes_min: 0, undo_percent: 5000, ..StepSizes::USUAL };
@@ -73,6 +81,8 @@ pub(crate) struct Worker {
     pub(crate) spawned: TaskTracker,
     /// Checkpoint stores.
     pub(crate) stores: CheckpointStores,
+    /// Where state spills to.
+    pub(crate) state_directory: PathBuf,
     /// Its copies of uploaded state.
     pub(crate) copies: Option<Arc<LocalCopies>>,
     /// What it keeps of the checkpoints of its tasks.
@@ -152,6 +162,8 @@ async fn run_until(
     if let Some(web) = web {
         // Not in the server's task, which may begin after the worker is ready: earlier metrics would be lost.
         http::install_recorder();
+        let measuring = keep_measuring(config.data_dir.join(COPIES), Arc::clone(&worker.environment.clock));
+        servers.spawn(closed.clone().run_until_cancelled_owned(measuring));
         let (closed, lease) = (closed.clone(), Arc::clone(&worker.lease));
         servers.spawn(async move {
             let is_ready = move || lease.is_held();
@@ -209,11 +221,11 @@ fn assemble(config: &WorkerConfig, registry: Registry, clock: Arc<dyn Clock>) ->
             StateStores::of_sizes(|| Ok(Arc::new(MemoryStore::default())), SIMULATED_SIZES),
         ),
         None => {
-            let state = StateStores::on_disk(config.data_dir.join("state"), memory.store);
+            let state = StateStores::on_disk(config.data_dir.join(STATE), memory.store);
             (CheckpointStores::of_process(Arc::clone(&clock), seeds.clone()), state)
         }
     };
-    let copies = LocalCopies::new(&config.data_dir.join("copies"), Arc::clone(&clock), seeds.random());
+    let copies = LocalCopies::new(&config.data_dir.join(COPIES), Arc::clone(&clock), seeds.random());
     let copies =
         copies.inspect_err(|error| tracing::warn!("no local copies of checkpoints are kept: {error}"));
     let copies = copies.ok().map(Arc::new);
@@ -237,6 +249,7 @@ fn assemble(config: &WorkerConfig, registry: Registry, clock: Arc<dyn Clock>) ->
         },
         points: RollbackPoints::beside(copies.clone()),
         copies,
+        state_directory: config.data_dir.join(STATE),
         inbox: Inbox::default(),
         transport: Arc::new(TonicTransport(Arc::clone(&config.network))),
         network: Arc::clone(&config.network),

@@ -410,6 +410,7 @@ impl<'a> Session<'a> {
             memory_used_bytes,
             memory_max_bytes,
             jobs_with_unused_copies: self.attempts.jobs_with_unused_copies(),
+            shortages: self.attempts.settle_accounts(),
         };
         WorkerMessage { message: Some(Message::Heartbeat(beat)), sequence: 0 }
     }

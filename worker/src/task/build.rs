@@ -179,8 +179,8 @@ impl TaskRestore {
         let Some(mut rows) = self.rows else { return Ok(()) };
         let (on_disk, in_memory): (Vec<_>, Vec<_>) = self.left.into_iter().partition(KeptState::is_on_disk);
         self.native.restore(runner, &mut rows, on_disk).await?;
-        if let Some(owner) = self.native.owner {
-            runner.leave_unread(&mut rows, owner, self.budget).await?;
+        if self.native.can_name_objects {
+            runner.leave_unread(&mut rows, self.budget).await?;
         }
         runner.restore_with(rows, in_memory, &self.native.record).await
     }
@@ -273,11 +273,16 @@ impl TaskParts {
         let left = std::mem::take(&mut self.rollback.1).of(record.checkpoint);
         let plans = self.checkpointing.as_ref().map(Checkpointing::plans).unwrap_or_default();
         let mut native =
-            NativeRestore { stores: self.environment.stores.clone(), plans, owner: None, record };
+            NativeRestore { stores: self.environment.stores.clone(), plans, can_name_objects: false, record };
         let Some((state, store)) = self.restore.take() else {
             let at_once = RestoredTask::new();
             return Ok(TaskRestore { at_once, rows: None, native, left, budget });
         };
+        let is_inherited = native.record.inherits_objects;
+        native.can_name_objects = self
+            .checkpointing
+            .as_ref()
+            .is_some_and(|setup| setup.can_name(&state, store.as_ref(), is_inherited));
         let groups = self.plan.options.key_group_count;
         let mut range = KeyGroupRange::of_subtask(self.key.subtask.0, self.vertex().parallelism, groups);
         if planted(planted::KEY_GROUP_OFF_BY_ONE) {
@@ -297,7 +302,6 @@ impl TaskParts {
             Err(_) => TaskError::external(OPEN_TIMEOUT, "the worker is shutting down"),
         };
         let (at_once, sections) = beginning.await.map_err(gone)??;
-        native.owner = self.checkpointing.as_ref().and_then(|setup| setup.owner_in(store.as_ref()));
         let task_count = self.plan.vertices.iter().map(|vertex| vertex.parallelism as usize).sum();
         let (control, fetches) = (control.clone(), restore::fetches_for(budget.limit(), task_count));
         let rows = KeyedRestore::new(sections, SectionReader { store, range, control, fetches });
@@ -397,7 +401,7 @@ impl TaskParts {
             output: planned.output.clone(),
             batch_rows: self.plan.options.batch_rows,
             clock: self.environment.clock.clone(),
-            stores: self.environment.stores.clone(),
+            stores: self.environment.stores.clone().with_account(self.counters.disk_of(&planned.uid)),
             gauges: self.gauges(&planned.uid),
             lookups: self.environment.registry.lookups().clone(),
             callees: self.environment.registry.callees().clone(),

@@ -15,9 +15,11 @@ use weir_core::{Clock, EventTime, OperatorUid, metric};
 use weir_operator_api::OperatorMetrics;
 use weir_operator_api::metrics::{BadReason, GaugeName};
 use weir_proto::v1;
+use weir_state::DiskAccount;
 
 use super::hot_key::KeySample;
 use super::untimely_keys::UntimelyKeys;
+use crate::error::TaskError;
 use crate::snapshot::copies::RestoredBytes;
 
 /// A shorter poll was on a processor throughout. To ask is a system call, of about a microsecond.
@@ -104,6 +106,19 @@ impl SharedAlignment {
     }
 }
 
+/// What a task holds of its worker and lacks there. `agent` compares the jobs by it.
+#[derive(Debug, Default)]
+pub struct TaskAccount {
+    /// What each operator has spilled, in chain order.
+    pub disks: Vec<DiskAccount>,
+    /// The operator with the most state in memory, and its bytes; `None` while the task has little.
+    pub largest_state: Mutex<Option<(OperatorUid, usize)>>,
+    /// When a full disk last refused a write, monotonic.
+    pub refused_at: Mutex<Option<Duration>>,
+    /// Why its worker has cancelled it. It is reported as its failure.
+    pub eviction: OnceLock<TaskError>,
+}
+
 /// Which operators hold the task or its output up, by their indexes in the chain.
 #[derive(Debug, Default)]
 struct Waits {
@@ -146,6 +161,8 @@ pub struct TaskCounters {
     restored: OnceLock<Arc<RestoredBytes>>,
     /// Bytes of operator state, roughly.
     pub state_bytes: AtomicU64,
+    /// Its part of the account of its job.
+    pub account: TaskAccount,
     /// Per operator, in chain order.
     pub operators: Vec<OperatorCounters>,
     /// For sources that wait for others.
@@ -155,6 +172,7 @@ pub struct TaskCounters {
 impl TaskCounters {
     /// Counters of a task that starts now, busy.
     pub fn new(clock: Arc<dyn Clock>, operators: Vec<OperatorCounters>) -> Self {
+        let disks = operators.iter().map(|_| DiskAccount::default()).collect();
         let counters = TaskCounters {
             spent_us: Default::default(),
             cpu_ns: AtomicU64::new(0),
@@ -167,6 +185,7 @@ impl TaskCounters {
             restore_steps: AtomicU64::new(0),
             restored: OnceLock::new(),
             state_bytes: AtomicU64::new(0),
+            account: TaskAccount { disks, ..TaskAccount::default() },
             operators,
             alignment: SharedAlignment::default(),
             clock,
@@ -239,6 +258,12 @@ impl TaskCounters {
         self.watch(TaskActivity::BackPressured, future).await
     }
 
+    /// Where the spilled state of one of its operators counts.
+    pub fn disk_of(&self, uid: &OperatorUid) -> DiskAccount {
+        let node = self.operators.iter().position(|operator| operator.uid == *uid);
+        node.map(|node| self.account.disks[node].clone()).unwrap_or_default()
+    }
+
     /// The restore counts here what it reads.
     pub fn follow_restore(&self, bytes: &Arc<RestoredBytes>) {
         self.restored.get_or_init(|| Arc::clone(bytes));
@@ -268,6 +293,8 @@ impl TaskCounters {
                 let name = GaugeName { metric, labels: Vec::new() };
                 shown.gauges.extend(us.map(|us| gauge(name, (us / 1000) as f64)));
             }
+            let name = GaugeName { metric: metric::SPILLED_BYTES, labels: Vec::new() };
+            shown.gauges.extend(self.account.disks[node].bytes().map(|bytes| gauge(name, bytes as f64)));
         }
         all
     }

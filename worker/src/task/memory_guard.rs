@@ -37,7 +37,7 @@ impl TaskRunner {
     /// **Errors**: the process is above its ceiling for this job's state, and spills have not helped.
     pub(super) fn check_ceiling(&mut self, now: Duration) -> Result<(), TaskError> {
         let guard = &mut self.memory_guard;
-        let ceiling = guard.ceiling_bytes.filter(|_| self.memory.is_job_far_over_limit());
+        let ceiling = guard.ceiling_bytes.filter(|_| self.memory.is_job_to_blame());
         let excessive = ceiling.and_then(|ceiling| resident_bytes().filter(|bytes| *bytes > ceiling));
         if excessive.is_none() || now > guard.spilled_at + SPILL_GAP_MAX {
             guard.vain_spills = 0;

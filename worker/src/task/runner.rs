@@ -39,6 +39,8 @@ const INPUT_TURN: Duration = Duration::from_millis(5);
 const SPILL_AGAIN: Duration = Duration::from_secs(10);
 /// How long a restore waits for a full disk.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(300);
+/// How the system words a lack of room. RocksDB passes on only the text of an error.
+const DISK_FULL_TEXTS: [&str; 2] = ["No space left on device", "quota exceeded"];
 
 /// How often a sink that delivers in the background is asked for refused records when no rows come.
 const REFUSED_INTERVAL: Duration = Duration::from_millis(100);
@@ -487,6 +489,10 @@ impl TaskRunner {
         tracing::warn!("{consequence}: {error}");
         if error.code == STATE_STORE {
             self.chain.warn(consequence, error);
+            let is_full = |text: &String| DISK_FULL_TEXTS.iter().any(|full| text.contains(full));
+            if error.chain.iter().any(is_full) {
+                *self.counters.account.refused_at.lock() = Some(self.clock.monotonic());
+            }
         }
     }
 
@@ -497,6 +503,8 @@ impl TaskRunner {
         }
         self.memory.set(bytes);
         self.counters.state_bytes.store(bytes as u64, Relaxed);
+        let largest = self.memory.may_have_to_spill().then(|| self.chain.largest_state()).flatten();
+        *self.counters.account.largest_state.lock() = largest;
     }
 
     /// Spills state to disk. When that fails, the state stays in memory: sources slow down, and the task

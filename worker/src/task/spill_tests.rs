@@ -51,7 +51,7 @@ impl Operator for Holder {
     fn spill_oldest(&mut self) -> Result<bool> {
         let held = &mut *self.0.lock();
         if held.is_disk_full {
-            return Err(OperatorError::external(STATE_STORE, "the disk is full"));
+            return Err(OperatorError::external(STATE_STORE, "No space left on device"));
         }
         if held.has_no_disk {
             return Err(OperatorError::user(STATE_STORE, "there is no disk"));
@@ -165,8 +165,11 @@ async fn full_disk_frees_kept_files_and_is_a_warning_of_the_job() {
     task.runner.points = left.own.clone();
     task.grow(BUDGET + 5);
     assert!(!left.own.free_disk(), "they are gone already");
-    let text = "state stays in memory, and sources slow down: the disk is full".to_owned();
+    let text = "state stays in memory, and sources slow down: No space left on device".to_owned();
     assert_eq!(task.metrics.gauges.warnings(), [(STATE_STORE, text)]);
+    let account = &task.runner.counters.account;
+    assert_eq!(*account.refused_at.lock(), Some(task.clock.monotonic()));
+    assert_eq!(*account.largest_state.lock(), Some(("join".into(), (BUDGET + 5) * MIB)));
 }
 
 #[tokio::test]

@@ -13,7 +13,10 @@ pub(super) enum Kind {
     LateRecords,
     EarlyRecords,
     HeldWatermark,
+    GrowingState,
     IncompleteResult,
+    Shortage,
+    Neighbour,
     Bottleneck,
     Warning,
 }
@@ -28,7 +31,10 @@ impl Kind {
             Kind::LateRecords => "late-records",
             Kind::EarlyRecords => "early-records",
             Kind::HeldWatermark => "held-watermark",
+            Kind::GrowingState => "growing-state",
             Kind::IncompleteResult => "incomplete-result",
+            Kind::Shortage => "shortage",
+            Kind::Neighbour => "neighbour",
             Kind::Bottleneck => "bottleneck",
             Kind::Warning => "warning",
         }

@@ -6,9 +6,11 @@ mod delivery;
 mod diagnosis;
 mod failures;
 mod finding;
+mod growth;
 mod holds;
 mod losses;
 mod rates;
+mod shortage;
 #[cfg(test)]
 mod tests;
 mod untimely;
@@ -22,7 +24,9 @@ use weir_proto::v1::{JobDetails, OperatorMetrics, Sample, VertexDetails, Vitals}
 pub(super) use self::bottleneck::step_name;
 pub(super) use self::delivery::{waits_for_checkpoints, withheld_sinks};
 pub(super) use self::finding::span;
+pub(super) use self::growth::StateGrowth;
 pub(super) use self::rates::{EdgeRecord, RateWindow, elapsed_ms, of_vertex, spent_ms};
+pub(crate) use self::shortage::hide_neighbours;
 pub(super) use self::watch::Watch;
 
 /// Two of `VertexDetails.roles`.

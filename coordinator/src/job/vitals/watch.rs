@@ -6,8 +6,10 @@ use weir_proto::v1::{JobFinding, Scaling, VertexDetails};
 
 use super::failures::Streak;
 use super::finding::Kind;
+use super::growth::StateGrowth;
 use super::holds::Holds;
 use super::losses::Losses;
+use super::shortage::ShortageReports;
 use super::untimely::PinnedSteps;
 use super::{bottleneck, delivery, figures};
 use crate::timeline::{EventKind, Timeline};
@@ -22,12 +24,16 @@ pub(crate) struct Watch {
     losses: Losses,
     holds: Holds,
     pinned: PinnedSteps,
+    /// It outlasts attempts, as the state does.
+    pub(in crate::job) growth: StateGrowth,
     /// Sinks whose output no checkpoint will publish.
     pub(in crate::job) withheld_sinks: Vec<String>,
     /// Why output is late at present; empty if only the timeline knows.
     pub(in crate::job) output_delay: String,
     /// What the autoscaler advises, while the job runs.
     pub(crate) scaling: Option<Scaling>,
+    /// What its workers say that it is short of.
+    pub(crate) shortages: ShortageReports,
     findings: Vec<JobFinding>,
 }
 
@@ -40,9 +46,11 @@ impl Watch {
             losses,
             holds,
             pinned,
+            growth: StateGrowth::default(),
             withheld_sinks: Vec::new(),
             output_delay: String::new(),
             scaling: None,
+            shortages: ShortageReports::default(),
             findings: Vec::new(),
         }
     }
@@ -72,6 +80,7 @@ impl Watch {
         now_unix_ms: i64,
     ) {
         let [bad, late] = self.losses.look(vertices, now_unix_ms);
+        let [neighbour, shortage] = self.shortages.look(now_unix_ms);
         let all = [
             self.streak.look(timeline, now_unix_ms),
             slots_awaited
@@ -82,9 +91,12 @@ impl Watch {
             bad,
             late,
             self.holds.look(vertices, now_unix_ms),
+            neighbour,
+            shortage,
             bottleneck::of_pace(vertices, figures(vertices).lag_ms),
             self.pinned.look(vertices),
             self.losses.of_result(vertices).filter(|_| self.losses.has_dropped_much(vertices)),
+            self.growth.look(),
             warning_since(timeline, now_unix_ms - WARNING_MS),
         ];
         self.findings = all.into_iter().flatten().collect();

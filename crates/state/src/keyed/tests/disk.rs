@@ -11,9 +11,10 @@ use crate::native::tests::file_name;
 
 /// Runs a test in memory and on RocksDB. It must leave no file behind.
 fn on_each_store(test: impl Fn(&StateStores)) {
-    let stores = StateStores::tiny();
+    let account = crate::DiskAccount::default();
+    let stores = StateStores::tiny().with_account(account.clone());
     test(&stores);
-    assert_eq!(stores.size_bytes(), 0);
+    assert_eq!((stores.size_bytes(), account.bytes()), (0, Some(0)));
     if cfg!(feature = "rocksdb") {
         let directory = tempfile::tempdir().expect("a directory");
         let stores = StateStores::on_disk(directory.path().to_owned(), 1 << 20);
