@@ -88,6 +88,20 @@ tests:
       - {alertname: WeirEarlyRecords, eval_time: 4m}
   - interval: 1m
     input_series:
+      - {series: 'weir_job_finding{job_id="1", job_name="orders", finding="growing-state"}', values: 0 1+0x1 0+0x20}
+      - {series: 'weir_job_finding{job_id="2", job_name="orders", finding="another"}', values: 1+0x30}
+    alert_rule_test:
+      - {alertname: WeirStateGrows, eval_time: 0m30s}
+      - alertname: WeirStateGrows
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {job_id: "1", job_name: orders, finding: growing-state, severity: warning}
+            exp_annotations:
+              summary: "The state of the job orders has no bound: weir info 1 says more"
+              runbook: docs/operating/runbooks/jobs.md
+      - {alertname: WeirStateGrows, eval_time: 4m}
+  - interval: 1m
+    input_series:
       - {series: 'weir_job_finding{job_id="1", job_name="orders", finding="held-watermark"}', values: 0 1+0x6 0+0x20}
       - {series: 'weir_job_finding{job_id="2", job_name="orders", finding="another"}', values: 1+0x30}
     alert_rule_test:

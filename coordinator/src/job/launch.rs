@@ -399,6 +399,7 @@ fn launch(
     let data_sets = crate::places::data_sets(&beginning.job.plan, &context.registry);
     record.data_sets = data_sets.into_iter().map(Into::into).collect();
     record.watch.withheld_sinks = withheld_sinks(&beginning.job.plan, &context.registry);
+    record.watch.growth = super::vitals::StateGrowth::new(&beginning.job.bounds);
     let record = Arc::new(Mutex::new(record));
     let (mailbox, messages) = mpsc::channel(MAILBOX_MAX);
     let claims = beginning.job.claims.clone();

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use weir_checkpoint::Manifest;
 use weir_core::planted::{self, planted};
 use weir_core::{OperatorUid, Problem, Value};
-use weir_graph::config::{CHANGELOG_TTL, DERIVED_TTL};
+use weir_graph::config::{CHANGELOG_TTL, DERIVED_TTL, RUNNING_TIME_STEPS};
 use weir_graph::plan::{PlannedOperator, PlannedRole};
 use weir_operator_api::division::{Division, Shares};
 use weir_operator_api::{Registry, SinkFactory, Split};
@@ -264,7 +264,8 @@ fn has_moved(before: &BTreeMap<String, Value>, now: &BTreeMap<String, Value>) ->
 }
 
 fn reconfigure(old: &mut v1::JobGraph, present: &v1::JobGraph) {
-    let shapes_plan = |key: &str| [PARALLELISM, DERIVED_TTL, CHANGELOG_TTL].contains(&key);
+    let shapes_plan =
+        |key: &str| [PARALLELISM, DERIVED_TTL, CHANGELOG_TTL, RUNNING_TIME_STEPS].contains(&key);
     old.config.retain(|key, _| shapes_plan(key));
     let others = present.config.iter().filter(|(key, _)| !shapes_plan(key));
     old.config.extend(others.map(|(key, value)| (key.clone(), value.clone())));

@@ -300,6 +300,11 @@ impl JobRecord {
             let vertices = self.vertex_details();
             self.samples.add(&vertices, now_unix_ms);
             let slots_awaited = self.slots_awaited.filter(|_| self.source_awaited.is_empty());
+            // Only checkpoints tell how much has spilled.
+            let in_memory = vertices.iter().flat_map(|vertex| &vertex.metrics).map(|of| of.state_bytes);
+            let stored = self.history.last_completed().map(|checkpoint| checkpoint.bytes);
+            let bytes = stored.unwrap_or_else(|| in_memory.fold(0, u64::saturating_add));
+            self.watch.growth.measure(bytes, now_unix_ms);
             self.watch.look(&vertices, &self.timeline, slots_awaited, now_unix_ms);
         }
     }

@@ -11,6 +11,7 @@ mod repeats;
 mod residency;
 mod retractions;
 mod rewind;
+mod running_time;
 mod single_reader;
 mod state;
 
@@ -23,6 +24,7 @@ use weir_checkpoint::{CheckpointError, CheckpointStore, Manifest, layout, read_m
 use weir_core::error::report;
 use weir_core::{OperatorUid, Problem};
 use weir_graph::limits::GRAPH_BYTES_MAX;
+use weir_graph::state_change::StateBounds;
 use weir_graph::{JobOptions, JobPlan, SubmittedJob};
 use weir_operator_api::{Split, job_files};
 use weir_proto::{convert, v1};
@@ -53,6 +55,8 @@ pub(crate) struct PreparedJob {
     pub(crate) graph: v1::JobGraph,
     /// The plan.
     pub(crate) plan: JobPlan,
+    /// What limits the state of its steps.
+    pub(crate) bounds: StateBounds,
     /// The plan as it is sent to workers.
     pub(crate) wire_plan: v1::JobPlan,
     /// Splits of the sources that start without state.
@@ -99,6 +103,15 @@ pub(crate) struct RestorePoint {
     pub(crate) unclaimed: UnclaimedState,
     /// The operators that forget times in the future. The manifest has their watermarks reset.
     pub(crate) rewound: Rewound,
+    /// Whether its objects stay for as long as the job's checkpoints refer to them.
+    pub(crate) inherits_objects: bool,
+}
+
+impl RestorePoint {
+    /// One whose objects belong to another job, and that rewinds nothing.
+    pub(crate) fn new(manifest: Arc<Manifest>, store: String, unclaimed: UnclaimedState) -> Self {
+        RestorePoint { manifest, store, unclaimed, rewound: Rewound::new(), inherits_objects: false }
+    }
 }
 
 /// Checks and plans a job, reads the state to restore, and lists the splits of its sources.
@@ -164,7 +177,7 @@ pub(crate) async fn examine(
         Some(RestoreRequest::Succession(origin, manifest, own)) => {
             occasion = own;
             let (store, unclaimed) = (foreign(&origin.store, &job), UnclaimedState::LeftOut);
-            Some((origin, RestorePoint { manifest, store, unclaimed, rewound: Rewound::new() }))
+            Some((origin, RestorePoint::new(manifest, store, unclaimed)))
         }
         None => None,
     };
@@ -174,7 +187,8 @@ pub(crate) async fn examine(
         job = plan(graph, context).await?;
     }
     let (job, ttl_risks) = derived_ttl::settled(job, manifest, context).await?;
-    let (mut job, retraction_risks) = retractions::secured(job, manifest, context).await?;
+    let (job, retraction_risks) = retractions::secured(job, manifest, context).await?;
+    let (mut job, clock_risks) = Box::pin(running_time::settled(job, manifest, context)).await?;
     let mut judgement = Judgement::default();
     if let Some((_, point)) = &found {
         let (graph, mut risks) = match keeps_functions {
@@ -192,7 +206,7 @@ pub(crate) async fn examine(
     if let Some(found) = &mut found {
         rewind::settle(&job, found, occasion, context.clock.wall_unix_us(), &mut judgement);
     }
-    judgement.risks.extend([plan_risks, ttl_risks, retraction_risks].concat());
+    judgement.risks.extend([plan_risks, ttl_risks, retraction_risks, clock_risks].concat());
     judgement.risks.extend(single_reader::detached_watermarks(&job.plan, &context.registry));
     Ok((job, found, judgement))
 }
@@ -273,15 +287,16 @@ pub(crate) async fn plan(
         let job = wire::submitted_job(submitted)?;
         let plan = weir_graph::plan::plan(&job, &catalog)?;
         let claims = OutputClaims::of(&plan, &registry);
-        Ok((wire::plan(&plan), config_in_force(&job), plan, claims))
+        let bounds = StateBounds::of(&plan, &catalog);
+        Ok((wire::plan(&plan), config_in_force(&job), plan, bounds, claims))
     });
-    let (wire_plan, config, plan, claims) = planning
+    let (wire_plan, config, plan, bounds, claims) = planning
         .await
         .unwrap_or_else(|error| Err(whole_job("", format!("planning the job broke: {error}"))))?;
     let store = context.stores.of_job(&plan.options.checkpoints);
     let store = store.map_err(|error| whole_job("execution.checkpointing.dir", report(&error)))?;
     let (splits, risks) = (BTreeMap::new(), Vec::new());
-    Ok(PreparedJob { graph, plan, wire_plan, splits, config, claims, risks, store })
+    Ok(PreparedJob { graph, plan, bounds, wire_plan, splits, config, claims, risks, store })
 }
 
 /// Reads the manifest that a user named.
@@ -305,8 +320,7 @@ async fn find(
         ..Origin::default()
     };
     let manifest = Arc::new(adapted(manifest, &origin));
-    let point =
-        RestorePoint { manifest, store: foreign(store.url(), job), unclaimed, rewound: Rewound::new() };
+    let point = RestorePoint::new(manifest, foreign(store.url(), job), unclaimed);
     Ok((origin, point))
 }
 

@@ -25,7 +25,9 @@ pub use letters::{FAIL_ON_FIRST, LetterOptions, costs_data};
 pub use restart::{FailoverStrategy, RestartStrategy};
 pub use rewind::{REWIND_WATERMARK, asks_for_rewind, latest_plausible_watermark};
 pub(crate) use ttl::TtlOptions;
-pub use ttl::{CHANGELOG_TTL, DERIVED_TTL, ENABLED, inherits_derived_ttl};
+pub use ttl::{
+    CHANGELOG_TTL, DERIVED_TTL, ENABLED, RUNNING_TIME, RUNNING_TIME_STEPS, inherits_derived_ttl, listed_steps,
+};
 
 /// A configuration key with its documentation.
 #[derive(Clone, Copy, Debug)]
@@ -337,8 +339,11 @@ mod tests {
             ("execution.checkpointing.local-backup.enabled", "false"),
             ("execution.checkpointing.externalized-checkpoint-retention", "DELETE_ON_CANCELLATION"),
             ("execution.checkpointing.cpu-share", "15%"),
+            ("execution.checkpointing.data-inline-threshold", "64kb"),
             ("s3.endpoint", "http://127.0.0.1:9000"),
             ("s3.path-style-access", "true"),
+            ("gs.storage.root.url", "http://127.0.0.1:4443"),
+            ("azure.endpoint", "http://127.0.0.1:10000/lake"),
             ("s3.sse.type", "sse-kms"),
             ("s3.sse.kms.key-id", "alias/weir"),
             ("dead-letters.budget.share", "0.7 %"),

@@ -525,6 +525,8 @@ fn window_rank(settings: &Settings<'_>) -> Rank {
 
 /// The setting by which SQL tells a submission how earlier releases planned the job. No operator reads it.
 pub const EARLIER_PLAN: &str = "earlier_plan";
+/// The setting by which planning tells an operator that its TTL counts running time.
+pub const RUNNING_TIME: &str = "running_time";
 
 impl OperatorKind {
     /// Reads the settings of a built-in kind; `None` when `kind` is not one. Problems are recorded in
@@ -548,6 +550,7 @@ impl OperatorKind {
         let settings = Settings::new(uid, settings);
         settings.allow(RERUNS_KEYS);
         settings.allow(EARLIER_PLAN);
+        settings.allow(RUNNING_TIME);
         let mut read = OperatorKind::read(kind, &settings)
             .ok_or_else(|| format!("operator '{uid}': unknown kind '{kind}'"));
         if let Ok(OperatorKind::Watermark(strategy)) = &mut read {

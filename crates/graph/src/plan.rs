@@ -1,14 +1,15 @@
 //! The job graph: operators chained into vertices, edges between them, all schemas resolved. [`plan`] creates
 //! it, the coordinator places it, and workers receive and run it unchanged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use arrow_schema::SchemaRef;
 pub use weir_core::element::OutputTag;
 use weir_core::{EdgeId, OperatorUid, Problem, Settings, Value, VertexId};
 
 use crate::catalog::Catalog;
-use crate::config::{JobOptions, TtlOptions};
+use crate::config::{JobOptions, TtlOptions, listed_steps};
+use crate::descriptor::RUNNING_TIME;
 use crate::state_change::{follow_feeders, is_from_feeder, requested_ttls};
 use crate::submitted::SubmittedJob;
 
@@ -198,6 +199,16 @@ impl JobPlan {
         self.vertices.iter().flat_map(|vertex| &vertex.operators).filter(move |of| of.role == role)
     }
 
+    /// Lets the TTLs of the operators with these uids count running time.
+    pub fn count_running_time(&mut self, uids: &BTreeSet<&str>) {
+        for operator in self.vertices.iter_mut().flat_map(|vertex| &mut vertex.operators) {
+            let has_state = operator.role == PlannedRole::Operator && operator.phase != Phase::Local;
+            if has_state && uids.contains(operator.uid.as_str()) {
+                operator.settings.insert(RUNNING_TIME.to_owned(), Value::Bool(true));
+            }
+        }
+    }
+
     /// The edges that end in `vertex`.
     pub fn inputs_of(&self, vertex: VertexId) -> impl Iterator<Item = &Edge> {
         self.edges.iter().filter(move |edge| edge.target == vertex)
@@ -276,6 +287,7 @@ pub fn plan(job: &SubmittedJob, catalog: &dyn Catalog) -> Result<JobPlan, Vec<Pr
     if options.is_derived {
         follow_feeders(&mut plan, catalog);
     }
+    plan.count_running_time(&listed_steps(&options.running_time_steps));
     Ok(plan)
 }
 

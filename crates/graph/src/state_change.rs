@@ -47,7 +47,7 @@ mod verdict;
 
 pub use derived_ttl::may_have_derived_ttl;
 pub(crate) use derived_ttl::{follow_feeders, is_from_feeder, requested_ttls};
-pub use growth::{Growth, unbounded_state};
+pub use growth::{Growth, StateBounds, TtlInput, unbounded_state};
 pub use keeping::{KeepingDefaults, keeping_defaults};
 pub use lifetimes::short_lifetimes;
 pub use lineage::family_of;

@@ -24,10 +24,14 @@ pub fn create(planned: &PlannedOperator, context: OperatorContext) -> Result<Box
     if reruns_keys(planned) {
         return crate::correction::create(planned, &kind, &context);
     }
+    let mut operator = of_kind(kind.clone(), planned, &context)?;
     if planned.settings.get(EVERY_CHANGE) == Some(&Value::Bool(true)) {
-        return crate::every_change::wrap(of_kind(kind.clone(), planned, &context)?, &kind, &context);
+        operator = crate::every_change::wrap(operator, &kind, &context)?;
     }
-    of_kind(kind, planned, &context)
+    if planned.counts_running_time() {
+        operator = crate::running_time::wrap(operator, &context);
+    }
+    Ok(operator)
 }
 
 fn of_kind(

@@ -62,6 +62,7 @@ mod key_records;
 mod long_rows;
 mod mini_batch;
 mod retraction;
+mod running_time;
 mod sorted_rows;
 mod time_order;
 #[cfg(test)]

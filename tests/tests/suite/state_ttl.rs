@@ -1,5 +1,5 @@
 //! Keys that are forgotten, in a whole job on real processes that lose a worker: the results are those of a
-//! simple model. Also how a restore treats the derived TTL.
+//! simple model. Also how a restore treats the derived TTL, and running time.
 
 #![allow(clippy::disallowed_methods, reason = "real processes live on the real clock")]
 
@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use weir_tests::{Cluster, fail, sorted_lines, succeed};
+use weir_tests::{Cluster, fail, sorted_lines, succeed, until_logged};
 
 const JOB: &str = r#"
 name: forgetting
@@ -118,4 +118,69 @@ fn restored_job_keeps_its_choice_of_derived_ttl_and_cannot_change_it() {
         let refusal = fail(restore("-d", other));
         assert!(refusal.contains(cause), "{refusal}");
     }
+}
+
+const COUNTS: &str = r#"
+name: counts
+parameters: {input: null, disorder: null}
+operators:
+  - {uid: rows, kind: file_source, path: "${input}", format: json, watch: 50 ms, schema: [k BIGINT]}
+  - {uid: times, kind: watermark, input: rows, column: time, time: from_epoch_millis(k),
+     max_out_of_orderness: "${disorder}"}
+  - {uid: counts, kind: group_aggregate, input: times, key: [k], aggregates: [count(*) AS n],
+     state_ttl: 300 ms}
+  - {uid: out, kind: print, input: counts}
+"#;
+
+#[test]
+fn ttl_without_a_watermark_runs_unless_a_restored_job_has_kept_its_rows() {
+    const ENABLED: (&str, &str) = ("table.exec.state.running-time", "enabled");
+    let directory = tempfile::tempdir().expect("a directory");
+    let [job, input, savepoints] =
+        ["job.yaml", "in", "savepoints"].map(|name| directory.path().join(name).display().to_string());
+    std::fs::create_dir(&input).expect("the directory is ours");
+    std::fs::write(&job, COUNTS).expect("write the job");
+    let mut cluster = Cluster::start(0, 0);
+    let printed = cluster.add_printing_worker(2);
+    let mut file_count = 0;
+    let mut expect_after_pause = |row: &str, times: usize| {
+        std::thread::sleep(Duration::from_millis(400));
+        file_count += 1;
+        let hidden = directory.path().join("next");
+        std::fs::write(&hidden, "{\"k\": 7}\n").expect("write the input");
+        std::fs::rename(hidden, format!("{input}/{file_count}.jsonl")).expect("move the input");
+        until_logged(&printed, row, times);
+    };
+    let start = |arguments: &[&str], disorder: &str, keys: &[(&str, &str)]| {
+        let definitions = [&[("input", input.as_str()), ("disorder", disorder)], keys].concat();
+        let id = cluster.submit(&[&[job.as_str()], arguments].concat(), &definitions);
+        cluster.wait_for(&id, "State      RUNNING");
+        id
+    };
+    let stop = |arguments: &[&str]| {
+        let said = succeed(cluster.client(&[&["stop", "--savepointPath", &savepoints], arguments].concat()));
+        said.split("Path: ").nth(1).expect("a savepoint").trim().to_owned()
+    };
+
+    // A drain leaves no watermark to go on from.
+    let id = start(&[], "1 s", &[]);
+    expect_after_pause("+I[7, 1]", 1);
+    let id = start(&["-s", &stop(&["--drain", &id])], "unbounded", &[]);
+    expect_after_pause("+U[7, 2]", 1);
+    let id = start(&["-s", &stop(&[&id])], "unbounded", &[]);
+    expect_after_pause("+U[7, 3]", 1);
+    cluster.wait_for(&id, "the TTL of `counts` expires nothing");
+
+    let id = start(&["-s", &stop(&[&id])], "unbounded", &[ENABLED]);
+    std::thread::sleep(Duration::from_millis(500));
+    expect_after_pause("+I[7, 1]", 2);
+    // The choice stays without the key, at another parallelism, and with a watermark.
+    let id = start(&["-p", "2", "-s", &stop(&[&id])], "1 s", &[]);
+    expect_after_pause("+I[7, 1]", 3);
+    succeed(cluster.client(&["cancel", &id]));
+
+    std::fs::remove_dir_all(&input).and_then(|()| std::fs::create_dir(&input)).expect("empty the input");
+    start(&[], "unbounded", &[]);
+    expect_after_pause("+I[7, 1]", 4);
+    expect_after_pause("+I[7, 1]", 5);
 }

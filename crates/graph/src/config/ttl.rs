@@ -1,4 +1,7 @@
-//! The keys that give a TTL to the steps which the planner adds. Only planning reads them.
+//! The keys that give a TTL to the steps which the planner adds, and a clock to TTLs without a watermark.
+//! Only planning reads them.
+
+use std::collections::BTreeSet;
 
 use weir_core::Settings;
 
@@ -12,6 +15,11 @@ pub const ENABLED: &str = "enabled";
 const AUTO: &str = "auto";
 /// The TTL of the planner's steps that have no other bound.
 pub const CHANGELOG_TTL: &str = "table.exec.state.changelog-ttl";
+/// With [`ENABLED`], a TTL that has stood still in the restored job begins to count running time.
+pub const RUNNING_TIME: &str = "table.exec.state.running-time";
+/// The uids of the steps that count running time, with commas between them. Every submission sets it anew,
+/// so it is no key for users.
+pub const RUNNING_TIME_STEPS: &str = "table.exec.state.running-time.steps";
 
 pub(super) const KEYS: &[Key] = &[
     Key {
@@ -28,7 +36,19 @@ pub(super) const KEYS: &[Key] = &[
         doc: "TTL of the planner's steps that have no other bound, as after a table of upserts. A row that \
               changes after a longer pause is not retracted. `0 s` keeps rows for ever.",
     },
+    Key {
+        name: RUNNING_TIME,
+        default: AUTO,
+        doc: "Whether a TTL that gets no watermark \
+              [counts running time](../sql/state-ttl.md#without-a-watermark). With `auto` it does, \
+              unless it has stood still in the job's checkpoint. With `enabled` it always does.",
+    },
 ];
+
+/// The uids in a value of [`RUNNING_TIME_STEPS`].
+pub fn listed_steps(value: &str) -> BTreeSet<&str> {
+    value.split(',').filter(|uid| !uid.is_empty()).collect()
+}
 
 /// Whether a job with this value of [`DERIVED_TTL`] takes the choice of the checkpoint that it restores.
 pub fn inherits_derived_ttl(value: Option<&str>) -> bool {
@@ -36,16 +56,20 @@ pub fn inherits_derived_ttl(value: Option<&str>) -> bool {
 }
 
 /// The values of the keys.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct TtlOptions {
     pub(crate) is_derived: bool,
     pub(crate) fallback_us: Option<i64>,
+    pub(crate) running_time_steps: String,
 }
 
 impl TtlOptions {
     pub(crate) fn read(settings: &Settings<'_>) -> Self {
         let fallback_us = duration(settings, CHANGELOG_TTL).map(|ttl| ttl.as_micros() as i64);
+        // The submission acts on it.
+        settings.choice(RUNNING_TIME, &[AUTO, ENABLED]);
         TtlOptions {
+            running_time_steps: settings.text(RUNNING_TIME_STEPS).unwrap_or_default(),
             is_derived: settings.choice(DERIVED_TTL, &[AUTO, ENABLED, "disabled"]) == Some(ENABLED),
             fallback_us: fallback_us.filter(|ttl_us| *ttl_us > 0),
         }

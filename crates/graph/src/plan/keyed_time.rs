@@ -5,6 +5,7 @@ use weir_core::batch::event_time_index;
 
 use super::{Phase, PlannedOperator, PlannedRole};
 use crate::OperatorKind;
+use crate::descriptor::RUNNING_TIME;
 
 impl PlannedOperator {
     /// The settings of a built-in operator; `None` for a connector.
@@ -13,6 +14,11 @@ impl PlannedOperator {
             return None;
         }
         OperatorKind::read_planned(&self.kind, self.uid.as_str(), &self.settings).ok()
+    }
+
+    /// Whether its TTL counts running time instead of watermarks.
+    pub fn counts_running_time(&self) -> bool {
+        self.role == PlannedRole::Operator && self.settings.contains_key(RUNNING_TIME)
     }
 
     /// Whether one row from the future keeps it from following the later rows of that key.

@@ -1,15 +1,16 @@
 //! Finds the steps of a plan whose state can grow for as long as the job runs (pure).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weir_core::batch::{event_time_index, is_changing};
-use weir_core::{AggregateFunction, Settings};
+use weir_core::{AggregateFunction, Settings, Value};
 
 use super::derived_ttl::{feeding_final_rows, lacks_ttl};
 use super::lifetimes::longest_before;
 use super::lineage::{Lineage, Step};
 use crate::catalog::Catalog;
-use crate::descriptor::{DISORDER_UNBOUNDED, OperatorKind as Kind};
+use crate::correction::reruns_keys;
+use crate::descriptor::{DISORDER_UNBOUNDED, Feeder, OperatorKind as Kind};
 use crate::join::{JoinTiming, LEFT, RIGHT};
 use crate::plan::JobPlan;
 use crate::time::TimeOperator;
@@ -23,7 +24,7 @@ const FEW_RANKS_MAX: i64 = 1 << 32;
 pub enum Growth {
     /// It could have a TTL, and has none.
     NoTtl,
-    /// It has a TTL, but no watermark reaches it.
+    /// It has a TTL, but no watermark reaches it, and it does not count running time.
     NoEventTime,
     /// The planner has added it, and has derived no TTL from its input.
     NoDerivedTtl,
@@ -33,6 +34,42 @@ pub enum Growth {
     Versions,
     /// It keeps rows of the job's result.
     ResultRows,
+}
+
+impl Growth {
+    /// The cause in a few words.
+    pub fn cause(self) -> &'static str {
+        match self {
+            Growth::NoTtl => "no TTL",
+            Growth::NoEventTime => "its TTL cannot run without event time; give its tables a WATERMARK",
+            Growth::NoDerivedTtl => "no TTL follows from its input; see 'table.exec.state.changelog-ttl'",
+            Growth::ActiveKeys => "a key keeps all its rows while it is active",
+            Growth::Versions => "versions have no TTL",
+            Growth::ResultRows => "rows of the result are never dropped",
+        }
+    }
+}
+
+/// What the input of a step offers to its TTL.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TtlInput {
+    /// The step has no TTL.
+    NoTtl,
+    /// The input ends, so the result must not depend on how long the job runs.
+    Ends,
+    /// Watermarks reach the step.
+    Timed,
+    /// Some source is endless and has no watermark.
+    Timeless,
+}
+
+/// What limits the state of the steps of a plan, by uid.
+#[derive(Clone, Debug)]
+pub struct StateBounds {
+    /// The steps whose state has no bound. An input that ends is a bound.
+    pub unbounded: BTreeMap<String, Growth>,
+    /// The steps that can count running time.
+    pub ttl_inputs: BTreeMap<String, TtlInput>,
 }
 
 /// What bounds the state of a step.
@@ -45,9 +82,48 @@ enum Bound {
 
 /// The steps whose state has no bound, by uid. An input that ends is a bound.
 pub fn unbounded_state(plan: &JobPlan, catalog: &dyn Catalog) -> BTreeMap<String, Growth> {
-    let lineage = Lineage::of(plan, None, catalog);
-    let (ends, is_final) = (ending(&lineage, catalog), feeding_final_rows(&lineage));
-    let lifetimes = longest_before(&lineage);
+    StateBounds::of(plan, catalog).unbounded
+}
+
+impl StateBounds {
+    /// Those of a plan.
+    pub fn of(plan: &JobPlan, catalog: &dyn Catalog) -> Self {
+        bounds(&Lineage::of(plan, None, catalog), catalog)
+    }
+
+    /// The steps whose TTL runs only if it counts running time.
+    pub fn timeless_steps(&self) -> BTreeSet<&str> {
+        let timeless = self.ttl_inputs.iter().filter(|(_, input)| **input == TtlInput::Timeless);
+        timeless.map(|(uid, _)| uid.as_str()).collect()
+    }
+}
+
+/// Whether only its TTL depends on time. The results of other steps go by the event times of their rows.
+pub(super) fn can_count_running_time(step: &Step<'_>) -> bool {
+    let dates_by_arrival = match &step.kind {
+        Kind::GroupAggregate(_) | Kind::TopN(_) | Kind::UpsertByKey(_) => true,
+        Kind::ChangeTime(_) | Kind::Call(_) | Kind::Lookup(_) => true,
+        Kind::Join(join) => matches!(join.timing, JoinTiming::Regular { .. }),
+        Kind::Changelog(rows) => rows.feeder != Some(Feeder::Dates),
+        _ => false,
+    };
+    dates_by_arrival && step.has_state() && !step.kind.needs_event_time() && !reruns_keys(step.operator)
+}
+
+fn ttl_input(step: &Step<'_>, ends: bool, gets_time: bool) -> TtlInput {
+    let is_ttl = |(name, value): (&String, &Value)| name.ends_with("state_ttl") && *value != Value::Null;
+    match (step.operator.settings.iter().any(is_ttl), ends, gets_time) {
+        (false, ..) => TtlInput::NoTtl,
+        (true, true, _) => TtlInput::Ends,
+        (true, false, true) => TtlInput::Timed,
+        (true, false, false) => TtlInput::Timeless,
+    }
+}
+
+fn bounds(lineage: &Lineage<'_>, catalog: &dyn Catalog) -> StateBounds {
+    let mut ttl_inputs = BTreeMap::new();
+    let (ends, is_final) = (ending(lineage, catalog), feeding_final_rows(lineage));
+    let lifetimes = longest_before(lineage);
     let (mut has_time, mut is_finite, mut found) = (Vec::<bool>::new(), Vec::<bool>::new(), BTreeMap::new());
     for (position, step) in lineage.steps.iter().enumerate() {
         let senders = senders(step);
@@ -61,10 +137,14 @@ pub fn unbounded_state(plan: &JobPlan, catalog: &dyn Catalog) -> BTreeMap<String
         } else {
             bound(step, &finite, lifetimes[position], catalog)
         };
+        if can_count_running_time(step) {
+            ttl_inputs.insert(step.operator.uid.to_string(), ttl_input(step, ends[position], gets_time));
+        }
+        let has_clock = gets_time || step.operator.counts_running_time();
         let growth = match bound {
             Bound::Inherent => None,
-            Bound::Ttl => (!gets_time).then_some(Growth::NoEventTime),
-            Bound::Missing(Growth::ActiveKeys) if !gets_time => Some(Growth::NoEventTime),
+            Bound::Ttl => (!has_clock).then_some(Growth::NoEventTime),
+            Bound::Missing(Growth::ActiveKeys) if !has_clock => Some(Growth::NoEventTime),
             Bound::Missing(growth) => Some(growth),
         };
         found.extend(growth.map(|growth| (step.operator.uid.to_string(), growth)));
@@ -83,7 +163,7 @@ pub fn unbounded_state(plan: &JobPlan, catalog: &dyn Catalog) -> BTreeMap<String
             _ => gets_finite,
         });
     }
-    found
+    StateBounds { unbounded: found, ttl_inputs }
 }
 
 /// The positions of the steps whose rows and watermarks a step gets.

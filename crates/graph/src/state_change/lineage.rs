@@ -37,7 +37,7 @@ const NAMING: [&str; 8] = [
 /// Settings that are expressions.
 const COMPUTING: [&str; 2] = ["condition", "order_by"];
 /// Settings that do not decide which rows an operator gives.
-const INCIDENTAL: [&str; 19] = [
+const INCIDENTAL: [&str; 20] = [
     "aggregates",
     "functions",
     "calls",
@@ -51,6 +51,7 @@ const INCIDENTAL: [&str; 19] = [
     "feeder",
     "flush_interval",
     "every_change",
+    "running_time",
     "two_phase",
     "cache",
     "request_keys",

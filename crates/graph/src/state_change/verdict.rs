@@ -19,6 +19,7 @@ use weir_core::{Changes, Inserts, Problem, Settings, SinkInput};
 
 use super::call::new_code;
 use super::derived_ttl::is_relay;
+use super::growth::can_count_running_time;
 use super::lineage::{Lineage, Step, Stream, family, is_finer};
 use super::meaning::{Digest, Meaning, digest};
 use super::places::{Unions, rivals};
@@ -245,6 +246,9 @@ impl Judge<'_> {
             for problem in operator_changes(before.operator, step.operator, notation, catalog) {
                 self.refuse(&problem.field, &problem.reason);
             }
+        }
+        if before.operator.counts_running_time() && step.has_state() && !can_count_running_time(step) {
+            self.refuse("", "its rows are dated by running time, and it now needs event time");
         }
         if step.kind == OperatorKind::Source {
             self.location(before);

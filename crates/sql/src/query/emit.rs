@@ -417,13 +417,10 @@ impl<'a> Emitter<'a> {
 
     /// Warns if state has no bound: its input does not end, and nothing is forgotten.
     fn warn_of_growth(&mut self, step: Step<'_>, ttl_us: Option<i64>, what: &str) {
-        let cure = match ttl_us {
-            _ if step.node.facts.is_bounded => return,
-            None => "bound it by a window, or SET 'table.exec.state.ttl' to forget idle keys",
-            Some(_) if step.node.facts.has_watermarks => return,
-            Some(_) => "its time to live counts event time, so give the tables that it reads a WATERMARK",
-        };
-        self.warn(format!("{what} for ever; {cure}"));
+        if ttl_us.is_none() && !step.node.facts.is_bounded {
+            let cure = "bound it by a window, or SET 'table.exec.state.ttl' to forget idle keys";
+            self.warn(format!("{what} for ever; {cure}"));
+        }
     }
 
     fn warn(&mut self, text: String) {

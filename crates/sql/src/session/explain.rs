@@ -8,7 +8,7 @@ use weir_graph::correction::{allowed_lateness, reruns_keys};
 use weir_graph::descriptor::Feeder;
 use weir_graph::join::{Join, JoinTiming};
 use weir_graph::plan::PlannedRole;
-use weir_graph::state_change::{Growth, unbounded_state};
+use weir_graph::state_change::{Growth, StateBounds, unbounded_state};
 use weir_graph::time::ProcessingTime;
 use weir_graph::{
     Catalog, JobPlan, OperatorKind as Kind, Partitioning, Phase, PlannedOperator, Route, Target, Vertex,
@@ -31,18 +31,23 @@ pub(super) fn explain(job: &PlannedJob, catalog: &dyn Catalog) -> String {
         }
     }
     lines.push("\n== State ==".to_owned());
+    // As a submission without state plans it.
+    let mut submitted = plan.clone();
+    submitted.count_running_time(&StateBounds::of(plan, catalog).timeless_steps());
+    let plan = &submitted;
     let operators = || plan.vertices.iter().flat_map(|vertex| &vertex.operators);
     let unbounded = unbounded_state(plan, catalog);
     let line = |operator: &PlannedOperator| {
-        let growth = unbounded.get(operator.uid.as_str()).copied().map(cause);
+        let growth = unbounded.get(operator.uid.as_str()).copied().map(Growth::cause);
         let mark = growth.map(|cause| format!(" [UNBOUNDED: {cause}]")).unwrap_or_default();
         Some(format!("{}: {}{}{mark}", name(operator), state(operator, catalog)?, for_late_rows(operator)))
     };
     let states: Vec<String> = operators().filter_map(line).collect();
-    let has_ttl =
-        |operator: &PlannedOperator| operator.settings.keys().any(|name| name.ends_with("state_ttl"));
+    let counts_event_time = |operator: &PlannedOperator| {
+        !operator.counts_running_time() && operator.settings.keys().any(|name| name.ends_with("state_ttl"))
+    };
     lines.push(if states.is_empty() { "none".to_owned() } else { states.join("\n") });
-    if operators().any(has_ttl) {
+    if operators().any(counts_event_time) {
         lines.push(
             "A TTL counts event time, as watermarks tell it; Flink's counts the wall clock.".to_owned(),
         );
@@ -52,17 +57,6 @@ pub(super) fn explain(job: &PlannedJob, catalog: &dyn Catalog) -> String {
         lines.extend(job.prepared.warnings.iter().map(ToString::to_string));
     }
     lines.join("\n") + "\n"
-}
-
-fn cause(growth: Growth) -> &'static str {
-    match growth {
-        Growth::NoTtl => "no TTL",
-        Growth::NoEventTime => "its TTL cannot run without event time; give its tables a WATERMARK",
-        Growth::NoDerivedTtl => "no TTL follows from its input; see 'table.exec.state.changelog-ttl'",
-        Growth::ActiveKeys => "a key keeps all its rows while it is active",
-        Growth::Versions => "versions have no TTL",
-        Growth::ResultRows => "rows of the result are never dropped",
-    }
 }
 
 fn name(operator: &PlannedOperator) -> String {
@@ -193,8 +187,9 @@ fn for_late_rows(operator: &PlannedOperator) -> &'static str {
 fn state(operator: &PlannedOperator, catalog: &dyn Catalog) -> Option<String> {
     let get = |name: &str| operator.settings.get(name).map(plain);
     let said = |name: &str| get(name).unwrap_or_else(|| "[]".to_owned());
+    let clock = if operator.counts_running_time() { "running" } else { "event" };
     let ttl = |name: &str| match get(name) {
-        Some(ttl) => format!("until {ttl} of event time after its last change (TTL)"),
+        Some(ttl) => format!("until {ttl} of {clock} time after its last change (TTL)"),
         None => "for ever, unless 'table.exec.state.ttl' is set".to_owned(),
     };
     let is_input_updating = operator.inputs.iter().any(|input| Changes::of(input) != Changes::Append);

@@ -185,7 +185,7 @@ fn explain_marks_state_without_a_bound() {
         (no_ttl, "SELECT k, COUNT(*) FROM a GROUP BY k", Some("no TTL]")),
         (no_ttl, "SELECT COUNT(DISTINCT k) FROM a", Some("no TTL]")),
         (no_ttl, "SELECT COUNT(k) FROM a", None),
-        ("", "SELECT k, COUNT(*) FROM timeless GROUP BY k", Some("without event time")),
+        ("", "SELECT k, COUNT(*) FROM timeless GROUP BY k", None),
         ("", "SELECT MAX(n) FROM (SELECT COUNT(*) AS n FROM a GROUP BY k)", Some("while it is active")),
         (not_derived.as_str(), GROUPS, Some("changelog-ttl")),
         (with_own.as_str(), GROUPS, None),

@@ -91,6 +91,12 @@ groups:
         annotations:
           summary: "The job {{ $labels.job_name }} has records from the future: weir info {{ $labels.job_id }} says more"
           runbook: docs/operating/runbooks/jobs.md
+      - alert: WeirStateGrows
+        expr: weir_job_finding{finding="growing-state"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The state of the job {{ $labels.job_name }} has no bound: weir info {{ $labels.job_id }} says more"
+          runbook: docs/operating/runbooks/jobs.md
       - alert: WeirWatermarkHeld
         expr: weir_job_finding{finding="held-watermark"} == 1
         for: 5m

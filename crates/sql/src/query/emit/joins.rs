@@ -128,7 +128,7 @@ impl Emitter<'_> {
     /// A group that was forgotten and has begun anew cannot tell that it never counted a row which is taken
     /// back. So it should not forget sooner than the operators whose retractions reach it.
     pub(super) fn warn_of_short_lifetime(&mut self, step: Step<'_>, ttl_us: Option<i64>) {
-        let Some(ttl_us) = ttl_us.filter(|_| step.node.facts.has_watermarks) else { return };
+        let Some(ttl_us) = ttl_us else { return };
         let is_longer = |other: Option<i64>| other.is_none_or(|us| us > ttl_us);
         let lives_longer = |node: &Node| match &node.op {
             // A pair is taken back only while both of its rows are kept.

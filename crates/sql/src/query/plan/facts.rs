@@ -32,8 +32,6 @@ pub(in crate::query) struct Facts {
     /// Whether its clock was set by processing time, so that no row is late.
     pub(in crate::query) follows_wall_clock: bool,
     pub(in crate::query) is_bounded: bool,
-    /// Whether event time moves on: each table that it reads has watermarks, or ends.
-    pub(in crate::query) has_watermarks: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -191,7 +189,7 @@ impl Facts {
 
 impl Plan<'_> {
     pub(super) fn derive(&self, op: &Op, inputs: &[NodeId]) -> Result<Facts> {
-        let no_input = Facts { is_bounded: true, has_watermarks: true, ..Facts::default() };
+        let no_input = Facts { is_bounded: true, ..Facts::default() };
         let input = inputs.first().map_or(&no_input, |input| self.facts(*input));
         Ok(match op {
             Op::Scan { table, options } => of_table(&self.table(table, options)?),
@@ -296,7 +294,6 @@ impl Plan<'_> {
             facts.bounds.retain(|name, bound| other.bounds.get(name) == Some(&*bound));
             facts.is_updating |= other.is_updating;
             facts.is_bounded &= other.is_bounded;
-            facts.has_watermarks &= other.has_watermarks;
         }
         facts.times.extend(self.union_time(inputs).map(|name| (name.to_owned(), Time::Event(0))));
         // What can become the clock of every input can become that of the union.
@@ -314,7 +311,6 @@ impl Plan<'_> {
 fn of_table(table: &Table) -> Facts {
     let columns = table.columns.iter().map(|column| column.column.clone()).collect();
     let mut facts = Facts { columns, is_bounded: tables::is_bounded(table), ..Facts::default() };
-    facts.has_watermarks = facts.is_bounded || table.watermark.is_some();
     let clocks = table.columns.iter().filter(|column| matches!(column.origin, Origin::ProcessingTime));
     facts.times.extend(clocks.map(|column| (column.column.name.clone(), Time::Processing)));
     facts.times.extend(table.watermark.iter().map(|watermark| (watermark.column.clone(), Time::Event(0))));

@@ -147,7 +147,6 @@ impl Join {
 
     pub(super) fn facts(&self, left: &Facts, right: &Facts) -> Facts {
         let mut facts = Facts { is_bounded: left.is_bounded && right.is_bounded, ..Facts::default() };
-        facts.has_watermarks = left.has_watermarks && right.has_watermarks;
         for (side, input) in
             [left, right].into_iter().enumerate().take(1 + usize::from(self.kind.gives_right()))
         {
