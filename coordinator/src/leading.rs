@@ -18,7 +18,7 @@ use weir_proto::v1::worker_link_service_server::WorkerLinkServiceServer;
 
 use crate::access::{Access, AuditLog};
 use crate::checkpoint::stores::CheckpointStores;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, releases};
 use crate::config::{AtShutdown, CoordinatorConfig};
 use crate::drains;
 use crate::error::CoordinatorError;
@@ -179,6 +179,7 @@ pub(crate) async fn lead(
     let is_deposed = tokio::select! {
         () = watch_over(context, config.heartbeat_interval / 2) => false,
         () = drains::watch(context, config) => false,
+        () = releases::watch_peers(context) => false,
         () = documents::expire(context) => false,
         () = letters::expire(context) => false,
         () = shutdown.cancelled() => false,

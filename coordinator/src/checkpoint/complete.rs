@@ -111,6 +111,7 @@ pub fn manifest(
         key_group_count: plan.options.key_group_count,
         graph: heading.graph,
         operators,
+        packing: None,
     })
 }
 

@@ -94,7 +94,7 @@ impl CheckpointFailure {
                 let why = if failure.chain.is_empty() {
                     "it gave no reason".to_owned()
                 } else {
-                    failure.chain.join(": ")
+                    naming_once(&failure.chain.join(": "))
                 };
                 format!("{operator}{task} could not write its part: {why}")
             }
@@ -105,10 +105,27 @@ impl CheckpointFailure {
             CheckpointFailure::Unsafe(reason) => {
                 format!("the hidden output that it needs could not be secured: {reason}")
             }
-            CheckpointFailure::Store(error) => report(error),
+            CheckpointFailure::Store(error) => naming_once(&report(error)),
             CheckpointFailure::Metadata(reason) => format!("the commit could not be written: {reason}"),
         }
     }
+}
+
+/// Cuts the URLs that repeat the quoted object of an error down to their server. An event has no room for
+/// them and the cause that follows.
+fn naming_once(error: &str) -> String {
+    let Some(place) = error.split('\'').skip(1).find(|part| part.contains("://")) else {
+        return error.to_owned();
+    };
+    let name = place.rsplit('/').next().unwrap_or(place);
+    let shortened = |word: &str| match word.rfind(name) {
+        Some(at) if word.contains("://") && !word.contains(place) && !name.is_empty() => {
+            let server = Vec::from_iter(word[..at].split('/').take(3)).join("/");
+            format!("{server}/...{}", &word[at + name.len()..])
+        }
+        _ => word.to_owned(),
+    };
+    Vec::from_iter(error.split(' ').map(shortened)).join(" ")
 }
 
 /// A task as people find it: `subtask 1 of 'reports -> counts'`.
@@ -119,6 +136,17 @@ pub fn task_name(vertex: &str, task: TaskKey) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn object_is_named_once_and_its_server_stays() {
+        let place = "s3://bucket/job/data/1-1/f00d".to_owned();
+        let source = "Error performing PUT http://s3:9000/bucket/job/data/1-1/f00d in 2s: 503".into();
+        assert_eq!(
+            CheckpointFailure::Store(CheckpointError::Refused { place, operation: "put", source }).sentence(),
+            "the checkpoint store refuses put of 's3://bucket/job/data/1-1/f00d': Error performing PUT \
+             http://s3:9000/... in 2s: 503"
+        );
+    }
 
     #[test]
     fn failures_name_who_is_to_blame() {

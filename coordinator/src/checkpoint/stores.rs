@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use weir_checkpoint::store::local_directory;
 use weir_checkpoint::{CheckpointError, CheckpointStore, OpenStore, StoreOptions};
 use weir_core::random::{Random, SplitMix64};
-use weir_core::{Clock, JobId};
+use weir_core::{Clock, FencingToken, Incarnation, JobId};
 use weir_graph::config::CheckpointOptions;
 use weir_operator_api::job_files;
 
@@ -89,6 +89,11 @@ impl CheckpointStores {
     pub(crate) fn savepoint_directory(&self, job: JobId, directory: &str) -> String {
         let name = weir_checkpoint::layout::savepoint_directory(job, &mut *self.random.lock());
         format!("{}/{name}", directory.trim_end_matches('/'))
+    }
+
+    /// A new path for an object that the coordinator adds to a checkpoint.
+    pub(crate) fn state_object(&self, job: JobId, incarnation: Incarnation, token: FencingToken) -> String {
+        weir_checkpoint::layout::state_object(job, incarnation, token, &mut *self.random.lock())
     }
 
     /// A random word.

@@ -16,6 +16,15 @@ pub const WAITING_MAX: usize = 16;
 /// bytes if it has rows in flight, and could outgrow its limit at every checkpoint under backpressure.
 pub(crate) const OVERTAKING_CHANNELS_MAX: usize = 256 * 256;
 
+/// Most state that lies in one manifest. **Units**: bytes.
+const INLINE_BYTES_MAX: u32 = 4 << 20;
+
+/// How much state each task of a job may put into a manifest. **Units**: bytes.
+pub(crate) fn inline_bytes_max(plan: &JobPlan) -> u32 {
+    let task_count: u32 = plan.vertices.iter().map(|vertex| vertex.parallelism).sum();
+    plan.options.checkpoints.inline_bytes_max.min(INLINE_BYTES_MAX / task_count.max(1))
+}
+
 /// Whether the barriers of a job may overtake rows.
 pub(crate) fn may_overtake(plan: &JobPlan) -> bool {
     let channels = plan.edges.iter().map(|edge| {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use weir_core::Value;
+use weir_core::buckets::{AZURE_ENDPOINT, Cloud, GS_ENDPOINT};
 use weir_proto::{convert, v1};
 
 /// Settings by the kind of an operator, a lookup table or a function. `name=value` is a value of a setting,
@@ -41,7 +42,13 @@ const NEW_SETTINGS: &SettingsByKind = &[
 ];
 
 /// How the configuration keys begin that it lacks.
-const NEW_KEYS: &[&str] = &["execution.state-recovery.rewind-watermark"];
+const NEW_KEYS: &[&str] = &[
+    GS_ENDPOINT,
+    AZURE_ENDPOINT,
+    "execution.checkpointing.data-inline-threshold",
+    "execution.state-recovery.rewind-watermark",
+    "table.exec.state.running-time",
+];
 
 /// The functions of expressions that it lacks, in lower case.
 const NEW_FUNCTIONS: &[&str] = &["sql_moment", "sql_spread", "geo_shape_distance_m"];
@@ -55,6 +62,9 @@ pub(crate) fn is_too_new(graph: &v1::JobGraph) -> bool {
 pub(crate) fn new_fields(graph: &v1::JobGraph) -> Vec<(String, String)> {
     let keys = graph.config.keys().filter(|key| NEW_KEYS.iter().any(|new| key.starts_with(new)));
     let mut found: Vec<(String, String)> = keys.map(|key| (String::new(), key.clone())).collect();
+    let is_store = |key: &str| key.starts_with("execution.checkpointing.") && key.ends_with("dir");
+    let stores = graph.config.iter().filter(|(key, address)| is_store(key) && is_in_new_cloud(address));
+    found.extend(stores.map(|(key, _)| (String::new(), key.clone())));
     for operator in &graph.operators {
         let Ok(settings) = convert::struct_to_map(operator.settings.clone()) else { continue };
         let fields = listed_settings(NEW_SETTINGS, &operator.kind, &settings);
@@ -65,6 +75,20 @@ pub(crate) fn new_fields(graph: &v1::JobGraph) -> Vec<(String, String)> {
 
 fn is_listed(list: &SettingsByKind, kind: &str, setting: &str) -> bool {
     list.iter().any(|(listed, names)| *listed == kind && (names.contains(&setting) || *names == ["*"]))
+}
+
+fn is_in_new_cloud(address: &str) -> bool {
+    Cloud::of(address).is_some_and(|cloud| cloud != Cloud::S3)
+}
+
+/// Whether a setting leads to Google or Azure. A worker of 0.2 would take such a path for one on its disk.
+fn reaches_new_cloud(kind: &str, name: &str, value: &Value) -> bool {
+    const KINDS: [&str; 5] = ["file", "delta", "iceberg", "savepoint", "onnx"];
+    let is_address = |value: &Value| value.as_text().is_some_and(is_in_new_cloud);
+    let has_address =
+        is_address(value) || matches!(value, Value::List(items) if items.iter().any(is_address));
+    KINDS.contains(&kind.trim_end_matches("_source").trim_end_matches("_sink"))
+        && (has_address || [GS_ENDPOINT, AZURE_ENDPOINT].contains(&name))
 }
 
 /// Whether a setting has an expression that calls one of [`NEW_FUNCTIONS`].
@@ -89,7 +113,7 @@ fn listed_settings(list: &SettingsByKind, kind: &str, settings: &BTreeMap<String
     for (name, value) in settings {
         let is_listed_value = |text| is_listed(list, kind, &format!("{name}={text}"));
         let is_new = is_listed(list, kind, name) || value.as_text().is_some_and(is_listed_value);
-        if is_new || calls_new_function(value) {
+        if is_new || calls_new_function(value) || reaches_new_cloud(kind, name, value) {
             found.push(name.clone());
         } else if let Value::Map(inner) = value
             && let Some(kind) = inner.get("kind").and_then(Value::as_text)
@@ -162,6 +186,17 @@ mod tests {
     #[test]
     fn lists_are_those_of_this_release() {
         weir_proto::version::check("the release before", RELEASE_BEFORE).expect("begin the lists anew");
+    }
+
+    #[test]
+    fn path_in_google_or_azure_is_new() {
+        let found =
+            |kind, path: Value| listed_settings(&[], kind, &BTreeMap::from([("path".to_owned(), path)]));
+        assert_eq!(found("file_sink", "gs://bucket/out".into()), ["path"]);
+        let azure = "abfss://box@lake.dfs.core.windows.net/in";
+        assert_eq!(found("file_source", Value::List(vec!["/in".into(), azure.into()])), ["path"]);
+        assert!(found("file_sink", "s3://bucket/out".into()).is_empty());
+        assert!(found("own_sink", "gs://bucket/out".into()).is_empty());
     }
 
     #[test]

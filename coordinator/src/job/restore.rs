@@ -86,15 +86,20 @@ impl Restore {
         &self.tasks
     }
 
-    pub(super) fn to_wire(&self) -> Result<BTreeMap<TaskKey, v1::TaskRestore>, CheckpointError> {
+    /// `reads_packed` says whether all workers read task states of version 6.
+    pub(super) fn to_wire(
+        &self,
+        reads_packed: bool,
+    ) -> Result<BTreeMap<TaskKey, v1::TaskRestore>, CheckpointError> {
         let Some(point) = &self.point else { return Ok(BTreeMap::new()) };
         let wire = |(task, state): (&TaskKey, &KeptState)| {
             let restore = v1::TaskRestore {
                 task: Some((*task).into()),
                 checkpoint_id: point.manifest.checkpoint.0,
-                state: state.encode()?.to_vec(),
+                state: state.encode_for(reads_packed)?.to_vec(),
                 store: point.store.clone(),
                 rewound: point.rewound.clone().into_iter().collect(),
+                inherits_objects: point.inherits_objects,
             };
             Ok((*task, restore))
         };

@@ -136,6 +136,7 @@ pub(super) async fn complete(
     store: &dyn CheckpointStore,
 ) -> Result<Manifest, Trouble> {
     let mut manifest = read_manifest(store, &layout::locate(&state.path).manifest).await?;
+    manifest.drop_indexes();
     if state.writer > 0 {
         // Published output is often larger than the state, and nobody needs it again.
         let subtasks = manifest.operators.iter_mut().flat_map(|operator| &mut operator.subtasks);

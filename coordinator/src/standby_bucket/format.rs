@@ -135,7 +135,7 @@ impl RevisionFile {
     pub(crate) fn object(&self) -> ObjectRef {
         // With another checksum, the object is reported as damaged.
         let checksum = u128::from_str_radix(&self.checksum, 16).unwrap_or_default();
-        ObjectRef { path: self.path.clone(), length: self.length, checksum }
+        ObjectRef { path: self.path.clone(), length: self.length, checksum, inline: None }
     }
 }
 

@@ -194,6 +194,7 @@ async fn job_moves_to_an_older_worker_with_a_warning() {
     let trigger = soon(&served, a.trigger()).await;
     assert!(trigger.may_be_native);
     assert!(!trigger.may_hold_changes, "the older worker would lose those rows");
+    assert_eq!((trigger.may_be_packed, trigger.inline_bytes_max), (false, 0), "it reads no format 6");
     a.acknowledge(&deploy, trigger.checkpoint_id).await;
     ends_after(trigger.checkpoint_id, &mut a, &deploy).await;
     let may_split = |deploy: v1::Deploy| deploy.checkpoints.expect("it has a store").may_split_keys;

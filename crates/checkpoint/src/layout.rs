@@ -250,6 +250,11 @@ pub fn locate(directory: &str) -> ManifestLocation {
 fn uuid(random: &mut dyn Random) -> String {
     let bits = weir_core::random::draw_u128(random);
     let bits = (bits & !(0xf << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62);
+    uuid_text(bits)
+}
+
+/// The name of an object with these bits.
+pub(crate) fn uuid_text(bits: u128) -> String {
     let digits = format!("{bits:032x}");
     let (a, b, c, d, e) = (&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]);
     format!("{a}-{b}-{c}-{d}-{e}")

@@ -18,6 +18,8 @@ pub mod task_state;
 pub mod error;
 
 mod json;
+mod packed;
+mod section_index;
 
 pub use error::CheckpointError;
 pub use layout::{Incarnation, ManifestLocation};
@@ -26,6 +28,7 @@ pub use manifest::{
     SubtaskState, TableScope, TableState,
 };
 pub use output::OutputState;
+pub use section_index::{Packing, SectionIndex};
 pub use state_object::StateObjectWriter;
 pub use store::{
     CheckpointStore, ListedObject, LocalCheckpoints, MemoryCheckpoints, ObjectStoreCheckpoints, OpenStore,

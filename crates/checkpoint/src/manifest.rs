@@ -2,9 +2,9 @@
 //! state objects.
 //!
 //! The coordinator writes it after all state objects, create-if-absent, and reads it for a restore. It must
-//! not know the content of state objects. A disk format: JSON in an envelope (`envelope.rs`). The golden file
-//! in `tests/golden` has all fields. Every change is a new [`FORMAT_VERSION`], and all older versions stay
-//! readable.
+//! not know the content of state objects. A disk format: JSON in an envelope (`envelope.rs`), from version 6
+//! on with packed references (`packed.rs`). The golden files in `tests/golden` have all fields. Every change
+//! is a new [`FORMAT_VERSION`], and all older versions stay readable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,10 +16,12 @@ use weir_core::{CheckpointId, EventTime, FencingToken, JobId, OperatorUid, Split
 
 use crate::layout::{self, Incarnation, ObjectName};
 use crate::output::{self, OutputState};
+use crate::packed::{self, Packable, PackedBody};
+use crate::section_index::{Packing, SectionIndex};
 use crate::{CheckpointError, Result, envelope, json};
 
 /// The newest version of the format that this program writes and reads.
-pub const FORMAT_VERSION: u32 = 5;
+pub const FORMAT_VERSION: u32 = 6;
 /// Largest manifest that is written or read, in bytes.
 pub const MANIFEST_BYTES_MAX: usize = 64 << 20;
 
@@ -29,6 +31,8 @@ const AHEAD_SINCE: u32 = 4;
 /// The version that added file tables, and how their names end; as in `weir_state::native`.
 const NATIVE_SINCE: u32 = 5;
 const FILE_TABLE_SUFFIXES: [&str; 2] = ["~files", "~layers"];
+/// No more sections fit into a version before 6, where each takes more than 300 bytes.
+const LISTED_SECTIONS_MAX: usize = MANIFEST_BYTES_MAX / 300;
 
 /// One completed checkpoint or savepoint of a job.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -60,6 +64,15 @@ pub struct Manifest {
     pub graph: Bytes,
     /// The operators in topological order.
     pub operators: Vec<OperatorState>,
+    /// Set if it was read from version 6, or is [to be written](Manifest::pack) in it.
+    #[serde(skip)]
+    pub packing: Option<Packing>,
+}
+
+impl Packable for Manifest {
+    fn subtasks_mut(&mut self) -> impl Iterator<Item = &mut SubtaskState> {
+        self.operators.iter_mut().flat_map(|operator| &mut operator.subtasks)
+    }
 }
 
 /// The kind of a checkpoint.
@@ -280,29 +293,59 @@ pub struct ObjectRef {
     /// xxh3-128 of all its bytes.
     #[serde(with = "json::hex128")]
     pub checksum: u128,
+    /// The bytes of a small object that lies in the manifest, and not in the store. Its path only names it.
+    /// Since version 6.
+    #[serde(skip)]
+    pub inline: Option<Bytes>,
+}
+
+impl ObjectRef {
+    /// Whether it lies in the manifest.
+    pub fn is_inline(&self) -> bool {
+        self.inline.is_some()
+    }
 }
 
 impl Manifest {
-    /// Encodes the manifest for the store.
+    /// Encodes the manifest for the store: in version 6 if it has a packing, and otherwise in the oldest
+    /// version that holds it.
     ///
     /// **Errors**: `Malformed` when the manifest breaks a rule of the format and could not be read again.
     pub fn encode(&self) -> Result<Bytes> {
         let place = self.path();
         self.validate(&place)?;
-        let body = to_json(self, &place)?;
-        let subtasks = self.operators.iter().flat_map(|operator| &operator.subtasks);
-        Ok(envelope::seal(MAGIC, version_for(subtasks), &body))
+        let version = self.packing.as_ref().map_or_else(|| version_for(self.subtasks()), |_| FORMAT_VERSION);
+        seal(MAGIC, version, self, self.indexes(), &place)
     }
 
-    /// Decodes a manifest; `place` is its address, for messages.
+    /// Decodes a manifest without indexes; `place` is its address, for messages. Those in a store may have
+    /// indexes: use [`crate::read_manifest`].
     ///
     /// **Errors**: see [`envelope::open`]; `Malformed` when it is whole and breaks a rule of the format. Use
     /// nothing of a manifest with an error.
     pub fn decode(bytes: &[u8], place: &str) -> Result<Manifest> {
-        let (version, body) = envelope::open(MAGIC, FORMAT_VERSION, bytes, place)?;
-        let manifest: Manifest = from_json((version, body), place, |operator| {
-            operator.get_mut("subtasks").and_then(Json::as_array_mut).into_iter().flatten().collect()
-        })?;
+        Manifest::decode_with(bytes, Vec::new(), place)
+    }
+
+    /// The objects of the indexes that an encoded manifest refers to.
+    pub(crate) fn index_objects(bytes: &[u8], place: &str) -> Result<Vec<ObjectRef>> {
+        match envelope::open(MAGIC, FORMAT_VERSION, bytes, place)? {
+            (packed::SINCE_VERSION.., body) => Ok(PackedBody::open(body, place)?.index_objects),
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    /// Decodes a manifest with the indexes that those objects hold.
+    pub(crate) fn decode_with(bytes: &[u8], indexes: Vec<SectionIndex>, place: &str) -> Result<Manifest> {
+        let manifest = match envelope::open(MAGIC, FORMAT_VERSION, bytes, place)? {
+            (packed::SINCE_VERSION.., body) => {
+                let manifest: Manifest = PackedBody::open(body, place)?.decode(&indexes)?;
+                Manifest { packing: Some(Packing { indexes }), ..manifest }
+            }
+            listed => from_json(listed, place, |operator| {
+                operator.get_mut("subtasks").and_then(Json::as_array_mut).into_iter().flatten().collect()
+            })?,
+        };
         manifest.validate(place)?;
         Ok(manifest)
     }
@@ -317,9 +360,23 @@ impl Manifest {
         }
     }
 
-    /// All objects that it refers to, by path.
+    /// All objects in the store that it needs, by path: those of its sections, and its indexes.
     pub fn objects(&self) -> BTreeMap<&str, &ObjectRef> {
-        self.sections().map(|section| (section.object.path.as_str(), &section.object)).collect()
+        let stored = self.named_objects().filter(|object| !object.is_inline());
+        stored.map(|object| (object.path.as_str(), object)).collect()
+    }
+
+    /// Each object at least once. Neighbours among the sections mostly have the same.
+    fn named_objects(&self) -> impl Iterator<Item = &ObjectRef> {
+        let mut before = None;
+        let of_sections = self.sections().map(|section| &section.object);
+        let of_sections = of_sections.filter(move |object| before.replace(*object) != Some(*object));
+        of_sections.chain(self.indexes().iter().map(|index| &index.object))
+    }
+
+    /// Whether some of its state lies in it, which only version 6 can hold.
+    pub fn has_inline_objects(&self) -> bool {
+        self.sections().any(|section| section.object.is_inline())
     }
 
     /// Size of the state that it refers to, in bytes.
@@ -327,9 +384,12 @@ impl Manifest {
         self.sections().fold(0, |sum, section| sum.saturating_add(section.length))
     }
 
-    fn sections(&self) -> impl Iterator<Item = &SectionRef> {
-        let subtasks = self.operators.iter().flat_map(|operator| &operator.subtasks);
-        subtasks.flat_map(SubtaskState::sections)
+    pub(crate) fn subtasks(&self) -> impl Iterator<Item = &SubtaskState> {
+        self.operators.iter().flat_map(|operator| &operator.subtasks)
+    }
+
+    pub(crate) fn sections(&self) -> impl Iterator<Item = &SectionRef> {
+        self.subtasks().flat_map(SubtaskState::sections)
     }
 
     /// Whether a barrier overtook elements. Then each task restores its own state, at the same parallelism.
@@ -361,8 +421,8 @@ impl Manifest {
             }
         }
         let mut objects: BTreeMap<&str, &ObjectRef> = BTreeMap::new();
-        for section in self.sections() {
-            let path = section.object.path.as_str();
+        for object in self.named_objects() {
+            let path = object.path.as_str();
             let is_own = match self.kind {
                 CheckpointKind::Checkpoint => {
                     matches!(layout::parse(path), Some(ObjectName::StateObject { .. }))
@@ -374,26 +434,50 @@ impl Manifest {
             if !is_own {
                 return rule(format!("'{path}' is not a state object of a {:?}", self.kind).to_lowercase());
             }
-            if section.last_key_group >= self.key_group_count {
-                return rule(format!("a section of '{path}' has key group {}", section.last_key_group));
-            }
-            if *objects.entry(path).or_insert(&section.object) != &section.object {
+            if *objects.entry(path).or_insert(object) != object {
                 return rule(format!("'{path}' has two lengths or checksums"));
             }
         }
-        Ok(())
+        match self.sections().find(|section| section.last_key_group >= self.key_group_count) {
+            Some(SectionRef { object, last_key_group, .. }) => {
+                rule(format!("a section of '{}' has key group {last_key_group}", object.path))
+            }
+            None => Ok(()),
+        }
     }
 }
 
 /// The oldest version that holds these states. So processes of two releases can work together, and an upgrade
 /// can be rolled back, unless a job needs what is new.
 pub(crate) fn version_for<'a>(subtasks: impl Iterator<Item = &'a SubtaskState>) -> u32 {
-    let needed = |subtask: &SubtaskState| match (subtask.has_file_table(), subtask.ahead.is_empty()) {
-        (true, _) => NATIVE_SINCE,
-        (false, false) => AHEAD_SINCE,
-        (false, true) => output::SINCE_VERSION,
+    let mut section_count = 0;
+    let needed = |subtask: &SubtaskState| {
+        section_count += subtask.sections().count();
+        let has_inline_objects = subtask.sections().any(|section| section.object.is_inline());
+        match (subtask.has_file_table(), subtask.ahead.is_empty()) {
+            _ if has_inline_objects || section_count > LISTED_SECTIONS_MAX => packed::SINCE_VERSION,
+            (true, _) => NATIVE_SINCE,
+            (false, false) => AHEAD_SINCE,
+            (false, true) => output::SINCE_VERSION,
+        }
     };
     subtasks.map(needed).fold(output::SINCE_VERSION, u32::max)
+}
+
+/// Encodes a manifest or a task state in this version, or in version 6 if it is too large for an older one.
+pub(crate) fn seal(
+    magic: &str,
+    version: u32,
+    content: &impl Packable,
+    indexes: &[SectionIndex],
+    place: &str,
+) -> Result<Bytes> {
+    if version < packed::SINCE_VERSION
+        && let Ok(body) = to_json(content, place)
+    {
+        return Ok(envelope::seal(magic, version, &body));
+    }
+    Ok(envelope::seal(magic, packed::SINCE_VERSION, &packed::encode(content, indexes, place)?))
 }
 
 /// Checks the state of one subtask, for manifests and task states. The error is the broken rule.
@@ -418,6 +502,10 @@ pub(crate) fn check_subtask(subtask: &SubtaskState) -> Result<(), String> {
     }
     for output in &subtask.committables {
         check_sections(&output.sections).map_err(|why| format!("subtask {index}: output: {why}"))?;
+        // Orders to publish name their sections in JSON.
+        if output.sections.iter().any(|section| section.object.is_inline()) {
+            return Err(format!("subtask {index} has output that is not in the store"));
+        }
     }
     let mut end = 0;
     for ahead in &subtask.ahead {
@@ -441,9 +529,12 @@ pub(crate) fn check_subtask(subtask: &SubtaskState) -> Result<(), String> {
 }
 
 pub(crate) fn check_sections<'a>(sections: impl IntoIterator<Item = &'a SectionRef>) -> Result<(), String> {
+    let mut checked_path = None;
     for section in sections {
         let path = &section.object.path;
-        layout::check_path(path).map_err(|error| error.to_string())?;
+        if checked_path.replace(path) != Some(path) {
+            layout::check_path(path).map_err(|error| error.to_string())?;
+        }
         let end = section.offset.checked_add(section.length);
         if end.is_none_or(|end| end > section.object.length)
             || section.first_key_group > section.last_key_group
@@ -454,16 +545,21 @@ pub(crate) fn check_sections<'a>(sections: impl IntoIterator<Item = &'a SectionR
     Ok(())
 }
 
-pub(crate) fn to_json(content: &impl Serialize, place: &str) -> Result<Vec<u8>> {
+fn to_json(content: &impl Serialize, place: &str) -> Result<Vec<u8>> {
     let malformed = |reason: String| CheckpointError::Malformed { place: place.to_owned(), reason };
-    let body = serde_json::to_vec_pretty(content).map_err(|error| malformed(error.to_string()))?;
+    check_size(serde_json::to_vec_pretty(content).map_err(|error| malformed(error.to_string()))?, place)
+}
+
+/// Refuses a body that no reader would take.
+pub(crate) fn check_size(body: Vec<u8>, place: &str) -> Result<Vec<u8>> {
     if body.len() > MANIFEST_BYTES_MAX {
-        return Err(malformed(format!("{} bytes; at most {MANIFEST_BYTES_MAX}", body.len())));
+        let reason = format!("{} bytes; at most {MANIFEST_BYTES_MAX}", body.len());
+        return Err(CheckpointError::Malformed { place: place.to_owned(), reason });
     }
     Ok(body)
 }
 
-/// Decodes a body of any version; `subtasks` finds the states of subtasks in an operator.
+/// Decodes a body of a version before 6; `subtasks` finds the states of subtasks in an operator.
 pub(crate) fn from_json<T: serde::de::DeserializeOwned>(
     (version, body): (u32, &[u8]),
     place: &str,

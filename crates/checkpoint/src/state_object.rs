@@ -183,7 +183,7 @@ impl StateObjectWriter {
 
 /// The reference to an object with this content.
 pub fn object_ref(path: &str, bytes: &[u8]) -> ObjectRef {
-    ObjectRef { path: path.to_owned(), length: bytes.len() as u64, checksum: xxh3_128(bytes) }
+    ObjectRef { path: path.to_owned(), length: bytes.len() as u64, checksum: xxh3_128(bytes), inline: None }
 }
 
 /// Returns the header and the payload of a section. `bytes` are exactly those that `reference` points to;

@@ -20,10 +20,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::try_join_all;
 use weir_core::fail_point::{self, reached};
 use weir_core::{Clock, Random};
 
 use crate::manifest::{Manifest, ObjectRef, SectionRef};
+use crate::section_index::SectionIndex;
 use crate::state_object::object_ref;
 use crate::{CheckpointError, Result};
 
@@ -59,7 +61,7 @@ pub trait CheckpointStore: Send + Sync + Debug {
         self.create(path, bytes).await.map(|()| reference)
     }
 
-    /// Reads a whole object and verifies it.
+    /// Reads a whole object that is not [inline](ObjectRef::inline), and verifies it.
     ///
     /// **Errors**: `NotFound`; `Torn` or `Checksum` when it is damaged; `Unreachable`, `Refused`,
     /// `Permission`.
@@ -119,7 +121,7 @@ pub struct ListedObject {
 pub type OpenStore =
     Arc<dyn Fn(&str, &BTreeMap<String, String>) -> Result<Arc<dyn CheckpointStore>> + Send + Sync>;
 
-/// Opens the store at an address: `file:///directory`, a plain directory, or `s3://bucket/prefix`. This does
+/// Opens the store at an address: `file:///directory`, a plain directory, or a prefix in a bucket. This does
 /// not read or write anything. Using the store needs a tokio runtime.
 ///
 /// **Errors**: `StoreUrl`, with what to write instead.
@@ -131,8 +133,8 @@ pub fn open(
 ) -> Result<Arc<dyn CheckpointStore>> {
     match address::parse(url)? {
         address::Address::Local(root) => Ok(Arc::new(LocalCheckpoints::new(root, options, clock, random)?)),
-        address::Address::S3 { bucket, prefix } => {
-            Ok(Arc::new(ObjectStoreCheckpoints::s3(&bucket, &prefix, options, clock, random)?))
+        address::Address::Bucket { root, prefix } => {
+            Ok(Arc::new(ObjectStoreCheckpoints::new(&root, &prefix, options, clock, random)?))
         }
     }
 }
@@ -154,7 +156,7 @@ pub async fn read_manifest(store: &dyn CheckpointStore, path: &str) -> Result<Ma
     let mut read = 1;
     loop {
         let outcome = match store.get_small(path).await {
-            Ok(bytes) => Manifest::decode(&bytes, &place),
+            Ok(bytes) => decode_manifest(store, &bytes, &place).await,
             Err(error) => Err(error),
         };
         match outcome {
@@ -165,6 +167,15 @@ pub async fn read_manifest(store: &dyn CheckpointStore, path: &str) -> Result<Ma
             outcome => return outcome,
         }
     }
+}
+
+/// Decodes a manifest of this store, and reads its indexes; `place` is its address, for messages.
+///
+/// **Errors**: as [`read_manifest`].
+pub async fn decode_manifest(store: &dyn CheckpointStore, bytes: &[u8], place: &str) -> Result<Manifest> {
+    let objects = Manifest::index_objects(bytes, place)?;
+    let reads = Vec::from_iter(objects.into_iter().map(|object| SectionIndex::read(store, object)));
+    Manifest::decode_with(bytes, try_join_all(reads).await?, place)
 }
 
 /// Checks that the store lists every object of a manifest with its length. A copy or a replica of a bucket
@@ -192,9 +203,13 @@ pub async fn check_objects(store: &dyn CheckpointStore, manifest: &Manifest) -> 
     })
 }
 
-/// Writes a manifest to its path; see [`CheckpointStore::put_new`].
+/// Writes a manifest to its path, after those of its indexes that the store lacks; see
+/// [`CheckpointStore::put_new`].
 pub async fn write_manifest(store: &dyn CheckpointStore, manifest: &Manifest) -> Result<ObjectRef> {
-    let stored = store.put_new(&manifest.path(), manifest.encode()?).await;
+    let bytes = manifest.encode()?;
+    let writes = Vec::from_iter(manifest.indexes().iter().map(|index| index.ensure_stored(store)));
+    try_join_all(writes).await?;
+    let stored = store.put_new(&manifest.path(), bytes).await;
     reached(fail_point::MANIFEST_STORED).await;
     stored
 }

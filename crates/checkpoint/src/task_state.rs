@@ -6,7 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use weir_core::OperatorUid;
 
-use crate::manifest::{SubtaskState, check_subtask, from_json, to_json, version_for};
+use crate::manifest::{SubtaskState, check_subtask, from_json, seal, version_for};
+use crate::packed::{self, Packable, PackedBody};
 use crate::{CheckpointError, Result, envelope, json};
 
 /// The newest version that this program writes and reads.
@@ -38,23 +39,40 @@ pub struct OperatorTaskState {
     pub state: SubtaskState,
 }
 
+impl Packable for TaskState {
+    fn subtasks_mut(&mut self) -> impl Iterator<Item = &mut SubtaskState> {
+        self.operators.iter_mut().map(|operator| &mut operator.state)
+    }
+}
+
 impl TaskState {
-    /// The bytes to send.
+    /// The bytes to send, in the oldest version that holds the state.
     ///
     /// **Errors**: `Malformed` when a rule of the format is broken.
     pub fn encode(&self) -> Result<Bytes> {
+        self.encode_for(false)
+    }
+
+    /// The same, but in version 6 if the receiver reads that. A section then takes a twentieth of the bytes.
+    ///
+    /// **Errors**: as [`TaskState::encode`].
+    pub fn encode_for(&self, reads_packed: bool) -> Result<Bytes> {
         self.validate("task state")?;
-        let version = version_for(self.operators.iter().map(|operator| &operator.state));
-        Ok(envelope::seal(MAGIC, version, &to_json(self, "task state")?))
+        let version = match reads_packed {
+            true => packed::SINCE_VERSION,
+            false => version_for(self.operators.iter().map(|operator| &operator.state)),
+        };
+        seal(MAGIC, version, self, &[], "task state")
     }
 
     /// Decodes what [`TaskState::encode`] returned; `place` is for messages.
     ///
     /// **Errors**: `Torn`, `Checksum`, `NewerFormat`, `Malformed`.
     pub fn decode(bytes: &[u8], place: &str) -> Result<TaskState> {
-        let (version, body) = envelope::open(MAGIC, FORMAT_VERSION, bytes, place)?;
-        let state: TaskState =
-            from_json((version, body), place, |operator| operator.get_mut("state").into_iter().collect())?;
+        let state: TaskState = match envelope::open(MAGIC, FORMAT_VERSION, bytes, place)? {
+            (packed::SINCE_VERSION.., body) => PackedBody::open(body, place)?.decode(&[])?,
+            listed => from_json(listed, place, |operator| operator.get_mut("state").into_iter().collect())?,
+        };
         state.validate(place)?;
         Ok(state)
     }
@@ -65,10 +83,10 @@ impl TaskState {
         tables.flat_map(|table| &table.sections).map(|section| section.length).sum()
     }
 
-    /// Paths of the objects that the state refers to, some more than once.
+    /// Paths of the objects in the store that the state needs, some more than once.
     pub fn object_paths(&self) -> impl Iterator<Item = &str> {
         let sections = self.operators.iter().flat_map(|operator| operator.state.sections());
-        sections.map(|section| section.object.path.as_str())
+        sections.filter(|section| !section.object.is_inline()).map(|section| section.object.path.as_str())
     }
 
     fn validate(&self, place: &str) -> Result<()> {

@@ -1,4 +1,5 @@
-//! The contract of all checkpoint stores, tested with memory, a local directory and an S3 server.
+//! The contract of all checkpoint stores, tested with memory, a local directory, an S3 server, and the
+//! emulators of Google and Azure.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use weir_checkpoint::{
     CheckpointStore, MemoryCheckpoints, ObjectRef, SectionRef, StoreOptions, layout, open,
 };
 use weir_core::random::SplitMix64;
-use weir_testkit::{S3Server, SystemClock};
+use weir_testkit::{CloudEmulator, S3Server, SystemClock};
 
 mod support;
 use support::s3_options;
@@ -97,6 +98,29 @@ async fn every_store_keeps_the_contract() {
         listings_are_exact(name, store).await;
         one_of_eight_wins(name, store).await;
         damage_is_named(&subject).await;
+        paths_stay_inside(name, store).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-long"]
+async fn google_and_azure_keep_the_contract() {
+    for server in CloudEmulator::each() {
+        let options = StoreOptions {
+            range_bytes: RANGE_BYTES,
+            environment: weir_s3::S3Environment::of(server.environment()),
+            ..StoreOptions::from_config(&server.keys()).expect("they are good keys")
+        };
+        let name = &server.url("some/prefix");
+        let store = open(name, &options, clock(), Box::new(SplitMix64::new(3))).expect(name);
+        let store = store.as_ref();
+        store.check().await.unwrap_or_else(|error| panic!("{name}: {}", weir_core::error::report(&error)));
+        assert_eq!(store.list("").await.expect(name), [], "{name}: the check leaves nothing behind");
+
+        puts_are_final(name, store).await;
+        objects_come_back(name, store).await;
+        listings_are_exact(name, store).await;
+        one_of_eight_wins(name, store).await;
         paths_stay_inside(name, store).await;
     }
 }
@@ -255,7 +279,7 @@ async fn damage_is_named(subject: &Subject) {
 
 async fn paths_stay_inside(name: &str, store: &dyn CheckpointStore) {
     for path in ["../x", "a/../../x", "/x", "a//b", ""] {
-        let object = ObjectRef { path: path.to_owned(), length: 1, checksum: 0 };
+        let object = ObjectRef { path: path.to_owned(), length: 1, checksum: 0, inline: None };
         let codes = [
             store.put_new(path, bytes(1, 0)).await.expect_err(name).code(),
             store.get(&object).await.expect_err(name).code(),

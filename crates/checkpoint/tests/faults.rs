@@ -261,6 +261,7 @@ fn manifest() -> Manifest {
         key_group_count: 128,
         graph: Bytes::new(),
         operators: Vec::new(),
+        packing: None,
     }
 }
 
@@ -333,7 +334,8 @@ async fn b10_calls_end_at_their_deadline() {
         let store = open_with(&StoreOptions { call_deadline: deadline, ..options(&server, &proxy) }, 1);
         let clock = clock();
         let began = clock.monotonic();
-        let object = weir_checkpoint::ObjectRef { path: "x".to_owned(), length: 5, checksum: 0 };
+        let object =
+            weir_checkpoint::ObjectRef { path: "x".to_owned(), length: 5, checksum: 0, inline: None };
         let errors = futures::join!(
             store.put_new("x", bytes(5, 1)),
             store.get(&object),

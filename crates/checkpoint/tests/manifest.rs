@@ -6,9 +6,11 @@ use std::collections::BTreeMap;
 use expect_test::expect_file;
 use proptest::prelude::*;
 use weir_checkpoint::manifest::FORMAT_VERSION;
+use weir_checkpoint::state_object::SectionHeader;
 use weir_checkpoint::{
-    ChannelState, CheckpointKind, Incarnation, Manifest, ObjectRef, OperatorState, OperatorTaskState,
-    OutputState, SectionRef, SplitState, SubtaskState, TableScope, TableState, TaskState, layout,
+    ChannelState, CheckpointKind, CheckpointStore, Incarnation, Manifest, MemoryCheckpoints, ObjectRef,
+    OperatorState, OperatorTaskState, OutputState, SectionRef, SplitState, StateObjectWriter, SubtaskState,
+    TableScope, TableState, TaskState, envelope, layout,
 };
 use weir_core::random::SplitMix64;
 use weir_core::{
@@ -27,7 +29,7 @@ fn tables(first: u32, last: u32, random: &mut SplitMix64) -> Vec<TableState> {
         _ => (0xdee2_8eaa_6e75_1cbc_8235_d12c_e1a4_62a7, 0x0ac2_d630_eb01_ef6d_c402_3fbd_56ac_8059),
     };
     let path = layout::state_object(JOB, INCARNATION, TOKEN, random);
-    let object = ObjectRef { path, length: 131, checksum: of_object };
+    let object = ObjectRef { path, length: 131, checksum: of_object, inline: None };
     let window = SectionRef {
         object: object.clone(),
         offset: 16,
@@ -102,6 +104,7 @@ fn manifest() -> Manifest {
         key_group_count: 128,
         graph: bytes::Bytes::from_static(b"\x00graph\xff"),
         operators: vec![source, window],
+        packing: None,
     }
 }
 
@@ -148,6 +151,73 @@ fn with_files() -> Manifest {
     manifest
 }
 
+/// The same with an inline object, which version 6 added.
+fn with_inline_state() -> Manifest {
+    let mut manifest = with_files();
+    let mut writer = StateObjectWriter::new();
+    let header = SectionHeader { table: "small".into(), rows: 1, first_key_group: 2, last_key_group: 3 };
+    writer.append(header, b"rows").expect("the name is short");
+    let path = layout::state_object(JOB, INCARNATION, TOKEN, &mut SplitMix64::new(6));
+    let (bytes, mut sections) = writer.finish(&path);
+    sections[0].object.inline = Some(bytes);
+    let table = TableState { name: "small".into(), version: 1, scope: TableScope::Keyed, sections };
+    manifest.operators[1].subtasks[0].tables.push(table);
+    manifest.pack(None, || unreachable!("it needs no index"));
+    manifest
+}
+
+/// The disk format, with escapes for the bytes that are not text.
+#[test]
+fn golden_bytes_of_version_6() {
+    let bytes = with_inline_state().encode().expect("it keeps the rules");
+    assert!(bytes.starts_with(format!("weir-manifest {FORMAT_VERSION} ").as_bytes()));
+    expect_file!["golden/manifest-v6"].assert_eq(&format!("{}\n", bytes.escape_ascii()));
+    assert_eq!(Manifest::decode(&bytes, "golden").expect("it is whole"), with_inline_state());
+}
+
+#[tokio::test]
+async fn inline_state_is_read_without_the_store_and_verified() {
+    let manifest = with_inline_state();
+    assert_eq!(manifest.objects(), with_files().objects());
+    let state = manifest.operators[1].subtasks[0].clone();
+    let mut section = state.tables[2].sections[0].clone();
+    let state = TaskState { operators: vec![OperatorTaskState { uid: "count".into(), state }] };
+    assert!(state.object_paths().all(|path| path != section.object.path));
+    let sent = state.encode().expect("it keeps the rules");
+    assert_eq!(TaskState::decode(&sent, "task").expect("it is whole"), state);
+
+    let store = MemoryCheckpoints::new();
+    assert_eq!(store.get_section(&section).await.expect("it is inline"), "rows");
+    let mut damaged = section.object.inline.take().expect("it is inline").to_vec();
+    *damaged.last_mut().expect("it has rows") ^= 1;
+    section.object.inline = Some(damaged.into());
+    assert_eq!(store.get_section(&section).await.expect_err("a bit is wrong").code(), "checkpoint-checksum");
+    assert_eq!(store.read_count(), 0);
+}
+
+/// The checksum is right, as after a mistake of the writer.
+#[test]
+fn packed_lists_that_are_cut_are_refused_and_changed_ones_never_panic() {
+    let bytes = with_inline_state().encode().expect("it keeps the rules");
+    let (_, body) = envelope::open("weir-manifest", FORMAT_VERSION, &bytes, "x").expect("it is whole");
+    let decode = |body: &[u8]| Manifest::decode(&envelope::seal("weir-manifest", 6, body), "x");
+    let lists_at = body.iter().position(|byte| *byte == b'\n').expect("the JSON is one line");
+    for at in lists_at..body.len() {
+        assert!(decode(&body[..at]).expect_err("it is cut").is_damage(), "{at}");
+        for byte in [0, 1, 7, 0xff].into_iter().filter(|byte| *byte != body[at]) {
+            let changed = [&body[..at], &[byte], &body[at + 1..]].concat();
+            assert_ne!(decode(&changed).ok(), Some(with_inline_state()), "{byte} at {at}");
+        }
+    }
+}
+
+#[test]
+fn manifest_with_few_sections_stays_readable_for_older_releases() {
+    let mut manifest = with_files();
+    manifest.pack(None, || unreachable!("it needs no index"));
+    assert_eq!(manifest, with_files());
+}
+
 #[test]
 fn task_state_has_version_5_only_with_a_file_table() {
     for (name, version) in [("files", 3), ("rows~files", 5), ("rows~layers", 5)] {
@@ -163,7 +233,6 @@ fn task_state_has_version_5_only_with_a_file_table() {
 #[test]
 fn golden_bytes() {
     let bytes = with_files().encode().expect("it keeps the rules");
-    assert!(bytes.starts_with(format!("weir-manifest {FORMAT_VERSION} ").as_bytes()));
     expect_file!["golden/manifest-v5"].assert_eq(&String::from_utf8_lossy(&bytes));
     assert_eq!(Manifest::decode(&bytes, "golden").expect("it is whole"), with_files());
     let bytes = with_ranges_ahead().encode().expect("it keeps the rules");

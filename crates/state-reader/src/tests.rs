@@ -148,6 +148,7 @@ impl Case {
             created_unix_ms: 0,
             key_group_count: weir_core::key_group::KEY_GROUP_COUNT_DEFAULT,
             graph: weir_proto::convert::job_to_proto(&submitted).encode_to_vec().into(),
+            packing: None,
             operators: vec![operator],
         };
         put(&manifest.path(), &manifest.encode().unwrap());

@@ -92,6 +92,7 @@ fn checkpoints() -> impl Strategy<Value = CheckpointOptions> {
                 aligned_timeout,
                 keeps_local_copies,
                 cpu_percent: keeps_local_copies.then_some(20),
+                inline_bytes_max: if keeps_local_copies { 20 << 10 } else { 0 },
                 store: path_style.into_iter().collect(),
             }
         },

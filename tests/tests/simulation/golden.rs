@@ -24,7 +24,7 @@ const TAKEN: &str = "taken";
 /// With few key groups each of them has keys, and one that goes to the wrong subtask shows.
 const HEAD: &str = r#"
 name: golden
-parameters: {directory: null, parallelism: null, restarts: null, copies: null, aligned: null}
+parameters: {directory: null, parallelism: null, restarts: null, copies: null, aligned: null, inline: null}
 config:
   parallelism.default: "${parallelism}"
   pipeline.max-parallelism: 8
@@ -33,6 +33,7 @@ config:
   execution.checkpointing.timeout: 5 s
   execution.checkpointing.aligned-checkpoint-timeout: "${aligned}"
   execution.checkpointing.local-backup.enabled: "${copies}"
+  execution.checkpointing.data-inline-threshold: "${inline}"
   restart-strategy.type: "${restarts}"
   restart-strategy.fixed-delay.attempts: 1000
   restart-strategy.fixed-delay.delay: 200 ms
@@ -143,6 +144,7 @@ impl Job {
             ("parallelism", parallelism.to_string()),
             ("restarts", restarts.to_owned()),
             ("copies", (below(2) == 0).to_string()),
+            ("inline", if below(3) == 0 { "20 kb" } else { "0" }.to_owned()),
             ("aligned", if below(3) == 0 { "1 ms" } else { "1 s" }.to_owned()),
         ];
         let given = given.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();

@@ -1,22 +1,24 @@
 //! The object store of a simulated cluster: the product's store in memory, behind requests that fail and come
 //! late (`external.rs`). It shows every manifest to the invariants.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
+use weir_checkpoint::store::decode_manifest;
 use weir_checkpoint::{
     CheckpointError, CheckpointStore, ListedObject, Manifest, MemoryCheckpoints, ObjectRef, OpenStore,
     Result, SectionRef, layout,
 };
 
 use crate::external::{System, request};
+use crate::invariants::Invariant;
 use crate::machine::{EPOCH_UNIX_US, ExternalClock};
 use crate::meter;
-use crate::world::world;
+use crate::world::{World, world};
 
 /// Where checkpoints are kept.
 pub const CHECKPOINTS: &str = "/store/checkpoints";
@@ -34,6 +36,34 @@ pub struct Stores {
     pub refuses_manifests: bool,
     /// The manifests of savepoints that were sent, by their paths.
     pub savepoints: BTreeMap<String, Manifest>,
+    /// The objects that any checkpoint has referred to.
+    pub named_objects: BTreeSet<String>,
+    /// The latest term with a checkpoint, and the objects of earlier runs that its last one refers to.
+    inherited: (u64, BTreeSet<String>),
+}
+
+impl World {
+    /// A checkpoint of a named job is sent to the store.
+    fn objects_named(&mut self, manifest: &Manifest) {
+        let own_prefix = layout::job_prefix(manifest.job);
+        let mut paths = BTreeSet::from_iter(manifest.objects().into_keys().map(str::to_owned));
+        self.stores.named_objects.extend(paths.clone());
+        paths.retain(|path| !path.starts_with(&own_prefix));
+        if !paths.is_empty() {
+            self.count("check: a run refers to objects of an earlier one", "");
+        }
+        if manifest.attempt.term >= self.stores.inherited.0 {
+            self.stores.inherited = (manifest.attempt.term, paths);
+        }
+    }
+
+    /// An object is to be deleted. A job that has all its input may have finished, and then needs none.
+    fn object_deleted(&mut self, path: &str) {
+        let may_have_finished = self.upgrades.iter().all(|upgrades| upgrades.rows_written == i64::MAX);
+        if self.stores.inherited.1.contains(path) && !may_have_finished {
+            self.violate(Invariant::NeededObjectsStay, format!("the last checkpoint refers to {path}"));
+        }
+    }
 }
 
 fn at(url: &str) -> MemoryCheckpoints {
@@ -94,9 +124,12 @@ impl CheckpointStore for Store {
             if world(|world| world.stores.refuses_manifests) {
                 return Err(self.unreachable("put", path));
             }
-            let manifest = meter::uncounted(|| Manifest::decode(&bytes, path))?;
+            let manifest = meter::uncounted(|| decode_manifest(&self.0, &bytes, path).now_or_never());
+            let manifest = manifest.expect("memory does not wait")?;
             if path == layout::MANIFEST {
                 world(|world| world.stores.savepoints.insert(self.url().to_owned(), manifest.clone()));
+            } else if world(|world| world.upgrades.is_some()) {
+                world(|world| world.objects_named(&manifest));
             }
             meter::uncounted(|| world(|world| world.manifest_sent(manifest)));
         }
@@ -127,6 +160,7 @@ impl CheckpointStore for Store {
     }
 
     async fn delete(&self, path: &str) -> Result<()> {
+        world(|world| world.object_deleted(path));
         self.ask(("delete", path), async |objects, path| objects.delete(&path).await).await
     }
 

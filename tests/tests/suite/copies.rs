@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use weir_checkpoint::Manifest;
 use weir_testkit::S3Server;
 use weir_testkit::s3_server::BUCKET;
 use weir_tests::{Cluster, ClusterOptions, eventually, files_below, golden_totals, succeed, until_logged};
@@ -35,6 +36,7 @@ fn without_state_in_the_store(local_backup: &str) -> String {
         ("execution.checkpointing.dir", directory.as_str()),
         ("execution.checkpointing.interval", "10 min"),
         ("execution.checkpointing.local-backup.enabled", local_backup),
+        ("execution.checkpointing.data-inline-threshold", "0"),
         ("restart-strategy.exponential-delay.initial-backoff", "50 ms"),
     ];
     let mut cluster = Cluster::start(0, 2);
@@ -137,13 +139,15 @@ fn objects_of_first_checkpoint(loses_objects: bool) -> (usize, usize) {
     let named = first.iter().filter_map(|path| path.file_name()?.to_str());
     let manifests =
         cluster.files_with("/chk-").into_iter().map(|path| std::fs::read(path).expect("it is there"));
-    let manifest = String::from_utf8_lossy(&manifests.flatten().collect::<Vec<u8>>()).into_owned();
+    let manifests = manifests.map(|bytes| Manifest::decode(&bytes, "manifest").expect("it is whole"));
+    let needed: String =
+        manifests.map(|manifest| String::from_iter(manifest.objects().into_keys())).collect();
     // Some thousand keys come again. One that was lost would count twice.
     std::thread::sleep(Duration::from_secs(2));
     succeed(cluster.client(&["stop", "--drain", &id]));
     let info = cluster.wait_for_any(&id, &["State      FINISHED", "State      FAILED"]);
     assert!(info.contains("hash_inserts 3000000"), "{info}");
-    (first.len(), named.filter(|name| manifest.contains(name)).count())
+    (first.len(), named.filter(|name| needed.contains(name)).count())
 }
 
 #[test]

@@ -188,7 +188,7 @@ fn site_gives_way_when_it_comes_back_and_while_it_runs() {
 fn damaged_state_is_refused_before_anything_changes() {
     let here = TempDir::new().unwrap();
     let [mut east, west] = ["east", "west"].map(|name| Site::new(name, here.path()));
-    east.says("apply -f orders.yaml", "Revision 1 runs");
+    east.says("apply -f orders.yaml -D execution.checkpointing.data-inline-threshold=0", "Revision 1 runs");
     east.says("standby status --wait 30s", "orders");
     fs::rename(here.path().join("copies"), here.path().join("lost")).unwrap();
     west.until("standby status", "orders     east");

@@ -49,8 +49,11 @@ fn operator_asks_what_a_running_job_holds_for_a_card() {
     let summary = json(&succeed(cluster.client(&["state", job, "--json"])));
     assert_eq!(keys(&summary, "cards-group_aggregate"), Some(4000), "{summary}");
     let path = summary["path"].as_str().expect("a path");
-    let stored = std::fs::read_to_string(Path::new(path.trim_start_matches("file://")).join("manifest"));
-    assert!(stored.expect("it is text").contains("groups~files"), "nothing was spilled");
+    let stored = std::fs::read(Path::new(path.trim_start_matches("file://")).join("manifest"));
+    assert!(
+        String::from_utf8_lossy(&stored.expect("it is there")).contains("groups~files"),
+        "nothing was spilled"
+    );
 
     let query = format!(
         "CREATE TABLE s (card BIGINT, n BIGINT, PRIMARY KEY (card) NOT ENFORCED) WITH (

@@ -60,7 +60,7 @@ impl SnapshotHandler for TaskSnapshots {
             let answer = match checkpointing.write(snapshot, &history).await {
                 // The checkpoint was aborted, or the attempt has ended.
                 None => return,
-                Some(Ok(written)) => match written.state.encode() {
+                Some(Ok(written)) => match written.state.encode_for(written.may_be_packed) {
                     Ok(state) => {
                         written
                             .kept
@@ -177,7 +177,8 @@ pub(super) fn read_restores(
         let state = TaskState::decode(&restore.state, &place).map_err(|error| of_store(&error))?;
         let checkpoint = CheckpointId(restore.checkpoint_id);
         let rewound = restore.rewound.into_iter().collect();
-        let record = RestoreRecord { checkpoint, rewound, ..RestoreRecord::default() };
+        let inherits_objects = restore.inherits_objects;
+        let record = RestoreRecord { checkpoint, rewound, inherits_objects, ..RestoreRecord::default() };
         setup.keep_copies(record.checkpoint, &state);
         restores.insert(task, ((state, setup.restore_store(&restore.store, &record.bytes)?), record));
     }

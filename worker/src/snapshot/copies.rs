@@ -211,6 +211,7 @@ impl CopiedStore {
     async fn sections(&self, sections: &[SectionRef]) -> Result<Vec<Bytes>, CheckpointError> {
         let bytes_of = |payloads: &[Bytes]| payloads.iter().map(Bytes::len).sum::<usize>();
         if let Some(copies) = &self.copies
+            && !sections.iter().any(|section| section.object.is_inline())
             && let Some(payloads) = copies.sections(sections).await
         {
             self.restored.count_copied(bytes_of(&payloads));

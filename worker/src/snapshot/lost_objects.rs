@@ -20,6 +20,7 @@ pub(super) struct StoreListings {
 
 impl StoreListings {
     /// The paths of the objects that are missing or torn. All were stored before `checkpoint` was ordered.
+    /// Inline objects count as missing, since no later checkpoint may name them.
     pub(super) async fn lost(
         &mut self,
         store: &dyn CheckpointStore,

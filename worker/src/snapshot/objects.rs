@@ -20,7 +20,7 @@ const SMALL_BYTES: usize = 128 << 10;
 /// Least number of sections per object. With little memory, sections are smaller.
 const SECTIONS_MIN: usize = 8;
 /// Largest section, about. **Units**: bytes.
-pub(super) const SECTION_BYTES_MAX: usize = 2 << 20;
+const SECTION_BYTES_MAX: usize = 2 << 20;
 
 /// The position of a section: the number of its object in the order of uploads, and its number in the object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -22,7 +22,6 @@ use weir_state::native::LiveRows;
 use weir_state::packed::PackedRows;
 use weir_state::{StateScope, StateTable};
 
-use super::objects::SECTION_BYTES_MAX;
 use super::{encode, in_flight};
 use crate::error::{DEPLOY_INVALID, TaskError};
 use crate::input::in_flight::RestoredChannel;
@@ -31,9 +30,10 @@ use crate::input::in_flight::RestoredChannel;
 pub(super) const FETCHES: usize = 4;
 /// For so much memory of its own, a task makes one more request for keyed rows ahead. **Units**: bytes.
 const BUDGET_PER_FETCH: usize = 128 << 20;
-/// A request takes further sections up to one part in this many of the memory of its task, and up to the
-/// size of the largest section.
-const REQUEST_PART: usize = 128;
+/// A request takes further sections up to one part in this many of the memory of its task.
+const REQUEST_PART: usize = 64;
+/// Largest request for several sections; a local store reads into buffers of this size. **Units**: bytes.
+const REQUEST_BYTES_MAX: usize = 8 << 20;
 
 /// How far a task fetches keyed rows ahead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,7 +50,7 @@ pub fn fetches_for(budget_bytes: usize, task_count: usize) -> Fetches {
     let own_bytes = budget_bytes / task_count.max(1);
     Fetches {
         count: (FETCHES + own_bytes / BUDGET_PER_FETCH).min(3 * FETCHES),
-        bytes: (own_bytes / REQUEST_PART).min(SECTION_BYTES_MAX),
+        bytes: (own_bytes / REQUEST_PART).min(REQUEST_BYTES_MAX),
     }
 }
 

@@ -7,7 +7,8 @@
 //! most, in few objects.
 //!
 //! Small tables have no numbers, and are encoded at each barrier. Their object is not uploaded if the
-//! checkpoint before has one with the same bytes.
+//! checkpoint before has one with the same bytes. Rows that lie in the manifest are encoded at each barrier
+//! too, so a task never has more of them there than one checkpoint may.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -48,6 +49,11 @@ pub struct StoredState {
 }
 
 impl StoredState {
+    fn without_inline(mut self) -> Self {
+        self.pieces.retain(|_, sections| !sections.iter().any(|section| section.object.is_inline()));
+        self
+    }
+
     /// All its objects, some more than once.
     pub fn objects(&self) -> impl Iterator<Item = &ObjectRef> {
         let of_pieces = self.pieces.values().flatten().map(|section| &section.object);
@@ -57,7 +63,7 @@ impl StoredState {
 
 impl From<WrittenPieces> for StoredState {
     fn from(pieces: WrittenPieces) -> Self {
-        StoredState { pieces, encoded: Vec::new() }
+        StoredState { pieces, encoded: Vec::new() }.without_inline()
     }
 }
 
@@ -128,15 +134,17 @@ impl CheckpointHistory {
     }
 
     /// Those pieces, until they are [recorded](CheckpointHistory::record). Only on top of their checkpoint:
-    /// with another base their objects may be deleted any time.
+    /// with another base their objects may be deleted any time. A job without a base has inherited them.
     pub fn unchecked(&mut self, base: CheckpointId) -> Option<WrittenPieces> {
-        self.restored.take_if(|(checkpoint, _)| *checkpoint != base || self.checkpoints.contains_key(&base));
+        let is_on_top = |checkpoint: CheckpointId| base == checkpoint || base == CheckpointId(0);
+        self.restored
+            .take_if(|(checkpoint, _)| !is_on_top(*checkpoint) || self.checkpoints.contains_key(&base));
         self.restored.as_ref().map(|(_, pieces)| pieces.clone())
     }
 
     /// Records a checkpoint that was written.
     pub fn record(&mut self, checkpoint: CheckpointId, stored: impl Into<StoredState>) {
-        self.checkpoints.insert(checkpoint, stored.into());
+        self.checkpoints.insert(checkpoint, stored.into().without_inline());
     }
 }
 
@@ -167,7 +175,8 @@ mod tests {
     const FULL_BYTES: u64 = 32 << 20;
 
     fn section(object: u64, object_length: u64, length: u64) -> SectionRef {
-        let object = ObjectRef { path: format!("o{object}"), length: object_length, checksum: 0 };
+        let object =
+            ObjectRef { path: format!("o{object}"), length: object_length, checksum: 0, inline: None };
         SectionRef { object, offset: 0, length, checksum: 0, rows: 1, first_key_group: 0, last_key_group: 0 }
     }
 
@@ -201,7 +210,7 @@ mod tests {
 
     #[test]
     fn restored_pieces_only_count_on_top_of_their_checkpoint() {
-        let are_given = [7, 8].map(|base| {
+        let are_given = [7, 0, 8].map(|base| {
             let mut history = CheckpointHistory::default();
             history.restored(CheckpointId(7), WrittenPieces::from([(key(1), vec![section(1, 100, 90)])]));
             let tries = [(); 2].map(|()| history.unchecked(CheckpointId(base)).is_some());
@@ -209,7 +218,7 @@ mod tests {
             assert!(history.unchecked(CheckpointId(base)).is_none());
             tries
         });
-        assert_eq!(are_given, [[true; 2], [false; 2]]);
+        assert_eq!(are_given, [[true; 2], [true; 2], [false; 2]]);
     }
 
     #[test]

@@ -3,17 +3,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::stream::{FuturesOrdered, StreamExt};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use weir_checkpoint::layout;
-use weir_checkpoint::retention::ObjectOwner;
 use weir_checkpoint::state_object::{ALIGNMENT, SectionHeader};
 use weir_checkpoint::{
     CheckpointError, CheckpointStore, Incarnation, SectionRef, StateObjectWriter, TaskState,
@@ -44,6 +45,9 @@ use crate::error::TaskError;
 /// Trigger orders that are remembered for barriers that arrive later.
 const ORDERS_REMEMBERED: usize = 16;
 
+/// Objects that one task uploads at once, if it gets buffers for them.
+const UPLOADS_MAX: usize = 4;
+
 /// Pauses before write-ahead output is stored again, or state that is due is read again.
 pub const STORE_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(30));
 
@@ -64,6 +68,10 @@ pub struct TriggerOrder {
     pub base: CheckpointId,
     /// Whether all that may restore it can read the [native form](weir_state::native).
     pub may_be_native: bool,
+    /// Whether the coordinator reads task states of version 6.
+    pub may_be_packed: bool,
+    /// A task that writes no more than this puts it into its answer. **Units**: bytes.
+    pub inline_bytes_max: usize,
     /// Whether it first checks that the store still has the objects of its base.
     pub checks_objects: bool,
 }
@@ -136,6 +144,14 @@ impl UploadProgress {
     }
 }
 
+/// One object of a snapshot that needs nothing more.
+struct FinishedObject {
+    sections: Vec<SectionRef>,
+    new_bytes: usize,
+    /// When it waited for the store, monotonic; empty if it did not.
+    waited: Range<Duration>,
+}
+
 /// The part of a checkpoint that a task has written.
 #[derive(Debug)]
 pub struct WrittenSnapshot {
@@ -147,6 +163,8 @@ pub struct WrittenSnapshot {
     pub base: CheckpointId,
     /// What this worker can keep of it; `None` for a savepoint.
     pub kept: Option<Vec<KeptState>>,
+    /// As in its order.
+    pub may_be_packed: bool,
 }
 
 impl Checkpointing {
@@ -296,7 +314,11 @@ impl Checkpointing {
         let kept: BTreeSet<String> = self.inner.written.lock().values().flatten().cloned().collect();
         async move {
             if let Some(copies) = copies {
-                copies.retain(job, &kept).await;
+                // A run of a named job also has copies of the runs before it.
+                let writers = kept.iter().filter_map(|path| path.split('/').next()?.parse().ok());
+                for job in BTreeSet::<JobId>::from_iter(writers.chain([job])) {
+                    copies.retain(job, &kept).await;
+                }
             }
         }
     }
@@ -332,10 +354,12 @@ impl Checkpointing {
         first_paths.any(|path| path.starts_with(&prefix))
     }
 
-    /// Whose objects in `store` the checkpoints of this attempt can name; `None` if they go to another store.
-    pub fn owner_in(&self, store: &dyn CheckpointStore) -> Option<ObjectOwner> {
-        let Inner { job, incarnation, .. } = *self.inner;
-        (store.url() == self.inner.store.url()).then_some(ObjectOwner { job, incarnation })
+    /// Whether the checkpoints of this attempt can name the objects of a state in `store`. Those of a
+    /// savepoint or of another job are deleted without regard to this one, unless they are inherited.
+    pub fn can_name(&self, state: &TaskState, store: &dyn CheckpointStore, is_inherited: bool) -> bool {
+        let own_prefix = layout::incarnation_prefix(self.inner.job, self.inner.incarnation);
+        let is_own = state.object_paths().all(|path| path.starts_with(&own_prefix));
+        store.url() == self.inner.store.url() && (is_inherited || is_own)
     }
 
     /// The store at an address; the job's own when the address is empty.
@@ -455,7 +479,8 @@ impl Checkpointing {
         }
         drop(turn);
         reached(fail_point::UPLOADED).await;
-        Ok(WrittenSnapshot { state, stats, base: order.base, kept: (!is_savepoint).then_some(kept) })
+        let kept = (!is_savepoint).then_some(kept);
+        Ok(WrittenSnapshot { state, stats, base: order.base, kept, may_be_packed: order.may_be_packed })
     }
 
     /// What the checkpoint of this order need not write. A savepoint refers to no earlier objects.
@@ -525,7 +550,7 @@ impl Checkpointing {
         orders.get(&checkpoint).cloned().ok_or_else(missing)
     }
 
-    /// Uploads objects as they are filled. Returns the sections of each.
+    /// Uploads objects as they are filled, several at once. Returns the sections of each.
     async fn upload(
         &self,
         mut full: mpsc::Receiver<FullObject>,
@@ -534,39 +559,71 @@ impl Checkpointing {
         stats: &mut v1::CheckpointStats,
     ) -> Result<Vec<Vec<SectionRef>>, TaskError> {
         let store = self.store(&order.savepoint_directory)?;
-        let (mut uploaded, mut waited) = (Vec::new(), Duration::ZERO);
-        while let Some(object) = full.recv().await {
-            let path = self.path(&order.savepoint_directory);
-            let (bytes, mut sections) = object.finish(&path);
-            if progress.lock().refer_to_earlier(&mut sections) {
-                uploaded.push(sections);
-                continue;
-            }
-            stats.new_bytes += bytes.len() as u64;
-            let began = self.inner.clock.monotonic();
-            if planted(planted::MANIFEST_BEFORE_LAST_OBJECT) {
-                let (store, pause) = (Arc::clone(&store), self.inner.clock.sleep(PLANTED_PAUSE));
-                tokio::spawn(async move {
-                    pause.await;
-                    store.create(&path, bytes).await
-                });
-                uploaded.push(sections);
-                continue;
-            }
-            let copied = bytes.clone();
-            store.create(&path, bytes).await.map_err(|error: CheckpointError| of_store(&error))?;
-            if order.savepoint_directory.is_empty() {
-                let object = sections[0].object.clone();
-                progress.lock().stored.push(EncodedObject { object, uploaded_at: began });
-                if let Some(copies) = &self.inner.copies {
-                    copies.keep(&path, copied).await;
+        let mut uploads = FuturesOrdered::new();
+        let mut uploaded = Vec::new();
+        let mut waited_until = Duration::ZERO;
+        loop {
+            // The first goes alone: until one is stored, a time-out loses all that a slow link has carried.
+            let is_first = uploaded.is_empty();
+            let has_room = uploads.len() < if is_first { 1 } else { UPLOADS_MAX };
+            let finished: Result<FinishedObject, TaskError> = tokio::select! {
+                biased;
+                Some(finished) = uploads.next() => finished,
+                Some(object) = full.recv(), if has_room => {
+                    uploads.push_back(self.finish_object(object, is_first, &store, order, progress));
+                    continue;
                 }
-            }
-            waited += self.inner.clock.monotonic().saturating_sub(began);
+                else => break,
+            };
+            let FinishedObject { sections, new_bytes, waited } = finished?;
+            stats.new_bytes += new_bytes as u64;
+            stats.upload_us += waited.end.saturating_sub(waited.start.max(waited_until)).as_micros() as u64;
+            waited_until = waited_until.max(waited.end);
             uploaded.push(sections);
         }
-        stats.upload_us += waited.as_micros() as u64;
         Ok(uploaded)
+    }
+
+    /// Stores an object, unless it is small enough for the manifest or the store has its bytes.
+    async fn finish_object(
+        &self,
+        object: FullObject,
+        is_first: bool,
+        store: &Arc<dyn CheckpointStore>,
+        order: &TriggerOrder,
+        progress: &Mutex<UploadProgress>,
+    ) -> Result<FinishedObject, TaskError> {
+        let path = self.path(&order.savepoint_directory);
+        let (bytes, mut sections) = object.finish(&path);
+        let new_bytes = bytes.len();
+        // A small first object is the only one. A later one may end a large piece, which could not be reused.
+        if is_first && new_bytes <= order.inline_bytes_max {
+            let inline = Bytes::copy_from_slice(&bytes);
+            sections.iter_mut().for_each(|section| section.object.inline = Some(inline.clone()));
+            return Ok(FinishedObject { sections, new_bytes, waited: Range::default() });
+        }
+        if progress.lock().refer_to_earlier(&mut sections) {
+            return Ok(FinishedObject { sections, new_bytes: 0, waited: Range::default() });
+        }
+        let began = self.inner.clock.monotonic();
+        if planted(planted::MANIFEST_BEFORE_LAST_OBJECT) {
+            let (store, pause) = (Arc::clone(store), self.inner.clock.sleep(PLANTED_PAUSE));
+            tokio::spawn(async move {
+                pause.await;
+                store.create(&path, bytes).await
+            });
+            return Ok(FinishedObject { sections, new_bytes, waited: Range::default() });
+        }
+        let copied = bytes.clone();
+        store.create(&path, bytes).await.map_err(|error: CheckpointError| of_store(&error))?;
+        if order.savepoint_directory.is_empty() {
+            let object = sections[0].object.clone();
+            progress.lock().stored.push(EncodedObject { object, uploaded_at: began });
+            if let Some(copies) = &self.inner.copies {
+                copies.keep(&path, copied).await;
+            }
+        }
+        Ok(FinishedObject { sections, new_bytes, waited: began..self.inner.clock.monotonic() })
     }
 
     /// Stores a piece of write-ahead output as an object of the job's checkpoints, or of a savepoint. Returns

@@ -178,13 +178,14 @@ impl Subtask {
 
     async fn restore(&mut self, state: TaskState, plan: u64, left: Vec<KeptState>) {
         let (store, range) = (self.writer.store("").expect("it is open"), self.context.key_groups);
+        let can_name_objects = self.writer.can_name(&state, store.as_ref(), self.record.inherits_objects);
         let how = ([("op".into(), KeyedRows::Follow)].into(), BTreeMap::new());
         let (at_once, sections) =
             restore::begin(state, Arc::clone(&store), range, how).await.expect("begins");
         let native = NativeRestore {
             stores: self.context.stores.clone(),
             plans: Arc::new(BTreeMap::from([("op".into(), plan)])),
-            owner: self.writer.owner_in(store.as_ref()),
+            can_name_objects,
             record: self.record.clone(),
         };
         let reader = SectionReader { store, range, control: Handle::current(), fetches: fetches_for(0, 1) };
@@ -236,6 +237,26 @@ async fn each_form_restores_at_any_parallelism_and_files_are_taken_only_under_th
                 next.assert_counts();
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn next_job_refers_to_restored_files_only_if_it_inherits_them() {
+    let (writer, directory) = store();
+    let [_, cut] = Subtask::new(&writer, 0, 1).play(order(true)).await;
+    for inherits_objects in [true, false] {
+        let job = weir_core::JobId(2 + u128::from(inherits_objects));
+        let writer = crate::snapshot::rollback::tests::writer_of_job(job, 32 << 20, directory.path());
+        let mut next = Subtask::new(&writer, 0, 1);
+        next.record.inherits_objects = inherits_objects;
+        next.restore(cut.state.clone(), 1, Vec::new()).await;
+        // The first checkpoint of a job has no base.
+        let first = next.write(1, next.freeze(), order(true)).await.expect("it is stored").state;
+        let is_shared = |section| sections(&cut.state, "t~files").contains(section);
+        assert_eq!(sections(&first, "t~files").iter().any(is_shared), inherits_objects);
+        let mut last = Subtask::new(&writer, 0, 1);
+        last.restore(first, 1, Vec::new()).await;
+        last.assert_counts();
     }
 }
 
@@ -328,6 +349,27 @@ async fn lost_object_is_replaced_on_request_and_after_a_minute() {
         let mut next = Subtask::new(&writer, 0, 1);
         next.restore(mended.state, 1, Vec::new()).await;
         next.assert_counts();
+    }
+}
+
+#[tokio::test]
+async fn small_state_lies_in_the_answer_until_a_process_cannot_read_that() {
+    let (writer, _directory) = store();
+    let task = Subtask::new(&writer, 0, 1);
+    let inline = TriggerOrder { inline_bytes_max: 1 << 20, checks_objects: true, ..order(true) };
+    let [_, small] = task.play(inline).await;
+    assert_eq!(small.stats.lost_object_count, 0);
+    assert!(writer.store("").unwrap().list("").await.unwrap().is_empty());
+    let mut next = Subtask::new(&writer, 0, 1);
+    let sent = small.state.encode().expect("it keeps the rules");
+    next.restore(TaskState::decode(&sent, "answer").expect("it is whole"), 1, Vec::new()).await;
+    for task in [&task, &next] {
+        let stored = task.write(3, task.freeze(), order(true)).await.expect("it is stored");
+        assert!(is_native(&stored.state), "version 5 has no inline objects");
+        assert_eq!(stored.stats.lost_object_count, 0);
+        let mut last = Subtask::new(&writer, 0, 1);
+        last.restore(stored.state, 1, Vec::new()).await;
+        last.assert_counts();
     }
 }
 

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weir_checkpoint::manifest::MANIFEST_BYTES_MAX;
 use weir_checkpoint::{
     CheckpointError, CheckpointKind, CheckpointStore, Manifest, ObjectRef, TaskState as KeptState, layout,
     write_manifest,
@@ -27,7 +28,8 @@ use super::Master;
 use crate::checkpoint::complete::{ManifestHeading, committables, manifest};
 use crate::checkpoint::failure::CheckpointFailure;
 use crate::checkpoint::pending::{PendingCheckpoint, PendingStep, TaskAnswer};
-use crate::checkpoint::trigger::{DueCheckpoint, may_overtake};
+use crate::checkpoint::trigger::{DueCheckpoint, inline_bytes_max, may_overtake};
+use crate::cluster::releases::all_read_packed;
 use crate::job::background::{BackgroundResult, Continuation};
 use crate::job::checkpointing::CheckpointPhase;
 use crate::job::lifecycle::{Event, Stage};
@@ -49,6 +51,8 @@ const NEEDED_PAUSE: Duration = Duration::from_secs(1);
 const LOST_OBJECTS: &str = "the checkpoint store has lost some of its state, which is now uploaded again. \
                             Earlier checkpoints may be incomplete: exclude the directory from lifecycle \
                             rules and clean-ups [checkpoint-not-found]";
+const FILLING_MANIFEST: &str = "its manifest has reached half of the 64 MiB beyond which checkpoints fail. \
+                                Finish any upgrade of Weir, or give the job fewer subtasks or splits";
 
 impl Master {
     /// When [`Master::checkpoint_tick`] has something to do.
@@ -111,6 +115,9 @@ impl Master {
         let tasks: Vec<TaskKey> = self.lifecycle.tasks().map(|(task, _)| task).collect();
         let pending = PendingCheckpoint::new(checkpoint, tasks, self.attempt.finals().clone(), deadline);
         let snapshots = detached_snapshots(self.restore.manifest(), &self.job.plan, &self.context.registry);
+        let may_be_packed = all_read_packed(&self.context);
+        // Older releases read savepoints, which is the way back from an upgrade.
+        let may_be_inline = may_be_packed && savepoint.is_none();
         let order = v1::TriggerCheckpoint {
             token: Some(self.attempt.wire_token()),
             checkpoint_id: checkpoint.0,
@@ -118,6 +125,8 @@ impl Master {
             after_barrier: after_barrier(request.as_ref()).into(),
             base_checkpoint_id: self.ledger.durable().latest().map_or(0, |latest| latest.checkpoint.0),
             may_be_native: true,
+            may_be_packed,
+            inline_bytes_max: if may_be_inline { inline_bytes_max(&self.job.plan) } else { 0 },
             // After an upgrade, a rescale or a move, the tasks that could replace a lost object are gone.
             checks_objects: request.is_some(),
             may_hold_changes: self.context.cluster.older_workers().is_empty(),
@@ -245,6 +254,16 @@ impl Master {
         manifest
     }
 
+    /// Chooses format 6 for a checkpoint, if all processes read it.
+    fn packed(&self, mut manifest: Manifest) -> Manifest {
+        if manifest.kind == CheckpointKind::Checkpoint && all_read_packed(&self.context) {
+            let Manifest { job, incarnation, attempt, .. } = manifest;
+            let base = self.restore.manifest().filter(|base| base.kind == CheckpointKind::Checkpoint);
+            manifest.pack(base, || self.context.stores.state_object(job, incarnation, attempt));
+        }
+        manifest
+    }
+
     /// All tasks have answered: writes the manifest.
     fn store_manifest(&mut self, answers: BTreeMap<TaskKey, TaskAnswer>) {
         let Some(current) = self.checkpointing.current() else { return };
@@ -252,7 +271,7 @@ impl Master {
             if current.savepoint.is_some() { CheckpointKind::Savepoint } else { CheckpointKind::Checkpoint };
         let (checkpoint, heading) = (current.id, self.heading(current.id, kind));
         let manifest = match manifest(heading, &self.job.plan, answers, Some(self.discovery.splits())) {
-            Ok(manifest) => Arc::new(self.with_notes(manifest)),
+            Ok(manifest) => Arc::new(self.packed(self.with_notes(manifest))),
             Err(failure) => return self.checkpoint_failed(failure),
         };
         if self.fail_if_regressed(&manifest) {
@@ -329,12 +348,16 @@ impl Master {
         // If the checkpoint has failed meanwhile, its manifest stays without a pointer.
         let Some(current) = self.checkpointing.get(checkpoint) else { return };
         let CheckpointPhase::Storing(manifest) = &current.phase else { return };
-        if let Err(error) = result {
-            return self.checkpoint_failed(CheckpointFailure::Store(error));
-        }
+        let stored = match result {
+            Ok(stored) => stored,
+            Err(error) => return self.checkpoint_failed(CheckpointFailure::Store(error)),
+        };
         let manifest = Arc::clone(manifest);
         if current.savepoint.is_some() {
             return self.savepoint_complete();
+        }
+        if stored.length > MANIFEST_BYTES_MAX as u64 / 2 {
+            self.tell_warning(&manifest.job_name, FILLING_MANIFEST, FILLING_MANIFEST);
         }
         self.checkpointing.advance(CheckpointPhase::Committing(Arc::clone(&manifest)));
         if planted(planted::NOTIFIED_IS_COMMITTED) {
@@ -402,7 +425,8 @@ impl Master {
             self.publishing.push(checkpoint.0, Some(&manifest), &self.job);
         }
         let unclaimed = self.unclaimed();
-        let point = RestorePoint { manifest, store: String::new(), unclaimed, rewound: Default::default() };
+        let point =
+            RestorePoint { inherits_objects: true, ..RestorePoint::new(manifest, String::new(), unclaimed) };
         self.restore.set_point(Some(point));
         self.tell_ends_of_snapshots();
         self.drain_outbox();

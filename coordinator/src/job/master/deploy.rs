@@ -109,6 +109,7 @@ impl Master {
                 store: foreign(store.url(), &job),
                 unclaimed,
                 rewound: origin.rewound,
+                inherits_objects: is_own,
             })
         })
     }
@@ -365,7 +366,7 @@ impl Master {
             first_checkpoint_id: self.checkpointing.next_id().0,
             may_split_keys: true,
         };
-        let restores = match self.restore.to_wire() {
+        let restores = match self.restore.to_wire(self.context.cluster.older_workers().is_empty()) {
             Ok(restores) => restores,
             Err(error) => {
                 let failure = self.failure(error.code(), error.domain(), report(&error));

@@ -60,7 +60,7 @@ fn plan(sources: u32, counts: u32) -> JobPlan {
 fn section(first: u32, last: u32, tag: u64) -> SectionRef {
     let path = format!("{:032x}/{:032x}/data/1-1/{tag}", 1, 2);
     SectionRef {
-        object: ObjectRef { path, length: 100, checksum: 0 },
+        object: ObjectRef { path, length: 100, checksum: 0, inline: None },
         offset: 0,
         length: 10,
         checksum: 0,
@@ -130,6 +130,7 @@ fn manifest(plan: &JobPlan, splits: &[(Option<i64>, bool)]) -> Manifest {
         created_unix_ms: 0,
         key_group_count: KEY_GROUPS,
         graph: bytes::Bytes::new(),
+        packing: None,
         operators,
     }
 }

@@ -98,7 +98,8 @@ enum Payloads {
     Copied,
 }
 
-/// Reads at least one section, each of which follows the one before. Damaged bytes are read again.
+/// Reads at least one section, each of which follows the one before. Damaged bytes are read again. Those of
+/// an inline object need no request.
 async fn read_neighbours(
     reader: &dyn RangeReader,
     sections: &[SectionRef],
@@ -124,6 +125,10 @@ async fn read_neighbours(
         }
         Ok(payloads)
     };
+    if let Some(bytes) = &object.inline {
+        let range = bytes.get(first.offset as usize..end as usize).unwrap_or_default();
+        return open(bytes.slice_ref(range));
+    }
     let mut read = 1;
     loop {
         let reading = match wanted {

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weir_core::Settings;
+use weir_core::buckets::{AZURE_ENDPOINT, GS_ENDPOINT};
+use weir_core::quantity::parse_bytes;
 
 use super::{Key, duration, spelled};
 
@@ -19,6 +21,7 @@ const RETENTION: &str = "execution.checkpointing.externalized-checkpoint-retenti
 const ALIGNED_TIMEOUT: &str = "execution.checkpointing.aligned-checkpoint-timeout";
 const LOCAL_COPIES: &str = "execution.checkpointing.local-backup.enabled";
 const CPU_SHARE: &str = "execution.checkpointing.cpu-share";
+const INLINE_THRESHOLD: &str = "execution.checkpointing.data-inline-threshold";
 const S3_ENDPOINT: &str = "s3.endpoint";
 const S3_REGION: &str = "s3.region";
 const S3_PATH_STYLE: &str = "s3.path-style-access";
@@ -31,6 +34,8 @@ const UNLIMITED: &str = "unlimited";
 /// Most completed checkpoints that are kept.
 const RETAINED_MAX: i64 = 1000;
 const CPU_PERCENT_MAX: u32 = 10_000;
+const INLINE_BYTES_DEFAULT: u32 = 20 << 10;
+const INLINE_BYTES_MAX: u32 = 1 << 20;
 
 /// Keys of checkpoints.
 pub(super) const KEYS: &[Key] = &[
@@ -58,9 +63,9 @@ pub(super) const KEYS: &[Key] = &[
         name: DIR,
         default: "",
         doc: "Where checkpoints are stored: a directory that all coordinators and workers share, as a path \
-              or `file:///directory`, or `s3://bucket/prefix`. Default: the coordinator's \
-              `--checkpoint-dir`, or else `checkpoints` in its data directory, which only workers on the \
-              same machine can use.",
+              or `file:///directory`, or a prefix in `s3://`, `gs://` or `abfss://`. Default: the \
+              coordinator's `--checkpoint-dir`, or else `checkpoints` in its data directory, which only \
+              workers on the same machine can use.",
     },
     Key {
         name: SAVEPOINT_DIR,
@@ -99,11 +104,18 @@ pub(super) const KEYS: &[Key] = &[
               the worker has no free checkpoint buffer. A savepoint is not limited, but waits for the \
               checkpoint in progress.",
     },
+    Key {
+        name: INLINE_THRESHOLD,
+        default: "20 kb",
+        doc: "A task that writes at most this much state for a checkpoint puts it into the manifest, which \
+              saves a request (`0` to `1 mb`). All tasks together get at most 4 MiB, in equal shares. \
+              Savepoints ignore it.",
+    },
     Key { name: S3_ENDPOINT, default: "", doc: "URL of an S3 server other than Amazon's." },
     Key {
         name: S3_REGION,
         default: "",
-        doc: "Region of the bucket. Default: `AWS_REGION`, or else `us-east-1`.",
+        doc: "Region of the bucket. Default: Amazon tells it; elsewhere `AWS_REGION`, or else `us-east-1`.",
     },
     Key {
         name: S3_PATH_STYLE,
@@ -121,6 +133,12 @@ pub(super) const KEYS: &[Key] = &[
         name: S3_KMS_KEY_ID,
         default: "",
         doc: "With `sse-kms`: the id, ARN or alias of the key. Default: the store's own KMS key.",
+    },
+    Key { name: GS_ENDPOINT, default: "", doc: "URL of another server for `gs://` than Google's usual one." },
+    Key {
+        name: AZURE_ENDPOINT,
+        default: "",
+        doc: "URL of another Blob service for `abfss://` than that of the account.",
     },
 ];
 
@@ -172,6 +190,8 @@ pub struct CheckpointOptions {
     pub keeps_local_copies: bool,
     /// `.cpu-share`, in percent of one core; `None` for as much as there is.
     pub cpu_percent: Option<u32>,
+    /// `.data-inline-threshold`.
+    pub inline_bytes_max: u32,
     /// Keys of the S3 store that are set, as text.
     pub store: BTreeMap<String, String>,
 }
@@ -191,7 +211,7 @@ impl CheckpointOptions {
         let retention = settings.choice(RETENTION, &names);
         let retention = CheckpointRetention::ALL.into_iter().find(|(name, _)| Some(*name) == retention);
         let mut store = BTreeMap::new();
-        for name in [S3_ENDPOINT, S3_REGION, S3_KMS_KEY_ID] {
+        for name in [S3_ENDPOINT, S3_REGION, S3_KMS_KEY_ID, GS_ENDPOINT, AZURE_ENDPOINT] {
             store.extend(text(name).map(|value| (name.to_owned(), value)));
         }
         for name in [S3_PATH_STYLE, S3_ALLOW_HTTP] {
@@ -216,6 +236,7 @@ impl CheckpointOptions {
             aligned_timeout: duration(settings, ALIGNED_TIMEOUT).unwrap_or(Duration::from_millis(100)),
             keeps_local_copies: settings.boolean(LOCAL_COPIES).unwrap_or(true),
             cpu_percent: cpu_percent(settings),
+            inline_bytes_max: inline_bytes_max(settings).unwrap_or(INLINE_BYTES_DEFAULT),
             store,
         }
     }
@@ -243,8 +264,12 @@ impl CheckpointOptions {
         ];
         // Older workers get a job that does not use these keys.
         config.extend(self.cpu_percent.map(|percent| (CPU_SHARE, format!("{percent} %"))));
+        if self.inline_bytes_max != INLINE_BYTES_DEFAULT {
+            config.push((INLINE_THRESHOLD, self.inline_bytes_max.to_string()));
+        }
         let given = |name: &'static str| Some((name, self.store.get(name)?.clone()));
-        config.extend([S3_SSE_TYPE, S3_KMS_KEY_ID].into_iter().filter_map(given));
+        config
+            .extend([S3_SSE_TYPE, S3_KMS_KEY_ID, GS_ENDPOINT, AZURE_ENDPOINT].into_iter().filter_map(given));
         config
     }
 }
@@ -259,6 +284,18 @@ fn cpu_percent(settings: &Settings<'_>) -> Option<u32> {
         settings.problem(CPU_SHARE, format!("'{text}' is not a share of a core: {cure}"));
     }
     percent
+}
+
+fn inline_bytes_max(settings: &Settings<'_>) -> Option<u32> {
+    let value = settings.get(INLINE_THRESHOLD)?;
+    let text = value.as_text().map_or_else(|| value.to_string(), |text| text.trim().to_owned());
+    let bytes = parse_bytes(&text).and_then(|bytes| u32::try_from(bytes).ok());
+    let bytes = bytes.filter(|bytes| *bytes <= INLINE_BYTES_MAX);
+    if bytes.is_none() {
+        let reason = format!("'{text}' is not a size from 0 to 1 mb: write it like '20 kb'");
+        settings.problem(INLINE_THRESHOLD, reason);
+    }
+    bytes
 }
 
 /// A number, or [`UNLIMITED`] (`Some(None)`); `None` when it is not given or wrong.

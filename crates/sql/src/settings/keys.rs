@@ -92,7 +92,7 @@ const OWN: [(&str, Takes); 29] = [
 ];
 
 /// Older names of Flink, and the names that they stand for.
-const OLDER: [(&str, &str); 10] = [
+const OLDER: [(&str, &str); 11] = [
     ("execution.buffer-timeout", "execution.buffer-timeout.interval"),
     ("execution.savepoint.ignore-unclaimed-state", IGNORE_UNCLAIMED),
     ("execution.savepoint.path", RESTORE_PATH),
@@ -102,6 +102,7 @@ const OLDER: [(&str, &str); 10] = [
     ("state.checkpoints.dir", "execution.checkpointing.dir"),
     ("state.checkpoints.num-retained", "execution.checkpointing.num-retained"),
     ("state.savepoints.dir", "execution.checkpointing.savepoint-dir"),
+    ("state.storage.fs.memory-threshold", "execution.checkpointing.data-inline-threshold"),
     ("table.exec.resource.default-parallelism", "parallelism.default"),
 ];
 

@@ -295,7 +295,7 @@ impl Attempt {
             let KeyGroupRange { start, end } = self.key_groups(task);
             let (first_key_group, last_key_group) =
                 if scope == TableScope::Keyed { (start, end - 1) } else { (0, 0) };
-            let object = ObjectRef { path: path.to_owned(), length: 1 << 20, checksum: own };
+            let object = ObjectRef { path: path.to_owned(), length: 1 << 20, checksum: own, inline: None };
             let section = SectionRef {
                 object,
                 offset: 0,

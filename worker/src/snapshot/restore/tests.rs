@@ -69,7 +69,7 @@ fn only_tasks_with_much_memory_fetch_further_ahead() {
         let Fetches { count, bytes } = fetches_for(bytes, tasks);
         (count, bytes >> 10)
     });
-    assert_eq!(fetches, [(4, 768), (4, 96), (4, 512), (12, 2048)]);
+    assert_eq!(fetches, [(4, 1536), (4, 192), (4, 1024), (12, 8192)]);
 }
 
 #[test]

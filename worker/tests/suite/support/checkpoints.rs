@@ -229,6 +229,8 @@ impl Job {
             base_checkpoint_id: 0,
             may_be_native: true,
             may_hold_changes: true,
+            may_be_packed: true,
+            inline_bytes_max: 0,
             checks_objects: false,
             is_aligned: self.is_aligned,
         };
