@@ -112,7 +112,10 @@ pub(crate) async fn examine_revision(
 fn has_other_server(manifest: &Manifest, job: &PreparedJob) -> bool {
     let before = v1::JobGraph::decode(manifest.graph.clone()).unwrap_or_default();
     let differs = |key: &&str| before.config.get(*key) != job.graph.config.get(*key);
-    job.store.url().starts_with("s3") && ["s3.endpoint", "s3.region"].iter().any(differs)
+    match weir_core::buckets::Cloud::of(job.store.url()) {
+        Some(weir_core::buckets::Cloud::S3) => ["s3.endpoint", "s3.region"].iter().any(differs),
+        cloud => cloud.is_some_and(|cloud| differs(&cloud.endpoint_key())),
+    }
 }
 
 fn about(uid: &str, reason: String) -> Problem {

@@ -35,7 +35,7 @@ fn joins(left: Option<char>, right: Option<char>) -> bool {
 /// Whether the host or the port of a URL follows this text. A bucket is none.
 fn precedes_host(text: &str) -> bool {
     text.rsplit_once("://").is_some_and(|(scheme, rest)| {
-        let is_bucket = scheme.ends_with("s3") || scheme.ends_with("s3a");
+        let is_bucket = ["s3", "s3a", "gs"].iter().any(|known| scheme.ends_with(known));
         !is_bucket && (rest.is_empty() || rest.ends_with(['@', ',', ':']) && !rest.contains(['/', ' ']))
     })
 }
@@ -134,7 +134,7 @@ impl Relocation {
                 if is_connector || name == "table" {
                     self.value((&operator.uid, name), value, |_| true);
                 } else if kind == CALL && name == FUNCTION {
-                    self.value((&operator.uid, name), value, is_in_s3);
+                    self.value((&operator.uid, name), value, weir_core::buckets::is_bucket);
                 }
             }
             if settings != given {

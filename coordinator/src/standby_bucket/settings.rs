@@ -25,8 +25,10 @@ pub(super) fn read(mut environment: BTreeMap<String, String>) -> Result<Option<S
         return Ok(None);
     }
     let (site, url) = (keys.remove("site").unwrap_or_default(), keys.remove("dir").unwrap_or_default());
-    if let Some(key) = keys.keys().find(|key| !key.starts_with("s3.")) {
-        return Err(format!("there is no key '{key}': it takes site, dir and the keys s3.*"));
+    if let Some(key) = keys.keys().find(|key| !weir_core::buckets::is_store_key(key)) {
+        return Err(format!(
+            "there is no key '{key}': it takes site, dir and the keys of stores, such as s3.*"
+        ));
     }
     let is_plain = site.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
     if !is_plain || !(1..=SITE_BYTES_MAX).contains(&site.len()) {
@@ -42,7 +44,8 @@ pub(super) fn read(mut environment: BTreeMap<String, String>) -> Result<Option<S
     });
     let own = Vec::from_iter(own);
     // Never mixed: the session token of one store must not go to the other.
-    environment.retain(|name, _| own.is_empty() || !name.starts_with("AWS_"));
+    let is_of_aws = |name: &str| name.starts_with("AWS_") || name.starts_with("WEIR_AWS_");
+    environment.retain(|name, _| own.is_empty() || !is_of_aws(name));
     let environment = S3Environment::of(environment.into_iter().chain(own));
     let options = StoreOptions::from_config(&keys).map_err(|error| report(&error))?;
     Ok(Some(Settings { site, url, options: StoreOptions { environment, ..options } }))
@@ -63,6 +66,8 @@ mod tests {
         let with = |names| of("site=a;dir=s3://copies", names).unwrap().unwrap().options.environment;
         assert_eq!((with(&names).get(names[0]), with(&names).get(names[1])), (Some(names[2]), None));
         assert_eq!(with(&names[..2]).get(names[1]), Some(names[1]));
+        let with_profile = ["WEIR_AWS_PROFILE", names[2]];
+        assert_eq!(with(&with_profile).get(with_profile[0]), None);
     }
 
     #[test]

@@ -83,8 +83,8 @@ pub(crate) async fn run(own: &ArgMatches) -> anyhow::Result<()> {
 async fn find_and_read(reader: &StateReader, options: &StateOptions) -> anyhow::Result<String> {
     let place = &options.place;
     let mut keys: BTreeMap<String, String> = options.definitions.iter().cloned().collect();
-    if let Some(key) = keys.keys().find(|key| !key.starts_with("s3.")) {
-        anyhow::bail!("'{key}' is no key of a store: those begin with 's3.'");
+    if let Some(key) = keys.keys().find(|key| !weir_core::buckets::is_store_key(key)) {
+        anyhow::bail!("'{key}' is no key of a store: those are s3.*, gs.storage.root.url and azure.endpoint");
     }
     if Path::new(place).exists() || place.contains('/') {
         return read(reader, &jobs::absolute_directory(place)?, &keys, options).await;
@@ -97,7 +97,7 @@ async fn find_and_read(reader: &StateReader, options: &StateOptions) -> anyhow::
     let job_id = jobs::find(&mut client, place).await?;
     // Unlike the details, this takes the role operator.
     let config = jobs::graph(&mut client, &job_id).await?.config;
-    for (key, value) in config.into_iter().filter(|(key, _)| key.starts_with("s3.")) {
+    for (key, value) in config.into_iter().filter(|(key, _)| weir_core::buckets::is_store_key(key)) {
         keys.entry(key).or_insert_with(|| value.as_text().map_or_else(|| value.to_string(), str::to_owned));
     }
     let is_gone = |error: &anyhow::Error| {

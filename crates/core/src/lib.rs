@@ -7,6 +7,7 @@ pub mod address;
 pub mod aggregate;
 pub mod backoff;
 pub mod batch;
+pub mod buckets;
 pub mod changes;
 pub mod clock;
 pub mod data_type;

@@ -9,6 +9,7 @@ use std::str::FromStr;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use crate::address::{host_of, is_within, network, number};
+use crate::buckets::Cloud;
 
 /// Ends every refusal, and names its page in `docs/errors`.
 const CODE: &str = "residency";
@@ -81,9 +82,19 @@ pub enum Destination {
     Kind(String),
     /// An address that is a secret, or that cannot be read. No list allows it.
     Unknown,
+    /// A bucket of Google or a container of Azure, at the endpoint of its store.
+    CloudBucket(Cloud, String, Endpoint),
 }
 
 impl Destination {
+    /// A bucket of any cloud.
+    pub fn in_cloud(cloud: Cloud, bucket: String, endpoint: Endpoint) -> Destination {
+        match cloud {
+            Cloud::S3 => Destination::Bucket(bucket, endpoint),
+            _ => Destination::CloudBucket(cloud, bucket, endpoint),
+        }
+    }
+
     /// The server at an endpoint, if that could be read.
     pub fn server(endpoint: Option<Endpoint>) -> Destination {
         endpoint.map_or(Destination::Unknown, Destination::Server)
@@ -95,6 +106,9 @@ impl fmt::Display for Destination {
         match self {
             Destination::Server(endpoint) => write!(f, "{endpoint}"),
             Destination::Bucket(bucket, endpoint) => write!(f, "s3://{bucket}@{endpoint}"),
+            Destination::CloudBucket(cloud, bucket, endpoint) => {
+                write!(f, "{}://{bucket}@{endpoint}", cloud.scheme())
+            }
             Destination::Kind(kind) => write!(f, "kind={kind}"),
             Destination::Unknown => f.write_str("unknown"),
         }
@@ -136,7 +150,7 @@ impl Hosts {
 enum Entry {
     Servers(Hosts),
     /// The name may end with `*`.
-    Buckets(String, Hosts),
+    Buckets(Cloud, String, Hosts),
     Kind(String),
 }
 
@@ -147,7 +161,7 @@ impl Entry {
             let is_kind = !kind.is_empty() && kind.chars().all(is_in_name);
             return is_kind.then(|| Entry::Kind(kind.to_owned())).ok_or("one kind, like kind=python");
         }
-        let Some(rest) = text.strip_prefix("s3://") else {
+        let Some((cloud, rest)) = Cloud::split(text) else {
             let expected =
                 "HOST, HOST:PORT, *.DOMAIN, a network like 10.1.0.0/16, s3://BUCKET@HOST or kind=KIND";
             return Hosts::parse(text).map(Entry::Servers).ok_or(expected);
@@ -155,18 +169,25 @@ impl Entry {
         let is_bucket =
             |name: &str| !name.is_empty() && name.strip_suffix('*').unwrap_or(name).chars().all(is_in_name);
         let parts = rest.split_once('@').filter(|(bucket, _)| is_bucket(bucket));
-        parts.and_then(|(bucket, hosts)| Some(Entry::Buckets(bucket.to_owned(), Hosts::parse(hosts)?))).ok_or(
-            "a whole bucket with its endpoint, like s3://orders@minio:9000 or \
-             s3://orders@s3.eu-west-1.amazonaws.com",
-        )
+        parts
+            .and_then(|(bucket, hosts)| Some(Entry::Buckets(cloud, bucket.to_owned(), Hosts::parse(hosts)?)))
+            .ok_or(
+                "a whole bucket with its endpoint, like s3://orders@minio:9000, \
+             s3://orders@s3.eu-west-1.amazonaws.com or gs://orders@storage.googleapis.com",
+            )
     }
 
     fn allows(&self, destination: &Destination) -> bool {
+        let has_name = |listed: &str, name: &str| {
+            listed.strip_suffix('*').map_or(listed == name, |start| name.starts_with(start))
+        };
         match (self, destination) {
             (Entry::Servers(hosts), Destination::Server(endpoint)) => hosts.contains(endpoint),
-            (Entry::Buckets(listed, hosts), Destination::Bucket(name, endpoint)) => {
-                hosts.contains(endpoint)
-                    && listed.strip_suffix('*').map_or(listed == name, |start| name.starts_with(start))
+            (Entry::Buckets(Cloud::S3, listed, hosts), Destination::Bucket(name, endpoint)) => {
+                hosts.contains(endpoint) && has_name(listed, name)
+            }
+            (Entry::Buckets(cloud, listed, hosts), Destination::CloudBucket(its, name, endpoint)) => {
+                cloud == its && hosts.contains(endpoint) && has_name(listed, name)
             }
             (Entry::Kind(listed), Destination::Kind(kind)) => listed == kind,
             _ => false,

@@ -9,8 +9,7 @@ use object_store::ObjectStore;
 use object_store::path::Path as Key;
 use parking_lot::Mutex;
 use weir_connector_kit::guard::hosts;
-use weir_s3::address::split;
-use weir_s3::options::S3_ENDPOINT;
+use weir_s3::address::{Cloud, root, split};
 use weir_s3::{RequestLimits, S3Environment, S3Error, S3Options};
 
 use crate::file::{FileError, JobFile, Place};
@@ -60,14 +59,14 @@ impl Buckets {
     ///
     /// **Errors**: as [`Buckets::file`].
     pub fn client(&self, url: &str) -> Result<Arc<dyn ObjectStore>, S3Error> {
-        let (bucket, access) = (split(url)?.0, (&self.0.options, &self.0.environment));
+        let (bucket, access) = (root(url)?, (&self.0.options, &self.0.environment));
         let mut clients = self.0.clients.lock();
-        if !clients.contains_key(bucket) {
+        if !clients.contains_key(&bucket) {
             check_endpoint(url, access)?;
-            let client = weir_s3::client(url, bucket, access, &self.0.limits)?;
-            clients.insert(bucket.to_owned(), Arc::new(client));
+            let client = weir_s3::connect(url, access, &self.0.limits)?;
+            clients.insert(bucket.clone(), client.store);
         }
-        Ok(Arc::clone(&clients[bucket]))
+        Ok(Arc::clone(&clients[&bucket]))
     }
 
     /// An error with its causes, and without the secrets that answers of a store may repeat.
@@ -83,13 +82,13 @@ impl Buckets {
     }
 }
 
-/// Checks what the name of a job's endpoint resolves to. The client of S3 checks only numbers.
+/// Checks what the name of a job's endpoint resolves to. The client checks only numbers.
 ///
 /// **Errors**: an address that jobs may not reach.
 pub fn check_endpoint(url: &str, access: (&S3Options, &S3Environment)) -> Result<(), S3Error> {
-    if access.0.endpoint.is_none() {
+    let (Some(cloud), Some((host, guard))) = (Cloud::of(url), weir_s3::clouds::named_host(url, access)?)
+    else {
         return Ok(());
-    }
-    let (host, guard) = weir_s3::client::host(split(url)?.0, access)?;
-    hosts::check(&guard, &host).map_err(|reason| S3Error::new(S3_ENDPOINT, reason))
+    };
+    hosts::check(&guard, &host).map_err(|reason| S3Error::new(cloud.endpoint_key(), reason))
 }

@@ -57,7 +57,7 @@ pub struct Listing {
     pub directories: Vec<String>,
 }
 
-/// A file that a job may use, and that need not exist. [`Buckets`] makes those in S3.
+/// A file that a job may use, and that need not exist. [`Buckets`] makes those in buckets.
 ///
 /// Calls consume it, so that a caller that blocks can hand their futures to another runtime.
 #[derive(Clone)]

@@ -1,5 +1,5 @@
-//! The files of jobs, on disk or in S3: guarded when they are named, and durable when they are written. Also
-//! the writer that turns the rows of a table into such files, and what upserts and compaction decide.
+//! The files of jobs, on disk or in buckets: guarded when they are named, and durable when they are written.
+//! Also the writer that turns the rows of a table into such files, and what upserts and compaction decide.
 //!
 //! It must not know how a table format spells its paths, nor the error codes of a connector.
 

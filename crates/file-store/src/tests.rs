@@ -2,8 +2,8 @@
 
 use weir_s3::options::{S3_ENDPOINT, S3_PATH_STYLE};
 use weir_s3::{S3Environment, S3Options};
-use weir_testkit::S3Server;
 use weir_testkit::s3_server::BUCKET;
+use weir_testkit::{CloudEmulator, S3Server};
 
 use super::*;
 
@@ -38,6 +38,16 @@ async fn bucket_keeps_the_contract() {
     let options = S3Options::from_config(&keys.map(|(key, value)| (key.to_owned(), value)).into()).unwrap();
     let buckets = Buckets::new(&options, Some(&S3Environment::of(server.environment())), TABLE_LIMITS);
     assert_contract(|| buckets.file(&format!("s3://{BUCKET}/a b/file")).unwrap()).await;
+}
+
+#[tokio::test]
+#[ignore = "make test-long"]
+async fn google_and_azure_keep_the_contract() {
+    for server in CloudEmulator::each() {
+        let options = S3Options::from_config(&server.keys()).unwrap();
+        let buckets = Buckets::new(&options, Some(&S3Environment::of(server.environment())), TABLE_LIMITS);
+        assert_contract(|| buckets.file(&server.url("a b/day=1%3A2/file")).unwrap()).await;
+    }
 }
 
 #[cfg(debug_assertions)]

@@ -8,7 +8,7 @@ use std::io::Read;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use weir_operator_api::{OperatorError, Result};
-use weir_s3::address::is_s3;
+use weir_s3::address::is_bucket;
 
 use crate::settings::{ModelSettings, Resolved};
 use crate::storage::{self, MODEL_BYTES_MAX};
@@ -33,7 +33,7 @@ pub(crate) fn resolve(settings: &ModelSettings, bytes: &[u8]) -> Result<Resolved
     // It fails as soon as the buffer is full.
     let length = zstd::bulk::compress_to_buffer(bytes, &mut packed, 0).ok();
     let content = length.map(|length| STANDARD.encode(&packed[..length]));
-    let absolute = std::path::absolute(&settings.path).ok().filter(|_| !is_s3(&settings.path));
+    let absolute = std::path::absolute(&settings.path).ok().filter(|_| !is_bucket(&settings.path));
     let origin = absolute.map_or_else(|| settings.path.clone(), |path| path.to_string_lossy().into_owned());
     Ok(Resolved {
         sha256,

@@ -97,7 +97,7 @@ impl CalleeFactory for Onnx {
     }
 
     fn takes_store_keys(&self, settings: &Settings<'_>) -> bool {
-        Resolved::is_in_s3(settings)
+        Resolved::is_in_bucket(settings)
     }
 
     async fn preflight(&self, settings: &BTreeMap<String, Value>) -> Result<Vec<String>> {

@@ -8,7 +8,7 @@ use weir_core::{Settings, Value, data_type};
 use weir_formats::schema::read_columns;
 use weir_operator_api::{OperatorError, Result};
 use weir_s3::S3Options;
-use weir_s3::address::{canonical, is_s3};
+use weir_s3::address::{canonical, is_bucket};
 
 const RESOLVED: &str = "resolved";
 
@@ -70,13 +70,13 @@ impl Resolved {
         [("sha256".to_owned(), Value::Text(self.sha256.clone())), (RESOLVED.to_owned(), all)]
     }
 
-    /// Whether its bytes are in S3, by the settings of a model.
-    pub(crate) fn is_in_s3(settings: &Settings<'_>) -> bool {
+    /// Whether its bytes are in a bucket, by the settings of a model.
+    pub(crate) fn is_in_bucket(settings: &Settings<'_>) -> bool {
         let resolved = settings.get(RESOLVED).and_then(Value::as_map);
         ["origin", "store", "earlier_store"]
             .into_iter()
             .filter_map(|name| resolved?.get(name)?.as_text())
-            .any(is_s3)
+            .any(is_bucket)
     }
 
     /// The file of its copy in a directory of checkpoints.
@@ -96,9 +96,11 @@ impl ModelSettings {
         // Flink's models say with `task` what they are for.
         ["kind", "task"].into_iter().for_each(|name| settings.allow(name));
         let (name, path) = (settings.text("name"), location(&settings.required_text("path")));
-        let wrong_path = match is_s3(&path) {
+        let wrong_path = match is_bucket(&path) {
             true => weir_s3::address::split(&path).err().map(|error| error.reason),
-            false => path.contains("://").then(|| "expected a path on this machine, or s3://".to_owned()),
+            false => path
+                .contains("://")
+                .then(|| "expected a path on this machine, s3://, gs:// or abfss://".to_owned()),
         };
         wrong_path.into_iter().for_each(|reason| settings.problem("path", reason));
         let sha256 = settings.text("sha256").map(|text| hash(settings, text));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use weir_core::Value;
 use weir_file_store::{Buckets, FileError, JobFile};
 use weir_operator_api::{OperatorError, Result, job_files};
-use weir_s3::address::is_s3;
+use weir_s3::address::is_bucket;
 use weir_s3::{RequestLimits, S3Options};
 
 /// Most bytes of a model. Each subtask holds one of its own.
@@ -44,7 +44,7 @@ pub(crate) fn write(location: &str, bytes: Vec<u8>, s3: &S3Options) -> Result<()
 
 fn failed(verb: &str, location: &str, error: FileError) -> OperatorError {
     let reason = match error {
-        FileError::Missing(_) if is_s3(location) => "there is no such object".to_owned(),
+        FileError::Missing(_) if is_bucket(location) => "there is no such object".to_owned(),
         FileError::TooLarge(bytes) => {
             format!("it has {bytes} bytes, and a model has at most {} MiB", MODEL_BYTES_MAX >> 20)
         }
@@ -62,7 +62,7 @@ fn with_file<T: Send>(
     let work = move || -> Result<T, FileError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let _entered = runtime.enter();
-        let file = match is_s3(location) {
+        let file = match is_bucket(location) {
             true => Buckets::new(s3, None, LIMITS).file(location),
             false => Ok(JobFile::already_allowed(location)),
         };

@@ -23,14 +23,14 @@ pub fn check_path(path: &str) -> Result<(), String> {
     DIRECTORIES.as_ref().map_or(Ok(()), |list| check_within(list, path))
 }
 
-/// Checks the value of a setting that names files or objects in S3.
+/// Checks the value of a setting that names files or objects in buckets.
 ///
 /// **Errors**: `file-not-allowed`.
 pub fn check_value(value: &Value) -> Result<()> {
     match value {
         Value::List(paths) => paths.iter().try_for_each(check_value),
         Value::Null => Ok(()),
-        Value::Text(path) if path.is_empty() || is_in_s3(path) => Ok(()),
+        Value::Text(path) if path.is_empty() || is_in_bucket(path) => Ok(()),
         path => check_path(&path.as_text().map_or_else(|| path.to_string(), str::to_owned))
             .map_err(|reason| OperatorError::user("file-not-allowed", reason).permanent()),
     }
@@ -45,10 +45,9 @@ pub fn check(connectors: &Connectors, kind: &str, settings: &BTreeMap<String, Va
     paths.filter_map(|setting| settings.get(setting.name)).try_for_each(check_value)
 }
 
-/// With `..` it could be a path on this machine, for a connector that knows no S3.
-fn is_in_s3(path: &str) -> bool {
-    ["s3://", "s3a://"].iter().any(|scheme| path.starts_with(scheme))
-        && !path.split('/').any(|part| part == "..")
+/// With `..` it could be a path on this machine, for a connector that knows no buckets.
+fn is_in_bucket(path: &str) -> bool {
+    weir_core::buckets::is_bucket(path) && !path.split('/').any(|part| part == "..")
 }
 
 /// Only absolute entries of the list count, so that a word such as `none` allows nothing.

@@ -3,6 +3,7 @@
 //!
 //! **Source** of the names: <https://openlineage.io/docs/spec/naming>.
 
+use weir_core::buckets::{Cloud, names_azure_container};
 pub use weir_core::residency::{Destination, Endpoint};
 
 /// A topic, table or directory. It leaves the cluster, so it must hold no credential.
@@ -28,19 +29,20 @@ impl DataSet {
         DataSet::new(format!("{scheme}://{}", Destination::server(endpoint.cloned())), name)
     }
 
-    /// A path on a disk or in S3. A pattern stands for its directory, which is what a sink names.
+    /// A path on a disk or in a bucket. A pattern stands for its directory, which is what a sink names.
     pub fn of_path(path: &str) -> DataSet {
         let plain = |path: &str| {
             let parts = path.split('/').take_while(|part| !part.contains('*'));
             Vec::from_iter(parts.filter(|part| !matches!(*part, "" | "."))).join("/")
         };
         let or = |name: String, root: &str| if name.is_empty() { root.to_owned() } else { name };
-        if let Some(rest) = path.strip_prefix("s3://").or(path.strip_prefix("s3a://")) {
-            // The client of S3 refuses an address with credentials, but only when it is made.
+        if let Some((cloud, rest)) = Cloud::split(path) {
+            // The client refuses an address with credentials, but only when it is made.
             let has_user = rest.split('/').next().is_some_and(|first| first.contains([':', '@']));
+            let has_user = has_user && !names_azure_container(path);
             let rest = if has_user { rest.rsplit('@').next().unwrap_or_default() } else { rest };
             let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
-            return DataSet::new(format!("s3://{bucket}"), or(plain(key), "/"));
+            return DataSet::new(format!("{}://{bucket}", cloud.scheme()), or(plain(key), "/"));
         }
         let path = path.strip_prefix("file:").unwrap_or(path);
         let root = if path.starts_with('/') { "/" } else { "" };

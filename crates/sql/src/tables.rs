@@ -220,7 +220,8 @@ pub fn is_secret_option(key: &str, value: &str, is_webhook: bool) -> bool {
         "api",
     ];
     let name = key.to_lowercase();
-    let has_login = value.contains("://") && value.contains('@');
+    let logins = value.matches('@').count() - usize::from(weir_core::buckets::names_azure_container(value));
+    let has_login = value.contains("://") && logins > 0;
     let is_address = has_login || name.ends_with("url") && (value.contains(['@', '?']) || is_webhook);
     let has_sign = |text: &str| SIGNS.iter().any(|sign| text.contains(sign));
     let is_map_with_sign = value.starts_with('{') && has_sign(&value.to_lowercase());

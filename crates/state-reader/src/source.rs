@@ -21,7 +21,7 @@ use weir_operator_api::{
 };
 use weir_operators::state_view::View;
 use weir_s3::S3Environment;
-use weir_s3::address::is_s3;
+use weir_s3::address::is_bucket;
 
 pub use self::options::CONNECTOR;
 use self::options::{Options, SOURCE};
@@ -42,7 +42,7 @@ fn check_access(options: &Options) -> Result<()> {
         let Some(directory) = local_directory(place) else { continue };
         job_files::check_value(&Value::from(&*directory.to_string_lossy()))?;
     }
-    if is_s3(&options.path) {
+    if is_bucket(&options.path) {
         weir_file_store::check_endpoint(&options.path, (&options.s3, &S3Environment::of_process()))
             .map_err(|error| OperatorError::user("checkpoint-store-url", error.to_string()))?;
     }
@@ -104,7 +104,7 @@ impl SourceFactory for SavepointSource {
     }
 
     fn takes_store_keys(&self, settings: &Settings<'_>) -> bool {
-        settings.get("path").and_then(Value::as_text).is_some_and(is_s3)
+        settings.get("path").and_then(Value::as_text).is_some_and(is_bucket)
     }
 
     async fn enumerate(

@@ -9,6 +9,7 @@
 
 pub mod aws_emulator;
 pub mod clock;
+pub mod cloud_emulator;
 pub mod fault_proxy;
 pub mod form;
 pub mod iceberg_catalog;
@@ -39,6 +40,7 @@ pub mod source_contract;
 
 pub use aws_emulator::AwsEmulator;
 pub use clock::FakeClock;
+pub use cloud_emulator::CloudEmulator;
 pub use fault_proxy::{Fault, FaultProxy};
 pub use form::{cases, quick_or_long};
 pub use iceberg_catalog::IcebergCatalog;

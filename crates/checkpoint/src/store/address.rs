@@ -13,9 +13,9 @@ pub(crate) enum Address {
     /// An absolute directory.
     Local(PathBuf),
     /// A bucket, and a prefix without slashes at its ends (may be empty).
-    S3 {
-        /// Name of the bucket.
-        bucket: String,
+    Bucket {
+        /// The address of the whole bucket.
+        root: String,
         /// Prefix in the bucket.
         prefix: String,
     },
@@ -23,8 +23,8 @@ pub(crate) enum Address {
 
 pub(crate) fn parse(url: &str) -> Result<Address> {
     let bad = |reason: &str| Err(store_url_error(url, reason));
-    if weir_s3::address::is_s3(url) {
-        return parse_s3(url);
+    if weir_s3::address::is_bucket(url) {
+        return parse_bucket(url);
     }
     let path = match url.strip_prefix("file:") {
         Some(rest) => {
@@ -47,7 +47,8 @@ pub(crate) fn parse(url: &str) -> Result<Address> {
             let shown = scheme.map_or_else(|| url.to_owned(), |(scheme, _)| format!("{scheme}://..."));
             return Err(store_url_error(
                 &shown,
-                "use file:///directory, a plain directory or s3://bucket/prefix",
+                "use file:///directory, a plain directory, s3://bucket/prefix, gs://bucket/prefix or \
+                 abfss://container@account.dfs.core.windows.net/prefix",
             ));
         }
         None if url.trim().is_empty() => return bad("it is empty"),
@@ -59,14 +60,13 @@ pub(crate) fn parse(url: &str) -> Result<Address> {
     }
 }
 
-fn parse_s3(url: &str) -> Result<Address> {
+fn parse_bucket(url: &str) -> Result<Address> {
     let bad = |reason: &str| Err(store_url_error(url, reason));
-    let (bucket, prefix) = weir_s3::address::split(url)?;
-    let prefix = prefix.trim_matches('/');
+    let prefix = weir_s3::address::split(url)?.1.trim_matches('/');
     if prefix.len() > 256 || !prefix.is_empty() && layout::check_path(prefix).is_err() {
         return bad("a prefix has at most 256 letters, digits, '-', '_', '.' and single '/'");
     }
-    Ok(Address::S3 { bucket: bucket.to_owned(), prefix: prefix.to_owned() })
+    Ok(Address::Bucket { root: weir_s3::address::root(url)?, prefix: prefix.to_owned() })
 }
 
 /// The URL of a local directory, which [`parse`] reads back.
@@ -90,16 +90,18 @@ mod tests {
     #[test]
     fn addresses_are_read() {
         let local = |path: &str| Address::Local(PathBuf::from(path));
-        let s3 =
-            |bucket: &str, prefix: &str| Address::S3 { bucket: bucket.to_owned(), prefix: prefix.to_owned() };
+        let bucket =
+            |root: &str, prefix: &str| Address::Bucket { root: root.to_owned(), prefix: prefix.to_owned() };
         let cases = [
             ("/data/chk", local("/data/chk")),
             ("file:///data/chk", local("/data/chk")),
             ("file:/data", local("/data")),
             ("file://localhost/data", local("/data")),
             ("file:///a%20b%25", local("/a b%")),
-            ("s3://bucket", s3("bucket", "")),
-            ("s3a://bucket/a/b/", s3("bucket", "a/b")),
+            ("s3://bucket", bucket("s3://bucket", "")),
+            ("s3a://bucket/a/b/", bucket("s3://bucket", "a/b")),
+            ("gs://bucket/a", bucket("gs://bucket", "a")),
+            ("abfs://box@lake.dfs.core.windows.net/a", bucket("abfss://box@lake.dfs.core.windows.net", "a")),
         ];
         for (url, expected) in cases {
             assert_eq!(parse(url).expect("it is good"), expected, "{url}");
@@ -112,9 +114,17 @@ mod tests {
 
     #[test]
     fn bad_addresses_say_what_to_write() {
-        for url in
-            ["", " ", "file://host/x", "file:x", "file:///a%2", "gs://b/x", "s3://", "s3://UP/x", "s3://b"]
-        {
+        for url in [
+            "",
+            " ",
+            "file://host/x",
+            "file:x",
+            "file:///a%2",
+            "hdfs://host/x",
+            "s3://",
+            "s3://UP/x",
+            "s3://b",
+        ] {
             assert_eq!(parse(url).expect_err("it is bad").code(), "checkpoint-store-url", "{url:?}");
         }
         for prefix in ["a//b", "a/../b", "a b", "SlowDown/x", "x/InternalError"] {

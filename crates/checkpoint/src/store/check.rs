@@ -2,6 +2,7 @@
 //! stores use it.
 
 use bytes::Bytes;
+use weir_s3::address::Cloud;
 
 use super::CheckpointStore;
 use crate::{CheckpointError, Result};
@@ -10,9 +11,9 @@ use crate::{CheckpointError, Result};
 pub(crate) async fn try_out(store: &dyn CheckpointStore, path: &str) -> Result<()> {
     let ours = Bytes::from(format!("weir probe {path}\n"));
     let put = store.put_new(path, ours.clone()).await;
-    let object = put.map_err(|error| failed("put", error))?;
+    let object = put.map_err(|error| failed(store, "put", error))?;
     let outcome = try_others(store, path, &ours, &object).await;
-    let deleted = store.delete(path).await.map_err(|error| failed("delete", error));
+    let deleted = store.delete(path).await.map_err(|error| failed(store, "delete", error));
     outcome.and(deleted)
 }
 
@@ -24,26 +25,55 @@ async fn try_others(
 ) -> Result<()> {
     let refused = |step, reason: &'static str| {
         let place = format!("{}/{path}", store.url());
-        failed(step, CheckpointError::Refused { place, operation: step, source: reason.into() })
+        failed(store, step, CheckpointError::Refused { place, operation: step, source: reason.into() })
     };
     match store.put_new(path, Bytes::from_static(b"weir probe of another\n")).await {
         Err(CheckpointError::AlreadyExists { .. }) => {}
         Ok(_) => return Err(refused("second put", "an object that was there was overwritten")),
-        Err(error) => return Err(failed("second put", error)),
+        Err(error) => return Err(failed(store, "second put", error)),
     }
-    let read = store.get(object).await.map_err(|error| failed("get", error))?;
+    let read = store.get(object).await.map_err(|error| failed(store, "get", error))?;
     if read != *ours {
         return Err(refused("get", "other bytes came back"));
     }
     let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
-    let listed = store.list(directory).await.map_err(|error| failed("list", error))?;
+    let listed = store.list(directory).await.map_err(|error| failed(store, "list", error))?;
     match listed.iter().any(|object| object.path == path && object.length == ours.len() as u64) {
         true => Ok(()),
         false => Err(refused("list", "an object that was written is not in the list")),
     }
 }
 
-fn failed(step: &'static str, error: CheckpointError) -> CheckpointError {
+/// The cures that name the keys and variables of Google or Azure.
+fn cure_in(cloud: Cloud, error: &CheckpointError) -> Option<&'static str> {
+    Some(match (cloud, error) {
+        (Cloud::Google, CheckpointError::Unreachable { .. }) => {
+            "check the address, gs.storage.root.url, the credentials and the network"
+        }
+        (Cloud::Azure, CheckpointError::Unreachable { .. }) => {
+            "check the account's name, azure.endpoint, the credentials and the network"
+        }
+        (Cloud::Google, CheckpointError::Permission { .. }) => {
+            "check GOOGLE_APPLICATION_CREDENTIALS, and that its account may read, list, create and delete \
+             the bucket's objects"
+        }
+        (Cloud::Azure, CheckpointError::Permission { .. }) => {
+            "check the AZURE_ variables, and that they give the right to read, list, write and delete the \
+             container's blobs"
+        }
+        (
+            Cloud::Google | Cloud::Azure,
+            CheckpointError::Refused { .. } | CheckpointError::NotFound { .. },
+        ) => "check that the bucket or container exists, and that the server is one of this cloud",
+        _ => return None,
+    })
+}
+
+fn failed(store: &dyn CheckpointStore, step: &'static str, error: CheckpointError) -> CheckpointError {
+    let cloud = Cloud::of(store.url()).filter(|_| step != "second put");
+    if let Some(cure) = cloud.and_then(|cloud| cure_in(cloud, &error)) {
+        return CheckpointError::Check { step, cure, source: Box::new(error) };
+    }
     let cure = match (&error, step) {
         (CheckpointError::Unreachable { .. }, _) => "check the address, s3.endpoint and the network",
         (CheckpointError::Permission { .. }, "delete") => {

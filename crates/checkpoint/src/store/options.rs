@@ -26,7 +26,7 @@ pub struct StoreOptions {
     pub requests_in_flight_max: usize,
     /// Larger objects are read in ranges of this size, some of them in parallel.
     pub range_bytes: u64,
-    /// Options of S3 stores.
+    /// Options of object stores.
     pub s3: S3Options,
     /// Credentials.
     pub environment: S3Environment,
@@ -47,7 +47,7 @@ impl Default for StoreOptions {
 }
 
 impl StoreOptions {
-    /// Options from the `s3.*` keys of a job, with the credentials of this process.
+    /// Options from the store keys of a job, with the credentials of this process.
     ///
     /// **Errors**: `StoreUrl` for an unknown key or a value that cannot be read.
     pub fn from_config(keys: &BTreeMap<String, String>) -> Result<StoreOptions> {

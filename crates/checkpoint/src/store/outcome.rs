@@ -27,7 +27,7 @@ pub(crate) fn classify(operation: &'static str, place: &str, error: object_store
         }
         // The bucket or something else is missing, and not the object.
         error @ Error::NotFound { .. }
-            if code.is_some_and(|code| !["NoSuchKey", "NotFound"].contains(&code)) =>
+            if code.is_some_and(|code| !["NoSuchKey", "NotFound", "BlobNotFound"].contains(&code)) =>
         {
             CheckpointError::Refused { place, operation, source: source(error) }
         }
@@ -69,11 +69,13 @@ pub(crate) fn classify(operation: &'static str, place: &str, error: object_store
 const DAMAGED_REQUEST: &[&str] =
     &["XAmzContentSHA256Mismatch", "BadDigest", "InvalidDigest", "IncompleteBody"];
 
-/// Whether an S3 code means missing permissions or wrong credentials.
+/// Whether the code of a store means missing permissions or wrong credentials.
 fn is_denial(code: &str) -> bool {
     let known =
         ["AccessDenied", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken", "RequestTimeTooSkewed"];
-    known.contains(&code) || code.contains("AccessKey") || code.contains("UserNotFound")
+    let is_of_azure =
+        code == "AuthenticationFailed" || code.starts_with("Authorization") && !code.contains("Header");
+    known.contains(&code) || is_of_azure || code.contains("AccessKey") || code.contains("UserNotFound")
 }
 
 /// The status of an answer that a retry will not change: 4xx (except timeout, conflict and too many requests)

@@ -1,4 +1,4 @@
-//! A store that uses the `object_store` client: S3 and compatible servers.
+//! A store that uses the `object_store` client: S3 and compatible servers, Google and Azure.
 //!
 //! The results of the client are not trusted. A put with create-if-absent is resolved by reading the object,
 //! because a lost answer, a conflict and a retry inside the client all look like "already exists" or a
@@ -38,7 +38,8 @@ const CHECK_DEADLINE_MAX: Duration = Duration::from_secs(20);
 #[derive(Clone)]
 pub struct ObjectStoreCheckpoints {
     store: Arc<dyn ObjectStore>,
-    requests: SignedRequests,
+    /// Only in S3.
+    requests: Option<SignedRequests>,
     url: String,
     prefix: String,
     call_deadline: Duration,
@@ -55,18 +56,17 @@ impl std::fmt::Debug for ObjectStoreCheckpoints {
 }
 
 impl ObjectStoreCheckpoints {
-    /// The store `s3://bucket/prefix`.
+    /// The store below a prefix of the bucket at `root`, such as `s3://bucket`.
     ///
     /// **Errors**: `StoreUrl` when options or credentials cannot be used.
-    pub fn s3(
-        bucket: &str,
+    pub fn new(
+        root: &str,
         prefix: &str,
         options: &StoreOptions,
         clock: Arc<dyn Clock>,
         random: Box<dyn Random>,
     ) -> Result<ObjectStoreCheckpoints> {
-        let url =
-            if prefix.is_empty() { format!("s3://{bucket}") } else { format!("s3://{bucket}/{prefix}") };
+        let url = if prefix.is_empty() { root.to_owned() } else { format!("{root}/{prefix}") };
         let limits = weir_s3::RequestLimits {
             call_deadline: options.call_deadline,
             request_timeout: options.request_timeout,
@@ -74,10 +74,11 @@ impl ObjectStoreCheckpoints {
             requests_in_flight_max: options.requests_in_flight_max,
         };
         let access = (&options.s3, &options.environment);
-        let store = Arc::new(weir_s3::client(&url, bucket, access, &limits)?);
+        let client = weir_s3::connect(&url, access, &limits)?;
+        let bucket = weir_s3::address::split(root)?.0;
         Ok(ObjectStoreCheckpoints {
-            requests: SignedRequests::new(Arc::clone(&store), bucket, access, &limits)?,
-            store,
+            requests: client.s3.map(|s3| SignedRequests::new(s3, bucket, access, &limits)).transpose()?,
+            store: client.store,
             url,
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
             call_deadline: options.call_deadline,
@@ -349,7 +350,11 @@ impl CheckpointStore for ObjectStoreCheckpoints {
         let (key, place) = (self.key(path)?, self.place(path));
         let (key, place) = (&key, place.as_str());
         let delete = || async move {
-            self.requests.delete(key.as_ref()).await.map_err(|error| classify("delete", place, error))
+            let deleted = match &self.requests {
+                Some(requests) => requests.delete(key.as_ref()).await,
+                None => self.store.delete(key).await,
+            };
+            deleted.map_err(|error| classify("delete", place, error))
         };
         match self.repeated("delete", path, delete).await {
             Err(CheckpointError::NotFound { .. }) => Ok(()),

@@ -17,6 +17,7 @@ const KEY_SECTIONS: &[(&str, &[&str])] = &[
     ("Execution", &[""]),
     ("Checkpoints", &["execution.checkpointing."]),
     ("S3", &["s3."]),
+    ("Google and Azure", &["gs.", "azure."]),
     ("Restarts", &["restart-strategy.", "jobmanager."]),
     ("Dead letters", &["dead-letters."]),
     ("Autoscaler", &["job.autoscaler."]),

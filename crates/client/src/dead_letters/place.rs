@@ -190,7 +190,7 @@ fn of_files(path: &str, format: Option<String>, header: Option<Value>) -> Letter
 
 /// Letters that a user names. The files in a directory tell their format.
 fn of_path(path: &Path) -> anyhow::Result<LetterPlace> {
-    if path.starts_with("s3:") || path.starts_with("s3a:") {
+    if path.to_str().is_some_and(weir_core::buckets::is_bucket) {
         bail!("--letters names files on disk: for a bucket name the job file, which says how it is reached");
     }
     let is_csv = |path: &Path| path.to_string_lossy().contains(".csv");

@@ -11,11 +11,13 @@ use weir_connector_spec::{
 use weir_formats::parquet::TableTypes;
 
 const TABLE: &[Setting] = &[
-    setting("table_path", Text, "The table's directory, on a file system or as `s3://bucket/...`.")
+    setting("table_path", Text, "The table's directory, on a file system or in a bucket.")
         .path()
         .required()
         .in_sql(),
     setting("s3.*", Text, "How a bucket is reached; by default as the job's keys say."),
+    setting("gs.storage.root.url", Text, "Another server for `gs://`; by default as the job's key says."),
+    setting("azure.endpoint", Text, "Another server for `abfss://`; by default as the job's key says."),
     TIME_ZONE,
 ];
 

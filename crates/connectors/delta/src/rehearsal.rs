@@ -27,7 +27,7 @@ pub async fn input(start: Start, rehearsal: Rehearsal<'_>) -> Result<RehearsalIn
 }
 
 pub fn scratch(sink: &SinkSettings, context: ScratchContext<'_>) -> Result<Scratch, String> {
-    if weir_s3::address::is_s3(&sink.location.path) {
+    if weir_s3::address::is_bucket(&sink.location.path) {
         return Err("there are no scratch tables in buckets".to_owned());
     }
     if sink.overwrite.is_some() {

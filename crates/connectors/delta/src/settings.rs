@@ -11,7 +11,7 @@ use weir_core::{Settings, Value, data_type};
 use weir_formats::parquet::TableTypes;
 use weir_operator_api::places::{DataSet, Places};
 use weir_s3::S3Options;
-use weir_s3::address::{canonical, is_s3, split};
+use weir_s3::address::{canonical, is_bucket, split};
 use weir_s3::options::{KEYS, S3_ALLOW_HTTP, S3_ENDPOINT, S3_PATH_STYLE};
 
 use crate::action::PartitionValues;
@@ -39,9 +39,9 @@ impl Location {
             Ok((_, rest)) if !rest.is_empty() && has_gaps(rest) => {
                 Some("it has a part between slashes that is empty, '.' or '..'".to_owned())
             }
-            Err(error) if is_s3(&path) => Some(error.to_string()),
+            Err(error) if is_bucket(&path) => Some(error.to_string()),
             Err(_) if path.contains("://") || path.starts_with("file:") => {
-                Some("expected a path like /data/orders, or s3://bucket/orders".to_owned())
+                Some("expected a path like /data/orders, or one in s3://, gs:// or abfss://".to_owned())
             }
             _ => None,
         };

@@ -94,7 +94,7 @@ impl ConfiguredSink for ConfiguredDeltaSink {
             // one would make a second commit.
             parallelism_max: read.overwrite.is_some().then_some(1),
             takes: needed_changes(input, key),
-            takes_store_keys: weir_s3::address::is_s3(&read.location.path),
+            takes_store_keys: weir_s3::address::is_bucket(&read.location.path),
             partition_by: (!key.is_empty()).then(|| key.clone()),
         })
     }

@@ -50,7 +50,7 @@ impl ConfiguredSource for ConfiguredDeltaSource {
 
     const KIND: SourceKind<Self> = SourceKind {
         takes_store_keys: |settings| {
-            settings.get("table_path").and_then(Value::as_text).is_some_and(weir_s3::address::is_s3)
+            settings.get("table_path").and_then(Value::as_text).is_some_and(weir_s3::address::is_bucket)
         },
         holds_watermark: Some(|source| !source.settings.is_time_ordered),
         ..SourceKind::new("delta_source", places)

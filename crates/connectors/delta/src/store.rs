@@ -17,6 +17,7 @@ use url::Url;
 use weir_connector_spec::time_zone::TimeZone;
 use weir_file_store::{Buckets, FileError, JobFile, TABLE_LIMITS, if_found};
 use weir_operator_api::{OperatorError, Result, job_files};
+use weir_s3::address::Cloud;
 use weir_s3::{S3Environment, S3Error};
 
 use crate::engine::ConfinedEngine;
@@ -65,7 +66,7 @@ impl Store {
         let name = location.path.clone();
         let buckets = Buckets::new(&location.s3, environment, TABLE_LIMITS);
         let unusable = || OperatorError::user(TABLE, format!("cannot use the path '{name}'"));
-        let (root, objects): (_, Arc<dyn ObjectStore>) = if weir_s3::address::is_s3(&name) {
+        let (root, objects): (_, Arc<dyn ObjectStore>) = if weir_s3::address::is_bucket(&name) {
             bucket(&name, &buckets).map_err(|error| unusable().because(error))?
         } else {
             let path = std::path::absolute(&name).map_err(|error| unusable().because(error))?;
@@ -221,7 +222,10 @@ pub fn locate((name, root): (&str, &Url), path: &str) -> Result<ObjectPath> {
         OperatorError::user("file-not-allowed", message)
     };
     let url = root.join(path).map_err(|error| forbidden(error.to_string()))?;
-    if url.scheme().replace("s3a", "s3") != root.scheme() || url.host() != root.host() {
+    let cloud = Cloud::of_scheme(url.scheme());
+    let is_other_container = cloud == Some(Cloud::Azure) && url.username() != root.username();
+    let scheme = cloud.map_or(url.scheme(), |cloud| cloud.scheme());
+    if scheme != root.scheme() || url.host() != root.host() || is_other_container {
         return Err(forbidden("it is in another store than the table".to_owned()));
     }
     let object = ObjectPath::from_url_path(url.path()).map_err(|error| forbidden(error.to_string()))?;
@@ -232,9 +236,10 @@ pub fn locate((name, root): (&str, &Url), path: &str) -> Result<ObjectPath> {
 }
 
 fn bucket(path: &str, buckets: &Buckets) -> Result<(Url, Arc<dyn ObjectStore>), S3Error> {
-    let (bucket, prefix) = weir_s3::address::split(path)?;
+    let bucket = weir_s3::address::root(path)?;
+    let prefix = weir_s3::address::split(path)?.1;
     let mut root =
-        Url::parse(&format!("s3://{bucket}/")).map_err(|error| S3Error::new(path, error.to_string()))?;
+        Url::parse(&format!("{bucket}/")).map_err(|error| S3Error::new(path, error.to_string()))?;
     if let Ok(mut segments) = root.path_segments_mut() {
         segments.pop_if_empty().extend(prefix.split('/').filter(|part| !part.is_empty())).push("");
     }

@@ -61,7 +61,7 @@ struct AppendSettings {
 impl AppendSettings {
     fn read(settings: &Settings<'_>) -> Option<AppendSettings> {
         let path = settings.required_text("path");
-        if weir_s3::address::is_s3(&path) {
+        if weir_s3::address::is_bucket(&path) {
             settings.problem("path", "files in a bucket cannot grow: use file_sink, or write to a disk");
         } else {
             local_path::check(settings, "path", &path, "a path on the file systems of the workers");

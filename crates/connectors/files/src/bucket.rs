@@ -1,5 +1,5 @@
-//! Output files as objects of an S3 bucket. Everything here blocks its thread, which must belong to a runtime
-//! that drives the network.
+//! Output files as objects of a bucket. Everything here blocks its thread, which must belong to a runtime
+//! that drives the network. What follows is about S3; `staging.rs` has what stands for an upload elsewhere.
 //!
 //! A part of a directory is a multipart upload under its visible name. Readers do not see it until it is
 //! completed. Another process can do that later: it needs only the id of the upload and the tags of its
@@ -13,6 +13,9 @@
 //! stale, and an upload without a marker is empty. The marker of a partition's upload is in the directory of
 //! the sink too, and contains the path from there.
 
+mod staging;
+mod upload;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
@@ -24,18 +27,22 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::TryStreamExt;
 use object_store::aws::AmazonS3;
-use object_store::list::{PaginatedListOptions, PaginatedListStore};
-use object_store::multipart::{MultipartStore, PartId};
+use object_store::list::PaginatedListOptions;
+use object_store::multipart::PartId;
 use object_store::path::Path as Key;
 use object_store::{
-    Error, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload,
+    Error, GetOptions, GetRange, ObjectMeta, ObjectStoreExt, PutMode, PutOptions, PutPayload,
 };
 use weir_core::Clock;
 use weir_core::error::{chain, report};
 use weir_operator_api::{OperatorError, Result, SystemClock};
-use weir_s3::{BACKOFF, OpenUploadLister, RequestLimits, S3Environment, S3Error, S3Options};
-use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+use weir_s3::{
+    BACKOFF, BucketClient, BucketStore, OpenUploadLister, RequestLimits, S3Environment, S3Error, S3Options,
+};
+use xxhash_rust::xxh3::xxh3_64;
 
+pub use self::staging::{STAGING, STAGING_BYTES_MAX};
+pub use self::upload::ObjectUpload;
 use crate::join::part_lost;
 use crate::names::{depth_of, file_of_part, home_of, is_visible_part};
 use crate::part::sink_io;
@@ -92,7 +99,7 @@ impl BucketAccess {
         self
     }
 
-    /// Checks what the name of the endpoint resolves to. The client of S3 checks only numbers.
+    /// Checks what the name of the endpoint resolves to. The client checks only numbers.
     ///
     /// **Errors**: an address that jobs may not reach.
     pub fn check_host(&self, url: &str) -> Result<(), S3Error> {
@@ -131,10 +138,11 @@ pub struct Bucket {
 
 #[derive(Debug)]
 struct Inner {
-    /// `s3://bucket`.
+    /// Such as `s3://bucket`.
     root: String,
-    store: Arc<AmazonS3>,
-    uploads: OpenUploadLister,
+    client: BucketClient,
+    /// Only in S3.
+    uploads: Option<OpenUploadLister>,
     /// Known after the first upload has begun.
     needs_markers: OnceLock<bool>,
     environment: S3Environment,
@@ -178,11 +186,12 @@ impl Bucket {
     pub(crate) fn connect(url: &str, access: &BucketAccess) -> Result<Bucket, S3Error> {
         let BucketAccess { options, environment, limits } = access;
         let (bucket, _) = weir_s3::address::split(url)?;
-        let store = Arc::new(weir_s3::client(url, bucket, (options, environment), limits)?);
+        let client = weir_s3::connect(url, (options, environment), limits)?;
+        let lister = |s3| OpenUploadLister::new(s3, bucket, (options, environment), limits);
         let inner = Inner {
-            root: format!("s3://{bucket}"),
-            uploads: OpenUploadLister::new(Arc::clone(&store), bucket, (options, environment), limits)?,
-            store,
+            root: weir_s3::address::root(url)?,
+            uploads: client.s3.clone().map(lister).transpose()?,
+            client,
             needs_markers: OnceLock::new(),
             environment: environment.clone(),
             clock: SystemClock::default(),
@@ -190,7 +199,7 @@ impl Bucket {
         Ok(Bucket { inner: Arc::new(inner) })
     }
 
-    /// `s3://bucket`.
+    /// Such as `s3://bucket`.
     pub fn root(&self) -> &str {
         &self.inner.root
     }
@@ -206,9 +215,14 @@ impl Bucket {
         RequestFailure { text, is_refusal: is_refusal(error) }
     }
 
-    /// The client, for those who only read.
-    pub(crate) fn store(&self) -> &AmazonS3 {
-        &self.inner.store
+    /// The client.
+    pub(crate) fn store(&self) -> &dyn BucketStore {
+        self.inner.client.store.as_ref()
+    }
+
+    /// The same, if the bucket is in S3.
+    pub(crate) fn s3(&self) -> Option<&AmazonS3> {
+        self.inner.client.s3.as_deref()
     }
 
     fn key(&self, path: &Path) -> Result<Key> {
@@ -255,7 +269,7 @@ impl Bucket {
     /// **Errors**: `sink-io`.
     pub fn check(&self, directory: &Path) -> Result<()> {
         let prefix = self.prefix(directory)?;
-        let ask = || self.inner.store.list_paginated(Some(&prefix), one_page(None));
+        let ask = || self.store().list_paginated(Some(&prefix), one_page(None));
         self.repeated(ask).map(drop).map_err(|error| self.failed("use", directory, &error))
     }
 
@@ -270,7 +284,7 @@ impl Bucket {
         };
         let mut token = None;
         loop {
-            let ask = || self.inner.store.list_paginated(Some(&prefix), one_page(token.clone()));
+            let ask = || self.store().list_paginated(Some(&prefix), one_page(token.clone()));
             let page = self.repeated(ask).map_err(|error| self.failed("list", directory, &error))?;
             let is_found = page.result.objects.iter().any(is_visible);
             if is_found || page.page_token.is_none() {
@@ -284,34 +298,28 @@ impl Bucket {
     ///
     /// **Errors**: `sink-io`.
     pub fn begin(&self, path: &Path, bytes: Option<u64>) -> Result<ObjectUpload> {
-        let key = self.key(path)?;
-        let id = self.repeated(|| self.inner.store.create_multipart(&key));
-        let id = id.map_err(|error| self.failed("create", path, &error))?;
+        if self.s3().is_none() {
+            return self.begin_staged(path, bytes);
+        }
+        let mut upload = ObjectUpload::new(self, path, self.key(path)?, bytes);
+        let id = upload.begun()?;
         // The first error is the one to report.
-        let is_marked = self.mark(path).inspect_err(|_| drop(self.abort(path, &id)))?;
-        Ok(ObjectUpload {
-            bucket: self.clone(),
-            path: path.to_path_buf(),
-            key,
-            id,
-            is_marked,
-            piece_bytes: piece_bytes(bytes),
-            buffer: Vec::new(),
-            tags: Vec::new(),
-            bytes: 0,
-            hash: Box::new(Xxh3::new()),
-        })
+        upload.is_marked = self.mark(path).inspect_err(|_| drop(self.abort(path, &id)))?;
+        Ok(upload)
     }
 
     /// Completes an upload: readers see the whole object from then on. Repeating it changes nothing.
     ///
     /// **Errors**: `sink-part-lost` when neither the upload nor the object exists; `sink-io`.
     pub fn complete(&self, path: &Path, upload: &FinishedUpload) -> Result<()> {
+        if self.s3().is_none() {
+            return self.complete_staged(path, upload);
+        }
         let key = self.key(path)?;
         let mut round = 1;
         loop {
             let tags = upload.tags.iter().map(|tag| PartId { content_id: tag.clone() }).collect();
-            let answer = wait(self.inner.store.complete_multipart(&key, &upload.id, tags));
+            let answer = wait(self.store().complete_multipart(&key, &upload.id, tags));
             let Err(error) = answer else { return Ok(()) };
             // Whatever the store answered: only this upload can have made an object of this name.
             match self.size(path) {
@@ -337,7 +345,7 @@ impl Bucket {
     pub fn complete_new(&self, path: &Path, upload: &FinishedUpload) -> Result<()> {
         let key = self.key(path)?;
         let tags = || upload.tags.iter().map(|tag| PartId { content_id: tag.clone() }).collect();
-        let completed = self.repeated(|| self.inner.store.complete_multipart(&key, &upload.id, tags()));
+        let completed = self.repeated(|| self.store().complete_multipart(&key, &upload.id, tags()));
         completed.map(drop).map_err(|error| self.failed("publish", path, &error))
     }
 
@@ -363,9 +371,9 @@ impl Bucket {
     /// What the store says about an object. The answer to HEAD has no body, so only that to GET tells whether
     /// a refusal will pass.
     pub(crate) fn head(&self, key: &Key) -> Result<ObjectMeta, Error> {
-        match self.repeated(|| self.inner.store.head(key)) {
+        match self.repeated(|| self.store().head(key)) {
             missing @ Err(Error::NotFound { .. }) => missing,
-            Err(error) if is_refusal(&error) => wait(self.inner.store.get(key)).map(|answer| answer.meta),
+            Err(error) if is_refusal(&error) => wait(self.store().get(key)).map(|answer| answer.meta),
             outcome => outcome,
         }
     }
@@ -388,7 +396,7 @@ impl Bucket {
     }
 
     async fn get(&self, key: &Key, bytes: u64) -> Result<Bytes, Error> {
-        let mut chunks = self.inner.store.get_opts(key, GetOptions::default()).await?.into_stream();
+        let mut chunks = self.store().get_opts(key, GetOptions::default()).await?.into_stream();
         let mut read = BytesMut::with_capacity(bytes.min(BUFFER_BYTES) as usize);
         while let Some(chunk) = chunks.try_next().await? {
             read.extend_from_slice(&chunk);
@@ -420,7 +428,7 @@ impl Bucket {
 
     async fn get_piece(&self, key: &Key, range: GetRange) -> Result<(ObjectMeta, Bytes), Error> {
         let options = GetOptions { range: Some(range), ..GetOptions::default() };
-        let answer = self.inner.store.get_opts(key, options).await?;
+        let answer = self.store().get_opts(key, options).await?;
         let object = answer.meta.clone();
         Ok((object, answer.bytes().await?))
     }
@@ -442,7 +450,7 @@ impl Bucket {
     /// **Errors**: `sink-io`.
     pub fn write_note(&self, path: &Path, bytes: &[u8]) -> Result<()> {
         let (key, bytes) = (self.key(path)?, Bytes::copy_from_slice(bytes));
-        let put = self.repeated(|| self.inner.store.put(&key, PutPayload::from(bytes.clone())));
+        let put = self.repeated(|| self.store().put(&key, PutPayload::from(bytes.clone())));
         put.map(drop).map_err(|error| self.failed("write", path, &error))
     }
 
@@ -454,7 +462,7 @@ impl Bucket {
         let (key, payload) = (self.key(path)?, PutPayload::from(Bytes::copy_from_slice(bytes)));
         let mut round = 1;
         loop {
-            let put = self.inner.store.put_opts(&key, payload.clone(), PutOptions::from(PutMode::Create));
+            let put = self.store().put_opts(&key, payload.clone(), PutOptions::from(PutMode::Create));
             let Err(error) = wait(put) else { return Ok(true) };
             match self.read_note(path)? {
                 Some(found) => return Ok(found == bytes),
@@ -476,8 +484,11 @@ impl Bucket {
     }
 
     fn delete(&self, path: &Path) -> Result<()> {
-        let key = self.key(path)?;
-        match self.repeated(|| self.inner.store.delete(&key)) {
+        self.delete_key(&self.key(path)?, path)
+    }
+
+    fn delete_key(&self, key: &Key, path: &Path) -> Result<()> {
+        match self.repeated(|| self.store().delete(key)) {
             Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.failed("remove", path, &error)),
         }
@@ -494,8 +505,11 @@ impl Bucket {
     ///
     /// **Errors**: `sink-io`.
     pub fn abort(&self, path: &Path, id: &String) -> Result<()> {
+        if self.s3().is_none() {
+            return self.abort_staged(path, id);
+        }
         let key = self.key(path)?;
-        match self.repeated(|| self.inner.store.abort_multipart(&key, id)) {
+        match self.repeated(|| self.store().abort_multipart(&key, id)) {
             Err(error) if !is_gone(&error) => Err(self.failed("remove", path, &error)),
             _ if self.size(&marker_of(path))?.is_some() => self.marked_uploads_of(path).map(drop),
             _ => Ok(()),
@@ -531,6 +545,9 @@ impl Bucket {
 
     /// The ids of the open uploads of one name.
     pub(crate) fn uploads_of(&self, path: &Path) -> Result<Vec<String>> {
+        if self.s3().is_none() {
+            return self.staged_of(path);
+        }
         let key = self.key_text(path)?;
         let open = self.open_uploads(path, key)?.into_iter();
         Ok(open.filter(|(found, _)| found == key).map(|(_, id)| id).collect())
@@ -553,6 +570,9 @@ impl Bucket {
         let open = self.open_uploads(directory, &prefix)?.into_iter();
         let mut uploads: BTreeSet<(String, String)> =
             open.filter_map(|(key, id)| Some((key.strip_prefix(&prefix)?.to_owned(), id))).collect();
+        if self.s3().is_none() {
+            uploads.extend(self.staged_in(directory, "")?);
+        }
         uploads.retain(|(name, _)| home_of(&directory.join(name)).is_some_and(|(home, _)| home == directory));
         let mut objects = Vec::new();
         for HiddenObject { name, .. } in self.hidden_in(directory)? {
@@ -579,9 +599,10 @@ impl Bucket {
     }
 
     pub(crate) fn open_uploads(&self, path: &Path, prefix: &str) -> Result<Vec<(String, String)>> {
+        let Some(lister) = &self.inner.uploads else { return Ok(Vec::new()) };
         let mut round = 1;
         loop {
-            match wait(self.inner.uploads.list(prefix)) {
+            match wait(lister.list(prefix)) {
                 Ok(open) => return Ok(open.into_iter().map(|upload| (upload.key, upload.id)).collect()),
                 Err(error) if round == TRIES => return Err(self.failed("list", path, &error)),
                 Err(_) => self.pause(round),
@@ -616,7 +637,7 @@ impl Bucket {
         let (mut found, mut token) = (Vec::new(), None);
         loop {
             let options = || PaginatedListOptions { max_keys, ..one_page(token.clone()) };
-            let ask = || self.inner.store.list_paginated(Some(&wanted), options());
+            let ask = || self.store().list_paginated(Some(&wanted), options());
             let page = self.repeated(ask).map_err(|error| self.failed("list", directory, &error))?;
             let keys = page.result.objects.iter().map(|object| &object.location);
             let has_passed = keys.chain(&page.result.common_prefixes).any(is_beyond);
@@ -707,92 +728,4 @@ fn marker_of(path: &Path) -> PathBuf {
 /// Whether a sink may upload an object of this name. Other programs may have files that look like markers.
 fn is_output(name: &str) -> bool {
     is_visible_part(name) || file_of_part(name).is_some() || format_of_name(name).is_some()
-}
-
-/// Bytes of each piece of an upload of about this size.
-fn piece_bytes(upload_bytes: Option<u64>) -> usize {
-    (upload_bytes.unwrap_or_default().div_ceil(PIECES_PLANNED) as usize).max(PIECE_BYTES)
-}
-
-/// An object that is being uploaded. Full pieces are sent while it is written.
-pub struct ObjectUpload {
-    bucket: Bucket,
-    path: PathBuf,
-    key: Key,
-    id: String,
-    is_marked: bool,
-    piece_bytes: usize,
-    buffer: Vec<u8>,
-    tags: Vec<String>,
-    bytes: u64,
-    hash: Box<Xxh3>,
-}
-
-impl ObjectUpload {
-    /// Bytes that are in memory, waiting for the rest of their piece.
-    pub fn buffered_bytes(&self) -> usize {
-        self.buffer.capacity()
-    }
-
-    fn put(&mut self, piece: Vec<u8>) -> Result<()> {
-        let piece = Bytes::from(piece);
-        let number = self.tags.len();
-        let store = &self.bucket.inner.store;
-        let put = self
-            .bucket
-            .repeated(|| store.put_part(&self.key, &self.id, number, PutPayload::from(piece.clone())));
-        self.tags.push(put.map_err(|error| self.bucket.failed("write", &self.path, &error))?.content_id);
-        Ok(())
-    }
-
-    /// Sends the last piece. Returns the upload, to be completed later, and the hash of all bytes. An object
-    /// with a hidden name is completed at once.
-    ///
-    /// **Errors**: `sink-io`.
-    pub fn finish(mut self) -> Result<(FinishedUpload, u64)> {
-        let last = std::mem::take(&mut self.buffer);
-        if !last.is_empty() || self.tags.is_empty() {
-            self.put(last)?;
-        }
-        let uploaded = FinishedUpload { id: self.id, tags: self.tags, bytes: self.bytes };
-        if is_hidden(&self.path) {
-            self.bucket.complete(&self.path, &uploaded)?;
-            if self.is_marked {
-                self.bucket.marked_uploads_of(&self.path)?;
-            }
-        }
-        Ok((uploaded, self.hash.digest()))
-    }
-}
-
-impl io::Write for ObjectUpload {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.hash.update(bytes);
-        self.bytes += bytes.len() as u64;
-        self.buffer.extend_from_slice(bytes);
-        while self.buffer.len() >= self.piece_bytes {
-            let rest = self.buffer.split_off(self.piece_bytes);
-            let piece = std::mem::replace(&mut self.buffer, rest);
-            self.put(piece).map_err(io::Error::other)?;
-        }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pieces_of_one_size_hold_any_upload() {
-        assert_eq!([None, Some(0), Some(UNSIZED_BYTES_MAX)].map(piece_bytes), [PIECE_BYTES; 3]);
-        for bytes in [UNSIZED_BYTES_MAX + 1, 600_000_000_000, 5 << 40] {
-            let piece = piece_bytes(Some(bytes)) as u64;
-            assert!(piece <= 5 << 30 && piece * 10_000 >= bytes + bytes / 5, "{bytes}");
-        }
-    }
 }

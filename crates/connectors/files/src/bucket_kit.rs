@@ -102,8 +102,9 @@ impl Store {
     }
 
     fn ask<T: Send>(&self, request: impl AsyncFnOnce(&AmazonS3) -> object_store::Result<T> + Send) -> T {
-        let answer =
-            self.with_bucket(|bucket| tokio::runtime::Handle::current().block_on(request(bucket.store())));
+        let answer = self.with_bucket(|bucket| {
+            tokio::runtime::Handle::current().block_on(request(bucket.s3().expect("it is in S3")))
+        });
         answer.expect("the server answers")
     }
 

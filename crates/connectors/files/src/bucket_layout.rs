@@ -64,7 +64,7 @@ pub fn decide(settings: &SettingsMap, sink: &SinkSettings, access: &BucketAccess
     let is_partitioned = match decision(settings) {
         Some(is_partitioned) => is_partitioned,
         None if sink.is_single_file => false,
-        None if !sink.is_in_bucket() => true,
+        None if !weir_s3::address::is_s3(&sink.path) => true,
         None => !may_have_flat_files(sink, access)?,
     };
     Ok(recorded(settings, is_partitioned))
@@ -83,7 +83,9 @@ fn may_have_flat_files(sink: &SinkSettings, access: &BucketAccess) -> Result<boo
         Err(error) => return without_access(report(&error)),
     };
     // Only a request tells whether the machine has a role.
-    if let Err(error) = Handle::current().block_on(bucket.store().credentials().get_credential()) {
+    if let Some(s3) = bucket.s3()
+        && let Err(error) = Handle::current().block_on(s3.credentials().get_credential())
+    {
         return without_access(bucket.cause(&error).to_string());
     }
     match bucket.has_visible_object(&directory) {

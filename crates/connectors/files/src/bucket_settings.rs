@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use weir_connector_kit::local_path;
 use weir_core::Settings;
 use weir_s3::S3Options;
-use weir_s3::address::{is_s3, split};
+use weir_s3::address::{is_bucket, split};
 use weir_s3::options::{KEYS, S3_ALLOW_HTTP, S3_ENDPOINT, S3_PATH_STYLE};
 
 /// Reads how buckets are reached, and checks that each of the `paths` is in one or on a disk. The planner has
@@ -13,10 +13,15 @@ use weir_s3::options::{KEYS, S3_ALLOW_HTTP, S3_ENDPOINT, S3_PATH_STYLE};
 pub fn read_s3(settings: &Settings<'_>, paths: &[String]) -> S3Options {
     let has_gaps =
         |rest: &str| rest.trim_end_matches('/').split('/').any(|part| matches!(part, "" | "." | ".."));
-    for path in paths.iter().filter(|path| !is_s3(path)) {
-        local_path::check(settings, "path", path, "a path on the file systems of the workers, or s3://");
+    for path in paths.iter().filter(|path| !is_bucket(path)) {
+        local_path::check(
+            settings,
+            "path",
+            path,
+            "a path on the file systems of the workers, s3://, gs:// or abfss://",
+        );
     }
-    for path in paths.iter().filter(|path| is_s3(path)) {
+    for path in paths.iter().filter(|path| is_bucket(path)) {
         match split(path) {
             Err(error) => settings.problem("path", error.to_string()),
             Ok((_, rest)) if !rest.is_empty() && has_gaps(rest) => {

@@ -6,7 +6,6 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
-use object_store::multipart::MultipartStore;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use weir_core::{JobId, RetryHint, Value};

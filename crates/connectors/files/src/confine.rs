@@ -9,7 +9,7 @@ use std::path::{Component, Path};
 
 use weir_connector_kit::guard::RESTORE_PATH;
 use weir_operator_api::{OperatorError, Result};
-use weir_s3::address::is_s3;
+use weir_s3::address::is_bucket;
 
 use crate::commit::{FileCommit, JoinedFile};
 use crate::enumerate::{IN_PROGRESS, is_named};
@@ -24,9 +24,11 @@ use crate::sink_state::{FilePart, part_path};
 pub fn check_split(paths: &[String], file: &str) -> Result<()> {
     let is_named_as = |spelled: fn(&Path) -> std::path::PathBuf| {
         // An address in S3 also looks like a path below the working directory.
-        paths.iter().any(|path| is_s3(path) == is_s3(file) && is_named(path, Path::new(file), spelled))
+        paths
+            .iter()
+            .any(|path| is_bucket(path) == is_bucket(file) && is_named(path, Path::new(file), spelled))
     };
-    if is_named_as(Path::to_path_buf) || !is_s3(file) && is_named_as(real) {
+    if is_named_as(Path::to_path_buf) || !is_bucket(file) && is_named_as(real) {
         return Ok(());
     }
     let message = format!(

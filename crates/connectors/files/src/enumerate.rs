@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use weir_core::{RetryHint, SplitIndex, Value};
 use weir_operator_api::{OperatorError, Result, Split, job_files};
-use weir_s3::address::is_s3;
+use weir_s3::address::is_bucket;
 
 use crate::compression::Compression;
 use crate::objects::{ObjectFacts, Objects};
@@ -118,7 +118,7 @@ pub fn discover(settings: &SourceSettings, known: &[Value]) -> Result<Vec<Value>
     let mut read = BTreeSet::new();
     for piece in known {
         let path = PathBuf::from(FilePiece::of_value(piece)?.path);
-        if !path.to_str().is_some_and(is_s3) {
+        if !path.to_str().is_some_and(is_bucket) {
             read.extend(fs::canonicalize(&path));
         }
         read.insert(path);
@@ -143,7 +143,7 @@ pub fn discover(settings: &SourceSettings, known: &[Value]) -> Result<Vec<Value>
 /// All files on disk that the paths name.
 fn listed(settings: &SourceSettings) -> Result<BTreeSet<PathBuf>> {
     let mut paths = BTreeSet::new();
-    for path in settings.paths.iter().filter(|path| !is_s3(path)) {
+    for path in settings.paths.iter().filter(|path| !is_bucket(path)) {
         match expand(path, settings.is_recursive) {
             Ok(found) => paths.extend(found),
             // New files may still come.
@@ -157,7 +157,7 @@ fn listed(settings: &SourceSettings) -> Result<BTreeSet<PathBuf>> {
 /// The `wanted` ones of the objects that the paths name, in the order of files.
 fn listed_objects(settings: &SourceSettings, wanted: impl Fn(&Path) -> bool) -> Result<Vec<FileToRead>> {
     let mut objects = BTreeMap::new();
-    for path in settings.paths.iter().filter(|path| is_s3(path)) {
+    for path in settings.paths.iter().filter(|path| is_bucket(path)) {
         let mut found =
             expand_in_bucket(&settings.storage.objects_to_list(path)?, path, settings.is_recursive)?;
         if settings.watch.is_some() {

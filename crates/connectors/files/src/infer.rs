@@ -13,7 +13,7 @@ use weir_formats::csv::{self, CsvColumns, CsvSample, CsvSyntax, TextColumns};
 use weir_formats::json::JsonColumns;
 use weir_formats::parquet::{ParquetColumns, columns_of};
 use weir_operator_api::{OperatorError, job_files};
-use weir_s3::address::is_s3;
+use weir_s3::address::is_bucket;
 
 use crate::enumerate::{FilePiece, enumerate, split_pattern};
 use crate::input::Reading;
@@ -143,8 +143,8 @@ fn delta_table(path: &str, schema: &Schema) -> Result<InferredTable, String> {
 impl Sample {
     fn of(path: &str, config: &BTreeMap<String, Value>) -> Result<Sample, String> {
         job_files::check_value(&Value::from(path)).map_err(in_words)?;
-        if path.contains("://") && !is_s3(&weir_s3::address::canonical(path.to_owned())) {
-            return Err("expected a path on this machine, or s3://".to_owned());
+        if path.contains("://") && !is_bucket(&weir_s3::address::canonical(path.to_owned())) {
+            return Err("expected a path on this machine, s3://, gs:// or abfss://".to_owned());
         }
         let mut given = config.clone();
         given.retain(|key, _| weir_s3::options::KEYS.contains(&key.as_str()));
@@ -167,7 +167,7 @@ impl Sample {
         let (all, count) = (splits.len(), splits.len().min(FILES_MAX));
         let chosen = (0..count).map(|index| &splits[index * (all - 1) / (count - 1).max(1)].description);
         let files = chosen.map(FilePiece::of_value).collect::<Result<Vec<_>, _>>().map_err(in_words)?;
-        match files.iter().find(|file| !is_s3(&file.path) && !Path::new(&file.path).is_file()) {
+        match files.iter().find(|file| !is_bucket(&file.path) && !Path::new(&file.path).is_file()) {
             Some(pipe) => {
                 Err(no_columns(&pipe.path, "it is no regular file, and what is read of it would be gone"))
             }

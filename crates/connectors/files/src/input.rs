@@ -11,7 +11,7 @@ use bytes::Bytes;
 use parquet::errors::ParquetError;
 use parquet::file::reader::{ChunkReader, Length};
 use weir_operator_api::{OperatorError, Result};
-use weir_s3::address::is_s3;
+use weir_s3::address::is_bucket;
 use weir_s3::{S3Environment, S3Options};
 
 use crate::bucket::{BucketAccess, LIMITS};
@@ -26,7 +26,7 @@ const RANGE_BYTES: u64 = if cfg!(test) { 4096 } else { 1024 * 1024 };
 #[derive(Clone, Debug)]
 pub struct InputStorage {
     access: Arc<BucketAccess>,
-    /// By the name of their bucket.
+    /// By the address of their bucket.
     buckets: Arc<Mutex<BTreeMap<String, Objects>>>,
 }
 
@@ -66,7 +66,7 @@ impl InputStorage {
     ///
     /// **Errors**: `file-read`.
     pub fn look_at(&self, file: &str) -> Result<FileFacts> {
-        if is_s3(file) {
+        if is_bucket(file) {
             let object = self.objects(file)?.require(file)?;
             let (size_bytes, modified_unix_us) = (object.size_bytes, object.modified_unix_us);
             return Ok(FileFacts { path: object.url, size_bytes, modified_unix_us });
@@ -88,13 +88,13 @@ impl InputStorage {
 
     /// The bucket of an address. All splits share its connections and credentials.
     fn objects(&self, url: &str) -> Result<Objects> {
-        let name = url.split('/').nth(2).unwrap_or_default();
+        let name = Vec::from_iter(url.split('/').take(3)).join("/");
         let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = buckets.get(name) {
+        if let Some(known) = buckets.get(&name) {
             return Ok(known.clone());
         }
         let opened = Objects::open(url, &self.access)?;
-        buckets.insert(name.to_owned(), opened.clone());
+        buckets.insert(name, opened.clone());
         Ok(opened)
     }
 }
@@ -146,7 +146,7 @@ impl Input {
     /// **Errors**: those of opening a file.
     pub fn open(&self, reading: Reading) -> io::Result<InputFile> {
         let FilePiece { path, version, .. } = &self.piece;
-        if !is_s3(path) {
+        if !is_bucket(path) {
             let file = private::open(path.as_ref())?;
             let metadata = file.metadata()?;
             // The rows of a pipe are newer than the pipe.

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use weir_s3::address::is_s3;
+use weir_s3::address::is_bucket;
 
 use crate::input::InputStorage;
 
@@ -37,7 +37,7 @@ pub fn table_of<'f>(file: &'f Path, top: &Path, storage: &InputStorage) -> Optio
 /// Whether a directory has a file with this ending. The right to read plain files may not reach that far.
 fn has_file(directory: &Path, ending: &str, storage: &InputStorage) -> bool {
     let url = directory.to_string_lossy();
-    if is_s3(&url) {
+    if is_bucket(&url) {
         let objects = storage.objects_to_list(&url);
         let found =
             objects.and_then(|objects| objects.list((&url, ""), false, |name| name.ends_with(ending)));

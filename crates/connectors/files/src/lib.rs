@@ -86,6 +86,8 @@ mod bucket_source_tests;
 #[cfg(test)]
 mod bucket_tests;
 #[cfg(test)]
+mod cloud_tests;
+#[cfg(test)]
 mod fence_tests;
 #[cfg(test)]
 mod parquet_tests;

@@ -65,7 +65,7 @@ impl PartNames {
         (directory, file): (PathBuf, Option<String>),
         extension: String,
     ) -> Self {
-        let is_bucket = directory.to_str().is_some_and(weir_s3::address::is_s3);
+        let is_bucket = directory.to_str().is_some_and(weir_s3::address::is_bucket);
         PartNames { directory, file, extension, mark: mark_of(job, sink), is_bucket }
     }
 

@@ -10,9 +10,9 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::list::PaginatedListOptions;
 use object_store::path::Path as Key;
-use object_store::{Error, GetOptions, ObjectMeta, ObjectStore};
+use object_store::{Error, GetOptions, ObjectMeta};
 use weir_operator_api::{OperatorError, Result};
 
 use crate::bucket::{Bucket, BucketAccess};
@@ -60,7 +60,9 @@ impl Objects {
     /// **Errors**: `file-read`.
     pub fn walk(bucket: Bucket, directory: &str, mut found: impl FnMut(&str)) -> Result<()> {
         let visit = |name: &str| {
-            found(name);
+            if !name.starts_with(crate::bucket::STAGING) {
+                found(name);
+            }
             false
         };
         Objects { bucket }.list((directory, ""), true, visit).map(drop)

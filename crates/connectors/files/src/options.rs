@@ -26,7 +26,7 @@ const READING: &[Setting] = &[
         "path",
         Texts,
         "A file, a directory (read in name order), a pattern with `*` in any component, or a list. \
-         Each may be `s3://bucket/...`.",
+         Each may be in `s3://`, `gs://` or `abfss://`.",
     )
     .path()
     .required(),
@@ -75,9 +75,7 @@ const NOT_MERGED: &str = "Parts are not merged. For fewer, take checkpoints less
                                can outlast them, with 'weir.sink.roll_at_checkpoints' = 'false'.";
 
 const WRITING: &[Setting] = &[
-    setting("path", Text, "A single file or a directory, on a file system or as `s3://bucket/...`.")
-        .path()
-        .required(),
+    setting("path", Text, "A single file or a directory, on a file system or in a bucket.").path().required(),
     FORMAT,
     HEADER,
     setting(
@@ -117,7 +115,11 @@ const WRITING: &[Setting] = &[
     .sql("sink.rolling-policy.rollover-interval"),
 ];
 
-const S3: &[Setting] = &[setting("s3.*", Text, "How a bucket is reached; by default as the job's keys say.")];
+const S3: &[Setting] = &[
+    setting("s3.*", Text, "How a bucket is reached; by default as the job's keys say."),
+    setting("gs.storage.root.url", Text, "Another server for `gs://`; by default as the job's key says."),
+    setting("azure.endpoint", Text, "Another server for `abfss://`; by default as the job's key says."),
+];
 
 const APPENDING: &[Setting] = &[
     setting("path", Text, "A single file, which one subtask writes, or a directory.").path().required(),
@@ -183,7 +185,7 @@ pub const FILESYSTEM: Connector = Connector {
         &formats::DEBEZIUM_AVRO_FILES,
     ],
     metadata: &[
-        Metadata::new("path", || SqlType::String, "The absolute path, or the address in S3.")
+        Metadata::new("path", || SqlType::String, "The absolute path, or the address in a bucket.")
             .sql("file.path"),
         Metadata::new("name", || SqlType::String, "The name of the file.").sql("file.name"),
         Metadata::new("size", || SqlType::BigInt, "Its size when it was opened.").sql("file.size"),
@@ -191,7 +193,7 @@ pub const FILESYSTEM: Connector = Connector {
             .sql("file.modification-time"),
     ],
     tables: Some(&FileTables),
-    ..Connector::new("filesystem", "Files on a file system or in S3.")
+    ..Connector::new("filesystem", "Files on a file system or in a bucket.")
 };
 
 /// Files that grow.

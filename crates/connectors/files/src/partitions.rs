@@ -101,7 +101,10 @@ impl Partitions {
 
     /// The same for a sink that writes to this path.
     pub(crate) fn below(self, path: &str) -> Partitions {
-        let used = weir_s3::address::split(path).ok().map(|(_, prefix)| prefix.len() + PART_NAME_BYTES_MAX);
+        let staging = if weir_s3::address::is_s3(path) { 0 } else { crate::bucket::STAGING_BYTES_MAX };
+        let used = weir_s3::address::split(path)
+            .ok()
+            .map(|(_, prefix)| prefix.len() + PART_NAME_BYTES_MAX + staging);
         Partitions { key_room: used.map(|used| KEY_BYTES_MAX.saturating_sub(used)), ..self }
     }
 

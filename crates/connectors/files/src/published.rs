@@ -29,14 +29,16 @@ impl PublishedOutput {
     /// **Errors**: `sink-io` of the user when settings or credentials cannot be used.
     pub fn of(sink: &BTreeMap<String, Value>, config: &BTreeMap<String, Value>) -> Result<Option<Self>> {
         let path = sink.get("path").and_then(Value::as_text).unwrap_or_default();
-        if !weir_s3::address::is_s3(path) {
+        if !weir_s3::address::is_bucket(path) {
             return Ok(None);
         }
         // As the planner does: the keys of the job hold where the sink has none.
         let mut fields = config.clone();
         let is_encryption = |key: &String| key.starts_with("s3.sse.");
         let has_encryption = sink.keys().any(is_encryption);
-        fields.retain(|key, _| key.starts_with("s3.") && !(has_encryption && is_encryption(key)));
+        fields.retain(|key, _| {
+            weir_core::buckets::is_store_key(key) && !(has_encryption && is_encryption(key))
+        });
         fields.extend(sink.clone());
         let reader = Settings::new("", &fields);
         let Some(settings) = SinkSettings::read(&reader) else {

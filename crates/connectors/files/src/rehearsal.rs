@@ -19,7 +19,7 @@ pub async fn input(rehearsal: Rehearsal<'_>) -> Result<RehearsalInput> {
 /// For `file_sink` and `append_sink`.
 pub fn scratch(context: ScratchContext<'_>) -> Result<Scratch, String> {
     let real = context.settings.get("path").and_then(Value::as_text).unwrap_or_default();
-    if weir_s3::address::is_s3(real) {
+    if weir_s3::address::is_bucket(real) {
         return Err("there are no scratch files in buckets".to_owned());
     }
     let file = format_of_name(real).and(Path::new(real).file_name());

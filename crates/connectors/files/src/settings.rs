@@ -328,7 +328,7 @@ impl SplitDecoder {
 fn check_paths(settings: &Settings<'_>, paths: &[String]) {
     for path in paths {
         let mut pattern = path.split('/').skip_while(|part| !part.contains('*'));
-        let bucket = path.split('/').nth(2).filter(|_| weir_s3::address::is_s3(path));
+        let bucket = path.split('/').nth(2).filter(|_| weir_s3::address::is_bucket(path));
         if path.is_empty() {
             settings.problem("path", "must not be empty");
         } else if pattern.any(|part| matches!(part, "" | "." | "..")) {

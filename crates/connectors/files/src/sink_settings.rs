@@ -22,6 +22,7 @@ use weir_operator_api::connector::OutputLocation;
 pub use weir_operator_api::job_files::resolved;
 use weir_operator_api::{OperatorError, Result, SinkState};
 use weir_s3::S3Options;
+use weir_s3::address::Cloud;
 
 use crate::bucket::unusable;
 use crate::bucket_layout;
@@ -100,6 +101,15 @@ fn read_format(settings: &Settings<'_>, by_name: Option<&'static str>) -> Option
     settings.choice("format", FORMATS).or(by_name)
 }
 
+/// A single file is replaced. Only an upload that can be aborted keeps a stale publisher from doing so later.
+fn check_single_file(settings: &Settings<'_>, path: Option<&String>) {
+    if path.and_then(|path| Cloud::of(path)).is_some_and(|cloud| cloud != Cloud::S3) {
+        let reason = "a single file cannot be published exactly once in gs:// or abfss://: name a directory, \
+                      with a '/' at its end";
+        settings.problem("path", reason);
+    }
+}
+
 impl SinkSettings {
     /// Reads the settings; `None` after recording problems.
     pub fn read(settings: &Settings<'_>) -> Option<SinkSettings> {
@@ -142,6 +152,7 @@ impl SinkSettings {
         let success_files = SuccessFiles::read(settings, &commit_policies).filter(|_| partition_by.is_some());
         bucket_layout::check(settings);
         let s3 = read_s3(settings, std::slice::from_ref(&path));
+        check_single_file(settings, is_single_file.then_some(&path));
         if path.is_empty() {
             return None;
         }
@@ -176,7 +187,7 @@ impl SinkSettings {
 
     /// Whether the output goes to a bucket.
     pub fn is_in_bucket(&self) -> bool {
-        weir_s3::address::is_s3(&self.path)
+        weir_s3::address::is_bucket(&self.path)
     }
 
     /// Checks them against the input.
@@ -327,8 +338,8 @@ impl SinkSettings {
         let wrong = || OperatorError::user("sink-io", format!("cannot use the path '{}'", self.path));
         let path = match self.is_in_bucket() {
             true => {
-                let (bucket, rest) = weir_s3::address::split(&self.path).map_err(|error| unusable(&error))?;
-                PathBuf::from(format!("s3://{bucket}/{rest}").trim_end_matches('/'))
+                weir_s3::address::split(&self.path).map_err(|error| unusable(&error))?;
+                PathBuf::from(weir_s3::address::canonical(self.path.clone()).trim_end_matches('/'))
             }
             false => std::path::absolute(&self.path).map_err(|error| wrong().because(error))?,
         };
@@ -350,7 +361,8 @@ impl SinkSettings {
         let path = file.map_or(directory.clone(), |file| directory.join(file));
         let address = if self.is_in_bucket() {
             // Two stores may have buckets of the same name.
-            format!("{}{}", self.s3.endpoint.as_deref().unwrap_or_default(), path.display())
+            let endpoint = Cloud::of(&self.path).and_then(|cloud| self.s3.endpoint_of(cloud));
+            format!("{}{}", endpoint.unwrap_or_default(), path.display())
         } else {
             resolved(&path).display().to_string()
         };

@@ -445,7 +445,7 @@ fn subtask_that_restarts_alone_removes_its_own_leftovers_and_no_part_of_others()
 fn address_of_another_store_is_no_local_path() {
     let sinks: [&dyn SinkFactory; 2] = [&SINK, &crate::AppendSink];
     for (path, says) in
-        [("gs://bucket/out.json", "'gs:' is not supported"), ("file:///out.json", "leave out")]
+        [("hdfs://host/out.json", "'hdfs:' is not supported"), ("file:///out.json", "leave out")]
     {
         for sink in sinks {
             let map = settings(Path::new(path), &[]);

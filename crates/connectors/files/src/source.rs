@@ -49,7 +49,9 @@ impl ConfiguredSource for SourceSettings {
 
     const KIND: SourceKind<Self> = SourceKind {
         takes_store_keys: |settings| {
-            settings.texts("path").is_some_and(|paths| paths.iter().any(|path| weir_s3::address::is_s3(path)))
+            settings
+                .texts("path")
+                .is_some_and(|paths| paths.iter().any(|path| weir_s3::address::is_bucket(path)))
         },
         ignores_parse_errors: |settings| Conversion::read(settings) == Conversion::FlinkOrNull,
         confirms_caught_up: true,

@@ -279,7 +279,7 @@ impl OutputStorages {
     /// **Errors**: `sink-io` of the user.
     pub fn of(&mut self, path: &Path) -> Result<OutputStorage> {
         let text = path.to_str().ok_or_else(|| OperatorError::internal("a path is not UTF-8"))?;
-        if !weir_s3::address::is_s3(text) {
+        if !weir_s3::address::is_bucket(text) {
             return Ok(OutputStorage::Disk);
         }
         let known = self.buckets.iter().find(|(root, _)| {

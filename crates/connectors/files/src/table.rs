@@ -152,8 +152,9 @@ pub(crate) fn without_scheme(path: &str) -> &str {
 
 fn checked_path(table: &SqlTable<'_>) -> Result<String> {
     let path = weir_s3::address::canonical(path(table).to_owned());
-    if path.contains("://") && !weir_s3::address::is_s3(&path) {
-        return Err(table.wrong("path", "expected a path on the file systems of the workers, or s3://"));
+    if path.contains("://") && !weir_s3::address::is_bucket(&path) {
+        return Err(table
+            .wrong("path", "expected a path on the file systems of the workers, s3://, gs:// or abfss://"));
     }
     Ok(path)
 }

@@ -117,8 +117,8 @@ impl Access {
 fn directory(settings: &Settings<'_>, warehouse: Option<String>) -> String {
     let path = warehouse.unwrap_or_default();
     if local_path(&path).is_none() && weir_s3::address::split(&path).is_err() {
-        let expected = "expected an absolute path, file:///path or s3://bucket/prefix; mount any other file \
-                        system, such as HDFS, on all machines";
+        let expected = "expected an absolute path, file:///path, s3://, gs:// or abfss://; mount any other \
+                        file system, such as HDFS, on all machines";
         settings.problem("warehouse", expected);
     }
     path

@@ -35,6 +35,8 @@ pub const SETTINGS: &[Setting] = &[
         .secret(),
     setting("secret_access_key", Text, "A reference to its secret.").sql("s3.secret-access-key").secret(),
     setting("s3.*", Text, "How a bucket is reached; by default as the job's keys say."),
+    setting("gs.storage.root.url", Text, "Another server for `gs://`; by default as the job's key says."),
+    setting("azure.endpoint", Text, "Another server for `abfss://`; by default as the job's key says."),
 ];
 
 const UNSIGNED: &str = "requests are not signed with SigV4: put a signing proxy in front of the catalog";

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::Value as Json;
 use weir_operator_api::catalog::Properties;
 use weir_operator_api::{OperatorError, Result, SystemClock, job_files};
-use weir_s3::address::{canonical, is_s3};
+use weir_s3::address::Cloud;
 
 use crate::access::Access;
 use crate::directory::Directory;
@@ -82,9 +82,9 @@ impl Table {
     /// The directory of new data and delete files, with a slash at its end. One that Weir cannot reach is
     /// ignored.
     pub fn data_directory(&self) -> String {
-        let is_in_s3 = is_s3(self.metadata.location());
+        let cloud = Cloud::of(self.metadata.location());
         let named = DATA_PATH_KEYS.into_iter().find_map(|key| self.property(key));
-        match named.filter(|path| !path.is_empty() && is_writable(path, is_in_s3)) {
+        match named.filter(|path| !path.is_empty() && is_writable(path, cloud)) {
             Some(path) => format!("{}/", path.trim_end_matches('/')),
             None => self.path("data", ""),
         }
@@ -93,8 +93,8 @@ impl Table {
     /// The path of a new manifest or manifest list. Readers find these anywhere, so a directory that Weir
     /// cannot reach is ignored.
     pub fn metadata_path(&self, file: &str) -> String {
-        let is_in_s3 = is_s3(self.metadata.location());
-        match self.property(METADATA_PATH_KEY).filter(|path| is_writable(path, is_in_s3)) {
+        let cloud = Cloud::of(self.metadata.location());
+        match self.property(METADATA_PATH_KEY).filter(|path| is_writable(path, cloud)) {
             Some(path) => format!("{}/{file}", path.trim_end_matches('/')),
             None => self.path("metadata", file),
         }
@@ -106,10 +106,14 @@ impl Table {
     }
 }
 
-/// Whether Weir can write to such a path. A table in S3 has no files on the workers.
-fn is_writable(path: &str, is_table_in_s3: bool) -> bool {
+/// Whether Weir can write to such a path. A table in a bucket has no files on the workers. Only a table in
+/// Google or Azure has files there: the jobs of other tables have run without such credentials.
+fn is_writable(path: &str, of_table: Option<Cloud>) -> bool {
     let is_allowed = |file: &str| job_files::check_path(file).is_ok();
-    is_s3(&canonical(path.to_owned())) || !is_table_in_s3 && local_path(path).is_some_and(is_allowed)
+    match Cloud::of(path) {
+        Some(cloud) => cloud == Cloud::S3 || of_table == Some(cloud),
+        None => of_table.is_none() && local_path(path).is_some_and(is_allowed),
+    }
 }
 
 /// The properties that name the directory of data files.
@@ -125,10 +129,10 @@ pub fn directory_risk(
     name: &TableName,
     key: &str,
     path: Option<&str>,
-    is_table_in_s3: bool,
+    of_table: Option<Cloud>,
 ) -> Option<String> {
-    let path = path.filter(|path| !path.is_empty() && !is_writable(path, is_table_in_s3))?;
-    let advice = match local_path(path).filter(|_| !is_table_in_s3) {
+    let path = path.filter(|path| !path.is_empty() && !is_writable(path, of_table))?;
+    let advice = match local_path(path).filter(|_| of_table.is_none()) {
         Some(_) => {
             "; add it to WEIR_JOB_FILES if it has files already, since upserts and maintenance read them"
         }
@@ -223,8 +227,8 @@ mod tests {
             ("hdfs://namenode/manifests", false, false),
             ("", false, false),
         ] {
-            assert_eq!(is_writable(path, false), of_local_table, "{path}");
-            assert_eq!(is_writable(path, true), of_table_in_s3, "{path}");
+            assert_eq!(is_writable(path, None), of_local_table, "{path}");
+            assert_eq!(is_writable(path, Some(weir_s3::address::Cloud::S3)), of_table_in_s3, "{path}");
         }
     }
 }

@@ -17,7 +17,7 @@ use weir_core::Clock;
 use weir_core::error::report;
 use weir_operator_api::catalog::Properties;
 use weir_operator_api::{OperatorError, Result, SystemClock};
-use weir_s3::address::is_s3;
+use weir_s3::address::is_bucket;
 
 use crate::access::Access;
 use crate::catalog::{Backend, TRIES_MAX, Table, contended};
@@ -165,7 +165,7 @@ impl Versions {
             let path = self.file(&name);
             let text = self.store.read(&path).await?.unwrap_or_default();
             if blocking(move || Ok(drafted_number(&text))).await? == Some(number) {
-                match is_s3(&path) {
+                match is_bucket(&path) {
                     true => self.await_copy(&path, number).await?,
                     false => self.store.delete(&path).await?,
                 }
@@ -203,7 +203,7 @@ impl Versions {
             if next > number {
                 self.stop_renames(next).await?;
             }
-            if !is_s3(&self.directory) {
+            if !is_bucket(&self.directory) {
                 self.store.delete(&self.file(HINT_CHECKSUM)).await?;
             }
             self.store.replace(&self.file(HINT), next.to_string().into()).await?;
@@ -219,7 +219,7 @@ impl Versions {
 impl Directory {
     pub fn open(access: &Access) -> Result<Directory> {
         let store = Store::at(&access.uri, &access.name, &access.s3, None)?;
-        Ok(Directory { root: access.uri.clone(), store, is_atomic: AtomicBool::new(!is_s3(&access.uri)) })
+        Ok(Directory { root: access.uri.clone(), store, is_atomic: AtomicBool::new(!is_bucket(&access.uri)) })
     }
 
     fn path(&self, levels: &[String]) -> Result<String> {
@@ -377,7 +377,7 @@ impl Backend for Directory {
             }
             for (_, file) in listed {
                 store.delete(&versions.file(&file)).await?;
-                if !is_s3(&self.root) {
+                if !is_bucket(&self.root) {
                     store.delete(&versions.file(&format!(".{file}.crc"))).await?;
                 }
             }

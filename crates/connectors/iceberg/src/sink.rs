@@ -10,7 +10,7 @@ use weir_operator_api::connector::SinkProperties;
 use weir_operator_api::promotion::{Outlook, PrimarySink, Step};
 use weir_operator_api::{CommitContext, Result, SinkCommitter, SinkContext, SinkWriter, target};
 use weir_s3::S3Environment;
-use weir_s3::address::is_s3;
+use weir_s3::address::Cloud;
 
 use crate::catalog::{Catalog, DIRECTORY_KEYS, METADATA_PATH_KEY, UNUSED_METADATA_PATH, directory_risk};
 use crate::commit::IcebergCommitter;
@@ -90,13 +90,14 @@ impl ConfiguredSink for ConfiguredIcebergSink {
                     let store = Store::at(path, name, &settings.access.s3, self.environment.as_ref())?;
                     store.check_path(path).await?;
                 }
-                risks.extend(directory_risk(name, property, asked, false));
+                let cloud = Cloud::of(&settings.access.uri).filter(|cloud| *cloud != Cloud::S3);
+                risks.extend(directory_risk(name, property, asked, cloud));
             }
             return Ok(risks);
         };
-        let is_in_s3 = is_s3(table.metadata.location());
+        let cloud = Cloud::of(table.metadata.location());
         for property in DIRECTORY_KEYS {
-            risks.extend(directory_risk(name, property, table.property(property), is_in_s3));
+            risks.extend(directory_risk(name, property, table.property(property), cloud));
         }
         let store = Store::open(&table, &settings.access.s3, self.environment.as_ref()).await?;
         store.check_path(&table.data_directory()).await?;

@@ -13,7 +13,7 @@ use weir_core::address::Reach;
 use weir_file_store::{Buckets, FileError, JobFile, Listing, TABLE_LIMITS, if_found};
 use weir_operator_api::{OperatorError, Result};
 use weir_s3::S3Environment;
-use weir_s3::address::{canonical, is_s3};
+use weir_s3::address::{canonical, is_bucket, is_s3};
 
 use crate::access::{BucketAccess, Vending};
 use crate::catalog::Table;
@@ -27,17 +27,18 @@ const WHOLE_BYTES_MAX: u64 = 128 << 20;
 #[derive(Clone)]
 pub struct Store {
     pub name: Arc<TableName>,
-    is_in_s3: bool,
+    is_in_bucket: bool,
     buckets: Buckets,
     vended: Option<Arc<VendedKeys>>,
     /// Whether those keys have taken over from the process; `None` if the job has asked for them.
     has_fallen_back: Option<Arc<AtomicBool>>,
 }
 
-/// Has this id, secret and session token, and no other credentials; `None` if the key is empty.
+/// Has this id, secret and session token, and no other credentials for S3; `None` if the key is empty.
 pub fn with_key(key: [&str; 3], base: &S3Environment) -> Option<S3Environment> {
     let kept = ["AWS_REGION", "AWS_DEFAULT_REGION", Reach::Private.variable()];
-    let kept = kept.into_iter().filter_map(|name| Some((name, base.get(name)?)));
+    let kept =
+        kept.into_iter().chain(weir_s3::clouds::variables()).filter_map(|name| Some((name, base.get(name)?)));
     let own = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"].into_iter().zip(key);
     let all = kept.chain(own).map(|(name, value)| (name.to_owned(), value.to_owned()));
     (!key[..2].contains(&"")).then(|| S3Environment::of(all))
@@ -95,7 +96,7 @@ impl Store {
         let buckets = Buckets::new(&s3.options, Some(&environment), TABLE_LIMITS);
         Ok(Store {
             name: Arc::new(name.clone()),
-            is_in_s3: is_s3(location),
+            is_in_bucket: is_bucket(location),
             buckets,
             vended: None,
             has_fallen_back: None,
@@ -223,13 +224,14 @@ impl Store {
             key = vended.of(&path, failed).await?;
             store.buckets = key.as_ref().map_or(store.buckets, |key| key.buckets.clone());
         }
-        let find = move || if is_s3(&path) { store.in_bucket(&path) } else { store.on_disk(&path) };
+        let find = move || if is_bucket(&path) { store.in_bucket(&path) } else { store.on_disk(&path) };
         Ok((blocking(find).await?, key))
     }
 
     fn on_disk(&self, path: &str) -> Result<JobFile> {
         let Some(file) = local_path(path) else {
-            let reason = format!("has the path '{path}': Weir reaches only absolute paths, file: and s3://");
+            let reached = "absolute paths, file:, s3://, gs:// and abfss://";
+            let reason = format!("has the path '{path}': Weir reaches only {reached}");
             return Err(self.name.refused(reason));
         };
         let forbidden = |reason: String| {
@@ -238,8 +240,8 @@ impl Store {
                 format!("{} names the file '{path}': {reason}", self.name),
             )
         };
-        if self.is_in_s3 {
-            return Err(forbidden("a table in S3 cannot have files on the workers".to_owned()));
+        if self.is_in_bucket {
+            return Err(forbidden("a table in a bucket cannot have files on the workers".to_owned()));
         }
         JobFile::on_disk(file).map_err(forbidden)
     }

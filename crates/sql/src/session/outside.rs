@@ -164,7 +164,8 @@ impl Session {
 
     fn request(&self, verb: Verb, database: &Database, table: &str) -> CatalogRequest {
         let catalog = self.catalog.namespace.catalogs.get(&database.catalog);
-        let store_keys = self.settings.job_config().into_iter().filter(|(key, _)| key.starts_with("s3."));
+        let store_keys =
+            self.settings.job_config().into_iter().filter(|(key, _)| weir_core::buckets::is_store_key(key));
         CatalogRequest {
             options: catalog.map(|of| of.options.clone()).unwrap_or_default(),
             store_keys: store_keys.filter_map(|(key, of)| Some((key, of.as_text()?.to_owned()))).collect(),

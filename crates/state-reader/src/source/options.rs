@@ -19,6 +19,8 @@ const SETTINGS: &[Setting] = &[
     setting("state_names", Structure, "A map from columns to their names in the state, where these differ."),
     setting("key", Texts, "Other names for the columns of the key, in order. SQL takes the primary key."),
     setting("s3.*", Text, "How a bucket is reached; by default as the job's keys say."),
+    setting("gs.storage.root.url", Text, "Another server for `gs://`; by default as the job's key says."),
+    setting("azure.endpoint", Text, "Another server for `abfss://`; by default as the job's key says."),
 ];
 
 const OPTIONS: &[Setting] = &[

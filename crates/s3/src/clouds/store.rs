@@ -1,0 +1,137 @@
+//! The library's client for Google or Azure, without the differences from S3 that its users would meet.
+
+use std::fmt;
+use std::future::ready;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
+use object_store::multipart::{MultipartStore, PartId};
+use object_store::path::Path;
+use object_store::{
+    CopyOptions, GetOptions, GetRange, GetResult, ListResult, MultipartId, MultipartUpload, ObjectMeta,
+    ObjectStore, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+};
+
+use super::BucketStore;
+use super::azure::Deletions;
+
+/// `Debug` prints the bucket. That of the library prints its credentials.
+pub(super) struct CloudStore {
+    pub(super) client: Arc<dyn BucketStore>,
+    /// Only in Azure.
+    pub(super) deletions: Option<Arc<Deletions>>,
+}
+
+impl fmt::Display for CloudStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.client, f)
+    }
+}
+
+impl fmt::Debug for CloudStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+#[async_trait]
+impl ObjectStore for CloudStore {
+    async fn put_opts(&self, key: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
+        self.client.put_opts(key, payload, options).await
+    }
+
+    async fn put_multipart_opts(
+        &self,
+        key: &Path,
+        options: PutMultipartOptions,
+    ) -> Result<Box<dyn MultipartUpload>> {
+        self.client.put_multipart_opts(key, options).await
+    }
+
+    async fn get_opts(&self, key: &Path, mut options: GetOptions) -> Result<GetResult> {
+        // Azure has no range that counts from the end.
+        if let Some(GetRange::Suffix(bytes)) = options.range {
+            let size = self.client.as_ref().head(key).await?.size;
+            options.range = (bytes < size).then(|| GetRange::Offset(size - bytes));
+        }
+        self.client.get_opts(key, options).await
+    }
+
+    fn delete_stream(&self, keys: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+        let Some(deletions) = self.deletions.clone() else { return self.client.delete_stream(keys) };
+        let delete = move |key: Path| {
+            let deletions = Arc::clone(&deletions);
+            async move {
+                deletions.delete(&key).await?;
+                Ok(key)
+            }
+        };
+        keys.and_then(delete).boxed()
+    }
+
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.client.list(prefix)
+    }
+
+    /// The emulators of both clouds ignore the offset.
+    fn list_with_offset(
+        &self,
+        prefix: Option<&Path>,
+        offset: &Path,
+    ) -> BoxStream<'static, Result<ObjectMeta>> {
+        let (listed, offset) = (self.client.list_with_offset(prefix, offset), offset.clone());
+        listed.try_filter(move |object| ready(object.location > offset)).boxed()
+    }
+
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
+        self.client.list_with_delimiter(prefix).await
+    }
+
+    async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
+        self.client.copy_opts(from, to, options).await
+    }
+}
+
+#[async_trait]
+impl PaginatedListStore for CloudStore {
+    async fn list_paginated(
+        &self,
+        prefix: Option<&str>,
+        options: PaginatedListOptions,
+    ) -> Result<PaginatedListResult> {
+        self.client.list_paginated(prefix, options).await
+    }
+}
+
+#[async_trait]
+impl MultipartStore for CloudStore {
+    async fn create_multipart(&self, key: &Path) -> Result<MultipartId> {
+        self.client.create_multipart(key).await
+    }
+
+    async fn put_part(
+        &self,
+        key: &Path,
+        id: &MultipartId,
+        index: usize,
+        bytes: PutPayload,
+    ) -> Result<PartId> {
+        self.client.put_part(key, id, index, bytes).await
+    }
+
+    async fn complete_multipart(
+        &self,
+        key: &Path,
+        id: &MultipartId,
+        parts: Vec<PartId>,
+    ) -> Result<PutResult> {
+        self.client.complete_multipart(key, id, parts).await
+    }
+
+    async fn abort_multipart(&self, key: &Path, id: &MultipartId) -> Result<()> {
+        self.client.abort_multipart(key, id).await
+    }
+}
