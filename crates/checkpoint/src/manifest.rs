@@ -18,6 +18,7 @@ use crate::layout::{self, Incarnation, ObjectName};
 use crate::output::{self, OutputState};
 use crate::packed::{self, Packable, PackedBody};
 use crate::section_index::{Packing, SectionIndex};
+use crate::state_object::object_ref;
 use crate::{CheckpointError, Result, envelope, json};
 
 /// The newest version of the format that this program writes and reads.
@@ -276,6 +277,14 @@ impl SectionRef {
         self.first_key_group < end && start <= self.last_key_group
     }
 
+    /// Moves the section out of the bytes of its object, into an inline one with the new name `path`. It is
+    /// alone there, because a restore may send it to every subtask.
+    pub fn make_inline(&mut self, object: &[u8], path: &str) {
+        let own = Bytes::copy_from_slice(&object[self.offset as usize..][..self.length as usize]);
+        self.object = ObjectRef { inline: Some(own.clone()), ..object_ref(path, &own) };
+        self.offset = 0;
+    }
+
     /// Whether `next` begins where this section ends, so that one request can read both.
     pub fn is_followed_by(&self, next: &SectionRef) -> bool {
         self.offset.checked_add(self.length) == Some(next.offset) && self.object == next.object
@@ -293,8 +302,8 @@ pub struct ObjectRef {
     /// xxh3-128 of all its bytes.
     #[serde(with = "json::hex128")]
     pub checksum: u128,
-    /// The bytes of a small object that lies in the manifest, and not in the store. Its path only names it.
-    /// Since version 6.
+    /// Its bytes, if it is one small section that lies in the manifest and not in the store. Its path then
+    /// only names it. Since version 6.
     #[serde(skip)]
     pub inline: Option<Bytes>,
 }

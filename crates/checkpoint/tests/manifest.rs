@@ -159,7 +159,7 @@ fn with_inline_state() -> Manifest {
     writer.append(header, b"rows").expect("the name is short");
     let path = layout::state_object(JOB, INCARNATION, TOKEN, &mut SplitMix64::new(6));
     let (bytes, mut sections) = writer.finish(&path);
-    sections[0].object.inline = Some(bytes);
+    sections[0].make_inline(&bytes, &path);
     let table = TableState { name: "small".into(), version: 1, scope: TableScope::Keyed, sections };
     manifest.operators[1].subtasks[0].tables.push(table);
     manifest.pack(None, || unreachable!("it needs no index"));

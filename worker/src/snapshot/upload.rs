@@ -598,8 +598,7 @@ impl Checkpointing {
         let new_bytes = bytes.len();
         // A small first object is the only one. A later one may end a large piece, which could not be reused.
         if is_first && new_bytes <= order.inline_bytes_max {
-            let inline = Bytes::copy_from_slice(&bytes);
-            sections.iter_mut().for_each(|section| section.object.inline = Some(inline.clone()));
+            sections.iter_mut().for_each(|section| section.make_inline(&bytes, &self.path("")));
             return Ok(FinishedObject { sections, new_bytes, waited: Range::default() });
         }
         if progress.lock().refer_to_earlier(&mut sections) {
