@@ -111,6 +111,8 @@ fn staged_part_is_published_whole_or_not_at_all() {
         for _ in 0..2 {
             bucket.complete(&path, &upload).unwrap();
         }
+        let listed = bucket.objects_in(&directory, "a.csv").unwrap();
+        assert_eq!(listed, [("a.csv".to_owned(), u64::from(size))]);
         let mut read = Vec::new();
         bucket.copy_to(&path, &mut read).unwrap();
         assert!(read == bytes, "{path:?} has other bytes");

@@ -11,8 +11,9 @@ use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedLis
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use object_store::{
-    CopyOptions, GetOptions, GetRange, GetResult, ListResult, MultipartId, MultipartUpload, ObjectMeta,
-    ObjectStore, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+    CopyOptions, Error, GetOptions, GetRange, GetResult, ListResult, MultipartId, MultipartUpload,
+    ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult,
+    Result,
 };
 
 use super::BucketStore;
@@ -23,6 +24,12 @@ pub(super) struct CloudStore {
     pub(super) client: Arc<dyn BucketStore>,
     /// Only in Azure.
     pub(super) deletions: Option<Arc<Deletions>>,
+}
+
+impl CloudStore {
+    fn is_azure(&self) -> bool {
+        self.deletions.is_some()
+    }
 }
 
 impl fmt::Display for CloudStore {
@@ -40,7 +47,14 @@ impl fmt::Debug for CloudStore {
 #[async_trait]
 impl ObjectStore for CloudStore {
     async fn put_opts(&self, key: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        self.client.put_opts(key, payload, options).await
+        let creates = options.mode == PutMode::Create;
+        match self.client.put_opts(key, payload, options).await {
+            // Azure has two answers for it.
+            Err(Error::Precondition { path, source }) if creates => {
+                Err(Error::AlreadyExists { path, source })
+            }
+            answer => answer,
+        }
     }
 
     async fn put_multipart_opts(
@@ -53,7 +67,9 @@ impl ObjectStore for CloudStore {
 
     async fn get_opts(&self, key: &Path, mut options: GetOptions) -> Result<GetResult> {
         // Azure has no range that counts from the end.
-        if let Some(GetRange::Suffix(bytes)) = options.range {
+        if let Some(GetRange::Suffix(bytes)) = options.range
+            && self.is_azure()
+        {
             let size = self.client.as_ref().head(key).await?.size;
             options.range = (bytes < size).then(|| GetRange::Offset(size - bytes));
         }
@@ -102,7 +118,15 @@ impl PaginatedListStore for CloudStore {
         prefix: Option<&str>,
         options: PaginatedListOptions,
     ) -> Result<PaginatedListResult> {
-        self.client.list_paginated(prefix, options).await
+        let Some(beginning) = prefix.filter(|prefix| self.is_azure() && !prefix.ends_with('/')) else {
+            return self.client.list_paginated(prefix, options).await;
+        };
+        // The library leaves out a blob whose whole name is the prefix.
+        let shorter = beginning.strip_suffix(|_: char| true);
+        let mut page = self.client.list_paginated(shorter, options).await?;
+        page.result.objects.retain(|object| object.location.as_ref().starts_with(beginning));
+        page.result.common_prefixes.retain(|directory| directory.as_ref().starts_with(beginning));
+        Ok(page)
     }
 }
 
