@@ -18,7 +18,7 @@ use weir_proto::v1::worker_link_service_server::WorkerLinkServiceServer;
 
 use crate::access::{Access, AuditLog};
 use crate::checkpoint::stores::CheckpointStores;
-use crate::cluster::{Cluster, releases};
+use crate::cluster::Cluster;
 use crate::config::{AtShutdown, CoordinatorConfig};
 use crate::drains;
 use crate::error::CoordinatorError;
@@ -30,6 +30,7 @@ use crate::job::launch;
 use crate::job::letters;
 use crate::job::lineage;
 use crate::job::master::{CoordinatorContext, JobMessage, StepTimeouts};
+use crate::job::older_process;
 use crate::job::table::JobTable;
 use crate::meta::MetaLog;
 use crate::named::Drivers;
@@ -179,7 +180,7 @@ pub(crate) async fn lead(
     let is_deposed = tokio::select! {
         () = watch_over(context, config.heartbeat_interval / 2) => false,
         () = drains::watch(context, config) => false,
-        () = releases::watch_peers(context) => false,
+        () = older_process::watch_peers(context) => false,
         () = documents::expire(context) => false,
         () = letters::expire(context) => false,
         () = shutdown.cancelled() => false,

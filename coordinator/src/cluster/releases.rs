@@ -1,16 +1,10 @@
-//! Which processes of the cluster still run the release before, and what follows for slots and formats.
+//! Which processes of the cluster still run the release before, and what follows for slots.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use weir_core::{JobId, WorkerId};
 
 use super::Cluster;
-use crate::job::master::CoordinatorContext;
-use crate::members;
-
-/// How often the leader asks the other coordinators for their versions.
-const ASK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How the versions of the release before begin. Older ones cannot be part of the cluster.
 pub(crate) const RELEASE_BEFORE: &str = "0.2.";
@@ -20,33 +14,17 @@ pub(crate) fn is_older(version: &str) -> bool {
     version.starts_with(RELEASE_BEFORE)
 }
 
-/// Whether all that may have to read a new checkpoint know format 6.
-pub(crate) fn all_read_packed(context: &CoordinatorContext) -> bool {
-    let is_alone = !context.meta.has_others();
-    let state = context.cluster.inner.state.lock();
-    state.ledger.older().is_empty() && (is_alone || state.has_current_peers)
-}
-
-/// Follows the versions of the other coordinators, for ever. One that is silent keeps its last answer, and
-/// counts as older if it has given none: it may come back and lead.
-pub(crate) async fn watch_peers(context: &CoordinatorContext) {
-    let mut current = BTreeSet::new();
-    loop {
-        let others = context.meta.others();
-        for (id, address) in others.clone() {
-            let asked = BTreeMap::from([(id, address)]);
-            match members::versions(asked, &context.network, &context.clock).await.pop() {
-                Some((_, version)) if is_older(&version) => _ = current.remove(&id),
-                Some(_) => _ = current.insert(id),
-                None => {}
-            }
-        }
-        context.cluster.inner.state.lock().has_current_peers = others.keys().all(|id| current.contains(id));
-        context.clock.sleep(ASK_INTERVAL).await;
-    }
-}
-
 impl Cluster {
+    /// Whether every other coordinator has said that it does not run the release before.
+    pub(crate) fn has_current_peers(&self) -> bool {
+        self.inner.state.lock().has_current_peers
+    }
+
+    /// Notes whether they have.
+    pub(crate) fn set_current_peers(&self, are_current: bool) {
+        self.inner.state.lock().has_current_peers = are_current;
+    }
+
     /// The workers of the release before.
     pub(crate) fn older_workers(&self) -> BTreeSet<WorkerId> {
         self.inner.state.lock().ledger.older().clone()
