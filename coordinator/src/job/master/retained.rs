@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_checkpoint::retention::{CompletedCheckpoint, ObjectOwner, OrphanSweep, to_drop};
-use weir_checkpoint::{CheckpointError, CheckpointKind};
+use weir_checkpoint::{CheckpointError, CheckpointKind, Manifest};
 use weir_core::CheckpointId;
 use weir_core::error::report;
 use weir_graph::config::CheckpointRetention;
+use weir_operator_api::sink::REQUESTS_TABLE;
 
 use super::Master;
 use crate::checkpoint::retention::{ManifestRef, delete_dropped, ids, sweep};
@@ -144,6 +145,7 @@ impl Master {
             // The last checkpoint contains or names output that is committed and not published. A user may
             // still restore it.
             _ if !self.publishing.outbox().is_empty() || self.is_last_unread() => false,
+            _ if self.restore.manifest_of(self.id).is_some_and(has_waiting_rows) => false,
             JobState::Canceled => retention != CheckpointRetention::RetainOnCancellation,
             _ => retention == CheckpointRetention::NoExternalizedCheckpoints,
         }
@@ -164,4 +166,11 @@ impl Master {
         let retained = if self.are_deleted(state) { Vec::new() } else { self.retained_checkpoints() };
         Some(Remains { store: Arc::clone(&self.job.store), owner: self.owner(), retained })
     }
+}
+
+/// Whether a sink keeps rows in it that it has yet to deliver, such as the unfinished parts of files.
+fn has_waiting_rows(manifest: &Manifest) -> bool {
+    let subtasks = manifest.operators.iter().flat_map(|operator| &operator.subtasks);
+    let waiting = subtasks.flat_map(|subtask| &subtask.tables).filter(|table| table.name == REQUESTS_TABLE);
+    waiting.flat_map(|table| &table.sections).any(|section| section.rows > 0)
 }
