@@ -2,6 +2,7 @@
 //! manifests alone. Only the coordinator deletes, and only after the metadata says so durably. Workers never
 //! delete: after a failure a worker cannot know which checkpoints share its objects.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
@@ -112,6 +113,22 @@ pub(crate) async fn sweep(
     let count = left_over.len();
     delete_from(&store, left_over).await?;
     Ok(count)
+}
+
+/// Deletes the objects of checkpoints below a prefix, except the `needed` ones. Returns how many those are.
+/// Only jobs that have ended may have written there.
+///
+/// **Errors**: a list or a deletion that failed.
+pub(crate) async fn delete_except(
+    store: Arc<dyn CheckpointStore>,
+    prefix: &str,
+    needed: &BTreeSet<String>,
+) -> Result<usize, CheckpointError> {
+    let listed = store.list(prefix).await?.into_iter().map(|object| object.path);
+    let of_checkpoints = listed.filter(|path| layout::parse(path).is_some());
+    let (kept, unneeded): (Vec<_>, Vec<_>) = of_checkpoints.partition(|path| needed.contains(path));
+    delete_from(&store, unneeded).await?;
+    Ok(kept.len())
 }
 
 async fn read(

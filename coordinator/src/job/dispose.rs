@@ -10,6 +10,7 @@ use prost::Message;
 use weir_checkpoint::retention::{CompletedCheckpoint, ObjectOwner};
 use weir_checkpoint::{CheckpointError, CheckpointKind, CheckpointStore, Manifest, layout, read_manifest};
 use weir_core::error::report;
+use weir_core::fail_point::{self, reached};
 use weir_proto::v1;
 
 use super::failure;
@@ -57,6 +58,12 @@ pub(crate) async fn dispose(
     }
     let removed = match manifest.kind {
         CheckpointKind::Savepoint => remove_savepoint(store.as_ref(), &manifest, &located.manifest).await,
+        // The driver of the named job deletes the objects.
+        CheckpointKind::Checkpoint if context.named.is_of_ended_run(path) => {
+            store.delete(&located.manifest).await.map_err(wrong)?;
+            reached(fail_point::REMOVED).await;
+            Ok(())
+        }
         CheckpointKind::Checkpoint => {
             let owner = ObjectOwner { job: manifest.job, incarnation: manifest.incarnation };
             let others = others(store.as_ref(), &manifest).await.map_err(wrong)?;

@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{oneshot, watch};
-use weir_core::{Backoff, Incarnation, JobId};
+use weir_core::{Incarnation, JobId};
 use weir_proto::v1::NamedJobPhase as Phase;
 
+use super::earlier_runs::remove_obsolete;
 use super::runs;
 use super::spans::UpgradeSpans;
 use super::succession::{Rejection, Succession, examine_revision};
-use crate::job::dispose::dispose;
 use crate::job::failure;
 use crate::job::launch::{self, NotLaunched};
 use crate::job::master::{CoordinatorContext, JobMessage};
+use crate::job::older_process::all_read_packed;
 use crate::job::orders::TakenCheckpoint;
 use crate::job::submit::PreparedJob;
 use crate::job::table::NotAdmitted;
@@ -28,10 +29,6 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a first run waits for its claim before that raises an alarm.
 const CLAIM_WAIT: Duration = Duration::from_secs(5);
-/// Pauses between the tries to remove a checkpoint.
-const REMOVAL_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
-/// Its tries: for about an hour.
-const REMOVAL_TRIES_MAX: u32 = 64;
 
 type Books = watch::Receiver<Arc<Book>>;
 
@@ -188,7 +185,13 @@ impl Driver {
 
     /// Starts a run of the target. Its connectors were checked when it was applied, outside of the pause.
     async fn start(&mut self, book: &Book) -> Result<Option<Event>, Rejection> {
-        let Succession { mut job, found, judgement, one_way } = self.examine(book).await?;
+        let Succession { mut job, mut found, judgement, one_way } = self.examine(book).await?;
+        if let Some((origin, point)) = &mut found {
+            // A leader of 0.2 would delete the objects with their checkpoint.
+            point.inherits_objects = book.passes_on(&origin.store, &origin.manifest)
+                && point.store.is_empty()
+                && all_read_packed(&self.context);
+        }
         job.splits = enumerate(&job.plan, &judgement.known, &self.context.listing()).await?;
         job.risks = judgement.risks;
         let announced = self.announce(book, &job).await?;
@@ -247,30 +250,4 @@ async fn record(name: &str, event: Event, context: &CoordinatorContext) -> Optio
     };
     let written = context.named.change(name, change).await;
     written.inspect_err(|status| tracing::warn!("{}", status.message())).ok()
-}
-
-/// Removes the checkpoints that later ones have replaced.
-async fn remove_obsolete(mut books: Books, context: &CoordinatorContext) {
-    while let Ok(book) = books.wait_for(|book| !book.obsolete.is_empty()).await.map(|book| Arc::clone(&book))
-    {
-        let (checkpoints, mut failures) = (&book.obsolete[0], 0);
-        for path in &checkpoints.paths {
-            while let Err(cause) = dispose(path, &checkpoints.store_keys, context).await {
-                failures += 1;
-                if cause.ends_with("[checkpoint-not-found]") {
-                    break;
-                } else if failures >= REMOVAL_TRIES_MAX {
-                    tracing::warn!(path, cause, "a checkpoint of an earlier run is left behind");
-                    break;
-                }
-                context.clock.sleep(REMOVAL_BACKOFF.longest(failures)).await;
-            }
-        }
-        if record(&book.name, Event::Removed(checkpoints.clone()), context).await.is_none() {
-            context.clock.sleep(RETRY_PAUSE).await;
-        }
-        if books.has_changed().is_err() {
-            return;
-        }
-    }
 }

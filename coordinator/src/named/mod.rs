@@ -3,6 +3,7 @@
 
 mod connectors;
 mod driver;
+mod earlier_runs;
 mod forgotten;
 mod one_way;
 mod runs;

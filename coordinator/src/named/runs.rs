@@ -67,6 +67,19 @@ fn health(record: &JobRecord) -> RunHealth {
     }
 }
 
+/// The checkpoints that the run of a book retains; none if that is not known.
+pub(super) fn retained(book: &Book, table: &JobTable) -> Checkpoints {
+    let Some(job) = book.run_id().and_then(|id| table.details(id)) else { return Checkpoints::default() };
+    in_store_of(&job, job.retained.clone().unwrap_or_default().checkpoints)
+}
+
+fn in_store_of(job: &v1::JobDetails, paths: Vec<String>) -> Checkpoints {
+    let keys =
+        job.config.iter().filter(|(key, value)| weir_core::buckets::is_store_key(key) && !value.is_empty());
+    let store_keys = keys.map(|(key, value)| (key.clone(), value.clone())).collect();
+    Checkpoints { paths, store_keys }
+}
+
 /// `None` if the archive does not say what the job has left.
 fn end(job: &v1::JobDetails) -> Option<RunEnd> {
     let v1::RetainedState { checkpoints: paths, is_published, savepoint } = job.retained.clone()?;
@@ -78,13 +91,11 @@ fn end(job: &v1::JobDetails) -> Option<RunEnd> {
         v1::JobState::Finished => Ending::Stopped(savepoint),
         _ => Ending::Failed(cause),
     };
-    let keys = job.config.iter().filter(|(key, value)| key.starts_with("s3.") && !value.is_empty());
-    let store_keys = keys.map(|(key, value)| (key.clone(), value.clone())).collect();
     let mut latest = job.checkpoints.iter().flat_map(|overview| &overview.latest);
     let last = latest.find(|checkpoint| checkpoint.status() == CheckpointStatus::Completed);
     Some(RunEnd {
         ending,
-        checkpoints: Checkpoints { paths, store_keys },
+        checkpoints: in_store_of(job, paths),
         is_published,
         checkpointed_at: last.map(|last| last.triggered_at_unix_ms).filter(|at| *at > 0),
         parallelism: job.config.get(PARALLELISM).cloned().unwrap_or_default(),

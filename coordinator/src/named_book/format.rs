@@ -33,7 +33,7 @@ pub(crate) struct Book {
     pub(crate) state: State,
     #[prost(enumeration = "Halt", tag = "8")]
     pub(crate) halt: i32,
-    /// Checkpoints of earlier runs that are still to be removed.
+    /// Checkpoints of earlier runs, oldest first, until they and all objects of their runs are removed.
     #[prost(message, repeated, tag = "9")]
     pub(crate) obsolete: Vec<Checkpoints>,
     /// What needs a person.

@@ -5,6 +5,7 @@ mod format;
 mod machine;
 mod orders;
 mod sites;
+mod stored;
 #[cfg(test)]
 mod tests;
 
@@ -23,6 +24,7 @@ use weir_core::{JobId, metric};
 pub(crate) use self::format::{Book, Checkpoints, Declaration, Desired, Revision, State, Tenure};
 pub(crate) use self::machine::{Ending, Event, RunEnd, RunHealth, Seen, Source, Step};
 pub(crate) use self::orders::{Application, Novelty};
+pub(crate) use self::stored::{PROMOTED, is_promoted};
 use crate::error::CoordinatorError;
 use crate::meta::{MetaLog, NotDurable};
 
@@ -118,6 +120,14 @@ impl Registrar {
     /// The job that needs this checkpoint or savepoint for its next run.
     pub(crate) fn goes_on_from(&self, path: &str) -> Option<String> {
         self.books().iter().find(|book| is_same_place(&book.state.path, path)).map(|book| book.name.clone())
+    }
+
+    /// Whether a run of a named job has taken this checkpoint. Later runs may refer to its objects.
+    pub(crate) fn is_of_ended_run(&self, path: &str) -> bool {
+        self.books().iter().any(|book| {
+            let mut paths = book.obsolete.iter().chain(&book.state.owned).flat_map(|run| &run.paths);
+            paths.any(|own| is_same_place(own, path))
+        })
     }
 
     /// Exports which jobs need a person.

@@ -2,13 +2,12 @@
 //! fail the job, and so would an older next leader. What SQL adds unasked is left out instead.
 
 use weir_core::Problem;
-use weir_proto::v1::{self, WorkerState};
+use weir_proto::v1;
 
 use crate::cluster::new_settings::new_fields;
-use crate::cluster::releases::is_older;
 use crate::job::master::CoordinatorContext;
+use crate::job::older_process::older_process;
 use crate::job::submit::{for_older_processes, whole_job};
-use crate::members;
 
 /// The job as the release before planned its script, with a warning, if the cluster has an older process.
 pub(super) async fn fitted(
@@ -45,15 +44,4 @@ pub(super) async fn problems(graph: &v1::JobGraph, context: &CoordinatorContext)
     );
     let problem = |(operator, field)| Problem { operator, field, reason: reason.clone(), nearest: None };
     found.into_iter().map(problem).collect()
-}
-
-/// The name and version of one. A worker that is drained gets no tasks, and does not count.
-pub(super) async fn older_process(context: &CoordinatorContext) -> Option<(String, String)> {
-    let peers = members::versions(context.meta.others(), &context.network, &context.clock).await;
-    let workers = context.cluster.details().workers.into_iter();
-    workers
-        .filter(|worker| !matches!(worker.state(), WorkerState::Draining | WorkerState::Drained))
-        .map(|worker| (format!("worker {}", worker.worker), worker.version))
-        .chain(peers)
-        .find(|(_, version)| is_older(version))
 }

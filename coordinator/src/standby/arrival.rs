@@ -19,14 +19,12 @@ use crate::job::preflight::preflight;
 use crate::job::submit::{PreparedJob, examine, store_keys};
 use crate::meta::Origin;
 use crate::named::take_over;
-use crate::named_book::{Book, Checkpoints, Declaration, Desired, State};
+use crate::named_book::{Book, Checkpoints, Declaration, Desired, PROMOTED, State, is_promoted};
 use crate::splits::positions::restore_warnings;
 use crate::standby_bucket::{JobCopy, Trouble, format};
 
 const PARALLELISM: &str = "parallelism.default";
 const ENDPOINT: &str = "s3.endpoint";
-/// Where the state from other sites lies in a store of checkpoints.
-const PROMOTED: &str = "promoted";
 
 /// A job as it would be at this site.
 pub(super) struct Arrival {
@@ -46,9 +44,7 @@ fn malformed(error: impl std::fmt::Display) -> Trouble {
 
 /// Whether the job has brought this state from another site, and has taken no checkpoint since.
 fn was_promoted(copy: &JobCopy) -> bool {
-    copy.state.as_ref().is_some_and(|state| {
-        layout::locate(&state.path).store.rsplit('/').skip(1).take(2).eq([copy.book.name.as_str(), PROMOTED])
-    })
+    copy.state.as_ref().is_some_and(|state| is_promoted(&layout::locate(&state.path).store, &copy.book.name))
 }
 
 impl Site {
@@ -140,7 +136,7 @@ impl Site {
         job: &PreparedJob,
         relocation: &mut Relocation,
     ) -> Result<v1::JobGraph, Trouble> {
-        let is_of_store = |key: &str| key.starts_with("s3.") || key == DIRECTORY;
+        let is_of_store = |key: &str| weir_core::buckets::is_store_key(key) || key == DIRECTORY;
         relocation.graph(&mut graph, &self.context.registry)?;
         graph.config.retain(|key, _| !is_of_store(key));
         graph.config.extend(job.graph.config.clone().into_iter().filter(|(key, _)| is_of_store(key)));
@@ -228,13 +224,13 @@ fn check_endpoint(
     job: &PreparedJob,
     relocation: &Relocation,
 ) -> Result<(), Trouble> {
-    let of_site = store_keys(&v1::JobGraph::default())?.remove(ENDPOINT);
-    let own = original.config.get(ENDPOINT).filter(|own| Some(*own) != of_site.as_ref());
-    match own.filter(|own| {
-        job.store.url().starts_with("s3") && relocation.replace(ENDPOINT, &mut own.to_string()).is_empty()
-    }) {
+    let Some(cloud) = weir_core::buckets::Cloud::of(job.store.url()) else { return Ok(()) };
+    let key = cloud.endpoint_key();
+    let of_site = store_keys(&v1::JobGraph::default())?.remove(key);
+    let own = original.config.get(key).filter(|own| Some(*own) != of_site.as_ref());
+    match own.filter(|own| relocation.replace(key, &mut own.to_string()).is_empty()) {
         Some(own) => Err(Trouble(format!(
-            "its checkpoints would go to its own {ENDPOINT}: name this site's server with \
+            "its checkpoints would go to its own {key}: name this site's server with \
              --replace {own}=URL, also if that is the same"
         ))),
         None => Ok(()),

@@ -27,6 +27,7 @@ pub enum Invariant {
     OneWriterPerSubtask,
     OneRevisionAtOnce,
     NoOrphans,
+    NeededObjectsStay,
     EndsAsOrdered,
     OrdersTakeEffect,
     OneJobPerSubmission,

@@ -97,6 +97,18 @@ fn some_seed_restores_spilled_state_from_its_files() {
 }
 
 #[test]
+#[ignore = "make test-long"]
+fn some_seed_hands_stored_objects_on_to_the_next_run() {
+    let inherits = |seed| {
+        let run = Run { kind: Kind::Upgrades, seed, bug: None };
+        let outcome = cluster::play(run);
+        outcome.violation.as_ref().inspect(|violation| panic!("{run}: {violation}"));
+        outcome.events.iter().any(|event| event.contains("a run refers to objects of an earlier one"))
+    };
+    assert!((0..100).any(inherits));
+}
+
+#[test]
 fn same_seed_gives_the_same_event_log() {
     let seeds = 20..weir_testkit::quick_or_long(22, 24);
     let runs: Vec<_> = seeds.map(|seed| Run { kind: Kind::Mixed, seed, bug: None }).collect();

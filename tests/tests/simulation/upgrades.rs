@@ -189,12 +189,11 @@ impl User {
         world(|world| world.waits_until("the checkpoints of all runs are removed"));
         let runs = self.client.request(async |mut jobs| jobs.list_jobs(v1::ListJobsRequest {}).await).await;
         for run in runs.map_err(refused)?.jobs {
-            // An object without a manifest may come from a write that has outlived its process.
-            while store::objects_of(&run.job_id, Duration::MAX)
-                .await
-                .iter()
-                .any(|path| path.ends_with(MANIFEST))
-            {
+            // An object that no manifest has named may come from a write that has outlived its process.
+            let is_left = |path: &String| {
+                path.ends_with(MANIFEST) || world(|world| world.stores.named_objects.contains(path))
+            };
+            while store::objects_of(&run.job_id, Duration::MAX).await.iter().any(is_left) {
                 tokio::time::sleep(PAUSE).await;
             }
         }

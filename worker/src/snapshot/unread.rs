@@ -14,8 +14,6 @@ use std::sync::Arc;
 
 use futures::stream::{self, BoxStream, StreamExt};
 use tokio_util::task::AbortOnDropHandle;
-use weir_checkpoint::layout::{self, ObjectName};
-use weir_checkpoint::retention::ObjectOwner;
 use weir_checkpoint::state_object::SectionHeader;
 use weir_checkpoint::{CheckpointStore, SectionRef, TaskState};
 use weir_core::{CheckpointId, KeyGroupRange, OperatorUid};
@@ -52,15 +50,15 @@ impl KeyedRestore {
         KeyedRestore { unread, reader, fetching: None }
     }
 
-    /// Takes out the sections of one operator that later checkpoints of `owner` can name as they are.
-    pub fn take_nameable(&mut self, operator: &OperatorUid, owner: ObjectOwner) -> Self {
+    /// Takes out the sections of one operator that later checkpoints can name as they are.
+    pub fn take_nameable(&mut self, operator: &OperatorUid) -> Self {
         let range = self.reader.range;
-        self.take(|keyed| keyed.operator == *operator && can_be_named(keyed, owner, range))
+        self.take(|keyed| keyed.operator == *operator && can_be_named(keyed, range))
     }
 
-    /// Whether later checkpoints of `owner` can name all its sections as they are.
-    pub fn is_nameable(&self, owner: ObjectOwner) -> bool {
-        self.unread.sections().iter().all(|keyed| can_be_named(keyed, owner, self.reader.range))
+    /// Whether later checkpoints can name all its sections as they are.
+    pub fn is_nameable(&self) -> bool {
+        self.unread.sections().iter().all(|keyed| can_be_named(keyed, self.reader.range))
     }
 
     /// The key groups that it reads.
@@ -124,18 +122,11 @@ impl KeyedRestore {
     }
 }
 
-/// A section with rows of other subtasks would be restored twice, and objects of a savepoint or of another
-/// job are deleted without regard to this one. Rows of layers mean nothing without their list.
-fn can_be_named(keyed: &KeyedSection, owner: ObjectOwner, range: KeyGroupRange) -> bool {
+/// A section with rows of other subtasks would be restored twice. Rows of layers mean nothing without their
+/// list.
+fn can_be_named(keyed: &KeyedSection, range: KeyGroupRange) -> bool {
     let section = &keyed.section;
-    let is_own = matches!(
-        layout::parse(&section.object.path),
-        Some(ObjectName::StateObject { job, incarnation, .. }) if owner == ObjectOwner { job, incarnation }
-    );
-    is_own
-        && keyed.live.is_none()
-        && range.start <= section.first_key_group
-        && section.last_key_group < range.end
+    keyed.live.is_none() && range.start <= section.first_key_group && section.last_key_group < range.end
 }
 
 impl UnreadSections {

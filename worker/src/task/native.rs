@@ -13,7 +13,6 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use parking_lot::Mutex;
 use weir_checkpoint::SectionRef;
-use weir_checkpoint::retention::ObjectOwner;
 use weir_core::{CheckpointId, OperatorUid};
 use weir_state::native::{FILES_SUFFIX, IncomingFiles, IncomingLayers, LAYERS_SUFFIX, piece_of};
 use weir_state::{Generation, Offer, StateError, StateScope, StateStores, StateTable};
@@ -35,6 +34,8 @@ pub struct RestoreRecord {
     pub checkpoint: CheckpointId,
     /// By uid, the latest time that each rewound operator keeps. **Units**: microseconds since 1970.
     pub rewound: BTreeMap<String, i64>,
+    /// Whether the objects of other jobs in it stay for as long as checkpoints refer to them.
+    pub inherits_objects: bool,
     /// For the coordinator.
     pub bytes: Arc<RestoredBytes>,
     /// For its later checkpoints.
@@ -45,8 +46,8 @@ pub struct RestoreRecord {
 pub(super) struct NativeRestore {
     pub(super) stores: StateStores,
     pub(super) plans: Arc<OperatorHashes>,
-    /// Whose objects later checkpoints can name.
-    pub(super) owner: Option<ObjectOwner>,
+    /// Whether later checkpoints can name the objects that it restores.
+    pub(super) can_name_objects: bool,
     pub(super) record: RestoreRecord,
 }
 
@@ -133,7 +134,7 @@ impl NativeRestore {
         let (mut whole, mut untaken) = (Vec::new(), Vec::new());
         while let Some(mut table) = FileTable::take(rows, FILES_SUFFIX) {
             let all = table.sections.unread();
-            let is_nameable = self.owner.is_some_and(|owner| table.sections.is_nameable(owner));
+            let is_nameable = self.can_name_objects && table.sections.is_nameable();
             let own = left.extract_if(.., |kept| kept.stands_for(all.sections())).next();
             let generations = match self.offer_kept(runner, &mut table, own)? {
                 Some(kept) => vec![kept],

@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use weir_checkpoint::retention::ObjectOwner;
 use weir_core::EventTime;
 use weir_state::MemoryBudget;
 
@@ -61,12 +60,11 @@ impl TaskRunner {
     pub(super) async fn leave_unread(
         &mut self,
         rows: &mut KeyedRestore,
-        owner: ObjectOwner,
         budget: Arc<MemoryBudget>,
     ) -> Result<(), TaskError> {
         let Some((head, deadline)) = self.chain.restore_deadline() else { return Ok(()) };
         let head = head.clone();
-        let mut rows = rows.take_nameable(&head, owner);
+        let mut rows = rows.take_nameable(&head);
         let first_bytes = READ_FIRST_BYTES.min(budget.limit() / READ_FIRST_PART) as u64;
         let left_bytes = rows.unread().size_bytes().saturating_sub(first_bytes);
         while self.restore_next(&mut rows).await? {

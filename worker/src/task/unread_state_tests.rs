@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use arrow_array::{ArrayRef, Int64Array};
 use tokio::runtime::Handle;
-use weir_checkpoint::retention::ObjectOwner;
 use weir_checkpoint::state_object::SectionHeader;
 use weir_checkpoint::{CheckpointStore, MemoryCheckpoints, StateObjectWriter, layout};
 use weir_core::random::SplitMix64;
@@ -96,10 +95,6 @@ struct Restoring {
     _copies: tempfile::TempDir,
 }
 
-fn owner() -> ObjectOwner {
-    ObjectOwner { job: JobId(7), incarnation: format!("{:032}", 1).parse().expect("32 digits") }
-}
-
 impl Restoring {
     async fn new(has_copies: bool) -> Restoring {
         let TestTask { mut runner, clock, .. } = task();
@@ -118,7 +113,7 @@ impl Restoring {
         let (mut random, token) = (SplitMix64::new(2), FencingToken { term: 1, attempt: AttemptNumber(1) });
         let (mut objects, mut sections) = (Vec::new(), Vec::new());
         for _ in 0..SECTIONS {
-            let path = layout::state_object(owner().job, owner().incarnation, token, &mut random);
+            let path = layout::state_object(JobId(7), weir_core::Incarnation(1), token, &mut random);
             let (mut object, table) = (StateObjectWriter::new(), "t".to_owned());
             let header =
                 SectionHeader { table: table.clone(), rows: 1, first_key_group: 0, last_key_group: 0 };
@@ -144,7 +139,7 @@ impl Restoring {
 
     /// Restores what is needed before the task runs. Returns the number of sections.
     async fn begin(&mut self) -> usize {
-        self.runner.leave_unread(&mut self.rows, owner(), Arc::clone(&self.budget)).await.expect("restores");
+        self.runner.leave_unread(&mut self.rows, Arc::clone(&self.budget)).await.expect("restores");
         self.held.restored.load(Relaxed)
     }
 }

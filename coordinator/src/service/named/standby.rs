@@ -7,9 +7,9 @@ use weir_proto::v1::{self, TokenRole as Role};
 use super::apply::check_name;
 use super::{NamedJobs, action, to_its_end};
 use crate::access::{Credentials, check_job};
+use crate::job::older_process::older_process;
 use crate::job::submit::whole_job;
 use crate::named_book::Book;
-use crate::service::upgrade::older_process;
 use crate::standby::Site;
 
 const REPLACEMENTS_MAX: usize = 100;

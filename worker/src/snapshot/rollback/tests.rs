@@ -151,12 +151,16 @@ pub(crate) fn writer_in(directory: &std::path::Path) -> Checkpointing {
 }
 
 pub(crate) fn writer_with_objects_of(object_bytes: usize, directory: &std::path::Path) -> Checkpointing {
+    writer_of_job(JobId(1), object_bytes, directory)
+}
+
+pub(crate) fn writer_of_job(job: JobId, object_bytes: usize, directory: &std::path::Path) -> Checkpointing {
     let clock = Arc::new(FakeClock::default());
     let stores = CheckpointStores::of_process(clock.clone(), Seeds::new(Some(1), clock.clone()));
     let stores = stores.with_buffers(crate::snapshot::buffers::ObjectBuffers::new(object_bytes, 4));
     let store = format!("file://{}", directory.display());
     let setup = v1::CheckpointSetup { store, incarnation: "1".repeat(32), ..Default::default() };
-    let owner = (JobId(1), FencingToken { term: 1, attempt: AttemptNumber(1) });
+    let owner = (job, FencingToken { term: 1, attempt: AttemptNumber(1) });
     let writer = Checkpointing::new(owner, &setup, stores, clock, CancellationToken::new()).expect("a store");
     writer.with_plans([("op".into(), 1)].into())
 }
