@@ -16,6 +16,7 @@ from typing import IO, Any
 from bucket import HOST, Bucket, running, slow_bucket
 from engines import Weir, free_port
 from increments import PATIENCE_S, Local
+from workloads import PRINTED
 
 CORES = len(os.sched_getaffinity(0))
 
@@ -25,7 +26,7 @@ class Cluster(Local):
         self.memory_mib, self.interval_s = weir.memory_mib, interval_s
         self.bucket: Bucket = stack.enter_context(slow_bucket(weir.directory))
         self.scratch = Path(stack.enter_context(TemporaryDirectory(dir=weir.directory)))
-        # The lines of the workers' standard output, each with the time at which it came.
+        # The rows that the workers have printed, each with the time at which it came.
         self.printed: list[tuple[float, str]] = []
         port, log = free_port(), weir.directory / "cluster.log"
         self.output = stack.enter_context(log.open("wb"))
@@ -45,17 +46,19 @@ class Cluster(Local):
         command += [f"--slots={max(8, CORES + 1)}", f"--memory={self.memory_mib}MiB", f"--data-dir={disk}"]
         self.worker = self.worker_stack.enter_context(running(command, stdout=subprocess.PIPE, stderr=self.output))
         Thread(target=self.listen, args=[self.worker.stdout], daemon=True).start()
-        self.wait("a worker", lambda: self.get("/overview")["taskmanagers"] == 1)
+        self.wait("a worker", lambda: self.worker.poll() is not None or self.get("/overview")["taskmanagers"] == 1)
+        self.check_worker()
 
     def listen(self, output: IO[bytes]) -> None:
         with output:
-            for line in output:
-                self.printed.append((time.monotonic(), line.decode()))
+            for line in map(bytes.decode, output):
+                if PRINTED.search(line):
+                    self.printed.append((time.monotonic(), line))
 
     def replace_worker(self) -> None:
         """The new one has an empty disk."""
         self.worker.terminate()
-        self.wait("the worker up", lambda: self.get("/overview")["taskmanagers"] == 0)
+        self.wait("notice of the worker's end", lambda: self.get("/overview")["taskmanagers"] == 0)
         self.worker_stack.close()
         self.start_worker()
 
@@ -82,9 +85,12 @@ class Cluster(Local):
     def checkpoints(self, job: str) -> Any:
         return self.get(f"/jobs/{job}/checkpoints")
 
-    def check_health(self, job: str) -> None:
+    def check_worker(self) -> None:
         if self.worker.poll() is not None:
             sys.exit(f"The worker has ended: see {self.log}")
+
+    def check_health(self, job: str) -> None:
+        self.check_worker()
         if self.get(f"/jobs/{job}/status")["status"] in ("FAILING", "FAILED"):
             sys.exit(f"The job {job} has failed: see {self.log}")
 
