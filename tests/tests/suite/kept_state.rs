@@ -10,6 +10,7 @@ use weir_tests::large_state::{self, GROUPS, MEMORY};
 use weir_tests::{Cluster, ClusterOptions, TIMEOUT, eventually, files_below};
 
 const HELD_PARTS: &str = "
+name: held parts
 config:
   execution.checkpointing.interval: 200 ms
   execution.checkpointing.externalized-checkpoint-retention: DELETE_ON_CANCELLATION
