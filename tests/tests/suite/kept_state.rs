@@ -50,7 +50,9 @@ fn checkpoint_with_unfinished_parts_outlasts_a_cancel_and_its_restore_publishes_
     cluster.user().run(&["checkpoint", &first]).unwrap();
     cluster.user().run(&["cancel", &first]).unwrap();
     cluster.wait_for(&first, "State      CANCELED");
-    let events = cluster.user().run(&["events", &first]).unwrap();
+    let read_events = || cluster.user().run(&["events", &first]).unwrap();
+    eventually("its end names a checkpoint", || read_events().contains("can be started again from"));
+    let events = read_events();
     let checkpoint = events.split_whitespace().rfind(|word| word.contains("/chk-")).expect(&events);
     let second = cluster.submit(&[&file, "-s", checkpoint], &[]);
     eventually("the first row is published", || {
