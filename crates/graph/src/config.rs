@@ -26,7 +26,8 @@ pub use restart::{FailoverStrategy, RestartStrategy};
 pub use rewind::{REWIND_WATERMARK, asks_for_rewind, latest_plausible_watermark};
 pub(crate) use ttl::TtlOptions;
 pub use ttl::{
-    CHANGELOG_TTL, DERIVED_TTL, ENABLED, RUNNING_TIME, RUNNING_TIME_STEPS, inherits_derived_ttl, listed_steps,
+    CHANGELOG_TTL, DERIVED_TTL, DISABLED, ENABLED, RUNNING_TIME, RUNNING_TIME_STEPS, inherits_derived_ttl,
+    listed_steps,
 };
 
 /// A configuration key with its documentation.

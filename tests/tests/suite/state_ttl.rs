@@ -124,7 +124,7 @@ const COUNTS: &str = r#"
 name: counts
 parameters: {input: null, disorder: null}
 operators:
-  - {uid: rows, kind: file_source, path: "${input}", format: json, watch: 50 ms, schema: [k BIGINT]}
+  - {uid: rows, kind: file_source, path: "${input}", format: json, watch: 100 ms, schema: [k BIGINT]}
   - {uid: times, kind: watermark, input: rows, column: time, time: from_epoch_millis(k),
      max_out_of_orderness: "${disorder}"}
   - {uid: counts, kind: group_aggregate, input: times, key: [k], aggregates: [count(*) AS n],

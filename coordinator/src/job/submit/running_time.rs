@@ -7,8 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weir_checkpoint::Manifest;
+use weir_core::batch::event_time_index;
 use weir_core::{EventTime, Problem};
-use weir_graph::config::{ENABLED, RUNNING_TIME, RUNNING_TIME_STEPS, listed_steps};
+use weir_graph::JobPlan;
+use weir_graph::config::{DISABLED, ENABLED, RUNNING_TIME, RUNNING_TIME_STEPS, listed_steps};
 use weir_graph::state_change::TtlInput;
 
 use super::{PreparedJob, plan, whole_job};
@@ -19,7 +21,7 @@ use crate::job::plans::as_it_was;
 /// What a checkpoint says of a step with state.
 #[derive(Clone, Copy, Debug)]
 struct Past {
-    /// `None` if the step had no TTL.
+    /// `None` if the step had no TTL, and its rows have no time.
     input: Option<TtlInput>,
     counts_running_time: bool,
     /// Whether each subtask has a watermark that is a time.
@@ -55,26 +57,19 @@ pub(super) async fn settled(
         if past.input == Some(TtlInput::Timeless) && inputs.get(uid) == Some(&TtlInput::Timed) {
             let reason = "its rows are dated by running time, so its TTL goes on counting that although it \
                           now gets watermarks: start it without state to count event time";
-            risks.push(Problem {
-                operator: uid.clone(),
-                field: String::new(),
-                reason: reason.into(),
-                nearest: None,
-            });
+            risks.push(risk_of(uid, reason));
         }
     }
-    let is_asked =
-        job.graph.config.get(RUNNING_TIME).is_some_and(|value| value.eq_ignore_ascii_case(ENABLED));
+    let choice = job.graph.config.get(RUNNING_TIME).map(|value| value.to_ascii_lowercase());
     if let Some(first) = timeless.iter().find(|uid| !steps.contains(*uid)) {
         // All or none: a step that forgets before its input does gets retractions that it cannot match.
         let needs_consent =
             timeless.iter().any(|uid| pasts.get(*uid).is_some_and(|past| past.needs_consent()));
-        let obstacle = match (is_asked, needs_consent) {
-            (true, _) => None,
-            (false, true) => Some("the job keeps the rows of its checkpoint".to_owned()),
-            (false, false) => older_process(context).await.map(|(who, version)| {
-                format!("{who} has version {version}, which cannot count running time: finish the upgrade")
-            }),
+        let obstacle = match choice.as_deref() {
+            Some(ENABLED) => None,
+            Some(DISABLED) => Some(format!("this key is '{DISABLED}'")),
+            _ if needs_consent => Some("the job keeps the rows of its checkpoint".to_owned()),
+            _ => pending_upgrade(context).await,
         };
         match obstacle {
             None => steps.extend(&timeless),
@@ -82,17 +77,43 @@ pub(super) async fn settled(
                 RUNNING_TIME,
                 format!(
                     "the TTL of '{first}' gets no watermark and expires nothing, since {obstacle}. With this \
-                     key set to '{ENABLED}', a restored job counts running time instead"
+                     key set to '{ENABLED}', it counts running time instead, also after a restore"
                 ),
             )),
         }
     }
+    let joins = job.bounds.clock_risks.iter().filter(|(uid, _)| timeless.contains(uid.as_str()));
+    risks.extend(joins.filter(|(uid, _)| steps.contains(uid.as_str())).map(|(uid, risk)| risk_of(uid, risk)));
     let mut graph = job.graph.clone();
+    if choice.as_deref() == Some(DISABLED) {
+        // It has had its effect, and the release before would refuse the job for it.
+        graph.config.remove(RUNNING_TIME);
+    }
     graph.config.remove(RUNNING_TIME_STEPS);
     if !steps.is_empty() {
         graph.config.insert(RUNNING_TIME_STEPS.to_owned(), Vec::from_iter(steps).join(","));
     }
     Ok((if graph == job.graph { job } else { plan(graph, context).await? }, risks))
+}
+
+fn risk_of(uid: &str, reason: &str) -> Problem {
+    Problem { operator: uid.to_owned(), field: String::new(), reason: reason.to_owned(), nearest: None }
+}
+
+/// Why the job might come to a process that cannot count running time.
+async fn pending_upgrade(context: &CoordinatorContext) -> Option<String> {
+    if let Some((who, version)) = older_process(context).await {
+        return Some(format!("{who} has version {version}, which cannot count running time"));
+    }
+    let is_unknown = context.meta.has_others() && !context.cluster.has_current_peers();
+    is_unknown.then(|| "a coordinator has not told its version yet".to_owned())
+}
+
+/// A join stores the event times of its rows even without a TTL.
+fn has_dated_rows(plan: &JobPlan, uid: &str) -> bool {
+    let operators = plan.vertices.iter().flat_map(|vertex| &vertex.operators);
+    let joins = operators.filter(|operator| operator.uid.as_str() == uid && operator.kind == "join");
+    joins.flat_map(|join| &join.inputs).any(|input| event_time_index(input).is_some())
 }
 
 /// The past of each step that can count running time, and has state in the manifest.
@@ -117,8 +138,9 @@ async fn pasts(
             Some(before) => before.bounds.ttl_inputs.get(uid).copied(),
             None => Some(TtlInput::Timeless),
         };
+        let is_dated = before.as_ref().is_some_and(|before| has_dated_rows(&before.plan, uid));
         let past = Past {
-            input: input.filter(|input| *input != TtlInput::NoTtl),
+            input: input.filter(|input| *input != TtlInput::NoTtl || is_dated),
             counts_running_time: counting.contains(uid),
             has_watermark: state.subtasks.iter().all(|subtask| is_time(subtask.watermark_in)),
         };
@@ -139,6 +161,7 @@ mod tests {
             (Some(TtlInput::Timed), false, true, false),
             (Some(TtlInput::Timed), false, false, true),
             (Some(TtlInput::Timeless), false, true, true),
+            (Some(TtlInput::NoTtl), false, false, true),
             (Some(TtlInput::Ends), false, false, true),
         ] {
             let past = Past { input, counts_running_time, has_watermark };

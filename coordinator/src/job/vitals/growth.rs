@@ -86,8 +86,8 @@ mod tests {
 
     fn found(why: Option<Growth>, input: TtlInput, mebibytes: &[u64]) -> Option<String> {
         let unbounded = why.map(|why| ("pairs".to_owned(), why)).into_iter().collect();
-        let mut growth =
-            StateGrowth::new(&StateBounds { unbounded, ttl_inputs: [("pairs".to_owned(), input)].into() });
+        let ttl_inputs = [("pairs".to_owned(), input)].into();
+        let mut growth = StateGrowth::new(&StateBounds { unbounded, ttl_inputs, ..StateBounds::default() });
         for (period, size) in (0..).zip(mebibytes) {
             growth.measure(size << 20, period * PERIOD_MS);
             growth.measure(0, period * PERIOD_MS + 1);

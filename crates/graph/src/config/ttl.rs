@@ -12,6 +12,8 @@ use super::{Key, duration};
 pub const DERIVED_TTL: &str = "table.exec.state.derived-ttl";
 /// The value of [`DERIVED_TTL`] that turns it on.
 pub const ENABLED: &str = "enabled";
+/// The value that turns it off.
+pub const DISABLED: &str = "disabled";
 const AUTO: &str = "auto";
 /// The TTL of the planner's steps that have no other bound.
 pub const CHANGELOG_TTL: &str = "table.exec.state.changelog-ttl";
@@ -41,7 +43,8 @@ pub(super) const KEYS: &[Key] = &[
         default: AUTO,
         doc: "Whether a TTL that gets no watermark \
               [counts running time](../sql/state-ttl.md#without-a-watermark). With `auto` it does, \
-              unless it has stood still in the job's checkpoint. With `enabled` it always does.",
+              unless it has stood still in the job's checkpoint. With `enabled` it always does. With \
+              `disabled` no step begins to.",
     },
 ];
 
@@ -67,10 +70,10 @@ impl TtlOptions {
     pub(crate) fn read(settings: &Settings<'_>) -> Self {
         let fallback_us = duration(settings, CHANGELOG_TTL).map(|ttl| ttl.as_micros() as i64);
         // The submission acts on it.
-        settings.choice(RUNNING_TIME, &[AUTO, ENABLED]);
+        settings.choice(RUNNING_TIME, &[AUTO, ENABLED, DISABLED]);
         TtlOptions {
             running_time_steps: settings.text(RUNNING_TIME_STEPS).unwrap_or_default(),
-            is_derived: settings.choice(DERIVED_TTL, &[AUTO, ENABLED, "disabled"]) == Some(ENABLED),
+            is_derived: settings.choice(DERIVED_TTL, &[AUTO, ENABLED, DISABLED]) == Some(ENABLED),
             fallback_us: fallback_us.filter(|ttl_us| *ttl_us > 0),
         }
     }

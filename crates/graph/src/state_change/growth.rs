@@ -64,12 +64,14 @@ pub enum TtlInput {
 }
 
 /// What limits the state of the steps of a plan, by uid.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct StateBounds {
     /// The steps whose state has no bound. An input that ends is a bound.
     pub unbounded: BTreeMap<String, Growth>,
     /// The steps that can count running time.
     pub ttl_inputs: BTreeMap<String, TtlInput>,
+    /// What running time would do wrong in a join, and the cure.
+    pub clock_risks: BTreeMap<String, String>,
 }
 
 /// What bounds the state of a step.
@@ -120,8 +122,30 @@ fn ttl_input(step: &Step<'_>, ends: bool, gets_time: bool) -> TtlInput {
     }
 }
 
+/// Both sides of a join count running time if one has no watermark, which may not suit the other.
+fn clock_risk(step: &Step<'_>, ends: &[bool], has_time: &[bool]) -> Option<String> {
+    let Kind::Join(join) = &step.kind else { return None };
+    let JoinTiming::Regular { state_ttls } = &join.timing else { return None };
+    [(LEFT, "left"), (RIGHT, "right")].into_iter().find_map(|(side, name)| {
+        let sender = step.inputs.get(side)?.sender.filter(|_| state_ttls[side].is_some())?;
+        let harm = if ends[sender] {
+            "that input ends, so after one TTL no row finds a partner there"
+        } else if has_time[sender] && is_changing(&step.operator.inputs[side]) {
+            "the steps before it count event time, so after a pause they retract rows that have expired here"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "the rows of its {name} input expire by running time, because the other has no watermark; \
+             {harm}. To keep them, leave out '{name}_state_ttl', or in SQL give that side a STATE_TTL \
+             of '0 s'"
+        ))
+    })
+}
+
 fn bounds(lineage: &Lineage<'_>, catalog: &dyn Catalog) -> StateBounds {
     let mut ttl_inputs = BTreeMap::new();
+    let mut clock_risks = BTreeMap::new();
     let (ends, is_final) = (ending(lineage, catalog), feeding_final_rows(lineage));
     let lifetimes = longest_before(lineage);
     let (mut has_time, mut is_finite, mut found) = (Vec::<bool>::new(), Vec::<bool>::new(), BTreeMap::new());
@@ -140,6 +164,8 @@ fn bounds(lineage: &Lineage<'_>, catalog: &dyn Catalog) -> StateBounds {
         if can_count_running_time(step) {
             ttl_inputs.insert(step.operator.uid.to_string(), ttl_input(step, ends[position], gets_time));
         }
+        clock_risks
+            .extend(clock_risk(step, &ends, &has_time).map(|risk| (step.operator.uid.to_string(), risk)));
         let has_clock = gets_time || step.operator.counts_running_time();
         let growth = match bound {
             Bound::Inherent => None,
@@ -163,7 +189,7 @@ fn bounds(lineage: &Lineage<'_>, catalog: &dyn Catalog) -> StateBounds {
             _ => gets_finite,
         });
     }
-    StateBounds { unbounded: found, ttl_inputs }
+    StateBounds { unbounded: found, ttl_inputs, clock_risks }
 }
 
 /// The positions of the steps whose rows and watermarks a step gets.

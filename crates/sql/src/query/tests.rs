@@ -420,7 +420,7 @@ fn groups_that_forget_sooner_than_their_input_bring_a_warning() {
         ("1 h", "1 h", "SELECT /*+ STATE_TTL('b' = '1 d') */ a.v AS n FROM a LEFT JOIN b USING (k)", false),
         ("1 d", "1 h", "SELECT COUNT(*) AS n FROM a LEFT JOIN b ON a.k = b.k", false),
         ("1 h", "1 h", "SELECT /*+ STATE_TTL('a' = '0 s') */ k, MAX(v) AS n FROM a GROUP BY k", true),
-        ("1 d", "1 h", "SELECT k, MAX(v) AS n FROM endless GROUP BY k", false),
+        ("1 d", "1 h", "SELECT k, MAX(v) AS n FROM endless GROUP BY k", true),
         ("1 d", "1 h", "SELECT a.v AS n FROM a LEFT JOIN b ON a.k = b.k", true),
         ("1 h", "1 h", "SELECT /*+ STATE_TTL('a' = '1 d') */ a.v AS n FROM a LEFT JOIN b ON a.k = b.k", true),
         ("1 d", "1 h", "SELECT a.v AS n FROM a JOIN b ON a.k = b.k", false),

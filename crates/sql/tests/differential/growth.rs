@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weir_core::{Batch, OutputTag, SplitIndex};
 use weir_graph::config::{DERIVED_TTL, ENABLED};
-use weir_graph::state_change::{may_have_derived_ttl, verdicts};
+use weir_graph::state_change::{StateBounds, may_have_derived_ttl, verdicts};
 use weir_graph::{JobPlan, SubmittedJob, SubmittedOperator};
 use weir_operator_api::SplitEvent;
 use weir_sql::session::{Session, Step};
@@ -174,6 +174,26 @@ fn row_that_leads_for_many_ttls_is_retracted() {
     }
     let result = attempt.ledgers.remove("result").expect("rows have come");
     assert_eq!(result.close().expect("the key has one row"), ["7 1"]);
+}
+
+#[test]
+fn only_an_endless_input_without_a_watermark_needs_running_time() {
+    let (ending, groups) = ("(VALUES (1), (2)) AS e(k)", "(SELECT k, COUNT(*) AS n FROM a GROUP BY k) e");
+    for (left, right, needs_clock, risk) in [
+        ("a", "a e", false, None),
+        ("a", ending, false, None),
+        ("timeless", "a e", true, None),
+        ("timeless", ending, true, Some("that input ends")),
+        ("timeless", groups, true, Some("count event time")),
+    ] {
+        let plan = plan(&format!("SELECT x.v, e.* FROM {left} x JOIN {right} ON x.k = e.k"), "auto");
+        let bounds = StateBounds::of(&plan, &FakeConnectors);
+        let steps = bounds.timeless_steps();
+        assert_eq!(steps.len(), usize::from(needs_clock), "{left}, {right}");
+        let found = steps.first().and_then(|uid| bounds.clock_risks.get(*uid));
+        assert_eq!(found.is_some(), risk.is_some(), "{left}, {right}");
+        assert!(found.zip(risk).is_none_or(|(found, risk)| found.contains(risk)), "{found:?}");
+    }
 }
 
 #[test]
