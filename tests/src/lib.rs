@@ -52,7 +52,8 @@ pub fn command(arguments: &[&str]) -> Command {
 pub fn command_of(program: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(arguments).current_dir(root()).env_remove("RUST_LOG").stdin(Stdio::null());
-    // Of the S3 servers of the tests.
+    // Of the S3 servers of the tests. A profile would come before them.
+    command.env_remove("WEIR_AWS_PROFILE");
     command.env("AWS_ACCESS_KEY_ID", "weir-test-key").env("AWS_SECRET_ACCESS_KEY", "weir-test-secret");
     command
 }

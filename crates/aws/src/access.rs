@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use weir_connector_kit::configured::SettingsMap;
 use weir_connector_spec::Declared;
-use weir_core::Settings;
 use weir_core::residency::Destination;
+use weir_core::{Settings, Value};
 use weir_s3::{S3Environment, is_region};
 
 use crate::Service;
@@ -20,6 +21,8 @@ pub struct Access {
     /// What the identity assumes.
     pub(crate) role: Option<Role>,
     pub(crate) timeout: Duration,
+    /// Whether the job leaves the region to the process.
+    lacks_region: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -83,7 +86,14 @@ impl Access {
         if timeout.is_zero() {
             settings.problem("timeout", "expected a duration above 0");
         }
-        Some(Access { service, endpoint: endpoint("endpoint", service.name)?, identity, role, timeout })
+        let endpoint = endpoint("endpoint", service.name)?;
+        let lacks_region = !settings.has("region") && implied_region.is_none();
+        Some(Access { service, endpoint, identity, role, timeout, lacks_region })
+    }
+
+    /// What a sink adds to its settings at submission, so that it writes to one region from all workers.
+    pub fn settings_at_submission(&self) -> SettingsMap {
+        self.lacks_region.then(|| ("region".to_owned(), Value::from(self.region()))).into_iter().collect()
     }
 
     /// The region.
@@ -120,7 +130,10 @@ fn read_region(
     let is_name = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     let given = settings.text("region").or(implied.map(str::to_owned));
     let reason = match given.or_else(|| environment.region()) {
-        None => "is missing: expected a region, such as eu-west-1, here or in AWS_REGION".to_owned(),
+        None => match environment.profile_problem() {
+            Some(problem) => format!("is missing, and {problem}"),
+            None => "is missing: expected a region, such as eu-west-1, here or in AWS_REGION".to_owned(),
+        },
         Some(region) if implied.is_some_and(|implied| implied != region) => {
             format!("the ARN names another region, {}", implied.unwrap_or_default())
         }

@@ -72,7 +72,8 @@ async fn profile_gives_keys_and_the_region_that_a_job_lacks() {
     let environment = S3Environment::of([variable]);
     assert_eq!(read_in(&environment, "region=eu-west-1").unwrap().region(), "eu-west-1");
     let access = read_in(&environment, "endpoint=http://127.0.0.1:0").unwrap();
-    assert_eq!(access.region(), "eu-west-3");
+    assert_eq!(access.settings_at_submission()["region"], Value::from("eu-west-3"));
+    assert!(read("region=eu-west-1").unwrap().settings_at_submission().is_empty());
     let credentials = Credentials::new(&access, &environment).unwrap();
     assert_eq!(credentials.keys(&FakeClock::default()).await.unwrap().key_id, "of-file");
 }

@@ -237,6 +237,21 @@ struct MachineCredentials {
 #[error("no credentials, and this machine has no role: {SET_KEYS}, or {NAME_PROFILE}{0}")]
 struct NoRole(String, #[source] object_store::Error);
 
+/// Whether a failure of the metadata service means that there is no role, and not that it is busy.
+fn has_no_role(failure: &str, is_ec2: bool) -> bool {
+    match failure.split_once("status code: ") {
+        Some((_, status)) => status.starts_with('4') && !status.starts_with("429"),
+        None => !is_ec2,
+    }
+}
+
+/// Whether the firmware or the hypervisor says that this machine is an instance of EC2.
+fn is_ec2() -> bool {
+    let says =
+        |(path, start): (&str, &str)| std::fs::read_to_string(path).is_ok_and(|is| is.starts_with(start));
+    [("/sys/class/dmi/id/sys_vendor", "Amazon EC2"), ("/sys/hypervisor/uuid", "ec2")].into_iter().any(says)
+}
+
 impl MachineCredentials {
     /// Returns the choice that stands, and logs the first one if there was a profile to choose.
     fn choose(&self, uses_role: bool) -> bool {
@@ -250,7 +265,7 @@ impl MachineCredentials {
             let profile = profile.name.as_str();
             match uses_role {
                 true => tracing::warn!(profile, "AWS gets this machine's role; AWS_PROFILE names a profile"),
-                false => tracing::info!(profile, "this machine has no role, so AWS gets a profile's keys"),
+                false => tracing::warn!(profile, "this machine has no role, so AWS gets a profile's keys"),
             }
         }
         uses_role
@@ -274,9 +289,8 @@ impl CredentialProvider for MachineCredentials {
             Ok(_) => return self.of_profile().await,
             Err(error) => error,
         };
-        // A service that is there but busy has not said that the machine lacks a role.
-        let is_busy = ["status code: 5", "status code: 429"].iter().any(|is| report(&error).contains(is));
-        let lack = match (self.is_amazon && !is_busy).then(|| Profile::of(&self.environment)) {
+        let may_replace = self.is_amazon && has_no_role(&report(&error), is_ec2());
+        let lack = match may_replace.then(|| Profile::of(&self.environment)) {
             Some(Ok(_)) if !self.choose(false) => return self.of_profile().await,
             Some(Err(lack)) => format!("; {lack}"),
             _ => String::new(),
@@ -312,6 +326,13 @@ mod tests {
             let found = source(&environment).map_or_else(|reason| reason, |source| format!("{source:?}"));
             assert!(found.contains(expected), "{names:?}: {found}");
         }
+    }
+
+    #[test]
+    fn silence_of_the_metadata_service_means_no_role_only_outside_ec2() {
+        let failures = ["timed out", "status code: 404", "status code: 429", "status code: 503"];
+        assert_eq!(failures.map(|failure| has_no_role(failure, true)), [false, true, false, false]);
+        assert_eq!(failures.map(|failure| has_no_role(failure, false)), [true, true, false, false]);
     }
 
     #[test]

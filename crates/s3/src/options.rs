@@ -144,6 +144,11 @@ impl S3Environment {
         })
     }
 
+    /// Why the profile that the variables name for credentials cannot be used.
+    pub fn profile_problem(&self) -> Option<String> {
+        (credentials::source(self) == Ok(CredentialSource::Profile)).then(|| Profile::of(self).err())?
+    }
+
     pub(crate) fn region_of_variables(&self) -> Option<&str> {
         self.get("AWS_REGION").or_else(|| self.get("AWS_DEFAULT_REGION"))
     }

@@ -123,6 +123,10 @@ impl Profile {
         if let (keys, true) = current() {
             return keys;
         }
+        if self.has_session() {
+            // If this caller gives up, the next one with valid keys does not begin the same wait at once.
+            self.state.lock().checked_unix_s = Some(now_unix_s());
+        }
         let held = self.state.lock().held.clone();
         let checked = self.check(held, &now_unix_s).await;
         let mut state = self.state.lock();

@@ -158,11 +158,12 @@ impl ConfiguredSink for SinkSettings {
     }
 
     async fn settings_at_submission(self, given: &SettingsMap) -> Result<SettingsMap> {
-        if given.contains_key("key") {
-            return Ok(SettingsMap::new());
+        let mut added = self.access.settings_at_submission();
+        if !given.contains_key("key") {
+            let table = link_at_submission(self)?.describe(&CommitControl::default()).await?;
+            added.insert("table_key".to_owned(), texts(table.key()));
         }
-        let table = link_at_submission(self)?.describe(&CommitControl::default()).await?;
-        Ok([("table_key".to_owned(), texts(table.key()))].into())
+        Ok(added)
     }
 
     async fn preflight_with_input(self, input: &Schema) -> Result<Vec<String>> {

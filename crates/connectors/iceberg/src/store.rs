@@ -36,9 +36,10 @@ pub struct Store {
 
 /// Has this id, secret and session token, and no other credentials for S3; `None` if the key is empty.
 pub fn with_key(key: [&str; 3], base: &S3Environment) -> Option<S3Environment> {
-    let kept = ["AWS_REGION", "AWS_DEFAULT_REGION", Reach::Private.variable()];
-    let kept =
-        kept.into_iter().chain(weir_s3::clouds::variables()).filter_map(|name| Some((name, base.get(name)?)));
+    let region = base.region();
+    let kept = [Reach::Private.variable()].into_iter().chain(weir_s3::clouds::variables());
+    let kept = kept.filter_map(|name| Some((name, base.get(name)?)));
+    let kept = kept.chain(region.as_deref().map(|region| ("AWS_REGION", region)));
     let own = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"].into_iter().zip(key);
     let all = kept.chain(own).map(|(name, value)| (name.to_owned(), value.to_owned()));
     (!key[..2].contains(&"")).then(|| S3Environment::of(all))

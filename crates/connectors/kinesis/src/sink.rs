@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use weir_aws::ErrorKind;
-use weir_connector_kit::configured::{ConfiguredSink, SinkKind};
+use weir_connector_kit::configured::{ConfiguredSink, SettingsMap, SinkKind};
 use weir_core::batch::CHANGE_COLUMN;
 use weir_core::key_hash::is_key_type;
 use weir_core::settings::nearest;
@@ -119,6 +119,10 @@ impl ConfiguredSink for SinkSettings {
             partition_by: (self.policy.is_ordered && has_key).then_some(self.key),
             ..SinkProperties::default()
         })
+    }
+
+    async fn settings_at_submission(self, _given: &SettingsMap) -> Result<SettingsMap> {
+        Ok(self.address.access.settings_at_submission())
     }
 
     async fn preflight(self) -> Result<Vec<String>> {

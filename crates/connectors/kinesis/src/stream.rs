@@ -29,7 +29,7 @@ pub const HOUR_MS: i64 = 3_600_000;
 pub struct Address {
     pub name: String,
     arn: Option<String>,
-    access: Access,
+    pub access: Access,
 }
 
 /// The name and the region in the setting `stream`.

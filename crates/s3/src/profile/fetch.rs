@@ -1,4 +1,4 @@
-//! Gets the keys of a profile from its program, or from STS. No job has a say in what is run or asked.
+//! Gets the keys of a profile from its program, or from STS. No setting of a job has a say in that.
 
 use std::process::Stdio;
 use std::sync::Arc;
