@@ -6,6 +6,7 @@ use std::sync::Arc;
 use prost::Message;
 use weir_checkpoint::{CheckpointStore, Manifest, ObjectRef, layout};
 use weir_core::Problem;
+use weir_core::buckets::Cloud;
 use weir_graph::PlannedOperator;
 use weir_graph::call::CALL;
 use weir_graph::plan::PlannedRole;
@@ -14,7 +15,7 @@ use weir_proto::v1::{self, NamedJobPhase as Phase};
 
 use super::Site;
 use super::outlooks::{ForeignRun, of_replica, unfit};
-use super::relocation::{DIRECTORY, Relocation, is_in_s3};
+use super::relocation::{DIRECTORY, Relocation};
 use crate::job::preflight::preflight;
 use crate::job::submit::{PreparedJob, examine, store_keys};
 use crate::meta::Origin;
@@ -24,7 +25,6 @@ use crate::splits::positions::restore_warnings;
 use crate::standby_bucket::{JobCopy, Trouble, format};
 
 const PARALLELISM: &str = "parallelism.default";
-const ENDPOINT: &str = "s3.endpoint";
 
 /// A job as it would be at this site.
 pub(super) struct Arrival {
@@ -224,7 +224,7 @@ fn check_endpoint(
     job: &PreparedJob,
     relocation: &Relocation,
 ) -> Result<(), Trouble> {
-    let Some(cloud) = weir_core::buckets::Cloud::of(job.store.url()) else { return Ok(()) };
+    let Some(cloud) = Cloud::of(job.store.url()) else { return Ok(()) };
     let key = cloud.endpoint_key();
     let of_site = store_keys(&v1::JobGraph::default())?.remove(key);
     let own = original.config.get(key).filter(|own| Some(*own) != of_site.as_ref());
@@ -243,26 +243,35 @@ fn moved_sinks<'j>(
     now: &v1::JobGraph,
     job: &'j PreparedJob,
 ) -> impl Iterator<Item = &'j PlannedOperator> {
-    let mut moved = on_other_server(before, now);
+    let mut moved = Vec::from_iter(on_other_server(before, now).into_iter().map(|(operator, _)| operator));
     moved.extend(now.operators.iter().filter(|operator| !before.operators.contains(operator)));
     job.plan.operators_in(PlannedRole::Sink).filter(move |sink| moved.iter().any(|of| of.uid == sink.uid.0))
 }
 
-fn server(graph: &v1::JobGraph) -> &str {
-    graph.config.get(ENDPOINT).map_or("Amazon", String::as_str)
+fn server(graph: &v1::JobGraph, cloud: Cloud) -> &str {
+    let usual = if cloud == Cloud::S3 { "Amazon" } else { "the usual server" };
+    graph.config.get(cloud.endpoint_key()).map_or(usual, String::as_str)
 }
 
-/// The connectors that take the job's server of S3, if that is another one here.
-fn on_other_server<'g>(before: &v1::JobGraph, now: &'g v1::JobGraph) -> Vec<&'g v1::Operator> {
-    let takes_it = |operator: &&v1::Operator| {
+/// The connectors that take the job's server of a cloud, if that is another one here.
+fn on_other_server<'g>(before: &v1::JobGraph, now: &'g v1::JobGraph) -> Vec<(&'g v1::Operator, Cloud)> {
+    let moved = |operator: &'g v1::Operator| {
         let settings = convert::struct_to_map(operator.settings.clone()).unwrap_or_default();
-        !settings.contains_key(ENDPOINT) && settings.values().any(|of| of.as_text().is_some_and(is_in_s3))
+        let has_moved = |cloud: &Cloud| {
+            !settings.contains_key(cloud.endpoint_key()) && server(before, *cloud) != server(now, *cloud)
+        };
+        let cloud = settings.values().filter_map(|of| Cloud::of(of.as_text()?)).find(has_moved)?;
+        Some((operator, cloud))
     };
-    now.operators.iter().filter(|_| server(before) != server(now)).filter(takes_it).collect()
+    now.operators.iter().filter_map(moved).collect()
 }
 
 /// A warning for each of those.
 fn other_server(before: &v1::JobGraph, now: &v1::JobGraph) -> Vec<String> {
-    let (old, new, moved) = (server(before), server(now), on_other_server(before, now).into_iter());
-    moved.map(|of| format!("'{}' reaches S3 at {new} here, and nothing is fenced at {old}", of.uid)).collect()
+    let warning = |(operator, cloud): (&v1::Operator, Cloud)| {
+        let [old, new] = [before, now].map(|graph| server(graph, cloud));
+        let store = if cloud == Cloud::S3 { "S3" } else { "its store" };
+        format!("'{}' reaches {store} at {new} here, and nothing is fenced at {old}", operator.uid)
+    };
+    on_other_server(before, now).into_iter().map(warning).collect()
 }

@@ -35,7 +35,8 @@ fn joins(left: Option<char>, right: Option<char>) -> bool {
 /// Whether the host or the port of a URL follows this text. A bucket is none.
 fn precedes_host(text: &str) -> bool {
     text.rsplit_once("://").is_some_and(|(scheme, rest)| {
-        let is_bucket = ["s3", "s3a", "gs"].iter().any(|known| scheme.ends_with(known));
+        let is_bucket = ["s3", "s3a", "gs"].iter().any(|known| scheme.ends_with(known))
+            || rest.is_empty() && ["abfs", "abfss"].iter().any(|known| scheme.ends_with(known));
         !is_bucket && (rest.is_empty() || rest.ends_with(['@', ',', ':']) && !rest.contains(['/', ' ']))
     })
 }
@@ -159,10 +160,6 @@ impl Relocation {
     }
 }
 
-pub(super) fn is_in_s3(text: &str) -> bool {
-    text.starts_with("s3://") || text.starts_with("s3a://")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -201,6 +198,7 @@ mod tests {
             ("brokers", "k-10,ök-1,k-1.example", "k-10,ök-1,k-1.example"),
             ("table", "k-1", "k-1"),
             ("path", "s3://k-1/k-1/", "s3://k-1/k-1/"),
+            ("path", "gs://k-1 abfss://k-1@lake", "gs://k-1 abfss://k-1@lake"),
             ("url", "jdbc:postgresql://k-1:5432/k-1", "jdbc:postgresql://k-2:5432/k-1"),
             ("path", "s3://east/in s3://east-2/in", "s3://west/in s3://east-2/in"),
         ] {

@@ -18,6 +18,7 @@ use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
 use tokio::sync::Semaphore;
 use weir_core::{Clock, Random};
+use weir_s3::address::Cloud;
 use weir_s3::{BACKOFF, SignedRequests};
 
 use super::outcome::{Comparison, StoredBytes, classify};
@@ -357,9 +358,17 @@ impl CheckpointStore for ObjectStoreCheckpoints {
             deleted.map_err(|error| classify("delete", place, error))
         };
         match self.repeated("delete", path, delete).await {
-            Err(CheckpointError::NotFound { .. }) => Ok(()),
-            outcome => outcome,
+            Err(CheckpointError::NotFound { .. }) => {}
+            outcome => outcome?,
         }
+        // An account of Azure with a hierarchical namespace would keep a directory for each checkpoint. It
+        // refuses to delete one that is not empty, and other accounts have none.
+        if Cloud::of(&self.url) == Some(Cloud::Azure)
+            && let Some((directory, layout::MANIFEST)) = path.rsplit_once('/')
+        {
+            _ = self.store.delete(&self.key(directory)?).await;
+        }
+        Ok(())
     }
 
     async fn check(&self) -> Result<()> {

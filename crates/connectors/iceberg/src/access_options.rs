@@ -50,6 +50,8 @@ pub const OPTIONS: &[Setting] = &[
     option("s3.region", Text, "The bucket's region."),
     option("s3.path-style-access", Boolean, "Whether the bucket is named in the path, and not in the host."),
     option("s3.allow-http", Boolean, "Allows an endpoint without TLS. The default with a key of its own."),
+    option("gs.storage.root.url", Text, "Another server for `gs://`."),
+    option("azure.endpoint", Text, "Another server for `abfss://`."),
     option("client.region", Text, "The same as `s3.region`, which wins."),
     option("client.assume-role.region", Ignored, ""),
     option("client.assume-role.*", Refused, "give the role to Weir's processes, or have keys vended"),

@@ -46,14 +46,19 @@ pub(super) fn source(server: &Server, environment: &S3Environment) -> Result<Sou
     if let Some(file) = environment.get(KEY_FILE) {
         return Ok(Source::File(file.to_owned()));
     }
-    let in_home = || environment.get("HOME").map(|home| format!("{home}/.config/gcloud"));
-    let directory = environment.get(GCLOUD_DIRECTORY).map(str::to_owned).or_else(in_home);
-    let of_gcloud = directory.map(|directory| format!("{directory}/application_default_credentials.json"));
-    match of_gcloud.filter(|file| Path::new(file).exists()) {
+    let login = |directory: String| {
+        Some(format!("{directory}/application_default_credentials.json")).filter(|of| Path::new(of).exists())
+    };
+    let in_home = environment.get("HOME").and_then(|home| login(format!("{home}/.config/gcloud")));
+    match environment.get(GCLOUD_DIRECTORY).map_or(in_home.clone(), |of| login(of.to_owned())) {
         Some(file) => Ok(Source::File(file)),
         None if environment.get(NO_METADATA).is_some_and(|word| word.eq_ignore_ascii_case("true")) => {
             Err(format!("no credentials, and {NO_METADATA} is true: {CURE}"))
         }
+        // The library would take that login in place of the machine's identity.
+        None if in_home.is_some() => Err(format!(
+            "{GCLOUD_DIRECTORY} has no credentials, but ~/.config/gcloud has: unset it, or {CURE}"
+        )),
         None => Ok(Source::Machine),
     }
 }

@@ -39,10 +39,6 @@ pub(super) fn explained<T: Debug + Send + Sync + 'static>(
 #[derive(Debug)]
 struct Explained<T>(Provider<T>, &'static str);
 
-#[derive(Debug, thiserror::Error)]
-#[error("no credentials, and this machine has no identity: {1}")]
-struct NoIdentity(#[source] object_store::Error, &'static str);
-
 #[async_trait]
 impl<T: Debug + Send + Sync + 'static> CredentialProvider for Explained<T> {
     type Credential = T;
@@ -50,7 +46,14 @@ impl<T: Debug + Send + Sync + 'static> CredentialProvider for Explained<T> {
     async fn get_credential(&self) -> object_store::Result<Arc<T>> {
         self.0.get_credential().await.map_err(|error| object_store::Error::Generic {
             store: "credentials",
-            source: Box::new(NoIdentity(error, self.1)),
+            source: failure(&weir_core::error::report(&error), self.1).into(),
         })
     }
+}
+
+/// Callers take "status code: 4.." for a final refusal. A metadata service also answers 404 and 410 while it
+/// is updated.
+pub(super) fn failure(cause: &str, cure: &str) -> String {
+    let cause = cause.replace("status code: 404", "404").replace("status code: 410", "410");
+    format!("no credentials, and this machine gives no identity: {cure}: {cause}")
 }

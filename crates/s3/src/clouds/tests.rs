@@ -91,6 +91,13 @@ fn azure_credentials_fit_the_account_and_tokens_stay_with_azure() {
 }
 
 #[test]
+fn metadata_service_that_is_updated_is_no_refusal() {
+    let is_refusal =
+        |status| identity::failure(&format!("status code: {status}"), "").contains("status code: ");
+    assert_eq!([400, 404, 410].map(is_refusal), [true, false, false]);
+}
+
+#[test]
 fn unusable_endpoints_are_refused_by_their_key() {
     let azure = format!("abfss://{CONTAINER}/a");
     for (url, key) in [("gs://bucket/a", GS_ENDPOINT), (azure.as_str(), AZURE_ENDPOINT)] {
