@@ -58,8 +58,17 @@ pub fn system_limit_bytes() -> Option<u64> {
 
 /// The memory that this process has now, as the system counts it, if it tells.
 pub fn resident_bytes() -> Option<u64> {
+    status_bytes("VmRSS:")
+}
+
+/// The most memory that this process has ever had, if the system tells.
+pub fn peak_bytes() -> Option<u64> {
+    status_bytes("VmHWM:")
+}
+
+fn status_bytes(name: &str) -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    kibibytes(&status, "VmRSS:").map(|kibibytes| kibibytes << 10)
+    kibibytes(&status, name).map(|kibibytes| kibibytes << 10)
 }
 
 /// The files with the limits of a process, from the text of its `/proc/self/cgroup`: those of its own control

@@ -152,6 +152,11 @@ impl MemoryBudget {
         self.job.state_bytes()
     }
 
+    /// How many tasks of the job hold state, and at least one.
+    pub(crate) fn job_task_count(&self) -> usize {
+        self.job.holders.load(Relaxed).max(1)
+    }
+
     /// Whether the job pays for a lack of memory: its sources pause, or it spills within its fair share.
     pub fn is_slowed(&self) -> bool {
         let is_large = self.job_state_bytes() >= SPILL_BYTES_MIN.max(self.limit / SPILL_PART_MIN);
@@ -320,6 +325,11 @@ impl MemoryShare {
     pub fn is_much_unspillable(&self) -> bool {
         self.budget.worker.total.unspillable.load(Relaxed) > self.budget.limit / 2
             && self.budget.is_borrower()
+    }
+
+    /// Whether the state of the task's job alone is far above the worker's limit.
+    pub fn is_job_far_over_limit(&self) -> bool {
+        self.budget.is_far_exceeded_by(self.budget.job_state_bytes())
     }
 
     /// Whether the state of all jobs is far above the worker's limit, and the task's job has the most of it.

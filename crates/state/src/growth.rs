@@ -78,7 +78,9 @@ impl Growth {
         let now = self.others.unwrap_or(0) + self.bytes;
         self.stores.budget().is_some_and(|budget| {
             let half = budget.limit() / 2;
-            budget.filled().max(now) / 3 > half && (self.bytes > half || budget.is_borrower())
+            // The other tasks of the job may grow alike.
+            let is_large = self.bytes > half / budget.job_task_count();
+            budget.filled().max(now) / 3 > half && (is_large || budget.is_borrower())
         })
     }
 

@@ -369,10 +369,18 @@ impl StateSpace {
 
     /// As [`StateStore::put`].
     pub fn put(&self, entries: Entries) -> Result<()> {
+        self.put_replacing(entries, 0)
+    }
+
+    /// As [`StateSpace::put`], when so many of the keys have an entry already. The account of the operator
+    /// would count those twice.
+    pub fn put_replacing(&self, entries: Entries, replaced_count: usize) -> Result<()> {
         let entries: Entries = entries.into_iter().map(|(key, value)| (self.key(&key), value)).collect();
         self.own.store.put(&entries)?;
         let bytes: usize = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
-        self.own.charge.lock().add(bytes as u64, entries.len() as u64);
+        let mut charge = self.own.charge.lock();
+        charge.remove(replaced_count as u64);
+        charge.add(bytes as u64, entries.len() as u64);
         Ok(())
     }
 

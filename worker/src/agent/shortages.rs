@@ -19,8 +19,6 @@ const SLOWED_MIN: Duration = Duration::from_secs(5);
 const REFUSAL_LASTS: Duration = Duration::from_secs(15);
 /// How long a job waits for the disk before the one that fills it fails.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(30);
-/// A job with less than one part in this many of a disk is not why that is full.
-const DISK_PART_MIN: u64 = 10;
 
 /// What a job holds of one resource.
 #[derive(Clone, Debug, Default)]
@@ -40,7 +38,8 @@ pub(super) struct JobAccount {
     pub(super) is_slowed: bool,
     /// When a full disk last refused one of its tasks, monotonic.
     pub(super) refused_at: Option<Duration>,
-    pub(super) is_restoring: bool,
+    /// While it restores, what it has read. Downloaded files are not in `disk` yet.
+    pub(super) restored_bytes: Option<u64>,
 }
 
 impl JobAccount {
@@ -67,20 +66,20 @@ pub(super) struct Shortages {
 }
 
 impl Shortages {
-    /// What the next heartbeat says, and who must fail. `disk_bytes` gives the size of the disk.
+    /// What the next heartbeat says, and who must fail. `is_mostly_state` tells whether spilled state is
+    /// what fills the disk.
     pub(super) fn look(
         &mut self,
         jobs: &JobAccounts,
-        disk_bytes: impl FnOnce() -> Option<u64>,
+        is_mostly_state: impl FnOnce() -> bool,
         now: Duration,
     ) -> (Vec<v1::Shortage>, Option<Eviction>) {
         let since = |job: &JobId| self.slowed_since.get(job).copied().unwrap_or(now);
         self.slowed_since =
             jobs.iter().filter(|(_, account)| account.is_slowed).map(|(job, _)| (*job, since(job))).collect();
-        let full_bytes = jobs.values().any(|account| account.lacks_disk(now)).then(disk_bytes).flatten();
-        let disk_holder = jobs.iter().max_by_key(|(_, account)| account.disk.bytes).filter(|(_, account)| {
-            full_bytes.is_some_and(|full_bytes| account.disk.bytes > full_bytes / DISK_PART_MIN)
-        });
+        let is_filled = jobs.values().any(|account| account.lacks_disk(now)) && is_mostly_state();
+        let largest = jobs.iter().max_by_key(|(_, account)| account.disk.bytes);
+        let disk_holder = largest.filter(|(_, account)| is_filled && account.disk.bytes > 0);
         let memory_holder = jobs.iter().max_by_key(|(_, account)| account.memory.bytes);
         let mut shortages = Vec::new();
         for (job, account) in jobs {
@@ -102,17 +101,16 @@ impl Shortages {
     ) -> Option<Eviction> {
         let starved_since = self.starved_since.take();
         let (job, holder) = holder?;
-        let waiting = || jobs.values().filter(|account| account.lacks_disk(now));
-        // What a restore has downloaded is in no account yet, and may be what fills the disk.
-        if waiting().any(|account| account.is_restoring) {
-            return None;
-        }
-        let starved =
-            waiting().filter(|account| account.is_slowed && account.disk.bytes < holder.disk.bytes / 2);
-        let refused_at = starved.filter_map(|account| account.refused_at).max()?;
+        let is_waiting = |account: &&JobAccount| {
+            let bytes = account.disk.bytes + account.restored_bytes.unwrap_or(0);
+            account.lacks_disk(now) && bytes < holder.disk.bytes / 2
+        };
+        let mut waiting = jobs.values().filter(is_waiting).peekable();
+        waiting.peek()?;
         let starved_since = starved_since.unwrap_or(now);
+        let starved = waiting.filter(|account| account.is_slowed || account.restored_bytes.is_some());
         // Only a new refusal shows that the disk is still full.
-        if refused_at < starved_since + DISK_WAIT_MAX {
+        if starved.filter_map(|account| account.refused_at).max() < Some(starved_since + DISK_WAIT_MAX) {
             self.starved_since = Some(starved_since);
             return None;
         }
@@ -163,13 +161,13 @@ mod tests {
         [(LARGE, account("large", large_mib)), (SMALL, small), (JobId(3), JobAccount::default())].into()
     }
 
-    /// A disk of 1000 MiB refuses the small job every ten seconds, up to some second.
+    /// The disk refuses the small job every ten seconds, up to some second.
     fn first_eviction(mut jobs: JobAccounts, last_refusal_s: u64) -> Option<(u64, Eviction)> {
         let mut shortages = Shortages::default();
         (0..120).find_map(|second| {
             let refused_at = Duration::from_secs(last_refusal_s.min(second / 10 * 10));
             jobs.get_mut(&SMALL).unwrap().refused_at = Some(refused_at);
-            Some((second, shortages.look(&jobs, || Some(1000 << 20), Duration::from_secs(second)).1?))
+            Some((second, shortages.look(&jobs, || true, Duration::from_secs(second)).1?))
         })
     }
 
@@ -179,7 +177,7 @@ mod tests {
         let mut jobs = jobs(200, 60);
         let mut look = |second, is_slowed| {
             jobs.get_mut(&SMALL).unwrap().is_slowed = is_slowed;
-            shortages.look(&jobs, || None, Duration::from_secs(second)).0
+            shortages.look(&jobs, || false, Duration::from_secs(second)).0
         };
         for (second, is_slowed) in [(0, true), (4, false), (5, true), (9, true)] {
             assert!(look(second, is_slowed).is_empty());
@@ -196,15 +194,15 @@ mod tests {
 
     #[test]
     fn full_disk_is_told_to_who_waits_for_it_and_who_fills_it() {
-        let told = |large_mib| {
-            let mut jobs = jobs(large_mib, 1);
+        let told = |is_mostly_state| {
+            let mut jobs = jobs(800, 1);
             jobs.get_mut(&SMALL).unwrap().refused_at = Some(Duration::ZERO);
-            let (shortages, _) = Shortages::default().look(&jobs, || Some(1000 << 20), Duration::ZERO);
+            let (shortages, _) = Shortages::default().look(&jobs, || is_mostly_state, Duration::ZERO);
             assert!(shortages.iter().all(|shortage| shortage.is_disk));
             Vec::from_iter(shortages.into_iter().map(|of| (of.job_id, of.holder.map(|holder| holder.job_id))))
         };
-        assert_eq!(told(800), [LARGE, SMALL].map(|job| (job.to_string(), Some(LARGE.to_string()))));
-        assert_eq!(told(50), [(SMALL.to_string(), None)]);
+        assert_eq!(told(true), [LARGE, SMALL].map(|job| (job.to_string(), Some(LARGE.to_string()))));
+        assert_eq!(told(false), [(SMALL.to_string(), None)]);
     }
 
     #[test]
@@ -218,15 +216,17 @@ mod tests {
     #[test]
     fn no_job_fails_for_a_disk_that_it_does_not_keep_from_a_smaller_one() {
         assert!(first_eviction(jobs(800, 100), 20).is_none(), "somebody has made room");
-        assert!(first_eviction(jobs(50, 1), 120).is_none(), "other files fill it");
         assert!(first_eviction(jobs(500, 400), 120).is_none(), "both have about their share");
         assert!(first_eviction(jobs(100, 800), 120).is_none(), "the largest job waits itself");
-        let changes: [fn(&mut JobAccount); 2] =
-            [|small| small.is_restoring = true, |small| small.is_slowed = false];
-        for change in changes {
-            let mut jobs = jobs(800, 100);
-            change(jobs.get_mut(&SMALL).unwrap());
-            assert!(first_eviction(jobs, 120).is_none());
-        }
+    }
+
+    #[test]
+    fn job_with_enough_memory_gets_room_only_for_a_small_restore() {
+        let is_evicted = [None, Some(100 << 20), Some(400 << 20)].map(|restored_bytes| {
+            let mut jobs = jobs(800, 0);
+            jobs.insert(SMALL, JobAccount { restored_bytes, ..JobAccount::default() });
+            first_eviction(jobs, 120).is_some()
+        });
+        assert_eq!(is_evicted, [false, true, false]);
     }
 }

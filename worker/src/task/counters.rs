@@ -269,6 +269,12 @@ impl TaskCounters {
         self.restored.get_or_init(|| Arc::clone(bytes));
     }
 
+    /// What the restore has read so far. **Units**: bytes.
+    pub fn restored_bytes(&self) -> u64 {
+        let read = self.restored.get().map(|bytes| bytes.report()).unwrap_or_default();
+        read.copied_bytes + read.stored_bytes
+    }
+
     /// The restore has made progress, or waits for a limited time. Only then does its deployment go on.
     pub fn count_restore_step(&self) {
         self.restore_steps.fetch_add(1, Relaxed);
@@ -333,7 +339,6 @@ impl TaskCounters {
             let running_us = if which == activity { running_us } else { 0 };
             (self.spent_us[which].load(Relaxed) + running_us) / 1000
         };
-        let read = self.restored.get().map(|bytes| bytes.report()).unwrap_or_default();
         let operators = self.operator_snapshots();
         let calls = operators.iter().flat_map(|of| &of.gauges).filter(|of| of.name == metric::CALL_CPU_TIME);
         let calls_us = (calls.map(|gauge| gauge.value).sum::<f64>() * 1e3) as u64;
@@ -350,7 +355,7 @@ impl TaskCounters {
             untimely_keys: self.report_untimely_keys(),
             operators,
             state_bytes: self.state_bytes.load(Relaxed),
-            restore_steps: self.restore_steps.load(Relaxed) + read.copied_bytes + read.stored_bytes,
+            restore_steps: self.restore_steps.load(Relaxed) + self.restored_bytes(),
         }
     }
 }

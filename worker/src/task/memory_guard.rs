@@ -5,14 +5,21 @@ use std::time::Duration;
 
 use super::runner::TaskRunner;
 use crate::error::{STATE_MEMORY, TaskError};
-use crate::memory::resident_bytes;
+use crate::memory::{peak_bytes, resident_bytes};
 
 /// From this pause of its sources on, a job is told what they wait for.
 const NOTABLE_PAUSE: Duration = Duration::from_millis(100);
 /// A job fails if so many spills in a row begin above the ceiling, each soon after the last. A single burst
 /// goes to disk.
 const VAIN_SPILLS_MAX: u32 = 3;
+/// On a full disk it takes more, so that the job which fills the disk fails first.
+const REFUSED_SPILLS_MAX: u32 = 6;
 const SPILL_GAP_MAX: Duration = Duration::from_secs(30);
+/// A job also fails if the peak of the process, above the ceiling, rises by one part in this many, and by at
+/// least so many bytes, between two spills that are at most so far apart.
+const PEAK_RISE_PART: u64 = 16;
+const PEAK_RISE_BYTES_MIN: u64 = 16 << 20;
+const PEAK_GAP_MAX: Duration = Duration::from_secs(120);
 
 /// Watches the size of the process for one task.
 #[derive(Debug, Default)]
@@ -22,12 +29,22 @@ pub struct MemoryGuard {
     /// Spills in a row that have begun above the ceiling, and the time of the last.
     vain_spills: u32,
     spilled_at: Duration,
+    /// The last peak above the ceiling that a spill has found, and when.
+    peak: Option<(u64, Duration)>,
 }
 
 impl MemoryGuard {
     /// Without a ceiling, it fails no job.
     pub fn new(ceiling_bytes: Option<u64>) -> Self {
         MemoryGuard { ceiling_bytes, ..MemoryGuard::default() }
+    }
+
+    /// Notes a peak above the ceiling. The copies of a huge result are gone before its task spills, so only
+    /// the peaks show that they grow.
+    fn has_peak_risen(&mut self, bytes: u64, now: Duration) -> bool {
+        self.peak.replace((bytes, now)).is_some_and(|(before, at)| {
+            now <= at + PEAK_GAP_MAX && bytes >= before + (before / PEAK_RISE_PART).max(PEAK_RISE_BYTES_MIN)
+        })
     }
 }
 
@@ -36,6 +53,9 @@ impl TaskRunner {
     ///
     /// **Errors**: the process is above its ceiling for this job's state, and spills have not helped.
     pub(super) fn check_ceiling(&mut self, now: Duration) -> Result<(), TaskError> {
+        let is_refused = self.counters.account.refused_at.lock().is_some_and(|at| now <= at + SPILL_GAP_MAX);
+        let may_wait = is_refused && !self.memory.is_job_far_over_limit();
+        let spills_max = if may_wait { REFUSED_SPILLS_MAX } else { VAIN_SPILLS_MAX };
         let guard = &mut self.memory_guard;
         let ceiling = guard.ceiling_bytes.filter(|_| self.memory.is_job_to_blame());
         let excessive = ceiling.and_then(|ceiling| resident_bytes().filter(|bytes| *bytes > ceiling));
@@ -44,7 +64,9 @@ impl TaskRunner {
         }
         guard.spilled_at = now;
         guard.vain_spills += u32::from(excessive.is_some());
-        let Some(process_bytes) = excessive.filter(|_| guard.vain_spills >= VAIN_SPILLS_MAX) else {
+        let peak = ceiling.filter(|_| !may_wait).and_then(|ceiling| peak_bytes().filter(|of| *of > ceiling));
+        let risen = peak.filter(|bytes| guard.has_peak_risen(*bytes, now));
+        let Some(process_bytes) = excessive.filter(|_| guard.vain_spills >= spills_max).or(risen) else {
             return Ok(());
         };
         let mut error = self.unspillable_state();
@@ -71,5 +93,19 @@ impl TaskRunner {
             bytes.unwrap_or(0) >> 20
         );
         TaskError { operator, ..TaskError::external(STATE_MEMORY, message) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_peak_that_rises_fast_is_a_danger() {
+        let mut guard = MemoryGuard::default();
+        let peaks = [(410, 0), (410, 10), (420, 20), (460, 600), (500, 630)];
+        let have_risen =
+            peaks.map(|(mib, second)| guard.has_peak_risen(mib << 20, Duration::from_secs(second)));
+        assert_eq!(have_risen, [false, false, false, false, true]);
     }
 }

@@ -251,6 +251,21 @@ async fn state_that_cannot_spill_is_named_and_fails_its_job_only_above_the_ceili
 }
 
 #[tokio::test]
+async fn job_that_a_full_disk_refuses_outlasts_the_wait_for_room() {
+    let budget = MemoryBudget::new(BUDGET * MIB);
+    let mut neighbour = budget.of_job(JobId(1)).share();
+    neighbour.set(60 * MIB);
+    let mut task = Spilling::new(Held { is_disk_full: true, whole: 70, ..Held::default() });
+    task.runner.memory = budget.of_job(JobId(2)).share();
+    task.runner.memory_guard = MemoryGuard::new(Some(1));
+    let failed_try = (1..10).find(|_| {
+        task.clock.advance(SPILL_AGAIN);
+        task.runner.look_at_state().is_err()
+    });
+    assert_eq!(failed_try, Some(6));
+}
+
+#[tokio::test]
 async fn state_that_spills_fails_no_job_in_a_process_that_is_large_for_other_reasons() {
     let mut task = Spilling::new(Held::default());
     task.runner.memory_guard = MemoryGuard::new(Some(1));

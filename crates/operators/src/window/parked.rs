@@ -267,6 +267,7 @@ impl ParkedSessions {
             let (key_groups, ids): (Vec<u32>, Vec<u32>) = chunk.iter().copied().unzip();
             let index_keys = self.index_keys(&key_groups, &keys.columns(&ids)?)?;
             let known = if self.parts.is_empty() { vec![None; ids.len()] } else { index.get(&index_keys)? };
+            let known_count = known.iter().flatten().count();
             let mut entries = Entries::with_capacity(ids.len());
             for ((index_key, known), key) in index_keys.into_iter().zip(known).zip(&ids) {
                 let mut value = known.unwrap_or_default();
@@ -275,7 +276,7 @@ impl ParkedSessions {
                 entries.push((index_key, value));
             }
             entries.sort_unstable();
-            index.put(entries)?;
+            index.put_replacing(entries, known_count)?;
         }
         Ok(())
     }

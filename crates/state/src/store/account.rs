@@ -76,6 +76,8 @@ mod tests {
         assert_eq!(accounts.each_ref().map(DiskAccount::bytes), [Some(400), None]);
         space.delete(&[[0u8]]).unwrap();
         assert_eq!(accounts[0].bytes(), Some(300));
+        space.put_replacing(vec![(vec![1], vec![0; 141])], 1).unwrap();
+        assert_eq!(accounts[0].bytes(), Some(350));
         drop(space);
         assert_eq!(accounts[0].bytes(), Some(0));
     }

@@ -14,9 +14,11 @@ impl Attempts {
     pub(crate) fn settle_accounts(&mut self) -> Vec<v1::Shortage> {
         let jobs = self.accounts();
         jobs.iter().for_each(|(job, of)| http::record_job_memory(*job, &of.name, of.memory.bytes));
-        let disk_bytes = || disk::size_bytes(&self.worker.state_directory).ok();
+        let state_bytes = || self.worker.environment.stores.size_bytes();
+        let is_mostly_state =
+            || disk::size_bytes(&self.worker.state_directory).is_ok_and(|bytes| state_bytes() > bytes / 2);
         let now = self.worker.environment.clock.monotonic();
-        let (shortages, eviction) = self.shortages.look(&jobs, disk_bytes, now);
+        let (shortages, eviction) = self.shortages.look(&jobs, is_mostly_state, now);
         if let Some(Eviction { job, task, error }) = eviction {
             let mut attempts = self.live.iter().rev().filter(|(key, _)| key.job == job).map(|(_, of)| of);
             if let Some(attempt) = attempts.find(|attempt| attempt.cancels.contains_key(&task)) {
@@ -60,5 +62,7 @@ fn add_task(job: &mut JobAccount, task: TaskKey, counters: &TaskCounters) {
         job.disk.largest = job.disk.largest.take().max(Some((bytes, task, operator.uid.clone())));
     }
     job.refused_at = job.refused_at.max(*counters.account.refused_at.lock());
-    job.is_restoring |= !counters.has_begun();
+    if !counters.has_begun() {
+        *job.restored_bytes.get_or_insert(0) += counters.restored_bytes();
+    }
 }
