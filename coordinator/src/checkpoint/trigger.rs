@@ -17,12 +17,18 @@ pub const WAITING_MAX: usize = 16;
 pub(crate) const OVERTAKING_CHANNELS_MAX: usize = 256 * 256;
 
 /// Most state that lies in one manifest. **Units**: bytes.
-const INLINE_BYTES_MAX: u32 = 4 << 20;
+const INLINE_BYTES_MAX: u64 = 4 << 20;
+/// Most of it in an order to deploy, which holds 64 MiB. Each subtask may get the shared tables of all
+/// subtasks of its vertex, and one worker may get all tasks. **Units**: bytes.
+const DEPLOYED_BYTES_MAX: u64 = 32 << 20;
 
 /// How much state each task of a job may put into a manifest. **Units**: bytes.
 pub(crate) fn inline_bytes_max(plan: &JobPlan) -> u32 {
-    let task_count: u32 = plan.vertices.iter().map(|vertex| vertex.parallelism).sum();
-    plan.options.checkpoints.inline_bytes_max.min(INLINE_BYTES_MAX / task_count.max(1))
+    let widths = plan.vertices.iter().map(|vertex| u64::from(vertex.parallelism));
+    let task_count: u64 = widths.clone().sum();
+    let pair_count: u64 = widths.map(|width| width * width).sum();
+    let share = (INLINE_BYTES_MAX / task_count.max(1)).min(DEPLOYED_BYTES_MAX / pair_count.max(1));
+    plan.options.checkpoints.inline_bytes_max.min(share as u32)
 }
 
 /// Whether the barriers of a job may overtake rows.

@@ -108,8 +108,8 @@ pub(super) const KEYS: &[Key] = &[
         name: INLINE_THRESHOLD,
         default: "20 kb",
         doc: "A task that writes at most this much state for a checkpoint puts it into the manifest, which \
-              saves a request (`0` to `1 mb`). All tasks together get at most 4 MiB, in equal shares. \
-              Savepoints ignore it.",
+              saves a request (`0` to `1 mb`). The tasks of a wide job get less: together at most 4 \
+              MiB. Savepoints ignore it.",
     },
     Key { name: S3_ENDPOINT, default: "", doc: "URL of an S3 server other than Amazon's." },
     Key {
