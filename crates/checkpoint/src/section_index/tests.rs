@@ -113,11 +113,12 @@ impl Job {
     }
 }
 
-/// Changes a thousandth of the state in each of some checkpoints.
-async fn assert_costs(state_bytes: u64, rounds: usize, written_bytes_max: u64) {
+/// Changes a thousandth of the state in each of two checkpoints, after one that has changed `earlier_bytes`.
+async fn assert_costs(state_bytes: u64, earlier_bytes: u64, written_bytes_max: u64) {
     let mut job = Job::new(state_bytes).await;
     assert!(job.stored_bytes().await < state_bytes / 1_000_000_000 * 13_000, "13 kB for each GB");
-    for round in 0..rounds {
+    job.checkpoint(earlier_bytes).await;
+    for round in 0..2 {
         let written_bytes = job.checkpoint(state_bytes / 1000).await;
         assert!(written_bytes < written_bytes_max, "{written_bytes} bytes in round {round}");
     }
@@ -132,14 +133,14 @@ async fn assert_costs(state_bytes: u64, rounds: usize, written_bytes_max: u64) {
 
 #[tokio::test]
 async fn metadata_costs_what_has_changed() {
-    assert_costs(SMALL_BYTES, 2, 16 << 10).await;
+    assert_costs(SMALL_BYTES, 0, 16 << 10).await;
 }
 
-/// The rounds go past the one in which the changes become an index.
+/// The dearest checkpoints: the last that lists the changes itself, and the one that makes them an index.
 #[tokio::test]
 #[ignore = "make test-long"]
 async fn checkpoint_of_a_terabyte_writes_less_than_a_mebibyte_of_metadata() {
-    assert_costs(1_000_000_000_000, 36, 1 << 20).await;
+    assert_costs(1_000_000_000_000, 33_000_000_000, 1 << 20).await;
 }
 
 #[tokio::test]
