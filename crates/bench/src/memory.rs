@@ -140,7 +140,14 @@ impl MemoryBench {
         let often = ["-Dexecution.checkpointing.interval=1 s", &into_store];
         // A job that finishes removes its checkpoints.
         let mut manifests = Vec::new();
-        let saving = self.run(case, &often, || link_files(&store, &kept, &mut manifests))?;
+        let saving = self.run(case, &often, || {
+            link_files(&store, &kept, &mut manifests)?;
+            // At its smallest, the store has only the newest checkpoint.
+            if let (Some((size, _)), Ok(stored)) = (manifests.last_mut(), bytes_below(&store)) {
+                *size = if *size == 0 { stored } else { stored.min(*size) };
+            }
+            Ok(())
+        })?;
         let largest = manifests.into_iter().max().context("the job ended before its first checkpoint")?.1;
         let restored = self.run(case, &[often[0], often[1], "-s", &largest.to_string_lossy()], || Ok(()))?;
         std::fs::remove_dir_all(&directory).context("remove the checkpoints")?;
@@ -177,7 +184,16 @@ fn peak_mib(process: u32) -> anyhow::Result<u64> {
     Ok((peak_mb(process).context("the process has ended")? * 1e6) as u64 >> 20)
 }
 
-/// Gives all new files below `from` a second name below `to`. Notes the size and the directory of manifests.
+fn bytes_below(directory: &Path) -> std::io::Result<u64> {
+    let bytes_of = |entry: std::fs::DirEntry| match entry.file_type()?.is_dir() {
+        true => bytes_below(&entry.path()),
+        false => Ok(entry.metadata()?.len()),
+    };
+    std::fs::read_dir(directory)?.map(|entry| bytes_of(entry?)).sum()
+}
+
+/// Gives all new files below `from` a second name below `to`. Notes the directories of manifests, without a
+/// size.
 fn link_files(from: &Path, to: &Path, manifests: &mut Vec<(u64, PathBuf)>) -> std::io::Result<()> {
     let linked = std::fs::read_dir(from).and_then(|entries| {
         std::fs::create_dir_all(to)?;
@@ -189,7 +205,7 @@ fn link_files(from: &Path, to: &Path, manifests: &mut Vec<(u64, PathBuf)>) -> st
             } else if !link.exists() {
                 std::fs::hard_link(entry.path(), &link)?;
                 if entry.file_name() == "manifest" {
-                    manifests.push((link.metadata()?.len(), to.to_owned()));
+                    manifests.push((0, to.to_owned()));
                 }
             }
         }
