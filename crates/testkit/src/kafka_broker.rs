@@ -384,7 +384,9 @@ impl KafkaBroker {
         let consumer: BaseConsumer = self.client(&[("group.id", group)]).create().expect("a consumer");
         let mut list = TopicPartitionList::new();
         list.add_partition(topic, 0);
-        let found = consumer.committed_offsets(list, WAIT).expect("the broker is there");
+        // A broker that has just made its topic of offsets names itself before it has loaded that.
+        let ask = |_| consumer.committed_offsets(list.clone(), WAIT).inspect_err(|_| pause()).ok();
+        let found = (0..20).find_map(ask).expect("the broker is there");
         let found = &found.elements()[0];
         (found.offset().to_raw().expect("an offset"), found.metadata().to_owned())
     }
