@@ -13,7 +13,7 @@ use crate::standby_bucket::Trouble;
 
 pub(super) const DIRECTORY: &str = "execution.checkpointing.dir";
 /// The settings in which a bare name is replaced. A table, a key or a folder often has the name of a topic.
-const OF_NAMES: [&str; 5] = ["topic", "brokers", "hostname", "port", "s3.region"];
+const OF_NAMES: [&str; 6] = ["topic", "brokers", "hostname", "port", "region", "s3.region"];
 /// Stands for a source or sink that was registered without a description.
 static UNDECLARED: Kind = Kind::new("", &[]);
 

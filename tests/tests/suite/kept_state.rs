@@ -70,7 +70,9 @@ fn next_run_recovers_from_the_files_of_the_run_before_and_leaves_none() {
     let mut cluster =
         Cluster::with(1, 1, ClusterOptions { memory: Some(MEMORY), ..ClusterOptions::patient() });
     let user = cluster.user();
-    let file = job_file(&cluster, &large_state::job(GROUPS));
+    // Without random values, its files would be so small that checkpoints write them again.
+    let job = large_state::job(GROUPS).replace("dateTime]", "dateTime, extra]");
+    let file = job_file(&cluster, &job.replace("AS n\"]", "AS n\", \"max(extra) AS extra\"]"));
     let apply = |pace: &str| {
         let size = ["-D", "keys=100000", "-D", "events=5000000", "-D", pace];
         user.run(&[&["apply", "-f", &file, "--name", "large"], &size[..]].concat()).unwrap();

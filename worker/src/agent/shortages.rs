@@ -38,7 +38,7 @@ pub(super) struct JobAccount {
     pub(super) is_slowed: bool,
     /// When a full disk last refused one of its tasks, monotonic.
     pub(super) refused_at: Option<Duration>,
-    /// While it restores, what it has read. Downloaded files are not in `disk` yet.
+    /// While it restores, the size of that state. Downloaded files are not in `disk` yet.
     pub(super) restored_bytes: Option<u64>,
 }
 

@@ -278,6 +278,7 @@ impl TaskParts {
             let at_once = RestoredTask::new();
             return Ok(TaskRestore { at_once, rows: None, native, left, budget });
         };
+        self.counters.account.restore_bytes.get_or_init(|| state.section_bytes());
         let is_inherited = native.record.inherits_objects;
         native.can_name_objects = self
             .checkpointing

@@ -115,6 +115,8 @@ pub struct TaskAccount {
     pub largest_state: Mutex<Option<(OperatorUid, usize)>>,
     /// When a full disk last refused a write, monotonic.
     pub refused_at: Mutex<Option<Duration>>,
+    /// The size of all state that it is to restore. **Units**: bytes.
+    pub restore_bytes: OnceLock<u64>,
     /// Why its worker has cancelled it. It is reported as its failure.
     pub eviction: OnceLock<TaskError>,
 }

@@ -63,6 +63,6 @@ fn add_task(job: &mut JobAccount, task: TaskKey, counters: &TaskCounters) {
     }
     job.refused_at = job.refused_at.max(*counters.account.refused_at.lock());
     if !counters.has_begun() {
-        *job.restored_bytes.get_or_insert(0) += counters.restored_bytes();
+        *job.restored_bytes.get_or_insert(0) += counters.account.restore_bytes.get().unwrap_or(&0);
     }
 }
