@@ -102,6 +102,34 @@ tests:
       - {alertname: WeirStateGrows, eval_time: 4m}
   - interval: 1m
     input_series:
+      - {series: 'weir_job_finding{job_id="1", job_name="orders", finding="neighbour"}', values: 0 1+0x6 0+0x20}
+      - {series: 'weir_job_finding{job_id="2", job_name="orders", finding="another"}', values: 1+0x30}
+    alert_rule_test:
+      - {alertname: WeirJobWaitsForNeighbour, eval_time: 5m30s}
+      - alertname: WeirJobWaitsForNeighbour
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {job_id: "1", job_name: orders, finding: neighbour, severity: warning}
+            exp_annotations:
+              summary: "The job orders waits for memory or disk that another job holds: weir info 1 says more"
+              runbook: docs/operating/runbooks/jobs.md
+      - {alertname: WeirJobWaitsForNeighbour, eval_time: 8m}
+  - interval: 1m
+    input_series:
+      - {series: 'weir_job_finding{job_id="1", job_name="orders", finding="shortage"}', values: 0 1+0x6 0+0x20}
+      - {series: 'weir_job_finding{job_id="2", job_name="orders", finding="another"}', values: 1+0x30}
+    alert_rule_test:
+      - {alertname: WeirJobShortOfResources, eval_time: 5m30s}
+      - alertname: WeirJobShortOfResources
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {job_id: "1", job_name: orders, finding: shortage, severity: warning}
+            exp_annotations:
+              summary: "The job orders is short of memory or disk: weir info 1 says more"
+              runbook: docs/operating/runbooks/jobs.md
+      - {alertname: WeirJobShortOfResources, eval_time: 8m}
+  - interval: 1m
+    input_series:
       - {series: 'weir_job_finding{job_id="1", job_name="orders", finding="held-watermark"}', values: 0 1+0x6 0+0x20}
       - {series: 'weir_job_finding{job_id="2", job_name="orders", finding="another"}', values: 1+0x30}
     alert_rule_test:

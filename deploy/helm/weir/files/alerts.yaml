@@ -97,6 +97,20 @@ groups:
         annotations:
           summary: "The state of the job {{ $labels.job_name }} has no bound: weir info {{ $labels.job_id }} says more"
           runbook: docs/operating/runbooks/jobs.md
+      - alert: WeirJobWaitsForNeighbour
+        expr: weir_job_finding{finding="neighbour"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The job {{ $labels.job_name }} waits for memory or disk that another job holds: weir info {{ $labels.job_id }} says more"
+          runbook: docs/operating/runbooks/jobs.md
+      - alert: WeirJobShortOfResources
+        expr: weir_job_finding{finding="shortage"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The job {{ $labels.job_name }} is short of memory or disk: weir info {{ $labels.job_id }} says more"
+          runbook: docs/operating/runbooks/jobs.md
       - alert: WeirWatermarkHeld
         expr: weir_job_finding{finding="held-watermark"} == 1
         for: 5m
