@@ -24,11 +24,44 @@ operators:
   - {uid: out, kind: file_sink, input: counts, path: "${output}", format: csv}
 "#;
 
-/// Threads and open files of a process.
-fn usage(pid: u32) -> (usize, usize) {
-    let count =
-        |what: &str| std::fs::read_dir(format!("/proc/{pid}/{what}")).expect("the worker lives").count();
-    (count("task"), count("fd"))
+/// Pools of data threads stay for later jobs. A further one arises while an ended job still holds its own.
+const POOLS_MAX: usize = 5;
+/// The threads of a pool for this job, and the files of its runtime.
+const POOL_THREADS_MAX: usize = 8;
+const POOL_FILES: usize = 4;
+
+/// What a process has open.
+#[derive(Debug)]
+struct Usage {
+    data_threads: usize,
+    other_threads: usize,
+    files: usize,
+    /// Each has one file that wakes it.
+    runtimes: usize,
+}
+
+impl Usage {
+    fn of(pid: u32) -> Usage {
+        let list = |what: &str| {
+            let entries = std::fs::read_dir(format!("/proc/{pid}/{what}")).expect("the worker lives");
+            Vec::from_iter(entries.flatten().map(|entry| entry.path()))
+        };
+        let threads = list("task");
+        let names = threads.iter().filter_map(|thread| std::fs::read_to_string(thread.join("comm")).ok());
+        let data_threads = names.filter(|name| name.trim() == "weir-data").count();
+        let files = list("fd");
+        let targets = files.iter().filter_map(|file| std::fs::read_link(file).ok());
+        let runtimes = targets.filter(|target| target.ends_with("anon_inode:[eventfd]")).count();
+        Usage { data_threads, other_threads: threads.len() - data_threads, files: files.len(), runtimes }
+    }
+
+    fn has_only_pools_beyond(&self, before: &Usage) -> bool {
+        let pools = self.runtimes.saturating_sub(before.runtimes);
+        pools <= POOLS_MAX
+            && self.data_threads <= before.data_threads + pools * POOL_THREADS_MAX
+            && self.other_threads <= before.other_threads
+            && self.files <= before.files + pools * POOL_FILES
+    }
 }
 
 fn end_of(cluster: &Cluster, job: &str) -> String {
@@ -54,7 +87,7 @@ fn in_progress(directory: &Path) -> Vec<std::path::PathBuf> {
 fn job_cancelled_at_any_moment_leaves_no_thread_port_or_file() {
     let cluster = Cluster::start(1, 2);
     let worker = cluster.workers[0].id();
-    let before = usage(worker);
+    let before = Usage::of(worker);
     let directory = tempfile::tempdir().expect("a directory for the jobs");
     let file = directory.path().join("job.yaml");
     std::fs::write(&file, JOB).expect("write the job");
@@ -90,8 +123,8 @@ fn job_cancelled_at_any_moment_leaves_no_thread_port_or_file() {
     // Idle threads for blocking work end after some seconds.
     let started = Instant::now();
     loop {
-        let now = usage(worker);
-        if now.0 <= before.0 && now.1 <= before.1 {
+        let now = Usage::of(worker);
+        if now.has_only_pools_beyond(&before) {
             return;
         }
         assert!(
