@@ -97,6 +97,8 @@ fn every_configuration_key_is_spelled() {
     options.batch_time = Some(std::time::Duration::from_secs(1));
     let encryption = [("s3.sse.type", "sse-kms"), ("s3.sse.kms.key-id", "alias/weir")];
     options.checkpoints.store.extend(encryption.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    let endpoints = ["azure.endpoint", "gs.storage.root.url"];
+    options.checkpoints.store.extend(endpoints.map(|key| (key.to_owned(), "http://127.0.0.1:1".to_owned())));
     let spelled: Vec<String> = options_to_config(&options).into_keys().collect();
     // Of the restart strategies only the keys of the chosen one are, and workers get no failover strategy
     // and no key of the planner, of scaling or of a rewind. Those of RocksDB have no default to spell.
@@ -105,6 +107,8 @@ fn every_configuration_key_is_spelled() {
             .iter()
             .any(|part| name.contains(part))
             && name != weir_graph::config::REWIND_WATERMARK
+            // The coordinator follows these, and tells workers the outcome in its orders and the plan.
+            && !["execution.checkpointing.data-inline-threshold", "table.exec.state.running-time"].contains(&name)
     };
     let names = weir_graph::config::KEYS.iter().map(|key| key.name);
     let mut known: Vec<&str> = names.filter(|name| is_spelled(name)).collect();
