@@ -100,6 +100,8 @@ fn every_configuration_key_is_spelled() {
     let endpoints = ["azure.endpoint", "gs.storage.root.url"];
     options.checkpoints.store.extend(endpoints.map(|key| (key.to_owned(), "http://127.0.0.1:1".to_owned())));
     let spelled: Vec<String> = options_to_config(&options).into_keys().collect();
+    // Workers get only the outcome of these, in orders and in the plan.
+    let of_coordinator = ["execution.checkpointing.data-inline-threshold", "table.exec.state.running-time"];
     // Of the restart strategies only the keys of the chosen one are, and workers get no failover strategy
     // and no key of the planner, of scaling or of a rewind. Those of RocksDB have no default to spell.
     let is_spelled = |name: &str| {
@@ -107,8 +109,7 @@ fn every_configuration_key_is_spelled() {
             .iter()
             .any(|part| name.contains(part))
             && name != weir_graph::config::REWIND_WATERMARK
-            // The coordinator follows these, and tells workers the outcome in its orders and the plan.
-            && !["execution.checkpointing.data-inline-threshold", "table.exec.state.running-time"].contains(&name)
+            && !of_coordinator.contains(&name)
     };
     let names = weir_graph::config::KEYS.iter().map(|key| key.name);
     let mut known: Vec<&str> = names.filter(|name| is_spelled(name)).collect();
