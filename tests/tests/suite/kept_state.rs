@@ -70,7 +70,7 @@ fn next_run_recovers_from_the_files_of_the_run_before_and_leaves_none() {
     let mut cluster =
         Cluster::with(1, 1, ClusterOptions { memory: Some(MEMORY), ..ClusterOptions::patient() });
     let user = cluster.user();
-    // Without random values, its files would be so small that checkpoints write them again.
+    // Random values do not compress, so the files fill objects of their own.
     let job = large_state::job(GROUPS).replace("dateTime]", "dateTime, extra]");
     let file = job_file(&cluster, &job.replace("AS n\"]", "AS n\", \"max(extra) AS extra\"]"));
     let apply = |pace: &str| {
@@ -80,18 +80,20 @@ fn next_run_recovers_from_the_files_of_the_run_before_and_leaves_none() {
         let is_id = |word: &&str| word.len() == 32 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
         info.split([' ', '\n', '(', ')', ',']).find(is_id).expect(&info).to_owned()
     };
-    let first = cluster.layout.checkpoints().join(apply("pace=60000"));
+    let first = format!("/checkpoints/{}/", apply("pace=60000"));
     eventually("it spills", || cluster.workers[0].metric("rocksdb_live_sst_files_size") > 0.0);
     let second = apply("pace=1000");
-    eventually("the manifests of the first run are removed", || manifests(files_below(&first)).is_empty());
+    eventually("the manifests of the first run are removed", || {
+        manifests(cluster.files_with(&first)).is_empty()
+    });
     cluster.workers[0].kill();
     cluster.revive_workers(1);
     cluster.wait_for(&second, "Restarts");
     cluster.wait_for_checkpoint(&second);
-    assert_ne!(files_below(&first), Vec::<PathBuf>::new(), "the second run refers to its files");
+    assert_ne!(cluster.files_with(&first), Vec::<PathBuf>::new(), "the second run refers to its files");
     let last = apply("pace=300000");
     let is_over = |info: &str| info.contains("State      FINISHED");
     let info = user.until(&last, Instant::now() + 3 * TIMEOUT, is_over).unwrap();
     assert_eq!(large_state::right_key_count(&info), KEY_COUNT, "{info}");
-    eventually("the first run has left nothing", || files_below(&first).is_empty());
+    eventually("the first run has left nothing", || cluster.files_with(&first).is_empty());
 }
