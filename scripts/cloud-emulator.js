@@ -78,6 +78,19 @@ async function put(request, body, response) {
   response.writeHead(200, { etag: `"${JSON.parse(text).etag}"` }).end();
 }
 
+// It cannot move objects either. Moves take turns, so that each object is moved once.
+let lastMove = Promise.resolve();
+function move([, bucket, from, to], response) {
+  const source = `/storage/v1/b/${bucket}/o/${from}`;
+  const copyAndDelete = async () => {
+    const answer = await send({ port: innerPort, method: 'POST', path: `${source}/rewriteTo/b/${bucket}/o/${to}` });
+    const text = await whole(answer);
+    if (answer.statusCode === 200) await whole(await send({ port: innerPort, method: 'DELETE', path: source }));
+    response.writeHead(answer.statusCode).end(text);
+  };
+  lastMove = lastMove.then(copyAndDelete).catch(() => response.destroy());
+}
+
 async function gcs() {
   const options = ['-scheme', 'http', '-host', HOST, '-port', innerPort, '-backend', 'memory', '-log-level', 'error'];
   run(program, [...options, '-public-host', `${HOST}:${port}`, '-external-url', `http://${HOST}:${port}`]);
@@ -86,6 +99,10 @@ async function gcs() {
   const forward = async (request, response) => {
     const body = await whole(request);
     if (request.method === 'PUT' && !request.url.includes('?')) return put(request, body, response);
+    const moved = /^\/storage\/v1\/b\/([^/]+)\/o\/([^/]+)\/moveTo\/o\/([^/]+)$/.exec(request.url);
+    if (moved && request.method === 'POST') {
+      return request.headers['content-length'] ? move(moved, response) : response.writeHead(411).end();
+    }
     const answer = await send({ port: innerPort, method: request.method, path: request.url, headers: request.headers }, body);
     answer.pipe(response.writeHead(answer.statusCode, answer.headers));
   };

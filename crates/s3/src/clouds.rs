@@ -8,20 +8,25 @@ mod azure;
 mod google;
 mod identity;
 mod store;
+mod stored;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 
 use object_store::aws::AmazonS3;
+use object_store::client::{HttpClient, HttpRequest};
 use object_store::list::PaginatedListStore;
 use object_store::multipart::MultipartStore;
-use object_store::{ClientOptions, ObjectStore};
+use object_store::path::Path as Key;
+use object_store::{ClientOptions, Error, ObjectStore};
+use reqwest::StatusCode;
 use weir_core::Settings;
 use weir_core::address::{AddressGuard, Reach, host_of};
 use weir_core::buckets::{AZURE_ENDPOINT, GS_ENDPOINT};
 use weir_core::residency::{self, Destination, Endpoint};
 
+pub use self::google::ObjectMover;
 use crate::address::{Cloud, parts};
 use crate::client::is_loopback;
 use crate::transport::Transport;
@@ -41,6 +46,8 @@ pub struct BucketClient {
     pub store: Arc<dyn BucketStore>,
     /// The same client if the bucket is in S3, for the requests that only S3 has.
     pub s3: Option<Arc<AmazonS3>>,
+    /// Only in Google.
+    pub mover: Option<Arc<ObjectMover>>,
 }
 
 /// Creates the client for the bucket of an address.
@@ -51,17 +58,17 @@ pub fn connect(url: &str, access: Access<'_>, limits: &RequestLimits) -> Result<
     let (cloud, bucket, _) = parts(url)?;
     let Some(server) = Server::of(cloud, bucket, access)? else {
         let s3 = Arc::new(crate::client(url, bucket, access, limits)?);
-        return Ok(BucketClient { store: Arc::<AmazonS3>::clone(&s3), s3: Some(s3) });
+        return Ok(BucketClient { store: Arc::<AmazonS3>::clone(&s3), s3: Some(s3), mover: None });
     };
     residency::check(&server.destination(cloud, bucket)).map_err(|reason| S3Error::new(url, reason))?;
     let checked = guard(access.1)?.check_number(&server.host);
     checked.map_err(|reason| S3Error::new(cloud.endpoint_key(), reason))?;
-    let store = match cloud {
-        Cloud::Azure => azure::store(bucket, &server, access.1, limits),
-        _ => google::store(bucket, &server, access.1, limits),
+    let made = match cloud {
+        Cloud::Azure => azure::store(bucket, &server, access.1, limits).map(|store| (store, None)),
+        _ => google::store(bucket, &server, access.1, limits).map(|(store, mover)| (store, Some(mover))),
     };
-    let store = store.map_err(|reason| S3Error::new(url, access.1.without_secrets(&reason)))?;
-    Ok(BucketClient { store: Arc::new(store), s3: None })
+    let (store, mover) = made.map_err(|reason| S3Error::new(url, access.1.without_secrets(&reason)))?;
+    Ok(BucketClient { store: Arc::new(store), s3: None, mover: mover.map(Arc::new) })
 }
 
 /// The host that a job has named for the bucket of an address, and which addresses it may have. `None` if the
@@ -179,6 +186,23 @@ impl Server {
     }
 }
 
-fn reason(error: object_store::Error) -> String {
+/// Sends a request about `key` for which the library has no function.
+async fn send(http: &HttpClient, request: HttpRequest, key: &Key) -> object_store::Result<()> {
+    let answer = http.execute(request).await.map_err(failed)?;
+    let status = answer.status();
+    let body = answer.into_body().bytes().await.map_err(failed)?;
+    let refusal = format!("the store answers with status code: {status}: {}", String::from_utf8_lossy(&body));
+    match status {
+        _ if status.is_success() => Ok(()),
+        StatusCode::NOT_FOUND => Err(Error::NotFound { path: key.to_string(), source: refusal.into() }),
+        _ => Err(failed(refusal)),
+    }
+}
+
+fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+    Error::Generic { store: "bucket", source: cause.into() }
+}
+
+fn reason(error: Error) -> String {
     weir_core::error::report(&error)
 }

@@ -21,7 +21,7 @@ use super::bucket_tests::runner;
 use super::sink_contract_tests::{sorted, visible_rows};
 use super::sink_settings::SinkSettings;
 
-fn open(server: &CloudEmulator) -> (Bucket, Runtime) {
+pub(crate) fn open(server: &CloudEmulator) -> (Bucket, Runtime) {
     let options = S3Options::from_config(&server.keys()).unwrap();
     let access =
         BucketAccess { options, environment: S3Environment::of(server.environment()), limits: LIMITS };
@@ -104,8 +104,11 @@ fn staged_part_is_published_whole_or_not_at_all() {
             (directory.join(name), upload.finish().unwrap().0)
         };
         let (path, upload) = stage("a.csv");
-        let damaged = FinishedUpload { tags: vec!["1".to_owned()], ..upload.clone() };
-        assert_eq!(bucket.complete(&path, &damaged).unwrap_err().code, "sink-io");
+        // Only there do the bytes pass through the publisher.
+        if server.cloud() == Cloud::Azure {
+            let damaged = FinishedUpload { tags: vec!["1".to_owned()], ..upload.clone() };
+            assert_eq!(bucket.complete(&path, &damaged).unwrap_err().code, "sink-io");
+        }
         assert_eq!(bucket.size(&path).unwrap(), None);
         assert_eq!(bucket.uploads_of(&path).unwrap(), std::slice::from_ref(&upload.id));
         for _ in 0..2 {

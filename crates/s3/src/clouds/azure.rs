@@ -4,15 +4,15 @@
 use std::fmt;
 use std::sync::Arc;
 
+use object_store::Result;
 use object_store::azure::{AzureAuthorizer, AzureConfigKey, AzureCredentialProvider, MicrosoftAzureBuilder};
 use object_store::client::{HttpClient, HttpConnector, HttpRequest, HttpRequestBody};
 use object_store::path::Path;
-use object_store::{Error, Result};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 
 use super::store::CloudStore;
-use super::{Server, identity, reason};
+use super::{Server, failed, identity, reason, send};
 use crate::{RequestLimits, S3Environment};
 
 pub(super) const CONNECTION: &str = "AZURE_STORAGE_CONNECTION_STRING";
@@ -88,7 +88,7 @@ pub(super) fn secrets(environment: &S3Environment) -> impl Iterator<Item = &str>
         [environment.get(SAS), field(environment, "SharedAccessSignature")].into_iter().flatten();
     let signatures = signatures.flat_map(|of| of.split(['?', '&'])).filter_map(|of| of.strip_prefix("sig="));
     let keys = [environment.get(KEY), environment.get(CLIENT_SECRET), field(environment, "AccountKey")];
-    keys.into_iter().flatten().chain(signatures).filter(|secret| !secret.is_empty())
+    keys.into_iter().flatten().chain(signatures).map(str::trim).filter(|secret| !secret.is_empty())
 }
 
 /// Decides in the order of Azure's tools (pure). Returns the library's setting for the credentials; `None`
@@ -157,7 +157,8 @@ pub(super) fn store(
         }
     }
     let builder = match source(bucket, server, environment)? {
-        Some((key, value)) => named.with_config(key, value),
+        // A secret that was made from a file often ends with a line break.
+        Some((key, value)) => named.with_config(key, value.trim()),
         None => {
             // The library gives out its provider only as part of a client.
             let (transport, retries) = identity::connection();
@@ -198,25 +199,14 @@ impl fmt::Debug for Deletions {
 impl Deletions {
     /// Sends one request, and does not repeat it.
     pub(super) async fn delete(&self, key: &Path) -> Result<()> {
-        let failed =
-            |source: Box<dyn std::error::Error + Send + Sync>| Error::Generic { store: "Azure", source };
         let escaped = |part: &str| format!("/{}", utf8_percent_encode(part, NON_ALPHANUMERIC));
         let url =
             format!("{}{}", self.container_url, String::from_iter(key.as_ref().split('/').map(escaped)));
         let mut request = HttpRequest::new(HttpRequestBody::empty());
         *request.method_mut() = Method::DELETE;
-        *request.uri_mut() = url.parse().map_err(|error| failed(Box::new(error)))?;
+        *request.uri_mut() = url.parse().map_err(failed)?;
         let credential = self.credentials.get_credential().await?;
         AzureAuthorizer::new(&credential, &self.account).authorize(&mut request);
-        let answer = self.http.execute(request).await.map_err(|error| failed(Box::new(error)))?;
-        let status = answer.status();
-        let body = answer.into_body().bytes().await.map_err(|error| failed(Box::new(error)))?;
-        let refusal =
-            format!("the store answers with status code: {status}: {}", String::from_utf8_lossy(&body));
-        match status {
-            _ if status.is_success() => Ok(()),
-            StatusCode::NOT_FOUND => Err(Error::NotFound { path: key.to_string(), source: refusal.into() }),
-            _ => Err(failed(refusal.into())),
-        }
+        send(&self.http, request, key).await
     }
 }

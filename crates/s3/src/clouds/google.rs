@@ -1,13 +1,20 @@
 //! The client of a bucket in Google Cloud Storage, with Application Default Credentials.
 
+use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
 use object_store::StaticCredentialProvider;
-use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
+use object_store::client::{HttpClient, HttpConnector, HttpRequest, HttpRequestBody};
+use object_store::gcp::{GcpCredential, GcpCredentialProvider, GoogleCloudStorageBuilder};
+use object_store::path::Path as Key;
+use reqwest::Method;
+use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderValue};
 
 use super::store::CloudStore;
-use super::{Server, identity, reason};
+use super::stored::AsStored;
+use super::{Server, failed, identity, reason, send};
+use crate::signed::escape;
 use crate::{RequestLimits, S3Environment};
 
 pub(super) const URL: &str = "https://storage.googleapis.com";
@@ -68,13 +75,14 @@ pub(super) fn store(
     server: &Server,
     environment: &S3Environment,
     limits: &RequestLimits,
-) -> Result<CloudStore, String> {
+) -> Result<(CloudStore, ObjectMover), String> {
     let (transport, connections) = server.transport(limits);
+    let http = transport.connect(&connections).map_err(reason)?;
     let builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(bucket)
         .with_base_url(&server.url)
         .with_retry(limits.retries())
-        .with_http_connector(transport)
+        .with_http_connector(AsStored(transport))
         .with_client_options(connections);
     let client = match source(server, environment)? {
         Source::Nowhere => {
@@ -96,5 +104,45 @@ pub(super) fn store(
                 .map_err(reason)?
         }
     };
-    Ok(CloudStore { client: Arc::new(client), deletions: None })
+    let mover = ObjectMover {
+        objects_url: format!("{}/storage/v1/b/{}/o", server.url, escape(bucket)),
+        credentials: Arc::clone(client.credentials()),
+        http,
+    };
+    Ok((CloudStore { client: Arc::new(client), deletions: None }, mover))
+}
+
+/// Renames objects in one step, which only Google's JSON API can. The library copies and then deletes.
+pub struct ObjectMover {
+    objects_url: String,
+    credentials: GcpCredentialProvider,
+    http: HttpClient,
+}
+
+impl fmt::Debug for ObjectMover {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.objects_url)
+    }
+}
+
+impl ObjectMover {
+    /// Sends one request, and does not repeat it. An object with the new name is replaced.
+    ///
+    /// **Errors**: `NotFound` if `from` does not exist; no answer, or a refusal.
+    pub async fn rename(&self, from: &Key, to: &Key) -> object_store::Result<()> {
+        let url = format!("{}/{}/moveTo/o/{}", self.objects_url, escape(from.as_ref()), escape(to.as_ref()));
+        let mut request = HttpRequest::new(HttpRequestBody::empty());
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = url.parse().map_err(failed)?;
+        // Google refuses a POST without a length.
+        request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+        let credential = self.credentials.get_credential().await?;
+        if !credential.bearer.is_empty() {
+            let mut token =
+                HeaderValue::from_str(&format!("Bearer {}", credential.bearer)).map_err(failed)?;
+            token.set_sensitive(true);
+            request.headers_mut().insert(AUTHORIZATION, token);
+        }
+        send(&self.http, request, from).await
+    }
 }

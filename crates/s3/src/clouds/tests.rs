@@ -91,6 +91,11 @@ fn azure_credentials_fit_the_account_and_tokens_stay_with_azure() {
 }
 
 #[test]
+fn azure_key_may_end_with_a_line_break() {
+    connected(&format!("abfss://{CONTAINER}"), "http://127.0.0.1:1", "AZURE_STORAGE_KEY=a2V5\n").unwrap();
+}
+
+#[test]
 fn metadata_service_that_is_updated_is_no_refusal() {
     let is_refusal =
         |status| identity::failure(&format!("status code: {status}"), "").contains("status code: ");

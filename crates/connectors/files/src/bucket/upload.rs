@@ -23,7 +23,7 @@ pub struct ObjectUpload {
     path: PathBuf,
     key: Key,
     /// That of the multipart upload. Outside of S3, one begins only with the first full piece.
-    pub(super) id: Option<String>,
+    id: Option<String>,
     /// The id of the staged object, if this is one.
     pub(super) staged_id: Option<String>,
     pub(super) is_marked: bool,
@@ -63,12 +63,12 @@ impl ObjectUpload {
     }
 
     /// The hash of the bytes so far.
-    pub(super) fn hash(&self) -> u64 {
+    fn hash(&self) -> u64 {
         self.hash.digest()
     }
 
     /// Makes the object in one step. Nobody else may write other bytes under its name.
-    pub(super) fn create(&mut self) -> Result<()> {
+    fn create(&mut self) -> Result<()> {
         let mut last = std::mem::take(&mut self.buffer);
         if self.id.is_some() && !last.is_empty() {
             self.put(std::mem::take(&mut last))?;
@@ -82,18 +82,11 @@ impl ObjectUpload {
                 None => store.put_opts(&this.key, whole.clone(), PutMode::Create.into()).await,
             };
             let Err(error) = answer else { return Ok::<(), Error>(()) };
-            // An earlier try or another publisher may have made it.
+            // An earlier try may have made it.
             let is_there = store.head(&this.key).await.is_ok_and(|object| object.size == this.bytes);
             if is_there { Ok(()) } else { Err(error) }
         });
         created.map_err(|error| this.bucket.failed("write", &this.path, &error))
-    }
-
-    /// Tries to free the pieces of an upload that has failed. The store's own rules get the rest.
-    pub(super) fn give_up(self) {
-        if let Some(id) = &self.id {
-            _ = super::wait(self.bucket.store().abort_multipart(&self.key, id));
-        }
     }
 
     /// Bytes that are in memory, waiting for the rest of their piece.
