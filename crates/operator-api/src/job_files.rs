@@ -1,5 +1,6 @@
 //! The directories to which `WEIR_JOB_FILES` confines the files of jobs. Workers check before they open a
-//! source, sink or table, and coordinators before they accept a job. Without the variable all is allowed.
+//! source, sink or table, and coordinators before they accept a job. Without the variable all is allowed
+//! but the credentials of the process.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
@@ -8,7 +9,7 @@ use std::sync::LazyLock;
 use weir_connector_spec::Connectors;
 use weir_core::Value;
 
-use crate::{OperatorError, Result};
+use crate::{OperatorError, Result, own_credentials};
 
 const VARIABLE: &str = "WEIR_JOB_FILES";
 
@@ -20,7 +21,13 @@ static DIRECTORIES: LazyLock<Option<String>> = LazyLock::new(|| {
 ///
 /// **Errors**: why jobs may not use it.
 pub fn check_path(path: &str) -> Result<(), String> {
-    DIRECTORIES.as_ref().map_or(Ok(()), |list| check_within(list, path))
+    DIRECTORIES.as_ref().map_or(Ok(()), |list| check_within(list, path))?;
+    if own_credentials::has_path(Path::new(path)) {
+        return Err(format!(
+            "'{path}' is where Weir itself finds credentials for a cloud: choose another path"
+        ));
+    }
+    Ok(())
 }
 
 /// Checks the value of a setting that names files or objects in buckets.

@@ -22,6 +22,8 @@ pub mod json_rows;
 pub mod lookup;
 pub mod metrics;
 pub mod operator;
+#[doc(hidden)]
+pub mod own_credentials;
 pub mod places;
 pub mod process;
 pub mod promotion;

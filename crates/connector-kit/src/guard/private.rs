@@ -8,6 +8,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use weir_operator_api::own_credentials;
+
 use crate::secret;
 
 /// Directories without data for jobs: the environment of each process is a file in the first, secrets are
@@ -132,7 +134,8 @@ fn is_below(real: &Path, directory: &str) -> bool {
 }
 
 fn refuse(real: &Path, metadata: &fs::Metadata) -> io::Result<()> {
-    if PRIVATE.iter().any(|directory| is_below(real, directory)) || secret::is_hidden(metadata) {
+    let is_private = PRIVATE.iter().any(|directory| is_below(real, directory));
+    if is_private || secret::is_hidden(metadata) || own_credentials::has_file(real, metadata) {
         let what = "it is no data, and may have secrets: name another file";
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, what));
     }
