@@ -126,7 +126,7 @@ fn build(
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
         .with_region(&endpoint.region)
-        .with_virtual_hosted_style_request(!options.path_style)
+        .with_virtual_hosted_style_request(!is_in_path(bucket, options))
         .with_conditional_put(S3ConditionalPut::ETagMatch)
         .with_credentials(credentials)
         .with_retry(limits.retries());
@@ -177,6 +177,11 @@ pub(crate) struct ResolvedEndpoint {
     pub(crate) bucket_url: String,
 }
 
+/// Amazon's certificates do not cover a host that begins with a bucket with dots.
+fn is_in_path(bucket: &str, options: &S3Options) -> bool {
+    options.path_style || options.endpoint.is_none() && bucket.contains('.')
+}
+
 /// Resolves the endpoint of a bucket from its options.
 ///
 /// **Errors**: an endpoint that cannot be used.
@@ -192,7 +197,7 @@ pub(crate) fn resolve_endpoint(
         if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
             return Err(S3Error::new("s3.region", "it has only letters, digits and '-', like eu-west-1"));
         }
-        let bucket_url = match options.path_style {
+        let bucket_url = match is_in_path(bucket, options) {
             true => format!("https://s3.{region}.amazonaws.com/{bucket}"),
             false => format!("https://{bucket}.s3.{region}.amazonaws.com"),
         };
@@ -202,7 +207,7 @@ pub(crate) fn resolve_endpoint(
             is_plain: false,
             is_loopback: false,
             is_amazon: true,
-            unlocated: options.region.is_none().then(|| (bucket.to_owned(), options.path_style)),
+            unlocated: options.region.is_none().then(|| (bucket.to_owned(), is_in_path(bucket, options))),
             bucket_url,
         });
     };
@@ -292,6 +297,14 @@ mod tests {
         };
         let cases = [(None, None), (Some("eu-west-2"), None), (None, Some("https://store.invalid"))];
         assert_eq!(cases.map(is_unlocated), [true, false, false]);
+    }
+
+    #[test]
+    fn bucket_with_dots_is_not_in_the_host_of_amazon() {
+        let found =
+            resolve_endpoint("logs.example", &S3Options::default(), &S3Environment::default()).unwrap();
+        assert_eq!(found.bucket_url, "https://s3.us-east-1.amazonaws.com/logs.example");
+        assert_eq!(found.unlocated, Some(("logs.example".to_owned(), true)));
     }
 
     #[test]

@@ -62,7 +62,9 @@ fn parse(text: &str) -> Result<Vec<(String, Section)>, String> {
     let mut sections: Vec<(String, Section)> = Vec::new();
     // The indentation of the last setting. Deeper lines belong to it, like those below `s3 =`.
     let mut setting_depth = None;
-    for (index, whole) in text.lines().enumerate() {
+    // Editors on Windows begin with a byte order mark, and Python also ends a line at a carriage return.
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    for (index, whole) in text.split(['\n', '\r']).enumerate() {
         let wrong = |reason: &str| format!("line {}: {reason}", index + 1);
         let line = whole.trim();
         let depth = whole.len() - whole.trim_start().len();

@@ -122,6 +122,11 @@ fn written_keys(section: &Section) -> Option<Result<FirstKeys, String>> {
     let Some(secret) = section.get(SECRET_KEY) else {
         return Some(Err(format!("has {KEY_ID}, and needs {SECRET_KEY} in the same file")));
     };
+    // AWS's tools take both for part of the key, and the store then says only that it is wrong.
+    let is_quoted = |text: &str| ['"', '\''].iter().any(|&of| text.starts_with(of) && text.ends_with(of));
+    if [id, secret].iter().any(|text| is_quoted(text) || text.contains(" #") || text.contains(" ;")) {
+        return Some(Err("has a key in quotes, or with a comment after it: remove them".to_owned()));
+    }
     let token = section.get("aws_security_token").or(section.get("aws_session_token"));
     let keys = checked_keys(id, secret, token.map(String::as_str));
     Some(keys.map(Arc::new).map(FirstKeys::Written).map_err(|reason| format!("cannot be used: {reason}")))

@@ -143,6 +143,8 @@ fn files_mean_what_they_mean_to_botocore() {
         ("", r#"[profile p]|KEYS b|credential_process = "/a b/c" --x 'y\z' d\ e "" "f\"\g" #h"#),
         ("# a|; b|[p] # c\r|  AWS_ACCESS_KEY_ID: a\r||  aws_secret_access_key=s\r|", ""),
         ("", "[profile  \"p\"]|s3 =|  region = no|  role_arn = no|KEYS b"),
+        ("[p]\raws_access_key_id = a\raws_secret_access_key = s\r", ""),
+        ("", "[profile p] /* s3://a */| aws_access_key_id = a| aws_secret_access_key = s"),
         ("[DEFAULT]|region = eu-west-3|[p]|KEYS a", ""),
         ("[profile p]|KEYS a", "[p]|KEYS b"),
         ("[default]|KEYS a", "[profile p]|region = eu-west-1"),
@@ -187,6 +189,9 @@ async fn profile_that_cannot_be_used_is_refused_with_the_cure_and_without_a_secr
     for (config, reason) in [
         ("[default]|KEYS a", "the profile 'p' is not in ~/.aws/credentials or ~/.aws/config"),
         ("[profile p]|region = eu-west-1", "has no credentials: give it"),
+        ("\u{feff}[profile p]|region = eu-west-1", "has no credentials: give it"),
+        ("[profile p]|KEYS \"a\"", "has a key in quotes"),
+        ("[profile p]|KEYS a # old", "with a comment after it"),
         ("[profile p]|hunter2", ".aws/config', line 2: expected NAME = VALUE"),
         ("[profile p]|sso_account_id = 1|KEYS a", "export-credentials --profile p --format process"),
         ("[profile p]|role_arn = r|source_profile = p|mfa_serial = 1|KEYS a", "signs in by MFA"),
