@@ -56,20 +56,27 @@ impl IdSet {
         self.words.iter().map(|word| word.count_ones() as usize).sum()
     }
 
+    /// The ids, in ascending order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = u32> {
+        (0u32..).zip(self.words.iter().copied()).flat_map(|(at, mut word)| {
+            std::iter::from_fn(move || {
+                let id = (word != 0).then(|| at * 64 + word.trailing_zeros())?;
+                word &= word - 1;
+                Some(id)
+            })
+        })
+    }
+
     /// The distance of each id from the one before, in LEB128. A disk format.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let (mut bytes, mut last) = (Vec::new(), 0);
-        for (at, mut word) in (0u32..).zip(self.words.iter().copied()) {
-            while word != 0 {
-                let id = at * 64 + word.trailing_zeros();
-                let mut gap = id - std::mem::replace(&mut last, id);
-                while gap >= 0x80 {
-                    bytes.push(gap as u8 | 0x80);
-                    gap >>= 7;
-                }
-                bytes.push(gap as u8);
-                word &= word - 1;
+        for id in self.iter() {
+            let mut gap = id - std::mem::replace(&mut last, id);
+            while gap >= 0x80 {
+                bytes.push(gap as u8 | 0x80);
+                gap >>= 7;
             }
+            bytes.push(gap as u8);
         }
         bytes
     }

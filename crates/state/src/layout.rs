@@ -196,7 +196,7 @@ pub struct StateRows {
     pub had_ignored: bool,
     /// They are known to have been in memory at the barrier, and the table has not changed.
     pub(crate) is_from_memory: bool,
-    /// See [`StateTable::offered`]. There are no rows then.
+    /// See [`StateTable::offered`]. There are no rows then, unless it is their layer.
     pub(crate) offered: Option<Offer>,
 }
 
@@ -286,10 +286,11 @@ impl RestoredTables {
             if table.scope != layout.scope {
                 return Err(layout.incompatible("its rows go to subtasks by another rule"));
             }
+            let layer = table.offered.as_ref().filter(|offer| matches!(offer, Offer::Layer(_)));
             for batch in table.batches.iter().filter(|batch| batch.num_rows() > 0) {
-                rows.push(layout.read(batch)?);
+                rows.push(StateRows { offered: layer.cloned(), ..layout.read(batch)? });
             }
-            if table.offered.is_some() {
+            if table.offered.is_some() && layer.is_none() {
                 let none = layout.read(&RecordBatch::new_empty(layout.schema.clone()))?;
                 rows.push(StateRows { offered: table.offered, ..none });
             }

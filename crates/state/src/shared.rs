@@ -38,8 +38,8 @@ use parking_lot::{Condvar, Mutex};
 use weir_core::KeyGroupRange;
 
 use crate::id_set::IdSet;
-use crate::layers::Layers;
-use crate::native::{FrozenLayer, piece_number, without_ids};
+use crate::layers::{LayerRows, Layers};
+use crate::native::{FrozenLayer, without_ids};
 use crate::state_table::FreezeError;
 use crate::{CopiedBytes, CopiedShare, FrozenPiece, Result, StateError, StateStores, StepSizes};
 
@@ -300,6 +300,12 @@ impl<M: Send + 'static> SharedMemory<M> {
         }
     }
 
+    /// These entries have got the rows of a layer of the checkpoint that is restored, one each. From now on
+    /// changes must be named.
+    pub(crate) fn mark_restored(&mut self, rows: &LayerRows, ids: &[u32]) {
+        self.layers.restore(rows, ids);
+    }
+
     /// Replaces the memory; writers keep the old one.
     pub fn replace(&mut self, memory: M) {
         self.layers.clear();
@@ -349,17 +355,14 @@ impl<M: Send + 'static> SharedMemory<M> {
             return Ok(small.map(plain).into_iter().collect());
         }
         // What has changed lately comes first: it is about to change again, and its copies wait.
-        let (layers, mut newer, mut frozen) = (self.layers.cut(bound).to_vec(), IdSet::default(), Vec::new());
+        let layers = self.layers.cut(bound, key_groups).to_vec();
+        let (mut newer, mut frozen) = (IdSet::default(), Vec::new());
         for layer in layers.into_iter().rev() {
             let mut elsewhere = layer.ids.complement(bound);
             elsewhere.insert_set(&newer);
             newer.insert_set(&layer.ids);
             let rows = FrozenPiece::once(self.begin(Reader::new(&rows, bound, elsewhere)));
-            frozen.push(FrozenLayer {
-                number: piece_number(key_groups, layer.counter),
-                ids: layer.ids,
-                rows,
-            });
+            frozen.push(FrozenLayer { layer, stored_ids: Arc::clone(self.layers.stored_ids()), rows });
         }
         Ok(vec![FrozenPiece::of_layers(key_groups, frozen)])
     }

@@ -9,7 +9,7 @@ use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::{ArrowError, DataType, Field, Schema};
 use parking_lot::Mutex;
 
-use crate::native::NativeForm;
+use crate::native::{LayerRows, NativeForm};
 use crate::{Generation, RollbackPoint};
 
 /// Name of the first column of every keyed table: the key group of the row, UInt32, not null.
@@ -48,6 +48,8 @@ pub enum Offer {
     Generation(Generation),
     /// The memory of the task that wrote the checkpoint.
     Table(RollbackPoint),
+    /// Not in the place of rows, but with them: the layer that they are from, to build checkpoints on.
+    Layer(LayerRows),
 }
 
 impl Offer {
@@ -56,6 +58,7 @@ impl Offer {
         match self {
             Offer::Generation(generation) => generation.is_taken(),
             Offer::Table(point) => point.is_taken(),
+            Offer::Layer(rows) => rows.is_taken(),
         }
     }
 }

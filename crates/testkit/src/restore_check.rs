@@ -107,8 +107,16 @@ impl RestoreCheck<'_> {
             }
         }
         let mut subtasks = Subtasks::new(self, parallelism, Duration::ZERO);
+        let mut input_watermark = EventTime::MIN;
         for (at, event) in events.iter().enumerate() {
+            if let Event::Watermark(watermark) = event {
+                input_watermark = *watermark;
+            }
             subtasks.feed(event);
+            // The following checkpoints build on the restored layers.
+            if at % 4 == 2 {
+                subtasks = subtasks.restore(parallelism, input_watermark, Form::Native);
+            }
             for (runner, writer) in subtasks.runners.iter_mut().zip(&mut subtasks.writers) {
                 // Layers need keys in memory, so spills are rare here.
                 match at % 8 {
@@ -438,6 +446,7 @@ impl<'a> Subtasks<'a> {
         let count = self.check.context.key_group_count;
         let old_parallelism = self.runners.len() as u32;
         let (mut stored, mut had_spilled) = (Vec::new(), false);
+        let mut starts = vec![0];
         for (subtask, runner) in self.runners.iter_mut().enumerate() {
             let owned = KeyGroupRange::of_subtask(subtask as u32, old_parallelism, count);
             let frozen = runner.frozen();
@@ -448,6 +457,7 @@ impl<'a> Subtasks<'a> {
                 Form::Native => stored.extend(self.writers[subtask].write(frozen)),
                 _ => stored.extend(frozen.into_iter().map(|table| plain_rows(table, owned, form))),
             }
+            starts.push(stored.len());
         }
         let flushed = self.collect();
         assert!(
@@ -458,16 +468,18 @@ impl<'a> Subtasks<'a> {
         new.had_spilled = had_spilled;
         for (subtask, runner) in new.runners.iter_mut().enumerate() {
             let owned = KeyGroupRange::of_subtask(subtask as u32, parallelism, count);
-            let read = Incoming::new(&stored, owned, &self.check.context.stores);
-            let calls = read.offer(runner, input_watermark);
+            let mut read = Incoming::new(&stored, owned, &self.check.context.stores);
             if parallelism == old_parallelism {
-                new.writers[subtask] = self.writers[subtask].after(&read);
+                read.offer_layers(&stored[starts[subtask]..starts[subtask + 1]]);
             }
-            for part in calls {
+            for part in read.offer(runner, input_watermark) {
                 runner.restore(part, input_watermark).expect("restore succeeds");
                 if self.stress == Stress::Spilling {
                     runner.operator().spill().expect("spill succeeds");
                 }
+            }
+            if parallelism == old_parallelism {
+                new.writers[subtask] = self.writers[subtask].after(&read);
             }
         }
         new.go_on(&Progress::of(&self), flushed.watermark);

@@ -7,6 +7,7 @@ pub mod copies;
 pub mod encode;
 pub mod in_flight;
 pub mod input_end;
+pub mod layers;
 pub mod letters;
 mod lost_objects;
 pub mod objects;

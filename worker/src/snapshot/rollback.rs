@@ -51,6 +51,7 @@ impl KeptState {
         match &self.offer {
             Offer::Generation(generation) => !generation.is_damaged(),
             Offer::Table(point) => point.is_ready(),
+            Offer::Layer(_) => false,
         }
     }
 

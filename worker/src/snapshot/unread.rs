@@ -17,9 +17,9 @@ use tokio_util::task::AbortOnDropHandle;
 use weir_checkpoint::state_object::SectionHeader;
 use weir_checkpoint::{CheckpointStore, SectionRef, TaskState};
 use weir_core::{CheckpointId, KeyGroupRange, OperatorUid};
-use weir_state::native::LiveRows;
 
 use super::encode::of_store;
+use super::layers::TableLayers;
 use super::lost_objects::StoreListings;
 use super::objects::{SectionPosition, StateObjects};
 use super::restore::{FETCHES, FetchedSection, KeyedSection, SectionReader};
@@ -83,10 +83,10 @@ impl KeyedRestore {
     }
 
     /// The sections of this table give only the rows that are `live`.
-    pub fn sift(&mut self, operator: &OperatorUid, table: &str, live: LiveRows) {
-        let (mut sections, live) = (self.unread.sections().to_vec(), Arc::new(live));
+    pub fn sift(&mut self, operator: &OperatorUid, table: &str, live: &Arc<TableLayers>) {
+        let mut sections = self.unread.sections().to_vec();
         for keyed in sections.iter_mut().filter(|keyed| keyed.operator == *operator && keyed.table == table) {
-            keyed.live = Some(Arc::clone(&live));
+            keyed.live = Some(Arc::clone(live));
         }
         *self = KeyedRestore::new(sections, self.reader.clone());
     }

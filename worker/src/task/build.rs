@@ -178,11 +178,13 @@ impl TaskRestore {
         runner.chain.restore(self.at_once)?;
         let Some(mut rows) = self.rows else { return Ok(()) };
         let (on_disk, in_memory): (Vec<_>, Vec<_>) = self.left.into_iter().partition(KeptState::is_on_disk);
-        self.native.restore(runner, &mut rows, on_disk).await?;
+        let layers = self.native.restore(runner, &mut rows, on_disk).await?;
         if self.native.can_name_objects {
             runner.leave_unread(&mut rows, self.budget).await?;
         }
-        runner.restore_with(rows, in_memory, &self.native.record).await
+        runner.restore_with(rows, in_memory, &self.native.record).await?;
+        self.native.finish(&layers);
+        Ok(())
     }
 }
 
@@ -500,6 +502,7 @@ impl TaskParts {
             freeze: Duration::ZERO,
             memory: self.environment.budget.share(),
             frozen: Weak::new(),
+            freezable_bytes: 0,
             memory_guard: MemoryGuard::new(self.environment.memory_ceiling),
             unread: None,
             points: self.rollback.0,

@@ -3,6 +3,7 @@
 //! ```text
 //! a generation       becomes its database, without the rows of other key groups
 //! rows from memory   go to the end of the columns; the index of the keys is built when it is first needed
+//!                    (the next checkpoint builds on their layers, if they come just as they were read)
 //!                    (a table that is still there is rolled back instead: `rollback.rs`)
 //! any other rows     key by key: what is kept of the key is loaded, and the newer of both wins
 //! ```
@@ -33,7 +34,7 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         match &rows.offered {
             Some(Offer::Generation(generation)) => self.take(generation),
             Some(Offer::Table(point)) => self.roll_back(point)?,
-            None => self.restore_rows(rows)?,
+            Some(Offer::Layer(_)) | None => self.restore_rows(rows)?,
         }
         Ok(())
     }
@@ -44,11 +45,12 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
             let KeyedMemory { keys: ids, columns, .. } = &mut *self.state.memory;
             let next = ids.id_bound()..ids.id_bound() + rows.row_count;
             ids.append_keys(keys, rows.row_count)?;
-            // No checkpoint has been taken, so none has to hear of the change.
+            // No checkpoint has been taken, so none needs a copy of what was there.
             if consecutive(ids.ids()) == Some(next)
                 && !ids.has_key_twice()
                 && columns.append(ids.ids(), after_key)?
             {
+                self.note_layer(rows);
                 return Ok(());
             }
             self.admit()?;
@@ -64,8 +66,25 @@ impl<C: KeyedColumns> KeyedAccess<'_, C> {
         let KeyedMemory { keys, columns, .. } = &mut *self.state.memory;
         columns.restore(keys.ids(), after_key)?;
         self.state.has_deletions |= keys.ids().iter().any(|id| columns.is_deleted(*id));
+        if self.note_layer(rows) {
+            let is_dropped = |id: &u32| !self.has_own_row(*id);
+            let dropped: Vec<u32> = self.keys.ids().iter().copied().filter(is_dropped).collect();
+            self.before_change(&dropped)?;
+        }
         self.drop_unused_keys();
         Ok(())
+    }
+
+    /// Notes the layer of the rows that were added last, if they have one and are unchanged. Returns whether.
+    fn note_layer(&mut self, rows: &StateRows) -> bool {
+        let Some(Offer::Layer(layer)) = &rows.offered else { return false };
+        let is_appended = rows.is_from_memory && self.state.restore == Restore::ByOrigin;
+        if !is_appended || !layer.has_columns(&rows.columns) {
+            return false;
+        }
+        let ids = self.keys.ids().to_vec();
+        self.state.memory.mark_restored(layer, &ids);
+        true
     }
 
     /// Takes a generation if it can. Else nothing changes, and its rows come later.

@@ -12,11 +12,13 @@ use weir_core::KeyGroupRange;
 
 use super::*;
 use crate::layout::{Column, RestoredTables, StateRows};
+use crate::native::LayerRows;
 use crate::native::tests::{ALL_GROUPS, Stored, offer};
 use crate::store::MemoryStore;
 use crate::{Generation, Offer, StateTable, StepSizes};
 
 mod disk;
+mod layers;
 #[cfg(feature = "rocksdb")]
 mod rocks;
 mod rollback;
@@ -43,6 +45,8 @@ struct Counts {
     now: i64,
     /// Keys from this id on cannot spill.
     pinned_from: Option<u32>,
+    /// A restore drops the rows with this count, as if they had expired.
+    dropped_count: Option<i64>,
 }
 
 const FINAL: i64 = 5;
@@ -96,7 +100,7 @@ impl KeyedColumns for Counts {
             [0, 1].map(|column| columns[column].as_primitive::<Int64Type>().values().iter().copied());
         for ((id, version), count) in ids.iter().zip(versions).zip(counts) {
             self.newest = self.newest.max(version);
-            if version > self.versions[*id as usize] {
+            if version > self.versions[*id as usize] && self.dropped_count != Some(count) {
                 (self.counts[*id as usize], self.versions[*id as usize]) = (count, version);
             }
         }
@@ -279,7 +283,11 @@ fn rows_of(generation: &Generation) -> Vec<RecordBatch> {
 }
 
 fn restore_rows(state: &mut KeyedState<Counts>, batch: RecordBatch) {
-    let table = state.layout().table(vec![batch]);
+    restore_layer(state, batch, None);
+}
+
+fn restore_layer(state: &mut KeyedState<Counts>, batch: RecordBatch, layer: Option<LayerRows>) {
+    let table = StateTable { offered: layer.map(Offer::Layer), ..state.layout().table(vec![batch]) };
     for rows in RestoredTables::new(vec![table]).take(state.layout()).expect("it fits") {
         state.open().restore(&rows).expect("the store can be read");
     }
@@ -296,22 +304,26 @@ fn restored(table: FrozenTable, base: &Stored, way: &Way) -> (KeyedState<Counts>
         assert_eq!(takes(&mut restored, &generation), matches!(way.files, Files::Downloaded | Files::Local));
         match generation.is_taken_whole() {
             true => base = stored.only_files(),
-            false => batches = rows_of(&generation),
+            false => batches.extend(rows_of(&generation).into_iter().map(|rows| (rows, None))),
         }
         restored.open().columns.refuses = false;
         store.set_full(false);
     }
-    batches.extend(stored.live_rows());
+    batches.extend(stored.offered_rows(restored.context.key_groups));
+    let layer: Option<LayerRows> = batches.iter().find_map(|(_, layer)| layer.clone());
     let mut places = way.places.iter().cycle();
     batches.sort_by_cached_key(|_| places.next());
-    for (at, mut batch) in batches.into_iter().enumerate() {
+    for (at, (mut batch, layer)) in batches.into_iter().enumerate() {
         if way.unmarked == Some(at) {
             batch.schema_metadata_mut().clear();
         }
-        restore_rows(&mut restored, batch);
+        restore_layer(&mut restored, batch, layer);
         if (way.spills >> (at % 64)) & 1 == 1 {
             restored.open().spill().expect("there is room");
         }
+    }
+    if layer.is_some_and(|layer| layer.is_taken()) {
+        base = base.with_rows_of(&stored);
     }
     (restored, base)
 }

@@ -2,17 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::UInt32Type;
-use arrow_array::{BooleanArray, RecordBatch};
+use arrow_array::{BooleanArray, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
-use arrow_select::filter::filter_record_batch;
+use arrow_select::filter::{filter, filter_record_batch};
 use weir_core::KeyGroupRange;
 
-use super::{ID_COLUMN, LAYER_KEY, LAYER_LIST, chunks, incomplete, without_ids};
+use super::{
+    ID_COLUMN, LAYER_KEY, LAYER_LIST, LAYER_PLAN, chunks, incomplete, layer_of, renumbered, without_ids,
+};
 use crate::disk_rows::IncomingGeneration;
 use crate::id_set::IdSet;
+use crate::layers::{LayerRows, RestoredLayers};
 use crate::{Generation, Result, StateStores, rows_codec};
 
 /// How many key groups two ranges share.
@@ -78,6 +82,8 @@ impl IncomingFiles {
 pub struct IncomingLayers {
     /// By first key group and name.
     files: BTreeMap<(u32, String), Vec<u8>>,
+    /// The key groups of each list of layers.
+    lists: Vec<KeyGroupRange>,
 }
 
 impl IncomingLayers {
@@ -91,6 +97,9 @@ impl IncomingLayers {
                 return Err(incomplete(chunk.name));
             }
             file.extend_from_slice(chunk.bytes);
+            if chunk.name == LAYER_LIST && chunk.offset == 0 {
+                self.lists.push(chunk.key_groups);
+            }
         }
         Ok(())
     }
@@ -108,8 +117,35 @@ impl IncomingLayers {
                 newer.insert_set(&ids);
             }
         }
-        LiveRows { replaced }
+        LiveRows { replaced, offered: None }
     }
+
+    /// The same for a subtask whose later checkpoints may name the sections that it reads. Its table is
+    /// offered the layers if one subtask has written all of its key groups, under this plan. Those of several
+    /// cannot be joined, because each has its own ids.
+    pub fn finish_for(self, key_groups: KeyGroupRange, plan: u64) -> LiveRows {
+        let offered = self.offered_to(key_groups, plan);
+        LiveRows { offered, ..self.finish() }
+    }
+
+    fn offered_to(&self, own: KeyGroupRange, plan: u64) -> Option<OfferedLayers> {
+        let written = self.lists.iter().find(|written| overlap(**written, own) == own.end - own.start)?;
+        let file = |name: &str| self.files.get(&(written.start, name.to_owned()));
+        if *file(LAYER_PLAN)? != plan.to_le_bytes() {
+            return None;
+        }
+        let newest_first = file(LAYER_LIST)?.as_chunks::<8>().0;
+        let numbers: Vec<u64> = newest_first.iter().rev().map(|number| u64::from_le_bytes(*number)).collect();
+        let own_numbers = numbers.iter().map(|number| renumbered(*number, own)).collect();
+        Some(OfferedLayers { numbers, layers: Arc::new(RestoredLayers::new(own_numbers, *written != own)) })
+    }
+}
+
+/// Layers that a table may go on with.
+struct OfferedLayers {
+    /// As they were written, oldest first.
+    numbers: Vec<u64>,
+    layers: Arc<RestoredLayers>,
 }
 
 /// Makes plain rows of those of `TABLE`. The default is for a table without layers.
@@ -117,6 +153,7 @@ impl IncomingLayers {
 pub struct LiveRows {
     /// For each layer, the ids of all newer ones.
     replaced: BTreeMap<String, IdSet>,
+    offered: Option<OfferedLayers>,
 }
 
 impl std::fmt::Debug for LiveRows {
@@ -130,10 +167,40 @@ impl LiveRows {
     ///
     /// **Errors**: rows of a layer that it does not know.
     pub fn of(&self, rows: RecordBatch) -> Result<RecordBatch> {
-        let Some(layer) = rows.schema_ref().metadata().get(LAYER_KEY) else { return Ok(rows) };
-        let ids = rows.column_by_name(ID_COLUMN).and_then(|ids| ids.as_primitive_opt::<UInt32Type>());
-        let (replaced, ids) = self.replaced.get(layer).zip(ids).ok_or_else(|| incomplete(LAYER_LIST))?;
-        let is_live = BooleanArray::from_unary(ids, |id| !replaced.contains(id));
+        if !rows.schema_ref().metadata().contains_key(LAYER_KEY) {
+            return Ok(rows);
+        }
+        let (_, is_live) = self.live_ids(&rows)?;
         Ok(filter_record_batch(&without_ids(rows), &is_live)?)
+    }
+
+    /// As [`LiveRows::of`], with what [`crate::Offer::Layer`] needs if the table is offered its layers. It
+    /// must be given each section once, without the rows of other key groups.
+    ///
+    /// **Errors**: as [`LiveRows::of`].
+    pub fn offer(&self, rows: RecordBatch) -> Result<(RecordBatch, Option<LayerRows>)> {
+        let place = self.offered.as_ref().zip(layer_of(&rows)).and_then(|(offered, layer)| {
+            Some((&offered.layers, offered.numbers.iter().position(|number| *number == layer)?))
+        });
+        let Some((layers, place)) = place else { return Ok((self.of(rows)?, None)) };
+        let (ids, is_live) = self.live_ids(&rows)?;
+        let live = filter_record_batch(&without_ids(rows), &is_live)?;
+        let live_ids = filter(&ids, &is_live)?.as_primitive::<UInt32Type>().clone();
+        let is_replaced = !is_live.values();
+        let replaced = is_replaced.set_indices().map(|row| ids.value(row));
+        Ok((live.clone(), Some(layers.offer(place, (live, live_ids), replaced))))
+    }
+
+    /// Whether a table has taken the offer. It then gives the [numbers](LayerRows::number) to no other rows.
+    pub fn is_taken(&self) -> bool {
+        self.offered.as_ref().is_some_and(|offered| offered.layers.is_taken())
+    }
+
+    /// The ids of the rows of a layer, and whether each is live.
+    fn live_ids(&self, rows: &RecordBatch) -> Result<(UInt32Array, BooleanArray)> {
+        let replaced = rows.schema_ref().metadata().get(LAYER_KEY).and_then(|layer| self.replaced.get(layer));
+        let ids = rows.column_by_name(ID_COLUMN).and_then(|ids| ids.as_primitive_opt::<UInt32Type>());
+        let (replaced, ids) = replaced.zip(ids).ok_or_else(|| incomplete(LAYER_LIST))?;
+        Ok((ids.clone(), BooleanArray::from_unary(ids, |id| !replaced.contains(id))))
     }
 }

@@ -53,10 +53,12 @@ impl NativeWriter {
         }
     }
 
-    /// The writer after a restore at the same parallelism. It knows the files that were taken as they are.
+    /// The writer after a restore at the same parallelism. It knows the files and layers that were taken.
     pub(super) fn after(&self, restored: &Incoming) -> NativeWriter {
         let whole = restored.generations.iter().filter(|(_, generation)| generation.is_taken_whole());
-        let names: Vec<String> = whole.map(|(table, _)| format!("{}{FILES_SUFFIX}", table.name)).collect();
+        let files = whole.map(|(table, _)| format!("{}{FILES_SUFFIX}", table.name));
+        let layers = restored.layers.iter().filter(|rows| rows.offered.as_ref().is_some_and(Offer::is_taken));
+        let names: Vec<String> = files.chain(layers.map(|rows| rows.name.clone())).collect();
         let mut written = self.written.clone();
         written.retain(|(name, _), _| names.contains(name));
         NativeWriter { written }
@@ -70,12 +72,14 @@ pub(super) struct Incoming {
     rows: Vec<StateTable>,
     /// Each with its table, which has no rows.
     generations: Vec<(StateTable, Generation)>,
+    /// Further rows, batch by batch, with the offer of their layer.
+    layers: Vec<StateTable>,
 }
 
 impl Incoming {
     /// `stored` has the tables of all old subtasks.
     pub(super) fn new(stored: &[StateTable], owned: KeyGroupRange, stores: &StateStores) -> Self {
-        let mut read = Incoming { owned, rows: Vec::new(), generations: Vec::new() };
+        let mut read = Incoming { owned, rows: Vec::new(), generations: Vec::new(), layers: Vec::new() };
         let tables = stored.iter().filter(|table| !is_file_table(&table.name));
         for (name, table) in BTreeMap::from_iter(tables.map(|table| (table.name.as_str(), table))) {
             let batches = |suffix: &'static str| {
@@ -95,6 +99,23 @@ impl Incoming {
         read
     }
 
+    /// Gives the rows of layers as a worker does, so that tables go on with them. `own` has the tables of the
+    /// old subtask with the same key groups.
+    pub(super) fn offer_layers(&mut self, own: &[StateTable]) {
+        for list in own {
+            let Some(name) = list.name.strip_suffix(LAYERS_SUFFIX) else { continue };
+            let mut layers = IncomingLayers::default();
+            list.batches.iter().for_each(|rows| layers.add(rows).expect("the layers are in order"));
+            let live = layers.finish_for(self.owned, 0);
+            self.rows.iter_mut().filter(|table| table.name == name).for_each(|table| table.batches.clear());
+            for rows in own.iter().filter(|table| table.name == name).flat_map(|table| &table.batches) {
+                let (rows, layer) = live.offer(rows.clone()).expect("their layer is listed");
+                let table = StateTable::new(name, list.version, list.scope, vec![rows]);
+                self.layers.push(StateTable { offered: layer.map(Offer::Layer), ..table });
+            }
+        }
+    }
+
     fn declined_rows(&self) -> Vec<StateTable> {
         let with_rows = |(table, generation): &(StateTable, Generation)| {
             let rows = generation.rows(self.owned).map(|rows| rows.expect("the files can be read"));
@@ -106,6 +127,7 @@ impl Incoming {
     /// Offers the generations, after the shared tables. Returns the remaining calls of `restore`.
     pub(super) fn offer(&self, runner: &mut Runner, watermark: EventTime) -> Vec<Vec<StateTable>> {
         let mut calls = restore_calls(&self.rows, self.owned);
+        calls.extend(self.layers.iter().map(|rows| vec![rows.clone()]));
         if self.generations.is_empty() {
             return calls;
         }
