@@ -79,8 +79,8 @@ impl Table {
         self.metadata.properties().get(key).map(String::as_str)
     }
 
-    /// The directory of new data and delete files, with a slash at its end. One that Weir cannot reach is
-    /// ignored.
+    /// The directory that the table wants for data and delete files, with a slash at its end. One that Weir
+    /// cannot reach is ignored. [`crate::file_directories`] decides whether a job uses it.
     pub fn data_directory(&self) -> String {
         let cloud = Cloud::of(self.metadata.location());
         let named = DATA_PATH_KEYS.into_iter().find_map(|key| self.property(key));
@@ -90,8 +90,7 @@ impl Table {
         }
     }
 
-    /// The path of a new manifest or manifest list. Readers find these anywhere, so a directory that Weir
-    /// cannot reach is ignored.
+    /// The same for the path of a manifest or manifest list.
     pub fn metadata_path(&self, file: &str) -> String {
         let cloud = Cloud::of(self.metadata.location());
         match self.property(METADATA_PATH_KEY).filter(|path| is_writable(path, cloud)) {

@@ -20,6 +20,7 @@ use crate::base_snapshot::{self, Base};
 use crate::catalog::{Catalog, TRIES_MAX, Table};
 use crate::compaction::{self, Compaction};
 use crate::error::{IO, SNAPSHOT_LOST, restore};
+use crate::file_directories::TriedDirectories;
 use crate::live_files::LiveFiles;
 use crate::maintenance::ForeignFiles;
 use crate::marker::{self, Marker, Place, SnapshotName, UNDO_KEY};
@@ -47,6 +48,7 @@ pub struct IcebergCommitter {
     upserter: Upserter,
     unmergeable: BTreeSet<String>,
     foreign: ForeignFiles,
+    tried: TriedDirectories,
     /// The last snapshot whose commit is known to have cost no tag.
     checked: Option<SnapshotName>,
 }
@@ -82,8 +84,8 @@ impl IcebergCommitter {
     pub fn new(settings: SinkSettings, context: CommitContext, environment: Option<S3Environment>) -> Self {
         let settings = Arc::new(settings);
         let (live, upserter) = (LiveFiles::new(&context.memory), Upserter::new(&context.memory));
-        let (catalog, unmergeable, foreign, checked) = Default::default();
-        Self { settings, context, environment, catalog, live, upserter, unmergeable, foreign, checked }
+        let (catalog, unmergeable, foreign, tried, checked) = Default::default();
+        Self { settings, context, environment, catalog, live, upserter, unmergeable, foreign, tried, checked }
     }
 
     async fn commit(
@@ -99,7 +101,8 @@ impl IcebergCommitter {
             context.control.advance()?;
             let Some(table) = table_of(catalog, settings, all).await? else { return Ok(()) };
             retire::check(&table, context)?;
-            let store = Store::open(&table, &settings.access.s3, self.environment.as_ref()).await?;
+            let mut store = Store::open(&table, &settings.access.s3, self.environment.as_ref()).await?;
+            store.tried = self.tried.clone();
             if settings.access.is_directory && !settings.ignores_rollbacks {
                 receipt::reconcile((catalog, &table, &store), context, cut, all).await?;
             }

@@ -205,7 +205,7 @@ async fn merge(
         return Ok(None);
     }
     let layout = (Arc::clone(&scan.schema), Arc::clone(&first.layout.1));
-    let entry = file.entry(&snapshot.table.data_directory(), &layout.0, &layout.1);
+    let entry = file.entry(&snapshot.data_directory().await, &layout.0, &layout.1);
     let entry =
         entry.ok_or_else(|| scan.store.name.refused("has dropped a column of an old partitioning"))?;
     snapshot.store.write(entry.file_path(), bytes).await?;

@@ -23,6 +23,7 @@ mod avro_header;
 mod base_snapshot;
 mod columns;
 mod error;
+mod file_directories;
 mod partition;
 mod snapshot;
 mod store;

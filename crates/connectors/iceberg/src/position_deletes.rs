@@ -32,7 +32,8 @@ pub async fn write(snapshot: &NewSnapshot, data: &LiveFile, rows: &RoaringTreema
     snapshot.control.advance()?;
     let (data_path, own) = (data.path().to_owned(), rows.clone());
     let bytes = blocking(move || encode(&data_path, &own).map_err(unencodable)).await?;
-    let path = format!("{}{ENGINE}-{}-deletes.parquet", snapshot.table.data_directory(), Uuid::new_v4());
+    let directory = snapshot.data_directory().await;
+    let path = format!("{directory}{ENGINE}-{}-deletes.parquet", Uuid::new_v4());
     let bounds = |row: Option<u64>| {
         [
             (DELETED_PATH_ID, Datum::string(data.path())),

@@ -15,11 +15,12 @@ use weir_s3::address::Cloud;
 use crate::catalog::{Catalog, DIRECTORY_KEYS, METADATA_PATH_KEY, UNUSED_METADATA_PATH, directory_risk};
 use crate::commit::IcebergCommitter;
 use crate::definition::UPSERTS_KEY;
+use crate::error::IO;
 use crate::options::DEFAULT_DATABASE;
 use crate::sink_settings::{SinkSettings, written_fields};
-use crate::store::{Store, local_path};
+use crate::store::Store;
 use crate::writer::IcebergWriter;
-use crate::{definition, maintenance, namesake};
+use crate::{definition, file_directories, maintenance, namesake};
 
 /// Makes sinks that write Iceberg tables.
 #[derive(Default)]
@@ -79,17 +80,12 @@ impl ConfiguredSink for ConfiguredIcebergSink {
         }
         let name = &settings.access.name;
         let Some(table) = table else {
-            // The table would keep a directory that jobs may not use, also for the corrected job.
             for property in DIRECTORY_KEYS {
                 if property == METADATA_PATH_KEY && settings.has_unused_metadata_path() {
                     risks.push(format!("{property}: {UNUSED_METADATA_PATH}"));
                     continue;
                 }
                 let asked = settings.properties.get(property).map(String::as_str);
-                if let Some(path) = asked.filter(|path| local_path(path).is_some()) {
-                    let store = Store::at(path, name, &settings.access.s3, self.environment.as_ref())?;
-                    store.check_path(path).await?;
-                }
                 let cloud = Cloud::of(&settings.access.uri).filter(|cloud| *cloud != Cloud::S3);
                 risks.extend(directory_risk(name, property, asked, cloud));
             }
@@ -99,9 +95,7 @@ impl ConfiguredSink for ConfiguredIcebergSink {
         for property in DIRECTORY_KEYS {
             risks.extend(directory_risk(name, property, table.property(property), cloud));
         }
-        let store = Store::open(&table, &settings.access.s3, self.environment.as_ref()).await?;
-        store.check_path(&table.data_directory()).await?;
-        store.check_path(&table.metadata_path("")).await?;
+        Store::open(&table, &settings.access.s3, self.environment.as_ref()).await?;
         let added = definition::new_columns(&table, &settings, &input)?;
         risks.extend(definition::risks(&table, &input, &added));
         risks.extend(definition::differences(&table, &settings, key));
@@ -150,7 +144,8 @@ impl ConfiguredSink for ConfiguredIcebergSink {
         if key.is_empty() {
             definition::check_appends(Some(&table), &settings)?;
         }
-        IcebergWriter::open(catalog, table, store, key, &context)
+        let directory = file_directories::of_data(&table, &store, |text| context.gauges.warn(IO, text)).await;
+        IcebergWriter::open(catalog, table, store, directory, key, &context)
     }
 
     async fn committer(self, context: CommitContext) -> Result<Box<dyn SinkCommitter>> {

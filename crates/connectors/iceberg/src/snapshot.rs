@@ -16,6 +16,7 @@ use weir_operator_api::{CommitControl, Result};
 use crate::avro_header::with_decimals_defined;
 use crate::catalog::Table;
 use crate::error::{blocking, unencodable};
+use crate::file_directories;
 use crate::partition::is_avro_name;
 use crate::store::Store;
 use crate::summary::{self, Counts};
@@ -135,6 +136,12 @@ impl NewSnapshot {
         manifests.retain(|listed| listed.has_added_files() || listed.has_existing_files());
         let (id, (only_moves_rows, spent, added, removed)) = (((high ^ low) >> 1) as i64, Default::default());
         Ok(NewSnapshot { table, store, control, manifests, id, only_moves_rows, spent, added, removed })
+    }
+
+    /// The directory of the data and delete files that it writes.
+    pub async fn data_directory(&self) -> String {
+        // The writers of the job have warned already.
+        file_directories::of_data(&self.table, &self.store, |_| ()).await
     }
 
     /// Adds data files, or delete files, in a manifest of their own.
@@ -300,7 +307,8 @@ impl NewSnapshot {
         encode: impl AsyncFnOnce(FileIO, String) -> iceberg::Result<T> + Send + 'static,
     ) -> Result<T> {
         self.control.advance()?;
-        let path = self.table.metadata_path(name);
+        let warn = |text: &str| self.control.warn(text);
+        let path = file_directories::of_manifests(&self.table, &self.store, warn).await + name;
         let own = path.clone();
         let (made, bytes) = blocking(move || {
             let encoded = futures::executor::block_on(async {

@@ -18,6 +18,7 @@ use weir_s3::address::{canonical, is_bucket, is_s3};
 use crate::access::{BucketAccess, Vending};
 use crate::catalog::Table;
 use crate::error::{IO, TableName, blocking};
+use crate::file_directories::TriedDirectories;
 use crate::vended::{Key, VendedKeys};
 
 /// Manifests and their lists are read whole. Those of other engines have 8 MiB, unless a table asks for more.
@@ -27,6 +28,7 @@ const WHOLE_BYTES_MAX: u64 = 128 << 20;
 #[derive(Clone)]
 pub struct Store {
     pub name: Arc<TableName>,
+    pub tried: TriedDirectories,
     is_in_bucket: bool,
     buckets: Buckets,
     vended: Option<Arc<VendedKeys>>,
@@ -76,7 +78,7 @@ impl Store {
     }
 
     /// Checks that jobs may use a path. It sends no request to a bucket.
-    pub async fn check_path(&self, path: &str) -> Result<()> {
+    async fn check_path(&self, path: &str) -> Result<()> {
         self.checked("reach", path, self.call(path, |_| std::future::ready(Ok(()))).await?)
     }
 
@@ -97,6 +99,7 @@ impl Store {
         let buckets = Buckets::new(&s3.options, Some(&environment), TABLE_LIMITS);
         Ok(Store {
             name: Arc::new(name.clone()),
+            tried: TriedDirectories::default(),
             is_in_bucket: is_bucket(location),
             buckets,
             vended: None,

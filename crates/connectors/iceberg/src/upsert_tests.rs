@@ -199,6 +199,38 @@ async fn upserts_stay_right_beside_other_writers_expiry_and_rollbacks() {
     table_of_another_client_gives_its_key(&catalog, &TestTable::new(&catalog, "foreign")).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn files_go_to_the_location_until_the_named_directories_take_them() {
+    let catalog = IcebergCatalog::start();
+    // Not even root can write below a file.
+    let obstacle = catalog.directory().join("closed");
+    std::fs::write(&obstacle, "").unwrap();
+    let closed = format!("file://{}", obstacle.display());
+    let table = keyed(&catalog, "closed");
+    let mut job = table.job(1, &updating(INPUT)).await;
+    job.commit("1 0 0 0 | 2 0 0 0 | 3 0 0 0").await;
+    let properties = json!({
+        "write.data.path": format!("{closed}/rows"),
+        "write.metadata.path": format!("{closed}/manifests"),
+    });
+    table.set_properties(properties).await;
+
+    job.restart().await;
+    let (cut, output) = job.prepare("1 0 1 2").await;
+    let context = job.context();
+    table.sink().committer(context.clone()).await.unwrap().publish(&cut, output).await.unwrap();
+    let warning = context.control.warning().expect("it says where the manifests go");
+    assert!(warning.contains(&format!("cannot write to '{closed}/manifests/'")), "{warning}");
+    assert_eq!(table.rows(READ).await, ["1,0,1", "2,0,0", "3,0,0"]);
+
+    std::fs::remove_file(&obstacle).unwrap();
+    job.restart().await;
+    job.commit("4 0 0 0").await;
+    assert_eq!(table.rows(READ).await, ["1,0,1", "2,0,0", "3,0,0", "4,0,0"]);
+    let file_count = |directory: &str| std::fs::read_dir(obstacle.join(directory)).unwrap().count();
+    assert_eq!([file_count("rows"), file_count("manifests")], [1, 2], "no trial is left");
+}
+
 async fn bounds_hide_no_null_key(table: &TestTable) {
     table.with("primary_key", list("k")).job(1, &schema(INPUT)).await.commit("1 0 0 | - 0 0").await;
     table.with("primary_key", list("k")).job(2, &updating(INPUT)).await.commit("9 0 1 0 | - 0 1 2").await;

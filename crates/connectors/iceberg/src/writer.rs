@@ -51,11 +51,12 @@ pub struct IcebergWriter {
 }
 
 impl IcebergWriter {
-    /// Writes to a table that has all columns of the input.
+    /// Writes to a table that has all columns of the input. Its files go to `directory`.
     pub fn open(
         catalog: Catalog,
         table: Table,
         store: Store,
+        directory: String,
         key: &[String],
         context: &SinkContext,
     ) -> Result<Box<dyn SinkWriter>> {
@@ -63,7 +64,6 @@ impl IcebergWriter {
         let (schema, spec) = (table.metadata.current_schema(), table.metadata.default_partition_spec());
         let partitioner = Partitioner::new(spec, schema).map_err(|reason| table.name.refused(reason))?;
         let conversion = Conversion::to_table(schema.as_struct());
-        let directory = table.data_directory();
         let key =
             Vec::from_iter(key.iter().filter_map(|name| Some(schema.as_struct().field_by_name(name)?.id)));
         let keys = (!key.is_empty()).then(|| KeyLayout::new(schema, &key, &store, &directory)).transpose()?;
