@@ -253,6 +253,11 @@ fn try_transaction(settings: &SinkSettings, topic: &FoundTopic) -> Result<()> {
         if topic.missing.is_some() {
             return MarkerGroup::open(settings, &group)?.read(settings.timeout).map(drop);
         }
+        // A new cluster needs a while to make the topic of its groups. A producer asks three times for the
+        // broker of its group, and then waits for ever; a reader goes on asking. The marker meets any error.
+        if !topic.replicas.has_internal {
+            _ = MarkerGroup::open(settings, &group)?.read(settings.timeout * 3);
+        }
         sender.begin()?;
         MarkerPlace::new(settings, &group).write(&sender, &Marker::default())?;
         sender.abort()
@@ -364,4 +369,34 @@ fn risks_of_loss(topic: &str, config: &Config, replicas: usize) -> Vec<String> {
         ));
     }
     risks
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use rdkafka::mocking::MockCluster;
+    use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
+    use weir_connector_kit::configured::checked;
+    use weir_core::Value;
+
+    use super::*;
+
+    #[test]
+    fn trial_waits_until_a_new_cluster_has_a_broker_for_groups() {
+        let cluster = MockCluster::new(1).expect("it starts");
+        cluster.create_topic("out", 1, 1).expect("it is new");
+        // The first question is that for the broker of the transaction.
+        let mut answers = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_COORDINATOR_NOT_AVAILABLE; 4];
+        answers[0] = RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR;
+        cluster.request_errors(RDKafkaApiKey::FindCoordinator, &answers);
+        let given = BTreeMap::from([
+            ("brokers".to_owned(), Value::from(cluster.bootstrap_servers().as_str())),
+            ("topic".to_owned(), Value::from("out")),
+        ]);
+        let settings = checked(&given, SinkSettings::read).expect("they are right");
+        let replicas =
+            Replicas { least: Some(1), least_internal: None, has_internal: false, is_mirrored: false };
+        try_transaction(&settings, &FoundTopic { missing: None, replicas }).expect("the brokers get ready");
+    }
 }
