@@ -34,6 +34,15 @@ pub struct CommittedOutput {
     pub shared_queues: BTreeMap<OperatorUid, OperatorUid>,
 }
 
+/// How far a sink has published.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct SinkProgress {
+    /// Its newest checkpoint.
+    pub checkpoint: u64,
+    /// Whether it has published any output on the way there.
+    pub has_output: bool,
+}
+
 /// What an answer leads to.
 #[derive(Clone, PartialEq, Debug)]
 pub enum OutboxStep {
@@ -96,7 +105,7 @@ pub struct Outbox {
     fence: Option<QueuedCut>,
     queues: BTreeMap<OperatorUid, SinkQueue>,
     /// See [`Outbox::take_published`].
-    published: BTreeMap<OperatorUid, u64>,
+    published: BTreeMap<OperatorUid, SinkProgress>,
     /// No attempt follows, so the other sinks publish a cut before its failure is reported.
     is_ending: bool,
     /// Such a failure, with the position of its cut.
@@ -223,7 +232,7 @@ impl Outbox {
 
     /// The sinks that have published a checkpoint since the last call, each with its newest. It may be ahead
     /// of the confirmed ones.
-    pub fn take_published(&mut self) -> BTreeMap<OperatorUid, u64> {
+    pub fn take_published(&mut self) -> BTreeMap<OperatorUid, SinkProgress> {
         std::mem::take(&mut self.published)
     }
 
@@ -279,8 +288,10 @@ impl Outbox {
         }
         for queue in self.queues.values_mut() {
             let Some(done) = queue.cuts.pop_front_if(|queued| queued.publication.has(sink)) else { continue };
-            if done.checkpoint != END {
-                self.published.extend(done.publication.sinks().map(|sink| (sink.clone(), done.checkpoint)));
+            for sink in done.publication.sinks().filter(|_| done.checkpoint != END) {
+                let had_output = self.published.get(sink).is_some_and(|earlier| earlier.has_output);
+                let has_output = had_output || !done.publication.committables(sink).is_empty();
+                self.published.insert(sink.clone(), SinkProgress { checkpoint: done.checkpoint, has_output });
             }
         }
     }

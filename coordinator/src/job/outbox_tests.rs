@@ -75,7 +75,8 @@ fn slow_sink_delays_no_other_and_then_gets_only_the_newest_cut() {
         driven.commit(checkpoint, &[("fast", checkpoint), ("slow", checkpoint)]);
         assert_eq!([driven.ordered("fast"), driven.ordered("slow")], [checkpoint, 1]);
         driven.answer("fast", None);
-        assert_eq!(driven.outbox.take_published(), BTreeMap::from([("fast".into(), checkpoint)]));
+        let progress = SinkProgress { checkpoint, has_output: true };
+        assert_eq!(driven.outbox.take_published(), BTreeMap::from([("fast".into(), progress)]));
     }
     assert!(driven.confirmed.is_empty());
     assert_eq!(driven.outbox.unanswered(), ["slow"]);
@@ -84,6 +85,17 @@ fn slow_sink_delays_no_other_and_then_gets_only_the_newest_cut() {
     driven.answer("slow", None);
     assert_eq!(driven.confirmed, [1, 5]);
     assert!(driven.outbox.is_empty());
+}
+
+#[test]
+fn idle_cut_advances_a_sink_without_output() {
+    let mut driven = Driven::default();
+    let by_sink = BTreeMap::from([("idle".into(), Vec::new())]);
+    driven.outbox.push(1, CommittedOutput { by_sink, ..CommittedOutput::default() });
+    driven.drain();
+    driven.answer("idle", None);
+    let progress = SinkProgress { checkpoint: 1, has_output: false };
+    assert_eq!(driven.outbox.take_published(), BTreeMap::from([("idle".into(), progress)]));
 }
 
 #[test]

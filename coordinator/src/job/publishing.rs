@@ -12,7 +12,7 @@ use weir_proto::v1;
 
 use super::checkpointing::CheckpointPhase;
 use super::counters::RECORDS_IN;
-use super::outbox::{CommittedOutput, END, Outbox, OutboxStep};
+use super::outbox::{CommittedOutput, END, Outbox, OutboxStep, SinkProgress};
 use super::plans::Plans;
 use super::publication::{Publication, PublicationStep};
 use crate::checkpoint::complete::{UncommittedOutput, committables, cut_of, distinct};
@@ -91,7 +91,7 @@ impl Publishing {
     }
 
     /// See [`Outbox::take_published`].
-    pub(super) fn take_published(&mut self) -> BTreeMap<OperatorUid, u64> {
+    pub(super) fn take_published(&mut self) -> BTreeMap<OperatorUid, SinkProgress> {
         self.outbox.take_published()
     }
 

@@ -331,8 +331,13 @@ impl Master {
     fn publishing_step(&mut self, sink: &OperatorUid, step: PublishingStep) {
         use PublishingStep::{Discard, Publish};
         // The write begins last, so that it also has the confirmation which may follow.
-        for (sink, checkpoint) in self.publishing.take_published() {
-            self.ledger.record(None, Command::SinkPublished { sink, checkpoint: CheckpointId(checkpoint) });
+        for (sink, progress) in self.publishing.take_published() {
+            let command = Command::SinkPublished { sink, checkpoint: CheckpointId(progress.checkpoint) };
+            // A successor that does not know of an idle cut has nothing to publish again.
+            match progress.has_output {
+                true => self.ledger.record(None, command),
+                false => self.ledger.record_later(command),
+            }
         }
         match step {
             Publish(OutboxStep::Ignore | OutboxStep::Wait) => {}
