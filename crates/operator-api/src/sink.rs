@@ -102,6 +102,8 @@ pub enum Lull {
     /// The input has ended, or a barrier has come that overtook nothing, so no update is half under way. Also
     /// at any barrier whose checkpoint cannot keep held rows.
     NothingInFlight,
+    /// A barrier has come that overtook rows. Since the barrier before it, every task has been at work.
+    OvertakingBarrier,
 }
 
 /// Stores what a sink writes ahead, as objects of the checkpoint that commits it. They are kept until they

@@ -5,10 +5,13 @@
 //! ([`WatermarkSteps`]). Rows and watermark are sent when the batch is full, when the oldest of them has
 //! waited `flush_interval`, and before any other element (idle, barrier, end). Behind watermarks `per_row`
 //! they are also sent before a row that the watermark makes late.
+//!
+//! An operator may end a piece of its output between the halves of an update. The first half then stays here
+//! until the next piece, so that no slow call, full channel or stalled process can come between them.
 
 use std::time::Duration;
 
-use weir_core::{Batch, EventTime, Provenance, StreamElement};
+use weir_core::{Batch, ChangeKind, EventTime, Provenance, StreamElement};
 use weir_operator_api::OperatorError;
 
 use super::partition::Partitioner;
@@ -57,6 +60,8 @@ pub struct EdgeWriter {
     /// Elements to send, in order, with their channels. Empty between calls.
     ready: Vec<(usize, StreamElement)>,
     deadline: Option<Duration>,
+    /// The retraction with which the last piece has ended.
+    first_half: Option<Batch>,
 }
 
 impl EdgeWriter {
@@ -75,6 +80,7 @@ impl EdgeWriter {
             pending,
             ready,
             deadline,
+            first_half: None,
         }
     }
 
@@ -103,11 +109,14 @@ impl EdgeWriter {
         now: Duration,
         overtake_timer: Option<&OvertakeTimer>,
     ) -> Result<(), TaskError> {
+        if !matches!(element, StreamElement::Batch(_)) {
+            self.add_first_half(now)?;
+        }
         match element {
-            StreamElement::Batch(batch) => self.add_rows(batch, now).map_err(|error| TaskError {
-                operator: None,
-                ..TaskError::of_operator(&"".into(), &error)
-            })?,
+            StreamElement::Batch(batch) => {
+                let batch = self.behind_first_half(batch)?;
+                self.add_rows(batch, now).map_err(of_no_operator)?
+            }
             // A watermark that waits is sent before the end too: windows that end with the input depend on
             // it.
             StreamElement::Watermark(watermark) if watermark < EventTime::MAX => {
@@ -119,6 +128,54 @@ impl EdgeWriter {
             }
         }
         self.send_ready(overtake_timer).await
+    }
+
+    /// As [`EdgeWriter::write`], for rows that more may follow before the task takes new input. A retraction
+    /// at their end waits for the next element, or for [`EdgeWriter::end_pieces`].
+    pub async fn write_piece(
+        &mut self,
+        piece: Batch,
+        now: Duration,
+        overtake_timer: Option<&OvertakeTimer>,
+    ) -> Result<(), TaskError> {
+        let mut piece = self.behind_first_half(piece)?;
+        let last_kind = piece.changes().and_then(|kinds| ChangeKind::from_i8(*kinds.values().last()?));
+        if last_kind.is_some_and(|kind| !kind.is_addition()) {
+            let last_row = piece.num_rows() - 1;
+            self.first_half = Some(piece.slice(last_row, 1));
+            piece = piece.slice(0, last_row);
+        }
+        if piece.num_rows() > 0 {
+            self.add_rows(piece, now).map_err(of_no_operator)?;
+        }
+        self.send_ready(overtake_timer).await
+    }
+
+    /// Whether [`EdgeWriter::end_pieces`] has to be called.
+    pub fn has_first_half(&self) -> bool {
+        self.first_half.is_some()
+    }
+
+    /// No piece follows, so a retraction that waits has no second half.
+    ///
+    /// **Errors**: a channel broke.
+    pub async fn end_pieces(
+        &mut self,
+        now: Duration,
+        overtake_timer: Option<&OvertakeTimer>,
+    ) -> Result<(), TaskError> {
+        self.add_first_half(now)?;
+        self.send_ready(overtake_timer).await
+    }
+
+    fn behind_first_half(&mut self, batch: Batch) -> Result<Batch, TaskError> {
+        let Some(first_half) = self.first_half.take() else { return Ok(batch) };
+        first_half.followed_by(&[batch]).map_err(|error| of_no_operator(error.into()))
+    }
+
+    fn add_first_half(&mut self, now: Duration) -> Result<(), TaskError> {
+        let Some(first_half) = self.first_half.take() else { return Ok(()) };
+        self.add_rows(first_half, now).map_err(of_no_operator)
     }
 
     /// Waits until all receivers have everything, after the end was written.
@@ -224,15 +281,17 @@ impl EdgeWriter {
     }
 
     fn flush(&mut self, target: usize) -> Result<(), TaskError> {
-        self.pending[target]
-            .take(target, &mut self.ready)
-            .map_err(|error| TaskError { operator: None, ..TaskError::of_operator(&"".into(), &error) })
+        self.pending[target].take(target, &mut self.ready).map_err(of_no_operator)
     }
 
     fn find_deadline(&mut self) {
         let oldest = self.pending.iter().filter_map(|pending| pending.since).min();
         self.deadline = oldest.map(|since| since + self.options.flush_interval);
     }
+}
+
+fn of_no_operator(error: OperatorError) -> TaskError {
+    TaskError { operator: None, ..TaskError::of_operator(&"".into(), &error) }
 }
 
 fn compacted(batch: Batch) -> Batch {

@@ -188,6 +188,10 @@ impl TaskRunner {
             // Other tasks get the thread in between, also when ten million windows fire at once.
             tokio::task::yield_now().await;
         }
+        for writer in self.writers.values_mut().filter(|writer| writer.has_first_half()) {
+            let ended = writer.end_pieces(self.clock.monotonic(), Some(self.overtake_timer.as_ref()));
+            self.counters.watch(TaskActivity::BackPressured, ended).await?;
+        }
         self.look_at_state()
     }
 
@@ -211,23 +215,31 @@ impl TaskRunner {
         }
     }
 
+    async fn send_to_edge(&mut self, edge: EdgeId, element: StreamElement) -> Result<(), TaskError> {
+        let Some(writer) = self.writers.get_mut(&edge) else {
+            return Err(TaskError::internal("internal", format!("edge {edge} has no writer in this task")));
+        };
+        // An operator that has more to emit could fill the memory, so it waits for credit, and the barrier
+        // waits for the operator. Operators hold back only little output for a barrier, which may be sent
+        // without credit.
+        let may_overtake = self.is_cutting || !self.chain.is_unfinished();
+        let overtake_timer = may_overtake.then_some(self.overtake_timer.as_ref());
+        let now = self.clock.monotonic();
+        let may_go_on = self.chain.is_unfinished() || self.chain.has_output();
+        let write = async {
+            match element {
+                StreamElement::Batch(piece) if may_go_on => {
+                    writer.write_piece(piece, now, overtake_timer).await
+                }
+                element => writer.write(element, now, overtake_timer).await,
+            }
+        };
+        self.counters.watch(TaskActivity::BackPressured, write).await
+    }
+
     async fn deliver(&mut self, pending: PendingOutput) -> Result<(), TaskError> {
         match pending {
-            PendingOutput::Edge(edge, element) => {
-                let Some(writer) = self.writers.get_mut(&edge) else {
-                    return Err(TaskError::internal(
-                        "internal",
-                        format!("edge {edge} has no writer in this task"),
-                    ));
-                };
-                // An operator that has more to emit could fill the memory, so it waits for credit, and the
-                // barrier waits for the operator. Operators hold back only little output for a barrier, which
-                // may be sent without credit.
-                let may_overtake = self.is_cutting || !self.chain.is_unfinished();
-                let overtake_timer = may_overtake.then_some(self.overtake_timer.as_ref());
-                let write = writer.write(element, self.clock.monotonic(), overtake_timer);
-                self.counters.watch(TaskActivity::BackPressured, write).await
-            }
+            PendingOutput::Edge(edge, element) => self.send_to_edge(edge, element).await,
             PendingOutput::Sink { sink, node, batch } => {
                 if self.chain.is_unfinished() && !self.is_cutting {
                     // An operator that has more to emit could fill the memory, and no barrier can pass it.
@@ -250,9 +262,9 @@ impl TaskRunner {
             PendingOutput::SinkBarrier { sink, node, checkpoint, passage, watermark } => {
                 let began = self.clock.monotonic();
                 let may_hold = self.snapshots.as_ref().is_some_and(|snapshots| snapshots.may_hold_changes());
-                if passage != Passage::Overtakes || !may_hold {
-                    self.write_held_rows(sink, Lull::NothingInFlight).await?;
-                }
+                let keeps_rows = passage == Passage::Overtakes && may_hold;
+                let lull = if keeps_rows { Lull::OvertakingBarrier } else { Lull::NothingInFlight };
+                self.write_held_rows(sink, lull).await?;
                 let is_last = passage.is_last();
                 if is_last {
                     self.deliver_last(sink).await?;

@@ -33,6 +33,9 @@ mod unread;
 #[path = "acceptance_tests.rs"]
 mod acceptance;
 
+#[path = "halves_tests.rs"]
+mod halves;
+
 #[path = "spill_tests.rs"]
 mod spill;
 
@@ -264,7 +267,7 @@ async fn sink_holds_rows_only_while_a_second_half_may_be_in_flight() {
     task.runner.flush_due().await.expect("flushes");
     let barrier = Barrier { passage: Passage::Overtakes, ..cut(1).barrier };
     task.runner.cut(CheckpointCut { barrier, ..cut(1) }).await.expect("saves");
-    assert_eq!(task.alerts.outside.lock().lulls, [], "the task took no input, and the barrier overtook it");
+    assert_eq!(task.alerts.outside.lock().lulls, [Lull::OvertakingBarrier], "the task took no input");
     task.runner.cut(cut(2)).await.expect("saves");
     task.runner.chain.end().expect("ends");
     task.runner.send_output().await.expect("sends");

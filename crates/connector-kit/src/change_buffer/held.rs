@@ -86,6 +86,10 @@ pub(super) struct HeldChanges {
     end: u64,
     /// Rows before this position have waited enough.
     overdue_end: u64,
+    /// Where the rows ended at the last overtaking barrier.
+    barrier_end: u64,
+    /// Time ends the waits only of rows before this position.
+    timed_end: u64,
     /// In the order of their positions.
     retractions: VecDeque<Retraction>,
     /// The positions of those that wait, by key.
@@ -119,6 +123,8 @@ impl HeldChanges {
             start: 0,
             end: 0,
             overdue_end: 0,
+            barrier_end: 0,
+            timed_end: if target == TargetKind::Table { 0 } else { u64::MAX },
             retractions: VecDeque::new(),
             waiting: BTreeMap::new(),
             carried: BTreeMap::new(),
@@ -219,13 +225,24 @@ impl HeldChanges {
         let mut overdue_end = self.start;
         for held in &self.batches {
             bytes_behind -= held.bytes;
-            if now < held.arrived + self.target.patience() && bytes_behind <= self.bytes_max {
+            let is_late = overdue_end < self.timed_end && now >= held.arrived + self.target.patience();
+            if !is_late && bytes_behind <= self.bytes_max {
                 break;
             }
             overdue_end += held.batch.num_rows() as u64;
         }
         self.overdue_end = overdue_end;
         self.give_up_before(overdue_end);
+    }
+
+    /// Lets time end the waits that began before the previous barrier. Its checkpoint has had to wait for a
+    /// stalled process or a slow call. Other targets than a table do not depend on barriers.
+    pub fn pass_barrier(&mut self, now: Duration) {
+        self.timed_end = self.timed_end.max(self.barrier_end);
+        self.barrier_end = self.end;
+        if self.target == TargetKind::Table {
+            self.expire(now);
+        }
     }
 
     /// No second half is under way.

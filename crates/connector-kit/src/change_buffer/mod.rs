@@ -81,10 +81,12 @@ pub struct Refusal {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum TargetKind {
-    /// The last row of each key.
+    /// The last row of each key, at checkpoints. So it delays nothing to wait for the next barrier.
     Table,
-    /// The same, before any checkpoint. Rows wait less, since that delays them.
+    /// The same, before any checkpoint. Rows wait briefly, since that delays them.
     LiveTable,
+    /// The same, where other jobs write to the rows too. To delete their columns is worse than a delay.
+    SharedLiveTable,
     /// Every change. A row that leaves a filter and returns must not look like one update, so only halves
     /// that directly follow each other are paired.
     Log,
@@ -99,7 +101,7 @@ impl TargetKind {
     /// How long a retraction waits. With zero it waits for the next batch, or for a pause of the input.
     fn patience(self) -> Duration {
         match self {
-            TargetKind::Table => Duration::from_secs(5),
+            TargetKind::Table | TargetKind::SharedLiveTable => Duration::from_secs(5),
             TargetKind::LiveTable => Duration::from_secs(1),
             TargetKind::Log => Duration::ZERO,
         }
@@ -240,6 +242,7 @@ impl SinkWriter for BufferedWriter {
         self.buffer.count_time();
         match (&mut self.buffer.held, lull) {
             (Some(held), Lull::Pause) => held.expire(self.buffer.listened),
+            (Some(held), Lull::OvertakingBarrier) => held.pass_barrier(self.buffer.listened),
             (Some(held), _) => held.expire_all(),
             (None, _) => {}
         }

@@ -94,6 +94,15 @@ impl TestSink {
         self.written()
     }
 
+    /// Lets a minute pass in which the sink is open, and no rows come.
+    async fn listen(&mut self) -> String {
+        for _ in 0..600 {
+            self.clock.advance(WAKE_INTERVAL);
+            self.writer.write_held_rows(Lull::Pause).await.unwrap();
+        }
+        self.written()
+    }
+
     /// The context of a writer that restores a checkpoint whose barrier has overtaken.
     async fn checkpoint(&mut self) -> SinkContext {
         let tables = self.writer.prepare(CUT).await.unwrap().tables;
@@ -161,6 +170,30 @@ async fn wait_ends_by_the_time_in_which_rows_could_have_come() {
         wakes += 1;
     }
     assert_eq!((wakes, sink.written().as_str()), (8, "-D a 1 / +I b 1"));
+}
+
+#[tokio::test]
+async fn update_of_a_table_outlasts_a_sender_that_stalls_a_checkpoint() {
+    let mut sink = TestSink::new(TargetKind::Table);
+    sink.write("-U a 1").await;
+    assert_eq!(sink.listen().await, "");
+    assert_eq!(sink.lull(Lull::OvertakingBarrier).await, "", "it has come from another sender");
+    assert_eq!(sink.listen().await, "");
+    assert_eq!(sink.write("+U a 2").await, "-U a 1 | +U a 2");
+}
+
+#[tokio::test]
+async fn lone_retraction_deletes_from_a_table_although_all_barriers_overtake() {
+    let mut sink = TestSink::new(TargetKind::Table);
+    sink.write("-U a 1").await;
+    sink.lull(Lull::OvertakingBarrier).await;
+    sink.write("-U b 1").await;
+    sink.listen().await;
+    assert_eq!(sink.lull(Lull::OvertakingBarrier).await, "-D a 1");
+    sink.write("-U c 1").await;
+    assert_eq!(sink.lull(Lull::OvertakingBarrier).await, "-D b 1");
+    assert_eq!(sink.lull(Lull::OvertakingBarrier).await, "", "quick checkpoints do not shorten the wait");
+    assert_eq!(sink.listen().await, "-D c 1");
 }
 
 #[tokio::test]

@@ -67,9 +67,8 @@ impl Writer {
         targets.deletes = is_changing(input);
         let has_rows = !saved.is_empty();
         let key = Vec::from_iter(layout.key.iter().map(|column| input.field(*column).name().clone()));
-        // A delete would take the fields of other jobs along, which is worse than a longer wait.
-        let target_kind = if sender.settings.merges {
-            TargetKind::Table
+        let target_kind = if sender.settings.merges && !sender.settings.writes_ahead {
+            TargetKind::SharedLiveTable
         } else {
             TargetKind::table(sender.settings.writes_ahead)
         };

@@ -31,6 +31,11 @@ pub(super) struct BadTreatment {
 }
 
 impl Chain {
+    /// Whether [`Chain::pop`] has more.
+    pub fn has_output(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     /// Says whether a bad record fails the task, and who keeps those that no sink takes.
     pub fn treat_bad(&mut self, options: LetterOptions, keeper: Option<Arc<LetterKeeper>>) {
         self.bad_treatment.is_fatal = options.fails_on_first;
